@@ -5,6 +5,7 @@ mod attempts;
 mod builder;
 mod call;
 mod connection;
+mod credentials;
 mod health;
 mod landings;
 mod lane;
@@ -21,7 +22,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
 use ucrpc_transport::{Connection, ConnectionConfig, ConnectionInfo};
 
 pub use self::attempts::ChannelCall;
@@ -97,7 +97,7 @@ struct ChannelInner {
     backoff: Backoff,
     retry: RetryPolicy,
     hedge_after: Option<Duration>,
-    credentials: Option<Bytes>,
+    credentials: credentials::Credentials,
     interceptors: Vec<Arc<dyn ClientInterceptor>>,
     budget: Budget,
     counters: Counters,

@@ -2,6 +2,7 @@
 
 mod builder;
 mod dispatch;
+mod identify;
 mod latency;
 mod limits;
 mod monitor;
@@ -24,6 +25,7 @@ use ucrpc_transport::{Address, ConnectionInfo};
 
 pub use self::builder::{ServeError, ServerBuilder};
 pub(crate) use self::dispatch::{Admitted, KnownMethod, Method, Running, Started};
+pub(crate) use self::identify::Identifying;
 pub use self::latency::MethodLatency;
 pub use self::monitor::Monitor;
 pub(crate) use self::shared::ServerInner;

@@ -16,6 +16,7 @@ mod codes;
 mod echo;
 mod ending;
 mod hostile;
+mod identity;
 mod limits;
 mod proxy;
 mod recorded;
@@ -68,6 +69,7 @@ const EVERYWHERE: &[&[Case]] = &[
     unary::CASES,
     around::CASES,
     server::CASES,
+    identity::CASES,
     ending::CASES,
     streaming::CASES,
     streams::CASES,

@@ -57,6 +57,12 @@ pub trait Framer: Send + Sync + 'static {
         u64::MAX
     }
 
+    /// The protocol's name in a TLS handshake (ALPN), such as `h2`. A listener offers those of all its framers, and a client
+    /// that of its first. Default: none.
+    fn alpn(&self) -> Option<&'static str> {
+        None
+    }
+
     /// Whether this protocol's clients can wait a moment, like people and scrapers. Their connections go to the
     /// dispatcher that [`Listener::set_background`](crate::Listener::set_background) names. Default: no.
     fn is_background(&self) -> bool {

@@ -235,11 +235,9 @@ impl CallState {
     fn encode(&mut self, conn: &Conn, id: i64, now: Instant) -> Result<Head, Status> {
         let message = self.take_message();
         let inner = &self.channel.inner;
-        let meta = AttemptMeta {
-            correlation_id: id,
-            authentication_data: inner.credentials.as_deref().filter(|_| !conn.is_settled()),
-            signal: conn.signal(),
-        };
+        let credentials = if conn.is_settled() { None } else { inner.credentials.get() };
+        let meta =
+            AttemptMeta { correlation_id: id, authentication_data: credentials.as_deref(), signal: conn.signal() };
         let head = encode_request(&self.method, message, &self.options, meta, now, &inner.limits)?;
         if self.may_repeat() && matches!(self.payload, Payload::Gone) {
             self.payload = Payload::Kept(head.message());

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ucrpc_transport::{Address, ConnectionConfig, Error, ErrorKind};
 
+use super::credentials::Credentials;
 use super::lane::Lane;
 use super::pick::{Lanes, Line};
 use super::retry::Budget;
@@ -156,7 +157,7 @@ impl ChannelBuilder {
         self
     }
 
-    /// Credentials for the first requests of each connection.
+    /// Credentials for the first requests of each connection. [`Channel::set_credentials`] replaces them.
     pub fn credentials(mut self, credentials: impl Into<Bytes>) -> Self {
         self.credentials = Some(credentials.into());
         self
@@ -203,7 +204,7 @@ impl ChannelBuilder {
             backoff: self.backoff,
             retry: self.retry,
             hedge_after: self.hedge_after,
-            credentials: self.credentials,
+            credentials: Credentials::new(self.credentials),
             interceptors: self.interceptors,
             budget: Budget::new(self.budget),
             counters: Counters::default(),

@@ -338,7 +338,7 @@ impl Task {
         let inner = self.inner.upgrade().filter(|_| any && error.kind() == ErrorKind::Reset);
         if let (Some(inner), Address::Auto(at)) = (inner, &self.lane.address) {
             let (config, plain_landings) = inner.new_config(false);
-            let (credentials, limits) = (inner.credentials.clone(), inner.limits);
+            let (credentials, limits) = (inner.credentials.get(), inner.limits);
             drop(inner);
             let mut plain = connection.dispatcher().connect(Address::Tcp(at.clone()), config).into_connection();
             if let Some(is_ucrpc) = plain::ask(&mut plain, credentials.as_deref(), &limits).await {

@@ -2,6 +2,7 @@
 
 mod brpc_codes;
 mod framer;
+mod gate;
 mod on_demand;
 mod outbox;
 mod parts;

@@ -5,10 +5,13 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use bytes::Bytes;
 use ucrpc_transport::{Address, ConnectionConfig, ErrorKind, ListenConfig};
 
+use super::identify::refused;
 use super::latency::Latencies;
 use super::{Server, ServerInner, accept};
+use crate::call::{Identity, Peer};
 use crate::layer::ServerInterceptor;
 use crate::place::{IntoAddress, Place};
 use crate::protocol::Protocol;
@@ -207,10 +210,41 @@ impl ServerBuilder {
     /// # let _ = (server, tenant);
     /// ```
     pub fn authenticate<I: Send + Sync + 'static>(
-        mut self,
+        self,
         verify: impl Fn(&[u8]) -> Result<I, Status> + Send + Sync + 'static,
     ) -> Self {
-        self.inner.authenticator = Some(Arc::new(move |credentials| Ok(Arc::new(verify(credentials)?))));
+        self.identify(move |credentials, _| std::future::ready(verify(&credentials).map_err(|status| refused(&status))))
+    }
+
+    /// Like [`Self::authenticate`], but `verify` may wait for another service, and also gets the [`Peer`] with its address and
+    /// its certificate. A server has one authenticator: the one that was set last.
+    ///
+    /// The client's calls wait until the future is ready, for at most 10 s. Other clients do not wait. The future runs on the
+    /// dispatcher, so it must not block. It may use tokio as a handler does.
+    ///
+    /// After a timeout or an error that [is retryable](crate::Code::is_retryable), such as [`Status::unavailable`], the calls
+    /// fail with [`EAGAIN`](crate::Code::EAGAIN), so that the client does not take its credentials for wrong. Every other error
+    /// refuses the client. The client sees the text of the error.
+    ///
+    /// ```
+    /// # use ucrpc_rpc::{Server, Status};
+    /// # async fn ask_directory(_: &[u8]) -> Result<String, Status> { Ok(String::new()) }
+    /// let server = Server::builder().identify(|token, peer| async move {
+    ///     let user = ask_directory(&token).await?;
+    ///     println!("{user} calls from {:?}", peer.address());
+    ///     Ok(user)
+    /// });
+    /// # let _ = server;
+    /// ```
+    pub fn identify<I, F>(mut self, verify: impl Fn(Bytes, Peer) -> F + Send + Sync + 'static) -> Self
+    where
+        I: Send + Sync + 'static,
+        F: Future<Output = Result<I, Status>> + Send + 'static,
+    {
+        self.inner.authenticator = Some(Arc::new(move |credentials, peer| {
+            let verdict = verify(credentials, peer);
+            Box::pin(async move { Ok(Arc::new(verdict.await?) as Identity) })
+        }));
         self
     }
 

@@ -21,18 +21,11 @@ use super::notices::{Called, Hold, report_cause};
 use super::observe::Observed;
 use super::runtime;
 use super::{ServerInner, ServerPhase, count};
-use crate::call::{CallContext, Identity, Inherited, MethodName, Reply};
+use crate::call::{CallContext, Inherited, MethodName, Reply};
 use crate::service::{MethodId, ReplyFuture, Service};
 use crate::{Code, Status};
 
 impl ServerInner {
-    /// Verifies the credentials of a new connection, and returns who the client is.
-    pub(crate) fn authenticate(&self, credentials: &[u8]) -> Result<Option<Identity>, Status> {
-        let Some(verify) = &self.authenticator else { return Ok(None) };
-        let refused = |status: Status| Status::new(Code::ERPCAUTH, status.message().to_owned());
-        runtime::guard(self, || verify(credentials)).and_then(|found| found).map(Some).map_err(refused)
-    }
-
     /// Finds the method of a new call. Refuses the call if the server is stopping.
     pub(crate) fn resolve(self: &Arc<Self>, service: &str, method: &str) -> Result<Method<'_>, Status> {
         if self.life.phase() != ServerPhase::Running {

@@ -4,22 +4,19 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use super::identify::Authenticator;
 use super::latency::Latencies;
 use super::limits::Admission;
 use super::notices::Notices;
 use super::runtime::Handlers;
 use super::shutdown::Life;
 use super::stats::{Counters, ServerStats};
-use crate::Status;
-use crate::call::Identity;
 use crate::codec::MAX_MESSAGE_SIZE;
 use crate::layer::ServerInterceptor;
 use crate::protocol::Protocol;
 use crate::service::{MethodId, Registry};
 use crate::streaming::StreamConfig;
 use crate::wire::Limits;
-
-pub(crate) type Authenticator = dyn Fn(&[u8]) -> Result<Identity, Status> + Send + Sync;
 
 /// The state that all connections of a server share.
 pub(crate) struct ServerInner {

@@ -9,6 +9,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use ucrpc_transport::{Body, Connection, Dispatcher, Frame, PendingBody, Receiver, Sender};
 
+use super::gate::Gate;
 use super::replies::{Replies, ReplyTo};
 use super::streams::Offered;
 use super::unpack::{self, Unpacking};
@@ -35,7 +36,8 @@ pub(super) struct Session {
     ticket: Ticket,
     dispatcher: Dispatcher,
     alarm: Alarm,
-    authenticated: bool,
+    /// `None` once the client is let in.
+    gate: Option<Box<Gate>>,
     told: bool,
     closing: Option<Closing>,
     /// A call whose message another thread decompresses. The session reads no frames until that is done.
@@ -80,7 +82,7 @@ pub(crate) fn serve(server: Arc<ServerInner>, ticket: Ticket, connection: Connec
         ticket,
         dispatcher: sender.dispatcher(),
         alarm: Alarm::default(),
-        authenticated: server.authenticator.is_none(),
+        gate: server.authenticator.is_some().then(Box::default),
         told: false,
         closing: None,
         aside: None,
@@ -137,11 +139,22 @@ impl Session {
             if self.aside.is_some() && !self.resume(cx) {
                 return Poll::Pending;
             }
-            match self.receiver.poll_recv(cx) {
+            let mut held = None;
+            let next = match &mut self.gate {
+                None => self.receiver.poll_recv(cx),
+                Some(gate) => {
+                    let next = gate.poll_recv(&self.server, &mut self.receiver, &mut self.peer, &self.dispatcher, cx);
+                    next.map_ok(|(frame, at)| {
+                        held = Some(at);
+                        frame
+                    })
+                }
+            };
+            match next {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(Err(_)) => return Poll::Ready(()),
                 Poll::Ready(Ok(frame)) => {
-                    let received = *received.get_or_insert_with(Instant::now);
+                    let received = held.unwrap_or_else(|| *received.get_or_insert_with(Instant::now));
                     if let Err(status) = self.on_frame(frame, received, cx) {
                         log!(debug, %status, "a client sent an invalid frame, and is disconnected");
                         count(&self.server.counters.bad_frames);
@@ -273,20 +286,25 @@ impl Session {
         if meta.signal == Signal::Hello && !self.replies.is_ucrpc.replace(true) {
             self.replies.hello_due.set(true);
         }
-        if !self.authenticated {
-            match self.server.authenticate(meta.authentication_data.unwrap_or_default()) {
-                // Only the server's list of connections has the peer already, and it needs no identity.
-                Ok(identity) => identity.into_iter().for_each(|who| Arc::make_mut(&mut self.peer).set_identity(who)),
-                Err(status) => {
-                    self.replies.refuse(reply_to(meta), &status);
-                    self.replies.flush();
-                    self.close();
-                    return false;
-                }
-            }
-            self.authenticated = true;
+        self.gate.is_none() || self.let_in(meta)
+    }
+
+    /// Acts on the authenticator's verdict. False if it refuses the request.
+    #[cold]
+    fn let_in(&mut self, meta: &RpcMeta<'_>) -> bool {
+        let Some(Err(status)) = self.gate.as_ref().map(|gate| gate.verdict()) else {
+            self.gate = None;
+            return true;
+        };
+        if status.code() == Code::ERPCAUTH || !self.replies.is_ucrpc.get() {
+            self.close();
+        } else if !std::mem::replace(&mut self.told, true) {
+            // The client may be a good one. It closes the connection itself, so that each of its calls gets this answer.
+            self.replies.push(Frame::from(encode_signal(Signal::GoAway, 0)));
         }
-        true
+        self.replies.refuse(reply_to(meta), &status);
+        self.replies.flush();
+        false
     }
 
     /// Refuses a request that cannot be taken. Later ones need not repeat what this one says about the client.
@@ -403,8 +421,7 @@ impl Session {
         }
         // A client that understands signals closes the connection itself after its last response. This way it loses no
         // calls.
-        let done = phase == ServerPhase::Stopped
-            || (phase == ServerPhase::Draining && !is_ucrpc && self.aside.is_none() && self.replies.is_idle());
+        let done = phase == ServerPhase::Stopped || (phase == ServerPhase::Draining && !is_ucrpc && self.is_idle());
         if done && !self.replies.has_backlog() {
             self.close();
         }
@@ -412,6 +429,10 @@ impl Session {
             Some(closing) => closing.as_mut().poll(cx),
             None => Poll::Pending,
         }
+    }
+
+    fn is_idle(&self) -> bool {
+        self.aside.is_none() && self.replies.is_idle() && !self.gate.as_ref().is_some_and(|gate| gate.holds_a_request())
     }
 
     fn close(&mut self) {

@@ -1,0 +1,101 @@
+//! Authenticators that wait, and credentials that change.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+
+use futures_util::future::join_all;
+use tokio::sync::Semaphore;
+use ucrpc::raw::client::RawCaller;
+use ucrpc::{Bytes, CallContext, Channel, Code, Server, ServerBuilder, Status};
+
+use crate::bed::{Bed, Case, cases};
+use crate::echo::{self, EchoClient, EchoRequest, EchoResponse, EchoServer};
+use crate::wait::eventually;
+
+pub const CASES: &[Case] = cases![
+    an_authenticator_that_waits_holds_up_only_its_client,
+    an_authenticator_that_cannot_decide_does_not_blame_the_client,
+    credentials_change_while_calls_run,
+];
+
+/// Returns the caller's identity.
+struct Who;
+
+impl echo::echo_server::Echo for Who {
+    async fn echo(&self, context: &mut CallContext, _: EchoRequest) -> Result<EchoResponse, Status> {
+        Ok(EchoResponse { payload: context.peer().identity::<Bytes>().expect("an identity").clone() })
+    }
+}
+
+fn server() -> ServerBuilder {
+    Server::builder().service(EchoServer::new(Who))
+}
+
+/// Makes `count` calls at once.
+fn who(channel: &Channel, count: usize) -> Vec<Result<Bytes, Code>> {
+    let client = EchoClient::new(channel.clone());
+    let call = |_| async { client.echo(EchoRequest::default()).await };
+    let answers = channel.block_on(join_all((0..count).map(call)));
+    answers.into_iter().map(|answer| answer.map(|a| a.into_message().payload).map_err(|s| s.code())).collect()
+}
+
+fn an_authenticator_that_waits_holds_up_only_its_client(bed: &Bed) {
+    let state = Arc::new((Semaphore::new(0), AtomicU64::new(0)));
+    let shared = state.clone();
+    let server = bed.serve(server().identify(move |token, peer| {
+        let state = shared.clone();
+        async move {
+            assert!(peer.transport().is_some());
+            if token == "slow" {
+                state.1.fetch_add(1, SeqCst);
+                drop(state.0.acquire().await);
+            }
+            if token == "wrong" { Err(Status::not_found("no such token")) } else { Ok(token) }
+        }
+    }));
+    let [slow, quick, wrong] =
+        ["slow", "quick", "wrong"].map(|token| bed.channel(&server).credentials(token).connect_lazy().unwrap());
+    slow.block_on(slow.connected()).unwrap();
+    std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| who(&slow, 50));
+        eventually("the authenticator waits", || state.1.load(SeqCst) == 1);
+        assert_eq!(who(&quick, 1), [Ok("quick".into())]);
+        assert_eq!(who(&wrong, 1), [Err(Code::ERPCAUTH)]);
+        assert!(!waiting.is_finished());
+        state.0.add_permits(1);
+        assert_eq!(waiting.join().unwrap(), vec![Ok("slow".into()); 50]);
+    });
+    assert_eq!(state.1.load(SeqCst), 1, "once for each connection");
+}
+
+fn an_authenticator_that_cannot_decide_does_not_blame_the_client(bed: &Bed) {
+    let down = Arc::new(AtomicBool::new(true));
+    let is_down = down.clone();
+    let server = bed.serve(server().identify(move |token, _| {
+        std::future::ready(if is_down.load(SeqCst) { Err(Code::ECONNREFUSED.into()) } else { Ok(token) })
+    }));
+    let channel = bed.channel(&server).credentials("ada").connect_lazy().unwrap();
+    assert_eq!(who(&channel, 50), vec![Err(Code::EAGAIN); 50]);
+    down.store(false, SeqCst);
+    assert_eq!(who(&channel, 1), [Ok("ada".into())]);
+}
+
+fn credentials_change_while_calls_run(bed: &Bed) {
+    let server = bed.serve(server().authenticate(|token| Ok(Bytes::copy_from_slice(token))));
+    let channel = bed.channel(&server).credentials("first").connect_lazy().unwrap();
+    std::thread::scope(|scope| {
+        let changing = scope.spawn(|| {
+            for token in ["a", "b", "c", "d", "e"] {
+                channel.set_credentials(token);
+                assert_eq!(who(&channel, 1), [Ok(token.into())]);
+            }
+        });
+        while !changing.is_finished() {
+            who(&channel, 8).into_iter().for_each(|answer| drop(answer.unwrap()));
+        }
+    });
+    channel.block_on(channel.connected()).unwrap();
+    channel.set_credentials("e");
+    assert_eq!(channel.transports().len(), 1, "the same credentials keep the connection");
+    eventually("the old connections are closed", || server.connection_infos().len() == 1);
+}
