@@ -27,6 +27,10 @@ impl Default for WaitPolicy {
     }
 }
 
+/// Makes a TCP socket that is not connected yet, for the server at this address. It runs on the dispatcher, and may be called
+/// several times for one connection.
+pub type MakeSocket = dyn Fn(std::net::SocketAddr) -> std::io::Result<std::os::fd::OwnedFd> + Send + Sync;
+
 /// How to detect a peer that has stopped answering.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Keepalive {
@@ -159,6 +163,8 @@ pub struct ConnectionConfig {
     /// Decides where bodies go. Default: none, which puts every body into the pool. Not used on `ucx+cm://`: there the
     /// length of the head is unknown until the whole message has arrived.
     pub planner: Option<Arc<dyn Planner>>,
+    /// Makes the TCP sockets of a client, for options and a local address of your own. Default: none.
+    pub sockets: Option<Arc<MakeSocket>>,
     /// Other protocols with their own frame formats. An accepted connection uses the first one that recognises its
     /// first bytes, or ucrpc's format.
     ///
@@ -214,6 +220,7 @@ impl Default for ConnectionConfig {
             frame_progress: 16 << 10,
             linger: Duration::from_secs(5),
             planner: None,
+            sockets: None,
             framers: Vec::new(),
             byte_stream: false,
             tcp_first: false,

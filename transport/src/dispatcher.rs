@@ -10,7 +10,7 @@ use std::{
         atomic::{AtomicUsize, Ordering},
     },
     task::{Context, Poll},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use crate::{
@@ -24,6 +24,7 @@ use crate::{
         command::Command,
         connection,
         dispatcher::{ARMED, DROPPED, Placement, Shared, SleepState, encode},
+        load::Meter,
         tasks,
     },
     stats::DispatcherStats,
@@ -137,6 +138,19 @@ impl Dispatcher {
     /// The dispatcher's counters.
     pub fn stats(&self) -> DispatcherStats {
         self.shared.counters.snapshot()
+    }
+
+    /// Measures [`busy_time`](Self::busy_time) from now on. The dispatcher then reads the clock in each turn of its loop, and
+    /// polls its sockets at least after each 100 us of work.
+    pub fn measure_load(&self) {
+        self.shared.load.get_or_init(|| Box::new(Meter::new(Instant::now())));
+        self.shared.nudge();
+    }
+
+    /// How long the dispatcher has had work since [`measure_load`](Self::measure_load), or `None` without it. A task that blocks
+    /// counts as work. Spinning and sleeping do not.
+    pub fn busy_time(&self) -> Option<Duration> {
+        self.shared.load.get().map(|meter| meter.busy(Instant::now()))
     }
 
     /// The dispatcher's buffer pool.

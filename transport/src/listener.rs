@@ -4,7 +4,7 @@ use std::{
     future::Future,
     net::{self, IpAddr, Ipv6Addr, SocketAddr},
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, Weak},
     task::{Context, Poll},
 };
 
@@ -21,10 +21,11 @@ use crate::{
     tcp,
 };
 
-/// Accepts connections. Dropping it stops listening, and accepted connections stay open.
+/// Accepts connections. Dropping it stops listening and frees its TCP port at once. Accepted connections stay open.
 #[derive(Debug)]
 pub struct Listener {
     shared: Arc<ListenerShared>,
+    port: Weak<tcp::Port>,
 }
 
 impl Listener {
@@ -57,16 +58,16 @@ impl Listener {
                 let shared = ListenerShared::new(address.clone(), None, config, places, placement);
                 listener::register_mem(name, &shared)?;
                 home.command(Command::Listen { listener: shared.clone(), socket: ListenSocket::Mem });
-                return Ok(Self { shared });
+                return Ok(Self { shared, port: Weak::new() });
             }
             Address::Unix(path) | Address::Shm(path) => {
                 let socket = tcp::Listener::bind_unix(path, config.backlog, options)?;
-                (ListenSocket::Stream(socket), address.clone())
+                (socket, address.clone())
             }
             Address::UcxCm(hp) => {
                 let at = first(&resolve::now(hp)?)?;
                 let ask = CmListen { address: address.clone(), at, config, places, placement };
-                return Ok(Self { shared: curve::listen(&home, ask)? });
+                return Ok(Self { shared: curve::listen(&home, ask)?, port: Weak::new() });
             }
             Address::Auto(hp) | Address::Ucx(hp) | Address::Tcp(hp) => {
                 let socket = match existing {
@@ -79,21 +80,33 @@ impl Listener {
                     }
                 };
                 let bound = socket.local_addr().map_or_else(|| address.clone(), |at| address.with_socket_addr(at));
-                (ListenSocket::Stream(socket), bound)
+                (socket, bound)
             }
         };
         let door = if home.config.shared_memory { open_door(&bound, config.backlog) } else { None };
         let shared = ListenerShared::new(bound, door.as_ref().map(|(name, _)| *name), config, places, placement);
-        home.command(Command::Listen { listener: shared.clone(), socket });
+        let port = socket.port();
+        home.command(Command::Listen { listener: shared.clone(), socket: ListenSocket::Stream(socket) });
         if let Some((_, socket)) = door {
             home.command(Command::Listen { listener: shared.clone(), socket: ListenSocket::Door(socket) });
         }
-        Ok(Self { shared })
+        Ok(Self { shared, port })
     }
 
     /// The address that clients can use. Port 0 is replaced by the port that the system chose.
     pub fn local_address(&self) -> &Address {
         self.shared.address()
+    }
+
+    /// Another descriptor of the listening TCP socket, for its options. The port stays taken until both are closed.
+    ///
+    /// # Errors
+    /// If the listener has ended or has no TCP socket, or if descriptors have run out.
+    pub fn try_clone_socket(&self) -> Result<net::TcpListener> {
+        let port =
+            self.port.upgrade().ok_or_else(|| Error::new(ErrorKind::Invalid, "the listener has no tcp socket"))?;
+        let socket = port.socket().try_clone();
+        socket.map(Into::into).map_err(|error| Error::from_io("duplicating the listener's socket", &error))
     }
 
     /// Names the dispatcher for connections whose [protocol](crate::framing::Framer::is_background) can wait. Without it, they
@@ -151,6 +164,11 @@ impl Drop for Listener {
     fn drop(&mut self) {
         self.shared.close(Error::new(ErrorKind::Closed, "the listener was dropped"));
         let home = self.shared.home().clone();
+        // After a fork, the port's lock may belong to a thread that is not there.
+        if let Some(port) = self.port.upgrade().filter(|_| !home.is_left_behind()) {
+            // If descriptors have run out, the dispatcher closes it a moment later.
+            let _ = port.close();
+        }
         home.command(Command::Unlisten { listener: self.shared.clone() });
     }
 }

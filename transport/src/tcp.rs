@@ -57,8 +57,8 @@ use crate::{
 
 pub(crate) use dial::{Progress, connected, dial_tcp, dial_unix};
 pub(crate) use lengths::ReadLimits;
-pub(crate) use listen::{AcceptEnd, Listener};
-pub(crate) use options::SocketOptions;
+pub(crate) use listen::{AcceptEnd, Listener, Port};
+pub(crate) use options::{SocketOptions, set_keepalive};
 pub(crate) use reader::{ReadEnd, Reader};
 pub(crate) use sink::{BufKind, Decision, Sink, Target};
 pub(crate) use writer::{FlushEnd, Writer};

@@ -25,6 +25,11 @@ impl Sender {
 }
 
 impl Observer {
+    /// Tells connections apart. No other one has this number while an observer of this one exists.
+    pub fn id(&self) -> usize {
+        Arc::as_ptr(&self.shared).addr()
+    }
+
     /// Does the same as [`Sender::info`].
     pub fn info(&self) -> Option<&ConnectionInfo> {
         self.shared.info.get()

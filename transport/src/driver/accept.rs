@@ -32,6 +32,9 @@ use crate::{
 /// How long a listener pauses when the process has run out of descriptors.
 const PAUSE: Duration = Duration::from_millis(50);
 
+/// How often the log says that it does.
+const WARN_EVERY: Duration = Duration::from_secs(10);
+
 /// How many connections to accept per turn.
 const ACCEPTS_PER_TURN: usize = 64;
 
@@ -43,11 +46,13 @@ pub(crate) struct Listening {
     timer: Option<TimerId>,
     /// Since when clients have been waiting because the process has run out of descriptors.
     exhausted: Option<Instant>,
+    /// When the log last said so.
+    warned: Option<Instant>,
 }
 
 impl Listening {
     pub(crate) fn new(shared: Arc<ListenerShared>, socket: ListenSocket) -> Self {
-        Self { shared, socket, source: None, timer: None, exhausted: None }
+        Self { shared, socket, source: None, timer: None, exhausted: None, warned: None }
     }
 
     pub(crate) fn shared(&self) -> &Arc<ListenerShared> {
@@ -164,7 +169,10 @@ impl Core {
             Ok(AcceptEnd::Drained) => {}
             Ok(AcceptEnd::Budget) => self.accept_later(key, Duration::ZERO),
             Ok(AcceptEnd::Exhausted(error)) => {
-                log!(warn, address = %shared.address, %error, "the listener stops accepting for a moment");
+                if listening.warned.is_none_or(|at| self.io.now >= at + WARN_EVERY) {
+                    listening.warned = Some(self.io.now);
+                    log!(warn, address = %shared.address, %error, "the listener stops accepting for a moment");
+                }
                 self.io.shared.counters.accept_pauses.add(1);
                 self.out_of_descriptors(&shared, since, streams.is_empty());
                 self.accept_later(key, PAUSE);
@@ -214,7 +222,8 @@ impl Core {
     pub(crate) fn adopt_stream(&mut self, listener: &Arc<ListenerShared>, stream: Stream, ahead: &[u8]) {
         let is_full = self.conns.len() >= self.io.shared.config.max_connections;
         if is_full && !self.end_idlest(1, |conn| conn.state.is_opening()) {
-            log!(warn, limit = self.conns.len(), "connection refused: the dispatcher is at its limit");
+            let peer = stream.addresses().0.map(tracing::field::display);
+            log!(warn, peer, limit = self.conns.len(), "connection refused: the dispatcher is at its limit");
             self.io.shared.counters.handshakes_failed.add(1);
             return listener.handshake_over();
         }

@@ -1,12 +1,18 @@
 //! Notices over TCP that a peer without heartbeat has disappeared. The kernel's keepalive does so only while no data is under way,
 //! and for data it tries for a quarter of an hour.
 
-use std::time::{Duration, Instant};
+use std::{
+    io,
+    os::fd::{AsFd, BorrowedFd},
+    time::{Duration, Instant},
+};
 
-use crate::{Error, ErrorKind, Keepalive, Result, tcp::Stream};
+use socket2::SockRef;
+
+use crate::{Error, ErrorKind, Keepalive, Result, tcp};
 
 /// What the kernel has said about the peer.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Answers {
     /// When to ask next. `None` if nobody needs to know.
     pub(crate) asks_at: Option<Instant>,
@@ -25,10 +31,10 @@ impl Answers {
     ///
     /// # Errors
     /// The peer has not answered for too long.
-    pub(crate) fn check(&mut self, stream: &Stream, keepalive: Option<Keepalive>, now: Instant) -> Result<()> {
+    pub(crate) fn check(&mut self, stream: &impl AsFd, keepalive: Option<Keepalive>, now: Instant) -> Result<()> {
         let Some(keepalive) = keepalive.filter(|_| self.asks_at.is_some_and(|at| now >= at)) else { return Ok(()) };
         self.asks_at = now.checked_add(keepalive.interval);
-        self.judge(crate::ucx::unanswered(stream), keepalive, now)
+        self.judge(crate::ucx::unanswered(&stream.as_fd()), keepalive, now)
     }
 
     /// `heard` says how long ago the peer has acknowledged anything, if it owes an answer. On a busy connection, it nearly
@@ -44,6 +50,28 @@ impl Answers {
         }
         let text = format!("the peer has acknowledged nothing for {} ms", silence.as_millis());
         Err(Error::new(ErrorKind::TimedOut, text))
+    }
+}
+
+/// Watches the peer of a TCP socket that the application has [taken](crate::Connection::take_socket).
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct SocketWatch(Answers, Option<Keepalive>);
+
+impl SocketWatch {
+    /// Turns the kernel's keepalive on or off.
+    pub fn new(socket: BorrowedFd<'_>, keepalive: Option<Keepalive>) -> io::Result<Self> {
+        let (socket, keepalive) = (SockRef::from(&socket), keepalive.filter(|keepalive| !keepalive.interval.is_zero()));
+        match &keepalive {
+            Some(keepalive) => tcp::set_keepalive(&socket, keepalive)?,
+            None => socket.set_keepalive(false)?,
+        }
+        Ok(Self(Answers::new(keepalive, Instant::now()), keepalive))
+    }
+
+    /// Fails if the peer has not acknowledged data for too long. Call it at least once in each interval.
+    pub fn check(&mut self, socket: BorrowedFd<'_>, now: Instant) -> Result<()> {
+        self.0.check(&socket, self.1, now)
     }
 }
 
@@ -72,7 +100,7 @@ mod tests {
         let every = |interval| Some(Keepalive { interval, ..Keepalive::default() });
         assert_eq!(Answers::new(None, now).asks_at, None);
         assert_eq!(Answers::new(every(Duration::ZERO), now).asks_at, None);
-        let (_peer, stream) = Stream::pair().expect("a pair");
+        let (_peer, stream) = tcp::Stream::pair().expect("a pair");
         let (second, keepalive) = (Duration::from_secs(1), every(Duration::from_secs(1)));
         let mut answers = Answers::new(keepalive, now);
         for later in [1, 2] {

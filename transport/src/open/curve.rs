@@ -115,6 +115,7 @@ fn opened(core: &ConnCore, io: &mut Io, ep: EndpointId, peer: Option<SocketAddr>
         fallback_reason: None,
         faster_possible: false,
         peer,
+        process: None,
         local: None,
         // The peer does not announce its limits. This protocol does not separate head and body.
         max_message,

@@ -147,6 +147,7 @@ impl Opening {
             fallback_reason: None,
             faster_possible: false,
             peer,
+            process: None,
             local: here,
             max_message: terms.max_message,
             max_head: terms.max_head,

@@ -12,7 +12,7 @@ use crate::{
     open::{Opening, terms::Terms},
     shared::{
         dispatcher,
-        info::{ConnectionInfo, Transport},
+        info::{ConnectionInfo, PeerProcess, Transport},
     },
     tcp::Stream,
 };
@@ -48,6 +48,7 @@ impl Opening {
             fallback_reason,
             faster_possible: self.faster_possible,
             peer,
+            process: PeerProcess::at(stream),
             local,
             max_message: terms.map_or(core.config.max_message, |t| t.max_message),
             max_head: terms.map_or(core.config.max_head, |t| t.max_head),

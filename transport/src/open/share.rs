@@ -19,7 +19,7 @@ use crate::{
         terms::{Terms, granted},
     },
     shared::{
-        info::{ConnectionInfo, Transport},
+        info::{ConnectionInfo, PeerProcess, Transport},
         send::Numbering,
     },
     shm,
@@ -78,6 +78,7 @@ impl Opening {
         };
         let terms = sharing.terms;
         let Some(ours) = sharing.ours.take() else { return Ok(Step::Wait) };
+        let process = ours.peer().ok().map(PeerProcess::of);
         let (writer, reader) = ours.finish(answer)?;
         let bell = reader.bell().map(|rung| (rung, io.sources.insert(Source::Bell(core.key))));
         if let Some((rung, source)) = &bell {
@@ -103,6 +104,7 @@ impl Opening {
             fallback_reason: None,
             faster_possible: false,
             peer,
+            process,
             local,
             max_message: terms.max_message,
             max_head: terms.max_head,

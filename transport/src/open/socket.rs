@@ -80,7 +80,8 @@ impl Opening {
                 (Address::Unix(path) | Address::Shm(path), _) => {
                     tcp::dial_unix(path, &options).map(|stream| (stream, None))
                 }
-                (_, Some(address)) => tcp::dial_tcp(address, &options).map(|stream| (stream, Some(address))),
+                (_, Some(address)) => tcp::dial_tcp(address, &options, core.config.sockets.as_deref())
+                    .map(|stream| (stream, Some(address))),
                 (_, None) => Err(Error::new(ErrorKind::Unreachable, "the name has no further address")),
             };
             match stream.and_then(|(stream, address)| self.watch(core, io, stream, address)) {

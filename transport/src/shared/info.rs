@@ -1,8 +1,8 @@
 //! Facts about a connection that the application can ask for.
 
-use std::{fmt, net::SocketAddr};
+use std::{fmt, net::SocketAddr, os::fd::AsFd};
 
-use crate::FallbackReason;
+use crate::{FallbackReason, shm};
 
 /// The transport that a connection uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -76,6 +76,8 @@ pub struct ConnectionInfo {
     pub faster_possible: bool,
     /// The peer's socket address, if it has one.
     pub peer: Option<SocketAddr>,
+    /// The peer's process, over shared memory and Unix sockets.
+    pub process: Option<PeerProcess>,
     /// This side's socket address, if it has one.
     pub local: Option<SocketAddr>,
     /// Largest frame that the peer accepts, bytes.
@@ -84,4 +86,36 @@ pub struct ConnectionInfo {
     pub max_head: u32,
     /// Name of the foreign protocol, if the connection does not use ucrpc's own frame format.
     pub framing: Option<&'static str>,
+}
+
+impl ConnectionInfo {
+    /// Names the peer for a log or a page: by its address, or else by its process.
+    pub fn remote(&self) -> String {
+        match (self.peer, self.process.and_then(|process| process.pid)) {
+            (Some(address), _) => address.to_string(),
+            (None, Some(pid)) => format!("process {pid}"),
+            (None, None) => "this host".to_owned(),
+        }
+    }
+}
+
+/// A process on this host, as the kernel saw it when it connected or began to listen.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PeerProcess {
+    /// Its id. `None` if this process cannot see it, as in another container.
+    pub pid: Option<u32>,
+    /// Its effective user.
+    pub uid: u32,
+}
+
+impl PeerProcess {
+    /// The process at the other end of a socket. `None` unless it is a Unix socket.
+    pub(crate) fn at(socket: &impl AsFd) -> Option<Self> {
+        shm::Peer::at(socket.as_fd()).ok().filter(|peer| peer.uid != u32::MAX).map(Self::of)
+    }
+
+    pub(crate) fn of(peer: shm::Peer) -> Self {
+        Self { pid: u32::try_from(peer.pid).ok().filter(|pid| *pid > 0), uid: peer.uid }
+    }
 }

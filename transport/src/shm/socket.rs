@@ -39,6 +39,22 @@ pub struct Peer {
 }
 
 impl Peer {
+    /// Who is at the other end of a Unix socket.
+    pub(crate) fn at(socket: BorrowedFd<'_>) -> io::Result<Self> {
+        let mut credentials = libc::ucred { pid: 0, uid: 0, gid: 0 };
+        let mut len = size_of::<libc::ucred>() as libc::socklen_t;
+        // Not rustix's: its type has no place for the pid 0 of a process that we can't see.
+        // SAFETY: the kernel writes at most `len` bytes to where there are as many.
+        let result = unsafe {
+            let value = (&raw mut credentials).cast();
+            libc::getsockopt(socket.as_raw_fd(), libc::SOL_SOCKET, libc::SO_PEERCRED, value, &mut len)
+        };
+        if result != 0 {
+            return Err(io::Error::last_os_error());
+        }
+        Ok(Self { pid: credentials.pid, uid: credentials.uid })
+    }
+
     /// Whether it runs as our user, and could therefore read and write our memory anyway.
     #[must_use]
     pub fn is_same_user(&self) -> bool {
@@ -110,18 +126,7 @@ impl Socket {
 
     /// Who is at the other end.
     pub(super) fn peer(&self) -> io::Result<Peer> {
-        let mut credentials = libc::ucred { pid: 0, uid: 0, gid: 0 };
-        let mut len = size_of::<libc::ucred>() as libc::socklen_t;
-        // Not rustix's: its type has no place for the pid 0 of a process that we can't see.
-        // SAFETY: the kernel writes at most `len` bytes to where there are as many.
-        let result = unsafe {
-            let value = (&raw mut credentials).cast();
-            libc::getsockopt(self.0.as_raw_fd(), libc::SOL_SOCKET, libc::SO_PEERCRED, value, &mut len)
-        };
-        if result != 0 {
-            return Err(io::Error::last_os_error());
-        }
-        Ok(Peer { pid: credentials.pid, uid: credentials.uid })
+        Peer::at(self.0.as_fd())
     }
 
     /// Sends a note with descriptors; false if the socket has no room for it now.

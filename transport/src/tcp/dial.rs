@@ -7,7 +7,10 @@ use rustix::io::Errno;
 use socket2::{Domain, Protocol, SockAddr, SockRef, Socket, Type};
 
 use super::{SocketOptions, Stream};
-use crate::error::{Error, ErrorKind, Result};
+use crate::{
+    config::MakeSocket,
+    error::{Error, ErrorKind, Result},
+};
 
 /// The state of a connect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,9 +25,16 @@ pub(crate) enum Progress {
 ///
 /// # Errors
 /// Errors that the kernel reports at once: no route, no descriptors, or a refusal on loopback.
-pub(crate) fn dial_tcp(address: SocketAddr, options: &SocketOptions) -> Result<Stream> {
+pub(crate) fn dial_tcp(address: SocketAddr, options: &SocketOptions, make: Option<&MakeSocket>) -> Result<Stream> {
     let start = || {
-        let socket = Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), Some(Protocol::TCP))?;
+        let socket = match make {
+            Some(make) => {
+                let socket = Socket::from(make(address)?);
+                socket.set_nonblocking(true)?;
+                socket
+            }
+            None => Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), Some(Protocol::TCP))?,
+        };
         let options_of = SockRef::from(&socket);
         options.set_buffers(&options_of)?;
         options.set_tcp(&options_of)?;
@@ -48,11 +58,15 @@ pub(crate) fn dial_unix(path: &Path, options: &SocketOptions) -> Result<Stream> 
     };
     dial().map_err(|e: io::Error| {
         if e.kind() == io::ErrorKind::WouldBlock {
-            return Error::new(ErrorKind::Refused, format!("the accept queue of {} is full", path.display()))
-                .with_os(&e);
+            return Error::new(ErrorKind::Refused, format!("the accept queue of {} is full", shown(path))).with_os(&e);
         }
-        Error::from_io(&format!("connecting to {}", path.display()), &e)
+        Error::from_io(&format!("connecting to {}", shown(path)), &e)
     })
+}
+
+/// The path of a Unix socket for a text. A name in the abstract namespace begins with a NUL byte, for which `ss` prints `@`.
+pub(super) fn shown(path: &Path) -> String {
+    path.to_string_lossy().replace('\0', "@")
 }
 
 /// Starts a connect. One that a signal interrupts continues in the background, like any that is in progress.

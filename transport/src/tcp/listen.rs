@@ -4,22 +4,21 @@ use std::{
     cell::Cell,
     fmt, fs, io,
     net::SocketAddr,
-    os::fd::{AsRawFd, RawFd},
+    os::fd::{AsRawFd, OwnedFd, RawFd},
     os::unix::fs::{FileTypeExt, MetadataExt},
     path::{Path, PathBuf},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
 };
 
-use mio::{
-    Interest, Registry, Token, event,
-    net::{TcpListener, UnixListener, UnixStream},
-};
+use mio::net::{TcpStream, UnixListener, UnixStream};
 use rustix::{
-    io::Errno,
+    io::{DupFlags, Errno, dup3},
+    net::{SocketFlags, accept_with},
     process::{Uid, geteuid},
 };
 use socket2::{Domain, Protocol, SockAddr, SockRef, Socket, Type};
 
-use super::{SocketOptions, Stream, retry};
+use super::{SocketOptions, Stream, dial::shown, retry};
 use crate::error::{Error, ErrorKind, Result};
 
 /// Errors from accept(2) that concern only the first client in the queue. The next client may be fine.
@@ -58,9 +57,30 @@ pub(crate) struct Listener {
 
 #[derive(Debug)]
 enum ListenSocket {
-    Tcp(TcpListener),
+    Tcp(Arc<Port>),
     /// The file is removed when the listener is dropped.
     Unix(UnixListener, #[allow(dead_code, reason = "its destructor removes the file")] SocketFile, Host),
+}
+
+/// A listening TCP socket that another thread may close.
+#[derive(Debug)]
+pub(crate) struct Port(Mutex<OwnedFd>);
+
+impl Port {
+    fn new(socket: impl Into<OwnedFd>) -> Arc<Self> {
+        Arc::new(Self(Mutex::new(socket.into())))
+    }
+
+    pub(crate) fn socket(&self) -> MutexGuard<'_, OwnedFd> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Closes the socket now. The dispatcher still knows its number, so a socket that accepts nothing takes that number.
+    /// `shutdown` would also stop the other processes that have this socket.
+    pub(crate) fn close(&self) -> io::Result<()> {
+        let unused = Socket::new(Domain::UNIX, Type::STREAM, None)?;
+        Ok(dup3(unused, &mut self.socket(), DupFlags::CLOEXEC)?)
+    }
 }
 
 /// Whom clients see on a Unix socket: the user who called `listen`.
@@ -98,7 +118,7 @@ impl Listener {
             options.set_buffers(&SockRef::from(&socket))?;
             socket.bind(&address.into())?;
             socket.listen(backlog.min(i32::MAX as u32) as i32)?;
-            Ok(TcpListener::from_std(socket.into()))
+            Ok(Port::new(socket))
         };
         let socket = bind().map_err(|e| cannot_listen(&address, &e))?;
         Ok(Self { socket: ListenSocket::Tcp(socket), options })
@@ -110,7 +130,7 @@ impl Listener {
     /// [`ErrorKind::System`] if it can't be put into non-blocking mode.
     pub(crate) fn adopt(socket: std::net::TcpListener, options: SocketOptions) -> Result<Self> {
         socket.set_nonblocking(true).map_err(|e| Error::from_io("preparing the listener", &e))?;
-        Ok(Self { socket: ListenSocket::Tcp(TcpListener::from_std(socket)), options })
+        Ok(Self { socket: ListenSocket::Tcp(Port::new(socket)), options })
     }
 
     /// Listens on a Unix socket. Replaces the file of a listener that no longer exists, but not that of a living one,
@@ -123,7 +143,7 @@ impl Listener {
         if path.as_os_str().is_empty() {
             return Err(Error::new(ErrorKind::Invalid, "the path of a unix socket is empty"));
         }
-        let failed = |e: io::Error| cannot_listen(&path.display(), &e);
+        let failed = |e: io::Error| cannot_listen(&shown(path), &e);
         let socket = Socket::new(Domain::UNIX, Type::STREAM.nonblocking(), None).map_err(failed)?;
         options.set_buffers(&SockRef::from(&socket)).map_err(failed)?;
         let address = SockAddr::unix(path).map_err(failed)?;
@@ -143,8 +163,16 @@ impl Listener {
     /// The TCP address of the listener. If port 0 was requested, it contains the port that the kernel chose.
     pub(crate) fn local_addr(&self) -> Option<SocketAddr> {
         match &self.socket {
-            ListenSocket::Tcp(s) => s.local_addr().ok(),
+            ListenSocket::Tcp(port) => SockRef::from(&*port.socket()).local_addr().ok()?.as_socket(),
             ListenSocket::Unix(..) => None,
+        }
+    }
+
+    /// The TCP socket, for as long as this listener exists.
+    pub(crate) fn port(&self) -> Weak<Port> {
+        match &self.socket {
+            ListenSocket::Tcp(port) => Arc::downgrade(port),
+            ListenSocket::Unix(..) => Weak::new(),
         }
     }
 
@@ -173,7 +201,10 @@ impl Listener {
 
     fn accept_one(&self) -> io::Result<Stream> {
         match &self.socket {
-            ListenSocket::Tcp(s) => s.accept().map(|(stream, _)| Stream::Tcp(stream)),
+            ListenSocket::Tcp(port) => {
+                let socket = accept_with(&*port.socket(), SocketFlags::NONBLOCK | SocketFlags::CLOEXEC)?;
+                Ok(Stream::Tcp(TcpStream::from_std(socket.into())))
+            }
             ListenSocket::Unix(s, ..) => s.accept().map(|(stream, _)| Stream::Unix(stream)),
         }
     }
@@ -190,33 +221,10 @@ impl Listener {
     }
 }
 
-impl event::Source for Listener {
-    fn register(&mut self, registry: &Registry, token: Token, interests: Interest) -> io::Result<()> {
-        match &mut self.socket {
-            ListenSocket::Tcp(s) => s.register(registry, token, interests),
-            ListenSocket::Unix(s, ..) => s.register(registry, token, interests),
-        }
-    }
-
-    fn reregister(&mut self, registry: &Registry, token: Token, interests: Interest) -> io::Result<()> {
-        match &mut self.socket {
-            ListenSocket::Tcp(s) => s.reregister(registry, token, interests),
-            ListenSocket::Unix(s, ..) => s.reregister(registry, token, interests),
-        }
-    }
-
-    fn deregister(&mut self, registry: &Registry) -> io::Result<()> {
-        match &mut self.socket {
-            ListenSocket::Tcp(s) => s.deregister(registry),
-            ListenSocket::Unix(s, ..) => s.deregister(registry),
-        }
-    }
-}
-
 impl AsRawFd for Listener {
     fn as_raw_fd(&self) -> RawFd {
         match &self.socket {
-            ListenSocket::Tcp(s) => s.as_raw_fd(),
+            ListenSocket::Tcp(port) => port.socket().as_raw_fd(),
             ListenSocket::Unix(s, ..) => s.as_raw_fd(),
         }
     }
@@ -256,7 +264,7 @@ fn inode(path: &Path) -> Option<(u64, u64)> {
 
 /// Removes the socket file at `path` if nobody listens on it.
 fn remove_stale(path: &Path) -> Result<()> {
-    let in_use = |why: &str| Error::new(ErrorKind::Invalid, format!("can't listen on {}: {why}", path.display()));
+    let in_use = |why: &str| Error::new(ErrorKind::Invalid, format!("can't listen on {}: {why}", shown(path)));
     let before = inode(path).ok_or_else(|| in_use("it is not a socket, or an abstract name in use"))?;
     // The connect is non-blocking, so a listener with a full queue (EAGAIN) counts as alive, too.
     match retry(|| UnixStream::connect(path)) {

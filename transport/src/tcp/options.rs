@@ -60,7 +60,7 @@ impl SocketOptions {
 ///
 /// Linux counts in whole seconds, so shorter intervals become one second. `TCP_USER_TIMEOUT` stays unset: it would replace the
 /// number of probes, and end a connection whose peer is alive and slow to read.
-fn set_keepalive(socket: &SockRef<'_>, keepalive: &Keepalive) -> io::Result<()> {
+pub(crate) fn set_keepalive(socket: &SockRef<'_>, keepalive: &Keepalive) -> io::Result<()> {
     let interval = Duration::from_secs(keepalive.interval.clamp(Duration::from_secs(1), MAX_PROBE_INTERVAL).as_secs());
     // The last probe is given up one interval after it was sent, and the first one sent one interval after the last sign of life.
     let intervals = keepalive.deadline.as_millis().div_ceil(interval.as_millis());

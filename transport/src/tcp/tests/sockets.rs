@@ -51,7 +51,7 @@ fn finish(stream: &mut Stream) -> Result<Progress, Error> {
 }
 
 fn connect_and_talk(listener: &Listener, address: SocketAddr, options: &SocketOptions) -> (Stream, Stream) {
-    let mut client = dial_tcp(address, options).unwrap();
+    let mut client = dial_tcp(address, options, None).unwrap();
     assert_eq!(finish(&mut client), Ok(Progress::Connected));
     let server = accept_all(listener).pop().unwrap();
     assert_eq!(client.write(b"hello").unwrap(), 5);
@@ -96,7 +96,7 @@ fn tcp_listens_on_ipv6_with_or_without_ipv4() {
 }
 
 fn refusal(address: SocketAddr) -> Error {
-    match dial_tcp(address, &SocketOptions::default()) {
+    match dial_tcp(address, &SocketOptions::default(), None) {
         Ok(mut stream) => finish(&mut stream).unwrap_err(),
         Err(error) => error,
     }
