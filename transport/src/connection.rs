@@ -27,7 +27,7 @@ use crate::{
     queue::PushError,
     shared::{
         command,
-        connection::{AppHalf, CloseWish, Handle, Outgoing, Phase, Shared, too_large},
+        connection::{AppHalf, Handle, Outgoing, Phase, Shared, too_large},
         info::{ConnectionInfo, Stall, Transport},
         pieces::Pieces,
         sent::{Sent, completion},
@@ -286,7 +286,7 @@ impl Sender {
     /// # Cancel safety
     /// After its first poll, the close continues without the future.
     pub async fn close(&self) -> Result<()> {
-        self.shared().want_close(CloseWish::Graceful);
+        self.shared().want_close(Phase::Closing);
         let end = self.closed().await;
         if end.kind().is_orderly() { Ok(()) } else { Err(end) }
     }
@@ -294,7 +294,7 @@ impl Sender {
     /// Ends the connection at once. Frames that have not arrived are lost, and each pending operation ends with an
     /// error.
     pub fn abort(&self) {
-        self.shared().want_close(CloseWish::Abort);
+        self.shared().want_close(Phase::Aborted);
     }
 
     /// What the connection runs over, why it is not faster, and its addresses. `None` until it is open.

@@ -13,12 +13,14 @@
 //! | [`hello`] | the negotiation messages |
 //! | [`auth`] | the proof of a common cluster key |
 //! | [`negotiate`] | which transport two sides take, and why not the other |
+//! | `connection` | the state of one connection: the four rules below, together |
 //! | [`credit`] | how much may be in flight |
 //! | [`order`] | delivery in send order when frames complete out of order |
 //! | [`liveness`] | whether the peer still answers |
 //! | [`lifecycle`] | closing without losing what was sent |
 
 pub mod auth;
+pub(crate) mod connection;
 pub mod control;
 pub mod credit;
 pub mod curve;

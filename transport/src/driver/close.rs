@@ -1,9 +1,6 @@
 //! The life of an open connection: opening it to the application, its timers, closing and failing.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Instant};
 
 use crate::{
     Error, ErrorKind, Result,
@@ -20,33 +17,17 @@ use crate::{
         io::{Io, Source, Timer},
     },
     open::{Opened, terms::granted},
-    proto::{
-        credit::RecvCredit,
-        header::Kind,
-        lifecycle::{self, Action},
-        liveness::LivenessAction,
-    },
-    shared::connection::{CloseWish, Phase, Shared},
+    proto::connection::{Action, Agreed},
+    shared::connection::{Phase, Shared},
 };
-
-/// After both goodbyes, the side that answered last keeps the connection for this long, so that its answer arrives. It
-/// stops waiting when the other side closes the socket.
-const LAST_WORD: Duration = Duration::from_secs(1);
 
 impl Conn {
     /// Installs the link and opens the connection to the application.
     pub(crate) fn open(&mut self, io: &mut Io, opened: Opened) {
         let Opened { link, info, native, peer, peer_interval } = opened;
         let core = &mut self.core;
-        core.session.peer = peer;
-        core.session.peer_interval = peer_interval;
-        core.session.said = io.now;
-        core.session.recv = native.then(|| RecvCredit::new(granted(&core.config)));
-        if !link.has_goodbye() {
-            // The peer would not answer our PINGs, either.
-            core.session.liveness = None;
-        }
-        core.heard(io.now);
+        let (peer, granted) = ((peer.index, peer.generation), native.then(|| granted(&core.config)));
+        core.proto.open(Agreed { peer, granted, peer_interval, has_goodbye: link.has_goodbye() }, io.now);
         self.state = State::Open(link);
         let _ = core.shared.info.set(info);
         core.shared.advance(Phase::Open);
@@ -59,46 +40,33 @@ impl Conn {
         core.make_ready(io);
     }
 
-    /// Handles close requests and the closing protocol, until there is nothing to do. Returns `Some` if the connection
-    /// has ended.
-    fn follow_protocol(&mut self, io: &mut Io) -> Result<Option<Result<()>>> {
+    /// Passes close requests to the protocol, and does what that says. Returns the end that the protocol has come to.
+    fn follow_protocol(&mut self, io: &mut Io) -> Result<Option<Error>> {
         let core = &mut self.core;
-        let wish = core.shared.wish();
-        if wish == CloseWish::Abort {
+        let phase = core.shared.phase();
+        if phase == Phase::Aborted {
             return Err(Error::new(ErrorKind::Closed, "the connection was aborted"));
         }
         let Some(link) = self.state.link_mut() else {
-            if wish == CloseWish::Graceful && core.queue.is_empty() {
+            if phase == Phase::Closing && core.queue.is_empty() {
                 return Err(Error::new(ErrorKind::Closed, "closed before it was open"));
             }
             return Ok(None);
         };
-        if wish == CloseWish::Graceful && core.session.life.is_open() {
-            // Do this before counting frames for the goodbye. The close request is visible before the phase that
-            // belongs to it.
-            core.shared.advance(Phase::Closing);
+        if phase == Phase::Closing && core.proto.is_open() {
+            // Do this before counting frames for the goodbye. The handle that asks may not have done it yet.
             core.queue.close();
             let linger = core.shared.linger.get().copied().unwrap_or(core.config.linger);
-            core.session.life.close(Instant::now(), linger); // `io.now` may be old.
+            core.proto.close(Instant::now(), linger); // `io.now` may be old.
         }
-        if core.session.life.is_completing() {
-            let received = core.session.received();
-            core.session.life.on_received(received);
+        if core.proto.is_draining() && link.is_idle(core) {
+            core.proto.on_all_sent(link.sent());
         }
-        if matches!(core.session.life.state(), lifecycle::State::Draining { .. }) && link.is_idle(core) {
-            if link.has_goodbye() {
-                core.session.life.on_all_sent(link.sent());
-            } else {
-                core.session.life.on_error(Error::new(ErrorKind::Closed, "the connection was closed"));
+        while let Some(action) = core.proto.poll(io.now) {
+            match action {
+                Action::Send(header, payload) => link.control(core, io, header, &payload)?,
+                Action::End(error) => return Ok(Some(error)),
             }
-        }
-        while let Some(action) = core.session.life.poll() {
-            let header = match action {
-                Action::SendGoodbye(count) => core.control_header(Kind::Goodbye, count),
-                Action::SendGoodbyeAck => core.control_header(Kind::GoodbyeAck, 0),
-                Action::Finished(result) => return Ok(Some(result)),
-            };
-            link.control(core, io, header, &[])?;
         }
         Ok(None)
     }
@@ -107,22 +75,13 @@ impl Conn {
     fn on_time(&mut self, io: &mut Io) -> Result<()> {
         let State::Open(link) = &mut self.state else { return Ok(()) };
         let core = &mut self.core;
+        if core.proto.leaves_at().is_some() {
+            return Ok(());
+        }
         core.make_ready(io);
         core.watch(&mut **link);
-        core.session.life.on_timeout(io.now);
         link.on_time(core, io)?;
-        if link.is_paused() {
-            core.heard(io.now);
-            core.reassure(io);
-        }
-        match core.session.liveness.as_mut().and_then(|l| l.poll(io.now)) {
-            Some(LivenessAction::Ping(id)) => link.ping(core, io, id),
-            Some(LivenessAction::Dead(silence)) => Err(Error::new(
-                ErrorKind::TimedOut,
-                format!("no sign of life from the peer for {} ms", silence.as_millis()),
-            )),
-            None => Ok(()),
-        }
+        core.proto.on_time(io.now, link.is_paused())?.map_or(Ok(()), |id| link.ping(core, io, id))
     }
 }
 
@@ -131,17 +90,16 @@ impl Core {
     /// that went. No other function decides whether a connection stays.
     pub(crate) fn settle(&mut self, key: Key, result: Result<()>) {
         let Some(conn) = self.conns.get_mut(key) else { return };
-        if let State::Leaving(link, until) = &mut conn.state {
-            let aborted = conn.core.shared.wish() == CloseWish::Abort;
-            if result.is_err() || link.eof() || aborted || self.io.now >= *until {
+        if let (State::Open(link), Some(until)) = (&mut conn.state, conn.core.proto.leaves_at()) {
+            let aborted = conn.core.shared.phase() == Phase::Aborted;
+            if result.is_err() || link.eof() || aborted || self.io.now >= until {
                 return self.close_link(key);
             }
             link.last_word(&mut conn.core);
         } else {
             match result.and_then(|()| conn.follow_protocol(&mut self.io)) {
                 Err(error) => return self.end(key, error),
-                Ok(Some(Ok(()))) => return self.end(key, Error::new(ErrorKind::Closed, "the connection was closed")),
-                Ok(Some(Err(error))) => return self.leave(key, error),
+                Ok(Some(error)) => return self.leave(key, error),
                 Ok(None) => {}
             }
             if let Some(error) = conn.lost() {
@@ -159,15 +117,9 @@ impl Core {
     /// arrived.
     fn leave(&mut self, key: Key, error: Error) {
         let Some(conn) = self.conns.get_mut(key) else { return };
-        // Closing a socket with unread bytes resets it, and data that we sent may be lost. Without goodbyes, the end of
-        // the peer's stream is the only sign that it has received everything.
-        let waits = |link: &Link| !link.eof() && (error.kind() == ErrorKind::PeerClosed || !link.has_goodbye());
-        if !conn.state.link().is_some_and(waits) {
+        if conn.core.proto.leaves_at().is_none() || conn.state.link().is_some_and(|link| link.eof()) {
             return self.end(key, error);
         }
-        // Our data may still be in the system's buffers. The peer ends the wait when it has read everything.
-        let until = self.io.after(LAST_WORD.max(conn.core.config.linger));
-        let Some(conn) = self.conns.change(key, |conn| conn.leave(until)) else { return };
         conn.core.finish(error);
         // From here on, incoming data is read and dropped, so that the peer can finish.
         conn.core.deliver.close();
@@ -186,10 +138,8 @@ impl Core {
                 }
             }
             let Some(conn) = self.conns.get_mut(key) else { return };
-            match conn.follow_protocol(&mut self.io) {
-                Ok(Some(Ok(()))) => return self.end(key, Error::new(ErrorKind::Closed, "the connection was closed")),
-                Ok(Some(Err(last))) => return self.end(key, last),
-                Ok(None) | Err(_) => {}
+            if let Ok(Some(last)) = conn.follow_protocol(&mut self.io) {
+                return self.end(key, last);
             }
         }
         self.end(key, error);
@@ -198,7 +148,7 @@ impl Core {
     /// Ends a connection for good. Everyone who waits on it gets the same error, and all its resources are released.
     pub(crate) fn end(&mut self, key: Key, error: Error) {
         let Some(conn) = self.conns.get_mut(key) else { return };
-        if !matches!(conn.state, State::Leaving(..)) {
+        if conn.core.shared.end().is_none() || conn.core.proto.leaves_at().is_none() {
             let (counters, opening) = (&self.io.shared.counters, conn.state.is_opening());
             // The client of a server that shares memory leaves the TCP connection when it has passed the door.
             counters.handshakes_failed.add(u64::from(opening && error.kind() != ErrorKind::PeerClosed));
@@ -220,7 +170,7 @@ impl Core {
             State::Opening(opening) => {
                 opening.close(&mut self.io);
             }
-            State::Open(link) | State::Leaving(link, _) => link.close(&mut conn.core, &mut self.io),
+            State::Open(link) => link.close(&mut conn.core, &mut self.io),
         }
         if let Some(timer) = conn.core.timer.take() {
             self.io.timers.cancel(timer);
@@ -286,7 +236,7 @@ impl Core {
                     self.io.poller.remove(&pipe);
                     self.io.sources.remove(source);
                 }
-                conn.core.shared.close_by_pipe();
+                conn.core.shared.want_close(Phase::Closing);
                 conn.core.make_ready(&mut self.io);
             }
             Ok(PipeState::Misused) => {
@@ -308,7 +258,7 @@ impl Core {
 
     fn add_pipe(&mut self, key: Key, mut pipe: ReadyPipe) {
         // If the connection has ended, dropping the inner end of the pipe signals the error.
-        let Some(conn) = self.conns.get_mut(key).filter(|c| !matches!(c.state, State::Leaving(..))) else { return };
+        let Some(conn) = self.conns.get_mut(key).filter(|c| c.core.proto.leaves_at().is_none()) else { return };
         let source = self.io.sources.insert(Source::Pipe(key));
         if let Err(error) = self.io.poller.add_readable(&pipe, source) {
             log!(warn, %error, "watching a readiness pipe");

@@ -3,20 +3,17 @@
 use std::time::Instant;
 
 use crate::{
-    Error, ErrorKind,
+    Error,
     link::{Backend, Link, core::ConnCore},
     open::Opening,
-    shared::connection::CloseWish,
+    shared::connection::Phase,
     ucx::{EndpointId, WorkerId},
 };
 
-/// How far a connection has come. After its end, it is no longer in the dispatcher's table.
+/// What handles a connection's events: its handshake, and then its wire.
 pub(crate) enum State {
     Opening(Box<Opening>),
     Open(Link),
-    /// The application knows that the connection has ended. The link stays until our last answer has arrived, at most
-    /// until the given time.
-    Leaving(Link, Instant),
 }
 
 impl State {
@@ -24,7 +21,7 @@ impl State {
     pub(crate) fn link(&self) -> Option<&Link> {
         match self {
             Self::Opening(_) => None,
-            Self::Open(link) | Self::Leaving(link, _) => Some(link),
+            Self::Open(link) => Some(link),
         }
     }
 
@@ -32,7 +29,7 @@ impl State {
     pub(crate) fn link_mut(&mut self) -> Option<&mut Link> {
         match self {
             Self::Opening(_) => None,
-            Self::Open(link) | Self::Leaving(link, _) => Some(link),
+            Self::Open(link) => Some(link),
         }
     }
 
@@ -53,20 +50,11 @@ pub(crate) struct Conn {
 }
 
 impl Conn {
-    /// The connection after the application has been told of its end.
-    pub(crate) fn leave(self, until: Instant) -> Self {
-        let state = match self.state {
-            State::Open(link) | State::Leaving(link, _) => State::Leaving(link, until),
-            opening @ State::Opening(_) => opening,
-        };
-        Self { state, ..self }
-    }
-
     /// The UCX worker that the connection uses, or whose address its peer knows.
     pub(crate) fn worker(&self) -> Option<WorkerId> {
         match &self.state {
             State::Opening(opening) => opening.endpoint().map(EndpointId::worker).or(opening.engine),
-            State::Open(link) | State::Leaving(link, _) => link.endpoint().map(EndpointId::worker),
+            State::Open(link) => link.endpoint().map(EndpointId::worker),
         }
     }
 
@@ -86,20 +74,17 @@ impl Conn {
     /// The error of an open connection whose peer has closed the socket: a crash, unless both sides have said goodbye.
     pub(crate) fn lost(&self) -> Option<Error> {
         let link = self.state.link().filter(|link| link.eof())?;
-        if self.core.session.life.is_mutual() {
-            return Some(Error::new(ErrorKind::Closed, "both sides closed the connection"));
-        }
-        Some(link.lost(&self.core))
+        Some(self.core.proto.mutual_end().unwrap_or_else(|| link.lost(&self.core)))
     }
 
     /// Whether a socket has brought whole frames and nothing else, which is the usual case. Then there is nothing to settle.
     #[inline]
     pub(crate) fn is_steady(&self) -> bool {
         let State::Open(Link::Tcp(link)) = &self.state else { return false };
-        let ConnCore { shared, session, .. } = &self.core;
+        let ConnCore { shared, proto, .. } = &self.core;
         !(link.eof || link.unfinished.is_watched() || link.is_paused())
-            && session.life.is_open()
-            && shared.wish() == CloseWish::None
+            && proto.is_open()
+            && shared.phase() == Phase::Open
             && !self.core.needs_look()
     }
 
@@ -107,12 +92,14 @@ impl Conn {
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         match &self.state {
             State::Opening(opening) => Some(opening.next_deadline()),
-            State::Open(link) => {
-                let session = &self.core.session;
-                let reassure = session.peer_interval.filter(|_| link.is_paused()).map(|every| session.said + every);
-                [self.core.next_deadline(), reassure, link.next_deadline(&self.core)].into_iter().flatten().min()
-            }
-            State::Leaving(_, until) => Some(*until),
+            State::Open(link) => self.core.proto.leaves_at().or_else(|| {
+                let times = [
+                    self.core.proto.next_deadline(link.is_paused()),
+                    self.core.look_at,
+                    link.next_deadline(&self.core),
+                ];
+                times.into_iter().flatten().min()
+            }),
         }
     }
 }

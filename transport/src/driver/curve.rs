@@ -159,7 +159,7 @@ impl Core {
 
     fn on_cm_message_for(&mut self, key: Key, header: &[u8], data: Bytes) {
         let Some(conn) = self.conns.get_mut(key) else { return self.stale("no such connection") };
-        conn.core.heard(self.io.now);
+        conn.core.heard(&mut self.io);
         let result = match conn.state.link_mut() {
             None => {
                 return self.opening_step(key, |opening, core, io| opening.on_cm_message(core, io, header, &data));
@@ -178,7 +178,7 @@ impl Core {
 
     fn on_cm_announced_for(&mut self, key: Key, header: &[u8], rndv: Rendezvous) {
         let Some(conn) = self.conns.get_mut(key) else { return self.stale("no such connection") };
-        conn.core.heard(self.io.now);
+        conn.core.heard(&mut self.io);
         let result = match conn.state.link_mut() {
             Some(Link::Cm(link)) => link.on_announced(&mut conn.core, &mut self.io, header, rndv),
             _ => Err(Error::new(ErrorKind::Protocol, "a rendezvous in the handshake")),

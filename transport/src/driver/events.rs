@@ -83,8 +83,7 @@ impl Core {
         data: bytes::Bytes,
     ) {
         let Some(conn) = self.conns.get_mut(key) else { return self.stale("no such connection") };
-        conn.core.heard(self.io.now);
-        conn.core.reassure(&mut self.io);
+        conn.core.heard(&mut self.io);
         let link = match conn.state.link_mut() {
             Some(Link::Ucx(link)) => {
                 if self.io.in_doubt && link.over_memory {
@@ -113,9 +112,9 @@ impl Core {
             Kind::Head => link.on_head_message(core, io, header.seq, data),
             // A repeated proof is harmless. The peer opened when it received ours.
             Kind::Prove | Kind::Proved => Ok(()),
-            _ => receive::control(core, io, &mut **link, &header, &data),
+            _ => receive::control(core, io, &mut **link, (header.kind, header.seq), &data),
         });
-        if result.is_err() || header.kind != Kind::Data || !core.session.life.is_open() {
+        if result.is_err() || header.kind != Kind::Data || !core.proto.is_open() {
             self.settle(key, result);
         }
     }
@@ -167,7 +166,7 @@ impl Core {
         if self.io.in_doubt && link.over_memory {
             self.io.heard_over_memory(link.ep);
         }
-        conn.core.heard(self.io.now);
+        conn.core.heard(&mut self.io);
         let (core, io) = (&mut conn.core, &mut self.io);
         let given = header.credit.map_or(Ok(()), |credit| {
             core.make_ready(io);
@@ -280,7 +279,7 @@ impl Core {
             _ => return,
         }
         // This frees a slot for another send, or it was the last send that a close was waiting for.
-        let more = !conn.core.queue.is_empty() || link.waits_for_credit() || !conn.core.session.life.is_open();
+        let more = !conn.core.queue.is_empty() || link.waits_for_credit() || !conn.core.proto.is_open();
         if let Err(error) = result {
             let error = conn.end_by_ucx(error);
             return self.settle(connection, Err(error));

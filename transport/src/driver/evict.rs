@@ -134,7 +134,7 @@ impl Core {
             let core = &conn.core;
             let is_socket = matches!(conn.state, State::Opening(_) | State::Open(Link::Tcp(_) | Link::Shm(_)));
             let may_go = core.is_accepted && is_socket && now.saturating_duration_since(core.last_frame) >= PATIENCE;
-            (may_go && such(conn)).then_some((core.last_frame, key))
+            (may_go && core.proto.leaves_at().is_none() && such(conn)).then_some((core.last_frame, key))
         };
         let mut idle: Vec<_> = self.conns.keys().into_iter().filter_map(idle_since).collect();
         idle.sort_unstable_by_key(|(since, _)| *since);

@@ -10,11 +10,9 @@ use std::{
 };
 
 use crate::{
-    driver::{conn::State, core::Core, current::on_own_thread},
+    driver::{core::Core, current::on_own_thread},
     queue::at_exit,
-    shared::{
-        command::Command, connection::CloseWish, dispatcher, farewell::Stage, panics::guard, tasks::forget_current,
-    },
+    shared::{command::Command, connection::Phase, dispatcher, farewell::Stage, panics::guard, tasks::forget_current},
 };
 
 /// How long the peers of byte streams may take nothing before the rest is given up. A peer takes what fits into its window
@@ -74,7 +72,7 @@ impl Core {
         shared.farewell.reach(Stage::Sending);
         guard(&shared.counters, "the end of the byte streams", || {
             for conn in self.conns.values().filter(|conn| conn.core.shared.pieces.get().is_some()) {
-                conn.core.shared.want_close(CloseWish::Graceful);
+                conn.core.shared.want_close(Phase::Closing);
             }
             let (mut before, mut since) = (None, Instant::now());
             while let Some(left) = self.left_to_send() {
@@ -96,7 +94,7 @@ impl Core {
 
     /// How many byte streams are not closed yet, and how many bytes they have sent.
     fn left_to_send(&self) -> Option<(usize, u64)> {
-        let left = self.conns.values().filter(|conn| !matches!(conn.state, State::Leaving(..)));
+        let left = self.conns.values().filter(|conn| conn.core.proto.leaves_at().is_none());
         let left = left.map(|conn| &conn.core.shared).filter(|shared| shared.pieces.get().is_some());
         left.map(|shared| (1, shared.counters.bytes_sent.get())).reduce(|a, b| (a.0 + b.0, a.1 + b.1))
     }

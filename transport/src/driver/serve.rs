@@ -8,7 +8,6 @@ use crate::{
     },
     event::poller::Key,
     link::{Pumped, io::Io},
-    proto::header::Kind,
     shared::connection::{Outgoing, Shared},
 };
 
@@ -38,19 +37,12 @@ impl Core {
 
 impl Conn {
     fn serve(&mut self, io: &mut Io) -> Result<()> {
-        use crate::proto::credit::Urgency;
         let State::Open(link) = &mut self.state else { return Ok(()) };
         let core = &mut self.core;
-        // The receiver reports consumed frames only when they fill an eighth of the window. Another eighth may be held
-        // back here. Together that is a quarter, the most that the sender expects to be held back.
-        if let Some(credit) = core.credit_due(Urgency::Piggyback) {
-            let mut header = core.control_header(Kind::Credit, 0);
-            header.credit = Some(credit);
-            link.control(core, io, header, &[])?;
+        if core.proto.leaves_at().is_some() {
+            return Ok(());
         }
-        for (header, payload) in std::mem::take(&mut core.controls) {
-            link.control(core, io, header, &payload)?;
-        }
+        core.note_consumed();
         let pumped = link.pump(core, io)?;
         core.shared.wake_waiters();
         if pumped == Pumped::More {

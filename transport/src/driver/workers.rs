@@ -137,7 +137,7 @@ impl Core {
         for key in self.conns.keys() {
             let Some(conn) = self.conns.get_mut(key).filter(|conn| conn.receives_over_memory(id)) else { continue };
             let Some(link) = conn.state.link_mut() else { continue };
-            let header = conn.core.control_header(Kind::Ping, 0);
+            let header = conn.core.proto.header(Kind::Ping, 0);
             // Nobody waits for an answer with this number.
             let asked = link.control(&mut conn.core, &mut self.io, header, &control::encode_ping(0));
             self.settle(key, asked);

@@ -51,13 +51,6 @@ impl<T> Table<T> {
         Some(value)
     }
 
-    /// Replaces a value by what `change` makes of it. `change` must not panic.
-    pub(crate) fn change(&mut self, key: Key, change: impl FnOnce(T) -> T) -> Option<&mut T> {
-        let entry = self.entries.get_mut(key.index as usize).filter(|e| e.generation == key.generation)?;
-        entry.value = entry.value.take().map(change);
-        entry.value.as_mut()
-    }
-
     pub(crate) fn len(&self) -> usize {
         self.len
     }
@@ -89,8 +82,6 @@ mod tests {
         assert_eq!(first.index, second.index);
         assert!(table.get(first).is_none() && table.get_mut(first).is_none() && table.remove(first).is_none());
         assert_eq!((table.get(second), table.len(), table.keys()), (Some(&"b"), 1, vec![second]));
-        assert!(table.change(first, |_| "c").is_none());
-        assert_eq!(table.change(second, |_| "d"), Some(&mut "d"));
         assert_eq!(table.len(), 1);
     }
 }

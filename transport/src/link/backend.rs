@@ -9,7 +9,6 @@ use crate::{
     plan::{FetchReply, PendingId},
     proto::{
         control,
-        credit::Urgency,
         header::{Credit, FrameHeader, Kind},
     },
     shared::{
@@ -102,7 +101,7 @@ pub(crate) trait Backend {
     }
     /// Asks the peer for a sign of life.
     fn ping(&mut self, core: &mut ConnCore, io: &mut Io, id: u64) -> Result<()> {
-        let header = core.control_header(Kind::Ping, 0);
+        let header = core.proto.header(Kind::Ping, 0);
         self.control(core, io, header, &control::encode_ping(id))
     }
 }
@@ -135,7 +134,7 @@ impl Outlet for SendHalf {
 
     #[inline]
     fn put(&mut self, core: &mut ConnCore, _: &mut Io, out: Outgoing, _: u64) -> Result<()> {
-        self.push(out, core.credit_due(Urgency::Piggyback));
+        self.push(out, core.credit_due());
         Ok(())
     }
 }
@@ -166,7 +165,7 @@ pub(crate) fn send_first(
     outgoing: &mut Option<Outgoing>,
     len: u64,
 ) -> Result<()> {
-    if !outlet.has_room()? || outlet.numbering().is_stalled() || !outlet.numbering().take_credit(len) {
+    if !outlet.has_room()? || !outlet.numbering().take_credit(len) {
         return Ok(());
     }
     let Some(out) = outgoing.take() else { return Ok(()) };

@@ -130,8 +130,8 @@ impl CmLink {
 
     /// The error for a connection that UCX reports as broken, as precise as UCX allows.
     pub(crate) fn end_of(&self, core: &ConnCore, error: &Error) -> Error {
-        if core.session.life.is_mutual() {
-            return Error::new(ErrorKind::Closed, "both sides closed the connection");
+        if let Some(end) = core.proto.mutual_end() {
+            return end;
         }
         let text = format!(
             "{}: the peer's process has ended, or closed without a goodbye; ucx's connection manager does \
@@ -214,12 +214,11 @@ impl CmLink {
             Command::Pong => {
                 self.skip(core, header.sn)?;
                 match control::decode_ping(&content) {
-                    Ok(GOODBYE) => core.session.life.on_goodbye_ack(),
-                    Ok(id) => core.on_pong(id, io.now),
+                    Ok(GOODBYE) => receive::control(core, io, self, (Kind::GoodbyeAck, 0), &[]),
+                    Ok(_) => receive::control(core, io, self, (Kind::Pong, 0), &content),
                     // It still showed that the peer is alive.
-                    Err(_) => {}
+                    Err(_) => Ok(()),
                 }
-                Ok(())
             }
             Command::Hello | Command::HelloReply => {
                 Err(Error::new(ErrorKind::Protocol, "a handshake message on an open connection"))
@@ -230,8 +229,7 @@ impl CmLink {
     fn on_ping(&mut self, core: &mut ConnCore, io: &mut Io, content: &[u8]) -> Result<()> {
         if content == GOODBYE.to_le_bytes() {
             // The sender waited for all earlier messages to arrive.
-            core.session.life.on_goodbye(0, 0);
-            return Ok(());
+            return receive::control(core, io, self, (Kind::Goodbye, 0), &[]);
         }
         if content.len() > curve::MAX_PING || self.inflight >= MAX_INFLIGHT + MAX_PONGS {
             let text = format!("a ping of {} bytes with {} sends in flight", content.len(), self.inflight);
@@ -444,7 +442,7 @@ impl Backend for CmLink {
     }
 
     fn sent(&self) -> u32 {
-        self.numbering.count()
+        self.numbering.proto.count()
     }
 
     fn waits_for_credit(&self) -> bool {
@@ -466,7 +464,7 @@ impl Backend for CmLink {
         let bytes = self.fetching.0 + self.sending.iter().map(|(_, len)| len).sum::<u64>();
         let needs = Duration::from_secs_f64(bytes.saturating_sub(AT_ONCE) as f64 / SLOWEST as f64);
         if io.now < *self.excused.get_or_insert(io.now + needs) {
-            core.heard(io.now);
+            core.heard(io);
         }
         Ok(())
     }

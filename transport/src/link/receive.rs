@@ -15,7 +15,7 @@ use crate::{
     memory::Purpose,
     plan::{Announcement, RecvPlan},
     proto::{
-        control,
+        connection::Heard,
         header::{Credit, FrameHeader, Kind},
     },
 };
@@ -54,10 +54,7 @@ pub(crate) fn admit(core: &mut ConnCore, len: u64) -> Result<()> {
             format!("the peer announced a frame of {len} bytes, max_message is {}", core.config.max_message),
         ));
     }
-    if let Some(recv) = &mut core.session.recv {
-        recv.on_arrival(len)?;
-    }
-    Ok(())
+    core.proto.admit(len)
 }
 
 /// Checks the length of a head that has arrived.
@@ -70,15 +67,6 @@ pub(crate) fn check_head(core: &ConnCore, len: usize) -> Result<()> {
         ErrorKind::Limit,
         format!("the peer sent a head of {len} bytes, max_head is {}", core.config.max_head),
     ))
-}
-
-/// Checks a frame's number on transports where frames can't overtake each other.
-#[inline]
-pub(crate) fn in_order(core: &mut ConnCore, seq: u32) -> Result<()> {
-    if core.session.order.accept_in_order(seq) {
-        return Ok(());
-    }
-    Err(Error::new(ErrorKind::Protocol, format!("frame number {seq} is out of order")))
 }
 
 /// Asks the receive plan where to put a body.
@@ -113,10 +101,8 @@ pub(crate) fn place(core: &ConnCore, io: &Io, head: &Bytes, body_len: u64) -> Re
 /// The frame for the application if `skipped` bytes of its body are thrown away.
 #[cold]
 pub(crate) fn head_alone(core: &mut ConnCore, head: Bytes, skipped: u64) -> Frame {
-    if let Some(recv) = &mut core.session.recv {
-        // The application returns the credit for the frame and its head.
-        recv.on_consumed_many(Credit { messages: 0, bytes: skipped });
-    }
+    // The application returns the credit for the frame and its head.
+    core.proto.on_consumed(Credit { messages: 0, bytes: skipped });
     Frame { head, body: Body::Empty }
 }
 
@@ -163,13 +149,7 @@ pub(crate) fn note_refusal(core: &mut ConnCore, io: &mut Io, seq: u32, len: u64,
     log!(debug, connection = ?core.key, seq, text, "body refused");
     core.shared.counters.refused.add(1);
     io.shared.counters.refused_bodies.add(1);
-    core.consumed_here(len);
-    if core.session.recv.is_none() {
-        // Foreign protocols have no such message.
-        return;
-    }
-    let header = core.control_header(Kind::Refused, 0);
-    core.controls.push((header, control::encode_refused(seq, text).into()));
+    core.proto.refuse(seq, len, text);
     core.make_ready(io);
 }
 
@@ -178,38 +158,18 @@ pub(crate) fn control(
     core: &mut ConnCore,
     io: &mut Io,
     backend: &mut dyn Backend,
-    header: &FrameHeader,
+    (kind, seq): (Kind, u32),
     payload: &[u8],
 ) -> Result<()> {
-    match header.kind {
-        Kind::Ping => {
-            let id = control::decode_ping(payload)?;
-            let answer = core.control_header(Kind::Pong, 0);
-            backend.control(core, io, answer, &control::encode_ping(id))
-        }
-        Kind::Pong => {
-            let id = control::decode_ping(payload)?;
-            core.on_pong(id, io.now);
-            Ok(())
-        }
-        Kind::Credit => Ok(()),
-        Kind::Refused => {
-            let (seq, text) = control::decode_refused(payload)?;
+    match core.proto.on_control(kind, seq, payload, io.now)? {
+        Heard::Nothing => {}
+        Heard::Ping(pong, id) => backend.control(core, io, pong, &id)?,
+        Heard::Pong(after) => core.shared.counters.ping_us.set(after.as_micros() as u64),
+        Heard::Refused(seq, text) => {
             log!(debug, connection = ?core.key, seq, text, "the peer refused a body");
             core.shared.counters.refused_by_peer.add(1);
-            Ok(())
         }
-        Kind::Goodbye => {
-            let received = core.session.received();
-            core.session.life.on_goodbye(header.seq, received);
-            core.make_ready(io);
-            Ok(())
-        }
-        Kind::GoodbyeAck => {
-            core.session.life.on_goodbye_ack();
-            core.make_ready(io);
-            Ok(())
-        }
-        kind => Err(Error::new(ErrorKind::Protocol, format!("unexpected {kind:?} frame on an open connection"))),
+        Heard::Closing => core.make_ready(io),
     }
+    Ok(())
 }

@@ -24,10 +24,7 @@ use crate::{
         receive::{self, Placed},
     },
     plan::{FetchReply, PendingBody, PendingId},
-    proto::{
-        credit::Urgency,
-        header::{self, Credit, FrameHeader, Kind, MAX_HEADER},
-    },
+    proto::header::{self, Credit, FrameHeader, Kind, MAX_HEADER},
     shared::{
         connection::Outgoing,
         send::{Budget, Numbering},
@@ -44,14 +41,14 @@ const MAX_UNREAD_CONTROL: usize = 16 << 10;
 const TRIM: Duration = Duration::from_secs(2);
 
 /// A frame with its header, on its way into the ring.
-struct Letter {
+struct EncodedFrame {
     header: [u8; MAX_HEADER],
     header_len: usize,
     frame: Frame,
     done: Option<Completion>,
 }
 
-impl Letter {
+impl EncodedFrame {
     #[inline]
     fn new(header: &FrameHeader, frame: Frame, done: Option<Completion>) -> Self {
         let mut bytes = [0; MAX_HEADER];
@@ -91,9 +88,9 @@ pub(crate) struct ShmLink {
     /// How many bytes of a large frame to copy in one turn.
     piece: usize,
     /// Control frames for which the ring has no room.
-    controls: VecDeque<Letter>,
+    controls: VecDeque<EncodedFrame>,
     /// A data frame for which there is no room. It is sent first.
-    blocked: Option<Letter>,
+    blocked: Option<EncodedFrame>,
     /// The system has no memory or descriptors for the blocked frame. A timer starts the next attempt.
     delayed: bool,
     /// The blocked frame is being copied, one piece at each look.
@@ -161,7 +158,7 @@ impl ShmLink {
         }
         // Nothing rings for a frame that waits for the system.
         let waiting = self.controls.front().or(self.blocked.as_ref().filter(|_| !self.delayed));
-        let waiting = waiting.map(|letter| &letter.frame);
+        let waiting = waiting.map(|encoded| &encoded.frame);
         if self.held.is_some() {
             return self.reader.arm_for_room(&mut self.writer, waiting);
         }
@@ -201,22 +198,22 @@ impl ShmLink {
 
     /// Copies a frame into shared memory. Returns it if there is no room.
     #[inline]
-    fn push(&mut self, core: &mut ConnCore, io: &mut Io, letter: Letter) -> Result<Option<Letter>> {
-        let pushed = self.writer.push_some(&letter.header[..letter.header_len], &letter.frame, self.piece)?;
+    fn push(&mut self, core: &mut ConnCore, io: &mut Io, encoded: EncodedFrame) -> Result<Option<EncodedFrame>> {
+        let pushed = self.writer.push_some(&encoded.header[..encoded.header_len], &encoded.frame, self.piece)?;
         self.partly = matches!(pushed, Push::Partly);
         match pushed {
             Push::Done => {
-                if let Some(done) = letter.done {
+                if let Some(done) = encoded.done {
                     done.complete(Ok(()));
                 }
                 Ok(None)
             }
-            Push::Partly | Push::Full => Ok(Some(letter)),
+            Push::Partly | Push::Full => Ok(Some(encoded)),
             Push::Later(error) => {
                 log!(debug, connection = ?core.key, %error, "a frame waits for the system");
                 self.delayed = true;
                 receive::retry_later(core, io);
-                Ok(Some(letter))
+                Ok(Some(encoded))
             }
         }
     }
@@ -224,15 +221,15 @@ impl ShmLink {
     /// Sends the frames for which there was no room. Returns whether that has changed.
     fn send_waiting(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<bool> {
         let mut worked = false;
-        while let Some(letter) = self.controls.pop_front() {
-            if let Some(back) = self.push(core, io, letter)? {
+        while let Some(encoded) = self.controls.pop_front() {
+            if let Some(back) = self.push(core, io, encoded)? {
                 self.controls.push_front(back);
                 return Ok(worked);
             }
             worked = true;
         }
-        if let Some(letter) = self.blocked.take() {
-            self.blocked = self.push(core, io, letter)?;
+        if let Some(encoded) = self.blocked.take() {
+            self.blocked = self.push(core, io, encoded)?;
             worked |= self.partly;
             if self.blocked.is_none() {
                 // The queue may hold more, or a close may have waited for this frame.
@@ -259,8 +256,7 @@ impl ShmLink {
         if worked {
             core.last_frame = io.now;
             core.wake_reader();
-            core.heard(io.now);
-            core.reassure(io);
+            core.heard(io);
         }
         Ok(worked)
     }
@@ -269,7 +265,7 @@ impl ShmLink {
         let header = header::decode_exact(received.header())?;
         receive::check_key(core, &header)?;
         if let Some(credit) = header.credit {
-            self.numbering.give(credit)?;
+            self.numbering.proto.give(credit)?;
             if self.numbering.is_stalled() {
                 core.make_ready(io);
             }
@@ -277,12 +273,12 @@ impl ShmLink {
         let Received { head, body, .. } = received;
         if header.kind != Kind::Data {
             self.unsettled = true;
-            return receive::control(core, io, self, &header, &head.into_bytes());
+            return receive::control(core, io, self, (header.kind, header.seq), &head.into_bytes());
         }
         receive::check_head(core, head.len())?;
         receive::admit(core, (head.len() + body.len()) as u64)?;
-        receive::in_order(core, header.seq)?;
-        self.unsettled |= !core.session.life.is_open();
+        core.proto.in_order(header.seq)?;
+        self.unsettled |= !core.proto.is_open();
         let head = head.into_bytes();
         match body {
             // The planner need not be asked about a short body that it has no plans for.
@@ -301,8 +297,7 @@ impl ShmLink {
             (Placed::Into(buf), body) => self.copy(core, body, buf, Whose::Receiver(head)),
             (Placed::Refuse(text), _) => receive::note_refusal(core, io, seq, head.len() as u64 + len, &text),
             (Placed::Later, body) => {
-                let id = core.session.pending_id();
-                core.session.unfinished += 1;
+                let id = core.postpone();
                 self.held = Some(Held::Undecided(id, body));
                 let pending = PendingBody::new(len, id, core.shared.clone());
                 core.hand_over(Frame { head, body: Body::Pending(pending) });
@@ -387,8 +382,8 @@ impl Outlet for ShmLink {
     fn put(&mut self, core: &mut ConnCore, io: &mut Io, out: Outgoing, _: u64) -> Result<()> {
         let Outgoing { frame, done } = out;
         // The record says where the head ends.
-        let header = self.numbering.header(&frame, 0, core.credit_due(Urgency::Piggyback));
-        self.blocked = self.push(core, io, Letter::new(&header, frame, done))?;
+        let header = self.numbering.proto.header(None, core.credit_due());
+        self.blocked = self.push(core, io, EncodedFrame::new(&header, frame, done))?;
         Ok(())
     }
 }
@@ -425,7 +420,7 @@ impl Backend for ShmLink {
         if self.controls.len() >= MAX_UNREAD_CONTROL {
             return Err(Error::new(ErrorKind::Limit, "the peer does not read the answers that it asks for"));
         }
-        self.controls.push_back(Letter::new(&header, small::copy(payload).into(), None));
+        self.controls.push_back(EncodedFrame::new(&header, small::copy(payload).into(), None));
         self.watch(core.key, io);
         self.send_waiting(core, io)?;
         self.writer.publish();
@@ -437,11 +432,11 @@ impl Backend for ShmLink {
     }
 
     fn give(&mut self, credit: Credit) -> Result<()> {
-        self.numbering.give(credit)
+        self.numbering.proto.give(credit)
     }
 
     fn sent(&self) -> u32 {
-        self.numbering.count()
+        self.numbering.proto.count()
     }
 
     fn waits_for_credit(&self) -> bool {
@@ -455,7 +450,7 @@ impl Backend for ShmLink {
     fn fetch(&mut self, core: &mut ConnCore, io: &mut Io, id: PendingId, mut reply: FetchReply) -> Result<()> {
         match self.held.take() {
             Some(Held::Undecided(held, body)) if held == id => {
-                core.session.unfinished -= 1;
+                core.proto.on_fetched();
                 core.make_ready(io);
                 if let Some(buf) = reply.buf.take() {
                     self.watch(core.key, io);

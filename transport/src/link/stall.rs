@@ -33,7 +33,7 @@ impl ConnCore {
     /// Whether something is waiting, and no look is planned.
     #[inline]
     pub(crate) fn needs_look(&self) -> bool {
-        if self.session.liveness.is_some() || self.look_at.is_some() {
+        if self.proto.has_heartbeat() || self.look_at.is_some() {
             return false;
         }
         // If something was waiting at the last look, look again to see whether it moved.

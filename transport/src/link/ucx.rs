@@ -1,7 +1,7 @@
 //! A connection over UCX: active messages carry the data, and the TCP socket of the handshake stays open to show that
 //! the peer is alive.
 
-use std::{collections::VecDeque, sync::Arc, time::Instant};
+use std::{collections::VecDeque, sync::Arc};
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -13,6 +13,7 @@ use crate::{
         backend::{Outlet, send_first, send_queued},
         core::ConnCore,
         io::Io,
+        receive,
         ucx_receive::{Headless, Held, Waiting},
         workers::{Broken, Engine, UcxOp},
     },
@@ -20,7 +21,6 @@ use crate::{
     plan::{FetchReply, PendingId},
     proto::{
         control,
-        credit::Urgency,
         header::{Credit, FrameHeader, HeadPlace, Kind, MAX_HEADER},
         hello::{self, Decoded, Message},
     },
@@ -101,7 +101,9 @@ pub(crate) struct UcxLink {
     pub(crate) no_room: VecDeque<Waiting>,
     /// Bodies that arrived before their heads.
     pub(crate) headless: Vec<Headless>,
-    /// Bytes of heads that arrived before their bodies, including heads that are still being fetched.
+    /// Heads that arrived before their bodies.
+    pub(crate) heads: VecDeque<(u32, Bytes)>,
+    /// Their bytes, including heads that are still being fetched.
     pub(crate) early_heads: u64,
     /// Bodies that the application has not fetched or refused yet.
     pub(crate) held: Vec<(PendingId, Held)>,
@@ -132,6 +134,7 @@ impl UcxLink {
             rendezvous_from,
             no_room: VecDeque::new(),
             headless: Vec::new(),
+            heads: VecDeque::new(),
             early_heads: 0,
             held: Vec::new(),
         }
@@ -141,11 +144,11 @@ impl UcxLink {
     /// arrive.
     fn is_busy(&self) -> bool {
         const BUSY: u64 = 64 << 10;
-        self.inflight > 0 || self.fetches > 0 || self.numbering.in_flight_bytes() > BUSY
+        self.inflight > 0 || self.fetches > 0 || self.numbering.proto.in_flight_bytes() > BUSY
     }
 
     /// Reads the control socket. It may bring a late READY, PINGs, or its end.
-    fn read_control(&mut self, core: &mut ConnCore, now: Instant) -> Result<()> {
+    fn read_control(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
         self.unread = false;
         let mut bytes = [0; 512];
         while !self.eof {
@@ -154,7 +157,7 @@ impl UcxLink {
                 match message {
                     Message::Ready(_) if self.ready_due => self.ready_due = false,
                     Message::Ping(id) => self.say(&Message::Pong(id))?,
-                    Message::Pong(id) => core.on_pong(id, now),
+                    Message::Pong(id) => receive::control(core, io, self, (Kind::Pong, 0), &control::encode_ping(id))?,
                     Message::Fallback(fallback) => {
                         return Err(Error::new(ErrorKind::Reset, format!("the peer lost ucx: {}", fallback.text)));
                     }
@@ -267,7 +270,7 @@ impl Outlet for UcxLink {
     fn put(&mut self, core: &mut ConnCore, io: &mut Io, out: Outgoing, len: u64) -> Result<()> {
         let Outgoing { frame, done } = out;
         let body_len = frame.body.len();
-        let mut header = self.numbering.header(&frame, body_len, core.credit_due(Urgency::Piggyback));
+        let mut header = self.numbering.proto.header((body_len > 0).then_some(frame.head.len()), core.credit_due());
         if len <= SMALL {
             let body = gather_small(frame.body);
             return self.copy(core, io, &header, [&frame.head, &body], done);
@@ -283,7 +286,7 @@ impl Outlet for UcxLink {
             header.place = HeadPlace::InHeader;
             return self.own(core, io, &header, &frame.head, (payload, mode), done);
         }
-        let mut before = core.control_header(Kind::Head, header.seq);
+        let mut before = core.proto.header(Kind::Head, header.seq);
         before.credit = None;
         if frame.head.len() as u64 <= SMALL {
             self.copy(core, io, &before, [&frame.head, &[]], None)?;
@@ -326,11 +329,11 @@ impl Backend for UcxLink {
     }
 
     fn give(&mut self, credit: Credit) -> Result<()> {
-        self.numbering.give(credit)
+        self.numbering.proto.give(credit)
     }
 
     fn sent(&self) -> u32 {
-        self.numbering.count()
+        self.numbering.proto.count()
     }
 
     fn waits_for_credit(&self) -> bool {
@@ -345,7 +348,7 @@ impl Backend for UcxLink {
         let Some(index) = self.held.iter().position(|(held, _)| *held == id) else { return Ok(()) };
         let (_, held) = self.held.swap_remove(index);
         if !matches!((&held, &reply.buf), (Held::Rendezvous(_), Some(_))) {
-            core.session.unfinished -= 1;
+            core.proto.on_fetched();
         }
         core.make_ready(io);
         match (held, reply.buf.take()) {
@@ -370,11 +373,11 @@ impl Backend for UcxLink {
     }
 
     fn on_socket(&mut self, core: &mut ConnCore, io: &mut Io, _: &Edge) -> Result<()> {
-        self.read_control(core, io.now)
+        self.read_control(core, io)
     }
 
     fn read_on(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
-        if self.unread { self.read_control(core, io.now) } else { Ok(()) }
+        if self.unread { self.read_control(core, io) } else { Ok(()) }
     }
 
     fn eof(&self) -> bool {
@@ -387,7 +390,7 @@ impl Backend for UcxLink {
             // is alive, and UCX itself monitors the path while it transfers data.
             return self.say(&Message::Ping(id));
         }
-        let header = core.control_header(Kind::Ping, 0);
+        let header = core.proto.header(Kind::Ping, 0);
         self.control(core, io, header, &control::encode_ping(id))
     }
 

@@ -59,7 +59,7 @@ impl UcxLink {
                 receive::check_head(core, head_len)?;
                 receive::admit(core, (head_len + payload.len()) as u64)?;
                 // A head that is sent by rendezvous may arrive after its eager body.
-                return match self.take_head(core, header.seq, head_len)? {
+                return match self.take_head(header.seq, head_len)? {
                     Some(head) => self.on_whole(core, io, header.seq, head, payload),
                     None => {
                         self.headless.push(Headless { seq: header.seq, head_len, body: Held::Here(payload) });
@@ -97,7 +97,7 @@ impl UcxLink {
             Placed::Refuse(text) => {
                 let len = (head.len() + body.len()) as u64;
                 receive::note_refusal(core, io, seq, len, &text);
-                skip(core, seq)
+                deliver(core, seq, None)
             }
         }
     }
@@ -129,7 +129,7 @@ impl UcxLink {
         receive::admit(core, head_len as u64 + rndv.len() as u64)?;
         let head = match header.place {
             HeadPlace::InHeader => Bytes::copy_from_slice(inline),
-            HeadPlace::Before => match self.take_head(core, seq, head_len)? {
+            HeadPlace::Before => match self.take_head(seq, head_len)? {
                 Some(head) => head,
                 None => {
                     self.headless.push(Headless { seq, head_len, body: Held::Rendezvous(rndv) });
@@ -163,7 +163,7 @@ impl UcxLink {
                     worker.refuse(rndv);
                 }
                 receive::note_refusal(core, io, seq, head.len() as u64 + len, &text);
-                skip(core, seq)
+                deliver(core, seq, None)
             }
             Placed::Skip => {
                 if let Some(worker) = io.worker_of(self.ep) {
@@ -204,9 +204,8 @@ impl UcxLink {
 
     /// Delivers the frame without its body. The application decides about the body later.
     fn hold(&mut self, core: &mut ConnCore, seq: u32, head: Bytes, len: u64, held: Held) -> Result<()> {
-        let id = core.session.pending_id();
+        let id = core.postpone();
         self.held.push((id, held));
-        core.session.unfinished += 1;
         let pending = PendingBody::new(len, id, core.shared.clone());
         deliver(core, seq, Frame { head, body: Body::Pending(pending) })
     }
@@ -241,7 +240,7 @@ impl UcxLink {
         match op {
             UcxOp::Send { .. } | UcxOp::FetchCm { .. } => Ok(()),
             UcxOp::FetchFor { reply, .. } => {
-                core.session.unfinished -= 1;
+                core.proto.on_fetched();
                 let failed = result.clone();
                 reply.complete(result.map(|()| buf));
                 failed
@@ -280,9 +279,9 @@ impl UcxLink {
     }
 
     /// Takes the head that was sent before the body, if it has arrived.
-    fn take_head(&mut self, core: &mut ConnCore, seq: u32, len: usize) -> Result<Option<Bytes>> {
-        let Some(index) = core.session.heads.iter().position(|(number, _)| *number == seq) else { return Ok(None) };
-        let head = core.session.heads.remove(index).map(|(_, head)| head).unwrap_or_default();
+    fn take_head(&mut self, seq: u32, len: usize) -> Result<Option<Bytes>> {
+        let Some(index) = self.heads.iter().position(|(number, _)| *number == seq) else { return Ok(None) };
+        let head = self.heads.remove(index).map(|(_, head)| head).unwrap_or_default();
         self.match_head(&head, len)?;
         Ok(Some(head))
     }
@@ -304,37 +303,21 @@ impl UcxLink {
                 Held::Here(body) => self.on_whole(core, io, seq, head, body),
             };
         }
-        if core.session.heads.len() >= core.config.recv_window_frames as usize {
+        if self.heads.len() >= core.config.recv_window_frames as usize {
             return Err(Error::new(ErrorKind::Protocol, "heads without bodies exceed the window in frames"));
         }
-        core.session.heads.push_back((seq, head));
+        self.heads.push_back((seq, head));
         Ok(())
     }
 }
 
-/// Delivers frames in the order of their numbers.
+/// Delivers frames in the order of their numbers. `None` takes the place of a refused one.
 #[inline]
-fn deliver(core: &mut ConnCore, seq: u32, frame: Frame) -> Result<()> {
-    if core.session.order.accept_in_order(seq) {
+fn deliver(core: &mut ConnCore, seq: u32, frame: impl Into<Option<Frame>>) -> Result<()> {
+    let mut next = core.proto.on_frame(seq, frame.into())?;
+    while let Some(frame) = next {
         core.hand_over(frame);
-    } else {
-        core.session.order.insert(seq, frame)?;
+        next = core.proto.next_frame();
     }
-    drain(core);
     Ok(())
-}
-
-fn skip(core: &mut ConnCore, seq: u32) -> Result<()> {
-    if !core.session.order.accept_in_order(seq) {
-        core.session.order.skip(seq)?;
-    }
-    drain(core);
-    Ok(())
-}
-
-#[inline]
-fn drain(core: &mut ConnCore) {
-    while let Some(frame) = core.session.order.pop() {
-        core.hand_over(frame);
-    }
 }

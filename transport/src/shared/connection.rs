@@ -31,7 +31,7 @@ use crate::{
     stats::ConnectionCounters,
 };
 
-/// The phases of a connection's life. They only advance.
+/// What the handles know of a connection's life, and what they ask for. It only advances.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub(crate) enum Phase {
@@ -40,15 +40,8 @@ pub(crate) enum Phase {
     /// The application has asked for a graceful close. Queued frames are still sent.
     Closing,
     Closed,
-}
-
-/// How the application wants the connection to end.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[repr(u8)]
-pub(crate) enum CloseWish {
-    None,
-    Graceful,
-    Abort,
+    /// The application wants the wire released at once, even if our last answer is still on its way.
+    Aborted,
 }
 
 /// A frame on its way to the dispatcher.
@@ -74,7 +67,6 @@ pub(crate) struct Shared {
     pub(crate) queue: queue::Sender<Outgoing>,
     pub(crate) announce: Announce,
     phase: AtomicU8,
-    wish: AtomicU8,
     stall: AtomicU8,
     end: OnceLock<Error>,
     pub(crate) info: OnceLock<ConnectionInfo>,
@@ -138,7 +130,6 @@ impl Shared {
             queue,
             announce: Announce::new(),
             phase: AtomicU8::new(Phase::Opening as u8),
-            wish: AtomicU8::new(CloseWish::None as u8),
             stall: AtomicU8::new(0),
             end: OnceLock::new(),
             info: OnceLock::new(),
@@ -191,7 +182,8 @@ impl Shared {
             0 => Phase::Opening,
             1 => Phase::Open,
             2 => Phase::Closing,
-            _ => Phase::Closed,
+            3 => Phase::Closed,
+            _ => Phase::Aborted,
         }
     }
 
@@ -251,27 +243,13 @@ impl Shared {
         Stall::ALL.into_iter().find(|stall| *stall as u8 == self.stall.load(Ordering::Relaxed))
     }
 
-    #[inline]
-    pub(crate) fn wish(&self) -> CloseWish {
-        match self.wish.load(Ordering::Acquire) {
-            0 => CloseWish::None,
-            1 => CloseWish::Graceful,
-            _ => CloseWish::Abort,
-        }
-    }
-
-    pub(crate) fn want_close(&self, wish: CloseWish) {
-        if self.wish.fetch_max(wish as u8, Ordering::AcqRel) < wish as u8 {
-            self.advance(Phase::Closing);
+    /// Asks for [`Phase::Closing`] or [`Phase::Aborted`].
+    pub(crate) fn want_close(&self, wish: Phase) {
+        if self.phase.fetch_max(wish as u8, Ordering::AcqRel) < wish as u8 {
             // Close the queue now, not when the dispatcher gets to it. After `close`, no further frame may be accepted.
             self.queue.close();
             self.announce();
         }
-    }
-
-    /// Closes the connection after the application has closed its readiness descriptor.
-    pub(crate) fn close_by_pipe(&self) {
-        self.want_close(CloseWish::Graceful);
     }
 
     /// Puts the connection on its dispatcher's ready ring, unless it is there already.
@@ -354,7 +332,7 @@ pub(crate) struct Handle {
 
 impl Drop for Handle {
     fn drop(&mut self) {
-        self.shared.want_close(CloseWish::Graceful);
+        self.shared.want_close(Phase::Closing);
     }
 }
 

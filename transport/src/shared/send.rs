@@ -7,12 +7,12 @@ use std::{
 };
 
 use crate::{
-    Frame, Result,
+    Result,
     event::poller::Key,
     gather::LARGE,
     proto::{
-        credit::SendCredit,
-        header::{Credit, FrameHeader, HeadPlace, Kind, MAX_HEADER},
+        connection::Sending,
+        header::{Credit, FrameHeader, MAX_HEADER},
     },
     queue::Receiver,
     shared::{
@@ -45,19 +45,16 @@ impl Budget {
     }
 }
 
-/// Numbers data frames and takes their credit. Each connection has one, next to its transport's sender.
+/// Takes frames from the queue as far as credit allows. Each connection has one, next to its wire's sender.
 pub(crate) struct Numbering {
-    peer: Key,
-    next: u32,
-    /// `None` for foreign protocols, which have no credit.
-    credit: Option<SendCredit>,
+    pub(crate) proto: Sending,
     /// A frame that was taken from the queue and had no credit. It is sent first.
     stalled: Option<Outgoing>,
 }
 
 impl Numbering {
     pub(crate) fn new(peer: Key, credit: Option<Credit>) -> Self {
-        Self { peer, next: 0, credit: credit.map(SendCredit::new), stalled: None }
+        Self { proto: Sending::new((peer.index, peer.generation), credit), stalled: None }
     }
 
     /// Takes the next frame for which there is credit.
@@ -89,43 +86,14 @@ impl Numbering {
         Ok(None)
     }
 
+    /// Takes the credit for a frame, unless another one waits for credit.
     #[inline]
     pub(crate) fn take_credit(&mut self, bytes: u64) -> bool {
-        self.credit.as_mut().is_none_or(|credit| credit.try_take(bytes))
+        self.stalled.is_none() && self.proto.take_credit(bytes)
     }
 
     pub(crate) fn is_stalled(&self) -> bool {
         self.stalled.is_some()
-    }
-
-    /// Makes the header of the next data frame.
-    #[inline]
-    pub(crate) fn header(&mut self, frame: &Frame, body: u64, credit: Option<Credit>) -> FrameHeader {
-        let mut header = FrameHeader::new(Kind::Data, self.peer.index, self.peer.generation, self.next);
-        self.next = self.next.wrapping_add(1);
-        if body > 0 {
-            header.head_len = Some(frame.head.len() as u32);
-            header.place = HeadPlace::InPayload;
-        }
-        header.credit = credit;
-        header
-    }
-
-    pub(crate) fn give(&mut self, credit: Credit) -> Result<()> {
-        match &mut self.credit {
-            Some(mine) => mine.give(credit).map_err(Into::into),
-            None => Ok(()),
-        }
-    }
-
-    /// Bytes that were sent and whose credit the peer has not returned.
-    pub(crate) fn in_flight_bytes(&self) -> u64 {
-        self.credit.as_ref().map_or(0, |credit| credit.in_flight().bytes)
-    }
-
-    /// How many data frames have been numbered.
-    pub(crate) fn count(&self) -> u32 {
-        self.next
     }
 
     /// Drops the frame that waits for credit, because the connection has ended.
@@ -178,13 +146,12 @@ impl SendHalf {
             self.waiting.push_back((self.put, done));
         }
         if !self.native {
-            self.numbering.next = self.numbering.next.wrapping_add(1);
             return 0;
         }
         let body = out.frame.body.len();
         // Credit makes the header longer, and the body of a large frame is then copied fast if it begins a page.
         let credit = credit.or_else(|| (body >= LARGE as u64).then(Credit::default));
-        self.numbering.header(&out.frame, body, credit).encode(bytes)
+        self.numbering.proto.header((body > 0).then_some(out.frame.head.len()), credit).encode(bytes)
     }
 
     /// Puts a control frame into the writer, ahead of data.
@@ -273,6 +240,7 @@ mod tests {
     use super::*;
     use crate::ConnectionConfig;
     use crate::DispatcherConfig;
+    use crate::Frame;
     use crate::LocalDispatcher;
     use crate::proto::header::{PREFIX, decode_prefix};
     use crate::shared::connection::DriverHalf;
