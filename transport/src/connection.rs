@@ -137,6 +137,7 @@ pub struct Sender {
 }
 
 impl Sender {
+    #[inline]
     pub(crate) fn shared(&self) -> &Arc<Shared> {
         &self.handle.shared
     }
@@ -161,6 +162,14 @@ impl Sender {
     /// As [`Sender::try_send`].
     pub fn send_deferred(&self, frame: impl Into<Frame>) -> Result<(), SendError> {
         self.push(Outgoing { frame: frame.into(), done: None }, true)
+    }
+
+    /// Copies a small frame without a body straight to the wire. This works on the dispatcher's own thread, while nothing
+    /// waits to be sent. If it returns false, send a [`Frame`]. `more` says that others follow in this turn.
+    #[doc(hidden)]
+    #[inline]
+    pub fn send_small(&self, head: &[u8], more: bool) -> bool {
+        current::send_small(self.shared(), head, more)
     }
 
     /// The dispatcher that the connection belongs to.

@@ -30,29 +30,31 @@ pub enum Memory {
     Own(BytesMut),
     /// A reused buffer.
     Pool(PoolBuf),
+    /// A reused small buffer.
+    Small(small::Draft),
 }
 
 impl Memory {
-    /// Memory of `len` bytes. Small memory is zeroed, and larger memory has arbitrary bytes.
+    /// Memory of `len` bytes, which may hold bytes of earlier messages.
     #[inline]
     #[must_use]
     pub fn new(len: usize) -> Self {
-        let own = || {
-            let mut buf = small::buffer(len);
-            buf.put_bytes(0, len);
-            Self::Own(buf)
-        };
+        if len <= small::SMALL { Self::Small(small::Draft::new(len)) } else { Self::larger(len) }
+    }
+
+    fn larger(len: usize) -> Self {
+        let own = || Self::Own(BytesMut::zeroed(len));
         if len < LARGE { own() } else { POOL.get(len, Purpose::Send).map_or_else(|_| own(), Self::Pool) }
     }
 
     /// The memory as a buffer that can grow.
     pub fn grow(&mut self) -> &mut BytesMut {
-        if let Self::Pool(buf) = self {
-            *self = Self::Own(BytesMut::from(&buf[..]));
+        if !matches!(self, Self::Own(_)) {
+            *self = Self::Own(BytesMut::from(&self[..]));
         }
         match self {
             Self::Own(buf) => buf,
-            Self::Pool(_) => unreachable!("replaced above"),
+            _ => unreachable!("replaced above"),
         }
     }
 
@@ -61,10 +63,11 @@ impl Memory {
         match self {
             Self::Own(buf) => buf.truncate(len),
             Self::Pool(buf) => buf.truncate(len),
+            Self::Small(buf) => buf.len = buf.len.min(len),
         }
     }
 
-    /// The bytes from `at` on, without a copy.
+    /// The bytes from `at` on. Only small memory is copied.
     #[inline]
     #[must_use]
     pub fn freeze(self, at: usize) -> Bytes {
@@ -74,6 +77,7 @@ impl Memory {
                 buf.freeze()
             }
             Self::Pool(buf) => buf.freeze().split_off(at),
+            Self::Small(buf) => small::copy(&buf[at..]),
         }
     }
 }
@@ -86,6 +90,7 @@ impl Deref for Memory {
         match self {
             Self::Own(buf) => buf,
             Self::Pool(buf) => buf,
+            Self::Small(buf) => buf,
         }
     }
 }
@@ -96,6 +101,7 @@ impl DerefMut for Memory {
         match self {
             Self::Own(buf) => buf,
             Self::Pool(buf) => buf,
+            Self::Small(buf) => buf,
         }
     }
 }

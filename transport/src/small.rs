@@ -7,19 +7,30 @@
 //!
 //! Whoever keeps a piece keeps the whole chunk alive: 4 KiB.
 
-use std::cell::RefCell;
+use std::{
+    cell::RefCell,
+    fmt,
+    ops::{Deref, DerefMut},
+};
 
 use bytes::{Bytes, BytesMut};
+
+/// The longest frame that is copied straight to its wire, bytes.
+pub const FRAME: usize = 4 << 10;
 
 /// Size of a chunk, bytes. A single piece can keep this much memory alive.
 const CHUNK: usize = 4 << 10;
 /// Largest piece that is cut from a chunk, bytes. Larger ones get an allocation of their own.
-const SMALL: usize = 512;
+pub(crate) const SMALL: usize = 512;
 
 /// Chunks for each thread: enough for the messages of 64 concurrent calls.
 const CHUNKS: usize = 8;
 
+/// Unused [`Draft`]s that a thread keeps: 128 KiB.
+const DRAFTS: usize = 256;
+
 thread_local! {
+    static DRAFTS_HERE: RefCell<Vec<Box<[u8]>>> = const { RefCell::new(Vec::new()) };
     static CHUNKS_HERE: RefCell<Chunks> = RefCell::default();
 }
 
@@ -52,6 +63,57 @@ pub fn copy(bytes: &[u8]) -> Bytes {
     let mut copy = buffer(bytes.len());
     copy.extend_from_slice(bytes);
     copy.freeze()
+}
+
+/// Memory in which a small message is written, and from which it is copied to its wire. It has one owner, so it needs no
+/// reference count. A new one holds bytes of earlier messages.
+pub struct Draft {
+    bytes: Box<[u8]>,
+    pub(crate) len: usize,
+}
+
+impl Draft {
+    /// Memory of `len` bytes, at most [`SMALL`].
+    #[inline]
+    pub(crate) fn new(len: usize) -> Self {
+        let used = DRAFTS_HERE.try_with(|drafts| drafts.borrow_mut().pop()).ok().flatten();
+        Self { bytes: used.unwrap_or_else(|| vec![0; SMALL].into()), len }
+    }
+}
+
+impl Drop for Draft {
+    #[inline]
+    fn drop(&mut self) {
+        let _ = DRAFTS_HERE.try_with(|drafts| {
+            let mut drafts = drafts.borrow_mut();
+            if drafts.len() < DRAFTS {
+                drafts.push(std::mem::take(&mut self.bytes));
+            }
+        });
+    }
+}
+
+impl Deref for Draft {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        &self.bytes[..self.len]
+    }
+}
+
+impl DerefMut for Draft {
+    #[inline]
+    fn deref_mut(&mut self) -> &mut [u8] {
+        &mut self.bytes[..self.len]
+    }
+}
+
+/// Leaves out the bytes, which may be those of another call.
+impl fmt::Debug for Draft {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Draft({} bytes)", self.len)
+    }
 }
 
 impl Chunks {

@@ -81,15 +81,31 @@ impl Receiver {
     ///
     /// # Errors
     /// The same as [`Receiver::recv`].
-    #[inline]
+    #[inline(always)]
     pub fn poll_recv(&mut self, cx: &mut Context<'_>) -> Poll<Result<Frame>> {
+        // While this flag is set, the queue is empty until the connection ends.
+        if self.sender.shared().reads_here.load(Ordering::Relaxed) {
+            match current::poll_here(self.sender.shared(), cx.waker()) {
+                Here::Frame(frame) => return Poll::Ready(Ok(self.taken(frame))),
+                Here::Nothing => return Poll::Pending,
+                Here::Elsewhere => {}
+            }
+        }
+        self.poll_queue(cx)
+    }
+
+    #[inline(never)]
+    fn poll_queue(&mut self, cx: &mut Context<'_>) -> Poll<Result<Frame>> {
         if let Some(frame) = self.pop() {
             return Poll::Ready(Ok(frame));
         }
         match current::poll_here(self.sender.shared(), cx.waker()) {
             Here::Frame(frame) => return Poll::Ready(Ok(self.taken(frame))),
             // The connection can't have ended: that happens on this thread, and takes the inbox away.
-            Here::Nothing => return Poll::Pending,
+            Here::Nothing => {
+                self.sender.shared().reads_here.store(true, Ordering::Relaxed);
+                return Poll::Pending;
+            }
             Here::Elsewhere => {}
         }
         self.sender.shared().reader.register(cx.waker());
@@ -119,7 +135,7 @@ impl Receiver {
     }
 
     /// Counts a frame that the application gets.
-    #[inline]
+    #[inline(always)]
     fn taken(&mut self, frame: Frame) -> Frame {
         let shared = self.sender.shared();
         let bytes = frame.len();

@@ -65,6 +65,11 @@ impl Core {
         while let Some(hot) = self.io.hot.get_mut(index) {
             hot.idle += 1;
             let (key, idle) = (hot.key, hot.idle);
+            if idle == 1 {
+                // It was emptied in the last turn, and the peer cannot have answered yet.
+                index += 1;
+                continue;
+            }
             let read = self.guarded(key, |core| core.read_ahead_of_edge(key)).flatten();
             worked |= read == Some(true);
             match read {

@@ -29,6 +29,7 @@ impl Conn {
         let (peer, granted) = ((peer.index, peer.generation), native.then(|| granted(&core.config)));
         core.proto.open(Agreed { peer, granted, peer_interval, has_goodbye: link.has_goodbye() }, io.now);
         self.state = State::Open(link);
+        core.max_small = info.max_message.min(crate::small::FRAME as u64).min(info.max_head.into());
         let _ = core.shared.info.set(info);
         core.shared.advance(Phase::Open);
         for (pipe, _) in &mut core.pipes {

@@ -8,20 +8,30 @@ use crate::{
     },
     event::poller::Key,
     link::{Pumped, io::Io},
-    shared::connection::{Outgoing, Shared},
+    shared::connection::Outgoing,
 };
 
 impl Core {
     /// Sends a frame directly. For code that runs on the dispatcher's own thread, while the connection is open and no other
     /// frame is queued. `more` says that others follow in this turn.
     #[inline]
-    pub(crate) fn send_now(&mut self, shared: &Shared, outgoing: &mut Option<Outgoing>, len: u64, more: bool) {
-        let Some(key) = shared.key() else { return };
-        let Some(conn) = self.conns.get_mut(key) else { return };
-        let State::Open(link) = &mut conn.state else { return };
-        if let Err(error) = link.send_now(&mut conn.core, &mut self.io, outgoing, len, more) {
+    pub(crate) fn send_now(&mut self, key: Key, outgoing: &mut Option<Outgoing>, len: u64, more: bool) -> Option<()> {
+        let Conn { core, state } = self.conns.get_mut(key)?;
+        let sent = state.link_mut()?.send_now(core, &mut self.io, outgoing, len, more);
+        sent.map_err(|error| self.io.doomed.push((key, error))).ok()
+    }
+
+    /// Does the same for bytes that are copied. Returns true if the wire has taken them.
+    #[inline]
+    pub(crate) fn send_small(&mut self, key: Key, head: &[u8], more: bool) -> Option<bool> {
+        let Conn { core, state } =
+            self.conns.get_mut(key).filter(|conn| (1..=conn.core.max_small).contains(&(head.len() as u64)))?;
+        // Frames that wait for the reader will be answered in this turn.
+        let more = more || !core.inbox.is_empty();
+        Some(state.link_mut()?.send_small(core, &mut self.io, head, more).unwrap_or_else(|error| {
             self.io.doomed.push((key, error));
-        }
+            true
+        }))
     }
 
     /// Serves a connection that is ready: sends its frames, returns credit, and handles close requests.

@@ -62,6 +62,11 @@ pub(crate) trait Backend {
     /// Releases everything at once. Operations in flight end with events later, or never.
     fn close(&mut self, core: &mut ConnCore, io: &mut Io);
 
+    /// Does the same as [`send_now`](Self::send_now) for a small frame without a body, which it copies. Returns false if
+    /// the transport can't take it now.
+    fn send_small(&mut self, _core: &mut ConnCore, _io: &mut Io, _head: &[u8], _more: bool) -> Result<bool> {
+        Ok(false)
+    }
     /// Handles an edge of the connection's socket.
     fn on_socket(&mut self, _core: &mut ConnCore, _io: &mut Io, _edge: &Edge) -> Result<()> {
         Ok(())

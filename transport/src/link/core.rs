@@ -29,6 +29,8 @@ pub(crate) struct ConnCore {
     /// How many consumed frames and bytes `proto` knows about.
     known: (u64, u64),
     next_pending: u32,
+    /// The longest frame that may be copied straight to the wire, bytes.
+    pub(crate) max_small: u64,
     pub(crate) pipes: Vec<(ReadyPipe, Key)>,
     pub(crate) timer: Option<TimerId>,
     /// Whether a listener on this side accepted the connection.
@@ -59,6 +61,7 @@ impl ConnCore {
             proto,
             known: (0, 0),
             next_pending: 0,
+            max_small: 0,
             pipes: Vec::new(),
             timer: None,
             is_accepted: false,
@@ -111,21 +114,6 @@ impl ConnCore {
             let messages = (frames - self.known.0) as u32;
             self.proto.on_consumed(Credit { messages, bytes: bytes - self.known.1 });
             self.known = (frames, bytes);
-        }
-    }
-
-    /// Passes a frame to the application. The caller wakes the reader.
-    #[inline]
-    pub(crate) fn hand_over(&mut self, frame: Frame) {
-        let (bytes, counters) = (frame.len(), &self.shared.counters);
-        counters.frames_received.add(1);
-        counters.bytes_received.add(bytes);
-        // This fails if the application dropped the receiver. `credit_due` then counts every arriving frame as
-        // consumed.
-        if let Err(frame) = self.inbox.keep(frame, bytes) {
-            if self.deliver.push(frame, bytes).is_err() {
-                self.shared.announce();
-            }
         }
     }
 

@@ -32,19 +32,9 @@ pub(crate) enum Here {
 }
 
 impl Inbox {
-    /// Keeps a frame if the reader runs on this thread. Otherwise returns it, for the queue.
     #[inline]
-    pub(crate) fn keep(&mut self, frame: Frame, bytes: u64) -> Result<(), Frame> {
-        if self.reader.is_none() {
-            return Err(frame);
-        }
-        self.bytes += bytes;
-        if self.frames.capacity() == 0 {
-            // A push would make room for four. Most connections never have more than one.
-            self.frames.reserve_exact(1);
-        }
-        self.frames.push_back(frame);
-        Ok(())
+    pub(crate) fn is_empty(&self) -> bool {
+        self.frames.is_empty()
     }
 
     #[inline]
@@ -54,21 +44,20 @@ impl Inbox {
         Some(frame)
     }
 
-    /// Returns the next frame, or registers the waker. The caller must drop a waker that was replaced, since dropping
-    /// it runs foreign code.
-    #[inline]
-    pub(crate) fn poll(&mut self, waker: &Waker) -> (Here, Option<Waker>) {
-        if self.ended {
-            return (Here::Elsewhere, None);
-        }
+    /// Returns the next frame, or registers the waker in place of `replaced`.
+    #[inline(always)]
+    pub(crate) fn poll(&mut self, waker: &Waker, replaced: &mut Option<Waker>) -> Here {
         if let Some(frame) = self.pop() {
-            return (Here::Frame(frame), None);
+            return Here::Frame(frame);
+        }
+        if self.ended {
+            return Here::Elsewhere;
         }
         self.waits = true;
-        match &self.reader {
-            Some(known) if known.will_wake(waker) => (Here::Nothing, None),
-            _ => (Here::Nothing, self.reader.replace(waker.clone())),
+        if !self.reader.as_ref().is_some_and(|known| known.will_wake(waker)) {
+            *replaced = self.reader.replace(waker.clone());
         }
+        Here::Nothing
     }
 
     /// Moves all frames to the queue; later frames go there directly. Returns the waker of the reader that waited here.
@@ -85,7 +74,33 @@ impl Inbox {
 }
 
 impl ConnCore {
+    /// Passes a frame to the application. The caller wakes the reader.
+    #[inline(always)]
+    pub(crate) fn hand_over(&mut self, frame: Frame) {
+        let (bytes, counters) = (frame.len(), &self.shared.counters);
+        counters.frames_received.add(1);
+        counters.bytes_received.add(bytes);
+        if self.inbox.reader.is_none() {
+            return self.send_elsewhere(frame, bytes);
+        }
+        self.inbox.bytes += bytes;
+        if self.inbox.frames.capacity() == 0 {
+            // A push would make room for four. Most connections never have more than one.
+            self.inbox.frames.reserve_exact(1);
+        }
+        self.inbox.frames.push_back(frame);
+    }
+
+    #[inline(never)]
+    fn send_elsewhere(&self, frame: Frame, bytes: u64) {
+        // This fails if the application dropped the receiver. Every arriving frame then counts as consumed.
+        if self.deliver.push(frame, bytes).is_err() {
+            self.shared.announce();
+        }
+    }
+
     /// Frames and bytes that the application has not taken yet.
+    #[inline]
     pub(crate) fn untaken(&self) -> (usize, u64) {
         (self.deliver.len() + self.inbox.frames.len(), self.deliver.bytes() + self.inbox.bytes)
     }

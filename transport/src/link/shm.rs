@@ -24,13 +24,13 @@ use crate::{
         receive::{self, Placed},
     },
     plan::{FetchReply, PendingBody, PendingId},
-    proto::header::{self, Credit, FrameHeader, Kind, MAX_HEADER},
+    proto::header::{self, Credit, FrameHeader, Kind, MAX_HEADER, MIN_HEADER},
     shared::{
         connection::Outgoing,
-        send::{Budget, Numbering},
+        send::{Budget, Numbering, count_sent},
         sent::Completion,
     },
-    shm::{Payload, Push, Reader, Received, Shared, Writer},
+    shm::{Payload, Push, Reader, Shared, Writer},
     small,
 };
 
@@ -183,7 +183,9 @@ impl ShmLink {
             worked = self.send_waiting(core, io)?;
         }
         self.writer.publish();
-        worked |= self.receive(core, io)?;
+        if self.held.is_some() || self.reader.has_news() {
+            worked |= self.receive(core, io)?;
+        }
         let unsettled = std::mem::take(&mut self.unsettled) || self.eof;
         Ok(Looked { worked: worked || unsettled, unsettled })
     }
@@ -241,17 +243,36 @@ impl ShmLink {
     }
 
     /// Receives until the ring is empty, the turn's budget is spent, or a body has to wait.
+    #[inline(never)]
     fn receive(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<bool> {
         let mut budget = Budget::of(&core.shared);
-        let mut worked = self.land(core, &mut budget);
+        let mut worked = self.held.is_some() && self.land(core, &mut budget);
         while self.held.is_none() && !budget.is_spent() {
-            let Some(received) = self.reader.receive()? else {
+            let Some(record) = self.reader.next()? else {
                 self.eof = self.reader.has_ended();
                 break;
             };
             worked = true;
-            budget.spend((received.head.len() + received.body.len()) as u64);
-            self.on_frame(core, io, received)?;
+            if let Some((header, head)) = self.reader.take_small::<MIN_HEADER>(record) {
+                budget.spend(head.len() as u64);
+                match header::decode_plain(header, core.key.index, core.key.generation) {
+                    Some(seq) => {
+                        self.admit(core, seq, head.len(), 0)?;
+                        core.hand_over(head.into());
+                    }
+                    None => self.on_frame(
+                        core,
+                        io,
+                        header::decode_exact(&header)?,
+                        Payload::Here(head),
+                        Payload::Here(Bytes::new()),
+                    )?,
+                }
+            } else {
+                let received = self.reader.take(record)?;
+                budget.spend((received.head.len() + received.body.len()) as u64);
+                self.on_frame(core, io, header::decode_exact(received.header())?, received.head, received.body)?;
+            }
         }
         if worked {
             core.last_frame = io.now;
@@ -261,8 +282,23 @@ impl ShmLink {
         Ok(worked)
     }
 
-    fn on_frame(&mut self, core: &mut ConnCore, io: &mut Io, received: Received) -> Result<()> {
-        let header = header::decode_exact(received.header())?;
+    /// Checks a data frame against the limits, the credit and the order.
+    #[inline(always)]
+    fn admit(&mut self, core: &mut ConnCore, seq: u32, head: usize, body: usize) -> Result<()> {
+        receive::check_head(core, head)?;
+        receive::admit(core, (head + body) as u64)?;
+        self.unsettled |= !core.proto.is_open();
+        core.proto.in_order(seq)
+    }
+
+    fn on_frame(
+        &mut self,
+        core: &mut ConnCore,
+        io: &mut Io,
+        header: FrameHeader,
+        head: Payload,
+        body: Payload,
+    ) -> Result<()> {
         receive::check_key(core, &header)?;
         if let Some(credit) = header.credit {
             self.numbering.proto.give(credit)?;
@@ -270,15 +306,11 @@ impl ShmLink {
                 core.make_ready(io);
             }
         }
-        let Received { head, body, .. } = received;
         if header.kind != Kind::Data {
             self.unsettled = true;
             return receive::control(core, io, self, (header.kind, header.seq), &head.into_bytes());
         }
-        receive::check_head(core, head.len())?;
-        receive::admit(core, (head.len() + body.len()) as u64)?;
-        core.proto.in_order(header.seq)?;
-        self.unsettled |= !core.proto.is_open();
+        self.admit(core, header.seq, head.len(), body.len())?;
         let head = head.into_bytes();
         match body {
             // The planner need not be asked about a short body that it has no plans for.
@@ -400,6 +432,24 @@ impl Backend for ShmLink {
     ) -> Result<()> {
         self.watch(core.key, io);
         send_first(self, core, io, outgoing, len)
+    }
+
+    fn send_small(&mut self, core: &mut ConnCore, io: &mut Io, head: &[u8], more: bool) -> Result<bool> {
+        if self.blocked.is_some()
+            || !self.writer.has_room(head.len())?
+            || !self.numbering.take_credit(head.len() as u64)
+        {
+            return Ok(false);
+        }
+        let mut header = [0; MAX_HEADER];
+        let len = self.numbering.proto.header(None, core.credit_due()).encode(&mut header);
+        self.writer.push_small(&header[..len], head);
+        if !more {
+            self.writer.publish();
+        }
+        count_sent(&core.shared, head.len() as u64);
+        self.watch(core.key, io);
+        Ok(true)
     }
 
     fn pump(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<Pumped> {

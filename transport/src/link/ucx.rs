@@ -24,7 +24,11 @@ use crate::{
         header::{Credit, FrameHeader, HeadPlace, Kind, MAX_HEADER},
         hello::{self, Decoded, Message},
     },
-    shared::{connection::Outgoing, send::Numbering, sent::Completion},
+    shared::{
+        connection::Outgoing,
+        send::{Numbering, count_sent},
+        sent::Completion,
+    },
     tcp::Stream,
     ucx::{self, EndpointId, Mode, Payload, Sent},
 };
@@ -310,6 +314,15 @@ impl Backend for UcxLink {
         _: bool,
     ) -> Result<()> {
         send_first(self, core, io, outgoing, len)
+    }
+
+    fn send_small(&mut self, core: &mut ConnCore, io: &mut Io, head: &[u8], _: bool) -> Result<bool> {
+        if !self.has_room()? || !self.numbering.take_credit(head.len() as u64) {
+            return Ok(false);
+        }
+        count_sent(&core.shared, head.len() as u64);
+        let header = self.numbering.proto.header(None, core.credit_due());
+        self.copy(core, io, &header, [head, &[]], None).map(|()| true)
     }
 
     fn pump(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<Pumped> {

@@ -321,6 +321,14 @@ pub fn decode_prefix(prefix: [u8; PREFIX]) -> Result<(usize, u64), HeaderError> 
     Ok((header_len, value & MAX_PAYLOAD))
 }
 
+/// Returns the frame's number, if this is the header of a data frame for that connection, without a body and without credit.
+#[inline]
+pub(crate) fn decode_plain(bytes: [u8; MIN_HEADER], conn: u32, generation: u32) -> Option<u32> {
+    let all = u128::from_le_bytes(bytes);
+    let is_plain = all as u64 == Kind::Data as u64 | u64::from(conn) << 32 && (all >> 64) as u32 == generation;
+    is_plain.then_some((all >> 96) as u32)
+}
+
 const fn legal_header(len: usize) -> bool {
     matches!(len, 16 | 20 | 28 | 32)
 }

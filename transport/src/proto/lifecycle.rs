@@ -97,8 +97,9 @@ impl Lifecycle {
     }
 
     /// Whether the application may still send.
+    #[inline]
     pub fn is_open(&self) -> bool {
-        self.state == State::Open && self.goodbye == PeerGoodbye::NotYet
+        matches!((self.state, self.goodbye), (State::Open, PeerGoodbye::NotYet))
     }
 
     /// Whether the connection has ended. Frames that arrive after that are dropped.

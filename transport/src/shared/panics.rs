@@ -8,6 +8,7 @@ use std::{
 use crate::stats::DispatcherCounters;
 
 /// Runs code of the application. Returns `None` if it panicked; the panic is then counted and logged.
+#[inline]
 pub(crate) fn guard<R>(counters: &DispatcherCounters, whose: &'static str, step: impl FnOnce() -> R) -> Option<R> {
     catch_unwind(AssertUnwindSafe(step)).map_err(|panic| note(counters, whose, &*panic)).ok()
 }

@@ -30,15 +30,18 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
+    #[inline]
     pub(crate) fn of(shared: &Shared) -> Self {
         let config = &shared.dispatcher.config;
         Self { bytes: config.turn_bytes.max(1), frames: config.turn_frames.max(1) }
     }
 
+    #[inline]
     pub(crate) fn is_spent(&self) -> bool {
         self.bytes == 0 || self.frames == 0
     }
 
+    #[inline]
     pub(crate) fn spend(&mut self, bytes: u64) {
         self.frames -= 1;
         self.bytes = self.bytes.saturating_sub(usize::try_from(bytes).unwrap_or(usize::MAX));
@@ -138,6 +141,15 @@ impl SendHalf {
         Ok(end)
     }
 
+    /// Copies a small data frame into the writer. Unless `more` follow, writes it.
+    #[inline]
+    pub(crate) fn send_small(&mut self, head: &[u8], credit: Option<Credit>, more: bool) -> Result<()> {
+        self.put += 1;
+        let mut bytes = [0; MAX_HEADER];
+        let len = if self.native { self.numbering.proto.header(None, credit).encode(&mut bytes) } else { 0 };
+        self.writer.send_small((!more).then_some(&self.stream), &bytes[..len], head)
+    }
+
     /// Numbers a frame and keeps its completion. Returns the length of its header, which a foreign frame does not have.
     #[inline]
     fn register(&mut self, out: &mut Outgoing, credit: Option<Credit>, bytes: &mut [u8; MAX_HEADER]) -> usize {
@@ -225,12 +237,14 @@ pub(crate) fn by_caller(shared: &connection::Shared, outgoing: &mut Option<Outgo
 
 /// Counts a data frame. On a stream connection several threads send, but only one at a time, because each holds the
 /// lock.
+#[inline]
 pub(crate) fn count_sent(shared: &Shared, len: u64) {
     shared.counters.frames_sent.add(1);
     shared.counters.bytes_sent.add(len);
 }
 
 /// Locks a send half. If a caller panicked while holding the lock, continuing is still the best choice.
+#[inline]
 pub(crate) fn lock(half: &Mutex<SendHalf>) -> std::sync::MutexGuard<'_, SendHalf> {
     half.lock().unwrap_or_else(|e| e.into_inner())
 }

@@ -14,7 +14,7 @@ use super::{
     loans::{Loans, Shared},
     pool::{Filling, Grant, Pool, obstacle},
     record::{INLINE, MAX_HEADER, REFERENCE, REFERRING, Reference, WHOLE, constant_body, label, needs, piece, pieces},
-    ring::{RingReader, RingWriter},
+    ring::{Record, RingReader, RingWriter},
     segment::{OwnSegment, PeerSegment, close_elsewhere},
     sides::Sides,
     sleep::{Caller, News, Sleeper},
@@ -114,6 +114,19 @@ impl Writer {
         self.ring.push(label(WHOLE, header.len(), frame.head.len()), record, parts);
         self.pushed();
         Ok(Push::Done)
+    }
+
+    /// Returns true if [`Writer::push_small`] has room for a head of `len` bytes.
+    #[inline]
+    pub(crate) fn has_room(&mut self, len: usize) -> Result<bool> {
+        Ok(len <= INLINE && self.ring.has_room(MAX_HEADER + len)?)
+    }
+
+    /// Copies a frame without a body into the ring.
+    #[inline]
+    pub(crate) fn push_small(&mut self, header: &[u8], head: &[u8]) {
+        self.ring.push(label(WHOLE, header.len(), head.len()), header.len() + head.len(), [header, head]);
+        self.pushed();
     }
 
     /// The peer reads the body where it is, if the connection has room for another buffer of that kind.
@@ -292,6 +305,12 @@ impl Reader {
     /// [`ErrorKind::Protocol`] if the peer breaks the rules. The connection cannot be used any more.
     #[inline]
     pub fn receive(&mut self) -> Result<Option<Received>> {
+        self.next()?.map(|record| self.take(record)).transpose()
+    }
+
+    /// Goes on to the next record, for [`Reader::take_small`] or [`Reader::take`].
+    #[inline(always)]
+    pub(crate) fn next(&mut self) -> Result<Option<Record>> {
         if self.ring.unpublished() >= GIVE_BACK {
             self.give_back();
         }
@@ -301,6 +320,20 @@ impl Reader {
         };
         // The peer may have rung for this arming, and rings once for each.
         self.disarm();
+        Ok(Some(record))
+    }
+
+    /// Copies the header and the head of the usual frame, which has a header of `N` bytes and no body.
+    #[inline(always)]
+    pub(crate) fn take_small<const N: usize>(&mut self, record: Record) -> Option<([u8; N], Bytes)> {
+        let len = record.len.checked_sub(N).filter(|len| *len <= INLINE && record.label == label(WHOLE, N, *len))?;
+        let mut header = [0; N];
+        header.copy_from_slice(self.ring.read(&mut [MaybeUninit::uninit(); N]));
+        Some((header, self.copy(len)))
+    }
+
+    /// Takes any frame.
+    pub(crate) fn take(&mut self, record: Record) -> Result<Received> {
         let [kind, header, head @ ..] = record.label.to_le_bytes();
         let (header, head) = (usize::from(header), usize::from(u16::from_le_bytes(head)));
         let lead = if kind == REFERRING { REFERENCE } else { 0 };
@@ -327,10 +360,10 @@ impl Reader {
             }
             Some(reference) => self.resolve(reference, payload, &mut received)?,
         }
-        Ok(Some(received))
+        Ok(received)
     }
 
-    #[inline]
+    #[inline(always)]
     fn copy(&mut self, len: usize) -> Bytes {
         if len == 0 {
             return Bytes::new();
@@ -362,6 +395,7 @@ impl Reader {
         Ok(())
     }
 
+    #[inline]
     fn give_back(&mut self) {
         if self.ring.unpublished() > 0 {
             self.ring.publish();
@@ -397,6 +431,7 @@ impl Reader {
 
     /// Whether the peer has closed the socket or is dead. What it had published before can still be received.
     #[must_use]
+    #[inline]
     pub fn has_ended(&self) -> bool {
         self.ended
     }
@@ -445,6 +480,12 @@ impl Reader {
     #[must_use]
     pub fn is_armed(&self) -> bool {
         self.sleeper.is_armed()
+    }
+
+    /// Returns false if [`Reader::next`] has nothing to do.
+    #[inline]
+    pub(crate) fn has_news(&self) -> bool {
+        !self.ring.is_empty() || self.ring.unpublished() > 0 || self.ended
     }
 
     /// Whether frames are waiting. A hostile peer can make this `true` without a frame.

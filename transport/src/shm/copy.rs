@@ -25,11 +25,14 @@ fn is_slow(from: *const u8, to: *const u8) -> bool {
 /// # Safety
 ///
 /// `to` is writable for the length of `bytes`, which lie elsewhere. Nobody else in this process uses it.
-#[inline]
+#[inline(always)]
 pub(super) unsafe fn copy_in(bytes: &[u8], to: *mut u8) {
-    let piece = if bytes.len() > PIECE && is_slow(bytes.as_ptr(), to) { PIECE } else { bytes.len().max(1) };
+    if bytes.len() <= PIECE || !is_slow(bytes.as_ptr(), to) {
+        // SAFETY: by contract.
+        return unsafe { std::ptr::copy_nonoverlapping(bytes.as_ptr(), to, bytes.len()) };
+    }
     let mut at = 0;
-    for bytes in bytes.chunks(piece) {
+    for bytes in bytes.chunks(PIECE) {
         // SAFETY: by contract. The pieces together are as long as all bytes.
         unsafe { std::ptr::copy_nonoverlapping(bytes.as_ptr(), to.add(at), bytes.len()) };
         at += bytes.len();
@@ -42,7 +45,7 @@ pub(super) unsafe fn copy_in(bytes: &[u8], to: *mut u8) {
 ///
 /// `from` is readable and `to` writable for `len` bytes, and they do not overlap. Other processes may write to `from`;
 /// nobody in this process does.
-#[inline]
+#[inline(always)]
 pub(super) unsafe fn copy_out(from: *const u8, to: *mut u8, len: usize) {
     #[cfg(all(target_arch = "x86_64", not(miri)))]
     if len >= LONG && !is_slow(from, to) {
@@ -59,17 +62,21 @@ pub(super) unsafe fn copy_out(from: *const u8, to: *mut u8, len: usize) {
         }
         return;
     }
-    const WORD: usize = size_of::<u64>();
-    let lead = from.align_offset(WORD).min(len);
-    let words_end = lead + (len - lead) / WORD * WORD;
-    // SAFETY: by contract, every index is below `len`; the words begin at a multiple of their size.
+    #[repr(C, packed)]
+    struct Block(u128);
+    // SAFETY: by contract: every block and byte below ends within `len`. A packed block may lie at any address.
     unsafe {
-        for at in (0..lead).chain(words_end..len) {
-            to.add(at).write(from.add(at).read_volatile());
+        let block = |at| to.add(at).cast::<Block>().write(from.add(at).cast::<Block>().read_volatile());
+        let Some(last) = len.checked_sub(size_of::<Block>()) else {
+            return (0..len).for_each(|at| to.add(at).write(from.add(at).read_volatile()));
+        };
+        let mut at = 0;
+        while at < last {
+            block(at);
+            at += size_of::<Block>();
         }
-        for at in (lead..words_end).step_by(WORD) {
-            to.add(at).cast::<u64>().write_unaligned(from.add(at).cast::<u64>().read_volatile());
-        }
+        // It may overlap the one before. Nobody has looked at those bytes yet.
+        block(last);
     }
 }
 

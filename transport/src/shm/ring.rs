@@ -71,7 +71,7 @@ impl<M: Mine, P: Theirs> RingWriter<M, P> {
     /// If there is no room for it, or the parts have another length.
     #[inline]
     pub(super) fn push<'a>(&mut self, label: u32, len: usize, parts: impl IntoIterator<Item = &'a [u8]>) {
-        assert!(self.fits(len), "a record of {len} bytes was pushed without room");
+        assert!(self.fits(len), "a record was pushed without room");
         let mut at = self.written;
         let first = u64::from(label) << 32 | len as u64;
         self.write(&mut at, &first.to_le_bytes());
@@ -83,15 +83,17 @@ impl<M: Mine, P: Theirs> RingWriter<M, P> {
         self.written += size(len);
     }
 
-    #[inline]
+    #[inline(always)]
     fn write(&self, at: &mut u64, bytes: &[u8]) {
         let start = *at as usize & (M::RING - 1);
-        let (before, after) = bytes.split_at(bytes.len().min(M::RING - start));
         // SAFETY: `&mut self` of the callers: the segment has one writer. `push` made sure that the peer has taken, or never
         // seen, what is here.
         unsafe {
-            self.mine.write(start, before);
-            if !after.is_empty() {
+            if bytes.len() <= M::RING - start {
+                self.mine.write(start, bytes);
+            } else {
+                let (before, after) = bytes.split_at(M::RING - start);
+                self.mine.write(start, before);
                 self.mine.write(0, after);
             }
         }
@@ -127,7 +129,7 @@ pub(super) struct RingReader<M, P> {
 
 /// A record's first word.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Record {
+pub(crate) struct Record {
     pub(super) label: u32,
     pub(super) len: usize,
 }
@@ -141,7 +143,7 @@ impl<M: Mine, P: Theirs> RingReader<M, P> {
     ///
     /// # Errors
     /// If the peer breaks the rules of the ring.
-    #[inline]
+    #[inline(always)]
     pub(super) fn next(&mut self) -> Result<Option<Record>> {
         if self.next == self.written {
             let written = self.peer.load(Word::Written);
@@ -165,6 +167,7 @@ impl<M: Mine, P: Theirs> RingReader<M, P> {
     }
 
     /// Whether [`RingReader::next`] would find nothing.
+    #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.peer.load(Word::Written) == self.next
     }
@@ -189,17 +192,18 @@ impl<M: Mine, P: Theirs> RingReader<M, P> {
     ///
     /// # Panics
     /// If the record has fewer.
-    #[inline]
+    #[inline(always)]
     pub(super) fn read<'a>(&mut self, into: &'a mut [MaybeUninit<u8>]) -> &'a mut [u8] {
         let len = into.len();
         assert!(len as u64 <= self.next - self.at, "a record was read beyond its end");
         let start = self.at as usize & (M::RING - 1);
         self.at += len as u64;
-        let (before, after) = into.split_at_mut(len.min(M::RING - start));
-        self.peer.read(start, before);
-        if !after.is_empty() {
-            self.peer.read(0, after);
+        if len <= M::RING - start {
+            return self.peer.read(start, into);
         }
+        let (before, after) = into.split_at_mut(M::RING - start);
+        self.peer.read(start, before);
+        self.peer.read(0, after);
         // SAFETY: both halves were initialised by `read`.
         unsafe { &mut *(std::ptr::from_mut(into) as *mut [u8]) }
     }

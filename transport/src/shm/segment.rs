@@ -77,12 +77,19 @@ impl Mapping {
     ///
     /// # Panics
     /// If they are not all inside.
-    #[inline]
+    #[inline(always)]
     fn at(&self, at: usize, len: usize) -> *mut u8 {
-        assert!(at <= self.len && len <= self.len - at, "{len} bytes at {at} of a segment of {}", self.len);
+        if at > self.len || len > self.len - at {
+            outside(at, len, self.len);
+        }
         // SAFETY: inside the mapping, as was just checked.
         unsafe { self.base.as_ptr().add(at) }
     }
+}
+
+#[cold]
+fn outside(at: usize, len: usize, size: usize) -> ! {
+    panic!("{len} bytes at {at} of a segment of {size}")
 }
 
 /// Returns a mapping to the system.
@@ -145,7 +152,7 @@ impl OwnSegment {
     ///
     /// # Safety
     /// No other thread of this process writes to the same place.
-    #[inline]
+    #[inline(always)]
     pub(super) unsafe fn write(&self, at: usize, bytes: &[u8]) {
         let to = self.0.at(at, bytes.len());
         // SAFETY: `at` checked the range; no reference points into a segment, so `bytes` lie elsewhere. By contract nobody
@@ -269,7 +276,7 @@ impl PeerSegment {
     ///
     /// # Panics
     /// If they are not all inside.
-    #[inline]
+    #[inline(always)]
     pub(super) fn read<'a>(&self, at: usize, into: &'a mut [MaybeUninit<u8>]) -> &'a mut [u8] {
         let from = self.mapping.at(at, into.len());
         // SAFETY: `at` checked the range, and `into` is memory of ours. All of it is initialised after the copy.

@@ -65,7 +65,7 @@ impl Direct {
 
     /// Receives everything before a frame's body.
     pub(super) fn head(lengths: Lengths) -> Self {
-        Self::growing(Part::Head(lengths), lengths.together())
+        Self::growing(Part::Head(lengths), lengths.buffered_len())
     }
 
     fn growing(part: Part, len: usize) -> Self {

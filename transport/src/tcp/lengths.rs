@@ -39,11 +39,12 @@ pub(super) enum Found {
 }
 
 /// Finds the lengths of the frame at `bytes[0]`. Checks the limits before any memory is reserved.
+#[inline(always)]
 pub(super) fn find_lengths(
     mode: &Mode,
     limits: &ReadLimits,
     bytes: &[u8],
-    sink: &mut dyn Sink,
+    sink: &mut impl Sink,
 ) -> Result<Found, Error> {
     let mut skipped = false;
     let (skip, head, payload) = match mode {
@@ -88,19 +89,19 @@ pub(super) fn find_lengths(
 }
 
 impl ReadLimits {
+    #[inline]
     fn check_head(&self, len: u64) -> Result<(), Error> {
         if len > u64::from(self.max_head) {
-            let text = format!("a head of at least {len} bytes: the limit is {}", self.max_head);
-            return Err(Error::new(ErrorKind::Limit, text));
+            return Err(too_long("head of at least", len, self.max_head.into()));
         }
         Ok(())
     }
 
+    #[inline]
     fn check_message(&self, len: u64) -> Result<(), Error> {
         // A length that this machine can't address is refused, whatever the limit.
         if len > self.max_message.min(isize::MAX as u64) {
-            let text = format!("a message of {len} bytes: the limit is {}", self.max_message);
-            return Err(Error::new(ErrorKind::Limit, text));
+            return Err(too_long("message of", len, self.max_message));
         }
         Ok(())
     }
@@ -108,7 +109,13 @@ impl ReadLimits {
 
 impl Lengths {
     /// Bytes to collect in one buffer before the frame is processed.
-    pub(super) fn together(&self) -> usize {
+    #[inline]
+    pub(super) fn buffered_len(&self) -> usize {
         self.skip + self.head + if self.direct { 0 } else { self.body as usize }
     }
+}
+
+#[cold]
+fn too_long(what: &str, len: u64, limit: u64) -> Error {
+    Error::new(ErrorKind::Limit, format!("a {what} {len} bytes: the limit is {limit}"))
 }

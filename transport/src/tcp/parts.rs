@@ -25,19 +25,19 @@ pub(super) fn slices<const N: usize>(body: &Body) -> Option<[&[u8]; N]> {
 }
 
 /// Writes a frame with one system call.
-pub(super) fn write_parts(stream: &Stream, parts: [&[u8]; 5]) -> io::Result<usize> {
+pub(super) fn write_parts<const N: usize>(stream: &Stream, parts: [&[u8]; N]) -> io::Result<usize> {
     let mut filled = parts.iter().filter(|part| !part.is_empty());
     if let (Some(only), None) = (filled.next(), filled.next()) {
         return stream.write(only);
     }
     match parts.iter().map(|part| part.len()).sum::<usize>() {
-        len if len <= ON_STACK[0] => write_joined::<{ ON_STACK[0] }>(stream, parts),
-        len if len <= ON_STACK[1] => write_joined::<{ ON_STACK[1] }>(stream, parts),
+        len if len <= ON_STACK[0] => write_joined::<{ ON_STACK[0] }, N>(stream, parts),
+        len if len <= ON_STACK[1] => write_joined::<{ ON_STACK[1] }, N>(stream, parts),
         _ => stream.write_vectored(&parts.map(IoSlice::new)),
     }
 }
 
-fn write_joined<const SIZE: usize>(stream: &Stream, parts: [&[u8]; 5]) -> io::Result<usize> {
+fn write_joined<const SIZE: usize, const N: usize>(stream: &Stream, parts: [&[u8]; N]) -> io::Result<usize> {
     let mut bytes = [0; SIZE];
     let mut len = 0;
     for part in parts {

@@ -63,7 +63,7 @@ enum Step {
     Start {
         need: usize,
     },
-    /// Collecting `Lengths::together` bytes in `pending`.
+    /// Collecting `Lengths::buffered_len` bytes in `pending`.
     Gather(Lengths),
     /// Receiving a large head or a body into memory of its own.
     Direct(Box<Direct>),
@@ -126,7 +126,7 @@ impl Reader {
         stream: &Stream,
         scratch: &mut [u8],
         budget: &mut usize,
-        sink: &mut dyn Sink,
+        sink: &mut impl Sink,
     ) -> Result<ReadEnd, Error> {
         debug_assert!(!scratch.is_empty());
         if let Step::Direct(direct) = &self.step {
@@ -202,14 +202,14 @@ impl Reader {
 
     /// Counts `got` bytes that were read, first into the current part's own memory. Returns how many of them are in the
     /// scratch buffer.
-    fn advance(&mut self, got: usize, sink: &mut dyn Sink) -> Result<usize, Error> {
+    fn advance(&mut self, got: usize, sink: &mut impl Sink) -> Result<usize, Error> {
         let Step::Direct(direct) = &mut self.step else { return Ok(got) };
         let in_scratch = direct.advance(got);
         self.finish_direct(sink)?;
         Ok(in_scratch)
     }
 
-    fn parse_scratch(&mut self, bytes: &[u8], sink: &mut dyn Sink) -> Result<(), Error> {
+    fn parse_scratch(&mut self, bytes: &[u8], sink: &mut impl Sink) -> Result<(), Error> {
         let used = self.parse(bytes, sink)?;
         if used < bytes.len() {
             self.pending = BytesMut::from(&bytes[used..]);
@@ -220,7 +220,8 @@ impl Reader {
 
     /// Parses the bytes that were put back. After another pause, the rest stays where it is: copying it each time would
     /// take quadratic time for a sequence of paused frames.
-    fn parse_unread(&mut self, sink: &mut dyn Sink) -> Result<(), Error> {
+    #[inline(never)]
+    fn parse_unread(&mut self, sink: &mut impl Sink) -> Result<(), Error> {
         self.unread = false;
         let mut bytes = mem::take(&mut self.pending);
         let used = self.parse(&bytes, sink)?;
@@ -233,7 +234,7 @@ impl Reader {
     }
 
     /// Parses bytes, and returns how many were used. That is all of them, unless the sink paused or has no memory.
-    fn parse(&mut self, bytes: &[u8], sink: &mut dyn Sink) -> Result<usize, Error> {
+    fn parse(&mut self, bytes: &[u8], sink: &mut impl Sink) -> Result<usize, Error> {
         let mut at = 0;
         while at < bytes.len() {
             let rest = &bytes[at..];
@@ -268,7 +269,7 @@ impl Reader {
     }
 
     /// Parses a frame from its first byte, with nothing pending. This is the common case.
-    fn start(&mut self, bytes: &[u8], sink: &mut dyn Sink) -> Result<usize, Error> {
+    fn start(&mut self, bytes: &[u8], sink: &mut impl Sink) -> Result<usize, Error> {
         let lengths = match find_lengths(&self.mode, &self.limits, bytes, sink)? {
             Found::Frame(lengths) => lengths,
             Found::Need(need) => {
@@ -277,25 +278,30 @@ impl Reader {
                 return Ok(bytes.len());
             }
         };
-        let together = lengths.together();
-        if bytes.len() < together && together > GATHERED {
+        let buffered_len = lengths.buffered_len();
+        if bytes.len() < buffered_len && buffered_len > GATHERED {
             self.step = Step::Direct(Box::new(Direct::head(lengths)));
             return Ok(0);
         }
-        if bytes.len() < together {
-            self.pending = BytesMut::with_capacity(together);
+        if bytes.len() < buffered_len {
+            self.pending = BytesMut::with_capacity(buffered_len);
             self.pending.extend_from_slice(bytes);
             self.step = Step::Gather(lengths);
             return Ok(bytes.len());
         }
         let header = &bytes[PREFIX.min(lengths.skip)..lengths.skip];
-        let payload = crate::small::copy(&bytes[lengths.skip..together]);
-        let beyond = self.take(header, payload, lengths, &bytes[together..], sink)?;
-        Ok(together + beyond)
+        let payload = crate::small::copy(&bytes[lengths.skip..buffered_len]);
+        if lengths.body == 0 {
+            self.bulk = false;
+            return sink.on_small(header, payload).map(|()| buffered_len);
+        }
+        let beyond = self.take(header, payload, lengths, &bytes[buffered_len..], sink)?;
+        Ok(buffered_len + beyond)
     }
 
     /// Adds bytes to a frame whose lengths are still unknown.
-    fn top_up(&mut self, need: usize, bytes: &[u8], sink: &mut dyn Sink) -> Result<usize, Error> {
+    #[inline(never)]
+    fn top_up(&mut self, need: usize, bytes: &[u8], sink: &mut impl Sink) -> Result<usize, Error> {
         let missing = need.saturating_sub(self.pending.len());
         let wanted = match &self.mode {
             // Take exactly the prefix, then exactly the header, and never a byte beyond the frame.
@@ -316,17 +322,17 @@ impl Reader {
                 return Ok(added);
             }
         };
-        let together = lengths.together();
-        if self.pending.len() < together && together <= GATHERED {
-            self.pending.reserve(together - self.pending.len());
+        let buffered_len = lengths.buffered_len();
+        if self.pending.len() < buffered_len && buffered_len <= GATHERED {
+            self.pending.reserve(buffered_len - self.pending.len());
             self.step = Step::Gather(lengths);
             return Ok(added);
         }
-        if self.pending.len() == together {
+        if self.pending.len() == buffered_len {
             return Ok(added + self.take_pending(lengths, &bytes[added..], sink)?);
         }
         self.step = match self.pending.len() {
-            have if have < together => Step::Direct(Box::new(Direct::head(lengths))),
+            have if have < buffered_len => Step::Direct(Box::new(Direct::head(lengths))),
             // A foreign frame that ends before the bytes that revealed its end. Start over.
             _ => Step::Start { need: 1 },
         };
@@ -336,16 +342,17 @@ impl Reader {
     }
 
     /// Adds bytes to a frame whose lengths are known.
-    fn gather(&mut self, lengths: Lengths, bytes: &[u8], sink: &mut dyn Sink) -> Result<usize, Error> {
-        let added = (lengths.together() - self.pending.len()).min(bytes.len());
+    #[inline(never)]
+    fn gather(&mut self, lengths: Lengths, bytes: &[u8], sink: &mut impl Sink) -> Result<usize, Error> {
+        let added = (lengths.buffered_len() - self.pending.len()).min(bytes.len());
         self.pending.extend_from_slice(&bytes[..added]);
-        if self.pending.len() < lengths.together() {
+        if self.pending.len() < lengths.buffered_len() {
             return Ok(added);
         }
         Ok(added + self.take_pending(lengths, &bytes[added..], sink)?)
     }
 
-    fn take_pending(&mut self, lengths: Lengths, rest: &[u8], sink: &mut dyn Sink) -> Result<usize, Error> {
+    fn take_pending(&mut self, lengths: Lengths, rest: &[u8], sink: &mut impl Sink) -> Result<usize, Error> {
         let payload = mem::take(&mut self.pending).freeze();
         self.take_gathered(payload, lengths, rest, sink)
     }
@@ -355,7 +362,7 @@ impl Reader {
         mut payload: Bytes,
         lengths: Lengths,
         rest: &[u8],
-        sink: &mut dyn Sink,
+        sink: &mut impl Sink,
     ) -> Result<usize, Error> {
         let header = Header::new(&payload[PREFIX.min(lengths.skip)..lengths.skip]);
         payload.advance(lengths.skip);
@@ -364,13 +371,14 @@ impl Reader {
 
     /// Delivers a frame, or starts to receive its body. Returns how many bytes of `rest` (which follows `payload`) it
     /// used.
+    #[inline(never)]
     fn take(
         &mut self,
         header: &[u8],
         mut payload: Bytes,
         lengths: Lengths,
         rest: &[u8],
-        sink: &mut dyn Sink,
+        sink: &mut impl Sink,
     ) -> Result<usize, Error> {
         self.step = Step::Start { need: 1 };
         self.bulk = lengths.body >= LARGE_BODY as u64;
@@ -409,7 +417,8 @@ impl Reader {
         Ok(taken)
     }
 
-    fn finish_direct(&mut self, sink: &mut dyn Sink) -> Result<(), Error> {
+    #[inline(never)]
+    fn finish_direct(&mut self, sink: &mut impl Sink) -> Result<(), Error> {
         if matches!(&self.step, Step::Direct(direct) if direct.is_whole()) {
             if let Step::Direct(direct) = mem::replace(&mut self.step, Step::Start { need: 1 }) {
                 self.deliver(*direct, sink)?;
@@ -418,14 +427,15 @@ impl Reader {
         Ok(())
     }
 
-    fn deliver(&mut self, direct: Direct, sink: &mut dyn Sink) -> Result<(), Error> {
+    fn deliver(&mut self, direct: Direct, sink: &mut impl Sink) -> Result<(), Error> {
         match direct.finish() {
             Whole::Head(head, lengths) => self.take_gathered(head, lengths, &[], sink).map(drop),
             Whole::Body(held, body) => sink.on_frame(held.header.as_slice(), held.head, body),
         }
     }
 
-    fn finish_discard(&mut self, sink: &mut dyn Sink) -> Result<(), Error> {
+    #[inline(never)]
+    fn finish_discard(&mut self, sink: &mut impl Sink) -> Result<(), Error> {
         if matches!(&self.step, Step::Discard(held) if held.body_len == 0) {
             if let Step::Discard(held) = mem::replace(&mut self.step, Step::Start { need: 1 }) {
                 sink.on_discarded(held.header.as_slice(), held.head)?;

@@ -31,6 +31,11 @@ pub(crate) trait Sink {
     /// Receives a complete frame. The header is empty for foreign protocols.
     fn on_frame(&mut self, header: &[u8], head: Bytes, body: Body) -> Result<(), Error>;
 
+    /// Does the same for a frame without a body.
+    fn on_small(&mut self, header: &[u8], head: Bytes) -> Result<(), Error> {
+        self.on_frame(header, head, Body::Empty)
+    }
+
     /// Receives the head of a frame whose body was refused, after the whole body has been thrown away.
     fn on_discarded(&mut self, header: &[u8], head: Bytes) -> Result<(), Error>;
 }
