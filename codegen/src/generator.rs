@@ -3,12 +3,15 @@
 use std::fmt::Write as _;
 
 use prost_build::{Method, Service, ServiceGenerator};
+use prost_types::FileDescriptorSet;
 
 /// Generates the code of services.
 #[derive(Debug)]
 pub(crate) struct Generator {
     pub(crate) client: bool,
     pub(crate) server: bool,
+    /// All files, if servers embed their descriptors.
+    pub(crate) files: Option<FileDescriptorSet>,
 }
 
 /// Methods that every client has. An rpc of this name gets an underscore.
@@ -20,7 +23,7 @@ impl ServiceGenerator for Generator {
             write_client(&service, buf);
         }
         if self.server {
-            write_server(&service, buf);
+            write_server(&service, self.files.as_ref(), buf);
         }
     }
 }
@@ -76,9 +79,6 @@ fn write_client(service: &Service, buf: &mut String) {
     put!(buf, "        ) -> ::core::result::Result<Self, ::ucrpc::Status> {{");
     put!(buf, "            Ok(Self::new(::ucrpc::Channel::builder(address).connect_lazy()?))");
     put!(buf, "        }}");
-    for method in service.methods.iter().filter(|method| is_streaming(method)) {
-        write_call(&full, method, "::ucrpc::Channel", buf);
-    }
     put!(buf, "    }}");
     put!(buf, "    impl<C: rpc::RawCaller> {name}Client<C> {{");
     put!(
@@ -88,20 +88,20 @@ fn write_client(service: &Service, buf: &mut String) {
     put!(buf, "        pub fn new(caller: C) -> Self {{ Self {{ caller }} }}");
     put!(buf, "        /// Returns what makes the calls.");
     put!(buf, "        pub fn caller(&self) -> &C {{ &self.caller }}");
-    for method in service.methods.iter().filter(|method| !is_streaming(method)) {
-        write_call(&full, method, "C", buf);
+    for method in &service.methods {
+        write_call(&full, method, buf);
     }
     put!(buf, "    }}");
     put!(buf, "}}");
 }
 
 /// Writes a method of the client.
-fn write_call(full: &str, method: &Method, caller: &str, buf: &mut String) {
+fn write_call(full: &str, method: &Method, buf: &mut String) {
     let (input, output) = types(method);
     let (rust_name, proto_name) = (client_method_name(&method.name), &method.proto_name);
     write_docs(buf, &method.comments, 2, &format!("Calls `{proto_name}`."), None);
     let request = request_name(method);
-    put!(buf, "        pub fn {rust_name}(&self, {request}: {input}) -> rpc::Call<{caller}, {input}, {output}> {{");
+    put!(buf, "        pub fn {rust_name}(&self, {request}: {input}) -> rpc::Call<C, {input}, {output}> {{");
     put!(buf, "            rpc::Call::new(");
     put!(buf, "                self.caller.clone(),");
     put!(buf, "                rpc::MethodName::from_static(\"{full}\", \"{proto_name}\"),");
@@ -110,7 +110,7 @@ fn write_call(full: &str, method: &Method, caller: &str, buf: &mut String) {
     put!(buf, "        }}");
 }
 
-fn write_server(service: &Service, buf: &mut String) {
+fn write_server(service: &Service, files: Option<&FileDescriptorSet>, buf: &mut String) {
     let (name, module, full) = (&service.name, module_name(service), full_name(service));
     put!(buf, "/// Server side of the service `{full}`.");
     put!(buf, "pub mod {module}_server {{");
@@ -134,6 +134,12 @@ fn write_server(service: &Service, buf: &mut String) {
     put!(buf, "    }}");
     put!(buf, "    impl<{t}: {name}> ::ucrpc::Service for {name}Server<{t}> {{");
     put!(buf, "        fn descriptor(&self) -> &'static rpc::ServiceDescriptor {{ &DESCRIPTOR }}");
+    if let Some(files) = files {
+        let set = crate::embed::descriptors(files, &service.package, &service.proto_name);
+        put!(buf, "        fn file_descriptor_set(&self) -> ::core::option::Option<&'static [u8]> {{");
+        put!(buf, "            ::core::option::Option::Some(b\"{}\")", set.escape_ascii());
+        put!(buf, "        }}");
+    }
     put!(buf, "        fn call(");
     put!(buf, "            &self,");
     put!(buf, "            method: rpc::MethodId,");
@@ -269,10 +275,6 @@ fn module_name(service: &Service) -> String {
 
 fn client_method_name(name: &str) -> String {
     if TAKEN_IN_CLIENT.contains(&name) { format!("{name}_") } else { name.to_owned() }
-}
-
-fn is_streaming(method: &Method) -> bool {
-    method.client_streaming || method.server_streaming
 }
 
 /// What a method takes and returns, as paths from inside the generated module.

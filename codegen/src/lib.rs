@@ -37,6 +37,7 @@
 
 #![forbid(unsafe_code)]
 
+mod embed;
 mod generator;
 mod load;
 mod names;
@@ -74,7 +75,7 @@ pub fn read_protos(protos: &[impl AsRef<Path>], includes: &[impl AsRef<Path>]) -
 pub fn configure() -> Builder {
     let mut config = prost_build::Config::new();
     config.bytes(["."]).include_file(ALL);
-    Builder { client: true, server: true, rerun: true, out_dir: None, as_bytes: Vec::new(), config }
+    Builder { client: true, server: true, descriptors: false, rerun: true, out_dir: None, as_bytes: Vec::new(), config }
 }
 
 /// The file with a module for each package, which `include_proto!()` includes.
@@ -86,6 +87,7 @@ const ALL: &str = "_all_packages.rs";
 pub struct Builder {
     client: bool,
     server: bool,
+    descriptors: bool,
     rerun: bool,
     out_dir: Option<PathBuf>,
     as_bytes: Vec<String>,
@@ -102,6 +104,13 @@ impl Builder {
     /// Whether to generate servers. Default: yes.
     pub fn build_server(mut self, yes: bool) -> Self {
         self.server = yes;
+        self
+    }
+
+    /// Whether each server embeds the schema of its `.proto` file and its imports, without comments. JSON and gRPC's
+    /// reflection need it. Default: no.
+    pub fn descriptors(mut self, yes: bool) -> Self {
+        self.descriptors = yes;
         self
     }
 
@@ -155,6 +164,8 @@ impl Builder {
     /// If a file cannot be read or is not valid, or the output cannot be written.
     pub fn compile(mut self, protos: &[impl AsRef<Path>], includes: &[impl AsRef<Path>]) -> io::Result<()> {
         let mut files = load::load(protos, includes)?;
+        // Clients see the fields as they are declared.
+        let declared = self.descriptors.then(|| files.clone());
         for file in &mut files.file {
             let package = if file.package().is_empty() { String::new() } else { format!(".{}", file.package()) };
             file.message_type.iter_mut().for_each(|message| self.change_strings(&package, message));
@@ -168,7 +179,7 @@ impl Builder {
         if let Some(dir) = &self.out_dir {
             self.config.out_dir(dir);
         }
-        let generator = generator::Generator { client: self.client, server: self.server };
+        let generator = generator::Generator { client: self.client, server: self.server, files: declared };
         self.config
             .prost_path("::ucrpc::__generated::prost")
             .prost_types_path("::ucrpc::prost_types")

@@ -10,6 +10,7 @@ use ucrpc_transport::RecvBuf;
 mod attachment;
 mod deadline;
 mod extensions;
+mod heading;
 mod inherit;
 mod metadata;
 mod options;
@@ -17,10 +18,12 @@ mod peer;
 mod response;
 mod seldom;
 mod streams;
+mod trace_parent;
 
 pub(crate) use attachment::Attachment;
 pub use deadline::Deadline;
 pub use extensions::Extensions;
+pub use heading::Heading;
 pub use inherit::{Inherited, Trace};
 pub use metadata::{Metadata, MetadataError};
 pub use options::{CallOptions, RareOptions};
@@ -30,10 +33,13 @@ pub(crate) use response::Decoded;
 pub use response::{CallStats, RawResponse, Response};
 use seldom::{Seldom, Unset};
 pub(crate) use streams::{Accepted, Opening, StreamHost};
+pub(crate) use trace_parent::TraceContext;
+pub use trace_parent::TraceParent;
 
 use crate::Status;
 use crate::codec::{ChecksumType, CompressType};
 use crate::server::Stopping;
+use crate::streaming::Piped;
 use crate::wire::{RequestMeta, RpcMeta, Segments, StreamSettings, UserFields};
 
 /// The name of a method on the wire.
@@ -102,6 +108,9 @@ pub struct ContextParts {
     authentication_data: Option<Bytes>,
     stream: Option<StreamSettings>,
     streams: Option<StreamHost>,
+    /// The streams and the name of another protocol than brpc's.
+    piped: Option<Box<Piped>>,
+    protocol: Option<&'static str>,
     extensions: Extensions,
     /// What travels with the response. It is not sent if the call fails.
     pub response: ResponseParts,
@@ -132,6 +141,8 @@ impl Unset for ContextParts {
             authentication_data: None,
             stream: None,
             streams: None,
+            piped: None,
+            protocol: None,
             extensions: Extensions::new(),
             response: ResponseParts {
                 attachment: Segments::new(),
@@ -209,15 +220,18 @@ impl CallContext {
         attachment: Attachment,
         received: Instant,
     ) -> Self {
+        let metadata = Metadata::from(meta.user_fields);
         let parts = ContextParts {
-            metadata: Metadata::from(meta.user_fields),
+            trace: Trace::from_wire(request).or_else(|| trace_parent::brpc_ids(&metadata)),
+            metadata,
             attachment,
             log_id: request.log_id,
-            trace: Trace::from_wire(request),
             request_id: request.request_id.map(|id| String::from_utf8_lossy(id).into()),
             authentication_data: meta.authentication_data.map(Bytes::copy_from_slice),
             stream: meta.stream_settings.clone(),
             streams: None,
+            piped: None,
+            protocol: None,
             extensions: Extensions::new(),
             response: ResponseParts::default(),
         };
@@ -299,7 +313,8 @@ impl CallContext {
         self.log_id
     }
 
-    /// The trace that this call is part of.
+    /// The trace that this call is part of. [`Self::trace_parent`] has it in W3C's form.
+    #[inline]
     pub fn trace(&self) -> Option<Trace> {
         self.trace
     }
@@ -309,7 +324,7 @@ impl CallContext {
         self.request_id.as_deref()
     }
 
-    /// The client's credentials. Only the first request of a connection carries them.
+    /// The client's credentials. In brpc's protocol, only the first request of a connection carries them.
     pub fn authentication_data(&self) -> Option<&Bytes> {
         self.authentication_data.as_ref()
     }

@@ -59,6 +59,11 @@ impl Place {
         }
     }
 
+    /// One of the dispatchers, at random.
+    pub fn any(&self) -> &Dispatcher {
+        &self.all()[fastrand::usize(..self.all().len())]
+    }
+
     pub(crate) fn all(&self) -> &[Dispatcher] {
         match &self.0 {
             Dispatching::One(dispatcher) => std::slice::from_ref(dispatcher),

@@ -17,8 +17,15 @@ pub trait Protocol: Send + Sync + 'static {
     /// Recognises the protocol, and finds the ends of its frames. Its name identifies the protocol.
     fn framer(&self) -> Arc<dyn Framer>;
 
+    /// All framers of a protocol that has several forms, such as HTTP/1 and HTTP/2. Default: [`Self::framer`] alone.
+    /// [`ConnectionInfo::framing`](ucrpc_transport::ConnectionInfo::framing) names the one that has recognised a client.
+    fn framers(&self) -> Vec<Arc<dyn Framer>> {
+        vec![self.framer()]
+    }
+
     /// Serves a connection, as a local task of its dispatcher. The future should end soon after
-    /// [`Monitor::stopping`] is ready. At the end of the grace period, the server drops it.
+    /// [`Monitor::stopping`] is ready. At the end of the grace period, the server drops it. [`Monitor::calls`] lets it
+    /// call services.
     fn serve(&self, connection: Connection, server: Monitor) -> Pin<Box<dyn Future<Output = ()>>>;
 }
 

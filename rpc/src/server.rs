@@ -1,6 +1,7 @@
 //! The server: services on addresses.
 
 mod builder;
+mod calls;
 mod dispatch;
 mod identify;
 mod latency;
@@ -13,6 +14,7 @@ mod runtime;
 mod shared;
 mod shutdown;
 mod stats;
+mod traced;
 
 use std::fmt;
 use std::future::poll_fn;
@@ -24,6 +26,7 @@ use std::time::{Duration, Instant};
 use ucrpc_transport::{Address, ConnectionInfo};
 
 pub use self::builder::{ServeError, ServerBuilder};
+pub use self::calls::{Calls, HeldBytes, NewCall};
 pub(crate) use self::dispatch::{Admitted, KnownMethod, Method, Running, Started};
 pub(crate) use self::identify::Identifying;
 pub use self::latency::MethodLatency;
@@ -80,6 +83,7 @@ impl Server {
     /// [`shutdown`](Self::shutdown), set it to `false` and wait until load balancers have noticed.
     pub fn set_ready(&self, ready: bool) {
         self.inner.ready.store(ready, Ordering::Relaxed);
+        self.inner.life.readiness.notify_waiters();
     }
 
     /// Stops gracefully. The server accepts no more connections, tells ucrpc's clients to go elsewhere, and refuses new

@@ -73,6 +73,12 @@ pub trait Service: Send + Sync + 'static {
     /// Starts a call. `message` is already decompressed. Neither this nor the future may block.
     fn call(&self, method: MethodId, context: CallContext, message: Bytes) -> ReplyFuture;
 
+    /// The service's `.proto` file and all that it imports, as a serialized `FileDescriptorSet`. JSON and gRPC's
+    /// reflection need it. Generated code has it after `ucrpc_build::configure().descriptors(true)`.
+    fn file_descriptor_set(&self) -> Option<&'static [u8]> {
+        None
+    }
+
     /// The interceptors of this service. They run inside those of the server.
     fn interceptors(&self) -> &[Arc<dyn ServerInterceptor>] {
         &[]
@@ -232,11 +238,15 @@ impl Registry {
     }
 
     /// The services that were added, without the fallback.
+    pub(crate) fn services(&self) -> impl Iterator<Item = &Arc<dyn Service>> {
+        self.services
+            .iter()
+            .filter_map(|(name, service)| service.as_ref().filter(|found| found.descriptor().name == *name))
+    }
+
+    /// Their names and methods.
     pub(crate) fn descriptors(&self) -> impl Iterator<Item = &'static ServiceDescriptor> + '_ {
-        let named = |(name, service): (&&'static str, &Option<Arc<dyn Service>>)| {
-            service.as_ref().map(|service| service.descriptor()).filter(|found| found.name == *name)
-        };
-        self.services.iter().filter_map(named)
+        self.services().map(|service| service.descriptor())
     }
 
     /// Finds a method.

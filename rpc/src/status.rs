@@ -292,19 +292,22 @@ impl Status {
         self
     }
 
-    pub(crate) fn with_all_metadata(mut self, metadata: Metadata) -> Self {
-        if !metadata.is_empty() {
+    /// Replaces all metadata.
+    pub fn with_all_metadata(mut self, metadata: Metadata) -> Self {
+        if !metadata.is_empty() || self.extra.is_some() {
             self.extra_mut().metadata = metadata;
         }
         self
     }
 
-    pub(crate) fn with_stats(mut self, stats: CallStats) -> Self {
+    /// Says what the call took. For implementations of [`RawCaller`](crate::client::RawCaller).
+    pub fn with_stats(mut self, stats: CallStats) -> Self {
         self.extra_mut().stats = Some(stats);
         self
     }
 
-    pub(crate) fn with_origin(mut self, origin: Origin) -> Self {
+    /// Says where the failure comes from. For implementations of [`RawCaller`](crate::client::RawCaller).
+    pub fn with_origin(mut self, origin: Origin) -> Self {
         self.origin = origin;
         self
     }

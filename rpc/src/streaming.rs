@@ -11,7 +11,9 @@
 //! be read. A side that only writes knows that everything was read when the peer closes the stream. If a side drops both
 //! halves without closing the stream, its peer gets an error instead of the end.
 
+mod caller;
 mod messages;
+mod piped;
 mod serve;
 
 use std::fmt;
@@ -25,7 +27,10 @@ use futures_core::Stream;
 use futures_sink::Sink;
 use prost::Message;
 
+pub use self::caller::StreamCaller;
 pub use self::messages::{StreamSender, Streaming};
+pub(crate) use self::piped::Piped;
+pub use self::piped::{Outflow, Streamed};
 pub use self::serve::ServedStream;
 use crate::alarm::Alarm;
 use crate::protocol::prpc::{Owner, StreamCore, StreamEnd};

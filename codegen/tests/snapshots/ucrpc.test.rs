@@ -120,51 +120,6 @@ pub mod echo_service_client {
         ) -> ::core::result::Result<Self, ::ucrpc::Status> {
             Ok(Self::new(::ucrpc::Channel::builder(address).connect_lazy()?))
         }
-        /// Sends and receives messages.
-        pub fn chat(
-            &self,
-            requests: ::ucrpc::Streaming<super::EchoRequest>,
-        ) -> rpc::Call<
-            ::ucrpc::Channel,
-            ::ucrpc::Streaming<super::EchoRequest>,
-            ::ucrpc::Streaming<super::EchoResponse>,
-        > {
-            rpc::Call::new(
-                self.caller.clone(),
-                rpc::MethodName::from_static("ucrpc.test.EchoService", "Chat"),
-                requests,
-            )
-        }
-        /// Sends messages.
-        pub fn list(
-            &self,
-            request: super::EchoRequest,
-        ) -> rpc::Call<
-            ::ucrpc::Channel,
-            super::EchoRequest,
-            ::ucrpc::Streaming<super::shared::Stamp>,
-        > {
-            rpc::Call::new(
-                self.caller.clone(),
-                rpc::MethodName::from_static("ucrpc.test.EchoService", "List"),
-                request,
-            )
-        }
-        /// Receives messages.
-        pub fn join(
-            &self,
-            requests: ::ucrpc::Streaming<super::EchoRequest>,
-        ) -> rpc::Call<
-            ::ucrpc::Channel,
-            ::ucrpc::Streaming<super::EchoRequest>,
-            super::EchoResponse,
-        > {
-            rpc::Call::new(
-                self.caller.clone(),
-                rpc::MethodName::from_static("ucrpc.test.EchoService", "Join"),
-                requests,
-            )
-        }
     }
     impl<C: rpc::RawCaller> EchoServiceClient<C> {
         /// Creates a client that makes its calls with `caller`: a channel, or a replacement for tests.
@@ -214,6 +169,43 @@ pub mod echo_service_client {
                 self.caller.clone(),
                 rpc::MethodName::from_static("ucrpc.test.EchoService", "Type"),
                 request,
+            )
+        }
+        /// Sends and receives messages.
+        pub fn chat(
+            &self,
+            requests: ::ucrpc::Streaming<super::EchoRequest>,
+        ) -> rpc::Call<
+            C,
+            ::ucrpc::Streaming<super::EchoRequest>,
+            ::ucrpc::Streaming<super::EchoResponse>,
+        > {
+            rpc::Call::new(
+                self.caller.clone(),
+                rpc::MethodName::from_static("ucrpc.test.EchoService", "Chat"),
+                requests,
+            )
+        }
+        /// Sends messages.
+        pub fn list(
+            &self,
+            request: super::EchoRequest,
+        ) -> rpc::Call<C, super::EchoRequest, ::ucrpc::Streaming<super::shared::Stamp>> {
+            rpc::Call::new(
+                self.caller.clone(),
+                rpc::MethodName::from_static("ucrpc.test.EchoService", "List"),
+                request,
+            )
+        }
+        /// Receives messages.
+        pub fn join(
+            &self,
+            requests: ::ucrpc::Streaming<super::EchoRequest>,
+        ) -> rpc::Call<C, ::ucrpc::Streaming<super::EchoRequest>, super::EchoResponse> {
+            rpc::Call::new(
+                self.caller.clone(),
+                rpc::MethodName::from_static("ucrpc.test.EchoService", "Join"),
+                requests,
             )
         }
     }

@@ -34,16 +34,27 @@ impl Metadata {
     ///
     /// If the entry is longer than [`Self::MAX_ENTRY`]. Nothing changes then.
     pub fn insert(&mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<(), MetadataError> {
-        let (key, value) = (key.into(), value.into());
-        let len = key.len() + value.len();
-        if len > Self::MAX_ENTRY {
-            return Err(MetadataError { len });
-        }
-        match self.0.iter_mut().find(|entry| entry.0 == key) {
+        let (key, value) = Self::entry(key.into(), value.into())?;
+        match self.0.iter_mut().rfind(|entry| entry.0 == key) {
             Some(entry) => entry.1 = value,
             None => self.0.push((key, value)),
         }
         Ok(())
+    }
+
+    /// Adds an entry, and keeps others with the same key. gRPC and HTTP carry them all; brpc's peers see the last one.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::insert`].
+    pub fn append(&mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<(), MetadataError> {
+        self.0.push(Self::entry(key.into(), value.into())?);
+        Ok(())
+    }
+
+    fn entry(key: Bytes, value: Bytes) -> Result<(Bytes, Bytes), MetadataError> {
+        let len = key.len() + value.len();
+        if len > Self::MAX_ENTRY { Err(MetadataError { len }) } else { Ok((key, value)) }
     }
 
     /// The value of `key`, if it exists and is UTF-8.

@@ -7,7 +7,7 @@ use ucrpc_transport::Sender;
 use super::{CallContext, ResponseParts};
 use crate::codec::encode_success;
 use crate::protocol::prpc::{Offered, Opener, Owner, StreamCore, Streams};
-use crate::streaming::{ByteStream, StreamConfig};
+use crate::streaming::{ByteStream, Piped, StreamConfig};
 use crate::wire::stream::INVALID_STREAM_ID;
 use crate::wire::{MessageBuf, Signal, StreamSettings};
 use crate::{Code, Status};
@@ -80,6 +80,14 @@ impl Opening {
 impl CallContext {
     pub(crate) fn set_stream_host(&mut self, host: StreamHost) {
         self.streams = Some(host);
+    }
+
+    pub(crate) fn set_piped(&mut self, piped: Piped) {
+        self.piped = Some(Box::new(piped));
+    }
+
+    pub(crate) fn take_piped(&mut self) -> Option<Piped> {
+        self.rare.set()?.piped.take().map(|piped| *piped)
     }
 
     /// Takes the streams that the handler accepted. The caller opens them, or drops them to end them.

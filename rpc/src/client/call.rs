@@ -16,6 +16,7 @@ use ucrpc_transport::RecvBuf;
 
 use crate::call::{
     CallOptions, CallStats, Deadline, Inherited, Metadata, MetadataError, MethodName, RawResponse, Response, Trace,
+    TraceParent,
 };
 use crate::codec::{ChecksumType, CompressType, decode_response_message};
 use crate::wire::{MessageBuf, Segments};
@@ -140,6 +141,11 @@ impl<C, Req, Resp> Call<C, Req, Resp> {
         self
     }
 
+    /// Sets the call's place in a trace in W3C's form. brpc's ids are derived from it.
+    pub fn trace_parent(self, parent: TraceParent) -> Self {
+        self.metadata(TraceParent::KEY, parent.to_string())
+    }
+
     /// Sets a name for the request.
     pub fn request_id(mut self, id: impl Into<Arc<str>>) -> Self {
         self.options.request_id = Some(id.into());
@@ -203,9 +209,7 @@ impl<C, Req, Resp> Call<C, Req, Resp> {
         if let (None, Some(log_id)) = (options.log_id, inherited.log_id) {
             options.log_id = Some(log_id);
         }
-        if let (None, Some(parent)) = (options.trace, inherited.trace) {
-            options.trace = Some(Trace { parent_span_id: parent.span_id, span_id: 0, ..parent });
-        }
+        options.settle_trace(inherited.trace);
         let names = self.method.len() + options.metadata.bytes();
         let message = encode(&self.request, names);
         Ok((self.caller, self.request, RawCall { method: self.method, message, options: self.options }))

@@ -83,6 +83,10 @@ impl<S: Service> Service for Intercepted<S> {
         self.service.call(method, context, message)
     }
 
+    fn file_descriptor_set(&self) -> Option<&'static [u8]> {
+        self.service.file_descriptor_set()
+    }
+
     fn interceptors(&self) -> &[Arc<dyn ServerInterceptor>] {
         &self.interceptors
     }

@@ -185,6 +185,10 @@ where
         self.inner.method(name)
     }
 
+    fn file_descriptor_set(&self) -> Option<&'static [u8]> {
+        self.inner.file_descriptor_set()
+    }
+
     fn interceptors(&self) -> &[Arc<dyn ServerInterceptor>] {
         self.inner.interceptors()
     }

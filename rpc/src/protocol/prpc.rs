@@ -9,7 +9,7 @@ mod parts;
 mod replies;
 mod session;
 mod streams;
-mod unpack;
+pub(crate) mod unpack;
 
 use ucrpc_transport::{ConnectionConfig, Transport};
 

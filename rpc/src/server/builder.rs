@@ -6,7 +6,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ucrpc_transport::{Address, ConnectionConfig, ErrorKind, ListenConfig};
+use ucrpc_transport::{Address, ConnectionConfig, ErrorKind, ListenConfig, framing::Framer};
 
 use super::identify::refused;
 use super::latency::Latencies;
@@ -34,6 +34,8 @@ pub struct ServerBuilder {
     addresses: Vec<Address>,
     place: Option<Place>,
     listen: ListenConfig,
+    /// Those of other protocols.
+    framers: Vec<Arc<dyn Framer>>,
     grace: Duration,
     measure_latency: bool,
 }
@@ -56,7 +58,16 @@ pub enum ServeError {
 impl ServerBuilder {
     pub(super) fn new() -> Self {
         let (inner, listen) = (ServerInner::new(), ListenConfig::default());
-        Self { inner, failed: None, addresses: Vec::new(), place: None, listen, grace: GRACE, measure_latency: false }
+        Self {
+            inner,
+            failed: None,
+            addresses: Vec::new(),
+            place: None,
+            listen,
+            framers: Vec::new(),
+            grace: GRACE,
+            measure_latency: false,
+        }
     }
 
     /// Adds a service.
@@ -251,7 +262,11 @@ impl ServerBuilder {
     /// Serves another protocol on the same ports, such as HTTP with `ucrpc-http`. The first bytes that a client sends
     /// decide.
     pub fn protocol(mut self, protocol: impl Protocol) -> Self {
-        self.inner.protocols.push((protocol.framer().name(), Arc::new(protocol)));
+        let protocol: Arc<dyn Protocol> = Arc::new(protocol);
+        for framer in protocol.framers() {
+            self.inner.protocols.push((framer.name(), protocol.clone()));
+            self.framers.push(framer);
+        }
         self
     }
 
@@ -294,7 +309,7 @@ impl ServerBuilder {
         self.inner.limits = self.inner.limits.with_room_for(self.inner.max_message);
         let inner = Arc::new(self.inner);
         let mut connection: ConnectionConfig = prpc::connection_config(&self.listen.connection, &inner.limits);
-        connection.framers.extend(inner.protocols.iter().map(|(_, protocol)| protocol.framer()));
+        connection.framers.extend(self.framers);
         if !inner.on_demand.is_empty() {
             connection.planner = Some(Arc::new(OnDemand::new(inner.clone(), connection.planner.take())));
         }

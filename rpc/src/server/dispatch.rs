@@ -19,8 +19,8 @@ use bytes::Bytes;
 use super::limits::{MethodLimit, Taken};
 use super::notices::{Called, Hold, report_cause};
 use super::observe::Observed;
-use super::runtime;
 use super::{ServerInner, ServerPhase, count};
+use super::{runtime, traced};
 use crate::call::{CallContext, Inherited, MethodName, Reply};
 use crate::service::{MethodId, ReplyFuture, Service};
 use crate::{Code, Status};
@@ -53,8 +53,15 @@ impl ServerInner {
 
 /// A method that a call has found, for the next call with the same names.
 pub(crate) struct KnownMethod {
-    service: Arc<dyn Service>,
-    id: MethodId,
+    pub(super) service: Arc<dyn Service>,
+    pub(super) id: MethodId,
+}
+
+impl KnownMethod {
+    /// The method of a call that was accepted before. That call goes on even if the server is stopping by now.
+    pub(super) fn of<'a>(&'a self, server: &'a Arc<ServerInner>) -> Method<'a> {
+        Method { server, service: &self.service, id: self.id }
+    }
 }
 
 /// A method of a server.
@@ -79,7 +86,12 @@ impl<'a> Method<'a> {
     /// Remembers the method, if its service declares it. Others may be found by code that answers differently next time.
     pub(crate) fn to_known(self) -> Option<KnownMethod> {
         self.service.descriptor().methods.get(self.id.0 as usize)?;
-        Some(KnownMethod { service: self.service.clone(), id: self.id })
+        Some(self.keep())
+    }
+
+    /// Remembers the method while its call's message arrives.
+    pub(super) fn keep(self) -> KnownMethod {
+        KnownMethod { service: self.service.clone(), id: self.id }
     }
 
     /// As [`ServerInner::is_on_demand`].
@@ -172,7 +184,8 @@ impl Admitted<'_> {
         count(&server.counters.started);
         let inherited = context.inherited();
         let hold = Hold::begin();
-        let future = match runtime::guard(server, || inherited.enter(|| service.call(id, context, message))) {
+        let future = match runtime::guard(server, || inherited.enter(|| traced::call(&**service, id, context, message)))
+        {
             Ok(future) => future,
             Err(status) => return self.ended(ending, Err(status), true),
         };

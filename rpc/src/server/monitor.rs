@@ -6,6 +6,7 @@ use std::sync::Arc;
 use ucrpc_transport::{Dispatcher, Observer};
 
 use super::{MethodLatency, ServerInner, ServerPhase, ServerStats, Stopping};
+use crate::Service;
 use crate::place::Place;
 
 /// A view of a running server, for metrics and other protocols on its ports. It does not keep the server running.
@@ -20,6 +21,32 @@ impl Monitor {
     /// does not say otherwise.
     pub fn is_ready(&self) -> bool {
         self.server.life.phase() == ServerPhase::Running && self.server.ready.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
+    /// Waits until [`Self::is_ready`] says `ready`.
+    pub async fn ready_becomes(&self, ready: bool) {
+        loop {
+            // From here on, no change is missed.
+            let changed = self.server.life.readiness.notified();
+            if self.is_ready() == ready {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    /// The services, in no order, and without the fallback.
+    pub fn services(&self) -> impl Iterator<Item = &dyn Service> {
+        self.server.registry.services().map(|service| &**service)
+    }
+
+    /// The dispatcher for work that can wait, such as pages. It gives way to those that serve calls.
+    ///
+    /// # Errors
+    ///
+    /// If its thread cannot be started.
+    pub fn background(&self) -> ucrpc_transport::Result<Dispatcher> {
+        Place::background()
     }
 
     /// The server's counters.

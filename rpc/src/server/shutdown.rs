@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
 use slab::Slab;
+use tokio::sync::Notify;
 use ucrpc_transport::{Observer, Sender};
 
 /// The phases of a server's life, in this order.
@@ -45,6 +46,8 @@ struct Tasks {
 pub(crate) struct Life {
     phase: AtomicU8,
     tasks: Mutex<Tasks>,
+    /// Wakes those who watch whether the server is ready.
+    pub(super) readiness: Notify,
 }
 
 impl Life {
@@ -63,6 +66,7 @@ impl Life {
     /// Moves on to `phase`, never back, and wakes every task.
     pub(crate) fn advance(&self, phase: ServerPhase) {
         self.phase.fetch_max(phase as u8, Ordering::AcqRel);
+        self.readiness.notify_waiters();
         let wakers: Vec<_> = {
             let tasks = self.lock();
             let running = tasks.running.iter().map(|(_, task)| &task.waker);

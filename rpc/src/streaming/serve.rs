@@ -6,6 +6,8 @@
 //!
 //! The response goes out when the handler reads the first request or returns its messages. If the handler fails before,
 //! the caller gets an ordinary error.
+//!
+//! Other protocols have streams of their own, and `piped.rs` leads to them.
 
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex};
@@ -15,7 +17,7 @@ use bytes::Bytes;
 use futures_core::Stream;
 use prost::Message;
 
-use super::{StreamReader, StreamWriter, Streaming, Unsent};
+use super::{Piped, StreamReader, StreamWriter, Streaming, Unsent};
 use crate::Status;
 use crate::call::{CallContext, Opening, ResponseParts};
 use crate::codec::decode_request_message;
@@ -23,7 +25,14 @@ use crate::protocol::prpc::Owner;
 use crate::wire::MessageBuf;
 
 /// The stream of a call whose method is declared with `stream`.
-pub struct ServedStream {
+pub struct ServedStream(Carrier);
+
+enum Carrier {
+    Brpc(BrpcStream),
+    Piped(Piped),
+}
+
+struct BrpcStream {
     /// `None` if the handler has it.
     reader: Option<StreamReader>,
     writer: StreamWriter,
@@ -54,22 +63,28 @@ impl ServedStream {
     /// [`Code::EREQUEST`](crate::Code::EREQUEST) if it offers none, [`Code::ELIMIT`](crate::Code::ELIMIT) if the
     /// connection has too many.
     pub fn accept<Out: Message + Default>(context: &mut CallContext) -> Result<Self, Status> {
+        if let Some(piped) = context.take_piped() {
+            return Ok(Self(Carrier::Piped(piped)));
+        }
         let (stream, opening) = context.accept_and_go_on()?;
         let (reader, writer) = stream.split();
         let message = || MessageBuf::encode(&Out::default(), 0);
         let response = Arc::new(FirstResponse { opening: Mutex::new(Some(opening)), message });
-        Ok(Self { reader: Some(reader), writer, response })
+        Ok(Self(Carrier::Brpc(BrpcStream { reader: Some(reader), writer, response })))
     }
 
     /// The client's messages. The first call returns them, and the others none.
     pub fn requests<In: Message + Default + 'static>(&mut self) -> Streaming<In> {
-        match self.reader.take() {
-            Some(reader) => {
-                let requests = Requests { reader, response: Some(self.response.clone()) };
+        let requests = match &mut self.0 {
+            Carrier::Brpc(stream) => stream.reader.take().map(|reader| {
+                let requests = Requests { reader, response: Some(stream.response.clone()) };
                 Streaming::decode(requests, decode_request_message)
+            }),
+            Carrier::Piped(piped) => {
+                piped.take_requests().map(|bytes| Streaming::decode(bytes, decode_request_message))
             }
-            None => Streaming::iter([]),
-        }
+        };
+        requests.unwrap_or_else(|| Streaming::iter([]))
     }
 
     /// Runs a handler that may read the client's messages. It is dropped if the client gives up.
@@ -79,7 +94,9 @@ impl ServedStream {
     /// Why the stream ended before the handler did.
     pub async fn run<F: Future>(&self, handler: F) -> Result<F::Output, Status> {
         let mut handler = pin!(handler);
-        std::future::poll_fn(|cx| match self.writer.stream().poll_over(true, cx) {
+        // Other protocols drop the whole call.
+        let Carrier::Brpc(stream) = &self.0 else { return Ok(handler.await) };
+        std::future::poll_fn(|cx| match stream.writer.stream().poll_over(true, cx) {
             Poll::Ready(status) => Poll::Ready(Err(status)),
             Poll::Pending => handler.as_mut().poll(cx).map(Ok),
         })
@@ -92,7 +109,9 @@ impl ServedStream {
     ///
     /// If the client has given up.
     pub fn reply(self, message: &impl Message) -> Result<MessageBuf, Status> {
-        self.response.send(&self.writer.owner, ResponseParts::default)?;
+        if let Carrier::Brpc(stream) = &self.0 {
+            stream.response.send(&stream.writer.owner, ResponseParts::default)?;
+        }
         Ok(MessageBuf::encode(message, 0))
     }
 
@@ -102,13 +121,18 @@ impl ServedStream {
     ///
     /// The status with which the messages broke off, or why the stream ended before they did.
     pub async fn send<Out: Message>(
-        mut self,
+        self,
         context: &mut CallContext,
         messages: Streaming<Out>,
     ) -> Result<MessageBuf, Status> {
-        self.response.send(&self.writer.owner, || std::mem::take(&mut context.response))?;
-        self.writer.send_all(messages).await.map_err(Unsent::into_status)?;
-        self.writer.stream().settled().await;
+        match self.0 {
+            Carrier::Brpc(mut stream) => {
+                stream.response.send(&stream.writer.owner, || std::mem::take(&mut context.response))?;
+                stream.writer.send_all(messages).await.map_err(Unsent::into_status)?;
+                stream.writer.stream().settled().await;
+            }
+            Carrier::Piped(piped) => piped.send(std::mem::take(&mut context.response), messages).await?,
+        }
         Ok(MessageBuf::with_capacity(0, 0))
     }
 }

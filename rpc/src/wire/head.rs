@@ -130,6 +130,14 @@ impl MessageBuf {
         self.into_segments().into_bytes()
     }
 
+    /// The pieces of the message after another protocol's `prefix`, which may have up to 64 bytes. This copies nothing else.
+    pub fn with_prefix<const N: usize>(mut self, prefix: [u8; N]) -> Segments {
+        const { assert!(N <= 64 && N <= HEADROOM) };
+        self.start -= N;
+        self.buf[self.start..][..N].copy_from_slice(&prefix);
+        self.into_segments()
+    }
+
     /// The pieces of the message, without the room in front. This does not copy them.
     pub(crate) fn into_segments(self) -> Segments {
         let mut message = Segments::from(self.buf.freeze(self.start));

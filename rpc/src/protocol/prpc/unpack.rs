@@ -7,10 +7,12 @@
 use std::cell::{Cell, RefCell};
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex};
-use std::task::Waker;
+use std::task::{Wake, Waker};
 use std::time::Instant;
 
 use bytes::Bytes;
+use tokio::sync::Notify;
+use ucrpc_transport::Dispatcher;
 
 use crate::codec::{CompressType, DecompressError, bad_request};
 use crate::server::{ServerInner, count};
@@ -18,7 +20,7 @@ use crate::{Code, Status};
 
 /// A message up to this length, before and after decompression, is decompressed by the dispatcher. That is quicker than
 /// asking another thread.
-pub(super) const AT_ONCE: usize = 64 << 10;
+pub(crate) const AT_ONCE: usize = 64 << 10;
 
 thread_local! {
     /// Leads to the helper thread of this dispatcher, which ends with the dispatcher's thread.
@@ -33,11 +35,46 @@ pub(super) fn next() -> Option<Instant> {
 }
 
 /// Serves a large message, and measures how long the next one has to wait.
-pub(super) fn serve(step: impl FnOnce()) {
+pub(crate) fn serve<R>(step: impl FnOnce() -> R) -> R {
     let begin = Instant::now();
-    step();
+    let result = step();
     let end = Instant::now();
     NEXT.set(Some(end + (end - begin)));
+    result
+}
+
+/// Decompresses a message of another protocol. The future may move between tasks.
+pub(crate) async fn anywhere(
+    server: &Arc<ServerInner>,
+    dispatcher: &Dispatcher,
+    how: CompressType,
+    message: Bytes,
+) -> Result<Bytes, Status> {
+    struct Done(Notify);
+    impl Wake for Done {
+        fn wake(self: Arc<Self>) {
+            self.0.notify_one();
+        }
+    }
+
+    if let Some(result) = at_once(how, &message, server.max_message) {
+        return result.map_err(|error| unreadable(&error));
+    }
+    let done = Arc::new(Done(Notify::new()));
+    let unpacking = Unpacking::start_with(server, how, message, unreadable, &done.clone().into());
+    done.0.notified().await;
+    while let Some(at) = next() {
+        dispatcher.sleep_until(at).await;
+    }
+    unpacking.poll().unwrap_or(Err(Code::EINTERNAL.into())).map(Unpacked::into_message)
+}
+
+/// Other protocols have a code of their own for a message that is too long.
+fn unreadable(error: &DecompressError) -> Status {
+    match error {
+        DecompressError::TooLong { .. } => Status::new(Code::EMSGSIZE, error.to_string()),
+        _ => bad_request(error),
+    }
 }
 
 /// A decompressed message. Its bytes count towards the server's limit until it is dropped.
@@ -71,6 +108,7 @@ pub(super) fn at_once(how: CompressType, message: &Bytes, limit: usize) -> Optio
     }
 }
 
+type Explain = fn(&DecompressError) -> Status;
 type Answer = Arc<Mutex<Option<Result<Unpacked, Status>>>>;
 
 /// A message that is being decompressed. Dropping this gives it up.
@@ -79,8 +117,19 @@ pub(super) struct Unpacking(Answer);
 impl Unpacking {
     /// Starts decompressing, and wakes `waker` at the end.
     pub(super) fn start(server: &Arc<ServerInner>, how: CompressType, message: Bytes, waker: &Waker) -> Self {
+        Self::start_with(server, how, message, |error| bad_request(error), waker)
+    }
+
+    fn start_with(
+        server: &Arc<ServerInner>,
+        how: CompressType,
+        message: Bytes,
+        explain: Explain,
+        waker: &Waker,
+    ) -> Self {
         let answer = Answer::default();
-        let job = Job { server: server.clone(), how, message, waker: waker.clone(), answer: Some(answer.clone()) };
+        let job =
+            Job { server: server.clone(), how, message, explain, waker: waker.clone(), answer: Some(answer.clone()) };
         HELPER.with_borrow_mut(|helper| {
             let sent = match helper {
                 Some(helper) => helper.send(job).map_err(|unsent| unsent.0),
@@ -118,6 +167,7 @@ struct Job {
     server: Arc<ServerInner>,
     how: CompressType,
     message: Bytes,
+    explain: Explain,
     waker: Waker,
     /// `None` after the answer was given.
     answer: Option<Answer>,
@@ -142,7 +192,7 @@ impl Job {
                 count(&self.server.counters.limited);
                 return Err(self.server.admission.out_of_bytes());
             }
-            Err(error) => return Err(bad_request(&error)),
+            Err(error) => return Err((self.explain)(&error)),
         };
         // Return what the message did not need.
         self.server.admission.give_bytes(taken - unpacked.message.len());

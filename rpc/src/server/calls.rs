@@ -1,0 +1,283 @@
+//! Lets other protocols call a server's services, with the same authenticator, limits, interceptors and counters.
+
+use std::fmt;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use ucrpc_transport::{Dispatcher, Sender};
+
+use super::{KnownMethod, Monitor, Running, ServerInner, ServerPhase, Started, count};
+use crate::alarm::Alarm;
+use crate::call::{CallContext, Deadline, Heading, Peer, Reply};
+use crate::codec::CompressType;
+use crate::protocol::prpc::unpack;
+use crate::service::{MethodDescriptor, Service};
+use crate::streaming::{Outflow, Piped, Streaming};
+use crate::{Code, Status};
+
+/// Makes the calls that one connection of a [`Protocol`](crate::Protocol) carries. Clones are cheap.
+///
+/// A protocol [accepts](Self::accept) a call, reads its message, and [runs](NewCall::run) it. Both futures run the
+/// application's code, so poll them on [`Self::dispatcher`].
+#[derive(Clone)]
+pub struct Calls(Arc<Client>);
+
+struct Client {
+    server: Arc<ServerInner>,
+    peer: Arc<Peer>,
+    dispatcher: Dispatcher,
+    /// Bytes of responses that the client has not read.
+    unread: AtomicUsize,
+}
+
+impl Monitor {
+    /// Lets the client of `connection` call the server's services.
+    pub fn calls(&self, connection: &Sender) -> Calls {
+        let (all, own) = (self.dispatchers(), connection.dispatcher().id());
+        let dispatcher = all.iter().find(|one| one.id() == own).unwrap_or_else(|| self.place.any());
+        Calls(Arc::new(Client {
+            server: self.server.clone(),
+            peer: Arc::new(Peer::new(&self.server.life, connection)),
+            dispatcher: dispatcher.clone(),
+            unread: AtomicUsize::new(0),
+        }))
+    }
+}
+
+impl Calls {
+    /// Where the handlers belong: the connection's dispatcher, or for a connection in the background one of the server's.
+    pub fn dispatcher(&self) -> &Dispatcher {
+        &self.0.dispatcher
+    }
+
+    /// The server's [`max_message`](super::ServerBuilder::max_message).
+    pub fn max_message(&self) -> usize {
+        self.0.server.max_message
+    }
+
+    /// Asks the server's authenticator who makes a call. It is asked for each call, because a proxy mixes clients.
+    ///
+    /// # Errors
+    ///
+    /// Why the authenticator has refused the caller, or [`Code::ERPCTIMEDOUT`].
+    pub async fn authenticate(&self, heading: &Heading) -> Result<Arc<Peer>, Status> {
+        let Client { server, peer, dispatcher, .. } = &*self.0;
+        let mut peer = peer.clone();
+        if let Some(asking) = server.identify(heading.credentials.clone().unwrap_or_default(), &peer, dispatcher) {
+            let identity = self.within(heading.deadline, asking).await?;
+            Arc::make_mut(&mut peer).set_identity(identity);
+        }
+        Ok(peer)
+    }
+
+    /// Authenticates a call, and finds its method.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::authenticate`]; [`Code::ENOSERVICE`], [`Code::ENOMETHOD`]; [`Code::ELOGOFF`] if the server is stopping.
+    pub async fn accept(&self, service: &str, method: &str, heading: Heading) -> Result<NewCall, Status> {
+        let peer = self.authenticate(&heading).await?;
+        let found = self.0.server.resolve(service, method)?;
+        let mut context = CallContext::headed(found.name(service, method), heading);
+        context.set_peer(peer);
+        Ok(NewCall { calls: self.clone(), method: found.keep(), context })
+    }
+
+    /// Runs a step that comes before a call's handler, such as reading its message.
+    ///
+    /// # Errors
+    ///
+    /// The step's, or [`Code::ERPCTIMEDOUT`] if it has to wait beyond the deadline.
+    pub async fn within<T>(
+        &self,
+        deadline: Deadline,
+        step: impl Future<Output = Result<T, Status>>,
+    ) -> Result<T, Status> {
+        let (mut step, mut alarm) = (pin!(step), Alarm::default());
+        let late = |()| Err(Status::deadline_exceeded("the deadline passed before the handler started"));
+        poll_fn(|cx| match step.as_mut().poll(cx) {
+            Poll::Pending => alarm.poll(self.dispatcher(), deadline.instant(), cx).map(late),
+            ready => ready,
+        })
+        .await
+    }
+
+    /// Decompresses a message of a stream within the server's limits. Another thread does it for a large one.
+    ///
+    /// # Errors
+    ///
+    /// If the message is corrupt, or exceeds a limit.
+    pub async fn decompress(&self, how: CompressType, message: Bytes) -> Result<Bytes, Status> {
+        unpack::anywhere(&self.0.server, self.dispatcher(), how, message).await
+    }
+
+    /// Counts memory for a request that is arriving towards [`max_running_bytes`](super::ServerBuilder::max_running_bytes).
+    ///
+    /// # Errors
+    ///
+    /// [`Code::ELIMIT`] if there is not that much left.
+    pub fn hold_request(&self, bytes: usize) -> Result<HeldBytes, Status> {
+        let server = &self.0.server;
+        let held = HeldBytes { calls: self.clone(), bytes: server.admission.take_bytes(bytes), is_response: false };
+        if held.bytes < bytes {
+            count(&server.counters.limited);
+            return Err(server.admission.out_of_bytes());
+        }
+        Ok(held)
+    }
+
+    /// Counts a response until the client has read it.
+    ///
+    /// # Errors
+    ///
+    /// [`Code::ELIMIT`] if the client has left too much unread.
+    pub fn hold_response(&self, bytes: usize) -> Result<HeldBytes, Status> {
+        let Client { server, unread, .. } = &*self.0;
+        let before = unread.load(Ordering::Relaxed);
+        if before > 0 && !server.admission.may_leave_unread(before, bytes) {
+            count(&server.counters.limited);
+            return Err(Status::new(Code::ELIMIT, "the client has left too many responses unread").after_handler(true));
+        }
+        unread.fetch_add(bytes, Ordering::Relaxed);
+        server.admission.count_unread(0, bytes);
+        Ok(HeldBytes { calls: self.clone(), bytes, is_response: true })
+    }
+}
+
+impl fmt::Debug for Calls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Calls").field("peer", &self.0.peer).finish_non_exhaustive()
+    }
+}
+
+/// Memory that counts towards a limit of the server until this is dropped.
+#[derive(Debug)]
+#[must_use = "dropping it ends the count"]
+pub struct HeldBytes {
+    calls: Calls,
+    bytes: usize,
+    is_response: bool,
+}
+
+impl Drop for HeldBytes {
+    fn drop(&mut self) {
+        let Client { server, unread, .. } = &*self.calls.0;
+        if self.is_response {
+            unread.fetch_sub(self.bytes, Ordering::Relaxed);
+            server.admission.count_unread(self.bytes, 0);
+        } else {
+            server.admission.give_bytes(self.bytes);
+        }
+    }
+}
+
+/// A call that the server has accepted, and that waits for its message.
+#[must_use = "nothing happens before `run`"]
+pub struct NewCall {
+    calls: Calls,
+    method: KnownMethod,
+    context: CallContext,
+}
+
+impl NewCall {
+    /// The service that is called.
+    pub fn service(&self) -> &dyn Service {
+        &*self.method.service
+    }
+
+    /// The method. `None` if the service does not declare it, as in a gateway.
+    pub fn descriptor(&self) -> Option<&'static MethodDescriptor> {
+        self.service().descriptor().methods.get(self.method.id.0 as usize)
+    }
+
+    /// For a method that is declared with `stream`: gives it the client's messages, if it takes a stream, and returns
+    /// its own. If it returns a stream, the message of its reply means nothing.
+    pub fn stream(&mut self, requests: Option<Streaming<Bytes>>) -> Outflow {
+        let (piped, outflow) = Piped::new(requests);
+        self.context.set_piped(piped);
+        outflow
+    }
+
+    /// Decompresses the message, and runs the interceptors and the handler.
+    ///
+    /// # Errors
+    ///
+    /// Why there is no reply: the message is corrupt, a limit is reached, the deadline has passed, or the handler has
+    /// panicked.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future cancels the call.
+    pub async fn run(self, mut message: Bytes, how: CompressType) -> Result<Reply, Status> {
+        let Self { calls, method, context } = self;
+        let is_packed = how != CompressType::None;
+        if is_packed {
+            message = Box::pin(calls.within(context.deadline(), calls.decompress(how, message))).await?;
+        }
+        let server = &calls.0.server;
+        let is_paced = is_packed && message.len() > unpack::AT_ONCE;
+        let mut first = Some((method.of(server).admit(message.len())?, context, message));
+        let mut waiting = Waiting { client: &calls.0, call: None, alarm: Alarm::default() };
+        poll_fn(|cx| {
+            let _runtime = server.handlers.enter();
+            let Some((admitted, context, message)) = first.take() else { return waiting.poll(cx) };
+            let start = || admitted.start(context, message, cx);
+            match if is_paced { unpack::serve(start) } else { start() } {
+                Started::Ended(result) => return Poll::Ready(result),
+                Started::Running(call) => waiting.call = Some(call),
+            }
+            waiting.poll_deadline(cx).map(Err)
+        })
+        .await
+    }
+}
+
+impl fmt::Debug for NewCall {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("NewCall").field("method", self.context.method()).finish_non_exhaustive()
+    }
+}
+
+/// A handler that did not end at its first poll.
+struct Waiting<'a> {
+    client: &'a Client,
+    /// `None` before and after that.
+    call: Option<Running>,
+    alarm: Alarm,
+}
+
+impl Waiting<'_> {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Reply, Status>> {
+        let polled = self.call.as_mut().map_or(Poll::Pending, |call| call.poll(cx));
+        if polled.is_pending() {
+            return self.poll_deadline(cx).map(Err);
+        }
+        self.call = None;
+        polled
+    }
+
+    fn poll_deadline(&mut self, cx: &mut Context<'_>) -> Poll<Status> {
+        std::task::ready!(self.alarm.poll(&self.client.dispatcher, self.call.as_ref().and_then(Running::deadline), cx));
+        let status = Status::deadline_exceeded("the deadline passed before the handler ended").after_handler(true);
+        count(&self.client.server.counters.expired);
+        self.call.take().into_iter().for_each(|call| call.end(&status));
+        Poll::Ready(status)
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        let (Some(call), server) = (self.call.take(), &self.client.server) else { return };
+        // Dropping a handler may need the runtime.
+        let _runtime = server.handlers.enter();
+        count(&server.counters.cancelled);
+        call.end(&match server.life.phase() {
+            ServerPhase::Stopped => Status::new(Code::ELOGOFF, "the server stopped before the call ended"),
+            _ => Status::cancelled("the caller gave up"),
+        });
+    }
+}

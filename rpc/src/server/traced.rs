@@ -1,0 +1,96 @@
+//! Runs a handler inside a `tracing` span, and inside its caller's W3C trace context.
+
+use bytes::Bytes;
+use tracing::field::Empty;
+use tracing::level_filters::LevelFilter;
+use tracing::{Level, Span};
+use ucrpc_transport::log::attempt;
+
+use crate::call::{CallContext, Reply, TraceContext};
+use crate::service::{MethodId, ReplyFuture, Service};
+
+/// The most characters of a caller's text in a span. Each log line of the handler repeats them.
+const MAX_TEXT: usize = 128;
+
+/// [`Service::call`]. Without a subscriber and without a trace, it adds two comparisons.
+#[inline]
+pub(super) fn call(service: &dyn Service, id: MethodId, context: CallContext, message: Bytes) -> ReplyFuture {
+    if Level::INFO <= LevelFilter::current() || context.trace().is_some() {
+        return call_in_scope(service, id, context, message);
+    }
+    service.call(id, context, message)
+}
+
+#[inline(never)]
+fn call_in_scope(service: &dyn Service, id: MethodId, context: CallContext, message: Bytes) -> ReplyFuture {
+    let mut scope = Scope { span: Span::none(), trace: TraceContext::of(context.metadata()) };
+    attempt(|| scope.span = span_of(&context));
+    if scope.span.is_disabled() && scope.trace.is_none() {
+        return service.call(id, context, message);
+    }
+    let mut handler = scope.enter(|| service.call(id, context, message));
+    Box::pin(std::future::poll_fn(move |cx| {
+        let polled = scope.enter(|| handler.as_mut().poll(cx));
+        polled.map(|reply| scope.record(reply))
+    }))
+}
+
+/// The names of the fields are OpenTelemetry's, where it has some.
+fn span_of(context: &CallContext) -> Span {
+    let name = context.method();
+    tracing::info_span!(
+        target: "ucrpc::call",
+        parent: None,
+        "call",
+        rpc.system.name = %context.protocol(),
+        rpc.method = %format_args!("{}/{}", short(&name.service).escape_debug(), short(&name.method).escape_debug()),
+        request_id = context.request_id().map(short),
+        log_id = context.log_id(),
+        trace_id = context.trace_parent().map(|parent| tracing::field::display(format!("{:032x}", parent.trace_id))),
+        rpc.status_code = Empty,
+        "error.type" = Empty,
+    )
+}
+
+fn short(text: &str) -> &str {
+    text.char_indices().nth(MAX_TEXT).map_or(text, |(end, _)| &text[..end])
+}
+
+/// What surrounds a handler. As with log lines, a subscriber that panics does not fail the call.
+struct Scope {
+    span: Span,
+    trace: Option<TraceContext>,
+}
+
+impl Scope {
+    fn enter<R>(&mut self, step: impl FnOnce() -> R) -> R {
+        struct Entered<'a>(&'a mut Scope);
+        impl Drop for Entered<'_> {
+            fn drop(&mut self) {
+                TraceContext::swap(&mut self.0.trace);
+                attempt(|| _ = self.0.span.with_subscriber(|(id, subscriber)| subscriber.exit(id)));
+            }
+        }
+        attempt(|| _ = self.span.with_subscriber(|(id, subscriber)| subscriber.enter(id)));
+        TraceContext::swap(&mut self.trace);
+        let _entered = Entered(self);
+        step()
+    }
+
+    fn record(&self, reply: Reply) -> Reply {
+        let error = reply.result.as_ref().err().map(|status| status.code().name().unwrap_or("_OTHER"));
+        attempt(|| {
+            self.span.record("rpc.status_code", error.unwrap_or("OK"));
+            if let Some(error) = error {
+                self.span.record("error.type", error);
+            }
+        });
+        reply
+    }
+}
+
+impl Drop for Scope {
+    fn drop(&mut self) {
+        attempt(|| self.span = Span::none());
+    }
+}
