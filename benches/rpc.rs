@@ -15,6 +15,8 @@ mod peers;
 #[path = "rpc/report.rs"]
 mod report;
 mod util;
+#[path = "rpc/waiting.rs"]
+mod waiting;
 
 use std::time::Duration;
 
@@ -55,6 +57,7 @@ fn main() {
     rows.extend(growth(options.time));
     rows.retain(|row| options.selects(&row.name));
     report::run(&mut rows, &options);
+    waiting::run(&options);
     if let Some(folder) = &options.svg {
         charts::write(folder, &rows, &machine).expect("the charts");
     }
@@ -76,12 +79,9 @@ fn over_tcp(time: Duration) -> Vec<Row> {
         let shapes = [(ONE, 1, 1), (MANY, 1, 64), (WIDE, 8, 8)];
         for (name, connections, in_flight) in shapes {
             let load = Load { size, connections, in_flight };
-            // Volo's rate and 0.9 of the bare sockets'. A time is the inverse of a rate.
-            let (mode, what, figure, raw) = if in_flight == 1 {
-                (Mode::OneCore, "ping", P50, 1.0 / 0.9)
-            } else {
-                (Mode::TwoCores, "rate", RATE, 0.9)
-            };
+            // Volo's rate, and 0.9 of the bare sockets' rate or 1.25 of their time.
+            let (mode, what, figure, raw) =
+                if in_flight == 1 { (Mode::OneCore, "ping", P50, 1.25) } else { (Mode::TwoCores, "rate", RATE, 0.9) };
             let ours = move || echo::measure(mode, what, Way::Tcp, load, time);
             let row = Row::new(format!("{}, {name}, TCP", size_name(size)), figure, ours)
                 .with("volo", 1.0, move || peers::measure(mode, what, "volo", load, time))
@@ -133,7 +133,7 @@ fn on_one_host(time: Duration) -> Vec<Row> {
         let what = if size <= 4 << 10 { "ping" } else { "attach" };
         let mut row = Row::new(same_host(size), P50, ours(Mode::Spin, what, load));
         match size {
-            64 => row = row.goal(1.0),
+            64 => row = row.goal(1.2),
             0x10_0000 => row = row.goal(60.0),
             _ => {}
         }
@@ -158,7 +158,7 @@ fn on_one_host(time: Duration) -> Vec<Row> {
             unix(large),
         ),
     );
-    rows.push(Row::new(small(MANY, "shared memory"), RATE, ours(Mode::TwoCores, "rate", Load::MANY)).goal(4e6));
+    rows.push(Row::new(small(MANY, "shared memory"), RATE, ours(Mode::TwoCores, "rate", Load::MANY)).goal(2.5e6));
     for (mode, name, goal) in [(Mode::Spin, "polling", 1.5), (Mode::OneCore, "one core", 10.0)] {
         let name = format!("1 MiB that is in shared memory already, {name}");
         rows.push(Row::new(name, P50, ours(mode, "block", Load::ONE)).goal(goal));

@@ -36,7 +36,7 @@ pub(crate) enum Way {
 
 impl Way {
     /// Where a server listens.
-    fn listen(self) -> String {
+    pub(crate) fn listen(self) -> String {
         match self {
             Self::Tcp | Self::MeasuredTcp => "tcp://127.0.0.1:0".to_owned(),
             Self::Auto => "auto://127.0.0.1:0".to_owned(),

@@ -21,9 +21,9 @@ pub(crate) enum Mode {
 }
 
 /// Tells a child how to wait.
-const WAIT: &str = "UCRPC_BENCH_WAIT";
+pub(crate) const WAIT: &str = "UCRPC_BENCH_WAIT";
 /// Tells a child its CPU. `benches/peers` reads this, too.
-const CPU: &str = "UCRPC_BENCH_CPU";
+pub(crate) const CPU: &str = "UCRPC_BENCH_CPU";
 
 impl Mode {
     pub(crate) fn cpus(self) -> Cpus {
@@ -57,11 +57,6 @@ pub(crate) fn tell(figures: &Figures) {
     println!("{}", serde_json::to_string(figures).expect("numbers"));
 }
 
-/// The CPU that this child was given.
-pub(crate) fn own_cpu() -> usize {
-    std::env::var(CPU).ok().and_then(|cpu| cpu.parse().ok()).expect("the parent sets it")
-}
-
 /// The dispatcher that this child was told to use.
 pub(crate) fn dispatcher() -> DispatcherConfig {
     let wait = match std::env::var(WAIT).as_deref() {
@@ -69,5 +64,7 @@ pub(crate) fn dispatcher() -> DispatcherConfig {
         Ok("sleep") => WaitPolicy::Event,
         _ => WaitPolicy::default(),
     };
-    DispatcherConfig::default().wait(wait).pin(own_cpu())
+    let mut config = DispatcherConfig::default().wait(wait);
+    config.pin = std::env::var(CPU).ok().and_then(|cpu| cpu.parse().ok());
+    config
 }
