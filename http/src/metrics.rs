@@ -1,5 +1,8 @@
 //! The server's metrics, in the text format of Prometheus and for people.
 
+mod brpc;
+mod process;
+
 use std::{
     collections::BTreeMap,
     fmt::Write,
@@ -8,9 +11,13 @@ use std::{
 };
 
 use bytes::Bytes;
-use ucrpc_rpc::server::{MethodLatency, Monitor};
+use ucrpc_rpc::{
+    Code,
+    server::{Activity, Histogram, Monitor},
+};
 use ucrpc_transport::Transport;
 
+pub(crate) use self::process::{Process, RESIDENT};
 use crate::table::{Column, Layout, Page, Table};
 
 /// Prometheus 3 refuses answers without it.
@@ -35,6 +42,9 @@ const GAUGES: [&str; 12] = [
 /// The upper limits of exported buckets are powers of two: 1 us to 8.4 s.
 const LIMITS: u32 = 24;
 
+/// Histograms do not tell longer times apart.
+pub(crate) const LONGEST: Duration = Duration::from_micros(1 << LIMITS);
+
 type Labels = Vec<(&'static str, String)>;
 
 /// Metrics with one name.
@@ -51,6 +61,24 @@ fn family(name: &str, help: &'static str, kind: &'static str) -> Family {
 }
 
 impl Family {
+    fn single(name: String, help: &'static str, kind: &'static str, value: f64) -> Self {
+        Self { name, help, kind, samples: vec![("", Labels::new(), value)] }
+    }
+
+    fn add_histogram(&mut self, labels: Labels, histogram: &Histogram) {
+        let (mut buckets, mut below) = (histogram.buckets().peekable(), 0);
+        let limits =
+            (0..LIMITS).map(|power| (Duration::from_micros(1 << power), (f64::from(1 << power) / 1e6).to_string()));
+        for (limit, le) in limits.chain([(Duration::MAX, "+Inf".to_owned())]) {
+            while let Some((_, count)) = buckets.next_if(|(end, _)| *end <= limit) {
+                below += count;
+            }
+            self.samples.push(("_bucket", and(&labels, "le", le), below as f64));
+        }
+        self.samples.push(("_sum", labels.clone(), histogram.total().as_secs_f64()));
+        self.samples.push(("_count", labels, below as f64));
+    }
+
     fn add(&mut self, labels: Labels, value: u64) {
         self.samples.push(("", labels, value as f64));
     }
@@ -59,6 +87,16 @@ impl Family {
         all.into_iter().for_each(|(labels, value)| self.add(labels, value));
         self
     }
+}
+
+fn and(labels: &Labels, name: &'static str, value: String) -> Labels {
+    labels.iter().cloned().chain([(name, value)]).collect()
+}
+
+/// A key of [`ErrorCounts`](ucrpc_rpc::server::ErrorCounts) as text.
+pub(crate) fn code_name(code: Option<Code>) -> String {
+    let Some(code) = code else { return "_OTHER".to_owned() };
+    code.name().map_or_else(|| code.to_wire().to_string(), str::to_owned)
 }
 
 /// A counter of a statistics structure, by its field's name.
@@ -86,7 +124,10 @@ fn collect(server: &Monitor) -> Vec<Family> {
     let help = "Clients that got TCP although they had asked for something faster.";
     all.push(family("fallbacks_total", help, "counter").with(fallbacks));
     dispatchers(server, &mut all);
-    latencies(&server.latencies(), &mut all);
+    let activity = server.activity();
+    load(&activity, &mut all);
+    calls(&activity, &mut all);
+    all.extend(Process::read().into_iter().flat_map(Process::families));
     all
 }
 
@@ -127,31 +168,43 @@ fn dispatchers(server: &Monitor, all: &mut Vec<Family>) {
             all[first + at].add(vec![("dispatcher", number.to_string())], value);
         }
     }
+    let pools = || server.dispatchers().iter().map(|dispatcher| dispatcher.pool().stats());
+    let (receive, send) = (pools().map(|pool| pool.receive_in_use).sum(), pools().map(|pool| pool.send_in_use).sum());
+    let lent = [("receive", receive), ("send", send)].map(|(to, bytes)| (vec![("purpose", to.to_owned())], bytes));
+    all.push(family("pool_bytes", "Buffers for large messages that are in use.", "gauge").with(lent));
 }
 
-fn latencies(methods: &[MethodLatency], all: &mut Vec<Family>) {
+fn load(activity: &Activity, all: &mut Vec<Family>) {
+    if activity.busy.is_empty() {
+        return;
+    }
+    let help = "Time in which the dispatcher worked or was blocked. Spinning does not count.";
+    let mut busy = family("dispatcher_busy_seconds_total", help, "counter");
+    for (number, time) in activity.busy.iter().enumerate() {
+        busy.samples.push(("", vec![("dispatcher", number.to_string())], time.as_secs_f64()));
+    }
+    let help = "Time from the dispatcher's last look before a request arrived to the start of its handler.";
+    let mut waits = family("server_call_wait_seconds", help, "histogram");
+    waits.add_histogram(Labels::new(), &activity.waits);
+    all.extend([busy, waits]);
+}
+
+fn calls(activity: &Activity, all: &mut Vec<Family>) {
+    let mut calls = family("server_calls_total", "Calls that have ended, by their code.", "counter");
     let mut errors = family("server_call_errors_total", "Calls that ended with an error.", "counter");
     let help = "Time from the start of a call's handler to its result.";
     let mut durations = family("server_call_duration_seconds", help, "histogram");
-    for method in methods {
+    for method in &activity.methods {
         let labels = vec![("service", method.service.to_owned()), ("method", method.method.to_owned())];
+        let mut codes = method.errors.clone();
+        *codes.entry(Some(Code::OK)).or_default() += method.succeeded;
+        codes.into_iter().for_each(|(code, count)| calls.add(and(&labels, "code", code_name(code)), count));
         errors.add(labels.clone(), method.failed);
-        let buckets: Vec<_> = method.buckets().map(|(end, count)| (end.as_micros(), count)).collect();
-        let mut add = |limit: String, count: u64| {
-            let labels = labels.iter().cloned().chain([("le", limit)]).collect();
-            durations.samples.push(("_bucket", labels, count as f64));
-        };
-        for limit in (0..LIMITS).map(|power| 1 << power) {
-            let below = buckets.iter().filter(|(end, _)| *end <= limit).map(|(_, count)| count).sum();
-            add((limit as f64 / 1e6).to_string(), below);
-        }
-        // One look at the buckets, so that the sums agree while calls go on.
-        let count = buckets.iter().map(|(_, count)| count).sum();
-        add("+Inf".to_owned(), count);
-        durations.samples.push(("_sum", labels.clone(), method.total.as_secs_f64()));
-        durations.samples.push(("_count", labels, count as f64));
+        durations.add_histogram(labels, &method.durations);
     }
-    all.extend([errors, durations]);
+    let refused = activity.refused.iter().map(|(code, count)| (vec![("code", code_name(*code))], *count));
+    let refused = family("server_refused_total", "Calls that got no handler, by their code.", "counter").with(refused);
+    all.extend([calls, errors, refused, durations]);
 }
 
 fn labels(labels: &Labels) -> String {
@@ -166,24 +219,34 @@ fn labels(labels: &Labels) -> String {
 /// How long clients share the same answer, so that many of them at once cost little.
 pub(crate) const FRESH: Duration = Duration::from_millis(100);
 
-/// The latest text for Prometheus, and when it was written.
+/// Whose names the metrics have.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Names {
+    Ucrpc,
+    /// Those of a brpc server on this port.
+    Brpc(u16),
+}
+
+/// The latest texts for Prometheus, and when they were written.
 #[derive(Default)]
-pub(crate) struct Latest(Mutex<Option<(Instant, Bytes)>>);
+pub(crate) struct Latest(Mutex<BTreeMap<Names, (Instant, Bytes)>>);
 
 impl Latest {
-    pub(crate) fn get(&self, server: &Monitor) -> Bytes {
+    pub(crate) fn get(&self, server: &Monitor, names: Names) -> Bytes {
         let mut latest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        match &*latest {
-            Some((at, text)) if at.elapsed() < FRESH => text.clone(),
-            _ => latest.insert((Instant::now(), prometheus(server).into())).1.clone(),
-        }
+        latest.retain(|_, (at, _)| at.elapsed() < FRESH);
+        latest.entry(names).or_insert_with(|| (Instant::now(), prometheus(server, names).into())).1.clone()
     }
 }
 
 /// All metrics, for Prometheus.
-fn prometheus(server: &Monitor) -> String {
+fn prometheus(server: &Monitor, names: Names) -> String {
+    let families = match names {
+        Names::Ucrpc => collect(server),
+        Names::Brpc(port) => brpc::collect(server, port),
+    };
     let mut text = String::new();
-    for Family { name, help, kind, samples } in collect(server) {
+    for Family { name, help, kind, samples } in families {
         let _ = write!(text, "# HELP {name} {}\n# TYPE {name} {kind}\n", help.trim().replace('\\', "\\\\"));
         for (end, of, value) in samples {
             let _ = writeln!(text, "{name}{end}{} {value}", labels(&of));

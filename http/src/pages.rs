@@ -1,30 +1,32 @@
 //! The pages, and who may see them.
 
-use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
+mod connections;
+mod status;
+
+use std::{net::IpAddr, sync::Arc};
 
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{HeaderMap, Method, Request, Response, StatusCode, header};
 use ucrpc_rpc::server::Monitor;
-use ucrpc_transport::{ConnectionInfo, FallbackReason, Observer, Transport, UcxReport, ucx_report_so_far};
+use ucrpc_transport::{ConnectionInfo, Transport, UcxReport, ucx_report_so_far};
 
 use crate::{
-    metrics::{self, Latest},
+    metrics::{self, Latest, Names},
     table::{Column, Layout, Page, Table},
 };
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const HTML: &str = "text/html; charset=utf-8";
-/// The most connections that a page lists.
-const ROWS: usize = 1024;
 
 /// Paths and what they show.
-const INDEX: [(&str, &str); 8] = [
-    ("/connections", "what each connection runs over, and why not over RDMA or shared memory"),
-    ("/status", "the server's counters, and the latency of each method"),
+const INDEX: [(&str, &str); 9] = [
+    ("/connections", "who the clients are, how much they send, over what, and why not over RDMA or shared memory"),
+    ("/status", "how busy the server is, which methods take its time, and how calls fail"),
     ("/ucx", "the library for RDMA: its version, devices and settings"),
     ("/vars", "all metrics. /vars/*ucx*;*shm* shows those with ucx or shm in their names"),
     ("/metrics", "all metrics, for Prometheus"),
+    ("/brpc_metrics", "the main ones under brpc's names"),
     ("/health", "whether clients should use the server"),
     ("/readyz", "the same, for Kubernetes"),
     ("/livez", "whether the server answers at all"),
@@ -37,6 +39,8 @@ const NOT_NEAR: &str = "/health, /readyz, /livez and /metrics are for everybody.
 /// Who sends the requests of a connection.
 pub(crate) struct Visitor {
     is_local: bool,
+    /// The server's port, or 0 on a Unix socket.
+    port: u16,
     has_pages: bool,
     latest: Arc<Latest>,
 }
@@ -47,7 +51,8 @@ impl Visitor {
             Transport::Unix | Transport::Mem => true,
             _ => info.peer.is_some_and(|peer| peer.ip().to_canonical().is_loopback()),
         });
-        Self { is_local, has_pages, latest }
+        let port = info.and_then(|info| info.local).map_or(0, |local| local.port());
+        Self { is_local, port, has_pages, latest }
     }
 
     /// Whether the client is on this host. A web page could make a browser send its request here, but then `Host` is the
@@ -79,7 +84,10 @@ pub(crate) fn answer<B>(request: &Request<B>, visitor: &Visitor, server: &Monito
             return page(StatusCode::SERVICE_UNAVAILABLE, TEXT, "not ready\n");
         }
         "/health" | "/readyz" | "/livez" => return page(StatusCode::OK, TEXT, "OK\n"),
-        "/metrics" => return page(StatusCode::OK, metrics::CONTENT_TYPE, visitor.latest.get(server)),
+        "/metrics" | "/brpc_metrics" => {
+            let names = if path == "/metrics" { Names::Ucrpc } else { Names::Brpc(visitor.port) };
+            return page(StatusCode::OK, metrics::CONTENT_TYPE, visitor.latest.get(server, names));
+        }
         _ => {}
     }
     if !visitor.has_pages || !visitor.is_near(request.headers()) {
@@ -87,8 +95,8 @@ pub(crate) fn answer<B>(request: &Request<B>, visitor: &Visitor, server: &Monito
     }
     let shown = match path {
         "/" => index(),
-        "/connections" => connections(server),
-        "/status" => status(server),
+        "/connections" => connections::page(server),
+        "/status" => status::page(server),
         "/ucx" => ucx(server, ucx_report_so_far()),
         "/vars" => metrics::vars(server, "*"),
         _ => match path.strip_prefix("/vars/") {
@@ -135,128 +143,6 @@ fn index() -> Page {
     let columns = &[Column::Link("page"), Column::Text("shows")];
     let rows = INDEX.iter().map(|(path, shows)| vec![(*path).to_owned(), (*shows).to_owned()]).collect();
     Page { summary: Vec::new(), tables: vec![Table { layout: Layout::Lines(" : "), columns, rows }] }
-}
-
-/// Lists what each connection runs over.
-fn connections(server: &Monitor) -> Page {
-    let all = server.connections();
-    let columns = &[
-        Column::Text("remote"),
-        Column::Text("protocol"),
-        Column::Text("transport"),
-        Column::Text("why not faster"),
-        Column::Text("stalled"),
-        Column::Number("received"),
-        Column::Number("sent"),
-        Column::Number("queued"),
-        Column::Number("ping us"),
-    ];
-    let rows = all.iter().filter_map(row).take(ROWS).collect();
-    let summary = summary(
-        all.iter().filter_map(Observer::info).map(|info| (&info.transport, &info.fallback_reason, info.framing)),
-    );
-    Page { summary, tables: vec![Table { layout: Layout::Columns, columns, rows }] }
-}
-
-/// Says how many connections use RDMA, what the others use, and why clients that wanted more got TCP.
-fn summary<'a>(all: impl Iterator<Item = (&'a Transport, &'a Option<FallbackReason>, Option<&'a str>)>) -> Vec<String> {
-    let (mut total, mut rdma, mut others, mut fallbacks) = (0, 0, BTreeMap::new(), BTreeMap::new());
-    for (transport, fallback_reason, framing) in all {
-        total += 1;
-        match transport {
-            Transport::Ucx(lanes) if lanes.contains("_mlx5/") || lanes.contains("_verbs/") => rdma += 1,
-            // Browsers and Prometheus, not callers.
-            _ if framing == Some("http") => *others.entry("for http".to_owned()).or_insert(0) += 1,
-            other => *others.entry(format!("over {other}")).or_insert(0) += 1,
-        }
-        if let Some(reason) = fallback_reason {
-            // Peers write a part of the text, so there may be many. One is enough for each kind.
-            fallbacks.entry(reason.name()).or_insert_with(|| (0, printable(reason))).0 += 1;
-        }
-    }
-    let others: String = others.iter().map(|(what, count)| format!(", {count} {what}")).collect();
-    let mut lines = vec![format!("connections: {total} ({rdma} over rdma{others})")];
-    lines.extend(fallbacks.values().map(|(count, reason)| format!("{count} fell back to tcp: {reason}")));
-    lines
-}
-
-fn row(connection: &Observer) -> Option<Vec<String>> {
-    let (info, stats) = (connection.info()?, connection.stats());
-    Some(vec![
-        // Shared memory and Unix sockets have no address.
-        info.peer.map_or_else(|| "this host".to_owned(), |peer| peer.to_string()),
-        info.framing.unwrap_or("ucrpc").to_owned(),
-        info.transport.to_string(),
-        why_not_faster(info),
-        connection.stalled().map(|stall| stall.to_string()).unwrap_or_default(),
-        format!("{} ({})", stats.frames_received, size(stats.bytes_received)),
-        format!("{} ({})", stats.frames_sent, size(stats.bytes_sent)),
-        connection.queued().0.to_string(),
-        if stats.ping_us > 0 { stats.ping_us.to_string() } else { String::new() },
-    ])
-}
-
-/// A number of bytes that people can compare at a glance.
-fn size(bytes: u64) -> String {
-    match bytes {
-        0..10_000 => format!("{bytes} B"),
-        10_000..10_000_000 => format!("{} kB", bytes / 1000),
-        _ => format!("{} MB", bytes / 1_000_000),
-    }
-}
-
-/// The peer wrote a part of the reason.
-fn printable(reason: &FallbackReason) -> String {
-    reason.to_string().replace(char::is_control, " ")
-}
-
-fn why_not_faster(info: &ConnectionInfo) -> String {
-    match (&info.fallback_reason, &info.transport) {
-        (Some(reason), _) => printable(reason),
-        (None, Transport::Tcp | Transport::Unix) if info.framing.is_some() => {
-            "the client uses tcp:// or is not ucrpc".to_owned()
-        }
-        (None, _) if info.faster_possible => "the client's first calls: a faster connection follows".to_owned(),
-        (None, Transport::Tcp | Transport::Unix) => "one side's address allows nothing else".to_owned(),
-        _ => String::new(),
-    }
-}
-
-/// The server's counters, and the latency of each method.
-fn status(server: &Monitor) -> Page {
-    let fact = |name: &str, value: String, help: &str| vec![name.to_owned(), value, help.trim().to_owned()];
-    let mut facts = vec![
-        fact("version", concat!("ucrpc ", env!("CARGO_PKG_VERSION")).to_owned(), ""),
-        fact("ready", server.is_ready().to_string(), "Whether clients should use the server."),
-    ];
-    facts.extend(server.stats().named().map(|(name, help, value)| fact(name, value.to_string(), help)));
-    let facts = Table {
-        layout: Layout::Lines(": "),
-        columns: &[Column::Text("name"), Column::Number("value"), Column::Text("meaning")],
-        rows: facts,
-    };
-    let latencies = server.latencies().into_iter().map(|method| {
-        let latency = |part| format!("{} us", method.quantile(part).as_micros());
-        let mut row = vec![format!("{}/{}", method.service, method.method)];
-        row.extend([method.count().to_string(), method.failed.to_string()]);
-        row.extend([0.5, 0.9, 0.99, 0.999, 0.9999].map(latency));
-        row
-    });
-    let methods = Table {
-        layout: Layout::Blocks,
-        columns: &[
-            Column::Text("method"),
-            Column::Number("count"),
-            Column::Number("error"),
-            Column::Number("latency_50"),
-            Column::Number("latency_90"),
-            Column::Number("latency_99"),
-            Column::Number("latency_999"),
-            Column::Number("latency_9999"),
-        ],
-        rows: latencies.collect(),
-    };
-    Page { summary: Vec::new(), tables: vec![facts, methods] }
 }
 
 /// What UCX is and uses in this process, and how many clients did not get it.
@@ -312,27 +198,6 @@ fn ucx(server: &Monitor, report: Option<UcxReport>) -> Page {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_summary_counts_rdma_and_names_each_kind_of_fallback_once() {
-        let no_ucx = |text: &'static str| Some(FallbackReason::PeerHasNone(text.into()));
-        let rdma = Transport::Ucx("rc_verbs/rxe0:1".to_owned());
-        let ucx = Transport::Ucx("posix+tcp/lo".to_owned());
-        let all = [
-            (&rdma, &None, None),
-            (&ucx, &None, None),
-            (&Transport::Tcp, &no_ucx("a"), None),
-            (&Transport::Tcp, &no_ucx("b\n"), None),
-            (&Transport::Tcp, &Some(FallbackReason::ProofTimedOut(5)), None),
-            (&Transport::Tcp, &None, Some("http")),
-        ];
-        let lines = [
-            "connections: 6 (1 over rdma, 1 for http, 3 over tcp, 1 over ucx (posix+tcp/lo))",
-            "2 fell back to tcp: the peer has no ucx: a",
-            "1 fell back to tcp: ucx did not answer within 5 ms",
-        ];
-        assert_eq!(summary(all.into_iter()), lines);
-    }
 
     #[test]
     fn only_names_of_this_host_are_near() {

@@ -16,7 +16,7 @@ pub(crate) enum Column {
 pub(crate) enum Layout {
     /// Aligned columns under their names.
     Columns,
-    /// Each row is a block of lines: its first cell, then `name: cell` for the others.
+    /// Each row is a block of lines: its first cell, then `name: cell` for the others that are not empty.
     Blocks,
     /// Each row is a line: the first cell, this separator and the second cell. Only HTML shows more cells.
     Lines(&'static str),
@@ -89,7 +89,8 @@ impl Table {
             Layout::Columns => aligned(names.collect(), &self.rows),
             Layout::Blocks => {
                 let block = |row: &Vec<String>| {
-                    let cells = names.clone().zip(row).skip(1).map(|(name, cell)| format!("{name}: {cell}\n"));
+                    let cells = names.clone().zip(row).skip(1).filter(|(_, cell)| !cell.is_empty());
+                    let cells = cells.map(|(name, cell)| format!("{name}: {cell}\n"));
                     format!("{}\n{}", row[0], cells.collect::<String>())
                 };
                 self.rows.iter().map(block).collect::<Vec<_>>().join("\n")
@@ -133,6 +134,20 @@ impl Table {
         }
         *html += "</tbody>\n</table>\n";
     }
+}
+
+/// A number of bytes that people can compare at a glance.
+pub(crate) fn size(bytes: u64) -> String {
+    match bytes {
+        0..10_000 => format!("{bytes} B"),
+        10_000..10_000_000 => format!("{} kB", bytes / 1000),
+        _ => format!("{} MB", bytes / 1_000_000),
+    }
+}
+
+/// How often something happens in a second.
+pub(crate) fn rate(rate: f64) -> String {
+    if rate > 0.0 && rate < 10.0 { format!("{rate:.1}") } else { format!("{rate:.0}") }
 }
 
 fn aligned(names: Vec<&str>, rows: &[Vec<String>]) -> String {
@@ -183,7 +198,7 @@ mod tests {
     fn a_table_is_text_in_three_layouts() {
         for (layout, text) in [
             (Layout::Columns, "peer | sent | why\na    | 10   | -\n<b>  | 9    | \"x\" & 'y'\n"),
-            (Layout::Blocks, "a\nsent: 10\nwhy: \n\n<b>|\nsent: 9\nwhy: \"x\" & 'y'\n"),
+            (Layout::Blocks, "a\nsent: 10\n\n<b>|\nsent: 9\nwhy: \"x\" & 'y'\n"),
             (Layout::Lines(" : "), "a : 10\n<b>| : 9\n"),
         ] {
             assert_eq!(page(layout).text(), format!("2 <peers>\n\n{text}"));

@@ -1,5 +1,6 @@
 //! What clients see on the port of a server, next to its calls.
 
+mod operator;
 mod util;
 
 use std::{
@@ -277,12 +278,12 @@ impl Drop for Running {
 #[ignore = "needs prometheus"]
 fn prometheus_scrapes_the_server() {
     let server = start();
-    let channel = Channel::builder(server.address()).connect_lazy().unwrap();
-    say(&channel, "hello").unwrap();
+    operator::a_bit_of_everything(&server);
     let dir = tempfile::tempdir().unwrap();
     let config = format!(
         "{{global: {{scrape_interval: 1s, scrape_timeout: 1s}}, \
-         scrape_configs: [{{job_name: ucrpc, static_configs: [{{targets: ['{}']}}]}}]}}",
+         scrape_configs: [{{job_name: ucrpc, static_configs: [{{targets: ['{0}']}}]}}, \
+         {{job_name: brpc, metrics_path: /brpc_metrics, static_configs: [{{targets: ['{0}']}}]}}]}}",
         socket_address(&server)
     );
     std::fs::write(dir.path().join("prometheus.yml"), config).unwrap();
@@ -299,12 +300,20 @@ fn prometheus_scrapes_the_server() {
     };
     let deadline = Instant::now() + Duration::from_secs(60);
     for (what, value) in [
-        ("query=up", "1"),
-        ("query=ucrpc_server_call_duration_seconds_count", "1"),
+        ("query=sum(up)", "2"),
+        ("query=ucrpc_server_call_duration_seconds_count", "2"),
         ("query=histogram_quantile(0.5, ucrpc_server_call_duration_seconds_bucket) < bool 1", "1"),
     ] {
         while !query(what).contains(&format!(",\"{value}\"]}}]}}}}")) {
             assert!(Instant::now() < deadline, "{what}: {}", query(what));
+            std::thread::sleep(Duration::from_millis(200));
+        }
+    }
+    let panels = operator::dashboard_queries();
+    assert!(panels.len() > 10);
+    for what in panels.iter().map(|panel| format!("query={panel}")) {
+        while !query(&what).contains("\"value\"") {
+            assert!(Instant::now() < deadline, "a panel stays empty: {what}: {}", query(&what));
             std::thread::sleep(Duration::from_millis(200));
         }
     }

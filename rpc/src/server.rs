@@ -1,8 +1,10 @@
 //! The server: services on addresses.
 
+mod activity;
 mod builder;
 mod calls;
 mod dispatch;
+mod histogram;
 mod identify;
 mod latency;
 mod limits;
@@ -25,11 +27,13 @@ use std::time::{Duration, Instant};
 
 use ucrpc_transport::{Address, ConnectionInfo};
 
+pub use self::activity::{Activity, ClientActivity};
 pub use self::builder::{ServeError, ServerBuilder};
 pub use self::calls::{Calls, HeldBytes, NewCall};
 pub(crate) use self::dispatch::{Admitted, KnownMethod, Method, Running, Started};
+pub use self::histogram::Histogram;
 pub(crate) use self::identify::Identifying;
-pub use self::latency::MethodLatency;
+pub use self::latency::{ErrorCounts, MethodLatency};
 pub use self::monitor::Monitor;
 pub(crate) use self::shared::ServerInner;
 pub use self::shutdown::Stopping;

@@ -60,6 +60,16 @@ impl Peer {
         self.connection.as_ref()?.info()
     }
 
+    /// See [`Observer::id`].
+    pub(crate) fn connection_id(&self) -> Option<usize> {
+        self.connection.as_ref().map(Observer::id)
+    }
+
+    /// Names the client for a log.
+    pub(crate) fn remote(&self) -> Option<String> {
+        self.connection().map(ConnectionInfo::remote)
+    }
+
     pub(super) fn stopping(&self) -> Stopping {
         Stopping::new(self.server.clone())
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ucrpc_transport::{Address, ConnectionConfig, ErrorKind, ListenConfig, framing::Framer};
 
+use super::activity::History;
 use super::identify::refused;
 use super::latency::Latencies;
 use super::{Server, ServerInner, accept};
@@ -270,8 +271,22 @@ impl ServerBuilder {
         self
     }
 
-    /// Measures how long the calls of each method take: see [`Monitor::latencies`](super::Monitor::latencies). This
-    /// reads the clock twice for each call. Default: off.
+    /// Says what the page `/connections` calls a client whose identity has the type `I`. Without this, identities are not shown,
+    /// because they may contain secrets.
+    ///
+    /// ```
+    /// # struct Tenant(String);
+    /// let server = ucrpc_rpc::Server::builder().name_clients(|tenant: &Tenant| tenant.0.clone());
+    /// # let _ = server;
+    /// ```
+    pub fn name_clients<I: 'static>(mut self, name: impl Fn(&I) -> String + Send + Sync + 'static) -> Self {
+        self.inner.naming = Some(Box::new(move |identity| identity.downcast_ref().map(&name)));
+        self
+    }
+
+    /// Measures how long calls wait and take, how they fail, and how busy the dispatchers are: see
+    /// [`Monitor::recent_activity`](super::Monitor::recent_activity). This reads the clock twice for each call, and once in each
+    /// turn of a dispatcher. Default: off.
     pub fn measure_latency(mut self, measure: bool) -> Self {
         self.measure_latency = measure;
         self
@@ -306,6 +321,7 @@ impl ServerBuilder {
         let place = self.place.map_or_else(Place::process, Ok)?;
         self.inner.handlers.use_current();
         self.inner.latencies = self.measure_latency.then(|| Latencies::new(&self.inner.registry));
+        self.inner.history = History::new(if self.measure_latency { place.all() } else { &[] });
         self.inner.limits = self.inner.limits.with_room_for(self.inner.max_message);
         let inner = Arc::new(self.inner);
         let mut connection: ConnectionConfig = prpc::connection_config(&self.listen.connection, &inner.limits);
@@ -314,7 +330,7 @@ impl ServerBuilder {
             connection.planner = Some(Arc::new(OnDemand::new(inner.clone(), connection.planner.take())));
         }
         let can_wait = connection.framers.iter().any(|framer| framer.is_background());
-        let background = if can_wait { Some(Place::background()?) } else { None };
+        let background = if can_wait || self.measure_latency { Some(Place::background()?) } else { None };
         let config = self.listen.connection(connection);
         // Bind all addresses before serving any.
         let bind = |address| place.listen(address, config.clone());
@@ -327,6 +343,10 @@ impl ServerBuilder {
         for listener in listeners {
             let (ticket, monitor) = (inner.life.enroll(), server.monitor());
             server.place.home().spawn_task(move || accept(monitor, ticket, listener));
+        }
+        if let Some(background) = background {
+            let (monitor, on) = (server.monitor(), background.clone());
+            background.spawn_task(move || monitor.keep_history(on));
         }
         Ok(server)
     }

@@ -30,10 +30,11 @@ impl ServerInner {
     pub(crate) fn resolve(self: &Arc<Self>, service: &str, method: &str) -> Result<Method<'_>, Status> {
         if self.life.phase() != ServerPhase::Running {
             count(&self.counters.too_late);
-            return Err(Status::new(Code::ELOGOFF, "the server is stopping"));
+            return Err(self.refusal(Status::new(Code::ELOGOFF, "the server is stopping")));
         }
         // A service may look up methods with its own code, which may panic.
-        let (service, id) = runtime::guard(self, || self.registry.resolve(service, method)).and_then(|found| found)?;
+        let found = runtime::guard(self, || self.registry.resolve(service, method)).and_then(|found| found);
+        let (service, id) = found.map_err(|status| self.refusal(status))?;
         Ok(Method { server: self, service, id })
     }
 
@@ -108,7 +109,7 @@ impl<'a> Method<'a> {
             Ok(taken) => Ok(Admitted { method: self, taken }),
             Err(status) => {
                 count(&self.server.counters.limited);
-                Err(status)
+                Err(self.server.refusal(status))
             }
         }
     }
@@ -144,7 +145,7 @@ impl Ending {
             report_cause(server, self.called, status, cause);
         }
         if let (Some(latencies), Some(begun)) = (&server.latencies, self.begun) {
-            latencies.record(self.called, begun.elapsed(), result.is_err());
+            latencies.record(self.called, begun.elapsed(), result.err().map(Status::code));
         }
         if let Some(mut observed) = self.observed {
             observed.end(result);
@@ -171,7 +172,7 @@ impl Admitted<'_> {
     pub(crate) fn start(self, mut context: CallContext, message: Bytes, cx: &mut Context<'_>) -> Started {
         let Method { server, service, id } = self.method;
         let called = Called { service: service.descriptor(), method: id };
-        let begun = server.latencies.as_ref().map(|_| Instant::now());
+        let begun = server.latencies.as_ref().map(|latencies| latencies.begin());
         let observed = match Observed::begin(server, &**service, &mut context) {
             None => None,
             Some((observed, Ok(()))) => Some(observed),
@@ -184,13 +185,14 @@ impl Admitted<'_> {
         count(&server.counters.started);
         let inherited = context.inherited();
         let hold = Hold::begin();
-        let future = match runtime::guard(server, || inherited.enter(|| traced::call(&**service, id, context, message)))
-        {
+        let future = match runtime::guard_handler(server, called, || {
+            inherited.enter(|| traced::call(&**service, id, context, message))
+        }) {
             Ok(future) => future,
             Err(status) => return self.ended(ending, Err(status), true),
         };
         let mut future = server.handlers.place(future, inherited);
-        let polled = runtime::poll(server, &mut future, inherited, cx);
+        let polled = runtime::poll(server, called, &mut future, inherited, cx);
         hold.end(server, called);
         match polled {
             Poll::Ready(result) => {
@@ -244,7 +246,7 @@ impl Running {
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Reply, Status>> {
         let (Some(future), Some(ending)) = (&mut self.handler, &self.ending) else { return Poll::Pending };
         let hold = Hold::begin();
-        let polled = runtime::poll(&self.server, future, self.inherited, cx);
+        let polled = runtime::poll(&self.server, ending.called, future, self.inherited, cx);
         hold.end(&self.server, ending.called);
         let result = std::task::ready!(polled);
         self.free();

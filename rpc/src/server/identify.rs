@@ -20,12 +20,26 @@ type Verdict = Pin<Box<dyn Future<Output = Result<Identity, Status>> + Send>>;
 
 pub(crate) type Authenticator = dyn Fn(Bytes, Peer) -> Verdict + Send + Sync;
 
+pub(super) type Naming = dyn Fn(&Identity) -> Option<String> + Send + Sync;
+
+/// The longest name of a client, in characters. It may come from the client's credentials.
+const NAME: usize = 128;
+
 impl ServerInner {
+    /// Notes the name of a client for the list of connections.
+    fn name_client(&self, connection: Option<usize>, identity: &Identity) {
+        let (Some(naming), Some(connection)) = (&self.naming, connection) else { return };
+        if let Ok(Some(name)) = runtime::guard(self, || naming(identity)) {
+            self.life.name_client(connection, name.chars().take(NAME).collect::<String>().into());
+        }
+    }
+
     /// Asks the application who a client is. `None` if the server lets everybody in.
     pub(crate) fn identify(self: &Arc<Self>, credentials: Bytes, peer: &Peer, on: &Dispatcher) -> Option<Identifying> {
         let (verify, peer) = (self.authenticator.clone()?, peer.clone());
         Some(Identifying {
             server: self.clone(),
+            connection: peer.connection_id(),
             verdict: Some(Box::pin(async move { verify(credentials, peer).await })),
             dispatcher: on.clone(),
             alarm: Alarm::default(),
@@ -37,6 +51,7 @@ impl ServerInner {
 /// A running authenticator. It fails with `ERPCAUTH` if the client is refused, and with `EAGAIN` if it could not decide.
 pub(crate) struct Identifying {
     server: Arc<ServerInner>,
+    connection: Option<usize>,
     /// `None` only while this is dropped.
     verdict: Option<Verdict>,
     dispatcher: Dispatcher,
@@ -48,10 +63,10 @@ impl Future for Identifying {
     type Output = Result<Identity, Status>;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let Self { server, verdict, dispatcher, alarm, until } = self.get_mut();
+        let Self { server, connection, verdict, dispatcher, alarm, until } = self.get_mut();
         let _runtime = server.handlers.enter();
         let poll = || verdict.as_mut().map_or(Poll::Pending, |verdict| verdict.as_mut().poll(cx));
-        Poll::Ready(match runtime::guard(server, poll) {
+        let found = match runtime::guard(server, poll) {
             Ok(Poll::Ready(Ok(identity))) => Ok(identity),
             Ok(Poll::Ready(Err(status))) if is_undecided(status.code()) => Err(undecided(status.message())),
             Ok(Poll::Ready(Err(status))) | Err(status) => Err(refused(&status)),
@@ -60,7 +75,9 @@ impl Future for Identifying {
                 ready!(alarm.poll(dispatcher, Some(until), cx));
                 Err(undecided(&format!("its authenticator gave no answer in {PATIENCE:?}")))
             }
-        })
+        };
+        let found = found.inspect(|identity| server.name_client(*connection, identity));
+        Poll::Ready(found.map_err(|status| server.refusal(status)))
     }
 }
 

@@ -1,100 +1,125 @@
-//! Histograms of how long calls take, for each method.
-//!
-//! A bucket is at most 12.5 % wide, from 1 us to 16 s. Recording takes no lock. Threads mostly have counters of their
-//! own, so that they do not compete for cache lines.
+//! What a server records if it measures latency: how long calls wait and take, and how they fail.
 
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
 
 use rustc_hash::FxHashMap;
 
+use super::histogram::{Histogram, Recorder};
 use super::notices::Called;
+use crate::Code;
 use crate::service::{MethodId, Registry};
 
-/// Buckets for each power of two, as a power of two.
-const STEPS: u32 = 3;
-/// The last bucket has everything from 2^24 us (16.8 s) on.
-const BUCKETS: usize = ((24 - STEPS as usize + 1) << STEPS) + 1;
-const SHARDS: usize = 8;
+/// From this many codes on, a method's further ones are told apart only if they have a name. A handler may pass on any number.
+const CODES: usize = 32;
 
-/// The bucket of a duration in microseconds.
-fn bucket(us: u64) -> usize {
-    let power = us.max(1).ilog2();
-    if power < STEPS {
-        return us as usize;
+/// Calls by their error code. `None` stands for the codes without a name that came after 32 others.
+pub type ErrorCounts = BTreeMap<Option<Code>, u64>;
+
+#[derive(Default)]
+pub(super) struct Errors(Mutex<ErrorCounts>);
+
+impl Errors {
+    #[cold]
+    pub(super) fn record(&self, code: Code) {
+        let mut counts = self.0.lock().unwrap_or_else(|e| e.into_inner());
+        let fits = counts.len() < CODES || code.name().is_some() || counts.contains_key(&Some(code));
+        *counts.entry(fits.then_some(code)).or_default() += 1;
     }
-    let shift = power - STEPS;
-    // The leading bits are 1xxx. The first bucket of the next power follows 0xxx of this one.
-    let place = ((shift as usize) << STEPS) + (us >> shift) as usize;
-    place.min(BUCKETS - 1)
+
+    pub(super) fn snapshot(&self) -> ErrorCounts {
+        self.0.lock().unwrap_or_else(|e| e.into_inner()).clone()
+    }
 }
 
-/// Where a bucket ends, in microseconds.
-fn end_of(bucket: usize) -> u64 {
-    let shift = (bucket >> STEPS).saturating_sub(1);
-    ((bucket - (shift << STEPS) + 1) as u64) << shift
+/// Takes out the errors of an earlier snapshot.
+pub(super) fn subtract(errors: &mut ErrorCounts, earlier: &ErrorCounts) {
+    errors.retain(|code, count| {
+        *count = count.saturating_sub(earlier.get(code).copied().unwrap_or_default());
+        *count > 0
+    });
 }
 
-struct Shard {
-    buckets: [AtomicU64; BUCKETS],
-    nanos: AtomicU64,
-    failed: AtomicU64,
+struct Calls {
+    service: &'static str,
+    method: &'static str,
+    /// Apart from the failed ones: a difference of two counters could decrease while calls end.
+    succeeded: Recorder,
+    failed: Recorder,
+    errors: Errors,
 }
 
-type Shards = [OnceLock<Box<Shard>>; SHARDS];
+impl Calls {
+    fn new(service: &'static str, method: &'static str) -> Self {
+        Self { service, method, succeeded: Recorder::default(), failed: Recorder::default(), errors: Errors::default() }
+    }
 
-/// The histograms of all methods that the services declare.
+    fn snapshot(&self) -> MethodLatency {
+        // Errors first, so that they are never more than the calls.
+        let (errors, mut durations) = (self.errors.snapshot(), self.succeeded.snapshot());
+        let succeeded = durations.count();
+        self.failed.add_to(&mut durations);
+        let (failed, total) = (errors.values().sum(), durations.total());
+        MethodLatency { service: self.service, method: self.method, succeeded, failed, errors, total, durations }
+    }
+}
+
 pub(crate) struct Latencies {
     /// No peer chooses the keys, so a fast hash is safe.
-    methods: FxHashMap<(&'static str, MethodId), (Called, Shards)>,
+    methods: FxHashMap<(&'static str, MethodId), Calls>,
+    /// Methods that no service declares, such as those of a gateway. Callers choose their names.
+    other: Calls,
+    pub(super) waits: Recorder,
+    pub(super) refused: Errors,
 }
 
 impl Latencies {
     pub(super) fn new(registry: &Registry) -> Self {
         let methods = registry.descriptors().flat_map(|service| {
-            (0..service.methods.len() as u32).map(move |id| {
-                let called = Called { service, method: MethodId(id) };
-                ((service.name, MethodId(id)), (called, Shards::default()))
-            })
+            let ids = service.methods.iter().zip(0..);
+            ids.map(|(method, id)| ((service.name, MethodId(id)), Calls::new(service.name, method.name)))
         });
-        Self { methods: methods.collect() }
+        let other = Calls::new("_OTHER", "_OTHER");
+        Self { methods: methods.collect(), other, waits: Recorder::default(), refused: Errors::default() }
     }
 
-    pub(super) fn record(&self, called: Called, took: Duration, failed: bool) {
-        static NEXT: AtomicUsize = AtomicUsize::new(0);
-        thread_local!(static SHARD: usize = NEXT.fetch_add(1, Ordering::Relaxed) % SHARDS);
-        let Some((_, shards)) = self.methods.get(&(called.service.name, called.method)) else { return };
-        let new = || {
-            let buckets = [const { AtomicU64::new(0) }; BUCKETS];
-            Box::new(Shard { buckets, nanos: AtomicU64::new(0), failed: AtomicU64::new(0) })
-        };
-        let shard = shards[SHARD.with(|shard| *shard)].get_or_init(new);
-        shard.buckets[bucket(took.as_micros() as u64)].fetch_add(1, Ordering::Relaxed);
-        shard.nanos.fetch_add(took.as_nanos() as u64, Ordering::Relaxed);
-        if failed {
-            shard.failed.fetch_add(1, Ordering::Relaxed);
+    /// Records how long a call has waited for its dispatcher, and returns the time.
+    pub(super) fn begin(&self) -> Instant {
+        let now = Instant::now();
+        if let Some(arrived) = ucrpc_transport::arrived_after() {
+            self.waits.record(now.saturating_duration_since(arrived));
         }
+        now
     }
 
+    pub(super) fn record(&self, called: Called, took: Duration, error: Option<Code>) {
+        let calls = self.methods.get(&(called.service.name, called.method)).unwrap_or(&self.other);
+        let Some(code) = error else { return calls.succeeded.record(took) };
+        calls.failed.record(took);
+        calls.errors.record(code);
+    }
+
+    /// All methods that the services declare, by name.
     pub(super) fn snapshot(&self) -> Vec<MethodLatency> {
-        let mut all: Vec<_> = self.methods.values().map(|(called, shards)| sum(*called, shards)).collect();
-        all.sort_unstable_by_key(|method| (method.service, method.method));
-        all
+        by_name(self.methods.values())
+    }
+
+    /// The methods that had calls, by name.
+    pub(super) fn used(&self) -> Vec<MethodLatency> {
+        by_name(
+            self.methods
+                .values()
+                .chain([&self.other])
+                .filter(|calls| calls.succeeded.is_used() || calls.failed.is_used()),
+        )
     }
 }
 
-fn sum(called: Called, shards: &Shards) -> MethodLatency {
-    let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-    let method = called.service.methods[called.method.0 as usize].name;
-    let mut all =
-        MethodLatency { service: called.service.name, method, failed: 0, total: Duration::ZERO, counts: [0; BUCKETS] };
-    for shard in shards.iter().filter_map(OnceLock::get) {
-        all.failed += get(&shard.failed);
-        all.total += Duration::from_nanos(get(&shard.nanos));
-        all.counts.iter_mut().zip(&shard.buckets).for_each(|(sum, bucket)| *sum += get(bucket));
-    }
-    all
+fn by_name<'a>(methods: impl Iterator<Item = &'a Calls>) -> Vec<MethodLatency> {
+    let mut all: Vec<_> = methods.collect();
+    all.sort_unstable_by_key(|calls| (calls.service, calls.method));
+    all.into_iter().map(Calls::snapshot).collect()
 }
 
 /// How many calls of a method have ended, and how long they took.
@@ -105,35 +130,40 @@ pub struct MethodLatency {
     pub service: &'static str,
     /// The bare name of the method.
     pub method: &'static str,
+    /// Calls that ended without an error.
+    pub succeeded: u64,
     /// Calls that ended with an error.
     pub failed: u64,
+    /// The same by code.
+    pub errors: ErrorCounts,
     /// How long all calls took together.
     pub total: Duration,
-    counts: [u64; BUCKETS],
+    /// How long each took, from the start of its handler to its result.
+    pub durations: Histogram,
 }
 
 impl MethodLatency {
     /// How many calls have ended.
     pub fn count(&self) -> u64 {
-        self.counts.iter().sum()
+        self.durations.count()
     }
 
-    /// Calls in each bucket, with the bucket's upper limit. The last one has no limit.
+    /// As [`Histogram::buckets`].
     pub fn buckets(&self) -> impl Iterator<Item = (Duration, u64)> + '_ {
-        let end = |at| if at + 1 == BUCKETS { Duration::MAX } else { Duration::from_micros(end_of(at)) };
-        self.counts.iter().enumerate().map(move |(at, count)| (end(at), *count))
+        self.durations.buckets()
     }
 
-    /// How long the fastest calls took at most, for a part of them between 0 and 1: `0.99` is the 99th percentile. Up to
-    /// 12.5 % more than the truth.
+    /// As [`Histogram::quantile`].
     pub fn quantile(&self, part: f64) -> Duration {
-        let rank = ((self.count() as f64 * part).ceil() as u64).max(1);
-        let mut seen = 0;
-        let found = self.buckets().find(|(_, count)| {
-            seen += count;
-            seen >= rank
-        });
-        found.map_or(Duration::ZERO, |(end, _)| end)
+        self.durations.quantile(part)
+    }
+
+    /// Takes out the calls of an earlier snapshot.
+    pub(super) fn subtract(&mut self, earlier: &Self) {
+        self.durations.subtract(&earlier.durations);
+        self.succeeded = self.succeeded.saturating_sub(earlier.succeeded);
+        subtract(&mut self.errors, &earlier.errors);
+        (self.failed, self.total) = (self.errors.values().sum(), self.durations.total());
     }
 }
 
@@ -142,15 +172,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn buckets_follow_each_other_and_are_narrow() {
-        let mut end = 0;
-        for at in 0..BUCKETS - 1 {
-            assert_eq!(bucket(end), at, "{end} us begins a bucket");
-            let next = end_of(at);
-            assert_eq!(bucket(next - 1), at, "{end} to {next} us");
-            assert!(next - end == 1 || (next - end) * 8 <= end, "{end} to {next} us is too wide");
-            end = next;
-        }
-        assert_eq!((end, bucket(end), bucket(u64::MAX)), (1 << 24, BUCKETS - 1, BUCKETS - 1));
+    fn a_caller_cannot_make_any_number_of_labels() {
+        let errors = Errors::default();
+        (10_000..11_000)
+            .chain([10_000])
+            .map(Code::from_wire)
+            .chain([Code::ELIMIT])
+            .for_each(|code| errors.record(code));
+        let counts = errors.snapshot();
+        assert_eq!((counts.len(), counts[&None]), (CODES + 2, 1000 - CODES as u64));
+        assert_eq!((counts[&Some(Code::from_wire(10_000))], counts[&Some(Code::ELIMIT)]), (2, 1));
     }
 }

@@ -1,5 +1,6 @@
 //! Warnings about handlers, for each method at most once in a second.
 
+use std::cell::Cell;
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Mutex;
@@ -81,15 +82,26 @@ fn coarse_now() -> Duration {
 #[cold]
 fn report(server: &ServerInner, called: Called, held: Duration) {
     count(&server.counters.slow);
+    let without_cpu = waited_for_cpu();
     if let Some(left_out) = server.slow_handlers.due(called) {
-        log!(
-            warn,
-            method = %called,
-            ms = held.as_millis(),
-            left_out,
-            "a handler held its dispatcher, and all other calls waited: use spawn_blocking, or `handlers_on`"
-        );
+        log!(warn, method = %called, ms = held.as_millis(), left_out, "{}", verdict(held, without_cpu));
     }
+}
+
+/// Blames the handler only if the thread's waits for a CPU cannot explain the time.
+fn verdict(held: Duration, without_cpu: Option<Duration>) -> &'static str {
+    if without_cpu.is_some_and(|waited| held.saturating_sub(waited) > HOLD) {
+        "a handler held its dispatcher, and all other calls waited: use spawn_blocking, or `handlers_on`"
+    } else {
+        "all other calls waited: either the machine had no free CPU, or a handler held its dispatcher"
+    }
+}
+
+/// How long this thread has waited for a CPU since it last asked. Asking before each handler would cost too much.
+fn waited_for_cpu() -> Option<Duration> {
+    thread_local!(static BEFORE: Cell<u64> = const { Cell::new(0) });
+    let nanos: u64 = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?.split(' ').nth(1)?.parse().ok()?;
+    Some(Duration::from_nanos(nanos.saturating_sub(BEFORE.replace(nanos))))
 }
 
 /// Logs the cause of a handler's error, which the caller does not get.
@@ -102,5 +114,17 @@ pub(super) fn report_cause(
 ) {
     if let Some(left_out) = server.failed_handlers.due(called) {
         log!(warn, method = %called, %status, cause, left_out, "a handler failed");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_handler_is_not_blamed_for_a_busy_machine() {
+        let ms = Duration::from_millis;
+        let blamed = |waited: Option<u64>| verdict(ms(40), waited.map(ms)).starts_with("a handler");
+        assert_eq!([Some(2), Some(35), Some(900), None].map(blamed), [true, false, false, false]);
     }
 }

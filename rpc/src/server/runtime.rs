@@ -6,6 +6,7 @@ use std::task::{Context, Poll};
 
 use tokio::runtime::{EnterGuard, Handle};
 
+use super::notices::Called;
 use super::{ServerInner, count};
 use crate::call::{Inherited, Reply};
 use crate::service::ReplyFuture;
@@ -48,17 +49,24 @@ impl Handlers {
 /// Runs the application's code for a call. A panic becomes an error.
 #[inline]
 pub(crate) fn guard<R>(server: &ServerInner, step: impl FnOnce() -> R) -> Result<R, Status> {
-    catch_unwind(AssertUnwindSafe(step)).map_err(|panic| panicked(server, &*panic))
+    catch_unwind(AssertUnwindSafe(step)).map_err(|panic| panicked(server, None, &*panic))
+}
+
+/// The same for a handler, whose method the log names.
+#[inline]
+pub(super) fn guard_handler<R>(server: &ServerInner, called: Called, step: impl FnOnce() -> R) -> Result<R, Status> {
+    catch_unwind(AssertUnwindSafe(step)).map_err(|panic| panicked(server, Some(called), &*panic))
 }
 
 /// Polls a handler.
-pub(crate) fn poll(
+pub(super) fn poll(
     server: &ServerInner,
+    called: Called,
     future: &mut ReplyFuture,
     inherited: Inherited,
     cx: &mut Context<'_>,
 ) -> Poll<Result<Reply, Status>> {
-    match guard(server, || inherited.enter(|| future.as_mut().poll(cx))) {
+    match guard_handler(server, called, || inherited.enter(|| future.as_mut().poll(cx))) {
         Ok(polled) => polled.map(Ok),
         Err(status) => Poll::Ready(Err(status)),
     }
@@ -70,11 +78,14 @@ pub(crate) fn discard(server: &ServerInner, future: ReplyFuture) {
 }
 
 #[cold]
-fn panicked(server: &ServerInner, panic: &(dyn Any + Send)) -> Status {
+fn panicked(server: &ServerInner, handler: Option<Called>, panic: &(dyn Any + Send)) -> Status {
     count(&server.counters.panicked);
     let text = panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref::<String>().map(String::as_str));
     let text = text.unwrap_or("no text");
-    log!(error, text, "a handler, an interceptor or the authenticator panicked");
+    match handler {
+        Some(method) => log!(error, %method, text, "a handler panicked"),
+        None => log!(error, text, "a service, an interceptor or the authenticator panicked"),
+    }
     // The text stays in our log, because it may contain secrets.
     Status::new(Code::EINTERNAL, "the server panicked during this call")
 }

@@ -4,13 +4,15 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use super::identify::Authenticator;
+use super::activity::History;
+use super::identify::{Authenticator, Naming};
 use super::latency::Latencies;
 use super::limits::Admission;
 use super::notices::Notices;
 use super::runtime::Handlers;
 use super::shutdown::Life;
 use super::stats::{Counters, ServerStats};
+use crate::Status;
 use crate::codec::MAX_MESSAGE_SIZE;
 use crate::layer::ServerInterceptor;
 use crate::protocol::Protocol;
@@ -32,6 +34,8 @@ pub(crate) struct ServerInner {
     pub(crate) handlers: Handlers,
     pub(crate) interceptors: Vec<Arc<dyn ServerInterceptor>>,
     pub(crate) authenticator: Option<Arc<Authenticator>>,
+    pub(super) naming: Option<Box<Naming>>,
+    pub(super) history: History,
     pub(crate) counters: Counters,
     /// `None` unless they are measured.
     pub(super) latencies: Option<Latencies>,
@@ -57,6 +61,8 @@ impl ServerInner {
             handlers: Handlers::default(),
             interceptors: Vec::new(),
             authenticator: None,
+            naming: None,
+            history: History::new(&[]),
             counters: Counters::default(),
             latencies: None,
             protocols: Vec::new(),
@@ -65,6 +71,15 @@ impl ServerInner {
             failed_handlers: Notices::default(),
             life: Arc::default(),
         }
+    }
+
+    /// Counts a call that gets no handler.
+    #[cold]
+    pub(super) fn refusal(&self, status: Status) -> Status {
+        if let Some(latencies) = &self.latencies {
+            latencies.refused.record(status.code());
+        }
+        status
     }
 
     pub(crate) fn stats(&self) -> ServerStats {

@@ -1,6 +1,6 @@
 //! Stopping a server: its phases, and the tasks that have to end.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -26,13 +26,25 @@ pub(crate) enum ServerPhase {
 struct Task {
     waker: Waker,
     /// `None` for a listener.
-    connection: Option<Observer>,
+    client: Option<Client>,
+}
+
+/// An open connection.
+#[derive(Clone)]
+pub(super) struct Client {
+    pub(super) connection: Observer,
+    /// How many connections the server had before.
+    pub(super) number: u64,
+    pub(super) name: Option<Arc<str>>,
 }
 
 /// The connections and listeners of a server.
 #[derive(Default)]
 struct Tasks {
     running: Slab<Task>,
+    /// The keys of the connections, by [`Observer::id`].
+    keys: HashMap<usize, usize>,
+    accepted: u64,
     /// Wakers of those that wait for the end of all tasks.
     waiting: Vec<Waker>,
     /// Wakers of [`Stopping`].
@@ -77,7 +89,7 @@ impl Life {
 
     /// Registers a task until the ticket is dropped.
     pub(crate) fn enroll(self: &Arc<Self>) -> Ticket {
-        let task = Task { waker: Waker::noop().clone(), connection: None };
+        let task = Task { waker: Waker::noop().clone(), client: None };
         Ticket { life: self.clone(), key: self.lock().running.insert(task), noted: false }
     }
 
@@ -93,7 +105,19 @@ impl Life {
 
     /// The open connections.
     pub(super) fn observers(&self) -> Vec<Observer> {
-        self.lock().running.iter().filter_map(|(_, task)| task.connection.clone()).collect()
+        self.clients().into_iter().map(|client| client.connection).collect()
+    }
+
+    pub(super) fn clients(&self) -> Vec<Client> {
+        self.lock().running.iter().filter_map(|(_, task)| task.client.clone()).collect()
+    }
+
+    /// Names the client of the connection with this [id](Observer::id).
+    pub(super) fn name_client(&self, connection: usize, name: Arc<str>) {
+        let Tasks { keys, running, .. } = &mut *self.lock();
+        if let Some(client) = keys.get(&connection).and_then(|key| running[*key].client.as_mut()) {
+            client.name = Some(name);
+        }
     }
 
     pub(crate) fn poll_empty(&self, cx: &Context<'_>) -> Poll<()> {
@@ -185,7 +209,10 @@ impl Ticket {
         if let Some(reason) = connection.fallback_reason() {
             *tasks.fallbacks.entry(reason.name()).or_default() += 1;
         }
-        tasks.running[self.key].connection = Some(connection.observer());
+        let client = Client { connection: connection.observer(), number: tasks.accepted, name: None };
+        tasks.accepted += 1;
+        tasks.keys.insert(client.connection.id(), self.key);
+        tasks.running[self.key].client = Some(client);
     }
 }
 
@@ -194,6 +221,9 @@ impl Drop for Ticket {
         let (own, waiting) = {
             let mut tasks = self.life.lock();
             let own = tasks.running.try_remove(self.key);
+            if let Some(client) = own.as_ref().and_then(|task| task.client.as_ref()) {
+                tasks.keys.remove(&client.connection.id());
+            }
             let empty = tasks.running.is_empty();
             (own, if empty { std::mem::take(&mut tasks.waiting) } else { Vec::new() })
         };

@@ -21,7 +21,7 @@ counters! {
         expired,
         /// Panics in handlers, interceptors and the authenticator. Each failed one call.
         panicked,
-        /// How often a handler held its dispatcher for more than about 10 ms.
+        /// How often one poll of a handler took more than about 10 ms: it blocked, or its thread waited for a CPU.
         slow,
         /// Invalid frames: bad requests, responses to nothing.
         bad_frames,

@@ -156,7 +156,7 @@ impl Session {
                 Poll::Ready(Ok(frame)) => {
                     let received = held.unwrap_or_else(|| *received.get_or_insert_with(Instant::now));
                     if let Err(status) = self.on_frame(frame, received, cx) {
-                        log!(debug, %status, "a client sent an invalid frame, and is disconnected");
+                        log!(debug, peer = self.peer.remote(), %status, "a client sent an invalid frame, and is disconnected");
                         count(&self.server.counters.bad_frames);
                         self.sender.abort();
                         return Poll::Ready(());
@@ -313,7 +313,7 @@ impl Session {
         count(&self.server.counters.bad_frames);
         if meta.request.is_none() {
             // It does not say whom to answer.
-            log!(debug, %status, "a client sent an invalid frame, which is skipped");
+            log!(debug, peer = self.peer.remote(), %status, "a client sent an invalid frame, which is skipped");
         } else if self.greet(meta) {
             self.replies.refuse(reply_to(meta), status);
         }

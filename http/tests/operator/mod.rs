@@ -1,0 +1,158 @@
+//! An operator's questions, and where the pages answer them.
+
+use std::{
+    process::Command,
+    sync::{Arc, Mutex},
+    thread,
+    time::{Duration, Instant, SystemTime},
+};
+
+use ucrpc_http::Http;
+use ucrpc_rpc::{
+    Channel, Code, Server,
+    call::MethodName,
+    client::{Call, RawCaller},
+};
+use ucrpc_transport::{Dispatcher, DispatcherConfig, WaitPolicy};
+
+use crate::util::{Echo, builder, get, say, socket_address, start};
+
+const ALERTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/monitoring/alerts.yml");
+
+fn value(metrics: &str, name: &str) -> f64 {
+    let found = metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok());
+    found.unwrap_or_else(|| panic!("{name} is not in {metrics}"))
+}
+
+fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
+    let begun = Instant::now();
+    while !holds() {
+        assert!(begun.elapsed() < Duration::from_secs(60), "{what}");
+        thread::sleep(Duration::from_millis(10));
+    }
+}
+
+fn channel(server: &Server, scheme: &str) -> Channel {
+    let channel = Channel::builder(format!("{scheme}://{}", socket_address(server)).as_str()).connect_lazy().unwrap();
+    channel.block_on(channel.connected()).unwrap();
+    channel
+}
+
+/// A call that succeeds, one that fails, one that is refused, and a client that falls back to TCP.
+pub(crate) fn a_bit_of_everything(server: &Server) {
+    let alone = Dispatcher::spawn(DispatcherConfig::default().ucx(false).shared_memory(false)).unwrap();
+    let channel = Channel::builder(server.address()).on(&alone).connect_lazy().unwrap();
+    say(&channel, "hello").unwrap();
+    say(&channel, "").unwrap_err();
+    let unknown = Call::<_, String, String>::new(channel, MethodName::from_static("demo.Echo", "Sing"), String::new());
+    assert_eq!(unknown.timeout(Duration::from_secs(20)).blocking().unwrap_err().code(), Code::ENOMETHOD);
+}
+
+/// The queries of the Grafana dashboard, as Grafana would send them.
+pub(crate) fn dashboard_queries() -> Vec<String> {
+    let queries = include_str!("../../monitoring/dashboard.json").split("\"expr\": \"").skip(1);
+    let queries = queries.map(|rest| rest.split_once("\", \"legendFormat").unwrap().0.replace("\\\"", "\""));
+    queries.map(|query| query.replace("$instance", ".*").replace("$__rate_interval", "1m")).collect()
+}
+
+#[test]
+fn a_fast_call_behind_a_slow_one_shows_as_waiting_and_the_dispatcher_as_busy() {
+    const BLOCKED: Duration = Duration::from_millis(200);
+    for (scheme, wait) in [("tcp", WaitPolicy::Event), ("tcp", WaitPolicy::Busy), ("auto", WaitPolicy::Busy)] {
+        let (dispatcher, lock) =
+            (Dispatcher::spawn(DispatcherConfig::default().wait(wait)).unwrap(), Arc::new(Mutex::new(())));
+        let server = Server::builder().service(Echo(lock.clone())).listen("auto://127.0.0.1:0").on(&dispatcher);
+        let server = server.protocol(Http::new()).measure_latency(true).start().unwrap();
+        let (monitor, slow, fast) = (server.monitor(), channel(&server, "tcp"), channel(&server, scheme));
+        say(&fast, "hello").unwrap();
+        thread::scope(|scope| {
+            let blocking = lock.lock().unwrap();
+            scope.spawn(|| say(&slow, "slow").unwrap());
+            eventually("the handler runs", || server.stats().running == 1);
+            let before = monitor.activity().busy[0];
+            scope.spawn(|| say(&fast, "fast").unwrap());
+            eventually("the call is under way", || fast.stats().in_flight == 1);
+            thread::sleep(BLOCKED);
+            assert!(monitor.activity().busy[0] - before >= BLOCKED, "also before the handler returns");
+            drop(blocking);
+        });
+        let waits = monitor.activity().waits;
+        assert!(waits.count() == 3 && waits.quantile(1.0) >= BLOCKED, "{scheme}, {wait:?}: {:?}", waits.quantile(1.0));
+        eventually("neither spinning nor sleeping is work", || {
+            let activity = monitor.activity();
+            activity.busy[0] < activity.time / 2
+        });
+        let metrics = get(&server, "/metrics");
+        for name in ["ucrpc_server_call_wait_seconds_sum", "ucrpc_dispatcher_busy_seconds_total{dispatcher=\"0\"}"] {
+            assert!(value(&metrics, name) >= BLOCKED.as_secs_f64(), "{name}");
+        }
+        assert!(get(&server, "/status").contains(&format!("{} us (all)", waits.quantile(1.0).as_micros())));
+        dispatcher.shutdown();
+    }
+}
+
+#[test]
+fn errors_have_codes_and_latencies_are_recent() {
+    let server = start();
+    assert!(!get(&server, "/status").contains("Say") && !get(&server, "/vars").contains("Say"), "it had no calls");
+    a_bit_of_everything(&server);
+    let metrics = get(&server, "/metrics") + &get(&server, "/brpc_metrics");
+    let port = socket_address(&server).port();
+    for name in [
+        r#"ucrpc_server_calls_total{service="demo.Echo",method="Say",code="OK"}"#,
+        r#"ucrpc_server_calls_total{service="demo.Echo",method="Say",code="EINVAL"}"#,
+        r#"ucrpc_server_refused_total{code="ENOMETHOD"}"#,
+        &format!("rpc_server_{port}_demo_echo_say_count"),
+        &format!("rpc_server_{port}_demo_echo_say_error"),
+        &format!("rpc_server_{port}_error"),
+    ] {
+        assert_eq!(value(&metrics, name), 1.0, "{name}");
+    }
+    let shows = |parts: [&str; 2]| {
+        let page = get(&server, "/status").split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(parts.iter().all(|part| page.contains(part)), "{parts:?}: {page}");
+    };
+    shows(["EINVAL | invalid argument | demo.Echo/Say | 1 | 1", "count: 2 error: 1 latency_50: "]);
+    eventually("the calls are not recent any more", || server.monitor().recent_activity().methods.is_empty());
+    shows(["EINVAL | invalid argument | demo.Echo/Say | 0 | 1", "count: 2 error: 1 qps: 0 "]);
+}
+
+#[test]
+fn the_busiest_client_comes_first_with_its_name_and_process() {
+    let server = builder().authenticate(|token| Ok(token.to_vec())).protocol(Http::new());
+    let server = server.name_clients(|token: &Vec<u8>| String::from_utf8_lossy(token).into_owned()).start().unwrap();
+    let _clients = [("calm", 1), ("busy\x1b[2J", 50)].map(|(name, calls)| {
+        let channel = Channel::builder(server.address()).credentials(name).connect_lazy().unwrap();
+        channel.block_on(channel.connected()).unwrap();
+        (0..calls).for_each(|_| drop(say(&channel, "hello").unwrap()));
+        channel
+    });
+    let page = get(&server, "/connections");
+    let first = page.lines().skip_while(|line| !line.starts_with("remote")).nth(1).unwrap();
+    let program = std::fs::read_to_string("/proc/self/comm").unwrap();
+    assert!(first.contains(&format!("| busy [2J, {}[{}], user ", program.trim(), std::process::id())), "{page}");
+    assert!(page.contains("| calm, "), "{page}");
+}
+
+#[test]
+fn the_process_has_the_usual_metrics() {
+    let metrics = get(&start(), "/metrics");
+    let of = |name: &str| value(&metrics, &format!("process_{name}"));
+    let age = SystemTime::UNIX_EPOCH.elapsed().unwrap().as_secs_f64() - of("start_time_seconds");
+    assert!((-2.0..600.0).contains(&age), "{age} s");
+    assert!((1e6..of("virtual_memory_bytes")).contains(&of("resident_memory_bytes")));
+    assert!((5.0..of("max_fds")).contains(&of("open_fds")) && (3.0..1000.0).contains(&of("threads")));
+    assert_eq!(Some(of("max_fds") as u64), rustix::process::getrlimit(rustix::process::Resource::Nofile).current);
+}
+
+#[test]
+#[ignore = "needs promtool"]
+fn the_alert_rules_are_valid_and_name_metrics_that_exist() {
+    let output = Command::new("promtool").args(["check", "rules", ALERTS]).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let (metrics, rules) = (get(&start(), "/metrics"), std::fs::read_to_string(ALERTS).unwrap());
+    let words = rules.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    for name in words.filter(|word| word.starts_with("ucrpc_") || word.starts_with("process_")) {
+        assert!(metrics.contains(&format!("# TYPE {} ", name.trim_end_matches("_bucket"))), "{name}");
+    }
+}

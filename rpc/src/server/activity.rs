@@ -1,0 +1,215 @@
+//! What a server has done since its start, and in the last seconds.
+//!
+//! Calls only count. A task in the background copies the counters now and then, and readers subtract an older copy.
+
+use std::collections::{HashMap, VecDeque};
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Mutex};
+use std::task::Poll;
+use std::time::{Duration, Instant};
+
+use ucrpc_transport::{Dispatcher, Observer};
+
+use super::latency::{ErrorCounts, subtract};
+use super::{Histogram, MethodLatency, Monitor};
+
+/// What "recent" means.
+const WINDOW: Duration = Duration::from_secs(10);
+
+/// How often the counters are copied.
+const STEP: Duration = Duration::from_secs(2);
+
+/// What a server has done in a span of time. Without [`measure_latency`](super::ServerBuilder::measure_latency), it has only the
+/// time and the clients.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Activity {
+    /// How long the span is. It ends now.
+    pub time: Duration,
+    /// How long each of the [dispatchers](Monitor::dispatchers) was [busy](Dispatcher::busy_time), for this server or others.
+    pub busy: Vec<Duration>,
+    /// How long requests waited for their dispatcher: from its last look before the one that found a request, to the start of the
+    /// handler. It lacks the time in the network, and behind more requests of the same connection than one turn takes.
+    pub waits: Histogram,
+    /// The methods of which calls have ended, by name. `_OTHER` stands for all that no service declares.
+    pub methods: Vec<MethodLatency>,
+    /// Calls that got no handler: because of a limit, an unknown method, wrong credentials, or because the server stops.
+    pub refused: ErrorCounts,
+    /// The open connections.
+    pub clients: Vec<ClientActivity>,
+}
+
+/// What has passed over a connection in the span of an [`Activity`].
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct ClientActivity {
+    /// The connection.
+    pub connection: Observer,
+    /// What [`name_clients`](super::ServerBuilder::name_clients) calls the client.
+    pub name: Option<Arc<str>>,
+    /// Frames from the client. In brpc's protocol, a request is one frame.
+    pub frames_received: u64,
+    /// Bytes from the client.
+    pub bytes_received: u64,
+    /// Bytes to the client.
+    pub bytes_sent: u64,
+    /// No other connection of this server ever has this number.
+    number: u64,
+}
+
+impl ClientActivity {
+    fn counts(&mut self) -> [&mut u64; 3] {
+        [&mut self.frames_received, &mut self.bytes_received, &mut self.bytes_sent]
+    }
+}
+
+/// A copy of the counters. It keeps no connection's memory.
+struct Sample {
+    activity: Activity,
+    clients: HashMap<u64, [u64; 3]>,
+}
+
+impl Sample {
+    fn of(mut activity: Activity) -> Self {
+        let clients = std::mem::take(&mut activity.clients).into_iter();
+        Self { activity, clients: clients.map(|mut c| (c.number, c.counts().map(|count| *count))).collect() }
+    }
+}
+
+impl Activity {
+    /// The method with these names, if it had calls.
+    pub fn method(&self, service: &str, method: &str) -> Option<&MethodLatency> {
+        let at = self.methods.binary_search_by(|found| (found.service, found.method).cmp(&(service, method)));
+        at.ok().map(|at| &self.methods[at])
+    }
+
+    /// A count of this span, per second.
+    pub fn rate(&self, count: u64) -> f64 {
+        count as f64 / self.time.as_secs_f64().max(1e-3)
+    }
+
+    fn subtract(&mut self, Sample { activity: earlier, clients }: &Sample) {
+        self.time = self.time.saturating_sub(earlier.time);
+        self.busy.iter_mut().zip(&earlier.busy).for_each(|(now, then)| *now = now.saturating_sub(*then));
+        self.waits.subtract(&earlier.waits);
+        subtract(&mut self.refused, &earlier.refused);
+        self.methods.retain_mut(|now| {
+            earlier.method(now.service, now.method).into_iter().for_each(|then| now.subtract(then));
+            now.count() > 0
+        });
+        for client in &mut self.clients {
+            let then = clients.get(&client.number).copied().unwrap_or_default();
+            client.counts().into_iter().zip(then).for_each(|(now, then)| *now = now.saturating_sub(then));
+        }
+    }
+}
+
+/// The copies of a server's counters.
+pub(crate) struct History {
+    started: Instant,
+    /// How long each dispatcher had been busy before.
+    busy_before: Vec<Duration>,
+    /// The oldest first.
+    samples: Mutex<VecDeque<Arc<Sample>>>,
+}
+
+impl History {
+    /// Begins now. From here on, the `measured` dispatchers measure their load.
+    pub(super) fn new(measured: &[Dispatcher]) -> Self {
+        measured.iter().for_each(Dispatcher::measure_load);
+        let busy_before = measured.iter().filter_map(Dispatcher::busy_time).collect();
+        Self { started: Instant::now(), busy_before, samples: Mutex::default() }
+    }
+
+    fn add(&self, activity: Activity) {
+        let (now, sample) = (activity.time, Arc::new(Sample::of(activity)));
+        let mut samples = self.samples.lock().unwrap_or_else(|e| e.into_inner());
+        samples.push_back(sample);
+        while samples.get(1).is_some_and(|next| next.activity.time + WINDOW <= now) {
+            samples.pop_front();
+        }
+    }
+
+    /// Leaves what has happened since the newest copy that is old enough.
+    fn recent(&self, mut activity: Activity) -> Activity {
+        let is_old = |sample: &&Arc<Sample>| sample.activity.time + WINDOW <= activity.time;
+        let earlier = self.samples.lock().unwrap_or_else(|e| e.into_inner()).iter().rfind(is_old).cloned();
+        if let Some(earlier) = earlier {
+            activity.subtract(&earlier);
+        }
+        activity
+    }
+}
+
+impl Monitor {
+    /// What the server has done since its start.
+    pub fn activity(&self) -> Activity {
+        let History { started, busy_before, .. } = &self.server.history;
+        let busy = self.dispatchers().iter().filter_map(Dispatcher::busy_time).zip(busy_before);
+        let busy = busy.map(|(now, before)| now.saturating_sub(*before)).collect();
+        let clients = self.server.life.clients().into_iter().map(|client| {
+            let stats = client.connection.stats();
+            ClientActivity {
+                connection: client.connection,
+                name: client.name,
+                frames_received: stats.frames_received,
+                bytes_received: stats.bytes_received,
+                bytes_sent: stats.bytes_sent,
+                number: client.number,
+            }
+        });
+        let mut all = Activity { time: started.elapsed(), busy, clients: clients.collect(), ..Activity::default() };
+        if let Some(latencies) = &self.server.latencies {
+            all.waits = latencies.waits.snapshot();
+            all.methods = latencies.used();
+            all.refused = latencies.refused.snapshot();
+        }
+        all
+    }
+
+    /// What the server has done in the last 10 to 12 s. It is all since the start if the server is younger, or if it neither
+    /// measures latency nor has pages.
+    pub fn recent_activity(&self) -> Activity {
+        self.server.history.recent(self.activity())
+    }
+
+    /// Copies the counters until the server begins to stop.
+    pub(super) async fn keep_history(self, on: Dispatcher) {
+        let mut stopping = self.stopping();
+        let mut copying = pin!(async {
+            loop {
+                on.sleep_until(Instant::now() + STEP).await;
+                self.server.history.add(self.activity());
+            }
+        });
+        poll_fn(|cx| match Pin::new(&mut stopping).poll(cx) {
+            Poll::Pending => copying.as_mut().poll(cx),
+            ready => ready,
+        })
+        .await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_recent_span_moves_on_and_few_copies_stay() {
+        let history = History::new(&[]);
+        // Busy for the first 20 s.
+        let at = |s: u64| {
+            let [time, busy] = [s, s.min(20)].map(Duration::from_secs);
+            Activity { time, busy: vec![busy], ..Activity::default() }
+        };
+        let mut seen = Vec::new();
+        for s in (2..=32).step_by(2) {
+            history.add(at(s));
+            let recent = history.recent(at(s + 1));
+            seen.push((recent.time.as_secs(), recent.busy[0].as_secs()));
+        }
+        assert_eq!([seen[0], seen[7], seen[11], seen[15]], [(3, 3), (11, 11), (11, 6), (11, 0)]);
+        assert_eq!(history.samples.lock().unwrap().len(), 6);
+    }
+}
