@@ -12,7 +12,7 @@ use std::{
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use ucrpc::Address;
-use ucrpc_net::{TcpListener, TcpStream, ToSocketAddrs};
+use ucrpc_net::{Keepalive, TcpListener, TcpStream, ToSocketAddrs};
 
 use crate::{
     Done,
@@ -28,7 +28,8 @@ On the client's machine, which then connects to 127.0.0.1:6379:
   ucrpc tunnel --listen tcp://127.0.0.1:6379 --to auto://node7:7000
 
 Between auto:// addresses, the bytes go over RDMA if both machines have it, else over TCP.
-Programs that use the crate ucrpc-net need a tunnel on the other side only.";
+Programs that use the crate ucrpc-net need a tunnel on the other side only.
+If one side does not answer for 3 s, the tunnel resets the connection of the other.";
 
 /// How much to read at once, bytes.
 const PIECE: usize = 64 << 10;
@@ -130,6 +131,10 @@ async fn carry(mut here: TcpStream, to: &Address, traffic: &Traffic) {
             return;
         }
     };
+    for stream in [&here, &there] {
+        // The programs' own keepalive only reaches the tunnel.
+        let _ = stream.set_keepalive(Some(Keepalive::default()));
+    }
     // The side that leads to another tunnel is the one that was negotiated.
     traffic.note(if matches!(to, Address::Tcp(_)) { &here } else { &there });
     let result = {

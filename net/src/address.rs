@@ -75,9 +75,9 @@ macro_rules! to_address {
 }
 
 to_address! {
-    SocketAddr: |at| by_host(at.ip(), at.port());
+    SocketAddr: |at| [*at].to_addresses();
     SocketAddrV4: |at| by_host(at.ip(), at.port());
-    SocketAddrV6: |at| by_host(at.ip(), at.port());
+    SocketAddrV6: |at| SocketAddr::V6(*at).to_addresses();
     (IpAddr, u16): |at| by_host(at.0, at.1);
     (Ipv4Addr, u16): |at| by_host(at.0, at.1);
     (Ipv6Addr, u16): |at| by_host(at.0, at.1);

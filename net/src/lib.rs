@@ -1,7 +1,7 @@
 //! tokio's [`TcpListener`] and [`TcpStream`] over RDMA. Where there is none, they are TCP sockets.
 //!
 //! A program changes one line: `use tokio::net::{TcpListener, TcpStream}` becomes `use ucrpc_net::{TcpListener,
-//! TcpStream}`. Methods and traits are the same, except for those that need a descriptor.
+//! TcpStream}`. Methods and traits are the same, and there is a [`TcpSocket`], too.
 //!
 //! ```
 //! use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -46,7 +46,10 @@
 //! - Over RDMA, the process itself sends what was written, not the kernel. So when `main` returns or somebody calls `exit`,
 //!   the process waits until the peers have everything. It gives up if they take nothing for 10 s. A process that is killed
 //!   or aborts loses what it had not sent, and the peer's reads fail with `ConnectionReset`.
-//! - Over RDMA, a peer that does not answer for 3 s counts as dead.
+//! - A peer that does not answer for 3 s counts as dead, and reads and writes fail with `TimedOut`. Other programs and `tcp://`
+//!   get about 15 s. [`TcpStream::set_keepalive`] changes that over TCP.
+//! - Over RDMA, no descriptor carries the bytes. Socket options are accepted, but [`TcpStream::try_io`] and
+//!   [`TcpStream::into_std`] fail with `Unsupported`.
 //!
 //! With feature `tonic`, the module `tonic` connects tonic's clients and servers.
 
@@ -54,28 +57,26 @@
 #![forbid(unsafe_code)]
 
 mod address;
+mod dial;
 mod listener;
-mod plain;
+mod socket;
 mod stream;
 pub mod tcp;
 #[cfg(feature = "tonic")]
 pub mod tonic;
+mod wire;
 
-use std::{
-    io,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{io, time::Duration};
 
-use ucrpc_transport::{ConnectionConfig, DispatcherConfig, Dispatchers, Placement};
+use ucrpc_transport::{ConnectionConfig, DispatcherConfig, Dispatchers, Placement, lock::Mutex};
 
-pub use self::{address::ToSocketAddrs, listener::TcpListener, stream::TcpStream};
-pub use ucrpc_transport::{Address, ConnectionInfo, FallbackReason, Transport};
+pub use self::{address::ToSocketAddrs, listener::TcpListener, socket::TcpSocket, stream::TcpStream};
+pub use ucrpc_transport::{Address, ConnectionInfo, FallbackReason, Keepalive, Transport};
 
 /// The threads that negotiate, and that drive connections over RDMA. They start with the first connection.
 fn dispatchers() -> io::Result<Dispatchers> {
     static ALL: Mutex<Option<Dispatchers>> = Mutex::new(None);
-    let mut all = ALL.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut all = ALL.lock();
     if let Some(running) = &*all {
         return Ok(running.clone());
     }

@@ -4,13 +4,13 @@ use std::{
     future::poll_fn,
     io,
     net::SocketAddr,
+    os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd},
     pin::Pin,
-    sync::{Mutex, PoisonError},
     task::{Context, Poll, ready},
 };
 
 use futures_core::Stream;
-use ucrpc_transport::{Address, Dispatcher, ListenConfig, Listener};
+use ucrpc_transport::{Address, Dispatcher, ListenConfig, Listener, lock::Mutex};
 
 use crate::{TcpStream, ToSocketAddrs, config, dispatchers};
 
@@ -22,6 +22,8 @@ use crate::{TcpStream, ToSocketAddrs, config, dispatchers};
 #[derive(Debug)]
 pub struct TcpListener {
     listener: Mutex<Listener>,
+    /// Another descriptor of its socket.
+    socket: std::net::TcpListener,
     address: SocketAddr,
     /// Held by the one `accept` whose waker is registered. The others wait here.
     turn: tokio::sync::Mutex<()>,
@@ -62,9 +64,9 @@ impl TcpListener {
     }
 
     fn new(listener: Listener) -> io::Result<Self> {
-        let bound = listener.local_address().host_port().and_then(|at| at.literal());
-        let address = bound.ok_or_else(|| io::Error::other("the listener has no socket address"))?;
-        Ok(Self { listener: Mutex::new(listener), address, turn: tokio::sync::Mutex::new(()) })
+        let socket = listener.try_clone_socket()?;
+        let address = socket.local_addr()?;
+        Ok(Self { listener: Mutex::new(listener), socket, address, turn: tokio::sync::Mutex::new(()) })
     }
 
     /// Waits for the next connection, and returns it with the peer's address.
@@ -84,7 +86,7 @@ impl TcpListener {
     /// # Errors
     /// As [`accept`](Self::accept).
     pub fn poll_accept(&self, cx: &mut Context<'_>) -> Poll<io::Result<(TcpStream, SocketAddr)>> {
-        let mut listener = self.listener.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut listener = self.listener.lock();
         loop {
             let connection = ready!(listener.poll_accept(cx))?;
             let stream = TcpStream::accepted(connection, self.address)?;
@@ -101,6 +103,43 @@ impl TcpListener {
     /// None; tokio's method has them.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         Ok(self.address)
+    }
+
+    /// The time to live of its packets over TCP.
+    ///
+    /// # Errors
+    /// Of the system.
+    pub fn ttl(&self) -> io::Result<u32> {
+        self.socket.ttl()
+    }
+
+    /// Sets [`ttl`](Self::ttl).
+    ///
+    /// # Errors
+    /// Of the system.
+    pub fn set_ttl(&self, ttl: u32) -> io::Result<()> {
+        self.socket.set_ttl(ttl)
+    }
+
+    /// The socket, as a type of the standard library. It stays in non-blocking mode. Clients that have connected and were not
+    /// [accepted](Self::accept) yet lose their connections.
+    ///
+    /// # Errors
+    /// None; tokio's method has them.
+    pub fn into_std(self) -> io::Result<std::net::TcpListener> {
+        Ok(self.socket)
+    }
+}
+
+impl AsFd for TcpListener {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.socket.as_fd()
+    }
+}
+
+impl AsRawFd for TcpListener {
+    fn as_raw_fd(&self) -> RawFd {
+        self.socket.as_raw_fd()
     }
 }
 

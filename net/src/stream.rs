@@ -5,31 +5,40 @@ use std::{
     future::poll_fn,
     io::{self, IoSlice, IoSliceMut},
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd},
     pin::Pin,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::Arc,
     task::{Context, Poll},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use bytes::BufMut;
+use bytes::{BufMut, Bytes};
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf, Ready};
-use ucrpc_transport::{Address, Connection, ConnectionInfo, Dispatcher, Transport};
+use ucrpc_transport::{Connection, ConnectionInfo, Keepalive, Transport};
 
 use crate::{
-    ToSocketAddrs, config, dispatchers, plain,
-    tcp::{OwnedReadHalf, OwnedWriteHalf, ReadHalf, ReadSide, ReuniteError, WriteHalf, WriteSide},
+    ToSocketAddrs, config,
+    dial::connect,
+    tcp::{OwnedReadHalf, OwnedWriteHalf, ReadHalf, WriteHalf},
+    wire::{Frames, Kernel, Wire, either},
 };
 
-/// How long connecting may take. The kernel would try for two minutes.
-const CONNECT: Duration = Duration::from_secs(60);
+/// For peers that do not use this crate. They may be far away, on a network that often loses packets.
+const PATIENT: Keepalive = Keepalive { interval: Duration::from_secs(5), deadline: Duration::from_secs(15) };
 
 /// A connection over RDMA or TCP: tokio's [`TcpStream`](tokio::net::TcpStream).
 pub struct TcpStream {
-    /// `None` after [`into_split`](Self::into_split).
-    halves: Option<(OwnedReadHalf, OwnedWriteHalf)>,
+    shared: Arc<Shared>,
+    /// What [`split`](Self::split) lends.
+    halves: Option<Box<(OwnedReadHalf, OwnedWriteHalf)>>,
 }
 
-const SPLIT: &str = "into_split takes the stream with it";
+/// What a stream shares with its halves.
+struct Shared {
+    wire: Wire,
+    info: Option<ConnectionInfo>,
+}
 
 impl TcpStream {
     /// Opens a connection.
@@ -42,7 +51,7 @@ impl TcpStream {
     pub async fn connect(address: impl ToSocketAddrs) -> io::Result<Self> {
         let mut failure = io::Error::new(io::ErrorKind::InvalidInput, "no address to connect to");
         for address in address.to_addresses()? {
-            match connect(&address).await {
+            match connect(&address, config()).await {
                 Ok(connection) => return Self::new(connection),
                 Err(error) => failure = error,
             }
@@ -52,7 +61,7 @@ impl TcpStream {
 
     /// A connection that the listener at `address` has accepted.
     pub(crate) fn accepted(connection: Connection, address: SocketAddr) -> io::Result<Self> {
-        let mut info = connection.info().cloned().map(Box::new);
+        let mut info = connection.info().cloned();
         if let Some(info) = info.as_mut().filter(|info| info.transport == Transport::SharedMemory) {
             // The client is on this host. Nobody knows its port.
             let loopback = if address.is_ipv4() { IpAddr::V4(Ipv4Addr::LOCALHOST) } else { Ipv6Addr::LOCALHOST.into() };
@@ -62,43 +71,36 @@ impl TcpStream {
         Self::with_info(connection, info)
     }
 
-    fn new(connection: Connection) -> io::Result<Self> {
-        let info = connection.info().cloned().map(Box::new);
+    pub(crate) fn new(connection: Connection) -> io::Result<Self> {
+        let info = connection.info().cloned();
         Self::with_info(connection, info)
     }
 
-    fn with_info(mut connection: Connection, info: Option<Box<ConnectionInfo>>) -> io::Result<Self> {
+    fn with_info(mut connection: Connection, info: Option<ConnectionInfo>) -> io::Result<Self> {
         let Some(socket) = connection.take_socket() else {
-            let (reader, writer) = connection.into_bytes();
-            return Ok(Self::of(ReadSide::bytes(reader), WriteSide::bytes(writer), info));
+            return Ok(Self::of(Wire::Frames(Frames::new(connection)?), info));
         };
-        let stream = tokio::net::TcpStream::from_std(socket.fd.into())?;
-        let (reader, writer) = stream.into_split();
-        Ok(Self::of(ReadSide::socket(reader, socket.ahead), WriteSide::Socket(writer), info))
+        let wire = Kernel::new(socket.fd.into(), socket.ahead)?;
+        // A keepalive of the program's own stays as it is.
+        if !SockRef::from(&wire.socket).keepalive()? {
+            let has_greeted = info.as_ref().is_some_and(|info| info.fallback_reason.is_some());
+            // The stream also works if no thread is left to watch it.
+            let _ = wire.set_keepalive(Some(if has_greeted { Keepalive::default() } else { PATIENT }));
+        }
+        Ok(Self::of(Wire::Kernel(wire), info))
     }
 
-    fn of(reader: ReadSide, writer: WriteSide, info: Option<Box<ConnectionInfo>>) -> Self {
-        let info = Arc::new(info);
-        let reader = OwnedReadHalf { side: reader, info: info.clone() };
-        Self { halves: Some((reader, OwnedWriteHalf::new(writer, info))) }
+    fn of(wire: Wire, info: Option<ConnectionInfo>) -> Self {
+        Self { shared: Arc::new(Shared { wire, info }), halves: None }
     }
 
-    fn reader(&self) -> &OwnedReadHalf {
-        &self.halves.as_ref().expect(SPLIT).0
-    }
-
-    fn writer(&self) -> &OwnedWriteHalf {
-        &self.halves.as_ref().expect(SPLIT).1
-    }
-
-    fn halves(&mut self) -> (&mut OwnedReadHalf, &mut OwnedWriteHalf) {
-        let (reader, writer) = self.halves.as_mut().expect(SPLIT);
-        (reader, writer)
+    fn wire(&self) -> &Wire {
+        &self.shared.wire
     }
 
     /// What the stream runs over, and why not over RDMA. `None` for one that was made from a socket.
     pub fn info(&self) -> Option<&ConnectionInfo> {
-        (*self.reader().info).as_deref()
+        self.shared.info.as_ref()
     }
 
     /// Wraps a socket, which must be in non-blocking mode.
@@ -106,27 +108,26 @@ impl TcpStream {
     /// # Errors
     /// Of registering it with the runtime.
     pub fn from_std(stream: std::net::TcpStream) -> io::Result<Self> {
-        let (reader, writer) = tokio::net::TcpStream::from_std(stream)?.into_split();
-        Ok(Self::of(ReadSide::socket(reader, bytes::Bytes::new()), WriteSide::Socket(writer), None))
+        Ok(Self::of(Wire::Kernel(Kernel::new(stream, Bytes::new())?), None))
     }
 
     /// Borrows both halves, to use them at the same time in one task.
     pub fn split(&mut self) -> (ReadHalf<'_>, WriteHalf<'_>) {
-        let (reader, writer) = self.halves();
+        let (reader, writer) = &mut **self.halves.get_or_insert_with(|| Box::new(halves(&self.shared, false)));
         (ReadHalf(reader), WriteHalf(writer))
     }
 
     /// Separates both halves, to use them in different tasks. Dropping the writer ends the stream for the peer.
-    pub fn into_split(mut self) -> (OwnedReadHalf, OwnedWriteHalf) {
-        self.halves.take().expect(SPLIT)
+    pub fn into_split(self) -> (OwnedReadHalf, OwnedWriteHalf) {
+        halves(&self.shared, true)
     }
 
-    pub(crate) fn reunite(reader: OwnedReadHalf, writer: OwnedWriteHalf) -> Result<Self, ReuniteError> {
-        if Arc::ptr_eq(&reader.info, &writer.info) {
-            Ok(Self { halves: Some((reader, writer)) })
-        } else {
-            Err(ReuniteError(reader, writer))
-        }
+    pub(crate) fn is(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.shared, &other.shared)
+    }
+
+    pub(crate) fn drop_writer(&self) {
+        either!(self.wire(), drop_writer());
     }
 
     /// The peer's address.
@@ -134,7 +135,8 @@ impl TcpStream {
     /// # Errors
     /// `NotConnected` if the peer is gone.
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
-        self.reader().peer_addr()
+        let of_socket = || self.socket().ok_or(io::ErrorKind::NotConnected)?.peer_addr();
+        self.info().and_then(|info| info.peer).map_or_else(of_socket, Ok)
     }
 
     /// This side's address.
@@ -142,7 +144,8 @@ impl TcpStream {
     /// # Errors
     /// `NotConnected` if the peer is gone.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.reader().local_addr()
+        let of_socket = || self.socket().ok_or(io::ErrorKind::NotConnected)?.local_addr();
+        self.info().and_then(|info| info.local).map_or_else(of_socket, Ok)
     }
 
     /// Waits until the stream can be read or written, as `interest` says.
@@ -153,20 +156,7 @@ impl TcpStream {
     /// # Cancel safety
     /// May be dropped at any time.
     pub async fn ready(&self, interest: Interest) -> io::Result<Ready> {
-        if let Some(socket) = self.socket().filter(|_| !self.reader().is_ahead()) {
-            return socket.ready(interest).await;
-        }
-        poll_fn(|cx| {
-            let mut ready = Ready::EMPTY;
-            if interest.is_readable() {
-                ready |= self.reader().readiness(cx);
-            }
-            if interest.is_writable() && self.poll_write_ready(cx).is_ready() {
-                ready |= Ready::WRITABLE;
-            }
-            if ready.is_empty() { Poll::Pending } else { Poll::Ready(Ok(ready)) }
-        })
-        .await
+        either!(self.wire(), ready(interest).await)
     }
 
     /// Waits until there is something to read, or the end of the stream.
@@ -177,7 +167,7 @@ impl TcpStream {
     /// # Cancel safety
     /// May be dropped at any time.
     pub async fn readable(&self) -> io::Result<()> {
-        self.reader().readable().await
+        self.ready(Interest::READABLE).await.map(drop)
     }
 
     /// Polls for something to read, or the end of the stream.
@@ -185,7 +175,7 @@ impl TcpStream {
     /// # Errors
     /// Of the connection.
     pub fn poll_read_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.reader().poll_ready(cx)
+        either!(self.wire(), poll_read_ready(cx))
     }
 
     /// Waits for room to write.
@@ -196,7 +186,7 @@ impl TcpStream {
     /// # Cancel safety
     /// May be dropped at any time.
     pub async fn writable(&self) -> io::Result<()> {
-        self.writer().writable().await
+        self.ready(Interest::WRITABLE).await.map(drop)
     }
 
     /// Polls for room to write.
@@ -204,7 +194,7 @@ impl TcpStream {
     /// # Errors
     /// Of the connection.
     pub fn poll_write_ready(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.writer().poll_ready(cx)
+        either!(self.wire(), poll_write_ready(cx))
     }
 
     /// Reads what is there. Returns 0 at the end of the stream.
@@ -212,7 +202,7 @@ impl TcpStream {
     /// # Errors
     /// `WouldBlock` if nothing has arrived.
     pub fn try_read(&self, buf: &mut [u8]) -> io::Result<usize> {
-        self.reader().try_read(buf)
+        self.try_read_vectored(&mut [IoSliceMut::new(buf)])
     }
 
     /// Like [`try_read`](Self::try_read), into several buffers.
@@ -220,7 +210,7 @@ impl TcpStream {
     /// # Errors
     /// As `try_read`.
     pub fn try_read_vectored(&self, bufs: &mut [IoSliceMut<'_>]) -> io::Result<usize> {
-        self.reader().try_read_vectored(bufs)
+        either!(self.wire(), try_read(bufs))
     }
 
     /// Like [`try_read`](Self::try_read), into a buffer that grows or advances.
@@ -228,7 +218,11 @@ impl TcpStream {
     /// # Errors
     /// As `try_read`.
     pub fn try_read_buf(&self, buf: &mut impl BufMut) -> io::Result<usize> {
-        self.reader().try_read_buf(buf)
+        let mut bytes = [0; 16 << 10];
+        let len = bytes.len().min(buf.remaining_mut());
+        let count = self.try_read(&mut bytes[..len])?;
+        buf.put_slice(&bytes[..count]);
+        Ok(count)
     }
 
     /// Writes as much as there is room for.
@@ -236,7 +230,7 @@ impl TcpStream {
     /// # Errors
     /// `WouldBlock` if there is none.
     pub fn try_write(&self, buf: &[u8]) -> io::Result<usize> {
-        self.writer().try_write(buf)
+        self.try_write_vectored(&[IoSlice::new(buf)])
     }
 
     /// Like [`try_write`](Self::try_write), from several buffers.
@@ -244,7 +238,7 @@ impl TcpStream {
     /// # Errors
     /// As `try_write`.
     pub fn try_write_vectored(&self, bufs: &[IoSlice<'_>]) -> io::Result<usize> {
-        self.writer().try_write_vectored(bufs)
+        either!(self.wire(), try_write(bufs))
     }
 
     /// Copies what can be read next, without taking it. Waits if there is nothing.
@@ -255,7 +249,8 @@ impl TcpStream {
     /// # Cancel safety
     /// May be dropped at any time.
     pub async fn peek(&self, buf: &mut [u8]) -> io::Result<usize> {
-        self.reader().peek(buf).await
+        let mut buf = ReadBuf::new(buf);
+        poll_fn(|cx| self.poll_peek(cx, &mut buf)).await
     }
 
     /// Polls for what [`peek`](Self::peek) returns.
@@ -263,14 +258,14 @@ impl TcpStream {
     /// # Errors
     /// Of the connection.
     pub fn poll_peek(&self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<usize>> {
-        self.reader().poll_peek(cx, buf)
+        either!(self.wire(), poll_peek(cx, buf))
     }
 
     /// The socket, for options that this type lacks. `None` over RDMA.
     ///
     /// Do not read from it: the stream may hold bytes that came first.
     pub fn socket(&self) -> Option<&tokio::net::TcpStream> {
-        self.writer().socket()
+        if let Wire::Kernel(wire) = self.wire() { Some(&wire.socket) } else { None }
     }
 
     /// Whether small writes are sent at once, without waiting for more: yes, unless it was changed.
@@ -294,7 +289,7 @@ impl TcpStream {
     /// # Errors
     /// Of the system.
     pub fn quickack(&self) -> io::Result<bool> {
-        self.socket().map_or_else(|| Ok(self.writer().quickack.load(Relaxed)), tokio::net::TcpStream::quickack)
+        SockRef::from(self).tcp_quickack()
     }
 
     /// Sets [`quickack`](Self::quickack). It means nothing over RDMA.
@@ -302,24 +297,23 @@ impl TcpStream {
     /// # Errors
     /// Of the system.
     pub fn set_quickack(&self, quickack: bool) -> io::Result<()> {
-        self.writer().quickack.store(quickack, Relaxed);
-        self.socket().map_or(Ok(()), |socket| socket.set_quickack(quickack))
+        SockRef::from(self).set_tcp_quickack(quickack)
     }
 
     /// The time to live of its packets.
     ///
     /// # Errors
-    /// `Unsupported` over RDMA.
+    /// Of the system.
     pub fn ttl(&self) -> io::Result<u32> {
-        self.tcp()?.ttl()
+        SockRef::from(self).ttl_v4()
     }
 
-    /// Sets [`ttl`](Self::ttl).
+    /// Sets [`ttl`](Self::ttl). It means nothing over RDMA.
     ///
     /// # Errors
-    /// `Unsupported` over RDMA.
+    /// Of the system.
     pub fn set_ttl(&self, ttl: u32) -> io::Result<()> {
-        self.tcp()?.set_ttl(ttl)
+        SockRef::from(self).set_ttl_v4(ttl)
     }
 
     /// How long the rest is still sent after the stream was dropped. `None` is the default, which is minutes.
@@ -327,7 +321,7 @@ impl TcpStream {
     /// # Errors
     /// Of the system.
     pub fn linger(&self) -> io::Result<Option<Duration>> {
-        self.writer().linger()
+        either!(self.wire(), linger())
     }
 
     /// Sets [`linger`](Self::linger). With zero, dropping the stream resets it: see [`set_zero_linger`](Self::set_zero_linger).
@@ -336,25 +330,45 @@ impl TcpStream {
     /// # Errors
     /// Of the system.
     pub fn set_linger(&self, linger: Option<Duration>) -> io::Result<()> {
-        self.writer().set_linger(linger)
+        either!(self.wire(), set_linger(linger))
     }
 
     /// The socket, as a type of the standard library. It stays in non-blocking mode.
     ///
     /// # Errors
     /// `Unsupported` over RDMA, or if the stream holds bytes that came before the socket's: read them first.
-    pub fn into_std(mut self) -> io::Result<std::net::TcpStream> {
-        self.tcp()?;
-        if self.reader().is_ahead() {
-            return Err(io::Error::new(io::ErrorKind::Unsupported, "some bytes were already read from the socket"));
-        }
-        let (reader, writer) = self.halves.take().expect(SPLIT);
-        match (reader.side, writer.side) {
-            (ReadSide::Socket { half, .. }, WriteSide::Socket(other)) => {
-                half.reunite(other).map_err(io::Error::other)?.into_std()
-            }
-            _ => Err(io::ErrorKind::Unsupported.into()),
-        }
+    pub fn into_std(self) -> io::Result<std::net::TcpStream> {
+        self.raw(Interest::READABLE)?;
+        let Wire::Kernel(wire) = self.wire() else { return Err(io::ErrorKind::Unsupported.into()) };
+        let wire = wire.clone();
+        drop(self);
+        wire.into_std()
+    }
+
+    /// Runs a system call of your own on the socket, if it is ready. `WouldBlock` from `io` says that it was not.
+    ///
+    /// # Errors
+    /// `WouldBlock`, or the error of `io`. `Unsupported` over RDMA, and for reading while the stream holds bytes that came before
+    /// the socket's.
+    pub fn try_io<R>(&self, interest: Interest, io: impl FnOnce() -> io::Result<R>) -> io::Result<R> {
+        self.raw(interest)?.try_io(interest, io)
+    }
+
+    /// Like [`try_io`](Self::try_io), but waits and tries again instead of `WouldBlock`.
+    ///
+    /// # Errors
+    /// As `try_io`.
+    pub async fn async_io<R>(&self, interest: Interest, io: impl FnMut() -> io::Result<R>) -> io::Result<R> {
+        self.raw(interest)?.async_io(interest, io).await
+    }
+
+    /// Says when a peer that does not answer counts as dead, so that reads and writes fail with `TimedOut`. With `None`, only the
+    /// kernel's own limits hold. A peer that is merely slow to read is never given up. Over RDMA, this changes nothing.
+    ///
+    /// # Errors
+    /// Of the system.
+    pub fn set_keepalive(&self, keepalive: Option<Keepalive>) -> io::Result<()> {
+        if let Wire::Kernel(wire) = self.wire() { wire.set_keepalive(keepalive) } else { Ok(()) }
     }
 
     /// Makes dropping the stream reset the connection: the peer gets an error instead of the end of the stream, and what
@@ -374,37 +388,36 @@ impl TcpStream {
         self.socket().map_or(Ok(None), tokio::net::TcpStream::take_error)
     }
 
-    fn tcp(&self) -> io::Result<&tokio::net::TcpStream> {
-        let unsupported = || io::Error::new(io::ErrorKind::Unsupported, "this stream does not run over tcp");
-        self.socket().ok_or_else(unsupported)
+    /// The socket, if it alone has the bytes of this direction.
+    fn raw(&self, interest: Interest) -> io::Result<&tokio::net::TcpStream> {
+        let why_not = match self.wire() {
+            Wire::Kernel(wire) if interest.is_readable() && wire.is_ahead() => {
+                "some bytes were already read from the socket"
+            }
+            Wire::Kernel(wire) => return Ok(&wire.socket),
+            Wire::Frames(_) => "this stream does not run over tcp",
+        };
+        Err(io::Error::new(io::ErrorKind::Unsupported, why_not))
     }
 }
 
-/// Connects to a server, which may be any program if the address does not say more.
-async fn connect(address: &Address) -> io::Result<Connection> {
-    let address = address.clone().with_override()?;
-    let Address::Auto(at) = &address else { return dial(&address).await };
-    if !plain::is_known(at) {
-        let begun = Instant::now();
-        match dial(&address).await {
-            Err(error)
-                if begun.elapsed() < CONNECT
-                    && error.get_ref().and_then(|error| error.downcast_ref()).is_some_and(plain::explains) => {}
-            result => return result,
-        }
-    }
-    let connection = dial(&Address::Tcp(at.clone())).await?;
-    plain::remember(at);
-    Ok(connection)
+fn halves(shared: &Arc<Shared>, ends_stream: bool) -> (OwnedReadHalf, OwnedWriteHalf) {
+    let stream = || TcpStream { shared: shared.clone(), halves: None };
+    (OwnedReadHalf { stream: stream() }, OwnedWriteHalf { stream: stream(), ends_stream })
 }
 
-async fn dial(address: &Address) -> io::Result<Connection> {
-    let config = config().connect_timeout(CONNECT).answer_timeout(plain::ANSWER);
-    let connecting = match Dispatcher::current() {
-        Some(here) => here.connect(address, config),
-        None => dispatchers()?.connect(address, config),
-    };
-    Ok(connecting.await?)
+/// For socket options. Over RDMA it is a socket without a connection: it takes all options, of which only `SO_LINGER` has an
+/// effect, and reading or writing it fails.
+impl AsFd for TcpStream {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        either!(self.wire(), fd())
+    }
+}
+
+impl AsRawFd for TcpStream {
+    fn as_raw_fd(&self) -> RawFd {
+        self.as_fd().as_raw_fd()
+    }
 }
 
 impl TryFrom<std::net::TcpStream> for TcpStream {
@@ -416,42 +429,35 @@ impl TryFrom<std::net::TcpStream> for TcpStream {
 }
 
 impl AsyncRead for TcpStream {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(self.halves().0).poll_read(cx, buf)
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        either!(self.wire(), poll_read(cx, buf))
     }
 }
 
 impl AsyncWrite for TcpStream {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(self.halves().1).poll_write(cx, buf)
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(buf)])
     }
 
     fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(self.halves().1).poll_write_vectored(cx, bufs)
+        either!(self.wire(), poll_write(cx, bufs))
     }
 
     fn is_write_vectored(&self) -> bool {
         true
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(self.halves().1).poll_flush(cx)
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // Writes are sent at once.
+        Poll::Ready(Ok(()))
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(self.halves().1).poll_shutdown(cx)
-    }
-}
-
-impl Drop for TcpStream {
-    fn drop(&mut self) {
-        if let Some((reader, writer)) = self.halves.take() {
-            writer.close_with(reader);
-        }
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(either!(self.wire(), shutdown()))
     }
 }
 

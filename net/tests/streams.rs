@@ -6,12 +6,13 @@ use std::{
     time::Duration,
 };
 
+use socket2::SockRef;
 use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest},
     time::timeout,
 };
 use ucrpc_net::{
-    TcpListener, TcpStream, Transport,
+    TcpListener, TcpSocket, TcpStream, ToSocketAddrs, Transport,
     tcp::{OwnedReadHalf, OwnedWriteHalf, ReadHalf, WriteHalf},
 };
 
@@ -214,9 +215,7 @@ async fn several_tasks_may_accept_at_once() {
 
 #[tokio::test]
 async fn errors_have_the_kinds_of_tokios() {
-    let free = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-    // The listener lets go of its port a moment after it is dropped.
-    tokio::time::sleep(Duration::from_millis(200)).await;
+    let free = TcpListener::bind("127.0.0.4:0").await.unwrap().local_addr().unwrap();
     assert_eq!(TcpStream::connect(free).await.unwrap_err().kind(), ErrorKind::ConnectionRefused);
     for bad in ["127.0.0.1", "unix:///tmp/x", "mem://x", "http://127.0.0.1:80"] {
         assert_eq!(TcpStream::connect(bad).await.unwrap_err().kind(), ErrorKind::InvalidInput, "{bad}");
@@ -271,4 +270,109 @@ async fn readiness_lasts_until_an_operation_would_block() {
     while timeout(Duration::from_millis(200), client.write(&[0; 100_000])).await.is_ok() {}
     drop(server);
     timeout(PATIENCE, client.writable()).await.expect("the end").unwrap();
+}
+
+#[tokio::test]
+async fn the_port_of_a_dropped_listener_is_free_at_once() {
+    let mut listener = TcpListener::bind("127.0.0.3:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    for _ in 0..200 {
+        drop(listener);
+        listener = TcpListener::bind(address).await.unwrap();
+    }
+    // Whoever else has the socket, such as systemd, keeps it.
+    listener.set_ttl(7).unwrap();
+    let listener = tokio::net::TcpListener::from_std(listener.into_std().unwrap()).unwrap();
+    let _client = tokio::net::TcpStream::connect(address).await.unwrap();
+    assert_eq!(timeout(PATIENCE, listener.accept()).await.unwrap().unwrap().0.ttl().unwrap(), 7);
+}
+
+#[tokio::test]
+async fn halves_are_ready_and_lead_to_their_stream_and_its_options() {
+    for scheme in SCHEMES {
+        let (client, mut server) = pair(scheme).await;
+        let (reader, mut writer) = client.into_split();
+        writer.as_ref().set_ttl(9).unwrap();
+        assert_eq!(SockRef::from(reader.as_ref()).ttl_v4().unwrap(), 9, "{scheme}");
+        assert!(writer.ready(Interest::WRITABLE).await.unwrap().is_writable());
+        writer.write_all(b"x").await.unwrap();
+        let (from_client, to_client) = server.split();
+        assert!(timeout(PATIENCE, from_client.ready(Interest::READABLE)).await.unwrap().unwrap().is_readable());
+        assert_eq!(to_client.as_ref().try_read(&mut [0; 2]).unwrap(), 1);
+
+        let mut client = reader.reunite(writer).unwrap();
+        let sent = client.async_io(Interest::WRITABLE, || SockRef::from(&client).send(b"y")).await;
+        if scheme == "ucx://" {
+            assert_eq!(sent.unwrap_err().kind(), ErrorKind::Unsupported);
+        } else {
+            assert_eq!((sent.unwrap(), server.read_u8().await.unwrap()), (1, b'y'));
+        }
+        SockRef::from(&server).set_linger(Some(Duration::ZERO)).unwrap();
+        drop(server);
+        assert!(timeout(PATIENCE, client.read(&mut [0])).await.unwrap().is_err(), "{scheme}: a reset");
+    }
+}
+
+#[tokio::test]
+async fn a_socket_keeps_its_options_and_address_for_any_server() {
+    let bound = |address: &str| {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(address.parse().unwrap()).unwrap();
+        SockRef::from(&socket).set_ttl_v4(11).unwrap();
+        (socket.local_addr().unwrap(), socket)
+    };
+    let ((at, listener), (from, client)) = (bound("127.0.0.1:0"), bound("127.0.0.2:0"));
+    let listener = listener.listen(16).unwrap();
+    let (client, (mut server, peer)) = tokio::try_join!(client.connect(at), listener.accept()).unwrap();
+    assert_eq!((peer, client.ttl().unwrap(), server.ttl().unwrap()), (from, 11, 11));
+    drop(client);
+    assert_eq!(timeout(PATIENCE, server.read(&mut [0])).await.unwrap().unwrap(), 0);
+
+    let (plain, (from, client)) = (tokio::net::TcpListener::bind("127.0.0.5:0").await.unwrap(), bound("127.0.0.2:0"));
+    let second = async {
+        drop(plain.accept().await);
+        plain.accept().await
+    };
+    let (mut client, (mut server, peer)) =
+        tokio::try_join!(client.connect(plain.local_addr().unwrap()), second).unwrap();
+    client.write_all(b"x").await.unwrap();
+    assert_eq!((peer, client.ttl().unwrap(), server.read_u8().await.unwrap()), (from, 11, b'x'));
+}
+
+#[test]
+fn a_link_local_address_keeps_its_scope() {
+    let address: SocketAddr = "[fe80::1%7]:80".parse().unwrap();
+    assert_eq!(address.to_addresses().unwrap()[0].host_port().unwrap().literal(), Some(address));
+}
+
+/// Makes the kernel drop every packet for this socket, as if the network were dead.
+fn cut(stream: &TcpStream) {
+    const RETURN_ZERO: socket2::SockFilter = socket2::SockFilter::new(6, 0, 0, 0);
+    stream.set_keepalive(None).unwrap();
+    SockRef::from(stream).attach_filter(&[RETURN_ZERO]).unwrap();
+}
+
+#[tokio::test]
+async fn a_dead_network_is_noticed_in_seconds_and_a_slow_reader_is_not_given_up() {
+    // Less than other programs get. The kernel alone would take a quarter of an hour, or for ever.
+    const SOON: Duration = Duration::from_secs(14);
+    let lost = async |bytes: usize| {
+        let (mut client, mut server) = pair("auto://").await;
+        // Nothing of the handshake is left to send again.
+        client.write_all(b"x").await.unwrap();
+        server.read_u8().await.unwrap();
+        cut(&server);
+        let talk = async { client.write_all(&vec![0; bytes]).await.and(client.read(&mut [0]).await) };
+        assert_eq!(timeout(SOON, talk).await.expect("noticed").unwrap_err().kind(), ErrorKind::TimedOut, "{bytes}");
+    };
+    let slow = async {
+        let (mut client, mut server) = pair("auto://").await;
+        let (all, mut read) = (vec![1; 20 << 20], vec![0; 20 << 20]);
+        let late = async {
+            tokio::time::sleep(Duration::from_secs(5)).await;
+            server.read_exact(&mut read).await
+        };
+        tokio::try_join!(client.write_all(&all), late).unwrap();
+    };
+    tokio::join!(lost(0), lost(1), lost(20 << 20), slow);
 }

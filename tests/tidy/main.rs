@@ -300,8 +300,8 @@ fn rooms_import_only_what_they_may() {
 /// The floors of the transport, from the ground up. A file may use its own floor and those below.
 const FLOORS: &[&[&str]] = &[
     &[
-        "address", "config", "error", "frame", "framing", "gather", "key", "log", "memory", "plan", "setters", "small",
-        "stats",
+        "address", "config", "error", "frame", "framing", "gather", "key", "lock", "log", "memory", "plan", "setters",
+        "small", "stats",
     ],
     &["event", "proto", "queue", "shm", "tcp", "ucx"],
     &["shared"],

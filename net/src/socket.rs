@@ -1,0 +1,121 @@
+//! A socket whose options are set before it connects or listens.
+
+use std::{
+    io,
+    net::SocketAddr,
+    ops::Deref,
+    os::fd::{AsFd, AsRawFd, BorrowedFd, IntoRawFd, RawFd},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
+
+use socket2::Socket;
+use ucrpc_transport::Address;
+
+use crate::{TcpListener, TcpStream, config, dial::connect};
+
+/// A socket that is not a stream or a listener yet: tokio's [`TcpSocket`](tokio::net::TcpSocket), whose methods set its options
+/// and bind it. They hold for the TCP connection. Over RDMA, that only opens the stream and watches the peer.
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let socket = ucrpc_net::TcpSocket::new_v4()?;
+/// socket.set_reuseport(true)?;
+/// socket.bind("127.0.0.1:0".parse()?)?;
+/// let listener = socket.listen(1024)?;
+/// # drop(listener);
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug)]
+pub struct TcpSocket(tokio::net::TcpSocket);
+
+impl TcpSocket {
+    /// A socket for IPv4.
+    ///
+    /// # Errors
+    /// Of the system.
+    pub fn new_v4() -> io::Result<Self> {
+        tokio::net::TcpSocket::new_v4().map(Self)
+    }
+
+    /// A socket for IPv6.
+    ///
+    /// # Errors
+    /// Of the system.
+    pub fn new_v6() -> io::Result<Self> {
+        tokio::net::TcpSocket::new_v6().map(Self)
+    }
+
+    /// Takes a socket that is not connected, for example from `socket2`.
+    pub fn from_std_stream(socket: std::net::TcpStream) -> Self {
+        Self(tokio::net::TcpSocket::from_std_stream(socket))
+    }
+
+    /// Opens a connection, as [`TcpStream::connect`] does.
+    ///
+    /// A server that does not use this crate needs a second connection. That has the same options and local address.
+    ///
+    /// # Errors
+    /// Why the connection failed.
+    pub async fn connect(self, address: SocketAddr) -> io::Result<TcpStream> {
+        let socket = Socket::from(self.as_fd().try_clone_to_owned()?);
+        drop(self);
+        let (linger, bound) = (socket.linger()?, socket.local_addr()?);
+        let (socket, is_used) = (Arc::new(socket), AtomicBool::new(false));
+        // The connection keeps its configuration, which must not keep the socket open.
+        let (own, mut config) = (Arc::downgrade(&socket), config());
+        config.sockets = Some(Arc::new(move |_| {
+            let socket = own.upgrade().ok_or(io::ErrorKind::ConnectionAborted)?;
+            if is_used.swap(true, Relaxed) {
+                // Linux lets a socket connect again after this. It forgets a port that it had chosen itself.
+                rustix::net::connect_unspec(&*socket)?;
+                socket.take_error()?;
+                if bound.as_socket().is_some_and(|bound| bound.port() != 0) {
+                    let _ = socket.bind(&bound);
+                }
+            }
+            socket.try_clone().map(Into::into)
+        }));
+        let stream = TcpStream::new(connect(&Address::Auto(address.into()), config).await?)?;
+        stream.set_linger(linger)?;
+        Ok(stream)
+    }
+
+    /// Listens, with room for `backlog` clients that wait.
+    ///
+    /// # Errors
+    /// Of the system.
+    pub fn listen(self, backlog: u32) -> io::Result<TcpListener> {
+        TcpListener::from_std(self.0.listen(backlog)?.into_std()?)
+    }
+}
+
+impl Deref for TcpSocket {
+    type Target = tokio::net::TcpSocket;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
+}
+
+impl AsFd for TcpSocket {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
+    }
+}
+
+impl AsRawFd for TcpSocket {
+    fn as_raw_fd(&self) -> RawFd {
+        self.0.as_raw_fd()
+    }
+}
+
+impl IntoRawFd for TcpSocket {
+    fn into_raw_fd(self) -> RawFd {
+        self.0.into_raw_fd()
+    }
+}
