@@ -56,7 +56,7 @@ rpc_part='payloads_attachments_and_metadata_come_back messages_of_every_size_arr
 
 # The short way: what shows that the path is there, used and checked.
 short_contract='frames_come_back_unchanged large_bodies_go_by_rdma_read small_bodies_go_by_send
-    the_application_can_decide_about_bodies_later an_abort_ends_every_frame_once'
+    the_application_can_decide_about_bodies_later an_abort_ends_every_frame_once only_the_same_tls_session_leaves_tcp'
 short_rpc='payloads_attachments_and_metadata_come_back messages_of_every_size_arrive dropping_a_call_drops_its_handler messages_go_both_ways'
 if [ -n "${UCRPC_RDMA_SHORT:-}" ]; then part=$short_contract rpc_part=$short_rpc; fi
 

@@ -6,11 +6,14 @@ use std::{
 };
 
 use ucrpc::transport::{
-    Address, ClusterKey, Connection, ConnectionConfig, Dispatcher, DispatcherConfig, Keepalive, Lanes, ListenConfig,
-    Listener, Transport, WaitPolicy,
+    Address, ClusterKey, Connecting, Connection, ConnectionConfig, Dispatcher, DispatcherConfig, Keepalive, Lanes,
+    ListenConfig, Listener, Tls, Transport, WaitPolicy,
 };
 
-use crate::wait::{comes_to_rest, finish};
+use crate::{
+    certs::Authority,
+    wait::{comes_to_rest, finish},
+};
 
 /// The kind of transport of a backend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,6 +44,7 @@ const ANY_PORT_UCX: &str = "ucx://127.0.0.1:0";
 pub const BACKENDS: &[Backend] = &[
     Backend { name: "mem", environment: NO_UCX, carrier: Carrier::Mem, address: "mem://", lanes: "mem" },
     Backend { name: "tcp", environment: NO_UCX, carrier: Carrier::Stream, address: "tcp://127.0.0.1:0", lanes: "tcp" },
+    Backend { name: "tls", environment: NO_UCX, carrier: Carrier::Stream, address: "tcp://127.0.0.1:0", lanes: "tcp" },
     Backend { name: "unix", environment: NO_UCX, carrier: Carrier::Stream, address: "unix://", lanes: "unix" },
     Backend {
         name: "shm",
@@ -159,6 +163,8 @@ pub struct Bed {
     pub backend: &'static Backend,
     pub server: Dispatcher,
     pub client: Dispatcher,
+    /// What both sides use on the backend `tls`.
+    pub tls: Option<Tls>,
 }
 
 impl Bed {
@@ -170,10 +176,17 @@ impl Bed {
         let spawn = |config: &DispatcherConfig, name: &str| {
             Dispatcher::spawn(backend.suits(config).name(name.to_owned())).expect("dispatcher")
         };
-        Self { backend, server: spawn(server, "server"), client: spawn(client, "client") }
+        let tls = (backend.name == "tls").then(|| mutual(&Authority::new("ca"), "node"));
+        Self { backend, tls, server: spawn(server, "server"), client: spawn(client, "client") }
     }
 
-    pub fn listen(&self, config: ListenConfig) -> Listener {
+    pub fn connect(&self, address: &Address, mut config: ConnectionConfig) -> Connecting {
+        config.tls = config.tls.or(self.tls.clone());
+        self.client.connect(address, config)
+    }
+
+    pub fn listen(&self, mut config: ListenConfig) -> Listener {
+        config.connection.tls = config.connection.tls.or(self.tls.clone());
         self.server.listen(self.backend.address(), config).expect("listen")
     }
 
@@ -193,7 +206,7 @@ impl Bed {
     }
 
     pub fn pair_on(&self, listener: &mut Listener, client: &ConnectionConfig) -> (Connection, Connection) {
-        let connecting = self.client.connect(listener.local_address(), patient(client));
+        let connecting = self.connect(listener.local_address(), patient(client));
         let client = connecting.blocking().expect("connect");
         let server = listener.blocking_accept().expect("accept");
         self.backend.check(&client);
@@ -221,13 +234,19 @@ impl Bed {
     }
 }
 
+/// TLS with a certificate for `name`, which demands one from the peer.
+pub fn mutual(authority: &Authority, name: &str) -> Tls {
+    let own = authority.issue(&[name]);
+    Tls::from_pem(own.certificate, own.key).and_then(|tls| tls.trust_pem(authority.pem())).expect("a certificate")
+}
+
 /// A configuration with longer deadlines, if the backend runs in an emulated guest.
 pub fn patient_over_verbs(bed: &Bed, config: ConnectionConfig) -> ConnectionConfig {
     if bed.backend.is_verbs() { patient(&config) } else { config }
 }
 
 /// Sets deadlines that a busy machine can keep, except where the case has chosen its own.
-fn patient(config: &ConnectionConfig) -> ConnectionConfig {
+pub fn patient(config: &ConnectionConfig) -> ConnectionConfig {
     let usual = ConnectionConfig::default();
     let mut config = config.clone();
     if config.connect_timeout == usual.connect_timeout {

@@ -14,6 +14,7 @@ mod planner;
 mod sizes;
 mod soak;
 mod stall;
+mod tls;
 mod verbs;
 mod wire;
 
@@ -29,6 +30,8 @@ pub enum On {
     Sockets,
     /// UCX over RDMA devices.
     Verbs,
+    /// Those that begin on TCP and move to shared memory or UCX.
+    Upgrades,
 }
 
 /// One promise of the transport.
@@ -71,8 +74,24 @@ pub fn all() -> impl Iterator<Item = &'static Case> {
         stall::CASES,
         places::CASES,
         many::CASES,
+        tls::CASES,
         verbs::CASES,
         soak::CASES,
     ];
     themes.into_iter().flatten()
+}
+
+/// Whether the backend `tls` runs a case. It has the themes that depend on how bytes pass the socket.
+pub fn is_for_tls(case: &Case) -> bool {
+    let themes = [
+        sizes::CASES,
+        order::CASES,
+        flow::CASES,
+        planner::CASES,
+        close::CASES,
+        bytes::CASES,
+        cancel::CASES,
+        foreign::CASES,
+    ];
+    themes.into_iter().flatten().any(|other| other.name == case.name)
 }

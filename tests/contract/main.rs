@@ -10,6 +10,8 @@ mod bed;
 #[path = "../util/block_on.rs"]
 mod block_on;
 mod cases;
+#[path = "../util/certs.rs"]
+mod certs;
 #[path = "../util/child.rs"]
 mod child;
 #[path = "../util/counters.rs"]
@@ -55,8 +57,9 @@ fn is_for(backend: &Backend, case: &Case) -> bool {
         On::Streams => backend.is_stream(),
         On::Sockets => backend.has_socket(),
         On::Verbs => backend.is_verbs(),
+        On::Upgrades => backend.is_ucx() || backend.name == "auto-shm",
     };
-    carrier && (case.on_auto || !backend.name.starts_with("auto"))
+    carrier && (case.on_auto || !backend.name.starts_with("auto")) && (backend.name != "tls" || cases::is_for_tls(case))
 }
 
 fn run(name: &str) -> ExitCode {

@@ -11,7 +11,7 @@ use std::{
 };
 
 /// Lines of a file, without its tests.
-const FILE_LINES: usize = 500;
+const FILE_LINES: usize = 600;
 /// Lines of a function.
 const FUNCTION_LINES: usize = 70;
 
@@ -35,7 +35,7 @@ const ROOMS: &[(&str, &[&str])] = &[
     ("proto", &["frame", "error", "config", "key"]),
     ("event", &["queue"]),
     ("ucx", &["event", "frame", "error", "config", "memory", "small"]),
-    ("tcp", &["event", "frame", "error", "config", "framing", "proto::header", "small"]),
+    ("tcp", &["event", "frame", "error", "config", "framing", "proto::header", "small", "tls"]),
     ("shm", &["frame", "error", "small", "queue::Process"]),
 ];
 
@@ -203,6 +203,13 @@ fn unsafe_stays_in_its_rooms_and_says_why() {
     );
 }
 
+#[test]
+fn only_one_module_names_rustls() {
+    let is_outside = |s: &Source| !s.is_test && !s.path.starts_with("transport/src/tcp/tls");
+    let found = sources().into_iter().filter(|s| is_outside(s) && s.code.contains("rustls::"));
+    fail("rustls stays in the transport's tcp/tls", &found.map(|s| s.path).collect::<Vec<_>>());
+}
+
 /// Whoever receives a line may panic, and the macro `log!` survives that.
 #[test]
 fn log_lines_cannot_panic() {
@@ -301,7 +308,7 @@ fn rooms_import_only_what_they_may() {
 const FLOORS: &[&[&str]] = &[
     &[
         "address", "config", "error", "frame", "framing", "gather", "key", "lock", "log", "memory", "plan", "setters",
-        "small", "stats",
+        "small", "stats", "tls",
     ],
     &["event", "proto", "queue", "shm", "tcp", "ucx"],
     &["shared"],

@@ -29,7 +29,7 @@ const POOLED: usize = 64 << 10;
 
 impl Connection {
     /// Takes the socket of a byte stream that does not run over UCX, so that the program can use it directly. Returns
-    /// `None` over UCX, or if [`byte_stream`](crate::ConnectionConfig::byte_stream) is not set. Then use
+    /// `None` over UCX, with TLS, or if [`byte_stream`](crate::ConnectionConfig::byte_stream) is not set. Then use
     /// [`into_bytes`](Self::into_bytes).
     pub fn take_socket(&mut self) -> Option<Socket> {
         self.shared().take_socket()

@@ -2,7 +2,7 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use crate::{framing::Framer, key::ClusterKey, memory::PoolConfig, plan::Planner};
+use crate::{framing::Framer, key::ClusterKey, memory::PoolConfig, plan::Planner, tls::Tls};
 
 /// How a dispatcher waits when it has nothing to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -183,6 +183,9 @@ pub struct ConnectionConfig {
     /// Over UCX, send bodies of at least this many bytes by rendezvous. Default: `None`, which chooses by UCX
     /// transport.
     pub rendezvous_from: Option<u64>,
+    /// Encrypts the socket, and checks the peer's certificate. `shm://` and `ucx+cm://` cannot have it. With `byte_stream`,
+    /// both sides must use ucrpc. Default: none.
+    pub tls: Option<Tls>,
     /// How long the server may take to begin its answer to the hello.
     pub(crate) answer_timeout: Option<Duration>,
 }
@@ -225,6 +228,7 @@ impl Default for ConnectionConfig {
             byte_stream: false,
             tcp_first: false,
             rendezvous_from: None,
+            tls: None,
             answer_timeout: None,
         }
     }
@@ -247,6 +251,7 @@ impl fmt::Debug for ConnectionConfig {
             .field("byte_stream", &self.byte_stream)
             .field("tcp_first", &self.tcp_first)
             .field("rendezvous_from", &self.rendezvous_from)
+            .field("tls", &self.tls)
             .finish()
     }
 }

@@ -53,6 +53,7 @@ impl Listener {
         let home = home.ok_or_else(|| Error::new(ErrorKind::Invalid, "no dispatcher to listen on"))?;
         let options = tcp::SocketOptions::default();
         let address = &address.with_override()?;
+        config.connection.tls.iter().try_for_each(|tls| tls.check_server(address))?;
         let (socket, bound) = match address {
             Address::Mem(name) => {
                 let shared = ListenerShared::new(address.clone(), None, config, places, placement);

@@ -7,14 +7,19 @@
 
 mod answer;
 mod aside;
+mod belong;
 pub(crate) mod curve;
+mod deadlines;
 mod detect;
 mod door;
+mod handshake;
 mod offer;
 mod prove;
 mod raw;
 mod refused;
+mod secure;
 mod share;
+mod slow;
 pub(crate) mod socket;
 pub(crate) mod terms;
 mod trust;
@@ -33,8 +38,7 @@ pub(crate) use self::{detect::SILENCE, raw::RawSocket};
 use crate::{
     Address, Error, ErrorKind, FallbackReason, Result,
     event::poller::Key,
-    framing::Framer,
-    link::{Link, answers::Answers, core::ConnCore, io::Io, pairing::NoEndpoint, stream::TcpLink},
+    link::{Link, core::ConnCore, io::Io, pairing::NoEndpoint},
     open::{
         detect::Detected,
         door::Street,
@@ -47,8 +51,12 @@ use crate::{
         hello::{self, Accept, ClientHello, Decoded, Message, Ready},
         negotiate::{self, Local, Policy, Verdict},
     },
-    shared::{info::ConnectionInfo, listener::Door, send::Numbering},
-    tcp::{Mode, ReadLimits, Stream},
+    shared::{
+        info::ConnectionInfo,
+        listener::{Door, Expected},
+    },
+    tcp::Stream,
+    tls::Established,
     ucx::{EndpointId, WorkerId},
 };
 
@@ -66,6 +74,10 @@ pub(crate) enum Role {
 pub(crate) enum Stage {
     /// The socket is connecting.
     Connecting,
+    /// The TLS handshake is under way.
+    Securing(handshake::Handshake),
+    /// The accepting side has refused the client on account of TLS, and lets it read why.
+    Refusing,
     /// Waiting for the peer's first message: an Accept when dialling; a hello, or another protocol, when accepting.
     Greeting,
     /// The accepting side can use UCX, and waits for the client to prove that it has the key.
@@ -77,7 +89,7 @@ pub(crate) enum Stage {
     /// This side has sent a Fallback, and waits for the peer's.
     FallingBack { terms: Terms, reason: FallbackReason },
     /// The accepting side has shown its door, and waits until the client has passed it or comes back.
-    AtDoor(Box<(ClientHello, Vec<u8>)>),
+    AtDoor(Box<(ClientHello, Vec<u8>, Option<Expected>)>),
     /// Both sides have agreed on shared memory, and show each other theirs.
     Sharing(Box<Sharing>),
     /// UCX's connection manager has made an endpoint. Waiting for the peer's hello.
@@ -113,8 +125,10 @@ pub(crate) struct Opening {
     faster_possible: bool,
     /// The first address that took the connection and could not serve it.
     failure: Option<Error>,
-    /// How many addresses took the connection and did not answer soon.
-    silences: u32,
+    /// Sockets to addresses that took the connection and did not answer soon.
+    slow: Vec<slow::Slow>,
+    /// The TLS session whose secret the peer has shown on the Unix socket.
+    proven: Option<Arc<Established>>,
     /// The remaining addresses, and when to try the next one.
     pub(crate) more: VecDeque<SocketAddr>,
     pub(crate) next_try: Instant,
@@ -169,7 +183,8 @@ impl Opening {
             fallback: None,
             faster_possible: false,
             failure: None,
-            silences: 0,
+            slow: Vec::new(),
+            proven: None,
             more: VecDeque::new(),
             next_try: deadline,
             attempts: Vec::new(),
@@ -180,21 +195,13 @@ impl Opening {
         }
     }
 
-    /// When the opening next needs attention.
-    pub(crate) fn next_deadline(&self) -> Instant {
-        match &self.stage {
-            Stage::Proving { deadline, .. } => self.deadline.min(*deadline),
-            Stage::Connecting if !self.more.is_empty() => self.deadline.min(self.next_try),
-            Stage::Greeting if self.may_dial_another() => self.deadline.min(self.next_try),
-            Stage::Greeting => self.plain_at.map_or(self.deadline, |at| self.deadline.min(at)),
-            _ => self.deadline,
-        }
-    }
-
-    /// Handles an edge of the socket.
-    pub(crate) fn on_edge(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<Step> {
-        if matches!(self.stage, Stage::Connecting) {
-            return self.on_connecting(core, io);
+    /// Goes on with the current socket.
+    fn on_socket(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<Step> {
+        match self.stage {
+            Stage::Connecting => return self.on_connecting(core, io),
+            Stage::Securing(_) => return self.on_securing(core, io),
+            Stage::Refusing => return self.on_refusing(),
+            _ => {}
         }
         self.write()?;
         if matches!(self.stage, Stage::Sharing(_)) {
@@ -207,11 +214,11 @@ impl Opening {
         self.on_bytes(core, io)
     }
 
-    /// The socket is connected. Sends the hello, unless the connection uses another protocol.
-    pub(crate) fn on_connected(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<Step> {
+    /// Sends the hello, unless the connection uses another protocol.
+    fn greet(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<Step> {
         self.stage = Stage::Greeting;
         let framer = core.config.framers.first().cloned();
-        let is_foreign = framer.is_some() || core.config.byte_stream;
+        let is_foreign = if core.config.byte_stream { self.gives_socket(core) } else { framer.is_some() };
         if is_foreign && self.policy == Policy::TcpOnly && !self.shares_memory() {
             return Ok(self.open_stream(core, framer, None, None));
         }
@@ -223,8 +230,7 @@ impl Opening {
         self.hello = hello::encode(&Message::ClientHello(hello));
         self.outbox.extend_from_slice(&self.hello);
         self.plain_at = core.config.answer_timeout.map(|after| io.after(after));
-        self.write()?;
-        self.on_edge(core, io)
+        self.on_socket(core, io)
     }
 
     pub(crate) fn say(&mut self, message: &Message) -> Result<()> {
@@ -242,12 +248,14 @@ impl Opening {
         let shares = self.shares_memory();
         let required =
             feature(shares, negotiate::SHARED_MEMORY) | feature(core.config.byte_stream, negotiate::BYTE_STREAM);
+        let local = local(core, io, if shares { Policy::TcpOnly } else { self.policy }, self.peer_ip());
         Local {
             required_features: required,
             supported_features: required
                 | feature(self.may_use_door(io), negotiate::SHARED_MEMORY)
                 | feature(self.is_tcp_first(core), negotiate::TCP_FIRST),
-            ..local(core, io, if shares { Policy::TcpOnly } else { self.policy }, self.peer_ip())
+            ucx: local.ucx.and_then(|ability| self.tls_allows_ucx(core).map(|()| ability)),
+            ..local
         }
     }
 
@@ -271,7 +279,7 @@ impl Opening {
                 Err(e) => return Err(Error::from_io("handshake", &e)),
             }
         }
-        Ok(())
+        stream.flush().map(drop).map_err(|e| Error::from_io("handshake", &e))
     }
 
     fn read(&mut self) -> Result<()> {
@@ -294,6 +302,9 @@ impl Opening {
     fn on_bytes(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<Step> {
         loop {
             if self.role == Role::Accept && matches!(self.stage, Stage::Greeting) {
+                if let Some(step) = self.accept_tls(core, io)? {
+                    return Ok(step);
+                }
                 match self.detect(core)? {
                     Some(Detected::Native) => {}
                     Some(Detected::Foreign(framer)) => return Ok(self.open_stream(core, framer, None, None)),
@@ -331,7 +342,13 @@ impl Opening {
     }
 
     fn on_message(&mut self, core: &mut ConnCore, io: &mut Io, message: Message, bytes: &[u8]) -> Result<Step> {
+        if !matches!(message, Message::Proof(_) | Message::Reject(_)) {
+            self.check_proven(core)?;
+        }
         match (self.role, &self.stage, message) {
+            (_, Stage::Greeting, Message::Proof(proof)) if self.is_at_door() && self.proven.is_none() => {
+                self.on_session_proof(core, &proof)
+            }
             (Role::Accept, Stage::Greeting, Message::ClientHello(hello)) => self.on_hello(core, io, &hello, bytes),
             (Role::Accept, Stage::Challenged(_), Message::Response(response)) => {
                 self.on_response(core, io, &response, bytes)
@@ -389,79 +406,17 @@ impl Opening {
         }
     }
 
-    /// Handles a deadline that has passed.
-    pub(crate) fn on_timeout(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<Step> {
-        if io.now >= self.deadline && self.street.is_some() {
-            return Err(Error::new(ErrorKind::TimedOut, "the server took too long to share memory"));
-        }
-        if io.now >= self.deadline {
-            return Err(Error::timed_out("opening the connection", core.config.connect_timeout));
-        }
-        if matches!(self.stage, Stage::Connecting) && !self.more.is_empty() && io.now >= self.next_try {
-            return self.try_next(core, io);
-        }
-        if self.may_dial_another() && io.now >= self.next_try {
-            self.silences += 1;
-            // It may only be slow.
-            self.more.extend(self.current);
-            return Err(Error::new(ErrorKind::TimedOut, "the peer took the connection and did not answer"));
-        }
-        if self.plain_at.take_if(|at| io.now >= *at).is_some() {
-            return self.on_silence(core, io);
-        }
-        if let Stage::Proving { terms, deadline, started, .. } = self.stage {
-            if io.now >= deadline && self.role == Role::Dial {
-                let waited = io.now.saturating_duration_since(started).as_millis() as u64;
-                return self.give_up_ucx(io, terms, FallbackReason::ProofTimedOut(waited));
-            }
-        }
-        Ok(Step::Wait)
-    }
-
-    pub(crate) fn open_stream(
-        &mut self,
-        core: &ConnCore,
-        framer: Option<Arc<dyn Framer>>,
-        terms: Option<Terms>,
-        reason: Option<FallbackReason>,
-    ) -> Step {
-        self.stage = Stage::Done;
-        let (Some(stream), Some(source)) = (self.stream.take(), self.source.take()) else { return Step::Wait };
-        let reason = self.fallback.clone().or(reason);
-        self.faster_possible |= reason.as_ref().is_some_and(negotiate::may_pass);
-        let info = self.stream_info(core, &stream, framer.as_deref(), terms, reason);
-        let elsewhere = core.elsewhere(framer.as_deref());
-        if core.config.byte_stream || elsewhere.is_some() {
-            let ahead = std::mem::take(&mut self.inbox).freeze();
-            return Step::Raw(Box::new(RawSocket { stream, source, ahead, info, elsewhere }));
-        }
-        let native = framer.is_none();
-        if !native {
-            socket::watch_by_kernel(core, &stream);
-        }
-        let peer = terms.map_or(Key { index: 0, generation: 0 }, |t| t.key);
-        let numbering = Numbering::new(peer, terms.map(|t| t.credit));
-        let limits = ReadLimits { max_head: core.config.max_head, max_message: core.config.max_message };
-        let mode = framer.map_or(Mode::Native, Mode::Foreign);
-        let mut link = TcpLink::new(stream, source, mode, numbering, limits);
-        if !native && matches!(*link.stream, Stream::Tcp(_)) {
-            link.answers = Answers::new(core.config.keepalive, core.last_frame);
-        }
-        core.report_within(link.window);
-        let _ = core.shared.direct.set(link.half.clone());
-        if !self.inbox.is_empty() {
-            link.reader.prepend(&self.inbox);
-        }
-        if self.eof || self.peer_closed {
-            link.reader.expect_end();
-        }
-        let peer_interval = terms.and_then(Terms::interval);
-        let link = Link::Tcp(Box::new(link));
-        Step::Open(Box::new(Opened { link, info, native, peer, peer_interval }))
-    }
-
     /// Releases everything that the opening holds.
     pub(crate) fn close(&mut self, io: &mut Io) {
+        self.close_socket(io);
+        self.drop_slow(io);
+    }
+
+    /// Gives up the current socket, and all that was said on it.
+    fn close_socket(&mut self, io: &mut Io) {
+        self.inbox.clear();
+        self.outbox.clear();
+        (self.eof, self.peer_closed, self.proven, self.plain_at) = (false, false, None, None);
         match (self.engine, self.endpoint()) {
             (Some(id), None) => io.suspect(id),
             _ => self.close_endpoint(io),
@@ -491,6 +446,7 @@ fn name_of(message: &Message) -> &'static str {
         Message::Challenge(_) => "challenge",
         Message::Response(_) => "response",
         Message::Door(_) => "door",
+        Message::Proof(_) => "proof",
     }
 }
 

@@ -8,6 +8,7 @@ use crate::{
     key::ClusterKey,
     memory::{PoolConfig, SizeClass},
     plan::Planner,
+    tls::Tls,
 };
 
 /// Writes a setter for each field. A field after the semicolon also takes a value without `Some`.
@@ -71,6 +72,7 @@ __setters! {
         ;
         keepalive: Keepalive,
         rendezvous_from: u64,
+        tls: Tls,
     }
     ListenConfig {
         connection: ConnectionConfig,

@@ -28,7 +28,10 @@ mod listen;
 mod options;
 mod parts;
 mod reader;
+mod secure;
 mod sink;
+#[cfg(feature = "tls")]
+mod tls;
 mod writer;
 
 #[cfg(test)]
@@ -79,6 +82,8 @@ pub(crate) enum Stream {
     Tcp(TcpStream),
     /// A Unix stream socket.
     Unix(UnixStream),
+    /// One of the others, after a TLS handshake.
+    Tls(Box<secure::TlsStream>),
 }
 
 impl Stream {
@@ -102,7 +107,15 @@ impl Stream {
     pub(crate) fn into_unix(self) -> Option<OwnedFd> {
         match self {
             Self::Unix(socket) => Some(socket.into()),
-            Self::Tcp(_) => None,
+            Self::Tcp(_) | Self::Tls(_) => None,
+        }
+    }
+
+    /// Whether the socket is TCP, with or without TLS.
+    pub(crate) fn is_tcp(&self) -> bool {
+        match self {
+            Self::Tls(tls) => tls.socket.is_tcp(),
+            socket => matches!(socket, Self::Tcp(_)),
         }
     }
 
@@ -111,6 +124,7 @@ impl Stream {
         match self {
             Self::Tcp(s) => (s.peer_addr().ok(), s.local_addr().ok()),
             Self::Unix(_) => (None, None),
+            Self::Tls(tls) => tls.socket.addresses(),
         }
     }
 
@@ -119,6 +133,7 @@ impl Stream {
         match self {
             Self::Tcp(s) => s.take_error(),
             Self::Unix(s) => s.take_error(),
+            Self::Tls(tls) => tls.socket.take_error(),
         }
     }
 
@@ -128,6 +143,7 @@ impl Stream {
         let done = match self {
             Self::Tcp(s) => s.shutdown(how),
             Self::Unix(s) => s.shutdown(how),
+            Self::Tls(tls) => tls.shutdown(how),
         };
         done.or_else(|e| if e.kind() == io::ErrorKind::NotConnected { Ok(()) } else { Err(e) })
     }
@@ -142,6 +158,7 @@ impl Stream {
             match self {
                 Self::Tcp(s) => s.try_io(receive),
                 Self::Unix(s) => s.try_io(receive),
+                Self::Tls(tls) => tls.read(&mut [IoSliceMut::new(buf)]),
             }
         })
     }
@@ -150,6 +167,7 @@ impl Stream {
         retry(|| match self {
             Self::Tcp(s) => (&*s).read_vectored(bufs),
             Self::Unix(s) => (&*s).read_vectored(bufs),
+            Self::Tls(tls) => tls.read(bufs),
         })
     }
 
@@ -162,6 +180,7 @@ impl Stream {
         retry(|| match self {
             Self::Tcp(s) => s.try_io(send),
             Self::Unix(s) => s.try_io(send),
+            Self::Tls(tls) => tls.write(&[IoSlice::new(bytes)]),
         })
     }
 
@@ -174,6 +193,7 @@ impl Stream {
         retry(|| match self {
             Self::Tcp(s) => s.try_io(send),
             Self::Unix(s) => s.try_io(send),
+            Self::Tls(tls) => tls.write(slices),
         })
     }
 }
@@ -189,6 +209,7 @@ impl From<Stream> for OwnedFd {
         match stream {
             Stream::Tcp(s) => s.into(),
             Stream::Unix(s) => s.into(),
+            Stream::Tls(tls) => tls.socket.into(),
         }
     }
 }
@@ -207,6 +228,7 @@ impl AsFd for Stream {
         match self {
             Self::Tcp(s) => s.as_fd(),
             Self::Unix(s) => s.as_fd(),
+            Self::Tls(tls) => tls.as_fd(),
         }
     }
 }
@@ -216,6 +238,7 @@ impl event::Source for Stream {
         match self {
             Self::Tcp(s) => s.register(registry, token, interests),
             Self::Unix(s) => s.register(registry, token, interests),
+            Self::Tls(tls) => tls.socket.register(registry, token, interests),
         }
     }
 
@@ -223,6 +246,7 @@ impl event::Source for Stream {
         match self {
             Self::Tcp(s) => s.reregister(registry, token, interests),
             Self::Unix(s) => s.reregister(registry, token, interests),
+            Self::Tls(tls) => tls.socket.reregister(registry, token, interests),
         }
     }
 
@@ -230,6 +254,7 @@ impl event::Source for Stream {
         match self {
             Self::Tcp(s) => s.deregister(registry),
             Self::Unix(s) => s.deregister(registry),
+            Self::Tls(tls) => tls.socket.deregister(registry),
         }
     }
 }

@@ -194,7 +194,7 @@ fn stopped_dispatcher(bed: &Bed) {
 fn socket(bed: &Bed) {
     let config = ConnectionConfig::default().byte_stream(true);
     let (mut client, mut server) = bed.pair(&config);
-    let is_socket = matches!(bed.backend.carrier, Carrier::Mem | Carrier::Stream);
+    let is_socket = matches!(bed.backend.carrier, Carrier::Mem | Carrier::Stream) && bed.tls.is_none();
     let (Some(ours), Some(theirs)) = (client.take_socket(), server.take_socket()) else {
         assert!(!is_socket && client.is_open() && server.is_open());
         return;
@@ -224,7 +224,7 @@ fn do_not_mix(bed: &Bed) {
     let negotiates = bed.backend.is_ucx() || bed.backend.name == "auto-none";
     for (client, server) in [(&frames, &bytes), (&bytes, &frames)].into_iter().take(1 + usize::from(negotiates)) {
         let listener = bed.listen_as(server);
-        let error = bed.client.connect(listener.local_address(), client.clone()).blocking().unwrap_err();
+        let error = bed.connect(listener.local_address(), client.clone()).blocking().unwrap_err();
         assert!(error.kind() == ErrorKind::Version && error.text().contains("stream of bytes"), "{error}");
     }
 }

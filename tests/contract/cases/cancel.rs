@@ -38,7 +38,7 @@ fn drop_connecting(bed: &Bed) {
     let mut rng = Rng::new(1);
     let mut opened = 0;
     for round in 0..150 {
-        let mut connecting = pin!(bed.client.connect(listener.local_address(), config.clone()));
+        let mut connecting = pin!(bed.connect(listener.local_address(), config.clone()));
         let polls = rng.below(4);
         let result = poll_times(connecting.as_mut(), polls, &mut rng);
         pause(&mut rng);
@@ -66,7 +66,7 @@ fn drop_accept(bed: &Bed) {
     let mut listener = bed.listen_as(&config);
     let mut rng = Rng::new(2);
     for _ in 0..30 {
-        let connecting = bed.client.connect(listener.local_address(), config.clone());
+        let connecting = bed.connect(listener.local_address(), config.clone());
         let mut accepted = None;
         while accepted.is_none() {
             let polls = rng.below(3);
@@ -238,7 +238,7 @@ fn drop_dialled_and_listener(bed: &Bed) {
     let mut rng = Rng::new(10);
     for _ in 0..25 {
         let mut listener = bed.listen_as(&ConnectionConfig::default());
-        let dial = || bed.client.connect(listener.local_address(), ConnectionConfig::default());
+        let dial = || bed.connect(listener.local_address(), ConnectionConfig::default());
         let mut dialled: Vec<_> = (0..4).map(|_| dial().into_connection()).collect();
         let polls = rng.below(3);
         let accepted = poll_times(pin!(listener.accept()), polls, &mut rng);

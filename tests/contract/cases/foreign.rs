@@ -77,7 +77,7 @@ fn with_toy() -> ConnectionConfig {
 /// A connection whose ends both speak the toy protocol. The server recognises it by the first frame.
 fn pair(bed: &Bed, client: &ConnectionConfig, server: &ConnectionConfig) -> (Connection, Connection) {
     let mut listener = bed.listen_as(server);
-    let client = bed.client.connect(listener.local_address(), client.clone()).blocking().unwrap();
+    let client = bed.connect(listener.local_address(), client.clone()).blocking().unwrap();
     client.try_send(toy(b"hi", Bytes::new())).unwrap();
     let mut server = listener.blocking_accept().unwrap();
     assert_eq!(server.blocking_recv().unwrap().head[START..], *b"hi");
@@ -139,7 +139,7 @@ fn two_protocols(bed: &Bed) {
         let (client, mut server) = bed.pair_on(&mut listener, &plain);
         assert_eq!(server.info().unwrap().framing, None);
         exchange(&client.sender(), &mut server, Bytes::from(vec![round]), random_bytes(2, 70_000));
-        let client = bed.client.connect(listener.local_address(), with_toy()).blocking().unwrap();
+        let client = bed.connect(listener.local_address(), with_toy()).blocking().unwrap();
         client.try_send(toy(&[round], random_bytes(3, 70_000))).unwrap();
         let mut server = listener.blocking_accept().unwrap();
         assert_eq!(server.info().unwrap().framing, Some("toy"));
@@ -163,7 +163,7 @@ fn foreign_background(bed: &Bed) {
         let (client, mut server) = bed.pair_on(&mut listener, &ConnectionConfig::default());
         exchange(&client.sender(), &mut server, Bytes::from(vec![1]), random_bytes(2, 70_000));
         assert_eq!(opened(), round - 1);
-        let client = bed.client.connect(listener.local_address(), with_toy()).blocking().unwrap();
+        let client = bed.connect(listener.local_address(), with_toy()).blocking().unwrap();
         client.try_send(toy(b"first", random_bytes(round, 70_000))).unwrap();
         client.try_send(toy(b"second", random_bytes(round, 700_000))).unwrap();
         let mut server = listener.blocking_accept().unwrap();

@@ -163,7 +163,7 @@ fn ready_wakes(bed: &Bed) {
 fn send_before_open(bed: &Bed) {
     let mut listener = bed.listen_as(&ConnectionConfig::default());
     let config = ConnectionConfig::default().send_queue_frames(100);
-    let client = bed.client.connect(listener.local_address(), config).into_connection();
+    let client = bed.connect(listener.local_address(), config).into_connection();
     let mut sent = 0;
     while sent < 50 {
         client.try_send(numbered(0, sent, 30, 3000)).unwrap();
@@ -174,7 +174,7 @@ fn send_before_open(bed: &Bed) {
         assert_eq!(check_numbered(server.blocking_recv().unwrap()), (0, i));
     }
     // A connection that is closed before it is open still sends the frames that it has accepted.
-    let client = bed.client.connect(listener.local_address(), ConnectionConfig::default()).into_connection();
+    let client = bed.connect(listener.local_address(), ConnectionConfig::default()).into_connection();
     client.try_send(Frame::from(&b"last will"[..])).unwrap();
     drop(client);
     let mut server = listener.blocking_accept().unwrap();

@@ -259,7 +259,7 @@ impl Core {
     /// Continues a handshake. `closed` names the source of an edge that reported that the peer has closed.
     pub(crate) fn on_opening_edge(&mut self, key: Key, closed: Option<Key>) {
         self.opening_step(key, |opening, core, io| {
-            opening.peer_closed |= closed.is_some_and(|source| opening.is_its_only_socket(source));
+            closed.into_iter().for_each(|source| opening.note_closed(source));
             opening.on_edge(core, io)
         });
     }
@@ -272,11 +272,11 @@ impl Core {
     ) {
         let Some(conn) = self.conns.get_mut(key) else { return };
         let State::Opening(opening) = &mut conn.state else { return };
-        let result = match step(opening, &mut conn.core, &mut self.io) {
-            Err(error) if opening.retriable() => opening.dial_next(&mut conn.core, &mut self.io, error),
-            other => other,
-        };
-        let result = result.map_err(|error| opening.explain(error));
+        let (core, io) = (&mut conn.core, &mut self.io);
+        let result = step(opening, core, io).or_else(|error| opening.recover(core, io, error));
+        if !matches!(result, Ok(Step::Wait)) {
+            opening.drop_slow(io);
+        }
         match result {
             Ok(Step::Wait) => self.settle(key, Ok(())),
             Ok(Step::Open(opened)) => self.opened(key, *opened),

@@ -26,8 +26,10 @@ impl Opening {
         let may_wait = self.policy == Policy::Auto && hello.want == Want::Auto;
         let tcp_first = may_wait && hello.supported_features & negotiate::TCP_FIRST != 0;
         if let Some(door) = door.filter(|_| !tcp_first) {
+            // Another dispatcher may get the client as soon as it has read this.
+            let expected = self.expect_client(core);
             self.say(&Message::Door(door.0))?;
-            self.stage = Stage::AtDoor(Box::new((hello.clone(), bytes.to_vec())));
+            self.stage = Stage::AtDoor(Box::new((hello.clone(), bytes.to_vec(), expected)));
             return Ok(Step::Wait);
         }
         let mut local = self.local(core, io);

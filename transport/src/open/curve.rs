@@ -31,10 +31,7 @@ impl Opening {
             self.stage = Stage::Cm { ep, peer: Some(address) };
             greet(io, ep, curve::Command::Hello)
         });
-        match said {
-            Ok(()) => Ok(Step::Wait),
-            Err(error) => self.dial_next(core, io, failed(Role::Dial, &error)),
-        }
+        said.map(|()| Step::Wait).map_err(|error| failed(Role::Dial, &error))
     }
 
     /// Handles the peer's first message, which should be its hello.
@@ -116,6 +113,7 @@ fn opened(core: &ConnCore, io: &mut Io, ep: EndpointId, peer: Option<SocketAddr>
         faster_possible: false,
         peer,
         process: None,
+        tls: None,
         local: None,
         // The peer does not announce its limits. This protocol does not separate head and body.
         max_message,

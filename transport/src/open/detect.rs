@@ -17,6 +17,9 @@ const MAX_DETECT: usize = 64;
 /// hello at once, but TCP needs 200 ms and more to repeat a lost packet.
 pub(crate) const SILENCE: Duration = Duration::from_secs(1);
 
+/// The first bytes of a TLS client.
+pub(super) const CLIENT_HELLO: [u8; 2] = [0x16, 0x03];
+
 /// What a client speaks.
 pub(super) enum Detected {
     Native,
@@ -36,10 +39,13 @@ impl Opening {
             return Ok((shared == MAGIC.len()).then_some(Detected::Native));
         }
         let unknown = || {
+            if first.starts_with(&CLIENT_HELLO) {
+                return Error::new(ErrorKind::Protocol, "the client speaks TLS, and this server has none");
+            }
             let shown = first.escape_ascii().to_string();
             Error::new(ErrorKind::Protocol, format!("the first bytes belong to no known protocol: \"{shown}\""))
         };
-        // Behind the door there are ucrpc's own clients only.
+        // Only ucrpc's own clients come to the Unix socket of `auto://`.
         let mut undecided = false;
         for framer in core.config.framers.iter().filter(|_| !self.is_at_door()) {
             match framer.detect(first) {
@@ -53,7 +59,7 @@ impl Opening {
 
     /// Whether the client that has sent these first bytes is a plain one: it does not speak ucrpc.
     fn is_plain(&self, core: &ConnCore, first: &[u8]) -> bool {
-        if !core.config.byte_stream || self.policy == Policy::UcxRequired || self.shares_memory() {
+        if !self.gives_socket(core) || self.policy == Policy::UcxRequired || self.shares_memory() {
             return false;
         }
         let begins_a_hello = MAGIC.starts_with(&first[..first.len().min(MAGIC.len())]);

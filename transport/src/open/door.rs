@@ -25,12 +25,13 @@ use crate::{
     },
     open::{Opening, Stage, Step},
     proto::{
-        hello::{ClientHello, Fallback, Message, Want},
+        hello::{self, ClientHello, Fallback, Message, Want},
         negotiate::{self, FOR_NOW, SHARED_MEMORY},
     },
     shared::listener::Door,
     shm,
     tcp::{self, SocketOptions, Stream},
+    tls::Established,
 };
 
 /// The TCP connection of a client that is at the door.
@@ -42,6 +43,10 @@ pub(crate) struct Street {
 }
 
 impl Street {
+    pub(super) fn tls(&self) -> Option<&Arc<Established>> {
+        self.stream.tls()
+    }
+
     /// Closes the socket. Returns the peer's and this side's address.
     pub(crate) fn leave(self, io: &mut Io) -> (Option<std::net::SocketAddr>, Option<std::net::SocketAddr>) {
         let addresses = self.stream.addresses();
@@ -85,7 +90,7 @@ impl Opening {
     pub(crate) fn on_return(&mut self, core: &mut ConnCore, io: &mut Io, fallback: &Fallback) -> Result<Step> {
         let Stage::AtDoor(hello) = std::mem::replace(&mut self.stage, Stage::Greeting) else { return Ok(Step::Wait) };
         self.fallback = Some(negotiate::from_wire(fallback.code, &fallback.text));
-        let (hello, bytes) = *hello;
+        let (hello, bytes, _) = *hello;
         self.on_hello(core, io, &hello, &bytes)
     }
 
@@ -105,16 +110,17 @@ impl Opening {
             return Err(Error::from_io("watching the socket", &error));
         }
         (self.stream, self.source) = (Some(stream), Some(source));
-        self.on_connected(core, io)
+        if let Some(session) = self.street.as_ref().and_then(Street::tls) {
+            self.outbox.extend(hello::encode(&Message::Proof(session.shm_client)));
+        }
+        self.greet(core, io)
     }
 
     /// The door did not lead to shared memory. Continues over TCP.
     pub(crate) fn back_to_street(&mut self, core: &mut ConnCore, io: &mut Io, error: &Error) -> Result<Step> {
         let Some(street) = self.street.take() else { return Ok(Step::Wait) };
-        self.close(io);
-        self.inbox.clear();
-        self.outbox.clear();
-        (self.eof, self.peer_closed, self.stage) = (false, false, Stage::Greeting);
+        self.close_socket(io);
+        self.stage = Stage::Greeting;
         (self.stream, self.source, self.hello) = (Some(street.stream), Some(street.source), street.hello);
         self.deadline = street.deadline;
         let for_now = if is_shortage(error) { FOR_NOW } else { "" };

@@ -52,7 +52,7 @@ impl Opening {
     /// Answers a client that offers UCX. Proves that this side has the key, and asks the client for the same proof.
     pub(crate) fn challenge(&mut self, hello: (&ClientHello, &[u8]), lanes: Lanes, trust: &Trust) -> Result<Step> {
         let (hello, bytes) = hello;
-        let mut transcript = Transcript::new(trust, bytes);
+        let mut transcript = self.transcript(trust, bytes);
         let challenge = Challenge { nonce: nonce()?, lanes, open: *trust == Trust::Open };
         self.say_bytes(&transcript.seal(&Message::Challenge(challenge)))?;
         let challenged = Challenged { transcript, lanes, want: hello.want, terms: Terms::from(hello) };
@@ -69,9 +69,9 @@ impl Opening {
         bytes: &[u8],
     ) -> Result<Step> {
         let trust = negotiate::accept_challenge(&self.local(core, io), challenge)?;
-        let mut transcript = Transcript::new(&trust, &self.hello);
+        let mut transcript = self.transcript(&trust, &self.hello);
         let genuine = transcript.verify(bytes);
-        let shown = if genuine { ucx_info(io, challenge.lanes) } else { Err(negotiate::no_common_key()) };
+        let shown = if genuine { ucx_info(io, challenge.lanes) } else { Err(self.wrong_mac()) };
         match shown {
             Ok(ours) => {
                 self.engine = Some(io.worker(challenge.lanes).map_err(|reason| negotiate::no_ucx(&reason))?.id());
@@ -108,7 +108,7 @@ impl Opening {
                 Ok((ours, ep, number))
             })
         } else {
-            Err(negotiate::no_common_key())
+            Err(self.wrong_mac())
         };
         match matched {
             Ok((ours, ep, number)) => {
@@ -156,7 +156,7 @@ impl Opening {
         };
         let Shown { mut transcript, ours } = *shown;
         if accept.transport == Transport::Ucx && !transcript.verify(bytes) {
-            return Ok(Verdict::Decline(negotiate::no_common_key()));
+            return Ok(Verdict::Decline(self.wrong_mac()));
         }
         negotiate::judge(&local, Some(&ours), accept)
     }

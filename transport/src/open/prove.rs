@@ -134,6 +134,7 @@ impl Opening {
         let Stage::Proving { ep, terms, .. } = std::mem::replace(&mut self.stage, Stage::Done) else {
             return Step::Wait;
         };
+        let tls = self.tls_info();
         let (Some(stream), Some(source)) = (self.stream.take(), self.source.take()) else { return Step::Wait };
         let lanes = io.worker_of(ep).map_or_else(String::new, |worker| worker.endpoint_info(ep));
         let numbering = Numbering::new(terms.key, Some(terms.credit));
@@ -148,6 +149,7 @@ impl Opening {
             faster_possible: false,
             peer,
             process: None,
+            tls,
             local: here,
             max_message: terms.max_message,
             max_head: terms.max_head,

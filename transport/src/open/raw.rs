@@ -1,4 +1,4 @@
-//! Sockets that leave their dispatcher. The application gets those of byte streams that do not run over UCX.
+//! Opens a connection on its socket, or gives the socket to the application or to another dispatcher.
 
 use std::sync::Arc;
 
@@ -8,13 +8,15 @@ use crate::{
     Address, FallbackReason,
     event::poller::Key,
     framing::Framer,
-    link::core::ConnCore,
-    open::{Opening, terms::Terms},
+    link::{Link, answers::Answers, core::ConnCore, stream::TcpLink},
+    open::{Opened, Opening, Stage, Step, socket, terms::Terms},
+    proto::negotiate,
     shared::{
         dispatcher,
         info::{ConnectionInfo, PeerProcess, Transport},
+        send::Numbering,
     },
-    tcp::Stream,
+    tcp::{Mode, ReadLimits, Stream},
 };
 
 /// A socket for the application or another dispatcher.
@@ -29,6 +31,54 @@ pub(crate) struct RawSocket {
 }
 
 impl Opening {
+    /// Whether the application gets the socket of this connection, if it stays on one. With TLS, a byte stream travels in frames.
+    pub(super) fn gives_socket(&self, core: &ConnCore) -> bool {
+        core.config.byte_stream && self.session().is_none()
+    }
+
+    pub(crate) fn open_stream(
+        &mut self,
+        core: &ConnCore,
+        framer: Option<Arc<dyn Framer>>,
+        terms: Option<Terms>,
+        reason: Option<FallbackReason>,
+    ) -> Step {
+        self.stage = Stage::Done;
+        let gives_socket = self.gives_socket(core);
+        let (Some(stream), Some(source)) = (self.stream.take(), self.source.take()) else { return Step::Wait };
+        let reason = self.fallback.clone().or(reason);
+        self.faster_possible |= reason.as_ref().is_some_and(negotiate::may_pass);
+        let info = self.stream_info(core, &stream, framer.as_deref(), terms, reason);
+        let elsewhere = core.elsewhere(framer.as_deref());
+        if gives_socket || elsewhere.is_some() {
+            let ahead = std::mem::take(&mut self.inbox).freeze();
+            return Step::Raw(Box::new(RawSocket { stream, source, ahead, info, elsewhere }));
+        }
+        let native = framer.is_none();
+        if !native {
+            socket::watch_by_kernel(core, &stream);
+        }
+        let peer = terms.map_or(Key { index: 0, generation: 0 }, |t| t.key);
+        let numbering = Numbering::new(peer, terms.map(|t| t.credit));
+        let limits = ReadLimits { max_head: core.config.max_head, max_message: core.config.max_message };
+        let mode = framer.map_or(Mode::Native, Mode::Foreign);
+        let mut link = TcpLink::new(stream, source, mode, numbering, limits);
+        if !native && link.stream.is_tcp() {
+            link.answers = Answers::new(core.config.keepalive, core.last_frame);
+        }
+        core.report_within(link.window);
+        let _ = core.shared.direct.set(link.half.clone());
+        if !self.inbox.is_empty() {
+            link.reader.prepend(&self.inbox);
+        }
+        if self.eof || self.peer_closed {
+            link.reader.expect_end();
+        }
+        let peer_interval = terms.and_then(Terms::interval);
+        let link = Link::Tcp(Box::new(link));
+        Step::Open(Box::new(Opened { link, info, native, peer, peer_interval }))
+    }
+
     /// Describes a connection over a stream socket.
     pub(crate) fn stream_info(
         &self,
@@ -40,10 +90,10 @@ impl Opening {
     ) -> ConnectionInfo {
         let (peer, local) = stream.addresses();
         ConnectionInfo {
-            transport: match (stream, &self.address) {
-                (Stream::Tcp(_), _) => Transport::Tcp,
-                (Stream::Unix(_), Address::Mem(_)) => Transport::Mem,
-                (Stream::Unix(_), _) => Transport::Unix,
+            transport: match &self.address {
+                _ if stream.is_tcp() => Transport::Tcp,
+                Address::Mem(_) => Transport::Mem,
+                _ => Transport::Unix,
             },
             fallback_reason,
             faster_possible: self.faster_possible,
@@ -53,6 +103,7 @@ impl Opening {
             max_message: terms.map_or(core.config.max_message, |t| t.max_message),
             max_head: terms.map_or(core.config.max_head, |t| t.max_head),
             framing: framer.map(Framer::name),
+            tls: stream.tls().map(|session| session.info.clone()),
         }
     }
 }

@@ -109,6 +109,7 @@ impl Opening {
             max_message: terms.max_message,
             max_head: terms.max_head,
             framing: None,
+            tls: self.tls_info(),
         };
         Ok(Step::Open(Box::new(Opened { link, info, native: true, peer: terms.key, peer_interval: terms.interval() })))
     }

@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// How long to wait for one address before trying the next one in parallel, as recommended by RFC 8305.
-const STAGGER: Duration = Duration::from_millis(250);
+pub(super) const STAGGER: Duration = Duration::from_millis(250);
 
 /// A socket that is connecting.
 pub(crate) struct Attempt {
@@ -39,6 +39,7 @@ impl Attempt {
 impl Opening {
     /// Starts to dial.
     pub(crate) fn dial(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<Step> {
+        core.config.tls.iter().try_for_each(|tls| tls.check_client(&self.address))?;
         if matches!(self.address, Address::UcxCm(_)) {
             return self.dial_cm(core, io);
         }
@@ -62,10 +63,6 @@ impl Opening {
     /// Dials the same listener again.
     pub(crate) fn dial_again(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<Step> {
         self.close(io);
-        self.inbox.clear();
-        self.outbox.clear();
-        self.eof = false;
-        self.peer_closed = false;
         self.more.extend(self.current.take());
         self.more.rotate_right(usize::from(!self.more.is_empty()));
         self.dial(core, io)
@@ -117,11 +114,13 @@ impl Opening {
                 Ok(tcp::Progress::Connecting) => index += 1,
                 Ok(tcp::Progress::Connected) => {
                     let Attempt { stream, source, address } = self.attempts.remove(index);
-                    self.more.extend(self.attempts.iter().filter_map(|other| other.address));
-                    self.drop_attempts(io);
-                    self.next_try = io.after(STAGGER * (1 << self.silences.min(6)));
+                    self.postpone_attempts(io);
+                    self.next_try = io.after(STAGGER);
                     (self.stream, self.source, self.current) = (Some(stream), Some(source), address);
-                    return self.on_connected(core, io);
+                    return match core.config.tls.clone() {
+                        Some(tls) => self.dial_tls(core, tls),
+                        None => self.greet(core, io),
+                    };
                 }
                 Err(error) => {
                     let attempt = self.attempts.remove(index);
@@ -147,18 +146,43 @@ impl Opening {
         self.attempts.drain(..).for_each(|attempt| attempt.end(io));
     }
 
-    /// Shared memory failed, or a peer could not finish the handshake that it began. Tries the next way.
-    pub(crate) fn dial_next(&mut self, core: &mut ConnCore, io: &mut Io, error: Error) -> Result<Step> {
-        if self.street.is_some() {
-            return self.back_to_street(core, io, &error);
+    /// Closes all sockets that are connecting. Their addresses may be dialled again.
+    pub(super) fn postpone_attempts(&mut self, io: &mut Io) {
+        self.more.extend(self.attempts.iter().filter_map(|attempt| attempt.address));
+        self.drop_attempts(io);
+    }
+
+    /// After a failure, tries the ways that are left: TCP instead of shared memory, other addresses, and the slow ones.
+    pub(crate) fn recover(&mut self, core: &mut ConnCore, io: &mut Io, mut error: Error) -> Result<Step> {
+        // A way may fail without using up an address, as when this side has no UCX. Each address has at most two ways.
+        for _ in 0..=2 * (self.more.len() + self.slow.len()) {
+            let may_go_on = self.is_unanswered() || (self.role == Role::Dial && matches!(self.stage, Stage::Cm { .. }));
+            let left = self.more.len() + self.slow.len();
+            let next = if self.street.is_some() {
+                self.back_to_street(core, io, &error)
+            } else if may_go_on && left > 0 && io.now < self.deadline {
+                self.dial_next(core, io, error)
+            } else {
+                break;
+            };
+            match next {
+                Ok(step) => return Ok(step),
+                Err(next) => error = next,
+            }
         }
-        let error = error.at(self.current.take());
-        self.failure.get_or_insert_with(|| error.clone());
-        self.close(io);
-        self.inbox.clear();
-        self.outbox.clear();
-        (self.eof, self.peer_closed) = (false, false);
-        if self.more.is_empty() || io.now >= self.deadline { Err(error) } else { self.dial(core, io) }
+        Err(self.explain(error))
+    }
+
+    fn dial_next(&mut self, core: &mut ConnCore, io: &mut Io, error: Error) -> Result<Step> {
+        if !matches!(self.stage, Stage::Connecting) {
+            self.failure.get_or_insert(error.at(self.current.take()));
+        }
+        self.close_socket(io);
+        if !self.more.is_empty() {
+            return self.dial(core, io);
+        }
+        self.resume_slow(io, 0);
+        self.on_edge(core, io)
     }
 
     /// The peer has had its time to begin. A client that says nothing may speak another protocol.
@@ -172,19 +196,8 @@ impl Opening {
         }
     }
 
-    /// Whether a failure at this stage leaves another way to try.
-    pub(crate) fn retriable(&self) -> bool {
-        self.role == Role::Dial
-            && (self.street.is_some() || matches!(self.stage, Stage::Cm { .. }) || self.may_dial_another())
-    }
-
-    /// Whether the peer has not answered the hello yet, and there is another address.
-    pub(crate) fn may_dial_another(&self) -> bool {
-        self.role == Role::Dial && matches!(self.stage, Stage::Greeting) && !self.more.is_empty()
-    }
-
     /// The error of the whole opening. The first address that took the connection says more than one that nobody listens on.
-    pub(crate) fn explain(&mut self, error: Error) -> Error {
+    fn explain(&mut self, error: Error) -> Error {
         self.failure.take().unwrap_or_else(|| error.at(self.current.filter(|_| self.role == Role::Dial)))
     }
 }

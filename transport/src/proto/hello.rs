@@ -247,6 +247,8 @@ pub enum Message {
     Response(Response),
     /// Type 11. Names a Unix socket on which the client, which runs on the same host, can continue with shared memory.
     Door([u8; DOOR]),
+    /// Type 12. The first message of each side on that socket, if they have a TLS session: a secret of that session.
+    Proof([u8; auth::LEN]),
 }
 
 /// The result of decoding.

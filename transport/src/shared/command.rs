@@ -39,6 +39,8 @@ pub(crate) enum Command {
     GiveWay { anyone: bool },
     /// Serve a socket that another dispatcher accepted for this one.
     Adopt { listener: Arc<ListenerShared>, stream: tcp::Stream, ahead: Bytes },
+    /// Go on opening a connection, because a step of its TLS handshake is done.
+    Handshake { connection: Key },
     /// Watch the new readiness pipes of a connection.
     Pipe { shared: Arc<connection::Shared> },
     /// Fetch or refuse an announced body.
@@ -68,6 +70,7 @@ impl Command {
             | Self::ResumeAccept { .. }
             | Self::MakeWay { .. }
             | Self::GiveWay { .. }
+            | Self::Handshake { .. }
             | Self::Pipe { .. }
             | Self::CancelSleep(_)
             | Self::Exit

@@ -1,8 +1,8 @@
 //! Facts about a connection that the application can ask for.
 
-use std::{fmt, net::SocketAddr, os::fd::AsFd};
+use std::{fmt, net::SocketAddr, os::fd::AsFd, sync::Arc};
 
-use crate::{FallbackReason, shm};
+use crate::{FallbackReason, shm, tls::TlsInfo};
 
 /// The transport that a connection uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,6 +86,8 @@ pub struct ConnectionInfo {
     pub max_head: u32,
     /// Name of the foreign protocol, if the connection does not use ucrpc's own frame format.
     pub framing: Option<&'static str>,
+    /// The TLS session in which the connection was opened, with the peer's certificate.
+    pub tls: Option<Arc<TlsInfo>>,
 }
 
 impl ConnectionInfo {

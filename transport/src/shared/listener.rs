@@ -6,7 +6,7 @@ use std::{
     net::SocketAddr,
     path::PathBuf,
     sync::{
-        Arc, Mutex, OnceLock, Weak,
+        Arc, Mutex, MutexGuard, OnceLock, Weak,
         atomic::{AtomicBool, AtomicUsize, Ordering, fence},
     },
     task::Waker,
@@ -27,6 +27,7 @@ use crate::{
         panics::guard,
     },
     tcp::{self, Stream},
+    tls::{Established, Proof},
     ucx,
 };
 
@@ -63,6 +64,7 @@ impl Door {
 pub(crate) struct ListenerShared {
     pub(crate) address: Address,
     pub(crate) door: Option<Door>,
+    invited: Mutex<HashMap<Proof, Arc<Established>>>,
     pub(crate) config: ListenConfig,
     places: Vec<Arc<dispatcher::Shared>>,
     /// The dispatcher for connections that can wait.
@@ -90,6 +92,7 @@ impl ListenerShared {
         Arc::new(Self {
             address,
             door,
+            invited: Mutex::default(),
             config,
             places,
             background: OnceLock::new(),
@@ -106,6 +109,11 @@ impl ListenerShared {
 
     pub(crate) fn address(&self) -> &Address {
         &self.address
+    }
+
+    /// The TLS sessions whose clients are on their way to shared memory, by the hashes of their proofs. Each is in a handshake.
+    pub(crate) fn invited(&self) -> MutexGuard<'_, HashMap<Proof, Arc<Established>>> {
+        self.invited.lock().unwrap_or_else(|e| e.into_inner())
     }
 
     /// The dispatcher that owns the listening socket.
@@ -210,6 +218,18 @@ impl ListenerShared {
 impl fmt::Debug for ListenerShared {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Listener").field("address", &self.address).field("end", &self.end.get()).finish_non_exhaustive()
+    }
+}
+
+/// While this lives, the listener expects a client with TLS on its Unix socket.
+pub(crate) struct Expected {
+    pub(crate) listener: Arc<ListenerShared>,
+    pub(crate) digest: Proof,
+}
+
+impl Drop for Expected {
+    fn drop(&mut self) {
+        self.listener.invited().remove(&self.digest);
     }
 }
 

@@ -178,7 +178,10 @@ impl SendHalf {
         let mut all = usize::MAX;
         let end = self.writer.flush(&self.stream, &mut all)?;
         self.tell_done();
-        Ok(end)
+        // TLS may have taken more than the kernel.
+        let is_flushed =
+            end != FlushEnd::Done || self.stream.flush().map_err(|e| crate::Error::from_io("writing", &e))?;
+        Ok(if is_flushed { end } else { FlushEnd::WouldBlock })
     }
 
     fn tell_done(&mut self) {
@@ -191,7 +194,7 @@ impl SendHalf {
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        self.writer.pending_bytes() == 0 && !self.numbering.is_stalled()
+        self.writer.pending_bytes() == 0 && !self.numbering.is_stalled() && self.stream.is_flushed()
     }
 
     /// Drops everything that is not sent yet, and accepts nothing more.

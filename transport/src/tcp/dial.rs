@@ -89,6 +89,7 @@ pub(crate) fn connected(stream: &Stream) -> Result<Progress> {
     let peer = match stream {
         Stream::Tcp(s) => s.peer_addr().map(Some),
         Stream::Unix(s) => s.peer_addr().map(|_| None),
+        Stream::Tls(_) => Ok(None),
     };
     match peer {
         Ok(Some(peer)) if own_address(stream) == Some(peer) => {
@@ -105,6 +106,6 @@ pub(crate) fn connected(stream: &Stream) -> Result<Progress> {
 fn own_address(stream: &Stream) -> Option<SocketAddr> {
     match stream {
         Stream::Tcp(s) => s.local_addr().ok(),
-        Stream::Unix(_) => None,
+        Stream::Unix(_) | Stream::Tls(_) => None,
     }
 }

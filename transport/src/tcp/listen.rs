@@ -214,7 +214,7 @@ impl Listener {
         match &stream {
             Stream::Tcp(_) => self.options.set_tcp(&socket),
             // Unlike TCP sockets, accepted Unix sockets do not inherit these options.
-            Stream::Unix(_) => self.options.set_buffers(&socket),
+            Stream::Unix(_) | Stream::Tls(_) => self.options.set_buffers(&socket),
         }
         .ok()
         .map(|()| stream)

@@ -76,6 +76,7 @@ impl Stream {
         match self {
             Self::Tcp(s) => set_keepalive(&SockRef::from(s), keepalive),
             Self::Unix(_) => Ok(()),
+            Self::Tls(tls) => tls.socket.set_keepalive(keepalive),
         }
     }
 }

@@ -46,9 +46,11 @@ pub(super) mod field {
 
     /// 16 bytes.
     pub(crate) const DOOR: u16 = 18;
+    /// 32 bytes.
+    pub(crate) const PROOF: u16 = 19;
 
     /// The highest field type. 4 and 12 were used by earlier versions.
-    pub(crate) const LAST: u16 = DOOR;
+    pub(crate) const LAST: u16 = PROOF;
 }
 
 /// Encodes `message`.
@@ -67,6 +69,7 @@ pub fn encode(message: &Message) -> Vec<u8> {
         Message::Challenge(_) => 9,
         Message::Response(_) => 10,
         Message::Door(_) => 11,
+        Message::Proof(_) => 12,
     });
     match message {
         Message::ClientHello(hello) => out.client_hello(hello),
@@ -82,6 +85,7 @@ pub fn encode(message: &Message) -> Vec<u8> {
             out.ucx(ucx);
         }
         Message::Door(name) => out.field(field::DOOR, &[name]),
+        Message::Proof(secret) => out.field(field::PROOF, &[secret]),
     }
     out.finish()
 }
@@ -221,7 +225,7 @@ pub fn decode(bytes: &[u8]) -> Result<Decoded, HelloError> {
     if let Some(&major) = bytes.get(4).filter(|major| **major != MAJOR) {
         return Err(HelloError::Major(major));
     }
-    if let Some(&unknown) = bytes.get(5).filter(|kind| !matches!(kind, 1..=5 | 7..=11)) {
+    if let Some(&unknown) = bytes.get(5).filter(|kind| !matches!(kind, 1..=5 | 7..=12)) {
         return Err(HelloError::MessageType(unknown));
     }
     let Some((&[.., message_type, _, _, l0, l1, l2, l3], rest)) = bytes.split_first_chunk::<ENVELOPE>() else {
@@ -251,6 +255,7 @@ pub fn decode(bytes: &[u8]) -> Result<Decoded, HelloError> {
         7 => Message::Ping(u64::from_le_bytes(fields.array(field::ID)?)),
         8 => Message::Pong(u64::from_le_bytes(fields.array(field::ID)?)),
         9 => Message::Challenge(fields.challenge()?),
+        12 => Message::Proof(fields.array(field::PROOF)?),
         11 => Message::Door(fields.array(field::DOOR)?),
         _ => Message::Response(Response {
             ucx: fields.ucx()?.ok_or(HelloError::Missing(field::UCX))?,

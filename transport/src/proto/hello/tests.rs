@@ -104,7 +104,7 @@ fn each_violation_has_its_own_error() {
     assert_eq!(decode(b"UCRP\x02"), Err(HelloError::Major(2)));
     assert_eq!(decode(b"UCRP\x01\0"), Err(HelloError::MessageType(0)));
     assert_eq!(decode(b"UCRP\x01\x06"), Err(HelloError::MessageType(6)));
-    assert_eq!(decode(b"UCRP\x01\x0c"), Err(HelloError::MessageType(12)));
+    assert_eq!(decode(b"UCRP\x01\x0d"), Err(HelloError::MessageType(13)));
     assert_eq!(decode(b"UCRP\x01\x04\0\0\x01\x20\0\0"), Err(HelloError::TooLong(8193)));
     assert_eq!(decode(b"UCRP\x01\x04\0\0\xff\xff\xff\xff"), Err(HelloError::TooLong(u32::MAX)));
     assert_eq!(decode(b"UCRP\x01\x04\0\0\x03\0\0\0\x01\0\0"), Err(HelloError::Truncated));
@@ -252,6 +252,7 @@ fn messages() -> impl Strategy<Value = Message> {
         any::<u64>().prop_map(Message::Ping),
         any::<u64>().prop_map(Message::Pong),
         any::<[u8; DOOR]>().prop_map(Message::Door),
+        any::<[u8; auth::LEN]>().prop_map(Message::Proof),
     ]
 }
 

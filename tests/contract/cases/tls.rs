@@ -1,0 +1,154 @@
+//! What TLS promises on each transport. The backend `tls` runs the other themes over it.
+
+use std::{
+    io::{self, Read, Write},
+    net::{TcpListener, TcpStream},
+    sync::Arc,
+    thread,
+    time::Duration,
+};
+
+use bytes::Bytes;
+use rustls::{
+    ClientConfig, ClientConnection, RootCertStore, ServerConfig, ServerConnection, StreamOwned,
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+};
+use ucrpc::transport::{Address, Connection, ConnectionConfig, ErrorKind, ListenConfig, Listener, Tls, Transport};
+
+use super::{Case, On};
+use crate::{
+    bed::{Bed, Carrier, mutual, patient},
+    certs::Authority,
+    frames::random_bytes,
+    tools::exchange,
+};
+
+pub const CASES: &[Case] = &[
+    Case::all("tls_names_both_sides", names).and_auto(),
+    Case::on("only_the_same_tls_session_leaves_tcp", On::Upgrades, same_session).and_auto(),
+    Case::on("tls_may_have_configurations_of_rustls", On::Streams, of_rustls),
+];
+
+fn with(tls: &Tls) -> ConnectionConfig {
+    patient(&ConnectionConfig::default().tls(tls.clone()))
+}
+
+fn name(connection: &Connection) -> Option<&str> {
+    connection.info()?.tls.as_ref()?.certificate.as_ref()?.name()
+}
+
+fn talk(client: &Connection, server: &mut Connection) {
+    exchange(&client.sender(), server, Bytes::from("head"), random_bytes(1, 300_000));
+}
+
+fn names(bed: &Bed) {
+    let authority = Authority::new("ca");
+    let [ada, store] = ["ada", "store"].map(|name| mutual(&authority, name).trust_rdma(true));
+    if bed.backend.name == "shm" {
+        let listening = bed.server.listen(bed.backend.address(), ListenConfig::default().connection(with(&store)));
+        let dialling = bed.client.connect(bed.backend.address(), with(&ada)).blocking();
+        let errors = [listening.unwrap_err(), dialling.unwrap_err()];
+        return assert!(errors.iter().all(|error| error.text().contains("cannot have TLS")), "{errors:?}");
+    }
+    for also_plain in [false, true] {
+        let mut listener = bed.listen_as(&with(&store.clone().also_plain(also_plain)));
+        let (client, mut server) = bed.pair_on(&mut listener, &with(&ada));
+        assert_eq!((name(&client), name(&server)), (Some("store"), Some("ada")));
+        talk(&client, &mut server);
+        if also_plain {
+            let (client, server) = bed.pair_on(&mut listener, &ConnectionConfig::default());
+            assert_eq!((name(&client), name(&server)), (None, None));
+        } else {
+            let error = bed.connect(listener.local_address(), ConnectionConfig::default()).blocking().unwrap_err();
+            assert!(error.kind() == ErrorKind::Refused && error.text().contains("requires TLS"), "{error}");
+        }
+    }
+    let stats = store.stats();
+    // A client dials again if UCX's first choice of an endpoint is taken.
+    assert!(stats.accepted >= 2 && (stats.failed, stats.plain) == (0, 1), "{stats:?}");
+}
+
+/// The client has a good certificate and the cluster key, and runs as the same user. Only its session is another one.
+fn same_session(bed: &Bed) {
+    let authority = Authority::new("ca");
+    let [ada, store] = ["ada", "store"].map(|name| mutual(&authority, name).trust_rdma(true));
+    let listen =
+        |tls: &Tls| bed.server.listen("auto://127.0.0.1:0", ListenConfig::default().connection(with(tls))).unwrap();
+    let stays = |listener: &mut Listener, address: &Address, config, why: &str| {
+        let client = bed.client.connect(address, config).blocking().unwrap();
+        let mut server = listener.blocking_accept().unwrap();
+        for end in [&client, &server] {
+            assert_eq!(end.transport(), Some(&Transport::Tcp));
+            assert!(end.fallback_reason().unwrap().to_string().contains(why), "{:?}", end.info());
+        }
+        talk(&client, &mut server);
+        name(&server).unwrap().to_owned()
+    };
+    let mut listener = listen(&store);
+    let direct = listener.local_address().clone();
+    let (client, mut server) = bed.pair_on(&mut listener, &with(&ada));
+    assert_eq!(name(&server), Some("ada"));
+    talk(&client, &mut server);
+
+    assert_eq!(stays(&mut listener, &proxy(&authority, &direct, true), with(&ada), "same TLS"), "proxy");
+    let plain = patient(&ConnectionConfig::default());
+    assert_eq!(stays(&mut listener, &proxy(&authority, &direct, false), plain, ""), "proxy");
+
+    if bed.backend.carrier == Carrier::Ucx {
+        stays(&mut listener, &direct, with(&ada.clone().trust_rdma(false)), "trust_rdma");
+        let mut listener = listen(&store.trust_rdma(false));
+        let address = listener.local_address().clone();
+        stays(&mut listener, &address, with(&ada), "trust_rdma");
+    }
+}
+
+fn of_rustls(bed: &Bed) {
+    let authority = Authority::new("ca");
+    let (server, client) = configs(&authority);
+    let tls = Tls::from_rustls(Some(server), Some(client));
+    let (client, mut server) = bed.pair(&with(&tls));
+    assert_eq!((name(&client), name(&server)), (Some("proxy"), None));
+    talk(&client, &mut server);
+    assert_eq!(tls.trust_pem(authority.pem()).unwrap_err().kind(), ErrorKind::Invalid);
+}
+
+#[allow(deprecated, reason = "these builders choose ring")]
+fn configs(authority: &Authority) -> (ServerConfig, ClientConfig) {
+    let own = authority.issue(&["proxy"]);
+    let der = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
+    let (chain, key) = (vec![der(&own.certificate)], PrivateKeyDer::from_pem_slice(own.key.as_bytes()).unwrap());
+    let mut roots = RootCertStore::empty();
+    roots.add(der(&authority.pem())).unwrap();
+    let server = ServerConfig::builder().with_no_client_auth().with_single_cert(chain.clone(), key.clone_key());
+    let client = ClientConfig::builder().with_root_certificates(roots).with_client_auth_cert(chain, key);
+    (server.unwrap(), client.unwrap())
+}
+
+/// Passes the bytes of one client on to `server` in a TLS session of its own, as a sidecar does.
+fn proxy(authority: &Authority, server: &Address, client_has_tls: bool) -> Address {
+    let (as_server, as_client) = configs(authority);
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (address, port) = (server.with_socket_addr(listener.local_addr().unwrap()), server.host_port().unwrap().port);
+    thread::spawn(move || {
+        let (front, mut back) = (listener.accept().unwrap().0, TcpStream::connect(("127.0.0.1", port)).unwrap());
+        let mut session = ClientConnection::new(Arc::new(as_client), "localhost".try_into().unwrap()).unwrap();
+        session.complete_io(&mut back).unwrap();
+        for socket in [&front, &back] {
+            socket.set_read_timeout(Some(Duration::from_millis(1))).unwrap();
+        }
+        let back = StreamOwned::new(session, back);
+        if client_has_tls {
+            relay(StreamOwned::new(ServerConnection::new(Arc::new(as_server)).unwrap(), front), back);
+        } else {
+            relay(front, back);
+        }
+    });
+    address
+}
+
+fn relay(mut a: impl Read + Write, mut b: impl Read + Write) {
+    let pass = |from: &mut dyn Read, to: &mut dyn Write| {
+        io::copy(from, to).is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+    };
+    while pass(&mut a, &mut b) && pass(&mut b, &mut a) {}
+}

@@ -1,0 +1,65 @@
+//! The deadlines of an opening.
+
+use std::time::Instant;
+
+use crate::{
+    Error, ErrorKind, FallbackReason, Result,
+    link::{core::ConnCore, io::Io},
+    open::{Opening, Role, Stage, Step},
+};
+
+impl Opening {
+    /// When the opening next needs attention.
+    pub(crate) fn next_deadline(&self) -> Instant {
+        match &self.stage {
+            Stage::Proving { deadline, .. } => self.deadline.min(*deadline),
+            _ if self.may_dial_another() => self.deadline.min(self.next_try),
+            Stage::Greeting => self.plain_at.map_or(self.deadline, |at| self.deadline.min(at)),
+            _ => self.deadline,
+        }
+    }
+
+    /// Handles a deadline that has passed.
+    pub(crate) fn on_timeout(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<Step> {
+        if io.now >= self.deadline && self.street.is_some() {
+            return Err(Error::new(ErrorKind::TimedOut, "the server took too long to share memory"));
+        }
+        if io.now >= self.deadline {
+            let (limit, step) = (core.config.connect_timeout.as_millis(), self.step());
+            let text = format!("opening the connection took longer than {limit} ms, while {step}");
+            return Err(Error::new(ErrorKind::TimedOut, text).at(self.slowest()));
+        }
+        if self.may_dial_another() && io.now >= self.next_try {
+            self.keep_slow();
+            return self.try_next(core, io);
+        }
+        if self.plain_at.take_if(|at| io.now >= *at).is_some() {
+            return self.on_silence(core, io);
+        }
+        if let Stage::Proving { terms, deadline, started, .. } = self.stage {
+            if io.now >= deadline && self.role == Role::Dial {
+                let waited = io.now.saturating_duration_since(started).as_millis() as u64;
+                return self.give_up_ucx(io, terms, FallbackReason::ProofTimedOut(waited));
+            }
+        }
+        Ok(Step::Wait)
+    }
+
+    /// What is under way, for the text of a timeout.
+    pub(crate) fn step(&self) -> &'static str {
+        match self.stage {
+            Stage::Connecting => "waiting for the host to take the connection",
+            Stage::Securing(_) | Stage::Refusing => "waiting for the peer in the TLS handshake",
+            Stage::Greeting if self.role == Role::Accept => "waiting for the client's first message",
+            Stage::Greeting | Stage::Cm { .. } | Stage::Done => "waiting for an answer to the hello",
+            Stage::AtDoor(_) | Stage::Sharing(_) => "setting up shared memory",
+            Stage::Challenged(_) | Stage::Shown(_) => "waiting for the peer to start ucx",
+            Stage::Proving { .. } | Stage::FallingBack { .. } => "testing the path over ucx",
+        }
+    }
+
+    /// Whether no server has answered yet, and there is another address.
+    fn may_dial_another(&self) -> bool {
+        self.is_unanswered() && !self.more.is_empty()
+    }
+}

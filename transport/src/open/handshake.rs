@@ -1,0 +1,137 @@
+//! A TLS handshake, and the thread that computes it.
+//!
+//! Signatures take up to a millisecond, so a burst of new clients would hold up all calls of a dispatcher. The socket stays with
+//! its dispatcher, and so do the deadline and the limits of the opening. Only the session goes to the thread, for one step at a
+//! time. The thread's queue therefore has at most one step for each opening.
+
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::{Arc, Mutex, PoisonError, atomic::Ordering, mpsc},
+};
+
+use crate::{
+    Error, ErrorKind, Result,
+    link::core::ConnCore,
+    queue::Process,
+    shared::command::Command,
+    tcp::Stream,
+    tls::{Counters, Established, Session},
+};
+
+/// A session after a step, with the result of the handshake if that was the last step.
+type Stepped = Result<(Box<dyn Session>, Option<Established>)>;
+
+pub(crate) struct Handshake {
+    /// Empty while the thread has the session.
+    stepped: Arc<Mutex<Option<Stepped>>>,
+    /// A server's counters, until the handshake is counted.
+    counters: Option<Arc<Counters>>,
+}
+
+impl Handshake {
+    /// The thread calls `session`, because that may read files.
+    pub(super) fn begin(
+        core: &ConnCore,
+        socket: &Arc<Stream>,
+        counters: Option<Arc<Counters>>,
+        session: impl FnOnce() -> Result<Box<dyn Session>> + Send + 'static,
+    ) -> Result<Self> {
+        let handshake = Self { stepped: Arc::default(), counters };
+        handshake.step(core, socket, session)?;
+        Ok(handshake)
+    }
+
+    /// Whether [`Self::poll`] would get further.
+    pub(super) fn has_news(&self, socket: &Stream) -> bool {
+        match &*lock(&self.stepped) {
+            None => false,
+            Some(Ok((_, None))) => socket.has_data(),
+            Some(_) => true,
+        }
+    }
+
+    /// Goes on after an edge of the socket, or a step of the thread. Returns the session when the handshake is done.
+    pub(super) fn poll(
+        &mut self,
+        core: &ConnCore,
+        socket: &Arc<Stream>,
+    ) -> Result<Option<(Box<dyn Session>, Established)>> {
+        let Some((mut session, established)) = lock(&self.stepped).take().transpose()? else { return Ok(None) };
+        if let Some(established) = established {
+            if let Some(counters) = self.counters.take() {
+                counters.accepted.fetch_add(1, Ordering::Relaxed);
+            }
+            return Ok(Some((session, established)));
+        }
+        // Edges during a step are ignored, so this looks at the socket itself. The next step reports an error.
+        if session.flush(&**socket).is_err() || socket.has_data() {
+            self.step(core, socket, move || Ok(session))?;
+        } else {
+            *lock(&self.stepped) = Some(Ok((session, None)));
+        }
+        Ok(None)
+    }
+
+    fn step(
+        &self,
+        core: &ConnCore,
+        socket: &Arc<Stream>,
+        session: impl FnOnce() -> Result<Box<dyn Session>> + Send + 'static,
+    ) -> Result<()> {
+        let (socket, stepped) = (Arc::downgrade(socket), self.stepped.clone());
+        let (dispatcher, connection) = (core.shared.dispatcher.clone(), core.key);
+        run(Box::new(move || {
+            // The opening may have ended meanwhile.
+            let Some(socket) = socket.upgrade() else { return };
+            // This drops the socket, which the dispatcher needs for itself as soon as it sees the result.
+            let step = move || {
+                let mut session = session()?;
+                session.handshake(&*socket).map(|established| (session, established))
+            };
+            let panicked = |_| Err(Error::new(ErrorKind::System, "TLS: the handshake panicked"));
+            let result = catch_unwind(AssertUnwindSafe(step)).unwrap_or_else(panicked);
+            *lock(&stepped) = Some(result);
+            dispatcher.command(Command::Handshake { connection });
+        }))
+    }
+}
+
+impl Drop for Handshake {
+    fn drop(&mut self) {
+        if let Some(counters) = &self.counters {
+            counters.failed.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+type Job = Box<dyn FnOnce() + Send>;
+
+/// Runs a job on the thread, which the first handshake of a process starts.
+fn run(job: Job) -> Result<()> {
+    static THREAD: Mutex<Option<(Process, mpsc::Sender<Job>)>> = Mutex::new(None);
+    let mut thread = lock(&THREAD);
+    // A forked child does not have its parent's thread, and leaves that queue alone.
+    std::mem::forget(thread.take_if(|(process, _)| !process.is_this()));
+    let (_, jobs) = match &mut *thread {
+        Some(running) => running,
+        none => {
+            let (jobs, queue) = mpsc::channel::<Job>();
+            let builder = std::thread::Builder::new().name("ucrpc-tls".to_owned());
+            builder.spawn(move || work(queue)).map_err(|e| Error::from_io("starting the thread for TLS", &e))?;
+            none.insert((Process::this(), jobs))
+        }
+    };
+    jobs.send(job).map_err(|_| Error::new(ErrorKind::System, "the thread for TLS has ended"))
+}
+
+fn work(queue: mpsc::Receiver<Job>) {
+    // The dispatcher that has started this thread may be pinned to a CPU. Use those of the process.
+    if let Ok(cpus) = rustix::thread::sched_getaffinity(Some(rustix::process::getpid())) {
+        let _ = rustix::thread::sched_setaffinity(None, &cpus);
+    }
+    queue.into_iter().for_each(|job| job());
+}

@@ -1,0 +1,208 @@
+#[path = "../../../../tests/util/certs.rs"]
+mod certs;
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::VecDeque,
+    io::{self, IoSlice, IoSliceMut, Read, Write},
+    net::Shutdown,
+    os::fd::AsRawFd,
+    rc::Rc,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use proptest::{collection::vec, prelude::*, test_runner::RngSeed};
+
+use self::certs::Authority;
+use crate::{
+    Result, Tls,
+    tls::{Established, Session, Wire},
+};
+
+/// One end of a socket in memory.
+#[derive(Default)]
+struct End {
+    incoming: Rc<RefCell<VecDeque<u8>>>,
+    outgoing: Rc<RefCell<VecDeque<u8>>>,
+    capacity: usize,
+    ended: Cell<Option<Shutdown>>,
+}
+
+impl End {
+    fn room(&self) -> usize {
+        self.capacity - self.outgoing.borrow().len()
+    }
+}
+
+fn or_would_block(len: usize) -> io::Result<usize> {
+    if len == 0 { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(len) }
+}
+
+impl Wire for End {
+    fn receive(&self, buf: &mut [u8]) -> io::Result<usize> {
+        let mut incoming = self.incoming.borrow_mut();
+        incoming.make_contiguous();
+        or_would_block(incoming.read(buf)?)
+    }
+
+    fn send(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        assert_ne!(self.ended.get(), Some(Shutdown::Write));
+        let len = slices[0].len().min(self.room());
+        self.outgoing.borrow_mut().extend(&slices[0][..len]);
+        or_would_block(len)
+    }
+
+    fn end(&self, how: Shutdown) -> io::Result<()> {
+        self.ended.set(Some(how));
+        Ok(())
+    }
+}
+
+type Side = (Box<dyn Session>, End, Established);
+
+/// The client and the server after their handshake.
+fn shake(client: &Tls, server: &Tls, capacity: usize) -> Result<[Side; 2]> {
+    let a = End { capacity, ..End::default() };
+    let b = End { incoming: a.outgoing.clone(), outgoing: a.incoming.clone(), capacity, ..End::default() };
+    let client = client.0.keys.connect(Vec::new(), "localhost", client.expected().unwrap_or("localhost"))?;
+    let mut sides = [(client, a, None), (server.0.keys.accept(Vec::new(), Vec::new())?, b, None)];
+    while sides.iter().any(|side| side.2.is_none()) {
+        for (session, end, established) in &mut sides {
+            *established = session.handshake(end)?;
+        }
+    }
+    Ok(sides.map(|(session, end, established)| (session, end, established.unwrap())))
+}
+
+fn mutual(authority: &Authority, names: &[&str]) -> Tls {
+    let own = authority.issue(names);
+    Tls::from_pem(own.certificate, own.key).unwrap().trust_pem(authority.pem()).unwrap()
+}
+
+fn pair(capacity: usize) -> [Side; 2] {
+    let tls = mutual(&Authority::new("ca"), &[]);
+    shake(&tls, &tls, capacity).unwrap()
+}
+
+fn size() -> impl Strategy<Value = usize> {
+    prop_oneof![0..40_usize, 16_000..18_000_usize, 0..290_000_usize]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 64, rng_seed: RngSeed::Fixed(27), ..ProptestConfig::default() })]
+
+    #[test]
+    fn short_means_empty_or_full_and_no_byte_is_lost(room in size(), steps in vec((any::<bool>(), size(), size()), 1..30)) {
+        let [(mut writer, out, _), (mut reader, into, _)] = pair(room + 50);
+        let pattern = (0..=250).collect::<Vec<u8>>().repeat(2400);
+        let (mut written, mut read) = (0, 0);
+        let mut take = |first: usize, second: usize| {
+            let mut buf = vec![0; first + second + 1];
+            let (a, b) = buf.split_at_mut(first);
+            let got = reader.read(&into, &mut [IoSliceMut::new(a), IoSliceMut::new(b)]).map_err(|e| e.kind());
+            let len = if got == Err(io::ErrorKind::WouldBlock) { 0 } else { got.unwrap() };
+            assert!(buf[..len] == pattern[read % 251..][..len]);
+            read += len;
+            if len < buf.len() {
+                assert!(into.incoming.borrow().is_empty());
+                let again = reader.read(&into, &mut [IoSliceMut::new(&mut buf)]).ok();
+                assert!(again.is_none() || (again == Some(0) && (len == 0 || into.ended.get() == Some(Shutdown::Read))));
+            }
+            got
+        };
+        for (writes, first, second) in steps {
+            if writes {
+                let (a, b) = pattern[written % 251..][..first + second].split_at(first);
+                let len = writer.write(&out, &[IoSlice::new(a), IoSlice::new(b)]).unwrap_or(0);
+                assert!((len == first + second && writer.is_flushed()) || out.room() == 0);
+                written += len;
+            } else {
+                assert_ne!(take(first, second), Ok(0));
+            }
+        }
+        writer.close(&out).unwrap();
+        while take(100, 20_000) != Ok(0) {
+            writer.flush(&out).unwrap();
+        }
+        assert_eq!((read, out.ended.get()), (written, Some(Shutdown::Write)));
+    }
+}
+
+#[test]
+fn a_changed_record_ends_the_stream_after_the_good_ones() {
+    let [(mut writer, out, _), (mut reader, into, _)] = pair(1 << 20);
+    for text in [b"good", b"evil"] {
+        writer.write(&out, &[IoSlice::new(text)]).unwrap();
+    }
+    *into.incoming.borrow_mut().back_mut().unwrap() ^= 1;
+    let mut read = || reader.read(&into, &mut [IoSliceMut::new(&mut [0; 100])]).map_err(|error| error.kind());
+    assert_eq!([read(), read()], [Ok(4), Err(io::ErrorKind::ConnectionAborted)]);
+    assert_eq!(into.ended.get(), Some(Shutdown::Read), "an edge announces the error");
+}
+
+#[test]
+fn records_with_almost_no_data_do_not_keep_the_reader() {
+    let [(mut writer, out, _), (mut reader, into, _)] = pair(4 << 20);
+    (0..90_000).for_each(|_| drop(writer.write(&out, &[IoSlice::new(b"x")])));
+    let mut read = || reader.read(&into, &mut [IoSliceMut::new(&mut vec![0; 1 << 20])]);
+    assert!(read().unwrap() < 90_000);
+    assert!(read().unwrap_err().to_string().contains("almost no data"));
+}
+
+#[test]
+fn only_the_two_ends_of_a_session_have_its_proofs() {
+    let proofs = |sides: [Side; 2]| sides.map(|(.., done)| [done.shm_client, done.shm_server, done.ucx]);
+    let ([client, server], [other, _]) = (proofs(pair(4096)), proofs(pair(4096)));
+    assert_eq!(client, server);
+    assert_eq!(client.iter().chain(&other).collect::<std::collections::HashSet<_>>().len(), 6);
+}
+
+#[test]
+fn a_server_needs_the_expected_name_from_a_trusted_authority() {
+    const ID: &str = "spiffe://prod/store";
+    let (ours, theirs) = (Authority::new("ours"), Authority::new("theirs"));
+    let expect = |name: &str, by: &Authority, names: &[&str]| {
+        let sides = shake(&mutual(&ours, &[]).expect(name), &mutual(by, names), 4096);
+        sides.map(|[client, _]| client.2.info.certificate.clone().unwrap()).map_err(|error| error.to_string())
+    };
+    let certificate = expect(ID, &ours, &["store.prod", ID]).unwrap();
+    assert_eq!((certificate.name(), &certificate.dns_names[0][..]), (Some(ID), "store.prod"));
+    assert_eq!(certificate.expires, Some(UNIX_EPOCH + Duration::from_secs(certs::EXPIRES)));
+    assert_eq!(expect("store.prod", &ours, &["store.prod"]).unwrap().spiffe_id(), None);
+    for (name, by, names, why) in [
+        (ID, &theirs, &[ID][..], "not from an authority"),
+        (ID, &ours, &["spiffe://prod/store2"], "must have only"),
+        (ID, &ours, &[ID, "spiffe://prod/admin"], "must have only"),
+        (ID, &ours, &[], "must have only"),
+        ("store.prod", &ours, &["other.prod"], "is not for \"store.prod\""),
+        ("no name", &ours, &[], "is not a DNS name"),
+    ] {
+        let error = expect(name, by, names).unwrap_err();
+        assert!(error.contains(why), "{error}");
+    }
+}
+
+#[test]
+fn files_are_read_as_people_save_them_and_errors_name_them() {
+    let (folder, authority) = (tempfile::tempdir().unwrap(), Authority::new("ca"));
+    let own = authority.issue(&[]);
+    let both = format!("\u{feff}{}a comment\n\u{feff}{}", own.key, own.certificate).replace('\n', "\r\n");
+    Tls::from_pem(&both, &both).unwrap();
+    let ([certificate, key], [_, other]) =
+        (own.write(folder.path(), "a"), authority.issue(&[]).write(folder.path(), "b"));
+    for (result, why) in [
+        (Tls::from_files(&certificate, &other), "b.key does not belong to"),
+        (Tls::from_files(&key, &certificate), "a.key has no certificate"),
+        (Tls::from_files(&certificate, &certificate), "a.crt has no private key"),
+        (Tls::from_pem(&own.certificate[..200], &own.key), "cut off"),
+        (Tls::anonymous().trust(folder.path().join("none")), "none: No such file"),
+        (Tls::anonymous().trust_pem(""), "has no certificate"),
+    ] {
+        let error = result.unwrap_err();
+        assert!(error.text().contains(why), "{error}");
+    }
+    let (pipe, feed) = rustix::pipe::pipe_with(rustix::pipe::PipeFlags::CLOEXEC).unwrap();
+    std::fs::File::from(feed).write_all(own.key.as_bytes()).unwrap();
+    let piped = Tls::from_files(&certificate, format!("/proc/self/fd/{}", pipe.as_raw_fd())).unwrap();
+    piped.trust_pem(authority.pem()).unwrap().reload().unwrap();
+}

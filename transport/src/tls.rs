@@ -1,0 +1,195 @@
+//! TLS as applications see it. These types exist in every build, so that no other code depends on the feature `tls`. Only
+//! `tcp/tls` does: it makes a [`Tls`], and implements the two traits here with rustls.
+
+mod info;
+
+use std::{
+    any::Any,
+    fmt,
+    io::{self, IoSlice, IoSliceMut},
+    net::Shutdown,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::SystemTime,
+};
+
+pub use self::info::{Certificate, TlsInfo};
+use crate::{Address, Error, ErrorKind, Result};
+
+/// A certificate with its key, and the authorities whose certificates this side accepts. One value can serve both as a server
+/// and as a client. Its constructors need the feature `tls`.
+///
+/// ```no_run
+/// # #[cfg(feature = "tls")] {
+/// # use ucrpc_transport::Tls;
+/// // Both sides show a certificate.
+/// let mutual = Tls::from_files("tls.crt", "tls.key")?.trust("ca.crt")?;
+/// // Only the server does.
+/// let server = Tls::from_files("tls.crt", "tls.key")?;
+/// let client = Tls::anonymous().trust("ca.crt")?;
+/// # }
+/// # Ok::<(), ucrpc_transport::Error>(())
+/// ```
+///
+/// When the files change, new connections use them within a second. Open connections stay as they are. If the new files
+/// cannot be used, the old ones stay in use, and a warning is logged.
+#[derive(Clone)]
+pub struct Tls(pub(crate) Arc<Settings>);
+
+#[derive(Clone)]
+pub(crate) struct Settings {
+    pub(crate) keys: Arc<dyn Keys>,
+    pub(crate) counters: Arc<Counters>,
+    pub(crate) expected: Option<String>,
+    pub(crate) also_plain: bool,
+    pub(crate) trust_rdma: bool,
+}
+
+impl Tls {
+    /// For clients: the name that the server's certificate must have. This is a DNS name, an IP address, or a SPIFFE id such as
+    /// `spiffe://prod/store`. Default: the host in the address, or `localhost` if the address has none.
+    ///
+    /// It does not limit the clients of a server.
+    #[must_use]
+    pub fn expect(mut self, name: impl Into<String>) -> Self {
+        Arc::make_mut(&mut self.0).expected = Some(name.into());
+        self
+    }
+
+    /// The name that [`Self::expect`] has set.
+    pub fn expected(&self) -> Option<&str> {
+        self.0.expected.as_deref()
+    }
+
+    /// For servers: also serves clients without TLS, and so without a certificate. Default: they are refused.
+    #[must_use]
+    pub fn also_plain(mut self, also: bool) -> Self {
+        Arc::make_mut(&mut self.0).also_plain = also;
+        self
+    }
+
+    /// Lets connections move to UCX after the handshake, where **data is not encrypted**. Both sides must allow it. They need
+    /// the cluster key as they do without TLS. Default: connections between hosts stay on TCP.
+    #[must_use]
+    pub fn trust_rdma(mut self, trust: bool) -> Self {
+        Arc::make_mut(&mut self.0).trust_rdma = trust;
+        self
+    }
+
+    /// Reads the files again now.
+    ///
+    /// # Errors
+    /// Why they cannot be used. The old ones then stay in use.
+    pub fn reload(&self) -> Result<()> {
+        self.0.keys.reload()
+    }
+
+    /// The counters of this value and its clones, and when its certificate expires. This may read the files.
+    pub fn stats(&self) -> TlsStats {
+        let Counters { accepted, failed, plain } = &*self.0.counters;
+        let [accepted, failed, plain] = [accepted, failed, plain].map(|count| count.load(Ordering::Relaxed));
+        TlsStats { accepted, failed, plain, expires: self.0.keys.expires() }
+    }
+
+    /// Checks that this side can dial `address`.
+    pub(crate) fn check_client(&self, address: &Address) -> Result<()> {
+        if matches!(address, Address::Shm(_) | Address::UcxCm(_)) {
+            let text = format!("{}:// cannot have TLS: use auto://", address.scheme());
+            return Err(Error::new(ErrorKind::Invalid, text));
+        }
+        Ok(())
+    }
+
+    /// Checks that this side can listen on `address`.
+    pub(crate) fn check_server(&self, address: &Address) -> Result<()> {
+        if !self.0.keys.can_serve() {
+            return Err(no_certificate());
+        }
+        if self.0.also_plain { Ok(()) } else { self.check_client(address) }
+    }
+}
+
+pub(crate) fn no_certificate() -> Error {
+    Error::new(ErrorKind::Invalid, "a server with TLS needs a certificate: use Tls::from_files")
+}
+
+impl fmt::Debug for Tls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Tls")
+            .field("expected", &self.0.expected)
+            .field("also_plain", &self.0.also_plain)
+            .field("trust_rdma", &self.0.trust_rdma)
+            .finish_non_exhaustive()
+    }
+}
+
+/// What happened to the clients of a server with TLS.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TlsStats {
+    /// Handshakes that succeeded.
+    pub accepted: u64,
+    /// Handshakes that either side refused, or did not finish in time.
+    pub failed: u64,
+    /// Clients that were refused because they came without TLS.
+    pub plain: u64,
+    /// When this side's certificate expires, or the first one of its chain that does.
+    pub expires: Option<SystemTime>,
+}
+
+#[derive(Default)]
+pub(crate) struct Counters {
+    pub(crate) accepted: AtomicU64,
+    pub(crate) failed: AtomicU64,
+    pub(crate) plain: AtomicU64,
+}
+
+/// Certificates and keys. `reload`, `expires` and the beginning of a session may read files.
+pub(crate) trait Keys: Send + Sync {
+    fn can_serve(&self) -> bool;
+    fn reload(&self) -> Result<()>;
+    fn expires(&self) -> Option<SystemTime>;
+    /// Begins a server's session. `ahead` has arrived already.
+    fn accept(&self, alpn: Vec<Vec<u8>>, ahead: Vec<u8>) -> Result<Box<dyn Session>>;
+    /// Begins a client's session with `host`, whose certificate must have the name `expected`.
+    fn connect(&self, alpn: Vec<Vec<u8>>, host: &str, expected: &str) -> Result<Box<dyn Session>>;
+    #[cfg_attr(not(feature = "tls"), allow(dead_code, reason = "only `tcp/tls` calls it"))]
+    fn as_any(&self) -> &dyn Any;
+}
+
+/// The non-blocking socket under a session.
+#[cfg_attr(not(feature = "tls"), allow(dead_code, reason = "only `tcp/tls` calls it"))]
+pub(crate) trait Wire {
+    fn receive(&self, buf: &mut [u8]) -> io::Result<usize>;
+    fn send(&self, slices: &[IoSlice<'_>]) -> io::Result<usize>;
+    fn end(&self, how: Shutdown) -> io::Result<()>;
+}
+
+/// One side of a TLS connection. As with a socket, a short read or write means that an edge will announce more.
+pub(crate) trait Session: Send {
+    /// Takes one step of the handshake. `None` if it needs more bytes, which may be in the socket already.
+    fn handshake(&mut self, wire: &dyn Wire) -> Result<Option<Established>>;
+    fn read(&mut self, wire: &dyn Wire, bufs: &mut [IoSliceMut<'_>]) -> io::Result<usize>;
+    /// May take more than the socket does. [`Self::flush`] sends the rest.
+    fn write(&mut self, wire: &dyn Wire, slices: &[IoSlice<'_>]) -> io::Result<usize>;
+    /// Returns whether the socket has taken everything.
+    fn flush(&mut self, wire: &dyn Wire) -> io::Result<bool>;
+    fn is_flushed(&self) -> bool;
+    /// Ends this direction after what was written. It may need [`Self::flush`], too.
+    fn close(&mut self, wire: &dyn Wire) -> io::Result<()>;
+}
+
+/// A secret that only the two ends of one session know.
+pub(crate) type Proof = [u8; 32];
+
+/// The result of a handshake.
+pub(crate) struct Established {
+    pub(crate) info: Arc<TlsInfo>,
+    /// What the client shows on the Unix socket that leads to shared memory, and what the server answers.
+    pub(crate) shm_client: Proof,
+    pub(crate) shm_server: Proof,
+    /// Enters the MACs that lead to UCX.
+    pub(crate) ucx: Proof,
+}
