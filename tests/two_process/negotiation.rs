@@ -194,6 +194,14 @@ const CASES: &[Case] = &[
         server_says: ("SettingsMismatch", "POSIX_FIFO_SIZE=128"),
     },
     Case {
+        name: "rails-differ",
+        server: &[TCP],
+        client: &[TCP, ("UCX_MAX_RNDV_RAILS", "3")],
+        listen: "",
+        client_says: ("SettingsMismatch", "MAX_RNDV_RAILS=3"),
+        server_says: ("SettingsMismatch", "MAX_RNDV_RAILS=3"),
+    },
+    Case {
         name: "segment-size-differs",
         server: &[("UCX_TLS", "sysv")],
         client: &[("UCX_TLS", "sysv"), ("UCX_SYSV_SEG_SIZE", "4k")],

@@ -155,7 +155,7 @@ impl Core {
             counters.handshakes_failed.add(u64::from(opening && error.kind() != ErrorKind::PeerClosed));
             if !error.kind().is_orderly() {
                 counters.failed.add(1);
-                log!(info, connection = ?key, %error, opening, "connection ended");
+                log!(info, peer = conn.remote(), connection = ?key, %error, opening, "connection ended");
             }
             conn.core.finish(error);
         }

@@ -50,6 +50,15 @@ pub(crate) struct Conn {
 }
 
 impl Conn {
+    /// Names the peer for the log.
+    pub(crate) fn remote(&self) -> Option<String> {
+        let State::Opening(opening) = &self.state else { return self.core.remote() };
+        if !self.core.is_accepted {
+            return Some(opening.address.to_string());
+        }
+        opening.stream.as_ref()?.addresses().0.map(|address| address.to_string())
+    }
+
     /// The UCX worker that the connection uses, or whose address its peer knows.
     pub(crate) fn worker(&self) -> Option<WorkerId> {
         match &self.state {

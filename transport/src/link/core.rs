@@ -50,6 +50,11 @@ pub(crate) struct ConnCore {
 }
 
 impl ConnCore {
+    /// Names the peer of an open connection, for the log.
+    pub(crate) fn remote(&self) -> Option<String> {
+        self.shared.info.get().map(|info| info.remote())
+    }
+
     pub(crate) fn new(half: DriverHalf, now: Instant) -> Self {
         let proto = Connection::new(&half.config, now);
         Self {

@@ -203,7 +203,7 @@ impl CmLink {
         let content = data.slice(header.content(data.len())?..);
         match header.command {
             Command::Data => {
-                self.admit(core, content.len() as u64)?;
+                self.admit(core, io, content.len() as u64)?;
                 self.arrive(core, header.sn, content)?;
                 self.fetch_announced(core, io)
             }
@@ -253,7 +253,7 @@ impl CmLink {
         }
         core.shared.counters.rendezvous_received.add(1);
         let content = rndv.len() - Header { command, pad, sn }.content(rndv.len())?;
-        check_len(core, content as u64)?;
+        check_len(core, io, content as u64)?;
         self.turn(sn)?;
         let at = self.announced.partition_point(|other| other.sn < sn);
         self.announced.insert(at, Announced { sn, pad, rndv });
@@ -313,8 +313,8 @@ impl CmLink {
     }
 
     /// Limits what a peer can pile up here if it never waits for us.
-    fn admit(&self, core: &ConnCore, len: u64) -> Result<()> {
-        check_len(core, len)?;
+    fn admit(&self, core: &ConnCore, io: &Io, len: u64) -> Result<()> {
+        check_len(core, io, len)?;
         let limit =
             core.config.recv_window_bytes.saturating_mul(2).saturating_add(core.config.max_message + 2 * RUN.bytes);
         let (frames, bytes) = core.untaken();
@@ -480,8 +480,11 @@ impl Backend for CmLink {
     }
 }
 
-fn check_len(core: &ConnCore, len: u64) -> Result<()> {
-    if len <= core.config.max_message {
+/// UCX cannot fetch a part of a message. So a protocol that refuses large frames one by one gets their heads only if the pool
+/// can take the whole message for a moment.
+fn check_len(core: &ConnCore, io: &Io, len: u64) -> Result<()> {
+    let skips = || core.config.framers.first().is_some_and(|framer| framer.skips_large());
+    if len <= core.config.max_message || (skips() && len <= io.shared.config.pool.receive_quota / 4) {
         return Ok(());
     }
     let text = format!("the peer sent a message of {len} bytes, max_message is {}", core.config.max_message);

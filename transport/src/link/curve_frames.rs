@@ -19,7 +19,11 @@ pub(crate) fn deliver(core: &mut ConnCore, content: Bytes) -> Result<()> {
     };
     let mut rest = content;
     while !rest.is_empty() {
-        let frame = cut(&*framer, &mut rest, core.config.max_head)?;
+        let mut frame = cut(&*framer, &mut rest, core.config.max_head)?;
+        if frame.len() > core.config.max_message {
+            // A copy, so that the message's memory is free at once.
+            frame = Frame::from(Bytes::copy_from_slice(&frame.head));
+        }
         core.hand_over(frame);
     }
     Ok(())

@@ -146,7 +146,7 @@ pub(crate) fn retry_again(core: &mut ConnCore, io: &mut Io, times: u32) {
 
 /// Counts a refused frame of `len` bytes. The peer is told at the end of the turn.
 pub(crate) fn note_refusal(core: &mut ConnCore, io: &mut Io, seq: u32, len: u64, text: &str) {
-    log!(debug, connection = ?core.key, seq, text, "body refused");
+    log!(debug, peer = core.remote(), connection = ?core.key, seq, text, "body refused");
     core.shared.counters.refused.add(1);
     io.shared.counters.refused_bodies.add(1);
     core.proto.refuse(seq, len, text);
@@ -166,7 +166,7 @@ pub(crate) fn control(
         Heard::Ping(pong, id) => backend.control(core, io, pong, &id)?,
         Heard::Pong(after) => core.shared.counters.ping_us.set(after.as_micros() as u64),
         Heard::Refused(seq, text) => {
-            log!(debug, connection = ?core.key, seq, text, "the peer refused a body");
+            log!(debug, peer = core.remote(), connection = ?core.key, seq, text, "the peer refused a body");
             core.shared.counters.refused_by_peer.add(1);
         }
         Heard::Closing => core.make_ready(io),

@@ -212,7 +212,7 @@ impl ShmLink {
             }
             Push::Partly | Push::Full => Ok(Some(encoded)),
             Push::Later(error) => {
-                log!(debug, connection = ?core.key, %error, "a frame waits for the system");
+                log!(debug, peer = core.remote(), connection = ?core.key, %error, "a frame waits for the system");
                 self.delayed = true;
                 receive::retry_later(core, io);
                 Ok(Some(encoded))

@@ -64,7 +64,7 @@ impl ConnCore {
         };
         if self.shared.set_stall(stall) {
             if let Some(stall) = stall {
-                log!(warn, connection = ?self.key, %stall, "nothing moves");
+                log!(warn, peer = self.remote(), connection = ?self.key, %stall, "nothing moves");
             }
         }
     }

@@ -13,7 +13,7 @@
 //! Both sides need the same error handling mode. Different FIFO or segment sizes for shared memory make UCX hang or
 //! abort. Different segment sizes for tcp, rc and ud corrupt memory, because UCX assumes that the receiver accepts
 //! segments of the sender's size. The code that fills [`UcxInfo`] hashes these settings into `fingerprint` and prints
-//! them into `settings`. This module compares the fingerprints.
+//! them into `settings`. This module compares the fingerprints, and the numbers of rails if both texts name them.
 //!
 //! # Who may use UCX
 //!
@@ -379,10 +379,14 @@ pub fn compatible(ours: &UcxInfo, theirs: &UcxInfo) -> Result<(), FallbackReason
     if minor(ours) != minor(theirs) {
         return Err(FallbackReason::VersionMismatch { ours: version(ours), theirs: version(theirs) });
     }
-    if ours.fingerprint != theirs.fingerprint {
+    if ours.fingerprint != theirs.fingerprint || rails(ours).zip(rails(theirs)).any(|(ours, theirs)| ours != theirs) {
         return Err(FallbackReason::SettingsMismatch { ours: settings(ours), theirs: settings(theirs) });
     }
     Ok(())
+}
+
+fn rails(info: &UcxInfo) -> impl Iterator<Item = &str> {
+    info.settings.split(' ').filter(|setting| setting.contains("_RAILS="))
 }
 
 fn version(info: &UcxInfo) -> String {

@@ -68,7 +68,9 @@ impl<const FENCED: bool> Theirs for Arc<Segment<FENCED>> {
     fn read<'a>(&self, at: usize, into: &'a mut [MaybeUninit<u8>]) -> &'a mut [u8] {
         // SAFETY: as in `write`.
         let bytes = self.ring[at / 8].with(|cell| unsafe { *cell });
-        into.write_copy_of_slice(&bytes)
+        into.copy_from_slice(&bytes.map(MaybeUninit::new));
+        // SAFETY: every byte was written above, and both types have one layout.
+        unsafe { &mut *(std::ptr::from_mut(into) as *mut [u8]) }
     }
 }
 

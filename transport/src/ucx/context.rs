@@ -36,6 +36,7 @@ pub(crate) struct Context {
     pub(super) ucx: &'static Ucx,
     pub(super) handle: ucp_context_h,
     settings: String,
+    fingerprint: u64,
     has_device: bool,
     over_memory: bool,
     over_sockets: bool,
@@ -80,7 +81,7 @@ impl Context {
         if let Some(text) = memlock::refusal() {
             return Err(FallbackReason::NoLibrary(text.into()));
         }
-        let handle = init(ucx, tls).map_err(|error| FallbackReason::NoLibrary(error.to_string().into()))?;
+        let (handle, rails) = init(ucx, tls).map_err(|error| FallbackReason::NoLibrary(error.to_string().into()))?;
         let resources = inspect::resources_of(ucx, handle);
         if let (Lanes::Rdma, Some(other)) = (lanes, resources.iter().find(|r| !lanes::is_rdma(&r.transport))) {
             // Peers could then reach more than the RDMA device.
@@ -93,11 +94,15 @@ impl Context {
                 .filter_map(|(name, value)| Some((name.into_string().ok()?, value.to_string_lossy().into_owned()))),
         );
         let settings = settings(ucx.version(), lanes, chosen.into_iter());
+        // Version 0.1.0 does not know about rails, and must get the same fingerprint. So they are only in the text, near its
+        // beginning, which no limit cuts off.
+        let (fingerprint, settings) =
+            (fnv1a(settings.as_bytes()), settings.replacen(" lanes=", &format!("{rails} lanes="), 1));
         let over_memory = resources.iter().any(|resource| super::over_memory(&resource.transport));
         let over_sockets = resources.iter().any(|resource| resource.transport == "tcp");
         let devices = resources.into_iter().map(|resource| resource.device);
         let (has_device, ports) = (has_device(root), Ports::new(root, devices));
-        Ok(Self { ucx, handle, settings, has_device, over_memory, over_sockets, ports })
+        Ok(Self { ucx, handle, settings, fingerprint, has_device, over_memory, over_sockets, ports })
     }
 
     /// Checks whether UCX can be used for new connections now.
@@ -123,9 +128,9 @@ impl Context {
         self.ucx.version()
     }
 
-    /// A hash of [`settings`](Self::settings). Equal settings have equal hashes on any machine and in any build.
+    /// A hash of [`settings`](Self::settings) without the rails. Equal settings have equal hashes on any machine and in any build.
     pub(crate) fn fingerprint(&self) -> u64 {
-        fnv1a(self.settings.as_bytes())
+        self.fingerprint
     }
 
     /// The settings that must agree with a peer's, as text.
@@ -142,7 +147,8 @@ fn crashes(version: (u32, u32, u32), mem_events: &str) -> bool {
     off && (16..22).contains(&version.1) && version.0 == 1
 }
 
-fn init(ucx: &'static Ucx, tls: Option<String>) -> Result<ucp_context_h, Error> {
+/// Starts UCX. Also returns its [`rails`].
+fn init(ucx: &'static Ucx, tls: Option<String>) -> Result<(ucp_context_h, String), Error> {
     let mut config = ptr::null_mut();
     // SAFETY: no prefix, no file, a place to write to.
     let status = unsafe { ucx.ucp_config_read(ptr::null(), ptr::null(), &mut config) };
@@ -156,6 +162,9 @@ fn init(ucx: &'static Ucx, tls: Option<String>) -> Result<ucp_context_h, Error> 
             return Err(error);
         }
     }
+    // SAFETY: the configuration was read above, and the stream is open.
+    let print = |stream| unsafe { ucx.ucp_config_print(config, stream, c"".as_ptr(), sys::UCS_CONFIG_PRINT_CONFIG) };
+    let rails = rails(&inspect::printed(print));
     // SAFETY: integers, pointers and optional functions: zero is valid.
     let mut params: sys::ucp_params_t = unsafe { mem::zeroed() };
     params.field_mask =
@@ -171,7 +180,15 @@ fn init(ucx: &'static Ucx, tls: Option<String>) -> Result<ucp_context_h, Error> 
         status
     };
     status::check(ucx, "starting ucx", status)?;
-    Ok(handle)
+    Ok((handle, rails))
+}
+
+/// Over how many devices UCX spreads a message, from its printed configuration. Only UCX knows: the settings have two names each,
+/// and its own files set them for some processors.
+fn rails(configuration: &str) -> String {
+    let is_about_rails = |line: &&str| line.starts_with("MAX_EAGER_RAILS=") || line.starts_with("MAX_RNDV_RAILS=");
+    let settings = configuration.lines().filter_map(|line| line.strip_prefix("UCX_"));
+    settings.filter(is_about_rails).flat_map(|setting| [" ", setting]).collect()
 }
 
 fn settings(version: (u32, u32, u32), lanes: Lanes, environment: impl Iterator<Item = (String, String)>) -> String {

@@ -365,3 +365,13 @@ proptest! {
         let _ = mirror(&reason);
     }
 }
+
+#[test]
+fn rails_must_agree_unless_a_side_does_not_name_them() {
+    let with = |rails: &str| UcxInfo { settings: format!("ucx=1.13{rails} lanes=all"), ..info((1, 13, 1), 7) };
+    let (two, four, released) = (with(" MAX_RNDV_RAILS=2"), with(" MAX_RNDV_RAILS=4"), with(""));
+    assert!(matches!(compatible(&two, &four), Err(FallbackReason::SettingsMismatch { .. })));
+    assert!(
+        compatible(&four, &four).is_ok() && compatible(&four, &released).is_ok() && compatible(&released, &two).is_ok()
+    );
+}
