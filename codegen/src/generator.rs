@@ -107,6 +107,10 @@ fn write_call(full: &str, method: &Method, buf: &mut String) {
     put!(buf, "                rpc::MethodName::from_static(\"{full}\", \"{proto_name}\"),");
     put!(buf, "                {request},");
     put!(buf, "            )");
+    // 0 is `IDEMPOTENCY_UNKNOWN`.
+    if method.options.idempotency_level.is_some_and(|level| level != 0) {
+        put!(buf, "            .repeatable(true)");
+    }
     put!(buf, "        }}");
 }
 

@@ -95,7 +95,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     }
     // A block may be stored twice, so a call may be repeated even if it is unknown whether it has run.
     let retry = RetryPolicy::default().on(RetryOn::Retryable);
-    let channel = channel.credentials(token).retry(retry).hedge_after(Duration::from_millis(100)).connect_lazy()?;
+    let channel = channel.credentials(token).retry(retry).hedge(Duration::from_millis(100)).connect_lazy()?;
     let store = BlockStoreClient::new(channel);
     match command {
         Command::Serve { .. } => unreachable!("see above"),

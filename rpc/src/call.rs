@@ -26,6 +26,7 @@ pub use extensions::Extensions;
 pub use heading::Heading;
 pub use inherit::{Inherited, Trace};
 pub use metadata::{Metadata, MetadataError};
+pub(crate) use options::{Aim, Among};
 pub use options::{CallOptions, RareOptions};
 pub(crate) use peer::Identity;
 pub use peer::Peer;

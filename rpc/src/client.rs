@@ -6,44 +6,49 @@ mod builder;
 mod call;
 mod connection;
 mod credentials;
+mod fleet;
+mod group;
 mod health;
+mod inner;
+mod keeper;
 mod landings;
 mod lane;
+mod news;
 mod observers;
 mod open_stream;
+mod parallel;
 mod pick;
 mod plain;
+mod report;
 mod retry;
+mod steer;
 mod streaming_call;
 mod table;
 
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
-use ucrpc_transport::{Connection, ConnectionConfig, ConnectionInfo};
+use bytes::Bytes;
+use ucrpc_transport::ConnectionInfo;
 
 pub use self::attempts::ChannelCall;
 pub use self::builder::ChannelBuilder;
 pub(crate) use self::call::park_on;
 pub use self::call::{Call, CallFuture, RawCall, RawCaller};
-use self::connection::{Conn, Strays};
-pub use self::health::ServerHealth;
-use self::landings::Landings;
-use self::lane::{Found, Lane};
+pub use self::group::Group;
+pub use self::health::{ServerHealth, ServerState};
+use self::inner::ChannelInner;
+pub use self::inner::ChannelStats;
 pub use self::open_stream::OpenStream;
-use self::pick::Lanes;
-use self::retry::Budget;
+pub use self::parallel::{CombinedCall, Parallel, Part};
 pub use self::retry::{Backoff, BudgetConfig, RetryOn, RetryPolicy};
 pub use self::streaming_call::StreamingCall;
-use crate::alarm::Alarm;
-use crate::counters::counters;
-use crate::layer::ClientInterceptor;
-use crate::place::{IntoAddress, Place};
+use crate::cluster::Resolver;
+use crate::cluster::names::{self, Source};
+use crate::place::IntoAddress;
 use crate::streaming::StreamConfig;
-use crate::wire::Limits;
-use crate::{Code, Deadline, Status};
+use crate::{Deadline, Status};
 
 /// How a channel uses connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -54,79 +59,6 @@ pub enum ConnectionType {
     /// Each call has a connection to itself, with at most this many to each address. Calls wait for one in the order
     /// in which they came. A waiting call that nobody polls holds up those behind it.
     Pooled(usize),
-}
-
-counters! {
-    /// Counters of a channel.
-    ChannelStats {
-        /// Calls started.
-        calls,
-        /// Calls that failed.
-        failed,
-        /// Attempts after a failed one.
-        retries,
-        /// Second attempts while the first was slow.
-        hedges,
-        /// Retries and hedges that the budget did not allow.
-        budget_refused,
-        /// Connections opened.
-        connects,
-        /// Connections that could not be opened.
-        failed_connects,
-    } and {
-        /// Attempts that wait for their answer.
-        in_flight,
-        /// Responses to calls that had ended or never existed.
-        stray_responses,
-        /// Other invalid frames.
-        stray_frames,
-    }
-}
-
-struct ChannelInner {
-    place: Place,
-    lanes: Lanes,
-    connection: ConnectionConfig,
-    limits: Limits,
-    max_message: usize,
-    max_streams: usize,
-    /// The limits of methods that are declared with `stream`.
-    streaming: StreamConfig,
-    timeout: Option<Duration>,
-    wait_for_ready: bool,
-    backoff: Backoff,
-    retry: RetryPolicy,
-    hedge_after: Option<Duration>,
-    credentials: credentials::Credentials,
-    interceptors: Vec<Arc<dyn ClientInterceptor>>,
-    budget: Budget,
-    counters: Counters,
-    strays: Arc<Strays>,
-}
-
-impl ChannelInner {
-    fn new_conn(&self, lane: &Arc<Lane>, connection: &Connection, landings: Arc<Landings>) -> Arc<Conn> {
-        Conn::new(lane, connection, self.limits, self.max_message, self.max_streams, landings, self.strays.clone())
-    }
-
-    /// The configuration of a new connection, and the buffers for the attachments that arrive on it.
-    fn new_config(&self, tcp_first: bool) -> (ConnectionConfig, Arc<Landings>) {
-        let landings = Landings::new(self.limits, self.connection.planner.clone());
-        let mut config = self.connection.clone().tcp_first(tcp_first);
-        config.planner = Some(landings.clone());
-        (config, landings)
-    }
-
-    fn count_connect(&self, success: bool) {
-        let counter = if success { &self.counters.connects } else { &self.counters.failed_connects };
-        counter.fetch_add(1, Ordering::Relaxed);
-    }
-}
-
-impl Drop for ChannelInner {
-    fn drop(&mut self) {
-        self.lanes.all.iter().for_each(|lane| lane.close());
-    }
 }
 
 /// Carries calls to a server, or to several replicas of it. Clones share the connections, and any thread may use them.
@@ -143,6 +75,25 @@ impl Channel {
     /// Configures a channel to `address`, given as text or as an [`Address`](ucrpc_transport::Address).
     pub fn builder(address: impl IntoAddress) -> ChannelBuilder {
         ChannelBuilder::new().address(address)
+    }
+
+    /// Configures a channel to the servers of a name. Each call goes to the [better of two](crate::cluster::Balance::P2c).
+    ///
+    /// | name | servers |
+    /// |---|---|
+    /// | `list://a:8000,b:8000 w=2` | these [entries](crate::cluster::Endpoint) |
+    /// | `dns://host:8000`, `dlist://a:8000,b:8000` | each address of the hosts, looked up every 5 s and when servers fail |
+    /// | `file:///etc/servers` | one entry on each line, read again when the file changes |
+    ///
+    /// An empty or broken list never replaces a good one. The crate `ucrpc-names` adds etcd, Consul and Nacos.
+    #[doc(alias("naming_service", "load_balancing", "service_discovery"))]
+    pub fn cluster(name: impl AsRef<str>) -> ChannelBuilder {
+        ChannelBuilder::of_cluster(names::source(name.as_ref()))
+    }
+
+    /// As [`Self::cluster`], with the servers that `resolver` finds.
+    pub fn with_resolver(resolver: impl Resolver) -> ChannelBuilder {
+        ChannelBuilder::of_cluster(Ok(Source::Changing(Box::new(resolver))))
     }
 
     /// Connects to `address`, with the default settings.
@@ -165,24 +116,19 @@ impl Channel {
 
     /// Waits until a connection is open. With `lasting`, it is one that no faster one will replace.
     async fn open(&self, lasting: bool) -> Result<(), Status> {
-        let inner = &self.inner;
-        let deadline = inner.timeout.map_or(Deadline::NEVER, |t| Deadline::after(std::time::Instant::now(), t));
-        let mut alarm = Alarm::default();
-        std::future::poll_fn(|cx| {
-            let mut down = None;
-            for lane in &inner.lanes.all {
-                match lane.find(inner, lasting, cx) {
-                    Found::Open(_) | Found::Taken => return std::task::Poll::Ready(Ok(())),
-                    Found::Opening => {
-                        let late = alarm.poll(inner.place.home(), deadline.instant(), cx);
-                        return late.map(|()| Err(Status::new(Code::ERPCTIMEDOUT, "no connection in time")));
-                    }
-                    Found::Down(status) => down = Some(status),
-                }
-            }
-            std::task::Poll::Ready(Err(down.unwrap_or(Code::EHOSTDOWN.into())))
-        })
-        .await
+        self.inner.wait(Deadline::NEVER, |waiter, cx| self.inner.poll_open(waiter, lasting, cx)).await
+    }
+
+    /// Replaces the credentials of this channel and its clones, for example before a token expires.
+    ///
+    /// A server checks credentials once for each connection. So later calls use new connections, while running calls and
+    /// open streams end on the old ones. Nothing happens if the credentials are the same as before.
+    pub fn set_credentials(&self, credentials: impl Into<Bytes>) {
+        let new = credentials.into();
+        let old = self.inner.credentials.lock().replace(new.clone());
+        if old != Some(new) {
+            self.inner.conns().iter().for_each(|conn| conn.retire());
+        }
     }
 
     /// Makes a raw call that opens a stream.
@@ -193,29 +139,22 @@ impl Channel {
     /// The channel's counters.
     pub fn stats(&self) -> ChannelStats {
         let inner = &self.inner;
-        let in_flight = |lane: &Arc<Lane>| lane.open().map_or(0, |conn| conn.calls().waiting() as u64);
         ChannelStats {
-            in_flight: inner.lanes.all.iter().map(in_flight).sum(),
+            in_flight: inner.conns().iter().map(|conn| conn.calls().waiting() as u64).sum(),
             stray_responses: inner.strays.responses.load(Ordering::Relaxed),
             stray_frames: inner.strays.frames.load(Ordering::Relaxed),
             ..inner.counters.snapshot()
         }
     }
 
-    /// The health of the servers. There is one entry for each connection that the channel may open.
-    pub fn health(&self) -> Vec<ServerHealth> {
-        self.inner.lanes.all.iter().map(|lane| lane.health()).collect()
-    }
-
     /// Describes each open connection: its transport, and why it does not use UCX.
     pub fn connection_infos(&self) -> Vec<ConnectionInfo> {
-        let open = self.inner.lanes.all.iter().filter_map(|lane| lane.open());
-        open.filter_map(|conn| conn.sender.info().cloned()).collect()
+        self.inner.conns().iter().filter_map(|conn| conn.sender.info().cloned()).collect()
     }
 
     /// The transports of the open connections, named as in an address.
     pub fn transports(&self) -> Vec<&'static str> {
-        self.inner.lanes.all.iter().filter_map(|lane| lane.open()).map(|conn| conn.transport).collect()
+        self.inner.conns().iter().map(|conn| conn.transport).collect()
     }
 }
 
@@ -243,7 +182,7 @@ impl RawCaller for Channel {
 
 impl fmt::Debug for Channel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let addresses: Vec<_> = self.inner.lanes.all.iter().map(|lane| lane.address.to_string()).collect();
+        let addresses: Vec<_> = self.health().iter().map(|server| server.address.to_string()).collect();
         f.debug_struct("Channel").field("addresses", &addresses).finish_non_exhaustive()
     }
 }

@@ -14,6 +14,7 @@ extern crate ucrpc_transport;
 mod alarm;
 pub mod call;
 pub mod client;
+pub mod cluster;
 pub mod codec;
 mod counters;
 #[doc(hidden)]

@@ -1,5 +1,7 @@
 //! How a channel handles servers that are slow, refuse calls, or have gone.
 
+#![allow(deprecated, reason = "`hedge_after` keeps its meaning")]
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -328,7 +330,7 @@ fn hedges_hide_a_slow_replica(bed: &Bed) {
         let client = EchoClient::new(channel.clone());
         // Open both connections first.
         while channel.transports().len() < 2 {
-            client.echo(request(bytes_of(1, 1))).blocking().unwrap();
+            client.echo(EchoRequest { sleep_ms: 3, ..EchoRequest::default() }).blocking().unwrap();
         }
         let times = std::sync::Mutex::new(Vec::new());
         std::thread::scope(|scope| {
@@ -336,7 +338,8 @@ fn hedges_hide_a_slow_replica(bed: &Bed) {
                 scope.spawn(|| {
                     for _ in 0..20 {
                         let start = Instant::now();
-                        client.echo(request(bytes_of(2, 2))).blocking().unwrap();
+                        // Otherwise the slow replica is a hundred times slower, and is passed over.
+                        client.echo(EchoRequest { sleep_ms: 3, ..request(bytes_of(2, 2)) }).blocking().unwrap();
                         times.lock().unwrap().push(start.elapsed());
                     }
                 });
@@ -454,7 +457,7 @@ fn every_end_of_a_call_returns_its_connection_and_counts_for_its_server(bed: &Be
     drop(client.echo(slow()).into_future());
     assert_eq!(health().failures, 2, "a caller that gives up says nothing about the server");
     client.echo(EchoRequest::default()).request_id("refuse").blocking().unwrap_err();
-    assert_eq!(health().failures, 3, "the server refused the call");
+    assert_eq!(health().failures, 2, "a refusal is no failure");
     let failing = EchoRequest { fail_with: 4242, ..EchoRequest::default() };
     client.echo(failing).blocking().unwrap_err();
     assert_eq!(health().failures, 0, "an error of the handler is an answer");

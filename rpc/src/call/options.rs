@@ -2,7 +2,7 @@
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use ucrpc_transport::RecvBuf;
 
@@ -19,6 +19,8 @@ use crate::wire::{Segments, StreamSettings};
 pub struct CallOptions {
     /// When the caller stops waiting.
     pub deadline: Deadline,
+    /// Whether the handler may run twice: see [`crate::client::Call::repeatable`]. `None` leaves it to the channel.
+    pub repeatable: Option<bool>,
     /// When the call began, if the clock has been read for it.
     pub(crate) started: Option<Instant>,
     rare: Seldom<RareOptions>,
@@ -48,13 +50,59 @@ pub struct RareOptions {
     pub stream: Option<StreamSettings>,
     /// Memory for the response's attachment: see [`crate::client::Call::receive_into`].
     pub receive_into: Option<RecvBuf>,
+    /// When to send a second request: see [`crate::client::Call::hedge_after`].
+    pub hedge_after: Option<Duration>,
+    /// Attempts in total, instead of the channel's number.
+    pub max_attempts: Option<u32>,
+    pub(crate) aim: Aim,
+}
+
+/// Which servers of a cluster may take a call.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Aim {
+    pub(crate) among: Among,
+    /// The call's place on a ring.
+    pub(crate) code: Option<u32>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Among {
+    #[default]
+    All,
+    Partition {
+        index: u32,
+        of: u32,
+    },
+    /// The server with this id.
+    Server(u32),
 }
 
 impl CallOptions {
+    /// Sets the call's place on a ring: see [`crate::client::Call::request_code`].
+    pub fn set_request_code(&mut self, code: u32) {
+        self.aim.code = Some(code);
+    }
+
     /// Whether the request has nothing but its names, its message and perhaps a deadline.
     #[inline]
     pub(crate) fn is_plain(&self) -> bool {
         self.rare.is_unset() || self.rare.is_plain()
+    }
+
+    /// The same options for another call, without the memory for the response's attachment.
+    pub(crate) fn copy(&self) -> Self {
+        let mut copy = Self { deadline: self.deadline, repeatable: self.repeatable, ..Self::default() };
+        if !self.rare.is_unset() {
+            copy.rare = Seldom::new(RareOptions {
+                metadata: self.metadata.clone(),
+                attachment: self.attachment.clone(),
+                request_id: self.request_id.clone(),
+                stream: self.stream.clone(),
+                receive_into: None,
+                ..*self.rare
+            });
+        }
+        copy
     }
 
     /// Takes the memory for the response's attachment.
@@ -103,6 +151,9 @@ impl Unset for RareOptions {
             request_id: None,
             stream: None,
             receive_into: None,
+            hedge_after: None,
+            max_attempts: None,
+            aim: Aim { among: Among::All, code: None },
         };
         &UNSET
     }

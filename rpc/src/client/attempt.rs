@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use ucrpc_transport::{Frame, RecvBuf};
 
 use super::connection::Conn;
-use super::health::Outcome;
 use super::pick::Picked;
 use super::table::{Answer, Polled};
 use crate::call::Decoded;
+use crate::cluster::balance::Outcome;
 use crate::{Code, Status};
 
 /// One attempt, on one connection.
@@ -43,6 +43,17 @@ pub(super) enum Progress {
     NotStarted(Status),
 }
 
+/// What an attempt's error says about its server. `is_response` is false if the server sent nothing.
+pub(super) fn outcome_of(status: &Status, is_response: bool) -> Outcome {
+    match status.code() {
+        _ if !is_response => Outcome::Failed,
+        // The server may notice the deadline first. That is not an answer in time either.
+        Code::ERPCTIMEDOUT | Code::EINTERNAL | Code::ERESPONSE => Outcome::Failed,
+        _ if status.is_refusal() => Outcome::Refused,
+        _ => Outcome::Answered,
+    }
+}
+
 impl Attempt {
     pub(super) fn new(picked: Picked, id: i64, waited: Duration) -> Self {
         Self { picked, id, waited, lands: false, over: false }
@@ -52,14 +63,10 @@ impl Attempt {
         &self.picked.conn
     }
 
-    /// Notes that the server answered, this long after the start of the call.
-    pub(super) fn answered(&mut self, latency: Duration) {
-        self.picked.set_outcome(Outcome::Answered(latency.saturating_sub(self.waited)));
-    }
-
-    /// Notes that the server did not answer, or did not take the call.
-    pub(super) fn failed(&mut self) {
-        self.picked.set_outcome(Outcome::Failed);
+    /// Notes how the attempt ended, this long after the start of the call.
+    #[inline]
+    pub(super) fn ended(&mut self, outcome: Outcome, latency: Duration) {
+        self.picked.set_outcome(outcome, latency.saturating_sub(self.waited));
     }
 
     /// Lets the connection's reader send the request when there is room.

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use ucrpc_transport::SendError;
 
-use super::attempt::{Attempt, Progress};
+use super::attempt::{Attempt, Progress, outcome_of};
 use super::connection::Conn;
 use super::observers::Observers;
 use super::pick::{Picked, Search};
@@ -17,6 +17,7 @@ use super::table::{Entered, Refused};
 use super::{Channel, RawCall};
 use crate::alarm::Alarm;
 use crate::call::{CallOptions, CallStats, Decoded, MethodName, RawResponse};
+use crate::cluster::balance::Outcome;
 use crate::codec::{AttemptMeta, CompressType, encode_request};
 use crate::protocol::prpc::{Opener, StreamCore, frame};
 use crate::streaming::StreamConfig;
@@ -96,14 +97,11 @@ impl CallState {
         if options.stream.is_some() && opens.is_none() {
             ended = Some(Status::new(Code::EINVAL, "open streams with `open_stream`: a channel numbers them itself"));
         }
-        let mut deadline = options.deadline;
-        if let (None, Some(timeout)) = (deadline.instant(), inner.timeout) {
-            deadline = Deadline::after(started, timeout);
-        }
+        let deadline = inner.limit(options.deadline, started);
         if opens.is_none() {
             options.deadline = deadline;
         }
-        let hedge_after = inner.hedge_after.filter(|_| opens.is_none());
+        let hedge_after = inner.hedge_for(&options).filter(|_| opens.is_none());
         Self {
             number,
             in_line: false,
@@ -133,7 +131,7 @@ impl CallState {
     /// Sends the request if a connection is open, which is the usual case.
     fn begin(&mut self) {
         if self.ended.is_none() {
-            let picked = self.channel.inner.pick_first(&mut self.search);
+            let picked = self.channel.inner.pick_first(&mut self.search, &self.options);
             if let Some(Err((status, is_end))) = picked.map(|picked| self.send(0, picked)) {
                 let over = if is_end { Err(status) } else { self.fail(status, true) };
                 self.ended = over.err();
@@ -143,7 +141,7 @@ impl CallState {
     }
 
     fn may_repeat(&self) -> bool {
-        self.channel.inner.retry.max_attempts > 1 || self.hedge_after.is_some()
+        self.channel.inner.retry.max_attempts > 1 || self.options.max_attempts.is_some() || self.hedge_after.is_some()
     }
 
     /// Takes the message for another attempt.
@@ -205,7 +203,7 @@ impl CallState {
             Err(SendError::Closed(_, error)) => {
                 self.options.receive_into = attempt.reclaim();
                 attempt.abandon();
-                attempt.failed();
+                attempt.ended(Outcome::Failed, waited);
                 return Err((error.into(), false));
             }
             Err(SendError::TooLarge(_, error) | SendError::Invalid(_, error)) => {
@@ -267,7 +265,7 @@ impl CallState {
         let wake_at = self.wake_at();
         for slot in 0..2 {
             let Some(attempt) = &mut self.live[slot] else { continue };
-            let (result, not_started) = match attempt.poll(wake_at, cx) {
+            let (result, outcome, not_started) = match attempt.poll(wake_at, cx) {
                 Progress::Pending => continue,
                 Progress::Due => {
                     self.due = true;
@@ -275,23 +273,14 @@ impl CallState {
                 }
                 Progress::Answered(result, bytes) => {
                     self.stats.bytes_received += bytes;
-                    let not_started = bytes > 0 && result.as_ref().is_err_and(Status::is_refusal);
-                    // The server may notice the deadline first. That is not an answer in time either.
-                    let late = result.as_ref().is_err_and(|status| status.code() == Code::ERPCTIMEDOUT);
-                    if bytes > 0 && !not_started && !late {
-                        // A successful call ends here, so `finish` need not read the clock.
-                        self.stats.latency = self.started.elapsed();
-                        attempt.answered(self.stats.latency);
-                    } else {
-                        attempt.failed();
-                    }
-                    (result, not_started)
+                    let outcome = result.as_ref().err().map_or(Outcome::Answered, |why| outcome_of(why, bytes > 0));
+                    (result, outcome, outcome == Outcome::Refused)
                 }
-                Progress::NotStarted(status) => {
-                    attempt.failed();
-                    (Err(status), true)
-                }
+                Progress::NotStarted(status) => (Err(status), Outcome::Failed, true),
             };
+            // A successful call ends here, so `finish` need not read the clock.
+            self.stats.latency = self.started.elapsed();
+            attempt.ended(outcome, self.stats.latency);
             self.stats.transport = attempt.conn().transport;
             if let Some(buf) = attempt.reclaim() {
                 self.options.receive_into = Some(buf);
@@ -311,15 +300,15 @@ impl CallState {
     /// The last attempt has failed. Prepares a retry, or returns the error that ends the call.
     fn fail(&mut self, status: Status, not_started: bool) -> Result<(), Status> {
         let inner = &self.channel.inner;
-        let retry = &inner.retry;
-        let more = self.stats.attempts.max(1) + self.retries_unsent() < retry.max_attempts;
-        if !more || !retry.on.covers(&status, not_started) {
+        let (retry, most) = (&inner.retry, self.options.max_attempts.unwrap_or(inner.retry.max_attempts));
+        let more = self.stats.attempts.max(1) + self.retries_unsent() < most;
+        if !more || !retry.on.repeats(&status, not_started, self.options.repeatable) {
             return Err(status);
         }
         if self.opens.is_some() && !not_started {
             return Err(status);
         }
-        if !inner.budget.spend() {
+        if !inner.budget.spend_on_retry(&status, self.stats.retries) {
             inner.counters.budget_refused.fetch_add(1, Ordering::Relaxed);
             return Err(status);
         }
@@ -338,7 +327,7 @@ impl CallState {
     /// Starts an attempt as soon as there is a connection.
     fn poll_start(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
         let inner = &self.channel.inner;
-        let found = inner.poll_pick(self.number, &mut self.search, cx);
+        let found = inner.poll_pick(self.number, &mut self.search, &self.options, cx);
         self.in_line = found.is_pending();
         Poll::Ready(match ready!(found) {
             Ok(picked) => match self.send(0, picked) {
@@ -419,7 +408,7 @@ impl CallState {
         let inner = &self.channel.inner;
         let slot = usize::from(self.live[0].is_some());
         // Without another open connection there is no hedge. One is being opened for the next time.
-        if let Some(picked) = inner.pick_another(&mut self.search) {
+        if let Some(picked) = inner.pick_another(&mut self.search, &self.options) {
             if !inner.budget.spend() {
                 inner.counters.budget_refused.fetch_add(1, Ordering::Relaxed);
             } else if self.send(slot, picked).is_ok() && self.live[slot].is_some() {
@@ -430,7 +419,7 @@ impl CallState {
     }
 
     fn timed_out(&mut self) -> Status {
-        self.live.iter_mut().flatten().for_each(Attempt::failed);
+        self.end_live(Outcome::Failed);
         let waited = self.started.elapsed().as_millis();
         let text = match (&self.failure, self.stats.attempts) {
             (Some(failure), _) => format!("no answer within {waited} ms; before: {failure}"),
@@ -462,8 +451,16 @@ impl CallState {
         result
     }
 
+    #[cold]
+    fn end_live(&mut self, outcome: Outcome) {
+        let latency = self.started.elapsed();
+        self.live.iter_mut().filter_map(Option::take).for_each(|mut attempt| attempt.ended(outcome, latency));
+    }
+
     fn cancel(&mut self) {
-        self.live = [None, None];
+        if self.is_live() {
+            self.end_live(Outcome::Cancelled);
+        }
         if std::mem::take(&mut self.in_line) {
             self.channel.inner.leave_line(self.number);
         }

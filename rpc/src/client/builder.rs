@@ -1,18 +1,23 @@
 //! Configuring a channel.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use ucrpc_transport::{Address, ConnectionConfig, Error, ErrorKind};
 
 use super::credentials::Credentials;
-use super::lane::Lane;
+use super::fleet::Fleet;
+use super::inner::Counters;
+use super::keeper::Keeper;
 use super::pick::{Lanes, Line};
 use super::retry::Budget;
-use super::{Backoff, BudgetConfig, Channel, ChannelInner, ConnectionType, Counters, RetryPolicy};
+use super::{Backoff, BudgetConfig, Channel, ChannelInner, ConnectionType, RetryPolicy};
 use crate::Status;
+use crate::cluster::names::Source;
+use crate::cluster::policy::Policy;
+use crate::cluster::{Balance, Endpoint, ResolveError, lock};
 use crate::codec::MAX_MESSAGE_SIZE;
 use crate::layer::ClientInterceptor;
 use crate::place::{IntoAddress, Place};
@@ -26,6 +31,9 @@ use crate::wire::Limits;
 #[must_use = "no channel before `connect` or `connect_lazy`"]
 pub struct ChannelBuilder {
     addresses: Vec<Address>,
+    /// The lock makes the builder `Sync`, which a resolver need not be.
+    cluster: Mutex<Option<Source>>,
+    policy: Policy,
     failed: Option<Error>,
     place: Option<Place>,
     connections: ConnectionType,
@@ -39,7 +47,8 @@ pub struct ChannelBuilder {
     backoff: Backoff,
     retry: RetryPolicy,
     budget: BudgetConfig,
-    hedge_after: Option<Duration>,
+    hedge: Option<Duration>,
+    hedge_unmarked: Option<Duration>,
     credentials: Option<Bytes>,
     interceptors: Vec<Arc<dyn ClientInterceptor>>,
 }
@@ -48,6 +57,8 @@ impl ChannelBuilder {
     pub(super) fn new() -> Self {
         Self {
             addresses: Vec::new(),
+            cluster: Mutex::new(None),
+            policy: Policy::new(Balance::Turns),
             failed: None,
             place: None,
             connections: ConnectionType::Shared(1),
@@ -61,19 +72,68 @@ impl ChannelBuilder {
             backoff: Backoff { first: Duration::from_millis(20), max: Duration::from_secs(3), jitter: 0.5 },
             retry: RetryPolicy::default(),
             budget: BudgetConfig::default(),
-            hedge_after: None,
+            hedge: None,
+            hedge_unmarked: None,
             credentials: None,
             interceptors: Vec::new(),
         }
     }
 
-    /// Adds the address of another replica. Calls go to all replicas in turn. Retries and hedges prefer a replica that
-    /// the call has not tried.
+    pub(super) fn of_cluster(source: Result<Source, ResolveError>) -> Self {
+        let failed = source.as_ref().err().map(invalid);
+        Self { cluster: Mutex::new(source.ok()), failed, ..Self::new() }.balance(Balance::P2c)
+    }
+
+    /// Adds the address of another replica. Calls go to all replicas in turn, unless [`Self::balance`] says otherwise.
+    /// Retries and hedges prefer a replica that the call has not tried.
     pub fn address(mut self, address: impl IntoAddress) -> Self {
         match address.into_address() {
             Ok(address) => self.addresses.push(address),
             Err(error) => drop(self.failed.get_or_insert(error)),
         }
+        self
+    }
+
+    /// Sets how the server for a call is chosen. Default: [`Balance::P2c`] for a [cluster](Channel::cluster), and
+    /// [`Balance::Turns`] for fixed addresses.
+    #[doc(alias = "load_balancer_name")]
+    pub fn balance(mut self, balance: Balance) -> Self {
+        self.policy.balance = balance;
+        self
+    }
+
+    /// Sets the points of each server on a [ring](Balance::Ring), from 1 to 1000. More points make the servers' parts more
+    /// even. All clients need the same number. Default: 100, as in brpc.
+    #[doc(alias("replicas", "chash_num_replicas"))]
+    pub fn ring_points(mut self, points: u32) -> Self {
+        self.policy.ring_points = points;
+        self
+    }
+
+    /// Says which servers are near, for example those of one zone. [`Balance::P2c`] prefers them until they are loaded.
+    /// Default: those on this host.
+    pub fn near(mut self, is_near: impl Fn(&Endpoint) -> bool + Send + Sync + 'static) -> Self {
+        self.policy.near = Some(Box::new(is_near));
+        self
+    }
+
+    /// Lets an empty list replace a good one, as in brpc. Default: the channel keeps its servers.
+    pub fn allow_empty(mut self, allow: bool) -> Self {
+        self.policy.allow_empty = allow;
+        self
+    }
+
+    /// Uses only so many servers of the list, or of each partition, to save connections. The channel chooses them at
+    /// random, and keeps most of them when the list changes. Default: all.
+    pub fn subset(mut self, servers: usize) -> Self {
+        self.policy.subset = Some(servers);
+        self
+    }
+
+    /// Chooses the [subset](Self::subset) as client `index` of so many, counted from 0. Servers then differ by one client at
+    /// most.
+    pub fn client(mut self, index: u32, of: u32) -> Self {
+        self.policy.client = Some((index, of));
         self
     }
 
@@ -150,11 +210,20 @@ impl ChannelBuilder {
         self
     }
 
-    /// Sends a second request over another connection if there is no answer this long after the first request was sent.
-    /// The first answer counts, and the other request is cancelled. Only for methods that may run twice. Default: never.
-    pub fn hedge_after(mut self, after: Duration) -> Self {
-        self.hedge_after = Some(after);
+    /// Hedges calls that [may run twice](super::Call::repeatable): sends a second request to another server if there is no
+    /// answer this long after the first was sent. The first answer counts, and the other request is cancelled. A channel to
+    /// one address needs a second connection for that. Default: never.
+    #[doc(alias = "backup_request_ms")]
+    pub fn hedge(mut self, after: Duration) -> Self {
+        self.hedge = Some(after);
         self
+    }
+
+    /// As [`Self::hedge`], and also for calls that do not say whether they may run twice.
+    #[deprecated(note = "it lets every method run twice: use `hedge`, and give methods an `idempotency_level`")]
+    pub fn hedge_after(mut self, after: Duration) -> Self {
+        self.hedge_unmarked = Some(after);
+        self.hedge(after)
     }
 
     /// Credentials for the first requests of each connection. [`Channel::set_credentials`] replaces them.
@@ -178,22 +247,25 @@ impl ChannelBuilder {
         if let Some(error) = self.failed {
             return Err(error);
         }
+        let source = self.source()?;
         let place = self.place.map_or_else(Place::process, Ok)?;
         let (each, is_pooled) = match self.connections {
             ConnectionType::Shared(count) => (count, false),
             ConnectionType::Pooled(count) => (count, true),
         };
-        if self.addresses.is_empty() || each == 0 {
-            return Err(Error::new(ErrorKind::Invalid, "a channel needs an address and at least one connection"));
+        if each == 0 {
+            return Err(Error::new(ErrorKind::Invalid, "a channel needs at least one connection"));
         }
-        // The addresses alternate, so that the next lane leads to another server.
-        let addresses = (0..each).flat_map(|_| &self.addresses).cloned();
         let line = is_pooled.then(Arc::<Line>::default);
-        let lanes = addresses.enumerate().map(|(number, address)| Lane::new(address, number, line.clone())).collect();
+        let (lanes, fleet) = match self.addresses.as_slice() {
+            [only] => (Lanes::new(&Endpoint::new(only.clone()), each, line, None), None),
+            _ => (Lanes::none(line), Some(Fleet::new(self.policy.balance))),
+        };
         let limits = self.limits.with_room_for(self.max_message);
         let inner = ChannelInner {
             place,
-            lanes: Lanes::new(lanes, line),
+            lanes,
+            fleet,
             connection: prpc::connection_config(&self.transport, &limits),
             limits,
             max_message: self.max_message,
@@ -203,14 +275,32 @@ impl ChannelBuilder {
             wait_for_ready: self.wait_for_ready,
             backoff: self.backoff,
             retry: self.retry,
-            hedge_after: self.hedge_after,
+            hedge: self.hedge,
+            hedge_unmarked: self.hedge_unmarked,
             credentials: Credentials::new(self.credentials),
             interceptors: self.interceptors,
             budget: Budget::new(self.budget),
             counters: Counters::default(),
             strays: Arc::default(),
         };
-        Ok(Channel { inner: Arc::new(inner) })
+        let inner = Arc::new(inner);
+        if let Some(fleet) = &inner.fleet {
+            Keeper::start(&inner, fleet, source, self.policy, each);
+        }
+        Ok(Channel { inner })
+    }
+
+    fn source(&self) -> Result<Source, Error> {
+        self.policy.check()?;
+        let admit = |list| self.policy.admit(list).map(Source::Fixed).map_err(invalid);
+        let added: Vec<_> = self.addresses.iter().cloned().map(Endpoint::new).collect();
+        match lock(&self.cluster).take() {
+            Some(_) if !added.is_empty() => Err(invalid("a cluster's name gives all its servers: leave out `address`")),
+            Some(Source::Fixed(list)) => admit(list),
+            Some(changing) => Ok(changing),
+            None if self.policy.subset.is_some() => admit(added),
+            None => Ok(Source::Fixed(added)),
+        }
     }
 
     /// Builds the channel and opens its first connection, within the channel's timeout.
@@ -226,6 +316,10 @@ impl ChannelBuilder {
         channel.open(false).await?;
         Ok(channel)
     }
+}
+
+fn invalid(mistake: impl fmt::Display) -> Error {
+    Error::new(ErrorKind::Invalid, mistake.to_string())
 }
 
 impl fmt::Debug for ChannelBuilder {

@@ -61,7 +61,7 @@ pub struct Call<C, Req, Resp> {
     caller: C,
     method: MethodName,
     request: Req,
-    options: CallOptions,
+    pub(super) options: CallOptions,
     timeout: Option<Duration>,
     refused: Option<MetadataError>,
     response: PhantomData<fn() -> Resp>,

@@ -1,17 +1,61 @@
 //! The health of a channel's servers.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use ucrpc_transport::Address;
+use ucrpc_transport::{Address, ConnectionInfo, Transport};
 
-/// How an attempt ended.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Outcome {
-    /// The server answered, after this time.
-    Answered(Duration),
-    /// There was no answer in time, the connection ended, or the server refused the call.
-    Failed,
+use crate::cluster::balance::Outcome;
+
+/// The state of a connection to a server. Only open ones get calls.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ServerState {
+    /// It takes calls.
+    Open,
+    /// It could not be opened. The channel keeps trying.
+    Down,
+    /// It is being opened.
+    Connecting,
+    /// It ends after its last call, because the server is stopping or the list has dropped it.
+    Leaving,
+    /// There is none. The next call opens one.
+    Idle,
+}
+
+impl ServerState {
+    pub(super) fn wants_connection(self) -> bool {
+        matches!(self, Self::Idle | Self::Leaving)
+    }
+}
+
+impl std::fmt::Display for ServerState {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.pad(match self {
+            Self::Open => "open",
+            Self::Down => "down",
+            Self::Connecting => "connecting",
+            Self::Leaving => "leaving",
+            Self::Idle => "idle",
+        })
+    }
+}
+
+/// Why a server is near, if it is. Plain TCP to this host is not, because a proxy may listen there.
+pub(super) fn nearness(address: &Address, open: Option<&ConnectionInfo>) -> Option<&'static str> {
+    const THIS_HOST: &str = "an address of this host";
+    let Some(info) = open else {
+        let is_here = address.host_port().is_none_or(|at| at.literal().is_some_and(|at| at.ip().is_loopback()));
+        return is_here.then_some(THIS_HOST);
+    };
+    match info.transport {
+        Transport::Mem => Some("in this process"),
+        Transport::Unix => Some("a unix socket"),
+        Transport::SharedMemory => Some("shared memory"),
+        Transport::Tcp if !info.faster_possible => None,
+        _ => (info.peer?.ip() == info.local?.ip()).then_some(THIS_HOST),
+    }
 }
 
 /// The health of a server, as the calls over one connection found it.
@@ -22,13 +66,34 @@ pub struct ServerHealth {
     pub address: Address,
     /// Whether the connection is open and takes calls.
     pub is_open: bool,
-    /// Attempts in a row without an answer in time, or refused by the server.
+    /// Attempts in a row without an answer in time, or with `EINTERNAL` or `ERESPONSE`. Refusals do not count.
     pub failures: u32,
     /// How long answers take: a moving average over about eight of them. `None` before the first.
     pub latency: Option<Duration>,
+    /// The latency by which the server is chosen. Failures raise it, and without answers it moves to the median of all
+    /// servers. `None` before the first answer, and on a channel to one address.
+    pub rating: Option<Duration>,
+    /// The server's tag in the list.
+    pub tag: Arc<str>,
+    /// The server's weight in the list.
+    pub weight: u32,
+    /// The state of the connection.
+    pub state: ServerState,
+    /// When the connection got into this state.
+    pub since: Instant,
+    /// What the connection runs over, while it is open.
+    pub transport: Option<&'static str>,
+    /// Whether the server is preferred as a near one.
+    pub is_near: bool,
+    /// Attempts for which the server was chosen, over all its connections.
+    pub calls: u64,
+    /// Attempts that wait for its answer.
+    pub in_flight: u64,
+    /// For people: why it is not open, is passed over, is near, or is on TCP. May be empty.
+    pub why: String,
 }
 
-/// The last two of these, as attempts update them. If two answers come at the same moment, one may not count. Exact
+/// Failures and latency, as attempts update them. If two answers come at the same moment, one may not count. Exact
 /// numbers would cost each call an atomic addition.
 #[derive(Debug, Default)]
 pub(super) struct Health {
@@ -39,16 +104,15 @@ pub(super) struct Health {
 
 impl Health {
     #[inline]
-    pub(super) fn note(&self, outcome: Option<Outcome>) {
+    pub(super) fn note(&self, outcome: Outcome, nanos: u64) {
         match outcome {
-            // The caller gave up, which says nothing about the server.
-            None => {}
-            Some(Outcome::Failed) => _ = self.failures.fetch_add(1, Ordering::Relaxed),
-            Some(Outcome::Answered(latency)) => {
+            Outcome::Cancelled | Outcome::Refused => {}
+            Outcome::Failed => _ = self.failures.fetch_add(1, Ordering::Relaxed),
+            Outcome::Answered => {
                 if self.failures.load(Ordering::Relaxed) != 0 {
                     self.failures.store(0, Ordering::Relaxed);
                 }
-                let latest = (latency.as_nanos() as u64).max(1);
+                let latest = nanos | 1;
                 let average = match self.latency.load(Ordering::Relaxed) {
                     0 => latest,
                     before => before - before / 8 + latest / 8,

@@ -4,26 +4,29 @@
 //! On `auto://`, the first connection opens over TCP, so that the first calls need not wait for shared memory or UCX. If
 //! something faster is possible, another connection replaces it a moment later. Streams wait for that one, because they
 //! may stay for long. A connection that is on TCP because a resource was missing is replaced in the same way, as soon as there
-//! is enough.
+//! is enough. So is one whose RDMA did not work.
 
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
 use rustc_hash::FxHashMap;
-use ucrpc_transport::{Address, Connection, Dispatcher, ErrorKind};
+use ucrpc_transport::{Address, Connection, Dispatcher, ErrorKind, FallbackReason};
 
 use super::ChannelInner;
 use super::connection::{Conn, Reader};
-use super::health::{Health, Outcome, ServerHealth};
+use super::health::{Health, ServerState};
 use super::landings::Landings;
+use super::news::Membership;
 use super::pick::{Line, Picked};
 use super::plain;
 use super::retry::Backoff;
 use crate::alarm::Alarm;
+use crate::cluster::Endpoint;
 use crate::{Code, Status};
 
-const GONE: &str = "the channel's dispatcher has ended, or belongs to the process that this one was forked from";
+pub(super) const GONE: &str =
+    "the channel's dispatcher has ended, or belongs to the process that this one was forked from";
 
 /// How long the first connection has the dispatcher to itself, besides waiting for its first answer. A process that makes a
 /// call or two and ends needs nothing faster.
@@ -31,6 +34,9 @@ const HEAD_START: Duration = Duration::from_millis(10);
 
 /// The pauses between attempts to open a faster connection, if a resource is missing.
 const MISSING: Backoff = Backoff { first: Duration::from_secs(1), max: Duration::from_secs(300), jitter: 0.5 };
+
+/// The same if both sides have RDMA, and it did not work.
+const BROKEN: Backoff = Backoff { first: Duration::from_secs(30), max: Duration::from_secs(600), jitter: 0.2 };
 
 enum LanePhase {
     Idle,
@@ -43,6 +49,9 @@ enum LanePhase {
 
 struct LaneState {
     phase: LanePhase,
+    since: Instant,
+    /// Why the last connection ended, until there is a new one.
+    loss: Option<Status>,
     /// A faster connection will replace the open one.
     brief: bool,
     /// A stream waits for the faster connection.
@@ -57,6 +66,16 @@ struct LaneState {
 }
 
 impl LaneState {
+    fn enter(&mut self, phase: LanePhase) -> LanePhase {
+        if std::mem::discriminant(&phase) != std::mem::discriminant(&self.phase) {
+            self.since = Instant::now();
+        }
+        if matches!(phase, LanePhase::Open(_) | LanePhase::Closed) {
+            self.loss = None;
+        }
+        std::mem::replace(&mut self.phase, phase)
+    }
+
     fn has(&self, conn: &Arc<Conn>) -> bool {
         matches!(&self.phase, LanePhase::Open(current) if Arc::ptr_eq(current, conn))
     }
@@ -72,13 +91,24 @@ impl LaneState {
 }
 
 pub(super) struct Lane {
-    pub(super) address: Address,
-    /// Its place among the channel's lanes.
-    pub(super) number: usize,
+    pub(super) endpoint: Endpoint,
+    /// Its place among the server's lanes.
+    pub(super) number: u32,
     state: Mutex<LaneState>,
     /// Calls that wait for a connection to themselves. `None` where calls share connections.
     line: Option<Arc<Line>>,
-    health: Health,
+    pub(super) health: Health,
+    pub(super) membership: Option<Membership>,
+}
+
+/// A lane at one moment.
+pub(super) struct Look {
+    pub(super) state: ServerState,
+    pub(super) since: Instant,
+    pub(super) conn: Option<Arc<Conn>>,
+    /// Why there is no connection.
+    pub(super) cause: Option<Status>,
+    pub(super) is_closed: bool,
 }
 
 /// What a lane has for a call right now.
@@ -93,16 +123,23 @@ pub(super) enum Found {
 }
 
 impl Lane {
-    pub(super) fn new(address: Address, number: usize, line: Option<Arc<Line>>) -> Arc<Self> {
+    pub(super) fn new(
+        endpoint: Endpoint,
+        number: u32,
+        line: Option<Arc<Line>>,
+        membership: Option<Membership>,
+    ) -> Arc<Self> {
         let state = LaneState {
             phase: LanePhase::Idle,
+            since: Instant::now(),
+            loss: None,
             brief: false,
             hurry: false,
             taken: false,
             waiters: FxHashMap::default(),
             task: None,
         };
-        Arc::new(Self { address, number, state: Mutex::new(state), line, health: Health::default() })
+        Arc::new(Self { endpoint, number, membership, state: Mutex::new(state), line, health: Health::default() })
     }
 
     fn lock(&self) -> MutexGuard<'_, LaneState> {
@@ -133,17 +170,37 @@ impl Lane {
 
     /// An attempt is done with the connection.
     #[inline]
-    pub(super) fn put_back(&self, outcome: Option<Outcome>) {
-        self.health.note(outcome);
+    pub(super) fn put_back(&self) {
         if let Some(line) = &self.line {
-            self.lock().taken = false;
-            line.call_next();
+            self.pass_on(line);
         }
     }
 
-    pub(super) fn health(&self) -> ServerHealth {
-        let (failures, latency) = self.health.read();
-        ServerHealth { address: self.address.clone(), is_open: self.open().is_some(), failures, latency }
+    #[inline(never)]
+    fn pass_on(&self, line: &Line) {
+        self.lock().taken = false;
+        line.call_next();
+    }
+
+    pub(super) fn look(&self) -> Look {
+        let lane = self.lock();
+        let (conn, is_closed) = (lane.usable(false).cloned(), matches!(lane.phase, LanePhase::Closed));
+        let (state, cause) = match &lane.phase {
+            LanePhase::Idle => (ServerState::Idle, lane.loss.clone()),
+            LanePhase::Connecting => (ServerState::Connecting, lane.loss.clone()),
+            LanePhase::Open(_) if conn.is_some() => (ServerState::Open, None),
+            LanePhase::Open(_) | LanePhase::Closed => (ServerState::Leaving, None),
+            LanePhase::Down(status) => (ServerState::Down, Some(status.clone())),
+        };
+        Look { state, since: lane.since, conn, cause, is_closed }
+    }
+
+    pub(super) fn is_taken(&self) -> bool {
+        self.lock().taken
+    }
+
+    fn tell_cluster(&self) {
+        self.membership.iter().for_each(|membership| membership.news.tell_change());
     }
 
     /// Starts to connect, unless that is under way or has just failed. Wakes nobody at the end.
@@ -152,7 +209,7 @@ impl Lane {
             let mut state = self.lock();
             match &state.phase {
                 LanePhase::Open(_) if state.usable(false).is_some() => return,
-                LanePhase::Idle | LanePhase::Open(_) => state.phase = LanePhase::Connecting,
+                LanePhase::Idle | LanePhase::Open(_) => drop(state.enter(LanePhase::Connecting)),
                 LanePhase::Connecting | LanePhase::Down(_) | LanePhase::Closed => return,
             }
         }
@@ -184,7 +241,7 @@ impl Lane {
                 LanePhase::Connecting | LanePhase::Down(_) => false,
             };
             if start {
-                state.phase = LanePhase::Connecting;
+                state.enter(LanePhase::Connecting);
             }
             let waker = cx.waker();
             let identity = (waker.data().addr(), std::ptr::from_ref(waker.vtable()).addr());
@@ -200,30 +257,34 @@ impl Lane {
 
     fn connect(self: &Arc<Self>, inner: &Arc<ChannelInner>, lasting: bool) {
         let (config, landings) = inner.new_config(!lasting);
-        let connection = inner.place.connect(&self.address, config).into_connection();
+        let connection = inner.place.connect(&self.endpoint.address, config).into_connection();
         let dispatcher = connection.dispatcher();
         let task = Task { lane: self.clone(), inner: Arc::downgrade(inner), over: false };
         dispatcher.spawn_task(move || task.run(connection, landings));
+        self.tell_cluster();
     }
 
     fn set(&self, phase: LanePhase) {
         self.replace(None, phase, false);
     }
 
-    /// Changes the phase, unless the lane is expected to have a connection that it no longer has. `brief` says that a
+    /// Changes the phase, unless the lane is closed, or expected to have a connection that it no longer has. `brief` says that a
     /// faster connection follows. Returns whether the phase was changed.
     fn replace(&self, expected: Option<&Arc<Conn>>, phase: LanePhase, brief: bool) -> bool {
-        let (before, waiters, task) = {
+        let (before, is_same, waiters, task) = {
             let mut state = self.lock();
-            if expected.is_some_and(|conn| !state.has(conn)) {
+            if matches!(state.phase, LanePhase::Closed) || expected.is_some_and(|conn| !state.has(conn)) {
                 return false;
             }
             (state.brief, state.hurry) = (brief, false);
-            let before = std::mem::replace(&mut state.phase, phase);
-            (before, std::mem::take(&mut state.waiters), state.task.take())
+            let is_same = matches!((&state.phase, &phase), (LanePhase::Down(old), LanePhase::Down(new)) if old == new);
+            (state.enter(phase), is_same, std::mem::take(&mut state.waiters), state.task.take())
         };
         if let LanePhase::Open(conn) = before {
             conn.retire();
+        }
+        if !is_same {
+            self.tell_cluster();
         }
         waiters.into_values().chain(task).for_each(Waker::wake);
         true
@@ -243,7 +304,7 @@ impl Lane {
         true
     }
 
-    /// The channel is gone.
+    /// The channel is gone, or its list has dropped the server.
     pub(super) fn close(&self) {
         self.set(LanePhase::Closed);
     }
@@ -254,9 +315,11 @@ impl Lane {
     }
 
     /// A connection has ended. The next call that needs one connects again.
-    fn lost(&self, conn: &Arc<Conn>) {
+    fn lost(&self, conn: &Arc<Conn>, why: Status) {
         // A call may have noticed that before, and started another task.
-        self.replace(Some(conn), LanePhase::Idle, false);
+        if self.replace(Some(conn), LanePhase::Idle, false) {
+            self.lock().loss = Some(why);
+        }
     }
 }
 
@@ -270,22 +333,23 @@ struct Task {
 impl Task {
     async fn run(mut self, mut connection: Connection, mut landings: Arc<Landings>) {
         let dispatcher = connection.dispatcher();
-        let mut failures = 0;
+        let (mut failures, mut was_broken) = (0, false);
         // The connection over TCP that a faster one will replace.
         let mut brief = None;
         loop {
             let opened = self.opened(&mut connection, &mut landings, brief.is_none()).await;
             let Some(inner) = self.inner.upgrade() else { break };
             inner.count_connect(opened.is_ok());
+            let is_broken = connection.fallback_reason().is_some_and(may_mend);
             let at = match opened {
                 // The new connection is no faster than the open one.
-                Ok(true) if brief.is_some() => {
+                Ok(faster_possible) if brief.is_some() && (faster_possible || is_broken && was_broken) => {
                     failures += 1;
                     if !brief.as_ref().is_some_and(|conn| self.lane.settle_for(conn)) {
                         break;
                     }
                     drop((inner, connection));
-                    Instant::now() + MISSING.delay(failures)
+                    Instant::now() + if is_broken { BROKEN } else { MISSING }.delay(failures)
                 }
                 Ok(faster_possible) => {
                     let conn = inner.new_conn(&self.lane, &connection, landings);
@@ -296,10 +360,11 @@ impl Task {
                     drop(inner);
                     brief = Some(conn.clone());
                     dispatcher.spawn_task(move || read(conn, connection));
-                    if !faster_possible {
+                    if !faster_possible && !is_broken {
                         break;
                     }
-                    Instant::now() + HEAD_START
+                    (failures, was_broken) = (u32::from(is_broken), is_broken);
+                    Instant::now() + if is_broken { BROKEN.delay(failures) } else { HEAD_START }
                 }
                 Err(status) => {
                     failures += 1;
@@ -319,7 +384,7 @@ impl Task {
             let Some(inner) = self.inner.upgrade() else { break };
             let config = inner.new_config(brief.is_none());
             landings = config.1;
-            connection = dispatcher.connect(&self.lane.address, config.0).into_connection();
+            connection = dispatcher.connect(&self.lane.endpoint.address, config.0).into_connection();
         }
         self.over = true;
     }
@@ -336,7 +401,7 @@ impl Task {
         let opened = connection.opened().await.and_then(|()| connection.error().cloned().map_or(Ok(()), Err));
         let Err(error) = opened else { return Ok(connection.info().is_some_and(|info| info.faster_possible)) };
         let inner = self.inner.upgrade().filter(|_| any && error.kind() == ErrorKind::Reset);
-        if let (Some(inner), Address::Auto(at)) = (inner, &self.lane.address) {
+        if let (Some(inner), Address::Auto(at)) = (inner, &self.lane.endpoint.address) {
             let (config, plain_landings) = inner.new_config(false);
             let (credentials, limits) = (inner.credentials.get(), inner.limits);
             drop(inner);
@@ -383,9 +448,14 @@ impl Drop for Task {
     }
 }
 
+/// Whether RDMA may work later without a restart of either side.
+fn may_mend(reason: &FallbackReason) -> bool {
+    matches!(reason, FallbackReason::Unreachable(_) | FallbackReason::ProofTimedOut(_) | FallbackReason::Failed(_))
+}
+
 /// Reads until the connection ends.
 async fn read(conn: Arc<Conn>, connection: Connection) {
     let status = Reader::new(conn.clone(), connection).run().await;
-    log!(debug, %status, address = %conn.lane.address, "a connection ended");
-    conn.lane.lost(&conn);
+    log!(debug, %status, address = %conn.lane.endpoint.address, "a connection ended");
+    conn.lane.lost(&conn, status);
 }

@@ -1,39 +1,56 @@
-//! Picks a connection for each attempt. A load balancer would replace this file: it chooses among the lanes, and each
-//! lane learns how the attempts on its connection ended.
+//! Picks a connection for each attempt. In a cluster, the [fleet](super::fleet) first chooses the server. Each server learns
+//! how its attempts ended.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
 
 use super::ChannelInner;
 use super::connection::Conn;
-use super::health::Outcome;
-use super::lane::{Found, Lane};
-use crate::Status;
+use super::lane::{Found, Lane, Look};
+use super::news::Membership;
+use crate::alarm::Alarm;
+use crate::call::CallOptions;
+use crate::cluster::Endpoint;
+use crate::cluster::balance::Outcome;
+use crate::{Code, Deadline, Status};
+
+/// How many servers a call remembers as tried.
+const TRIED: usize = 8;
 
 /// A connection that was picked for an attempt. Dropping it returns the connection, and reports the outcome.
 pub(super) struct Picked {
     pub(super) conn: Arc<Conn>,
-    /// `None` if the caller gives up first.
-    outcome: Option<Outcome>,
+    outcome: Outcome,
+    nanos: u64,
+    /// In a cluster: whether this is the server's attempt that is timed.
+    pub(super) is_timed: Option<bool>,
 }
 
 impl Picked {
+    #[inline]
     pub(super) fn new(conn: &Arc<Conn>) -> Self {
-        Self { conn: conn.clone(), outcome: None }
+        Self { conn: conn.clone(), outcome: Outcome::Cancelled, nanos: 0, is_timed: None }
     }
 
-    /// Sets the outcome to report.
-    pub(super) fn set_outcome(&mut self, outcome: Outcome) {
-        self.outcome = Some(outcome);
+    /// Sets the outcome to report, and how long the attempt took.
+    #[inline]
+    pub(super) fn set_outcome(&mut self, outcome: Outcome, took: Duration) {
+        (self.outcome, self.nanos) = (outcome, took.as_nanos() as u64);
     }
 }
 
 impl Drop for Picked {
     #[inline]
     fn drop(&mut self) {
-        self.conn.lane.put_back(self.outcome);
+        let lane = &self.conn.lane;
+        lane.health.note(self.outcome, self.nanos);
+        if let (Some(is_timed), Some(membership)) = (self.is_timed, &lane.membership) {
+            membership.load.end(is_timed, self.outcome, self.nanos);
+        }
+        lane.put_back();
     }
 }
 
@@ -41,23 +58,43 @@ impl Drop for Picked {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Search {
     /// A connection that no faster one will replace, because a stream may stay for long.
-    lasting: bool,
-    /// The lanes that the call has tried, so that it prefers others. With more than 64 lanes, some share a bit, and the
-    /// call may pass over a fresh one.
-    tried: u64,
+    pub(super) lasting: bool,
+    tries: u16,
+    /// The last servers that the call has tried, so that it prefers others. With only one server, these are its lanes.
+    tried: [u32; TRIED],
 }
 
 impl Search {
     pub(super) fn new(lasting: bool) -> Self {
-        Self { lasting, tried: 0 }
+        Self { lasting, tries: 0, tried: [0; TRIED] }
     }
 
-    fn add(&mut self, lane: &Lane) {
-        self.tried |= 1 << (lane.number % 64);
+    /// The same search, before anything was tried.
+    pub(super) fn anew(&self) -> Self {
+        Self::new(self.lasting)
     }
 
-    fn has_tried(self, lane: &Lane) -> bool {
-        self.tried >> (lane.number % 64) & 1 == 1
+    pub(super) fn is_new(&self) -> bool {
+        self.tries == 0
+    }
+
+    #[inline]
+    pub(super) fn add(&mut self, id: u32) {
+        self.tried[usize::from(self.tries) % TRIED] = id;
+        self.tries = self.tries.wrapping_add(1);
+    }
+
+    pub(super) fn has_tried(&self, id: u32) -> bool {
+        self.tried[..usize::from(self.tries).min(TRIED)].contains(&id)
+    }
+
+    /// Forgets all tries but the last. Returns whether there were others.
+    fn keep_last(&mut self) -> bool {
+        let has_others = self.tries > 1;
+        if has_others {
+            (self.tried[0], self.tries) = (self.tried[usize::from(self.tries - 1) % TRIED], 1);
+        }
+        has_others
     }
 }
 
@@ -95,17 +132,42 @@ impl Line {
     }
 }
 
-/// The lanes of a channel, and whose turn it is.
+/// The lanes to one server, and whose turn it is.
 pub(super) struct Lanes {
     pub(super) all: Vec<Arc<Lane>>,
     turn: AtomicUsize,
     /// `None` if calls share connections.
-    line: Option<Arc<Line>>,
+    pub(super) line: Option<Arc<Line>>,
 }
 
 impl Lanes {
-    pub(super) fn new(all: Vec<Arc<Lane>>, line: Option<Arc<Line>>) -> Self {
-        Self { all, turn: AtomicUsize::new(0), line }
+    pub(super) fn new(to: &Endpoint, count: usize, line: Option<Arc<Line>>, membership: Option<&Membership>) -> Self {
+        let lane = |number| Lane::new(to.clone(), number, line.clone(), membership.cloned());
+        Self { all: (0..).take(count).map(lane).collect(), ..Self::none(line) }
+    }
+
+    pub(super) fn none(line: Option<Arc<Line>>) -> Self {
+        Self { all: Vec::new(), turn: AtomicUsize::new(0), line }
+    }
+
+    pub(super) fn close(&self) {
+        self.all.iter().for_each(|lane| lane.close());
+    }
+
+    /// The lane that says most about the server: the first in the order of the states.
+    pub(super) fn best(&self) -> Option<Look> {
+        self.all.iter().map(|lane| lane.look()).min_by_key(|look| look.state as u8)
+    }
+
+    #[inline(never)]
+    pub(super) fn any_open(&self) -> bool {
+        self.all.iter().any(|lane| lane.open().is_some())
+    }
+
+    /// Whether a call can have a connection, perhaps after opening it.
+    #[inline(never)]
+    pub(super) fn any_free(&self) -> bool {
+        self.line.is_none() || self.all.iter().any(|lane| !lane.is_taken() && !lane.is_down())
     }
 
     /// All lanes, starting with the one whose turn it is. Shared connections take turns. A pool prefers its first
@@ -114,43 +176,74 @@ impl Lanes {
         let first = if self.line.is_some() { 0 } else { self.turn.load(Ordering::Relaxed) % self.all.len() };
         self.all[first..].iter().chain(&self.all[..first])
     }
+
+    /// Picks the open connection whose turn it is.
+    #[inline(never)]
+    pub(super) fn pick_next(&self, inner: &Arc<ChannelInner>, search: &mut Search) -> Option<Picked> {
+        self.turn.fetch_add(1, Ordering::Relaxed);
+        self.pick_open(inner, search)
+    }
+
+    fn pick_open(&self, inner: &Arc<ChannelInner>, search: &mut Search) -> Option<Picked> {
+        for lane in self.in_turn().filter(|lane| !search.has_tried(lane.number)) {
+            if let Some(picked) = lane.pick(search.lasting) {
+                search.add(lane.number);
+                return Some(picked);
+            }
+            if self.line.is_none() {
+                // Open it for later calls.
+                lane.warm_up(inner, search.lasting);
+            }
+        }
+        None
+    }
+
+    /// Asks all lanes for a connection. Those that reach the server come first, and among them those that the call has not
+    /// tried.
+    pub(super) fn find(&self, inner: &Arc<ChannelInner>, search: &mut Search, cx: &Context<'_>) -> Found {
+        if let Some(picked) = self.pick_open(inner, search) {
+            return Found::Open(picked);
+        }
+        let mut order: Vec<_> = self.in_turn().collect();
+        order.sort_by_cached_key(|lane| (lane.is_down(), search.has_tried(lane.number)));
+        for lane in order {
+            match lane.find(inner, search.lasting, cx) {
+                Found::Taken => {}
+                Found::Opening => return Found::Opening,
+                found => {
+                    search.add(lane.number);
+                    return found;
+                }
+            }
+        }
+        Found::Taken
+    }
 }
 
 impl ChannelInner {
     /// Picks an open connection for the first attempt of a call.
     #[inline]
-    pub(super) fn pick_first(self: &Arc<Self>, search: &mut Search) -> Option<Picked> {
-        let Lanes { all, turn, line } = &self.lanes;
-        if line.is_none() {
-            if let [only] = all.as_slice() {
-                return only.pick(search.lasting).inspect(|_| search.add(only));
-            }
-            // Only new calls advance the turn. If hedges did too, each call would start with the same server.
-            turn.fetch_add(1, Ordering::Relaxed);
+    pub(super) fn pick_first(self: &Arc<Self>, search: &mut Search, options: &CallOptions) -> Option<Picked> {
+        match (self.lanes.all.as_slice(), &self.lanes.line, &self.fleet) {
+            ([only], None, _) => only.pick(search.lasting).inspect(|_| search.add(only.number)),
+            (_, None, Some(fleet)) => fleet.pick_first(self, search, &options.aim),
+            // Only new calls advance the turn. If hedges did too, each call would start with the same connection.
+            (_, None, None) => self.lanes.pick_next(self, search),
+            (_, Some(_), _) => self.pick_another(search, options),
         }
-        self.pick_another(search)
     }
 
-    /// Picks an open connection that the call has not tried and that no other call waits for.
-    pub(super) fn pick_another(self: &Arc<Self>, search: &mut Search) -> Option<Picked> {
+    /// Picks an open connection that no other call waits for. It is not where the call's last attempt went, and if possible
+    /// not where an earlier one did.
+    pub(super) fn pick_another(self: &Arc<Self>, search: &mut Search, options: &CallOptions) -> Option<Picked> {
         if self.lanes.line.as_ref().is_some_and(|line| !line.lock().is_empty()) {
             return None;
         }
-        self.pick_open(search)
-    }
-
-    fn pick_open(self: &Arc<Self>, search: &mut Search) -> Option<Picked> {
-        for lane in self.lanes.in_turn().filter(|lane| !search.has_tried(lane)) {
-            if let Some(picked) = lane.pick(search.lasting) {
-                search.add(lane);
-                return Some(picked);
-            }
-            if self.lanes.line.is_none() {
-                // Open it for later calls.
-                lane.warm_up(self, search.lasting);
-            }
-        }
-        None
+        let pick = |search: &mut Search| match &self.fleet {
+            Some(fleet) => fleet.pick(self, search, &options.aim),
+            None => self.lanes.pick_open(self, search),
+        };
+        pick(search).or_else(|| search.keep_last().then(|| pick(search))?)
     }
 
     /// Picks a connection, and waits until there is one. Prefers open connections that the call has not tried. An error
@@ -161,50 +254,96 @@ impl ChannelInner {
         self: &Arc<Self>,
         call: u64,
         search: &mut Search,
+        options: &CallOptions,
         cx: &mut Context<'_>,
     ) -> Poll<Result<Picked, Status>> {
         if self.lanes.line.as_ref().is_some_and(|line| !line.stand(call, cx.waker())) {
             return Poll::Pending;
         }
-        let found = match self.pick_open(search) {
-            Some(picked) => Found::Open(picked),
-            None => self.find(search, cx),
+        let found = match &self.fleet {
+            Some(fleet) => fleet.find(self, &fleet.watch(call, cx), search, &options.aim, cx),
+            None => self.lanes.find(self, search, cx),
         };
-        if !matches!(found, Found::Taken) {
-            self.leave_line(call);
-        }
-        match found {
-            Found::Open(picked) => Poll::Ready(Ok(picked)),
-            Found::Down(status) => Poll::Ready(Err(status)),
-            Found::Opening | Found::Taken => Poll::Pending,
-        }
+        let result = match found {
+            Found::Open(picked) => Ok(picked),
+            Found::Down(status) => Err(status),
+            Found::Taken => return Poll::Pending,
+            Found::Opening => {
+                self.lanes.line.iter().for_each(|line| line.leave(call));
+                return Poll::Pending;
+            }
+        };
+        self.leave_line(call);
+        Poll::Ready(result)
     }
 
-    /// Asks all lanes for a connection. Those whose servers can be reached come first, and among them those that the
-    /// call has not tried.
-    fn find(self: &Arc<Self>, search: &mut Search, cx: &mut Context<'_>) -> Found {
-        let mut order: Vec<_> = self.lanes.in_turn().collect();
-        order.sort_by_key(|lane| (lane.is_down(), search.has_tried(lane)));
-        for lane in order {
-            match lane.find(self, search.lasting, cx) {
-                Found::Taken => {}
-                Found::Opening => return Found::Opening,
-                found => {
-                    search.add(lane);
-                    return found;
-                }
+    /// What a call finds in a cluster without an open server. `down` says why none is about to open.
+    pub(super) fn without_server(&self, down: Option<&Status>) -> Found {
+        let ends_call = |status: &&Status| !self.wait_for_ready || status.code() == Code::ECLOSE;
+        down.filter(ends_call).cloned().map_or(Found::Opening, Found::Down)
+    }
+
+    /// Ready when any connection is open, or none can be opened.
+    pub(super) fn poll_open(
+        self: &Arc<Self>,
+        waiter: u64,
+        lasting: bool,
+        cx: &Context<'_>,
+    ) -> Poll<Result<(), Status>> {
+        let table = self.fleet.as_ref().map(|fleet| fleet.watch(waiter, cx));
+        let servers = table.iter().flat_map(|table| table.whole.open.all());
+        let mut last = self.without_server(table.as_ref().and_then(|table| table.whole.down.as_ref()));
+        for lane in self.lanes.all.iter().chain(servers.flat_map(|open| &open.server.member.lanes.all)) {
+            match lane.find(self, lasting, cx) {
+                Found::Open(_) | Found::Taken => return Poll::Ready(Ok(())),
+                _ if table.is_some() => {}
+                Found::Opening => return Poll::Pending,
+                down => last = down,
             }
         }
-        Found::Taken
+        if let Found::Down(status) = last { Poll::Ready(Err(status)) } else { Poll::Pending }
     }
 
-    /// Takes a call out of the line for pooled connections.
-    pub(super) fn leave_line(&self, call: u64) {
-        if let Some(line) = &self.lanes.line {
-            line.leave(call);
+    /// Waits until `poll` is ready, at most until the deadline, or else for the channel's timeout. `poll` gets a number to
+    /// wait under, which no call has.
+    pub(super) async fn wait<T>(
+        &self,
+        deadline: Deadline,
+        mut poll: impl FnMut(u64, &Context<'_>) -> Poll<Result<T, Status>>,
+    ) -> Result<T, Status> {
+        struct Waiter<'a>(&'a ChannelInner, u64);
+        impl Drop for Waiter<'_> {
+            fn drop(&mut self) {
+                self.0.leave_line(self.1);
+            }
+        }
+        static NEXT: AtomicU64 = AtomicU64::new(u64::MAX);
+        let waiter = Waiter(self, NEXT.fetch_sub(1, Ordering::Relaxed));
+        let (until, mut alarm) = (self.limit(deadline, Instant::now()).instant(), Alarm::default());
+        let late = |()| Err(Status::new(Code::ERPCTIMEDOUT, "no connection in time"));
+        std::future::poll_fn(|cx| match poll(waiter.1, cx) {
+            Poll::Pending => alarm.poll(self.place.home(), until, cx).map(late),
+            ready => ready,
+        })
+        .await
+    }
+
+    /// A call's own deadline, or else the end of the channel's timeout.
+    #[inline]
+    pub(super) fn limit(&self, deadline: Deadline, started: Instant) -> Deadline {
+        match (deadline.instant(), self.timeout) {
+            (None, Some(timeout)) => Deadline::after(started, timeout),
+            _ => deadline,
         }
     }
 
+    /// A call no longer waits for a connection.
+    pub(super) fn leave_line(&self, call: u64) {
+        self.lanes.line.iter().for_each(|line| line.leave(call));
+        self.fleet.iter().for_each(|fleet| fleet.stop_waiting(call));
+    }
+
+    /// Whether another lane may reach the server after one has failed to. A cluster has asked all its servers by then.
     pub(super) fn any_up(&self) -> bool {
         self.lanes.all.iter().any(|lane| !lane.is_down())
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-use crate::{Code, Status};
+use crate::{Code, Origin, Status};
 
 /// How long to wait before the next attempt.
 ///
@@ -45,7 +45,8 @@ pub enum RetryOn {
     /// Failures where the handler certainly did not run: there was no connection, the request did not arrive, or the
     /// server refused the call because it is stopping, at its limit or overcrowded. A handler's own `ELOGOFF` or
     /// `ELIMIT`, such as one that it passes on from its backend, ends the call. brpc's servers do not say which of the two
-    /// it is, so theirs count as refusals. The default.
+    /// it is, so theirs count as refusals. Calls that [may run twice](super::Call::repeatable) are also repeated after
+    /// a broken connection. The default.
     #[default]
     NotStarted,
     /// Also all other [retryable](Status::is_retryable) failures: a broken connection, and handlers that answer
@@ -68,8 +69,17 @@ impl std::fmt::Debug for RetryOn {
 }
 
 impl RetryOn {
+    /// As [`Self::covers`], for a call that may say whether it can run twice.
+    pub(super) fn repeats(&self, status: &Status, not_started: bool, repeatable: Option<bool>) -> bool {
+        match (self, repeatable) {
+            (_, Some(false)) if !not_started => false,
+            (Self::NotStarted, Some(true)) if status.origin() == Origin::Connection => true,
+            _ => self.covers(status, not_started),
+        }
+    }
+
     /// Whether to try again after `status`. `not_started` says that the handler certainly did not run.
-    pub(super) fn covers(&self, status: &Status, not_started: bool) -> bool {
+    fn covers(&self, status: &Status, not_started: bool) -> bool {
         match self {
             Self::Never => false,
             Self::NotStarted => not_started,
@@ -110,6 +120,8 @@ pub struct BudgetConfig {
     /// Extra attempts that each call earns. Default: 0.2.
     pub per_call: f64,
     /// Extra attempts that can be saved up. A new channel starts with this many. Default: 20.
+    ///
+    /// If a server dies or stops with more calls in flight, each of them still gets one retry, unless this is 0.
     pub burst: u32,
 }
 
@@ -146,6 +158,12 @@ impl Budget {
             let more = self.per_call.min(self.max - parts);
             self.parts.fetch_add(more, Ordering::Relaxed);
         }
+    }
+
+    /// As [`Self::spend`], for a call that failed with `status` after so many retries.
+    pub(super) fn spend_on_retry(&self, status: &Status, retries: u32) -> bool {
+        let has_left = status.origin() == Origin::Connection || (status.is_refusal() && status.code() == Code::ELOGOFF);
+        self.spend() || (has_left && retries == 0 && self.max > 0)
     }
 
     /// Spends an extra attempt, if there is one.

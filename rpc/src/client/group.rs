@@ -1,0 +1,123 @@
+//! Chooses among whole channels, by the rule by which a channel chooses among servers.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
+
+use fastrand::Rng;
+
+use super::attempt::outcome_of;
+use super::parallel::{CombinedCall, Original};
+use super::{Channel, RawCall, RawCaller, park_on};
+use crate::call::RawResponse;
+use crate::cluster::balance::{Candidate, Choice, Load, Outcome, TICK};
+use crate::{Code, Origin, Status};
+
+/// Sends each call over the better of two channels, which may have different name services, credentials and other settings.
+/// Generated clients take it instead of a channel.
+///
+/// A call goes on to another channel if its handler certainly did not run. One that [may run twice](super::Call::repeatable)
+/// also does after a broken connection. The timeout of the first channel covers all of that.
+#[derive(Debug, Clone)]
+#[doc(alias = "SelectiveChannel")]
+pub struct Group(Arc<Channels>);
+
+#[derive(Debug)]
+struct Channels {
+    choice: Choice<(usize, Channel)>,
+    created: Instant,
+    /// The tick of the last upkeep, which the calls do themselves.
+    tick: AtomicU64,
+}
+
+/// Reports the end of a call, also if it is dropped.
+struct Counted<'a> {
+    load: &'a Load,
+    is_timed: bool,
+    started: Instant,
+    outcome: Outcome,
+}
+
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        self.load.end(self.is_timed, self.outcome, self.started.elapsed().as_nanos() as u64);
+    }
+}
+
+impl Group {
+    /// A group of equal channels. Without any, calls fail with [`Code::ENODATA`].
+    pub fn new(channels: impl IntoIterator<Item = Channel>) -> Self {
+        Self::weighted(channels.into_iter().map(|channel| (channel, 1)))
+    }
+
+    /// A group of channels, each with its weight. One with 0 is left out.
+    pub fn weighted(channels: impl IntoIterator<Item = (Channel, u32)>) -> Self {
+        let used = channels.into_iter().filter(|(_, weight)| *weight > 0).enumerate();
+        let all = used.map(|(id, (channel, weight))| Candidate::new((id, channel), Arc::default(), weight, false));
+        let choice = Choice::new(all.collect(), &mut Rng::new());
+        Self(Arc::new(Channels { choice, created: Instant::now(), tick: AtomicU64::new(0) }))
+    }
+
+    async fn run(self, mut original: Original) -> Result<RawResponse, Status> {
+        let Channels { choice, created, tick } = &*self.0;
+        let mut started = Instant::now();
+        let current = ((started - *created).as_nanos() / TICK.as_nanos()) as u64;
+        if let ticks @ 1.. = current.saturating_sub(tick.fetch_max(current, Ordering::Relaxed)) {
+            choice.upkeep(ticks.try_into().unwrap_or(u32::MAX));
+        }
+        let (mut tried, mut failure) = (Vec::new(), Status::new(Code::ENODATA, "the group has no channel"));
+        while let Some(better) = choice.better_of_two(&mut Rng::new(), |(id, _)| !tried.contains(id)) {
+            let Candidate { server: (id, channel), load, .. } = better;
+            original.options.deadline = channel.inner.limit(original.options.deadline, started);
+            let mut call = original.copy();
+            if let Some(buf) = original.options.take_receive_into() {
+                call.options.receive_into = Some(buf);
+            }
+            let mut counted = Counted { load, is_timed: load.begin(), started, outcome: Outcome::Cancelled };
+            let result = channel.call(call).await;
+            counted.outcome = result.as_ref().err().map_or(Outcome::Answered, judge);
+            drop(counted);
+            let Err(status) = result else { return result };
+            tried.push(*id);
+            (failure, started) = (status, Instant::now());
+            let options = &original.options;
+            let was_sent = failure.stats().is_none_or(|stats| stats.attempts > 0);
+            let may_go_on = is_unreachable(&failure) && (!was_sent || options.repeatable == Some(true));
+            let has_more = options.max_attempts.is_none_or(|most| tried.len() < most as usize);
+            if !(may_go_on || failure.is_refusal()) || !has_more || options.deadline.is_expired(started) {
+                break;
+            }
+        }
+        Err(failure)
+    }
+}
+
+fn is_unreachable(status: &Status) -> bool {
+    matches!((status.origin(), status.code()), (Origin::Connection, _) | (Origin::Local, Code::ENODATA | Code::ECLOSE))
+}
+
+fn judge(status: &Status) -> Outcome {
+    match outcome_of(status, !is_unreachable(status)) {
+        // A mistake of the caller says nothing about the servers.
+        Outcome::Answered if status.origin() == Origin::Local => Outcome::Cancelled,
+        outcome => outcome,
+    }
+}
+
+impl RawCaller for Group {
+    type Future = CombinedCall;
+
+    fn call(&self, call: RawCall) -> CombinedCall {
+        Box::pin(self.clone().run(Original::new(call)))
+    }
+
+    /// # Panics
+    ///
+    /// As [`Channel::block_on`] of any of the channels.
+    fn block_on<F: Future>(&self, future: F) -> F::Output {
+        match self.0.choice.all().iter().map(|one| &one.server.1).find(|channel| channel.inner.place.is_current()) {
+            Some(channel) => channel.block_on(future),
+            None => park_on(future),
+        }
+    }
+}

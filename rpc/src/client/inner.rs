@@ -1,0 +1,124 @@
+//! What the clones and the calls of a channel share.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use ucrpc_transport::{Connection, ConnectionConfig};
+
+use super::connection::{Conn, Strays};
+use super::credentials::Credentials;
+use super::fleet::Fleet;
+use super::landings::Landings;
+use super::lane::Lane;
+use super::pick::Lanes;
+use super::retry::{Backoff, Budget, RetryPolicy};
+use crate::call::CallOptions;
+use crate::counters::counters;
+use crate::layer::ClientInterceptor;
+use crate::place::Place;
+use crate::streaming::StreamConfig;
+use crate::wire::Limits;
+
+counters! {
+    /// Counters of a channel.
+    ChannelStats {
+        /// Calls started.
+        calls,
+        /// Calls that failed.
+        failed,
+        /// Attempts after a failed one.
+        retries,
+        /// Second attempts while the first was slow.
+        hedges,
+        /// Retries and hedges that the budget did not allow.
+        budget_refused,
+        /// Connections opened.
+        connects,
+        /// Connections that could not be opened.
+        failed_connects,
+        /// Lists of servers that were put in force.
+        lists,
+        /// Looks for servers that failed, or gave a list that was refused.
+        lists_refused,
+        /// Times that the table of open servers was made anew.
+        tables,
+    } and {
+        /// Attempts that wait for their answer.
+        in_flight,
+        /// Responses to calls that had ended or never existed.
+        stray_responses,
+        /// Other invalid frames.
+        stray_frames,
+    }
+}
+
+pub(super) struct ChannelInner {
+    pub(super) place: Place,
+    /// The connections of a channel to one address. A cluster has only its line here.
+    pub(super) lanes: Lanes,
+    pub(super) fleet: Option<Fleet>,
+    pub(super) connection: ConnectionConfig,
+    pub(super) limits: Limits,
+    pub(super) max_message: usize,
+    pub(super) max_streams: usize,
+    /// The limits of methods that are declared with `stream`.
+    pub(super) streaming: StreamConfig,
+    pub(super) timeout: Option<Duration>,
+    pub(super) wait_for_ready: bool,
+    pub(super) backoff: Backoff,
+    pub(super) retry: RetryPolicy,
+    /// When to hedge calls that may run twice.
+    pub(super) hedge: Option<Duration>,
+    /// When to hedge calls that do not say whether they may.
+    pub(super) hedge_unmarked: Option<Duration>,
+    pub(super) credentials: Credentials,
+    pub(super) interceptors: Vec<Arc<dyn ClientInterceptor>>,
+    pub(super) budget: Budget,
+    pub(super) counters: Counters,
+    pub(super) strays: Arc<Strays>,
+}
+
+impl ChannelInner {
+    pub(super) fn new_conn(&self, lane: &Arc<Lane>, connection: &Connection, landings: Arc<Landings>) -> Arc<Conn> {
+        Conn::new(lane, connection, self.limits, self.max_message, self.max_streams, landings, self.strays.clone())
+    }
+
+    /// The configuration of a new connection, and the buffers for the attachments that arrive on it.
+    pub(super) fn new_config(&self, tcp_first: bool) -> (ConnectionConfig, Arc<Landings>) {
+        let landings = Landings::new(self.limits, self.connection.planner.clone());
+        let mut config = self.connection.clone().tcp_first(tcp_first);
+        config.planner = Some(landings.clone());
+        (config, landings)
+    }
+
+    /// How long the first request of a call may take before another is sent.
+    #[inline]
+    pub(super) fn hedge_for(&self, options: &CallOptions) -> Option<Duration> {
+        let after = match options.repeatable {
+            None => options.hedge_after.or(self.hedge_unmarked),
+            Some(true) => options.hedge_after.or(self.hedge),
+            Some(false) => None,
+        };
+        // A longer time would overflow the clock.
+        after.filter(|after| after.as_secs() < u32::MAX.into() && options.max_attempts.is_none_or(|most| most > 1))
+    }
+
+    /// The open connections to all servers.
+    pub(super) fn conns(&self) -> Vec<Arc<Conn>> {
+        let table = self.fleet.as_ref().map(Fleet::table);
+        let of_cluster = table.iter().flat_map(|table| &table.whole.listed).flat_map(|seat| &seat.member.lanes.all);
+        self.lanes.all.iter().chain(of_cluster).filter_map(|lane| lane.open()).collect()
+    }
+
+    pub(super) fn count_connect(&self, success: bool) {
+        let counter = if success { &self.counters.connects } else { &self.counters.failed_connects };
+        counter.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+impl Drop for ChannelInner {
+    fn drop(&mut self) {
+        self.lanes.close();
+    }
+}

@@ -1,0 +1,262 @@
+//! One call to many servers at once: to all of them, or to one of each partition.
+
+use std::pin::Pin;
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, Wake, Waker};
+use std::time::Instant;
+
+use bytes::Bytes;
+use prost::Message;
+
+use super::fleet::Table;
+use super::lane::Found;
+use super::{Call, Channel, ChannelCall, RawCall, RawCaller};
+use crate::call::{Among, CallOptions, MethodName, RawResponse, Response};
+use crate::cluster::{Endpoint, lock};
+use crate::codec::decode_response_message;
+use crate::wire::{MessageBuf, Segments};
+use crate::{Code, Deadline, Status};
+
+/// A call that consists of others. Dropping it cancels them.
+pub type CombinedCall = Pin<Box<dyn Future<Output = Result<RawResponse, Status>> + Send>>;
+
+/// A call to make copies of. They share its large fields and its attachment.
+pub(super) struct Original {
+    method: MethodName,
+    message: Segments,
+    pub(super) options: CallOptions,
+}
+
+impl Original {
+    pub(super) fn new(call: RawCall) -> Self {
+        Self { method: call.method, message: call.message.into_segments(), options: call.options }
+    }
+
+    pub(super) fn copy(&self) -> RawCall {
+        let message = MessageBuf::again(&self.message, self.method.len() + self.options.metadata.bytes());
+        RawCall { method: self.method.clone(), message, options: self.options.copy() }
+    }
+}
+
+impl Channel {
+    /// Sends each call to all servers of the list.
+    #[doc(alias("ParallelChannel", "broadcast"))]
+    pub fn all(&self) -> Parallel {
+        Parallel { channel: self.clone(), is_partitioned: false, fail_limit: 1 }
+    }
+
+    /// Sends each call to one server of each partition. A server with the tag `N/M` has partition N of M, counted from 0.
+    ///
+    /// While data moves to another number of partitions, the list may have several M. Each call then draws one that is
+    /// complete, by the open weight of its weakest partition.
+    #[doc(alias("PartitionChannel", "DynamicPartitionChannel", "shards"))]
+    pub fn partitions(&self) -> Parallel {
+        Parallel { is_partitioned: true, ..self.all() }
+    }
+}
+
+/// One server of a channel, or one partition. Generated clients take it instead of a channel.
+#[derive(Debug, Clone)]
+pub struct Part {
+    channel: Channel,
+    among: Among,
+    server: Option<Endpoint>,
+}
+
+impl Part {
+    /// The server, for a part of [`Channel::all`].
+    pub fn server(&self) -> Option<&Endpoint> {
+        self.server.as_ref()
+    }
+
+    /// The partition and how many there are, for a part of [`Channel::partitions`].
+    pub fn partition(&self) -> Option<(u32, u32)> {
+        if let Among::Partition { index, of } = self.among { Some((index, of)) } else { None }
+    }
+}
+
+impl RawCaller for Part {
+    type Future = ChannelCall;
+
+    fn call(&self, mut call: RawCall) -> ChannelCall {
+        call.options.aim.among = self.among;
+        self.channel.call(call)
+    }
+
+    fn block_on<F: Future>(&self, future: F) -> F::Output {
+        self.channel.block_on(future)
+    }
+}
+
+/// Sends each call to several [parts](Part) at once. Generated clients take it instead of a channel.
+///
+/// Awaiting a call merges the responses in the order of the parts, as protobuf does: repeated fields and attachments are
+/// joined, and of other fields the last one that is set counts. [`Call::each`] returns them one by one instead.
+#[derive(Debug, Clone)]
+pub struct Parallel {
+    channel: Channel,
+    is_partitioned: bool,
+    fail_limit: usize,
+}
+
+type Results = Vec<Result<RawResponse, Status>>;
+
+impl Parallel {
+    /// A merged call fails with [`Code::ETOOMANYFAILS`] as soon as so many parts have failed, or all. The others are
+    /// cancelled then. Default: 1, so that no response lacks a part unasked.
+    #[must_use]
+    pub fn fail_limit(mut self, parts: usize) -> Self {
+        self.fail_limit = parts.max(1);
+        self
+    }
+
+    /// The parts as they are now, for a request of its own to each. Waits for the first list, within the channel's timeout.
+    ///
+    /// # Errors
+    ///
+    /// [`Code::ENODATA`] if there is no server, or no complete set of partitions.
+    pub async fn parts(&self) -> Result<Vec<Part>, Status> {
+        self.parts_until(Deadline::NEVER).await
+    }
+
+    async fn parts_until(&self, deadline: Deadline) -> Result<Vec<Part>, Status> {
+        let inner = &self.channel.inner;
+        let incomplete = Status::new(Code::ENODATA, "the list has no servers for all of the tags 0/M to M-1/M");
+        let Some(fleet) = &inner.fleet else {
+            let only = self.part(Among::All, inner.lanes.all.first().map(|lane| lane.endpoint.clone()));
+            return if self.is_partitioned { Err(incomplete) } else { Ok(vec![only]) };
+        };
+        let poll = |waiter, cx: &Context<'_>| {
+            let table = fleet.watch(waiter, cx);
+            let parts = self.parts_of(&table);
+            let why = if table.whole.listed.is_empty() { table.whole.down.as_ref() } else { Some(&incomplete) };
+            // Until a set of partitions is open, nobody knows which one works.
+            let is_open = !self.is_partitioned || table.schemes.iter().any(|(_, weight)| *weight > 0);
+            match inner.without_server(why) {
+                _ if !is_open && table.whole.listed.iter().any(|seat| seat.is_due) => Poll::Pending,
+                _ if !parts.is_empty() => Poll::Ready(Ok(parts)),
+                Found::Down(status) => Poll::Ready(Err(status)),
+                _ => Poll::Pending,
+            }
+        };
+        inner.wait(deadline, poll).await
+    }
+
+    fn part(&self, among: Among, server: Option<Endpoint>) -> Part {
+        Part { channel: self.channel.clone(), among, server }
+    }
+
+    fn parts_of(&self, table: &Table) -> Vec<Part> {
+        if !self.is_partitioned {
+            let seats = table.whole.listed.iter();
+            let each = seats.map(|seat| (seat.id, Endpoint { weight: seat.weight, ..seat.member.endpoint.clone() }));
+            return each.map(|(id, server)| self.part(Among::Server(id), Some(server))).collect();
+        }
+        let total: u64 = table.schemes.iter().map(|(_, weight)| weight).sum();
+        let (drawn, mut sum) = (fastrand::u64(..total.max(1)), 0);
+        let scheme = table.schemes.iter().find(|(_, weight)| {
+            sum += weight;
+            drawn < sum
+        });
+        let of = scheme.or(table.schemes.first()).map_or(0, |(of, _)| *of);
+        (0..of).map(|index| self.part(Among::Partition { index, of }, None)).collect()
+    }
+
+    async fn run(&self, call: RawCall, fail_limit: Option<usize>) -> Result<(Vec<Part>, Results), Status> {
+        let mut original = Original::new(call);
+        original.options.deadline = self.channel.inner.limit(original.options.deadline, Instant::now());
+        let parts = self.parts_until(original.options.deadline).await?;
+        let calls = parts.iter().map(|part| part.call(original.copy())).collect();
+        let results = join(calls, fail_limit.map(|limit| limit.min(parts.len()))).await?;
+        Ok((parts, results))
+    }
+}
+
+impl RawCaller for Parallel {
+    type Future = CombinedCall;
+
+    fn call(&self, call: RawCall) -> CombinedCall {
+        let (this, started) = (self.clone(), Instant::now());
+        Box::pin(async move {
+            let (_, results) = this.run(call, Some(this.fail_limit)).await?;
+            let mut merged = merge(&results.into_iter().flatten().collect::<Vec<_>>());
+            merged.stats.latency = started.elapsed();
+            Ok(merged)
+        })
+    }
+
+    fn block_on<F: Future>(&self, future: F) -> F::Output {
+        self.channel.block_on(future)
+    }
+}
+
+impl<Req: Message, Resp: Message + Default> Call<Parallel, Req, Resp> {
+    /// Makes the call, waits for all parts, and returns each with its result, in order.
+    ///
+    /// # Errors
+    ///
+    /// As [`Parallel::parts`].
+    pub async fn each(self) -> Result<Vec<(Part, Result<Response<Resp>, Status>)>, Status> {
+        let (parallel, call) = self.into_raw()?;
+        let (parts, results) = parallel.run(call, None).await?;
+        let decode = |mut raw: RawResponse| {
+            Ok(Response { message: decode_response_message(std::mem::take(&mut raw.message))?, raw })
+        };
+        Ok(parts.into_iter().zip(results.into_iter().map(|result| result.and_then(decode))).collect())
+    }
+}
+
+/// Serialized messages in a row are their merged message.
+fn merge(responses: &[RawResponse]) -> RawResponse {
+    let joined = |of: fn(&RawResponse) -> &[u8]| Bytes::from(responses.iter().map(of).collect::<Vec<_>>().concat());
+    let (message, attachment) = (joined(|part| &part.message), joined(|part| &part.attachment));
+    let mut merged = RawResponse { message, attachment, ..responses.last().cloned().unwrap_or_default() };
+    for RawResponse { stats, .. } in responses.iter().rev().skip(1) {
+        merged.stats.attempts += stats.attempts;
+        merged.stats.retries += stats.retries;
+        merged.stats.bytes_sent += stats.bytes_sent;
+        merged.stats.bytes_received += stats.bytes_received;
+    }
+    merged
+}
+
+/// Notes which call was woken, so that one answer does not cost a look at all calls.
+struct Bell {
+    call: usize,
+    rung: Arc<Mutex<(Vec<usize>, Option<Waker>)>>,
+}
+
+impl Wake for Bell {
+    fn wake(self: Arc<Self>) {
+        let mut rung = lock(&self.rung);
+        rung.0.push(self.call);
+        let task = rung.1.take();
+        drop(rung);
+        task.into_iter().for_each(Waker::wake);
+    }
+}
+
+async fn join(calls: Vec<ChannelCall>, fail_limit: Option<usize>) -> Result<Results, Status> {
+    let all = calls.len();
+    let rung = Arc::new(Mutex::new(((0..all).collect(), None)));
+    let bells = (0..all).map(|call| Waker::from(Arc::new(Bell { call, rung: rung.clone() })));
+    let mut running: Vec<_> = calls.into_iter().zip(bells).map(Some).collect();
+    let (mut results, mut ended, mut failed) = (vec![None; all], 0, 0);
+    std::future::poll_fn(|cx| {
+        let (woken, _) = std::mem::replace(&mut *lock(&rung), (Vec::new(), Some(cx.waker().clone())));
+        for at in woken {
+            let Some((call, bell)) = &mut running[at] else { continue };
+            let Poll::Ready(result) = Pin::new(call).poll(&mut Context::from_waker(bell)) else { continue };
+            (running[at], ended, failed) = (None, ended + 1, failed + usize::from(result.is_err()));
+            match result {
+                Err(status) if Some(failed) == fail_limit => {
+                    let text = format!("{failed} of {all}; part {at}: {status}");
+                    return Poll::Ready(Err(Status::new(Code::ETOOMANYFAILS, text).with_source(status)));
+                }
+                result => results[at] = Some(result),
+            }
+        }
+        if ended == all { Poll::Ready(Ok(results.drain(..).flatten().collect())) } else { Poll::Pending }
+    })
+    .await
+}

@@ -1,0 +1,56 @@
+//! The options of a call that say where it goes, and how often.
+
+use std::time::Duration;
+
+use super::Call;
+use crate::call::Among;
+use crate::cluster::Hash;
+
+impl<C, Req, Resp> Call<C, Req, Resp> {
+    /// Says whether the handler may run twice. The default is `true` for methods with an `idempotency_level` in their
+    /// `.proto` file.
+    ///
+    /// With `true`, the call is repeated after a broken connection, and [hedged](super::ChannelBuilder::hedge). With `false`,
+    /// it is repeated only if its handler certainly did not run, whatever else is set. So is every call that opens a stream.
+    #[doc(alias = "idempotent")]
+    pub fn repeatable(mut self, may_run_twice: bool) -> Self {
+        self.options.repeatable = Some(may_run_twice);
+        self
+    }
+
+    /// Sends a second request to another server if there is no answer this long after the first was sent. Both handlers may
+    /// run. The first answer counts, and the other request is cancelled.
+    #[doc(alias = "set_backup_request_ms")]
+    pub fn hedge_after(mut self, after: Duration) -> Self {
+        self.options.hedge_after = Some(after);
+        self
+    }
+
+    /// Limits the attempts, including the first. With 1 there is neither a retry nor a hedge. Default: as the channel's
+    /// [`RetryPolicy`](super::RetryPolicy).
+    #[doc(alias = "set_max_retry")]
+    pub fn max_attempts(mut self, attempts: u32) -> Self {
+        self.options.max_attempts = Some(attempts);
+        self
+    }
+
+    /// On a [ring](crate::cluster::Balance::Ring), calls with the same key go to the same server. Other channels ignore it.
+    /// This is [`Self::request_code`] with the key's MurmurHash3.
+    pub fn key(self, key: impl AsRef<[u8]>) -> Self {
+        self.request_code(Hash::Murmur3.of(key))
+    }
+
+    /// Sets the call's place on a [ring](crate::cluster::Balance::Ring), as brpc's `set_request_code`. It should be a hash:
+    /// numbers that are close to each other go to the same server.
+    #[doc(alias = "set_request_code")]
+    pub fn request_code(mut self, code: u32) -> Self {
+        self.options.set_request_code(code);
+        self
+    }
+
+    /// Sends the call to a server with the tag `index/of`. A channel to one address ignores it.
+    pub fn partition(mut self, index: u32, of: u32) -> Self {
+        self.options.aim.among = Among::Partition { index, of };
+        self
+    }
+}

@@ -1,0 +1,328 @@
+//! The rule by which a channel chooses a server: draw two, and take the one with the lower `latency x (calls in flight + 1)`.
+//!
+//! Nothing here has a clock, a socket or a thread. Times and random numbers come in, so `tests/simulation` runs this very
+//! file. `docs/cluster.md` has what each constant is worth.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize};
+use std::time::Duration;
+
+use fastrand::Rng;
+
+/// The time between two rounds of [`Choice::upkeep`].
+pub(crate) const TICK: Duration = Duration::from_millis(100);
+
+/// Without answers, a latency moves half way to the median in so many ticks. The next answer after that replaces it.
+const HALF_LIFE: u32 = 10;
+
+/// A failure counts as so many times the latency. Otherwise a server that fails fast would attract calls.
+const FAILURE: f32 = 8.0;
+
+/// The same for a refusal, which costs the caller only another attempt.
+const REFUSAL: f32 = 2.0;
+
+/// A server with so many times the median latency is passed over.
+const OUTLIER: f32 = 100.0;
+
+/// Nanoseconds. No server with a lower latency is passed over: a busy machine causes such delays by itself.
+const LEAST_OUTLIER: f32 = 1e7;
+
+/// Nanoseconds. A failure counts as no more, so that its server is tried again soon. Slow services get a higher limit,
+/// because a failing server must be able to become an outlier.
+const LONGEST_FAILURE: f32 = 1e9;
+
+/// After so many draws of servers that cannot take the call, all servers are looked at.
+const DRAWS: usize = 8;
+
+/// The bits of [`Load::attempts`] that count the attempts in flight.
+const FLIGHT_BITS: u32 = 24;
+
+/// How an attempt ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    /// The server answered, perhaps with an error of its handler.
+    Answered,
+    /// There was no answer in time, the connection ended, or the server has a defect.
+    Failed,
+    /// The server did not start the call, because it is stopping or has too much to do.
+    Refused,
+    /// The caller gave up, or another attempt was answered first.
+    Cancelled,
+}
+
+#[derive(Debug, Default)]
+struct Nanos(AtomicU32);
+
+impl Nanos {
+    #[inline]
+    fn get(&self) -> f32 {
+        f32::from_bits(self.0.load(Relaxed))
+    }
+
+    #[inline]
+    fn set(&self, nanos: f32) {
+        self.0.store(nanos.to_bits(), Relaxed);
+    }
+}
+
+/// What a client knows of a server, in one cache line.
+///
+/// Only `attempts` is exact. The other fields are estimates that guard no memory: if two threads write at the same moment,
+/// one answer does not count, or two attempts are timed.
+#[derive(Debug, Default)]
+#[repr(align(64))]
+pub(crate) struct Load {
+    /// The attempts in flight, and above them those that began.
+    attempts: AtomicU64,
+    /// A moving average over eight answers; 0 before the first.
+    latency: Nanos,
+    /// The median latency of all servers; 0 while it is unknown.
+    median: Nanos,
+    /// Ticks since the last answer.
+    quiet: AtomicU32,
+    /// One attempt at a time is timed. If all were, one pause would count once for each call that waited in it.
+    timing: AtomicBool,
+}
+
+impl Load {
+    /// An attempt begins. Returns whether it is the one that is timed.
+    #[inline]
+    pub(crate) fn begin(&self) -> bool {
+        self.attempts.fetch_add(1 << FLIGHT_BITS | 1, Relaxed);
+        let is_timed = !self.timing.load(Relaxed);
+        if is_timed {
+            self.timing.store(true, Relaxed);
+        }
+        is_timed
+    }
+
+    /// An attempt has ended after so many nanoseconds.
+    #[inline]
+    pub(crate) fn end(&self, is_timed: bool, outcome: Outcome, nanos: u64) {
+        self.attempts.fetch_sub(1, Relaxed);
+        if is_timed {
+            self.timing.store(false, Relaxed);
+        }
+        let took = (nanos as i64 | 1) as f32;
+        match outcome {
+            Outcome::Answered if is_timed => self.learn(took),
+            Outcome::Answered => self.quiet.store(0, Relaxed),
+            _ => self.end_badly(outcome, took),
+        }
+    }
+
+    #[cold]
+    fn end_badly(&self, outcome: Outcome, took: f32) {
+        let (latency, median) = (self.latency.get(), self.median.get());
+        let longest = LONGEST_FAILURE.max(2.0 * OUTLIER * median);
+        let times = |factor: f32| took.max(factor * latency.max(median)).min(longest);
+        match outcome {
+            Outcome::Failed => self.learn(times(FAILURE)),
+            Outcome::Refused => self.learn(times(REFUSAL)),
+            // The answer would have taken even longer.
+            _ if median > 0.0 && took > self.expected() => self.learn(took.min(longest)),
+            _ => {}
+        }
+    }
+
+    #[inline]
+    fn learn(&self, took: f32) {
+        let before = self.latency.get();
+        let is_recent = before > 0.0 && self.quiet.load(Relaxed) <= HALF_LIFE;
+        self.latency.set(if is_recent { before + (took - before) / 8.0 } else { took });
+        self.quiet.store(0, Relaxed);
+    }
+
+    /// The server has a new connection, and counts with the median until it answers.
+    pub(crate) fn forget(&self) {
+        self.latency.set(0.0);
+    }
+
+    /// The latency that the rule counts with. Until there is a median, it is the same for all servers.
+    #[inline]
+    fn expected(&self) -> f32 {
+        match (self.latency.get(), self.median.get()) {
+            (_, median) if median.to_bits() == 0 => 1.0,
+            (latency, median) if latency.to_bits() == 0 => median,
+            (latency, _) => latency,
+        }
+    }
+
+    /// The latency with failures counted in, if there is one.
+    pub(crate) fn rating(&self) -> Option<Duration> {
+        Some(Duration::from_nanos(self.latency.get() as u64)).filter(|rating| !rating.is_zero())
+    }
+
+    #[inline]
+    pub(crate) fn in_flight(&self) -> u32 {
+        (self.attempts.load(Relaxed) & ((1 << FLIGHT_BITS) - 1)) as u32
+    }
+
+    pub(crate) fn begun(&self) -> u64 {
+        self.attempts.load(Relaxed) >> FLIGHT_BITS
+    }
+
+    /// Whether the server is far slower than the median. That is never true of more than half of the servers.
+    #[inline]
+    pub(crate) fn is_outlier(&self) -> bool {
+        let (latency, median) = (self.latency.get(), self.median.get());
+        latency > LEAST_OUTLIER && latency > OUTLIER * median && median > 0.0
+    }
+}
+
+/// A server that can be chosen.
+#[derive(Debug)]
+pub(crate) struct Candidate<T> {
+    pub(crate) server: T,
+    pub(crate) load: Arc<Load>,
+    weight: u32,
+    is_near: bool,
+    /// What a call in flight counts: the mean weight, divided by this server's.
+    unit: f32,
+}
+
+impl<T> Candidate<T> {
+    pub(crate) fn new(server: T, load: Arc<Load>, weight: u32, is_near: bool) -> Self {
+        Self { server, load, weight: weight.max(1), is_near, unit: 1.0 }
+    }
+
+    #[inline]
+    fn cost(&self) -> f32 {
+        self.load.expected() * (self.load.in_flight() as f32 * self.unit + 1.0)
+    }
+}
+
+/// A column of an alias table, which draws by weight in constant time (Walker's method). All columns are equally likely.
+#[derive(Debug, Clone, Copy)]
+struct Column {
+    /// The part of the column that belongs to `own`, of 2^32. The rest belongs to `other`.
+    part: u32,
+    own: u32,
+    other: u32,
+}
+
+/// Makes the alias table of those candidates that `belongs` accepts.
+fn columns<T>(all: &[Candidate<T>], belongs: impl Fn(&Candidate<T>) -> bool) -> Vec<Column> {
+    let these = (0..).zip(all).filter(|(_, candidate)| belongs(candidate));
+    let mut columns: Vec<_> = these.map(|(own, _)| Column { part: u32::MAX, own, other: own }).collect();
+    let weights = columns.iter().map(|column| u64::from(all[column.own as usize].weight));
+    let full: u64 = weights.clone().sum();
+    let mut left: Vec<u64> = weights.map(|weight| weight * columns.len() as u64).collect();
+    let (mut small, mut large): (Vec<_>, Vec<_>) = (0..columns.len()).partition(|at| left[*at] < full);
+    while let (Some(low), Some(high)) = (small.pop(), large.pop()) {
+        columns[low].part = ((u128::from(left[low]) << 32) / u128::from(full)) as u32;
+        columns[low].other = columns[high].own;
+        left[high] -= full - left[low];
+        if left[high] < full { small.push(high) } else { large.push(high) }
+    }
+    columns
+}
+
+/// Servers to choose from. Each way to choose takes `is_free`, which says whether a server can take the call.
+#[derive(Debug)]
+pub(crate) struct Choice<T> {
+    all: Vec<Candidate<T>>,
+    by_weight: Vec<Column>,
+    /// Empty if no server is nearer than another.
+    near: Vec<Column>,
+    turn: AtomicUsize,
+}
+
+impl<T> Choice<T> {
+    pub(crate) fn new(mut all: Vec<Candidate<T>>, rng: &mut Rng) -> Self {
+        let mean = all.iter().map(|candidate| f64::from(candidate.weight)).sum::<f64>() / all.len() as f64;
+        all.iter_mut().for_each(|candidate| candidate.unit = (mean / f64::from(candidate.weight)) as f32);
+        let any_far = all.iter().any(|candidate| !candidate.is_near);
+        Self {
+            by_weight: columns(&all, |_| true),
+            near: columns(&all, |candidate| any_far && candidate.is_near),
+            turn: AtomicUsize::new(rng.usize(..=all.len())),
+            all,
+        }
+    }
+
+    pub(crate) fn all(&self) -> &[Candidate<T>] {
+        &self.all
+    }
+
+    pub(crate) fn weight(&self) -> u64 {
+        self.all.iter().map(|candidate| u64::from(candidate.weight)).sum()
+    }
+
+    #[inline(always)]
+    fn draw_once(&self, columns: &[Column], random: u32) -> Option<&Candidate<T>> {
+        let at = u64::from(random) * columns.len() as u64;
+        let column = columns.get((at >> 32) as usize)?;
+        self.all.get(if (at as u32) < column.part { column.own } else { column.other } as usize)
+    }
+
+    fn draw(&self, rng: &mut Rng, fits: impl Fn(&Candidate<T>) -> bool) -> Option<&Candidate<T>> {
+        let drawn = (0..DRAWS).find_map(|_| self.draw_once(&self.by_weight, rng.u32(..)).filter(|drawn| fits(drawn)));
+        drawn.or_else(|| {
+            let (before, after) = self.all.split_at(rng.usize(..=self.all.len()));
+            after.iter().chain(before).find(|candidate| fits(candidate))
+        })
+    }
+
+    /// The better of two servers. One of them is near, if a near one is fit for calls.
+    #[inline(always)]
+    pub(crate) fn better_of_two(&self, rng: &mut Rng, is_free: impl Fn(&T) -> bool) -> Option<&Candidate<T>> {
+        let random = rng.u64(..);
+        let first = self.draw_once(&self.by_weight, random as u32)?;
+        let mut random = (random >> 32) as u32;
+        let is_other = |second: &&Candidate<T>| !std::ptr::eq(*second, first);
+        let mut second = self.draw_once(&self.near, random).filter(|near| is_other(near) && !near.load.is_outlier());
+        for _ in 0..DRAWS {
+            second = second.or_else(|| self.draw_once(&self.by_weight, random).filter(is_other));
+            if second.is_some() || self.all.len() == 1 {
+                break;
+            }
+            random = rng.u32(..);
+        }
+        let better = second.map(|second| if second.cost() < first.cost() { second } else { first });
+        better.filter(|better| is_free(&better.server)).or_else(|| self.better_of_two_free(rng.fork(), &is_free))
+    }
+
+    /// The same if some servers cannot take the call, or one has nearly all the weight.
+    #[cold]
+    fn better_of_two_free(&self, mut rng: Rng, is_free: &dyn Fn(&T) -> bool) -> Option<&Candidate<T>> {
+        let first = self.draw(&mut rng, |first| is_free(&first.server))?;
+        if self.all.len() == 1 {
+            return Some(first);
+        }
+        let second = self.draw(&mut rng, |second| !std::ptr::eq(second, first) && is_free(&second.server));
+        second.filter(|second| second.cost() < first.cost()).or(Some(first))
+    }
+
+    /// A server drawn by weight. It is an outlier only if no other is free.
+    pub(crate) fn by_weight(&self, rng: &mut Rng, is_free: impl Fn(&T) -> bool) -> Option<&Candidate<T>> {
+        let good = self.draw(rng, |drawn| !drawn.load.is_outlier() && is_free(&drawn.server));
+        good.or_else(|| self.draw(rng, |drawn| is_free(&drawn.server)))
+    }
+
+    /// The server whose turn it is. All others share the turns of an outlier.
+    pub(crate) fn in_turn(&self, rng: &mut Rng, is_free: impl Fn(&T) -> bool) -> Option<&Candidate<T>> {
+        let next = &self.all[self.turn.fetch_add(1, Relaxed).checked_rem(self.all.len())?];
+        if !next.load.is_outlier() && is_free(&next.server) { Some(next) } else { self.by_weight(rng, is_free) }
+    }
+
+    /// Finds the median latency, and moves servers without answers towards it, so that they are tried again. `ticks` have
+    /// passed since the last time.
+    pub(crate) fn upkeep(&self, ticks: u32) {
+        let loads = || self.all.iter().map(|candidate| &candidate.load);
+        let mut known: Vec<f32> = loads().map(|load| load.latency.get()).filter(|latency| *latency > 0.0).collect();
+        // The lower one of two, so that one of two servers can be an outlier.
+        let middle = known.len().checked_sub(1).map(|last| last / 2);
+        let median = middle.map_or(0.0, |middle| *known.select_nth_unstable_by(middle, f32::total_cmp).1);
+        let stays = 0.5_f32.powf(ticks as f32 / HALF_LIFE as f32);
+        for load in loads() {
+            load.median.set(median);
+            let (latency, quiet) = (load.latency.get(), load.quiet.load(Relaxed));
+            if quiet > 0 && latency > 0.0 {
+                load.latency.set(median + (latency - median) * stays);
+            }
+            load.quiet.store(quiet.saturating_add(ticks), Relaxed);
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! The settings that decide which servers of a list a channel uses, and how it chooses among them.
+
+use std::str::FromStr;
+
+use ucrpc_transport::{Error, ErrorKind};
+
+use super::endpoint::{Endpoint, MAX_SERVERS, ResolveError};
+use super::hash::murmur3;
+use super::ring::{Hash, name_of};
+
+/// How a channel chooses the server for a call. It also parses from brpc's names: `"c_md5".parse()`.
+///
+/// All but [`Self::P2c`] pass over a server whose latency is above 10 ms and 100 times the median. Failures raise the
+/// latency.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+#[doc(alias = "LoadBalancer")]
+pub enum Balance {
+    /// Draws two servers, and takes the one with the lower `latency x (calls in flight + 1)`. One of the two is near, if
+    /// there is a near server. The default of a cluster. Its names are `p2c` and `la`.
+    #[doc(alias = "la")]
+    P2c,
+    /// One after the other, whatever their weights. The default for fixed addresses. Its name is `rr`.
+    #[doc(alias("rr", "round_robin"))]
+    Turns,
+    /// At random, by weight. Its names are `random`, `wr` and `wrr`.
+    #[doc(alias("wr", "wrr"))]
+    Random,
+    /// Calls with the same [key](crate::client::Call::key) go to the same server, whatever its weight. Its names are
+    /// `c_murmurhash`, `c_md5` and `c_ketama`.
+    #[doc(alias = "consistent_hashing")]
+    Ring(Hash),
+}
+
+impl FromStr for Balance {
+    type Err = Error;
+
+    fn from_str(name: &str) -> Result<Self, Error> {
+        Ok(match name {
+            "p2c" | "la" => Self::P2c,
+            "rr" => Self::Turns,
+            "random" | "wr" | "wrr" => Self::Random,
+            "c_murmurhash" => Self::Ring(Hash::Murmur3),
+            "c_md5" => Self::Ring(Hash::Md5),
+            "c_ketama" => Self::Ring(Hash::Ketama),
+            _ => {
+                let text = format!("unknown balancer {name:?}: use p2c, rr, random, c_murmurhash, c_md5 or c_ketama");
+                return Err(Error::new(ErrorKind::Invalid, text));
+            }
+        })
+    }
+}
+
+/// The most points of a server on the ring. With the longest list, they take 100 MB.
+const MAX_RING_POINTS: u32 = 1000;
+
+type IsNear = Box<dyn Fn(&Endpoint) -> bool + Send + Sync>;
+
+pub(crate) struct Policy {
+    pub(crate) balance: Balance,
+    pub(crate) ring_points: u32,
+    pub(crate) near: Option<IsNear>,
+    pub(crate) allow_empty: bool,
+    pub(crate) subset: Option<usize>,
+    /// This client's number, and how many there are.
+    pub(crate) client: Option<(u32, u32)>,
+    /// Chooses the subset of a client without a number.
+    seed: u32,
+}
+
+impl Policy {
+    pub(crate) fn new(balance: Balance) -> Self {
+        let seed = fastrand::u32(..);
+        Self { balance, ring_points: 100, near: None, allow_empty: false, subset: None, client: None, seed }
+    }
+
+    pub(crate) fn check(&self) -> Result<(), Error> {
+        let mistake = match (self.subset, self.client) {
+            (Some(0), _) => "a subset needs at least one server",
+            (Some(_), _) if matches!(self.balance, Balance::Ring(_)) => "a ring needs all servers: leave out `subset`",
+            (None, Some(_)) => "`client` chooses a subset: set its size with `subset`",
+            (_, Some((index, of))) if index >= of => "clients are counted from 0: the index must be below their number",
+            _ if !(1..=MAX_RING_POINTS).contains(&self.ring_points) => "a server has 1 to 1000 points on the ring",
+            _ => return Ok(()),
+        };
+        Err(Error::new(ErrorKind::Invalid, mistake))
+    }
+
+    /// The servers to use of a new list, sorted and each once.
+    pub(crate) fn admit(&self, mut list: Vec<Endpoint>) -> Result<Vec<Endpoint>, ResolveError> {
+        if list.len() > MAX_SERVERS {
+            return Err(ResolveError::too_many());
+        }
+        list.retain(|endpoint| endpoint.weight > 0);
+        if list.is_empty() && !self.allow_empty {
+            return Err(ResolveError::new("the list has no server"));
+        }
+        list.sort_by_cached_key(|at| (at.partition(), at.address.to_string(), at.tag.clone(), at.weight));
+        list.dedup_by(|a, b| a.address == b.address && a.tag == b.tag);
+        let Some(size) = self.subset else { return Ok(list) };
+        Ok(list.chunk_by(|a, b| a.partition() == b.partition()).flat_map(|part| self.subset_of(part, size)).collect())
+    }
+
+    fn subset_of(&self, all: &[Endpoint], size: usize) -> Vec<Endpoint> {
+        let (seed, start) = match self.client {
+            // The slices of a common shuffle begin at even distances, so servers differ by one client at most.
+            Some((index, of)) => (0, (u64::from(index) * all.len() as u64 / u64::from(of)) as usize),
+            None => (self.seed, 0),
+        };
+        let mut order: Vec<usize> = (0..all.len()).collect();
+        order.sort_by_cached_key(|at| murmur3(name_of(&all[*at].address).as_bytes(), seed));
+        order.rotate_left(start);
+        order.truncate(size);
+        order.sort_unstable();
+        order.into_iter().map(|at| all[at].clone()).collect()
+    }
+}
