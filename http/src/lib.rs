@@ -1,4 +1,4 @@
-//! Health checks, Prometheus metrics and pages for operators, on the port of an ucrpc server.
+//! gRPC, JSON, health checks, Prometheus metrics and pages for operators, on the port of an ucrpc server.
 //!
 //! ```
 //! use ucrpc_http::Http;
@@ -27,59 +27,72 @@
 //! Latencies need [`ServerBuilder::measure_latency`](ucrpc_rpc::server::ServerBuilder::measure_latency). The alert that
 //! users of RDMA want is an increase of `ucrpc_fallbacks_total`: its label `reason` says why clients got TCP.
 //!
+//! # Calls
+//!
+//! With the cargo features `grpc` and `json`, `Http::new().grpc(true).json(true)` lets programs in other languages and
+//! `curl` call the server's services. `GrpcChannel` calls gRPC servers. `docs/grpc.md` in the repository is their manual.
+//!
 //! # Limits
 //!
 //! Slow or hostile clients must not disturb calls. A request's headers may have 16 KiB, and take 10 s. A client may take
 //! 10 s to receive 64 KiB. Beyond [`Http::max_connections`], a new connection ends the oldest one. HTTP needs no tokio
-//! runtime: it runs on a dispatcher of its own, which gives way to those that serve calls.
+//! runtime. All but gRPC runs on a dispatcher of its own, which gives way to those that serve calls.
 
+#![cfg_attr(docsrs, feature(doc_cfg))]
 #![forbid(unsafe_code)]
 
+#[cfg(any(feature = "grpc", feature = "json"))]
+mod call;
 mod connections;
+#[cfg(all(feature = "grpc", feature = "json"))]
+#[doc(hidden)]
+pub mod fuzz;
+#[cfg(feature = "grpc")]
+mod grpc;
+mod http1;
+#[cfg(feature = "grpc")]
+mod http2;
 mod io;
+#[cfg(feature = "json")]
+mod json;
 mod metrics;
 mod pages;
 mod table;
+mod visit;
 
-use std::{
-    convert::Infallible,
-    future::Future,
-    pin::{Pin, pin},
-    sync::{Arc, Mutex, PoisonError},
-    task::Poll,
-    time::{Duration, Instant},
-};
+use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
-use hyper::{Request, body::Incoming, header, server::conn::http1, service::service_fn};
 use ucrpc_rpc::{Protocol, server::Monitor};
-use ucrpc_transport::{
-    Connection, Dispatcher,
-    framing::{Cut, Detect, Framer},
-};
+use ucrpc_transport::{Connection, framing::Framer};
 
+#[cfg(feature = "grpc")]
+pub use self::grpc::{GrpcChannel, GrpcChannelBuilder, GrpcCode};
 use self::{
     connections::Connections,
-    io::Io,
-    metrics::{FRESH, Latest},
-    pages::Visitor,
+    http1::Http1,
+    metrics::Latest,
+    visit::{Alive, Visit},
 };
 
 /// The longest headers of a request, bytes.
 const HEADERS: usize = 16 << 10;
 
-/// How long a client may take to send the headers of a request. This also ends idle connections.
-const PATIENCE: Duration = Duration::from_secs(10);
-
 /// How long a client may take to receive its last answer when the server stops.
 const LAST_ANSWER: Duration = Duration::from_secs(1);
 
-/// HTTP/1 for a server: see [`ServerBuilder::protocol`](ucrpc_rpc::server::ServerBuilder::protocol).
+/// HTTP for a server: see [`ServerBuilder::protocol`](ucrpc_rpc::server::ServerBuilder::protocol).
 pub struct Http {
     connections: Arc<Connections>,
     latest: Arc<Latest>,
     alive: Arc<Alive>,
     max_connections: usize,
     has_pages: bool,
+    #[cfg(feature = "grpc")]
+    has_grpc: bool,
+    #[cfg(feature = "grpc")]
+    reflection: Option<Arc<grpc::Reflection>>,
+    #[cfg(feature = "json")]
+    json: json::Json,
 }
 
 impl Default for Http {
@@ -90,6 +103,12 @@ impl Default for Http {
             alive: Arc::default(),
             max_connections: 1024,
             has_pages: true,
+            #[cfg(feature = "grpc")]
+            has_grpc: false,
+            #[cfg(feature = "grpc")]
+            reflection: None,
+            #[cfg(feature = "json")]
+            json: json::Json::default(),
         }
     }
 }
@@ -100,7 +119,7 @@ impl Http {
         Self::default()
     }
 
-    /// Limits the open HTTP connections. Default: 1024. Each takes at most 150 KB, and usually 20 KB.
+    /// Limits the open HTTP/1 connections. Default: 1024. Each takes at most 150 KB, and usually 20 KB.
     #[must_use]
     pub fn max_connections(mut self, max: usize) -> Self {
         self.max_connections = max.max(1);
@@ -112,6 +131,54 @@ impl Http {
     #[must_use]
     pub fn pages(mut self, pages: bool) -> Self {
         self.has_pages = pages;
+        self
+    }
+}
+
+#[cfg(feature = "grpc")]
+impl Http {
+    /// Whether gRPC's clients may call the services and `grpc.health.v1.Health`. Pages and JSON then work over HTTP/2,
+    /// too. Default: no.
+    #[must_use]
+    pub fn grpc(mut self, grpc: bool) -> Self {
+        self.has_grpc = grpc;
+        self
+    }
+
+    /// Whether gRPC's clients may read the schemas of the services, as `grpcurl` does. They must pass the server's
+    /// authenticator; interceptors do not see them. This needs [`Self::grpc`], and `descriptors(true)` in `build.rs`.
+    /// Default: no.
+    #[must_use]
+    pub fn reflection(mut self, reflection: bool) -> Self {
+        self.reflection = reflection.then(Arc::default);
+        self
+    }
+}
+
+#[cfg(feature = "json")]
+impl Http {
+    /// Whether `POST /package.Service/Method` calls a method, with JSON or protobuf as the body. JSON needs
+    /// `descriptors(true)` in `build.rs`. Default: no.
+    #[must_use]
+    pub fn json(mut self, json: bool) -> Self {
+        self.json.is_on = json;
+        self
+    }
+
+    /// Limits a request in JSON, in bytes. The message of its response may have 16 times as many. Default: 1 MiB. Pages
+    /// and health checks over HTTP wait while a message is converted.
+    #[must_use]
+    pub fn max_json(mut self, bytes: usize) -> Self {
+        self.json.max = bytes;
+        self
+    }
+
+    /// Lets the web pages of an origin, such as `https://ui.prod`, make calls with JSON. All others get 403. May be
+    /// called several times.
+    #[must_use]
+    pub fn allow_origin(mut self, origin: impl AsRef<str>) -> Self {
+        // As browsers write it.
+        self.json.origins.push(origin.as_ref().trim_end_matches('/').to_ascii_lowercase());
         self
     }
 }
@@ -128,99 +195,21 @@ impl Protocol for Http {
         Arc::new(Http1)
     }
 
+    #[cfg(feature = "grpc")]
+    fn framers(&self) -> Vec<Arc<dyn Framer>> {
+        if self.has_grpc { vec![Arc::new(http2::Http2), self.framer()] } else { vec![self.framer()] }
+    }
+
     fn serve(&self, connection: Connection, server: Monitor) -> Pin<Box<dyn Future<Output = ()>>> {
+        let visit = Visit::new(self, &connection, server);
+        #[cfg(feature = "grpc")]
+        if connection.info().is_some_and(|info| info.framing == Some(http2::NAME)) {
+            return Box::pin(http2::serve(connection, Arc::new(visit)));
+        }
         let place = self.connections.enter(connection.sender(), self.max_connections);
-        let visitor = Visitor::new(connection.info(), self.has_pages, self.latest.clone());
-        let alive = self.alive.clone();
         Box::pin(async move {
-            let dispatcher = connection.dispatcher();
-            let mut builder = http1::Builder::new();
-            builder.timer(io::Timers(dispatcher.clone())).header_read_timeout(PATIENCE).max_buf_size(HEADERS);
-            let (mut stopping, mut late) = (server.stopping(), None);
-            let answer = |request: Request<Incoming>| {
-                let mut response = pages::answer(&request, &visitor, &server);
-                if is_from_brpc(&request) {
-                    response.headers_mut().insert(header::CONNECTION, header::HeaderValue::from_static("close"));
-                }
-                let questioned =
-                    (request.uri().path() == "/livez").then(|| (alive.clone(), server.dispatchers().to_vec()));
-                async move {
-                    if let Some((alive, dispatchers)) = questioned {
-                        alive.wait_for(&dispatchers).await;
-                    }
-                    Ok::<_, Infallible>(response)
-                }
-            };
-            let mut serving = pin!(builder.serve_connection(Io::new(connection), service_fn(answer)));
-            std::future::poll_fn(|cx| {
-                if late.is_none() && Pin::new(&mut stopping).poll(cx).is_ready() {
-                    serving.as_mut().graceful_shutdown();
-                    late = Some(dispatcher.sleep_until(Instant::now() + LAST_ANSWER));
-                }
-                if late.as_mut().is_some_and(|late| Pin::new(late).poll(cx).is_ready()) {
-                    return Poll::Ready(());
-                }
-                // An error concerns only this client, which has gone or is too slow.
-                serving.as_mut().poll(cx).map(drop)
-            })
-            .await;
+            http1::serve(connection, &visit).await;
             drop(place);
         })
-    }
-}
-
-/// When all dispatchers were last seen working. Clients share this, so that many of them do not keep the dispatchers busy.
-#[derive(Default)]
-struct Alive(Mutex<Option<Instant>>);
-
-impl Alive {
-    /// Waits until each dispatcher works, unless all did so a moment ago.
-    async fn wait_for(&self, dispatchers: &[Dispatcher]) {
-        let seen = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if seen().is_some_and(|at| at.elapsed() < FRESH) {
-            return;
-        }
-        for dispatcher in dispatchers {
-            // This does not end while a handler blocks the dispatcher.
-            dispatcher.sleep_until(Instant::now() + Duration::from_millis(1)).await;
-        }
-        *seen() = Some(Instant::now());
-    }
-}
-
-/// brpc takes the connection for calls next if it stays open. But the protocol of a connection does not change here.
-fn is_from_brpc(request: &Request<Incoming>) -> bool {
-    let agent = request.headers().get(header::USER_AGENT);
-    agent.is_some_and(|agent| agent.as_bytes().starts_with(b"brpc/"))
-}
-
-/// Recognises HTTP/1 by the method of its first request. Its bytes pass unchanged.
-struct Http1;
-
-const METHODS: [&[u8]; 7] = [b"GET ", b"HEAD ", b"POST ", b"PUT ", b"DELETE ", b"OPTIONS ", b"PATCH "];
-
-impl Framer for Http1 {
-    fn name(&self) -> &'static str {
-        "http"
-    }
-
-    fn detect(&self, first: &[u8]) -> Detect {
-        if METHODS.iter().any(|method| first.starts_with(method)) {
-            return Detect::Yes;
-        }
-        if METHODS.iter().any(|method| method.starts_with(first)) { Detect::NeedMore } else { Detect::No }
-    }
-
-    fn cut(&self, bytes: &[u8]) -> Cut {
-        // The server's limits for calls apply to these pieces, too.
-        Cut::Frame { head: bytes.len().min(1024), body: 0 }
-    }
-
-    fn window(&self) -> u64 {
-        HEADERS as u64
-    }
-
-    fn is_background(&self) -> bool {
-        true
     }
 }

@@ -64,6 +64,16 @@ impl Place {
         &self.all()[fastrand::usize(..self.all().len())]
     }
 
+    /// Runs a future that needs these dispatchers to its end, and parks this thread between polls.
+    ///
+    /// # Panics
+    ///
+    /// On the thread of one of them, because it would wait for itself.
+    pub fn block_on<F: Future>(&self, future: F) -> F::Output {
+        assert!(!self.is_current(), "a blocking call on the dispatcher's own thread would wait for itself: use .await");
+        crate::client::park_on(future)
+    }
+
     pub(crate) fn all(&self) -> &[Dispatcher] {
         match &self.0 {
             Dispatching::One(dispatcher) => std::slice::from_ref(dispatcher),

@@ -1,0 +1,94 @@
+//! The response to a call: headers, messages, and the status in the trailers.
+
+use bytes::Bytes;
+use hyper::{HeaderMap, Response, header::CONTENT_TYPE};
+use ucrpc_rpc::{Status, call::ResponseParts, codec::CompressType, server::Calls, wire::MessageBuf};
+
+use super::{ACCEPT_ENCODING, ENCODING, ENCODINGS, GRPC, GZIP, messages, status};
+use crate::{
+    call::{self, headers::write_metadata},
+    http2::{Responder, room},
+};
+
+pub(super) struct Answer<'a> {
+    pub(super) out: Responder,
+    request: &'a HeaderMap,
+    calls: &'a Calls,
+    is_gzip: bool,
+    trailers: HeaderMap,
+}
+
+fn head() -> Response<()> {
+    let mut head = Response::new(());
+    head.headers_mut().insert(CONTENT_TYPE, GRPC.clone());
+    head
+}
+
+impl<'a> Answer<'a> {
+    pub(super) fn new(out: Responder, request: &'a HeaderMap, calls: &'a Calls) -> Self {
+        Self { out, request, calls, is_gzip: false, trailers: HeaderMap::new() }
+    }
+
+    /// Sends the headers.
+    pub(super) fn begin(&mut self, parts: &ResponseParts) -> Result<(), Status> {
+        call::refuse_attachment(parts)?;
+        let mut head = head();
+        self.is_gzip = parts.compress != CompressType::None && self.accepts_gzip();
+        if self.is_gzip {
+            head.headers_mut().insert(&ENCODING, GZIP.clone());
+        }
+        write_metadata(&parts.metadata, head.headers_mut()).map_err(Status::internal)?;
+        self.out.begin(head, false).map(drop)
+    }
+
+    fn accepts_gzip(&self) -> bool {
+        let lists = self.request.get_all(&ACCEPT_ENCODING).iter().filter_map(|list| list.to_str().ok());
+        lists.flat_map(|list| list.split(',')).any(|name| name.trim() == "gzip")
+    }
+
+    /// Sends the headers and the only message.
+    pub(super) fn only(&mut self, message: MessageBuf, parts: &ResponseParts) -> Result<(), Status> {
+        self.begin(parts)?;
+        let pieces = self.pieces(message)?;
+        messages::send(self.body()?, pieces, false)
+    }
+
+    /// Sends a message of a stream, when the client has room for more.
+    pub(super) async fn send(&mut self, message: MessageBuf) -> Result<(), Status> {
+        let (pieces, body) = (self.pieces(message)?, self.body()?);
+        room(body).await?;
+        messages::send(body, pieces, false)
+    }
+
+    fn body(&mut self) -> Result<&mut h2::SendStream<Bytes>, Status> {
+        self.out.body.as_mut().ok_or_else(|| Status::internal("a message came before the headers"))
+    }
+
+    fn pieces(&self, message: MessageBuf) -> Result<Vec<Bytes>, Status> {
+        let framed = messages::frame(message, self.is_gzip)?;
+        let (len, mut pieces) = (framed.len(), framed.into_vec());
+        if let Some(last) = pieces.last_mut() {
+            *last = call::counted(self.calls, std::mem::take(last), len)?;
+        }
+        Ok(pieces)
+    }
+
+    /// Keeps what interceptors have added at the end of a stream.
+    pub(super) fn add_trailers(&mut self, parts: &ResponseParts) -> Result<(), Status> {
+        call::refuse_attachment(parts)?;
+        write_metadata(&parts.metadata, &mut self.trailers).map_err(Status::internal)
+    }
+
+    /// Sends the status. That fails only if the client has gone.
+    pub(super) fn end(mut self, result: Result<(), Status>) {
+        if let Some(body) = &mut self.out.body {
+            status::write(&result, &mut self.trailers);
+            let _ = body.send_trailers(self.trailers);
+        } else {
+            let mut head = head();
+            head.headers_mut().insert(&ACCEPT_ENCODING, ENCODINGS.clone());
+            status::write(&result, head.headers_mut());
+            let _ = self.out.begin(head, true);
+        }
+    }
+}

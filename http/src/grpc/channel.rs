@@ -1,0 +1,193 @@
+//! A channel to a gRPC server, for generated clients.
+
+mod builder;
+mod exchange;
+mod link;
+mod request;
+
+use std::{
+    fmt,
+    pin::pin,
+    sync::{Arc, Mutex, PoisonError},
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use futures_util::{
+    future::{Either, select},
+    stream::unfold,
+};
+use ucrpc_rpc::{
+    ClientInterceptor, Deadline, IntoAddress, Place, Status, Streaming,
+    call::{CallStats, RawResponse},
+    client::{RawCall, RawCaller, StreamingCall},
+    streaming::StreamCaller,
+    wire::MessageBuf,
+};
+
+pub use self::builder::GrpcChannelBuilder;
+use self::{exchange::Exchange, link::Link};
+
+/// Carries calls of all four kinds to a gRPC server. Clones share one connection, which opens again when it has ended.
+///
+/// Give it to a generated client: `EchoClient::new(GrpcChannel::connect("node7:50051").await?)`. Calls may be awaited on
+/// any executor. A call that the server has provably not begun is sent again; no other call is.
+///
+/// gRPC has no attachments and no checksums, and of the compressions only gzip. A call that asks for more fails with
+/// [`EINVAL`](ucrpc_rpc::Code::EINVAL).
+#[derive(Clone)]
+pub struct GrpcChannel(Arc<Inner>);
+
+struct Inner {
+    link: Link,
+    timeout: Option<Duration>,
+    max_message: usize,
+    credentials: Mutex<Option<Bytes>>,
+    interceptors: Vec<Box<dyn ClientInterceptor>>,
+}
+
+impl GrpcChannel {
+    /// Configures a channel to `host:port`, `tcp://host:port` or `unix:///path`. gRPC uses neither RDMA nor shared memory.
+    pub fn builder(address: impl IntoAddress) -> GrpcChannelBuilder {
+        GrpcChannelBuilder::new(address.into_address())
+    }
+
+    /// Connects to `address`, with the default settings.
+    ///
+    /// # Errors
+    ///
+    /// As [`GrpcChannelBuilder::connect`].
+    pub async fn connect(address: impl IntoAddress) -> Result<Self, Status> {
+        Self::builder(address).connect().await
+    }
+
+    /// Replaces the credentials of this channel and its clones, from the next call on.
+    pub fn set_credentials(&self, token: impl Into<Bytes>) {
+        *self.0.credentials.lock().unwrap_or_else(PoisonError::into_inner) = Some(token.into());
+    }
+
+    /// The caller's deadline, or else the channel's.
+    fn or_timeout(&self, deadline: Deadline) -> Deadline {
+        match (deadline.instant(), self.0.timeout) {
+            (None, Some(timeout)) => Deadline::after(Instant::now(), timeout),
+            _ => deadline,
+        }
+    }
+
+    async fn within<T>(&self, deadline: Deadline, work: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+        let Some(at) = deadline.instant() else { return work.await };
+        let late = || Err(Status::deadline_exceeded("the call did not end before its deadline"));
+        if at <= Instant::now() {
+            return late();
+        }
+        match select(pin!(work), pin!(async { self.0.link.dispatcher.sleep_until(at).await })).await {
+            // Some servers cancel a call at its deadline, and may be quicker than this side's timer.
+            Either::Left((result, _)) if result.is_ok() || Instant::now() < at => result,
+            _ => late(),
+        }
+    }
+
+    fn for_one(&self, mut call: RawCall, requests: Option<Streaming<MessageBuf>>) -> StreamingCall<RawResponse> {
+        let (channel, (mut watch, passed)) = (self.clone(), Watch::begin(self, &mut call));
+        if requests.is_none() {
+            call.options.deadline = self.or_timeout(call.options.deadline);
+        }
+        Box::pin(async move {
+            let (deadline, stats) = (call.options.deadline, &mut watch.stats);
+            let work = async {
+                passed?;
+                Exchange::open(&channel, call, requests, stats).await?.only(stats).await
+            };
+            let result = channel.within(deadline, work).await;
+            watch.end(result)
+        })
+    }
+}
+
+impl RawCaller for GrpcChannel {
+    type Future = StreamingCall<RawResponse>;
+
+    fn call(&self, call: RawCall) -> Self::Future {
+        self.for_one(call, None)
+    }
+
+    /// # Panics
+    ///
+    /// On the thread of the channel's dispatcher, because it would wait for itself.
+    fn block_on<F: Future>(&self, future: F) -> F::Output {
+        Place::from(&self.0.link.dispatcher).block_on(future)
+    }
+}
+
+/// A call in which both sides stream is ready as soon as it is sent, and its [`Streaming::response`] has no metadata:
+/// many servers send no headers before they have a request.
+impl StreamCaller for GrpcChannel {
+    fn call_for_one(&self, call: RawCall, requests: Streaming<MessageBuf>) -> StreamingCall<RawResponse> {
+        self.for_one(call, Some(requests))
+    }
+
+    fn call_for_many(
+        &self,
+        mut call: RawCall,
+        requests: Option<Streaming<MessageBuf>>,
+    ) -> StreamingCall<(RawResponse, Streaming<Bytes>)> {
+        let (channel, (mut watch, passed)) = (self.clone(), Watch::begin(self, &mut call));
+        Box::pin(async move {
+            let (deadline, mut opened) = (call.options.deadline, None);
+            let work = async {
+                passed?;
+                let exchange = Exchange::open(&channel, call, requests, &mut watch.stats).await?;
+                Ok(std::mem::take(&mut opened.insert(exchange).response))
+            };
+            let result = channel.within(deadline, work).await;
+            let next = move |(channel, mut exchange): (Self, Option<Exchange>)| async move {
+                let message = channel.within(deadline, exchange.as_mut()?.next()).await;
+                Some((message.transpose()?, (channel, exchange)))
+            };
+            Ok((watch.end(result)?, Streaming::new(unfold((channel, opened), next))))
+        })
+    }
+}
+
+impl fmt::Debug for GrpcChannel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("GrpcChannel").field("address", &self.0.link.address).finish_non_exhaustive()
+    }
+}
+
+/// Measures a call, and shows its end to the interceptors that have seen it begin.
+struct Watch {
+    channel: GrpcChannel,
+    seen: usize,
+    begun: Instant,
+    stats: CallStats,
+}
+
+impl Watch {
+    fn begin(channel: &GrpcChannel, call: &mut RawCall) -> (Self, Result<(), Status>) {
+        let mut watch = Self { channel: channel.clone(), seen: 0, begun: Instant::now(), stats: CallStats::default() };
+        watch.stats.transport = channel.0.link.address.scheme();
+        let passed = channel.0.interceptors.iter().try_for_each(|interceptor| {
+            watch.seen += 1;
+            interceptor.request(call)
+        });
+        (watch, passed)
+    }
+
+    fn end(&mut self, result: Result<RawResponse, Status>) -> Result<RawResponse, Status> {
+        self.stats.latency = self.begun.elapsed();
+        let mut result = result.map_err(|status| status.with_stats(self.stats.clone()));
+        result.iter_mut().for_each(|response| response.stats = self.stats.clone());
+        let seen = &self.channel.0.interceptors[..std::mem::take(&mut self.seen)];
+        seen.iter().rev().for_each(|interceptor| interceptor.response(&mut result));
+        result
+    }
+}
+
+impl Drop for Watch {
+    fn drop(&mut self) {
+        if self.seen > 0 {
+            let _ = self.end(Err(Status::cancelled("the caller dropped the call")));
+        }
+    }
+}

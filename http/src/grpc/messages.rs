@@ -1,0 +1,178 @@
+//! gRPC's messages in a stream of bytes. Each has a prefix: a byte that says whether it is compressed, and its length.
+
+use bytes::{Buf, Bytes};
+use h2::{RecvStream, SendStream};
+use hyper::HeaderMap;
+use ucrpc_rpc::{
+    Code, Status, Streaming,
+    codec::{CompressType, DecompressError},
+    server::Calls,
+    wire::{MessageBuf, Segments},
+};
+
+use super::{ENCODING, Turns};
+use crate::{
+    call::arriving::Arriving,
+    http2::{broken, next_piece},
+};
+
+const PREFIX: usize = 5;
+
+/// The longest request for health and reflection, bytes. It holds a name.
+const MAX_QUESTION: usize = 4 << 10;
+
+/// How the messages after these headers may be compressed.
+pub(super) fn encoding(headers: &HeaderMap) -> Result<CompressType, Status> {
+    match headers.get(&ENCODING).map(|name| name.as_bytes()) {
+        None | Some(b"identity") => Ok(CompressType::None),
+        Some(b"gzip") => Ok(CompressType::Gzip),
+        Some(name) => {
+            Err(Status::unimplemented(format!("the compression {} is not supported: use gzip", name.escape_ascii())))
+        }
+    }
+}
+
+/// A message with its prefix.
+pub(crate) fn frame(mut message: MessageBuf, is_gzip: bool) -> Result<Segments, Status> {
+    if is_gzip {
+        message = CompressType::Gzip.compress(message, 0).map_err(|error| Status::internal(error.to_string()))?;
+    }
+    let too_long = |_| Status::new(Code::EMSGSIZE, "gRPC carries no message of 4 GiB or more");
+    let [a, b, c, d] = u32::try_from(message.len()).map_err(too_long)?.to_be_bytes();
+    Ok(message.with_prefix([is_gzip.into(), a, b, c, d]))
+}
+
+/// Hands the pieces of a message to h2, which keeps them until the peer has room.
+pub(super) fn send(stream: &mut SendStream<Bytes>, pieces: Vec<Bytes>, is_end: bool) -> Result<(), Status> {
+    let mut pieces = (0..pieces.len()).rev().zip(pieces);
+    pieces.try_for_each(|(left, piece)| stream.send_data(piece, is_end && left == 0)).map_err(broken)
+}
+
+/// Finds the messages, however their bytes are cut.
+pub(crate) struct Cutter {
+    prefix: [u8; PREFIX],
+    /// Bytes of the prefix that have arrived.
+    have: usize,
+    message: Arriving,
+    max: usize,
+    encoding: CompressType,
+}
+
+impl Cutter {
+    pub(crate) fn new(message: Arriving, max: usize, encoding: CompressType) -> Self {
+        Self { prefix: [0; PREFIX], have: 0, message, max, encoding }
+    }
+
+    /// Takes bytes up to the end of the next message. `None` if that needs more.
+    pub(crate) fn cut(&mut self, bytes: &mut Bytes) -> Result<Option<(Bytes, CompressType)>, Status> {
+        let count = bytes.len().min(PREFIX - self.have);
+        bytes.copy_to_slice(&mut self.prefix[self.have..][..count]);
+        self.have += count;
+        if self.have < PREFIX {
+            return Ok(None);
+        }
+        let [flag, len @ ..] = self.prefix;
+        let (len, max) = (u32::from_be_bytes(len) as usize, self.max);
+        let how = match flag {
+            0 => CompressType::None,
+            1 if self.encoding != CompressType::None => self.encoding,
+            _ => return Err(malformed("a message's flag for compression does not fit grpc-encoding")),
+        };
+        if len > max {
+            let text = format!("the message has {len} bytes, and the receiver's max_message is {max}");
+            return Err(Status::new(Code::EMSGSIZE, text));
+        }
+        self.message.push(&bytes.split_to(bytes.len().min(len - self.message.len())), len)?;
+        if self.message.len() < len {
+            return Ok(None);
+        }
+        self.have = 0;
+        Ok(Some((self.message.take(), how)))
+    }
+}
+
+fn malformed(text: &'static str) -> Status {
+    Status::new(Code::EPROTO, text)
+}
+
+/// The messages that a peer sends in a call.
+pub(super) struct Messages {
+    pub(super) stream: RecvStream,
+    /// Bytes that have arrived and were not cut.
+    rest: Bytes,
+    cutter: Cutter,
+    /// The server whose limits apply.
+    calls: Option<Calls>,
+    turns: Turns,
+    /// Bytes so far.
+    pub(super) received: u64,
+}
+
+impl Messages {
+    /// Messages of at most `max` bytes, which their reader decompresses itself.
+    pub(super) fn new(stream: RecvStream, encoding: CompressType, max: usize) -> Self {
+        let cutter = Cutter::new(Arriving::default(), max, encoding);
+        Self { stream, rest: Bytes::new(), cutter, calls: None, turns: Turns::default(), received: 0 }
+    }
+
+    /// Requests for health and reflection.
+    pub(super) fn questions(stream: RecvStream, encoding: CompressType) -> Self {
+        Self::new(stream, encoding, MAX_QUESTION)
+    }
+
+    /// Requests for a service, within its server's limits.
+    pub(super) fn requests(stream: RecvStream, encoding: CompressType, calls: &Calls) -> Self {
+        let mut requests = Self::new(stream, encoding, calls.max_message());
+        (requests.cutter.message, requests.calls) = (Arriving::at(calls), Some(calls.clone()));
+        requests
+    }
+
+    async fn next_packed(&mut self) -> Result<Option<(Bytes, CompressType)>, Status> {
+        loop {
+            if let Some(message) = self.cutter.cut(&mut self.rest)? {
+                return Ok(Some(message));
+            }
+            // Even an empty piece would keep h2 from using its buffer again.
+            self.rest = Bytes::new();
+            match self.cutter.message.wait(next_piece(&mut self.stream)).await?? {
+                Some(piece) => self.rest = piece,
+                None if self.cutter.have == 0 => return Ok(None),
+                None => return Err(malformed("the stream ends in the middle of a message")),
+            }
+            self.received += self.rest.len() as u64;
+        }
+    }
+
+    /// The request of a method that takes one, still compressed.
+    pub(super) async fn only(&mut self) -> Result<(Bytes, CompressType), Status> {
+        let (Some((message, how)), None) = (self.next_packed().await?, self.next_packed().await?) else {
+            return Err(malformed("this method takes exactly one message"));
+        };
+        if how == CompressType::None {
+            // From now on it counts with its call.
+            self.cutter.message.release();
+        }
+        Ok((message, how))
+    }
+
+    /// The next message, decompressed.
+    pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        self.turns.next().await;
+        let Some((message, how)) = self.next_packed().await? else { return Ok(None) };
+        let message = match &self.calls {
+            _ if how == CompressType::None => message,
+            Some(calls) => calls.decompress(how, message).await?,
+            None => how.decompress(message, self.cutter.max).map_err(|error| match error {
+                DecompressError::TooLong { .. } => Status::new(Code::EMSGSIZE, error.to_string()),
+                _ => Status::new(Code::EPROTO, error.to_string()),
+            })?,
+        };
+        self.cutter.message.release();
+        Ok(Some(message))
+    }
+
+    pub(super) fn into_streaming(self) -> Streaming<Bytes> {
+        let next = |mut all: Box<Self>| async move { Some((all.next().await.transpose()?, all)) };
+        Streaming::new(futures_util::stream::unfold(Box::new(self), next))
+    }
+}

@@ -1,0 +1,152 @@
+//! A call's status as gRPC's trailers.
+
+use std::borrow::Cow;
+
+use hyper::{
+    HeaderMap,
+    header::{HeaderName, HeaderValue},
+};
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode, utf8_percent_encode};
+use ucrpc_rpc::{Code, Origin, Status};
+
+use crate::call::{
+    codes::{ROWS, row},
+    headers::{ERROR_CODE, read_metadata, write_error},
+};
+
+static STATUS: HeaderName = HeaderName::from_static("grpc-status");
+static MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
+
+/// The longest text of an error on the wire, bytes. Clients refuse trailers above 8 KiB, and lose the code with them.
+const MAX_TEXT: usize = 4 << 10;
+const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
+
+/// gRPC's error codes. Most of them have a constructor in [`Status`]. This is for the five that have none:
+///
+/// ```
+/// # use ucrpc_http::GrpcCode;
+/// let status = GrpcCode::FailedPrecondition.status("the bucket is not empty");
+/// assert_eq!(GrpcCode::of(&status), GrpcCode::FailedPrecondition);
+/// ```
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum GrpcCode {
+    /// The caller gave up.
+    Cancelled = 1,
+    /// An error of which nothing more is known.
+    Unknown = 2,
+    /// The request makes no sense.
+    InvalidArgument = 3,
+    /// The time for the call is over.
+    DeadlineExceeded = 4,
+    /// What the request names does not exist.
+    NotFound = 5,
+    /// What the request would create exists.
+    AlreadyExists = 6,
+    /// The caller may not do this.
+    PermissionDenied = 7,
+    /// A limit is reached.
+    ResourceExhausted = 8,
+    /// The server is not in the state that the request needs.
+    FailedPrecondition = 9,
+    /// The call has lost against another one.
+    Aborted = 10,
+    /// The request goes beyond an end.
+    OutOfRange = 11,
+    /// The server does not have the method.
+    Unimplemented = 12,
+    /// The server has a defect.
+    Internal = 13,
+    /// Another attempt may succeed.
+    Unavailable = 14,
+    /// Data is lost or corrupt.
+    DataLoss = 15,
+    /// The server does not know who the caller is.
+    Unauthenticated = 16,
+}
+
+impl GrpcCode {
+    /// The code with this number. [`Self::Unknown`] if there is none.
+    pub fn from_number(number: u8) -> Self {
+        let all = [
+            Self::Cancelled,
+            Self::Unknown,
+            Self::InvalidArgument,
+            Self::DeadlineExceeded,
+            Self::NotFound,
+            Self::AlreadyExists,
+            Self::PermissionDenied,
+            Self::ResourceExhausted,
+            Self::FailedPrecondition,
+            Self::Aborted,
+            Self::OutOfRange,
+            Self::Unimplemented,
+            Self::Internal,
+            Self::Unavailable,
+            Self::DataLoss,
+            Self::Unauthenticated,
+        ];
+        all.into_iter().find(|code| *code as u8 == number).unwrap_or(Self::Unknown)
+    }
+
+    /// The code that gRPC's clients get for a status, or that a gRPC server has sent.
+    pub fn of(status: &Status) -> Self {
+        let kept = status.metadata().get(STATUS.as_str()).filter(|_| status.code() == Code::EINTERNAL);
+        Self::from_number(kept.and_then(|number| number.parse().ok()).unwrap_or(row(status.code()).0))
+    }
+
+    /// A status that gRPC's clients get with this code. If ucrpc has no such code, it is [`Code::EINTERNAL`] with the
+    /// metadata `grpc-status`, so that a gateway passes it on.
+    pub fn status(self, message: impl Into<Cow<'static, str>>) -> Status {
+        match ROWS.iter().find(|(number, ..)| *number == self as u8) {
+            Some((_, _, codes)) => Status::new(codes[0], message),
+            None => Status::internal(message).with_metadata(STATUS.as_str(), (self as u8).to_string()),
+        }
+    }
+}
+
+pub(crate) fn write(result: &Result<(), Status>, trailers: &mut HeaderMap) {
+    let Err(status) = result else {
+        trailers.insert(&STATUS, HeaderValue::from_static("0"));
+        return;
+    };
+    trailers.insert(&STATUS, (GrpcCode::of(status) as u16).into());
+    if let Some(text) = escaped(status.message()) {
+        trailers.insert(&MESSAGE, text);
+    }
+    write_error(status, trailers);
+}
+
+/// As many whole characters as fit.
+fn escaped(text: &str) -> Option<HeaderValue> {
+    let mut out = String::new();
+    for letter in text.chars() {
+        let before = out.len();
+        out.extend(utf8_percent_encode(letter.encode_utf8(&mut [0; 4]), ESCAPED));
+        if out.len() > MAX_TEXT {
+            out.truncate(before);
+            break;
+        }
+    }
+    // HTTP/2 allows no spaces around a value.
+    HeaderValue::from_str(out.trim()).ok().filter(|value| !value.is_empty())
+}
+
+/// The end of a call. `None` if these headers have no status.
+pub(crate) fn read(trailers: &HeaderMap) -> Option<Result<(), Status>> {
+    let code = match trailers.get(&STATUS)?.to_str().ok().and_then(|number| number.parse().ok()) {
+        Some(0) => return Some(Ok(())),
+        number => number.map_or(GrpcCode::Unknown, GrpcCode::from_number),
+    };
+    let text = trailers.get(&MESSAGE).map(|text| percent_decode(text.as_bytes()).decode_utf8_lossy().into_owned());
+    let exact = trailers.get(ERROR_CODE).and_then(|number| number.to_str().ok()?.parse().ok()).map(Code::from_wire);
+    let status = match exact.filter(|exact| row(*exact).0 == code as u8) {
+        Some(exact) => Status::new(exact, text.unwrap_or_default()),
+        None => code.status(text.unwrap_or_default()),
+    };
+    let mut metadata = status.metadata().clone();
+    // The server's error matters more than a bad entry.
+    let _ = read_metadata(trailers, &mut metadata);
+    // gRPC does not say whether a handler has run.
+    let origin = if code == GrpcCode::Unimplemented { Origin::Server } else { Origin::Handler };
+    Some(Err(status.with_all_metadata(metadata).with_origin(origin)))
+}

@@ -1,0 +1,227 @@
+//! Calls as `POST /package.Service/Method`, with JSON or protobuf as the body.
+//!
+//! All of this runs on the background dispatcher. Only the authenticator and the handler run on one that serves calls.
+
+pub(crate) mod convert;
+
+use std::{
+    collections::HashMap,
+    pin::pin,
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt};
+use hyper::{
+    HeaderMap, Method, Request, Response, StatusCode,
+    header::{self, HeaderValue},
+    http::request::Parts,
+};
+use prost_reflect::{DescriptorPool, MethodDescriptor};
+use ucrpc_rpc::{
+    Code, Status,
+    call::Reply,
+    codec::CompressType,
+    server::{Calls, NewCall},
+};
+
+use self::convert::Mapping;
+use crate::call::{self, arriving::Arriving, codes, headers};
+
+/// A response may have this many times the bytes of a request. Health checks wait while it is converted.
+const RESPONSE_FACTOR: usize = 16;
+
+/// The settings for calls with JSON.
+#[derive(Clone)]
+pub(crate) struct Json {
+    pub(crate) is_on: bool,
+    pub(crate) max: usize,
+    pub(crate) origins: Vec<String>,
+    /// The schemas of the services that were called so far.
+    schemas: Arc<Mutex<HashMap<&'static str, Result<DescriptorPool, String>>>>,
+}
+
+impl Default for Json {
+    fn default() -> Self {
+        Self { is_on: false, max: 1 << 20, origins: Vec::new(), schemas: Arc::default() }
+    }
+}
+
+/// Why a request fails.
+struct Failure(StatusCode, Status);
+
+impl From<Status> for Failure {
+    fn from(status: Status) -> Self {
+        Self(StatusCode::from_u16(codes::row(status.code()).1).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), status)
+    }
+}
+
+impl Failure {
+    fn into_response(self) -> Response<Bytes> {
+        let Self(http, status) = self;
+        let mut response = response("text/plain; charset=utf-8", format!("{status}\n").into());
+        *response.status_mut() = http;
+        let headers = response.headers_mut();
+        match http {
+            StatusCode::METHOD_NOT_ALLOWED => headers.insert(header::ALLOW, HeaderValue::from_static("POST")),
+            StatusCode::UNAUTHORIZED => headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer")),
+            _ => None,
+        };
+        headers::write_error(&status, headers);
+        response
+    }
+}
+
+fn response(content_type: &'static str, body: Bytes) -> Response<Bytes> {
+    let mut response = Response::new(body);
+    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    // The caller chooses some of the text. No browser may take it for a page with scripts.
+    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+}
+
+impl Json {
+    pub(crate) async fn answer<B>(&self, request: Request<B>, calls: &Calls) -> Response<Bytes>
+    where
+        B: Stream<Item = Result<Bytes, Status>>,
+    {
+        let (head, body) = request.into_parts();
+        let origin = head.headers.get(header::ORIGIN);
+        // Comparing it with `Host` would not do: after DNS rebinding they are equal.
+        if origin.is_some_and(|origin| !self.origins.iter().any(|allowed| allowed == origin)) {
+            let text = "a web page may call this server only if Http::allow_origin names its origin";
+            return Failure::from(Status::permission_denied(text)).into_response();
+        }
+        let result = match head.method {
+            Method::POST => self.call(&head, body, calls).await,
+            Method::OPTIONS if origin.is_some() => Ok(preflight(&head.headers)),
+            // Any web page can make a browser send a GET without an `Origin`.
+            _ => Err(Failure(StatusCode::METHOD_NOT_ALLOWED, Status::new(Code::EREQUEST, "use POST to call a method"))),
+        };
+        let mut response = result.unwrap_or_else(Failure::into_response);
+        let body = std::mem::take(response.body_mut());
+        match call::counted(calls, body.clone(), body.len()) {
+            Ok(body) => *response.body_mut() = body,
+            Err(status) => response = Failure::from(status).into_response(),
+        }
+        if let Some(origin) = origin {
+            let headers = response.headers_mut();
+            headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
+            headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("*"));
+            headers.append(header::VARY, HeaderValue::from_static("origin"));
+        }
+        response
+    }
+
+    async fn call<B>(&self, head: &Parts, body: B, calls: &Calls) -> Result<Response<Bytes>, Failure>
+    where
+        B: Stream<Item = Result<Bytes, Status>>,
+    {
+        let (content_type, mapping) = format(&head.headers)?;
+        let heading = headers::heading("http", &head.headers)?;
+        let (deadline, uri, accepting) = (heading.deadline, head.uri.clone(), calls.clone());
+        let call = call::on(calls.dispatcher(), async move {
+            let (service, method) = call::names(uri.path()).unwrap_or_default();
+            accepting.accept(service, method, heading).await
+        });
+        let call = call.await?;
+        if call.descriptor().is_some_and(|method| method.client_streaming || method.server_streaming) {
+            return Err(not_implemented("this method has a stream: call it over gRPC".to_owned()));
+        }
+        let json = mapping.map(|mapping| self.schema(&call).map(|schema| (mapping, schema))).transpose()?;
+        let most = (calls.max_message(), "max_message");
+        let limit = if json.is_some() { most.min((self.max, "max_json")) } else { most };
+        let mut arriving = Arriving::at(calls);
+        let mut message = calls.within(deadline, read(&head.headers, body, &mut arriving, limit)).await?;
+        if let Some((mapping, schema)) = &json {
+            message = convert::from_json(&message, &schema.input(), *mapping)?;
+            check_length("request", message.len(), most)?;
+        }
+        let running = call::on(calls.dispatcher(), async move {
+            // From now on the message counts with its call.
+            arriving.release();
+            let Reply { result, mut context } = call.run(message, CompressType::None).await?;
+            Ok((result?, std::mem::take(&mut context.response)))
+        });
+        let (message, parts) = running.await?;
+        call::refuse_attachment(&parts)?;
+        let mut body = message.freeze();
+        if let Some((mapping, schema)) = &json {
+            check_length("response", body.len(), (self.max.saturating_mul(RESPONSE_FACTOR), "max_json"))?;
+            body = convert::to_json(body, &schema.output(), *mapping)?;
+        }
+        let mut response = response(content_type, body);
+        headers::write_metadata(&parts.metadata, response.headers_mut()).map_err(Status::internal)?;
+        Ok(response)
+    }
+
+    fn schema(&self, call: &NewCall) -> Result<MethodDescriptor, Failure> {
+        let name = call.service().descriptor().name;
+        let missing =
+            || not_implemented(format!("JSON needs the schema of {name}: use descriptors(true) in its build.rs"));
+        let (set, method) = call.service().file_descriptor_set().zip(call.descriptor()).ok_or_else(missing)?;
+        let mut schemas = self.schemas.lock().unwrap_or_else(PoisonError::into_inner);
+        let pool =
+            schemas.entry(name).or_insert_with(|| DescriptorPool::decode(set).map_err(|error| error.to_string()));
+        let pool =
+            pool.as_ref().map_err(|error| not_implemented(format!("cannot read the schema of {name}: {error}")))?;
+        let service = pool.get_service_by_name(name).ok_or_else(missing)?;
+        service.methods().find(|one| one.name() == method.name).ok_or_else(missing)
+    }
+}
+
+fn not_implemented(text: String) -> Failure {
+    Failure(StatusCode::NOT_IMPLEMENTED, Status::unimplemented(text))
+}
+
+/// Lets a browser send its request.
+fn preflight(request: &HeaderMap) -> Response<Bytes> {
+    let mut response = Response::new(Bytes::new());
+    *response.status_mut() = StatusCode::NO_CONTENT;
+    response.headers_mut().insert(header::ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("POST"));
+    if let Some(wanted) = request.get(header::ACCESS_CONTROL_REQUEST_HEADERS) {
+        response.headers_mut().insert(header::ACCESS_CONTROL_ALLOW_HEADERS, wanted.clone());
+    }
+    response
+}
+
+/// The type of the response, and how both bodies map to messages. `None` means that they are protobuf.
+fn format(headers: &HeaderMap) -> Result<(&'static str, Option<Mapping>), Failure> {
+    let unsupported = |text| Err(Failure(StatusCode::UNSUPPORTED_MEDIA_TYPE, Status::new(Code::EREQUEST, text)));
+    if headers.get(header::CONTENT_ENCODING).is_some_and(|encoding| encoding != "identity") {
+        return unsupported("send the body without a content-encoding");
+    }
+    let kind = headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok()?.split(';').next());
+    match &*kind.unwrap_or_default().trim().to_ascii_lowercase() {
+        "application/proto" => Ok(("application/proto", None)),
+        "application/x-protobuf" => Ok(("application/x-protobuf", None)),
+        "application/proto-json" => Ok(("application/proto-json", Some(Mapping::Protobuf))),
+        kind if kind.starts_with("application/grpc") => unsupported("gRPC needs HTTP/2 and messages of protobuf"),
+        // `curl -d` calls its body a form.
+        _ => Ok(("application/json", Some(Mapping::Brpc))),
+    }
+}
+
+/// A number of bytes, and the setting that raises it.
+type Limit = (usize, &'static str);
+
+fn check_length(what: &str, len: usize, (max, setting): Limit) -> Result<(), Status> {
+    if len <= max {
+        return Ok(());
+    }
+    Err(Status::new(Code::EMSGSIZE, format!("the {what} has more than {max} bytes: raise the server's {setting}")))
+}
+
+async fn read<B>(headers: &HeaderMap, body: B, arriving: &mut Arriving, limit: Limit) -> Result<Bytes, Status>
+where
+    B: Stream<Item = Result<Bytes, Status>>,
+{
+    let claimed = headers.get(header::CONTENT_LENGTH).and_then(|len| len.to_str().ok()?.parse().ok());
+    check_length("request", claimed.unwrap_or(0), limit)?;
+    let mut body = pin!(body);
+    while let Some(piece) = arriving.wait(body.next()).await?.transpose()? {
+        check_length("request", arriving.len() + piece.len(), limit)?;
+        arriving.push(&piece, claimed.unwrap_or(limit.0))?;
+    }
+    Ok(arriving.take())
+}
