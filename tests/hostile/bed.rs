@@ -80,6 +80,7 @@ pub struct Bed {
 
 impl Bed {
     pub fn new(server: ServerBuilder) -> Self {
+        without_backtraces();
         let spawn = |name: &str| Dispatcher::spawn(DispatcherConfig::default().name(name.to_owned())).unwrap();
         let on = [spawn("server"), spawn("client")];
         let server = server.on(&on[0]).listen("tcp://127.0.0.1:0").start().unwrap();
@@ -142,4 +143,9 @@ impl<F> Drop for PanicsInDrop<F> {
     fn drop(&mut self) {
         panic!("in a destructor");
     }
+}
+
+/// On a busy machine, printing a backtrace holds up a dispatcher until its peers take it for dead.
+fn without_backtraces() {
+    std::panic::set_hook(Box::new(|panic| eprintln!("{panic}")));
 }

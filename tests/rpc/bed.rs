@@ -74,10 +74,6 @@ impl Backend {
     pub fn transports(&self) -> Vec<&'static str> {
         if self.name.starts_with("auto") { vec!["tcp", self.transport] } else { vec![self.transport] }
     }
-
-    pub fn is_verbs(&self) -> bool {
-        RDMA_BACKENDS.iter().any(|b| b.name == self.name)
-    }
 }
 
 /// A server's and a client's dispatcher.

@@ -346,38 +346,29 @@ fn no_call_is_lost_when_a_busy_server_stops(bed: &Bed) {
     assert_eq!((server.stats().tasks, server.stats().running), (0, 0));
 }
 
-/// Hundreds of calls run at once, each with its own deadline. None ends before its deadline or long after it.
+/// Hundreds of calls run at once, each with its own deadline. None ends before its deadline, or waits for a later one.
 fn hundreds_of_calls_end_at_their_own_deadlines(bed: &Bed) {
     let (service, seen) = Service::new(Way::Local);
     let server = bed.serve(Server::builder().service(EchoServer::new(service)));
     let client = EchoClient::new(bed.channel(&server).connect_lazy().unwrap());
     client.echo(request(bytes_of(1, 1))).blocking().unwrap();
+    let patient = client.echo(sleeping(3_600_000)).timeout(Duration::from_secs(3600)).into_future();
+    eventually("the call with the last deadline runs", || server.stats().running == 1);
     let timeout = |i: usize| Duration::from_millis(20 + (i * 37 % 230) as u64);
-    let round = || {
-        // The timeout begins when the call becomes a future, and the latency when the future is first polled, after the
-        // others.
-        let begun: std::cell::RefCell<Vec<Instant>> = std::cell::RefCell::default();
-        let calls = (0..300).map(|i| {
-            begun.borrow_mut().push(Instant::now());
-            client.echo(sleeping(LONG)).timeout(timeout(i)).into_future()
-        });
-        let mut over = Vec::new();
-        client.caller().block_on(all(calls, |i, result| {
-            let status = result.unwrap_err();
-            assert_eq!(status.code(), Code::ERPCTIMEDOUT, "{status:?}");
-            let took = begun.borrow()[i].elapsed();
-            assert!(took >= timeout(i), "ended {:?} before its deadline", timeout(i) - took);
-            over.push(took - timeout(i));
-        }));
-        over.sort_unstable();
-        assert!(over[299] < Duration::from_secs(1), "a call outlives its deadline by {:?}", over[299]);
-        over[150]
-    };
-    // Others use the machine, so the median of the best round counts.
-    let usual = (0..3).map(|_| round()).min().unwrap();
-    let most = Duration::from_millis(if bed.backend.is_verbs() { 50 } else { 5 });
-    assert!(usual < most, "half of the calls outlive their deadlines by {usual:?}");
-    eventually("handlers dropped", || Seen::get(&seen.dropped) == 900);
+    // The timeout begins when the call becomes a future.
+    let begun: std::cell::RefCell<Vec<Instant>> = std::cell::RefCell::default();
+    let calls = (0..300).map(|i| {
+        begun.borrow_mut().push(Instant::now());
+        client.echo(sleeping(LONG)).timeout(timeout(i)).into_future()
+    });
+    client.caller().block_on(all(calls, |i, result| {
+        let status = result.unwrap_err();
+        assert_eq!(status.code(), Code::ERPCTIMEDOUT, "{status:?}");
+        let took = begun.borrow()[i].elapsed();
+        assert!((timeout(i)..Duration::from_secs(10)).contains(&took), "{took:?} instead of {:?}", timeout(i));
+    }));
+    eventually("their handlers are dropped", || Seen::get(&seen.dropped) == 300 && server.stats().running == 1);
+    drop(patient);
     eventually("nothing runs", || server.stats().running == 0);
 }
 

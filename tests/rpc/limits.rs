@@ -20,6 +20,9 @@ use crate::unary::{bytes_of, request};
 pub const CASES: &[Case] =
     cases![a_request_above_a_limit_fails_alone, a_response_above_a_limit_fails_alone, one_setting_allows_long_messages];
 
+/// These choose their own address.
+pub const OVER_CM: &[Case] = cases![a_frame_above_a_limit_fails_alone_in_curves_format];
+
 const LARGE: usize = 3 << 20;
 
 /// Frames of 1 MiB.
@@ -139,4 +142,22 @@ fn one_setting_allows_long_messages(bed: &Bed) {
     assert!(echo(&both).unwrap().payload == payload);
     refused(echo(&client(bed.channel(&usual).max_message(long + 100))), Code::EMSGSIZE, "max_message");
     refused(echo(&client(bed.channel(&raised))), Code::EREQUEST, "sender's limit of 67108864: raise its max_message");
+}
+
+/// On `ucx+cm://`, neither side knows the other's limits.
+fn a_frame_above_a_limit_fails_alone_in_curves_format(_: &Bed) {
+    let on = ucrpc::Dispatcher::spawn(ucrpc::DispatcherConfig::default()).unwrap();
+    for (at_server, at_client, how, side) in [
+        (small(), generous(), CompressType::None, "server's max_message"),
+        (generous(), small(), CompressType::Snappy, "client's max_message"),
+    ] {
+        let server = Server::builder().limits(at_server).service(EchoServer::new(Answers::default()));
+        let server = server.on(&on).listen("ucx+cm://127.0.0.1:0").start().unwrap();
+        let channel = ucrpc::Channel::builder(server.address()).limits(at_client).on(&on);
+        let client = EchoClient::new(channel.timeout(std::time::Duration::from_secs(60)).connect_lazy().unwrap());
+        refused(client.echo(request(vec![0; LARGE].into())).compress(how).blocking(), Code::EMSGSIZE, side);
+        client.echo(request("still there".into())).blocking().unwrap();
+        assert_eq!(server.stats().connections, 1);
+    }
+    on.shutdown();
 }

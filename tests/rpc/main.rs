@@ -57,7 +57,9 @@ fn main() -> ExitCode {
         sockets.flat_map(|backend| stress::ON_SOCKETS.iter().chain(whole::ON_SOCKETS).map(move |case| (backend, case)));
     let auto = backends().iter().filter(|backend| backend.transports().len() > 1);
     let auto = auto.flat_map(|backend| resilience::ON_AUTO.iter().map(move |case| (backend, case)));
-    let trials = everywhere.chain(raw).chain(sockets).chain(auto).map(|(backend, (case, _))| {
+    let cm = backends().iter().filter(|backend| backend.name == "ucx-tcp");
+    let cm = cm.flat_map(|backend| limits::OVER_CM.iter().map(move |case| (backend, case)));
+    let trials = everywhere.chain(raw).chain(sockets).chain(auto).chain(cm).map(|(backend, (case, _))| {
         let (backend, name) = (*backend, format!("{}/{case}", backend.name));
         retry::trial(name.clone(), move || child::run(backend.environment, &name))
     });
@@ -82,8 +84,15 @@ const EVERYWHERE: &[&[Case]] = &[
 fn run(name: &str) -> ExitCode {
     let (backend, case) = name.split_once('/').expect("backend/case");
     let backend = backends().iter().find(|b| b.name == backend).expect("a known backend");
-    let others =
-        [hostile::CASES, recorded::CASES, codes::CASES, stress::ON_SOCKETS, whole::ON_SOCKETS, resilience::ON_AUTO];
+    let others = [
+        hostile::CASES,
+        recorded::CASES,
+        codes::CASES,
+        stress::ON_SOCKETS,
+        whole::ON_SOCKETS,
+        resilience::ON_AUTO,
+        limits::OVER_CM,
+    ];
     let mut cases = EVERYWHERE.iter().chain(&others).copied().flatten();
     let (_, run) = cases.find(|(n, _)| *n == case).expect("a known case");
     child::end_after(std::time::Duration::from_secs(150));

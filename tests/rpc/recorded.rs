@@ -23,6 +23,7 @@ use crate::echo::{EchoRequest, EchoResponse, EchoServer, echo_server::Echo};
 use crate::hostile::{connect, prpc, read_frame};
 use crate::unary::request;
 use crate::wait::eventually;
+use crate::whole::{Counter, LENGTHS, drain, lengths, names};
 
 /// Only on `tcp`, as `hostile`.
 pub const CASES: &[Case] = cases![
@@ -33,6 +34,8 @@ pub const CASES: &[Case] = cases![
     a_brpc_client_learns_whether_a_list_is_complete,
     a_list_from_a_brpc_server_ends_as_its_stream_does,
     requests_to_a_brpc_server_end_with_a_close_or_a_reset,
+    a_stream_with_a_brpc_client_is_reset_at_a_message_above_the_limit,
+    a_stream_with_a_brpc_server_is_reset_at_a_message_above_the_limit,
 ];
 
 /// Payload `hi`, credentials `key`, 5 s.
@@ -342,23 +345,27 @@ impl Echo for Entries {
     }
 }
 
+/// Calls a method with stream 70, as brpc's client does. Returns the server's id of the stream.
+fn open(server: &Server, method_name: &str, request: &EchoRequest) -> (TcpStream, i64) {
+    let ask = RequestMeta { service_name: "ucrpc.example.Echo", method_name, ..RequestMeta::default() };
+    let offered = StreamSettings { stream_id: 70, need_feedback: true, writable: true, ..StreamSettings::default() };
+    let meta = RpcMeta { request: Some(ask), correlation_id: 5, stream_settings: Some(offered), ..RpcMeta::default() };
+    let mut stream = connect(server);
+    stream.write_all(&prpc(&meta, &prost::Message::encode_to_vec(request), b"")).unwrap();
+    let opens = read_frame(&mut stream).unwrap();
+    let (first, inner) = strm(&opens);
+    let here = response(inner, 5).1.unwrap().stream_id;
+    assert_eq!((first.stream_id, first.source_stream_id), (70, Some(here)));
+    (stream, here)
+}
+
 /// brpc has no status for the end of a stream, but it distinguishes a close from a reset.
 fn a_brpc_client_learns_whether_a_list_is_complete(bed: &Bed) {
     let server = bed.serve(Server::builder().service(EchoServer::new(Entries)));
     for (entries, fail_with) in [(3, 0), (0, 0), (3, 1)] {
-        let ask = RequestMeta { service_name: "ucrpc.example.Echo", method_name: "List", ..RequestMeta::default() };
-        let offered =
-            StreamSettings { stream_id: 70, need_feedback: true, writable: true, ..StreamSettings::default() };
-        let meta =
-            RpcMeta { request: Some(ask), correlation_id: 5, stream_settings: Some(offered), ..RpcMeta::default() };
-        let request = EchoRequest { sleep_ms: entries, fail_with, ..EchoRequest::default() };
-        let mut stream = connect(&server);
         let asked = Instant::now();
-        stream.write_all(&prpc(&meta, &prost::Message::encode_to_vec(&request), b"")).unwrap();
-        let opens = read_frame(&mut stream).unwrap();
-        let (first, inner) = strm(&opens);
-        let here = response(inner, 5).1.unwrap().stream_id;
-        assert_eq!((first.stream_id, first.source_stream_id), (70, Some(here)));
+        let (mut stream, here) =
+            open(&server, "List", &EchoRequest { sleep_ms: entries, fail_with, ..EchoRequest::default() });
         for _ in 0..entries {
             assert_eq!(
                 read_frame(&mut stream).unwrap(),
@@ -426,4 +433,58 @@ fn requests_to_a_brpc_server_end_with_a_close_or_a_reset(bed: &Bed) {
         assert_eq!(joined.map(drop).err(), failure);
         serving.join().unwrap();
     }
+}
+
+/// Writes three messages, of which the second is too long, and a regular end.
+fn write_lengths(stream: &mut TcpStream, to: i64, from: i64) {
+    for len in LENGTHS {
+        let message = prost::Message::encode_to_vec(&request(vec![1; len].into()));
+        stream.write_all(&frame(StreamFrameKind::Data, to, Some(from), &message)).unwrap();
+    }
+    stream.write_all(&frame(StreamFrameKind::Close, to, Some(from), b"")).unwrap();
+}
+
+/// How many messages come before a reset. A close would tell brpc that they are all.
+fn before_reset(stream: &mut TcpStream) -> usize {
+    let mut messages = 0;
+    loop {
+        let meta = strm(&read_frame(stream).unwrap()).0;
+        match meta.kind {
+            StreamFrameKind::Rst => return messages,
+            StreamFrameKind::Data => messages += usize::from(meta.has_continuation != Some(true)),
+            other => assert_eq!(other, StreamFrameKind::Feedback),
+        }
+    }
+}
+
+fn a_stream_with_a_brpc_client_is_reset_at_a_message_above_the_limit(bed: &Bed) {
+    let (tell, seen) = std::sync::mpsc::sync_channel(1);
+    let server = bed.serve(Server::builder().service(EchoServer::new(Counter(tell))));
+    assert_eq!(before_reset(&mut open(&server, "List", &EchoRequest::default()).0), 1);
+
+    let (mut stream, here) = open(&server, "Join", &EchoRequest::default());
+    write_lengths(&mut stream, here, 70);
+    assert_eq!(before_reset(&mut stream), 0, "no response");
+    eventually("the call has ended", || server.stats().running == 0);
+    // The handler is dropped, or reads an error.
+    assert!(seen.try_iter().all(|(count, end)| count <= 1 && end.is_some()));
+}
+
+fn a_stream_with_a_brpc_server_is_reset_at_a_message_above_the_limit(bed: &Bed) {
+    let (listener, channel) = listen(bed);
+    let serving = std::thread::spawn(move || before_reset(&mut accept(&listener, &accepts_first_call())));
+    let patience = Duration::from_secs(60);
+    names(&call_with::<_, EchoResponse>(&channel, lengths()).timeout(patience).blocking().unwrap_err(), "client");
+    assert_eq!(serving.join().unwrap(), 1);
+
+    let (listener, channel) = listen(bed);
+    let serving = std::thread::spawn(move || {
+        let mut stream = accept(&listener, &accepts_first_call());
+        write_lengths(&mut stream, 1, 156);
+        before_reset(&mut stream)
+    });
+    let list = call_with::<_, Streaming<EchoResponse>>(&channel, request("hi".into())).timeout(patience);
+    let (count, end) = drain(&channel, list.blocking().unwrap());
+    assert_eq!((count, serving.join().unwrap()), (1, 0));
+    names(&end.unwrap(), "client");
 }

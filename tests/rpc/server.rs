@@ -240,6 +240,7 @@ struct Blocks;
 
 impl echo::echo_server::Echo for Blocks {
     async fn echo(&self, _: &mut CallContext, request: EchoRequest) -> Result<EchoResponse, Status> {
+        assert_ne!(request.fail_with, 2, "as asked");
         if request.fail_with != 0 {
             Err(std::io::Error::other("the disk is full"))?;
         }
@@ -259,14 +260,25 @@ fn a_handler_that_blocks_is_named_in_the_log(bed: &Bed) {
     };
     let server = bed.serve(Server::builder().service(EchoServer::new(Blocks)));
     let client = EchoClient::new(bed.channel(&server).connect_lazy().unwrap());
+    let begun = std::time::Instant::now();
     for _ in 0..5 {
         client.echo(EchoRequest { sleep_ms: 100, ..EchoRequest::default() }).blocking().unwrap();
     }
     let lines = logged("a handler held its dispatcher");
     assert!(lines[0].contains("WARN") && lines[0].contains("ucrpc.example.Echo/Echo"), "{lines:?}");
-    assert_eq!((lines.len(), server.stats().slow), (1, 5), "at most once in a second: {lines:?}");
+    assert!(lines.len() as u64 <= 1 + begun.elapsed().as_secs(), "at most once in a second: {lines:?}");
+    // Each handler is polled twice, and a busy machine may hold up either poll.
+    assert!((5..=10).contains(&server.stats().slow));
     // The caller does not get the text of an I/O error, so it is in the log.
     let status = client.echo(EchoRequest { fail_with: 1, ..EchoRequest::default() }).blocking().unwrap_err();
     assert!(!status.to_string().contains("disk"), "{status}");
     assert_eq!(logged("the disk is full").len(), 1);
+    client.echo(EchoRequest { fail_with: 2, ..EchoRequest::default() }).blocking().unwrap_err();
+    assert!(logged("a handler panicked")[0].contains("ucrpc.example.Echo/Echo"));
+    if let Some(at) = server.address().host_port().and_then(|at| at.literal()) {
+        let mut stranger = std::net::TcpStream::connect(at).unwrap();
+        std::io::Write::write_all(&mut stranger, b"no protocol of ours").unwrap();
+        let peer = format!("peer=\"{}\"", stranger.local_addr().unwrap());
+        crate::wait::eventually("the log names the peer", || !logged(&peer).is_empty());
+    }
 }

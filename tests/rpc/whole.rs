@@ -305,7 +305,7 @@ fn a_stream_that_breaks_anywhere_never_looks_whole(bed: &Bed) {
 }
 
 /// Counts what it reads, and answers even if that breaks off. Lists messages of the lengths that it is asked for.
-struct Counter(std::sync::mpsc::SyncSender<(usize, Option<Status>)>);
+pub struct Counter(pub std::sync::mpsc::SyncSender<(usize, Option<Status>)>);
 
 impl Echo for Counter {
     async fn join(&self, _: &mut CallContext, mut requests: Streaming<EchoRequest>) -> Result<EchoResponse, Status> {
@@ -333,10 +333,10 @@ impl Echo for Counter {
     }
 }
 
-const LENGTHS: [usize; 3] = [1 << 20, 17 << 20, 1 << 20];
+pub const LENGTHS: [usize; 3] = [1 << 20, 17 << 20, 1 << 20];
 
 /// How many messages came, and what ended them.
-fn drain(channel: &Channel, mut responses: Streaming<EchoResponse>) -> (usize, Option<Status>) {
+pub fn drain(channel: &Channel, mut responses: Streaming<EchoResponse>) -> (usize, Option<Status>) {
     channel.block_on(async {
         let mut count = 0;
         loop {
@@ -348,11 +348,11 @@ fn drain(channel: &Channel, mut responses: Streaming<EchoResponse>) -> (usize, O
     })
 }
 
-fn lengths() -> Streaming<EchoRequest> {
+pub fn lengths() -> Streaming<EchoRequest> {
     Streaming::iter(LENGTHS.map(|len| Ok(request(bytes_of(1, len)))))
 }
 
-fn names(status: &Status, side: &str) {
+pub fn names(status: &Status, side: &str) {
     let limit = format!("{side}'s max_message of {LIMIT} bytes");
     assert!(status.code() == Code::EMSGSIZE && status.message().contains(&limit), "{status:?}");
 }

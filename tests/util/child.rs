@@ -14,7 +14,9 @@ pub(crate) const CHILD: &str = "UCRPC_CHILD";
 pub(crate) fn run(environment: &[(&str, &str)], name: &str) -> Result<(), Failed> {
     let me = std::env::current_exe().map_err(|e| e.to_string())?;
     let started = Instant::now();
-    let output = Command::new(me).env(CHILD, name).envs(environment.iter().copied()).output();
+    // Cases make handlers panic. On a busy machine, a backtrace holds up their dispatcher until its peers take it for dead.
+    let output =
+        Command::new(me).env("RUST_BACKTRACE", "0").env(CHILD, name).envs(environment.iter().copied()).output();
     let output = output.map_err(|e| format!("cannot start a child: {e}"))?;
     if std::env::var_os("UCRPC_TIMES").is_some() {
         eprintln!("{:8.3} s  {name}", started.elapsed().as_secs_f64());

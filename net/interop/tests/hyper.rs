@@ -1,8 +1,13 @@
 //! hyper's HTTP/1 client, with the servers of hyper and axum.
 
-use std::convert::Infallible;
+use std::{convert::Infallible, net::SocketAddr};
 
-use axum::{Router, extract::DefaultBodyLimit, routing::post};
+use axum::{
+    Router,
+    extract::{ConnectInfo, DefaultBodyLimit},
+    routing::post,
+    serve::ListenerExt,
+};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::{Request, Response, body::Incoming, client, server, service::service_fn};
@@ -53,7 +58,12 @@ async fn hyper_serves_whole_requests_and_responses() {
 async fn axum_serves_on_the_listener() {
     for scheme in ["auto://", "ucx://"] {
         let (listener, address) = listen(scheme).await;
-        let app = Router::new().route("/", post(|body: Bytes| async { body })).layer(DefaultBodyLimit::disable());
+        let echo = |ConnectInfo(peer): ConnectInfo<SocketAddr>, body: Bytes| async move {
+            assert!(peer.ip().is_loopback() && peer.port() != 0);
+            body
+        };
+        let app = Router::new().route("/", post(echo)).layer(DefaultBodyLimit::disable());
+        let (listener, app) = (listener.tap_io(|_| {}), app.into_make_service_with_connect_info::<SocketAddr>());
         let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
         let serving = axum::serve(listener, app).with_graceful_shutdown(async { stopped.await.unwrap_or_default() });
         let serving = tokio::spawn(serving.into_future());
