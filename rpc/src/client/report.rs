@@ -1,12 +1,16 @@
 //! What a channel tells about its servers.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use super::Channel;
 use super::fleet::Seat;
 use super::health::{ServerHealth, ServerState, nearness};
 use super::lane::Lane;
+use super::pick::Search;
+use crate::call::CallOptions;
 use crate::cluster::ResolveError;
+use crate::cluster::balance::Outcome;
 
 impl Channel {
     /// The health of the servers. There is one entry for each connection that the channel may open.
@@ -25,6 +29,19 @@ impl Channel {
     /// Why the latest look for servers gave no list that the channel could take. `None` after a good one.
     pub fn resolve_error(&self) -> Option<ResolveError> {
         self.inner.fleet.as_ref()?.table().refusal.clone()
+    }
+
+    /// Chooses a server so many times, and reports an answer from it without sending anything. This is for counting what
+    /// that costs. Returns false if no server was open.
+    #[doc(hidden)]
+    #[inline(never)]
+    pub fn pick_and_end(&self, times: u32) -> bool {
+        let options = std::hint::black_box(CallOptions::default());
+        (0..times).all(|time| {
+            let took = Duration::from_nanos((20_000 + time % 256).into());
+            let picked = self.inner.pick_first(&mut Search::new(false), &options);
+            picked.map(|mut picked| picked.set_outcome(Outcome::Answered, took)).is_some()
+        })
     }
 }
 

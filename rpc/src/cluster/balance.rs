@@ -1,7 +1,7 @@
 //! The rule by which a channel chooses a server: draw two, and take the one with the lower `latency x (calls in flight + 1)`.
 //!
 //! Nothing here has a clock, a socket or a thread. Times and random numbers come in, so `tests/simulation` runs this very
-//! file. `docs/cluster.md` has what each constant is worth.
+//! file.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -79,6 +79,9 @@ pub(crate) struct Load {
     latency: Nanos,
     /// The median latency of all servers; 0 while it is unknown.
     median: Nanos,
+    /// The last timed answer, and the median of that over all servers. Failures raise neither.
+    answer: Nanos,
+    median_answer: Nanos,
     /// Ticks since the last answer.
     quiet: AtomicU32,
     /// One attempt at a time is timed. If all were, one pause would count once for each call that waited in it.
@@ -106,7 +109,10 @@ impl Load {
         }
         let took = (nanos as i64 | 1) as f32;
         match outcome {
-            Outcome::Answered if is_timed => self.learn(took),
+            Outcome::Answered if is_timed => {
+                self.answer.set(took);
+                self.learn(took);
+            }
             Outcome::Answered => self.quiet.store(0, Relaxed),
             _ => self.end_badly(outcome, took),
         }
@@ -115,7 +121,7 @@ impl Load {
     #[cold]
     fn end_badly(&self, outcome: Outcome, took: f32) {
         let (latency, median) = (self.latency.get(), self.median.get());
-        let longest = LONGEST_FAILURE.max(2.0 * OUTLIER * median);
+        let longest = LONGEST_FAILURE.max(2.0 * OUTLIER * self.median_answer.get());
         let times = |factor: f32| took.max(factor * latency.max(median)).min(longest);
         match outcome {
             Outcome::Failed => self.learn(times(FAILURE)),
@@ -311,13 +317,12 @@ impl<T> Choice<T> {
     /// passed since the last time.
     pub(crate) fn upkeep(&self, ticks: u32) {
         let loads = || self.all.iter().map(|candidate| &candidate.load);
-        let mut known: Vec<f32> = loads().map(|load| load.latency.get()).filter(|latency| *latency > 0.0).collect();
-        // The lower one of two, so that one of two servers can be an outlier.
-        let middle = known.len().checked_sub(1).map(|last| last / 2);
-        let median = middle.map_or(0.0, |middle| *known.select_nth_unstable_by(middle, f32::total_cmp).1);
+        let median_answer = median(loads().map(|load| load.answer.get()));
+        let median = median(loads().map(|load| load.latency.get()));
         let stays = 0.5_f32.powf(ticks as f32 / HALF_LIFE as f32);
         for load in loads() {
             load.median.set(median);
+            load.median_answer.set(median_answer);
             let (latency, quiet) = (load.latency.get(), load.quiet.load(Relaxed));
             if quiet > 0 && latency > 0.0 {
                 load.latency.set(median + (latency - median) * stays);
@@ -325,4 +330,10 @@ impl<T> Choice<T> {
             load.quiet.store(quiet.saturating_add(ticks), Relaxed);
         }
     }
+}
+
+/// The median of the times that are known, or 0. Of two it is the lower one, so that one of two servers can be an outlier.
+fn median(times: impl Iterator<Item = f32>) -> f32 {
+    let mut known: Vec<f32> = times.filter(|time| *time > 0.0).collect();
+    known.len().checked_sub(1).map_or(0.0, |last| *known.select_nth_unstable_by(last / 2, f32::total_cmp).1)
 }
