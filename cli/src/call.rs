@@ -25,7 +25,9 @@ use crate::{
     exit::{Exit, Failure, NO_UCX},
     out,
     peer::{self, Caller},
-    perf, units,
+    perf,
+    tls::TlsArgs,
+    units,
 };
 
 pub(crate) const HELP: &str = "\
@@ -84,6 +86,8 @@ pub(crate) struct Args {
     timeout: Option<Duration>,
     #[command(flatten)]
     caller: Caller,
+    #[command(flatten)]
+    tls: TlsArgs,
     /// Prints the latency, the transport and the response's metadata to stderr
     #[arg(short, long)]
     stats: bool,
@@ -214,8 +218,9 @@ fn prepare<Req, Resp>(
     let limit = args.timeout.unwrap_or(TIMEOUT);
     let deadline = Deadline::after(Instant::now(), limit);
     let address = args.address.clone().with_override()?;
-    let channel = peer::channel(&address, args.caller.credentials()?).timeout(limit).connect_lazy()?;
-    channel.block_on(peer::connected(&channel, &address, |status| unreachable(&address, &status)))?;
+    let tls = args.tls.client()?;
+    let channel = peer::channel(&address, args.caller.credentials()?, tls.clone()).timeout(limit).connect_lazy()?;
+    channel.block_on(peer::connected(&channel, &address, tls, |status| unreachable(&address, &status)))?;
     let mut call = Call::new(channel.clone(), method, request).all_metadata(args.caller.metadata()?);
     if let Some(path) = &args.attachment {
         call = call.attachment(read(path)?);
@@ -250,6 +255,10 @@ fn failed(args: &Args, status: &Status) -> Failure {
     let text = |what: &str| format!("{what}: {status}");
     let is_answer = matches!(status.origin(), Origin::Server | Origin::Handler);
     match status.code() {
+        // On tcp://, only the first call shows that the server refuses this client.
+        _ if !is_answer && status.message().contains("TLS") => {
+            Failure::new(Exit::Unreachable, status.to_string()).hint(crate::tls::HINT)
+        }
         Code::ERPCTIMEDOUT if !is_answer => Failure::new(
             Exit::Failed,
             text(&format!("no response within {} s", args.timeout.unwrap_or(TIMEOUT).as_secs_f64())),

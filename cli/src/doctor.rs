@@ -10,6 +10,7 @@ mod finding;
 mod machine;
 mod probe;
 mod report;
+mod tls;
 
 use std::{io::Write, path::PathBuf};
 
@@ -20,6 +21,7 @@ use report::Report;
 use crate::{
     Done,
     exit::{Exit, Failure},
+    tls::TlsArgs,
 };
 
 pub(crate) const HELP: &str = "\
@@ -44,6 +46,8 @@ pub(crate) struct Args {
     /// Connects to this ucrpc server, too, and reports what the connection runs over
     #[arg(long, value_name = "ADDR")]
     peer: Option<String>,
+    #[command(flatten)]
+    tls: TlsArgs,
     /// Prints one JSON document
     #[arg(long)]
     json: bool,
@@ -67,10 +71,10 @@ pub(crate) struct Args {
 /// Checks the machine and prints the findings.
 pub(crate) fn run(args: &Args) -> Done {
     if args.probe {
-        return probe::answer(args.peer.as_deref());
+        return probe::answer(args.peer.as_deref(), &args.tls);
     }
     let machine = Machine::new(args.sysroot.clone());
-    let ucx = ask::ucx(&machine, args.peer.as_deref(), args.quick)?;
+    let ucx = ask::ucx(&machine, args.peer.as_deref().map(|peer| (peer, &args.tls)), args.quick)?;
     let report = Report::new(&machine, ucx, args.peer.as_deref());
     let text = if args.json {
         serde_json::to_string_pretty(&report).map_err(|e| Failure::new(Exit::Failed, e.to_string()))? + "\n"

@@ -15,6 +15,7 @@ mod plot;
 mod press;
 mod process;
 mod shell;
+mod tls;
 mod tunnel;
 mod units;
 

@@ -10,6 +10,7 @@ use ucrpc::{
         client::{ChannelBuilder, RawCall, RawCaller, RetryOn, RetryPolicy},
         wire::MessageBuf,
     },
+    transport::{ConnectionConfig, Tls},
 };
 
 use crate::exit::{Exit, Failure};
@@ -68,10 +69,10 @@ impl Caller {
 
 /// A channel that never repeats a call. Only the author of a method knows whether it may run twice, and in a measurement
 /// a retry would hide an error.
-pub(crate) fn channel(address: &Address, credentials: Option<Bytes>) -> ChannelBuilder {
+pub(crate) fn channel(address: &Address, credentials: Option<Bytes>, tls: Option<Tls>) -> ChannelBuilder {
     let mut never = RetryPolicy::default();
     never.on = RetryOn::Never;
-    let builder = Channel::builder(address).retry(never);
+    let builder = Channel::builder(address).retry(never).transport(ConnectionConfig::default().tls(tls));
     match credentials {
         Some(credentials) => builder.credentials(credentials),
         None => builder,
@@ -80,9 +81,9 @@ pub(crate) fn channel(address: &Address, credentials: Option<Bytes>) -> ChannelB
 
 /// The `tcp://` address of a server of brpc that closed a connection to `address`, because it does not know ucrpc's
 /// handshake. `None` if the server is not brpc's.
-pub(crate) async fn brpc_at(address: &Address) -> Option<Address> {
+pub(crate) async fn brpc_at(address: &Address, tls: Option<Tls>) -> Option<Address> {
     let tcp = Address::Tcp(address.host_port()?.clone());
-    let channel = channel(&tcp, None).timeout(PATIENCE).connect_lazy().ok()?;
+    let channel = channel(&tcp, None, tls).timeout(PATIENCE).connect_lazy().ok()?;
     // Only a server that speaks the protocol can refuse this.
     let method = MethodName::new("ucrpc.cli.Nobody", "Nothing");
     let options = CallOptions::default();
@@ -96,14 +97,15 @@ pub(crate) async fn brpc_at(address: &Address) -> Option<Address> {
 pub(crate) async fn connected(
     channel: &Channel,
     address: &Address,
+    tls: Option<Tls>,
     explain: impl FnOnce(Status) -> Failure,
 ) -> Result<(), Failure> {
     let Err(status) = channel.connected().await else { return Ok(()) };
     let closed = matches!(status.code(), Code::ECONNRESET | Code::EEOF | Code::EPROTO);
-    let brpc = if closed { brpc_at(address).await } else { None };
+    let brpc = if closed { brpc_at(address, tls).await } else { None };
     if let Some(tcp) = brpc {
         let text = format!("{address} is a server of brpc, which ucx:// does not reach");
         return Err(Failure::new(Exit::Unreachable, text).hint(format!("write {tcp}")));
     }
-    Err(explain(status))
+    Err(if status.message().contains("TLS") { explain(status).hint(crate::tls::HINT) } else { explain(status) })
 }

@@ -113,7 +113,8 @@ pub(crate) fn run(args: &Press) -> Done {
     let local = args.side.dispatcher()?;
     let dispatcher = local.handle().clone();
     local.block_on(async {
-        let channels = args.side.connect(&dispatcher, &address, args.caller.credentials()?).await?;
+        let channels =
+            args.side.connect(&dispatcher, &address, args.caller.credentials()?, &args.side.tls.client()?).await?;
         let (transport, fallback_reason) = perf::describe(&channels);
         let size = request.message.len() + request.attachment.len();
         let call = move |index: u64| request.call(&channels[index as usize % channels.len()]);

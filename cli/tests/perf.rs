@@ -1,5 +1,7 @@
 //! `ucrpc perf server` and `ucrpc perf client`, run as programs.
 
+#[path = "../../tests/util/certs.rs"]
+mod certs;
 mod util;
 
 use std::{process::Stdio, time::Duration};
@@ -305,4 +307,36 @@ fn a_rate_is_counted_over_the_whole_time_and_not_up_to_the_last_response() {
         ["perf", "client", "--addr", &server.address, "--warmup", "0", "--seconds", "0.5", "--rate", "2", "--json"];
     let point = &json(&run(&args))[0];
     assert_eq!((number(point, "count"), number(point, "calls_s")), (1.0, 2.0), "{point}");
+}
+
+#[test]
+fn every_command_speaks_tls() {
+    let (folder, authority) = (tempfile::tempdir().unwrap(), certs::Authority::new("ca"));
+    let [certificate, key] = authority.issue(&["spiffe://prod/perf"]).write(folder.path(), "tls");
+    let tls = ["--tls-ca", &authority.write(folder.path()), "--tls-cert", &certificate, "--tls-key", &key];
+    let server = Server::start_with(&[&["--listen", "auto://127.0.0.1:0"], &tls[..]].concat(), &[]);
+    let said = |line: &str, tls: &[&str]| {
+        let line = line.replace("AUTO", &server.address).replace("TCP", &server.over("tcp"));
+        let output = run(&line.split(' ').chain(tls.iter().copied()).collect::<Vec<_>>());
+        (output.status.success(), stdout(&output) + &stderr(&output))
+    };
+    for line in [
+        "call TCP ucrpc.perf.Perf/Echo --raw /dev/null",
+        "press AUTO --rate 100 --seconds 0.1",
+        "perf client --addr TCP --size 64 --seconds 0.1 --mode pingpong",
+    ] {
+        let (ok, text) = said(&format!("{line} --tls-name spiffe://prod/perf"), &tls);
+        assert!(ok, "{line}: {text}");
+        for (tls, why) in
+            [(&tls[..0], "requires TLS"), (&tls[..2], "demands a certificate"), (&tls[2..], "needs --tls-ca")]
+        {
+            let (ok, text) = said(line, tls);
+            assert!(!ok && text.contains(why), "{line}: {text}");
+        }
+    }
+    let (_, text) = said("doctor --quick --peer AUTO", &tls);
+    assert!(
+        text.contains("names: spiffe://prod/perf, localhost; expires in ") && text.contains("ALPN: none"),
+        "{text}"
+    );
 }

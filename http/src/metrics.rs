@@ -123,12 +123,24 @@ fn collect(server: &Monitor) -> Vec<Family> {
     let fallbacks = server.fallbacks().into_iter().map(|(reason, count)| (vec![("reason", reason.to_owned())], count));
     let help = "Clients that got TCP although they had asked for something faster.";
     all.push(family("fallbacks_total", help, "counter").with(fallbacks));
+    tls(server, &mut all);
     dispatchers(server, &mut all);
     let activity = server.activity();
     load(&activity, &mut all);
     calls(&activity, &mut all);
     all.extend(Process::read().into_iter().flat_map(Process::families));
     all
+}
+
+fn tls(server: &Monitor, all: &mut Vec<Family>) {
+    let Some(stats) = server.tls() else { return };
+    let results = [("ok", stats.accepted), ("failed", stats.failed), ("no_tls", stats.plain)];
+    let results = results.map(|(result, count)| (vec![("result", result.to_owned())], count));
+    all.push(family("tls_handshakes_total", "TLS handshakes of clients, by how they ended.", "counter").with(results));
+    if let Some(at) = stats.expires.and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok()) {
+        let help = "When the server's certificate expires, in seconds since 1970.";
+        all.push(family("tls_certificate_expires_seconds", help, "gauge").with([(Labels::new(), at.as_secs())]));
+    }
 }
 
 fn connections(server: &Monitor, all: &mut Vec<Family>) {

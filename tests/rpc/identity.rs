@@ -27,12 +27,12 @@ impl echo::echo_server::Echo for Who {
     }
 }
 
-fn server() -> ServerBuilder {
+pub fn server() -> ServerBuilder {
     Server::builder().service(EchoServer::new(Who))
 }
 
 /// Makes `count` calls at once.
-fn who(channel: &Channel, count: usize) -> Vec<Result<Bytes, Code>> {
+pub fn who(channel: &Channel, count: usize) -> Vec<Result<Bytes, Code>> {
     let client = EchoClient::new(channel.clone());
     let call = |_| async { client.echo(EchoRequest::default()).await };
     let answers = channel.block_on(join_all((0..count).map(call)));

@@ -10,6 +10,8 @@ mod around;
 mod bed;
 #[path = "../util/calls.rs"]
 mod calls;
+#[path = "../util/certs.rs"]
+mod certs;
 #[path = "../util/child.rs"]
 mod child;
 mod codes;
@@ -27,6 +29,7 @@ mod server;
 mod streaming;
 mod streams;
 mod stress;
+mod tls;
 mod unary;
 #[path = "../util/wait.rs"]
 mod wait;
@@ -59,7 +62,9 @@ fn main() -> ExitCode {
     let auto = auto.flat_map(|backend| resilience::ON_AUTO.iter().map(move |case| (backend, case)));
     let cm = backends().iter().filter(|backend| backend.name == "ucx-tcp");
     let cm = cm.flat_map(|backend| limits::OVER_CM.iter().map(move |case| (backend, case)));
-    let trials = everywhere.chain(raw).chain(sockets).chain(auto).chain(cm).map(|(backend, (case, _))| {
+    let ports = backends().iter().filter(|backend| ["tcp", "auto-shm", "auto-ucx"].contains(&backend.name));
+    let ports = ports.flat_map(|backend| tls::ON_PORTS.iter().map(move |case| (backend, case)));
+    let trials = everywhere.chain(ports).chain(raw).chain(sockets).chain(auto).chain(cm).map(|(backend, (case, _))| {
         let (backend, name) = (*backend, format!("{}/{case}", backend.name));
         retry::trial(name.clone(), move || child::run(backend.environment, &name))
     });
@@ -91,6 +96,7 @@ fn run(name: &str) -> ExitCode {
         stress::ON_SOCKETS,
         whole::ON_SOCKETS,
         resilience::ON_AUTO,
+        tls::ON_PORTS,
         limits::OVER_CM,
     ];
     let mut cases = EVERYWHERE.iter().chain(&others).copied().flatten();

@@ -223,7 +223,22 @@ impl ucrpc::Service for Plain {
 
 /// Collects the log.
 #[derive(Clone, Default)]
-struct Log(Arc<Mutex<Vec<u8>>>);
+pub struct Log(Arc<Mutex<Vec<u8>>>);
+
+impl Log {
+    pub fn start() -> Self {
+        let log = Self::default();
+        let writer = log.clone();
+        tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone()).init();
+        log
+    }
+
+    /// The lines that contain `what`.
+    pub fn lines(&self, what: &str) -> Vec<String> {
+        let text = String::from_utf8_lossy(&self.0.lock().unwrap()).into_owned();
+        text.lines().filter(|line| line.contains(what)).map(str::to_owned).collect()
+    }
+}
 
 impl std::io::Write for Log {
     fn write(&mut self, text: &[u8]) -> std::io::Result<usize> {
@@ -251,13 +266,8 @@ impl echo::echo_server::Echo for Blocks {
 }
 
 fn a_handler_that_blocks_is_named_in_the_log(bed: &Bed) {
-    let log = Log::default();
-    let writer = log.clone();
-    tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone()).init();
-    let logged = |what: &str| {
-        let text = String::from_utf8_lossy(&log.0.lock().unwrap()).into_owned();
-        text.lines().filter(|line| line.contains(what)).map(str::to_owned).collect::<Vec<_>>()
-    };
+    let log = Log::start();
+    let logged = |what: &str| log.lines(what);
     let server = bed.serve(Server::builder().service(EchoServer::new(Blocks)));
     let client = EchoClient::new(bed.channel(&server).connect_lazy().unwrap());
     let begun = std::time::Instant::now();

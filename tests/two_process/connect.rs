@@ -14,6 +14,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         crate::retry::trial("connect/refused", refused),
         crate::retry::trial("connect/unreachable", unreachable),
         crate::retry::trial("connect/unknown-name", unknown_name),
+        crate::retry::trial("connect/dead-name-server", dead_name_server),
         crate::retry::trial("connect/timeout", timeout),
         crate::retry::trial("connect/several-addresses", several_addresses),
         crate::retry::trial("connect/an-address-that-drops", an_address_that_drops),
@@ -190,6 +191,18 @@ fn an_address_that_cannot_serve() -> Outcome {
     Ok(())
 }
 
+fn dead_name_server() -> Outcome {
+    let net = Net::new();
+    net.ask_b_for_names();
+    net.know_neighbour(0);
+    net.drop_packets(0, true);
+    let mut client = Peer::start_in(Some(&net.host(Host::A)), "client", &[NO_UCX]);
+    client.say("storm tcp://node7.test:80 size=100 timeout_ms=2000");
+    let line = client.expect("calls-fail");
+    assert!(line.get("text").contains("while waiting for the name server (tcp://node7.test:80)"), "{line:?}");
+    Ok(())
+}
+
 /// Such an address needs the name or the number of an interface.
 fn link_local() -> Outcome {
     let net = Net::new();
@@ -226,6 +239,7 @@ fn listen_errors() -> Outcome {
         println!("{address}: {}", line.get("text"));
         assert_eq!((line.get("ok"), line.get("kind")), ("false", kind), "{address}: {line:?}");
         assert!(line.get("text").contains(text), "{address}: {line:?}");
+        assert!(address != used || line.get("text").starts_with("can't listen on"), "{line:?}");
     }
     // The first listener still works.
     let mut client = Peer::start("client", &[NO_UCX]);

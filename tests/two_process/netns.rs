@@ -153,6 +153,13 @@ impl Net {
         String::from_utf8_lossy(&output.stdout).trim().parse().expect("a number")
     }
 
+    /// Lets host A ask host B for all names, and wait 30 s for an answer.
+    pub(crate) fn ask_b_for_names(&self) {
+        self.hosts_file(Host::A, "");
+        let text = format!("nameserver {}\noptions timeout:30 attempts:1\n", Self::address(Host::B, false));
+        std::fs::write(format!("/etc/netns/{}/resolv.conf", self.host(Host::A)), text).expect("write");
+    }
+
     /// Gives a host an `/etc/hosts` of its own.
     pub(crate) fn hosts_file(&self, host: Host, text: &str) {
         let folder = format!("/etc/netns/{}", self.host(host));

@@ -1,6 +1,6 @@
 //! Errors, with a kind that a program can match on and a text that a person can read.
 
-use std::{borrow::Cow, io, net::SocketAddr, time::Duration};
+use std::{borrow::Cow, fmt, io, net::SocketAddr, time::Duration};
 
 /// Why an operation or a connection ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -64,12 +64,21 @@ impl ErrorKind {
 ///
 /// Cloning is cheap, because everyone who waits on a connection gets the error that ended it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{}: {text}", kind.as_str())]
 pub struct Error {
     kind: ErrorKind,
     text: Cow<'static, str>,
     os: Option<i32>,
     ucx: Option<i8>,
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The system's own words are in the text. To a reader, a port in use is no invalid argument.
+        if self.kind != ErrorKind::Invalid || self.os.is_none() {
+            write!(f, "{}: ", self.kind.as_str())?;
+        }
+        f.write_str(&self.text)
+    }
 }
 
 impl Error {

@@ -72,6 +72,7 @@ pub(crate) fn connect(dispatcher: &Arc<dispatcher::Shared>, address: Address, ha
     if let Some(literal) = hp.literal() {
         return dispatcher.command(Command::Connect { half, address, resolved: vec![literal] });
     }
+    *half.shared.step.lock() = "waiting for the name server";
     let until = Instant::now().checked_add(half.config.connect_timeout);
     let lookup = Lookup { host: hp, address, half, dispatcher: dispatcher.clone(), until };
     // The system knows this name, so it need not wait for a name server that others ask.

@@ -14,7 +14,10 @@ use super::{
     machine::Machine,
     probe::{Facts, Setting},
 };
-use crate::exit::{Exit, Failure};
+use crate::{
+    exit::{Exit, Failure},
+    tls::TlsArgs,
+};
 
 /// A child that takes longer is killed.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -59,7 +62,7 @@ pub(crate) struct Alone {
 }
 
 /// Asks UCX what it can do. Unless `quick`, asks again with each transport alone.
-pub(crate) fn ucx(machine: &Machine, peer: Option<&str>, quick: bool) -> Result<Ucx, Failure> {
+pub(crate) fn ucx(machine: &Machine, peer: Option<(&str, &TlsArgs)>, quick: bool) -> Result<Ucx, Failure> {
     if let Some(planted) = planted(machine)? {
         return Ok(planted);
     }
@@ -121,12 +124,12 @@ fn one_alone(name: &str) -> Result<Alone, Failure> {
 }
 
 /// Starts this program as a probe, and waits for its answer.
-fn ask(peer: Option<&str>, env: &[(&str, &str)]) -> Result<Answer, Failure> {
+fn ask(peer: Option<(&str, &TlsArgs)>, env: &[(&str, &str)]) -> Result<Answer, Failure> {
     let failed = |error: std::io::Error| Failure::new(Exit::Failed, format!("cannot start the probe: {error}"));
     let mut command = Command::new(std::env::current_exe().map_err(failed)?);
     command.args(["doctor", "--probe"]);
-    if let Some(peer) = peer {
-        command.args(["--peer", peer]);
+    if let Some((peer, tls)) = peer {
+        tls.pass_to(command.args(["--peer", peer]));
     }
     // The doctor reads UCX's log, whatever the user chose for programs.
     command.envs([("UCX_LOG_LEVEL", "info"), ("UCX_LOG_FILE", "stderr"), ("UCX_WARN_UNUSED_ENV_VARS", "y")]);

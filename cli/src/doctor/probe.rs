@@ -8,10 +8,12 @@ use ucrpc::transport::{
     ListenConfig, LocalDispatcher, Transport, UcxLibrary, ucx_report,
 };
 
+use super::tls::TlsFacts;
 use crate::{
     Done,
     exit::{Exit, Failure},
     peer,
+    tls::TlsArgs,
 };
 
 /// What the child found out.
@@ -116,6 +118,9 @@ pub(crate) struct Link {
     /// Whether the peer is a brpc server. It was asked with a call then, because it does not know ucrpc's handshake.
     #[serde(default)]
     pub(crate) is_brpc: bool,
+    /// What TLS handshakes with the peer have shown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) tls: Option<TlsFacts>,
 }
 
 impl Link {
@@ -141,7 +146,7 @@ impl Link {
 }
 
 /// Prints the answer to the doctor.
-pub(crate) fn answer(peer: Option<&str>) -> Done {
+pub(crate) fn answer(peer: Option<&str>, tls: &TlsArgs) -> Done {
     // A crash becomes a finding. It needs no core file.
     let limit = rustix::process::Rlimit { current: Some(0), maximum: Some(0) };
     let _ = rustix::process::setrlimit(rustix::process::Resource::Core, limit);
@@ -155,7 +160,7 @@ pub(crate) fn answer(peer: Option<&str>) -> Done {
         must_agree: report.must_agree,
         loopback: loopback("ucx://127.0.0.1:0").unwrap_or_else(|error| Link::of(Err(&error))),
         auto: loopback("auto://127.0.0.1:0").unwrap_or_else(|error| Link::of(Err(&error))),
-        peer: peer.map(|peer| to_peer(peer).unwrap_or_else(|error| Link::of(Err(&error)))),
+        peer: peer.map(|peer| to_peer(peer, tls).unwrap_or_else(|error| Link::of(Err(&error)))),
     };
     let json = serde_json::to_string(&facts).map_err(|e| Failure::new(Exit::Failed, e.to_string()))?;
     let mut out = std::io::stdout();
@@ -198,16 +203,20 @@ fn loopback(address: &str) -> Result<Link, Error> {
     Ok(link)
 }
 
-fn to_peer(peer: &str) -> Result<Link, Error> {
+fn to_peer(peer: &str, tls: &TlsArgs) -> Result<Link, Error> {
     let address: Address = peer.parse()?;
+    let config = config().tls(tls.client()?);
     let dispatcher = Dispatcher::spawn(DispatcherConfig::default())?;
-    let connected = dispatcher.connect(&address, config()).blocking();
+    let connected = dispatcher.connect(&address, config.clone()).blocking();
     let mut link = Link::of(connected.as_ref());
     if matches!(&connected, Err(error) if matches!(error.kind(), ErrorKind::Reset | ErrorKind::Protocol)) {
         let asking = LocalDispatcher::new(DispatcherConfig::default())?;
-        if asking.block_on(peer::brpc_at(&address)).is_some() {
+        if asking.block_on(peer::brpc_at(&address, config.tls.clone())).is_some() {
             link = Link { transport: Some("tcp".to_owned()), is_brpc: true, ..Link::default() };
         }
+    }
+    if link.error.is_none() {
+        link.tls = TlsFacts::of(&dispatcher, &address, &config);
     }
     drop(connected);
     dispatcher.shutdown();

@@ -61,11 +61,11 @@ pub(super) async fn run(
         let text = format!("{count} connections need more than the {files} files that this process may open");
         return Err(Failure::usage(text).hint("raise ulimit -n, here and for the server"));
     }
-    let first = open(dispatcher, address, FIRST, args.side().timeout).await?;
+    let first = open(dispatcher, address, FIRST, args.side().timeout, &session.tls).await?;
     settle(dispatcher).await;
     let before = (process::resident(), session.stats(None).await?);
     let start = Instant::now();
-    let channels = open(dispatcher, address, count, args.side().timeout).await?;
+    let channels = open(dispatcher, address, count, args.side().timeout, &session.tls).await?;
     let connect_s = start.elapsed().as_secs_f64();
     settle(dispatcher).await;
     dispatcher.sleep_until(Instant::now() + args.hold()).await;
@@ -112,16 +112,17 @@ async fn open(
     address: &Address,
     count: u32,
     timeout: Duration,
+    tls: &Option<ucrpc::transport::Tls>,
 ) -> Result<Vec<Channel>, Failure> {
     let progress = Progress::steps(count.into(), "connections");
     let (tell, mut hear) = mpsc::unbounded_channel();
     let room = Rc::new(tokio::sync::Semaphore::new(OPENING));
     for _ in 0..count {
         let (tell, room) = (tell.clone(), room.clone());
-        let (dispatcher, address) = (dispatcher.clone(), address.clone());
+        let (dispatcher, address, tls) = (dispatcher.clone(), address.clone(), tls.clone());
         spawn_local(async move {
             let _permit = room.acquire().await;
-            let _ = tell.send(connect(&dispatcher, &address, timeout, None).await);
+            let _ = tell.send(connect(&dispatcher, &address, timeout, None, tls).await);
         })?;
     }
     drop(tell);

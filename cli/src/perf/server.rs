@@ -2,7 +2,7 @@
 
 use ucrpc::{
     Address, Dispatcher, DispatcherConfig, Dispatchers,
-    transport::{ListenConfig, Listener, Placement},
+    transport::{ConnectionConfig, ListenConfig, Listener, Placement},
 };
 
 use super::{
@@ -15,6 +15,7 @@ use crate::{
     Done,
     exit::{Exit, Failure},
     out, process,
+    tls::TlsArgs,
 };
 
 pub(crate) const HELP: &str = "\
@@ -45,6 +46,8 @@ pub(crate) struct Server {
     /// Number of threads. Each connection belongs to one of them
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
     threads: u16,
+    #[command(flatten)]
+    tls: TlsArgs,
     /// Ends with its standard input, and lets clients choose how it waits
     #[arg(long, hide = true)]
     child: bool,
@@ -56,13 +59,19 @@ pub(crate) fn run(args: &Server) -> Done {
     if args.child {
         measure::end_with_stdin();
     }
+    let listen = ListenConfig::default().connection(ConnectionConfig::default().tls(args.tls.server()?));
     if args.threads > 1 {
         let config = DispatcherConfig::default().wait(args.wait.policy()).pin(args.pin);
         let set = Dispatchers::spawn(args.threads.into(), &config, Placement::RoundRobin)?;
         let raw_address = raw_listen(args)?;
-        let raw = set.listen(&raw_address, ListenConfig::default()).map_err(|e| cannot_listen(&raw_address, &e))?;
+        let raw = set.listen(&raw_address, listen.clone()).map_err(|e| cannot_listen(&raw_address, &e))?;
         let service = service(args, set.all().to_vec(), &raw);
-        let server = ucrpc::Server::builder().service(service).on(set.clone()).listen(args.listen.clone()).start();
+        let server = ucrpc::Server::builder()
+            .transport(listen)
+            .service(service)
+            .on(set.clone())
+            .listen(args.listen.clone())
+            .start();
         let server = server.map_err(|error| cannot_listen(&args.listen, &error))?;
         set.all()[0].spawn_task(move || wire::serve(raw));
         announce(server.address())?;
@@ -74,9 +83,10 @@ pub(crate) fn run(args: &Server) -> Done {
     local.block_on(async {
         let handle: Dispatcher = local.handle().clone();
         let raw_address = raw_listen(args)?;
-        let raw = handle.listen(&raw_address, ListenConfig::default()).map_err(|e| cannot_listen(&raw_address, &e))?;
+        let raw = handle.listen(&raw_address, listen.clone()).map_err(|e| cannot_listen(&raw_address, &e))?;
         let service = service(args, vec![handle.clone()], &raw);
-        let server = ucrpc::Server::builder().service(service).on(&handle).listen(args.listen.clone()).start();
+        let server =
+            ucrpc::Server::builder().transport(listen).service(service).on(&handle).listen(args.listen.clone()).start();
         let server = server.map_err(|error| cannot_listen(&args.listen, &error))?;
         ucrpc::transport::spawn_local(wire::serve(raw))?;
         announce(server.address())?;

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use ucrpc::{
     Address, Channel, Code, Dispatcher, LocalDispatcher,
+    transport::Tls,
     transport::{ConnectionInfo, HostPort, spawn_local},
 };
 
@@ -27,6 +28,7 @@ use crate::{
     out::Progress,
     peer,
     process::{self, Interrupt},
+    tls::TlsArgs,
     units,
 };
 
@@ -45,6 +47,8 @@ pub(crate) struct Side {
     /// The CPU that this process runs on
     #[arg(long, value_name = "CPU")]
     pin: Option<usize>,
+    #[command(flatten)]
+    pub(crate) tls: TlsArgs,
 }
 
 impl Side {
@@ -58,13 +62,14 @@ impl Side {
         dispatcher: &Dispatcher,
         address: &Address,
         credentials: Option<Bytes>,
+        tls: &Option<Tls>,
     ) -> Result<Vec<Channel>, Failure> {
         let mut channels = Vec::with_capacity(self.conns as usize);
         for _ in 0..self.conns {
-            channels.push(connect(dispatcher, address, self.timeout, credentials.clone()).await?);
+            channels.push(connect(dispatcher, address, self.timeout, credentials.clone(), tls.clone()).await?);
         }
         let (transport, reason) = describe(&channels);
-        eprintln!("{address} over {transport}");
+        eprintln!("{address} over {transport}{}", if tls.is_some() { ", opened with TLS" } else { "" });
         if let Some(reason) = &reason {
             eprintln!("note: tcp is used: {reason}");
         }
@@ -91,6 +96,7 @@ pub(crate) struct Session {
     timeout: Duration,
     interrupt: Interrupt,
     channels: Vec<Channel>,
+    pub(super) tls: Option<Tls>,
     raw_port: u16,
     echoes: Vec<Echoes>,
     pingpongs: Vec<Wire>,
@@ -105,12 +111,14 @@ impl Session {
         side: &Side,
         interrupt: Interrupt,
     ) -> Result<Self, Failure> {
+        let tls = side.tls.client()?;
         let mut session = Self {
             dispatcher: dispatcher.clone(),
             address: address.clone(),
             timeout: side.timeout,
             interrupt,
-            channels: side.connect(dispatcher, address, None).await?,
+            channels: side.connect(dispatcher, address, None, &tls).await?,
+            tls,
             raw_port: 0,
             echoes: Vec::new(),
             pingpongs: Vec::new(),
@@ -268,7 +276,7 @@ impl Session {
         if wires.is_empty() {
             let address = raw_address(&self.address, self.raw_port)?.with_override()?;
             for _ in 0..self.channels.len() {
-                let wire = Wire::open(&self.dispatcher, &address, one_way).await;
+                let wire = Wire::open(&self.dispatcher, &address, self.tls.clone(), one_way).await;
                 wires.push(wire.map_err(|e| Failure::from(e).while_doing(format!("connecting to {address}")))?);
             }
         }
@@ -321,14 +329,15 @@ pub(super) async fn connect(
     address: &Address,
     timeout: Duration,
     credentials: Option<Bytes>,
+    tls: Option<Tls>,
 ) -> Result<Channel, Failure> {
-    let channel = peer::channel(address, credentials).on(dispatcher).timeout(timeout).connect_lazy()?;
+    let channel = peer::channel(address, credentials, tls.clone()).on(dispatcher).timeout(timeout).connect_lazy()?;
     let explain = |status| {
         let failure = Failure::from(status).while_doing(format!("cannot connect to {address}"));
         failure
             .hint("check that the server runs there, for example ucrpc perf server; ucrpc doctor --peer ADDR says more")
     };
-    peer::connected(&channel, address, explain).await?;
+    peer::connected(&channel, address, tls, explain).await?;
     Ok(channel)
 }
 

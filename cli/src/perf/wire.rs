@@ -63,8 +63,13 @@ pub(crate) struct Wire {
 
 impl Wire {
     /// Opens one for ping-pong, or for frames one way.
-    pub(crate) async fn open(dispatcher: &Dispatcher, address: &ucrpc::Address, one_way: bool) -> Result<Self> {
-        let connection = dispatcher.connect(address, ConnectionConfig::default()).await?;
+    pub(crate) async fn open(
+        dispatcher: &Dispatcher,
+        address: &ucrpc::Address,
+        tls: Option<ucrpc::transport::Tls>,
+        one_way: bool,
+    ) -> Result<Self> {
+        let connection = dispatcher.connect(address, ConnectionConfig::default().tls(tls)).await?;
         connection.send(Bytes::from_static(if one_way { SINK } else { ECHO })).await?;
         Ok(Self { connection })
     }

@@ -3,7 +3,7 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use ucrpc_rpc::server::{Activity, ClientActivity, Monitor};
-use ucrpc_transport::{ConnectionInfo, FallbackReason, PeerProcess, Transport};
+use ucrpc_transport::{ConnectionInfo, FallbackReason, PeerProcess, TlsInfo, Transport};
 
 use crate::table::{Column, Layout, Page, Table, rate, size};
 
@@ -32,6 +32,7 @@ pub(super) fn page(server: &Monitor) -> Page {
         Column::Number("in/s"),
         Column::Number("out/s"),
         Column::Text("client"),
+        Column::Text("tls"),
     ];
     let users = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
     let rows = recent.clients.iter().filter_map(|client| row(client, &recent, &users)).take(ROWS).collect();
@@ -83,6 +84,7 @@ fn row(client: &ClientActivity, recent: &Activity, users: &str) -> Option<Vec<St
         size(recent.rate(client.bytes_received) as u64),
         size(recent.rate(client.bytes_sent) as u64),
         who(client.name.as_deref(), info.process, users),
+        info.tls.as_deref().map(tls).unwrap_or_default(),
     ])
 }
 
@@ -98,6 +100,12 @@ fn who(name: Option<&str>, process: Option<PeerProcess>, users: &str) -> String 
         format!("user {}", line.and_then(|line| line.split(':').next()).unwrap_or(&uid))
     });
     printable(&[name.map(str::to_owned), program, user].into_iter().flatten().collect::<Vec<_>>().join(", "))
+}
+
+/// The version of TLS, and the name in the client's certificate.
+fn tls(info: &TlsInfo) -> String {
+    let name = info.certificate.as_ref().map_or("(no certificate)", |shown| shown.name().unwrap_or("(no name)"));
+    printable(&format!("{} {name}", info.version))
 }
 
 /// For text of which a peer wrote a part.

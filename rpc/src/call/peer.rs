@@ -5,7 +5,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use ucrpc_transport::{ConnectionInfo, Observer, Sender, Transport};
+use ucrpc_transport::{Certificate, ConnectionInfo, Observer, Sender, Transport};
 
 use crate::server::{Life, Stopping};
 
@@ -48,6 +48,12 @@ impl Peer {
     /// this host and share memory.
     pub fn address(&self) -> Option<SocketAddr> {
         self.connection()?.peer
+    }
+
+    /// The certificate that the client has shown, and that the server has verified. `None` without TLS, or if the server
+    /// trusts no authority and therefore asks for none.
+    pub fn certificate(&self) -> Option<&Certificate> {
+        self.connection()?.tls.as_ref()?.certificate.as_ref()
     }
 
     /// What the connection runs over.

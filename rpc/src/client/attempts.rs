@@ -423,7 +423,7 @@ impl CallState {
         let waited = self.started.elapsed().as_millis();
         let text = match (&self.failure, self.stats.attempts) {
             (Some(failure), _) => format!("no answer within {waited} ms; before: {failure}"),
-            (None, 0) => format!("no connection within {waited} ms"),
+            (None, 0) => format!("no connection within {waited} ms{}", self.channel.inner.while_opening()),
             (None, _) => format!("no answer within {waited} ms"),
         };
         Status::new(Code::ERPCTIMEDOUT, text)

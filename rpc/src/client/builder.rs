@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use ucrpc_transport::{Address, ConnectionConfig, Error, ErrorKind};
+use ucrpc_transport::{Address, ConnectionConfig, Error, ErrorKind, Tls};
 
 use super::credentials::Credentials;
 use super::fleet::Fleet;
@@ -152,7 +152,15 @@ impl ChannelBuilder {
     /// Configures the transport: windows, keepalive, the time to connect. [`Self::limits`] overrides its sizes and its
     /// framer.
     pub fn transport(mut self, config: ConnectionConfig) -> Self {
-        self.transport = config;
+        let tls = config.tls.clone().or(self.transport.tls);
+        self.transport = config.tls(tls);
+        self
+    }
+
+    /// Connects with TLS, and never without. Each server's certificate must have the host name in its address, or the name
+    /// that [`Tls::expect`] sets.
+    pub fn tls(mut self, tls: Tls) -> Self {
+        self.transport.tls = Some(tls);
         self
     }
 

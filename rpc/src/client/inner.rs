@@ -85,10 +85,14 @@ impl ChannelInner {
     }
 
     /// The configuration of a new connection, and the buffers for the attachments that arrive on it.
-    pub(super) fn new_config(&self, tcp_first: bool) -> (ConnectionConfig, Arc<Landings>) {
+    pub(super) fn new_config(&self, lane: &Lane, tcp_first: bool) -> (ConnectionConfig, Arc<Landings>) {
         let landings = Landings::new(self.limits, self.connection.planner.clone());
         let mut config = self.connection.clone().tcp_first(tcp_first);
         config.planner = Some(landings.clone());
+        if let Some(host) = &lane.endpoint.host {
+            // A name service has replaced the name in the address.
+            config.tls = config.tls.map(|tls| if tls.expected().is_some() { tls } else { tls.expect(&**host) });
+        }
         (config, landings)
     }
 
@@ -106,9 +110,19 @@ impl ChannelInner {
 
     /// The open connections to all servers.
     pub(super) fn conns(&self) -> Vec<Arc<Conn>> {
+        self.of_lanes(Lane::open)
+    }
+
+    /// Ends the text of a timeout with what a connection is waiting for, if one is opening.
+    #[cold]
+    pub(super) fn while_opening(&self) -> String {
+        self.of_lanes(Lane::opening_step).first().map(|step| format!(", while {step}")).unwrap_or_default()
+    }
+
+    fn of_lanes<T>(&self, get: impl Fn(&Lane) -> Option<T>) -> Vec<T> {
         let table = self.fleet.as_ref().map(Fleet::table);
         let of_cluster = table.iter().flat_map(|table| &table.whole.listed).flat_map(|seat| &seat.member.lanes.all);
-        self.lanes.all.iter().chain(of_cluster).filter_map(|lane| lane.open()).collect()
+        self.lanes.all.iter().chain(of_cluster).filter_map(|lane| get(lane)).collect()
     }
 
     pub(super) fn count_connect(&self, success: bool) {

@@ -11,7 +11,7 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
 use rustc_hash::FxHashMap;
-use ucrpc_transport::{Address, Connection, Dispatcher, ErrorKind, FallbackReason};
+use ucrpc_transport::{Address, Connection, Dispatcher, ErrorKind, FallbackReason, Observer};
 
 use super::ChannelInner;
 use super::connection::{Conn, Reader};
@@ -63,6 +63,8 @@ struct LaneState {
     waiters: FxHashMap<(usize, usize), Waker>,
     /// Wakes the lane's task while it waits before the next attempt.
     task: Option<Waker>,
+    /// The connection that is being opened.
+    opening: Option<Observer>,
 }
 
 impl LaneState {
@@ -138,12 +140,19 @@ impl Lane {
             taken: false,
             waiters: FxHashMap::default(),
             task: None,
+            opening: None,
         };
         Arc::new(Self { endpoint, number, membership, state: Mutex::new(state), line, health: Health::default() })
     }
 
     fn lock(&self) -> MutexGuard<'_, LaneState> {
         self.state.lock().unwrap_or_else(|e| e.into_inner())
+    }
+
+    /// What the connection that is being opened waits for.
+    pub(super) fn opening_step(&self) -> Option<String> {
+        let step = self.lock().opening.as_ref()?.opening_step()?;
+        Some(format!("{step} ({})", self.endpoint.address))
     }
 
     /// The open connection, if there is one. It may be taken.
@@ -256,7 +265,7 @@ impl Lane {
     }
 
     fn connect(self: &Arc<Self>, inner: &Arc<ChannelInner>, lasting: bool) {
-        let (config, landings) = inner.new_config(!lasting);
+        let (config, landings) = inner.new_config(self, !lasting);
         let connection = inner.place.connect(&self.endpoint.address, config).into_connection();
         let dispatcher = connection.dispatcher();
         let task = Task { lane: self.clone(), inner: Arc::downgrade(inner), over: false };
@@ -337,7 +346,9 @@ impl Task {
         // The connection over TCP that a faster one will replace.
         let mut brief = None;
         loop {
+            self.lane.lock().opening = Some(connection.sender().observer());
             let opened = self.opened(&mut connection, &mut landings, brief.is_none()).await;
+            self.lane.lock().opening = None;
             let Some(inner) = self.inner.upgrade() else { break };
             inner.count_connect(opened.is_ok());
             let is_broken = connection.fallback_reason().is_some_and(may_mend);
@@ -382,7 +393,7 @@ impl Task {
                 break;
             }
             let Some(inner) = self.inner.upgrade() else { break };
-            let config = inner.new_config(brief.is_none());
+            let config = inner.new_config(&self.lane, brief.is_none());
             landings = config.1;
             connection = dispatcher.connect(&self.lane.endpoint.address, config.0).into_connection();
         }
@@ -402,11 +413,15 @@ impl Task {
         let Err(error) = opened else { return Ok(connection.info().is_some_and(|info| info.faster_possible)) };
         let inner = self.inner.upgrade().filter(|_| any && error.kind() == ErrorKind::Reset);
         if let (Some(inner), Address::Auto(at)) = (inner, &self.lane.endpoint.address) {
-            let (config, plain_landings) = inner.new_config(false);
+            let (config, plain_landings) = inner.new_config(&self.lane, false);
             let (credentials, limits) = (inner.credentials.get(), inner.limits);
             drop(inner);
             let mut plain = connection.dispatcher().connect(Address::Tcp(at.clone()), config).into_connection();
             if let Some(is_ucrpc) = plain::ask(&mut plain, credentials.as_deref(), &limits).await {
+                // `set_credentials` does not see this connection yet.
+                if self.inner.upgrade().is_some_and(|inner| inner.credentials.get() != credentials) {
+                    return Err(error.into());
+                }
                 (*connection, *landings) = (plain, plain_landings);
                 return is_ucrpc;
             }

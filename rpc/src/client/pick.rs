@@ -320,7 +320,7 @@ impl ChannelInner {
         static NEXT: AtomicU64 = AtomicU64::new(u64::MAX);
         let waiter = Waiter(self, NEXT.fetch_sub(1, Ordering::Relaxed));
         let (until, mut alarm) = (self.limit(deadline, Instant::now()).instant(), Alarm::default());
-        let late = |()| Err(Status::new(Code::ERPCTIMEDOUT, "no connection in time"));
+        let late = |()| Err(Status::new(Code::ERPCTIMEDOUT, format!("no connection in time{}", self.while_opening())));
         std::future::poll_fn(|cx| match poll(waiter.1, cx) {
             Poll::Pending => alarm.poll(self.place.home(), until, cx).map(late),
             ready => ready,

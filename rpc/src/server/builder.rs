@@ -6,7 +6,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ucrpc_transport::{Address, ConnectionConfig, ErrorKind, ListenConfig, framing::Framer};
+use ucrpc_transport::{Address, ConnectionConfig, ErrorKind, ListenConfig, Tls, framing::Framer};
 
 use super::activity::History;
 use super::identify::refused;
@@ -292,6 +292,13 @@ impl ServerBuilder {
         self
     }
 
+    /// Serves all addresses and protocols over TLS, and refuses clients without it. [`Peer::certificate`] tells handlers who
+    /// calls. Clients on this host still move to shared memory. RDMA needs [`Tls::trust_rdma`].
+    pub fn tls(mut self, tls: Tls) -> Self {
+        self.inner.tls = Some(tls);
+        self
+    }
+
     /// Configures the transport: windows, keepalive, backlog. [`Self::limits`] overrides its sizes and its framers.
     pub fn transport(mut self, config: ListenConfig) -> Self {
         self.listen = config;
@@ -323,6 +330,7 @@ impl ServerBuilder {
         self.inner.latencies = self.measure_latency.then(|| Latencies::new(&self.inner.registry));
         self.inner.history = History::new(if self.measure_latency { place.all() } else { &[] });
         self.inner.limits = self.inner.limits.with_room_for(self.inner.max_message);
+        self.inner.tls = self.inner.tls.or(self.listen.connection.tls.take());
         let inner = Arc::new(self.inner);
         let mut connection: ConnectionConfig = prpc::connection_config(&self.listen.connection, &inner.limits);
         connection.framers.extend(self.framers);
@@ -331,7 +339,7 @@ impl ServerBuilder {
         }
         let can_wait = connection.framers.iter().any(|framer| framer.is_background());
         let background = if can_wait || self.measure_latency { Some(Place::background()?) } else { None };
-        let config = self.listen.connection(connection);
+        let config = self.listen.connection(connection.tls(inner.tls.clone()));
         // Bind all addresses before serving any.
         let bind = |address| place.listen(address, config.clone());
         let listeners = self.addresses.iter().map(bind).collect::<Result<Vec<_>, _>>()?;

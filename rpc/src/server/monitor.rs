@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use ucrpc_transport::{Dispatcher, Observer};
+use ucrpc_transport::{Dispatcher, Observer, Tls, TlsStats};
 
 use super::{MethodLatency, ServerInner, ServerPhase, ServerStats, Stopping};
 use crate::Service;
@@ -52,6 +52,11 @@ impl Monitor {
     /// The server's counters.
     pub fn stats(&self) -> ServerStats {
         self.server.stats()
+    }
+
+    /// How the TLS handshakes went, and when the certificate expires. `None` without TLS. This may read the certificate's files.
+    pub fn tls(&self) -> Option<TlsStats> {
+        self.server.tls.as_ref().map(Tls::stats)
     }
 
     /// The open connections, of all protocols.

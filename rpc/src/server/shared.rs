@@ -4,6 +4,8 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use ucrpc_transport::Tls;
+
 use super::activity::History;
 use super::identify::{Authenticator, Naming};
 use super::latency::Latencies;
@@ -36,6 +38,7 @@ pub(crate) struct ServerInner {
     pub(crate) authenticator: Option<Arc<Authenticator>>,
     pub(super) naming: Option<Box<Naming>>,
     pub(super) history: History,
+    pub(super) tls: Option<Tls>,
     pub(crate) counters: Counters,
     /// `None` unless they are measured.
     pub(super) latencies: Option<Latencies>,
@@ -61,6 +64,7 @@ impl ServerInner {
             handlers: Handlers::default(),
             interceptors: Vec::new(),
             authenticator: None,
+            tls: None,
             naming: None,
             history: History::new(&[]),
             counters: Counters::default(),

@@ -177,7 +177,12 @@ fn channel(on: &Dispatcher, words: &Words<'_>) -> Channel {
     let soon = Backoff { first: Duration::from_millis(5), max: Duration::from_millis(200), jitter: 0.5 };
     let address: Address = words.target.parse().expect("an address");
     let channel = Channel::builder(address).on(on).transport(words.connection());
-    channel.timeout(LONG).retry(never).reconnect(soon).connect_lazy().expect("an address of this program")
+    channel
+        .timeout(words.get("timeout_ms").map_or(LONG, Duration::from_millis))
+        .retry(never)
+        .reconnect(soon)
+        .connect_lazy()
+        .expect("an address of this program")
 }
 
 /// Runs clients that connect, make one call, and close.

@@ -5,7 +5,7 @@ use std::{fmt, sync::Arc};
 use crate::{
     connection::Sender,
     shared::{
-        connection::Shared,
+        connection::{Phase, Shared},
         info::{ConnectionInfo, Stall},
     },
     stats::ConnectionStats,
@@ -33,6 +33,11 @@ impl Observer {
     /// Does the same as [`Sender::info`].
     pub fn info(&self) -> Option<&ConnectionInfo> {
         self.shared.info.get()
+    }
+
+    /// What is under way while the connection opens, for the text of a timeout: `waiting for the name server`.
+    pub fn opening_step(&self) -> Option<&'static str> {
+        (self.shared.phase() < Phase::Open).then(|| *self.shared.step.lock())
     }
 
     /// Does the same as [`Sender::stats`].

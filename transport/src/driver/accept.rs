@@ -274,7 +274,9 @@ impl Core {
         let State::Opening(opening) = &mut conn.state else { return };
         let (core, io) = (&mut conn.core, &mut self.io);
         let result = step(opening, core, io).or_else(|error| opening.recover(core, io, error));
-        if !matches!(result, Ok(Step::Wait)) {
+        if matches!(result, Ok(Step::Wait)) {
+            *core.shared.step.lock() = opening.step();
+        } else {
             opening.drop_slow(io);
         }
         match result {

@@ -92,6 +92,8 @@ pub(crate) struct Shared {
     pub(crate) pieces: OnceLock<Pieces>,
     /// How long closing may take, if the application has set that for this connection alone.
     pub(crate) linger: OnceLock<Duration>,
+    /// What is under way while the connection opens.
+    pub(crate) step: crate::lock::Mutex<&'static str>,
     /// Readiness pipes that the dispatcher has not taken yet. It does not know the connection while the name is being
     /// resolved.
     pipes: Mutex<Vec<ReadyPipe>>,
@@ -146,6 +148,7 @@ impl Shared {
             direct: OnceLock::new(),
             pieces: OnceLock::new(),
             linger: OnceLock::new(),
+            step: crate::lock::Mutex::new("waiting for the dispatcher"),
             pipes: Mutex::new(Vec::new()),
             socket: Mutex::new(None),
         }

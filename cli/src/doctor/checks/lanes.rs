@@ -13,6 +13,7 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Finding> {
     }
     if let (Some(link), Some(peer)) = (&facts.peer, seen.peer) {
         found.push(to_peer(link, peer, facts));
+        found.extend(link.tls.iter().map(|tls| tls.finding(peer)));
     }
     found
 }
@@ -86,7 +87,11 @@ fn to_peer(link: &Link, peer: &str, facts: &Facts) -> Finding {
     if let Some(error) = &link.error {
         return Finding::error("peer", format!("cannot connect to {peer}: {error}"))
             .effect("programs on this host cannot reach it")
-            .fix("check that a ucrpc server runs there; docs/troubleshooting.md explains the error");
+            .fix(if error.contains("TLS") {
+                crate::tls::HINT
+            } else {
+                "check that a ucrpc server runs there; docs/troubleshooting.md explains the error"
+            });
     }
     if link.is_ucx() {
         let lanes = link.lanes.join(" + ");
@@ -126,6 +131,9 @@ fn to_peer(link: &Link, peer: &str, facts: &Facts) -> Finding {
 
 fn remedy(reason: &Reason) -> &'static str {
     match reason.kind {
+        _ if reason.text.contains("trust_rdma") => {
+            "if data may cross the RDMA network unencrypted, set Tls::trust_rdma or --tls-trust-rdma on both sides"
+        }
         ReasonKind::NoSharedMemory => {
             "run both processes as the same user, and in one network namespace; shm:///path works between containers"
         }

@@ -53,6 +53,8 @@ impl Framer for PrpcFramer {
         }
         // The reader of the frame answers those that it cannot take.
         let layout = match parse_here(bytes, &self.limits, &mut RpcMeta::default()) {
+            // A TLS alert.
+            Err(_) if bytes.starts_with(&[0x15, 0x03]) => return Cut::Bad("the server requires TLS".into()),
             Err(error) => return Cut::Bad(error.to_string().into()),
             Ok(Found::NeedMore(need)) => return Cut::NeedMore(need),
             Ok(Found::Reject { frame_len, .. }) => return Cut::Frame { head: frame_len as usize, body: 0 },

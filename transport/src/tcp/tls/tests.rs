@@ -5,7 +5,7 @@ use std::{
     cell::{Cell, RefCell},
     collections::VecDeque,
     io::{self, IoSlice, IoSliceMut, Read, Write},
-    net::Shutdown,
+    net::{Shutdown, TcpListener},
     os::fd::AsRawFd,
     rc::Rc,
     time::{Duration, UNIX_EPOCH},
@@ -15,7 +15,9 @@ use proptest::{collection::vec, prelude::*, test_runner::RngSeed};
 
 use self::certs::Authority;
 use crate::{
-    Result, Tls,
+    ConnectionConfig, Dispatcher, DispatcherConfig, ListenConfig, Result, Tls,
+    connection::Connecting,
+    shared::{command::Command, connection},
     tls::{Established, Session, Wire},
 };
 
@@ -205,4 +207,34 @@ fn files_are_read_as_people_save_them_and_errors_name_them() {
     std::fs::File::from(feed).write_all(own.key.as_bytes()).unwrap();
     let piped = Tls::from_files(&certificate, format!("/proc/self/fd/{}", pipe.as_raw_fd())).unwrap();
     piped.trust_pem(authority.pem()).unwrap().reload().unwrap();
+}
+
+#[test]
+fn a_slow_address_is_kept_while_the_next_is_dialled_with_and_without_tls() {
+    let tls = mutual(&Authority::new("ca"), &[]);
+    for (tls, second_fails) in [(None, false), (None, true), (Some(tls.clone()), false), (Some(tls), true)] {
+        let on = Dispatcher::spawn(DispatcherConfig::default().ucx(false).shared_memory(false)).unwrap();
+        let config = ConnectionConfig::default().tls(tls).connect_timeout(Duration::from_secs(60));
+        let [first, second] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+        let resolved = [&first, &second].map(|listener| listener.local_addr().unwrap());
+        let (client, half) = connection::pair(on.shared.clone(), config.clone());
+        on.shared.command(Command::Connect {
+            half,
+            address: "localhost:1".parse().unwrap(),
+            resolved: resolved.into(),
+        });
+        let (mut loser, _) = second.accept().unwrap();
+        if second_fails {
+            loser.shutdown(Shutdown::Write).unwrap();
+            io::copy(&mut loser, &mut io::sink()).unwrap();
+        }
+        // Only now does the first address answer.
+        let mut listener = on.listen_on(first, ListenConfig::default().connection(config)).unwrap();
+        let client = Connecting::new(client.into()).blocking().unwrap();
+        let server = listener.blocking_accept().unwrap();
+        assert_eq!((server.info().unwrap().peer, on.stats().handshakes_failed), (client.info().unwrap().local, 0));
+        // This ends because the other socket is closed.
+        io::copy(&mut loser, &mut io::sink()).unwrap();
+        on.shutdown();
+    }
 }
