@@ -1,6 +1,7 @@
 //! What clients see on the port of a server, next to its calls.
 
 mod operator;
+mod tls;
 mod util;
 
 use std::{

@@ -80,6 +80,21 @@ fn an_authenticator_that_cannot_decide_does_not_blame_the_client(bed: &Bed) {
     assert_eq!(who(&channel, 1), [Ok("ada".into())]);
 }
 
+/// It takes 10 s, so it runs on one transport.
+pub fn an_authenticator_that_hangs_is_dropped(bed: &Bed) {
+    let lock = Arc::new(Semaphore::new(1));
+    let asked = AtomicU64::new(0);
+    let server = bed.serve(server().identify(move |token, _| {
+        let (held, is_first) = (lock.clone().try_acquire_owned(), asked.fetch_add(1, SeqCst) == 0);
+        async move {
+            let _held = held.expect("the first one was dropped");
+            if is_first { std::future::pending().await } else { Ok(token) }
+        }
+    }));
+    let channel = bed.channel(&server).credentials("ada").connect_lazy().unwrap();
+    assert_eq!((who(&channel, 1), channel.stats().retries), (vec![Ok("ada".into())], 1));
+}
+
 fn credentials_change_while_calls_run(bed: &Bed) {
     let server = bed.serve(server().authenticate(|token| Ok(Bytes::copy_from_slice(token))));
     let channel = bed.channel(&server).credentials("first").connect_lazy().unwrap();

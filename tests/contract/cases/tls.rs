@@ -3,6 +3,10 @@
 use std::{
     io::{self, Read, Write},
     net::{TcpListener, TcpStream},
+    os::{
+        linux::net::SocketAddrExt,
+        unix::net::{SocketAddr, UnixListener},
+    },
     sync::Arc,
     thread,
     time::Duration,
@@ -13,7 +17,10 @@ use rustls::{
     ClientConfig, ClientConnection, RootCertStore, ServerConfig, ServerConnection, StreamOwned,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
 };
-use ucrpc::transport::{Address, Connection, ConnectionConfig, ErrorKind, ListenConfig, Listener, Tls, Transport};
+use ucrpc::transport::{
+    Address, Connection, ConnectionConfig, ErrorKind, ListenConfig, Listener, Tls, Transport,
+    proto::hello::{self, Decoded, Message},
+};
 
 use super::{Case, On};
 use crate::{
@@ -99,7 +106,34 @@ fn same_session(bed: &Bed) {
         let mut listener = listen(&store.trust_rdma(false));
         let address = listener.local_address().clone();
         stays(&mut listener, &address, with(&ada), "trust_rdma");
+    } else {
+        for answer in [Message::Proof([0; 32]), Message::Ping(0)] {
+            let reason = answer_on_the_unix_socket(bed, &authority, &answer);
+            assert!(matches!(&reason, Message::Fallback(reason) if reason.text.contains("same TLS")), "{reason:?}");
+        }
     }
+}
+
+/// Invites a client to a Unix socket whose owner does not know the session. Returns what the client then says over TLS.
+fn answer_on_the_unix_socket(bed: &Bed, authority: &Authority, answer: &Message) -> Message {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let at = listener.local_addr().unwrap();
+    let name = u128::from(std::process::id()) << 16 | u128::from(at.port());
+    let unix = UnixListener::bind_addr(&SocketAddr::from_abstract_name(format!("ucrpc-{name:032x}")).unwrap()).unwrap();
+    let _client = bed.client.connect(Address::Auto(at.into()), with(&mutual(authority, "ada")));
+    let session = ServerConnection::new(Arc::new(configs(authority).0)).unwrap();
+    let mut tcp = StreamOwned::new(session, listener.accept().unwrap().0);
+    let hear = |from: &mut dyn Read| {
+        let mut bytes = [0; 4096];
+        let len = from.read(&mut bytes).unwrap();
+        let Ok(Decoded::Message(message, _)) = hello::decode(&bytes[..len]) else { panic!("no message") };
+        message
+    };
+    hear(&mut tcp);
+    tcp.write_all(&hello::encode(&Message::Door(name.to_be_bytes()))).unwrap();
+    let (mut socket, _) = unix.accept().unwrap();
+    socket.write_all(&hello::encode(answer)).unwrap();
+    hear(&mut tcp)
 }
 
 fn of_rustls(bed: &Bed) {

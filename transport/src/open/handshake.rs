@@ -6,12 +6,13 @@
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, Mutex, PoisonError, atomic::Ordering, mpsc},
+    sync::{Arc, atomic::Ordering, mpsc},
 };
 
 use crate::{
     Error, ErrorKind, Result,
     link::core::ConnCore,
+    lock::Mutex,
     queue::Process,
     shared::command::Command,
     tcp::Stream,
@@ -43,7 +44,7 @@ impl Handshake {
 
     /// Whether [`Self::poll`] would get further.
     pub(super) fn has_news(&self, socket: &Stream) -> bool {
-        match &*lock(&self.stepped) {
+        match &*self.stepped.lock() {
             None => false,
             Some(Ok((_, None))) => socket.has_data(),
             Some(_) => true,
@@ -56,7 +57,7 @@ impl Handshake {
         core: &ConnCore,
         socket: &Arc<Stream>,
     ) -> Result<Option<(Box<dyn Session>, Established)>> {
-        let Some((mut session, established)) = lock(&self.stepped).take().transpose()? else { return Ok(None) };
+        let Some((mut session, established)) = self.stepped.lock().take().transpose()? else { return Ok(None) };
         if let Some(established) = established {
             if let Some(counters) = self.counters.take() {
                 counters.accepted.fetch_add(1, Ordering::Relaxed);
@@ -67,7 +68,7 @@ impl Handshake {
         if session.flush(&**socket).is_err() || socket.has_data() {
             self.step(core, socket, move || Ok(session))?;
         } else {
-            *lock(&self.stepped) = Some(Ok((session, None)));
+            *self.stepped.lock() = Some(Ok((session, None)));
         }
         Ok(None)
     }
@@ -90,7 +91,7 @@ impl Handshake {
             };
             let panicked = |_| Err(Error::new(ErrorKind::System, "TLS: the handshake panicked"));
             let result = catch_unwind(AssertUnwindSafe(step)).unwrap_or_else(panicked);
-            *lock(&stepped) = Some(result);
+            *stepped.lock() = Some(result);
             dispatcher.command(Command::Handshake { connection });
         }))
     }
@@ -104,16 +105,12 @@ impl Drop for Handshake {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 type Job = Box<dyn FnOnce() + Send>;
 
 /// Runs a job on the thread, which the first handshake of a process starts.
 fn run(job: Job) -> Result<()> {
     static THREAD: Mutex<Option<(Process, mpsc::Sender<Job>)>> = Mutex::new(None);
-    let mut thread = lock(&THREAD);
+    let mut thread = THREAD.lock();
     // A forked child does not have its parent's thread, and leaves that queue alone.
     std::mem::forget(thread.take_if(|(process, _)| !process.is_this()));
     let (_, jobs) = match &mut *thread {

@@ -8,13 +8,14 @@ use std::{
     fs::File,
     io::Read,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
 
 use super::configs::{Configs, Pem, Pems};
 use crate::{
     Error, ErrorKind, Result,
+    lock::Mutex,
     tls::{Keys, Session},
 };
 
@@ -109,10 +110,6 @@ impl Renewing {
         self.sources.as_ref()
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Returns whether the files have changed.
     fn look(&self, state: &mut State) -> Result<bool> {
         state.looked = Instant::now();
@@ -123,7 +120,7 @@ impl Renewing {
     }
 
     fn current(&self) -> Arc<Configs> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.looked.elapsed() >= FRESH {
             let changed = self.look(&mut state);
             match &changed {
@@ -141,11 +138,11 @@ impl Renewing {
 
 impl Keys for Renewing {
     fn can_serve(&self) -> bool {
-        self.lock().configs.server.is_some()
+        self.state.lock().configs.server.is_some()
     }
 
     fn reload(&self) -> Result<()> {
-        self.look(&mut self.lock()).map(drop)
+        self.look(&mut self.state.lock()).map(drop)
     }
 
     fn expires(&self) -> Option<SystemTime> {

@@ -1,0 +1,103 @@
+//! OpenSSL and curl as clients of a port with TLS, and what the pages say about them.
+
+#[path = "../../../tests/util/certs.rs"]
+mod certs;
+
+use std::{
+    io::Write,
+    process::{Command, Stdio},
+    time::{Duration, Instant},
+};
+
+use ucrpc_http::Http;
+use ucrpc_rpc::Server;
+use ucrpc_transport::Tls;
+
+use self::certs::Authority;
+use crate::util::{builder, socket_address};
+
+/// A server that demands certificates, and a folder with some.
+struct Bed {
+    server: Server,
+    folder: tempfile::TempDir,
+}
+
+impl Bed {
+    fn new() -> Self {
+        let (folder, ca) = (tempfile::tempdir().unwrap(), Authority::new("ca"));
+        let path = folder.path();
+        ca.issue(&["spiffe://prod/<ada>"]).write(path, "good");
+        ca.issue_until(&[], 2001).write(path, "expired");
+        Authority::new("other").issue(&[]).write(path, "foreign");
+        let [certificate, key] = ca.issue(&[]).write(path, "server");
+        let tls = Tls::from_files(certificate, key).unwrap().trust(ca.write(path)).unwrap();
+        Self { server: builder().protocol(Http::new()).tls(tls).start().unwrap(), folder }
+    }
+
+    /// Runs a command in the folder. Returns whether it succeeded, and all that it printed.
+    fn run(&self, line: &str, input: &str) -> (bool, String) {
+        let line = line.replace("SERVER", &socket_address(&self.server).to_string());
+        let mut command = Command::new("timeout");
+        command.arg("60").args(line.split_whitespace()).current_dir(&self.folder);
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        // A client that is refused may have ended already.
+        let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
+        let output = child.wait_with_output().unwrap();
+        (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+    }
+
+    fn curl(&self, rest: &str) -> String {
+        let (ok, said) = self.run(&format!("{CURL} --cert good.crt --key good.key {rest}"), "");
+        assert!(ok, "{said}");
+        said
+    }
+
+    fn s_client(&self, options: &str) -> (bool, String) {
+        let line = format!("openssl s_client -connect SERVER -CAfile ca.crt -verify_return_error -ign_eof {options}");
+        self.run(&line, "GET /health HTTP/1.0\r\n\r\n")
+    }
+}
+
+const CURL: &str = "curl -sS --noproxy * --cacert ca.crt";
+
+#[test]
+#[ignore = "needs curl and openssl"]
+fn curl_and_openssl_are_served_over_tls() {
+    let bed = Bed::new();
+    for (options, shown) in
+        [("-tls1_3", "No ALPN"), ("-tls1_2", "TLSv1.2"), ("-alpn h2,http/1.1", "ALPN protocol: http/1.1")]
+    {
+        // It fails if the answer ends without `close_notify`.
+        let (ok, said) = bed.s_client(&format!("-cert good.crt -key good.key {options}"));
+        assert!(ok && said.contains(shown) && said.contains(" 200 OK"), "{said}");
+    }
+    let page = bed.curl("https://SERVER/connections");
+    assert!(page.contains("1.3 spiffe://prod/<ada>"), "{page}");
+    let page = bed.curl("-A Mozilla -H accept:text/html https://SERVER/connections");
+    assert!(page.contains("spiffe://prod/&lt;ada&gt;"), "{page}");
+    assert!(bed.curl("http://SERVER/health").contains("requires TLS"));
+    let metrics = bed.curl("https://SERVER/metrics");
+    let expires = format!("certificate_expires_seconds {}", certs::EXPIRES);
+    for line in ["handshakes_total{result=\"ok\"} 6", "handshakes_total{result=\"no_tls\"} 1", &expires] {
+        assert!(metrics.contains(&format!("\nucrpc_tls_{line}\n")), "{line}: {metrics}");
+    }
+}
+
+#[test]
+#[ignore = "needs curl and openssl"]
+fn curl_and_openssl_hear_why_tls_refuses_them() {
+    let bed = Bed::new();
+    for (options, alert) in [
+        ("--cert foreign.crt --key foreign.key", "unknown ca"),
+        ("--cert expired.crt --key expired.key", "certificate expired"),
+        ("", "certificate required"),
+    ] {
+        for (ok, said) in [bed.s_client(options), bed.run(&format!("{CURL} {options} https://SERVER/health"), "")] {
+            assert!(!ok && said.contains(alert), "{alert}: {said}");
+        }
+    }
+    let begun = Instant::now();
+    while !bed.curl("https://SERVER/metrics").contains("{result=\"failed\"} 6\n") {
+        assert!(begun.elapsed() < Duration::from_secs(60), "not all were counted");
+    }
+}
