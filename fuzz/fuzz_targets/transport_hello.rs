@@ -54,7 +54,7 @@ fuzz_target!(|bytes: &[u8]| {
                 Message::Fallback(fallback) => {
                     drop(negotiate::mirror(&negotiate::from_wire(fallback.code, &fallback.text)));
                 }
-                Message::Ready(_) | Message::Ping(_) | Message::Pong(_) | Message::Door(_) | Message::Proof(_) => {}
+                Message::Ready(_) | Message::Ping(_) | Message::Pong(_) | Message::ShmInvite(_) | Message::Proof(_) => {}
             }
         }
     }

@@ -1,8 +1,8 @@
 //! Peers that break the rules, against a live server: each costs its own connection and nothing else.
 
-mod door;
 mod frames;
 mod hellos;
+mod invite;
 mod lies;
 mod mutations;
 mod strangers;
@@ -20,7 +20,7 @@ pub(crate) fn trials() -> Vec<Trial> {
     trials.extend(frames::trials());
     trials.extend(lies::trials());
     trials.extend(strangers::trials());
-    trials.extend(door::trials());
+    trials.extend(invite::trials());
     trials.extend(mutations::trials());
     trials.extend(together::trials());
     trials

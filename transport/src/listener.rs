@@ -16,7 +16,7 @@ use crate::{
     shared::{
         command::Command,
         dispatcher::Placement,
-        listener::{self, CmListen, Door, ListenSocket, ListenerShared},
+        listener::{self, CmListen, ListenSocket, ListenerShared, ShmInvite},
     },
     tcp,
 };
@@ -84,12 +84,12 @@ impl Listener {
                 (socket, bound)
             }
         };
-        let door = if home.config.shared_memory { open_door(&bound, config.backlog) } else { None };
-        let shared = ListenerShared::new(bound, door.as_ref().map(|(name, _)| *name), config, places, placement);
+        let invite = if home.config.shared_memory { listen_for_shm(&bound, config.backlog) } else { None };
+        let shared = ListenerShared::new(bound, invite.as_ref().map(|(name, _)| *name), config, places, placement);
         let port = socket.port();
         home.command(Command::Listen { listener: shared.clone(), socket: ListenSocket::Stream(socket) });
-        if let Some((_, socket)) = door {
-            home.command(Command::Listen { listener: shared.clone(), socket: ListenSocket::Door(socket) });
+        if let Some((_, socket)) = invite {
+            home.command(Command::Listen { listener: shared.clone(), socket: ListenSocket::Shm(socket) });
         }
         Ok(Self { shared, port })
     }
@@ -175,10 +175,12 @@ impl Drop for Listener {
 }
 
 /// Opens the Unix socket through which processes of this host reach an `auto://` listener. If that fails, they use TCP.
-fn open_door(address: &Address, backlog: u32) -> Option<(Door, tcp::Listener)> {
+fn listen_for_shm(address: &Address, backlog: u32) -> Option<(ShmInvite, tcp::Listener)> {
     let Address::Auto(_) = address else { return None };
-    let open = |door: Door| Ok((door, tcp::Listener::bind_unix(&door.path(), backlog, tcp::SocketOptions::default())?));
-    Door::new().and_then(open).inspect_err(|error| log!(warn, %address, %error, "no shared memory")).ok()
+    let open = |invite: ShmInvite| {
+        Ok((invite, tcp::Listener::bind_unix(&invite.path(), backlog, tcp::SocketOptions::default())?))
+    };
+    ShmInvite::new().and_then(open).inspect_err(|error| log!(warn, %address, %error, "no shared memory")).ok()
 }
 
 fn first(found: &[SocketAddr]) -> Result<SocketAddr> {

@@ -6,14 +6,14 @@
 //! and received a Fallback is open over TCP, on the same socket.
 
 mod answer;
-mod aside;
 mod belong;
 pub(crate) mod curve;
 mod deadlines;
 mod detect;
-mod door;
 mod handshake;
+mod invite;
 mod offer;
+mod parked;
 mod prove;
 mod raw;
 mod refused;
@@ -41,7 +41,7 @@ use crate::{
     link::{Link, core::ConnCore, io::Io, pairing::NoEndpoint},
     open::{
         detect::Detected,
-        door::Street,
+        invite::TcpSocket,
         offer::{Challenged, Shown},
         prove::{connect, unusable},
         share::Sharing,
@@ -53,7 +53,7 @@ use crate::{
     },
     shared::{
         info::ConnectionInfo,
-        listener::{Door, Expected},
+        listener::{Expected, ShmInvite},
     },
     tcp::Stream,
     tls::Established,
@@ -88,8 +88,8 @@ pub(crate) enum Stage {
     Proving { ep: EndpointId, terms: Terms, deadline: Instant, started: Instant, proved: bool },
     /// This side has sent a Fallback, and waits for the peer's.
     FallingBack { terms: Terms, reason: FallbackReason },
-    /// The accepting side has shown its door, and waits until the client has passed it or comes back.
-    AtDoor(Box<(ClientHello, Vec<u8>, Option<Expected>)>),
+    /// The accepting side has invited the client to shared memory, and waits until it has moved there or declines.
+    Invited(Box<(ClientHello, Vec<u8>, Option<Expected>)>),
     /// Both sides have agreed on shared memory, and show each other theirs.
     Sharing(Box<Sharing>),
     /// UCX's connection manager has made an endpoint. Waiting for the peer's hello.
@@ -118,7 +118,7 @@ pub(crate) struct Opening {
     /// The lowest endpoint number to ask the accepting side for. Set if its last choice was already in use here.
     pub(crate) least_endpoint: Option<u16>,
     /// The TCP connection of a client that tries to share memory.
-    street: Option<Street>,
+    tcp_socket: Option<TcpSocket>,
     /// Why the connection uses TCP, if trying something else has shown that.
     fallback: Option<FallbackReason>,
     /// The connection opens over TCP for now, because the client asked for that, or one side lacks something.
@@ -137,7 +137,7 @@ pub(crate) struct Opening {
     /// The peer has closed its side of the stream.
     eof: bool,
     /// The client has been silent for long, which its protocol allows.
-    pub(crate) is_aside: bool,
+    pub(crate) is_parked: bool,
     /// An edge reported that the peer has closed the socket. No further edge will come, although bytes may still be
     /// unread.
     pub(crate) peer_closed: bool,
@@ -179,7 +179,7 @@ impl Opening {
             current: None,
             engine: None,
             least_endpoint: None,
-            street: None,
+            tcp_socket: None,
             fallback: None,
             faster_possible: false,
             failure: None,
@@ -189,7 +189,7 @@ impl Opening {
             next_try: deadline,
             attempts: Vec::new(),
             eof: false,
-            is_aside: false,
+            is_parked: false,
             peer_closed: false,
             plain_at: None,
         }
@@ -208,7 +208,7 @@ impl Opening {
             return self.on_sharing(core, io);
         }
         self.read()?;
-        if self.is_aside && !self.inbox.is_empty() {
+        if self.is_parked && !self.inbox.is_empty() {
             self.begin_again(core, io);
         }
         self.on_bytes(core, io)
@@ -222,7 +222,7 @@ impl Opening {
         if is_foreign && self.policy == Policy::TcpOnly && !self.shares_memory() {
             return Ok(self.open_stream(core, framer, None, None));
         }
-        if self.may_use_door(io) {
+        if self.may_be_invited(io) {
             self.check_supply(core.config.max_message);
         }
         let local = self.local(core, io);
@@ -252,7 +252,7 @@ impl Opening {
         Local {
             required_features: required,
             supported_features: required
-                | feature(self.may_use_door(io), negotiate::SHARED_MEMORY)
+                | feature(self.may_be_invited(io), negotiate::SHARED_MEMORY)
                 | feature(self.is_tcp_first(core), negotiate::TCP_FIRST),
             ucx: local.ucx.and_then(|ability| self.tls_allows_ucx(core).map(|()| ability)),
             ..local
@@ -328,7 +328,7 @@ impl Opening {
 
     /// Waits for more bytes, or fails if the peer has closed the socket.
     fn wait(&self) -> Result<Step> {
-        if self.eof && matches!(self.stage, Stage::AtDoor(_)) {
+        if self.eof && matches!(self.stage, Stage::Invited(_)) {
             return Err(Error::new(ErrorKind::PeerClosed, "the client continues over shared memory"));
         }
         if self.eof {
@@ -346,7 +346,7 @@ impl Opening {
             self.check_proven(core)?;
         }
         match (self.role, &self.stage, message) {
-            (_, Stage::Greeting, Message::Proof(proof)) if self.is_at_door() && self.proven.is_none() => {
+            (_, Stage::Greeting, Message::Proof(proof)) if self.is_invited() && self.proven.is_none() => {
                 self.on_session_proof(core, &proof)
             }
             (Role::Accept, Stage::Greeting, Message::ClientHello(hello)) => self.on_hello(core, io, &hello, bytes),
@@ -354,8 +354,10 @@ impl Opening {
                 self.on_response(core, io, &response, bytes)
             }
             (Role::Accept, Stage::Challenged(_), Message::Fallback(fallback)) => self.on_declined(core, io, &fallback),
-            (Role::Accept, Stage::AtDoor(_), Message::Fallback(fallback)) => self.on_return(core, io, &fallback),
-            (Role::Dial, Stage::Greeting, Message::Door(name)) => self.go_to_door(core, io, Door(name)),
+            (Role::Accept, Stage::Invited(_), Message::Fallback(fallback)) => self.on_return(core, io, &fallback),
+            (Role::Dial, Stage::Greeting, Message::ShmInvite(name)) => {
+                self.try_shared_memory(core, io, ShmInvite(name))
+            }
             (Role::Dial, Stage::Greeting, Message::Challenge(challenge)) => {
                 self.on_challenge(core, io, &challenge, bytes)
             }
@@ -422,8 +424,8 @@ impl Opening {
             _ => self.close_endpoint(io),
         }
         self.drop_attempts(io);
-        if let Some(street) = self.street.take() {
-            street.leave(io);
+        if let Some(tcp_socket) = self.tcp_socket.take() {
+            tcp_socket.leave(io);
         }
         if let Some(source) = self.source.take() {
             io.sources.remove(source);
@@ -445,7 +447,7 @@ fn name_of(message: &Message) -> &'static str {
         Message::Pong(_) => "pong",
         Message::Challenge(_) => "challenge",
         Message::Response(_) => "response",
-        Message::Door(_) => "door",
+        Message::ShmInvite(_) => "invite",
         Message::Proof(_) => "proof",
     }
 }

@@ -130,7 +130,7 @@ fn answer_on_the_unix_socket(bed: &Bed, authority: &Authority, answer: &Message)
         message
     };
     hear(&mut tcp);
-    tcp.write_all(&hello::encode(&Message::Door(name.to_be_bytes()))).unwrap();
+    tcp.write_all(&hello::encode(&Message::ShmInvite(name.to_be_bytes()))).unwrap();
     let (mut socket, _) = unix.accept().unwrap();
     socket.write_all(&hello::encode(answer)).unwrap();
     hear(&mut tcp)

@@ -138,7 +138,7 @@ pub(super) fn talk(port: &str, random: &mut Random, corpus: &[Vec<u8>], sealed: 
     match hello::decode(&said) {
         Ok(Decoded::Message(Message::Accept(_), _)) => "accept",
         Ok(Decoded::Message(Message::Challenge(_), _)) => "challenge",
-        Ok(Decoded::Message(Message::Door(_), _)) => "door",
+        Ok(Decoded::Message(Message::ShmInvite(_), _)) => "invite",
         Ok(Decoded::Message(Message::Reject(_), _)) => "reject",
         Ok(Decoded::NeedMore(_)) => "nothing",
         other => panic!("the server says {other:?}"),
@@ -193,7 +193,7 @@ fn server(env: Env<'static>, sealed: bool) -> Outcome {
     });
     let answers = answers.into_inner().expect("no panic");
     println!("{all} conversations, by the server's first word: {answers:?}");
-    for deep in if sealed { ["accept", "challenge"] } else { ["accept", "door"] } {
+    for deep in if sealed { ["accept", "challenge"] } else { ["accept", "invite"] } {
         assert!(answers.get(deep).is_some_and(|count| *count > all / 50), "few get beyond the hello: {answers:?}");
     }
     bed.check_witness();

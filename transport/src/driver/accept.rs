@@ -63,7 +63,7 @@ impl Listening {
     pub(crate) fn cm(&self) -> Option<&ucx::CmListener> {
         match &self.socket {
             ListenSocket::Cm(listener) => Some(listener),
-            ListenSocket::Stream(_) | ListenSocket::Door(_) | ListenSocket::Mem => None,
+            ListenSocket::Stream(_) | ListenSocket::Shm(_) | ListenSocket::Mem => None,
         }
     }
 }
@@ -73,7 +73,7 @@ impl Core {
         let key = self.listeners.insert(Listening::new(shared, socket));
         self.count_listeners();
         let Some(listening) = self.listeners.get_mut(key) else { return };
-        if let ListenSocket::Stream(listener) | ListenSocket::Door(listener) = &listening.socket {
+        if let ListenSocket::Stream(listener) | ListenSocket::Shm(listener) = &listening.socket {
             let source = self.io.sources.insert(Source::Listener(key));
             listening.source = Some(source);
             if let Err(error) = self.io.poller.add_readable(listener, source) {
@@ -85,8 +85,8 @@ impl Core {
     }
 
     fn count_listeners(&self) {
-        let doors = self.listeners.values().filter(|l| matches!(l.socket, ListenSocket::Door(_))).count();
-        self.io.shared.counters.listeners.set((self.listeners.len() - doors) as u64);
+        let for_shm = self.listeners.values().filter(|l| matches!(l.socket, ListenSocket::Shm(_))).count();
+        self.io.shared.counters.listeners.set((self.listeners.len() - for_shm) as u64);
     }
 
     /// The keys of a listener's sockets.
@@ -113,7 +113,7 @@ impl Core {
         match listening.socket {
             ListenSocket::Stream(listener) => self.io.poller.remove(&listener),
             // Without it, the listener goes on over TCP.
-            ListenSocket::Door(listener) => return self.io.poller.remove(&listener),
+            ListenSocket::Shm(listener) => return self.io.poller.remove(&listener),
             ListenSocket::Cm(listener) => {
                 if let Some(engine) = self.io.engine(listener.worker()) {
                     engine.worker.close_listener(listener);
@@ -135,7 +135,7 @@ impl Core {
     pub(crate) fn accept(&mut self, key: Key) {
         let mut streams = Vec::new();
         let Some(listening) = self.listeners.get_mut(key) else { return };
-        let (ListenSocket::Stream(listener) | ListenSocket::Door(listener)) = &listening.socket else { return };
+        let (ListenSocket::Stream(listener) | ListenSocket::Shm(listener)) = &listening.socket else { return };
         let shared = listening.shared.clone();
         let (mut budget, mut crowded) = (ACCEPTS_PER_TURN, false);
         let end = loop {
@@ -182,7 +182,7 @@ impl Core {
         if crowded {
             self.make_way(key, &shared);
         }
-        if shared.door.is_some() && !streams.is_empty() {
+        if shared.invite.is_some() && !streams.is_empty() {
             self.show_user(&shared);
         }
         for stream in streams {
@@ -195,10 +195,10 @@ impl Core {
         }
     }
 
-    /// New clients will look who is behind the door.
+    /// New clients will check which user owns the Unix socket.
     fn show_user(&self, shared: &Arc<ListenerShared>) {
         for listening in self.listeners.values().filter(|listening| Arc::ptr_eq(&listening.shared, shared)) {
-            if let ListenSocket::Door(listener) = &listening.socket {
+            if let ListenSocket::Shm(listener) = &listening.socket {
                 listener.show_user();
             }
         }

@@ -151,7 +151,7 @@ impl Core {
         let Some(conn) = self.conns.get_mut(key) else { return };
         if conn.core.shared.end().is_none() || conn.core.proto.leaves_at().is_none() {
             let (counters, opening) = (&self.io.shared.counters, conn.state.is_opening());
-            // The client of a server that shares memory leaves the TCP connection when it has passed the door.
+            // The client of a server that shares memory leaves the TCP connection when that works.
             counters.handshakes_failed.add(u64::from(opening && error.kind() != ErrorKind::PeerClosed));
             if !error.kind().is_orderly() {
                 counters.failed.add(1);
@@ -196,7 +196,7 @@ impl Core {
         let Some(conn) = self.conns.get_mut(key) else { return };
         conn.core.timer = None;
         if conn.state.is_opening() {
-            if !self.set_aside(key) {
+            if !self.park(key) {
                 self.opening_step(key, |opening, core, io| opening.on_timeout(core, io));
             }
             return;

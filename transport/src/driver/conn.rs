@@ -37,9 +37,9 @@ impl State {
         matches!(self, Self::Opening(_))
     }
 
-    /// Whether the connection is in its handshake. A client that was set aside has not started its handshake.
+    /// Whether the connection is in its handshake. A client that was parked has not started its handshake.
     pub(crate) fn is_handshake(&self) -> bool {
-        matches!(self, Self::Opening(opening) if !opening.is_aside)
+        matches!(self, Self::Opening(opening) if !opening.is_parked)
     }
 }
 

@@ -2,7 +2,7 @@
 //! handshakes, or when the process has run out of descriptors.
 //!
 //! Without this, clients that connect and do nothing could keep everyone else out. A client of a foreign protocol that
-//! has not sent anything yet is idle, not slow. It is set aside, and closed only if no other room can be found.
+//! has not sent anything yet is idle, not slow. It is parked, and closed only if no other room can be found.
 
 use std::{
     sync::Arc,
@@ -58,7 +58,7 @@ impl Core {
         self.accept_later(listening, LOOK_AGAIN);
     }
 
-    /// If the listener is still full of handshakes, sets silent clients on this dispatcher aside. If there are none, closes the
+    /// If the listener is still full of handshakes, parks silent clients on this dispatcher. If there are none, closes the
     /// oldest handshake.
     pub(crate) fn end_oldest(&mut self, listener: &Arc<ListenerShared>) {
         if !listener.is_full_of_handshakes() {
@@ -71,7 +71,7 @@ impl Core {
         };
         let accepting: Vec<Key> = self.io.accepting.iter().copied().filter(is_of).collect();
         // Clients that have sent nothing yet make room at once.
-        if accepting.iter().filter(|key| self.set_aside(**key)).count() > 0 {
+        if accepting.iter().filter(|key| self.park(**key)).count() > 0 {
             return;
         }
         let is_old = |key: &Key| {
@@ -85,14 +85,14 @@ impl Core {
         }
     }
 
-    /// Sets a silent client aside, so that it no longer counts as a handshake. Only for listeners that serve a foreign
+    /// Parks a silent client, so that it no longer counts as a handshake. Only for listeners that serve a foreign
     /// protocol: a ucrpc client sends its hello at once.
-    pub(crate) fn set_aside(&mut self, key: Key) -> bool {
+    pub(crate) fn park(&mut self, key: Key) -> bool {
         let Some(conn) = self.conns.get_mut(key) else { return false };
         let (State::Opening(opening), Some((_, listener))) = (&mut conn.state, &conn.core.accepted) else {
             return false;
         };
-        if conn.core.config.framers.is_empty() || !opening.set_aside(&conn.core, &self.io) {
+        if conn.core.config.framers.is_empty() || !opening.park(&conn.core, &self.io) {
             return false;
         }
         self.io.handshakes -= 1;

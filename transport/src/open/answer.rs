@@ -18,25 +18,25 @@ impl Opening {
         hello: &ClientHello,
         bytes: &[u8],
     ) -> Result<Step> {
-        if self.door_for(core, hello).is_some() {
+        if self.invite_for(core, hello).is_some() {
             self.check_supply(hello.max_message);
         }
-        let door = self.door_for(core, hello);
+        let invite = self.invite_for(core, hello);
         // A client may want TCP now, and something faster later.
         let may_wait = self.policy == Policy::Auto && hello.want == Want::Auto;
         let tcp_first = may_wait && hello.supported_features & negotiate::TCP_FIRST != 0;
-        if let Some(door) = door.filter(|_| !tcp_first) {
+        if let Some(invite) = invite.filter(|_| !tcp_first) {
             // Another dispatcher may get the client as soon as it has read this.
             let expected = self.expect_client(core);
-            self.say(&Message::Door(door.0))?;
-            self.stage = Stage::AtDoor(Box::new((hello.clone(), bytes.to_vec(), expected)));
+            self.say(&Message::ShmInvite(invite.0))?;
+            self.stage = Stage::Invited(Box::new((hello.clone(), bytes.to_vec(), expected)));
             return Ok(Step::Wait);
         }
         let mut local = self.local(core, io);
         let terms = Terms::from(hello);
         match negotiate::answer(&local, hello) {
             Answer::Reject { code, text } => self.reject(code, text),
-            answer if tcp_first && (door.is_some() || matches!(answer, Answer::Challenge(..))) => {
+            answer if tcp_first && (invite.is_some() || matches!(answer, Answer::Challenge(..))) => {
                 self.faster_possible = true;
                 local.supported_features |= negotiate::TCP_FIRST;
                 self.accept_tcp(core, io, &local, terms, None)

@@ -40,7 +40,9 @@ impl Opening {
         let shown = digest(proof);
         self.proven = match &core.accepted {
             Some((_, listener)) => listener.invited().remove(&shown),
-            None => self.street.as_ref().and_then(|tcp| tcp.tls()).filter(|s| digest(&s.shm_server) == shown).cloned(),
+            None => {
+                self.tcp_socket.as_ref().and_then(|tcp| tcp.tls()).filter(|s| digest(&s.shm_server) == shown).cloned()
+            }
         };
         match &self.proven {
             None => self.not_proven(),

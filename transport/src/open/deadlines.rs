@@ -21,7 +21,7 @@ impl Opening {
 
     /// Handles a deadline that has passed.
     pub(crate) fn on_timeout(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<Step> {
-        if io.now >= self.deadline && self.street.is_some() {
+        if io.now >= self.deadline && self.tcp_socket.is_some() {
             return Err(Error::new(ErrorKind::TimedOut, "the server took too long to share memory"));
         }
         if io.now >= self.deadline {
@@ -52,7 +52,7 @@ impl Opening {
             Stage::Securing(_) | Stage::Refusing => "waiting for the peer in the TLS handshake",
             Stage::Greeting if self.role == Role::Accept => "waiting for the client's first message",
             Stage::Greeting | Stage::Cm { .. } | Stage::Done => "waiting for an answer to the hello",
-            Stage::AtDoor(_) | Stage::Sharing(_) => "setting up shared memory",
+            Stage::Invited(_) | Stage::Sharing(_) => "setting up shared memory",
             Stage::Challenged(_) | Stage::Shown(_) => "waiting for the peer to start ucx",
             Stage::Proving { .. } | Stage::FallingBack { .. } => "testing the path over ucx",
         }

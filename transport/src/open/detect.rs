@@ -47,7 +47,7 @@ impl Opening {
         };
         // Only ucrpc's own clients come to the Unix socket of `auto://`.
         let mut undecided = false;
-        for framer in core.config.framers.iter().filter(|_| !self.is_at_door()) {
+        for framer in core.config.framers.iter().filter(|_| !self.is_invited()) {
             match framer.detect(first) {
                 Detect::Yes => return Ok(Some(Detected::Foreign(Some(framer.clone())))),
                 Detect::NeedMore => undecided = true,

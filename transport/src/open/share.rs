@@ -36,11 +36,11 @@ pub(crate) struct Sharing {
 impl Opening {
     /// Whether the connection continues in shared memory after the handshake.
     pub(crate) fn shares_memory(&self) -> bool {
-        matches!(self.address, Address::Shm(_)) || self.is_at_door()
+        matches!(self.address, Address::Shm(_)) || self.is_invited()
     }
 
     /// Whether this is the Unix socket of an `auto://` connection.
-    pub(crate) fn is_at_door(&self) -> bool {
+    pub(crate) fn is_invited(&self) -> bool {
         matches!(self.address, Address::Auto(_)) && matches!(self.stream.as_deref(), Some(Stream::Unix(_)))
     }
 
@@ -90,7 +90,7 @@ impl Opening {
         let bell = bell.map(|(_, source)| source);
         let Some(socket) = self.source.take() else { return Ok(Step::Wait) };
         self.stage = Stage::Done;
-        let (peer, local) = self.street.take().map_or((None, None), |street| street.leave(io));
+        let (peer, local) = self.tcp_socket.take().map_or((None, None), |tcp_socket| tcp_socket.leave(io));
         let numbering = Numbering::new(terms.key, Some(terms.credit));
         let link = Link::Shm(Box::new(ShmLink::new(
             (writer, reader),

@@ -60,7 +60,7 @@ impl Opening {
     /// Whether this side dials, and waits for a server's first answer.
     pub(super) fn is_unanswered(&self) -> bool {
         self.role == Role::Dial
-            && self.street.is_none()
+            && self.tcp_socket.is_none()
             && matches!(self.stage, Stage::Connecting | Stage::Securing(_) | Stage::Greeting)
     }
 

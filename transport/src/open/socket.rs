@@ -158,8 +158,8 @@ impl Opening {
         for _ in 0..=2 * (self.more.len() + self.slow.len()) {
             let may_go_on = self.is_unanswered() || (self.role == Role::Dial && matches!(self.stage, Stage::Cm { .. }));
             let left = self.more.len() + self.slow.len();
-            let next = if self.street.is_some() {
-                self.back_to_street(core, io, &error)
+            let next = if self.tcp_socket.is_some() {
+                self.stay_on_tcp(core, io, &error)
             } else if may_go_on && left > 0 && io.now < self.deadline {
                 self.dial_next(core, io, error)
             } else {

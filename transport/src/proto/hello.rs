@@ -42,8 +42,8 @@ pub const MAX_WORKER_ADDRESS: usize = 4096;
 /// Longest text, bytes. The sender shortens longer ones.
 pub const MAX_TEXT: usize = 512;
 
-/// Length of the random name of a [`Message::Door`], bytes.
-pub const DOOR: usize = 16;
+/// Length of the random name of a [`Message::ShmInvite`], bytes.
+pub const INVITE: usize = 16;
 
 /// The bit of a field type that forbids skipping the field.
 pub const REQUIRED_FIELD: u16 = 0x8000;
@@ -246,7 +246,7 @@ pub enum Message {
     /// Type 10.
     Response(Response),
     /// Type 11. Names a Unix socket on which the client, which runs on the same host, can continue with shared memory.
-    Door([u8; DOOR]),
+    ShmInvite([u8; INVITE]),
     /// Type 12. The first message of each side on that socket, if they have a TLS session: a secret of that session.
     Proof([u8; auth::LEN]),
 }

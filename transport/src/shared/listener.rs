@@ -19,7 +19,7 @@ use crossbeam_queue::SegQueue;
 use crate::{
     Address, Error, ErrorKind, Result,
     config::ListenConfig,
-    proto::{hello::DOOR, negotiate::Policy},
+    proto::{hello::INVITE, negotiate::Policy},
     shared::{
         command::Command,
         connection::AppHalf,
@@ -34,8 +34,8 @@ use crate::{
 /// The socket, or its equivalent, on which a listener listens.
 pub(crate) enum ListenSocket {
     Stream(tcp::Listener),
-    /// The door of an `auto://` listener, next to its TCP socket.
-    Door(tcp::Listener),
+    /// The Unix socket of an `auto://` listener, next to its TCP socket.
+    Shm(tcp::Listener),
     /// UCX's connection manager.
     Cm(ucx::CmListener),
     Mem,
@@ -44,13 +44,13 @@ pub(crate) enum ListenSocket {
 /// The random name of the Unix socket on which an `auto://` listener takes processes of this host that share memory. It
 /// is in the abstract namespace, so there is no file.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Door(pub(crate) [u8; DOOR]);
+pub(crate) struct ShmInvite(pub(crate) [u8; INVITE]);
 
-impl Door {
+impl ShmInvite {
     /// # Errors
     /// The system provides no random numbers.
     pub(crate) fn new() -> Result<Self> {
-        let mut name = [0; DOOR];
+        let mut name = [0; INVITE];
         getrandom::fill(&mut name).map_err(|error| Error::new(ErrorKind::System, error.to_string()))?;
         Ok(Self(name))
     }
@@ -63,7 +63,7 @@ impl Door {
 /// The state that a listener's handle shares with its dispatchers.
 pub(crate) struct ListenerShared {
     pub(crate) address: Address,
-    pub(crate) door: Option<Door>,
+    pub(crate) invite: Option<ShmInvite>,
     invited: Mutex<HashMap<Proof, Arc<Established>>>,
     pub(crate) config: ListenConfig,
     places: Vec<Arc<dispatcher::Shared>>,
@@ -84,14 +84,14 @@ pub(crate) struct ListenerShared {
 impl ListenerShared {
     pub(crate) fn new(
         address: Address,
-        door: Option<Door>,
+        invite: Option<ShmInvite>,
         config: ListenConfig,
         places: Vec<Arc<dispatcher::Shared>>,
         placement: Placement,
     ) -> Arc<Self> {
         Arc::new(Self {
             address,
-            door,
+            invite,
             invited: Mutex::default(),
             config,
             places,

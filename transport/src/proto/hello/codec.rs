@@ -45,7 +45,7 @@ pub(super) mod field {
     pub(crate) const MAC: u16 = 17;
 
     /// 16 bytes.
-    pub(crate) const DOOR: u16 = 18;
+    pub(crate) const INVITE: u16 = 18;
     /// 32 bytes.
     pub(crate) const PROOF: u16 = 19;
 
@@ -68,7 +68,7 @@ pub fn encode(message: &Message) -> Vec<u8> {
         Message::Pong(_) => 8,
         Message::Challenge(_) => 9,
         Message::Response(_) => 10,
-        Message::Door(_) => 11,
+        Message::ShmInvite(_) => 11,
         Message::Proof(_) => 12,
     });
     match message {
@@ -84,7 +84,7 @@ pub fn encode(message: &Message) -> Vec<u8> {
             out.endpoint(*least_endpoint);
             out.ucx(ucx);
         }
-        Message::Door(name) => out.field(field::DOOR, &[name]),
+        Message::ShmInvite(name) => out.field(field::INVITE, &[name]),
         Message::Proof(secret) => out.field(field::PROOF, &[secret]),
     }
     out.finish()
@@ -256,7 +256,7 @@ pub fn decode(bytes: &[u8]) -> Result<Decoded, HelloError> {
         8 => Message::Pong(u64::from_le_bytes(fields.array(field::ID)?)),
         9 => Message::Challenge(fields.challenge()?),
         12 => Message::Proof(fields.array(field::PROOF)?),
-        11 => Message::Door(fields.array(field::DOOR)?),
+        11 => Message::ShmInvite(fields.array(field::INVITE)?),
         _ => Message::Response(Response {
             ucx: fields.ucx()?.ok_or(HelloError::Missing(field::UCX))?,
             least_endpoint: fields.endpoint()?,

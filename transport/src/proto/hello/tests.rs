@@ -73,7 +73,7 @@ fn small_messages_have_their_documented_bytes() {
             Message::Ping(0x0102_0304_0506_0708),
             b"UCRP\x01\x07\0\0\x0c\0\0\0\x0d\0\x08\0\x08\x07\x06\x05\x04\x03\x02\x01",
         ),
-        (Message::Door(*b"0123456789abcdef"), b"UCRP\x01\x0b\0\0\x14\0\0\0\x12\0\x10\x000123456789abcdef"),
+        (Message::ShmInvite(*b"0123456789abcdef"), b"UCRP\x01\x0b\0\0\x14\0\0\0\x12\0\x10\x000123456789abcdef"),
         (Message::Pong(1), b"UCRP\x01\x08\0\0\x0c\0\0\0\x0d\0\x08\0\x01\0\0\0\0\0\0\0"),
         (
             Message::Challenge(Challenge { nonce: *b"0123456789abcdef0123456789abcdef", lanes: Lanes::Rdma, open: false }),
@@ -251,7 +251,7 @@ fn messages() -> impl Strategy<Value = Message> {
             .prop_map(|(ucx, least_endpoint)| Message::Response(Response { ucx, least_endpoint })),
         any::<u64>().prop_map(Message::Ping),
         any::<u64>().prop_map(Message::Pong),
-        any::<[u8; DOOR]>().prop_map(Message::Door),
+        any::<[u8; INVITE]>().prop_map(Message::ShmInvite),
         any::<[u8; auth::LEN]>().prop_map(Message::Proof),
     ]
 }

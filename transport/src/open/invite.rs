@@ -1,15 +1,15 @@
 //! Moves an `auto://` connection from TCP to shared memory if both processes run on the same host.
 //!
 //! ```text
-//! client                                                server, which also listens on a Unix socket: its door
+//! client                                                server, which also listens on a Unix socket
 //!   TCP: ClientHello(can share memory) ───────────────▶
-//!   ◀──────────────────────────── TCP: Door(name) ──────
+//!   ◀──────────────────────────── TCP: ShmInvite(name) ─
 //!   Unix socket: the handshake of `shm://` ───────────▶
 //!   closes the TCP socket
 //! ```
 //!
 //! Only a client that speaks to the server over TCP learns the random name. So it reaches the process that it has dialled,
-//! and no other one on this host, even through address translation. If the door does not lead to shared
+//! and no other one on this host, even through address translation. If that socket does not lead to shared
 //! memory, the client sends a Fallback over TCP, and the connection goes on there.
 
 use std::{net::IpAddr, os::fd::AsFd, sync::Arc, time::Instant};
@@ -28,21 +28,21 @@ use crate::{
         hello::{self, ClientHello, Fallback, Message, Want},
         negotiate::{self, FOR_NOW, SHARED_MEMORY},
     },
-    shared::listener::Door,
+    shared::listener::ShmInvite,
     shm,
     tcp::{self, SocketOptions, Stream},
     tls::Established,
 };
 
-/// The TCP connection of a client that is at the door.
-pub(crate) struct Street {
+/// The TCP connection of a client that tries shared memory.
+pub(crate) struct TcpSocket {
     stream: Arc<Stream>,
     source: Key,
     hello: Vec<u8>,
     deadline: Instant,
 }
 
-impl Street {
+impl TcpSocket {
     pub(super) fn tls(&self) -> Option<&Arc<Established>> {
         self.stream.tls()
     }
@@ -71,58 +71,59 @@ impl Opening {
         self.fallback = Some(FallbackReason::NoSharedMemory(text.into()));
     }
 
-    /// Whether the server may show this side its door.
-    pub(crate) fn may_use_door(&self, io: &Io) -> bool {
+    /// Whether the server may invite this side to shared memory.
+    pub(crate) fn may_be_invited(&self, io: &Io) -> bool {
         matches!(self.address, Address::Auto(_))
             && io.shared.config.shared_memory
             && self.fallback.is_none()
             && self.stream.as_ref().is_some_and(|stream| is_on_this_host(stream))
     }
 
-    /// The name of this side's door, if the client may use it.
-    pub(crate) fn door_for(&self, core: &ConnCore, hello: &ClientHello) -> Option<Door> {
+    /// The name of this side's Unix socket, if the client may use it.
+    pub(crate) fn invite_for(&self, core: &ConnCore, hello: &ClientHello) -> Option<ShmInvite> {
         let may = hello.supported_features & SHARED_MEMORY != 0 && hello.want == Want::Auto;
         let (_, listener) = core.accepted.as_ref()?;
-        listener.door.filter(|_| may && self.fallback.is_none() && !self.shares_memory())
+        listener.invite.filter(|_| may && self.fallback.is_none() && !self.shares_memory())
     }
 
-    /// The client has returned from the door, and gets the answer to its hello.
+    /// The client could not share memory, and gets the answer to its hello.
     pub(crate) fn on_return(&mut self, core: &mut ConnCore, io: &mut Io, fallback: &Fallback) -> Result<Step> {
-        let Stage::AtDoor(hello) = std::mem::replace(&mut self.stage, Stage::Greeting) else { return Ok(Step::Wait) };
+        let Stage::Invited(hello) = std::mem::replace(&mut self.stage, Stage::Greeting) else { return Ok(Step::Wait) };
         self.fallback = Some(negotiate::from_wire(fallback.code, &fallback.text));
         let (hello, bytes, _) = *hello;
         self.on_hello(core, io, &hello, &bytes)
     }
 
-    /// Connects to the server's door. The TCP connection waits meanwhile.
-    pub(crate) fn go_to_door(&mut self, core: &mut ConnCore, io: &mut Io, door: Door) -> Result<Step> {
-        if !self.may_use_door(io) || !self.inbox.is_empty() {
-            return Err(Error::new(ErrorKind::Protocol, "the server shows a door that was not asked for"));
+    /// Connects to the server's Unix socket. The TCP connection waits meanwhile.
+    pub(crate) fn try_shared_memory(&mut self, core: &mut ConnCore, io: &mut Io, invite: ShmInvite) -> Result<Step> {
+        if !self.may_be_invited(io) || !self.inbox.is_empty() {
+            return Err(Error::new(ErrorKind::Protocol, "the server offers shared memory, which was not asked for"));
         }
         let (Some(stream), Some(source)) = (self.stream.take(), self.source.take()) else { return Ok(Step::Wait) };
-        self.street = Some(Street { stream, source, hello: std::mem::take(&mut self.hello), deadline: self.deadline });
+        self.tcp_socket =
+            Some(TcpSocket { stream, source, hello: std::mem::take(&mut self.hello), deadline: self.deadline });
         // Half of the time is for TCP, in case that nobody opens.
         self.deadline = io.after(self.deadline.saturating_duration_since(io.now) / 2);
-        let stream = Arc::new(tcp::dial_unix(&door.path(), &SocketOptions::default())?);
+        let stream = Arc::new(tcp::dial_unix(&invite.path(), &SocketOptions::default())?);
         let source = io.sources.insert(Source::Socket(core.key));
         if let Err(error) = io.poller.add(&*stream, source) {
             io.sources.remove(source);
             return Err(Error::from_io("watching the socket", &error));
         }
         (self.stream, self.source) = (Some(stream), Some(source));
-        if let Some(session) = self.street.as_ref().and_then(Street::tls) {
+        if let Some(session) = self.tcp_socket.as_ref().and_then(TcpSocket::tls) {
             self.outbox.extend(hello::encode(&Message::Proof(session.shm_client)));
         }
         self.greet(core, io)
     }
 
-    /// The door did not lead to shared memory. Continues over TCP.
-    pub(crate) fn back_to_street(&mut self, core: &mut ConnCore, io: &mut Io, error: &Error) -> Result<Step> {
-        let Some(street) = self.street.take() else { return Ok(Step::Wait) };
+    /// The Unix socket did not lead to shared memory. Continues over TCP.
+    pub(crate) fn stay_on_tcp(&mut self, core: &mut ConnCore, io: &mut Io, error: &Error) -> Result<Step> {
+        let Some(tcp_socket) = self.tcp_socket.take() else { return Ok(Step::Wait) };
         self.close_socket(io);
         self.stage = Stage::Greeting;
-        (self.stream, self.source, self.hello) = (Some(street.stream), Some(street.source), street.hello);
-        self.deadline = street.deadline;
+        (self.stream, self.source, self.hello) = (Some(tcp_socket.stream), Some(tcp_socket.source), tcp_socket.hello);
+        self.deadline = tcp_socket.deadline;
         let for_now = if is_shortage(error) { FOR_NOW } else { "" };
         let reason = FallbackReason::NoSharedMemory(format!("{for_now}{}", error.text()).into());
         let (code, text) = negotiate::to_wire(&reason);

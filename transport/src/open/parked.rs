@@ -8,23 +8,23 @@ use crate::{
 };
 
 impl Opening {
-    /// Sets the client aside if it has sent nothing so far. Returns whether it did so.
-    pub(crate) fn set_aside(&mut self, core: &ConnCore, io: &Io) -> bool {
+    /// Parks the client if it has sent nothing so far. Returns whether it did so.
+    pub(crate) fn park(&mut self, core: &ConnCore, io: &Io) -> bool {
         let silent = self.role == Role::Accept && matches!(self.stage, Stage::Greeting) && self.inbox.is_empty();
-        if !silent || self.is_aside {
+        if !silent || self.is_parked {
             return false;
         }
-        (self.is_aside, self.deadline) = (true, io.after(Duration::MAX));
+        (self.is_parked, self.deadline) = (true, io.after(Duration::MAX));
         if let Some(stream) = &self.stream {
             socket::watch_by_kernel(core, stream);
         }
         true
     }
 
-    /// Resumes the handshake of a client that was set aside and has now sent something.
+    /// Resumes the handshake of a client that was parked and has now sent something.
     pub(crate) fn begin_again(&mut self, core: &mut ConnCore, io: &mut Io) {
         core.last_frame = io.now;
-        (self.is_aside, self.deadline) = (false, io.after(core.config.connect_timeout));
+        (self.is_parked, self.deadline) = (false, io.after(core.config.connect_timeout));
         io.handshakes += 1;
         io.accepting.push_back(core.key);
         if let Some((_, listener)) = &core.accepted {

@@ -1,4 +1,4 @@
-//! Strangers at the door: the Unix socket by which processes of one host come to share memory. Every user of the host can find
+//! Strangers on the Unix socket by which processes of one host come to share memory. Every user of the host can find
 //! its name and connect to it.
 
 use std::{
@@ -38,10 +38,10 @@ const SOMEBODY: &str = "12345";
 
 pub(super) fn trials() -> Vec<Trial> {
     vec![
-        Trial::test("hostile/door/garbage", garbage),
-        Trial::test("hostile/door/another-user", another_user),
-        Trial::test("hostile/door/leads-nowhere", leads_nowhere),
-        Trial::test("hostile/door/gave-up-root", gave_up_root),
+        Trial::test("hostile/invite/garbage", garbage),
+        Trial::test("hostile/invite/another-user", another_user),
+        Trial::test("hostile/invite/leads-nowhere", leads_nowhere),
+        Trial::test("hostile/invite/gave-up-root", gave_up_root),
     ]
 }
 
@@ -51,7 +51,7 @@ struct Bed {
     witness: Peer,
     witness_id: String,
     address: String,
-    door: SocketAddr,
+    invite: SocketAddr,
 }
 
 impl Bed {
@@ -62,12 +62,12 @@ impl Bed {
         let opened = witness.connect(&format!("{address} mode=ping"));
         assert_eq!(opened.get("transport"), "shared memory", "{opened:?}");
         server.expect("accepted");
-        let door = door_of(&server);
-        Self { server, witness, witness_id: opened.get("id").to_owned(), address, door }
+        let invite = invite_of(&server);
+        Self { server, witness, witness_id: opened.get("id").to_owned(), address, invite }
     }
 
     fn knock(&self) -> Raw<UnixStream> {
-        knock(&self.door)
+        knock(&self.invite)
     }
 
     fn finish(mut self) -> Outcome {
@@ -82,8 +82,8 @@ impl Bed {
     }
 }
 
-/// The name of a process's door, found as anybody can find it.
-fn door_of(peer: &Peer) -> SocketAddr {
+/// The name of a process's Unix socket, found as anybody can find it.
+fn invite_of(peer: &Peer) -> SocketAddr {
     let folder = format!("/proc/{}", peer.id());
     let fds = fs::read_dir(format!("{folder}/fd")).expect("proc").flatten();
     let sockets: Vec<_> = fds.filter_map(|fd| fs::read_link(fd.path()).ok()).collect();
@@ -93,11 +93,11 @@ fn door_of(peer: &Peer) -> SocketAddr {
         let is_its = sockets.iter().any(|socket| socket.as_os_str() == format!("socket:[{inode}]").as_str());
         name.strip_prefix('@').filter(|name| is_its && name.starts_with("ucrpc-"))
     });
-    SocketAddr::from_abstract_name(name.expect("the server has a door")).expect("a short name")
+    SocketAddr::from_abstract_name(name.expect("the server has a Unix socket")).expect("a short name")
 }
 
-fn knock(door: &SocketAddr) -> Raw<UnixStream> {
-    let stream = UnixStream::connect_addr(door).expect("the door is open to all");
+fn knock(invite: &SocketAddr) -> Raw<UnixStream> {
+    let stream = UnixStream::connect_addr(invite).expect("the socket is open to all");
     stream.set_read_timeout(Some(CLOSES)).expect("a timeout");
     Raw { stream, accept: None }
 }
@@ -140,14 +140,14 @@ fn garbage() -> Outcome {
     bed.finish()
 }
 
-/// They get no descriptor at the door, and their own connections go over TCP.
+/// They get no descriptor on the Unix socket, and their own connections go over TCP.
 fn another_user() -> Outcome {
     let mut bed = Bed::new();
-    let door = bed.door.clone();
+    let invite = bed.invite.clone();
     let stranger = std::thread::spawn(move || {
         // Of this thread only.
         rustix::thread::set_thread_uid(Uid::from_raw(SOMEBODY.parse().expect("a number"))).expect("root may");
-        let mut raw = knock(&door);
+        let mut raw = knock(&invite);
         raw.say(&shares());
         let Message::Accept(_) = raw.answer() else { panic!("no accept") };
         raw.write(&[0; 16]);
@@ -182,7 +182,7 @@ fn gave_up_root() -> Outcome {
     Ok(())
 }
 
-/// The client comes back from such a door, also if the server shows it before the client begins to wait for an answer.
+/// The client stays on TCP, also if the invitation comes before the client begins to wait for an answer.
 fn leads_nowhere() -> Outcome {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     listener.set_nonblocking(true)?;
@@ -202,7 +202,7 @@ fn leads_nowhere() -> Outcome {
         stream.set_nonblocking(false)?;
         stream.set_read_timeout(Some(CLOSES))?;
         let mut server = Side::new(stream);
-        server.say(&Message::Door(*b"behind_it_nobody"));
+        server.say(&Message::ShmInvite(*b"behind_it_nobody"));
         let heard = [server.read(), server.read()].map(|heard| heard.map(|(message, _)| message));
         assert!(
             matches!(heard, [Some(Message::ClientHello(_)), Some(Message::Fallback(_))]),
