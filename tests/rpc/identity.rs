@@ -92,7 +92,7 @@ pub fn an_authenticator_that_hangs_is_dropped(bed: &Bed) {
         }
     }));
     let channel = bed.channel(&server).credentials("ada").connect_lazy().unwrap();
-    assert_eq!((who(&channel, 1), channel.stats().retries), (vec![Ok("ada".into())], 1));
+    assert_eq!([who(&channel, 1), who(&channel, 1)], [[Err(Code::EAGAIN)], [Ok("ada".into())]]);
 }
 
 fn credentials_change_while_calls_run(bed: &Bed) {

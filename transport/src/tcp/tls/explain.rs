@@ -27,9 +27,7 @@ pub(super) fn refusal(error: &Error) -> Option<&'static str> {
         Alert::UnknownCA => "does not trust the authority of this side's certificate",
         Alert::DecryptError => "cannot verify this side's certificate: it may trust another authority of the same name",
         Alert::UnsupportedCertificate => "refuses this side's certificate: check its extended key usage",
-        Alert::BadCertificate | Alert::CertificateUnknown => {
-            "refuses this side's certificate: it may expect another name"
-        }
+        Alert::BadCertificate | Alert::CertificateUnknown => "refuses this side's certificate: its own error says why",
         _ => return None,
     })
 }
