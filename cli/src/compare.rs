@@ -4,15 +4,15 @@
 //! other within a fraction of a second. The reported ratio is the median of the ratios of such pairs: absolute figures change with the
 //! machine's load, these ratios change less.
 
+mod candidates;
 mod report;
 mod rounds;
-mod ways;
 
 use std::{path::PathBuf, time::Duration};
 
 use measure::{Cpus, Machine};
 
-use self::{rounds::Rounds, ways::Way};
+use self::{candidates::Candidate, rounds::Rounds};
 use crate::{
     Done,
     exit::{Exit, Failure},
@@ -82,14 +82,16 @@ struct Setup {
 pub(crate) fn run(args: &Compare) -> Done {
     let setup = setup(args)?;
     let raised = measure::raise_priority();
-    let wanted = |way: &Way| args.only.is_empty() || args.only.iter().any(|word| way.name.contains(word.as_str()));
-    let ways: Vec<Way> = ways::all().into_iter().filter(wanted).collect();
-    if ways.is_empty() {
-        let names: Vec<String> = ways::all().into_iter().map(|way| way.name).collect();
+    let wanted = |candidate: &Candidate| {
+        args.only.is_empty() || args.only.iter().any(|word| candidate.name.contains(word.as_str()))
+    };
+    let candidates: Vec<Candidate> = candidates::all().into_iter().filter(wanted).collect();
+    if candidates.is_empty() {
+        let names: Vec<String> = candidates::all().into_iter().map(|candidate| candidate.name).collect();
         return Err(Failure::usage(format!("no transport is called {}", args.only.join(" or ")))
             .hint(format!("this machine has {}", names.join(", "))));
     }
-    let mut rounds = Rounds::start(ways, &args.size, setup);
+    let mut rounds = Rounds::start(candidates, &args.size, setup);
     let head = report::Head::new(Machine::look(setup.cpus, raised), &setup, rounds.ucx_version());
     head.print(args.json)?;
     rounds.measure();
@@ -102,7 +104,12 @@ pub(crate) fn run(args: &Compare) -> Done {
     if let Some(file) = &args.svg {
         report::draw(file, &head, &results)?;
     }
-    let failed: Vec<&str> = results.ways.iter().filter(|way| way.is_broken).map(|way| way.name.as_str()).collect();
+    let failed: Vec<&str> = results
+        .candidates
+        .iter()
+        .filter(|candidate| candidate.is_broken)
+        .map(|candidate| candidate.name.as_str())
+        .collect();
     if failed.is_empty() {
         return Ok(());
     }

@@ -91,19 +91,19 @@ pub(super) fn table(results: &Results) -> Done {
         "rpc calls/s",
     ];
     let mut rows = Vec::new();
-    for way in &results.ways {
-        if way.samples.is_empty() {
-            let mut row = vec![way.name.clone(), "not measured".to_owned()];
+    for candidate in &results.candidates {
+        if candidate.samples.is_empty() {
+            let mut row = vec![candidate.name.clone(), "not measured".to_owned()];
             row.resize(head.len(), "-".to_owned());
             rows.push(row);
         }
-        rows.extend(results.sizes_of(way).map(|size| row(way, size)));
+        rows.extend(results.sizes_of(candidate).map(|size| row(candidate, size)));
     }
     out::line("")?;
     out::line(out::table(&head, &rows, 2).trim_end())?;
     out::line("")?;
-    for way in results.ways.iter().filter(|way| !way.samples.is_empty()) {
-        out::line(&format!("{}: runs over {}; baseline: {}", way.name, way.transport, way.baseline))?;
+    for candidate in results.candidates.iter().filter(|candidate| !candidate.samples.is_empty()) {
+        out::line(&format!("{}: runs over {}; baseline: {}", candidate.name, candidate.transport, candidate.baseline))?;
     }
     for note in notes(results) {
         out::line(&format!("note: {note}"))?;
@@ -111,14 +111,14 @@ pub(super) fn table(results: &Results) -> Done {
     Ok(())
 }
 
-fn row(way: &WayResult, size: usize) -> Vec<String> {
+fn row(candidate: &WayResult, size: usize) -> Vec<String> {
     let none = Samples::default();
-    let of = |figure| way.samples.get(&(size, figure)).unwrap_or(&none);
+    let of = |figure| candidate.samples.get(&(size, figure)).unwrap_or(&none);
     let cell = |values: &[f64]| median(values).map_or_else(|| "-".to_owned(), number);
     let ratio = |values: &[f64]| median(values).map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.2}"));
     let (ping, rpc, send, rate) = (of(Figure::PingPong), of(Figure::Rpc), of(Figure::OneWay), of(Figure::RpcRate));
     vec![
-        way.name.clone(),
+        candidate.name.clone(),
         size_name(size),
         cell(&ping.ours),
         cell(&ping.baseline),
@@ -133,7 +133,7 @@ fn row(way: &WayResult, size: usize) -> Vec<String> {
 }
 
 fn notes(results: &Results) -> impl Iterator<Item = &String> {
-    results.ways.iter().flat_map(|way| &way.notes).chain(&results.notes)
+    results.candidates.iter().flat_map(|candidate| &candidate.notes).chain(&results.notes)
 }
 
 /// A line for one transport and size.
@@ -162,9 +162,9 @@ struct Line<'a> {
 
 /// Prints a line for each transport and size, and one for each note.
 pub(super) fn json(results: &Results) -> Done {
-    for way in &results.ways {
-        for size in results.sizes_of(way) {
-            out::line(&to_json(&line(way, size))?)?;
+    for candidate in &results.candidates {
+        for size in results.sizes_of(candidate) {
+            out::line(&to_json(&line(candidate, size))?)?;
         }
     }
     for note in notes(results) {
@@ -173,15 +173,15 @@ pub(super) fn json(results: &Results) -> Done {
     Ok(())
 }
 
-fn line(way: &WayResult, size: usize) -> Line<'_> {
-    let of = |figure| way.samples.get(&(size, figure)).cloned().unwrap_or_default();
+fn line(candidate: &WayResult, size: usize) -> Line<'_> {
+    let of = |figure| candidate.samples.get(&(size, figure)).cloned().unwrap_or_default();
     let (ping, rpc, send, rate) = (of(Figure::PingPong), of(Figure::Rpc), of(Figure::OneWay), of(Figure::RpcRate));
     let calls = median(&rate.ours);
     Line {
         kind: "point",
-        name: &way.name,
-        transport: &way.transport,
-        baseline: &way.baseline,
+        name: &candidate.name,
+        transport: &candidate.transport,
+        baseline: &candidate.baseline,
         size,
         samples: ping.ours.len(),
         pingpong_p50_us: median(&ping.ours),
@@ -212,20 +212,20 @@ fn quartiles(values: &[f64]) -> Option<(f64, f64)> {
 pub(super) fn draw(file: &Path, head: &Head, results: &Results) -> Done {
     let mut latency = Panel::new("Round trip, one at a time (p50)", "us");
     let mut throughput = Panel::new("One way, as fast as possible", "MB/s");
-    let by_size = |way: &WayResult, figure: Figure, baseline: bool| -> Vec<(f64, f64)> {
+    let by_size = |candidate: &WayResult, figure: Figure, baseline: bool| -> Vec<(f64, f64)> {
         let of = |size: &usize| {
-            let samples = way.samples.get(&(*size, figure))?;
+            let samples = candidate.samples.get(&(*size, figure))?;
             Some((*size as f64, median(if baseline { &samples.baseline } else { &samples.ours })?))
         };
         let mut points: Vec<(f64, f64)> = results.sizes.iter().filter_map(of).collect();
         points.sort_by(|a, b| a.0.total_cmp(&b.0));
         points
     };
-    for (colour, way) in results.ways.iter().enumerate() {
-        let baseline = if way.baseline.starts_with("ucx_perftest") { "ucx_perftest" } else { "bare socket" };
+    for (colour, candidate) in results.candidates.iter().enumerate() {
+        let baseline = if candidate.baseline.starts_with("ucx_perftest") { "ucx_perftest" } else { "bare socket" };
         for (panel, figure) in [(&mut latency, Figure::PingPong), (&mut throughput, Figure::OneWay)] {
-            for (dashed, name) in [(false, way.name.clone()), (true, format!("{}: {baseline}", way.name))] {
-                let points = by_size(way, figure, dashed);
+            for (dashed, name) in [(false, candidate.name.clone()), (true, format!("{}: {baseline}", candidate.name))] {
+                let points = by_size(candidate, figure, dashed);
                 if !points.is_empty() {
                     panel.series.push(Series { name, colour, dashed, points });
                 }

@@ -7,7 +7,7 @@ use ucrpc::transport::ucx_report;
 
 use super::{
     Setup,
-    ways::{Baseline, Way},
+    candidates::{Baseline, Candidate},
 };
 use crate::{
     out::Progress,
@@ -84,14 +84,14 @@ pub(super) struct WayResult {
 /// All results.
 pub(super) struct Results {
     pub(super) sizes: Vec<usize>,
-    pub(super) ways: Vec<WayResult>,
+    pub(super) candidates: Vec<WayResult>,
     pub(super) notes: Vec<String>,
 }
 
 impl Results {
     /// The sizes at which a transport was measured.
-    pub(super) fn sizes_of(&self, way: &WayResult) -> impl Iterator<Item = usize> {
-        self.sizes.iter().copied().filter(|size| way.samples.contains_key(&(*size, Figure::PingPong)))
+    pub(super) fn sizes_of(&self, candidate: &WayResult) -> impl Iterator<Item = usize> {
+        self.sizes.iter().copied().filter(|size| candidate.samples.contains_key(&(*size, Figure::PingPong)))
     }
 
     fn note_once(&mut self, note: String) {
@@ -115,7 +115,7 @@ struct Pair {
 /// A comparison in progress.
 pub(super) struct Rounds {
     setup: Setup,
-    ways: Vec<(Way, Option<Pair>)>,
+    candidates: Vec<(Candidate, Option<Pair>)>,
     results: Results,
     sockets: BTreeMap<&'static str, Sockets>,
     perftest: Option<Perftest>,
@@ -124,10 +124,10 @@ pub(super) struct Rounds {
 
 impl Rounds {
     /// Starts all processes.
-    pub(super) fn start(ways: Vec<Way>, sizes: &[usize], setup: Setup) -> Self {
+    pub(super) fn start(candidates: Vec<Candidate>, sizes: &[usize], setup: Setup) -> Self {
         let perftest = Perftest::find();
-        let mut results = Results { sizes: sizes.to_vec(), ways: Vec::new(), notes: Vec::new() };
-        if perftest.is_none() && ways.iter().any(|way| way.baseline == Baseline::Perftest) {
+        let mut results = Results { sizes: sizes.to_vec(), candidates: Vec::new(), notes: Vec::new() };
+        if perftest.is_none() && candidates.iter().any(|candidate| candidate.baseline == Baseline::Perftest) {
             let note = "UCX has no baseline because ucx_perftest is not installed (Debian: apt-get install ucx-utils)";
             results.note_once(note.to_owned());
         }
@@ -136,10 +136,10 @@ impl Rounds {
             results.note_once(note.to_owned());
         }
         let (sockets, ucx_version) = (BTreeMap::new(), None);
-        let mut rounds = Self { setup, ways: Vec::new(), results, sockets, perftest, ucx_version };
-        rounds.start_sockets(&ways);
-        for way in ways {
-            rounds.start_way(way);
+        let mut rounds = Self { setup, candidates: Vec::new(), results, sockets, perftest, ucx_version };
+        rounds.start_sockets(&candidates);
+        for candidate in candidates {
+            rounds.start_way(candidate);
         }
         rounds
     }
@@ -149,8 +149,8 @@ impl Rounds {
         self.ucx_version.clone()
     }
 
-    fn start_sockets(&mut self, ways: &[Way]) {
-        let mut families: Vec<&str> = ways.iter().filter_map(|way| way.baseline.family()).collect();
+    fn start_sockets(&mut self, candidates: &[Candidate]) {
+        let mut families: Vec<&str> = candidates.iter().filter_map(|candidate| candidate.baseline.family()).collect();
         families.dedup();
         for family in families {
             match Sockets::start(&["perf", "baseline"], family, self.setup.cpus) {
@@ -160,18 +160,18 @@ impl Rounds {
         }
     }
 
-    fn start_way(&mut self, way: Way) {
-        let baseline = match way.baseline {
+    fn start_way(&mut self, candidate: Candidate) {
+        let baseline = match candidate.baseline {
             Baseline::Perftest if self.perftest.is_none() => "none".to_owned(),
             Baseline::Perftest => {
-                let env: Vec<String> = way.env.iter().map(|(name, value)| format!("{name}={value}")).collect();
+                let env: Vec<String> = candidate.env.iter().map(|(name, value)| format!("{name}={value}")).collect();
                 format!("ucx_perftest -e ucp_am_lat and ucp_am_bw, {}", env.join(" "))
             }
             Baseline::Tcp => "a bare TCP socket".to_owned(),
             Baseline::Unix => "a bare Unix socket".to_owned(),
         };
         let mut result = WayResult {
-            name: way.name.clone(),
+            name: candidate.name.clone(),
             transport: String::new(),
             baseline,
             samples: BTreeMap::new(),
@@ -179,15 +179,15 @@ impl Rounds {
             is_broken: false,
         };
         let mut pair = None;
-        match self.connect(&way) {
+        match self.connect(&candidate) {
             Ok(connected) => {
                 self.ucx_version = self.ucx_version.take().or_else(|| connected.ucx.clone());
                 result.transport.clone_from(&connected.transport);
                 // The figures of another transport must not appear under this name.
-                match way.mismatch(&connected.transport, connected.fallback_reason.as_deref()) {
-                    Some(text) => result.notes.push(format!("{}: not measured: {text}", way.name)),
+                match candidate.mismatch(&connected.transport, connected.fallback_reason.as_deref()) {
+                    Some(text) => result.notes.push(format!("{}: not measured: {text}", candidate.name)),
                     None => {
-                        way.caveat.iter().for_each(|caveat| self.results.note_once(caveat.clone()));
+                        candidate.caveat.iter().for_each(|caveat| self.results.note_once(caveat.clone()));
                         pair = Some(connected);
                     }
                 }
@@ -195,21 +195,21 @@ impl Rounds {
             Err(error) => {
                 // Missing UCX is not a failure. We ask only after an error, because loading UCX changes the environment
                 // that later children inherit.
-                result.is_broken = !way.listen.starts_with("ucx") || ucx_report().library.is_ok();
-                result.notes.push(format!("{}: not measured: {error}", way.name));
+                result.is_broken = !candidate.listen.starts_with("ucx") || ucx_report().library.is_ok();
+                result.notes.push(format!("{}: not measured: {error}", candidate.name));
             }
         }
-        self.results.ways.push(result);
-        self.ways.push((way, pair));
+        self.results.candidates.push(result);
+        self.candidates.push((candidate, pair));
     }
 
-    fn connect(&self, way: &Way) -> Result<Pair, String> {
+    fn connect(&self, candidate: &Candidate) -> Result<Pair, String> {
         let start = |args: &[&str], cpu: usize| {
             let mut command = this_program(args);
             command.args(["--child", "--wait", "event", "--pin", &cpu.to_string()]);
-            Worker::start(command.envs(way.env.iter().map(|(name, value)| (name, value))))
+            Worker::start(command.envs(candidate.env.iter().map(|(name, value)| (name, value))))
         };
-        let mut server = start(&["perf", "server", "--listen", &way.listen], self.setup.cpus.server)?;
+        let mut server = start(&["perf", "server", "--listen", &candidate.listen], self.setup.cpus.server)?;
         let line = server.line(Duration::ZERO)?;
         let address = line.strip_prefix("listening ").ok_or_else(|| format!("the server printed {line:?}"))?;
         let mut client = start(&["perf", "client", "--addr", address], self.setup.cpus.client)?;
@@ -221,24 +221,24 @@ impl Rounds {
     /// average this out.
     fn restart(&mut self) {
         self.sockets.clear();
-        let ways: Vec<Way> = self.ways.iter().map(|(way, _)| way.clone()).collect();
-        self.start_sockets(&ways);
-        for (at, way) in ways.iter().enumerate() {
-            if self.ways[at].1.take().is_none() {
+        let candidates: Vec<Candidate> = self.candidates.iter().map(|(candidate, _)| candidate.clone()).collect();
+        self.start_sockets(&candidates);
+        for (at, candidate) in candidates.iter().enumerate() {
+            if self.candidates[at].1.take().is_none() {
                 continue;
             }
-            let connected = self
-                .connect(way)
-                .and_then(|pair| way.mismatch(&pair.transport, pair.fallback_reason.as_deref()).map_or(Ok(pair), Err));
+            let connected = self.connect(candidate).and_then(|pair| {
+                candidate.mismatch(&pair.transport, pair.fallback_reason.as_deref()).map_or(Ok(pair), Err)
+            });
             match connected {
-                Ok(pair) => self.ways[at].1 = Some(pair),
+                Ok(pair) => self.candidates[at].1 = Some(pair),
                 Err(error) => self.broke(at, &format!("not measured to the end: {error}")),
             }
         }
     }
 
     fn broke(&mut self, at: usize, why: &str) {
-        let result = &mut self.results.ways[at];
+        let result = &mut self.results.candidates[at];
         result.is_broken = true;
         result.notes.push(format!("{}: {why}", result.name));
     }
@@ -246,15 +246,15 @@ impl Rounds {
     /// Measures all rounds.
     pub(super) fn measure(&mut self) {
         let count = self.setup.rounds;
-        let progress = Progress::steps((count * self.results.sizes.len() * self.ways.len()) as u64, "");
+        let progress = Progress::steps((count * self.results.sizes.len() * self.candidates.len()) as u64, "");
         for round in 0..count {
             if round > 0 {
                 progress.say(format!("round {} of {count}: starting processes", round + 1));
                 self.restart();
             }
             for size in self.results.sizes.clone() {
-                for at in 0..self.ways.len() {
-                    let name = &self.ways[at].0.name;
+                for at in 0..self.candidates.len() {
+                    let name = &self.candidates[at].0.name;
                     progress.step(format!("round {} of {count}: {name}, {}", round + 1, size_name(size)));
                     self.measure_way(at, size, round % 2 == 0);
                 }
@@ -265,7 +265,7 @@ impl Rounds {
     fn measure_way(&mut self, at: usize, size: usize, ours_first: bool) {
         for figure in Figure::ALL {
             match figure {
-                Figure::PingPong | Figure::OneWay if self.ways[at].0.baseline == Baseline::Perftest => {
+                Figure::PingPong | Figure::OneWay if self.candidates[at].0.baseline == Baseline::Perftest => {
                     self.around_perftest(at, size, figure);
                 }
                 Figure::PingPong | Figure::OneWay => self.take_turns(at, size, figure, ours_first),
@@ -273,7 +273,7 @@ impl Rounds {
                 Figure::Rpc => {
                     for _ in 0..2 {
                         let ours = self.ours(at, size, figure, self.setup.slice / 2);
-                        let bare = self.results.ways[at].samples.get(&(size, Figure::PingPong));
+                        let bare = self.results.candidates[at].samples.get(&(size, Figure::PingPong));
                         let bare = bare.and_then(|samples| samples.baseline.last().copied());
                         self.keep(at, size, figure, ours, bare);
                     }
@@ -290,7 +290,7 @@ impl Rounds {
     fn take_turns(&mut self, at: usize, size: usize, figure: Figure, ours_first: bool) {
         let slice = self.setup.slice / 2;
         for turn in 0..TURNS {
-            if self.ways[at].1.is_none() {
+            if self.candidates[at].1.is_none() {
                 return;
             }
             let before = if ours_first == (turn % 2 == 0) { self.ours(at, size, figure, slice) } else { None };
@@ -311,7 +311,7 @@ impl Rounds {
 
     fn keep(&mut self, at: usize, size: usize, figure: Figure, ours: Option<f64>, baseline: Option<f64>) {
         let Some(ours) = ours else { return };
-        let samples = self.results.ways[at].samples.entry((size, figure)).or_default();
+        let samples = self.results.candidates[at].samples.entry((size, figure)).or_default();
         samples.ours.push(ours);
         if let Some(baseline) = baseline {
             samples.ratios.push(ours / baseline);
@@ -320,7 +320,7 @@ impl Rounds {
     }
 
     fn ours(&mut self, at: usize, size: usize, figure: Figure, slice: Duration) -> Option<f64> {
-        let client = &mut self.ways[at].1.as_mut()?.client;
+        let client = &mut self.candidates[at].1.as_mut()?.client;
         match client.ask::<Point>(&(figure.load(size, slice), self.setup.wait), slice * 2) {
             Ok(point) if point.errors > 0 => {
                 let texts: Vec<&str> = point.error_texts.keys().map(String::as_str).collect();
@@ -329,7 +329,7 @@ impl Rounds {
             }
             Ok(point) => figure.of(&point),
             Err(error) => {
-                self.ways[at].1 = None;
+                self.candidates[at].1 = None;
                 self.broke(at, &format!("ended during {figure:?} of {}: {error}", size_name(size)));
                 None
             }
@@ -337,9 +337,9 @@ impl Rounds {
     }
 
     fn baseline(&mut self, at: usize, size: usize, one_way: bool, time: Duration) -> Option<f64> {
-        let way = &self.ways[at].0;
-        let measured = match way.baseline.family() {
-            None => self.perftest.as_mut()?.measure(&way.env, one_way, size, time, self.setup.cpus),
+        let candidate = &self.candidates[at].0;
+        let measured = match candidate.baseline.family() {
+            None => self.perftest.as_mut()?.measure(&candidate.env, one_way, size, time, self.setup.cpus),
             Some(family) => {
                 let task = Task { one_way, size, in_flight: 1, time, spin: self.setup.wait == Wait::Busy };
                 let measured = self.sockets.get_mut(family)?.measure(&task);
@@ -352,7 +352,7 @@ impl Rounds {
         match measured {
             Ok(figures) => figures.get(if one_way { "mb_s" } else { "p50_us" }).copied(),
             Err(error) => {
-                let note = format!("{}: the baseline failed: {error}", way.name);
+                let note = format!("{}: the baseline failed: {error}", candidate.name);
                 self.results.note_once(note);
                 None
             }

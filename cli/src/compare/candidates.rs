@@ -26,7 +26,7 @@ impl Baseline {
 
 /// A transport.
 #[derive(Debug, Clone)]
-pub(crate) struct Way {
+pub(crate) struct Candidate {
     pub(crate) name: String,
     /// Where the server listens.
     pub(crate) listen: String,
@@ -39,7 +39,7 @@ pub(crate) struct Way {
     pub(crate) caveat: Option<String>,
 }
 
-impl Way {
+impl Candidate {
     fn stream(listen: String, baseline: Baseline) -> Self {
         let name = baseline.family().unwrap_or_default();
         Self { name: name.to_owned(), listen, env: Vec::new(), baseline, expected: (name, Vec::new()), caveat: None }
@@ -66,10 +66,10 @@ impl Way {
         }
         // ucrpc sets this itself, but ucx_perftest does not. Without it UD receives nothing over Soft-RoCE, and RC connects by UD.
         env.push(("UCX_UD_VERBS_ETH_DGID_CHECK", "n"));
-        let way = Self::ucx(format!("ucx {tls} over {} (Soft-RoCE)", port.name), &env, tls);
+        let candidate = Self::ucx(format!("ucx {tls} over {} (Soft-RoCE)", port.name), &env, tls);
         let caveat =
             format!("{} is Soft-RoCE: the kernel moves the bytes, so this says nothing about RDMA hardware", port.name);
-        Self { caveat: Some(caveat), ..way }
+        Self { caveat: Some(caveat), ..candidate }
     }
 
     /// Explains how a connection's transport differs from this one, if it does.
@@ -86,19 +86,19 @@ impl Way {
 }
 
 /// Every transport that may work on this machine.
-pub(crate) fn all() -> Vec<Way> {
+pub(crate) fn all() -> Vec<Candidate> {
     let socket = std::env::temp_dir().join(format!("ucrpc-compare-{}.sock", std::process::id()));
-    let mut ways = vec![
-        Way::stream("tcp://127.0.0.1:0".to_owned(), Baseline::Tcp),
-        Way::stream(format!("unix://{}", socket.display()), Baseline::Unix),
-        Way::shared_memory(format!("shm://{}", socket.with_extension("shm").display())),
-        Way::ucx("ucx over tcp".to_owned(), &[("UCX_TLS", "tcp")], "tcp"),
-        Way::ucx("ucx over shared memory".to_owned(), &[("UCX_TLS", "posix")], "posix"),
+    let mut candidates = vec![
+        Candidate::stream("tcp://127.0.0.1:0".to_owned(), Baseline::Tcp),
+        Candidate::stream(format!("unix://{}", socket.display()), Baseline::Unix),
+        Candidate::shared_memory(format!("shm://{}", socket.with_extension("shm").display())),
+        Candidate::ucx("ucx over tcp".to_owned(), &[("UCX_TLS", "tcp")], "tcp"),
+        Candidate::ucx("ucx over shared memory".to_owned(), &[("UCX_TLS", "posix")], "posix"),
     ];
     for port in rdma_ports(Path::new("/sys/class/infiniband")) {
-        ways.extend(["rc", "ud"].map(|tls| Way::rdma(tls, &port)));
+        candidates.extend(["rc", "ud"].map(|tls| Candidate::rdma(tls, &port)));
     }
-    ways
+    candidates
 }
 
 /// A port of an RDMA device.
@@ -163,18 +163,22 @@ mod tests {
         fs::write(port.join("state"), "4: ACTIVE\n").expect("a file");
         fs::write(dir.path().join("rxe0/parent"), "eth0\n").expect("a file");
         let ports = rdma_ports(dir.path());
-        let way = Way::rdma("rc", &ports[0]);
-        assert_eq!(way.name, "ucx rc over rxe0:1 (Soft-RoCE)");
-        assert!(way.caveat.as_ref().is_some_and(|text| text.contains("says nothing about RDMA hardware")), "{way:?}");
-        assert_eq!(way.mismatch("ucx (rc_verbs/rxe0:1+ud_verbs/rxe0:1)", None), None);
-        let hard = Way::rdma("ud", &Port { name: "mlx5_0:1".to_owned(), is_soft: false });
+        let candidate = Candidate::rdma("rc", &ports[0]);
+        assert_eq!(candidate.name, "ucx rc over rxe0:1 (Soft-RoCE)");
+        assert!(
+            candidate.caveat.as_ref().is_some_and(|text| text.contains("says nothing about RDMA hardware")),
+            "{candidate:?}"
+        );
+        assert_eq!(candidate.mismatch("ucx (rc_verbs/rxe0:1+ud_verbs/rxe0:1)", None), None);
+        let hard = Candidate::rdma("ud", &Port { name: "mlx5_0:1".to_owned(), is_soft: false });
         assert_eq!((hard.name.as_str(), hard.caveat), ("ucx ud over mlx5_0:1", None));
     }
 
     #[test]
     fn a_connection_over_another_transport_is_explained() {
-        let ways = all();
-        let shm = ways.iter().find(|way| way.name == "ucx over shared memory").expect("it is in the list");
+        let candidates = all();
+        let shm =
+            candidates.iter().find(|candidate| candidate.name == "ucx over shared memory").expect("it is in the list");
         assert_eq!(shm.mismatch("ucx (posix)", None), None);
         let text = shm.mismatch("ucx (tcp/lo)", None).expect("it differs");
         assert!(text.starts_with("the connection runs over ucx (tcp/lo): "), "{text}");
