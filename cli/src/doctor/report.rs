@@ -40,8 +40,8 @@ impl Report {
     /// Runs all checks.
     pub(crate) fn new(machine: &Machine, ucx: Ucx, peer: Option<&str>) -> Self {
         let devices = devices::of(machine);
-        let seen = checks::Seen { machine, ucx: &ucx, devices: &devices, peer };
-        let mut findings = checks::all(&seen);
+        let evidence = checks::Evidence { machine, ucx: &ucx, devices: &devices, peer };
+        let mut findings = checks::all(&evidence);
         findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
         let count = |severity| findings.iter().filter(|f| f.severity == severity).count();
         let counts = Counts {

@@ -1,6 +1,6 @@
 //! Environment variables and files that configure ucrpc and UCX: misspelt, conflicting, or harmful.
 
-use super::{Finding, Seen, is_no, is_yes};
+use super::{Evidence, Finding, is_no, is_yes};
 
 /// ucrpc's variables.
 const OURS: &[&str] = &["UCRPC_TRANSPORT", "UCRPC_UCX_LIBRARY", "UCRPC_KEY_FILE", "UCRPC_TRUST"];
@@ -51,18 +51,18 @@ const KNOWN: &[&str] = &[
     "UCX_STATS_DEST",
 ];
 
-pub(super) fn check(seen: &Seen<'_>) -> Vec<Finding> {
-    let mut found = ours(seen);
-    found.extend(unused(seen));
+pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
+    let mut found = ours(evidence);
+    found.extend(unused(evidence));
     let single = [peer_failure, keepalive, segments, memory_events, connecting, syn_count, log_level, aliases, conf];
-    found.extend(single.iter().filter_map(|check| check(seen)));
+    found.extend(single.iter().filter_map(|check| check(evidence)));
     found
 }
 
 /// `UCRPC_*`.
-fn ours(seen: &Seen<'_>) -> Vec<Finding> {
+fn ours(evidence: &Evidence<'_>) -> Vec<Finding> {
     let mut found = Vec::new();
-    match seen.machine.env("UCRPC_TRANSPORT") {
+    match evidence.machine.env("UCRPC_TRANSPORT") {
         None | Some("auto") => {}
         Some("ucx") => found.push(Finding::ok("ucrpc-transport", "UCRPC_TRANSPORT=ucx: nothing falls back to TCP")),
         Some("tcp") => found.push(
@@ -76,7 +76,7 @@ fn ours(seen: &Seen<'_>) -> Vec<Finding> {
                 .fix("unset UCRPC_TRANSPORT, or set it to tcp, ucx or auto"),
         ),
     }
-    for (name, _) in seen.machine.env_from("UCRPC_").filter(|(name, _)| !OURS.contains(name)) {
+    for (name, _) in evidence.machine.env_from("UCRPC_").filter(|(name, _)| !OURS.contains(name)) {
         // Other names belong to tests and benchmarks of this project.
         if let Some((meant, _)) = nearest(name, OURS).filter(|(_, distance)| *distance <= 4) {
             found.push(
@@ -90,11 +90,11 @@ fn ours(seen: &Seen<'_>) -> Vec<Finding> {
 }
 
 /// Variables that UCX's log lists as unused.
-fn unused(seen: &Seen<'_>) -> Vec<Finding> {
-    let words = seen.answer().log.iter().filter_map(|line| line.text.strip_prefix("unused env variable"));
+fn unused(evidence: &Evidence<'_>) -> Vec<Finding> {
+    let words = evidence.answer().log.iter().filter_map(|line| line.text.strip_prefix("unused env variable"));
     let names = words.filter_map(|rest| rest.split_once(": ")?.1.split(" (").next()).flat_map(|list| list.split(','));
     // The list also has ucrpc's defaults for transports that this machine lacks. They are not the user's mistake.
-    let names = names.map(str::trim).filter(|name| seen.machine.env(name).is_some());
+    let names = names.map(str::trim).filter(|name| evidence.machine.env(name).is_some());
     let finding = |name: &str| {
         let nearest = nearest(name, KNOWN);
         if nearest.is_some_and(|(_, distance)| distance == 0) {
@@ -111,10 +111,10 @@ fn unused(seen: &Seen<'_>) -> Vec<Finding> {
     names.map(finding).collect()
 }
 
-fn peer_failure(seen: &Seen<'_>) -> Option<Finding> {
+fn peer_failure(evidence: &Evidence<'_>) -> Option<Finding> {
     let names =
         ["UCX_MM_ERROR_HANDLING", "UCX_POSIX_ERROR_HANDLING", "UCX_SYSV_ERROR_HANDLING", "UCX_XPMEM_ERROR_HANDLING"];
-    let (name, value) = names.iter().find_map(|n| Some((*n, seen.machine.env(n)?)).filter(|(_, v)| is_no(v)))?;
+    let (name, value) = names.iter().find_map(|n| Some((*n, evidence.machine.env(n)?)).filter(|(_, v)| is_no(v)))?;
     Some(
         Finding::warning("shm-failure-handling", format!("{name}={value}"))
             .effect("ucx:// cannot use shared memory, because ucrpc must notice when a peer fails; such connections on this host use tcp")
@@ -136,11 +136,11 @@ fn seconds(value: &str) -> Option<f64> {
     }
 }
 
-fn keepalive(seen: &Seen<'_>) -> Option<Finding> {
+fn keepalive(evidence: &Evidence<'_>) -> Option<Finding> {
     let name = "UCX_KEEPALIVE_INTERVAL";
-    let value = seen.machine.env(name)?;
+    let value = evidence.machine.env(name)?;
     let is_off = value == "inf" || seconds(value) == Some(0.0);
-    if !seen.machine.list("/sys/class/infiniband").is_empty() {
+    if !evidence.machine.list("/sys/class/infiniband").is_empty() {
         return (!is_off).then(|| {
             Finding::warning("keepalive", format!("{name}={value} with an RDMA device"))
                 .effect("UCX 1.13.1 can abort the process when RDMA packets do not reach a peer")
@@ -161,7 +161,7 @@ fn keepalive(seen: &Seen<'_>) -> Option<Finding> {
     )
 }
 
-fn segments(seen: &Seen<'_>) -> Option<Finding> {
+fn segments(evidence: &Evidence<'_>) -> Option<Finding> {
     let names = [
         "UCX_POSIX_SEG_SIZE",
         "UCX_SYSV_SEG_SIZE",
@@ -170,7 +170,7 @@ fn segments(seen: &Seen<'_>) -> Option<Finding> {
         "UCX_SYSV_FIFO_SIZE",
         "UCX_MM_FIFO_SIZE",
     ];
-    let (name, value) = seen.env_of(&names)?;
+    let (name, value) = evidence.env_of(&names)?;
     Some(
         Finding::warning("shm-segments", format!("{name}={value}"))
             .effect("connections to peers with another value use TCP; 64k segments make UCX 1.13.1 abort")
@@ -178,9 +178,9 @@ fn segments(seen: &Seen<'_>) -> Option<Finding> {
     )
 }
 
-fn memory_events(seen: &Seen<'_>) -> Option<Finding> {
-    let (name, value) = seen.env_of(&["UCX_MEM_EVENTS"]).filter(|(_, value)| is_no(value))?;
-    let version = seen.library().map(|library| library.version);
+fn memory_events(evidence: &Evidence<'_>) -> Option<Finding> {
+    let (name, value) = evidence.env_of(&["UCX_MEM_EVENTS"]).filter(|(_, value)| is_no(value))?;
+    let version = evidence.library().map(|library| library.version);
     if version.is_some_and(|version| ((1, 16, 0)..(1, 22, 0)).contains(&version)) {
         return Some(
             Finding::error("memory-events", format!("{name}={value} with a UCX from 1.16 to 1.21"))
@@ -188,16 +188,16 @@ fn memory_events(seen: &Seen<'_>) -> Option<Finding> {
                 .fix(format!("unset {name}")),
         );
     }
-    (!seen.devices.is_empty()).then(|| {
+    (!evidence.devices.is_empty()).then(|| {
         Finding::warning("memory-events", format!("{name}={value} with an RDMA device"))
             .effect("large transfers are slower: UCX registers the application's memory anew for each of them")
             .fix(format!("unset {name}"))
     })
 }
 
-fn connecting(seen: &Seen<'_>) -> Option<Finding> {
+fn connecting(evidence: &Evidence<'_>) -> Option<Finding> {
     let name = "UCX_TCP_CONN_NB";
-    let value = seen.machine.env(name).filter(|value| is_no(value))?;
+    let value = evidence.machine.env(name).filter(|value| is_no(value))?;
     Some(
         Finding::warning("tcp-connect", format!("{name}={value}"))
             .effect("connecting to an unreachable peer blocks a whole dispatcher for up to two minutes")
@@ -206,10 +206,10 @@ fn connecting(seen: &Seen<'_>) -> Option<Finding> {
 }
 
 /// While UCX 1.13.1 reads this setting, it overwrites the next one. After that it cannot create a worker with tcp.
-fn syn_count(seen: &Seen<'_>) -> Option<Finding> {
+fn syn_count(evidence: &Evidence<'_>) -> Option<Finding> {
     let name = "UCX_TCP_SYN_CNT";
-    let value = seen.machine.env(name).filter(|value| *value != "auto")?;
-    seen.library().filter(|library| library.version < (1, 14, 0))?;
+    let value = evidence.machine.env(name).filter(|value| *value != "auto")?;
+    evidence.library().filter(|library| library.version < (1, 14, 0))?;
     Some(
         Finding::error("tcp-syn-count", format!("{name}={value} with UCX 1.13"))
             .effect(
@@ -219,8 +219,8 @@ fn syn_count(seen: &Seen<'_>) -> Option<Finding> {
     )
 }
 
-fn log_level(seen: &Seen<'_>) -> Option<Finding> {
-    let value = seen.machine.env("UCX_LOG_LEVEL")?;
+fn log_level(evidence: &Evidence<'_>) -> Option<Finding> {
+    let value = evidence.machine.env("UCX_LOG_LEVEL")?;
     let verbose = ["debug", "trace", "req", "data", "async", "func", "poll"];
     verbose.iter().any(|level| value.to_ascii_lowercase().starts_with(level)).then(|| {
         Finding::warning("log-level", format!("UCX_LOG_LEVEL={value}"))
@@ -230,7 +230,7 @@ fn log_level(seen: &Seen<'_>) -> Option<Finding> {
 }
 
 /// Two names of one setting with different values.
-fn aliases(seen: &Seen<'_>) -> Option<Finding> {
+fn aliases(evidence: &Evidence<'_>) -> Option<Finding> {
     let pairs = [
         ("UCX_MM_ERROR_HANDLING", "UCX_POSIX_ERROR_HANDLING"),
         ("UCX_MM_ERROR_HANDLING", "UCX_SYSV_ERROR_HANDLING"),
@@ -241,7 +241,7 @@ fn aliases(seen: &Seen<'_>) -> Option<Finding> {
     ];
     let same = |a: &str, b: &str| a == b || (is_no(a) && is_no(b)) || (is_yes(a) && is_yes(b));
     pairs.iter().find_map(|(general, special)| {
-        let (a, b) = (seen.machine.env(general)?, seen.machine.env(special)?);
+        let (a, b) = (evidence.machine.env(general)?, evidence.machine.env(special)?);
         (!same(a, b)).then(|| {
             Finding::warning("conflict", format!("{general}={a}, but {special}={b}"))
                 .effect("both set the same thing, and UCX's version decides which one counts")
@@ -251,11 +251,11 @@ fn aliases(seen: &Seen<'_>) -> Option<Finding> {
 }
 
 /// UCX's settings file.
-fn conf(seen: &Seen<'_>) -> Option<Finding> {
-    let folders = ["UCX_CONFIG_DIR", "HOME"].iter().filter_map(|name| seen.machine.env(name).map(str::to_owned));
-    let here = seen.machine.is_real().then(|| ".".to_owned());
+fn conf(evidence: &Evidence<'_>) -> Option<Finding> {
+    let folders = ["UCX_CONFIG_DIR", "HOME"].iter().filter_map(|name| evidence.machine.env(name).map(str::to_owned));
+    let here = evidence.machine.is_real().then(|| ".".to_owned());
     let path = folders.chain(here).map(|folder| format!("{folder}/ucx.conf")).find(|path| {
-        if path.starts_with('.') { std::path::Path::new(path).exists() } else { seen.machine.exists(path) }
+        if path.starts_with('.') { std::path::Path::new(path).exists() } else { evidence.machine.exists(path) }
     })?;
     Some(
         Finding::info("ucx-conf", format!("UCX reads settings from {path}"))

@@ -1,17 +1,17 @@
 //! What connections run over: on this host, and to `--peer`.
 
-use super::{Finding, Seen};
+use super::{Evidence, Finding};
 use crate::doctor::probe::{Facts, Link, Reason, ReasonKind, SHARED_MEMORY};
 
-pub(super) fn check(seen: &Seen<'_>) -> Vec<Finding> {
-    let Some(facts) = seen.facts() else { return Vec::new() };
+pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
+    let Some(facts) = evidence.facts() else { return Vec::new() };
     let mut found = Vec::from_iter(shared_memory(&facts.auto));
     // If UCX does not work at all, or the cluster key is wrong, another finding says so.
     let needs_key = facts.loopback.error.as_ref().is_some_and(|error| error.contains("no common cluster key"));
     if facts.unusable.is_none() && !needs_key {
-        found.push(on_this_host(seen, facts));
+        found.push(on_this_host(evidence, facts));
     }
-    if let (Some(link), Some(peer)) = (&facts.peer, seen.peer) {
+    if let (Some(link), Some(peer)) = (&facts.peer, evidence.peer) {
         found.push(to_peer(link, peer, facts));
         found.extend(link.tls.iter().map(|tls| tls.finding(peer)));
     }
@@ -36,7 +36,7 @@ fn is_shared(lane: &str) -> bool {
     ["posix", "sysv", "xpmem"].iter().any(|name| lane.split('/').next() == Some(name))
 }
 
-fn on_this_host(seen: &Seen<'_>, facts: &Facts) -> Finding {
+fn on_this_host(evidence: &Evidence<'_>, facts: &Facts) -> Finding {
     let link = &facts.loopback;
     match &link.error {
         Some(error) if error.starts_with("timed out") => {
@@ -62,7 +62,7 @@ fn on_this_host(seen: &Seen<'_>, facts: &Facts) -> Finding {
     if link.lanes.iter().any(|lane| is_shared(lane)) {
         return Finding::ok("lanes", format!("ucx:// connections on this host run over {lanes}"));
     }
-    let cause = match seen.env_of(&["UCX_TLS", "UCX_MM_ERROR_HANDLING", "UCX_POSIX_ERROR_HANDLING"]) {
+    let cause = match evidence.env_of(&["UCX_TLS", "UCX_MM_ERROR_HANDLING", "UCX_POSIX_ERROR_HANDLING"]) {
         Some((name, value)) => format!("{name}={value} may be the cause"),
         None => "UCX could not use shared memory".to_owned(),
     };

@@ -1,6 +1,6 @@
 //! Limits of the process: locked memory, open files, address space, CPUs.
 
-use super::{Finding, Seen};
+use super::{Evidence, Finding};
 use crate::doctor::machine::bytes;
 
 /// The number of `CAP_IPC_LOCK`. A process that has it may lock any amount of memory.
@@ -14,23 +14,26 @@ const EACH: u64 = 3;
 /// Dispatchers that a program has by default at most.
 const DISPATCHERS: usize = 4;
 
-pub(super) fn check(seen: &Seen<'_>) -> Vec<Finding> {
-    [memlock(seen), files(seen), address_space(seen), cpus(seen), quota(seen)].into_iter().flatten().collect()
+pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
+    [memlock(evidence), files(evidence), address_space(evidence), cpus(evidence), quota(evidence)]
+        .into_iter()
+        .flatten()
+        .collect()
 }
 
-fn memlock(seen: &Seen<'_>) -> Option<Finding> {
-    let limit = seen.machine.limit("Max locked memory")?;
+fn memlock(evidence: &Evidence<'_>) -> Option<Finding> {
+    let limit = evidence.machine.limit("Max locked memory")?;
     let Some(soft) = limit.soft.filter(|soft| *soft < MEMLOCK) else {
         return Some(Finding::ok("memlock", "this process may lock enough memory"));
     };
     let what = format!("this process may lock only {} of memory", bytes(soft));
-    if seen.machine.has_capability(IPC_LOCK) {
+    if evidence.machine.has_capability(IPC_LOCK) {
         return Some(
             Finding::info("memlock", format!("{what}, but CAP_IPC_LOCK lifts the limit"))
                 .effect("none for this user; processes without that capability cannot register memory for RDMA"),
         );
     }
-    if seen.devices.is_empty() {
+    if evidence.devices.is_empty() {
         return Some(Finding::info("memlock", what).effect("none without an RDMA device"));
     }
     let finding = if soft <= 16 << 20 { Finding::error("memlock", what) } else { Finding::warning("memlock", what) };
@@ -44,8 +47,8 @@ fn memlock(seen: &Seen<'_>) -> Option<Finding> {
     )
 }
 
-fn files(seen: &Seen<'_>) -> Option<Finding> {
-    let limit = seen.machine.limit("Max open files")?;
+fn files(evidence: &Evidence<'_>) -> Option<Finding> {
+    let limit = evidence.machine.limit("Max open files")?;
     let Some(soft) = limit.soft.filter(|soft| *soft <= 4096) else {
         return Some(Finding::ok("open-files", "this process may open enough files"));
     };
@@ -64,8 +67,8 @@ fn files(seen: &Seen<'_>) -> Option<Finding> {
     )
 }
 
-fn address_space(seen: &Seen<'_>) -> Option<Finding> {
-    let soft = seen.machine.limit("Max address space")?.soft?;
+fn address_space(evidence: &Evidence<'_>) -> Option<Finding> {
+    let soft = evidence.machine.limit("Max address space")?.soft?;
     Some(
         Finding::warning("address-space", format!("the address space is limited to {}", bytes(soft)))
             .effect("UCX cannot map shared memory once the limit is reached, even if memory is free")
@@ -73,8 +76,8 @@ fn address_space(seen: &Seen<'_>) -> Option<Finding> {
     )
 }
 
-fn cpus(seen: &Seen<'_>) -> Option<Finding> {
-    match seen.machine.cpus().len() {
+fn cpus(evidence: &Evidence<'_>) -> Option<Finding> {
+    match evidence.machine.cpus().len() {
         0 => None,
         1 => Some(
             Finding::warning("cpus", "this process may use only one CPU")
@@ -85,9 +88,9 @@ fn cpus(seen: &Seen<'_>) -> Option<Finding> {
     }
 }
 
-fn quota(seen: &Seen<'_>) -> Option<Finding> {
-    let quota = smallest_quota(seen)?;
-    let wanted = seen.machine.cpus().len().clamp(1, DISPATCHERS);
+fn quota(evidence: &Evidence<'_>) -> Option<Finding> {
+    let quota = smallest_quota(evidence)?;
+    let wanted = evidence.machine.cpus().len().clamp(1, DISPATCHERS);
     if quota >= wanted as f64 {
         return Some(Finding::ok("cpu-quota", format!("the CPU quota is {quota} CPUs")));
     }
@@ -99,8 +102,8 @@ fn quota(seen: &Seen<'_>) -> Option<Finding> {
 }
 
 /// The smallest CPU quota of the control groups that this process is in, in CPUs.
-fn smallest_quota(seen: &Seen<'_>) -> Option<f64> {
-    let machine = seen.machine;
+fn smallest_quota(evidence: &Evidence<'_>) -> Option<f64> {
+    let machine = evidence.machine;
     let own = machine.text("/proc/self/cgroup").unwrap_or_default();
     let own = own.lines().find_map(|line| line.strip_prefix("0::")).unwrap_or("/").to_owned();
     let mut paths = vec![String::new()];

@@ -1,6 +1,6 @@
 //! Shared memory of the system, which carries `ucx://` connections on one host.
 
-use super::{Finding, Seen, is_yes};
+use super::{Evidence, Finding, is_yes};
 use crate::doctor::machine::bytes;
 
 /// What a few dispatchers need, bytes.
@@ -8,12 +8,12 @@ const SHM_NEEDED: u64 = 64 << 20;
 /// Less than one UCX worker needs, bytes.
 const SHM_NOTHING: u64 = 8 << 20;
 
-pub(super) fn check(seen: &Seen<'_>) -> Vec<Finding> {
-    [dev_shm(seen), sysv(seen), huge_pages(seen)].into_iter().flatten().collect()
+pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
+    [dev_shm(evidence), sysv(evidence), huge_pages(evidence)].into_iter().flatten().collect()
 }
 
-fn dev_shm(seen: &Seen<'_>) -> Option<Finding> {
-    let machine = seen.machine;
+fn dev_shm(evidence: &Evidence<'_>) -> Option<Finding> {
+    let machine = evidence.machine;
     if !machine.exists("/dev/shm") {
         // The directories of tests do not have it.
         return machine.is_real().then(|| {
@@ -36,9 +36,9 @@ fn dev_shm(seen: &Seen<'_>) -> Option<Finding> {
     )
 }
 
-fn sysv(seen: &Seen<'_>) -> Option<Finding> {
-    let max = seen.machine.text("/proc/sys/kernel/shmmax")?.parse::<u64>().ok()?;
-    let pages = seen.machine.text("/proc/sys/kernel/shmall").and_then(|text| text.parse::<u64>().ok());
+fn sysv(evidence: &Evidence<'_>) -> Option<Finding> {
+    let max = evidence.machine.text("/proc/sys/kernel/shmmax")?.parse::<u64>().ok()?;
+    let pages = evidence.machine.text("/proc/sys/kernel/shmall").and_then(|text| text.parse::<u64>().ok());
     let all = pages.map_or(u64::MAX, |pages| pages.saturating_mul(rustix::param::page_size() as u64));
     if max.min(all) >= SHM_NEEDED {
         return Some(Finding::ok("sysv-shm", "System V shared memory is large enough"));
@@ -51,10 +51,10 @@ fn sysv(seen: &Seen<'_>) -> Option<Finding> {
 }
 
 /// Huge pages matter only if a setting of UCX insists on them.
-fn huge_pages(seen: &Seen<'_>) -> Option<Finding> {
+fn huge_pages(evidence: &Evidence<'_>) -> Option<Finding> {
     let names = ["UCX_MM_HUGETLB_MODE", "UCX_POSIX_HUGETLB_MODE", "UCX_SYSV_HUGETLB_MODE"];
-    let (name, value) = seen.env_of(&names).filter(|(_, value)| is_yes(value))?;
-    let info = seen.machine.text("/proc/meminfo")?;
+    let (name, value) = evidence.env_of(&names).filter(|(_, value)| is_yes(value))?;
+    let info = evidence.machine.text("/proc/meminfo")?;
     let free = info.lines().find_map(|line| line.strip_prefix("HugePages_Free:"))?;
     (free.trim() == "0").then(|| {
         Finding::error("huge-pages", format!("{name}={value} requires huge pages, and none is free"))

@@ -1,39 +1,39 @@
 //! RDMA devices: whether processes can use them, and whether they run at full speed.
 
-use super::{Finding, Seen, is_yes};
+use super::{Evidence, Finding, is_yes};
 use crate::doctor::devices::{Device, Port};
 
 /// The kernel subtracts this much from the MTU for RoCE's headers, bytes.
 const ROCE_HEADERS: i64 = 96;
 
-pub(super) fn check(seen: &Seen<'_>) -> Vec<Finding> {
-    if seen.devices.is_empty() {
-        return vec![no_device(seen)];
+pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
+    if evidence.devices.is_empty() {
+        return vec![no_device(evidence)];
     }
     let mut found = Vec::new();
-    found.extend(verbs(seen));
-    found.extend(cm(seen));
-    found.extend(soft_roce(seen));
-    for device in seen.devices {
-        found.extend(used(seen, device));
-        found.extend(numa(seen, device));
-        found.extend(pcie(seen, device));
+    found.extend(verbs(evidence));
+    found.extend(cm(evidence));
+    found.extend(soft_roce(evidence));
+    for device in evidence.devices {
+        found.extend(used(evidence, device));
+        found.extend(numa(evidence, device));
+        found.extend(pcie(evidence, device));
         for port in &device.ports {
             found.push(state(device, port));
-            found.extend(gids(seen, device, port));
-            found.extend(mtu(seen, device, port));
+            found.extend(gids(evidence, device, port));
+            found.extend(mtu(evidence, device, port));
         }
     }
     found
 }
 
-fn no_device(seen: &Seen<'_>) -> Finding {
+fn no_device(evidence: &Evidence<'_>) -> Finding {
     let base = "/sys/bus/pci/devices";
     let is_mellanox = |slot: &String| {
-        let read = |name: &str| seen.machine.text(&format!("{base}/{slot}/{name}")).unwrap_or_default();
+        let read = |name: &str| evidence.machine.text(&format!("{base}/{slot}/{name}")).unwrap_or_default();
         read("vendor") == "0x15b3" && read("class").starts_with("0x02")
     };
-    let cards: Vec<String> = seen.machine.list(base).into_iter().filter(is_mellanox).collect();
+    let cards: Vec<String> = evidence.machine.list(base).into_iter().filter(is_mellanox).collect();
     if !cards.is_empty() {
         let what = format!("there is a Mellanox/NVIDIA network card ({}), but no RDMA device", cards.join(", "));
         return Finding::error("rdma-driver", what)
@@ -46,9 +46,9 @@ fn no_device(seen: &Seen<'_>) -> Finding {
 }
 
 /// The files through which processes reach the hardware.
-fn verbs(seen: &Seen<'_>) -> Option<Finding> {
+fn verbs(evidence: &Evidence<'_>) -> Option<Finding> {
     const EFFECT: &str = "UCX uses shared memory and TCP instead, without a message";
-    let files = seen.machine.list("/dev/infiniband");
+    let files = evidence.machine.list("/dev/infiniband");
     let verbs: Vec<String> = files.into_iter().filter(|name| name.starts_with("uverbs")).collect();
     if verbs.is_empty() {
         return Some(
@@ -58,7 +58,7 @@ fn verbs(seen: &Seen<'_>) -> Option<Finding> {
         );
     }
     let is_closed = |name: &&String| {
-        let path = seen.machine.path(&format!("/dev/infiniband/{name}"));
+        let path = evidence.machine.path(&format!("/dev/infiniband/{name}"));
         std::fs::File::options().read(true).write(true).open(path).is_err()
     };
     Some(match verbs.iter().find(is_closed) {
@@ -69,8 +69,8 @@ fn verbs(seen: &Seen<'_>) -> Option<Finding> {
     })
 }
 
-fn cm(seen: &Seen<'_>) -> Option<Finding> {
-    (!seen.machine.exists("/dev/infiniband/rdma_cm")).then(|| {
+fn cm(evidence: &Evidence<'_>) -> Option<Finding> {
+    (!evidence.machine.exists("/dev/infiniband/rdma_cm")).then(|| {
         Finding::info("rdma-cm", "there is no /dev/infiniband/rdma_cm")
             .effect("ucx+cm:// uses TCP sockets; ucx:// and auto:// do not need the file")
             .fix("modprobe rdma_ucm")
@@ -94,12 +94,12 @@ fn state(device: &Device, port: &Port) -> Finding {
         .fix(fix)
 }
 
-fn gids(seen: &Seen<'_>, device: &Device, port: &Port) -> Option<Finding> {
+fn gids(evidence: &Evidence<'_>, device: &Device, port: &Port) -> Option<Finding> {
     if !port.is_ethernet {
         return None;
     }
     let name = format!("{}:{}", device.name, port.number);
-    if let Some(index) = seen.machine.env("UCX_IB_GID_INDEX").and_then(|value| value.parse::<u32>().ok()) {
+    if let Some(index) = evidence.machine.env("UCX_IB_GID_INDEX").and_then(|value| value.parse::<u32>().ok()) {
         let Some(gid) = port.gids.iter().find(|gid| gid.index == index) else {
             return Some(
                 Finding::error("rdma-gid", format!("UCX_IB_GID_INDEX={index}, but {name} has no GID {index}"))
@@ -144,9 +144,9 @@ fn unset_gid(port: &Port) -> String {
     }
 }
 
-fn mtu(seen: &Seen<'_>, device: &Device, port: &Port) -> Option<Finding> {
+fn mtu(evidence: &Evidence<'_>, device: &Device, port: &Port) -> Option<Finding> {
     let interface = port.interface.as_ref().filter(|_| port.is_ethernet)?;
-    let mtu = seen.machine.number(&format!("/sys/class/net/{interface}/mtu"))?;
+    let mtu = evidence.machine.number(&format!("/sys/class/net/{interface}/mtu"))?;
     let packet = [4096, 2048, 1024, 512, 256].into_iter().find(|size| size + ROCE_HEADERS <= mtu).unwrap_or(256);
     let name = format!("{}:{}", device.name, port.number);
     if packet == 4096 {
@@ -165,8 +165,8 @@ fn mtu(seen: &Seen<'_>, device: &Device, port: &Port) -> Option<Finding> {
     )
 }
 
-fn soft_roce(seen: &Seen<'_>) -> Vec<Finding> {
-    let soft: Vec<&str> = seen.devices.iter().filter(|d| d.is_rxe).map(|d| d.name.as_str()).collect();
+fn soft_roce(evidence: &Evidence<'_>) -> Vec<Finding> {
+    let soft: Vec<&str> = evidence.devices.iter().filter(|d| d.is_rxe).map(|d| d.name.as_str()).collect();
     if soft.is_empty() {
         return Vec::new();
     }
@@ -175,9 +175,9 @@ fn soft_roce(seen: &Seen<'_>) -> Vec<Finding> {
         Finding::info("soft-roce", format!("{names}: the kernel emulates this RDMA device (Soft-RoCE)"))
             .effect("slower than TCP on the same interface: use it only for tests"),
     ];
-    let all = soft.len() == seen.devices.len();
+    let all = soft.len() == evidence.devices.len();
     let check = ["UCX_UD_VERBS_ETH_DGID_CHECK", "UCX_UD_ETH_DGID_CHECK"];
-    let bad = match seen.env_of(&check) {
+    let bad = match evidence.env_of(&check) {
         Some((name, value)) if is_yes(value) => Some(format!("{name}={value}")),
         Some(_) => None,
         // ucrpc sets it to n if all devices are Soft-RoCE.
@@ -192,7 +192,7 @@ fn soft_roce(seen: &Seen<'_>) -> Vec<Finding> {
         );
     }
     let retries = ["UCX_RC_VERBS_RETRY_COUNT", "UCX_RC_RETRY_COUNT"];
-    if let Some((name, value)) = seen.env_of(&retries).filter(|(_, value)| *value == "7") {
+    if let Some((name, value)) = evidence.env_of(&retries).filter(|(_, value)| *value == "7") {
         found.push(
             Finding::warning("soft-roce-retry", format!("{name}={value}, and {names} is Soft-RoCE"))
                 .effect("Soft-RoCE takes 7 as unlimited, so it never reports a lost peer")
@@ -203,8 +203,8 @@ fn soft_roce(seen: &Seen<'_>) -> Vec<Finding> {
 }
 
 /// Reports a device that UCX can use, and whether it does.
-fn used(seen: &Seen<'_>, device: &Device) -> Option<Finding> {
-    let facts = seen.facts().filter(|facts| facts.unusable.is_none())?;
+fn used(evidence: &Evidence<'_>, device: &Device) -> Option<Finding> {
+    let facts = evidence.facts().filter(|facts| facts.unusable.is_none())?;
     let is_its = |resource: &&String| {
         let on = resource.split_once('/').map_or("", |(_, on)| on);
         on.split(':').next() == Some(device.name.as_str())
@@ -219,7 +219,7 @@ fn used(seen: &Seen<'_>, device: &Device) -> Option<Finding> {
     let finding = if !has_verbs {
         Finding::error("rdma-used", format!("{what}: this build of UCX has no RDMA support (verbs)"))
             .fix("apt-get install libucx0, or set UCRPC_UCX_LIBRARY to the UCX of the device's vendor")
-    } else if let Some((name, value)) = seen.env_of(&["UCX_TLS", "UCX_NET_DEVICES"]) {
+    } else if let Some((name, value)) = evidence.env_of(&["UCX_TLS", "UCX_NET_DEVICES"]) {
         Finding::error("rdma-used", format!("{what}; {name}={value} may be the cause")).fix(format!("unset {name}"))
     } else {
         Finding::error("rdma-used", what)
@@ -228,10 +228,10 @@ fn used(seen: &Seen<'_>, device: &Device) -> Option<Finding> {
     Some(finding.effect("traffic between hosts uses TCP"))
 }
 
-fn numa(seen: &Seen<'_>, device: &Device) -> Option<Finding> {
+fn numa(evidence: &Evidence<'_>, device: &Device) -> Option<Finding> {
     let node = device.node?;
-    let near = seen.machine.cpus_of_node(node);
-    let allowed = seen.machine.cpus();
+    let near = evidence.machine.cpus_of_node(node);
+    let allowed = evidence.machine.cpus();
     if near.is_empty() || allowed.is_empty() {
         return None;
     }
@@ -239,7 +239,7 @@ fn numa(seen: &Seen<'_>, device: &Device) -> Option<Finding> {
     if usable == allowed.len() {
         return Some(Finding::ok("numa", format!("all CPUs of this process are near {} (node {node})", device.name)));
     }
-    let distance = seen.machine.text(&format!("/sys/devices/system/node/node{node}/distance")).unwrap_or_default();
+    let distance = evidence.machine.text(&format!("/sys/devices/system/node/node{node}/distance")).unwrap_or_default();
     let farthest = distance.split_whitespace().filter_map(|d| d.parse::<u32>().ok()).max().unwrap_or(0);
     let what = format!("{usable} of {} CPUs of this process are near {} (node {node})", allowed.len(), device.name);
     let finding = if usable == 0 { Finding::warning("numa", what) } else { Finding::info("numa", what) };
@@ -252,9 +252,9 @@ fn numa(seen: &Seen<'_>, device: &Device) -> Option<Finding> {
     )
 }
 
-fn pcie(seen: &Seen<'_>, device: &Device) -> Option<Finding> {
+fn pcie(evidence: &Evidence<'_>, device: &Device) -> Option<Finding> {
     let base = format!("/sys/class/infiniband/{}/device", device.name);
-    let read = |name: &str| seen.machine.text(&format!("{base}/{name}"));
+    let read = |name: &str| evidence.machine.text(&format!("{base}/{name}"));
     // `16.0 GT/s PCIe`.
     let speed = |text: String| text.split(' ').next()?.parse::<f64>().ok();
     let width = |text: String| text.parse::<f64>().ok();

@@ -7,7 +7,7 @@ use std::{
 
 use ucrpc::transport::ClusterKey;
 
-use super::{Finding, Seen};
+use super::{Evidence, Finding};
 use crate::doctor::machine::Machine;
 
 /// Ranges that the internet does not route: the first address, its bits, and with how many bits a part of it is still one network.
@@ -22,18 +22,18 @@ const PRIVATE: &[(IpAddr, u32, u32)] = &[
     (IpAddr::V6(Ipv6Addr::LOCALHOST), 128, 128),
 ];
 
-pub(super) fn check(seen: &Seen<'_>) -> Vec<Finding> {
-    let mut found: Vec<Finding> = key(seen).into_iter().collect();
-    found.extend(networks(seen));
-    found.extend(fabric(seen));
-    found.extend(ports(seen.machine));
+pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
+    let mut found: Vec<Finding> = key(evidence).into_iter().collect();
+    found.extend(networks(evidence));
+    found.extend(fabric(evidence));
+    found.extend(ports(evidence.machine));
     found
 }
 
 /// The key that programs use unless they set `DispatcherConfig::key`.
-fn key(seen: &Seen<'_>) -> Option<Finding> {
+fn key(evidence: &Evidence<'_>) -> Option<Finding> {
     const NO_KEY: &str = "auto:// addresses use TCP, except in programs that set DispatcherConfig::key";
-    let machine = seen.machine;
+    let machine = evidence.machine;
     let named = machine.env("UCRPC_KEY_FILE").map(str::to_owned);
     let config = || {
         let folder = machine.env("XDG_CONFIG_HOME").filter(|folder| folder.starts_with('/')).map(str::to_owned);
@@ -45,7 +45,7 @@ fn key(seen: &Seen<'_>) -> Option<Finding> {
         let what = match named {
             Some(_) => format!("UCRPC_KEY_FILE={place}: this file does not exist"),
             // Only RDMA needs a key. A network without one is another finding.
-            None if seen.devices.is_empty() || machine.env("UCRPC_TRUST").is_some() => return None,
+            None if evidence.devices.is_empty() || machine.env("UCRPC_TRUST").is_some() => return None,
             None => format!("there is an RDMA device, but no cluster key in {place}"),
         };
         let fix = format!("copy the key from another machine to {place}, and run chmod 600 {place}");
@@ -81,7 +81,7 @@ fn prefix(address: IpAddr, bits: u32) -> u128 {
 }
 
 /// What `UCRPC_TRUST` lets in without a key.
-fn networks(seen: &Seen<'_>) -> Vec<Finding> {
+fn networks(evidence: &Evidence<'_>) -> Vec<Finding> {
     let check = |text: &str| {
         let (address, bits) = text.split_once('/').unwrap_or((text, ""));
         let address: Option<IpAddr> = address.parse().ok();
@@ -108,15 +108,16 @@ fn networks(seen: &Seen<'_>) -> Vec<Finding> {
                 .fix("name only isolated networks, such as 10.1.0.0/16; or unset UCRPC_TRUST and copy the cluster key"),
         )
     };
-    let list = seen.machine.env("UCRPC_TRUST").unwrap_or_default();
+    let list = evidence.machine.env("UCRPC_TRUST").unwrap_or_default();
     list.split(',').map(str::trim).filter(|text| !text.is_empty()).filter_map(check).collect()
 }
 
 /// UCX takes packets from everybody on an RDMA network.
-fn fabric(seen: &Seen<'_>) -> Option<Finding> {
-    let resources = &seen.facts().filter(|facts| facts.unusable.is_none())?.resources;
+fn fabric(evidence: &Evidence<'_>) -> Option<Finding> {
+    let resources = &evidence.facts().filter(|facts| facts.unusable.is_none())?.resources;
     let is_used = |name: &str| resources.iter().any(|resource| resource.contains(&format!("/{name}:")));
-    let used: Vec<&str> = seen.devices.iter().map(|device| device.name.as_str()).filter(|name| is_used(name)).collect();
+    let used: Vec<&str> =
+        evidence.devices.iter().map(|device| device.name.as_str()).filter(|name| is_used(name)).collect();
     (!used.is_empty()).then(|| {
         Finding::info("rdma-network", format!("UCX takes packets from every host on the network of {}", used.join(", ")))
             .effect("each of these hosts can take over processes that use RDMA, with or without the cluster key")

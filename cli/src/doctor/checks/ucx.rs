@@ -1,12 +1,12 @@
 //! The UCX library: whether it works, its version and build, and its own complaints.
 
-use super::{Finding, Seen};
+use super::{Evidence, Finding};
 use crate::doctor::probe::{Library, Reason, ReasonKind};
 
-pub(super) fn check(seen: &Seen<'_>) -> Vec<Finding> {
+pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     let mut found = Vec::new();
-    if let Some(ended) = &seen.answer().ended {
-        let log = &seen.answer().log;
+    if let Some(ended) = &evidence.answer().ended {
+        let log = &evidence.answer().log;
         let error = log.iter().rfind(|line| line.level == "ERROR" || line.level == "FATAL");
         let error = error.map_or_else(String::new, |line| format!("; its last error: {}", line.text));
         found.push(
@@ -15,9 +15,9 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Finding> {
                 .fix("unset the UCX_* variables one by one; until then, UCRPC_UCX_LIBRARY=none keeps programs from using UCX"),
         );
     }
-    let Some(facts) = seen.facts() else { return found };
+    let Some(facts) = evidence.facts() else { return found };
     if let Some(reason) = &facts.unusable {
-        found.push(unusable(seen, reason));
+        found.push(unusable(evidence, reason));
     }
     if let Some(library) = &facts.library {
         found.extend(about(library));
@@ -26,17 +26,17 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Finding> {
         let transports = facts.resources.len();
         found.push(Finding::ok("ucx-start", format!("UCX starts and offers {transports} transports and devices")));
     }
-    found.extend(complaints(seen));
+    found.extend(complaints(evidence));
     found
 }
 
-fn unusable(seen: &Seen<'_>, reason: &Reason) -> Finding {
-    let machine = seen.machine;
+fn unusable(evidence: &Evidence<'_>, reason: &Reason) -> Finding {
+    let machine = evidence.machine;
     let chosen = machine.env("UCRPC_UCX_LIBRARY");
     let required = machine.env("UCRPC_TRANSPORT") == Some("ucx") || chosen.is_some_and(|path| path != "none");
     let (id, fix) = match (reason.kind, chosen) {
         (ReasonKind::Disabled, _) => ("ucx-library", "unset UCRPC_UCX_LIBRARY".to_owned()),
-        _ if seen.library().is_some() => ("ucx-start", "see the other findings about UCX".to_owned()),
+        _ if evidence.library().is_some() => ("ucx-start", "see the other findings about UCX".to_owned()),
         (_, Some(path)) => {
             ("ucx-library", format!("unset UCRPC_UCX_LIBRARY, or set it to a libucp.so.0 or its directory; {path} is neither"))
         }
@@ -99,8 +99,8 @@ fn about(library: &Library) -> Vec<Finding> {
 }
 
 /// Warnings and errors in UCX's log.
-fn complaints(seen: &Seen<'_>) -> Vec<Finding> {
-    let lines = seen.answer().log.iter().filter(|line| line.level == "WARN" || line.level == "ERROR");
+fn complaints(evidence: &Evidence<'_>) -> Vec<Finding> {
+    let lines = evidence.answer().log.iter().filter(|line| line.level == "WARN" || line.level == "ERROR");
     let mut found: Vec<Finding> = Vec::new();
     for line in lines.filter(|line| !line.text.starts_with("unused env variable")) {
         let finding = complaint(&line.text, line.level == "ERROR");

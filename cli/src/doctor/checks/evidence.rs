@@ -8,7 +8,7 @@ use crate::doctor::{
 };
 
 /// The input of all checks.
-pub(crate) struct Seen<'a> {
+pub(crate) struct Evidence<'a> {
     pub(crate) machine: &'a Machine,
     pub(crate) ucx: &'a Ucx,
     pub(crate) devices: &'a [Device],
@@ -16,7 +16,7 @@ pub(crate) struct Seen<'a> {
     pub(crate) peer: Option<&'a str>,
 }
 
-impl Seen<'_> {
+impl Evidence<'_> {
     pub(super) fn answer(&self) -> &Answer {
         &self.ucx.answer
     }
