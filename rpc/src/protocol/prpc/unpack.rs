@@ -136,7 +136,7 @@ impl Unpacking {
                 None => Err(job),
             };
             if let Err(job) = sent {
-                *helper = hire(job);
+                *helper = start_helper(job);
             }
         });
         Self(answer)
@@ -148,14 +148,14 @@ impl Unpacking {
 }
 
 /// Starts the helper thread with its first job.
-fn hire(first: Job) -> Option<Sender<Job>> {
-    let (give, take) = channel::<Job>();
+fn start_helper(first: Job) -> Option<Sender<Job>> {
+    let (sender, receiver) = channel::<Job>();
     let body = move || {
         first.run();
-        take.into_iter().for_each(Job::run);
+        receiver.into_iter().for_each(Job::run);
     };
     match std::thread::Builder::new().name("ucrpc-unpack".to_owned()).spawn(body) {
-        Ok(_) => Some(give),
+        Ok(_) => Some(sender),
         Err(error) => {
             log!(error, %error, "cannot start a thread that decompresses requests");
             None
@@ -178,7 +178,7 @@ impl Job {
         // The connection may have ended since.
         if self.answer.as_ref().is_some_and(|answer| Arc::strong_count(answer) > 1) {
             let result = self.unpack();
-            self.give(result);
+            self.finish(result);
         }
     }
 
@@ -200,7 +200,7 @@ impl Job {
         Ok(unpacked)
     }
 
-    fn give(&mut self, result: Result<Unpacked, Status>) {
+    fn finish(&mut self, result: Result<Unpacked, Status>) {
         if let Some(answer) = self.answer.take() {
             *answer.lock().unwrap_or_else(|e| e.into_inner()) = Some(result);
             self.waker.wake_by_ref();
@@ -211,6 +211,6 @@ impl Job {
 impl Drop for Job {
     /// Answers even if the thread panicked, so that the connection does not wait forever.
     fn drop(&mut self) {
-        self.give(Err(Status::new(Code::EINTERNAL, "the request could not be decompressed")));
+        self.finish(Err(Status::new(Code::EINTERNAL, "the request could not be decompressed")));
     }
 }
