@@ -10,7 +10,7 @@ use std::{
 
 use super::{
     control,
-    credit::{RecvCredit, SendCredit, Urgency},
+    credit::{RecvCredit, SendCredit},
     header::{Credit, FrameHeader, Kind},
     lifecycle::{self, Lifecycle},
     liveness::{Liveness, LivenessAction},
@@ -196,7 +196,7 @@ impl Connection {
     /// here. Together that is a quarter, the most that the sender expects to be held back.
     #[inline]
     pub(crate) fn credit_due(&mut self) -> Option<Credit> {
-        self.recv.as_mut()?.take_return(Urgency::Piggyback)
+        self.recv.as_mut()?.take_return()
     }
 
     /// Notes that the peer has sent something. Returns true if [`Self::poll`] has a PONG for it: a long transfer delays the

@@ -1,8 +1,7 @@
 //! Credit limits how many DATA frames and bytes may be in flight in one direction of a connection.
 //!
 //! Each side grants a window in its hello. A frame uses credit when it is sent. The receiver returns that credit after
-//! its application has consumed the frame: on a frame that goes the other way anyway (piggyback), or, when enough has
-//! accumulated, in a frame of its own (standalone).
+//! its application has consumed the frame: on a frame that goes the other way anyway, or in a frame of its own.
 //!
 //! # Why it can't deadlock
 //!
@@ -15,18 +14,15 @@
 //! nothing else is in flight. A small window therefore limits memory, and not the size of messages, which has its own
 //! limit. At most the window is in flight, or a quarter of it and one frame.
 //!
-//! Both sides compute the quarter from the same window, so [`STANDALONE_SHARE`] is part of the protocol.
+//! Both sides compute the quarter from the same window, so [`HOLD_BACK_SHARE`] is part of the protocol.
 
 use super::header::Credit;
 
-/// A receiver returns credit in a frame of its own after this fraction of the window, in messages or bytes, was
-/// consumed: one quarter. Such frames are then rare compared with data, and the sender still has three quarters to
-/// continue with. Part of the protocol.
-pub const STANDALONE_SHARE: u32 = 4;
+/// A receiver may hold back less than this fraction of the window, in messages and in bytes: one quarter. Part of the protocol.
+const HOLD_BACK_SHARE: u32 = 4;
 
-/// On a frame that is sent anyway, credit is returned after this fraction was consumed: one eighth. That costs 12 bytes
-/// and no extra frame, so it happens earlier than standalone, but not on every frame.
-pub const PIGGYBACK_SHARE: u32 = 8;
+/// This side returns credit after this fraction was consumed: one eighth. Returns are then rare compared with data.
+const RETURN_SHARE: u32 = 8;
 
 /// How a peer violated the rules of credit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -55,15 +51,6 @@ pub enum ProtocolViolation {
     },
 }
 
-/// Whether returning credit would need a frame of its own.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Urgency {
-    /// A frame is sent to the peer anyway. At most one part in [`PIGGYBACK_SHARE`] is held back.
-    Piggyback,
-    /// A CREDIT frame would be necessary. At most one part in [`STANDALONE_SHARE`] is held back.
-    Standalone,
-}
-
 /// The sender's half.
 #[derive(Clone, Debug)]
 pub struct SendCredit {
@@ -76,7 +63,7 @@ impl SendCredit {
     /// Starts with the window that the peer granted. At least 1 message and 1 byte are assumed.
     pub fn new(window: Credit) -> Self {
         let window = at_least_one(window);
-        Self { window, in_flight: Credit::default(), may_be_kept: share(window, STANDALONE_SHARE) }
+        Self { window, in_flight: Credit::default(), may_be_kept: share(window, HOLD_BACK_SHARE) }
     }
 
     /// Takes credit for a frame of `bytes` (head and body). If there is not enough, returns `false` and changes
@@ -134,8 +121,8 @@ pub struct RecvCredit {
     consumed: Credit,
     /// Upper bound for the length of an outstanding frame.
     longest: u64,
-    piggyback: Credit,
-    standalone: Credit,
+    return_from: Credit,
+    hold_back: Credit,
 }
 
 impl RecvCredit {
@@ -147,8 +134,8 @@ impl RecvCredit {
             outstanding: Credit::default(),
             consumed: Credit::default(),
             longest: 0,
-            piggyback: share(window, PIGGYBACK_SHARE),
-            standalone: share(window, STANDALONE_SHARE),
+            return_from: share(window, RETURN_SHARE),
+            hold_back: share(window, HOLD_BACK_SHARE),
         }
     }
 
@@ -164,7 +151,7 @@ impl RecvCredit {
         let longest = self.longest.max(bytes);
         let fits = after <= self.window.bytes && self.outstanding.messages < self.window.messages;
         let others = Credit { messages: self.outstanding.messages, bytes: after - longest };
-        if !fits && !below(others, self.standalone) {
+        if !fits && !below(others, self.hold_back) {
             return Err(ProtocolViolation::Exceeded { bytes, window: self.window });
         }
         self.outstanding.messages += 1;
@@ -174,7 +161,7 @@ impl RecvCredit {
     }
 
     /// Counts a frame that has been consumed: taken by the application, refused or dropped. After this, call
-    /// [`RecvCredit::take_return`] with [`Urgency::Standalone`] before the dispatcher sleeps.
+    /// [`RecvCredit::take_return`] before the dispatcher sleeps.
     #[inline]
     pub fn on_consumed(&mut self, bytes: u64) {
         self.on_consumed_many(Credit { messages: 1, bytes });
@@ -194,12 +181,8 @@ impl RecvCredit {
     /// Takes the credit to return now, if it is worth it. It covers everything consumed since the last return.
     #[inline]
     #[must_use = "credit that is taken and not sent is lost"]
-    pub fn take_return(&mut self, urgency: Urgency) -> Option<Credit> {
-        let enough = match urgency {
-            Urgency::Piggyback => self.piggyback,
-            Urgency::Standalone => self.standalone,
-        };
-        if below(self.consumed, enough) {
+    pub fn take_return(&mut self) -> Option<Credit> {
+        if below(self.consumed, self.return_from) {
             return None;
         }
         let returned = std::mem::take(&mut self.consumed);
@@ -275,9 +258,9 @@ mod tests {
         for bytes in [0, 1, 1000, u64::MAX] {
             assert!(send.try_take(bytes) && !send.try_take(0));
             recv.on_arrival(bytes).unwrap();
-            assert_eq!(recv.take_return(Urgency::Standalone), None);
+            assert_eq!(recv.take_return(), None);
             recv.on_consumed(bytes);
-            let back = recv.take_return(Urgency::Standalone).unwrap();
+            let back = recv.take_return().unwrap();
             assert_eq!(back, credit(1, bytes));
             send.give(back).unwrap();
         }
@@ -317,17 +300,16 @@ mod tests {
         let mut recv = RecvCredit::new(credit(16, 1 << 20));
         (0..16).for_each(|_| recv.on_arrival(1).unwrap());
         recv.on_consumed(1);
-        assert_eq!(recv.take_return(Urgency::Piggyback), None);
+        assert_eq!(recv.take_return(), None);
         recv.on_consumed(1);
-        assert_eq!(recv.take_return(Urgency::Standalone), None);
-        assert_eq!(recv.take_return(Urgency::Piggyback), Some(credit(2, 2)));
-        assert_eq!(recv.take_return(Urgency::Piggyback), None);
+        assert_eq!(recv.take_return(), Some(credit(2, 2)));
+        assert_eq!(recv.take_return(), None);
         (0..4).for_each(|_| recv.on_consumed(1));
-        assert_eq!(recv.take_return(Urgency::Standalone), Some(credit(4, 4)));
+        assert_eq!(recv.take_return(), Some(credit(4, 4)));
         let mut recv = RecvCredit::new(credit(1000, 800));
         recv.on_arrival(100).unwrap();
         recv.on_consumed(100);
-        assert_eq!(recv.take_return(Urgency::Piggyback), Some(credit(1, 100)));
+        assert_eq!(recv.take_return(), Some(credit(1, 100)));
     }
 
     /// Both halves, with queues between them. If `shuffled`, frames may overtake each other.
@@ -363,8 +345,8 @@ mod tests {
             }
         }
 
-        fn give_back(&mut self, urgency: Urgency) {
-            self.returns.extend(self.recv.take_return(urgency));
+        fn give_back(&mut self) {
+            self.returns.extend(self.recv.take_return());
         }
 
         fn settle(&mut self) {
@@ -372,7 +354,7 @@ mod tests {
                 self.arrive(0);
                 self.consume(0);
             }
-            self.give_back(Urgency::Standalone);
+            self.give_back();
             while let Some(credit) = self.returns.pop_front() {
                 self.send.give(credit).unwrap();
             }
@@ -381,7 +363,7 @@ mod tests {
 
     proptest! {
         /// For all windows, sizes and schedules: no false alarm, no more in flight than promised, and a blocked frame
-        /// can be sent after everything was consumed and the standalone return has arrived.
+        /// can be sent after everything was consumed and the return has arrived.
         #[test]
         fn credit_never_deadlocks(
             window in (0u32..20, 0u64..2000),
@@ -407,7 +389,7 @@ mod tests {
                     },
                     2 => both.arrive(if shuffled { pick } else { 0 }),
                     3 => both.consume(pick),
-                    4 => both.give_back(if pick % 2 == 0 { Urgency::Piggyback } else { Urgency::Standalone }),
+                    4 => both.give_back(),
                     _ => if let Some(credit) = both.returns.pop_front() { both.send.give(credit).unwrap() },
                 }
                 both.check();
@@ -435,7 +417,7 @@ mod tests {
                 if recv.on_arrival(bytes).is_ok() && messages % 2 == 0 && bytes <= recv.held().bytes {
                     recv.on_consumed(bytes);
                 }
-                let _ = recv.take_return(Urgency::Piggyback);
+                let _ = recv.take_return();
             }
         }
     }
