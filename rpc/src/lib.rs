@@ -16,7 +16,6 @@ pub mod call;
 pub mod client;
 pub mod cluster;
 pub mod codec;
-mod counters;
 #[doc(hidden)]
 pub mod generated;
 mod layer;

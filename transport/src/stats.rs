@@ -32,31 +32,55 @@ impl Counter {
     }
 }
 
+impl std::ops::Deref for Counter {
+    type Target = AtomicU64;
+
+    fn deref(&self) -> &AtomicU64 {
+        &self.0
+    }
+}
+
+/// Declares a structure of atomic counters and its public snapshot. The fields after `and` are not counted here: whoever takes the snapshot
+/// fills them in.
+#[macro_export]
+#[doc(hidden)]
 macro_rules! counters {
-    ($(#[$outer:meta])* $public:ident, $shared:ident { $($(#[doc = $doc:literal])* $name:ident,)* }) => {
-        $(#[$outer])*
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+    (
+        $(#[$about:meta])* $stats:ident, $shared:ident of $cell:ty {
+            $($(#[doc = $doc:literal])* $name:ident,)*
+        } $(and {
+            $($(#[doc = $other_doc:literal])* $other:ident,)*
+        })?
+    ) => {
+        $(#[$about])*
+        #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
         #[non_exhaustive]
-        pub struct $public {
+        pub struct $stats {
             $($(#[doc = $doc])* pub $name: u64,)*
+            $($($(#[doc = $other_doc])* pub $other: u64,)*)?
         }
 
-        impl $public {
+        impl $stats {
             /// The name, description and value of each counter.
             pub fn named(&self) -> impl Iterator<Item = (&'static str, &'static str, u64)> {
-                [$((stringify!($name), concat!($($doc),*), self.$name),)*].into_iter()
+                [
+                    $((stringify!($name), concat!($($doc),*), self.$name),)*
+                    $($((stringify!($other), concat!($($other_doc),*), self.$other),)*)?
+                ]
+                .into_iter()
             }
         }
 
         #[derive(Debug, Default)]
         pub(crate) struct $shared {
-            $(pub(crate) $name: Counter,)*
+            $(pub(crate) $name: $cell,)*
         }
 
         impl $shared {
             /// Copies all counters. They are read one after another, not at one instant.
-            pub(crate) fn snapshot(&self) -> $public {
-                $public { $($name: self.$name.get(),)* }
+            pub(crate) fn snapshot(&self) -> $stats {
+                let get = |counter: &std::sync::atomic::AtomicU64| counter.load(std::sync::atomic::Ordering::Relaxed);
+                $stats { $($name: get(&self.$name),)* $($($other: 0,)*)? }
             }
         }
     };
@@ -64,7 +88,7 @@ macro_rules! counters {
 
 counters! {
     /// Counters of one dispatcher.
-    DispatcherStats, DispatcherCounters {
+    DispatcherStats, DispatcherCounters of Counter {
         /// Connections that are opening, open or closing.
         connections,
         /// Connections that are opening.
@@ -157,7 +181,7 @@ counters! {
 
 counters! {
     /// Counters of one connection.
-    ConnectionStats, ConnectionCounters {
+    ConnectionStats, ConnectionCounters of Counter {
         /// Data frames sent.
         frames_sent,
         /// Bytes of heads and bodies sent.

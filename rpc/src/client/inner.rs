@@ -14,15 +14,14 @@ use super::lane::Lane;
 use super::pick::Lanes;
 use super::retry::{Backoff, Budget, RetryPolicy};
 use crate::call::CallOptions;
-use crate::counters::counters;
 use crate::layer::ClientInterceptor;
 use crate::place::Place;
 use crate::streaming::StreamConfig;
 use crate::wire::Limits;
 
-counters! {
+ucrpc_transport::counters! {
     /// Counters of a channel.
-    ChannelStats {
+    ChannelStats, Counters of std::sync::atomic::AtomicU64 {
         /// Calls started.
         calls,
         /// Calls that failed.

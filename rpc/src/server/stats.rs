@@ -2,11 +2,11 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::counters::counters;
+use ucrpc_transport::counters;
 
 counters! {
     /// Counters of a server.
-    ServerStats {
+    ServerStats, Counters of AtomicU64 {
         /// Connections accepted.
         connections,
         /// Calls whose handler was started.
