@@ -2,10 +2,11 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, MutexGuard},
 };
 
 use ucrpc_transport::Sender;
+use ucrpc_transport::lock::Mutex;
 
 /// The HTTP connections of a server, the oldest first.
 #[derive(Default)]
@@ -19,7 +20,7 @@ struct Members {
 
 impl Connections {
     fn lock(&self) -> MutexGuard<'_, Members> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Adds a connection until the place is dropped. If there are more than `most` then, the oldest one ends: an honest

@@ -4,11 +4,7 @@
 
 pub(crate) mod convert;
 
-use std::{
-    collections::HashMap,
-    pin::pin,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::HashMap, pin::pin, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -24,6 +20,7 @@ use ucrpc_rpc::{
     codec::CompressType,
     server::{Calls, NewCall},
 };
+use ucrpc_transport::lock::Mutex;
 
 use self::convert::Mapping;
 use crate::call::{self, arriving::Arriving, codes, headers};
@@ -160,7 +157,7 @@ impl Json {
         let missing =
             || not_implemented(format!("JSON needs the schema of {name}: use descriptors(true) in its build.rs"));
         let (set, method) = call.service().file_descriptor_set().zip(call.descriptor()).ok_or_else(missing)?;
-        let mut schemas = self.schemas.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut schemas = self.schemas.lock();
         let pool =
             schemas.entry(name).or_insert_with(|| DescriptorPool::decode(set).map_err(|error| error.to_string()));
         let pool =

@@ -6,7 +6,6 @@ mod process;
 use std::{
     collections::BTreeMap,
     fmt::Write,
-    sync::{Mutex, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -16,6 +15,7 @@ use ucrpc_rpc::{
     server::{Activity, Histogram, Monitor},
 };
 use ucrpc_transport::Transport;
+use ucrpc_transport::lock::Mutex;
 
 pub(crate) use self::process::{Process, RESIDENT};
 use crate::table::{Column, Layout, Page, Table};
@@ -245,7 +245,7 @@ pub(crate) struct Latest(Mutex<BTreeMap<Names, (Instant, Bytes)>>);
 
 impl Latest {
     pub(crate) fn get(&self, server: &Monitor, names: Names) -> Bytes {
-        let mut latest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut latest = self.0.lock();
         latest.retain(|_, (at, _)| at.elapsed() < FRESH);
         latest.entry(names).or_insert_with(|| (Instant::now(), prometheus(server, names).into())).1.clone()
     }

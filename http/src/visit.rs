@@ -1,7 +1,7 @@
 //! What the requests of one connection share, in HTTP/1 and in HTTP/2.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Request, Response};
 use ucrpc_rpc::server::Monitor;
-use ucrpc_transport::{Connection, Dispatcher};
+use ucrpc_transport::{Connection, Dispatcher, lock::Mutex};
 
 use crate::{
     Http,
@@ -66,7 +66,7 @@ pub(crate) struct Alive(Mutex<Option<Instant>>);
 impl Alive {
     /// Waits until each dispatcher works, unless all did so a moment ago.
     async fn wait_for(&self, dispatchers: &[Dispatcher]) {
-        let seen = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let seen = || self.0.lock();
         if seen().is_some_and(|at| at.elapsed() < FRESH) {
             return;
         }

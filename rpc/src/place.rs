@@ -1,11 +1,10 @@
 //! Which dispatchers channels and servers use.
 
 use std::net::SocketAddr;
-use std::sync::{Mutex, PoisonError};
 
 use ucrpc_transport::{
     Address, Connecting, ConnectionConfig, Dispatcher, DispatcherConfig, Dispatchers, ListenConfig, Listener,
-    Placement, Result, WaitPolicy,
+    Placement, Result, WaitPolicy, lock::Mutex,
 };
 
 /// Which dispatchers run the connections: one, a set, or those of the process.
@@ -97,7 +96,7 @@ type Shared<T> = Mutex<Option<(u32, T)>>;
 
 /// Starts what this process shares, unless it has that already.
 fn of_this_process<T: Clone>(shared: &Shared<T>, spawn: impl FnOnce(DispatcherConfig) -> Result<T>) -> Result<T> {
-    let mut shared = shared.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut shared = shared.lock();
     let process = std::process::id();
     if let Some((_, running)) = shared.as_ref().filter(|(of, _)| *of == process) {
         return Ok(running.clone());

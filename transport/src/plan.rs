@@ -5,7 +5,7 @@ use std::{
     fmt,
     future::Future,
     pin::Pin,
-    sync::{Arc, Mutex},
+    sync::Arc,
     task::{Context, Poll},
 };
 
@@ -15,6 +15,7 @@ use bytes::Bytes;
 use crate::{
     Error, ErrorKind, Result,
     frame::RecvBuf,
+    lock::Mutex,
     memory::{Pool, Purpose},
 };
 
@@ -186,7 +187,7 @@ impl FetchReply {
 
     fn set(&mut self, result: Result<RecvBuf>) {
         if let Some(cell) = self.cell.take() {
-            *cell.result.lock().unwrap_or_else(|e| e.into_inner()) = Some(result);
+            *cell.result.lock() = Some(result);
             cell.waker.wake();
         }
     }
@@ -218,7 +219,7 @@ impl Future for Fetch {
             }
             FetchState::Waiting(cell) => {
                 cell.waker.register(cx.waker());
-                let result = cell.result.lock().unwrap_or_else(|e| e.into_inner()).take();
+                let result = cell.result.lock().take();
                 result.map_or(Poll::Pending, Poll::Ready)
             }
         }

@@ -3,13 +3,14 @@
 use std::{
     collections::VecDeque,
     net::{SocketAddr, ToSocketAddrs},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, MutexGuard},
     time::Instant,
 };
 
 use crate::{
     Address, Error, ErrorKind, Result,
     address::HostPort,
+    lock::Mutex,
     queue::Process,
     shared::{command::Command, connection::DriverHalf, dispatcher},
 };
@@ -38,7 +39,7 @@ struct Lookups {
 static LOOKUPS: Mutex<Lookups> = Mutex::new(Lookups { threads: 0, waiting: VecDeque::new(), process: None });
 
 fn lookups() -> MutexGuard<'static, Lookups> {
-    let mut lookups = LOOKUPS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut lookups = LOOKUPS.lock();
     if !lookups.process.is_some_and(Process::is_this) {
         // A forked child has none of its parent's threads, and leaves alone what they work on.
         std::mem::forget(std::mem::take(&mut lookups.waiting));

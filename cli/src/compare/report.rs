@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use super::{
     Setup,
-    rounds::{Figure, Results, Samples, WayResult},
+    rounds::{CandidateResult, Figure, Results, Samples},
 };
 use crate::{Done, out, perf::json as to_json, plot::draw as draw_panels, units::rate_name};
 
@@ -111,7 +111,7 @@ pub(super) fn table(results: &Results) -> Done {
     Ok(())
 }
 
-fn row(candidate: &WayResult, size: usize) -> Vec<String> {
+fn row(candidate: &CandidateResult, size: usize) -> Vec<String> {
     let none = Samples::default();
     let of = |figure| candidate.samples.get(&(size, figure)).unwrap_or(&none);
     let cell = |values: &[f64]| median(values).map_or_else(|| "-".to_owned(), number);
@@ -173,7 +173,7 @@ pub(super) fn json(results: &Results) -> Done {
     Ok(())
 }
 
-fn line(candidate: &WayResult, size: usize) -> Line<'_> {
+fn line(candidate: &CandidateResult, size: usize) -> Line<'_> {
     let of = |figure| candidate.samples.get(&(size, figure)).cloned().unwrap_or_default();
     let (ping, rpc, send, rate) = (of(Figure::PingPong), of(Figure::Rpc), of(Figure::OneWay), of(Figure::RpcRate));
     let calls = median(&rate.ours);
@@ -212,7 +212,7 @@ fn quartiles(values: &[f64]) -> Option<(f64, f64)> {
 pub(super) fn draw(file: &Path, head: &Head, results: &Results) -> Done {
     let mut latency = Panel::new("Round trip, one at a time (p50)", "us");
     let mut throughput = Panel::new("One way, as fast as possible", "MB/s");
-    let by_size = |candidate: &WayResult, figure: Figure, baseline: bool| -> Vec<(f64, f64)> {
+    let by_size = |candidate: &CandidateResult, figure: Figure, baseline: bool| -> Vec<(f64, f64)> {
         let of = |size: &usize| {
             let samples = candidate.samples.get(&(*size, figure))?;
             Some((*size as f64, median(if baseline { &samples.baseline } else { &samples.ours })?))

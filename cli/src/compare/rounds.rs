@@ -69,7 +69,7 @@ pub(super) struct Samples {
 }
 
 /// The results of one transport.
-pub(super) struct WayResult {
+pub(super) struct CandidateResult {
     pub(super) name: String,
     /// What its connections say they run over.
     pub(super) transport: String,
@@ -84,13 +84,13 @@ pub(super) struct WayResult {
 /// All results.
 pub(super) struct Results {
     pub(super) sizes: Vec<usize>,
-    pub(super) candidates: Vec<WayResult>,
+    pub(super) candidates: Vec<CandidateResult>,
     pub(super) notes: Vec<String>,
 }
 
 impl Results {
     /// The sizes at which a transport was measured.
-    pub(super) fn sizes_of(&self, candidate: &WayResult) -> impl Iterator<Item = usize> {
+    pub(super) fn sizes_of(&self, candidate: &CandidateResult) -> impl Iterator<Item = usize> {
         self.sizes.iter().copied().filter(|size| candidate.samples.contains_key(&(*size, Figure::PingPong)))
     }
 
@@ -170,7 +170,7 @@ impl Rounds {
             Baseline::Tcp => "a bare TCP socket".to_owned(),
             Baseline::Unix => "a bare Unix socket".to_owned(),
         };
-        let mut result = WayResult {
+        let mut result = CandidateResult {
             name: candidate.name.clone(),
             transport: String::new(),
             baseline,

@@ -8,7 +8,7 @@ mod request;
 use std::{
     fmt,
     pin::pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -24,6 +24,7 @@ use ucrpc_rpc::{
     streaming::StreamCaller,
     wire::MessageBuf,
 };
+use ucrpc_transport::lock::Mutex;
 
 pub use self::builder::GrpcChannelBuilder;
 use self::{exchange::Exchange, link::Link};
@@ -63,7 +64,7 @@ impl GrpcChannel {
 
     /// Replaces the credentials of this channel and its clones, from the next call on.
     pub fn set_credentials(&self, token: impl Into<Bytes>) {
-        *self.0.credentials.lock().unwrap_or_else(PoisonError::into_inner) = Some(token.into());
+        *self.0.credentials.lock() = Some(token.into());
     }
 
     /// The caller's deadline, or else the channel's.

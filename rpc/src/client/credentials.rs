@@ -1,8 +1,9 @@
 //! The credentials of a channel, which may change while it lives.
 
-use std::sync::{Mutex, MutexGuard};
+use std::sync::MutexGuard;
 
 use bytes::Bytes;
+use ucrpc_transport::lock::Mutex;
 
 /// Only the first requests of a connection look at this.
 pub(super) struct Credentials(Mutex<Option<Bytes>>);
@@ -18,6 +19,6 @@ impl Credentials {
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Option<Bytes>> {
-        self.0.lock().unwrap_or_else(|e| e.into_inner())
+        self.0.lock()
     }
 }

@@ -2,10 +2,10 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 
 use bytes::Bytes;
-use ucrpc_transport::{Announcement, Planner, RecvBuf, RecvPlan};
+use ucrpc_transport::{Announcement, Planner, RecvBuf, RecvPlan, lock::Mutex};
 
 use crate::wire::{Limits, Step, parse};
 
@@ -28,7 +28,7 @@ impl Landings {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<i64, RecvBuf>> {
-        self.waiting.lock().unwrap_or_else(|e| e.into_inner())
+        self.waiting.lock()
     }
 
     pub(super) fn put(&self, id: i64, buf: RecvBuf) {

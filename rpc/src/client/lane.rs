@@ -6,12 +6,12 @@
 //! may stay for long. A connection that is on TCP because a resource was missing is replaced in the same way, as soon as there
 //! is enough. So is one whose RDMA did not work.
 
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, MutexGuard, Weak};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
 use rustc_hash::FxHashMap;
-use ucrpc_transport::{Address, Connection, Dispatcher, ErrorKind, FallbackReason, Observer};
+use ucrpc_transport::{Address, Connection, Dispatcher, ErrorKind, FallbackReason, Observer, lock::Mutex};
 
 use super::ChannelInner;
 use super::connection::{Conn, Reader};
@@ -146,7 +146,7 @@ impl Lane {
     }
 
     fn lock(&self) -> MutexGuard<'_, LaneState> {
-        self.state.lock().unwrap_or_else(|e| e.into_inner())
+        self.state.lock()
     }
 
     /// What the connection that is being opened waits for.

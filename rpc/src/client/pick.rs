@@ -3,9 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
+
+use ucrpc_transport::lock::Mutex;
 
 use super::ChannelInner;
 use super::connection::Conn;
@@ -104,7 +106,7 @@ pub(super) struct Line(Mutex<BTreeMap<u64, Waker>>);
 
 impl Line {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Waker>> {
-        self.0.lock().unwrap_or_else(|e| e.into_inner())
+        self.0.lock()
     }
 
     /// Gives a call a place in the line, unless it has one. Returns whether it is the first.

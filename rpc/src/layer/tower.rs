@@ -19,11 +19,12 @@ use std::error::Error;
 use std::fmt;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use tower_service::Service as TowerService;
+use ucrpc_transport::lock::Mutex;
 
 use crate::call::{CallContext, RawResponse, Reply};
 use crate::client::ChannelCall;
@@ -210,7 +211,7 @@ where
 }
 
 fn clone_of<T: Clone>(service: &Mutex<T>) -> T {
-    service.lock().unwrap_or_else(|e| e.into_inner()).clone()
+    service.lock().clone()
 }
 
 fn to_status(error: impl Into<BoxError>) -> Status {

@@ -1,10 +1,10 @@
 //! What a server records if it measures latency: how long calls wait and take, and how they fail.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use rustc_hash::FxHashMap;
+use ucrpc_transport::lock::Mutex;
 
 use super::histogram::{Histogram, Recorder};
 use super::notices::Called;
@@ -23,13 +23,13 @@ pub(super) struct Errors(Mutex<ErrorCounts>);
 impl Errors {
     #[cold]
     pub(super) fn record(&self, code: Code) {
-        let mut counts = self.0.lock().unwrap_or_else(|e| e.into_inner());
+        let mut counts = self.0.lock();
         let fits = counts.len() < CODES || code.name().is_some() || counts.contains_key(&Some(code));
         *counts.entry(fits.then_some(code)).or_default() += 1;
     }
 
     pub(super) fn snapshot(&self) -> ErrorCounts {
-        self.0.lock().unwrap_or_else(|e| e.into_inner()).clone()
+        self.0.lock().clone()
     }
 }
 

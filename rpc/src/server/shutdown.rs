@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
 use slab::Slab;
 use tokio::sync::Notify;
-use ucrpc_transport::{Observer, Sender};
+use ucrpc_transport::{Observer, Sender, lock::Mutex};
 
 /// The phases of a server's life, in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,7 +72,7 @@ impl Life {
     }
 
     fn lock(&self) -> MutexGuard<'_, Tasks> {
-        self.tasks.lock().unwrap_or_else(|e| e.into_inner())
+        self.tasks.lock()
     }
 
     /// Moves on to `phase`, never back, and wakes every task.

@@ -10,12 +10,13 @@
 //! Other protocols have streams of their own, and `piped.rs` leads to them.
 
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures_core::Stream;
 use prost::Message;
+use ucrpc_transport::lock::Mutex;
 
 use super::{Piped, StreamReader, StreamWriter, Streaming, Unsent};
 use crate::Status;
@@ -50,7 +51,7 @@ struct FirstResponse {
 impl FirstResponse {
     /// Sends the response, unless it was sent before.
     fn send(&self, stream: &Arc<Owner>, parts: impl FnOnce() -> ResponseParts) -> Result<(), Status> {
-        let opening = self.opening.lock().unwrap_or_else(|e| e.into_inner()).take();
+        let opening = self.opening.lock().take();
         opening.map_or(Ok(()), |opening| opening.respond(stream, (self.message)(), parts()))
     }
 }

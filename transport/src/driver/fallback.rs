@@ -1,13 +1,10 @@
 //! Logs when connections use TCP instead of UCX. It warns once for each peer that could use UCX, until UCX works again.
 
-use std::{
-    collections::BTreeMap,
-    net::IpAddr,
-    sync::{Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, net::IpAddr};
 
 use crate::{
     FallbackReason,
+    lock::Mutex,
     shared::info::{ConnectionInfo, Transport},
 };
 
@@ -32,13 +29,13 @@ pub(crate) fn note(info: &ConnectionInfo) {
 fn is_loss(peer: IpAddr, reason: &FallbackReason) -> bool {
     use FallbackReason::{Disabled, NoDevice, NoLibrary, NoSharedMemory, PeerHasNone};
     let is_expected = matches!(reason, Disabled(_) | NoLibrary(_) | NoDevice(_) | NoSharedMemory(_) | PeerHasNone(_));
-    let before = KNOWN.lock().unwrap_or_else(PoisonError::into_inner).get(&peer).copied();
+    let before = KNOWN.lock().get(&peer).copied();
     before.unwrap_or(!is_expected) && remember(peer, false)
 }
 
 /// Returns whether there is room for the peer.
 fn remember(peer: IpAddr, uses_ucx: bool) -> bool {
-    let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut known = KNOWN.lock();
     let fits = known.len() < PEERS || known.contains_key(&peer);
     if fits {
         known.insert(peer, uses_ucx);

@@ -8,7 +8,7 @@ use std::{
     collections::VecDeque,
     io::IoSlice,
     sync::{
-        Mutex, MutexGuard, PoisonError,
+        MutexGuard,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -16,6 +16,7 @@ use std::{
 use bytes::Bytes;
 
 use crate::Frame;
+use crate::lock::Mutex;
 
 /// From this many bytes on, they go into a frame's body, which the receiver reads directly into its final memory.
 pub(crate) const BODY: usize = 16 << 10;
@@ -30,7 +31,7 @@ pub(crate) struct Pieces {
 
 impl Pieces {
     fn lock(&self) -> MutexGuard<'_, VecDeque<Vec<u8>>> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 
     /// How many bytes wait.

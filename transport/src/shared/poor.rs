@@ -4,9 +4,10 @@
 use std::{
     collections::{BTreeSet, VecDeque},
     net::SocketAddr,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::MutexGuard,
 };
 
+use crate::lock::Mutex;
 use crate::stats::ConnectionCounters;
 
 /// How many to remember.
@@ -15,7 +16,7 @@ const MOST: usize = 1024;
 static POOR: Mutex<BTreeSet<SocketAddr>> = Mutex::new(BTreeSet::new());
 
 fn poor() -> MutexGuard<'static, BTreeSet<SocketAddr>> {
-    POOR.lock().unwrap_or_else(PoisonError::into_inner)
+    POOR.lock()
 }
 
 /// A connection to this address has ended.

@@ -3,7 +3,6 @@
 use std::{
     future::poll_fn,
     pin::pin,
-    sync::PoisonError,
     time::{Duration, Instant},
 };
 
@@ -66,7 +65,7 @@ pub(super) fn head(
         all.insert(&ENCODING, GZIP.clone());
     }
     headers::write_metadata(&options.metadata, all).map_err(Status::invalid_argument)?;
-    if let Some(token) = &*channel.credentials.lock().unwrap_or_else(PoisonError::into_inner) {
+    if let Some(token) = &*channel.credentials.lock() {
         let mut value = text("token", &[b"Bearer ", &token[..]].concat())?;
         value.set_sensitive(true);
         all.insert(header::AUTHORIZATION, value);

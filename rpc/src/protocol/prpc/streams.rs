@@ -4,11 +4,11 @@ mod calls;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use std::sync::{Arc, MutexGuard, OnceLock};
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
-use ucrpc_transport::{Frame, Sender};
+use ucrpc_transport::{Frame, Sender, lock::Mutex};
 
 pub(crate) use self::calls::Offered;
 use super::outbox::Outbox;
@@ -90,7 +90,7 @@ impl Drop for Owner {
 
 impl StreamCore {
     pub(crate) fn lock(&self) -> MutexGuard<'_, StreamState> {
-        self.state.lock().unwrap_or_else(|e| e.into_inner())
+        self.state.lock()
     }
 
     pub(crate) fn id(&self) -> i64 {
@@ -392,7 +392,7 @@ impl Streams {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<i64, Arc<StreamCore>>> {
-        self.open.lock().unwrap_or_else(|e| e.into_inner())
+        self.open.lock()
     }
 
     fn remove(&self, id: i64) {

@@ -5,14 +5,15 @@
 //! waits as long as the last one took. This leaves half of the time to all other calls.
 
 use std::cell::{Cell, RefCell};
+use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
-use std::sync::{Arc, Mutex};
 use std::task::{Wake, Waker};
 use std::time::Instant;
 
 use bytes::Bytes;
 use tokio::sync::Notify;
 use ucrpc_transport::Dispatcher;
+use ucrpc_transport::lock::Mutex;
 
 use crate::codec::{CompressType, DecompressError, bad_request};
 use crate::server::{ServerInner, count};
@@ -143,7 +144,7 @@ impl Unpacking {
     }
 
     pub(super) fn poll(&self) -> Option<Result<Unpacked, Status>> {
-        self.0.lock().unwrap_or_else(|e| e.into_inner()).take()
+        self.0.lock().take()
     }
 }
 
@@ -202,7 +203,7 @@ impl Job {
 
     fn finish(&mut self, result: Result<Unpacked, Status>) {
         if let Some(answer) = self.answer.take() {
-            *answer.lock().unwrap_or_else(|e| e.into_inner()) = Some(result);
+            *answer.lock() = Some(result);
             self.waker.wake_by_ref();
         }
     }
