@@ -347,6 +347,7 @@ mod tests {
         let context = Context::get(crate::config::Lanes::All).expect("this test needs UCX");
         // Register even if this machine has no such device. Mapping memory works without one.
         let with_device = Box::leak(Box::new(Context {
+            fingerprint: 0,
             ucx: context.ucx,
             handle: context.handle,
             settings: String::new(),
