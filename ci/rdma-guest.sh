@@ -82,7 +82,7 @@ cases() { # PROGRAM BACKEND CASE...
 }
 
 case ${UCRPC_RDMA_SUITES:-all} in
-all) suites="wake close contract rpc tonic faults red"; [ -z "${UCRPC_RDMA_SHORT:-}" ] || suites="close contract rpc tonic red" ;;
+all) suites="wake close contract rpc tonic bytes faults red"; [ -z "${UCRPC_RDMA_SHORT:-}" ] || suites="close contract rpc tonic red" ;;
 *) suites=$UCRPC_RDMA_SUITES ;;
 esac
 for suite in $suites; do
@@ -106,6 +106,7 @@ for suite in $suites; do
         for tls in rc ud; do
             suite "tonic over $tls" env UCX_TLS=$tls UCX_NET_DEVICES=rxe0:1 "$folder/tonic" --exact over_the_lanes_of_ucx_tls --ignored
         done ;;
+    bytes) suite 'byte streams over rc' env UCX_TLS=rc UCX_NET_DEVICES=rxe0:1 "$folder/bytes" --test-threads=1 ;;
     faults)
         # These make devices anew, whose counters begin at zero.
         before=$SECONDS sent=$(carried)

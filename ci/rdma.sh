@@ -1,6 +1,6 @@
 #!/bin/bash
 # ci/rdma.sh: builds the tests and runs them over RDMA in guests with Soft-RoCE, in one and between two; `cargo xtask test --rdma` runs it.
-# UCRPC_RDMA_ALL=1: all of RPC also under emulation. UCRPC_RDMA_SUITES="wake close contract rpc tonic faults red nodes": only these.
+# UCRPC_RDMA_ALL=1: all of RPC also under emulation. UCRPC_RDMA_SUITES="wake close contract rpc tonic bytes faults red nodes": only these.
 # UCRPC_RDMA_BACKENDS=ucx-ud: contract and rpc only over this. UCRPC_RDMA_CASES="frames_come_back_unchanged": of these suites only these cases.
 # UCRPC_RDMA_LIMIT=SECONDS: for all that runs in one guest.
 # UCRPC_RDMA_SHORT=1, as in `cargo xtask test` and CI: a few cases of each suite over rc and ud, and the check of the checks.
@@ -11,12 +11,13 @@ trap 'rm -rf "$share"' EXIT
 mkdir "$share/bin"
 # Built here: the guest is slow. They are copied because a later build may remove them.
 # All at once, and with the features of `cargo test --workspace`, so that little is built twice.
-cargo test --workspace --lib --test contract --test rpc --test two_process --test call --no-run 2>&1 | tee "$share/log"
+cargo test --workspace --lib --test contract --test rpc --test two_process --test call --test exit --no-run 2>&1 | tee "$share/log"
 for name in contract rpc two_process; do
     file=$(sed -n "s/.*Executable tests\/$name\/main.rs (\(.*\))/\1/p" "$share/log" | tail -n 1)
     cp "$file" "$share/bin/$name"
 done
 cp "$(sed -n 's/.*Executable unittests src\/lib.rs (\(.*ucrpc_transport-.*\))/\1/p' "$share/log" | tail -n 1)" "$share/bin/transport"
+cp "$(sed -n 's/.*Executable tests\/exit.rs (\(.*\))/\1/p' "$share/log" | tail -n 1)" "$share/bin/bytes"
 # `call` is a test of the tool, which is built with it.
 cp "$(cargo metadata --format-version 1 --no-deps | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')/debug/ucrpc" "$share/bin/"
 cargo test --manifest-path net/interop/Cargo.toml --test tonic --no-run 2>&1 | tee "$share/log"

@@ -63,7 +63,7 @@ pub(crate) fn trials() -> Vec<Trial> {
     trials
 }
 
-/// What UCX 1.13 says when it aborts a process whose peer has died over UCX's tcp lanes (`docs/troubleshooting.md`).
+/// What UCX 1.13 says when it aborts a process whose peer has died over UCX's tcp lanes (`docs/rdma.md`).
 const UCX_ASSERTIONS: [&str; 2] = ["comp->count > 0", "UCT_TCP_EP_FLAG_PUT_TX_WAITING_ACK"];
 
 /// Runs a test again if UCX itself has ended the survivor. Under load, that happens to one of five.
