@@ -55,6 +55,8 @@ pub struct Series {
 pub struct Panel {
     title: String,
     unit: &'static str,
+    /// If it shows values by seconds instead: what happened when.
+    marks: Option<Vec<(f64, &'static str)>>,
     /// Its lines.
     pub series: Vec<Series>,
 }
@@ -62,7 +64,13 @@ pub struct Panel {
 impl Panel {
     /// A diagram without lines.
     pub fn new(title: &str, unit: &'static str) -> Self {
-        Self { title: title.to_owned(), unit, series: Vec::new() }
+        Self { title: title.to_owned(), unit, marks: None, series: Vec::new() }
+    }
+
+    /// Shows values by seconds, with a named line at each mark. They may be 0.
+    #[must_use]
+    pub fn over_time(self, marks: Vec<(f64, &'static str)>) -> Self {
+        Self { marks: Some(marks), ..self }
     }
 
     fn values(&self) -> impl Iterator<Item = &(f64, f64)> {
@@ -180,7 +188,7 @@ fn legend(panels: &[Panel]) -> Vec<&Series> {
     found
 }
 
-fn draw_panel<'a>(area: &Area<'a>, panel: &Panel) -> Drawn<'a> {
+fn size_axes(panel: &Panel) -> (Axis, Axis) {
     // Both axes are logarithmic: they show logarithms, and their labels undo that.
     let sizes = ticks(panel.values().map(|point| point.0));
     let (low, high) = bounds(panel.values().map(|point| point.1));
@@ -190,6 +198,21 @@ fn draw_panel<'a>(area: &Area<'a>, panel: &Panel) -> Drawn<'a> {
     let x = Axis { from: left.log2() - margin, to: right.log2() + margin, ticks };
     let ticks = nice_values(low, high).iter().map(|value| value.log10()).collect();
     let y = Axis { from: low.log10(), to: high.log10(), ticks };
+    (x, y)
+}
+
+fn time_axes(panel: &Panel) -> (Axis, Axis) {
+    let (end, high) = panel.values().fold((1.0, 1.0), |(end, high), (x, y)| (x.ceil().max(end), y.max(high)));
+    let ticks = nice_values(1.0, high * 3.0).iter().chain(&[0.0]).map(|value| (value + 1.0).log10()).collect();
+    let x = Axis { from: 0.0, to: end, ticks: (0..=end as u32).map(f64::from).collect() };
+    (x, Axis { from: 0.0, to: (high * 3.0 + 1.0).log10(), ticks })
+}
+
+fn draw_panel<'a>(area: &Area<'a>, panel: &Panel) -> Drawn<'a> {
+    let is_timed = panel.marks.is_some();
+    let (x, y) = if is_timed { time_axes(panel) } else { size_axes(panel) };
+    // A logarithmic axis has no 0, so values over time are drawn one higher.
+    let (top, lift) = (y.to, f64::from(is_timed));
     let mut chart = ChartBuilder::on(area)
         .caption(format!("{}, {}", panel.title, panel.unit), ("sans-serif", 15).into_font().color(&INK))
         .margin(14)
@@ -204,12 +227,17 @@ fn draw_panel<'a>(area: &Area<'a>, panel: &Panel) -> Drawn<'a> {
         .light_line_style(WHITE)
         .axis_style(INK)
         .label_style(label)
-        .x_label_formatter(&|x| size_name(x.exp2().round() as usize))
-        .y_label_formatter(&|y| value_name(10_f64.powf(*y)))
+        .x_label_formatter(&|x| if is_timed { format!("{x} s") } else { size_name(x.exp2().round() as usize) })
+        .y_label_formatter(&|y| value_name(10_f64.powf(*y) - lift))
         .draw()?;
+    for (second, name) in panel.marks.iter().flatten() {
+        chart.draw_series(DashedLineSeries::new([(*second, 0.0), (*second, top)], 3, 3, SOFT.stroke_width(1)))?;
+        chart.draw_series([Text::new(*name, (second + 0.08, top), ("sans-serif", 13).into_font().color(&INK))])?;
+    }
+    let place = |(x, y): &(f64, f64)| (if is_timed { *x } else { x.log2() }, (y + lift).max(1e-9).log10());
     for series in &panel.series {
         let colour = COLOURS[series.colour % COLOURS.len()];
-        let points: Vec<(f64, f64)> = series.points.iter().map(|(x, y)| (x.log2(), y.max(1e-9).log10())).collect();
+        let points: Vec<(f64, f64)> = series.points.iter().map(place).collect();
         if series.dashed {
             chart.draw_series(DashedLineSeries::new(points, 6, 4, colour.stroke_width(1)))?;
         } else {
@@ -275,7 +303,7 @@ fn value_name(value: f64) -> String {
             let (head, tail) = digits.split_at(digits.len() - 3);
             format!("{head} {tail}")
         }
-        v if v >= 0.995 => format!("{v:.0}"),
+        v if v >= 0.995 || v == 0.0 => format!("{v:.0}"),
         v => format!("{v:.2}"),
     }
 }

@@ -12,6 +12,8 @@ pub(crate) mod policy;
 pub(crate) mod published;
 mod resolver;
 pub(crate) mod ring;
+#[cfg(test)]
+mod tests;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -14,6 +14,7 @@ mod calls;
 mod certs;
 #[path = "../util/child.rs"]
 mod child;
+mod cluster;
 mod codes;
 mod echo;
 mod ending;
@@ -68,7 +69,7 @@ fn main() -> ExitCode {
         let (backend, name) = (*backend, format!("{}/{case}", backend.name));
         retry::trial(name.clone(), move || child::run(backend.environment, &name))
     });
-    libtest_mimic::run(&arguments, trials.collect()).exit_code()
+    libtest_mimic::run(&arguments, trials.chain(cluster::trials()).collect()).exit_code()
 }
 
 /// Cases that hold on every transport.
@@ -99,7 +100,7 @@ fn run(name: &str) -> ExitCode {
         tls::ON_PORTS,
         limits::OVER_CM,
     ];
-    let mut cases = EVERYWHERE.iter().chain(&others).copied().flatten();
+    let mut cases = EVERYWHERE.iter().chain(&others).copied().chain(cluster::cases()).flatten();
     let (_, run) = cases.find(|(n, _)| *n == case).expect("a known case");
     child::end_after(std::time::Duration::from_secs(150));
     let bed = bed::Bed::new(backend);

@@ -39,6 +39,9 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// The keeper ticks for this long after the last call. By then, all latencies count as old.
 const AWAKE: Duration = Duration::from_secs(2);
 
+/// The pause after a server has said that it stops. It may still accept a connection, and would close that under a call.
+const FAREWELL: Duration = Duration::from_millis(200);
+
 /// The least time between two hints to the resolver.
 const HINTS: Duration = Duration::from_secs(1);
 
@@ -50,6 +53,8 @@ struct Kept {
     transport: &'static str,
     /// When the keeper last began to connect.
     dialled: Option<Instant>,
+    /// When its last connection ended in order.
+    left: Option<Instant>,
     /// Connections in a row that ended soon after that. The next one waits, as after failures to connect.
     short_lives: u32,
 }
@@ -209,7 +214,7 @@ impl Keeper {
         self.last_id = self.last_id.wrapping_add(1);
         let state = ServerState::Idle;
         let seat = Seat { id: self.last_id, member, only: None, state, is_due: true, weight: 1, near: None };
-        Kept { seat, is_chosen, transport: "", dialled: None, short_lives: 0 }
+        Kept { seat, is_chosen, transport: "", dialled: None, left: None, short_lives: 0 }
     }
 
     /// Looks at all servers, connects to those that need it, and publishes a table.
@@ -243,11 +248,15 @@ impl Keeper {
     }
 
     fn look(&mut self, now: Instant) {
-        for Kept { seat, is_chosen, transport, .. } in &mut self.servers {
+        for Kept { seat, is_chosen, transport, left, .. } in &mut self.servers {
             let Member { lanes, load, endpoint, .. } = &*seat.member;
             let Some(best) = lanes.best() else { continue };
             self.wants_hint |=
                 best.state != seat.state && (seat.state == ServerState::Open || best.state == ServerState::Down);
+            let has_closed = best.cause.as_ref().is_none_or(|cause| cause.code() == Code::ECLOSE);
+            if seat.state == ServerState::Open && best.state.wants_connection() && has_closed {
+                *left = Some(now);
+            }
             let current = best.conn.as_ref().map_or("", |conn| conn.transport);
             if std::mem::replace(transport, current) != current {
                 load.forget();
@@ -273,9 +282,10 @@ impl Keeper {
             self.is_unsettled = true;
             // Calls wait while no server is open, so the pause stays short then.
             let pause = inner.backoff.delay(if any_open { kept.short_lives } else { 1 });
-            match kept.dialled {
-                Some(at) if kept.short_lives > 0 && now - at < pause => kept.seat.is_due = false,
-                _ => idle.push(kept),
+            let flaps = kept.short_lives > 0 && kept.dialled.is_some_and(|at| now - at < pause);
+            kept.seat.is_due = !flaps && (!any_open || kept.left.is_none_or(|at| now - at >= FAREWELL));
+            if kept.seat.is_due {
+                idle.push(kept);
             }
         }
         self.rng.shuffle(&mut idle);

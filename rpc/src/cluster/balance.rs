@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use fastrand::Rng;
@@ -29,7 +29,7 @@ const OUTLIER: f32 = 100.0;
 const LEAST_OUTLIER: f32 = 1e7;
 
 /// Nanoseconds. A failure counts as no more, so that its server is tried again soon. Slow services get a higher limit,
-/// because a failing server must be able to become an outlier.
+/// because a failing server must be able to stay an outlier for some seconds.
 const LONGEST_FAILURE: f32 = 1e9;
 
 /// After so many draws of servers that cannot take the call, all servers are looked at.
@@ -85,7 +85,8 @@ pub(crate) struct Load {
     /// Ticks since the last answer.
     quiet: AtomicU32,
     /// One attempt at a time is timed. If all were, one pause would count once for each call that waited in it.
-    timing: AtomicBool,
+    /// These are the ticks that the timed one has left, or 0 if there is none.
+    timing: AtomicU32,
 }
 
 impl Load {
@@ -93,9 +94,9 @@ impl Load {
     #[inline]
     pub(crate) fn begin(&self) -> bool {
         self.attempts.fetch_add(1 << FLIGHT_BITS | 1, Relaxed);
-        let is_timed = !self.timing.load(Relaxed);
+        let is_timed = self.timing.load(Relaxed) == 0;
         if is_timed {
-            self.timing.store(true, Relaxed);
+            self.timing.store(HALF_LIFE, Relaxed);
         }
         is_timed
     }
@@ -105,7 +106,7 @@ impl Load {
     pub(crate) fn end(&self, is_timed: bool, outcome: Outcome, nanos: u64) {
         self.attempts.fetch_sub(1, Relaxed);
         if is_timed {
-            self.timing.store(false, Relaxed);
+            self.timing.store(0, Relaxed);
         }
         let took = (nanos as i64 | 1) as f32;
         match outcome {
@@ -121,10 +122,17 @@ impl Load {
     #[cold]
     fn end_badly(&self, outcome: Outcome, took: f32) {
         let (latency, median) = (self.latency.get(), self.median.get());
-        let longest = LONGEST_FAILURE.max(2.0 * OUTLIER * self.median_answer.get());
+        let longest = LONGEST_FAILURE.max(10.0 * OUTLIER * self.median_answer.get());
         let times = |factor: f32| took.max(factor * latency.max(median)).min(longest);
         match outcome {
-            Outcome::Failed => self.learn(times(FAILURE)),
+            Outcome::Failed => {
+                let quiet = self.quiet.load(Relaxed);
+                self.learn(times(FAILURE));
+                // A server that has answered nothing meanwhile hangs. An average would sink as fast as its timeouts raise it.
+                if quiet > 1 && (quiet as f32 + 1.0) * TICK.as_nanos() as f32 >= took {
+                    self.latency.set(self.latency.get().max(took.min(longest)));
+                }
+            }
             Outcome::Refused => self.learn(times(REFUSAL)),
             // The answer would have taken even longer.
             _ if median > 0.0 && took > self.expected() => self.learn(took.min(longest)),
@@ -327,6 +335,8 @@ impl<T> Choice<T> {
             if quiet > 0 && latency > 0.0 {
                 load.latency.set(median + (latency - median) * stays);
             }
+            // A timed attempt may never end. Another one is timed then.
+            let _ = load.timing.fetch_update(Relaxed, Relaxed, |left| Some(left.saturating_sub(ticks)));
             load.quiet.store(quiet.saturating_add(ticks), Relaxed);
         }
     }

@@ -13,6 +13,7 @@ mod world;
 
 use std::ops::RangeBounds;
 
+use balance::Outcome;
 use client::Rule::{self, P2c, Random, Turns};
 use world::{MS, Ns, S, Server, US, World};
 
@@ -130,13 +131,29 @@ fn a_silent_server_costs_few_calls_and_comes_back() {
 }
 
 #[test]
+fn one_call_that_hangs_neither_hides_a_server_nor_is_forgotten() {
+    let mut client = client::Client::new(2, 0, fastrand::Rng::with_seed(seed()));
+    client.pick(Turns, 0, &[]);
+    let load = &client.links[0].load;
+    client.links.iter().for_each(|link| link.load.end(link.load.begin(), Outcome::Answered, 4 * MS));
+    let is_timed = load.begin();
+    (0..10).for_each(|_| client.table.upkeep(1));
+    load.end(is_timed, Outcome::Failed, S);
+    assert!(load.is_outlier());
+    let _never_ends = load.begin();
+    client.table.upkeep(10);
+    (0..100).for_each(|_| load.end(load.begin(), Outcome::Answered, 4 * MS));
+    assert!(!load.is_outlier());
+}
+
+#[test]
 fn bad_requests_put_no_server_out() {
     let mut w = fleet(P2c, 1, 10, MS, 0.5);
     w.config.bad = 0.5;
     w.run(15 * S);
     bar("bad requests: least part", (0..10).map(|s| w.share(S..15 * S, s..s + 1) / 10.0).fold(9.0, f64::min), 0.95..);
     let highest = w.clients[0].links.iter().filter_map(|link| link.load.rating()).max().unwrap();
-    bar("bad requests: highest latency, seconds", highest.as_secs_f64(), ..=1.0);
+    bar("bad requests: highest latency, seconds", highest.as_secs_f64(), ..=5.0);
 }
 
 #[test]

@@ -1,0 +1,144 @@
+//! Servers in processes of their own, which are killed, stopped and restarted under load.
+
+use std::io::{BufRead, BufReader, Write};
+use std::process::{Child, Command, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process};
+use ucrpc::Origin;
+
+use super::*;
+use crate::bed::cases;
+use crate::ending::all;
+
+pub const EVERYWHERE: &[Case] = cases![servers_that_stop_in_turn_lose_no_call];
+
+/// For all transports but `mem://`.
+pub const BETWEEN: &[Case] = cases![a_killed_server_loses_only_its_calls_that_may_not_be_repeated];
+
+pub const ON_SHARED_MEMORY: &[Case] = cases![calls_stay_on_this_host_until_its_server_is_loaded];
+
+/// What a [`Process`] runs.
+pub const CHILDREN: &[Case] = cases![serve];
+
+/// Reads its address and name. Each further line is how many milliseconds a call takes. Stops in order when they end.
+fn serve(bed: &Bed) {
+    let mut lines = std::io::stdin().lines().map(Result::unwrap);
+    let replica = Replica::at(bed, lines.next().unwrap(), &lines.next().unwrap());
+    println!("listening on {replica}");
+    lines.for_each(|millis| replica.mood.millis.store(millis.parse().unwrap(), SeqCst));
+    lazy(bed, Channel::builder(replica.to_string())).block_on(replica.server.shutdown(10 * SECOND));
+}
+
+pub(super) struct Process {
+    child: Child,
+    pub(super) address: String,
+}
+
+impl Process {
+    pub(super) fn start(bed: &Bed, address: impl std::fmt::Display, name: &str, millis: u64) -> Self {
+        let mut command = Command::new(std::env::current_exe().unwrap());
+        command.env(crate::child::CHILD, format!("{}/serve", bed.backend.name));
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        writeln!(child.stdin.as_ref().unwrap(), "{address}\n{name}\n{millis}").unwrap();
+        let mut lines = BufReader::new(child.stdout.as_mut().unwrap()).lines();
+        let address = lines.find_map(|line| Some(line.unwrap().strip_prefix("listening on ")?.to_owned())).unwrap();
+        Self { child, address }
+    }
+
+    pub(super) fn set_millis(&self, millis: u64) {
+        writeln!(self.child.stdin.as_ref().unwrap(), "{millis}").unwrap();
+    }
+
+    pub(super) fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.child), signal).unwrap();
+    }
+
+    pub(super) fn stop_in_order(&mut self) {
+        // This closes its input.
+        assert!(self.child.wait().unwrap().success());
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = (self.child.kill(), self.child.wait());
+        if let Ok(ucrpc::Address::Unix(path) | ucrpc::Address::Shm(path)) = self.address.parse() {
+            let _ = std::fs::remove_file(path);
+        }
+    }
+}
+
+/// Each server has more calls in flight than the budget has retries.
+fn a_killed_server_loses_only_its_calls_that_may_not_be_repeated(bed: &Bed) {
+    let ([a, b], victim) = (replicas(bed), Process::start(bed, bed.address(), "c", 60_000));
+    let channel = open(bed, Channel::cluster(format!("list://{a},{b},{}", victim.address)));
+    eventually("the connections are the last ones", || channel.transports() == [bed.backend.transport; 3]);
+    let there = || channel.health().iter().find(|at| at.address.to_string() == victim.address).unwrap().in_flight;
+    let mut calls = Vec::new();
+    for (repeatable, until) in [(false, 10), (true, 74)] {
+        while there() < until {
+            calls.push(call(&channel).repeatable(repeatable).into_future());
+        }
+    }
+    victim.signal(Signal::KILL);
+    let mut lost = Vec::new();
+    channel.block_on(all(calls.into_iter(), |_, result| lost.extend(result.err())));
+    assert!(lost.len() <= 10 && lost.iter().all(|status| status.origin() == Origin::Connection), "{lost:?}");
+    assert!(lost.len() == 10 || channel.stats().retries >= 74, "only calls that never arrived may be repeated");
+    (0..100).for_each(|_| assert_ne!(who(call(&channel)), "c"));
+}
+
+fn servers_that_stop_in_turn_lose_no_call(bed: &Bed) {
+    let mut servers = ["a", "b", "c"].map(|name| Replica::at(bed, bed.fixed_address(), name));
+    let channel =
+        open(bed, Channel::cluster(format!("list://{}", servers.each_ref().map(Replica::to_string).join(","))));
+    let (mut runs, mut answers) = (0, 0);
+    std::thread::scope(|scope| {
+        let restarts = scope.spawn(|| {
+            for server in &mut servers {
+                eventually("it gets calls", || server.runs() > 0 && channel.transports() == [bed.backend.transport; 3]);
+                let before = channel.stats();
+                let (start, _) = (Instant::now(), channel.block_on(server.server.shutdown(10 * SECOND)));
+                eventually("it is dialled again", || channel.stats().failed_connects > before.failed_connects);
+                assert!(start.elapsed() >= 200 * MS, "a server that stops is left alone");
+                runs += server.runs();
+                *server = Replica::at(bed, server.to_string(), "again");
+                eventually("it gets calls again", || server.runs() > 0);
+            }
+        });
+        while !restarts.is_finished() {
+            let calls = (0..100).map(|_| slow_call(&channel, 2).into_future());
+            channel.block_on(all(calls, |_, result| answers += result.map(|_| 1).unwrap()));
+        }
+    });
+    assert_eq!(runs + servers.iter().map(Replica::runs).sum::<u64>(), answers, "each call ran once");
+}
+
+/// Two servers play other hosts: they are reached over TCP, and their answers take longer.
+fn calls_stay_on_this_host_until_its_server_is_loaded(bed: &Bed) {
+    let here = Process::start(bed, bed.address(), "here", 1);
+    let far = [(); 2].map(|()| Process::start(bed, "tcp://127.0.0.1:0", "far", 20));
+    let builder = || Channel::cluster(format!("list://{},{} zone=b,{}", here.address, far[0].address, far[1].address));
+    let warm = |builder| {
+        let channel = open(bed, builder);
+        eventually("memory is shared", || channel.transports().contains(&"shared memory"));
+        (0..12).for_each(|_| drop(who(call(&channel.all()))));
+        channel
+    };
+    let is_shared =
+        |answer: Result<ucrpc::Response<EchoResponse>, Status>| answer.unwrap().stats().transport == "shared memory";
+    let one_by_one = |channel: &Channel| (0..100).filter(|_| is_shared(call(channel).blocking())).count();
+    let near = |channel: &Channel| channel.health().into_iter().filter(|at| at.is_near).map(|at| at.why + &at.tag);
+    let channel = warm(builder());
+    assert_eq!(near(&channel).collect::<Vec<_>>(), ["near: shared memory"]);
+    let (idle, mut loaded) = (one_by_one(&channel), 0);
+    let calls = (0..200).map(|_| call(&channel).into_future());
+    channel.block_on(all(calls, |_, answer| loaded += usize::from(is_shared(answer))));
+    let zoned = warm(builder().near(|server| server.get("zone") == Some("b")));
+    assert!(near(&zoned).map(|why| why.ends_with("zone=b")).eq([true]));
+    let without = one_by_one(&zoned);
+    println!(
+        "over shared memory: {idle} of 100 one by one, {loaded} of 200 at once, {without} of 100 if it is not near"
+    );
+    assert!(idle >= 95 && (67..=190).contains(&loaded) && without <= 80);
+}
