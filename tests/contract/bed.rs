@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use ucrpc::transport::{
+use ucrpc_transport::{
     Address, ClusterKey, Connecting, Connection, ConnectionConfig, Dispatcher, DispatcherConfig, Keepalive, Lanes,
     ListenConfig, Listener, Tls, Transport, WaitPolicy,
 };

@@ -12,7 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use ucrpc::transport::{Body, Connection, Frame, Sender};
+use ucrpc_transport::{Body, Connection, Frame, Sender};
 
 pub(crate) use crate::{
     block_on::{Unpark, block_on},

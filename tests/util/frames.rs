@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use ucrpc::transport::Frame;
+use ucrpc_transport::Frame;
 
 /// A small generator of pseudo-random numbers (xorshift), so that a failure can be repeated.
 pub(crate) struct Rng(u64);

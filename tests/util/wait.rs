@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ucrpc::Dispatcher;
+use ucrpc_transport::Dispatcher;
 
 /// Waits until `check` returns true.
 pub(crate) fn eventually(what: &str, mut check: impl FnMut() -> bool) {

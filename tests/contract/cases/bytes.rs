@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use ucrpc::transport::{ByteReader, ByteWriter, ConnectionConfig, ErrorKind, Result, Socket};
+use ucrpc_transport::{ByteReader, ByteWriter, ConnectionConfig, ErrorKind, Result, Socket};
 
 use super::Case;
 use crate::{

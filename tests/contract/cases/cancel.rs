@@ -3,7 +3,7 @@
 use std::{pin::pin, thread, time::Duration};
 
 use bytes::BytesMut;
-use ucrpc::transport::{Announcement, Body, Connection, ConnectionConfig, Frame, RecvBuf, RecvPlan, SendError};
+use ucrpc_transport::{Announcement, Body, Connection, ConnectionConfig, Frame, RecvBuf, RecvPlan, SendError};
 
 use super::Case;
 use crate::{

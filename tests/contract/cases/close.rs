@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use ucrpc::transport::{ConnectionConfig, ErrorKind, Frame, SendError, Sent};
+use ucrpc_transport::{ConnectionConfig, ErrorKind, Frame, SendError, Sent};
 
 use super::Case;
 use crate::{

@@ -3,7 +3,7 @@
 use std::{thread, time::Duration};
 
 use bytes::Bytes;
-use ucrpc::transport::{
+use ucrpc_transport::{
     Announcement, ConnectionConfig, DispatcherConfig, ErrorKind, Frame, PoolConfig, RecvPlan, SendError,
 };
 
@@ -31,7 +31,7 @@ fn fill(
     bed: &Bed,
     config: &ConnectionConfig,
     body: usize,
-) -> (u32, ucrpc::transport::Connection, ucrpc::transport::Connection) {
+) -> (u32, ucrpc_transport::Connection, ucrpc_transport::Connection) {
     let (client, server) = bed.pair(config);
     let mut sent = 0;
     loop {
@@ -48,7 +48,7 @@ fn fill(
     }
 }
 
-fn drain(mut server: ucrpc::transport::Connection, client: &ucrpc::transport::Connection, sent: u32, body: usize) {
+fn drain(mut server: ucrpc_transport::Connection, client: &ucrpc_transport::Connection, sent: u32, body: usize) {
     for i in 0..sent {
         assert_eq!(check_numbered(server.blocking_recv().unwrap()), (0, i));
     }
@@ -274,7 +274,7 @@ fn credit_both_ways(bed: &Bed) {
     let config = ConnectionConfig::default().recv_window_frames(8).send_queue_frames(8).recv_window_bytes(1 << 20);
     let (mut client, mut server) = bed.pair(&config);
     let body = random_bytes(1, 50_000);
-    let full = |end: &ucrpc::transport::Sender| {
+    let full = |end: &ucrpc_transport::Sender| {
         let mut sent = 0_u32;
         while block_for(Duration::from_millis(200), end.send(Frame::new(sent.to_le_bytes().to_vec(), body.clone())))
             .is_some()

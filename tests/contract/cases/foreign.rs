@@ -3,7 +3,7 @@
 use std::{borrow::Cow, thread, time::Duration};
 
 use bytes::{Bytes, BytesMut};
-use ucrpc::transport::{
+use ucrpc_transport::{
     Announcement, Body, Connection, ConnectionConfig, Dispatcher, DispatcherConfig, ErrorKind, Frame, RecvBuf,
     RecvPlan, SendError,
     framing::{Cut, Detect, Framer},

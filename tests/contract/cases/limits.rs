@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use ucrpc::transport::{Body, ConnectionConfig, DispatcherConfig, ErrorKind, Frame, ListenConfig, SendError};
+use ucrpc_transport::{Body, ConnectionConfig, DispatcherConfig, ErrorKind, Frame, ListenConfig, SendError};
 
 use super::Case;
 use crate::{

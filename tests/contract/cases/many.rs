@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use ucrpc::transport::{ConnectionConfig, Dispatcher, ErrorKind, ListenConfig, Listener};
+use ucrpc_transport::{ConnectionConfig, Dispatcher, ErrorKind, ListenConfig, Listener};
 
 use super::Case;
 use crate::{
@@ -139,7 +139,7 @@ fn queue_pairs_go(bed: &Bed) {
     }
 }
 
-fn run_cycles(bed: &Bed, count: u32, cycle: impl Fn(&mut ucrpc::transport::Listener, u32)) {
+fn run_cycles(bed: &Bed, count: u32, cycle: impl Fn(&mut ucrpc_transport::Listener, u32)) {
     raise_descriptor_limit();
     let mut listener = bed.listen_as(&ConnectionConfig::default());
     // The first cycles fill caches.
@@ -176,7 +176,7 @@ fn cycles(bed: &Bed) {
     let body = random_bytes(1, 50_000);
     run_cycles(bed, number("UCRPC_CYCLES", usual), |listener, i| {
         let (client, mut server) = bed.pair_on(listener, &ConnectionConfig::default());
-        client.try_send(ucrpc::transport::Frame::new(i.to_le_bytes().to_vec(), body.clone())).unwrap();
+        client.try_send(ucrpc_transport::Frame::new(i.to_le_bytes().to_vec(), body.clone())).unwrap();
         let frame = server.blocking_recv().unwrap();
         assert_eq!((frame.head, frame.body.len()), (Bytes::from(i.to_le_bytes().to_vec()), 50_000));
         if i % 2 == 0 {

@@ -11,7 +11,7 @@ use std::{
     thread,
 };
 
-use ucrpc::transport::{Connection, ConnectionConfig, Frame, SendError, Sender};
+use ucrpc_transport::{Connection, ConnectionConfig, Frame, SendError, Sender};
 
 use super::Case;
 use crate::{

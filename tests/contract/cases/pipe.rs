@@ -6,7 +6,7 @@ use std::{
 };
 
 use rustix::event::{PollFd, PollFlags, Timespec, epoll, poll};
-use ucrpc::transport::{ConnectionConfig, ErrorKind};
+use ucrpc_transport::{ConnectionConfig, ErrorKind};
 
 use super::Case;
 use crate::{
@@ -40,9 +40,8 @@ const LONG: Duration = Duration::from_secs(10);
 /// The descriptor becomes writable when the connection is open. It is never readable.
 fn pipe_opens(bed: &Bed) {
     // No connection can open before this dispatcher runs.
-    let local =
-        ucrpc::transport::LocalDispatcher::new(bed.backend.suits(&ucrpc::transport::DispatcherConfig::default()))
-            .unwrap();
+    let local = ucrpc_transport::LocalDispatcher::new(bed.backend.suits(&ucrpc_transport::DispatcherConfig::default()))
+        .unwrap();
     let mut listener = bed.listen_as(&ConnectionConfig::default());
     let client = local.handle().connect(listener.local_address(), ConnectionConfig::default()).into_connection();
     let early = client.readiness_fd().unwrap();

@@ -10,7 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use ucrpc::transport::{
+use ucrpc_transport::{
     Connection, ConnectionConfig, Dispatcher, DispatcherConfig, Dispatchers, ErrorKind, ListenConfig, LocalDispatcher,
     Placement, WaitPolicy, spawn_local,
 };
@@ -197,7 +197,7 @@ fn one_local_dispatcher(bed: &Bed) {
         }
         client.close().await?;
         assert_eq!(server.recv().await.unwrap_err().kind(), ErrorKind::PeerClosed);
-        Ok::<_, ucrpc::transport::Error>(())
+        Ok::<_, ucrpc_transport::Error>(())
     });
     match result {
         Ok(()) => {}

@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::{Bytes, BytesMut};
-use ucrpc::transport::{
+use ucrpc_transport::{
     AlignedBuf, Announcement, Body, Connection, ConnectionConfig, ErrorKind, Frame, Keepalive, PendingBody, Purpose,
     RecvBuf, RecvPlan, SendError,
 };

@@ -3,7 +3,7 @@
 use std::{thread, time::Duration};
 
 use bytes::Bytes;
-use ucrpc::transport::{Body, ConnectionConfig, ErrorKind, Frame, Keepalive, SendError, SharedBuf};
+use ucrpc_transport::{Body, ConnectionConfig, ErrorKind, Frame, Keepalive, SendError, SharedBuf};
 
 use super::Case;
 use crate::{

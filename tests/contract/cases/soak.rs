@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ucrpc::transport::{Connection, ConnectionConfig, DispatcherConfig, WaitPolicy};
+use ucrpc_transport::{Connection, ConnectionConfig, DispatcherConfig, WaitPolicy};
 
 use super::Case;
 use crate::{

@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use ucrpc::transport::{
+use ucrpc_transport::{
     Announcement, Connection, ConnectionConfig, Dispatcher, DispatcherConfig, Frame, Keepalive, ListenConfig,
     LocalDispatcher, PoolConfig, RecvPlan, SendError, Stall,
 };

@@ -17,7 +17,7 @@ use rustls::{
     ClientConfig, ClientConnection, RootCertStore, ServerConfig, ServerConnection, StreamOwned,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
 };
-use ucrpc::transport::{
+use ucrpc_transport::{
     Address, Connection, ConnectionConfig, ErrorKind, ListenConfig, Listener, Tls, Transport,
     proto::hello::{self, Decoded, Message},
 };

@@ -1,6 +1,6 @@
 //! The device's counters show that bodies really travel over verbs.
 
-use ucrpc::transport::ConnectionConfig;
+use ucrpc_transport::ConnectionConfig;
 
 use crate::{
     bed::Bed,

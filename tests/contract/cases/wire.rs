@@ -8,7 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use ucrpc::transport::{
+use ucrpc_transport::{
     Address, Connection, ConnectionConfig, ErrorKind, Frame, Keepalive, Listener,
     proto::{
         control,
