@@ -14,6 +14,7 @@ mod perf;
 mod plot;
 mod press;
 mod process;
+mod servers;
 mod shell;
 mod tls;
 mod tunnel;
@@ -54,6 +55,9 @@ enum Command {
     /// Calls a method once, with JSON for request and response
     #[command(after_help = call::HELP)]
     Call(call::Args),
+    /// Shows the servers of a cluster: their state and latency, and which are near
+    #[command(after_help = servers::HELP)]
+    Servers(servers::Args),
     /// Checks UCX and RDMA on this machine, and says how to fix what is wrong
     #[command(after_help = doctor::HELP)]
     Doctor(doctor::Args),
@@ -83,6 +87,7 @@ fn main() -> ExitCode {
         Command::Perf(perf::Perf::Baseline { args }) => perf::baseline(args),
         Command::Press(args) => press::run(args),
         Command::Call(args) => call::run(args),
+        Command::Servers(args) => servers::run(args),
         Command::Doctor(args) => doctor::run(args),
         Command::Tunnel(args) => tunnel::run(args),
         Command::Completions(args) => shell::completions(args),

@@ -522,3 +522,22 @@ fn wrong_arguments_are_refused_with_a_hint() {
     bed.run(&["Shop/Echo", schema[0], schema[1], "--metadata", "novalue"]).failed(2, &["KEY=VALUE"]);
     bed.run(&["Shop/Echo", "--raw", "-", "--attachment", "-"]).failed(2, &["can read stdin"]);
 }
+
+#[test]
+fn the_servers_of_a_name_are_listed_with_their_state() {
+    let (server, folder) = (Server::builder().listen("auto://127.0.0.1:0").start().unwrap(), TempDir::new().unwrap());
+    let (missing, file) = (format!("unix://{}/nobody", folder.path().display()), folder.path().join("servers"));
+    let name = format!("file://{}", file.display());
+    let servers = |name: &str| {
+        let output = util::run(&["servers", name, "--json", "--timeout", "20"]);
+        let rows = util::stdout(&output).lines().map(|line| line.parse().unwrap()).collect::<Vec<serde_json::Value>>();
+        (output.status.code().unwrap(), rows)
+    };
+    assert_eq!([&name, &missing, "bns://x", &server.address().to_string()].map(|name| servers(name).0), [3, 3, 2, 0]);
+    std::fs::write(&file, format!("{} 5\n{missing}\n", server.address())).unwrap();
+    let (exit, rows) = servers(&name);
+    let [good, bad] = &rows[..] else { panic!("{rows:?}") };
+    assert!(exit == 1 && good["state"] == "open" && good["weight"] == 5 && good["calls"] == 32, "{good}");
+    assert!(good["near"] == true && good["why"] == "near: shared memory" && good["latency_us"].is_u64(), "{good}");
+    assert!(bad["state"] == "down" && bad["why"] != "" && bad["latency_us"].is_null(), "{bad}");
+}

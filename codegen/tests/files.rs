@@ -152,3 +152,16 @@ fn a_descriptor_set_takes_the_place_of_files_that_only_protoc_reads() {
         assert!(!code.contains("packed=\"false\""), "{code}");
     }
 }
+
+#[test]
+fn methods_with_an_idempotency_level_may_run_twice() {
+    for (level, marks) in [("IDEMPOTENT", 1), ("NO_SIDE_EFFECTS", 1), ("IDEMPOTENCY_UNKNOWN", 0)] {
+        let text = format!(
+            "syntax = \"proto3\"; package p; message M {{}}
+             service S {{ rpc Get(M) returns (M) {{ option idempotency_level = {level}; }} rpc Add(M) returns (M); }}"
+        );
+        let code = Files::new(&[("p.proto", text.as_bytes())]).generate("p.proto", "p", |builder| builder);
+        let (get, add) = code.split_once("pub fn add(").unwrap();
+        assert_eq!([get, add].map(|code| code.matches(".repeatable(true)").count()), [marks, 0], "{level}");
+    }
+}

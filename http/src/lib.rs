@@ -16,6 +16,7 @@
 //! | `/metrics` | all counters, for Prometheus | everybody |
 //! | `/connections` | what each connection runs over, and why not over RDMA or shared memory | near clients |
 //! | `/status` | the server's counters, and the latency of each method | near clients |
+//! | `/servers` | the servers of each [channel](Http::channel): state, latency, calls, near or not, and why | near clients |
 //! | `/ucx` | the library for RDMA: its version, devices and settings | near clients |
 //! | `/vars`, `/vars/<pattern>` | the metrics for people. `*` stands for any text, and `;` separates patterns | near clients |
 //!
@@ -87,6 +88,7 @@ pub struct Http {
     alive: Arc<Alive>,
     max_connections: usize,
     has_pages: bool,
+    channels: pages::Channels,
     #[cfg(feature = "grpc")]
     has_grpc: bool,
     #[cfg(feature = "grpc")]
@@ -103,6 +105,7 @@ impl Default for Http {
             alive: Arc::default(),
             max_connections: 1024,
             has_pages: true,
+            channels: Arc::default(),
             #[cfg(feature = "grpc")]
             has_grpc: false,
             #[cfg(feature = "grpc")]
@@ -123,6 +126,13 @@ impl Http {
     #[must_use]
     pub fn max_connections(mut self, max: usize) -> Self {
         self.max_connections = max.max(1);
+        self
+    }
+
+    /// Shows the servers of a channel on the page `/servers`, under this name. The channel stays open as long as the server.
+    #[must_use]
+    pub fn channel(mut self, name: impl Into<String>, channel: &ucrpc_rpc::Channel) -> Self {
+        Arc::make_mut(&mut self.channels).push((name.into(), channel.clone()));
         self
     }
 

@@ -1,6 +1,7 @@
 //! The pages, and who may see them.
 
 mod connections;
+mod servers;
 mod status;
 
 use std::{net::IpAddr, sync::Arc};
@@ -8,7 +9,7 @@ use std::{net::IpAddr, sync::Arc};
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{HeaderMap, Method, Request, Response, StatusCode, header};
-use ucrpc_rpc::server::Monitor;
+use ucrpc_rpc::{Channel, server::Monitor};
 use ucrpc_transport::{ConnectionInfo, Transport, UcxReport, ucx_report_so_far};
 
 use crate::{
@@ -20,9 +21,10 @@ const TEXT: &str = "text/plain; charset=utf-8";
 const HTML: &str = "text/html; charset=utf-8";
 
 /// Paths and what they show.
-const INDEX: [(&str, &str); 9] = [
+const INDEX: [(&str, &str); 10] = [
     ("/connections", "who the clients are, how much they send, over what, and why not over RDMA or shared memory"),
     ("/status", "how busy the server is, which methods take its time, and how calls fail"),
+    ("/servers", "the servers that this process calls: their state and latency, and why some get no calls"),
     ("/ucx", "the library for RDMA: its version, devices and settings"),
     ("/vars", "all metrics. /vars/*ucx*;*shm* shows those with ucx or shm in their names"),
     ("/metrics", "all metrics, for Prometheus"),
@@ -32,9 +34,12 @@ const INDEX: [(&str, &str); 9] = [
     ("/livez", "whether the server answers at all"),
 ];
 /// The pages that link to each other.
-const LINKS: [&str; 5] = ["/", INDEX[0].0, INDEX[1].0, INDEX[2].0, INDEX[3].0];
+const LINKS: [&str; 6] = ["/", INDEX[0].0, INDEX[1].0, INDEX[2].0, INDEX[3].0, INDEX[4].0];
 const NOT_NEAR: &str = "/health, /readyz, /livez and /metrics are for everybody. All other pages are only for clients on \
                         this host, without a proxy: use ssh -L or kubectl port-forward, and the name localhost.\n";
+
+/// The channels that `/servers` shows, with their names.
+pub(crate) type Channels = Arc<Vec<(String, Channel)>>;
 
 /// Who sends the requests of a connection.
 pub(crate) struct Visitor {
@@ -43,16 +48,17 @@ pub(crate) struct Visitor {
     port: u16,
     has_pages: bool,
     latest: Arc<Latest>,
+    channels: Channels,
 }
 
 impl Visitor {
-    pub(crate) fn new(info: Option<&ConnectionInfo>, has_pages: bool, latest: Arc<Latest>) -> Self {
+    pub(crate) fn new(info: Option<&ConnectionInfo>, has_pages: bool, latest: Arc<Latest>, channels: Channels) -> Self {
         let is_local = info.is_some_and(|info| match info.transport {
             Transport::Unix | Transport::Mem => true,
             _ => info.peer.is_some_and(|peer| peer.ip().to_canonical().is_loopback()),
         });
         let port = info.and_then(|info| info.local).map_or(0, |local| local.port());
-        Self { is_local, port, has_pages, latest }
+        Self { is_local, port, has_pages, latest, channels }
     }
 
     /// Whether the client is on this host. A web page could make a browser send its request here, but then `Host` is the
@@ -97,6 +103,7 @@ pub(crate) fn answer<B>(request: &Request<B>, visitor: &Visitor, server: &Monito
         "/" => index(),
         "/connections" => connections::page(server),
         "/status" => status::page(server),
+        "/servers" => servers::page(&visitor.channels),
         "/ucx" => ucx(server, ucx_report_so_far()),
         "/vars" => metrics::vars(server, "*"),
         _ => match path.strip_prefix("/vars/") {

@@ -32,7 +32,7 @@ pub(crate) struct Visit {
 impl Visit {
     pub(crate) fn new(http: &Http, connection: &Connection, server: Monitor) -> Self {
         Self {
-            visitor: Visitor::new(connection.info(), http.has_pages, http.latest.clone()),
+            visitor: Visitor::new(connection.info(), http.has_pages, http.latest.clone(), http.channels.clone()),
             alive: http.alive.clone(),
             #[cfg(any(feature = "grpc", feature = "json"))]
             calls: server.calls(&connection.sender()),

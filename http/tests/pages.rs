@@ -13,9 +13,28 @@ use std::{
 };
 
 use ucrpc_http::Http;
-use ucrpc_rpc::{Channel, Server, client::RawCaller, wire::Limits};
+use ucrpc_rpc::{Channel, Server, call::MethodName, client::RawCaller, wire::Limits};
 use ucrpc_transport::{Dispatcher, DispatcherConfig};
 use util::{Echo, ask, builder, connect, get, say, socket_address, start};
+
+#[test]
+fn the_servers_of_a_channel_are_shown_with_their_reasons() {
+    let _backend = Server::builder().service(Echo::default()).listen("mem://shown").start().unwrap();
+    let channel = Channel::cluster("list://mem://shown w=3 <b>,mem://missing").connect_lazy().unwrap();
+    let server = builder().protocol(Http::new().channel("store", &channel)).start().unwrap();
+    let all =
+        ucrpc_rpc::client::Call::new(channel.all().fail_limit(2), MethodName::new("demo.Echo", "Say"), "x".to_owned());
+    let _: ucrpc_rpc::Response<String> = all.blocking().unwrap();
+    say(&channel, "y").unwrap();
+    let page = get(&server, "/servers");
+    let row = |of| page.lines().find(|line| line.contains(of)).unwrap().split('|').map(str::trim).collect::<Vec<_>>();
+    let (good, bad) = (row("mem://shown"), row("mem://missing"));
+    assert!(page.contains("store: 1 of 2 connections are open.") && good[7].ends_with(" us"), "{page}");
+    assert_eq!([good[2], good[5], good[6], good[8], good[11]], ["open", "yes", "3", "2", "near: in this process"]);
+    assert!(bad[2] == "down" && bad[11].contains("refused"), "{page}");
+    let html = ask(&server, "GET /servers HTTP/1.0\r\nHost: localhost\r\nAccept: text/html\r\n\r\n");
+    assert!(html.contains("&lt;b") && !html.contains("<b>"), "{html}");
+}
 
 #[test]
 fn calls_and_pages_use_one_port() {
