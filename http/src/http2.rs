@@ -32,7 +32,7 @@ use crate::{HEADERS, LAST_ANSWER, call, grpc, visit::Visit};
 const STREAMS: u32 = 256;
 /// What a peer may send before it is read, bytes.
 pub(crate) const STREAM_WINDOW: u32 = 1 << 20;
-pub(crate) const CONNECTION_WINDOW: u32 = 4 << 20;
+const CONNECTION_WINDOW: u32 = 4 << 20;
 /// The longest frame that a peer may send, bytes. Each connection keeps a buffer of the longest that it has seen.
 pub(crate) const FRAME: u32 = 1 << 20;
 /// Streams that were reset, and that a connection still remembers. A client may cancel all its calls at once.

@@ -111,6 +111,17 @@ async fn with_tonic() {
     suite(GrpcChannel::builder(serve_with_tonic(None))).await;
 }
 
+#[tokio::test]
+async fn unread_streams_hold_up_no_other_call() {
+    let (_server, address) = start(builder());
+    let (client, large) = (MirrorClient::new(channel(address)), note(vec![7; 1 << 20]));
+    let mut unread = Vec::new();
+    for _ in 0..8 {
+        unread.push(client.repeat(Note { count: 1000, ..large.clone() }).await.unwrap());
+        client.echo(large.clone()).await.unwrap();
+    }
+}
+
 #[test]
 fn without_an_executor_each_code_arrives_as_it_is() {
     let (_server, address) = start(builder());

@@ -1,11 +1,15 @@
 //! gRPC and JSON with tonic, grpcio and curl. `cargo xtask test http` runs the tests that need the last two.
 
+#[path = "../../../../tests/util/certs.rs"]
+mod certs;
 mod channel;
 mod grpcio;
 mod json;
 mod limits;
+mod tls;
 mod tonic_client;
 mod traces;
+mod unused;
 
 use std::{net::SocketAddr, time::Duration};
 

@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use ucrpc_rpc::{ClientInterceptor, Deadline, Place, Status, codec::MAX_MESSAGE_SIZE};
-use ucrpc_transport::{Address, ConnectionConfig};
+use ucrpc_transport::{Address, ConnectionConfig, Tls};
 
 use super::{GrpcChannel, Inner, Link};
 
@@ -39,8 +39,15 @@ impl GrpcChannelBuilder {
         self
     }
 
-    /// Configures the transport: TLS, keepalive, the time for connecting.
-    pub fn transport(mut self, config: ConnectionConfig) -> Self {
+    /// Encrypts the connection, and checks the server's certificate.
+    pub fn tls(mut self, tls: Tls) -> Self {
+        self.transport.tls = Some(tls);
+        self
+    }
+
+    /// Configures the transport: keepalive, the time for connecting. It does not undo [`Self::tls`].
+    pub fn transport(mut self, mut config: ConnectionConfig) -> Self {
+        config.tls = config.tls.or(self.transport.tls);
         self.transport = config;
         self
     }

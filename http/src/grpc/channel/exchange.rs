@@ -58,8 +58,8 @@ impl Exchange {
         loop {
             let mut open = channel.within(channel.or_timeout(options.deadline), inner.link.open()).await?;
             (stats.retries, stats.attempts) = (stats.attempts, stats.attempts + 1);
-            let head = request::head(inner, open.scheme, &method, &options)?;
-            let (response, mut stream) = match open.requests.send_request(head, false) {
+            let head = request::head(inner, &method, &options)?;
+            let (response, mut stream) = match open.send_request(head, false) {
                 Err(_) if stats.attempts < ATTEMPTS => continue,
                 sent => sent.map_err(broken)?,
             };

@@ -19,18 +19,17 @@ use ucrpc_transport::{Address, ConnectionConfig, Dispatcher};
 
 use crate::{
     HEADERS,
-    http2::{CONNECTION_WINDOW, Http2, Io, RESETS, STREAM_WINDOW, broken},
+    http2::{Http2, Io, RESETS, STREAM_WINDOW, broken},
 };
 
 /// After a failed attempt to connect, calls get its error for this long.
 const PAUSE: Duration = Duration::from_millis(100);
 
+/// Streams that the application does not read must not hold up its other calls. Each is limited by its own window.
+const CONNECTION_WINDOW: u32 = 1 << 30;
+
 /// An open connection. It closes after its last handle and its last call.
-#[derive(Clone)]
-pub(super) struct Open {
-    pub(super) requests: SendRequest<Bytes>,
-    pub(super) scheme: Scheme,
-}
+type Open = SendRequest<Bytes>;
 
 type Attempt = Shared<oneshot::Receiver<Result<Open, (Status, Instant)>>>;
 
@@ -56,6 +55,10 @@ impl Link {
         Ok(Self { address, authority, dispatcher, config, latest: Mutex::default() })
     }
 
+    pub(super) fn scheme(&self) -> Scheme {
+        if self.config.tls.is_some() { Scheme::HTTPS } else { Scheme::HTTP }
+    }
+
     /// The connection for a new call.
     pub(super) async fn open(&self) -> Result<Open, Status> {
         let opened = self.attempt().await.map_err(|_| Status::new(Code::ECLOSE, "the dispatcher has stopped"))?;
@@ -66,7 +69,7 @@ impl Link {
         let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
         latest.take_if(|attempt| match attempt.clone().now_or_never() {
             // It has ended, or the server has sent GOAWAY.
-            Some(Ok(Ok(open))) => matches!(open.requests.ready().now_or_never(), Some(Err(_))),
+            Some(Ok(Ok(open))) => matches!(open.ready().now_or_never(), Some(Err(_))),
             Some(Ok(Err((_, at)))) => at.elapsed() >= PAUSE,
             Some(Err(_)) => true,
             None => false,
@@ -98,7 +101,6 @@ async fn connect(
 ) -> Result<(Open, Connection<Io>), Status> {
     let patience = config.connect_timeout;
     let connection = dispatcher.connect(address, config).await?;
-    let scheme = Scheme::HTTP;
     let (sender, io) = (connection.sender(), Io::new(connection));
     let mut builder = h2::client::Builder::new();
     builder.enable_push(false).max_header_list_size(HEADERS as u32).max_frame_size(io.max_frame());
@@ -110,7 +112,7 @@ async fn connect(
     let mut pings = http2.ping_pong().ok_or(Code::EINTERNAL)?;
     let pong = pin!(pings.ping(h2::Ping::opaque()));
     let status = match select(pong, select(&mut http2, dispatcher.sleep_until(Instant::now() + patience))).await {
-        Either::Left((Ok(_), _)) => return Ok((Open { requests, scheme }, http2)),
+        Either::Left((Ok(_), _)) => return Ok((requests, http2)),
         Either::Right((Either::Right(_), _)) => Code::ETIMEDOUT.into(),
         _ => sender.error().map_or(Code::EFAILEDSOCKET.into(), Status::from),
     };

@@ -12,7 +12,6 @@ use h2::{Reason, SendStream};
 use hyper::{
     Method, Request, Uri,
     header::{self, HeaderValue},
-    http::uri::Scheme,
 };
 use tokio::sync::oneshot;
 use ucrpc_rpc::{
@@ -43,13 +42,12 @@ pub(super) fn check(options: &CallOptions) -> Result<bool, Status> {
 
 pub(super) fn head(
     channel: &Inner,
-    scheme: Scheme,
     name: &MethodName,
     options: &CallOptions,
 ) -> Result<Request<()>, Status> {
     let invalid = |what| Status::invalid_argument(format!("the {what} has characters that no header may have"));
     let text = |what, bytes: &[u8]| HeaderValue::from_bytes(bytes).map_err(|_| invalid(what));
-    let uri = Uri::builder().scheme(scheme).authority(channel.link.authority.clone());
+    let uri = Uri::builder().scheme(channel.link.scheme()).authority(channel.link.authority.clone());
     let uri = uri.path_and_query(format!("/{}/{}", name.service, name.method)).build();
     let mut request = Request::new(());
     (*request.method_mut(), *request.uri_mut()) = (Method::POST, uri.map_err(|_| invalid("method's name"))?);
