@@ -15,7 +15,7 @@ const LISTS: &str = "tests/api";
 const LIBRARIES: [(&str, &str, &[&str]); 7] = [
     ("ucrpc", "ucrpc", &["tower"]),
     ("ucrpc_build", "ucrpc-build", &[]),
-    ("ucrpc_http", "ucrpc-http", &[]),
+    ("ucrpc_http", "ucrpc-http", &["grpc", "json"]),
     ("ucrpc_net", "ucrpc-net", &["axum", "tonic"]),
     ("ucrpc_rpc", "ucrpc-rpc", &["tower"]),
     ("ucrpc_transport", "ucrpc-transport", &[]),

@@ -2,8 +2,8 @@
 
 use crate::{
     need::Need::{
-        self, Aarch64, Curl, Deny, Fuzz, History, Iperf, Iproute, Libclang, Miri, Nftables, Nightly, OldRust, Pip,
-        PkgConfig, Postgres, Prometheus, Redis, Root, Ucx, UcxHeaders, Valgrind,
+        self, Aarch64, Curl, Deny, Fuzz, Grpcio, History, Iperf, Iproute, Libclang, Miri, Nftables, Nightly, OldRust,
+        Pip, PkgConfig, Postgres, Prometheus, Redis, Root, Ucx, UcxHeaders, Valgrind,
     },
     run::Line,
 };
@@ -218,6 +218,8 @@ pub(crate) const STEPS: &[Step] = &[
                     "xtask",
                     "--features",
                     "ucrpc/tower",
+                    "--features",
+                    "ucrpc-http/grpc,ucrpc-http/json",
                 ],
             },
             Line {
@@ -288,6 +290,13 @@ pub(crate) const STEPS: &[Step] = &[
         about: "curl and Prometheus with the pages and metrics of ucrpc-http",
         needs: &[Ucx, Curl, Prometheus],
         lines: &[line(&["cargo", "test", "--workspace", "--test", "pages", "--no-fail-fast", "--", "--ignored"])],
+        ..STEP
+    },
+    Step {
+        name: "grpc",
+        about: "gRPC with Python's grpcio, and JSON with curl",
+        needs: &[Curl, Grpcio],
+        lines: &[line(&["cargo", "test", "--workspace", "--test", "grpc", "--no-fail-fast", "--", "--ignored"])],
         ..STEP
     },
     Step {
