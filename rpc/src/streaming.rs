@@ -27,7 +27,7 @@ use futures_core::Stream;
 use futures_sink::Sink;
 use prost::Message;
 
-pub use self::caller::StreamCaller;
+pub use self::caller::{RawRequests, StreamCaller};
 pub use self::messages::{StreamSender, Streaming};
 pub(crate) use self::piped::Piped;
 pub use self::piped::{Outflow, Streamed};

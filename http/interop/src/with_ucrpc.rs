@@ -78,7 +78,7 @@ impl EchoService for Mirror {
             }
             "log" => {
                 tokio::time::sleep(std::time::Duration::from_millis(1)).await;
-                tracing::info!("after a wait");
+                ucrpc::transport::log!(info, "after a wait");
                 String::new()
             }
             _ => panic!("as asked"),

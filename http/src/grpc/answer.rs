@@ -2,7 +2,13 @@
 
 use bytes::Bytes;
 use hyper::{HeaderMap, Response, header::CONTENT_TYPE};
-use ucrpc_rpc::{Status, call::ResponseParts, codec::CompressType, server::Calls, wire::MessageBuf};
+use ucrpc_rpc::{
+    Status,
+    call::ResponseParts,
+    codec::CompressType,
+    server::Calls,
+    wire::{MessageBuf, Segments},
+};
 
 use super::{ACCEPT_ENCODING, ENCODING, ENCODINGS, GRPC, GZIP, messages, status};
 use crate::{
@@ -49,13 +55,13 @@ impl<'a> Answer<'a> {
     /// Sends the headers and the only message.
     pub(super) fn only(&mut self, message: MessageBuf, parts: &ResponseParts) -> Result<(), Status> {
         self.begin(parts)?;
-        let pieces = self.pieces(message)?;
+        let pieces = self.counted(messages::frame(message, self.is_gzip)?)?;
         messages::send(self.body()?, pieces, false)
     }
 
-    /// Sends a message of a stream, when the client has room for more.
-    pub(super) async fn send(&mut self, message: MessageBuf) -> Result<(), Status> {
-        let (pieces, body) = (self.pieces(message)?, self.body()?);
+    /// Sends messages of a stream, when the client has room for more.
+    pub(super) async fn send(&mut self, batch: Vec<MessageBuf>) -> Result<(), Status> {
+        let (pieces, body) = (self.counted(messages::frame_all(batch, self.is_gzip)?)?, self.body()?);
         room(body).await?;
         messages::send(body, pieces, false)
     }
@@ -64,8 +70,7 @@ impl<'a> Answer<'a> {
         self.out.body.as_mut().ok_or_else(|| Status::internal("a message came before the headers"))
     }
 
-    fn pieces(&self, message: MessageBuf) -> Result<Vec<Bytes>, Status> {
-        let framed = messages::frame(message, self.is_gzip)?;
+    fn counted(&self, framed: Segments) -> Result<Vec<Bytes>, Status> {
         let (len, mut pieces) = (framed.len(), framed.into_vec());
         if let Some(last) = pieces.last_mut() {
             *last = call::counted(self.calls, std::mem::take(last), len)?;

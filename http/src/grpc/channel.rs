@@ -21,8 +21,7 @@ use ucrpc_rpc::{
     ClientInterceptor, Deadline, IntoAddress, Place, Status, Streaming,
     call::{CallStats, RawResponse},
     client::{RawCall, RawCaller, StreamingCall},
-    streaming::StreamCaller,
-    wire::MessageBuf,
+    streaming::{RawRequests, StreamCaller},
 };
 use ucrpc_transport::lock::Mutex;
 
@@ -88,7 +87,7 @@ impl GrpcChannel {
         }
     }
 
-    fn for_one(&self, mut call: RawCall, requests: Option<Streaming<MessageBuf>>) -> StreamingCall<RawResponse> {
+    fn for_one(&self, mut call: RawCall, requests: Option<RawRequests>) -> StreamingCall<RawResponse> {
         let (channel, (mut watch, passed)) = (self.clone(), Watch::begin(self, &mut call));
         if requests.is_none() {
             call.options.deadline = self.or_timeout(call.options.deadline);
@@ -123,14 +122,14 @@ impl RawCaller for GrpcChannel {
 /// A call in which both sides stream is ready as soon as it is sent, and its [`Streaming::response`] has no metadata:
 /// many servers send no headers before they have a request.
 impl StreamCaller for GrpcChannel {
-    fn call_for_one(&self, call: RawCall, requests: Streaming<MessageBuf>) -> StreamingCall<RawResponse> {
+    fn call_for_one(&self, call: RawCall, requests: RawRequests) -> StreamingCall<RawResponse> {
         self.for_one(call, Some(requests))
     }
 
     fn call_for_many(
         &self,
         mut call: RawCall,
-        requests: Option<Streaming<MessageBuf>>,
+        requests: Option<RawRequests>,
     ) -> StreamingCall<(RawResponse, Streaming<Bytes>)> {
         let (channel, (mut watch, passed)) = (self.clone(), Watch::begin(self, &mut call));
         Box::pin(async move {

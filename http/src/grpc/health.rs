@@ -49,7 +49,7 @@ pub(super) async fn serve(
     loop {
         let now = state();
         if told.replace(now) != Some(now) {
-            answer.send(MessageBuf::encode(&now, 0)).await?;
+            answer.send(vec![MessageBuf::encode(&now, 0)]).await?;
         }
         if is_stopping {
             // Otherwise the server would wait for this call.

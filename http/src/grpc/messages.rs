@@ -1,6 +1,6 @@
 //! gRPC's messages in a stream of bytes. Each has a prefix: a byte that says whether it is compressed, and its length.
 
-use bytes::{Buf, Bytes};
+use bytes::{Buf, Bytes, BytesMut};
 use h2::{RecvStream, SendStream};
 use hyper::HeaderMap;
 use ucrpc_rpc::{
@@ -17,6 +17,8 @@ use crate::{
 };
 
 const PREFIX: usize = 5;
+/// Copying a message up to this length is cheaper than a frame for it.
+const SMALL: usize = 8 << 10;
 
 /// The longest request for health and reflection, bytes. It holds a name.
 const MAX_QUESTION: usize = 4 << 10;
@@ -33,13 +35,35 @@ pub(super) fn encoding(headers: &HeaderMap) -> Result<CompressType, Status> {
 }
 
 /// A message with its prefix.
-pub(crate) fn frame(mut message: MessageBuf, is_gzip: bool) -> Result<Segments, Status> {
+pub(super) fn frame(message: MessageBuf, is_gzip: bool) -> Result<Segments, Status> {
+    pack(message, is_gzip).map(|(prefix, message)| message.with_prefix(prefix))
+}
+
+/// A batch of messages with their prefixes. Small ones share a piece, because each piece costs a frame of HTTP/2.
+pub(super) fn frame_all(batch: Vec<MessageBuf>, is_gzip: bool) -> Result<Segments, Status> {
+    let small = batch.iter().map(MessageBuf::len).filter(|len| *len <= SMALL);
+    let (mut joined, mut all) = (BytesMut::with_capacity(small.map(|len| PREFIX + len).sum()), Segments::new());
+    for message in batch {
+        let (prefix, message) = pack(message, is_gzip)?;
+        if message.len() <= SMALL {
+            joined.extend_from_slice(&prefix);
+            message.pieces().for_each(|piece| joined.extend_from_slice(piece));
+        } else {
+            all.push(joined.split().freeze());
+            message.with_prefix(prefix).into_vec().into_iter().for_each(|piece| all.push(piece));
+        }
+    }
+    all.push(joined.freeze());
+    Ok(all)
+}
+
+fn pack(mut message: MessageBuf, is_gzip: bool) -> Result<([u8; PREFIX], MessageBuf), Status> {
     if is_gzip {
         message = CompressType::Gzip.compress(message, 0).map_err(|error| Status::internal(error.to_string()))?;
     }
     let too_long = |_| Status::new(Code::EMSGSIZE, "gRPC carries no message of 4 GiB or more");
     let [a, b, c, d] = u32::try_from(message.len()).map_err(too_long)?.to_be_bytes();
-    Ok(message.with_prefix([is_gzip.into(), a, b, c, d]))
+    Ok(([is_gzip.into(), a, b, c, d], message))
 }
 
 /// Hands the pieces of a message to h2, which keeps them until the peer has room.

@@ -44,7 +44,7 @@ impl Reflection {
             let text = "not found: a service has its schema after ucrpc_build's descriptors(true)";
             let found =
                 found.or_else(|| Some(Found::Error(Failure { code: GrpcCode::NotFound as i32, text: text.into() })));
-            answer.send(MessageBuf::encode(&Response { host, request, found }, 0)).await?;
+            answer.send(vec![MessageBuf::encode(&Response { host, request, found }, 0)]).await?;
         }
     }
 }

@@ -1,30 +1,30 @@
 //! Calls of streaming methods over other channels than [`Channel`](crate::Channel).
 
-use std::pin::Pin;
-use std::task::{Context, Poll};
-
 use bytes::Bytes;
-use futures_core::Stream;
 use prost::Message;
 
 use super::Streaming;
+use super::piped::Batches;
 use crate::Status;
 use crate::call::{RawResponse, Response};
 use crate::client::{Call, RawCall, RawCaller, StreamingCall};
 use crate::codec::decode_response_message;
 use crate::wire::MessageBuf;
 
+/// Serialized requests. Those that were ready at the same time come together.
+pub type RawRequests = Streaming<Vec<MessageBuf>>;
+
 /// A [`RawCaller`] that also carries methods that are declared with `stream`, such as a channel for gRPC.
 pub trait StreamCaller: RawCaller {
     /// Starts a call that sends `requests` instead of its message, and gets one response.
-    fn call_for_one(&self, call: RawCall, requests: Streaming<MessageBuf>) -> StreamingCall<RawResponse>;
+    fn call_for_one(&self, call: RawCall, requests: RawRequests) -> StreamingCall<RawResponse>;
 
     /// Starts a call that gets a stream. If there are `requests`, it sends them instead of its message. The response
     /// becomes [`Streaming::response`].
     fn call_for_many(
         &self,
         call: RawCall,
-        requests: Option<Streaming<MessageBuf>>,
+        requests: Option<RawRequests>,
     ) -> StreamingCall<(RawResponse, Streaming<Bytes>)>;
 }
 
@@ -68,9 +68,9 @@ impl<C: StreamCaller, Req: Message + 'static, T: Message + Default + 'static> In
 
 fn encoded<C, Req: Message + 'static, Resp>(
     call: Call<C, Streaming<Req>, Resp>,
-) -> Result<(C, Streaming<MessageBuf>, RawCall), Status> {
+) -> Result<(C, RawRequests, RawCall), Status> {
     let (caller, requests, call) = call.serialize(|_, _| MessageBuf::with_capacity(0, 0))?;
-    Ok((caller, Streaming::new(Encode(requests)), call))
+    Ok((caller, Streaming::new(Batches::new(requests)), call))
 }
 
 fn decoded<T: Message + Default + 'static>(
@@ -80,14 +80,4 @@ fn decoded<T: Message + Default + 'static>(
         let (response, messages) = started?.await?;
         Ok(Streaming::decode(messages, decode_response_message).with_response(response))
     })
-}
-
-struct Encode<T>(Streaming<T>);
-
-impl<T: Message> Stream for Encode<T> {
-    type Item = Result<MessageBuf, Status>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        Pin::new(&mut self.0).poll_next(cx).map_ok(|message| MessageBuf::encode(&message, 0))
-    }
 }

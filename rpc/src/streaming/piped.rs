@@ -1,8 +1,12 @@
 //! The messages of a streaming method, between its handler and another protocol than brpc's.
 
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::{Mutex, PoisonError};
+use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use futures_core::Stream;
 use prost::Message;
 use tokio::sync::mpsc;
 
@@ -16,11 +20,11 @@ use crate::wire::MessageBuf;
 pub enum Streamed {
     /// The handler has returned. This comes once, before the messages.
     Begin(ResponseParts),
-    /// A message, not compressed.
-    Message(MessageBuf),
+    /// Messages that were ready together, not compressed.
+    Messages(Vec<MessageBuf>),
 }
 
-/// The protocol's end: see [`NewCall::stream`](crate::server::NewCall::stream). The handler is at most one message
+/// The protocol's end: see [`NewCall::stream`](crate::server::NewCall::stream). The handler is at most one batch
 /// ahead of it.
 #[derive(Debug)]
 pub struct Outflow(mpsc::Receiver<Streamed>);
@@ -54,13 +58,52 @@ impl Piped {
         self.requests.get_mut().unwrap_or_else(PoisonError::into_inner).take()
     }
 
-    pub(super) async fn send<T: Message>(self, parts: ResponseParts, mut messages: Streaming<T>) -> Result<(), Status> {
+    pub(super) async fn send<T: Message>(self, parts: ResponseParts, messages: Streaming<T>) -> Result<(), Status> {
+        let mut batches = Batches::new(messages);
         let room = async || self.out.reserve().await.map_err(|_| Status::cancelled("the caller gave up"));
         room().await?.send(Streamed::Begin(parts));
         loop {
             let room = room().await?;
-            let Some(message) = messages.next().await else { return Ok(()) };
-            room.send(Streamed::Message(MessageBuf::encode(&message?, 0)));
+            let Some(batch) = poll_fn(|cx| Pin::new(&mut batches).poll_next(cx)).await else { return Ok(()) };
+            room.send(Streamed::Messages(batch?));
         }
+    }
+}
+
+/// Serializes the messages that are ready, so that they can share a write. No message waits for another.
+pub(super) struct Batches<T> {
+    messages: Streaming<T>,
+    /// An error that comes after the batch before it.
+    failed: Option<Status>,
+}
+
+impl<T> Batches<T> {
+    /// A batch ends with the message that reaches either of these.
+    const MESSAGES: usize = 256;
+    const BYTES: usize = 32 << 10;
+
+    pub(super) fn new(messages: Streaming<T>) -> Self {
+        Self { messages, failed: None }
+    }
+}
+
+impl<T: Message> Stream for Batches<T> {
+    type Item = Result<Vec<MessageBuf>, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while batch.len() < Self::MESSAGES && bytes < Self::BYTES {
+            match Pin::new(&mut self.messages).poll_next(cx) {
+                Poll::Ready(Some(Ok(message))) => {
+                    let message = MessageBuf::encode(&message, 0);
+                    bytes += message.len();
+                    batch.push(message);
+                }
+                Poll::Ready(Some(Err(status))) => self.failed = Some(status),
+                idle if batch.is_empty() => return idle.map(|_| self.failed.take().map(Err)),
+                _ => break,
+            }
+        }
+        Poll::Ready(Some(Ok(batch)))
     }
 }

@@ -39,6 +39,9 @@ async fn kinds(client: &Client) {
         assert!(notes.try_collect::<Vec<_>>().await.unwrap() == vec![one.clone(); count]);
         assert_eq!(client.join(Streaming::iter(vec![Ok(one); count])).await.unwrap().payload.len(), count * bytes);
     }
+    // Small and large messages of one batch keep their order.
+    let mixed = [1, 9000, 0, 2, 20_000, 3, 100_000, 4].map(|bytes| Ok(note(vec![7; bytes])));
+    assert!(client.chat(Streaming::iter(mixed.clone())).await.unwrap().collect::<Vec<_>>().await == mixed);
     let (mut sender, requests) = Streaming::channel(1);
     let mut replies = client.chat(requests).compress(CompressType::Gzip).await.unwrap();
     for word in ["one", "", "three"] {

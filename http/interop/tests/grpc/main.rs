@@ -1,4 +1,4 @@
-//! gRPC and JSON with tonic, grpcio and curl. `cargo xtask test http` runs the tests that need the last two.
+//! gRPC and JSON with tonic, grpcio and curl. `cargo xtask test grpc` runs the tests that need the last two.
 
 #[path = "../../../../tests/util/certs.rs"]
 mod certs;

@@ -46,7 +46,8 @@ async fn grpcio_as_client_and_as_server() {
 #[ignore = "needs curl"]
 fn curl_gets_json_and_pages_in_the_version_that_it_asks_for() {
     let ((authority, _server, address), folder) = (secure(), tempfile::tempdir().unwrap());
-    let (ca, [cert, key]) = (authority.write(folder.path()), authority.issue(&["ada.test"]).write(folder.path(), "ada"));
+    let (ca, [cert, key]) =
+        (authority.write(folder.path()), authority.issue(&["ada.test"]).write(folder.path(), "ada"));
     for (option, version) in [("--http1.1", "HTTP/1.1 200"), ("--http2", "HTTP/2 200")] {
         let args = ["--cacert", &ca, "--cert", &cert, "--key", &key, option, "-d", r#"{"message":"identity"}"#];
         let (_, body, head) = json::curl(&format!("https://{address}/EchoService/Ask"), &args);

@@ -5,10 +5,10 @@ use h2::client::ResponseFuture;
 use hyper::StatusCode;
 use tokio::sync::oneshot;
 use ucrpc_rpc::{
-    Code, Origin, Status, Streaming,
+    Code, Origin, Status,
     call::{CallStats, RawResponse},
     client::RawCall,
-    wire::MessageBuf,
+    streaming::RawRequests,
 };
 
 use super::{GrpcChannel, request};
@@ -50,7 +50,7 @@ impl Exchange {
     pub(super) async fn open(
         channel: &GrpcChannel,
         RawCall { method, message, options }: RawCall,
-        requests: Option<Streaming<MessageBuf>>,
+        requests: Option<RawRequests>,
         stats: &mut CallStats,
     ) -> Result<Self, Status> {
         let (inner, is_gzip) = (&*channel.0, request::check(&options)?);

@@ -15,10 +15,10 @@ use hyper::{
 };
 use tokio::sync::oneshot;
 use ucrpc_rpc::{
-    Status, Streaming,
+    Status,
     call::{CallOptions, MethodName, TraceParent},
     codec::{ChecksumType, CompressType},
-    wire::MessageBuf,
+    streaming::RawRequests,
 };
 use ucrpc_transport::Dispatcher;
 
@@ -40,11 +40,7 @@ pub(super) fn check(options: &CallOptions) -> Result<bool, Status> {
     Err(Status::invalid_argument(text))
 }
 
-pub(super) fn head(
-    channel: &Inner,
-    name: &MethodName,
-    options: &CallOptions,
-) -> Result<Request<()>, Status> {
+pub(super) fn head(channel: &Inner, name: &MethodName, options: &CallOptions) -> Result<Request<()>, Status> {
     let invalid = |what| Status::invalid_argument(format!("the {what} has characters that no header may have"));
     let text = |what, bytes: &[u8]| HeaderValue::from_bytes(bytes).map_err(|_| invalid(what));
     let uri = Uri::builder().scheme(channel.link.scheme()).authority(channel.link.authority.clone());
@@ -96,7 +92,7 @@ fn timeout(left: Duration) -> Option<HeaderValue> {
 pub(super) fn send_all(
     dispatcher: &Dispatcher,
     stream: SendStream<Bytes>,
-    requests: Streaming<MessageBuf>,
+    requests: RawRequests,
     is_gzip: bool,
 ) -> oneshot::Receiver<Status> {
     let (mut give, take) = oneshot::channel();
@@ -120,22 +116,18 @@ pub(super) fn send_all(
 }
 
 /// An error is the producer's. If the stream fails, the reader of the response finds out why.
-async fn send(
-    stream: &mut SendStream<Bytes>,
-    mut requests: Streaming<MessageBuf>,
-    is_gzip: bool,
-) -> Result<(), Status> {
+async fn send(stream: &mut SendStream<Bytes>, mut requests: RawRequests, is_gzip: bool) -> Result<(), Status> {
     let mut turns = Turns::default();
     loop {
         let next = match select(pin!(requests.next()), poll_fn(|cx| stream.poll_reset(cx))).await {
             Either::Left((next, _)) => next,
             Either::Right(_) => return Ok(()),
         };
-        let Some(message) = next else {
+        let Some(batch) = next else {
             let _ = stream.send_data(Bytes::new(), true);
             return Ok(());
         };
-        let pieces = messages::frame(message?, is_gzip)?.into_vec();
+        let pieces = messages::frame_all(batch?, is_gzip)?.into_vec();
         if room(stream).await.and_then(|()| messages::send(stream, pieces, false)).is_err() {
             return Ok(());
         }
