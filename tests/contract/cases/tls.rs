@@ -7,7 +7,7 @@ use std::{
         linux::net::SocketAddrExt,
         unix::net::{SocketAddr, UnixListener},
     },
-    sync::Arc,
+    sync::{Arc, Barrier},
     thread,
     time::Duration,
 };
@@ -18,7 +18,7 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
 };
 use ucrpc_transport::{
-    Address, Connection, ConnectionConfig, ErrorKind, ListenConfig, Listener, Tls, Transport,
+    Address, Connection, ConnectionConfig, ErrorKind, Frame, ListenConfig, Listener, Tls, Transport,
     proto::hello::{self, Decoded, Message},
 };
 
@@ -27,12 +27,14 @@ use crate::{
     bed::{Bed, Carrier, mutual, patient},
     certs::Authority,
     frames::random_bytes,
+    tools::block_for,
     tools::exchange,
 };
 
 pub const CASES: &[Case] = &[
     Case::all("tls_names_both_sides", names).and_auto(),
     Case::on("only_the_same_tls_session_leaves_tcp", On::Upgrades, same_session).and_auto(),
+    Case::on("tls_sends_what_a_full_socket_has_left_over", On::Streams, left_over),
     Case::on("tls_may_have_configurations_of_rustls", On::Streams, of_rustls),
 ];
 
@@ -134,6 +136,28 @@ fn answer_on_the_unix_socket(bed: &Bed, authority: &Authority, answer: &Message)
     let (mut socket, _) = unix.accept().unwrap();
     socket.write_all(&hello::encode(answer)).unwrap();
     hear(&mut tcp)
+}
+
+/// TLS takes a whole frame, the socket takes a part of it, and no other frame or ping follows that would push the rest.
+fn left_over(bed: &Bed) {
+    let mut config = with(&mutual(&Authority::new("ca"), "node")).keepalive(None);
+    config.sockets = Some(Arc::new(|_| {
+        let socket = rustix::net::socket(rustix::net::AddressFamily::INET, rustix::net::SocketType::STREAM, None)?;
+        rustix::net::sockopt::set_socket_send_buffer_size(&socket, 64 << 10)?;
+        Ok(socket)
+    }));
+    // One of these sizes is a little more than the kernel's buffers hold.
+    for len in (1..=8).map(|n| n * 60_000) {
+        let (client, mut server) = bed.pair(&config);
+        let pause = Arc::new(Barrier::new(2));
+        let paused = pause.clone();
+        bed.server.spawn_task(move || async move { _ = (paused.wait(), paused.wait()) });
+        pause.wait();
+        client.try_send(Frame::new("head", vec![7; len])).unwrap();
+        pause.wait();
+        let frame = block_for(Duration::from_secs(20), server.recv()).expect("the rest of the frame");
+        assert_eq!(frame.unwrap().body.len(), len as u64);
+    }
 }
 
 fn of_rustls(bed: &Bed) {
