@@ -14,8 +14,9 @@
 //! | `/health`, `/readyz` | `OK`, or 503 if clients should not use the server | everybody |
 //! | `/livez` | `OK`, but not while a handler blocks a dispatcher | everybody |
 //! | `/metrics` | all counters, for Prometheus | everybody |
-//! | `/connections` | what each connection runs over, and why not over RDMA or shared memory | near clients |
-//! | `/status` | the server's counters, and the latency of each method | near clients |
+//! | `/brpc_metrics` | the main ones under brpc's names | everybody |
+//! | `/connections` | who the clients are, how much they send, over what, and why not over RDMA or shared memory | near clients |
+//! | `/status` | how busy the server is, which methods take its time, and how calls fail | near clients |
 //! | `/servers` | the servers of each [channel](Http::channel): state, latency, calls, near or not, and why | near clients |
 //! | `/ucx` | the library for RDMA: its version, devices and settings | near clients |
 //! | `/vars`, `/vars/<pattern>` | the metrics for people. `*` stands for any text, and `;` separates patterns | near clients |
@@ -25,8 +26,8 @@
 //! A near client is on the same host: it came through a Unix socket, or from a loopback address without a proxy. `ssh -L`
 //! and `kubectl port-forward` make others near.
 //!
-//! Latencies need [`ServerBuilder::measure_latency`](ucrpc_rpc::server::ServerBuilder::measure_latency). The alert that
-//! users of RDMA want is an increase of `ucrpc_fallbacks_total`: its label `reason` says why clients got TCP.
+//! Load, latencies and errors need [`ServerBuilder::measure_latency`](ucrpc_rpc::server::ServerBuilder::measure_latency).
+//! `docs/monitoring.md` in the repository explains them, and has a dashboard and alert rules.
 //!
 //! # Calls
 //!

@@ -29,7 +29,7 @@ const UNSAFE_ROOMS: &[&str] =
 const UNSAFE_TESTS: &[(&str, &str)] =
     &[("tests/hostile/fork.rs", "forks"), ("tests/two_process/peer/perish.rs", "dies of memory that nobody can read")];
 
-/// What each room of the transport may name of the others.
+/// What each room of the transport may name of the others. All may use `lock`.
 const ROOMS: &[(&str, &[&str])] = &[
     ("queue", &[]),
     ("proto", &["frame", "error", "config", "key"]),
@@ -296,7 +296,7 @@ fn rooms_import_only_what_they_may() {
             let first = path.split("::").next().unwrap_or_default();
             let module = origins.get(first).map_or(first, String::as_str);
             let fits = |a: &str| a == module || a == path;
-            if module != *name && !allowed.iter().any(|a| fits(a)) {
+            if module != *name && module != "lock" && !allowed.iter().any(|a| fits(a)) {
                 found.push(format!("{} names crate::{path} ({module})", source.path));
             }
         }

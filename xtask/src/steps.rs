@@ -47,6 +47,27 @@ const fn line(words: &'static [&'static str]) -> Line {
     Line { env: &[], words }
 }
 
+const UNITS_WITHOUT_UCX: Line = Line {
+    env: &[("UCRPC_UCX_LIBRARY", "none")],
+    words: &[
+        "cargo",
+        "test",
+        "--workspace",
+        "--exclude",
+        "ucrpc-ucx-sys",
+        "--lib",
+        "--no-fail-fast",
+        "--",
+        "--skip",
+        "ucx::",
+    ],
+};
+
+const EXAMPLES_WITHOUT_UCX: Line = Line {
+    env: &[("UCRPC_UCX_LIBRARY", "none")],
+    words: &["cargo", "test", "--workspace", "--doc", "--", "transport/src", "sys/src"],
+};
+
 /// All steps, quick ones first.
 ///
 /// Tests are chosen by `--workspace --test NAME`, not by `-p`: with other packages, cargo chooses other features of their
@@ -119,24 +140,12 @@ pub(crate) const STEPS: &[Step] = &[
     },
     Step {
         name: "no-ucx",
-        about: "the tests that do not need UCX, with UCX switched off",
+        about: "the tests that do not need UCX, with UCX switched off; by name, all of them",
         quick: true,
-        lines: &[
-            Line {
-                env: &[("UCRPC_UCX_LIBRARY", "none")],
-                words: &[
-                    "cargo",
-                    "test",
-                    "--workspace",
-                    "--exclude",
-                    "ucrpc-ucx-sys",
-                    "--lib",
-                    "--no-fail-fast",
-                    "--",
-                    "--skip",
-                    "ucx::",
-                ],
-            },
+        lines: &[UNITS_WITHOUT_UCX, EXAMPLES_WITHOUT_UCX],
+        // The others switch UCX off by themselves, so the step `test` has run them. They are here for machines without UCX.
+        thorough: &[
+            UNITS_WITHOUT_UCX,
             Line {
                 env: &[("UCRPC_UCX_LIBRARY", "none")],
                 // Nothing in mem:// and unix:// could notice that UCX is missing. The step `test` runs them.
@@ -157,10 +166,7 @@ pub(crate) const STEPS: &[Step] = &[
                     "unix/",
                 ],
             },
-            Line {
-                env: &[("UCRPC_UCX_LIBRARY", "none")],
-                words: &["cargo", "test", "--workspace", "--doc", "--", "transport/src", "sys/src"],
-            },
+            EXAMPLES_WITHOUT_UCX,
             line(&["cargo", "test", "--workspace", "--test", "disabled"]),
             Line {
                 env: &[("UCRPC_UCX_LIBRARY", "none")],
@@ -266,7 +272,7 @@ pub(crate) const STEPS: &[Step] = &[
     },
     Step {
         name: "aarch64",
-        about: "the bindings load and use UCX on an emulated aarch64",
+        about: "short suites of the bindings, the transport and its contract on an emulated aarch64",
         needs: &[OldRust, Aarch64],
         lines: &[line(&["bash", "ci/aarch64.sh"])],
         ..STEP
