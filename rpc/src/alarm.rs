@@ -23,6 +23,7 @@ pub(crate) struct Alarm {
 
 impl Alarm {
     /// Ready at `at`, or when the dispatcher has stopped. Never ready for `None`.
+    #[inline]
     pub(crate) fn poll(&mut self, dispatcher: &Dispatcher, at: Option<Instant>, cx: &mut Context<'_>) -> Poll<()> {
         let Some(at) = at else { return Poll::Pending };
         loop {
@@ -45,23 +46,27 @@ impl Alarm {
 /// The deadlines of a table's entries, most of which leave the table long before.
 ///
 /// An entry that leaves the table is not taken out here. Instead, whoever takes a deadline asks the table whether the
-/// entry still waits for it, and the heap asks the same about all its deadlines before it grows.
+/// entry still waits for it. Most deadlines never reach the heap: the next entry in their place replaces them first.
 #[derive(Default)]
 pub(crate) struct Deadlines {
+    /// The last deadline for each place, and whether the heap lacks it.
+    latest: Vec<Option<(Instant, bool)>>,
+    /// The places whose deadlines the heap lacks.
+    unsorted: Vec<usize>,
     heap: BinaryHeap<Reverse<(Instant, usize)>>,
     armed: Option<Instant>,
 }
 
 impl Deadlines {
     /// Adds the deadline of the entry at `place`. True if it is earlier than what [`Self::armed`] said before.
-    #[inline]
-    pub(crate) fn add(&mut self, at: Instant, place: usize, waits: impl Fn(usize, Instant) -> bool) -> bool {
-        if self.heap.len() == self.heap.capacity() {
-            self.heap.retain(|Reverse((at, place))| waits(*place, *at));
-            // Room for as many again, so that each deadline is asked about only once or twice.
-            self.heap.reserve(self.heap.len().max(64));
+    #[inline(always)]
+    pub(crate) fn add(&mut self, at: Instant, place: usize) -> bool {
+        if place >= self.latest.len() {
+            self.latest.resize(place + 1, None);
         }
-        self.heap.push(Reverse((at, place)));
+        if !matches!(self.latest[place].replace((at, true)), Some((_, true))) {
+            self.unsorted.push(place);
+        }
         let earlier = self.armed.is_none_or(|armed| at < armed);
         if earlier {
             self.armed = Some(at);
@@ -76,6 +81,15 @@ impl Deadlines {
 
     /// Passes the deadlines that have expired to `due`, at most a turn's worth.
     pub(crate) fn expire(&mut self, now: Instant, mut due: impl FnMut(usize, Instant)) {
+        if self.heap.len() > 2 * self.latest.len() {
+            self.heap.retain(|Reverse((at, place))| self.latest[*place] == Some((*at, false)));
+        }
+        for place in self.unsorted.drain(..) {
+            if let Some((at, is_unsorted)) = &mut self.latest[place] {
+                *is_unsorted = false;
+                self.heap.push(Reverse((*at, place)));
+            }
+        }
         for _ in 0..PER_TURN {
             match self.heap.peek() {
                 Some(Reverse((at, _))) if *at <= now => {}
@@ -103,7 +117,7 @@ mod tests {
         let mut deadlines = Deadlines::default();
         for place in [70, 3, 500, 1].into_iter().chain(100..200) {
             let earlier = deadlines.armed().is_none_or(|armed| at(place) < armed);
-            assert_eq!(deadlines.add(at(place), place, |_, _| true), earlier);
+            assert_eq!(deadlines.add(at(place), place), earlier);
         }
         let mut turn = || {
             let mut due = Vec::new();
@@ -121,9 +135,12 @@ mod tests {
         let start = Instant::now();
         let mut deadlines = Deadlines::default();
         for i in 0..100_000 {
-            // Only the newest call is still under way.
-            deadlines.add(start + Duration::from_nanos(i), i as usize, |place, _| place + 1 == i as usize);
-            assert!(deadlines.heap.capacity() <= 256);
+            // Eight calls are under way, and the timer fires now and then.
+            deadlines.add(start + Duration::from_nanos(i + 1), i as usize % 8);
+            if i % 20 == 0 {
+                deadlines.expire(start, |_, _| panic!("nothing is due"));
+            }
+            assert!(deadlines.heap.capacity() + deadlines.unsorted.capacity() <= 64);
         }
     }
 }

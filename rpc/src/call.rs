@@ -120,6 +120,7 @@ pub struct ContextParts {
 impl std::ops::Deref for CallContext {
     type Target = ContextParts;
 
+    #[inline]
     fn deref(&self) -> &ContextParts {
         &self.rare
     }
@@ -175,6 +176,7 @@ impl CallContext {
     /// assert_eq!(cx.metadata().get("user"), Some("ada"));
     /// assert_eq!(cx.peer().identity(), Some(&7_u32));
     /// ```
+    #[inline]
     pub fn new(method: MethodName) -> Self {
         Self { method, deadline: Deadline::NEVER, peer: None, rare: Seldom::default() }
     }
@@ -373,11 +375,13 @@ impl CallContext {
         &mut self.extensions
     }
 
+    #[inline]
     pub(crate) fn set_peer(&mut self, peer: Arc<Peer>) {
         self.peer = Some(peer);
     }
 
     /// Shortens the deadline. A deadline later than the caller's changes nothing.
+    #[inline]
     pub fn limit_deadline(&mut self, deadline: Deadline) {
         self.deadline = self.deadline.min(deadline);
     }
@@ -391,12 +395,19 @@ impl CallContext {
         }
     }
 
+    /// Returns true if the response has a message and nothing else.
+    #[inline]
+    pub(crate) fn has_plain_response(&self) -> bool {
+        self.rare.is_unset() || self.response.is_plain()
+    }
+
     /// Takes the response's attachment.
     pub(crate) fn take_response_attachment(&mut self) -> Segments {
         self.rare.set().map_or_else(Segments::new, |parts| std::mem::take(&mut parts.response.attachment))
     }
 
     /// What the calls that the handler makes inherit from this one.
+    #[inline]
     pub fn inherited(&self) -> Inherited {
         Inherited { deadline: self.deadline, log_id: self.log_id, trace: self.trace }
     }

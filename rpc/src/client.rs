@@ -21,6 +21,7 @@ mod pick;
 mod plain;
 mod report;
 mod retry;
+mod small_call;
 mod steer;
 mod streaming_call;
 mod table;
@@ -32,7 +33,6 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use ucrpc_transport::ConnectionInfo;
 
-pub use self::attempts::ChannelCall;
 pub use self::builder::ChannelBuilder;
 pub(crate) use self::call::park_on;
 pub use self::call::{Call, CallFuture, RawCall, RawCaller};
@@ -43,6 +43,7 @@ pub use self::inner::ChannelStats;
 pub use self::open_stream::OpenStream;
 pub use self::parallel::{CombinedCall, Parallel, Part};
 pub use self::retry::{Backoff, BudgetConfig, RetryOn, RetryPolicy};
+pub use self::small_call::ChannelCall;
 pub use self::streaming_call::StreamingCall;
 use crate::cluster::Resolver;
 use crate::cluster::names::{self, Source};
@@ -163,7 +164,20 @@ impl RawCaller for Channel {
 
     #[inline]
     fn call(&self, call: RawCall) -> ChannelCall {
-        ChannelCall::start(self.clone(), call, None)
+        self.clone().into_call(call)
+    }
+
+    #[inline(always)]
+    fn into_call(self, call: RawCall) -> ChannelCall {
+        ChannelCall::start(self, call, None)
+    }
+
+    #[inline(always)]
+    fn poll_plain(
+        call: &mut ChannelCall,
+        cx: &std::task::Context<'_>,
+    ) -> std::task::Poll<Option<(bytes::Bytes, crate::call::CallStats)>> {
+        call.poll_small(cx)
     }
 
     /// Runs a future to its end, and parks this thread between polls.

@@ -27,6 +27,7 @@ mod resilience;
 #[path = "../util/retry.rs"]
 mod retry;
 mod server;
+mod small;
 mod streaming;
 mod streams;
 mod stress;
@@ -75,6 +76,7 @@ fn main() -> ExitCode {
 /// Cases that hold on every transport.
 const EVERYWHERE: &[&[Case]] = &[
     unary::CASES,
+    small::CASES,
     around::CASES,
     server::CASES,
     identity::CASES,

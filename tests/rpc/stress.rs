@@ -197,6 +197,8 @@ fn run_batch(channel: &Channel, seed: u64, ends: &Ends, cut: bool) {
         let (counter, right) = match channel.block_on(call) {
             Ok(response) => (&ends.good, fate > 3 && response.payload == payload),
             Err(status) if fate == 2 && status.code() == Code::ERPCTIMEDOUT => (&ends.timed_out, true),
+            // Half of its few milliseconds may pass while other handlers run.
+            Err(status) if fate == 2 && status.message().contains("has waited") => (&ends.timed_out, true),
             Err(status) if fate == 0 && status.code() == Code::from_wire(4242) => (&ends.failed, true),
             Err(status) if fate == 1 && status.code() == Code::EINTERNAL => (&ends.failed, true),
             Err(status) if cut && broken.contains(&status.code()) => (&ends.lost, true),

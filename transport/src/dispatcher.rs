@@ -110,7 +110,7 @@ impl Dispatcher {
 
     /// Returns a future that is ready at `at`. Any thread may poll it.
     pub fn sleep_until(&self, at: Instant) -> Sleep {
-        Sleep { dispatcher: self.shared.clone(), at, state: None }
+        Sleep { dispatcher: self.shared.clone(), at, state: None, registered: None }
     }
 
     /// The dispatcher that runs on this thread, if there is one.
@@ -274,6 +274,8 @@ pub struct Sleep {
     dispatcher: Arc<Shared>,
     at: Instant,
     state: Option<Arc<SleepState>>,
+    /// The waker that `state` has. Comparing with it saves two atomic operations in each poll.
+    registered: Option<std::task::Waker>,
 }
 
 impl Future for Sleep {
@@ -293,7 +295,9 @@ impl Future for Sleep {
         if state.is_fired() {
             return Poll::Ready(());
         }
-        state.waker.register(cx.waker());
+        if !this.registered.as_ref().is_some_and(|known| known.will_wake(cx.waker())) {
+            state.waker.register(this.registered.insert(cx.waker().clone()));
+        }
         if state.is_fired() { Poll::Ready(()) } else { Poll::Pending }
     }
 }

@@ -22,6 +22,6 @@ pub(crate) mod run;
 mod serve;
 mod sleep;
 mod spin;
-mod tasks;
+pub(crate) mod tasks;
 pub(crate) mod tokio;
 mod workers;

@@ -34,11 +34,12 @@ thread_local! {
     static CHUNKS_HERE: RefCell<Chunks> = RefCell::default();
 }
 
+/// The chunks of a thread, or those into which a dispatcher receives.
 #[derive(Default)]
-struct Chunks {
-    /// The unused rest of each chunk.
-    rest: [BytesMut; CHUNKS],
-    /// The chunk that pieces are cut from.
+pub(crate) struct Chunks {
+    /// The unused rest of the chunk that pieces are cut from, and of the others.
+    current: BytesMut,
+    rest: [BytesMut; CHUNKS - 1],
     turn: usize,
 }
 
@@ -46,11 +47,8 @@ struct Chunks {
 #[inline]
 #[must_use]
 pub fn buffer(len: usize) -> BytesMut {
-    if len > SMALL {
-        return BytesMut::with_capacity(len);
-    }
     // A thread that is ending has no chunks any more.
-    CHUNKS_HERE.try_with(|here| here.borrow_mut().cut(len)).unwrap_or_else(|_| BytesMut::with_capacity(len))
+    CHUNKS_HERE.try_with(|here| here.borrow_mut().buffer(len)).unwrap_or_else(|_| BytesMut::with_capacity(len))
 }
 
 /// Copies `bytes`.
@@ -117,21 +115,33 @@ impl fmt::Debug for Draft {
 }
 
 impl Chunks {
-    #[inline]
-    fn cut(&mut self, len: usize) -> BytesMut {
-        if self.rest[self.turn].capacity() < len {
+    /// See [`buffer`].
+    #[inline(always)]
+    pub(crate) fn buffer(&mut self, len: usize) -> BytesMut {
+        if len > SMALL {
+            return BytesMut::with_capacity(len);
+        }
+        if self.current.capacity() < len {
             self.next();
         }
-        let rest = &mut self.rest[self.turn];
-        let after = rest.split_off(len);
-        std::mem::replace(rest, after)
+        let after = self.current.split_off(len);
+        std::mem::replace(&mut self.current, after)
+    }
+
+    /// See [`copy`].
+    #[inline(always)]
+    pub(crate) fn copy(&mut self, bytes: &[u8]) -> Bytes {
+        let mut copy = self.buffer(bytes.len());
+        copy.extend_from_slice(bytes);
+        copy.freeze()
     }
 
     /// Moves on to the next chunk. Reuses its memory if all its pieces have been dropped.
     #[cold]
     fn next(&mut self) {
-        self.turn = (self.turn + 1) % CHUNKS;
-        let rest = &mut self.rest[self.turn];
+        self.turn = (self.turn + 1) % self.rest.len();
+        let rest = &mut self.current;
+        std::mem::swap(rest, &mut self.rest[self.turn]);
         if !rest.try_reclaim(CHUNK) {
             *rest = BytesMut::with_capacity(CHUNK);
         }

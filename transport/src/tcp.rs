@@ -214,6 +214,7 @@ impl From<Stream> for OwnedFd {
     }
 }
 
+#[inline]
 fn retry<T>(mut operation: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     loop {
         match operation() {

@@ -28,8 +28,7 @@ use proto::{
 };
 
 /// The transport, how many calls are in flight, and the instructions of each.
-const CASES: [(&str, usize, u64); 4] =
-    [("tcp", 64, 10_700), ("tcp", 1, 14_500), ("shm", 64, 11_900), ("shm", 1, 15_600)];
+const CASES: [(&str, usize, u64); 4] = [("tcp", 64, 5_830), ("tcp", 1, 8_020), ("shm", 64, 6_290), ("shm", 1, 8_230)];
 
 /// How much a case may grow, per cent. Small changes of the compiler and of libc stay below it.
 const TOLERANCE: u64 = 3;

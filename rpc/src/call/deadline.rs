@@ -16,6 +16,7 @@ impl Deadline {
     }
 
     /// The deadline `timeout` after `now`. A timeout that exceeds the clock's range means no deadline.
+    #[inline]
     pub fn after(now: Instant, timeout: Duration) -> Self {
         Self(now.checked_add(timeout))
     }
@@ -37,7 +38,13 @@ impl Deadline {
     /// If the deadline has passed, and with it the reason to send the call.
     #[inline]
     pub fn to_wire(self, now: Instant) -> Result<Option<i32>, Expired> {
-        match self.remaining(now) {
+        Self::millis(self.remaining(now))
+    }
+
+    /// The same for the time that is `left`.
+    #[inline]
+    pub(crate) fn millis(left: Option<Duration>) -> Result<Option<i32>, Expired> {
+        match left {
             None => Ok(None),
             Some(Duration::ZERO) => Err(Expired),
             Some(left) => {

@@ -54,11 +54,13 @@ impl Inherited {
 
     /// Runs `f` with `self` as [`Self::current`] on this thread, and restores the former value, also after a panic.
     /// Servers poll each handler inside it.
+    #[inline(always)]
     pub fn enter<R>(self, f: impl FnOnce() -> R) -> R {
         struct Restore(Inherited);
         impl Drop for Restore {
+            #[inline]
             fn drop(&mut self) {
-                CURRENT.set(self.0);
+                CURRENT.with(|current| current.set(self.0));
             }
         }
         let _restore = Restore(CURRENT.replace(self));

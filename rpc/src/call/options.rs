@@ -83,6 +83,12 @@ impl CallOptions {
         self.aim.code = Some(code);
     }
 
+    /// Returns true if none of the rarer options was ever set.
+    #[inline]
+    pub(crate) fn is_bare(&self) -> bool {
+        self.rare.is_unset()
+    }
+
     /// Whether the request has nothing but its names, its message and perhaps a deadline.
     #[inline]
     pub(crate) fn is_plain(&self) -> bool {
@@ -114,6 +120,7 @@ impl CallOptions {
 impl Deref for CallOptions {
     type Target = RareOptions;
 
+    #[inline]
     fn deref(&self) -> &RareOptions {
         &self.rare
     }

@@ -1,7 +1,6 @@
 //! A call in progress. It makes attempts, one after the other or side by side, until one is answered or the deadline
 //! passes.
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
@@ -31,19 +30,27 @@ enum Payload {
     Gone,
 }
 
-/// A call of a [`Channel`] in progress. Dropping it cancels the call, also on the server.
-///
-/// Its state is boxed, because futures are moved a few times before they are polled.
-#[must_use = "dropping it cancels the call"]
-pub struct ChannelCall(Box<CallState>);
+/// What every call has.
+pub(super) struct Begun {
+    /// The connection for the first attempt, if it was picked already.
+    pub(super) picked: Option<Picked>,
+    /// The id and the bytes of that attempt, if it was sent already.
+    pub(super) sent: Option<(i64, u64)>,
+    pub(super) channel: Channel,
+    pub(super) call: RawCall,
+    pub(super) started: Instant,
+    pub(super) number: u64,
+    pub(super) search: Search,
+}
 
-struct CallState {
+/// A call with everything that may happen to it. Dropping it cancels the call.
+pub(super) struct CallState {
     channel: Channel,
     /// How many calls the channel made before this one.
     number: u64,
     /// It waits for a connection, and may stand in line for one.
     in_line: bool,
-    method: MethodName,
+    pub(super) method: MethodName,
     options: CallOptions,
     /// When to stop waiting for the response. For a stream, `options.deadline` may be later, and covers all of it.
     deadline: Deadline,
@@ -52,7 +59,7 @@ struct CallState {
     live: [Option<Attempt>; 2],
     /// Opens a stream with the call, and has it afterwards.
     opens: Option<StreamConfig>,
-    opened: Option<Arc<StreamCore>>,
+    pub(super) opened: Option<Arc<StreamCore>>,
     started: Instant,
     /// How long the first request may take before another is sent. `None` after that.
     hedge_after: Option<Duration>,
@@ -72,25 +79,10 @@ struct CallState {
     failure: Option<Status>,
 }
 
-impl ChannelCall {
-    pub(super) fn start(channel: Channel, call: RawCall, opens: Option<StreamConfig>) -> Self {
-        let mut state = Box::new(CallState::new(channel, call, opens));
-        state.begin();
-        Self(state)
-    }
-
-    /// Takes the stream that was opened, after the call has succeeded.
-    pub(super) fn take_stream(&mut self) -> Option<Arc<StreamCore>> {
-        self.0.opened.take()
-    }
-}
-
 impl CallState {
-    fn new(channel: Channel, mut call: RawCall, opens: Option<StreamConfig>) -> Self {
-        let started = call.options.started.take().unwrap_or_else(Instant::now);
+    pub(super) fn start(begun: Begun, opens: Option<StreamConfig>) -> Box<Self> {
+        let Begun { picked, sent, channel, mut call, started, number, search } = begun;
         let inner = &channel.inner;
-        inner.budget.earn();
-        let number = inner.counters.calls.fetch_add(1, Ordering::Relaxed);
         let (observers, passed) = Observers::begin(&inner.interceptors, &mut call);
         let mut ended = passed.err();
         let RawCall { method, message, mut options } = call;
@@ -102,7 +94,7 @@ impl CallState {
             options.deadline = deadline;
         }
         let hedge_after = inner.hedge_for(&options).filter(|_| opens.is_none());
-        Self {
+        let mut state = Box::new(Self {
             number,
             in_line: false,
             method,
@@ -110,7 +102,7 @@ impl CallState {
             deadline,
             payload: Payload::Fresh(message),
             live: [None, None],
-            search: Search::new(opens.is_some()),
+            search,
             opens,
             opened: None,
             started,
@@ -125,19 +117,31 @@ impl CallState {
             observers,
             failure: None,
             channel,
+        });
+        match (picked, sent) {
+            (Some(picked), Some((id, bytes))) => {
+                state.live[0] = Some(Attempt::new(picked, id, Duration::ZERO));
+                (state.stats.attempts, state.stats.bytes_sent) = (1, bytes);
+            }
+            (picked, _) => state.begin(picked),
         }
+        state.at_start = false;
+        state
+    }
+
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<RawResponse, Status>> {
+        self.poll_call(cx).map(|result| self.finish(result))
     }
 
     /// Sends the request if a connection is open, which is the usual case.
-    fn begin(&mut self) {
+    fn begin(&mut self, picked: Option<Picked>) {
         if self.ended.is_none() {
-            let picked = self.channel.inner.pick_first(&mut self.search, &self.options);
+            let picked = picked.or_else(|| self.channel.inner.pick_first(&mut self.search, &self.options));
             if let Some(Err((status, is_end))) = picked.map(|picked| self.send(0, picked)) {
                 let over = if is_end { Err(status) } else { self.fail(status, true) };
                 self.ended = over.err();
             }
         }
-        self.at_start = false;
     }
 
     fn may_repeat(&self) -> bool {
@@ -467,29 +471,11 @@ impl CallState {
     }
 }
 
-impl Future for ChannelCall {
-    type Output = Result<RawResponse, Status>;
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let state = &mut *self.0;
-        state.poll_call(cx).map(|result| state.finish(result))
-    }
-}
-
 impl Drop for CallState {
     fn drop(&mut self) {
         self.cancel();
         self.drop_stream("the call was dropped");
         let Self { observers, stats, started, .. } = self;
         observers.dropped(|| CallStats { latency: started.elapsed(), ..std::mem::take(stats) });
-    }
-}
-
-impl std::fmt::Debug for ChannelCall {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ChannelCall")
-            .field("method", &self.0.method)
-            .field("stats", &self.0.stats)
-            .finish_non_exhaustive()
     }
 }

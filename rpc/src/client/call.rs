@@ -44,6 +44,18 @@ pub trait RawCaller: Clone + Send + Sync + 'static {
     /// without a deadline.
     fn call(&self, call: RawCall) -> Self::Future;
 
+    /// Does the same as [`Self::call`], and saves a clone.
+    #[doc(hidden)]
+    fn into_call(self, call: RawCall) -> Self::Future {
+        self.call(call)
+    }
+
+    /// Polls for a response that has only a message, which saves moving a whole [`RawResponse`]. After `None`, poll the call.
+    #[doc(hidden)]
+    fn poll_plain(_call: &mut Self::Future, _cx: &Context<'_>) -> Poll<Option<(Bytes, CallStats)>> {
+        Poll::Ready(None)
+    }
+
     /// Runs a future to its end on this thread. By default this parks the thread between polls. An implementation with
     /// its own event loop may run that instead.
     fn block_on<F: Future>(&self, future: F) -> F::Output {
@@ -182,6 +194,7 @@ impl<C, Req, Resp> Call<C, Req, Resp> {
     }
 
     /// Serializes the message and settles the deadline.
+    #[inline(always)]
     pub(crate) fn into_raw(self) -> Result<(C, RawCall), Status>
     where
         Req: Message,
@@ -190,6 +203,7 @@ impl<C, Req, Resp> Call<C, Req, Resp> {
     }
 
     /// As [`Self::into_raw`]. `encode` makes the message, with room for so many bytes of names.
+    #[inline(always)]
     pub(crate) fn serialize(
         mut self,
         encode: impl FnOnce(&Req, usize) -> MessageBuf,
@@ -221,11 +235,12 @@ impl<C: RawCaller, Req: Message, Resp: Message + Default> IntoFuture for Call<C,
     type IntoFuture = CallFuture<C, Resp>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let state = match self.into_raw().map(|(caller, call)| caller.call(call)) {
-            Ok(future) => State::Running(future),
-            Err(status) => State::Refused(Some(status)),
-        };
-        CallFuture { state, response: PhantomData }
+        match self.serialize(MessageBuf::encode) {
+            Ok((caller, _, call)) => {
+                CallFuture { state: State::Running(caller.into_call(call)), response: PhantomData }
+            }
+            Err(status) => CallFuture { state: State::Refused(Some(status)), response: PhantomData },
+        }
     }
 }
 
@@ -247,6 +262,12 @@ impl<C: RawCaller, Resp: Message + Default> Future for CallFuture<C, Resp> {
     type Output = Result<Response<Resp>, Status>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        if let State::Running(future) = &mut self.state {
+            if let Some((message, stats)) = std::task::ready!(C::poll_plain(future, cx)) {
+                let message = decode_response_message(message)?;
+                return Poll::Ready(Ok(Response { message, raw: RawResponse { stats, ..RawResponse::default() } }));
+            }
+        }
         let result = match &mut self.state {
             State::Running(future) => std::task::ready!(Pin::new(future).poll(cx)),
             State::Refused(status) => Err(status.take().unwrap_or(Code::EINTERNAL.into())),

@@ -4,7 +4,7 @@
 //! first: its response, its caller giving up, or the end of the connection.
 
 use std::collections::BTreeMap;
-use std::task::{Context, Waker};
+use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -23,6 +23,8 @@ const MAX_CALLS: usize = 1 << PLACE_BITS;
 /// The answer to an attempt.
 #[derive(Debug)]
 pub(super) enum Answer {
+    /// A message and nothing else.
+    Plain(Bytes),
     /// Decoded by the reader.
     Decoded(Result<Decoded, Status>),
     /// Compressed or with a checksum. The caller decodes it on its own thread.
@@ -48,6 +50,14 @@ enum Slot {
         /// Bytes of the frame that brought it.
         bytes: u64,
     },
+}
+
+impl Slot {
+    /// Replaces a slot that owns nothing. An assignment would call its destructor all the same.
+    #[inline(always)]
+    fn fill(&mut self, with: Self) {
+        std::mem::forget(std::mem::replace(self, with));
+    }
 }
 
 pub(super) struct CallTable {
@@ -93,6 +103,14 @@ pub(super) enum Polled {
     },
 }
 
+#[inline]
+fn register(waker: &mut Option<Waker>, cx: &Context<'_>) {
+    match waker {
+        Some(waker) => waker.clone_from(cx.waker()),
+        None => *waker = Some(cx.waker().clone()),
+    }
+}
+
 const NO_FREE: usize = usize::MAX;
 
 impl CallTable {
@@ -109,7 +127,7 @@ impl CallTable {
     }
 
     /// Enters an attempt.
-    #[inline]
+    #[inline(always)]
     pub(super) fn enter(&mut self, wake_at: Option<Instant>) -> Result<Entered, Refused> {
         if self.ended {
             return Err(Refused::Ended);
@@ -125,23 +143,21 @@ impl CallTable {
             }
             place => place,
         };
-        if let Slot::Free(next) = self.slots[place] {
-            self.free = next;
-        }
         // The id is positive, and no two of 2^43 attempts in a row share it.
         self.entered += 1;
         let number = (self.entered & ((1 << (63 - PLACE_BITS)) - 1)).max(1);
         let id = (number << PLACE_BITS | place as u64) as i64;
-        self.slots[place] = Slot::Waiting { id, waker: None, wake_at };
+        if let slot @ &mut Slot::Free(next) = &mut self.slots[place] {
+            self.free = next;
+            slot.fill(Slot::Waiting { id, waker: None, wake_at });
+        }
         self.waiting += 1;
         Ok(Entered { id, rearm: self.arm(place, wake_at) })
     }
 
     #[inline]
     fn arm(&mut self, place: usize, at: Option<Instant>) -> bool {
-        let slots = &self.slots;
-        let waits = |place, at| matches!(slots[place], Slot::Waiting { wake_at, .. } if wake_at == Some(at));
-        at.is_some_and(|at| self.deadlines.add(at, place, waits))
+        at.is_some_and(|at| self.deadlines.add(at, place))
     }
 
     fn place(id: i64) -> usize {
@@ -155,15 +171,34 @@ impl CallTable {
 
     /// Completes an attempt and returns the waker of its caller. If no attempt waits for this id, the answer comes
     /// back.
-    #[inline]
+    #[inline(always)]
     pub(super) fn complete(&mut self, id: i64, answer: Answer, bytes: u64) -> Result<Option<Waker>, Answer> {
-        if !self.is_waiting(id) {
-            return Err(answer);
-        }
+        let Some(slot) = self.slots.get_mut(Self::place(id)) else { return Err(answer) };
+        let waker = match slot {
+            Slot::Waiting { id: own, waker, .. } if *own == id => waker.take(),
+            _ => return Err(answer),
+        };
+        slot.fill(Slot::Done { id, answer, bytes });
         self.waiting -= 1;
-        match std::mem::replace(&mut self.slots[Self::place(id)], Slot::Done { id, answer, bytes }) {
-            Slot::Waiting { waker, .. } => Ok(waker),
-            Slot::Free(_) | Slot::Done { .. } => Ok(None),
+        Ok(waker)
+    }
+
+    /// Takes out a plain answer with the bytes of its frame, or registers the caller. `None` if [`Self::poll`] has other news.
+    #[inline(always)]
+    pub(super) fn poll_plain(&mut self, id: i64, has_deadline: bool, cx: &Context<'_>) -> Poll<Option<(Bytes, u64)>> {
+        let slot = &mut self.slots[Self::place(id)];
+        match slot {
+            // The timer clears the time when it has come.
+            Slot::Waiting { waker, wake_at, .. } if wake_at.is_some() == has_deadline => {
+                register(waker, cx);
+                Poll::Pending
+            }
+            Slot::Done { answer: Answer::Plain(message), bytes, .. } => {
+                let answer = (std::mem::take(message), *bytes);
+                slot.fill(Slot::Free(std::mem::replace(&mut self.free, Self::place(id))));
+                Poll::Ready(Some(answer))
+            }
+            _ => Poll::Ready(None),
         }
     }
 
@@ -173,10 +208,7 @@ impl CallTable {
         let place = Self::place(id);
         match &mut self.slots[place] {
             Slot::Waiting { id: own, waker, wake_at: at } if *own == id => {
-                match waker {
-                    Some(waker) => waker.clone_from(cx.waker()),
-                    None => *waker = Some(cx.waker().clone()),
-                }
+                register(waker, cx);
                 // The timer clears the time when it has come. Only then is it worth reading the clock.
                 if let (None, Some(wake_at)) = (*at, wake_at) {
                     if wake_at <= Instant::now() {

@@ -1,5 +1,6 @@
 //! brpc's protocol on a connection: calls in `PRPC` frames, streams in `STRM` frames.
 
+mod arrivals;
 mod brpc_codes;
 mod framer;
 mod gate;

@@ -17,12 +17,12 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::limits::{MethodLimit, Taken};
-use super::notices::{Called, Hold, report_cause};
+use super::notices::{Called, Hold, busy_since, report_cause};
 use super::observe::Observed;
 use super::{ServerInner, ServerPhase, count};
 use super::{runtime, traced};
 use crate::call::{CallContext, Inherited, MethodName, Reply};
-use crate::service::{MethodId, ReplyFuture, Service};
+use crate::service::{MethodId, ReplyFuture, Service, ServiceDescriptor};
 use crate::{Code, Status};
 
 impl ServerInner {
@@ -35,14 +35,14 @@ impl ServerInner {
         // A service may look up methods with its own code, which may panic.
         let found = runtime::guard(self, || self.registry.resolve(service, method)).and_then(|found| found);
         let (service, id) = found.map_err(|status| self.refusal(status))?;
-        Ok(Method { server: self, service, id })
+        Ok(Method { server: self, service, descriptor: service.descriptor(), id })
     }
 
     /// The method of a call that has the same names as one before. `None` if the server is stopping.
     #[inline]
     pub(crate) fn known<'a>(self: &'a Arc<Self>, known: &'a KnownMethod) -> Option<Method<'a>> {
         let running = self.life.phase() == ServerPhase::Running;
-        running.then_some(Method { server: self, service: &known.service, id: known.id })
+        running.then_some(known.of(self))
     }
 
     /// Whether the large attachments of this method stay at the client until its handler asks for them.
@@ -56,12 +56,13 @@ impl ServerInner {
 pub(crate) struct KnownMethod {
     pub(super) service: Arc<dyn Service>,
     pub(super) id: MethodId,
+    descriptor: &'static ServiceDescriptor,
 }
 
 impl KnownMethod {
     /// The method of a call that was accepted before. That call goes on even if the server is stopping by now.
     pub(super) fn of<'a>(&'a self, server: &'a Arc<ServerInner>) -> Method<'a> {
-        Method { server, service: &self.service, id: self.id }
+        Method { server, service: &self.service, descriptor: self.descriptor, id: self.id }
     }
 }
 
@@ -71,13 +72,14 @@ pub(crate) struct Method<'a> {
     server: &'a Arc<ServerInner>,
     service: &'a Arc<dyn Service>,
     id: MethodId,
+    descriptor: &'static ServiceDescriptor,
 }
 
 impl<'a> Method<'a> {
     /// The method's name. Only for methods that the service does not declare, this copies the caller's names.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn name(&self, service: &str, method: &str) -> MethodName {
-        let descriptor = self.service.descriptor();
+        let descriptor = self.descriptor;
         match descriptor.methods.get(self.id.0 as usize) {
             Some(method) => MethodName::from_static(descriptor.name, method.name),
             None => MethodName::new(service.to_owned(), method.to_owned()),
@@ -86,26 +88,45 @@ impl<'a> Method<'a> {
 
     /// Remembers the method, if its service declares it. Others may be found by code that answers differently next time.
     pub(crate) fn to_known(self) -> Option<KnownMethod> {
-        self.service.descriptor().methods.get(self.id.0 as usize)?;
+        self.descriptor.methods.get(self.id.0 as usize)?;
         Some(self.keep())
     }
 
     /// Remembers the method while its call's message arrives.
     pub(super) fn keep(self) -> KnownMethod {
-        KnownMethod { service: self.service.clone(), id: self.id }
+        KnownMethod { service: self.service.clone(), descriptor: self.descriptor, id: self.id }
     }
 
     /// As [`ServerInner::is_on_demand`].
     #[inline]
     pub(crate) fn is_on_demand(&self) -> bool {
         let on_demand = &self.server.on_demand;
-        !on_demand.is_empty() && on_demand.contains(&(self.service.descriptor().name, self.id))
+        !on_demand.is_empty() && on_demand.contains(&(self.descriptor.name, self.id))
+    }
+
+    /// Refuses a call that has spent more than half of its time waiting for other handlers. Under overload its answer would
+    /// come too late, and so would those of all calls behind it. Its caller still has the time to try another server.
+    #[inline(always)]
+    pub(crate) fn in_time(self, read: Instant, timeout_ms: Option<i32>) -> Result<Self, Status> {
+        match (busy_since(read), timeout_ms) {
+            (Some(waited), Some(ms @ 1..)) if waited.as_micros() > ms as u128 * 500 => {
+                Err(self.overloaded(waited.as_millis(), ms))
+            }
+            _ => Ok(self),
+        }
+    }
+
+    #[cold]
+    fn overloaded(self, waited: u128, timeout: i32) -> Status {
+        count(&self.server.counters.limited);
+        let text = format!("the server is overloaded: the call has waited for {waited} of its {timeout} ms");
+        self.server.refusal(Status::new(Code::ELIMIT, text))
     }
 
     /// Takes a place for a call whose request has `bytes`. The error says which limit is reached.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn admit(self, bytes: usize) -> Result<Admitted<'a>, Status> {
-        match self.server.admission.enter(self.service.descriptor().name, self.id, bytes) {
+        match self.server.admission.enter(self.descriptor.name, self.id, bytes) {
             Ok(taken) => Ok(Admitted { method: self, taken }),
             Err(status) => {
                 count(&self.server.counters.limited);
@@ -125,21 +146,22 @@ struct Ending {
 
 impl Ending {
     /// Runs the interceptors on the result of a call. `handler_ran` says whether its handler had started.
-    #[inline]
-    fn finish(self, server: &ServerInner, result: Result<Reply, Status>, handler_ran: bool) -> Result<Reply, Status> {
-        let mut result = result.map_err(|status| status.after_handler(handler_ran));
-        if let (Ok(reply), Some(observed)) = (&mut result, &self.observed) {
+    #[inline(always)]
+    fn finish(self, server: &ServerInner, result: &mut Result<Reply, Status>, handler_ran: bool) {
+        if let (Ok(reply), Some(observed)) = (&mut *result, &self.observed) {
             observed.reply(reply);
         }
-        if let Ok(Reply { result: Err(status), .. }) = &mut result {
-            status.set_after_handler(handler_ran);
+        match result {
+            Ok(Reply { result: Err(status), .. }) | Err(status) => {
+                status.set_after_handler(handler_ran);
+                self.tell(server, Err(status));
+            }
+            Ok(_) => self.tell(server, Ok(())),
         }
-        self.tell(server, result.as_ref().map_or_else(Err, |reply| reply.result.as_ref().map(drop)));
-        result
     }
 
     /// Tells the log and the interceptors how the call has ended.
-    #[inline]
+    #[inline(always)]
     fn tell(self, server: &ServerInner, result: Result<(), &Status>) {
         if let Some((status, cause)) = result.err().and_then(|status| Some((status, status.source()?))) {
             report_cause(server, self.called, status, cause);
@@ -169,53 +191,66 @@ pub(crate) enum Started {
 impl Admitted<'_> {
     /// Runs the interceptors, and the handler until it ends or has to wait.
     #[inline]
-    pub(crate) fn start(self, mut context: CallContext, message: Bytes, cx: &mut Context<'_>) -> Started {
-        let Method { server, service, id } = self.method;
-        let called = Called { service: service.descriptor(), method: id };
+    pub(crate) fn start(self, context: CallContext, message: Bytes, cx: &mut Context<'_>) -> Started {
+        let mut ended = None;
+        match (self.start_in(&mut ended, context, message, cx), ended) {
+            (Some(running), _) => Started::Running(running),
+            (None, ended) => Started::Ended(ended.expect("a call runs or has ended")),
+        }
+    }
+
+    /// Does the same, and leaves the result in `ended`. A reply is large, and this way it is not moved.
+    #[inline(always)]
+    pub(crate) fn start_in(
+        self,
+        ended: &mut Option<Result<Reply, Status>>,
+        mut context: CallContext,
+        message: Bytes,
+        cx: &mut Context<'_>,
+    ) -> Option<Running> {
+        let Method { server, service, descriptor, id } = self.method;
+        let called = Called { service: descriptor, method: id };
         let begun = server.latencies.as_ref().map(|latencies| latencies.begin());
         let observed = match Observed::begin(server, &**service, &mut context) {
             None => None,
             Some((observed, Ok(()))) => Some(observed),
             Some((observed, Err(status))) => {
                 let ending = Ending { called, observed: Some(observed), begun };
-                return self.ended(ending, Ok(Reply { result: Err(status), context }), false);
+                drop(self);
+                ending.finish(server, ended.insert(Ok(Reply { result: Err(status), context })), false);
+                return None;
             }
         };
         let ending = Ending { called, observed, begun };
         count(&server.counters.started);
         let inherited = context.inherited();
         let hold = Hold::begin();
-        let future = match runtime::guard_handler(server, called, || {
-            inherited.enter(|| traced::call(&**service, id, context, message))
-        }) {
-            Ok(future) => future,
-            Err(status) => return self.ended(ending, Err(status), true),
-        };
-        let mut future = server.handlers.place(future, inherited);
-        let polled = runtime::poll(server, called, &mut future, inherited, cx);
+        let mut handler = None;
+        let polled = runtime::guard_handler(server, called, || {
+            inherited.enter(|| {
+                let future = server.handlers.place(traced::call(&**service, id, context, message), inherited);
+                if let Poll::Ready(reply) = handler.insert(future).as_mut().poll(cx) {
+                    ended.get_or_insert(Ok(reply));
+                }
+            })
+        });
         hold.end(server, called);
-        match polled {
-            Poll::Ready(result) => {
-                runtime::discard(server, future);
-                self.ended(ending, result, true)
-            }
-            Poll::Pending => {
-                let taken = self.taken.to_owned();
-                // From now on `Running` has the place, and frees it.
-                std::mem::forget(self);
-                let running =
-                    Running { server: server.clone(), handler: Some(future), inherited, taken, ending: Some(ending) };
-                Started::Running(running)
-            }
+        if let Err(status) = polled {
+            *ended = Some(Err(status));
         }
-    }
-
-    #[inline]
-    fn ended(self, ending: Ending, result: Result<Reply, Status>, handler_ran: bool) -> Started {
-        let server = self.method.server;
+        let Some(result) = ended else {
+            let taken = self.taken.to_owned();
+            // From now on `Running` has the place, and frees it.
+            std::mem::forget(self);
+            return Some(Running { server: server.clone(), handler, inherited, taken, ending: Some(ending) });
+        };
+        if let Some(future) = handler {
+            runtime::discard(server, future);
+        }
         // Free the place before the caller learns of the end, so that its next call finds it.
         drop(self);
-        Started::Ended(ending.finish(server, result, handler_ran))
+        ending.finish(server, result, true);
+        None
     }
 }
 
@@ -248,10 +283,11 @@ impl Running {
         let hold = Hold::begin();
         let polled = runtime::poll(&self.server, ending.called, future, self.inherited, cx);
         hold.end(&self.server, ending.called);
-        let result = std::task::ready!(polled);
+        let mut result = std::task::ready!(polled);
         self.free();
         let Some(ending) = self.ending.take() else { return Poll::Pending };
-        Poll::Ready(ending.finish(&self.server, result, true))
+        ending.finish(&self.server, &mut result, true);
+        Poll::Ready(result)
     }
 
     /// Drops the handler because of `status`.

@@ -63,7 +63,7 @@ impl Admission {
     }
 
     /// Admits a call whose request has `bytes`, or says which limit is reached. Each success needs a [`Self::leave`].
-    #[inline]
+    #[inline(always)]
     pub(crate) fn enter(
         &self,
         service: &'static str,

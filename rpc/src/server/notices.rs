@@ -6,7 +6,7 @@ use std::fmt;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use rustix::time::{ClockId, clock_gettime};
+use rustix::time::{ClockId, Timespec, clock_gettime};
 
 use super::{ServerInner, count};
 use crate::Status;
@@ -55,7 +55,7 @@ impl Notices {
 }
 
 /// Measures how long a handler holds its dispatcher.
-pub(super) struct Hold(Duration);
+pub(super) struct Hold(Timespec);
 
 impl Hold {
     #[inline]
@@ -65,7 +65,16 @@ impl Hold {
 
     #[inline]
     pub(super) fn end(self, server: &ServerInner, called: Called) {
-        let held = coarse_now() - self.0;
+        let now = coarse_now();
+        if now != self.0 {
+            self.ticked(now, server, called);
+        }
+    }
+
+    #[cold]
+    fn ticked(self, now: Timespec, server: &ServerInner, called: Called) {
+        BUSY_AT.set(Some(Instant::now()));
+        let held = Duration::try_from(now - self.0).unwrap_or_default();
         if held > HOLD {
             report(server, called, held);
         }
@@ -74,9 +83,20 @@ impl Hold {
 
 /// Reads a clock that is exact to a tick of the kernel, at most 10 ms. It is read twice for each call, and takes a
 /// quarter of the time that `Instant::now` takes.
-fn coarse_now() -> Duration {
-    let now = clock_gettime(ClockId::MonotonicCoarse);
-    Duration::new(now.tv_sec as u64, now.tv_nsec as u32)
+#[inline]
+fn coarse_now() -> Timespec {
+    clock_gettime(ClockId::MonotonicCoarse)
+}
+
+thread_local! {
+    /// When the last handler ended during which that clock moved.
+    static BUSY_AT: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+/// How long handlers have kept this thread since `then`, at least. It reads no clock, and may lack a tick.
+#[inline]
+pub(crate) fn busy_since(then: Instant) -> Option<Duration> {
+    BUSY_AT.get().filter(|at| *at > then).map(|at| at - then)
 }
 
 #[cold]

@@ -32,6 +32,7 @@ impl Handlers {
     }
 
     /// Enters the runtime. Sessions do this once for each turn, so a call does not pay for it.
+    #[inline]
     pub(crate) fn enter(&self) -> Option<EnterGuard<'_>> {
         self.runtime.as_ref().map(Handle::enter)
     }
@@ -53,7 +54,7 @@ pub(crate) fn guard<R>(server: &ServerInner, step: impl FnOnce() -> R) -> Result
 }
 
 /// The same for a handler, whose method the log names.
-#[inline]
+#[inline(always)]
 pub(super) fn guard_handler<R>(server: &ServerInner, called: Called, step: impl FnOnce() -> R) -> Result<R, Status> {
     catch_unwind(AssertUnwindSafe(step)).map_err(|panic| panicked(server, Some(called), &*panic))
 }
@@ -73,6 +74,7 @@ pub(super) fn poll(
 }
 
 /// Drops a handler. A panic in its destructors must not harm other calls.
+#[inline]
 pub(crate) fn discard(server: &ServerInner, future: ReplyFuture) {
     let _ = guard(server, move || drop(future));
 }

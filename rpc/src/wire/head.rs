@@ -56,6 +56,11 @@ impl Head {
     }
 }
 
+#[inline]
+fn header(size: u32, meta_len: u32) -> [[u8; 4]; 3] {
+    [PRPC_MAGIC, size.to_be_bytes(), meta_len.to_be_bytes()]
+}
+
 impl MessageBuf {
     /// An empty message with room for `capacity` bytes, and for `names` bytes of names and metadata in the meta.
     pub fn with_capacity(capacity: usize, names: usize) -> Self {
@@ -194,17 +199,55 @@ impl MessageBuf {
         correlation_id: i64,
         limits: &Limits,
     ) -> Result<Head, Self> {
-        self.into_plain(limits, |room| plain::write_request(room, request, correlation_id))
+        self.into_plain(limits, |room| {
+            plain::write_request(room, (request.service_name, request.method_name), request.timeout_ms, correlation_id)
+        })
     }
 
     #[inline]
-    fn into_plain(mut self, limits: &Limits, write: impl FnOnce(&mut [u8]) -> usize) -> Result<Head, Self> {
-        let meta_len = write(&mut self.buf[..self.start]);
-        let size = meta_len as u64 + self.len() as u64;
-        let fits = FRAME_HEADER_LEN + meta_len <= self.start
-            && meta_len <= limits.max_meta_size as usize
-            && size <= u64::from(limits.max_body_size);
-        if fits { Ok(self.finish(meta_len, size as u32, limits)) } else { Err(self) }
+    fn into_plain(mut self, limits: &Limits, write: impl FnOnce(&mut [u8]) -> Option<&mut [u8]>) -> Result<Head, Self> {
+        let (first, len) = (self.buf.len() - self.start, self.len());
+        match self.plain(limits, write).map(|frame| frame.len() - FRAME_HEADER_LEN - first) {
+            Some(meta_len) if meta_len + len <= limits.max_body_size as usize => {
+                Ok(self.finish(meta_len, (meta_len + len) as u32, limits))
+            }
+            _ => Err(self),
+        }
+    }
+
+    /// Returns true if the message is short enough to be copied to its wire.
+    #[inline]
+    pub(crate) fn is_small(&self) -> bool {
+        self.rest.is_none() && self.buf.len() <= small::FRAME
+    }
+
+    /// The whole frame of such a response with a [small](Self::is_small) message, in place.
+    #[inline(always)]
+    pub(crate) fn plain_response(&mut self, correlation_id: i64, limits: &Limits) -> Option<&[u8]> {
+        self.plain(limits, |room| plain::write_response(room, correlation_id))
+    }
+
+    /// The same for such a request. The message stays as it is, for another attempt.
+    #[inline(always)]
+    pub(crate) fn plain_request(
+        &mut self,
+        names: (&str, &str),
+        timeout_ms: Option<i32>,
+        correlation_id: i64,
+        limits: &Limits,
+    ) -> Option<&[u8]> {
+        self.plain(limits, |room| plain::write_request(room, names, timeout_ms, correlation_id))
+    }
+
+    /// Makes a frame of the first piece.
+    #[inline(always)]
+    fn plain(&mut self, limits: &Limits, write: impl FnOnce(&mut [u8]) -> Option<&mut [u8]>) -> Option<&[u8]> {
+        let buf = &mut *self.buf;
+        let end = buf.len();
+        let room = write(&mut buf[..self.start])?;
+        let (meta_len, size) = (self.start - room.len(), end - room.len());
+        let at = plain::put(room, header(size as u32, meta_len as u32).as_flattened())?.len();
+        (meta_len <= limits.max_meta_size as usize && size <= limits.max_body_size as usize).then(|| &buf[at..])
     }
 
     /// Writes the header in front of the complete meta.
@@ -218,10 +261,7 @@ impl MessageBuf {
         }
         let message_at = FRAME_HEADER_LEN + meta_len;
         let (mut buf, at) = (self.buf, self.start - message_at);
-        let mut header = &mut buf[at..at + FRAME_HEADER_LEN];
-        header.put_slice(&PRPC_MAGIC);
-        header.put_u32(size);
-        header.put_u32(meta_len as u32);
+        buf[at..at + FRAME_HEADER_LEN].copy_from_slice(header(size, meta_len as u32).as_flattened());
         Head { bytes: buf.freeze(at), message_at, rest: self.rest }
     }
 

@@ -5,10 +5,10 @@
 //! compares its names with those of the last request, and then need not look up the method.
 
 use super::pb::{Back, LEN, Reader, Sink as _, VARINT, signed};
-use super::{FRAME_HEADER_LEN, Limits, PRPC_MAGIC, RequestMeta};
+use super::{FRAME_HEADER_LEN, Limits, PRPC_MAGIC};
 
-/// `response { error_code: 0 }`, then the tag of `correlation_id`.
-const START: [u8; 5] = [0x12, 2, 0x08, 0, ID];
+/// `response { error_code: 0 }`.
+const START: [u8; 4] = [0x12, 2, 0x08, 0];
 
 /// The tags of `correlation_id` and `request`.
 const ID: u8 = 0x20;
@@ -31,7 +31,7 @@ fn sizes(header: &[u8; FRAME_HEADER_LEN], limits: &Limits) -> Option<(u32, u32)>
 }
 
 /// Returns the meta if `head`, with `body` more bytes, is the whole frame of a call within `limits`.
-#[inline]
+#[inline(always)]
 fn meta<'a>(head: &'a [u8], body: usize, limits: &Limits) -> Option<&'a [u8]> {
     let (header, payload) = head.split_first_chunk()?;
     let (body_size, meta_size) = sizes(header, limits)?;
@@ -61,21 +61,59 @@ pub(crate) fn lone_message(bytes: &[u8], limits: &Limits) -> Option<(usize, u32)
 
 /// If `head`, with `body` more bytes, is such a response within `limits`, returns its id and where the message starts.
 /// Otherwise use [`super::parse()`].
-#[inline]
+#[inline(always)]
 pub(crate) fn plain_response(head: &[u8], body: usize, limits: &Limits) -> Option<(i64, usize)> {
     let meta = meta(head, body, limits)?;
     let mut id = Reader::new(meta.strip_prefix(&START)?);
-    let number = id.varint().ok()?;
+    let number = id.after(ID)?;
     id.is_empty().then_some((number as i64, FRAME_HEADER_LEN + meta.len()))
 }
 
-/// Writes such a meta to the end of `room`, and returns its length.
-#[inline]
-pub(super) fn write_response(room: &mut [u8], correlation_id: i64) -> usize {
-    let mut meta = Back::new(room);
-    meta.varint(signed(correlation_id));
-    meta.put(&START);
-    meta.len()
+/// Writes `bytes` to the end of `room`, and returns the rest of the room.
+#[inline(always)]
+pub(super) fn put<'a>(room: &'a mut [u8], bytes: &[u8]) -> Option<&'a mut [u8]> {
+    let (rest, end) = room.split_at_mut(room.len().checked_sub(bytes.len())?);
+    end.copy_from_slice(bytes);
+    Some(rest)
+}
+
+/// Does the same for a tag and a number.
+#[inline(always)]
+fn put_number(room: &mut [u8], tag: u8, value: u64) -> Option<&mut [u8]> {
+    if value >> 49 != 0 {
+        let mut back = Back::new(room);
+        back.varint(value);
+        back.put(&[tag]);
+        let len = back.len();
+        return room.len().checked_sub(len).map(|left| &mut room[..left]);
+    }
+    // Tag and number fit into one word: each seven bits go to a byte of their own, and all bytes but the last are marked.
+    let len = (value | 1).ilog2() * 37 / 256 + 1;
+    let halves = value & 0x0fff_ffff | (value >> 28) << 32;
+    let quarters = halves & QUARTERS | (halves & !QUARTERS) << 2;
+    let bytes = quarters & EIGHTHS | (quarters & !EIGHTHS) << 1;
+    let word = ((bytes | MORE) << 8 | u64::from(tag)) << (56 - 8 * len);
+    *room.last_chunk_mut()? = (word & u64::MAX >> 1).to_le_bytes();
+    let left = room.len() - 1 - len as usize;
+    room.get_mut(..left)
+}
+
+/// The bits of a varint that say that another byte follows.
+const MORE: u64 = 0x8080_8080_8080_8080;
+/// The lower 14 bits of each half of a word, and the lower 7 bits of each quarter.
+const QUARTERS: u64 = 0x0000_3fff_0000_3fff;
+const EIGHTHS: u64 = 0x007f_007f_007f_007f;
+
+/// Does the same for a tag and a length of one byte.
+#[inline(always)]
+fn put_len(room: &mut [u8], tag: u8, len: usize) -> Option<&mut [u8]> {
+    put(room, &[tag, i8::try_from(len).ok()? as u8])
+}
+
+/// Writes such a meta to the end of `room`, and returns the rest of the room.
+#[inline(always)]
+pub(super) fn write_response(room: &mut [u8], correlation_id: i64) -> Option<&mut [u8]> {
+    put(put_number(room, ID, signed(correlation_id))?, &START)
 }
 
 /// The names of a request as they are on the wire.
@@ -106,11 +144,13 @@ pub(crate) struct PlainRequest {
 
 /// If `head`, with `body` more bytes, is such a request within `limits` and has these names, returns the rest. Otherwise
 /// use [`super::parse()`].
-#[inline]
+#[inline(always)]
 pub(crate) fn plain_request(head: &[u8], body: usize, names: &Names, limits: &Limits) -> Option<PlainRequest> {
     let meta = meta(head, body, limits)?;
-    let mut fields = Reader::new(meta.strip_prefix(&[REQUEST])?);
-    let mut request = Reader::new(fields.bytes().ok()?.strip_prefix(&names.0[..]).filter(|_| !names.0.is_empty())?);
+    let [REQUEST, len @ ..0x80, fields @ ..] = meta else { return None };
+    let (request, fields) = fields.split_at_checked(usize::from(*len))?;
+    let mut fields = Reader::new(fields);
+    let mut request = Reader::new(request.strip_prefix(&names.0[..]).filter(|_| !names.0.is_empty())?);
     let timeout_ms = match request.is_empty() {
         true => None,
         false => Some(request.after(TIMEOUT)? as i32),
@@ -120,19 +160,29 @@ pub(crate) fn plain_request(head: &[u8], body: usize, names: &Names, limits: &Li
     whole.then_some(PlainRequest { correlation_id, timeout_ms, message_at: FRAME_HEADER_LEN + meta.len() })
 }
 
-/// Writes such a meta to the end of `room`, and returns its length.
-#[inline]
-pub(super) fn write_request(room: &mut [u8], request: &RequestMeta<'_>, correlation_id: i64) -> usize {
-    let mut meta = Back::new(room);
-    meta.varint(signed(correlation_id));
-    meta.put(&[ID]);
-    meta.message(1, |meta| request.write(meta));
-    meta.len()
+/// Writes such a meta to the end of `room`, and returns the rest of the room. `None` if the names are very long.
+#[inline(always)]
+pub(super) fn write_request<'a>(
+    room: &'a mut [u8],
+    (service, method): (&str, &str),
+    timeout_ms: Option<i32>,
+    correlation_id: i64,
+) -> Option<&'a mut [u8]> {
+    let mut room = put_number(room, ID, signed(correlation_id))?;
+    let end = room.len();
+    if let Some(ms) = timeout_ms {
+        room = put_number(room, TIMEOUT, signed(ms))?;
+    }
+    room = put_len(put(room, method.as_bytes())?, METHOD, method.len())?;
+    room = put_len(put(room, service.as_bytes())?, SERVICE, service.len())?;
+    let len = end - room.len();
+    put_len(room, REQUEST, len)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::RequestMeta;
     use crate::wire::{Head, MessageBuf, ResponseMeta, RpcMeta, Step, parse};
 
     const LIMITS: Limits = Limits::DEFAULT;
@@ -141,6 +191,20 @@ mod tests {
     fn general(id: i64, message: &[u8]) -> Head {
         let meta = RpcMeta { response: Some(ResponseMeta::default()), correlation_id: id, ..RpcMeta::default() };
         MessageBuf::copy_from_slice(message, 0).into_head(&meta, 0, &LIMITS).expect("within limits")
+    }
+
+    #[test]
+    fn numbers_of_every_length_are_written_as_prost_writes_them() {
+        let mut random = fastrand::Rng::with_seed(1);
+        for bit in 0..64 {
+            for value in [(1 << bit) - 1, 1 << bit, random.u64(..) >> bit] {
+                let (mut room, mut wanted) = ([0xaa; 16], vec![ID]);
+                prost::encoding::encode_varint(value, &mut wanted);
+                let left = put_number(&mut room, ID, value).expect("room").len();
+                assert_eq!(room[left..], wanted, "{value:#x}");
+                assert_eq!(Reader::new(&wanted).after(ID), Some(value));
+            }
+        }
     }
 
     #[test]

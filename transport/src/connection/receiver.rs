@@ -1,15 +1,24 @@
 //! The receiving half of a connection.
 
 use std::{
+    collections::VecDeque,
     future::Future,
     pin::Pin,
     sync::atomic::{AtomicU64, Ordering},
     task::{Context, Poll},
 };
 
+use bytes::Bytes;
+
 #[cfg(doc)]
 use crate::{Connection, ErrorKind};
-use crate::{Frame, Result, connection::Sender, driver::current, link::inbox::Here, shared::connection::Inlet};
+use crate::{
+    Frame, Result,
+    connection::Sender,
+    driver::current,
+    link::inbox::Here,
+    shared::connection::{Inlet, Shared},
+};
 
 /// The receiving half of a connection, from [`Connection::split`]. The connection stays open as long as this half
 /// exists.
@@ -18,13 +27,15 @@ pub struct Receiver {
     // Dropped before the sender: the peer hears that nobody takes its frames any more.
     inlet: Inlet,
     sender: Sender,
+    /// Frames without a body that come before all others.
+    batch: VecDeque<Bytes>,
     untold_frames: u32,
     untold_bytes: u64,
 }
 
 impl Receiver {
     pub(super) fn new(inlet: Inlet, sender: Sender) -> Self {
-        Self { inlet, sender, untold_frames: 0, untold_bytes: 0 }
+        Self { inlet, sender, batch: VecDeque::new(), untold_frames: 0, untold_bytes: 0 }
     }
 
     pub(crate) fn sender(&self) -> &Sender {
@@ -41,6 +52,44 @@ impl Receiver {
     /// Dropping the future loses no frame.
     pub fn recv(&mut self) -> Recv<'_> {
         Recv { receiver: self }
+    }
+
+    /// Makes all small frames that have arrived available to [`Receiver::next_head`], in one step. Returns true if nothing
+    /// else waits, and the task will be woken for the next frame. Otherwise go on with [`Receiver::poll_recv`] after them.
+    #[doc(hidden)]
+    pub fn fetch(&mut self, cx: &Context<'_>) -> bool {
+        let shared = self.sender.shared();
+        // While this flag is set, the queue is empty until the connection ends.
+        shared.reads_here.load(Ordering::Relaxed) && current::fetch_here(shared, &mut self.batch, cx.waker())
+    }
+
+    /// Takes the next of the fetched frames, which have no body.
+    #[doc(hidden)]
+    #[inline(always)]
+    pub fn next_head(&mut self) -> Option<Bytes> {
+        self.count(self.batch.front()?.len() as u64);
+        self.batch.pop_front()
+    }
+
+    /// Returns true if [`Receiver::next_head`] has more.
+    #[doc(hidden)]
+    #[inline]
+    pub fn has_heads(&self) -> bool {
+        !self.batch.is_empty()
+    }
+
+    /// How many frames were taken, and how many have arrived.
+    #[doc(hidden)]
+    #[inline]
+    pub fn progress(&self) -> (u64, u64) {
+        let shared = self.sender.shared();
+        (shared.consumed_frames.load(Ordering::Relaxed), shared.counters.frames_received.get())
+    }
+
+    /// Lets the dispatcher poll its sockets in the next turn. A local task calls this when its work has taken long.
+    #[doc(hidden)]
+    pub fn read_soon(&self) {
+        current::read_soon(self.sender.shared());
     }
 
     /// Takes the next frame if it has arrived.
@@ -81,21 +130,8 @@ impl Receiver {
     ///
     /// # Errors
     /// The same as [`Receiver::recv`].
-    #[inline(always)]
+    #[inline]
     pub fn poll_recv(&mut self, cx: &mut Context<'_>) -> Poll<Result<Frame>> {
-        // While this flag is set, the queue is empty until the connection ends.
-        if self.sender.shared().reads_here.load(Ordering::Relaxed) {
-            match current::poll_here(self.sender.shared(), cx.waker()) {
-                Here::Frame(frame) => return Poll::Ready(Ok(self.taken(frame))),
-                Here::Nothing => return Poll::Pending,
-                Here::Elsewhere => {}
-            }
-        }
-        self.poll_queue(cx)
-    }
-
-    #[inline(never)]
-    fn poll_queue(&mut self, cx: &mut Context<'_>) -> Poll<Result<Frame>> {
         if let Some(frame) = self.pop() {
             return Poll::Ready(Ok(frame));
         }
@@ -130,15 +166,20 @@ impl Receiver {
 
     #[inline]
     fn pop(&mut self) -> Option<Frame> {
-        let frame = self.inlet.frames.pop()?;
+        let frame = self.batch.pop_front().map(Frame::from).or_else(|| self.inlet.frames.pop())?;
         Some(self.taken(frame))
     }
 
     /// Counts a frame that the application gets.
     #[inline(always)]
     fn taken(&mut self, frame: Frame) -> Frame {
-        let shared = self.sender.shared();
-        let bytes = frame.len();
+        self.count(frame.len());
+        frame
+    }
+
+    #[inline(always)]
+    fn count(&mut self, bytes: u64) {
+        let shared: &Shared = self.sender.shared();
         // Only this receiver writes these two, so a plain load and store do. The bytes go first: whoever sees a frame
         // counted sees its bytes.
         let add = |counter: &AtomicU64, n| counter.store(counter.load(Ordering::Relaxed) + n, Ordering::Release);
@@ -152,7 +193,6 @@ impl Receiver {
             (self.untold_frames, self.untold_bytes) = (0, 0);
             shared.announce();
         }
-        frame
     }
 }
 

@@ -1,15 +1,14 @@
 //! Local tasks: futures that run on the dispatcher's thread, between two turns of its event loop.
 
 use std::{
-    cell::RefCell,
-    future::Future,
-    pin::Pin,
+    cell::{Cell, RefCell},
     rc::Rc,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    task::{Context, Poll, Wake, Waker},
+    task::{Context, Wake, Waker},
+    time::Instant,
 };
 
 use crate::{
@@ -27,37 +26,56 @@ use crate::{
 /// How many tasks to poll in one turn before looking at sockets and UCX again.
 const TASKS_PER_TURN: usize = 256;
 
-struct Task {
-    /// `None` while the future is being polled.
-    future: Option<LocalFuture>,
+thread_local!(static TURN_BEGAN: Cell<Option<Instant>> = const { Cell::new(None) });
+
+/// One reading of the clock for all local tasks of a turn. Every frame that they find was read before it.
+#[doc(hidden)]
+#[inline]
+pub fn turn_began() -> Instant {
+    TURN_BEGAN.get().unwrap_or_else(|| {
+        let now = Instant::now();
+        TURN_BEGAN.with(|began| began.set(Some(now)));
+        now
+    })
 }
 
-/// A task's future while it is being polled. If the poll panics, the future is dropped during unwinding, like the local
+struct Task {
+    future: LocalFuture,
+    state: Arc<TaskWaker>,
+    waker: Waker,
+}
+
+/// A task while it is being polled. If the poll panics, the future is dropped during unwinding, like the local
 /// variables of its code. So the values that it holds, such as a stream, can tell a panic from a normal end.
 struct Polled<'a> {
-    future: Option<LocalFuture>,
+    task: Option<Box<Task>>,
     dispatcher: &'a dispatcher::Shared,
 }
 
 impl Polled<'_> {
-    /// Polls the future, and returns it if it must be polled again.
-    fn poll(mut self, cx: &mut Context<'_>) -> Option<LocalFuture> {
-        let polled = self.future.as_mut().map(|future| future.as_mut().poll(cx));
-        self.future.take_if(|_| polled == Some(Poll::Pending))
+    /// Polls the task, and returns it if it must be polled again.
+    #[inline]
+    fn poll(mut self) -> Option<Box<Task>> {
+        let task = self.task.as_mut()?;
+        // A wake-up during the poll schedules the task again.
+        task.state.is_listed.store(false, Ordering::Relaxed);
+        if task.future.as_mut().poll(&mut Context::from_waker(&task.waker)).is_ready() {
+            return None;
+        }
+        std::mem::ManuallyDrop::new(self).task.take()
     }
 }
 
 impl Drop for Polled<'_> {
     fn drop(&mut self) {
-        if let Some(future) = self.future.take() {
-            guard(&self.dispatcher.counters, "the destructor of a task", || drop(future));
-        }
+        guard(&self.dispatcher.counters, "the destructor of a task", || self.task = None);
     }
 }
 
 /// The local tasks of one dispatcher.
 pub(crate) struct Tasks {
-    table: Table<Task>,
+    /// `None` while the task is being polled.
+    table: Table<Option<Box<Task>>>,
     pub(crate) ready: Rc<RefCell<ReadyTasks>>,
     dispatcher: Arc<dispatcher::Shared>,
 }
@@ -69,60 +87,48 @@ impl Tasks {
 
     /// Adds a task. It is polled soon, but not within this call.
     pub(crate) fn spawn(&mut self, future: LocalFuture) {
-        let key = self.table.insert(Task { future: Some(future) });
-        let scheduled = Announce::new();
-        // It goes into the list below.
-        let _ = scheduled.announce();
-        let waker = Arc::new(TaskWaker { key, scheduled, dispatcher: self.dispatcher.clone() });
-        self.ready.borrow_mut().ready.push_back(waker);
+        let key = self.table.insert(None);
+        let (is_listed, queued) = (AtomicBool::new(false), Announce::new());
+        let state = Arc::new(TaskWaker { key, is_listed, queued, dispatcher: self.dispatcher.clone() });
+        self.ready.borrow_mut().wake(&state);
+        self.put(key, Box::new(Task { future, waker: state.clone().into(), state }));
         self.dispatcher.counters.tasks.set(self.table.len() as u64);
     }
 
     /// Polls the tasks that are ready. Does not borrow `this` while a future runs, so that the future can spawn other
     /// tasks. A panic ends only its own task.
-    pub(crate) fn run(this: &RefCell<Self>, dispatcher: &dispatcher::Shared) -> bool {
-        let ready = this.borrow().ready.clone();
+    pub(crate) fn run(this: &RefCell<Self>, ready: &RefCell<ReadyTasks>, dispatcher: &dispatcher::Shared) {
+        TURN_BEGAN.set(None);
         ready.borrow_mut().begin();
-        let mut polled = 0;
-        while polled < TASKS_PER_TURN {
-            let Some((key, future, waker)) = this.borrow_mut().next() else { break };
-            polled += 1;
-            ready.borrow_mut().polled = Some(key);
-            let future = Polled { future: Some(future), dispatcher };
-            let again =
-                guard(&dispatcher.counters, "a task", || future.poll(&mut Context::from_waker(&waker))).flatten();
-            ready.borrow_mut().polled = None;
-            if again.is_none() {
-                let task = this.borrow_mut().finish(key);
-                drop(task);
-            } else if let Some(task) = this.borrow_mut().table.get_mut(key) {
-                task.future = again;
+        for _ in 0..TASKS_PER_TURN {
+            // This check is much cheaper than popping from an empty queue.
+            if dispatcher.woken_tasks.is_empty() {
+                break;
+            }
+            let Some(Woken(task)) = dispatcher.woken_tasks.pop() else { break };
+            task.queued.begin_drain();
+            ready.borrow_mut().wake(&task);
+        }
+        for _ in 0..TASKS_PER_TURN {
+            let Some(key) = ready.borrow_mut().next() else { return };
+            let task = Polled { task: this.borrow_mut().table.get_mut(key).and_then(Option::take), dispatcher };
+            match guard(&dispatcher.counters, "a task", || task.poll()).flatten() {
+                Some(task) => this.borrow_mut().put(key, task),
+                None => drop(this.borrow_mut().finish(key)),
             }
         }
-        polled > 0
+        ready.borrow_mut().polled = None;
     }
 
-    fn next(&mut self) -> Option<(Key, LocalFuture, Waker)> {
-        let ready = self.ready.clone();
-        // This check is much cheaper than popping from an empty queue.
-        while !self.dispatcher.woken_tasks.is_empty() {
-            let Some(Woken(waker)) = self.dispatcher.woken_tasks.pop() else { break };
-            ready.borrow_mut().ready.push_back(waker);
-        }
-        loop {
-            let woken = ready.borrow_mut().ready.pop_front()?;
-            // A wake-up during the poll schedules the task again.
-            woken.scheduled.begin_drain();
-            if let Some(task) = self.table.get_mut(woken.key) {
-                if let Some(future) = task.future.take() {
-                    return Some((woken.key, future, woken.into()));
-                }
-            }
+    #[inline]
+    fn put(&mut self, key: Key, task: Box<Task>) {
+        if let Some(place @ None) = self.table.get_mut(key) {
+            *place = Some(task);
         }
     }
 
-    fn finish(&mut self, key: Key) -> Option<Task> {
-        let task = self.table.remove(key);
+    fn finish(&mut self, key: Key) -> Option<Box<Task>> {
+        let task = self.table.remove(key).flatten();
         self.dispatcher.counters.tasks.set(self.table.len() as u64);
         task
     }
@@ -204,11 +210,6 @@ impl Wake for RootWaker {
             self.dispatcher.nudge();
         }
     }
-}
-
-/// Polls the future of `block_on`.
-pub(crate) fn poll_root<F: Future>(future: Pin<&mut F>, waker: &Waker) -> Poll<F::Output> {
-    future.poll(&mut Context::from_waker(waker))
 }
 
 #[cfg(test)]

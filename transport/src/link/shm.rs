@@ -253,12 +253,12 @@ impl ShmLink {
                 break;
             };
             worked = true;
-            if let Some((header, head)) = self.reader.take_small::<MIN_HEADER>(record) {
+            if let Some((header, head)) = self.reader.take_small::<MIN_HEADER>(record, &mut io.chunks) {
                 budget.spend(head.len() as u64);
                 match header::decode_plain(header, core.key.index, core.key.generation) {
                     Some(seq) => {
                         self.admit(core, seq, head.len(), 0)?;
-                        core.hand_over(head.into());
+                        core.hand_over_head(head);
                     }
                     None => self.on_frame(
                         core,
@@ -442,8 +442,11 @@ impl Backend for ShmLink {
             return Ok(false);
         }
         let mut header = [0; MAX_HEADER];
-        let len = self.numbering.proto.header(None, core.credit_due()).encode(&mut header);
-        self.writer.push_small(&header[..len], head);
+        match self.numbering.proto.header(None, core.credit_due()).encode(&mut header) {
+            // With a length that the compiler knows, the copy is two stores.
+            MIN_HEADER => self.writer.push_small(&header[..MIN_HEADER], head),
+            len => self.writer.push_small(&header[..len], head),
+        }
         if !more {
             self.writer.publish();
         }

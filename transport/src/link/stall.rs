@@ -31,7 +31,7 @@ impl ConnCore {
     }
 
     /// Whether something is waiting, and no look is planned.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn needs_look(&self) -> bool {
         if self.proto.has_heartbeat() || self.look_at.is_some() {
             return false;

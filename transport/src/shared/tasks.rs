@@ -6,7 +6,10 @@ use std::{
     future::Future,
     pin::Pin,
     rc::Rc,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     task::Wake,
 };
 
@@ -16,21 +19,34 @@ pub(crate) type LocalFuture = Pin<Box<dyn Future<Output = ()>>>;
 
 pub(crate) struct TaskWaker {
     pub(crate) key: Key,
-    /// Whether the task is already scheduled.
-    pub(crate) scheduled: Announce,
+    /// The task is in [`ReadyTasks`]. Only the dispatcher's thread uses this flag.
+    pub(crate) is_listed: AtomicBool,
+    /// The task is in the queue that other threads fill.
+    pub(crate) queued: Announce,
     pub(crate) dispatcher: Arc<dispatcher::Shared>,
 }
 
 impl Wake for TaskWaker {
     fn wake(self: Arc<Self>) {
-        if self.scheduled.announce() {
-            woken(self);
-        }
+        self.wake_by_ref();
     }
 
+    #[inline]
     fn wake_by_ref(self: &Arc<Self>) {
-        if self.scheduled.announce() {
-            woken(self.clone());
+        if is_current(self.dispatcher.id) {
+            let _ = READY.try_with(|ready| ready.borrow().as_ref().map(|ready| ready.borrow_mut().wake(self)));
+        } else {
+            self.wake_from_elsewhere();
+        }
+    }
+}
+
+impl TaskWaker {
+    #[inline(never)]
+    fn wake_from_elsewhere(self: &Arc<Self>) {
+        if self.queued.announce() {
+            self.dispatcher.woken_tasks.push(Woken(self.clone()));
+            if self.dispatcher.is_stopped() { self.dispatcher.forget_woken() } else { self.dispatcher.nudge() }
         }
     }
 }
@@ -70,28 +86,8 @@ pub(crate) fn forget_current() {
     CURRENT_ID.set(0);
 }
 
-/// The ready list of dispatcher `id`, if it runs on this thread.
-fn current_tasks(id: u64) -> Option<Rc<RefCell<ReadyTasks>>> {
-    if is_current(id) { READY.with_borrow(Clone::clone) } else { None }
-}
-
 /// A task that must be polled.
 pub(crate) struct Woken(pub(crate) Arc<TaskWaker>);
-
-fn woken(waker: Arc<TaskWaker>) {
-    if let Some(tasks) = current_tasks(waker.dispatcher.id) {
-        tasks.borrow_mut().wake(waker);
-        return;
-    }
-    // As soon as the task is in the list, the dispatcher may drop it.
-    let dispatcher = waker.dispatcher.clone();
-    dispatcher.woken_tasks.push(Woken(waker));
-    if dispatcher.is_stopped() {
-        dispatcher.forget_woken();
-    } else {
-        dispatcher.nudge();
-    }
-}
 
 /// The tasks that a dispatcher polls next. They are stored apart from the futures, because wakers are called during a
 /// poll.
@@ -100,26 +96,35 @@ fn woken(waker: Arc<TaskWaker>) {
 /// the frames that it sent have left. A task that another task wakes is polled in the same turn.
 #[derive(Default)]
 pub(crate) struct ReadyTasks {
-    pub(crate) ready: VecDeque<Arc<TaskWaker>>,
+    ready: VecDeque<Key>,
     /// Tasks that woke themselves in this turn.
-    yielded: Vec<Arc<TaskWaker>>,
+    yielded: Vec<Key>,
     pub(crate) polled: Option<Key>,
 }
 
 impl ReadyTasks {
+    #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.ready.is_empty() && self.yielded.is_empty()
     }
 
-    fn wake(&mut self, waker: Arc<TaskWaker>) {
-        if self.polled == Some(waker.key) {
-            self.yielded.push(waker);
-        } else {
-            self.ready.push_back(waker);
+    #[inline]
+    pub(crate) fn wake(&mut self, task: &TaskWaker) {
+        if !task.is_listed.load(Relaxed) {
+            task.is_listed.store(true, Relaxed);
+            if self.polled == Some(task.key) { self.yielded.push(task.key) } else { self.ready.push_back(task.key) }
         }
     }
 
+    /// Takes the task to poll now.
+    #[inline]
+    pub(crate) fn next(&mut self) -> Option<Key> {
+        self.polled = self.ready.pop_front();
+        self.polled
+    }
+
     /// Starts a turn with the tasks that yielded in the last one.
+    #[inline]
     pub(crate) fn begin(&mut self) {
         if !self.yielded.is_empty() {
             self.ready.extend(self.yielded.drain(..));

@@ -26,8 +26,9 @@ use crate::{Body, Error, ErrorKind, Frame, Result, small};
 /// After this many bytes, the writer publishes without waiting for the end of the turn. A peer on another core can then begin
 /// to read, and a peer that shares this core is not woken for less.
 const PUBLISH: u64 = 4 << 10;
-/// The reader gives room back when it has this many bytes, or when the ring is empty.
+/// The reader gives room back when it has this many bytes, and before it sleeps. The rest has room for any record.
 const GIVE_BACK: u64 = RING as u64 / 4;
+const _: () = assert!(GIVE_BACK as usize + 2 * INLINE <= RING);
 /// More notes than can wait in a socket.
 const NOTES: usize = 1024;
 
@@ -123,7 +124,7 @@ impl Writer {
     }
 
     /// Copies a frame without a body into the ring.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn push_small(&mut self, header: &[u8], head: &[u8]) {
         self.ring.push(label(WHOLE, header.len(), head.len()), header.len() + head.len(), [header, head]);
         self.pushed();
@@ -305,7 +306,11 @@ impl Reader {
     /// [`ErrorKind::Protocol`] if the peer breaks the rules. The connection cannot be used any more.
     #[inline]
     pub fn receive(&mut self) -> Result<Option<Received>> {
-        self.next()?.map(|record| self.take(record)).transpose()
+        let Some(record) = self.next()? else {
+            self.give_back();
+            return Ok(None);
+        };
+        self.take(record).map(Some)
     }
 
     /// Goes on to the next record, for [`Reader::take_small`] or [`Reader::take`].
@@ -315,7 +320,6 @@ impl Reader {
             self.give_back();
         }
         let Some(record) = self.ring.next()? else {
-            self.give_back();
             return Ok(None);
         };
         // The peer may have rung for this arming, and rings once for each.
@@ -325,11 +329,15 @@ impl Reader {
 
     /// Copies the header and the head of the usual frame, which has a header of `N` bytes and no body.
     #[inline(always)]
-    pub(crate) fn take_small<const N: usize>(&mut self, record: Record) -> Option<([u8; N], Bytes)> {
+    pub(crate) fn take_small<const N: usize>(
+        &mut self,
+        record: Record,
+        chunks: &mut small::Chunks,
+    ) -> Option<([u8; N], Bytes)> {
         let len = record.len.checked_sub(N).filter(|len| *len <= INLINE && record.label == label(WHOLE, N, *len))?;
         let mut header = [0; N];
         header.copy_from_slice(self.ring.read(&mut [MaybeUninit::uninit(); N]));
-        Some((header, self.copy(len)))
+        Some((header, self.copy(len, chunks.buffer(len))))
     }
 
     /// Takes any frame.
@@ -351,7 +359,8 @@ impl Reader {
         };
         let mut bytes = [MaybeUninit::uninit(); MAX_HEADER];
         received.header[..header].copy_from_slice(self.ring.read(&mut bytes[..header]));
-        let mut payload = self.copy(head + body);
+        let mut payload =
+            if head + body == 0 { Bytes::new() } else { self.copy(head + body, small::buffer(head + body)) };
         match reference {
             None => {
                 received.head =
@@ -364,11 +373,7 @@ impl Reader {
     }
 
     #[inline(always)]
-    fn copy(&mut self, len: usize) -> Bytes {
-        if len == 0 {
-            return Bytes::new();
-        }
-        let mut copy = small::buffer(len);
+    fn copy(&mut self, len: usize, mut copy: bytes::BytesMut) -> Bytes {
         self.ring.read(&mut copy.spare_capacity_mut()[..len]);
         // SAFETY: `read` has initialised this many bytes.
         unsafe { copy.set_len(len) };
@@ -485,7 +490,7 @@ impl Reader {
     /// Returns false if [`Reader::next`] has nothing to do.
     #[inline]
     pub(crate) fn has_news(&self) -> bool {
-        !self.ring.is_empty() || self.ring.unpublished() > 0 || self.ended
+        !self.ring.is_empty() || self.ring.unpublished() >= GIVE_BACK || self.ended
     }
 
     /// Whether frames are waiting. A hostile peer can make this `true` without a frame.

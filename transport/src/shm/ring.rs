@@ -69,7 +69,7 @@ impl<M: Mine, P: Theirs> RingWriter<M, P> {
     ///
     /// # Panics
     /// If there is no room for it, or the parts have another length.
-    #[inline]
+    #[inline(always)]
     pub(super) fn push<'a>(&mut self, label: u32, len: usize, parts: impl IntoIterator<Item = &'a [u8]>) {
         assert!(self.fits(len), "a record was pushed without room");
         let mut at = self.written;
@@ -226,7 +226,7 @@ impl<M: Mine, P: Theirs> RingReader<M, P> {
 /// Bytes that a record of `len` bytes takes up.
 #[inline]
 const fn size(len: usize) -> u64 {
-    WORD + (len as u64).next_multiple_of(WORD)
+    WORD + ((len as u64 + WORD - 1) & !(WORD - 1))
 }
 
 #[cold]

@@ -79,7 +79,7 @@ impl Mapping {
     /// If they are not all inside.
     #[inline(always)]
     fn at(&self, at: usize, len: usize) -> *mut u8 {
-        if at > self.len || len > self.len - at {
+        if at.checked_add(len).is_none_or(|end| end > self.len) {
             outside(at, len, self.len);
         }
         // SAFETY: inside the mapping, as was just checked.

@@ -39,7 +39,7 @@ pub(super) enum Found {
 }
 
 /// Finds the lengths of the frame at `bytes[0]`. Checks the limits before any memory is reserved.
-#[inline(always)]
+#[inline]
 pub(super) fn find_lengths(
     mode: &Mode,
     limits: &ReadLimits,

@@ -121,6 +121,7 @@ impl Reader {
     /// Errors of the stream and of the sink; [`Protocol`](crate::ErrorKind::Protocol) and
     /// [`Limit`](crate::ErrorKind::Limit) for bytes that the peer sent; and [`Invalid`](crate::ErrorKind::Invalid) for
     /// a target that is too short. The connection can't be used any more.
+    #[inline(always)]
     pub(crate) fn read(
         &mut self,
         stream: &Stream,
@@ -167,8 +168,11 @@ impl Reader {
                 Err(e) => return Err(Error::from_io("reading from the connection", &e)),
             };
             *budget -= got;
-            let in_scratch = self.advance(got, sink)?;
-            self.parse_scratch(&scratch[..in_scratch], sink)?;
+            let taken = if self.is_mid_frame() { 0 } else { self.take_small(&scratch[..got], sink)? };
+            if taken < got {
+                let in_scratch = self.advance(got, sink)?;
+                self.parse_scratch(&scratch[taken..in_scratch], sink)?;
+            }
             // With bytes left that had no room, the next turn of the loop says so.
             if got < asked && !self.to_the_end && !self.is_paused() && !self.unread {
                 return Ok(ReadEnd::Drained);
@@ -209,6 +213,7 @@ impl Reader {
         Ok(in_scratch)
     }
 
+    #[inline(never)]
     fn parse_scratch(&mut self, bytes: &[u8], sink: &mut impl Sink) -> Result<(), Error> {
         let used = self.parse(bytes, sink)?;
         if used < bytes.len() {
@@ -239,7 +244,10 @@ impl Reader {
         while at < bytes.len() {
             let rest = &bytes[at..];
             at += match &mut self.step {
-                Step::Start { .. } if self.pending.is_empty() => self.start(rest, sink)?,
+                Step::Start { .. } if self.pending.is_empty() => match self.take_small(rest, sink)? {
+                    0 => self.start(rest, sink)?,
+                    taken => taken,
+                },
                 Step::Start { need } => {
                     let need = *need;
                     self.top_up(need, rest, sink)?
@@ -268,7 +276,17 @@ impl Reader {
         Ok(at)
     }
 
-    /// Parses a frame from its first byte, with nothing pending. This is the common case.
+    /// Lets the sink take small frames. This is the common case.
+    #[inline(always)]
+    fn take_small(&mut self, bytes: &[u8], sink: &mut impl Sink) -> Result<usize, Error> {
+        let taken =
+            sink.take_small(&self.mode, bytes, self.limits.max_message.min(self.limits.max_head.into()) as usize)?;
+        self.bulk &= taken == 0;
+        Ok(taken)
+    }
+
+    /// Parses a frame from its first byte, with nothing pending.
+    #[inline(never)]
     fn start(&mut self, bytes: &[u8], sink: &mut impl Sink) -> Result<usize, Error> {
         let lengths = match find_lengths(&self.mode, &self.limits, bytes, sink)? {
             Found::Frame(lengths) => lengths,
@@ -291,10 +309,6 @@ impl Reader {
         }
         let header = &bytes[PREFIX.min(lengths.skip)..lengths.skip];
         let payload = crate::small::copy(&bytes[lengths.skip..buffered_len]);
-        if lengths.body == 0 {
-            self.bulk = false;
-            return sink.on_small(header, payload).map(|()| buffered_len);
-        }
         let beyond = self.take(header, payload, lengths, &bytes[buffered_len..], sink)?;
         Ok(buffered_len + beyond)
     }

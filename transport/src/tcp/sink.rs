@@ -31,9 +31,10 @@ pub(crate) trait Sink {
     /// Receives a complete frame. The header is empty for foreign protocols.
     fn on_frame(&mut self, header: &[u8], head: Bytes, body: Body) -> Result<(), Error>;
 
-    /// Does the same for a frame without a body.
-    fn on_small(&mut self, header: &[u8], head: Bytes) -> Result<(), Error> {
-        self.on_frame(header, head, Body::Empty)
+    /// Takes as many whole frames from the beginning of `bytes` as it can without the reader, and returns their length. They
+    /// have no body, and a head of at most `most` bytes.
+    fn take_small(&mut self, _mode: &super::Mode, _bytes: &[u8], _most: usize) -> Result<usize, Error> {
+        Ok(0)
     }
 
     /// Receives the head of a frame whose body was refused, after the whole body has been thrown away.

@@ -70,6 +70,10 @@ impl Framer for PrpcFramer {
         Cut::Frame { head: layout.head_len(), body: layout.body_len.into() }
     }
 
+    fn short_frame_len(&self, bytes: &[u8]) -> usize {
+        short(bytes, &self.limits).unwrap_or(0)
+    }
+
     fn skips_large(&self) -> bool {
         true
     }
@@ -77,6 +81,7 @@ impl Framer for PrpcFramer {
 
 /// The length of a frame that is so short that its parts need not be found here. Whoever takes it apart decodes the
 /// meta anyway, and finds the attachment in it without a copy.
+#[inline]
 fn short(bytes: &[u8], limits: &Limits) -> Option<usize> {
     let header: &[u8; FRAME_HEADER_LEN] = bytes.first_chunk()?;
     let (magic, sizes) = header.split_at(4);

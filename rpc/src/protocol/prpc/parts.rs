@@ -80,12 +80,12 @@ fn range(head: &Bytes, body: &Bytes, from: usize, to: usize) -> Bytes {
 }
 
 /// The bytes of head and body together from `at` on, which is in the head. They are copied only if they are in both.
-#[inline]
-pub(crate) fn rest_of(mut head: Bytes, body: Bytes, at: usize) -> Bytes {
-    if body.is_empty() {
+#[inline(always)]
+pub(crate) fn rest_of(mut head: Bytes, body: Option<Bytes>, at: usize) -> Bytes {
+    let Some(body) = body else {
         head.advance(at);
         return head;
-    }
+    };
     if at == head.len() { body } else { range(&head, &body, at, head.len() + body.len()) }
 }
 

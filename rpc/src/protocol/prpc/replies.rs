@@ -98,8 +98,14 @@ impl Replies {
     }
 
     /// Sends what was collected or has waited for room. Ready when nothing waits any more.
+    #[inline]
     pub(super) fn poll_flush(&self, cx: &mut Context<'_>) -> Poll<()> {
         self.collecting.set(false);
+        let is_done = !self.has_backlog() && self.unread.get() == 0 && self.gates.borrow().is_empty();
+        if is_done { Poll::Ready(()) } else { self.poll_backlog(cx) }
+    }
+
+    fn poll_backlog(&self, cx: &mut Context<'_>) -> Poll<()> {
         let flushed = loop {
             let flushed = self.outbox.borrow_mut().poll_flush(cx);
             match flushed {
@@ -165,6 +171,7 @@ impl Replies {
         }
     }
 
+    #[inline]
     pub(super) fn has_backlog(&self) -> bool {
         !self.outbox.borrow().is_empty()
     }
@@ -177,6 +184,16 @@ impl Replies {
 
     fn signal(&self) -> Signal {
         if self.hello_due.replace(false) { Signal::Hello } else { Signal::None }
+    }
+
+    /// Answers a call without a stream, if its reply is a small message and can leave at once. Otherwise returns false.
+    #[inline(always)]
+    pub(super) fn answer_small(&self, to: &ReplyTo, result: &mut Result<Reply, Status>, more: bool) -> bool {
+        let Ok(Reply { result: Ok(message), context }) = result else { return false };
+        let is_plain =
+            to.stream.is_none() && context.has_plain_response() && message.is_small() && !self.hello_due.get();
+        is_plain
+            && matches!(message.plain_response(to.correlation_id, &self.server.limits), Some(frame) if self.outbox.borrow().send_small(frame, more))
     }
 
     /// Answers with a handler's result.
@@ -274,7 +291,7 @@ impl Replies {
             let key = all.insert(running.clone());
             by_id.insert(id, key);
             if let Some(at) = running.deadline {
-                deadlines.add(at, key, |key, at| all.get(key).is_some_and(|running| running.deadline == Some(at)));
+                deadlines.add(at, key);
             }
             key
         };
@@ -337,6 +354,7 @@ impl Replies {
     }
 
     /// When to call [`Self::expire`].
+    #[inline]
     pub(super) fn armed(&self) -> Option<Instant> {
         self.calls.borrow().deadlines.armed()
     }
@@ -394,9 +412,11 @@ impl Waiting {
                 *self.call.borrow_mut() = Some(call);
                 Poll::Pending
             }
-            Poll::Ready(result) => {
+            Poll::Ready(mut result) => {
                 replies.finish(key);
-                replies.answer(self.to.clone(), result);
+                if !replies.answer_small(&self.to, &mut result, ucrpc_transport::more_tasks()) {
+                    replies.answer(self.to.clone(), result);
+                }
                 Poll::Ready(())
             }
         }

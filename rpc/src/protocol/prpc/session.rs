@@ -3,12 +3,13 @@
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll};
-use std::time::Instant;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use ucrpc_transport::{Body, Connection, Dispatcher, Frame, PendingBody, Receiver, Sender};
 
+use super::arrivals::Arrivals;
 use super::gate::Gate;
 use super::replies::{Replies, ReplyTo};
 use super::streams::Offered;
@@ -17,13 +18,17 @@ use super::{Incoming, rest_of, take_apart};
 use crate::alarm::Alarm;
 use crate::call::{Attachment, CallContext, Deadline, Peer, StreamHost};
 use crate::codec::{CompressType, bad_request, check_request, encode_signal};
-use crate::server::{Admitted, KnownMethod, Method, ServerInner, ServerPhase, Started, Ticket, count};
+use crate::server::{Admitted, KnownMethod, Method, ServerInner, ServerPhase, Ticket, busy_since, count};
 use crate::wire::{Found, Names, PlainRequest, RequestMeta, RpcMeta, Signal, parse_here, plain_request};
 use crate::{Code, Status};
 
 /// Frames read in one turn. Then other tasks of the dispatcher get their turn, and the responses so far go out, so that
 /// the client can work on them while this side reads on.
 const FRAMES_PER_TURN: usize = 32;
+
+/// When handlers have taken this long in one turn, the dispatcher reads its sockets before it goes on. Nobody could tell how
+/// long a request has waited there.
+const LONG_TURN: Duration = Duration::from_millis(1);
 
 type Closing = Pin<Box<dyn Future<Output = ()>>>;
 
@@ -36,6 +41,7 @@ pub(super) struct Session {
     ticket: Ticket,
     dispatcher: Dispatcher,
     alarm: Alarm,
+    arrivals: Arrivals,
     /// `None` once the client is let in.
     gate: Option<Box<Gate>>,
     told: bool,
@@ -82,6 +88,7 @@ pub(crate) fn serve(server: Arc<ServerInner>, ticket: Ticket, connection: Connec
         ticket,
         dispatcher: sender.dispatcher(),
         alarm: Alarm::default(),
+        arrivals: Arrivals::default(),
         gate: server.authenticator.is_some().then(Box::default),
         told: false,
         closing: None,
@@ -133,40 +140,38 @@ impl Session {
     }
 
     fn read(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let mut received = None;
         self.unpacked = 0;
+        let (is_all, now) = (self.gate.is_none() && self.receiver.fetch(cx), ucrpc_transport::turn_began());
         for _ in 0..FRAMES_PER_TURN {
             if self.aside.is_some() && !self.resume(cx) {
                 return Poll::Pending;
             }
-            let mut held = None;
-            let next = match &mut self.gate {
-                None => self.receiver.poll_recv(cx),
-                Some(gate) => {
-                    let next = gate.poll_recv(&self.server, &mut self.receiver, &mut self.peer, &self.dispatcher, cx);
-                    next.map_ok(|(frame, at)| {
-                        held = Some(at);
-                        frame
-                    })
+            let handled = match self.receiver.next_head() {
+                Some(head) => {
+                    let received = self.arrivals.of_last(&self.receiver, now);
+                    self.on_parts(head, None, received, cx)
                 }
+                None if is_all => return Poll::Pending,
+                None => match ready!(self.read_any(now, cx)) {
+                    Some(handled) => handled,
+                    None => return Poll::Ready(()),
+                },
             };
-            match next {
-                Poll::Pending => return Poll::Pending,
-                Poll::Ready(Err(_)) => return Poll::Ready(()),
-                Poll::Ready(Ok(frame)) => {
-                    let received = held.unwrap_or_else(|| *received.get_or_insert_with(Instant::now));
-                    if let Err(status) = self.on_frame(frame, received, cx) {
-                        log!(debug, peer = self.peer.remote(), %status, "a client sent an invalid frame, and is disconnected");
-                        count(&self.server.counters.bad_frames);
-                        self.sender.abort();
-                        return Poll::Ready(());
-                    }
-                }
+            if let Err(status) = handled {
+                log!(debug, peer = self.peer.remote(), %status, "a client sent an invalid frame, and is disconnected");
+                count(&self.server.counters.bad_frames);
+                self.sender.abort();
+                return Poll::Ready(());
+            }
+            if busy_since(now).is_some_and(|busy| busy > LONG_TURN) {
+                self.receiver.read_soon();
+                break;
             }
             if self.unpacked >= unpack::AT_ONCE {
                 break;
             }
         }
+        self.arrivals.note(&self.receiver, now);
         cx.waker().wake_by_ref();
         Poll::Pending
     }
@@ -198,25 +203,45 @@ impl Session {
         true
     }
 
-    /// Handles a frame. An error closes the connection.
-    fn on_frame(&mut self, frame: Frame, received: Instant, cx: &mut Context<'_>) -> Result<(), Status> {
-        let body = match frame.body {
-            Body::Pending(body) => return self.on_announced(&frame.head, body, received, cx),
-            // Only a pending body has no bytes.
-            body => body.into_bytes().unwrap_or_default(),
+    /// Handles the next frame, whatever it is. `None` after the last one.
+    #[inline(never)]
+    fn read_any(&mut self, now: Instant, cx: &mut Context<'_>) -> Poll<Option<Result<(), Status>>> {
+        let next = match &mut self.gate {
+            None => self.receiver.poll_recv(cx).map_ok(|frame| (frame, self.arrivals.of_last(&self.receiver, now))),
+            Some(gate) => gate.poll_recv(&self.server, &mut self.receiver, &mut self.peer, &self.dispatcher, cx),
         };
-        let limits = self.server.limits;
-        if let Some(request) = plain_request(&frame.head, body.len(), &self.names, &limits) {
+        Poll::Ready(ready!(next).ok().map(|(Frame { head, body }, received)| match body {
+            Body::Pending(body) => self.on_announced(&head, body, received, cx),
+            body => self.on_parts(head, body.into_bytes().filter(|body| !body.is_empty()), received, cx),
+        }))
+    }
+
+    /// Handles a frame. An error closes the connection.
+    #[inline(always)]
+    fn on_parts(
+        &mut self,
+        head: Bytes,
+        body: Option<Bytes>,
+        received: Instant,
+        cx: &mut Context<'_>,
+    ) -> Result<(), Status> {
+        let body_len = body.as_ref().map_or(0, Bytes::len);
+        if let Some(request) = plain_request(&head, body_len, &self.names, &self.server.limits) {
             let method = self.known.as_ref().and_then(|known| self.server.known(known));
-            let len = frame.head.len() + body.len() - request.message_at;
+            let len = head.len() + body_len - request.message_at;
             if let Some(method) = method.filter(|_| len <= self.server.max_message) {
-                let message = rest_of(frame.head, body, request.message_at);
+                let message = rest_of(head, body, request.message_at);
                 self.on_known(method, request, message, received, cx);
                 return Ok(());
             }
         }
+        self.on_other(&head, body.unwrap_or_default(), received, cx)
+    }
+
+    #[inline(never)]
+    fn on_other(&mut self, head: &Bytes, body: Bytes, received: Instant, cx: &mut Context<'_>) -> Result<(), Status> {
         let mut meta = RpcMeta::default();
-        let incoming = take_apart(&frame.head, body, &limits, &mut meta);
+        let incoming = take_apart(head, body, &self.server.limits, &mut meta);
         match incoming.map_err(|error| Status::new(Code::EREQUEST, error.to_string()))? {
             Incoming::Strm { meta, data } => {
                 // A server makes no calls, so no stream brings it a response.
@@ -233,7 +258,7 @@ impl Session {
             Incoming::Prpc { message, attachment } => match meta.request {
                 Some(request) => {
                     let attachment = Attachment::Here(attachment);
-                    let arrived = Arrived { head: &frame.head, message, attachment, at: received };
+                    let arrived = Arrived { head, message, attachment, at: received };
                     self.on_request(&meta, &request, arrived, cx);
                 }
                 None if meta.signal == Signal::Cancel => self.replies.cancel(meta.correlation_id),
@@ -267,10 +292,10 @@ impl Session {
     }
 
     /// Starts or refuses a call of the same method as the last one.
-    #[inline]
+    #[inline(always)]
     fn on_known(&self, method: Method<'_>, request: PlainRequest, message: Bytes, at: Instant, cx: &mut Context<'_>) {
         let to = ReplyTo { correlation_id: request.correlation_id, stream: None };
-        match method.admit(message.len()) {
+        match method.in_time(at, request.timeout_ms).and_then(|method| method.admit(message.len())) {
             Ok(admitted) => {
                 let mut context = CallContext::new(method.name("", ""));
                 context.limit_deadline(Deadline::from_wire(request.timeout_ms, at));
@@ -333,7 +358,8 @@ impl Session {
         }
         // The other handle of the server is atomic, and this is the way of every call.
         let replies = self.replies.clone();
-        let method = match replies.server.resolve(request.service_name, request.method_name) {
+        let method = replies.server.resolve(request.service_name, request.method_name);
+        let method = match method.and_then(|method| method.in_time(arrived.at, request.timeout_ms)) {
             Ok(method) => method,
             Err(status) => return self.replies.refuse(to, &status),
         };
@@ -369,12 +395,16 @@ impl Session {
     }
 
     /// Runs a call's handler until it ends or has to wait.
-    #[inline]
+    #[inline(always)]
     fn start(&self, call: Admitted<'_>, mut context: CallContext, message: Bytes, to: ReplyTo, cx: &mut Context<'_>) {
         context.set_peer(self.peer.clone());
-        match call.start(context, message, cx) {
-            Started::Ended(result) => self.replies.answer(to, result),
-            Started::Running(call) => self.replies.keep(call, to),
+        let mut ended = None;
+        if let Some(call) = call.start_in(&mut ended, context, message, cx) {
+            self.replies.keep(call, to);
+        } else if let Some(result) =
+            ended.take_if(|result| !self.replies.answer_small(&to, result, self.receiver.has_heads()))
+        {
+            self.replies.answer(to, result);
         }
     }
 

@@ -1,0 +1,132 @@
+//! Small calls take a short way once their connection has had an answer, above all on the dispatcher's own thread. They end
+//! as all other calls do. And a server refuses those that have waited for too long.
+
+use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use ucrpc::{
+    CallContext, Channel, Code, DispatcherConfig, LocalDispatcher, Origin, RetryOn, RetryPolicy, Server, ServerBuilder,
+    Status,
+};
+
+use crate::bed::{Bed, Case, cases};
+use crate::echo::{EchoClient, EchoRequest, EchoResponse, EchoServer, Seen, Service, Way, echo_server::Echo};
+use crate::unary::{bytes_of, request};
+use crate::wait::yield_once;
+
+pub const CASES: &[Case] = cases![
+    small_calls_time_out_and_are_cancelled,
+    a_small_call_is_repeated_with_its_message,
+    small_and_large_calls_fill_the_wire_and_keep_their_order,
+    a_call_that_has_waited_for_half_of_its_time_is_refused,
+];
+
+/// Runs server and client on this thread.
+fn here(bed: &Bed, server: ServerBuilder, on: RetryOn, test: impl AsyncFnOnce(&Server, &EchoClient)) {
+    let local = LocalDispatcher::new(DispatcherConfig::default()).unwrap();
+    local.block_on(async {
+        let server = server.on(local.handle()).listen(bed.address()).start().unwrap();
+        let mut policy = RetryPolicy::default();
+        policy.on = on;
+        let channel =
+            Channel::builder(server.address()).on(local.handle()).retry(policy).timeout(Duration::from_secs(60));
+        let client = EchoClient::new(channel.connect_lazy().unwrap());
+        client.caller().connected().await.unwrap();
+        client.echo(EchoRequest::default()).await.unwrap();
+        test(&server, &client).await;
+        assert_eq!(client.caller().stats().in_flight, 0);
+    });
+}
+
+async fn until(is_so: impl Fn() -> bool) {
+    let begun = Instant::now();
+    while !is_so() {
+        assert!(begun.elapsed() < Duration::from_secs(20), "it does not happen");
+        yield_once().await;
+    }
+}
+
+fn sleeping(sleep_ms: u32) -> EchoRequest {
+    EchoRequest { sleep_ms, ..EchoRequest::default() }
+}
+
+/// Calls the function with each request and its number.
+struct Counting<F>(AtomicU32, F);
+
+impl<F: Fn(u32, &EchoRequest) -> Result<(), Status> + Send + Sync + 'static> Echo for Counting<F> {
+    async fn echo(&self, _: &mut CallContext, request: EchoRequest) -> Result<EchoResponse, Status> {
+        self.1(self.0.fetch_add(1, SeqCst), &request).map(|()| EchoResponse { payload: request.payload })
+    }
+}
+
+fn counting(look: impl Fn(u32, &EchoRequest) -> Result<(), Status> + Send + Sync + 'static) -> ServerBuilder {
+    Server::builder().service(EchoServer::new(Counting(AtomicU32::new(0), look)))
+}
+
+fn small_calls_time_out_and_are_cancelled(bed: &Bed) {
+    let (service, seen) = Service::new(Way::Inline);
+    here(bed, Server::builder().service(EchoServer::new(service)), RetryOn::Never, async |server, client| {
+        let call = client.echo(sleeping(600_000)).into_future();
+        until(|| server.stats().running == 1).await;
+        drop(call);
+        until(|| Seen::get(&seen.dropped) == 1).await;
+        assert_eq!(server.stats().cancelled, 1);
+
+        let status = client.echo(sleeping(600_000)).timeout(Duration::from_millis(20)).await.unwrap_err();
+        assert_eq!(status.code(), Code::ERPCTIMEDOUT);
+
+        let response = client.echo(request(bytes_of(1, 100))).await.unwrap();
+        let stats = response.stats();
+        assert_eq!((stats.attempts, stats.retries, stats.transport), (1, 0, client.caller().transports()[0]));
+        assert!(stats.bytes_sent > stats.bytes_received && stats.bytes_received > 100 && !stats.latency.is_zero());
+        assert_eq!((client.caller().stats().calls, client.caller().stats().failed), (4, 1));
+    });
+}
+
+fn a_small_call_is_repeated_with_its_message(bed: &Bed) {
+    let server = counting(|number, _| if number % 3 == 0 { Ok(()) } else { Err(Status::unavailable("later")) });
+    here(bed, server, RetryOn::Retryable, async |_, client| {
+        for len in [0, 64, 3000] {
+            let response = client.echo(request(bytes_of(len, len))).await.unwrap();
+            assert_eq!((&response.payload, response.stats().attempts), (&bytes_of(len, len), 3));
+        }
+    });
+}
+
+/// More frames than any window, writer or ring holds, with lengths around each limit of the short way.
+fn small_and_large_calls_fill_the_wire_and_keep_their_order(bed: &Bed) {
+    let server = counting(
+        |number, request| if request.sleep_ms == number { Ok(()) } else { Err(Status::internal("out of order")) },
+    );
+    here(bed, server, RetryOn::Never, async |_, client| {
+        let all = bytes_of(7, 30_000);
+        let payload = |i: usize| all.slice(i..i + if i % 500 == 0 { 20_000 } else { [0, 380, 3900][i % 3] + i % 211 });
+        let call = |i: usize| client.echo(EchoRequest { payload: payload(i), ..sleeping(i as u32) }).into_future();
+        for (i, response) in (1..).zip(join_all((1..3000).map(call)).await) {
+            assert_eq!(response.unwrap().payload, payload(i));
+        }
+    });
+}
+
+fn a_call_that_has_waited_for_half_of_its_time_is_refused(bed: &Bed) {
+    let server = counting(|_, request| {
+        std::thread::sleep(Duration::from_millis(request.sleep_ms.into()));
+        Ok(())
+    });
+    here(bed, server, RetryOn::Never, async |server, client| {
+        // Each of the first handlers takes a turn of its own. So the last calls are read long before their turn comes.
+        let slow = join_all((0..14).map(|_| client.echo(sleeping(50)).into_future()));
+        let hasty = || client.echo(sleeping(0)).timeout(Duration::from_millis(800));
+        let hasty = [hasty().into_future(), hasty().metadata("a", "b").into_future()];
+        client.echo(sleeping(0)).await.expect("it has time");
+        assert!(slow.await.iter().all(Result::is_ok));
+        for call in hasty {
+            let status = call.await.unwrap_err();
+            assert_eq!((status.code(), status.origin()), (Code::ELIMIT, Origin::Server), "{status}");
+            assert!(status.message().ends_with("of its 800 ms"), "{status}");
+        }
+        assert_eq!((server.stats().started, server.stats().limited), (16, 2));
+        client.echo(sleeping(0)).timeout(Duration::from_millis(800)).await.expect("it has not waited");
+    });
+}
