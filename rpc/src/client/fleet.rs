@@ -144,15 +144,24 @@ impl Fleet {
     }
 
     /// Picks an open connection for the first attempt of a call.
-    #[inline(never)]
+    #[inline(always)]
     pub(super) fn pick_first(&self, inner: &Arc<ChannelInner>, search: &mut Search, aim: &Aim) -> Option<Picked> {
-        self.news.tell_call();
-        if !matches!((self.balance, aim.among), (Balance::P2c, Among::All)) {
-            return self.pick(inner, search, aim);
+        let is_usual = matches!((self.balance, aim.among), (Balance::P2c, Among::All)) && !search.lasting;
+        match if is_usual { self.pick_usual(search) } else { (None, false) } {
+            (Some(conn), is_timed) => Some(Picked::of(conn, Some(is_timed))),
+            (None, _) => self.pick(inner, search, aim),
         }
+    }
+
+    /// The connection to the better of two servers, and whether the attempt is timed. `benches/instructions` counts this.
+    #[inline(never)]
+    fn pick_usual(&self, search: &mut Search) -> (Option<Arc<Conn>>, bool) {
+        self.news.tell_call();
         let table = self.table();
-        let better = table.whole.open.better_of_two(&mut Rng::new(), |seat| self.is_free(seat))?;
-        take(&better.server, inner, search)
+        let Some(better) = table.whole.open.better_of_any_two(fastrand::u64(..)) else { return (None, false) };
+        let Some(conn) = better.server.only.as_ref().filter(|conn| conn.takes_calls()) else { return (None, false) };
+        search.add_first(better.server.id);
+        (Some(conn.clone()), better.load.begin())
     }
 
     /// Picks an open connection to a server that the call has not tried.
@@ -228,7 +237,6 @@ impl Fleet {
     }
 }
 
-#[inline(always)]
 fn take(seat: &Seat, inner: &Arc<ChannelInner>, search: &mut Search) -> Option<Picked> {
     let picked = match &seat.only {
         Some(conn) if !search.lasting => Picked::new(conn),
@@ -237,7 +245,6 @@ fn take(seat: &Seat, inner: &Arc<ChannelInner>, search: &mut Search) -> Option<P
     Some(count(picked, seat, search))
 }
 
-#[inline(always)]
 fn count(mut picked: Picked, seat: &Seat, search: &mut Search) -> Picked {
     search.add(seat.id);
     picked.is_timed = Some(seat.member.load.begin());

@@ -34,7 +34,12 @@ pub(super) struct Picked {
 impl Picked {
     #[inline]
     pub(super) fn new(conn: &Arc<Conn>) -> Self {
-        Self { conn: conn.clone(), outcome: Outcome::Cancelled, nanos: 0, is_timed: None }
+        Self::of(conn.clone(), None)
+    }
+
+    #[inline]
+    pub(super) fn of(conn: Arc<Conn>, is_timed: Option<bool>) -> Self {
+        Self { conn, outcome: Outcome::Cancelled, nanos: 0, is_timed }
     }
 
     /// Sets the outcome to report, and how long the attempt took.
@@ -81,6 +86,10 @@ impl Search {
     }
 
     #[inline]
+    pub(super) fn add_first(&mut self, id: u32) {
+        (self.tried[0], self.tries) = (id, 1);
+    }
+
     pub(super) fn add(&mut self, id: u32) {
         self.tried[usize::from(self.tries) % TRIED] = id;
         self.tries = self.tries.wrapping_add(1);
@@ -227,7 +236,7 @@ impl ChannelInner {
     #[inline]
     pub(super) fn pick_first(self: &Arc<Self>, search: &mut Search, options: &CallOptions) -> Option<Picked> {
         match (self.lanes.all.as_slice(), &self.lanes.line, &self.fleet) {
-            ([only], None, _) => only.pick(search.lasting).inspect(|_| search.add(only.number)),
+            ([only], None, _) => only.pick(search.lasting).inspect(|_| search.add_first(only.number)),
             (_, None, Some(fleet)) => fleet.pick_first(self, search, &options.aim),
             // Only new calls advance the turn. If hedges did too, each call would start with the same connection.
             (_, None, None) => self.lanes.pick_next(self, search),

@@ -39,8 +39,8 @@ impl Channel {
         let options = std::hint::black_box(CallOptions::default());
         (0..times).all(|time| {
             let took = Duration::from_nanos((20_000 + time % 256).into());
-            let picked = self.inner.pick_first(&mut Search::new(false), &options);
-            picked.map(|mut picked| picked.set_outcome(Outcome::Answered, took)).is_some()
+            let mut picked = self.inner.pick_first(&mut Search::new(false), &options);
+            picked.as_mut().map(|picked| picked.set_outcome(Outcome::Answered, took)).is_some()
         })
     }
 }

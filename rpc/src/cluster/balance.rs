@@ -153,7 +153,7 @@ impl Load {
         self.latency.set(0.0);
     }
 
-    /// The latency that the rule counts with. Until there is a median, it is the same for all servers.
+    /// The latency, or else the median. Until there is a median, it is the same for all servers.
     #[inline]
     fn expected(&self) -> f32 {
         match (self.latency.get(), self.median.get()) {
@@ -194,21 +194,39 @@ pub(crate) struct Candidate<T> {
     is_near: bool,
     /// What a call in flight counts: the mean weight, divided by this server's.
     unit: f32,
+    /// Its column among those of all servers.
+    column: Column,
 }
 
 impl<T> Candidate<T> {
     pub(crate) fn new(server: T, load: Arc<Load>, weight: u32, is_near: bool) -> Self {
-        Self { server, load, weight: weight.max(1), is_near, unit: 1.0 }
+        Self { server, load, weight: weight.max(1), is_near, unit: 1.0, column: Column::default() }
     }
 
-    #[inline]
-    fn cost(&self) -> f32 {
-        self.load.expected() * (self.load.in_flight() as f32 * self.unit + 1.0)
+    /// This server, unless the other costs less.
+    #[inline(always)]
+    fn or_cheaper<'a>(&'a self, other: &'a Self) -> &'a Self {
+        let (own, others) = (self.load.latency.get(), other.load.latency.get());
+        if own.to_bits() == 0 || others.to_bits() == 0 {
+            return self.or_likely_cheaper(other);
+        }
+        if other.cost(others) < self.cost(own) { other } else { self }
+    }
+
+    /// The same if one of them has not answered yet.
+    #[cold]
+    fn or_likely_cheaper<'a>(&'a self, other: &'a Self) -> &'a Self {
+        if other.cost(other.load.expected()) < self.cost(self.load.expected()) { other } else { self }
+    }
+
+    #[inline(always)]
+    fn cost(&self, latency: f32) -> f32 {
+        latency * (self.load.in_flight() as f32 * self.unit + 1.0)
     }
 }
 
 /// A column of an alias table, which draws by weight in constant time (Walker's method). All columns are equally likely.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 struct Column {
     /// The part of the column that belongs to `own`, of 2^32. The rest belongs to `other`.
     part: u32,
@@ -237,7 +255,6 @@ fn columns<T>(all: &[Candidate<T>], belongs: impl Fn(&Candidate<T>) -> bool) -> 
 #[derive(Debug)]
 pub(crate) struct Choice<T> {
     all: Vec<Candidate<T>>,
-    by_weight: Vec<Column>,
     /// Empty if no server is nearer than another.
     near: Vec<Column>,
     turn: AtomicUsize,
@@ -247,9 +264,9 @@ impl<T> Choice<T> {
     pub(crate) fn new(mut all: Vec<Candidate<T>>, rng: &mut Rng) -> Self {
         let mean = all.iter().map(|candidate| f64::from(candidate.weight)).sum::<f64>() / all.len() as f64;
         all.iter_mut().for_each(|candidate| candidate.unit = (mean / f64::from(candidate.weight)) as f32);
+        columns(&all, |_| true).into_iter().zip(&mut all).for_each(|(column, candidate)| candidate.column = column);
         let any_far = all.iter().any(|candidate| !candidate.is_near);
         Self {
-            by_weight: columns(&all, |_| true),
             near: columns(&all, |candidate| any_far && candidate.is_near),
             turn: AtomicUsize::new(rng.usize(..=all.len())),
             all,
@@ -264,49 +281,57 @@ impl<T> Choice<T> {
         self.all.iter().map(|candidate| u64::from(candidate.weight)).sum()
     }
 
+    /// The server at a spot of the alias table: the upper half is the column, and the lower half the height in it.
     #[inline(always)]
-    fn draw_once(&self, columns: &[Column], random: u32) -> Option<&Candidate<T>> {
-        let at = u64::from(random) * columns.len() as u64;
-        let column = columns.get((at >> 32) as usize)?;
-        self.all.get(if (at as u32) < column.part { column.own } else { column.other } as usize)
+    fn at(&self, spot: u64) -> Option<&Candidate<T>> {
+        let own = self.all.get((spot >> 32) as usize)?;
+        if spot as u32 <= own.column.part { Some(own) } else { self.all.get(own.column.other as usize) }
+    }
+
+    #[inline(always)]
+    fn draw_near(&self, random: u64) -> Option<&Candidate<T>> {
+        let spot = random * self.near.len() as u64;
+        let column = self.near.get((spot >> 32) as usize)?;
+        let near = self.all.get(if spot as u32 <= column.part { column.own } else { column.other } as usize);
+        near.filter(|near| !near.load.is_outlier())
     }
 
     fn draw(&self, rng: &mut Rng, fits: impl Fn(&Candidate<T>) -> bool) -> Option<&Candidate<T>> {
-        let drawn = (0..DRAWS).find_map(|_| self.draw_once(&self.by_weight, rng.u32(..)).filter(|drawn| fits(drawn)));
+        let drawn = (0..DRAWS)
+            .find_map(|_| self.at(u64::from(rng.u32(..)) * self.all.len() as u64).filter(|drawn| fits(drawn)));
         drawn.or_else(|| {
             let (before, after) = self.all.split_at(rng.usize(..=self.all.len()));
             after.iter().chain(before).find(|candidate| fits(candidate))
         })
     }
 
-    /// The better of two servers. One of them is near, if a near one is fit for calls.
+    /// The better of two servers, whether it is free or not. One of them is near, if a near one is fit for calls.
     #[inline(always)]
-    pub(crate) fn better_of_two(&self, rng: &mut Rng, is_free: impl Fn(&T) -> bool) -> Option<&Candidate<T>> {
-        let random = rng.u64(..);
-        let first = self.draw_once(&self.by_weight, random as u32)?;
-        let mut random = (random >> 32) as u32;
+    pub(crate) fn better_of_any_two(&self, random: u64) -> Option<&Candidate<T>> {
+        let spot = u64::from(random as u32) * self.all.len() as u64;
+        let first = self.at(spot)?;
         let is_other = |second: &&Candidate<T>| !std::ptr::eq(*second, first);
-        let mut second = self.draw_once(&self.near, random).filter(|near| is_other(near) && !near.load.is_outlier());
-        for _ in 0..DRAWS {
-            second = second.or_else(|| self.draw_once(&self.by_weight, random).filter(is_other));
-            if second.is_some() || self.all.len() == 1 {
-                break;
-            }
-            random = rng.u32(..);
-        }
-        let better = second.map(|second| if second.cost() < first.cost() { second } else { first });
-        better.filter(|better| is_free(&better.server)).or_else(|| self.better_of_two_free(rng.fork(), &is_free))
+        let near = if self.near.is_empty() { None } else { self.draw_near(random >> 32).filter(is_other) };
+        let second = near.or_else(|| {
+            // Any column but the first one's.
+            let other = (random >> 32) * (self.all.len() as u64 - 1);
+            self.at(other + (u64::from(other >> 32 >= spot >> 32) << 32)).filter(is_other)
+        });
+        Some(second.map_or_else(|| self.or_another(first, random, &|_| true), |second| first.or_cheaper(second)))
     }
 
-    /// The same if some servers cannot take the call, or one has nearly all the weight.
+    /// The better of two servers that are free.
+    pub(crate) fn better_of_two(&self, rng: &mut Rng, is_free: impl Fn(&T) -> bool) -> Option<&Candidate<T>> {
+        let better = self.better_of_any_two(rng.u64(..)).filter(|better| is_free(&better.server));
+        better.or_else(|| Some(self.or_another(self.draw(rng, |first| is_free(&first.server))?, rng.u64(..), &is_free)))
+    }
+
+    /// The better of `first` and another server.
     #[cold]
-    fn better_of_two_free(&self, mut rng: Rng, is_free: &dyn Fn(&T) -> bool) -> Option<&Candidate<T>> {
-        let first = self.draw(&mut rng, |first| is_free(&first.server))?;
-        if self.all.len() == 1 {
-            return Some(first);
-        }
-        let second = self.draw(&mut rng, |second| !std::ptr::eq(second, first) && is_free(&second.server));
-        second.filter(|second| second.cost() < first.cost()).or(Some(first))
+    fn or_another<'a>(&'a self, first: &'a Candidate<T>, seed: u64, is_free: &impl Fn(&T) -> bool) -> &'a Candidate<T> {
+        let fits = |second: &Candidate<T>| !std::ptr::eq(second, first) && is_free(&second.server);
+        let second = if self.all.len() > 1 { self.draw(&mut Rng::with_seed(seed), fits) } else { None };
+        second.map_or(first, |second| first.or_cheaper(second))
     }
 
     /// A server drawn by weight. It is an outlier only if no other is free.

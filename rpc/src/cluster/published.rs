@@ -47,7 +47,7 @@ impl<T> Published<T> {
 
     #[inline(always)]
     pub(crate) fn get(&self, seen: &'static LocalKey<Seen<T>>) -> Arc<T> {
-        let known = seen.try_with(|seen| match seen.borrow().get(self.place) {
+        let known = seen.try_with(|seen| match seen.borrow_mut().get(self.place) {
             Some((version, value)) if *version == self.version.load(Ordering::Relaxed) => value.upgrade(),
             _ => None,
         });
