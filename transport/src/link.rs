@@ -1,26 +1,20 @@
 //! An open connection, over whichever transport carries it.
 
-pub(crate) mod answers;
 mod backend;
 pub(crate) mod core;
 pub(crate) mod curve;
-pub(crate) mod curve_frames;
 pub(crate) mod inbox;
 pub(crate) mod io;
-mod landing;
-pub(crate) mod pairing;
 pub(crate) mod receive;
 pub(crate) mod shm;
 pub(crate) mod stall;
-pub(crate) mod stream;
+pub(crate) mod tcp;
 pub(crate) mod ucx;
-pub(crate) mod ucx_receive;
-pub(crate) mod workers;
 
 use std::ops::{Deref, DerefMut};
 
 pub(crate) use self::backend::{Backend, Pumped};
-use self::{curve::CmLink, shm::ShmLink, stream::TcpLink, ucx::UcxLink};
+use self::{curve::CmLink, shm::ShmLink, tcp::TcpLink, ucx::UcxLink};
 use crate::ucx::EndpointId;
 
 /// The transport that an open connection uses. Only code that handles the events of one transport looks inside.

@@ -38,7 +38,7 @@ pub(crate) use self::{detect::SILENCE, raw::RawSocket};
 use crate::{
     Address, Error, ErrorKind, FallbackReason, Result,
     event::poller::Key,
-    link::{Link, core::ConnCore, io::Io, pairing::NoEndpoint},
+    link::{Link, core::ConnCore, io::Io, ucx::pairing::NoEndpoint},
     open::{
         detect::Detected,
         invite::TcpSocket,

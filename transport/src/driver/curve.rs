@@ -13,7 +13,7 @@ use crate::{
     config::Lanes,
     driver::{accept::Listening, conn::State, core::Core, current},
     event::poller::Key,
-    link::{Link, workers::Engine},
+    link::{Link, ucx::workers::ManagedWorker},
     open::Stage,
     proto::negotiate,
     shared::{
@@ -141,7 +141,7 @@ impl Core {
     fn turn_away(&mut self, worker: WorkerId, request: ConnRequest) {
         self.io.shared.counters.accept_pauses.add(1);
         let most = self.io.shared.config.max_connections.saturating_add(MAX_TURNED_AWAY);
-        let Some(Engine { worker, .. }) = self.io.engine(worker) else { return };
+        let Some(ManagedWorker { worker, .. }) = self.io.engine(worker) else { return };
         if worker.inflight().endpoints >= most {
             return worker.reject_cm(request);
         }

@@ -13,7 +13,7 @@ use crate::{
         Backend, Link,
         io::{Source, Timer, WorkerSlot},
         receive,
-        workers::UcxOp,
+        ucx::workers::UcxOp,
     },
     open::NO_TOKEN,
     proto::header::{self, Kind},

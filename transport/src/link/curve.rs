@@ -8,6 +8,8 @@
 //!   all has arrived. Another ucrpc recognises the content as a goodbye; other peers see an ordinary PING.
 //! - **Death.** UCX reports a disconnect, but not whether the peer closed or crashed. PINGs detect a peer that hangs.
 
+mod frames;
+
 use std::{
     collections::VecDeque,
     time::{Duration, Instant},
@@ -23,12 +25,12 @@ use crate::{
         Backend, Pumped,
         backend::{Outlet, send_first, send_queued},
         core::ConnCore,
-        curve_frames::{deliver, join, said_nothing},
+        curve::frames::{deliver, join, said_nothing},
         io::Io,
         receive,
+        ucx::workers::Broken,
+        ucx::workers::UcxOp,
         ucx::{MAX_INFLIGHT, SMALL, fail_operations, gather_small, gone},
-        workers::Broken,
-        workers::UcxOp,
     },
     plan::{FetchReply, PendingId},
     proto::{

@@ -5,6 +5,8 @@
 //! dispatcher sleeps, and after a while without frames, the connection is armed: the peer then rings a bell, which is a
 //! descriptor in the dispatcher's poller.
 
+mod landing;
+
 use std::{
     collections::VecDeque,
     time::{Duration, Instant},
@@ -20,8 +22,8 @@ use crate::{
         backend::{Outlet, send_first, send_queued},
         core::ConnCore,
         io::Io,
-        landing::{Landing, Whose},
         receive::{self, Placed},
+        shm::landing::{Landing, Whose},
     },
     plan::{FetchReply, PendingBody, PendingId},
     proto::header::{self, Credit, FrameHeader, Kind, MAX_HEADER, MIN_HEADER},

@@ -1,6 +1,10 @@
 //! A connection over UCX: active messages carry the data, and the TCP socket of the handshake stays open to show that
 //! the peer is alive.
 
+mod incoming;
+pub(crate) mod pairing;
+pub(crate) mod workers;
+
 use std::{collections::VecDeque, sync::Arc};
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -14,8 +18,8 @@ use crate::{
         core::ConnCore,
         io::Io,
         receive,
-        ucx_receive::{Headless, Held, Waiting},
-        workers::{Broken, Engine, UcxOp},
+        ucx::incoming::{Headless, Held, Waiting},
+        ucx::workers::{Broken, ManagedWorker, UcxOp},
     },
     memory::Purpose,
     plan::{FetchReply, PendingId},
@@ -240,7 +244,7 @@ impl UcxLink {
     fn sent_or_pending(
         &mut self,
         core: &ConnCore,
-        engine: &mut Engine,
+        engine: &mut ManagedWorker,
         token: u64,
         done: Option<Completion>,
         sent: Result<Sent>,

@@ -8,9 +8,9 @@ use crate::{
         Link,
         core::ConnCore,
         io::Io,
-        pairing::NoEndpoint,
+        ucx::pairing::NoEndpoint,
+        ucx::workers::Broken,
         ucx::{self, UcxLink},
-        workers::Broken,
     },
     open::{NO_TOKEN, Opened, Opening, Role, Stage, Step, terms::Terms},
     proto::{

@@ -8,7 +8,7 @@ use crate::{
     Address, FallbackReason,
     event::poller::Key,
     framing::Framer,
-    link::{Link, answers::Answers, core::ConnCore, stream::TcpLink},
+    link::{Link, core::ConnCore, tcp::TcpLink, tcp::answers::Answers},
     open::{Opened, Opening, Stage, Step, socket, terms::Terms},
     proto::negotiate,
     shared::{

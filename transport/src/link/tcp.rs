@@ -1,5 +1,7 @@
 //! A connection over a stream socket (TCP or Unix), with ucrpc's frame format or another protocol's.
 
+pub(crate) mod answers;
+
 use std::{
     sync::{Arc, Mutex},
     time::Instant,
@@ -12,11 +14,11 @@ use crate::{
     event::poller::{Edge, Key},
     link::{
         Backend, Pumped,
-        answers::Answers,
         backend::{GATHER, lost, send_queued},
         core::ConnCore,
         io::{self, Io},
         receive::{self, Placed},
+        tcp::answers::Answers,
     },
     plan::{FetchReply, PendingBody, PendingId},
     proto::{

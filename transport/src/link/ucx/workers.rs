@@ -20,7 +20,7 @@ use crate::{
     },
     link::{
         io::{Io, Source, WorkerSlot},
-        pairing::Pairing,
+        ucx::pairing::Pairing,
     },
     plan::FetchReply,
     shared::sent::Completion,
@@ -82,7 +82,7 @@ pub(crate) enum Broken {
 }
 
 /// A UCX worker and its bookkeeping.
-pub(crate) struct Engine {
+pub(crate) struct ManagedWorker {
     pub(crate) worker: ucx::Worker,
     pub(crate) pairing: Pairing,
     pub(crate) ops: Slab<UcxOp>,
@@ -110,7 +110,7 @@ pub(crate) struct Engine {
     heard: u64,
 }
 
-impl Engine {
+impl ManagedWorker {
     pub(crate) fn new(worker: ucx::Worker, source: Key, context: &ucx::Context) -> Self {
         Self {
             worker,
@@ -252,7 +252,7 @@ pub(crate) fn is_readable(fd: std::os::fd::BorrowedFd<'_>) -> bool {
 
 impl WorkerSlot {
     #[inline]
-    pub(crate) fn engine(&mut self) -> Option<&mut Engine> {
+    pub(crate) fn engine(&mut self) -> Option<&mut ManagedWorker> {
         match self {
             Self::Ready(engine) => Some(engine),
             Self::Unused | Self::Failed(..) => None,
@@ -263,18 +263,18 @@ impl WorkerSlot {
 impl Io {
     /// All running workers with their bookkeeping. The ones for new connections come first.
     #[inline]
-    pub(crate) fn engines(&mut self) -> impl Iterator<Item = &mut Engine> {
+    pub(crate) fn engines(&mut self) -> impl Iterator<Item = &mut ManagedWorker> {
         self.workers.iter_mut().filter_map(WorkerSlot::engine).chain(&mut self.retired)
     }
 
     /// The worker of an endpoint, with its bookkeeping.
     #[inline]
-    pub(crate) fn engine_of(&mut self, ep: EndpointId) -> Option<&mut Engine> {
+    pub(crate) fn engine_of(&mut self, ep: EndpointId) -> Option<&mut ManagedWorker> {
         self.engine(ep.worker())
     }
 
     #[inline]
-    pub(crate) fn engine(&mut self, id: WorkerId) -> Option<&mut Engine> {
+    pub(crate) fn engine(&mut self, id: WorkerId) -> Option<&mut ManagedWorker> {
         self.engines().find(|engine| engine.worker.id() == id)
     }
 
@@ -318,7 +318,7 @@ impl Io {
 
     /// A worker that has events, if there is one.
     #[inline]
-    pub(crate) fn engine_with_events(&mut self) -> Option<&mut Engine> {
+    pub(crate) fn engine_with_events(&mut self) -> Option<&mut ManagedWorker> {
         self.engines().find(|engine| engine.worker.has_events())
     }
 
@@ -332,7 +332,7 @@ impl Io {
     /// resumed then.
     #[cold]
     pub(crate) fn is_unclear(&mut self) -> bool {
-        let WorkerSlot::Ready(Engine { doubt: Some(doubt), .. }) = &self.workers[Lanes::All as usize] else {
+        let WorkerSlot::Ready(ManagedWorker { doubt: Some(doubt), .. }) = &self.workers[Lanes::All as usize] else {
             return false;
         };
         let unclear = doubt.age(self.now) < UNCLEAR;
