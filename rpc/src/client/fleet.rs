@@ -228,11 +228,10 @@ impl Fleet {
             None => self.choose(view, &search.anew(), aim.code),
             untried => untried,
         };
-        match seat.map(|seat| ask(seat, search)) {
-            // The next table knows that, too.
-            Some(Found::Down(_)) => Found::Opening,
+        // If the table is out of date, the next one wakes the call.
+        match seat.filter(|seat| seat.is_due || self.is_free(seat)).map(|seat| ask(seat, search)) {
+            None | Some(Found::Down(_)) => Found::Taken,
             Some(found) => found,
-            None => Found::Taken,
         }
     }
 }
