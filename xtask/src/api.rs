@@ -12,10 +12,11 @@ use crate::run::root;
 const LISTS: &str = "tests/api";
 
 /// Each library, its package, and those of its features that have something public.
-const LIBRARIES: [(&str, &str, &[&str]); 7] = [
+const LIBRARIES: [(&str, &str, &[&str]); 8] = [
     ("ucrpc", "ucrpc", &["tower"]),
     ("ucrpc_build", "ucrpc-build", &[]),
     ("ucrpc_http", "ucrpc-http", &["grpc", "json"]),
+    ("ucrpc_names", "ucrpc-names", &[]),
     ("ucrpc_net", "ucrpc-net", &["axum", "tonic"]),
     ("ucrpc_rpc", "ucrpc-rpc", &["tower"]),
     ("ucrpc_transport", "ucrpc-transport", &[]),

@@ -46,6 +46,8 @@ pub(crate) enum Need {
     Postgres,
     /// `curl`, as a client of `ucrpc-http`.
     Curl,
+    /// `etcd`, in which channels find their servers.
+    Etcd,
     /// Python's gRPC, as client and server.
     Grpcio,
     /// Prometheus, with `promtool`.
@@ -91,6 +93,7 @@ impl Need {
             Self::Iperf => Some("iperf3"),
             Self::Postgres => Some("postgresql"),
             Self::Curl => Some("curl"),
+            Self::Etcd => Some("etcd-server"),
             Self::Grpcio => Some("python3-grpcio python3-protobuf"),
             Self::Prometheus => Some("prometheus"),
             Self::OldRust => Some("rustc-web=1.85.* cargo-web=1.85.* libstd-rust-web-dev=1.85.*"),
@@ -138,6 +141,7 @@ impl Need {
             Self::Iperf => works("iperf3", &["--version"]),
             Self::Postgres => works("pgbench", &["--version"]) && Path::new("/usr/lib/postgresql").is_dir(),
             Self::Curl => works("curl", &["--version"]),
+            Self::Etcd => works("etcd", &["--version"]),
             Self::Grpcio => works("/usr/bin/python3", &["-c", "import grpc, google.protobuf"]),
             Self::Prometheus => works("promtool", &["--version"]),
             Self::OldRust => output("/usr/bin/rustc", &["--version"]).is_some_and(|v| v.starts_with("rustc 1.85.")),

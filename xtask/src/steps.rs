@@ -2,8 +2,8 @@
 
 use crate::{
     need::Need::{
-        self, Aarch64, Curl, Deny, Fuzz, Grpcio, History, Iperf, Iproute, Libclang, Miri, Nftables, Nightly, OldRust,
-        Pip, PkgConfig, Postgres, Prometheus, Redis, Root, Ucx, UcxHeaders, Valgrind,
+        self, Aarch64, Curl, Deny, Etcd, Fuzz, Grpcio, History, Iperf, Iproute, Libclang, Miri, Nftables, Nightly,
+        OldRust, Pip, PkgConfig, Postgres, Prometheus, Redis, Root, Ucx, UcxHeaders, Valgrind,
     },
     run::Line,
 };
@@ -170,7 +170,20 @@ pub(crate) const STEPS: &[Step] = &[
             line(&["cargo", "test", "--workspace", "--test", "disabled"]),
             Line {
                 env: &[("UCRPC_UCX_LIBRARY", "none")],
-                words: &["cargo", "test", "--workspace", "--test", "rpc", "--", "--skip", "ucx-", "--skip", "auto-ucx"],
+                words: &[
+                    "cargo",
+                    "test",
+                    "--workspace",
+                    "--test",
+                    "rpc",
+                    "--",
+                    "--skip",
+                    "ucx-",
+                    "--skip",
+                    "auto-ucx",
+                    "--skip",
+                    "cluster/",
+                ],
             },
             line(&["cargo", "test", "--workspace", "--test", "call", "--no-fail-fast"]),
             line(&["cargo", "test", "--workspace", "--test", "doctor", "planted::"]),
@@ -189,9 +202,12 @@ pub(crate) const STEPS: &[Step] = &[
     },
     Step {
         name: "instructions",
-        about: "a small call takes no more instructions than before",
+        about: "a small call and the choice of a server take no more instructions than before",
         needs: &[Valgrind],
-        lines: &[line(&["cargo", "run", "--release", "-p", "instructions"])],
+        lines: &[
+            line(&["cargo", "run", "--release", "-p", "instructions"]),
+            line(&["sh", "-c", "ulimit -n 11000 && cargo run --release -p instructions --example pick"]),
+        ],
         ..STEP
     },
     Step {
@@ -220,6 +236,8 @@ pub(crate) const STEPS: &[Step] = &[
                     "ucrpc-net",
                     "-p",
                     "ucrpc-cli",
+                    "-p",
+                    "ucrpc-names",
                     "-p",
                     "xtask",
                     "--features",
@@ -262,6 +280,8 @@ pub(crate) const STEPS: &[Step] = &[
                 "ucrpc-measure",
                 "-p",
                 "ucrpc-cli",
+                "-p",
+                "ucrpc-names",
             ]),
             Line {
                 env: &[("UCRPC_OUTSIDE_PACKAGES", "target/package")],
@@ -303,6 +323,13 @@ pub(crate) const STEPS: &[Step] = &[
         about: "gRPC with Python's grpcio, and JSON with curl",
         needs: &[Curl, Grpcio],
         lines: &[line(&["cargo", "test", "--workspace", "--test", "grpc", "--no-fail-fast", "--", "--ignored"])],
+        ..STEP
+    },
+    Step {
+        name: "cluster",
+        about: "channels follow a real etcd while servers die, hang and return, and try UCX again after a fallback",
+        needs: &[Ucx, Etcd],
+        lines: &[line(&["cargo", "test", "--workspace", "--test", "rpc", "--", "--ignored", "cluster/"])],
         ..STEP
     },
     Step {
