@@ -12,11 +12,11 @@ mod deadline;
 mod extensions;
 mod heading;
 mod inherit;
+mod lazy_box;
 mod metadata;
 mod options;
 mod peer;
 mod response;
-mod seldom;
 mod streams;
 mod trace_parent;
 
@@ -32,7 +32,7 @@ pub(crate) use peer::Identity;
 pub use peer::Peer;
 pub(crate) use response::Decoded;
 pub use response::{CallStats, RawResponse, Response};
-use seldom::{Seldom, Unset};
+use lazy_box::{LazyBox, Unset};
 pub(crate) use streams::{Accepted, Opening, StreamHost};
 pub(crate) use trace_parent::TraceContext;
 pub use trace_parent::TraceParent;
@@ -94,7 +94,7 @@ pub struct CallContext {
     deadline: Deadline,
     /// `None` if no server carries the call.
     peer: Option<Arc<Peer>>,
-    rare: Seldom<ContextParts>,
+    rare: LazyBox<ContextParts>,
 }
 
 /// The parts of a [`CallContext`] that most calls leave empty. They take no memory until one is set.
@@ -178,7 +178,7 @@ impl CallContext {
     /// ```
     #[inline]
     pub fn new(method: MethodName) -> Self {
-        Self { method, deadline: Deadline::NEVER, peer: None, rare: Seldom::default() }
+        Self { method, deadline: Deadline::NEVER, peer: None, rare: LazyBox::default() }
     }
 
     /// Adds metadata, as a caller would.
@@ -239,7 +239,7 @@ impl CallContext {
             response: ResponseParts::default(),
         };
         let deadline = Deadline::from_wire(request.timeout_ms, received);
-        Self { method, deadline, peer: None, rare: Seldom::new(parts) }
+        Self { method, deadline, peer: None, rare: LazyBox::new(parts) }
     }
 
     /// The method that was called.

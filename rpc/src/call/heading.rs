@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{CallContext, ContextParts, Deadline, Metadata, MethodName, Seldom, Trace, trace_parent};
+use super::{CallContext, ContextParts, Deadline, LazyBox, Metadata, MethodName, Trace, trace_parent};
 
 /// What a protocol knows of a call before its message: see [`Calls::accept`](crate::server::Calls::accept).
 #[derive(Default)]
@@ -45,7 +45,7 @@ impl CallContext {
             authentication_data: credentials,
             ..ContextParts::default()
         };
-        Self { method, deadline, peer: None, rare: Seldom::new(parts) }
+        Self { method, deadline, peer: None, rare: LazyBox::new(parts) }
     }
 
     /// The protocol that has carried the call: `brpc`, which ucrpc's channels speak, or `grpc` or `http`. Only `brpc`

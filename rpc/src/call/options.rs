@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use ucrpc_transport::RecvBuf;
 
-use super::seldom::{Seldom, Unset};
+use super::lazy_box::{LazyBox, Unset};
 use super::{Deadline, Metadata, Trace};
 use crate::codec::{ChecksumType, CompressType};
 use crate::wire::{Segments, StreamSettings};
@@ -23,7 +23,7 @@ pub struct CallOptions {
     pub repeatable: Option<bool>,
     /// When the call began, if the clock has been read for it.
     pub(crate) started: Option<Instant>,
-    rare: Seldom<RareOptions>,
+    rare: LazyBox<RareOptions>,
 }
 
 /// The options that most calls leave at their defaults.
@@ -99,7 +99,7 @@ impl CallOptions {
     pub(crate) fn copy(&self) -> Self {
         let mut copy = Self { deadline: self.deadline, repeatable: self.repeatable, ..Self::default() };
         if !self.rare.is_unset() {
-            copy.rare = Seldom::new(RareOptions {
+            copy.rare = LazyBox::new(RareOptions {
                 metadata: self.metadata.clone(),
                 attachment: self.attachment.clone(),
                 request_id: self.request_id.clone(),

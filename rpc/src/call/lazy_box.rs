@@ -4,15 +4,15 @@ use std::ops::{Deref, DerefMut};
 
 /// Has the default value until somebody writes to it. Only then does it take memory.
 #[derive(Debug, Default)]
-pub(super) struct Seldom<T>(Option<Box<T>>);
+pub(super) struct LazyBox<T>(Option<Box<T>>);
 
-/// A type that [`Seldom`] can hold.
+/// A type that [`LazyBox`] can hold.
 pub(super) trait Unset: Default + 'static {
     /// The default value.
     fn unset() -> &'static Self;
 }
 
-impl<T> Seldom<T> {
+impl<T> LazyBox<T> {
     pub(super) fn new(value: T) -> Self {
         Self(Some(Box::new(value)))
     }
@@ -29,7 +29,7 @@ impl<T> Seldom<T> {
     }
 }
 
-impl<T: Unset> Deref for Seldom<T> {
+impl<T: Unset> Deref for LazyBox<T> {
     type Target = T;
 
     #[inline]
@@ -41,7 +41,7 @@ impl<T: Unset> Deref for Seldom<T> {
     }
 }
 
-impl<T: Unset> DerefMut for Seldom<T> {
+impl<T: Unset> DerefMut for LazyBox<T> {
     #[inline]
     fn deref_mut(&mut self) -> &mut T {
         self.0.get_or_insert_with(Box::default)
