@@ -25,6 +25,7 @@ pub use deadline::Deadline;
 pub use extensions::Extensions;
 pub use heading::Heading;
 pub use inherit::{Inherited, Trace};
+use lazy_box::{LazyBox, StaticDefault};
 pub use metadata::{Metadata, MetadataError};
 pub(crate) use options::{Aim, Among};
 pub use options::{CallOptions, RareOptions};
@@ -32,7 +33,6 @@ pub(crate) use peer::Identity;
 pub use peer::Peer;
 pub(crate) use response::Decoded;
 pub use response::{CallStats, RawResponse, Response};
-use lazy_box::{LazyBox, Unset};
 pub(crate) use streams::{Accepted, Opening, StreamHost};
 pub(crate) use trace_parent::TraceContext;
 pub use trace_parent::TraceParent;
@@ -132,8 +132,8 @@ impl std::ops::DerefMut for CallContext {
     }
 }
 
-impl Unset for ContextParts {
-    fn unset() -> &'static Self {
+impl StaticDefault for ContextParts {
+    fn static_default() -> &'static Self {
         static UNSET: ContextParts = ContextParts {
             metadata: Metadata::new(),
             attachment: Attachment::Here(Bytes::new()),

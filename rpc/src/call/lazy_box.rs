@@ -7,9 +7,9 @@ use std::ops::{Deref, DerefMut};
 pub(super) struct LazyBox<T>(Option<Box<T>>);
 
 /// A type that [`LazyBox`] can hold.
-pub(super) trait Unset: Default + 'static {
+pub(super) trait StaticDefault: Default + 'static {
     /// The default value.
-    fn unset() -> &'static Self;
+    fn static_default() -> &'static Self;
 }
 
 impl<T> LazyBox<T> {
@@ -29,19 +29,19 @@ impl<T> LazyBox<T> {
     }
 }
 
-impl<T: Unset> Deref for LazyBox<T> {
+impl<T: StaticDefault> Deref for LazyBox<T> {
     type Target = T;
 
     #[inline]
     fn deref(&self) -> &T {
         match &self.0 {
             Some(value) => value,
-            None => T::unset(),
+            None => T::static_default(),
         }
     }
 }
 
-impl<T: Unset> DerefMut for LazyBox<T> {
+impl<T: StaticDefault> DerefMut for LazyBox<T> {
     #[inline]
     fn deref_mut(&mut self) -> &mut T {
         self.0.get_or_insert_with(Box::default)

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use ucrpc_transport::RecvBuf;
 
-use super::lazy_box::{LazyBox, Unset};
+use super::lazy_box::{LazyBox, StaticDefault};
 use super::{Deadline, Metadata, Trace};
 use crate::codec::{ChecksumType, CompressType};
 use crate::wire::{Segments, StreamSettings};
@@ -145,8 +145,8 @@ impl RareOptions {
     }
 }
 
-impl Unset for RareOptions {
-    fn unset() -> &'static Self {
+impl StaticDefault for RareOptions {
+    fn static_default() -> &'static Self {
         static UNSET: RareOptions = RareOptions {
             metadata: Metadata::new(),
             attachment: Segments::new(),
