@@ -94,7 +94,7 @@ pub struct CallContext {
     deadline: Deadline,
     /// `None` if no server carries the call.
     peer: Option<Arc<Peer>>,
-    rare: LazyBox<ContextParts>,
+    extras: LazyBox<ContextParts>,
 }
 
 /// The parts of a [`CallContext`] that most calls leave empty. They take no memory until one is set.
@@ -122,13 +122,13 @@ impl std::ops::Deref for CallContext {
 
     #[inline]
     fn deref(&self) -> &ContextParts {
-        &self.rare
+        &self.extras
     }
 }
 
 impl std::ops::DerefMut for CallContext {
     fn deref_mut(&mut self) -> &mut ContextParts {
-        &mut self.rare
+        &mut self.extras
     }
 }
 
@@ -178,7 +178,7 @@ impl CallContext {
     /// ```
     #[inline]
     pub fn new(method: MethodName) -> Self {
-        Self { method, deadline: Deadline::NEVER, peer: None, rare: LazyBox::default() }
+        Self { method, deadline: Deadline::NEVER, peer: None, extras: LazyBox::default() }
     }
 
     /// Adds metadata, as a caller would.
@@ -239,7 +239,7 @@ impl CallContext {
             response: ResponseParts::default(),
         };
         let deadline = Deadline::from_wire(request.timeout_ms, received);
-        Self { method, deadline, peer: None, rare: LazyBox::new(parts) }
+        Self { method, deadline, peer: None, extras: LazyBox::new(parts) }
     }
 
     /// The method that was called.
@@ -279,7 +279,7 @@ impl CallContext {
     /// As [`Self::attachment`].
     #[inline]
     pub fn take_attachment(&mut self) -> Bytes {
-        self.rare.set().map_or_else(Bytes::new, |parts| parts.attachment.take())
+        self.extras.set().map_or_else(Bytes::new, |parts| parts.attachment.take())
     }
 
     /// Receives the request's attachment into `buffer`, and returns the buffer, shortened to the attachment.
@@ -390,7 +390,7 @@ impl CallContext {
     #[inline]
     pub fn set_attachment(&mut self, attachment: impl Into<Segments>) {
         let attachment = attachment.into();
-        if !(attachment.is_empty() && self.rare.is_unset()) {
+        if !(attachment.is_empty() && self.extras.is_unset()) {
             self.response.attachment = attachment;
         }
     }
@@ -398,12 +398,12 @@ impl CallContext {
     /// Returns true if the response has a message and nothing else.
     #[inline]
     pub(crate) fn has_plain_response(&self) -> bool {
-        self.rare.is_unset() || self.response.is_plain()
+        self.extras.is_unset() || self.response.is_plain()
     }
 
     /// Takes the response's attachment.
     pub(crate) fn take_response_attachment(&mut self) -> Segments {
-        self.rare.set().map_or_else(Segments::new, |parts| std::mem::take(&mut parts.response.attachment))
+        self.extras.set().map_or_else(Segments::new, |parts| std::mem::take(&mut parts.response.attachment))
     }
 
     /// What the calls that the handler makes inherit from this one.

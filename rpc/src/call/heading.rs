@@ -45,7 +45,7 @@ impl CallContext {
             authentication_data: credentials,
             ..ContextParts::default()
         };
-        Self { method, deadline, peer: None, rare: LazyBox::new(parts) }
+        Self { method, deadline, peer: None, extras: LazyBox::new(parts) }
     }
 
     /// The protocol that has carried the call: `brpc`, which ucrpc's channels speak, or `grpc` or `http`. Only `brpc`

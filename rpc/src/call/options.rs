@@ -23,7 +23,7 @@ pub struct CallOptions {
     pub repeatable: Option<bool>,
     /// When the call began, if the clock has been read for it.
     pub(crate) started: Option<Instant>,
-    rare: LazyBox<RareOptions>,
+    extras: LazyBox<RareOptions>,
 }
 
 /// The options that most calls leave at their defaults.
@@ -86,26 +86,26 @@ impl CallOptions {
     /// Returns true if none of the rarer options was ever set.
     #[inline]
     pub(crate) fn is_bare(&self) -> bool {
-        self.rare.is_unset()
+        self.extras.is_unset()
     }
 
     /// Whether the request has nothing but its names, its message and perhaps a deadline.
     #[inline]
     pub(crate) fn is_plain(&self) -> bool {
-        self.rare.is_unset() || self.rare.is_plain()
+        self.extras.is_unset() || self.extras.is_plain()
     }
 
     /// The same options for another call, without the memory for the response's attachment.
     pub(crate) fn copy(&self) -> Self {
         let mut copy = Self { deadline: self.deadline, repeatable: self.repeatable, ..Self::default() };
-        if !self.rare.is_unset() {
-            copy.rare = LazyBox::new(RareOptions {
+        if !self.extras.is_unset() {
+            copy.extras = LazyBox::new(RareOptions {
                 metadata: self.metadata.clone(),
                 attachment: self.attachment.clone(),
                 request_id: self.request_id.clone(),
                 stream: self.stream.clone(),
                 receive_into: None,
-                ..*self.rare
+                ..*self.extras
             });
         }
         copy
@@ -113,7 +113,7 @@ impl CallOptions {
 
     /// Takes the memory for the response's attachment.
     pub(crate) fn take_receive_into(&mut self) -> Option<RecvBuf> {
-        self.rare.set()?.receive_into.take()
+        self.extras.set()?.receive_into.take()
     }
 }
 
@@ -122,13 +122,13 @@ impl Deref for CallOptions {
 
     #[inline]
     fn deref(&self) -> &RareOptions {
-        &self.rare
+        &self.extras
     }
 }
 
 impl DerefMut for CallOptions {
     fn deref_mut(&mut self) -> &mut RareOptions {
-        &mut self.rare
+        &mut self.extras
     }
 }
 

@@ -87,12 +87,12 @@ impl CallContext {
     }
 
     pub(crate) fn take_piped(&mut self) -> Option<Piped> {
-        self.rare.set()?.piped.take().map(|piped| *piped)
+        self.extras.set()?.piped.take().map(|piped| *piped)
     }
 
     /// Takes the streams that the handler accepted. The caller opens them, or drops them to end them.
     pub(crate) fn take_accepted(&mut self) -> Vec<Accepted> {
-        let host = self.rare.set().and_then(|parts| parts.streams.as_mut());
+        let host = self.extras.set().and_then(|parts| parts.streams.as_mut());
         host.map(|host| std::mem::take(&mut host.accepted)).unwrap_or_default()
     }
 
@@ -102,7 +102,7 @@ impl CallContext {
     /// response has the invalid id for each stream that is not accepted.
     pub(crate) fn accept_streams(&mut self, config: StreamConfig, all: bool) -> Result<Vec<ByteStream>, Status> {
         let none = || Status::new(Code::EREQUEST, "the call offers no stream, or it was accepted before");
-        let parts = &mut *self.rare;
+        let parts = &mut *self.extras;
         let host = parts.streams.as_mut().filter(|host| host.accepted.is_empty()).ok_or_else(none)?;
         let offered = parts.stream.as_ref().ok_or_else(none)?;
         let mut peer = StreamSettings { extra_stream_ids: Vec::new(), ..offered.clone() };
