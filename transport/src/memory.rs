@@ -19,9 +19,8 @@ use bytes::Bytes;
 /// Alignment of pool buffers of at least this size, bytes. `O_DIRECT` and DMA engines need it.
 pub(crate) const PAGE: usize = 4096;
 
-/// Where messages begin in a page, bytes. Some processors copy 5 to 15 times slower if the target lies 1 to 31 bytes further
-/// in its page than the source. A message at the start of a page would meet that when it is sent on,
-/// because the kernel puts it behind a short header, also at the start of a page.
+/// Where messages begin in a page, bytes. At the start of a page, sending one on would be a slow copy (`shm/copy.rs`), because the
+/// kernel puts it behind a short header, also at the start of a page.
 const MESSAGE_AT: usize = PAGE / 2;
 
 /// From this size on, bytes, [`AlignedBuf::new`] first asks whether there is so much memory.

@@ -11,8 +11,8 @@ const END_GROUP: u8 = 4;
 const FIXED32: u8 = 5;
 
 /// Header and meta of a large frame take at least this many bytes together. Large memory mostly begins at byte 0 or 16 of a
-/// page, and the kernel puts the header at the start of one. Some processors copy 5 to 15 times slower if the target lies 1
-/// to 31 bytes further in its page than the source.
+/// page, and the kernel puts the header at the start of one. A shorter distance makes that copy slow: see the
+/// transport's `shm/copy.rs`.
 pub(super) const APART: usize = 64;
 
 /// The tag of a `bytes` field without a meaning, number 2046. Every decoder skips it.
