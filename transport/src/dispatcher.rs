@@ -61,7 +61,7 @@ impl Dispatcher {
         let thread = thread.map_err(|e| Error::from_io("dispatcher thread", &e))?;
         let dispatcher: Self =
             hear.recv().map_err(|_| Error::new(ErrorKind::Stopped, "the dispatcher thread ended at once"))??;
-        *dispatcher.shared.thread.lock().unwrap_or_else(|e| e.into_inner()) = Some(thread);
+        *dispatcher.shared.thread.lock() = Some(thread);
         Ok(dispatcher)
     }
 
@@ -174,7 +174,7 @@ impl Dispatcher {
     /// thread.
     pub fn shutdown(&self) {
         self.shared.stop();
-        let thread = self.shared.thread.lock().unwrap_or_else(|e| e.into_inner()).take();
+        let thread = self.shared.thread.lock().take();
         if let Some(thread) = thread {
             if thread.thread().id() != std::thread::current().id() && thread.join().is_err() {
                 log!(error, dispatcher = self.shared.id, "the dispatcher thread panicked");

@@ -5,11 +5,11 @@
 use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use ucrpc_transport::{Dispatcher, Observer};
+use ucrpc_transport::{Dispatcher, Observer, lock::Mutex};
 
 use super::latency::{ErrorCounts, subtract};
 use super::{Histogram, MethodLatency, Monitor};
@@ -124,7 +124,7 @@ impl History {
 
     fn add(&self, activity: Activity) {
         let (now, sample) = (activity.time, Arc::new(Sample::of(activity)));
-        let mut samples = self.samples.lock().unwrap_or_else(|e| e.into_inner());
+        let mut samples = self.samples.lock();
         samples.push_back(sample);
         while samples.get(1).is_some_and(|next| next.activity.time + WINDOW <= now) {
             samples.pop_front();
@@ -134,7 +134,7 @@ impl History {
     /// Leaves what has happened since the newest copy that is old enough.
     fn recent(&self, mut activity: Activity) -> Activity {
         let is_old = |sample: &&Arc<Sample>| sample.activity.time + WINDOW <= activity.time;
-        let earlier = self.samples.lock().unwrap_or_else(|e| e.into_inner()).iter().rfind(is_old).cloned();
+        let earlier = self.samples.lock().iter().rfind(is_old).cloned();
         if let Some(earlier) = earlier {
             activity.subtract(&earlier);
         }
@@ -179,7 +179,12 @@ impl Monitor {
         let mut stopping = self.stopping();
         let mut copying = pin!(async {
             loop {
-                on.sleep_until(Instant::now() + STEP).await;
+                let due = Instant::now() + STEP;
+                on.sleep_until(due).await;
+                if Instant::now() < due {
+                    // The dispatcher stops, and no timer waits any more.
+                    return;
+                }
                 self.server.history.add(self.activity());
             }
         });
@@ -210,6 +215,6 @@ mod tests {
             seen.push((recent.time.as_secs(), recent.busy[0].as_secs()));
         }
         assert_eq!([seen[0], seen[7], seen[11], seen[15]], [(3, 3), (11, 11), (11, 6), (11, 0)]);
-        assert_eq!(history.samples.lock().unwrap().len(), 6);
+        assert_eq!(history.samples.lock().len(), 6);
     }
 }

@@ -3,10 +3,10 @@
 use std::cell::Cell;
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, Timespec, clock_gettime};
+use ucrpc_transport::lock::Mutex;
 
 use super::{ServerInner, count};
 use crate::Status;
@@ -42,7 +42,7 @@ impl Notices {
     /// Whether to warn now. If so, returns how many warnings were left out.
     fn due(&self, called: Called) -> Option<u64> {
         let now = Instant::now();
-        let mut all = self.0.lock().unwrap_or_else(|e| e.into_inner());
+        let mut all = self.0.lock();
         let key = (called.service.name, called.method);
         match all.get_mut(&key) {
             Some((at, left_out)) if now - *at < PAUSE => {

@@ -3,7 +3,7 @@
 use std::{
     os::fd::OwnedFd,
     sync::{
-        Arc, Mutex, OnceLock,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering, fence},
     },
     task::{Context, Poll, Waker},
@@ -17,6 +17,7 @@ use crate::{
     Error, ErrorKind, Frame, Pool, Result,
     config::ConnectionConfig,
     event::{pipe::ReadyPipe, poller::Key},
+    lock::Mutex,
     plan::{Announcer, FetchReply, PendingId},
     queue::{self, Announce, Limits},
     shared::{
@@ -87,7 +88,7 @@ pub(crate) struct Shared {
     pub(crate) tell_bytes: AtomicU64,
     pub(crate) counters: ConnectionCounters,
     /// The sending half of a TCP connection. The application's threads may use it directly.
-    pub(crate) direct: OnceLock<Arc<Mutex<send::SendHalf>>>,
+    pub(crate) direct: OnceLock<Arc<std::sync::Mutex<send::SendHalf>>>,
     /// Small writes that wait, if the connection is used as a stream of bytes.
     pub(crate) pieces: OnceLock<Pieces>,
     /// How long closing may take, if the application has set that for this connection alone.
@@ -160,11 +161,11 @@ impl Shared {
     }
 
     pub(crate) fn give_socket(&self, socket: Socket) {
-        *self.socket.lock().unwrap_or_else(|e| e.into_inner()) = Some(socket);
+        *self.socket.lock() = Some(socket);
     }
 
     pub(crate) fn take_socket(&self) -> Option<Socket> {
-        self.socket.lock().unwrap_or_else(|e| e.into_inner()).take()
+        self.socket.lock().take()
     }
 
     #[inline]
@@ -216,7 +217,7 @@ impl Shared {
     /// # Errors
     /// The error that ended the connection.
     pub(crate) fn add_pipe(&self, pipe: ReadyPipe) -> Result<()> {
-        self.pipes.lock().unwrap_or_else(|e| e.into_inner()).push(pipe);
+        self.pipes.lock().push(pipe);
         // Check for the end after the push. Whoever ends the connection sets the error first and takes the pipes
         // afterwards.
         self.end().map_or(Ok(()), |end| {
@@ -227,7 +228,7 @@ impl Shared {
 
     /// Takes the readiness pipes that are still waiting for the dispatcher.
     pub(crate) fn take_pipes(&self) -> Vec<ReadyPipe> {
-        std::mem::take(&mut *self.pipes.lock().unwrap_or_else(|e| e.into_inner()))
+        std::mem::take(&mut *self.pipes.lock())
     }
 
     /// Records what the stall watchdog found. Returns whether that has changed.
@@ -279,7 +280,7 @@ impl Shared {
         fence(Ordering::SeqCst);
         if self.waiting.load(Ordering::Relaxed) {
             let wakers = {
-                let mut waiters = self.waiters.lock().unwrap_or_else(|e| e.into_inner());
+                let mut waiters = self.waiters.lock();
                 self.waiting.store(false, Ordering::Relaxed);
                 std::mem::take(&mut *waiters)
             };
@@ -296,7 +297,7 @@ impl Shared {
             return Poll::Ready(value);
         }
         {
-            let mut waiters = self.waiters.lock().unwrap_or_else(|e| e.into_inner());
+            let mut waiters = self.waiters.lock();
             if !waiters.iter().any(|w| w.will_wake(cx.waker())) {
                 waiters.push(cx.waker().clone());
             }

@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering},
     },
     thread::JoinHandle,
@@ -16,6 +16,7 @@ use crate::{
     Error, ErrorKind, Pool,
     config::{DispatcherConfig, WaitPolicy},
     event::poller::Key,
+    lock::Mutex,
     queue::{Process, RingSender, WakeState},
     shared::{
         command::Command,

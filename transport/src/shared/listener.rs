@@ -6,7 +6,7 @@ use std::{
     net::SocketAddr,
     path::PathBuf,
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, Weak,
+        Arc, MutexGuard, OnceLock, Weak,
         atomic::{AtomicBool, AtomicUsize, Ordering, fence},
     },
     task::Waker,
@@ -19,6 +19,7 @@ use crossbeam_queue::SegQueue;
 use crate::{
     Address, Error, ErrorKind, Result,
     config::ListenConfig,
+    lock::Mutex,
     proto::{hello::INVITE, negotiate::Policy},
     shared::{
         command::Command,
@@ -113,7 +114,7 @@ impl ListenerShared {
 
     /// The TLS sessions whose clients are on their way to shared memory, by the hashes of their proofs. Each is in a handshake.
     pub(crate) fn invited(&self) -> MutexGuard<'_, HashMap<Proof, Arc<Established>>> {
-        self.invited.lock().unwrap_or_else(|e| e.into_inner())
+        self.invited.lock()
     }
 
     /// The dispatcher that owns the listening socket.
@@ -237,7 +238,7 @@ static MEM_LISTENERS: Mutex<Option<HashMap<String, Weak<ListenerShared>>>> = Mut
 
 /// Registers a `mem://` listener under its name.
 pub(crate) fn register_mem(name: &str, listener: &Arc<ListenerShared>) -> Result<()> {
-    let mut listeners = MEM_LISTENERS.lock().unwrap_or_else(|e| e.into_inner());
+    let mut listeners = MEM_LISTENERS.lock();
     let listeners = listeners.get_or_insert_default();
     listeners.retain(|_, weak| weak.upgrade().is_some_and(|l| l.end.get().is_none()));
     if listeners.contains_key(name) {
@@ -249,7 +250,7 @@ pub(crate) fn register_mem(name: &str, listener: &Arc<ListenerShared>) -> Result
 
 /// Finds the `mem://` listener with this name.
 pub(crate) fn find_mem(name: &str) -> Result<Arc<ListenerShared>> {
-    let listeners = MEM_LISTENERS.lock().unwrap_or_else(|e| e.into_inner());
+    let listeners = MEM_LISTENERS.lock();
     let found = listeners.as_ref().and_then(|l| l.get(name)).and_then(Weak::upgrade);
     found
         .filter(|l| l.end.get().is_none())

@@ -5,8 +5,8 @@
 //! that word. One of the fences comes first, so one of the two sees the other: either the sleeper finds the news, or the
 //! other side finds the word armed and rings the bell.
 //!
-//! Each arming has a number. A side that has rung for a number does not ring for it again, so a batch costs one bell. Nobody
-//! answers the bell by changing a word of the caller: no word is written by both.
+//! Each arming has a number. A side that has rung for a number does not ring for it again, so a batch costs one bell. No
+//! word is written by both sides.
 //!
 //! A connection can stay armed while nothing comes. It then costs its dispatcher nothing, awake or asleep.
 

@@ -7,7 +7,7 @@ use std::{
     os::fd::{AsRawFd, OwnedFd, RawFd},
     os::unix::fs::{FileTypeExt, MetadataExt},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, MutexGuard, Weak},
 };
 
 use mio::net::{TcpStream, UnixListener, UnixStream};
@@ -20,6 +20,7 @@ use socket2::{Domain, Protocol, SockAddr, SockRef, Socket, Type};
 
 use super::{SocketOptions, Stream, dial::shown, retry};
 use crate::error::{Error, ErrorKind, Result};
+use crate::lock::Mutex;
 
 /// Errors from accept(2) that concern only the first client in the queue. The next client may be fine.
 const PEERS_OWN: [Errno; 11] = [
@@ -72,7 +73,7 @@ impl Port {
     }
 
     pub(crate) fn socket(&self) -> MutexGuard<'_, OwnedFd> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Closes the socket now. The dispatcher still knows its number, so a socket that accepts nothing takes that number.

@@ -3,13 +3,12 @@
 //! Only the worker's thread may release the descriptors of received messages, but the application may drop them on any
 //! thread. So every drop posts to a lock-free queue, which the worker empties at each progress.
 
-use std::{
-    ptr::NonNull,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{ptr::NonNull, sync::Arc};
 
 use crossbeam_queue::SegQueue;
 use ucx_sys::{Ucx, ucp_worker_h};
+
+use crate::lock::Mutex;
 
 /// A descriptor: the data pointer that UCX passed to the message handler.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,7 +65,7 @@ impl Returns {
     /// Posts something that somebody else waits for, and wakes the worker.
     fn push_urgent(&self, item: Return) {
         self.queue.push(item);
-        if let Some(signal) = &*self.worker.lock().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(signal) = &*self.worker.lock() {
             // SAFETY: the worker lives while the lock is held and the option is filled.
             unsafe { signal.ucx.ucp_worker_signal(signal.worker) };
         }
@@ -79,7 +78,7 @@ impl Returns {
 
     /// Makes sure that nobody signals the worker from now on.
     pub(super) fn close(&self) {
-        *self.worker.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.worker.lock() = None;
     }
 }
 

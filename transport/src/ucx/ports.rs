@@ -6,9 +6,10 @@
 
 use std::{
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
     time::{Duration, Instant},
 };
+
+use crate::lock::Mutex;
 
 /// How long an answer stays valid. The kernel may have to ask the device, which takes some of them a millisecond.
 const FRESH: Duration = Duration::from_millis(100);
@@ -41,7 +42,7 @@ impl Ports {
         if self.states.is_empty() {
             return None;
         }
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
         match &*last {
             Some((at, answer)) if now.saturating_duration_since(*at) < FRESH => answer.clone(),
             _ => {

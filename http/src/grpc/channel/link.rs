@@ -2,7 +2,7 @@
 
 use std::{
     pin::pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -15,7 +15,7 @@ use h2::client::{Connection, SendRequest};
 use hyper::http::uri::{Authority, Scheme};
 use tokio::sync::oneshot;
 use ucrpc_rpc::{Code, Origin, Status};
-use ucrpc_transport::{Address, ConnectionConfig, Dispatcher};
+use ucrpc_transport::{Address, ConnectionConfig, Dispatcher, lock::Mutex};
 
 use crate::{
     HEADERS,
@@ -66,7 +66,7 @@ impl Link {
     }
 
     fn attempt(&self) -> Attempt {
-        let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut latest = self.latest.lock();
         latest.take_if(|attempt| match attempt.clone().now_or_never() {
             // It has ended, or the server has sent GOAWAY.
             Some(Ok(Ok(open))) => matches!(open.ready().now_or_never(), Some(Err(_))),
