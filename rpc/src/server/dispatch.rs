@@ -230,7 +230,8 @@ impl Admitted<'_> {
             inherited.enter(|| {
                 let future = server.handlers.place(traced::call(&**service, id, context, message), inherited);
                 if let Poll::Ready(reply) = handler.insert(future).as_mut().poll(cx) {
-                    ended.get_or_insert(Ok(reply));
+                    // It was `None`. An assignment would move the reply once more, around a call of the destructor.
+                    std::mem::forget(ended.replace(Ok(reply)));
                 }
             })
         });

@@ -216,7 +216,7 @@ impl Core {
     }
 
     /// Handles the result of reading a connection's socket.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn after_socket(&mut self, key: Key, result: Result<()>) {
         match result {
             Ok(()) if self.conns.get(key).is_some_and(Conn::is_steady) => {}

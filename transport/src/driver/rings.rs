@@ -45,7 +45,7 @@ impl Core {
     }
 
     /// Looks at one connection's rings. Returns `None` if they need no further looks.
-    #[inline]
+    #[inline(always)]
     fn look_at(&mut self, key: Key) -> Option<bool> {
         let conn = self.conns.get_mut(key)?;
         let Some(Link::Shm(link)) = conn.state.link_mut() else { return None };

@@ -71,9 +71,13 @@ pub(super) unsafe fn copy_out(from: *const u8, to: *mut u8, len: usize) {
             return (0..len).for_each(|at| to.add(at).write(from.add(at).read_volatile()));
         };
         let mut at = 0;
-        while at < last {
+        while at + size_of::<Block>() < last {
             block(at);
-            at += size_of::<Block>();
+            block(at + size_of::<Block>());
+            at += 2 * size_of::<Block>();
+        }
+        if at < last {
+            block(at);
         }
         // It may overlap the one before. Nobody has looked at those bytes yet.
         block(last);

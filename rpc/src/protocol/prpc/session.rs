@@ -295,7 +295,10 @@ impl Session {
     #[inline(always)]
     fn on_known(&self, method: Method<'_>, request: PlainRequest, message: Bytes, at: Instant, cx: &mut Context<'_>) {
         let to = ReplyTo { correlation_id: request.correlation_id, stream: None };
-        match method.in_time(at, request.timeout_ms).and_then(|method| method.admit(message.len())) {
+        if let Err(status) = method.in_time(at, request.timeout_ms) {
+            return self.replies.refuse(to, &status);
+        }
+        match method.admit(message.len()) {
             Ok(admitted) => {
                 let mut context = CallContext::new(method.name("", ""));
                 context.limit_deadline(Deadline::from_wire(request.timeout_ms, at));
@@ -401,10 +404,13 @@ impl Session {
         let mut ended = None;
         if let Some(call) = call.start_in(&mut ended, context, message, cx) {
             self.replies.keep(call, to);
-        } else if let Some(result) =
-            ended.take_if(|result| !self.replies.answer_small(&to, result, self.receiver.has_heads()))
-        {
-            self.replies.answer(to, result);
+        } else if let Some(result) = &mut ended {
+            if self.replies.answer_small(&to, result, self.receiver.has_heads()) {
+                return;
+            }
+            if let Some(result) = ended {
+                self.replies.answer(to, result);
+            }
         }
     }
 
