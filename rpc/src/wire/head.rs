@@ -137,7 +137,7 @@ impl MessageBuf {
 
     /// The pieces of the message after another protocol's `prefix`, which may have up to 64 bytes. This copies nothing else.
     pub fn with_prefix<const N: usize>(mut self, prefix: [u8; N]) -> Segments {
-        const { assert!(N <= 64 && N <= HEADROOM) };
+        const { assert!(N <= 64 && 64 <= HEADROOM) };
         self.start -= N;
         self.buf[self.start..][..N].copy_from_slice(&prefix);
         self.into_segments()
