@@ -2,9 +2,9 @@
 //!
 //! The most common response has success, an id and a message. Its meta consists of five known bytes and a number, so one
 //! comparison replaces the decoder. The most common request has names, perhaps a timeout, an id and a message. A server
-//! compares its names with those of the last request, and then need not look up the method.
+//! compares its names with those of the last methods, and then need not look up the method.
 
-use super::pb::{Back, LEN, Reader, Sink as _, VARINT, signed};
+use super::pb::{Back, LEN, Reader, Sink as _, VARINT, signed, skip_padding};
 use super::{FRAME_HEADER_LEN, Limits, PRPC_MAGIC};
 
 /// `response { error_code: 0 }`.
@@ -64,7 +64,7 @@ pub(crate) fn lone_message(bytes: &[u8], limits: &Limits) -> Option<(usize, u32)
 #[inline(always)]
 pub(crate) fn plain_response(head: &[u8], body: usize, limits: &Limits) -> Option<(i64, usize)> {
     let meta = meta(head, body, limits)?;
-    let mut id = Reader::new(meta.strip_prefix(&START)?);
+    let mut id = Reader::new(skip_padding(meta)?.strip_prefix(&START)?);
     let number = id.after(ID)?;
     id.is_empty().then_some((number as i64, FRAME_HEADER_LEN + meta.len()))
 }
@@ -121,6 +121,13 @@ pub(super) fn write_response(room: &mut [u8], correlation_id: i64) -> Option<&mu
 pub(crate) struct Names(Vec<u8>);
 
 impl Names {
+    /// Returns true if these are the names.
+    pub(crate) fn are(&self, service: &str, method: &str) -> bool {
+        let Some(([_, len], rest)) = self.0.split_first_chunk() else { return false };
+        let (first, rest) = rest.split_at(usize::from(*len));
+        first == service.as_bytes() && rest[2..] == *method.as_bytes()
+    }
+
     /// Replaces the names. Forgets them if one is longer than 127 bytes.
     pub(crate) fn set(&mut self, service: &str, method: &str) {
         self.0.clear();
@@ -147,7 +154,7 @@ pub(crate) struct PlainRequest {
 #[inline(always)]
 pub(crate) fn plain_request(head: &[u8], body: usize, names: &Names, limits: &Limits) -> Option<PlainRequest> {
     let meta = meta(head, body, limits)?;
-    let [REQUEST, len @ ..0x80, fields @ ..] = meta else { return None };
+    let [REQUEST, len @ ..0x80, fields @ ..] = skip_padding(meta)? else { return None };
     let (request, fields) = fields.split_at_checked(usize::from(*len))?;
     let mut fields = Reader::new(fields);
     let mut request = Reader::new(request.strip_prefix(&names.0[..]).filter(|_| !names.0.is_empty())?);
@@ -191,6 +198,21 @@ mod tests {
     fn general(id: i64, message: &[u8]) -> Head {
         let meta = RpcMeta { response: Some(ResponseMeta::default()), correlation_id: id, ..RpcMeta::default() };
         MessageBuf::copy_from_slice(message, 0).into_head(&meta, 0, &LIMITS).expect("within limits")
+    }
+
+    #[test]
+    fn large_frames_take_the_shortcuts_with_their_padding() {
+        let (message, mut names) = (|| MessageBuf::copy_from_slice(&[7; 20_000], 2), Names::default());
+        names.set("S", "M");
+        assert!(names.are("S", "M") && !names.are("S", "N") && !names.are("", "M"));
+        let request = RequestMeta { service_name: "S", method_name: "M", ..RequestMeta::default() };
+        let request = message().into_plain_request(&request, 5, &LIMITS).expect("room").bytes;
+        assert_eq!(
+            plain_request(&request, 0, &names, &LIMITS),
+            Some(PlainRequest { correlation_id: 5, timeout_ms: None, message_at: 64 })
+        );
+        let response = message().into_plain_response(5, &LIMITS).expect("room").bytes;
+        assert_eq!(plain_response(&response, 0, &LIMITS), Some((5, 64)));
     }
 
     #[test]

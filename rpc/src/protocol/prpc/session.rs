@@ -30,6 +30,9 @@ const FRAMES_PER_TURN: usize = 32;
 /// long a request has waited there.
 const LONG_TURN: Duration = Duration::from_millis(1);
 
+/// How many methods a session remembers. Comparing their names costs much less than decoding a request.
+const KNOWN: usize = 8;
+
 type Closing = Pin<Box<dyn Future<Output = ()>>>;
 
 pub(super) struct Session {
@@ -52,9 +55,8 @@ pub(super) struct Session {
     rest: Option<Closing>,
     /// Bytes decompressed in this turn, counted before and after decompression.
     unpacked: usize,
-    /// The names in the last request, and the method that they mean. The next request mostly has the same.
-    names: Names,
-    known: Option<KnownMethod>,
+    /// The names in the last requests, and the methods that they mean.
+    known: Vec<(Names, KnownMethod)>,
 }
 
 /// The parts of a call's frame.
@@ -95,8 +97,7 @@ pub(crate) fn serve(server: Arc<ServerInner>, ticket: Ticket, connection: Connec
         aside: None,
         rest: None,
         unpacked: 0,
-        names: Names::default(),
-        known: None,
+        known: Vec::new(),
         server,
         sender,
         receiver,
@@ -226,8 +227,9 @@ impl Session {
         cx: &mut Context<'_>,
     ) -> Result<(), Status> {
         let body_len = body.as_ref().map_or(0, Bytes::len);
-        if let Some(request) = plain_request(&head, body_len, &self.names, &self.server.limits) {
-            let method = self.known.as_ref().and_then(|known| self.server.known(known));
+        for (names, known) in &self.known {
+            let Some(request) = plain_request(&head, body_len, names, &self.server.limits) else { continue };
+            let method = self.server.known(known);
             let len = head.len() + body_len - request.message_at;
             if let Some(method) = method.filter(|_| len <= self.server.max_message) {
                 let message = rest_of(head, body, request.message_at);
@@ -291,7 +293,7 @@ impl Session {
         Ok(())
     }
 
-    /// Starts or refuses a call of the same method as the last one.
+    /// Starts or refuses a call of a method that the session remembers.
     #[inline(always)]
     fn on_known(&self, method: Method<'_>, request: PlainRequest, message: Bytes, at: Instant, cx: &mut Context<'_>) {
         let to = ReplyTo { correlation_id: request.correlation_id, stream: None };
@@ -373,8 +375,7 @@ impl Session {
         }
         let Arrived { message, attachment, at, .. } = arrived;
         if attachment.len() == 0 {
-            self.names.set(request.service_name, request.method_name);
-            self.known = method.to_known();
+            self.remember(request, method);
         }
         let admitted = match method.admit(message.len() + attachment.len()) {
             Ok(admitted) => admitted,
@@ -395,6 +396,18 @@ impl Session {
             });
         }
         self.start(admitted, context, message, to, cx);
+    }
+
+    /// Remembers a method, in place of the oldest one.
+    fn remember(&mut self, request: &RequestMeta<'_>, method: Method<'_>) {
+        if self.known.iter().any(|(names, _)| names.are(request.service_name, request.method_name)) {
+            return;
+        }
+        let Some(known) = method.to_known() else { return };
+        let mut names = if self.known.len() == KNOWN { self.known.remove(0).0 } else { Names::default() };
+        names.set(request.service_name, request.method_name);
+        self.known.reserve_exact(1);
+        self.known.push((names, known));
     }
 
     /// Runs a call's handler until it ends or has to wait.
