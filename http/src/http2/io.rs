@@ -13,7 +13,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use ucrpc_rpc::{Code, Origin, Status};
 use ucrpc_transport::{Connection, Error, ErrorKind, Receiver, SendError, Sender, Sent};
 
-use super::{FRAME, framer::HEADER};
+use super::{
+    FRAME,
+    framer::{HEADER, hide_pongs},
+};
 
 /// After so many bytes, the writer waits until they have left. A peer that does not read makes the transport hold less
 /// than twice that.
@@ -30,13 +33,22 @@ pub(crate) struct Io {
     /// Bytes written since the last batch.
     written: usize,
     batch: Option<Sent>,
+    hides_pongs: bool,
 }
 
 impl Io {
     pub(crate) fn new(connection: Connection) -> Self {
         let (sender, receiver) = connection.split();
         let most = sender.info().map_or(BATCH, |info| info.max_message.min(info.max_head.into()) as usize);
-        Self { sender, receiver, unread: Default::default(), most, written: 0, batch: None }
+        Self { sender, receiver, unread: Default::default(), most, written: 0, batch: None, hides_pongs: false }
+    }
+
+    /// Keeps a server from sending its second GOAWAY, which h2 does when the client has answered a ping.
+    ///
+    /// grpcio may still begin a call after that answer. h2 0.4 ignores its HEADERS then, takes its WINDOW_UPDATE for an
+    /// error, and ends the connection with all running calls. Without the second GOAWAY, only the late call is refused.
+    pub(super) fn without_pongs(self) -> Self {
+        Self { hides_pongs: true, ..self }
     }
 
     /// The longest frame to allow the peer. HTTP/2 has no limit below 16 KiB.
@@ -53,7 +65,7 @@ impl AsyncRead for Io {
                 frame => frame?,
             };
             let body = frame.body.into_bytes().ok_or_else(|| io::Error::other("a planner left a body at the peer"))?;
-            self.unread = [frame.head, body];
+            self.unread = [if self.hides_pongs { hide_pongs(frame.head) } else { frame.head }, body];
         }
         for part in &mut self.unread {
             buf.put_slice(&part.split_to(buf.remaining().min(part.len())));

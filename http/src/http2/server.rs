@@ -10,11 +10,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::{StreamExt, future::Either, future::select, stream::FuturesUnordered};
+use futures_util::{Stream, StreamExt, TryStreamExt, future::Either, future::select, stream::FuturesUnordered};
 use h2::{RecvStream, server::SendResponse};
 use http_body_util::BodyExt;
 use hyper::{Method, Request, Response, header};
-use ucrpc_rpc::{Status, server::Stopping};
+use ucrpc_rpc::{Deadline, Status, server::Stopping};
 use ucrpc_transport::{Connection, Dispatcher, Sleep};
 
 use super::{CONNECTION_WINDOW, Io, RESETS, Responder, STREAM_WINDOW, STREAMS, broken, next_piece};
@@ -23,11 +23,14 @@ use crate::{HEADERS, LAST_ANSWER, call, grpc, visit::Visit};
 /// A connection without requests gets a GOAWAY after this time, and ends after the same time again.
 const IDLE: Duration = Duration::from_secs(300);
 
+/// How long an answer waits for the rest of a request that nobody has read.
+const REST: Duration = Duration::from_secs(5);
+
 type Http2Connection = h2::server::Connection<Io, Bytes>;
 
 pub(crate) async fn serve(connection: Connection, visit: Arc<Visit>) {
     let (sender, dispatcher) = (connection.sender(), connection.dispatcher());
-    let io = Io::new(connection);
+    let io = Io::new(connection).without_pongs();
     let mut builder = h2::server::Builder::new();
     builder.max_concurrent_streams(STREAMS).max_header_list_size(HEADERS as u32).max_frame_size(io.max_frame());
     builder.initial_window_size(STREAM_WINDOW).initial_connection_window_size(CONNECTION_WINDOW);
@@ -86,8 +89,9 @@ impl End {
         if self.stopping.take_if(|stopping| Pin::new(stopping).poll(cx).is_ready()).is_none() {
             std::task::ready!(Pin::new(&mut self.tick).poll(cx));
             self.idle = if std::mem::take(&mut self.was_used) { Duration::ZERO } else { self.idle + Self::TICK };
-            // A client that makes no calls may not read, and so never confirm the GOAWAY.
-            if if self.stopping.is_none() { !http2.has_streams() } else { self.idle >= 2 * IDLE } {
+            // Clients close after a GOAWAY and their last call. But one that makes no calls may not read.
+            let is_over = if self.stopping.is_none() { !http2.has_streams() } else { self.idle >= 2 * IDLE };
+            if is_over {
                 return Poll::Ready(());
             }
         }
@@ -122,19 +126,31 @@ async fn answer_plainly(
     }
     let is_head = request.method() == Method::HEAD;
     let pieces = |mut body| async move { Some((next_piece(&mut body).await.transpose()?, body)) };
-    let (request, visit) = (request.map(|body| futures_util::stream::unfold(body, pieces)), visit.clone());
-    let background = visit.server.background()?;
+    let (background, visit) = (visit.server.background()?, visit.clone());
     let answering = call::on(&background, async move {
-        #[cfg(feature = "json")]
-        if let Some(json) = visit.json_for(&request) {
-            return Ok(json.answer(request, &visit.calls).await);
-        }
-        let (head, body) = visit.page(request.map(drop)).await.into_parts();
-        let Ok(body) = body.collect().await.map(|body| body.to_bytes());
-        Ok(Response::from_parts(head, call::counted(&visit.calls, body.clone(), body.len())?))
+        let (head, body) = request.into_parts();
+        let mut body = pin!(futures_util::stream::unfold(body, pieces).fuse());
+        let response = page_or_json(Request::from_parts(head, &mut body), &visit).await;
+        // An earlier answer would end with a reset, and curl 7 would show that instead of the answer.
+        let rest = body.try_for_each(|_| std::future::ready(Ok(())));
+        let _ = visit.calls.within(Deadline::after(Instant::now(), REST), rest).await;
+        response
     });
     let (head, body) = out.unless_reset(pin!(answering)).await?.into_parts();
     let is_empty = is_head || body.is_empty();
     let stream = out.begin(Response::from_parts(head, ()), is_empty)?;
     if is_empty { Ok(()) } else { stream.send_data(body, true).map_err(broken) }
+}
+
+async fn page_or_json<B>(request: Request<B>, visit: &Visit) -> Result<Response<Bytes>, Status>
+where
+    B: Stream<Item = Result<Bytes, Status>>,
+{
+    #[cfg(feature = "json")]
+    if let Some(json) = visit.json_for(&request) {
+        return Ok(json.answer(request, &visit.calls).await);
+    }
+    let (head, body) = visit.page(request.map(drop)).await.into_parts();
+    let Ok(body) = body.collect().await.map(|body| body.to_bytes());
+    Ok(Response::from_parts(head, call::counted(&visit.calls, body.clone(), body.len())?))
 }
