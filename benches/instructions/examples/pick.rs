@@ -10,40 +10,43 @@ use std::{
 
 use ucrpc::{Channel, DispatcherConfig, LocalDispatcher, Server, WaitPolicy, transport::ConnectionConfig};
 
-const SERVERS: [usize; 2] = [3, 10_000];
-const MOST: u64 = 250;
-/// Per cent, for changes of the compiler.
-const TOLERANCE: u64 = 3;
+/// How many servers, how many different weights they have, and the most instructions.
+const CASES: [(usize, usize, u64); 3] = [(3, 1, 250), (10_000, 1, 250), (100, 5, 300)];
 const PICKS: u32 = 100_000;
 
 fn main() -> ExitCode {
-    if let [address, servers] = &env::args().skip(1).collect::<Vec<_>>()[..] {
-        pick(address, servers.parse().expect("a number"));
+    if let [address, servers, weights] = &env::args().skip(1).collect::<Vec<_>>()[..] {
+        pick(address, servers.parse().expect("a number"), weights.parse().expect("a number"));
         return ExitCode::SUCCESS;
     }
     let server = Server::builder().listen("tcp://127.0.0.1:0").start().expect("a server");
-    let counts = SERVERS.map(|servers| {
+    let passed = CASES.map(|(servers, weights, most)| {
         let mut valgrind = Command::new("valgrind");
         valgrind.args(["--tool=callgrind", "--callgrind-out-file=/dev/null", "--toggle-collect=pick::counted"]);
-        valgrind
-            .arg(env::current_exe().expect("this program"))
-            .args([server.address().to_string(), servers.to_string()]);
+        valgrind.arg(env::current_exe().expect("this program")).args([
+            server.address().to_string(),
+            servers.to_string(),
+            weights.to_string(),
+        ]);
         let output = valgrind.output().expect("valgrind runs");
         let log = String::from_utf8_lossy(&output.stderr);
         let all = log.lines().find_map(|line| line.split_once("Collected : ")?.1.trim().parse::<u64>().ok());
         let each = all.unwrap_or(0) / u64::from(PICKS);
         assert!(output.status.success() && each > 0, "{log}");
-        println!("a pick and its end, {servers:>5} servers: {each} instructions of {MOST}");
-        each
+        println!(
+            "a pick and its end, {servers:>5} servers with weights up to {weights}: {each} instructions of {most}"
+        );
+        each <= most
     });
-    if counts.iter().all(|each| each * 100 <= MOST * (100 + TOLERANCE)) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if passed.contains(&false) { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
-fn pick(address: &str, servers: usize) {
+fn pick(address: &str, servers: usize, weights: usize) {
     let config = DispatcherConfig::default().wait(WaitPolicy::Event).ucx(false);
     let dispatcher = LocalDispatcher::new(config).expect("a dispatcher");
     let (on, start, patience) = (dispatcher.handle(), Instant::now(), Duration::from_secs(300));
-    let entries: Vec<_> = (0..servers).map(|number| format!("{address} n={number}")).collect();
+    let entries: Vec<_> =
+        (0..servers).map(|number| format!("{address} n={number} w={}", number % weights + 1)).collect();
     let channel = Channel::cluster(format!("list://{}", entries.join(","))).on(&on);
     let channel = channel.transport(ConnectionConfig::default().connect_timeout(patience));
     let channel = channel.connect_lazy().expect("a channel");

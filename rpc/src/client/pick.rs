@@ -47,17 +47,27 @@ impl Picked {
     pub(super) fn set_outcome(&mut self, outcome: Outcome, took: Duration) {
         (self.outcome, self.nanos) = (outcome, took.as_nanos() as u64);
     }
+
+    #[inline(always)]
+    fn report(&self, outcome: Outcome) {
+        let lane = &*self.conn.lane;
+        lane.health.note(outcome, self.nanos);
+        if let (Some(is_timed), Some(membership)) = (self.is_timed, &lane.membership) {
+            membership.load.end(is_timed, outcome, self.nanos);
+        }
+        lane.put_back();
+    }
+
+    #[cold]
+    fn report_unanswered(&self) {
+        self.report(self.outcome);
+    }
 }
 
 impl Drop for Picked {
     #[inline]
     fn drop(&mut self) {
-        let lane = &self.conn.lane;
-        lane.health.note(self.outcome, self.nanos);
-        if let (Some(is_timed), Some(membership)) = (self.is_timed, &lane.membership) {
-            membership.load.end(is_timed, self.outcome, self.nanos);
-        }
-        lane.put_back();
+        if self.outcome == Outcome::Answered { self.report(Outcome::Answered) } else { self.report_unanswered() }
     }
 }
 
@@ -233,7 +243,7 @@ impl Lanes {
 
 impl ChannelInner {
     /// Picks an open connection for the first attempt of a call.
-    #[inline]
+    #[inline(always)]
     pub(super) fn pick_first(self: &Arc<Self>, search: &mut Search, options: &CallOptions) -> Option<Picked> {
         match (self.lanes.all.as_slice(), &self.lanes.line, &self.fleet) {
             ([only], None, _) => only.pick(search.lasting).inspect(|_| search.add_first(only.number)),

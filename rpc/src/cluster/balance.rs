@@ -102,7 +102,7 @@ impl Load {
     }
 
     /// An attempt has ended after so many nanoseconds.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn end(&self, is_timed: bool, outcome: Outcome, nanos: u64) {
         self.attempts.fetch_sub(1, Relaxed);
         if is_timed {
@@ -257,6 +257,8 @@ pub(crate) struct Choice<T> {
     all: Vec<Candidate<T>>,
     /// Empty if no server is nearer than another.
     near: Vec<Column>,
+    /// There are several servers, with one weight and none nearer than another.
+    is_even: bool,
     turn: AtomicUsize,
 }
 
@@ -267,6 +269,8 @@ impl<T> Choice<T> {
         columns(&all, |_| true).into_iter().zip(&mut all).for_each(|(column, candidate)| candidate.column = column);
         let any_far = all.iter().any(|candidate| !candidate.is_near);
         Self {
+            is_even: all.len() > 1
+                && all.iter().all(|one| (one.weight, one.is_near) == (all[0].weight, all[0].is_near)),
             near: columns(&all, |candidate| any_far && candidate.is_near),
             turn: AtomicUsize::new(rng.usize(..=all.len())),
             all,
@@ -309,6 +313,11 @@ impl<T> Choice<T> {
     #[inline(always)]
     pub(crate) fn better_of_any_two(&self, random: u64) -> Option<&Candidate<T>> {
         let spot = u64::from(random as u32) * self.all.len() as u64;
+        if self.is_even {
+            let (first, last) = ((spot >> 32) as usize, self.all.len() - 1);
+            let second = (((random >> 32) * last as u64) >> 32) as usize;
+            return Some(self.all[first].or_cheaper(&self.all[if second == first { last } else { second }]));
+        }
         let first = self.at(spot)?;
         let is_other = |second: &&Candidate<T>| !std::ptr::eq(*second, first);
         let near = if self.near.is_empty() { None } else { self.draw_near(random >> 32).filter(is_other) };

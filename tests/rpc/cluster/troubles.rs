@@ -1,4 +1,4 @@
-//! Five processes under load, and each second something happens to one of them.
+//! Five processes under load. Four of them get into trouble, and a sixth joins.
 //!
 //! With `UCRPC_CHART=FILE`, the same happens to a channel that takes turns, and both are drawn.
 
@@ -20,7 +20,7 @@ const SECONDS: u32 = 10;
 
 /// When each trouble begins, in seconds.
 const MARKS: [(u32, &str); 5] =
-    [(1, "killed"), (2, "stopped for 1 s"), (4, "10x slower"), (6, "restarted"), (8, "added")];
+    [(1, "killed"), (2, "stopped for 0.7 s"), (4, "10x slower"), (6, "restarted"), (8, "added")];
 
 struct Ended {
     began: Duration,
@@ -73,7 +73,7 @@ fn run(bed: &Bed, balance: Balance) -> (Vec<Ended>, Duration) {
         let death = start.elapsed();
         until(MARKS[1].0);
         stopped.signal(Signal::STOP);
-        until(MARKS[1].0 + 1);
+        std::thread::sleep(700 * MS);
         stopped.signal(Signal::CONT);
         until(MARKS[2].0);
         slow.set_millis(20);
@@ -133,5 +133,5 @@ fn chart(file: &std::path::Path, runs: [(&str, Vec<Ended>); 2]) {
     let about = format!(
         "{RATE} calls a second of 2 ms each, timeout 3 s, no hedges. A point is 250 ms of calls, by their start."
     );
-    draw(file, "Five servers, and something happens to each", &about, &panels).unwrap();
+    draw(file, "Five servers under load, and five events", &about, &panels).unwrap();
 }
