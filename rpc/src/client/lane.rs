@@ -53,7 +53,7 @@ struct LaneState {
     /// Why the last connection ended, until there is a new one.
     loss: Option<Status>,
     /// A faster connection will replace the open one.
-    brief: bool,
+    is_temporary: bool,
     /// A stream waits for the faster connection.
     hurry: bool,
     /// One call has the connection to itself.
@@ -86,7 +86,7 @@ impl LaneState {
     #[inline]
     fn usable(&self, lasting: bool) -> Option<&Arc<Conn>> {
         match &self.phase {
-            LanePhase::Open(conn) if conn.takes_calls() && !(lasting && self.brief) => Some(conn),
+            LanePhase::Open(conn) if conn.takes_calls() && !(lasting && self.is_temporary) => Some(conn),
             _ => None,
         }
     }
@@ -135,7 +135,7 @@ impl Lane {
             phase: LanePhase::Idle,
             since: Instant::now(),
             loss: None,
-            brief: false,
+            is_temporary: false,
             hurry: false,
             taken: false,
             waiters: FxHashMap::default(),
@@ -277,15 +277,15 @@ impl Lane {
         self.replace(None, phase, false);
     }
 
-    /// Changes the phase, unless the lane is closed, or expected to have a connection that it no longer has. `brief` says that a
+    /// Changes the phase, unless the lane is closed, or expected to have a connection that it no longer has. `is_temporary` says that a
     /// faster connection follows. Returns whether the phase was changed.
-    fn replace(&self, expected: Option<&Arc<Conn>>, phase: LanePhase, brief: bool) -> bool {
+    fn replace(&self, expected: Option<&Arc<Conn>>, phase: LanePhase, is_temporary: bool) -> bool {
         let (before, is_same, waiters, task) = {
             let mut state = self.lock();
             if matches!(state.phase, LanePhase::Closed) || expected.is_some_and(|conn| !state.has(conn)) {
                 return false;
             }
-            (state.brief, state.hurry) = (brief, false);
+            (state.is_temporary, state.hurry) = (is_temporary, false);
             let is_same = matches!((&state.phase, &phase), (LanePhase::Down(old), LanePhase::Down(new)) if old == new);
             (state.enter(phase), is_same, std::mem::take(&mut state.waiters), state.task.take())
         };
@@ -306,7 +306,7 @@ impl Lane {
             if !state.has(conn) {
                 return false;
             }
-            (state.brief, state.hurry) = (false, false);
+            (state.is_temporary, state.hurry) = (false, false);
             std::mem::take(&mut state.waiters)
         };
         waiters.into_values().for_each(Waker::wake);
@@ -344,19 +344,19 @@ impl Task {
         let dispatcher = connection.dispatcher();
         let (mut failures, mut was_broken) = (0, false);
         // The connection over TCP that a faster one will replace.
-        let mut brief = None;
+        let mut temporary = None;
         loop {
             self.lane.lock().opening = Some(connection.sender().observer());
-            let opened = self.opened(&mut connection, &mut landings, brief.is_none()).await;
+            let opened = self.opened(&mut connection, &mut landings, temporary.is_none()).await;
             self.lane.lock().opening = None;
             let Some(inner) = self.inner.upgrade() else { break };
             inner.count_connect(opened.is_ok());
             let is_broken = connection.fallback_reason().is_some_and(may_mend);
             let at = match opened {
                 // The new connection is no faster than the open one.
-                Ok(faster_possible) if brief.is_some() && (faster_possible || is_broken && was_broken) => {
+                Ok(faster_possible) if temporary.is_some() && (faster_possible || is_broken && was_broken) => {
                     failures += 1;
-                    if !brief.as_ref().is_some_and(|conn| self.lane.settle_for(conn)) {
+                    if !temporary.as_ref().is_some_and(|conn| self.lane.settle_for(conn)) {
                         break;
                     }
                     drop((inner, connection));
@@ -365,11 +365,11 @@ impl Task {
                 Ok(faster_possible) => {
                     let conn = inner.new_conn(&self.lane, &connection, landings);
                     let phase = LanePhase::Open(conn.clone());
-                    if !self.lane.replace(brief.as_ref(), phase, faster_possible) {
+                    if !self.lane.replace(temporary.as_ref(), phase, faster_possible) {
                         break;
                     }
                     drop(inner);
-                    brief = Some(conn.clone());
+                    temporary = Some(conn.clone());
                     dispatcher.spawn_task(move || read(conn, connection));
                     if !faster_possible && !is_broken {
                         break;
@@ -379,7 +379,7 @@ impl Task {
                 }
                 Err(status) => {
                     failures += 1;
-                    match &brief {
+                    match &temporary {
                         Some(conn) if !self.lane.settle_for(conn) => break,
                         Some(_) => {}
                         None => self.lane.set(LanePhase::Down(status)),
@@ -389,11 +389,11 @@ impl Task {
                     Instant::now() + delay
                 }
             };
-            if !self.pause(&dispatcher, at, brief.as_ref()).await {
+            if !self.pause(&dispatcher, at, temporary.as_ref()).await {
                 break;
             }
             let Some(inner) = self.inner.upgrade() else { break };
-            let config = inner.new_config(&self.lane, brief.is_none());
+            let config = inner.new_config(&self.lane, temporary.is_none());
             landings = config.1;
             connection = dispatcher.connect(&self.lane.endpoint.address, config.0).into_connection();
         }
@@ -429,14 +429,14 @@ impl Task {
         Err(error.into())
     }
 
-    /// Waits until `at` and the first answer on `brief`, or until a stream needs a faster connection. False if the channel or
+    /// Waits until `at` and the first answer on `temporary`, or until a stream needs a faster connection. False if the channel or
     /// that connection is gone.
-    async fn pause(&self, dispatcher: &Dispatcher, at: Instant, brief: Option<&Arc<Conn>>) -> bool {
+    async fn pause(&self, dispatcher: &Dispatcher, at: Instant, temporary: Option<&Arc<Conn>>) -> bool {
         let mut alarm = Alarm::default();
         std::future::poll_fn(|cx| {
             {
                 let mut state = self.lane.lock();
-                if matches!(state.phase, LanePhase::Closed) || brief.is_some_and(|conn| !state.has(conn)) {
+                if matches!(state.phase, LanePhase::Closed) || temporary.is_some_and(|conn| !state.has(conn)) {
                     return Poll::Ready(false);
                 }
                 if state.hurry {
@@ -447,7 +447,7 @@ impl Task {
             ready!(alarm.poll(dispatcher, Some(at), cx));
             // UCX holds up the dispatcher while it starts.
             let is_first = |conn: &Arc<Conn>| !conn.is_settled() && conn.calls().waiting() > 0;
-            if brief.is_some_and(is_first) { Poll::Pending } else { Poll::Ready(true) }
+            if temporary.is_some_and(is_first) { Poll::Pending } else { Poll::Ready(true) }
         })
         .await
     }
