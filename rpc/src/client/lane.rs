@@ -55,7 +55,7 @@ struct LaneState {
     /// A faster connection will replace the open one.
     is_temporary: bool,
     /// A stream waits for the faster connection.
-    hurry: bool,
+    upgrade_now: bool,
     /// One call has the connection to itself.
     taken: bool,
     /// Calls that wait for the connection to open. The key identifies a waker, so that a call which looks again is
@@ -136,7 +136,7 @@ impl Lane {
             since: Instant::now(),
             loss: None,
             is_temporary: false,
-            hurry: false,
+            upgrade_now: false,
             taken: false,
             waiters: FxHashMap::default(),
             task: None,
@@ -231,7 +231,7 @@ impl Lane {
 
     /// The connection for one more attempt, or why there is none. Connects if nobody does.
     pub(super) fn find(self: &Arc<Self>, inner: &Arc<ChannelInner>, lasting: bool, cx: &Context<'_>) -> Found {
-        let (start, hurried) = {
+        let (start, upgrader) = {
             let mut state = self.lock();
             if state.taken {
                 return Found::Taken;
@@ -243,7 +243,7 @@ impl Lane {
                 LanePhase::Down(status) if !inner.wait_for_ready => return Found::Down(status.clone()),
                 LanePhase::Closed => return Found::Down(Status::new(Code::ECLOSE, GONE)),
                 LanePhase::Open(_) if state.usable(false).is_some() => {
-                    state.hurry = true;
+                    state.upgrade_now = true;
                     false
                 }
                 LanePhase::Idle | LanePhase::Open(_) => true,
@@ -255,12 +255,12 @@ impl Lane {
             let waker = cx.waker();
             let identity = (waker.data().addr(), std::ptr::from_ref(waker.vtable()).addr());
             state.waiters.entry(identity).or_insert_with(|| waker.clone());
-            (start, if state.hurry { state.task.take() } else { None })
+            (start, if state.upgrade_now { state.task.take() } else { None })
         };
         if start {
             self.connect(inner, lasting);
         }
-        hurried.into_iter().for_each(Waker::wake);
+        upgrader.into_iter().for_each(Waker::wake);
         Found::Opening
     }
 
@@ -285,7 +285,7 @@ impl Lane {
             if matches!(state.phase, LanePhase::Closed) || expected.is_some_and(|conn| !state.has(conn)) {
                 return false;
             }
-            (state.is_temporary, state.hurry) = (is_temporary, false);
+            (state.is_temporary, state.upgrade_now) = (is_temporary, false);
             let is_same = matches!((&state.phase, &phase), (LanePhase::Down(old), LanePhase::Down(new)) if old == new);
             (state.enter(phase), is_same, std::mem::take(&mut state.waiters), state.task.take())
         };
@@ -306,7 +306,7 @@ impl Lane {
             if !state.has(conn) {
                 return false;
             }
-            (state.is_temporary, state.hurry) = (false, false);
+            (state.is_temporary, state.upgrade_now) = (false, false);
             std::mem::take(&mut state.waiters)
         };
         waiters.into_values().for_each(Waker::wake);
@@ -439,7 +439,7 @@ impl Task {
                 if matches!(state.phase, LanePhase::Closed) || temporary.is_some_and(|conn| !state.has(conn)) {
                     return Poll::Ready(false);
                 }
-                if state.hurry {
+                if state.upgrade_now {
                     return Poll::Ready(true);
                 }
                 state.task = Some(cx.waker().clone());
