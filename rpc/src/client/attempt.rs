@@ -82,12 +82,12 @@ impl Attempt {
     /// Receives the attachment into `buf`.
     pub(super) fn land_in(&mut self, buf: RecvBuf) {
         self.lands = true;
-        self.conn().landings.put(self.id, buf);
+        self.conn().receive_buffers.put(self.id, buf);
     }
 
     /// Takes back the caller's buffer, if no attachment arrived.
     pub(super) fn reclaim(&mut self) -> Option<RecvBuf> {
-        if std::mem::take(&mut self.lands) { self.conn().landings.take(self.id) } else { None }
+        if std::mem::take(&mut self.lands) { self.conn().receive_buffers.take(self.id) } else { None }
     }
 
     #[inline]

@@ -9,9 +9,9 @@ use ucrpc_transport::{Connection, ConnectionConfig};
 use super::connection::{Conn, Strays};
 use super::credentials::Credentials;
 use super::fleet::Fleet;
-use super::landings::Landings;
 use super::lane::Lane;
 use super::pick::Lanes;
+use super::receive_buffers::ReceiveBuffers;
 use super::retry::{Backoff, Budget, RetryPolicy};
 use crate::call::CallOptions;
 use crate::layer::ClientInterceptor;
@@ -79,20 +79,33 @@ pub(super) struct ChannelInner {
 }
 
 impl ChannelInner {
-    pub(super) fn new_conn(&self, lane: &Arc<Lane>, connection: &Connection, landings: Arc<Landings>) -> Arc<Conn> {
-        Conn::new(lane, connection, self.limits, self.max_message, self.max_streams, landings, self.strays.clone())
+    pub(super) fn new_conn(
+        &self,
+        lane: &Arc<Lane>,
+        connection: &Connection,
+        receive_buffers: Arc<ReceiveBuffers>,
+    ) -> Arc<Conn> {
+        Conn::new(
+            lane,
+            connection,
+            self.limits,
+            self.max_message,
+            self.max_streams,
+            receive_buffers,
+            self.strays.clone(),
+        )
     }
 
     /// The configuration of a new connection, and the buffers for the attachments that arrive on it.
-    pub(super) fn new_config(&self, lane: &Lane, tcp_first: bool) -> (ConnectionConfig, Arc<Landings>) {
-        let landings = Landings::new(self.limits, self.connection.planner.clone());
+    pub(super) fn new_config(&self, lane: &Lane, tcp_first: bool) -> (ConnectionConfig, Arc<ReceiveBuffers>) {
+        let receive_buffers = ReceiveBuffers::new(self.limits, self.connection.planner.clone());
         let mut config = self.connection.clone().tcp_first(tcp_first);
-        config.planner = Some(landings.clone());
+        config.planner = Some(receive_buffers.clone());
         if let Some(host) = &lane.endpoint.host {
             // A name service has replaced the name in the address.
             config.tls = config.tls.map(|tls| if tls.expected().is_some() { tls } else { tls.expect(&**host) });
         }
-        (config, landings)
+        (config, receive_buffers)
     }
 
     /// How long the first request of a call may take before another is sent.

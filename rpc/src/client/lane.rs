@@ -16,10 +16,10 @@ use ucrpc_transport::{Address, Connection, Dispatcher, ErrorKind, FallbackReason
 use super::ChannelInner;
 use super::connection::{Conn, Reader};
 use super::health::{Health, ServerState};
-use super::landings::Landings;
 use super::news::Membership;
 use super::pick::{Line, Picked};
 use super::plain;
+use super::receive_buffers::ReceiveBuffers;
 use super::retry::Backoff;
 use crate::alarm::Alarm;
 use crate::cluster::Endpoint;
@@ -265,11 +265,11 @@ impl Lane {
     }
 
     fn connect(self: &Arc<Self>, inner: &Arc<ChannelInner>, lasting: bool) {
-        let (config, landings) = inner.new_config(self, !lasting);
+        let (config, receive_buffers) = inner.new_config(self, !lasting);
         let connection = inner.place.connect(&self.endpoint.address, config).into_connection();
         let dispatcher = connection.dispatcher();
         let task = Task { lane: self.clone(), inner: Arc::downgrade(inner), over: false };
-        dispatcher.spawn_task(move || task.run(connection, landings));
+        dispatcher.spawn_task(move || task.run(connection, receive_buffers));
         self.tell_cluster();
     }
 
@@ -340,14 +340,14 @@ struct Task {
 }
 
 impl Task {
-    async fn run(mut self, mut connection: Connection, mut landings: Arc<Landings>) {
+    async fn run(mut self, mut connection: Connection, mut receive_buffers: Arc<ReceiveBuffers>) {
         let dispatcher = connection.dispatcher();
         let (mut failures, mut was_broken) = (0, false);
         // The connection over TCP that a faster one will replace.
         let mut temporary = None;
         loop {
             self.lane.lock().opening = Some(connection.sender().observer());
-            let opened = self.opened(&mut connection, &mut landings, temporary.is_none()).await;
+            let opened = self.opened(&mut connection, &mut receive_buffers, temporary.is_none()).await;
             self.lane.lock().opening = None;
             let Some(inner) = self.inner.upgrade() else { break };
             inner.count_connect(opened.is_ok());
@@ -363,7 +363,7 @@ impl Task {
                     Instant::now() + if is_broken { BROKEN } else { MISSING }.delay(failures)
                 }
                 Ok(faster_possible) => {
-                    let conn = inner.new_conn(&self.lane, &connection, landings);
+                    let conn = inner.new_conn(&self.lane, &connection, receive_buffers);
                     let phase = LanePhase::Open(conn.clone());
                     if !self.lane.replace(temporary.as_ref(), phase, faster_possible) {
                         break;
@@ -394,7 +394,7 @@ impl Task {
             }
             let Some(inner) = self.inner.upgrade() else { break };
             let config = inner.new_config(&self.lane, temporary.is_none());
-            landings = config.1;
+            receive_buffers = config.1;
             connection = dispatcher.connect(&self.lane.endpoint.address, config.0).into_connection();
         }
         self.over = true;
@@ -405,7 +405,7 @@ impl Task {
     async fn opened(
         &self,
         connection: &mut Connection,
-        landings: &mut Arc<Landings>,
+        receive_buffers: &mut Arc<ReceiveBuffers>,
         any: bool,
     ) -> Result<bool, Status> {
         // One that has ended already is no use for calls.
@@ -413,7 +413,7 @@ impl Task {
         let Err(error) = opened else { return Ok(connection.info().is_some_and(|info| info.faster_possible)) };
         let inner = self.inner.upgrade().filter(|_| any && error.kind() == ErrorKind::Reset);
         if let (Some(inner), Address::Auto(at)) = (inner, &self.lane.endpoint.address) {
-            let (config, plain_landings) = inner.new_config(&self.lane, false);
+            let (config, plain_receive_buffers) = inner.new_config(&self.lane, false);
             let (credentials, limits) = (inner.credentials.get(), inner.limits);
             drop(inner);
             let mut plain = connection.dispatcher().connect(Address::Tcp(at.clone()), config).into_connection();
@@ -422,7 +422,7 @@ impl Task {
                 if self.inner.upgrade().is_some_and(|inner| inner.credentials.get() != credentials) {
                     return Err(error.into());
                 }
-                (*connection, *landings) = (plain, plain_landings);
+                (*connection, *receive_buffers) = (plain, plain_receive_buffers);
                 return is_ucrpc;
             }
         }

@@ -13,7 +13,7 @@ use crate::wire::{Limits, Step, parse};
 ///
 /// At any time a buffer belongs to this map, to the transport or to its call: to whoever took it out of the map under
 /// the lock. So if a call is dropped while its attachment arrives, the buffer stays with the transport.
-pub(super) struct Landings {
+pub(super) struct ReceiveBuffers {
     waiting: Mutex<HashMap<i64, RecvBuf>>,
     /// Entries of the map. Usually there are none, and reading this is enough.
     count: AtomicUsize,
@@ -22,7 +22,7 @@ pub(super) struct Landings {
     otherwise: Option<Arc<dyn Planner>>,
 }
 
-impl Landings {
+impl ReceiveBuffers {
     pub(super) fn new(limits: Limits, otherwise: Option<Arc<dyn Planner>>) -> Arc<Self> {
         Arc::new(Self { waiting: Mutex::default(), count: AtomicUsize::new(0), limits, otherwise })
     }
@@ -77,7 +77,7 @@ impl Landings {
     }
 }
 
-impl Planner for Landings {
+impl Planner for ReceiveBuffers {
     fn is_idle(&self) -> bool {
         self.count.load(Ordering::Acquire) == 0 && self.otherwise.as_ref().is_none_or(|planner| planner.is_idle())
     }
