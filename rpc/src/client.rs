@@ -34,7 +34,6 @@ use bytes::Bytes;
 use ucrpc_transport::ConnectionInfo;
 
 pub use self::builder::ChannelBuilder;
-pub(crate) use self::call::park_on;
 pub use self::call::{Call, CallFuture, RawCall, RawCaller};
 pub use self::group::Group;
 pub use self::health::{ServerHealth, ServerState};
@@ -50,6 +49,7 @@ use crate::cluster::names::{self, Source};
 use crate::place::IntoAddress;
 use crate::streaming::StreamConfig;
 use crate::{Deadline, Status};
+pub(crate) use ucrpc_transport::park_on;
 
 /// How a channel uses connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

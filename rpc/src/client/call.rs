@@ -6,8 +6,7 @@
 use std::marker::PhantomData;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Wake, Waker};
-use std::thread::{self, Thread};
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -59,7 +58,7 @@ pub trait RawCaller: Clone + Send + Sync + 'static {
     /// Runs a future to its end on this thread. By default this parks the thread between polls. An implementation with
     /// its own event loop may run that instead.
     fn block_on<F: Future>(&self, future: F) -> F::Output {
-        park_on(future)
+        super::park_on(future)
     }
 }
 
@@ -276,31 +275,6 @@ impl<C: RawCaller, Resp: Message + Default> Future for CallFuture<C, Resp> {
             let message = decode_response_message(std::mem::take(&mut raw.message))?;
             Ok(Response { message, raw })
         }))
-    }
-}
-
-struct Unpark(Thread);
-
-impl Wake for Unpark {
-    fn wake(self: Arc<Self>) {
-        self.0.unpark();
-    }
-
-    fn wake_by_ref(self: &Arc<Self>) {
-        self.0.unpark();
-    }
-}
-
-/// Polls a future on this thread, parked between polls.
-pub(crate) fn park_on<F: Future>(future: F) -> F::Output {
-    let mut future = std::pin::pin!(future);
-    let waker = Waker::from(Arc::new(Unpark(thread::current())));
-    let mut cx = Context::from_waker(&waker);
-    loop {
-        if let Poll::Ready(output) = future.as_mut().poll(&mut cx) {
-            return output;
-        }
-        thread::park();
     }
 }
 

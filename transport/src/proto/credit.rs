@@ -14,7 +14,7 @@
 //! nothing else is in flight. A small window therefore limits memory, and not the size of messages, which has its own
 //! limit. At most the window is in flight, or a quarter of it and one frame.
 //!
-//! Both sides compute the quarter from the same window, so [`HOLD_BACK_SHARE`] is part of the protocol.
+//! Both sides compute the quarter from the same window, so that fraction is part of the protocol.
 
 use super::header::Credit;
 
