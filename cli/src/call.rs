@@ -254,12 +254,14 @@ fn failed(args: &Args, status: &Status) -> Failure {
     let took = status.stats().map(|stats| stats.latency).unwrap_or_default();
     let text = |what: &str| format!("{what}: {status}");
     let is_answer = matches!(status.origin(), Origin::Server | Origin::Handler);
+    // The server has the same deadline, and its answer may come a moment before this side gives up.
+    let is_over = took >= args.timeout.unwrap_or(TIMEOUT) / 10 * 9;
     match status.code() {
         // On tcp://, only the first call shows that the server refuses this client.
         _ if !is_answer && status.message().contains("TLS") => {
             Failure::new(Exit::Unreachable, status.to_string()).hint(crate::tls::HINT)
         }
-        Code::ERPCTIMEDOUT if !is_answer => Failure::new(
+        Code::ERPCTIMEDOUT if !is_answer || is_over => Failure::new(
             Exit::Failed,
             text(&format!("no response within {} s", args.timeout.unwrap_or(TIMEOUT).as_secs_f64())),
         )
