@@ -50,7 +50,7 @@ pub(super) struct Session {
     told: bool,
     closing: Option<Closing>,
     /// A call whose message another thread decompresses. The session reads no frames until that is done.
-    aside: Option<Aside>,
+    parked: Option<Parked>,
     /// Waits until it is the turn of the next large message.
     rest: Option<Closing>,
     /// Bytes decompressed in this turn, counted before and after decompression.
@@ -68,7 +68,7 @@ struct Arrived<'a> {
 }
 
 /// The same, while another thread decompresses the message.
-struct Aside {
+struct Parked {
     head: Bytes,
     message: Unpacking,
     attachment: Attachment,
@@ -94,7 +94,7 @@ pub(crate) fn serve(server: Arc<ServerInner>, ticket: Ticket, connection: Connec
         gate: server.authenticator.is_some().then(Box::default),
         told: false,
         closing: None,
-        aside: None,
+        parked: None,
         rest: None,
         unpacked: 0,
         known: Vec::new(),
@@ -144,7 +144,7 @@ impl Session {
         self.unpacked = 0;
         let (is_all, now) = (self.gate.is_none() && self.receiver.fetch(cx), ucrpc_transport::turn_began());
         for _ in 0..FRAMES_PER_TURN {
-            if self.aside.is_some() && !self.resume(cx) {
+            if self.parked.is_some() && !self.resume(cx) {
                 return Poll::Pending;
             }
             let handled = match self.receiver.next_head() {
@@ -177,7 +177,7 @@ impl Session {
         Poll::Pending
     }
 
-    /// Goes on with the call that was put aside. False if it has to wait longer.
+    /// Goes on with the call that was parked. False if it has to wait longer.
     fn resume(&mut self, cx: &mut Context<'_>) -> bool {
         while let Some(at) = unpack::next() {
             let dispatcher = &self.dispatcher;
@@ -187,8 +187,8 @@ impl Session {
             }
             self.rest = None;
         }
-        let Some(result) = self.aside.as_ref().and_then(|aside| aside.message.poll()) else { return false };
-        let Some(Aside { head, attachment, at, .. }) = self.aside.take() else { return true };
+        let Some(result) = self.parked.as_ref().and_then(|parked| parked.message.poll()) else { return false };
+        let Some(Parked { head, attachment, at, .. }) = self.parked.take() else { return true };
         let mut meta = RpcMeta::default();
         // This cannot fail: the same head was parsed before.
         let _ = parse_here(&head, &self.server.limits, &mut meta);
@@ -349,7 +349,7 @@ impl Session {
         }
     }
 
-    /// Starts a call, refuses it, or puts it aside until its message is decompressed.
+    /// Starts a call, refuses it, or parks it until its message is decompressed.
     fn on_request(
         &mut self,
         meta: &RpcMeta<'_>,
@@ -427,7 +427,7 @@ impl Session {
         }
     }
 
-    /// Verifies and decompresses a call's message. False if this takes long, and the call was put aside.
+    /// Verifies and decompresses a call's message. False if this takes long, and the call was parked.
     #[inline]
     fn unpack(&mut self, meta: &RpcMeta<'_>, call: &mut Arrived<'_>, cx: &Context<'_>) -> Result<bool, Status> {
         let max = self.server.max_message;
@@ -441,7 +441,7 @@ impl Session {
         let Some(result) = unpack::at_once(how, &message, max) else {
             let message = Unpacking::start(&self.server, how, message, cx.waker());
             let attachment = std::mem::replace(&mut call.attachment, Attachment::Here(Bytes::new()));
-            self.aside = Some(Aside { head: call.head.clone(), message, attachment, at: call.at });
+            self.parked = Some(Parked { head: call.head.clone(), message, attachment, at: call.at });
             return Ok(false);
         };
         call.message = result.map_err(|error| bad_request(&error))?;
@@ -481,7 +481,9 @@ impl Session {
     }
 
     fn is_idle(&self) -> bool {
-        self.aside.is_none() && self.replies.is_idle() && !self.gate.as_ref().is_some_and(|gate| gate.holds_a_request())
+        self.parked.is_none()
+            && self.replies.is_idle()
+            && !self.gate.as_ref().is_some_and(|gate| gate.holds_a_request())
     }
 
     fn close(&mut self) {
