@@ -30,7 +30,7 @@ pub struct Activity {
     /// How long each of the [dispatchers](Monitor::dispatchers) was [busy](Dispatcher::busy_time), for this server or others.
     pub busy: Vec<Duration>,
     /// How long requests waited for their dispatcher: from its last look before the one that found a request, to the start of the
-    /// handler. It lacks the time in the network, and behind more requests of the same connection than one turn takes.
+    /// handler. It lacks the time in the network, and behind a full receive window.
     pub waits: Histogram,
     /// The methods of which calls have ended, by name. `_OTHER` stands for all that no service declares.
     pub methods: Vec<MethodLatency>,

@@ -193,24 +193,26 @@ impl Admitted<'_> {
     #[inline]
     pub(crate) fn start(self, context: CallContext, message: Bytes, cx: &mut Context<'_>) -> Started {
         let mut ended = None;
-        match (self.start_in(&mut ended, context, message, cx), ended) {
+        match (self.start_in(&mut ended, context, message, None, cx), ended) {
             (Some(running), _) => Started::Running(running),
             (None, ended) => Started::Ended(ended.expect("a call runs or has ended")),
         }
     }
 
-    /// Does the same, and leaves the result in `ended`. A reply is large, and this way it is not moved.
+    /// Does the same, and leaves the result in `ended`. A reply is large, and this way it is not moved. `read` says
+    /// since when the request has waited in its connection.
     #[inline(always)]
     pub(crate) fn start_in(
         self,
         ended: &mut Option<Result<Reply, Status>>,
         mut context: CallContext,
         message: Bytes,
+        read: Option<Instant>,
         cx: &mut Context<'_>,
     ) -> Option<Running> {
         let Method { server, service, descriptor, id } = self.method;
         let called = Called { service: descriptor, method: id };
-        let begun = server.latencies.as_ref().map(|latencies| latencies.begin());
+        let begun = server.latencies.as_ref().map(|latencies| latencies.begin(read));
         let observed = match Observed::begin(server, &**service, &mut context) {
             None => None,
             Some((observed, Ok(()))) => Some(observed),

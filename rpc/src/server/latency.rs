@@ -84,11 +84,11 @@ impl Latencies {
         Self { methods: methods.collect(), other, waits: Recorder::default(), refused: Errors::default() }
     }
 
-    /// Records how long a call has waited for its dispatcher, and returns the time.
-    pub(super) fn begin(&self) -> Instant {
+    /// Records how long a call has waited for its dispatcher, and returns the time. It may have been `read` many turns ago.
+    pub(super) fn begin(&self, read: Option<Instant>) -> Instant {
         let now = Instant::now();
         if let Some(arrived) = ucrpc_transport::arrived_after() {
-            self.waits.record(now.saturating_duration_since(arrived));
+            self.waits.record(now.saturating_duration_since(read.map_or(arrived, |read| read.min(arrived))));
         }
         now
     }

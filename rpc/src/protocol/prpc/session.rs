@@ -304,7 +304,7 @@ impl Session {
             Ok(admitted) => {
                 let mut context = CallContext::new(method.name("", ""));
                 context.limit_deadline(Deadline::from_wire(request.timeout_ms, at));
-                self.start(admitted, context, message, to, cx);
+                self.start(admitted, context, message, at, to, cx);
             }
             Err(status) => self.replies.refuse(to, &status),
         }
@@ -395,7 +395,7 @@ impl Session {
                 accepted: Vec::new(),
             });
         }
-        self.start(admitted, context, message, to, cx);
+        self.start(admitted, context, message, at, to, cx);
     }
 
     /// Remembers a method, in place of the oldest one.
@@ -412,10 +412,18 @@ impl Session {
 
     /// Runs a call's handler until it ends or has to wait.
     #[inline(always)]
-    fn start(&self, call: Admitted<'_>, mut context: CallContext, message: Bytes, to: ReplyTo, cx: &mut Context<'_>) {
+    fn start(
+        &self,
+        call: Admitted<'_>,
+        mut context: CallContext,
+        message: Bytes,
+        at: Instant,
+        to: ReplyTo,
+        cx: &mut Context<'_>,
+    ) {
         context.set_peer(self.peer.clone());
         let mut ended = None;
-        if let Some(call) = call.start_in(&mut ended, context, message, cx) {
+        if let Some(call) = call.start_in(&mut ended, context, message, Some(at), cx) {
             self.replies.keep(call, to);
         } else if let Some(result) = &mut ended {
             if self.replies.answer_small(&to, result, self.receiver.has_heads()) {
