@@ -115,9 +115,9 @@ impl Channel {
         self.open(true).await
     }
 
-    /// Waits until a connection is open. With `lasting`, it is one that no faster one will replace.
-    async fn open(&self, lasting: bool) -> Result<(), Status> {
-        self.inner.wait(Deadline::NEVER, |waiter, cx| self.inner.poll_open(waiter, lasting, cx)).await
+    /// Waits until a connection is open. With `for_stream`, it is one that no faster one will replace.
+    async fn open(&self, for_stream: bool) -> Result<(), Status> {
+        self.inner.wait(Deadline::NEVER, |waiter, cx| self.inner.poll_open(waiter, for_stream, cx)).await
     }
 
     /// Replaces the credentials of this channel and its clones, for example before a token expires.

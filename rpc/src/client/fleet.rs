@@ -146,7 +146,7 @@ impl Fleet {
     /// Picks an open connection for the first attempt of a call.
     #[inline(always)]
     pub(super) fn pick_first(&self, inner: &Arc<ChannelInner>, search: &mut Search, aim: &Aim) -> Option<Picked> {
-        let is_usual = matches!((self.balance, aim.among), (Balance::P2c, Among::All)) && !search.lasting;
+        let is_usual = matches!((self.balance, aim.among), (Balance::P2c, Among::All)) && !search.for_stream;
         match if is_usual { self.pick_usual(search) } else { (None, false) } {
             (Some(conn), is_timed) => Some(Picked::of(conn, Some(is_timed))),
             (None, _) => self.pick(inner, search, aim),
@@ -238,7 +238,7 @@ impl Fleet {
 
 fn take(seat: &Seat, inner: &Arc<ChannelInner>, search: &mut Search) -> Option<Picked> {
     let picked = match &seat.only {
-        Some(conn) if !search.lasting => Picked::new(conn),
+        Some(conn) if !search.for_stream => Picked::new(conn),
         _ => seat.member.lanes.pick_next(inner, &mut search.anew())?,
     };
     Some(count(picked, seat, search))

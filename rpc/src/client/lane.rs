@@ -84,9 +84,9 @@ impl LaneState {
 
     /// The connection, if it is good for another call, or even for a stream. Nothing else decides that.
     #[inline]
-    fn usable(&self, lasting: bool) -> Option<&Arc<Conn>> {
+    fn usable(&self, for_stream: bool) -> Option<&Arc<Conn>> {
         match &self.phase {
-            LanePhase::Open(conn) if conn.takes_calls() && !(lasting && self.is_temporary) => Some(conn),
+            LanePhase::Open(conn) if conn.takes_calls() && !(for_stream && self.is_temporary) => Some(conn),
             _ => None,
         }
     }
@@ -160,19 +160,19 @@ impl Lane {
         self.lock().usable(false).cloned()
     }
 
-    /// The open connection for one more attempt, unless another call has it to itself. With `lasting`, it is one that
+    /// The open connection for one more attempt, unless another call has it to itself. With `for_stream`, it is one that
     /// no faster one will replace.
     #[inline]
-    pub(super) fn pick(&self, lasting: bool) -> Option<Picked> {
-        self.take(&mut self.lock(), lasting)
+    pub(super) fn pick(&self, for_stream: bool) -> Option<Picked> {
+        self.take(&mut self.lock(), for_stream)
     }
 
     #[inline]
-    fn take(&self, state: &mut LaneState, lasting: bool) -> Option<Picked> {
+    fn take(&self, state: &mut LaneState, for_stream: bool) -> Option<Picked> {
         if state.taken {
             return None;
         }
-        let picked = state.usable(lasting).map(Picked::new)?;
+        let picked = state.usable(for_stream).map(Picked::new)?;
         state.taken = self.line.is_some();
         Some(picked)
     }
@@ -213,7 +213,7 @@ impl Lane {
     }
 
     /// Starts to connect, unless that is under way or has just failed. Wakes nobody at the end.
-    pub(super) fn warm_up(self: &Arc<Self>, inner: &Arc<ChannelInner>, lasting: bool) {
+    pub(super) fn warm_up(self: &Arc<Self>, inner: &Arc<ChannelInner>, for_stream: bool) {
         {
             let mut state = self.lock();
             match &state.phase {
@@ -222,7 +222,7 @@ impl Lane {
                 LanePhase::Connecting | LanePhase::Down(_) | LanePhase::Closed => return,
             }
         }
-        self.connect(inner, lasting);
+        self.connect(inner, for_stream);
     }
 
     pub(super) fn is_down(&self) -> bool {
@@ -230,13 +230,13 @@ impl Lane {
     }
 
     /// The connection for one more attempt, or why there is none. Connects if nobody does.
-    pub(super) fn find(self: &Arc<Self>, inner: &Arc<ChannelInner>, lasting: bool, cx: &Context<'_>) -> Found {
+    pub(super) fn find(self: &Arc<Self>, inner: &Arc<ChannelInner>, for_stream: bool, cx: &Context<'_>) -> Found {
         let (start, upgrader) = {
             let mut state = self.lock();
             if state.taken {
                 return Found::Taken;
             }
-            if let Some(picked) = self.take(&mut state, lasting) {
+            if let Some(picked) = self.take(&mut state, for_stream) {
                 return Found::Open(picked);
             }
             let start = match &state.phase {
@@ -258,14 +258,14 @@ impl Lane {
             (start, if state.upgrade_now { state.task.take() } else { None })
         };
         if start {
-            self.connect(inner, lasting);
+            self.connect(inner, for_stream);
         }
         upgrader.into_iter().for_each(Waker::wake);
         Found::Opening
     }
 
-    fn connect(self: &Arc<Self>, inner: &Arc<ChannelInner>, lasting: bool) {
-        let (config, receive_buffers) = inner.new_config(self, !lasting);
+    fn connect(self: &Arc<Self>, inner: &Arc<ChannelInner>, for_stream: bool) {
+        let (config, receive_buffers) = inner.new_config(self, !for_stream);
         let connection = inner.place.connect(&self.endpoint.address, config).into_connection();
         let dispatcher = connection.dispatcher();
         let task = Task { lane: self.clone(), inner: Arc::downgrade(inner), over: false };

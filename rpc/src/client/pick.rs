@@ -75,20 +75,20 @@ impl Drop for Picked {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Search {
     /// A connection that no faster one will replace, because a stream may stay for long.
-    pub(super) lasting: bool,
+    pub(super) for_stream: bool,
     tries: u16,
     /// The last servers that the call has tried, so that it prefers others. With only one server, these are its lanes.
     tried: [u32; TRIED],
 }
 
 impl Search {
-    pub(super) fn new(lasting: bool) -> Self {
-        Self { lasting, tries: 0, tried: [0; TRIED] }
+    pub(super) fn new(for_stream: bool) -> Self {
+        Self { for_stream, tries: 0, tried: [0; TRIED] }
     }
 
     /// The same search, before anything was tried.
     pub(super) fn anew(&self) -> Self {
-        Self::new(self.lasting)
+        Self::new(self.for_stream)
     }
 
     pub(super) fn is_new(&self) -> bool {
@@ -207,13 +207,13 @@ impl Lanes {
 
     fn pick_open(&self, inner: &Arc<ChannelInner>, search: &mut Search) -> Option<Picked> {
         for lane in self.in_turn().filter(|lane| !search.has_tried(lane.number)) {
-            if let Some(picked) = lane.pick(search.lasting) {
+            if let Some(picked) = lane.pick(search.for_stream) {
                 search.add(lane.number);
                 return Some(picked);
             }
             if self.line.is_none() {
                 // Open it for later calls.
-                lane.warm_up(inner, search.lasting);
+                lane.warm_up(inner, search.for_stream);
             }
         }
         None
@@ -228,7 +228,7 @@ impl Lanes {
         let mut order: Vec<_> = self.in_turn().collect();
         order.sort_by_cached_key(|lane| (lane.is_down(), search.has_tried(lane.number)));
         for lane in order {
-            match lane.find(inner, search.lasting, cx) {
+            match lane.find(inner, search.for_stream, cx) {
                 Found::Taken => {}
                 Found::Opening => return Found::Opening,
                 found => {
@@ -246,7 +246,7 @@ impl ChannelInner {
     #[inline(always)]
     pub(super) fn pick_first(self: &Arc<Self>, search: &mut Search, options: &CallOptions) -> Option<Picked> {
         match (self.lanes.all.as_slice(), &self.lanes.line, &self.fleet) {
-            ([only], None, _) => only.pick(search.lasting).inspect(|_| search.add_first(only.number)),
+            ([only], None, _) => only.pick(search.for_stream).inspect(|_| search.add_first(only.number)),
             (_, None, Some(fleet)) => fleet.pick_first(self, search, &options.aim),
             // Only new calls advance the turn. If hedges did too, each call would start with the same connection.
             (_, None, None) => self.lanes.pick_next(self, search),
@@ -308,14 +308,14 @@ impl ChannelInner {
     pub(super) fn poll_open(
         self: &Arc<Self>,
         waiter: u64,
-        lasting: bool,
+        for_stream: bool,
         cx: &Context<'_>,
     ) -> Poll<Result<(), Status>> {
         let table = self.fleet.as_ref().map(|fleet| fleet.watch(waiter, cx));
         let servers = table.iter().flat_map(|table| table.whole.open.all());
         let mut last = self.without_server(table.as_ref().and_then(|table| table.whole.down.as_ref()));
         for lane in self.lanes.all.iter().chain(servers.flat_map(|open| &open.server.member.lanes.all)) {
-            match lane.find(self, lasting, cx) {
+            match lane.find(self, for_stream, cx) {
                 Found::Open(_) | Found::Taken => return Poll::Ready(Ok(())),
                 _ if table.is_some() => {}
                 Found::Opening => return Poll::Pending,
