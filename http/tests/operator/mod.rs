@@ -15,7 +15,7 @@ use ucrpc_rpc::{
 };
 use ucrpc_transport::{Dispatcher, DispatcherConfig, WaitPolicy};
 
-use crate::util::{Echo, builder, get, say, socket_address, start};
+use crate::util::{Echo, builder, get, say, saying, socket_address, start};
 
 const ALERTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/monitoring/alerts.yml");
 
@@ -89,6 +89,30 @@ fn a_fast_call_behind_a_slow_one_shows_as_waiting_and_the_dispatcher_as_busy() {
         assert!(get(&server, "/status").contains(&format!("{} us (all)", waits.quantile(1.0).as_micros())));
         dispatcher.shutdown();
     }
+}
+
+#[test]
+fn requests_behind_others_of_their_connection_show_as_waiting() {
+    struct Slow;
+    impl ucrpc_rpc::ServerInterceptor for Slow {
+        fn request(&self, _: &mut ucrpc_rpc::CallContext) -> Result<(), ucrpc_rpc::Status> {
+            thread::sleep(Duration::from_millis(1));
+            Ok(())
+        }
+    }
+    // On one thread, all requests are sent before the first is served. They take many turns.
+    let local = ucrpc_transport::LocalDispatcher::new(DispatcherConfig::default()).unwrap();
+    let server = builder().interceptor(Slow).on(local.handle()).measure_latency(true).start().unwrap();
+    local.block_on(async {
+        let address = format!("tcp://{}", socket_address(&server));
+        let channel = Channel::builder(address.as_str()).on(local.handle()).connect().await.unwrap();
+        saying(&channel, "first").await.unwrap();
+        for call in (0..500).map(|_| saying(&channel, "x").into_future()).collect::<Vec<_>>() {
+            call.await.unwrap();
+        }
+    });
+    let longest = server.monitor().activity().waits.quantile(1.0);
+    assert!(longest >= Duration::from_millis(250), "{longest:?}");
 }
 
 #[test]
