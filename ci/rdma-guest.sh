@@ -106,7 +106,11 @@ for suite in $suites; do
         for tls in rc ud; do
             suite "tonic over $tls" env UCX_TLS=$tls UCX_NET_DEVICES=rxe0:1 "$folder/tonic" --exact over_the_lanes_of_ucx_tls --ignored
         done ;;
-    bytes) suite 'byte streams over rc' env UCX_TLS=rc UCX_NET_DEVICES=rxe0:1 "$folder/bytes" --test-threads=1 ;;
+    bytes)
+        # Each run starts UCX anew. With its usual number of buffers, that outlasts a handshake on a busy host.
+        suite 'byte streams over rc' env UCX_TLS=rc UCX_NET_DEVICES=rxe0:1 UCX_{IB,RC_VERBS,UD_VERBS}_RX_QUEUE_LEN=128 \
+            UCX_IB_RX_BUFS_GROW=192 UCX_IB_TX_BUFS_GROW=64 UCX_RC_VERBS_TIMEOUT=1s UCX_UD_VERBS_TIMEOUT=20s \
+            "$folder/bytes" --test-threads=1 ;;
     faults)
         # These make devices anew, whose counters begin at zero.
         before=$SECONDS sent=$(carried)
