@@ -41,7 +41,12 @@ fn clients() -> u64 {
 fn held(peer: &mut Peer) -> (u64, usize) {
     let maps = fs::read_to_string(format!("/proc/{}/maps", peer.id())).expect("proc");
     let shared = maps.lines().filter(|line| line.contains("/dev/shm/") || line.contains("/SYSV")).count();
-    (peer.stat("fds"), shared)
+    // A dispatcher closes the descriptor of a listener a moment after its end.
+    let looks = (0..20).map(|_| {
+        std::thread::sleep(Duration::from_millis(10));
+        peer.stat("fds")
+    });
+    (looks.min().expect("looked"), shared)
 }
 
 fn crowd(name: &str, scheme: &str, env: Env<'static>, over: &str) -> Outcome {

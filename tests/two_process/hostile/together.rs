@@ -145,7 +145,8 @@ fn time_out(on: &Dispatcher, client: &EchoClient) {
         }
     });
     for result in ended {
-        assert!(matches!(result, Err(Code::ERPCTIMEDOUT)), "{result:?}");
+        // The server refuses those that wait for half of their time until their handlers start.
+        assert!(matches!(result, Err(Code::ERPCTIMEDOUT | Code::ELIMIT)), "{result:?}");
     }
 }
 
