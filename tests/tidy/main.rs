@@ -35,7 +35,7 @@ const ROOMS: &[(&str, &[&str])] = &[
     ("proto", &["frame", "error", "config", "key"]),
     ("event", &["queue"]),
     ("ucx", &["event", "frame", "error", "config", "memory", "small"]),
-    ("tcp", &["event", "frame", "error", "config", "framing", "lock", "proto::header", "small", "tls"]),
+    ("tcp", &["event", "frame", "error", "config", "framing", "plan", "proto::header", "small", "tls"]),
     ("shm", &["frame", "error", "small", "queue::Process"]),
 ];
 

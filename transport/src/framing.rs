@@ -44,12 +44,6 @@ pub trait Framer: Send + Sync + 'static {
     /// Finds the end of the frame that starts at `bytes[0]`.
     fn cut(&self, bytes: &[u8]) -> Cut;
 
-    /// The length of the frame that starts at `bytes[0]`, if it has no body and that is quick to tell. Otherwise 0.
-    #[doc(hidden)]
-    fn short_frame_len(&self, _bytes: &[u8]) -> usize {
-        0
-    }
-
     /// Whether a frame is skipped that exceeds [`max_message`](crate::ConnectionConfig::max_message) or the pool's
     /// [`receive_quota`](crate::PoolConfig::receive_quota). The application then gets its head, with an empty body, and
     /// can refuse it. Default: no, and such a frame ends the connection.

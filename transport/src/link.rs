@@ -13,7 +13,7 @@ pub(crate) mod ucx;
 
 use std::ops::{Deref, DerefMut};
 
-pub(crate) use self::backend::{Backend, Pumped};
+pub(crate) use self::backend::Backend;
 use self::{curve::CmLink, shm::ShmLink, tcp::TcpLink, ucx::UcxLink};
 use crate::ucx::EndpointId;
 

@@ -128,14 +128,6 @@ impl Chunks {
         std::mem::replace(&mut self.current, after)
     }
 
-    /// See [`copy`].
-    #[inline(always)]
-    pub(crate) fn copy(&mut self, bytes: &[u8]) -> Bytes {
-        let mut copy = self.buffer(bytes.len());
-        copy.extend_from_slice(bytes);
-        copy.freeze()
-    }
-
     /// Moves on to the next chunk. Reuses its memory if all its pieces have been dropped.
     #[cold]
     fn next(&mut self) {

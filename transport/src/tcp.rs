@@ -12,7 +12,7 @@
 //!
 //! Only the end of the stream can hide behind a short read: a FIN or an error that was already there when the edge was
 //! reported raises no further edge. The event itself reveals it (`EPOLLRDHUP`, `EPOLLHUP`, `EPOLLERR`; in mio
-//! `is_read_closed() || is_error()`). The driver then calls [`Reader::expect_end`], after which a short read no longer
+//! `is_read_closed() || is_error()`). The driver then sets [`Reader::expects_end`], after which a short read no longer
 //! ends the work. An end that arrives after the event was taken raises an edge of its own, with those bits set.
 //!
 //! There is one exception: a peer that marks a byte as urgent, or passes descriptors over a Unix socket, can make the
@@ -22,14 +22,10 @@
 //! (`SOCK_NOSPACE`), and raises the writable edge when there is some.
 
 mod dial;
-mod direct;
-mod lengths;
 mod listen;
 mod options;
-mod parts;
 mod reader;
 mod secure;
-mod sink;
 #[cfg(feature = "tls")]
 mod tls;
 mod writer;
@@ -44,12 +40,9 @@ use std::{
     sync::Arc,
 };
 
-use mio::{
-    Interest, Registry, Token, event,
-    net::{TcpStream, UnixStream},
-};
+use mio::net::{TcpStream, UnixStream};
 use rustix::{
-    io::Errno,
+    io::{Errno, retry_on_intr},
     net::{RecvFlags, SendAncillaryBuffer, SendFlags},
 };
 
@@ -59,12 +52,10 @@ use crate::{
 };
 
 pub(crate) use dial::{Progress, connected, dial_tcp, dial_unix};
-pub(crate) use lengths::ReadLimits;
 pub(crate) use listen::{AcceptEnd, Listener, Port};
 pub(crate) use options::{SocketOptions, set_keepalive};
-pub(crate) use reader::{ReadEnd, Reader};
-pub(crate) use sink::{BufKind, Decision, Sink, Target};
-pub(crate) use writer::{FlushEnd, Writer};
+pub(crate) use reader::{ReadEnd, ReadLimits, Reader, Sink};
+pub(crate) use writer::Writer;
 
 /// The format of frames in the stream.
 #[derive(Clone)]
@@ -99,7 +90,7 @@ impl Stream {
     /// Whether there is something to read: bytes, an error or the end.
     pub(crate) fn has_data(&self) -> bool {
         let flags = RecvFlags::PEEK | RecvFlags::DONTWAIT;
-        let seen = rustix::io::retry_on_intr(|| rustix::net::recv(self, &mut [0_u8], flags));
+        let seen = retry_on_intr(|| rustix::net::recv(self, &mut [0_u8], flags));
         !matches!(seen, Err(Errno::AGAIN))
     }
 
@@ -149,18 +140,12 @@ impl Stream {
     }
 
     /// Reads the available bytes, or returns `WouldBlock` if there are none.
-    ///
-    /// It calls `recv(2)` without libc. Libc's function is a cancellation point, which costs time in programs with
-    /// threads.
+    #[inline(always)]
     pub(crate) fn read(&self, buf: &mut [u8]) -> io::Result<usize> {
-        retry(|| {
-            let receive = || Ok(rustix::net::recv(self, &mut *buf, RecvFlags::empty())?.0);
-            match self {
-                Self::Tcp(s) => s.try_io(receive),
-                Self::Unix(s) => s.try_io(receive),
-                Self::Tls(tls) => tls.read(&mut [IoSliceMut::new(buf)]),
-            }
-        })
+        match self {
+            Self::Tls(_) => self.read_vectored(&mut [IoSliceMut::new(buf)]),
+            _ => Ok(retry_on_intr(|| rustix::net::recv(self, &mut *buf, RecvFlags::empty()))?.0),
+        }
     }
 
     fn read_vectored(&self, bufs: &mut [IoSliceMut<'_>]) -> io::Result<usize> {
@@ -175,25 +160,20 @@ impl Stream {
     ///
     /// It uses `send(2)`, not `write(2)`: writing to a closed socket must not raise SIGPIPE in a program that has not
     /// disabled that signal.
+    #[inline(always)]
     pub(crate) fn write(&self, bytes: &[u8]) -> io::Result<usize> {
-        let send = || Ok(rustix::net::send(self, bytes, SendFlags::NOSIGNAL)?);
-        retry(|| match self {
-            Self::Tcp(s) => s.try_io(send),
-            Self::Unix(s) => s.try_io(send),
-            Self::Tls(tls) => tls.write(&[IoSlice::new(bytes)]),
-        })
+        match self {
+            Self::Tls(_) => self.write_vectored(&[IoSlice::new(bytes)]),
+            _ => Ok(retry_on_intr(|| rustix::net::send(self, bytes, SendFlags::NOSIGNAL))?),
+        }
     }
 
     /// Like [`Stream::write`], with `sendmsg(2)` for several slices.
-    fn write_vectored(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        let send = || {
-            let mut none = SendAncillaryBuffer::default();
-            Ok(rustix::net::sendmsg(self, slices, &mut none, SendFlags::NOSIGNAL)?)
-        };
-        retry(|| match self {
-            Self::Tcp(s) => s.try_io(send),
-            Self::Unix(s) => s.try_io(send),
-            Self::Tls(tls) => tls.write(slices),
+    pub(crate) fn write_vectored(&self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        retry(|| match (self, slices) {
+            (Self::Tls(tls), _) => tls.write(slices),
+            (_, [one]) => self.write(one),
+            _ => Ok(rustix::net::sendmsg(self, slices, &mut SendAncillaryBuffer::default(), SendFlags::NOSIGNAL)?),
         })
     }
 }
@@ -225,37 +205,12 @@ fn retry<T>(mut operation: impl FnMut() -> io::Result<T>) -> io::Result<T> {
 }
 
 impl AsFd for Stream {
+    #[inline]
     fn as_fd(&self) -> BorrowedFd<'_> {
         match self {
             Self::Tcp(s) => s.as_fd(),
             Self::Unix(s) => s.as_fd(),
             Self::Tls(tls) => tls.as_fd(),
-        }
-    }
-}
-
-impl event::Source for Stream {
-    fn register(&mut self, registry: &Registry, token: Token, interests: Interest) -> io::Result<()> {
-        match self {
-            Self::Tcp(s) => s.register(registry, token, interests),
-            Self::Unix(s) => s.register(registry, token, interests),
-            Self::Tls(tls) => tls.socket.register(registry, token, interests),
-        }
-    }
-
-    fn reregister(&mut self, registry: &Registry, token: Token, interests: Interest) -> io::Result<()> {
-        match self {
-            Self::Tcp(s) => s.reregister(registry, token, interests),
-            Self::Unix(s) => s.reregister(registry, token, interests),
-            Self::Tls(tls) => tls.socket.reregister(registry, token, interests),
-        }
-    }
-
-    fn deregister(&mut self, registry: &Registry) -> io::Result<()> {
-        match self {
-            Self::Tcp(s) => s.deregister(registry),
-            Self::Unix(s) => s.deregister(registry),
-            Self::Tls(tls) => tls.socket.deregister(registry),
         }
     }
 }

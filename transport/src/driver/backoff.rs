@@ -109,9 +109,6 @@ impl Core {
     fn read_ahead_of_edge(&mut self, key: Key) -> Option<bool> {
         let conn = self.conns.get_mut(key)?;
         let State::Open(Link::Tcp(link)) = &mut conn.state else { return None };
-        if link.eof {
-            return None;
-        }
         match link.read(&mut conn.core, &mut self.io) {
             Ok(false) => Some(false),
             result => {

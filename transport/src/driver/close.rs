@@ -60,8 +60,8 @@ impl Conn {
             let linger = core.shared.linger.get().copied().unwrap_or(core.config.linger);
             core.proto.close(Instant::now(), linger); // `io.now` may be old.
         }
-        if core.proto.is_draining() && link.is_idle(core) {
-            core.proto.on_all_sent(link.sent());
+        if core.proto.is_draining() && core.queue.is_empty() {
+            link.all_sent().into_iter().for_each(|sent| core.proto.on_all_sent(sent));
         }
         while let Some(action) = core.proto.poll(io.now) {
             match action {
@@ -93,7 +93,7 @@ impl Core {
         let Some(conn) = self.conns.get_mut(key) else { return };
         if let (State::Open(link), Some(until)) = (&mut conn.state, conn.core.proto.leaves_at()) {
             let aborted = conn.core.shared.phase() == Phase::Aborted;
-            if result.is_err() || link.eof() || aborted || self.io.now >= until {
+            if result.is_err() || !conn.core.proto.has_wire() || aborted || self.io.now >= until {
                 return self.close_link(key);
             }
             link.last_word(&mut conn.core);
@@ -118,7 +118,7 @@ impl Core {
     /// arrived.
     fn leave(&mut self, key: Key, error: Error) {
         let Some(conn) = self.conns.get_mut(key) else { return };
-        if conn.core.proto.leaves_at().is_none() || conn.state.link().is_some_and(|link| link.eof()) {
+        if conn.core.proto.leaves_at().is_none() || !conn.core.proto.has_wire() {
             return self.end(key, error);
         }
         conn.core.finish(error);

@@ -82,7 +82,7 @@ impl Conn {
 
     /// The error of an open connection whose peer has closed the socket: a crash, unless both sides have said goodbye.
     pub(crate) fn lost(&self) -> Option<Error> {
-        let link = self.state.link().filter(|link| link.eof())?;
+        let link = self.state.link().filter(|_| !self.core.proto.has_wire())?;
         Some(self.core.proto.mutual_end().unwrap_or_else(|| link.lost(&self.core)))
     }
 
@@ -91,8 +91,9 @@ impl Conn {
     pub(crate) fn is_steady(&self) -> bool {
         let State::Open(Link::Tcp(link)) = &self.state else { return false };
         let ConnCore { shared, proto, .. } = &self.core;
-        !(link.eof || link.unfinished.is_watched() || link.is_paused())
+        !(link.unfinished.is_watched() || link.is_paused())
             && proto.is_open()
+            && proto.has_wire()
             && shared.phase() == Phase::Open
             && !self.core.needs_look()
     }

@@ -10,7 +10,7 @@ use crate::{
     },
     event::poller::{Edge, Key},
     link::{
-        Backend, Link,
+        Link,
         io::{Source, Timer, WorkerSlot},
         receive,
         ucx::workers::UcxOp,
@@ -96,7 +96,7 @@ impl Core {
         };
         let given = match header.credit {
             Some(credit) => {
-                let given = link.give(credit);
+                let given = link.numbering.proto.give(credit);
                 conn.core.make_ready(&mut self.io);
                 given
             }
@@ -170,7 +170,7 @@ impl Core {
         let (core, io) = (&mut conn.core, &mut self.io);
         let given = header.credit.map_or(Ok(()), |credit| {
             core.make_ready(io);
-            link.give(credit)
+            link.numbering.proto.give(credit)
         });
         let result = given.and_then(|()| {
             if is_data {

@@ -7,7 +7,7 @@ use crate::{
         core::Core,
     },
     event::poller::Key,
-    link::{Pumped, io::Io},
+    link::io::Io,
     shared::connection::Outgoing,
 };
 
@@ -15,9 +15,9 @@ impl Core {
     /// Sends a frame directly. For code that runs on the dispatcher's own thread, while the connection is open and no other
     /// frame is queued. `more` says that others follow in this turn.
     #[inline]
-    pub(crate) fn send_now(&mut self, key: Key, outgoing: &mut Option<Outgoing>, len: u64, more: bool) -> Option<()> {
+    pub(crate) fn send_now(&mut self, key: Key, outgoing: &mut Option<Outgoing>, more: bool) -> Option<()> {
         let Conn { core, state } = self.conns.get_mut(key)?;
-        let sent = state.link_mut()?.send_now(core, &mut self.io, outgoing, len, more);
+        let sent = state.link_mut()?.send_now(core, &mut self.io, outgoing, more);
         sent.map_err(|error| self.io.doomed.push((key, error))).ok()
     }
 
@@ -53,11 +53,8 @@ impl Conn {
             return Ok(());
         }
         core.note_consumed();
-        let pumped = link.pump(core, io)?;
+        link.pump(core, io)?;
         core.shared.wake_waiters();
-        if pumped == Pumped::More {
-            core.make_ready(io);
-        }
         link.read_on(core, io)
     }
 }

@@ -9,50 +9,28 @@ use crate::{
     plan::{FetchReply, PendingId},
     proto::{
         control,
-        header::{Credit, FrameHeader, Kind},
+        header::{FrameHeader, Kind},
     },
     shared::{
         connection::Outgoing,
-        send::{Budget, Numbering, SendHalf, count_sent},
+        send::{Budget, Numbering},
     },
-    tcp::FlushEnd,
 };
-
-/// The result of one turn of sending.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Pumped {
-    /// Everything that could be sent has been sent. A new frame, credit, a completion or a writable edge triggers the
-    /// next attempt.
-    Rest,
-    /// The turn's budget is used up, and more is left to send.
-    More,
-}
 
 /// Carries the frames of one open connection. Opening is not part of this trait, because it differs too much between
 /// transports.
 ///
 /// The methods that have a body suit a transport without a socket, whose protocol has goodbyes.
 pub(crate) trait Backend {
-    /// Sends a frame ahead of the queue, which is empty. If the transport can't take it now, it stays in `outgoing`.
+    /// Sends a frame ahead of the queue, which is empty. If the transport can't take it now, it stays in `out`.
     /// `more` says that others follow in this turn, and may be sent together with it at its end.
-    fn send_now(
-        &mut self,
-        core: &mut ConnCore,
-        io: &mut Io,
-        outgoing: &mut Option<Outgoing>,
-        len: u64,
-        more: bool,
-    ) -> Result<()>;
+    fn send_now(&mut self, core: &mut ConnCore, io: &mut Io, out: &mut Option<Outgoing>, more: bool) -> Result<()>;
     /// Sends queued frames in order, as far as credit, buffers and the turn's budget allow.
-    fn pump(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<Pumped>;
-    /// Sends a control frame. It overtakes data frames that have not been started.
+    fn pump(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()>;
+    /// Sends a control frame. It overtakes the send queue.
     fn control(&mut self, core: &mut ConnCore, io: &mut Io, header: FrameHeader, payload: &[u8]) -> Result<()>;
-    /// Whether nothing is queued and no operation is in flight.
-    fn is_idle(&self, core: &ConnCore) -> bool;
-    /// Takes credit that the peer has returned.
-    fn give(&mut self, credit: Credit) -> Result<()>;
-    /// How many data frames were sent. The goodbye tells the peer this number.
-    fn sent(&self) -> u32;
+    /// How many data frames were sent, if none is under way. The goodbye tells the peer this number.
+    fn all_sent(&self) -> Option<u32>;
     /// Fetches or refuses a body that the peer announced and the application postponed.
     fn fetch(&mut self, core: &mut ConnCore, io: &mut Io, id: PendingId, reply: FetchReply) -> Result<()>;
     /// Whether sending is blocked for lack of credit. The stall watchdog asks.
@@ -81,10 +59,7 @@ pub(crate) trait Backend {
     fn is_paused(&self) -> bool {
         false
     }
-    /// Whether the peer has closed the connection's socket.
-    fn eof(&self) -> bool {
-        false
-    }
+
     /// The error for a peer that closed its socket and had not said goodbye.
     fn lost(&self, _core: &ConnCore) -> Error {
         lost()
@@ -127,56 +102,32 @@ pub(crate) trait Outlet {
     fn put(&mut self, core: &mut ConnCore, io: &mut Io, out: Outgoing, len: u64) -> Result<()>;
 }
 
-/// The writer collects this many bytes of small frames, until a system call is worth it.
-pub(crate) const GATHER: u64 = 64 << 10;
-
-impl Outlet for SendHalf {
-    /// While the socket accepts nothing, frames stay in the queue, so that senders get `Full`.
-    fn has_room(&mut self) -> Result<bool> {
-        Ok(self.writer.pending_bytes() < GATHER || self.flush()? == FlushEnd::Done)
-    }
-
-    fn numbering(&mut self) -> &mut Numbering {
-        &mut self.numbering
-    }
-
-    #[inline]
-    fn put(&mut self, core: &mut ConnCore, _: &mut Io, out: Outgoing, _: u64) -> Result<()> {
-        self.push(out, core.credit_due());
-        Ok(())
-    }
-}
-
 /// Sends queued frames in order, as far as credit, the outlet and the turn's budget allow.
 #[inline]
-pub(crate) fn send_queued(outlet: &mut impl Outlet, core: &mut ConnCore, io: &mut Io) -> Result<Pumped> {
+pub(crate) fn send_queued(outlet: &mut impl Outlet, core: &mut ConnCore, io: &mut Io) -> Result<()> {
     let mut budget = Budget::of(&core.shared);
     while outlet.has_room()? {
         if budget.is_spent() {
-            return Ok(Pumped::More);
+            core.make_ready(io);
+            break;
         }
         let Some(out) = outlet.numbering().next(&mut core.queue, &core.shared)? else { break };
         let len = out.frame.len();
         budget.spend(len);
-        count_sent(&core.shared, len);
         outlet.put(core, io, out, len)?;
     }
-    Ok(Pumped::Rest)
+    Ok(())
 }
 
 /// Sends a frame ahead of the queue, which is empty, if the outlet has room and credit for it.
 #[inline]
 pub(crate) fn send_first(
-    outlet: &mut impl Outlet,
+    to: &mut impl Outlet,
     core: &mut ConnCore,
     io: &mut Io,
-    outgoing: &mut Option<Outgoing>,
-    len: u64,
+    out: &mut Option<Outgoing>,
 ) -> Result<()> {
-    if !outlet.has_room()? || !outlet.numbering().take_credit(len) {
-        return Ok(());
-    }
-    let Some(out) = outgoing.take() else { return Ok(()) };
-    count_sent(&core.shared, len);
-    outlet.put(core, io, out, len)
+    let (len, has_room) = (out.as_ref().map_or(0, |out| out.frame.len()), to.has_room()?);
+    out.take_if(|_| has_room && to.numbering().admit(&core.shared, len))
+        .map_or(Ok(()), |out| to.put(core, io, out, len))
 }

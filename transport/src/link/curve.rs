@@ -22,7 +22,7 @@ use crate::{
     Error, ErrorKind, RecvBuf, Result,
     event::poller::Key,
     link::{
-        Backend, Pumped,
+        Backend,
         backend::{Outlet, send_first, send_queued},
         core::ConnCore,
         curve::frames::{deliver, join, said_nothing},
@@ -36,7 +36,7 @@ use crate::{
     proto::{
         control,
         curve::{self, Command, Header},
-        header::{Credit, FrameHeader, Kind},
+        header::{FrameHeader, Kind},
         order::Reorder,
     },
     shared::{connection::Outgoing, send::Numbering, sent::Completion},
@@ -408,18 +408,11 @@ impl Outlet for CmLink {
 }
 
 impl Backend for CmLink {
-    fn send_now(
-        &mut self,
-        core: &mut ConnCore,
-        io: &mut Io,
-        outgoing: &mut Option<Outgoing>,
-        len: u64,
-        _: bool,
-    ) -> Result<()> {
-        send_first(self, core, io, outgoing, len)
+    fn send_now(&mut self, core: &mut ConnCore, io: &mut Io, out: &mut Option<Outgoing>, _: bool) -> Result<()> {
+        send_first(self, core, io, out)
     }
 
-    fn pump(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<Pumped> {
+    fn pump(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
         self.fetch_announced(core, io)?;
         send_queued(self, core, io)
     }
@@ -435,16 +428,8 @@ impl Backend for CmLink {
         }
     }
 
-    fn is_idle(&self, core: &ConnCore) -> bool {
-        self.inflight == 0 && core.queue.is_empty()
-    }
-
-    fn give(&mut self, _: Credit) -> Result<()> {
-        Err(Error::new(ErrorKind::Protocol, "this protocol has no credit"))
-    }
-
-    fn sent(&self) -> u32 {
-        self.numbering.proto.count()
+    fn all_sent(&self) -> Option<u32> {
+        (self.inflight == 0).then(|| self.numbering.proto.count())
     }
 
     fn waits_for_credit(&self) -> bool {

@@ -1,6 +1,6 @@
 //! The part of receiving that all transports share: limits, credit, receive plans and control frames.
 
-use std::{borrow::Cow, panic::AssertUnwindSafe, time::Duration};
+use std::{panic::AssertUnwindSafe, time::Duration};
 
 use bytes::Bytes;
 
@@ -13,7 +13,7 @@ use crate::{
         io::{Io, Timer},
     },
     memory::Purpose,
-    plan::{Announcement, RecvPlan},
+    plan::{Announcement, PendingBody, PendingId, RecvPlan},
     proto::{
         connection::Heard,
         header::{Credit, FrameHeader, Kind},
@@ -24,12 +24,12 @@ use crate::{
 pub(crate) enum Placed {
     /// Into memory of the application.
     Into(RecvBuf),
-    Later,
-    Refuse(Cow<'static, str>),
+    /// The application gets this frame, and decides then.
+    Later(PendingId, Frame),
     /// Into a buffer of the pool, as soon as the quota allows.
     Pool,
-    /// Nowhere, because the pool can never have that much memory. The application gets the head: see [`head_alone`].
-    Skip,
+    /// It is refused. The application gets the head alone if the pool can never have that much memory.
+    Nowhere(Option<Frame>),
 }
 
 /// How long a body waits before it asks the pool again, if the quota was used up.
@@ -69,8 +69,8 @@ pub(crate) fn check_head(core: &ConnCore, len: usize) -> Result<()> {
     ))
 }
 
-/// Asks the receive plan where to put a body.
-pub(crate) fn place(core: &ConnCore, io: &Io, head: &Bytes, body_len: u64) -> Result<Placed> {
+/// Asks the receive plan where to put the body of frame `seq`.
+pub(crate) fn place(core: &mut ConnCore, io: &mut Io, seq: u32, head: &Bytes, body_len: u64) -> Result<Placed> {
     let plan = match &core.config.planner {
         None => RecvPlan::Pool,
         Some(planner) => {
@@ -89,21 +89,31 @@ pub(crate) fn place(core: &ConnCore, io: &Io, head: &Bytes, body_len: u64) -> Re
             buf.truncate(body_len as usize);
             Placed::Into(buf)
         }
-        RecvPlan::Later => Placed::Later,
-        RecvPlan::Refuse(text) => Placed::Refuse(text),
+        RecvPlan::Later => {
+            let id = core.postpone();
+            Placed::Later(
+                id,
+                Frame::new(head.clone(), Body::Pending(PendingBody::new(body_len, id, core.shared.clone()))),
+            )
+        }
+        RecvPlan::Refuse(text) => {
+            log!(debug, peer = core.remote(), connection = ?core.key, seq, text = &*text, "body refused");
+            core.shared.counters.refused.add(1);
+            io.shared.counters.refused_bodies.add(1);
+            // The peer is told at the end of the turn.
+            core.proto.refuse(seq, head.len() as u64 + body_len, &text);
+            core.make_ready(io);
+            Placed::Nowhere(None)
+        }
         RecvPlan::Pool => match check_quota(io, body_len) {
-            Err(_) if core.config.framers.iter().any(|framer| framer.skips_large()) => Placed::Skip,
+            Err(_) if core.config.framers.iter().any(|framer| framer.skips_large()) => {
+                // The application returns the credit for the frame and its head.
+                core.proto.on_consumed(Credit { messages: 0, bytes: body_len });
+                Placed::Nowhere(Some(head.clone().into()))
+            }
             checked => checked.map(|()| Placed::Pool)?,
         },
     })
-}
-
-/// The frame for the application if `skipped` bytes of its body are thrown away.
-#[cold]
-pub(crate) fn head_alone(core: &mut ConnCore, head: Bytes, skipped: u64) -> Frame {
-    // The application returns the credit for the frame and its head.
-    core.proto.on_consumed(Credit { messages: 0, bytes: skipped });
-    Frame { head, body: Body::Empty }
 }
 
 /// Rejects a part that is larger than the whole quota: waiting would not help.
@@ -142,15 +152,6 @@ pub(crate) fn retry_later(core: &mut ConnCore, io: &mut Io) {
 pub(crate) fn retry_again(core: &mut ConnCore, io: &mut Io, times: u32) {
     let at = io.after(QUOTA_RETRY * (1 << times.min(6)));
     io.sooner(&mut core.timer, at, Timer::Connection(core.key));
-}
-
-/// Counts a refused frame of `len` bytes. The peer is told at the end of the turn.
-pub(crate) fn note_refusal(core: &mut ConnCore, io: &mut Io, seq: u32, len: u64, text: &str) {
-    log!(debug, peer = core.remote(), connection = ?core.key, seq, text, "body refused");
-    core.shared.counters.refused.add(1);
-    io.shared.counters.refused_bodies.add(1);
-    core.proto.refuse(seq, len, text);
-    core.make_ready(io);
 }
 
 /// Handles a control frame.

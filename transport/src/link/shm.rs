@@ -15,21 +15,21 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    Body, Error, ErrorKind, Frame, RecvBuf, Result,
+    Error, ErrorKind, Frame, RecvBuf, Result,
     event::poller::{Edge, Key},
     link::{
-        Backend, Pumped,
+        Backend,
         backend::{Outlet, send_first, send_queued},
         core::ConnCore,
         io::Io,
         receive::{self, Placed},
         shm::landing::{Landing, Whose},
     },
-    plan::{FetchReply, PendingBody, PendingId},
-    proto::header::{self, Credit, FrameHeader, Kind, MAX_HEADER, MIN_HEADER},
+    plan::{FetchReply, PendingId},
+    proto::header::{self, FrameHeader, Kind, MAX_HEADER, MIN_HEADER},
     shared::{
         connection::Outgoing,
-        send::{Budget, Numbering, count_sent},
+        send::{Budget, Numbering},
         sent::Completion,
     },
     shm::{Payload, Push, Reader, Shared, Writer},
@@ -105,7 +105,6 @@ pub(crate) struct ShmLink {
     pub(crate) idle: u32,
     unsettled: bool,
     trimmed: Option<Instant>,
-    eof: bool,
 }
 
 impl ShmLink {
@@ -133,7 +132,6 @@ impl ShmLink {
             idle: 0,
             unsettled: false,
             trimmed: None,
-            eof: false,
         }
     }
 
@@ -188,7 +186,7 @@ impl ShmLink {
         if self.held.is_some() || self.reader.has_news() {
             worked |= self.receive(core, io)?;
         }
-        let unsettled = std::mem::take(&mut self.unsettled) || self.eof;
+        let unsettled = std::mem::take(&mut self.unsettled);
         Ok(Looked { worked: worked || unsettled, unsettled })
     }
 
@@ -251,7 +249,10 @@ impl ShmLink {
         let mut worked = self.held.is_some() && self.land(core, &mut budget);
         while self.held.is_none() && !budget.is_spent() {
             let Some(record) = self.reader.next()? else {
-                self.eof = self.reader.has_ended();
+                if self.reader.has_ended() {
+                    self.unsettled = true;
+                    core.proto.on_wire_closed();
+                }
                 break;
             };
             worked = true;
@@ -326,18 +327,11 @@ impl ShmLink {
 
     /// Puts a body where the receive plan wants it.
     fn on_body(&mut self, core: &mut ConnCore, io: &mut Io, seq: u32, head: Bytes, body: Payload) -> Result<()> {
-        let len = body.len() as u64;
-        match (receive::place(core, io, &head, len)?, body) {
+        match (receive::place(core, io, seq, &head, body.len() as u64)?, body) {
             (Placed::Into(buf), body) => self.copy(core, body, buf, Whose::Receiver(head)),
-            (Placed::Refuse(text), _) => receive::note_refusal(core, io, seq, head.len() as u64 + len, &text),
-            (Placed::Later, body) => {
-                let id = core.postpone();
+            (Placed::Nowhere(frame), _) => frame.into_iter().for_each(|frame| core.hand_over(frame)),
+            (Placed::Later(id, frame), body) => {
                 self.held = Some(Held::Undecided(id, body));
-                let pending = PendingBody::new(len, id, core.shared.clone());
-                core.hand_over(Frame { head, body: Body::Pending(pending) });
-            }
-            (Placed::Skip, _) => {
-                let frame = receive::head_alone(core, head, len);
                 core.hand_over(frame);
             }
             // The body is already in memory of ours, and a pool buffer would only add a copy.
@@ -424,22 +418,15 @@ impl Outlet for ShmLink {
 
 impl Backend for ShmLink {
     /// The peer sees the frame when the turn begins that follows the application's tasks.
-    fn send_now(
-        &mut self,
-        core: &mut ConnCore,
-        io: &mut Io,
-        outgoing: &mut Option<Outgoing>,
-        len: u64,
-        _: bool,
-    ) -> Result<()> {
+    fn send_now(&mut self, core: &mut ConnCore, io: &mut Io, out: &mut Option<Outgoing>, _: bool) -> Result<()> {
         self.watch(core.key, io);
-        send_first(self, core, io, outgoing, len)
+        send_first(self, core, io, out)
     }
 
     fn send_small(&mut self, core: &mut ConnCore, io: &mut Io, head: &[u8], more: bool) -> Result<bool> {
         if self.blocked.is_some()
             || !self.writer.has_room(head.len())?
-            || !self.numbering.take_credit(head.len() as u64)
+            || !self.numbering.admit(&core.shared, head.len() as u64)
         {
             return Ok(false);
         }
@@ -452,23 +439,22 @@ impl Backend for ShmLink {
         if !more {
             self.writer.publish();
         }
-        count_sent(&core.shared, head.len() as u64);
         self.watch(core.key, io);
         Ok(true)
     }
 
-    fn pump(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<Pumped> {
+    fn pump(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
         self.watch(core.key, io);
         self.retry_starved(core, io);
         self.delayed = false;
         if !self.partly {
             self.send_waiting(core, io)?;
         }
-        let end = send_queued(self, core, io)?;
+        send_queued(self, core, io)?;
         self.writer.publish();
         // The connection's timer leads here, too.
         self.trim(io.now);
-        Ok(end)
+        Ok(())
     }
 
     fn control(&mut self, core: &mut ConnCore, io: &mut Io, header: FrameHeader, payload: &[u8]) -> Result<()> {
@@ -482,16 +468,8 @@ impl Backend for ShmLink {
         Ok(())
     }
 
-    fn is_idle(&self, core: &ConnCore) -> bool {
-        self.blocked.is_none() && !self.numbering.is_stalled() && core.queue.is_empty()
-    }
-
-    fn give(&mut self, credit: Credit) -> Result<()> {
-        self.numbering.proto.give(credit)
-    }
-
-    fn sent(&self) -> u32 {
-        self.numbering.proto.count()
+    fn all_sent(&self) -> Option<u32> {
+        (self.blocked.is_none() && !self.numbering.is_stalled()).then(|| self.numbering.proto.count())
     }
 
     fn waits_for_credit(&self) -> bool {
@@ -527,10 +505,6 @@ impl Backend for ShmLink {
 
     fn is_paused(&self) -> bool {
         self.held.is_some()
-    }
-
-    fn eof(&self) -> bool {
-        self.eof
     }
 
     fn close(&mut self, _: &mut ConnCore, io: &mut Io) {

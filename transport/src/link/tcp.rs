@@ -2,10 +2,7 @@
 
 pub(crate) mod answers;
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Instant,
-};
+use std::{sync::Arc, time::Instant};
 
 use bytes::Bytes;
 
@@ -13,14 +10,15 @@ use crate::{
     Body, ConnectionConfig, Error, ErrorKind, Frame, RecvBuf, Result,
     event::poller::{Edge, Key},
     link::{
-        Backend, Pumped,
-        backend::{GATHER, lost, send_queued},
+        Backend,
+        backend::{Outlet, lost, send_queued},
         core::ConnCore,
         io::{self, Io},
         receive::{self, Placed},
         tcp::answers::Answers,
     },
-    plan::{FetchReply, PendingBody, PendingId},
+    lock::Mutex,
+    plan::{FetchReply, PendingId, RecvPlan},
     proto::{
         header::{self, Credit, FrameHeader, HeadPlace, Kind},
         unfinished::{Memory, Unfinished},
@@ -28,26 +26,27 @@ use crate::{
     shared::{
         connection::Outgoing,
         poor,
-        send::{Numbering, SendHalf, count_sent, lock},
+        send::{Numbering, SendHalf},
     },
-    tcp::{BufKind, Decision, FlushEnd, Mode, ReadEnd, ReadLimits, Reader, Sink, Stream, Target, Writer},
+    tcp::{ReadEnd, Reader, Sink, Stream},
 };
+
+/// The writer collects this many bytes of small frames, until a system call is worth it.
+const GATHER: u64 = 64 << 10;
+
+/// Control frames in one read. A peer that sends more without reading our answers violates the protocol.
+const MAX_CONTROLS: usize = 4096;
 
 /// The state of a connection over a stream socket.
 pub(crate) struct TcpLink {
     pub(crate) half: Arc<Mutex<SendHalf>>,
     pub(crate) stream: Arc<Stream>,
-    pub(crate) source: Key,
-    pub(crate) reader: Reader,
+    source: Key,
+    reader: Reader,
     native: bool,
-    /// Control frames of the current read. They are handled when it is over.
-    controls: Vec<(FrameHeader, Bytes)>,
-    /// The body at which the reader has paused, because the application has not fetched or refused it yet.
-    waiting: Option<PendingId>,
+    arriving: Arriving,
     /// How often in a row the pool had no memory for the data that comes next.
     starved: u32,
-    /// The fetch of the body that is being read now, if the application asked for it.
-    fetching: Option<FetchReply>,
     /// How many bytes may wait for the application. Foreign protocols have no credit that would stop the peer.
     pub(crate) window: u64,
     pub(crate) unfinished: Unfinished,
@@ -55,36 +54,47 @@ pub(crate) struct TcpLink {
     unread: bool,
     /// It waits for its turn to be read.
     in_line: bool,
-    pub(crate) eof: bool,
-    /// The peer has been told that nothing follows.
-    said_end: bool,
     /// For protocols without heartbeat.
     pub(crate) answers: Answers,
 }
 
+/// What the frames of a read leave for later.
+#[derive(Default)]
+struct Arriving {
+    /// The number of the frame that is being read, and its kind unless that is data.
+    seq: u32,
+    control: Option<Kind>,
+    /// Control frames and credit. They are handled when the read is over.
+    controls: Vec<((Kind, u32), Bytes)>,
+    granted: Option<Credit>,
+    /// The body at which the reader has paused, because the application has not fetched or refused it yet.
+    waiting: Option<PendingId>,
+    /// The fetch of the body that is being read now, if the application asked for it.
+    fetching: Option<FetchReply>,
+}
+
 impl TcpLink {
-    pub(crate) fn new(stream: Arc<Stream>, source: Key, mode: Mode, numbering: Numbering, limits: ReadLimits) -> Self {
-        let (native, window) = match &mode {
-            Mode::Native => (true, u64::MAX),
-            Mode::Foreign(framer) => (false, framer.window().max(1)),
-        };
-        let half = SendHalf::new(numbering, Writer::new(&mode), stream.clone(), native);
+    /// Only foreign protocols have a `window`.
+    pub(crate) fn new(
+        stream: Arc<Stream>,
+        source: Key,
+        reader: Reader,
+        numbering: Numbering,
+        window: Option<u64>,
+    ) -> Self {
+        let native = window.is_none();
         Self {
-            half: Arc::new(Mutex::new(half)),
+            half: Arc::new(SendHalf::new(numbering, stream.clone(), native).into()),
             stream,
             source,
-            reader: Reader::new(mode, limits),
+            reader,
             native,
-            controls: Vec::new(),
-            waiting: None,
+            arriving: Arriving::default(),
             starved: 0,
-            fetching: None,
-            window,
+            window: window.unwrap_or(u64::MAX).max(1),
             unfinished: Unfinished::default(),
             unread: true,
             in_line: false,
-            eof: false,
-            said_end: false,
             answers: Answers::default(),
         }
     }
@@ -97,7 +107,7 @@ impl TcpLink {
 
     /// Continues reading if something stopped it before the socket was empty. Returns whether any data arrived.
     pub(crate) fn read_again(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<bool> {
-        if self.reader.is_bulk() && (!io.unread.is_empty() || io.is_read_enough()) {
+        if self.reader.is_bulk && (!io.unread.is_empty() || io.is_read_enough()) {
             self.read_later(core, io);
             return Ok(false);
         }
@@ -118,7 +128,7 @@ impl TcpLink {
     }
 
     fn read_now(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<bool> {
-        if !self.unread || self.waiting.is_some() || self.eof {
+        if !self.unread || self.arriving.waiting.is_some() || !core.proto.has_wire() {
             return Ok(false);
         }
         let full = |core: &ConnCore| {
@@ -134,16 +144,8 @@ impl TcpLink {
         let mut scratch = std::mem::take(&mut io.scratch);
         let before = core.shared.counters.frames_received.get();
         let crowded = io.shared.pool.is_crowded();
-        let mut sink = StreamSink {
-            core,
-            io,
-            waiting: &mut self.waiting,
-            fetching: &mut self.fetching,
-            controls: &mut self.controls,
-            granted: None,
-        };
+        let mut sink = StreamSink { core, io, arriving: &mut self.arriving };
         let end = self.reader.read(&self.stream, io::room(&mut scratch, crowded), &mut budget, &mut sink);
-        let granted = sink.granted;
         io.scratch = scratch;
         let ended = core.shared.counters.frames_received.get() != before;
         if ended {
@@ -157,13 +159,13 @@ impl TcpLink {
         if heard {
             core.heard(io);
         }
-        if let Some(credit) = granted {
-            lock(&self.half).numbering.proto.give(credit)?;
+        if let Some(credit) = self.arriving.granted.take() {
+            self.half.lock().numbering.proto.give(credit)?;
             core.make_ready(io);
         }
-        if !self.controls.is_empty() {
-            for (header, payload) in std::mem::take(&mut self.controls) {
-                receive::control(core, io, self, (header.kind, header.seq), &payload)?;
+        if !self.arriving.controls.is_empty() {
+            for (header, payload) in std::mem::take(&mut self.arriving.controls) {
+                receive::control(core, io, self, header, &payload)?;
             }
         }
         let end = end?;
@@ -177,139 +179,119 @@ impl TcpLink {
                 receive::retry_again(core, io, self.starved);
             }
             ReadEnd::Eof { mid_frame } => {
-                self.on_eof(mid_frame)?;
-                return Ok(true);
+                core.proto.on_wire_closed();
+                let cut = || Error::new(ErrorKind::Reset, "the peer's stream ended inside a frame");
+                return if mid_frame { Err(cut()) } else { Ok(true) };
             }
         }
         Ok(heard)
     }
+}
 
-    fn on_eof(&mut self, mid_frame: bool) -> Result<()> {
-        self.eof = true;
-        self.unread = false;
-        if mid_frame {
-            return Err(Error::new(ErrorKind::Reset, "the peer's stream ended inside a frame"));
-        }
+impl Outlet for SendHalf {
+    /// While the socket accepts nothing, frames stay in the queue, so that senders get `Full`.
+    fn has_room(&mut self) -> Result<bool> {
+        Ok(self.writer.pending() < GATHER || self.flush()?)
+    }
+
+    fn numbering(&mut self) -> &mut Numbering {
+        &mut self.numbering
+    }
+
+    fn put(&mut self, core: &mut ConnCore, _: &mut Io, out: Outgoing, _: u64) -> Result<()> {
+        self.push(out, core.credit_due());
         Ok(())
     }
 }
 
+/// Sends the first frame in the writer, or lets it wait for `more` until the end of the turn.
+fn begin(half: &mut SendHalf, key: Key, io: &mut Io, more: bool) -> Result<()> {
+    if more {
+        io.staged.push(key)
+    } else {
+        _ = half.flush()?
+    }
+    Ok(())
+}
+
 impl Backend for TcpLink {
-    fn send_now(
-        &mut self,
-        core: &mut ConnCore,
-        io: &mut Io,
-        outgoing: &mut Option<Outgoing>,
-        len: u64,
-        more: bool,
-    ) -> Result<()> {
+    fn send_now(&mut self, core: &mut ConnCore, io: &mut Io, out: &mut Option<Outgoing>, more: bool) -> Result<()> {
+        let mut half = self.half.lock();
+        let (pending, len) = (half.writer.pending(), out.as_ref().map_or(0, |out| out.frame.len()));
+        let fits = pending == 0 || pending.max(len) < GATHER;
+        let Some(out) = out.take_if(|_| fits && half.numbering.admit(&core.shared, len)) else { return Ok(()) };
+        half.push(out, core.credit_due());
         // A large frame is worth a system call of its own. It is still in the processor's caches now.
-        let mut half = lock(&self.half);
-        let more = (more || half.writer.pending_bytes() > 0) && len < GATHER;
-        let has_room = if more { half.writer.pending_bytes() < GATHER } else { half.writer.pending_bytes() == 0 };
-        if !has_room || !half.numbering.take_credit(len) {
-            return Ok(());
-        }
-        let Some(out) = outgoing.take() else { return Ok(()) };
-        count_sent(&core.shared, len);
-        let credit = core.credit_due();
-        if more {
-            if half.writer.pending_bytes() == 0 {
-                io.staged.push(core.key);
-            }
-            half.push(out, credit);
-            return Ok(());
-        }
-        half.send_now(out, credit).map(drop)
+        if pending == 0 { begin(&mut half, core.key, io, more && len < GATHER) } else { Ok(()) }
     }
 
     fn send_small(&mut self, core: &mut ConnCore, io: &mut Io, head: &[u8], more: bool) -> Result<bool> {
-        let mut half = lock(&self.half);
-        let pending = half.writer.pending_bytes();
-        if pending >= GATHER || !half.numbering.take_credit(head.len() as u64) {
+        let mut half = self.half.lock();
+        let pending = half.writer.pending();
+        if pending >= GATHER || !half.numbering.admit(&core.shared, head.len() as u64) {
             return Ok(false);
         }
-        count_sent(&core.shared, head.len() as u64);
-        if more && pending == 0 {
-            io.staged.push(core.key);
+        if self.native {
+            let header = half.numbering.proto.header(None, core.credit_due());
+            half.put_header(&header, head.len() as u64);
+        } else if pending == 0 && !more {
+            return half.writer.write(&self.stream, head).map(|()| true);
         }
-        half.send_small(head, core.credit_due(), more || pending > 0).map(|()| true)
+        half.writer.copy(head);
+        if pending == 0 {
+            begin(&mut half, core.key, io, more)?;
+        }
+        Ok(true)
     }
 
-    fn pump(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<Pumped> {
-        let mut half = lock(&self.half);
-        let pumped = send_queued(&mut *half, core, io)?;
-        Ok(if half.flush()? == FlushEnd::Done { pumped } else { Pumped::Rest })
-    }
-
-    fn control(&mut self, _: &mut ConnCore, _: &mut Io, header: FrameHeader, payload: &[u8]) -> Result<()> {
-        let mut half = lock(&self.half);
-        // The rest waits for room in the socket. An edge will announce it.
-        let blocked = half.writer.pending_bytes() > 0;
-        half.put_control(header, payload);
-        if blocked {
-            if half.writer.pending_control() > MAX_UNREAD_CONTROL {
-                return Err(Error::new(ErrorKind::Limit, "the peer does not read the answers that it asks for"));
-            }
-            return Ok(());
-        }
+    fn pump(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
+        let mut half = self.half.lock();
+        send_queued(&mut *half, core, io)?;
         half.flush().map(drop)
     }
 
-    fn is_idle(&self, core: &ConnCore) -> bool {
-        core.queue.is_empty() && lock(&self.half).is_idle()
+    fn control(&mut self, _: &mut ConnCore, _: &mut Io, header: FrameHeader, payload: &[u8]) -> Result<()> {
+        self.half.lock().control(&header, payload)
     }
 
-    fn give(&mut self, credit: Credit) -> Result<()> {
-        lock(&self.half).numbering.proto.give(credit)
-    }
-
-    fn sent(&self) -> u32 {
-        lock(&self.half).numbering.proto.count()
+    fn all_sent(&self) -> Option<u32> {
+        let half = self.half.lock();
+        half.is_idle().then(|| half.numbering.proto.count())
     }
 
     fn waits_for_credit(&self) -> bool {
-        lock(&self.half).numbering.is_stalled()
+        self.half.lock().numbering.is_stalled()
     }
 
     fn waits_for_pool(&self) -> bool {
         self.starved > 0
     }
 
-    fn fetch(&mut self, core: &mut ConnCore, io: &mut Io, id: PendingId, reply: FetchReply) -> Result<()> {
-        if self.waiting != Some(id) {
-            // The body was already decided, or belongs to an earlier connection.
-            return Ok(());
-        }
-        self.waiting = None;
-        let mut reply = reply;
-        match reply.buf.take() {
-            Some(buf) => {
-                self.reader.resume(Target { buf, returned_as: BufKind::Own });
-                self.fetching = Some(reply);
+    fn fetch(&mut self, core: &mut ConnCore, io: &mut Io, id: PendingId, mut reply: FetchReply) -> Result<()> {
+        // Otherwise the body was already decided, or belongs to an earlier connection.
+        if self.arriving.waiting.take_if(|waiting| *waiting == id).is_some() {
+            let buf = reply.buf.take();
+            if buf.is_some() {
+                self.arriving.fetching = Some(reply)
+            } else {
+                core.proto.on_fetched()
             }
-            None => {
-                self.reader.refuse();
-                core.proto.on_fetched();
-                drop(reply);
-            }
+            self.reader.resume(buf);
+            core.make_ready(io);
         }
-        core.make_ready(io);
         Ok(())
     }
 
     fn on_socket(&mut self, core: &mut ConnCore, io: &mut Io, edge: &Edge) -> Result<()> {
         if edge.closed {
             // The end of the stream causes no further edge, so the reader must look for it.
-            self.reader.expect_end();
+            self.reader.expects_end = true;
         }
         if edge.readable || edge.closed {
             self.read(core, io)?;
         }
-        if edge.writable && !self.is_idle(core) {
-            if self.pump(core, io)? == Pumped::More {
-                core.make_ready(io);
-            }
+        if edge.writable && !(core.queue.is_empty() && self.half.lock().is_idle()) {
+            self.pump(core, io)?;
             core.shared.wake_waiters();
         }
         Ok(())
@@ -317,10 +299,6 @@ impl Backend for TcpLink {
 
     fn read_on(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
         self.read_again(core, io).map(drop)
-    }
-
-    fn eof(&self) -> bool {
-        self.eof
     }
 
     fn lost(&self, core: &ConnCore) -> Error {
@@ -344,16 +322,16 @@ impl Backend for TcpLink {
     fn last_word(&mut self, core: &mut ConnCore) {
         core.queue.close();
         while core.queue.pop().is_some() {}
-        let mut half = lock(&self.half);
+        let mut half = self.half.lock();
         half.numbering.drop_stalled();
         // This runs again for everything that a talkative peer still sends.
-        if half.writer.pending_bytes() == 0 && !std::mem::replace(&mut self.said_end, true) {
+        if half.writer.pending() == 0 && core.proto.end_stream() {
             let _ = self.stream.shutdown(std::net::Shutdown::Write);
         }
     }
 
     fn is_paused(&self) -> bool {
-        self.waiting.is_some() || self.starved > 0
+        self.arriving.waiting.is_some() || self.starved > 0
     }
 
     /// Fails if the peer has begun a frame and does not continue it.
@@ -378,8 +356,8 @@ impl Backend for TcpLink {
         io.sources.remove(self.source);
         let _ = self.stream.shutdown(std::net::Shutdown::Both);
         // Other threads may still hold this half. It must not keep frames or their completions alive.
-        lock(&self.half).clear();
-        self.fetching = None;
+        self.half.lock().clear();
+        self.arriving.fetching = None;
     }
 }
 
@@ -387,36 +365,7 @@ impl Backend for TcpLink {
 struct StreamSink<'a> {
     core: &'a mut ConnCore,
     io: &'a mut Io,
-    waiting: &'a mut Option<PendingId>,
-    fetching: &'a mut Option<FetchReply>,
-    controls: &'a mut Vec<(FrameHeader, Bytes)>,
-    granted: Option<Credit>,
-}
-
-impl StreamSink<'_> {
-    /// Whether the stream uses ucrpc's own frame format.
-    fn native(&self) -> bool {
-        self.core.proto.is_native()
-    }
-}
-
-/// Bytes of control frames that a peer may leave unread while it asks for more. The send queue bounds data, and the
-/// peer's own data bounds credit, but only this limit bounds answers to PINGs.
-const MAX_UNREAD_CONTROL: usize = 1 << 20;
-
-/// Control frames in one read. A peer that sends more without reading our answers violates the protocol.
-const MAX_CONTROLS: usize = 4096;
-
-/// A head, and the bytes behind it.
-type Parts<'a> = (&'a [u8], &'a [u8]);
-
-/// The number and the head of a whole data frame for this connection that has neither a body nor credit.
-#[inline]
-fn plain_frame(bytes: &[u8], key: Key) -> Option<(u32, Parts<'_>)> {
-    let (prefix, rest) = bytes.split_first_chunk()?;
-    let (header::MIN_HEADER, len) = header::decode_prefix(*prefix).ok()? else { return None };
-    let (header, rest) = rest.split_first_chunk()?;
-    header::decode_plain(*header, key.index, key.generation).zip(rest.split_at_checked(len as usize))
+    arriving: &'a mut Arriving,
 }
 
 impl Sink for StreamSink<'_> {
@@ -430,15 +379,8 @@ impl Sink for StreamSink<'_> {
         if header.place != HeadPlace::InPayload {
             return Err(Error::new(ErrorKind::Protocol, "a head outside the payload on a stream"));
         }
-        let head = match header.kind {
-            Kind::Data => header.head_len.map_or(payload_len, u64::from),
-            _ => payload_len,
-        };
-        if head > payload_len {
-            return Err(Error::new(ErrorKind::Protocol, format!("head of {head} bytes in a frame of {payload_len}")));
-        }
         if let Some(credit) = header.credit {
-            let sum = self.granted.get_or_insert(Credit { messages: 0, bytes: 0 });
+            let sum = self.arriving.granted.get_or_insert_default();
             sum.messages = sum.messages.saturating_add(credit.messages);
             sum.bytes = sum.bytes.saturating_add(credit.bytes);
         }
@@ -447,85 +389,50 @@ impl Sink for StreamSink<'_> {
             // Frames can't overtake each other on a stream, so their numbers must be consecutive.
             self.core.proto.in_order(header.seq)?;
         }
-        Ok(head)
+        (self.arriving.seq, self.arriving.control) = (header.seq, Some(header.kind).filter(|kind| *kind != Kind::Data));
+        Ok(header.head_len.map_or(payload_len, u64::from))
     }
 
-    fn place(&mut self, header: &[u8], head: &Bytes, body_len: u64) -> Result<Decision> {
-        match receive::place(self.core, self.io, head, body_len)? {
-            Placed::Into(buf) => Ok(Decision::Into(Target { buf, returned_as: BufKind::Own })),
-            Placed::Refuse(text) => {
-                // A foreign protocol has no frame numbers, and its peer is not told.
-                let seq = if self.native() { header::decode_exact(header)?.seq } else { 0 };
-                let len = head.len() as u64 + body_len;
-                receive::note_refusal(self.core, self.io, seq, len, &text);
-                Ok(Decision::Discard)
+    fn place(&mut self, head: &Bytes, body_len: u64) -> Result<RecvPlan> {
+        let (plan, frame) = match receive::place(self.core, self.io, self.arriving.seq, head, body_len)? {
+            Placed::Into(buf) => (RecvPlan::Into(buf), None),
+            Placed::Pool => (RecvPlan::Pool, None),
+            Placed::Nowhere(frame) => (RecvPlan::Refuse("".into()), frame),
+            Placed::Later(id, frame) => {
+                self.arriving.waiting = Some(id);
+                (RecvPlan::Later, Some(frame))
             }
-            Placed::Later => {
-                let id = self.core.postpone();
-                *self.waiting = Some(id);
-                let pending = PendingBody::new(body_len, id, self.core.shared.clone());
-                self.core.hand_over(Frame { head: head.clone(), body: Body::Pending(pending) });
-                Ok(Decision::Pause)
-            }
-            Placed::Pool => Ok(Decision::Pool),
-            Placed::Skip => {
-                let frame = receive::head_alone(self.core, head.clone(), body_len);
-                self.core.hand_over(frame);
-                Ok(Decision::Discard)
-            }
-        }
+        };
+        frame.into_iter().for_each(|frame| self.core.hand_over(frame));
+        Ok(plan)
     }
 
     fn grow(&mut self, buf: &mut RecvBuf, len: usize, is_body: bool) -> Result<bool> {
         receive::grow(self.io, buf, len, is_body)
     }
 
-    fn on_frame(&mut self, header: &[u8], head: Bytes, body: Body) -> Result<()> {
-        // The frame may have begun in an earlier read, so look up its kind in its own header.
-        if self.native() && header.first() != Some(&(Kind::Data as u8)) {
-            let header = header::decode_exact(header)?;
-            if self.controls.len() >= MAX_CONTROLS {
-                return Err(Error::new(ErrorKind::Protocol, "too many control frames at once"));
-            }
-            if header.kind != Kind::Credit {
-                self.controls.push((header, head));
-            }
-            return Ok(());
+    #[inline(always)]
+    fn on_frame(&mut self, frame: Frame) -> Result<()> {
+        if self.arriving.control.is_some() || self.arriving.fetching.is_some() {
+            return self.on_other(frame.head, frame.body);
         }
-        match (self.fetching.take(), body) {
-            // The frame itself was delivered when the body was announced. This is the body that the application
-            // fetched.
-            (Some(reply), Body::Buf(buf)) => {
-                self.core.proto.on_fetched();
-                reply.complete(Ok(buf));
-            }
-            (_, body) => self.core.hand_over(Frame { head, body }),
-        }
+        self.core.hand_over(frame);
         Ok(())
     }
+}
 
-    #[inline(always)]
-    fn take_small(&mut self, mode: &Mode, bytes: &[u8], most: usize) -> Result<usize> {
-        let mut rest = bytes;
-        while !rest.is_empty() {
-            let found = match mode {
-                Mode::Foreign(framer) => rest.split_at_checked(framer.short_frame_len(rest)).map(|parts| (None, parts)),
-                Mode::Native => plain_frame(rest, self.core.key).map(|(seq, parts)| (Some(seq), parts)),
-            };
-            let Some((seq, (head, after))) = found.filter(|(_, (head, _))| (1..=most).contains(&head.len())) else {
-                break;
-            };
-            if let Some(seq) = seq {
-                receive::admit(self.core, head.len() as u64)?;
-                self.core.proto.in_order(seq)?;
-            }
-            self.core.hand_over_head(self.io.chunks.copy(head));
-            rest = after;
+impl StreamSink<'_> {
+    /// Takes a control frame, or a body that the application has fetched. It got that head before.
+    #[cold]
+    fn on_other(&mut self, head: Bytes, body: Body) -> Result<()> {
+        let Arriving { seq, control, controls, fetching, .. } = self.arriving;
+        if let (Some(reply), Body::Buf(buf)) = (fetching.take(), body) {
+            self.core.proto.on_fetched();
+            reply.complete(Ok(buf));
+        } else if controls.len() >= MAX_CONTROLS {
+            return Err(Error::new(ErrorKind::Protocol, "too many control frames at once"));
         }
-        Ok(bytes.len() - rest.len())
-    }
-
-    fn on_discarded(&mut self, _: &[u8], _: Bytes) -> Result<()> {
+        controls.extend(control.filter(|kind| *kind != Kind::Credit).map(|kind| ((kind, *seq), head)));
         Ok(())
     }
 }

@@ -13,7 +13,7 @@ use crate::{
     Body, Error, ErrorKind, RecvBuf, Result,
     event::poller::{Edge, Key},
     link::{
-        Backend, Pumped,
+        Backend,
         backend::{Outlet, send_first, send_queued},
         core::ConnCore,
         io::Io,
@@ -25,14 +25,10 @@ use crate::{
     plan::{FetchReply, PendingId},
     proto::{
         control,
-        header::{Credit, FrameHeader, HeadPlace, Kind, MAX_HEADER},
+        header::{FrameHeader, HeadPlace, Kind, MAX_HEADER},
         hello::{self, Decoded, Message},
     },
-    shared::{
-        connection::Outgoing,
-        send::{Numbering, count_sent},
-        sent::Completion,
-    },
+    shared::{connection::Outgoing, send::Numbering, sent::Completion},
     tcp::Stream,
     ucx::{self, EndpointId, Mode, Payload, Sent},
 };
@@ -97,7 +93,6 @@ pub(crate) struct UcxLink {
     pub(crate) ready_due: bool,
     /// Whether the peer's messages arrive through the worker's shared-memory receive queue.
     pub(crate) over_memory: bool,
-    eof: bool,
     /// The handshake may have read what the socket had, including its end. No edge will report that.
     unread: bool,
     pub(crate) numbering: Numbering,
@@ -133,7 +128,6 @@ impl UcxLink {
             inbox,
             ready_due: false,
             over_memory,
-            eof: false,
             unread: true,
             numbering,
             inflight: 0,
@@ -159,7 +153,7 @@ impl UcxLink {
     fn read_control(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
         self.unread = false;
         let mut bytes = [0; 512];
-        while !self.eof {
+        while core.proto.has_wire() {
             while let Decoded::Message(message, used) = hello::decode(&self.inbox)? {
                 self.inbox.advance(used);
                 match message {
@@ -173,7 +167,7 @@ impl UcxLink {
                 }
             }
             match self.stream.read(&mut bytes) {
-                Ok(0) => self.eof = true,
+                Ok(0) => core.proto.on_wire_closed(),
                 Ok(n) => self.inbox.extend_from_slice(&bytes[..n]),
                 Err(e) if e.kind() == std::io::ErrorKind::WouldBlock => break,
                 Err(e) if e.kind() == std::io::ErrorKind::Interrupted => {}
@@ -309,27 +303,19 @@ impl Outlet for UcxLink {
 }
 
 impl Backend for UcxLink {
-    fn send_now(
-        &mut self,
-        core: &mut ConnCore,
-        io: &mut Io,
-        outgoing: &mut Option<Outgoing>,
-        len: u64,
-        _: bool,
-    ) -> Result<()> {
-        send_first(self, core, io, outgoing, len)
+    fn send_now(&mut self, core: &mut ConnCore, io: &mut Io, out: &mut Option<Outgoing>, _: bool) -> Result<()> {
+        send_first(self, core, io, out)
     }
 
     fn send_small(&mut self, core: &mut ConnCore, io: &mut Io, head: &[u8], _: bool) -> Result<bool> {
-        if !self.has_room()? || !self.numbering.take_credit(head.len() as u64) {
+        if !self.has_room()? || !self.numbering.admit(&core.shared, head.len() as u64) {
             return Ok(false);
         }
-        count_sent(&core.shared, head.len() as u64);
         let header = self.numbering.proto.header(None, core.credit_due());
         self.copy(core, io, &header, [head, &[]], None).map(|()| true)
     }
 
-    fn pump(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<Pumped> {
+    fn pump(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
         self.retry_quota(core, io)?;
         send_queued(self, core, io)
     }
@@ -341,16 +327,8 @@ impl Backend for UcxLink {
         self.copy(core, io, &header, [payload, &[]], None)
     }
 
-    fn is_idle(&self, core: &ConnCore) -> bool {
-        self.inflight == 0 && !self.numbering.is_stalled() && core.queue.is_empty()
-    }
-
-    fn give(&mut self, credit: Credit) -> Result<()> {
-        self.numbering.proto.give(credit)
-    }
-
-    fn sent(&self) -> u32 {
-        self.numbering.proto.count()
+    fn all_sent(&self) -> Option<u32> {
+        (self.inflight == 0 && !self.numbering.is_stalled()).then(|| self.numbering.proto.count())
     }
 
     fn waits_for_credit(&self) -> bool {
@@ -395,10 +373,6 @@ impl Backend for UcxLink {
 
     fn read_on(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
         if self.unread { self.read_control(core, io) } else { Ok(()) }
-    }
-
-    fn eof(&self) -> bool {
-        self.eof
     }
 
     fn ping(&mut self, core: &mut ConnCore, io: &mut Io, id: u64) -> Result<()> {

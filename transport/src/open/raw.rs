@@ -16,7 +16,7 @@ use crate::{
         info::{ConnectionInfo, PeerProcess, Transport},
         send::Numbering,
     },
-    tcp::{Mode, ReadLimits, Stream},
+    tcp::{Mode, ReadLimits, Reader, Stream},
 };
 
 /// A socket for the application or another dispatcher.
@@ -61,19 +61,15 @@ impl Opening {
         let peer = terms.map_or(Key { index: 0, generation: 0 }, |t| t.key);
         let numbering = Numbering::new(peer, terms.map(|t| t.credit));
         let limits = ReadLimits { max_head: core.config.max_head, max_message: core.config.max_message };
-        let mode = framer.map_or(Mode::Native, Mode::Foreign);
-        let mut link = TcpLink::new(stream, source, mode, numbering, limits);
+        let window = framer.as_ref().map(|framer| framer.window());
+        let mut reader = Reader::new(framer.map_or(Mode::Native, Mode::Foreign), limits, &self.inbox);
+        reader.expects_end = self.eof || self.peer_closed;
+        let mut link = TcpLink::new(stream, source, reader, numbering, window);
         if !native && link.stream.is_tcp() {
             link.answers = Answers::new(core.config.keepalive, core.last_frame);
         }
         core.report_within(link.window);
         let _ = core.shared.direct.set(link.half.clone());
-        if !self.inbox.is_empty() {
-            link.reader.prepend(&self.inbox);
-        }
-        if self.eof || self.peer_closed {
-            link.reader.expect_end();
-        }
         let peer_interval = terms.and_then(Terms::interval);
         let link = Link::Tcp(Box::new(link));
         Step::Open(Box::new(Opened { link, info, native, peer, peer_interval }))

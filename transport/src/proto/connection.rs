@@ -82,6 +82,8 @@ pub(crate) struct Connection {
     life: Lifecycle,
     last_word: Duration,
     leaves_at: Option<Instant>,
+    /// How many directions of the wire are open: 1 after this side has ended its stream, 0 after the peer has.
+    directions: u8,
 }
 
 impl Connection {
@@ -98,6 +100,7 @@ impl Connection {
             // Our data may still be in the system's buffers then.
             last_word: config.linger.clamp(LAST_WORD, lifecycle::MAX_LINGER),
             leaves_at: None,
+            directions: 2,
         }
     }
 
@@ -269,6 +272,23 @@ impl Connection {
     /// Begins to close this side, which may take `linger`.
     pub(crate) fn close(&mut self, now: Instant, linger: Duration) {
         self.life.close(now, linger);
+    }
+
+    /// The peer has closed its socket, and all that came before has been read.
+    pub(crate) fn on_wire_closed(&mut self) {
+        self.directions = 0;
+    }
+
+    #[inline]
+    pub(crate) fn has_wire(&self) -> bool {
+        self.directions > 0
+    }
+
+    /// Returns true once, if this side has yet to end its stream.
+    pub(crate) fn end_stream(&mut self) -> bool {
+        let is_due = self.directions == 2;
+        self.directions -= u8::from(is_due);
+        is_due
     }
 
     /// The end of a connection whose wire is gone, if both sides had said goodbye. Otherwise the peer has crashed.

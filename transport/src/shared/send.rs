@@ -1,18 +1,15 @@
 //! Sending: frame numbers, credit, and the sending half of a stream connection, which the application's threads may use
 //! directly.
 
-use std::{
-    collections::VecDeque,
-    sync::{Arc, Mutex, TryLockError},
-};
+use std::{collections::VecDeque, sync::Arc};
 
 use crate::{
-    Result,
+    Error, ErrorKind, Result,
     event::poller::Key,
     gather::LARGE,
     proto::{
         connection::Sending,
-        header::{Credit, FrameHeader, MAX_HEADER},
+        header::{Credit, FrameHeader, MAX_HEADER, encode_prefix},
     },
     queue::Receiver,
     shared::{
@@ -20,7 +17,7 @@ use crate::{
         pieces::Pieces,
         sent::Completion,
     },
-    tcp::{FlushEnd, Stream, Writer},
+    tcp::{Stream, Writer},
 };
 
 /// How much one connection may send in one turn.
@@ -79,7 +76,7 @@ impl Numbering {
         if let Some(error) = connection::too_large(shared, &out.frame, len) {
             return Err(error);
         }
-        if self.take_credit(len) {
+        if self.admit(shared, len) {
             return Ok(Some(out));
         }
         if !was_stalled {
@@ -89,10 +86,16 @@ impl Numbering {
         Ok(None)
     }
 
-    /// Takes the credit for a frame, unless another one waits for credit.
-    #[inline]
-    pub(crate) fn take_credit(&mut self, bytes: u64) -> bool {
-        self.stalled.is_none() && self.proto.take_credit(bytes)
+    /// Takes the credit for a frame and counts it, unless another one waits for credit. On a stream several threads do this,
+    /// each under the same lock.
+    #[inline(always)]
+    pub(crate) fn admit(&mut self, shared: &Shared, bytes: u64) -> bool {
+        let goes = self.stalled.is_none() && self.proto.take_credit(bytes);
+        if goes {
+            shared.counters.frames_sent.add(1);
+            shared.counters.bytes_sent.add(bytes);
+        }
+        goes
     }
 
     pub(crate) fn is_stalled(&self) -> bool {
@@ -105,96 +108,80 @@ impl Numbering {
     }
 }
 
+/// Bytes of control frames that may pile up behind one that the peer has not read. The send queue bounds data, and the peer's
+/// own data bounds credit, but only this limit bounds answers to PINGs.
+const MAX_UNREAD_CONTROL: u64 = 1 << 20;
+
 /// The sending half of a stream connection. It has a lock, because the application's threads may use it directly.
 pub(crate) struct SendHalf {
     pub(crate) numbering: Numbering,
     pub(crate) writer: Writer,
-    pub(crate) stream: Arc<Stream>,
+    stream: Arc<Stream>,
     native: bool,
-    /// Completions of frames that the kernel has not taken yet, with the frames' numbers.
+    /// Completions of frames that the kernel has not taken yet, and where those end in the stream.
     waiting: VecDeque<(u64, Completion)>,
-    put: u64,
-    done: u64,
+    /// Where an unread control frame ends, and the bytes of those behind it.
+    controls: (u64, u64),
     /// The connection has ended. Frames put here would neither be sent nor complete.
     closed: bool,
 }
 
 impl SendHalf {
-    pub(crate) fn new(numbering: Numbering, writer: Writer, stream: Arc<Stream>, native: bool) -> Self {
-        Self { numbering, writer, stream, native, waiting: VecDeque::new(), put: 0, done: 0, closed: false }
+    pub(crate) fn new(numbering: Numbering, stream: Arc<Stream>, native: bool) -> Self {
+        let (writer, waiting) = Default::default();
+        Self { numbering, writer, stream, native, waiting, controls: (0, 0), closed: false }
     }
 
     /// Puts a data frame into the writer.
-    #[inline]
-    pub(crate) fn push(&mut self, mut out: Outgoing, credit: Option<Credit>) {
-        let mut bytes = [0; MAX_HEADER];
-        let len = self.register(&mut out, credit, &mut bytes);
-        self.writer.push(&bytes[..len], out.frame.head, out.frame.body);
-    }
-
-    /// Writes a data frame at once. Nothing else may be queued. Queues what the kernel does not take.
-    pub(crate) fn send_now(&mut self, mut out: Outgoing, credit: Option<Credit>) -> Result<FlushEnd> {
-        let mut bytes = [0; MAX_HEADER];
-        let len = self.register(&mut out, credit, &mut bytes);
-        let end = self.writer.send_now(&self.stream, &bytes[..len], out.frame.head, out.frame.body)?;
-        self.tell_done();
-        Ok(end)
-    }
-
-    /// Copies a small data frame into the writer. Unless `more` follow, writes it.
-    #[inline]
-    pub(crate) fn send_small(&mut self, head: &[u8], credit: Option<Credit>, more: bool) -> Result<()> {
-        self.put += 1;
-        let mut bytes = [0; MAX_HEADER];
-        let len = if self.native { self.numbering.proto.header(None, credit).encode(&mut bytes) } else { 0 };
-        self.writer.send_small((!more).then_some(&self.stream), &bytes[..len], head)
-    }
-
-    /// Numbers a frame and keeps its completion. Returns the length of its header, which a foreign frame does not have.
-    #[inline]
-    fn register(&mut self, out: &mut Outgoing, credit: Option<Credit>, bytes: &mut [u8; MAX_HEADER]) -> usize {
-        self.put += 1;
-        if let Some(done) = out.done.take() {
-            self.waiting.push_back((self.put, done));
+    pub(crate) fn push(&mut self, Outgoing { frame, done }: Outgoing, credit: Option<Credit>) {
+        if self.native {
+            let body = frame.body.len();
+            // Credit makes the header longer, and the body of a large frame is then copied fast if it begins a page.
+            let credit = credit.or_else(|| (body >= LARGE as u64).then(Credit::default));
+            let header = self.numbering.proto.header((body > 0).then_some(frame.head.len()), credit);
+            self.put_header(&header, frame.len());
         }
-        if !self.native {
-            return 0;
+        self.writer.push(frame);
+        if let Some(done) = done {
+            self.waiting.push_back((self.writer.queued, done));
         }
-        let body = out.frame.body.len();
-        // Credit makes the header longer, and the body of a large frame is then copied fast if it begins a page.
-        let credit = credit.or_else(|| (body >= LARGE as u64).then(Credit::default));
-        self.numbering.proto.header((body > 0).then_some(out.frame.head.len()), credit).encode(bytes)
     }
 
-    /// Puts a control frame into the writer, ahead of data.
-    pub(crate) fn put_control(&mut self, header: FrameHeader, payload: &[u8]) {
+    /// Begins a frame of `len` bytes in ucrpc's own format.
+    pub(crate) fn put_header(&mut self, header: &FrameHeader, len: u64) {
         let mut bytes = [0; MAX_HEADER];
-        let len = header.encode(&mut bytes);
-        self.writer.push_front_control(&bytes[..len], payload);
+        let header_len = header.encode(&mut bytes);
+        self.writer.copy(&encode_prefix(header_len, len));
+        self.writer.copy(&bytes[..header_len]);
     }
 
-    /// Writes until the kernel takes no more, and completes the frames that it has taken.
-    pub(crate) fn flush(&mut self) -> Result<FlushEnd> {
-        let mut all = usize::MAX;
-        let end = self.writer.flush(&self.stream, &mut all)?;
-        self.tell_done();
+    /// Sends a control frame. It overtakes the send queue, and waits for what the writer has: a batch and one frame.
+    pub(crate) fn control(&mut self, header: &FrameHeader, payload: &[u8]) -> Result<()> {
+        let before = self.writer.pending();
+        self.put_header(header, payload.len() as u64);
+        self.writer.copy(payload);
+        self.controls.1 += self.writer.pending() - before;
+        if self.writer.written >= self.controls.0 {
+            self.controls = (self.writer.queued, 0);
+        } else if self.controls.1 > MAX_UNREAD_CONTROL {
+            return Err(Error::new(ErrorKind::Limit, "the peer does not read the answers that it asks for"));
+        }
+        // Otherwise an edge or the end of the turn sends it.
+        if before == 0 { self.flush().map(drop) } else { Ok(()) }
+    }
+
+    /// Writes until the kernel takes no more, and completes the frames that it has taken. Returns true if those were all.
+    pub(crate) fn flush(&mut self) -> Result<bool> {
+        let is_done = self.writer.flush(|slices| self.stream.write_vectored(slices))?;
+        while self.waiting.front().is_some_and(|(end, _)| *end <= self.writer.written) {
+            self.waiting.pop_front().into_iter().for_each(|(_, done)| done.complete(Ok(())));
+        }
         // TLS may have taken more than the kernel.
-        let is_flushed =
-            end != FlushEnd::Done || self.stream.flush().map_err(|e| crate::Error::from_io("writing", &e))?;
-        Ok(if is_flushed { end } else { FlushEnd::WouldBlock })
-    }
-
-    fn tell_done(&mut self) {
-        self.done += self.writer.frames_done();
-        while self.waiting.front().is_some_and(|(number, _)| *number <= self.done) {
-            if let Some((_, done)) = self.waiting.pop_front() {
-                done.complete(Ok(()));
-            }
-        }
+        Ok(is_done && self.stream.flush().map_err(|e| Error::from_io("writing", &e))?)
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        self.writer.pending_bytes() == 0 && !self.numbering.is_stalled() && self.stream.is_flushed()
+        self.writer.pending() == 0 && !self.numbering.is_stalled() && self.stream.is_flushed()
     }
 
     /// Drops everything that is not sent yet, and accepts nothing more.
@@ -202,7 +189,7 @@ impl SendHalf {
         self.closed = true;
         self.numbering.drop_stalled();
         self.waiting.clear();
-        self.writer = Writer::new(&crate::tcp::Mode::Native);
+        self.writer = Writer::default();
     }
 }
 
@@ -214,42 +201,21 @@ pub(crate) fn by_caller(shared: &connection::Shared, outgoing: &mut Option<Outgo
     if shared.dispatcher.is_left_behind() {
         return;
     }
-    let mut half = match direct.try_lock() {
-        Ok(half) => half,
-        Err(TryLockError::WouldBlock | TryLockError::Poisoned(_)) => return,
-    };
+    let Some(mut half) = direct.try_lock() else { return };
     // Check the phase under the lock. Whoever says goodbye or ends the connection counts the sent frames under
     // the same lock.
     let open = shared.phase() == Phase::Open && !half.closed;
-    if !open || !shared.queue.is_empty() || !half.is_idle() || !half.numbering.take_credit(len) {
+    if !open || !shared.queue.is_empty() || !half.is_idle() || !half.numbering.admit(shared, len) {
         return;
     }
     let Some(outgoing) = outgoing.take() else { return };
-    count_sent(shared, len);
     shared.counters.written_by_caller.add(1);
-    match half.send_now(outgoing, None) {
-        // The rest is sent when the socket, which is now full, becomes writable.
-        Ok(FlushEnd::Done | FlushEnd::WouldBlock) => {}
-        // The dispatcher continues, or finds the error itself.
-        Ok(FlushEnd::Budget) | Err(_) => {
-            drop(half);
-            shared.announce();
-        }
+    half.push(outgoing, None);
+    // What is left goes when the socket becomes writable. The dispatcher finds an error again.
+    if half.flush().is_err() {
+        drop(half);
+        shared.announce();
     }
-}
-
-/// Counts a data frame. On a stream connection several threads send, but only one at a time, because each holds the
-/// lock.
-#[inline]
-pub(crate) fn count_sent(shared: &Shared, len: u64) {
-    shared.counters.frames_sent.add(1);
-    shared.counters.bytes_sent.add(len);
-}
-
-/// Locks a send half. If a caller panicked while holding the lock, continuing is still the best choice.
-#[inline]
-pub(crate) fn lock(half: &Mutex<SendHalf>) -> std::sync::MutexGuard<'_, SendHalf> {
-    half.lock().unwrap_or_else(|e| e.into_inner())
 }
 
 #[cfg(test)]
@@ -259,17 +225,16 @@ mod tests {
     use crate::DispatcherConfig;
     use crate::Frame;
     use crate::LocalDispatcher;
+    use crate::lock::Mutex;
     use crate::proto::header::{PREFIX, decode_prefix};
     use crate::shared::connection::DriverHalf;
-    use crate::tcp::FlushEnd;
-    use crate::tcp::Mode;
 
     /// An open connection over a pair of sockets, without a driver.
     fn open(local: &LocalDispatcher) -> (crate::Connection, DriverHalf, Arc<Mutex<SendHalf>>, mio::net::UnixStream) {
         let (connection, half) = connection::pair(local.handle().shared, ConnectionConfig::default());
         let (ours, theirs) = mio::net::UnixStream::pair().expect("pair");
         let numbering = Numbering::new(Key { index: 1, generation: 1 }, None);
-        let send = SendHalf::new(numbering, Writer::new(&Mode::Native), Arc::new(Stream::Unix(ours)), true);
+        let send = SendHalf::new(numbering, Arc::new(Stream::Unix(ours)), true);
         let send = Arc::new(Mutex::new(send));
         assert!(half.shared.direct.set(send.clone()).is_ok());
         half.shared.advance(Phase::Open);
@@ -302,10 +267,28 @@ mod tests {
         assert!(first.is_none());
         // The connection ends after the caller has checked the phase and before it takes the lock. A frame that it put
         // into the writer then would stay there and never complete.
-        lock(&send).clear();
+        send.lock().clear();
         let mut late = Some(outgoing());
         by_caller(&half.shared, &mut late, 5);
         assert!(late.is_some());
-        assert_eq!(lock(&send).flush().expect("nothing to write"), FlushEnd::Done);
+        assert_eq!(send.lock().flush(), Ok(true));
+    }
+
+    #[test]
+    fn control_frames_pile_up_only_for_a_peer_that_does_not_read() {
+        let local = LocalDispatcher::new(DispatcherConfig::default()).expect("dispatcher");
+        let (_connection, _half, send, mut theirs) = open(&local);
+        let (mut send, pong) = (send.lock(), FrameHeader::new(crate::proto::header::Kind::Pong, 1, 1, 0));
+        // The writer is never empty, and three times the limit passes through it.
+        for _ in 0..3 * MAX_UNREAD_CONTROL / 1024 {
+            while send.writer.pending() < 500_000 {
+                send.push(Outgoing { frame: vec![0; 10_000].into(), done: None }, None);
+            }
+            send.control(&pong, &[0; 1000]).expect("the peer reads");
+            assert_eq!(send.flush(), Ok(false));
+            std::io::Read::read_exact(&mut theirs, &mut [0; 4000]).expect("the socket is full");
+        }
+        let refused = (0..=MAX_UNREAD_CONTROL / 1024 + 1).find_map(|_| send.control(&pong, &[0; 1000]).err());
+        assert_eq!(refused.map(|error| error.kind()), Some(ErrorKind::Limit));
     }
 }

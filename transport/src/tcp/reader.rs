@@ -4,18 +4,24 @@
 //! copied out. A large body is read directly into its final memory, and only the bytes of an incomplete frame stay with
 //! the connection. So an idle connection owns no buffer.
 
-use std::{io, mem};
+use std::{
+    io::{self, IoSliceMut},
+    mem,
+};
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::{
-    Mode, Stream,
-    direct::{Direct, Header, Held, Whole},
-    lengths::{Found, Lengths, ReadLimits, find_lengths},
-    sink::{Decision, Sink, Target},
+use super::{Mode, Stream};
+use crate::{
+    Body, Error, ErrorKind, Frame, RecvBuf, RecvPlan, Result,
+    framing::Cut,
+    proto::header::{PREFIX, decode_prefix},
+    small,
 };
-use crate::{error::Error, frame::Body, proto::header::PREFIX};
 
+/// Bodies of at least this many bytes are read directly into memory that the [`Sink`] chooses. Shorter ones are copied
+/// together with their head, which costs less than choosing memory for them.
+const DIRECT_BODY: u64 = 16 << 10;
 /// How much to read at the start of a frame that follows a large body, bytes. Another large body is likely, and its
 /// bytes would be copied once more if they came through the scratch buffer. This is enough for the prefix, the header
 /// and most heads.
@@ -33,8 +39,7 @@ pub(crate) enum ReadEnd {
     Drained,
     /// The budget is used up. Read again, since no edge will come for the remaining bytes.
     Budget,
-    /// The sink wants to decide about a body later. Read again after [`Reader::resume`] or [`Reader::refuse`], since no
-    /// edge will come for the remaining bytes.
+    /// The sink wants to decide about a body later. Read again after [`Reader::resume`].
     Paused,
     /// There is no memory for the next bytes. Read again soon, since no edge will come for them.
     Starved,
@@ -45,82 +50,100 @@ pub(crate) enum ReadEnd {
     },
 }
 
+/// Receives the frames of one connection. After an error, the reader must not be used again.
+pub(crate) trait Sink {
+    /// Returns true if memory is chosen for every body, however short.
+    fn wants_plan(&self) -> bool;
+
+    /// Checks the header of the next frame, and returns how many bytes of the payload belong to the head. Only ucrpc's own
+    /// format has headers.
+    fn on_header(&mut self, header: &[u8], payload_len: u64) -> Result<u64>;
+
+    /// Chooses where a body goes that is not empty.
+    fn place(&mut self, head: &Bytes, body_len: u64) -> Result<RecvPlan>;
+
+    /// Enlarges `buf`, which is full and holds the beginning of a part of `len` bytes. Returns `false` if there is no
+    /// memory now; the next read then asks again.
+    fn grow(&mut self, buf: &mut RecvBuf, len: usize, is_body: bool) -> Result<bool>;
+
+    fn on_frame(&mut self, frame: Frame) -> Result<()>;
+}
+
+/// The largest head and the largest frame that a peer may send, bytes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ReadLimits {
+    pub(crate) max_head: u32,
+    pub(crate) max_message: u64,
+}
+
 /// Reads the frames of one stream.
 pub(crate) struct Reader {
     mode: Mode,
     limits: ReadLimits,
-    /// The beginning of an incomplete frame; or, if `unread` is set, bytes that have not been parsed.
-    pending: BytesMut,
-    unread: bool,
-    to_the_end: bool,
-    /// Whether the last frame had a large body.
-    bulk: bool,
+    /// Bytes that were read, and that the step could not take yet.
+    pub(super) pending: BytesMut,
+    /// The lengths of the next frame are known when so many bytes are pending.
+    need: usize,
+    /// Set this when an event says that the peer has closed. From then on, a short read does not mean that the socket is
+    /// empty. The module's documentation explains why.
+    pub(crate) expects_end: bool,
+    /// The last frame had a large body.
+    pub(crate) is_bulk: bool,
     step: Step,
 }
 
 enum Step {
-    /// At the start of a frame. `pending` holds less than the `need` bytes that reveal its lengths.
-    Start {
-        need: usize,
-    },
-    /// Collecting `Lengths::buffered_len` bytes in `pending`.
-    Gather(Lengths),
-    /// Receiving a large head or a body into memory of its own.
-    Direct(Box<Direct>),
-    Discard(Box<Held>),
-    Paused(Box<Held>),
+    /// Between two frames.
+    Start,
+    Fill(Box<Part>),
+    /// The part has no memory before [`Reader::resume`].
+    Paused(Box<Part>),
+    /// So many bytes of a body are still to be thrown away.
+    Discard(u64),
+}
+
+#[derive(Clone, Copy)]
+struct Lengths {
+    head: usize,
+    /// The body, unless it is copied together with the head.
+    rest: u64,
+}
+
+/// A part of a frame that arrives in memory of its own.
+struct Part {
+    what: What,
+    buf: RecvBuf,
+    len: usize,
+    filled: usize,
+}
+
+enum What {
+    First(Lengths),
+    /// The body behind this head, in memory that the sink enlarges.
+    Pooled(Bytes),
+    /// The same in memory of the application.
+    Planned(Bytes),
 }
 
 impl Reader {
-    pub(crate) fn new(mode: Mode, limits: ReadLimits) -> Self {
-        let (pending, step) = (BytesMut::new(), Step::Start { need: 1 });
-        Self { mode, limits, pending, unread: false, to_the_end: false, bulk: false, step }
+    /// `ahead` are the bytes that the handshake has read beyond its last message. No edge announces them.
+    pub(crate) fn new(mode: Mode, mut limits: ReadLimits, ahead: &[u8]) -> Self {
+        // A length that this machine can't address is refused, whatever the limit.
+        limits.max_message = limits.max_message.min(isize::MAX as u64);
+        Self { mode, limits, pending: ahead.into(), need: 0, expects_end: false, is_bulk: false, step: Step::Start }
     }
 
-    /// Adds bytes that were read from the stream earlier, because the handshake read beyond its last message. Call it
-    /// before the first [`Reader::read`], and then call that without waiting for an edge.
-    pub(crate) fn prepend(&mut self, bytes: &[u8]) {
-        debug_assert!(self.unread || self.pending.is_empty(), "bytes are put before a frame that has begun");
-        self.pending.extend_from_slice(bytes);
-        self.unread = !self.pending.is_empty();
-    }
-
-    /// Call this when the event says that the peer has closed or that there is an error (`is_read_closed() ||
-    /// is_error()`). From then on, a short read does not mean that the socket is empty. The module's documentation
-    /// explains why.
-    pub(crate) fn expect_end(&mut self) {
-        self.to_the_end = true;
-    }
-
-    /// After [`Decision::Pause`], sets the memory for the waiting body. Then call [`Reader::read`]. Does nothing if no
-    /// body waits.
-    pub(crate) fn resume(&mut self, target: Target) {
-        self.step = match mem::replace(&mut self.step, Step::Start { need: 1 }) {
-            Step::Paused(held) => Step::Direct(Box::new(Direct::planned(*held, target))),
-            other => other,
+    /// After [`RecvPlan::Later`], sets the memory for the body, or throws the body away. Then call [`Reader::read`].
+    pub(crate) fn resume(&mut self, buf: Option<RecvBuf>) {
+        self.step = match (mem::replace(&mut self.step, Step::Start), buf) {
+            (Step::Paused(part), Some(buf)) => Step::Fill(Box::new(Part { buf, ..*part })),
+            (Step::Paused(part), None) => Step::Discard(part.len as u64),
+            (other, _) => other,
         };
     }
 
-    /// After [`Decision::Pause`], throws the waiting body away. Then call [`Reader::read`].
-    pub(crate) fn refuse(&mut self) {
-        self.step = match mem::replace(&mut self.step, Step::Start { need: 1 }) {
-            Step::Paused(held) => Step::Discard(held),
-            other => other,
-        };
-    }
-
-    /// Whether a body waits for [`Reader::resume`] or [`Reader::refuse`].
-    pub(crate) fn is_paused(&self) -> bool {
-        matches!(self.step, Step::Paused(_))
-    }
-
-    /// Reads until the socket is empty, the stream ends, the sink pauses, or `budget` bytes have been read. `scratch`
-    /// is the dispatcher's shared buffer of at least 64 KiB. Nothing stays in it.
-    ///
-    /// # Errors
-    /// Errors of the stream and of the sink; [`Protocol`](crate::ErrorKind::Protocol) and
-    /// [`Limit`](crate::ErrorKind::Limit) for bytes that the peer sent; and [`Invalid`](crate::ErrorKind::Invalid) for
-    /// a target that is too short. The connection can't be used any more.
+    /// Reads until the socket is empty, the stream ends, the sink pauses, or `budget` bytes have been read. Nothing stays in
+    /// `scratch`.
     #[inline(always)]
     pub(crate) fn read(
         &mut self,
@@ -128,37 +151,26 @@ impl Reader {
         scratch: &mut [u8],
         budget: &mut usize,
         sink: &mut impl Sink,
-    ) -> Result<ReadEnd, Error> {
-        debug_assert!(!scratch.is_empty());
-        if let Step::Direct(direct) = &self.step {
-            direct.check()?;
+    ) -> Result<ReadEnd> {
+        if self.is_stuck() {
+            self.parse_pending(&[], sink)?;
         }
-        if self.unread && !self.is_paused() {
-            self.parse_unread(sink)?;
-        }
+        let mut is_empty = false;
         loop {
-            if self.is_paused() {
-                return Ok(ReadEnd::Paused);
-            }
-            if self.unread {
-                return Ok(ReadEnd::Starved);
-            }
-            if *budget == 0 {
-                return Ok(ReadEnd::Budget);
-            }
-            let (asked, result) = match &mut self.step {
-                Step::Direct(direct) => {
-                    if !direct.has_room(sink)? {
-                        return Ok(ReadEnd::Starved);
-                    }
-                    let ahead = if direct.len < LARGE_BODY { scratch.len() } else { LOOKAHEAD.min(scratch.len()) };
-                    direct.read(stream, &mut scratch[..ahead], *budget)
-                }
+            let is_stuck = self.is_stuck();
+            let room = scratch.len().min(*budget);
+            let (direct, spare, result) = match &mut self.step {
+                Step::Paused(_) => return Ok(ReadEnd::Paused),
+                _ if is_stuck => return Ok(ReadEnd::Starved),
+                _ if is_empty => return Ok(ReadEnd::Drained),
+                _ if room == 0 => return Ok(ReadEnd::Budget),
+                Step::Fill(part) => match part.has_room(sink)? {
+                    true => part.read(stream, scratch, *budget),
+                    false => return Ok(ReadEnd::Starved),
+                },
                 step => {
-                    let cautious = self.bulk && matches!(step, Step::Start { .. });
-                    let ahead = if cautious { LOOKAHEAD } else { usize::MAX };
-                    let asked = scratch.len().min(*budget).min(ahead);
-                    (asked, stream.read(&mut scratch[..asked]))
+                    let room = if self.is_bulk && matches!(step, Step::Start) { room.min(LOOKAHEAD) } else { room };
+                    (0, room, stream.read(&mut scratch[..room]))
                 }
             };
             let got = match result {
@@ -168,293 +180,249 @@ impl Reader {
                 Err(e) => return Err(Error::from_io("reading from the connection", &e)),
             };
             *budget -= got;
-            let taken = if self.is_mid_frame() { 0 } else { self.take_small(&scratch[..got], sink)? };
-            if taken < got {
-                let in_scratch = self.advance(got, sink)?;
-                self.parse_scratch(&scratch[taken..in_scratch], sink)?;
+            is_empty = got < direct + spare && !self.expects_end;
+            let mut bytes = &scratch[..got.saturating_sub(direct)];
+            if self.is_mid_frame() {
+                self.advance(got.min(direct), sink)?;
+                bytes = self.parse_pending(bytes, sink)?;
             }
-            // With bytes left that had no room, the next turn of the loop says so.
-            if got < asked && !self.to_the_end && !self.is_paused() && !self.unread {
-                return Ok(ReadEnd::Drained);
+            match self.parse(bytes, sink)? {
+                [] => {}
+                rest => self.pending = rest.into(),
             }
         }
-    }
-
-    /// Whether the last frame had a large body.
-    pub(crate) fn is_bulk(&self) -> bool {
-        self.bulk
     }
 
     /// Bytes of memory that the unfinished frame occupies.
     pub(crate) fn held(&self) -> usize {
-        match &self.step {
-            Step::Direct(direct) => direct.held(),
-            _ => self.pending.len(),
-        }
+        let Step::Fill(part) = &self.step else { return self.pending.len() };
+        part.buf.len() + if let What::Pooled(head) | What::Planned(head) = &part.what { head.len() } else { 0 }
     }
 
-    /// Bytes of memory reserved for an incomplete frame.
-    #[cfg(test)]
-    pub(super) fn pending_capacity(&self) -> usize {
-        self.pending.capacity()
-    }
-
-    /// Whether a frame has begun and is not complete.
+    /// Returns true if a frame has begun and is not complete.
+    #[inline]
     pub(crate) fn is_mid_frame(&self) -> bool {
-        !matches!(self.step, Step::Start { .. }) || !self.pending.is_empty()
+        !matches!(self.step, Step::Start) || !self.pending.is_empty()
     }
 
-    /// Counts `got` bytes that were read, first into the current part's own memory. Returns how many of them are in the
-    /// scratch buffer.
-    fn advance(&mut self, got: usize, sink: &mut impl Sink) -> Result<usize, Error> {
-        let Step::Direct(direct) = &mut self.step else { return Ok(got) };
-        let in_scratch = direct.advance(got);
-        self.finish_direct(sink)?;
-        Ok(in_scratch)
+    /// Returns true if pending bytes wait for something else than further bytes.
+    #[inline]
+    fn is_stuck(&self) -> bool {
+        !self.pending.is_empty() && self.pending.len() >= self.need
     }
 
+    /// Parses the pending bytes, with as few of `bytes` as they need. Returns the others.
     #[inline(never)]
-    fn parse_scratch(&mut self, bytes: &[u8], sink: &mut impl Sink) -> Result<(), Error> {
-        let used = self.parse(bytes, sink)?;
-        if used < bytes.len() {
-            self.pending = BytesMut::from(&bytes[used..]);
-            self.unread = true;
+    fn parse_pending<'a>(&mut self, mut bytes: &'a [u8], sink: &mut impl Sink) -> Result<&'a [u8]> {
+        while !self.pending.is_empty() {
+            // A framer that looks for an end mark asks for one more byte each time. It must not scan all again for each.
+            let added = self.need.max(self.pending.len()).min(bytes.len());
+            self.pending.extend_from_slice(&bytes[..added]);
+            if self.is_stuck() {
+                let mut pending = mem::take(&mut self.pending);
+                self.need = 0;
+                let left = self.parse(&pending, sink)?.len();
+                if left <= added {
+                    self.need = 0;
+                    return Ok(&bytes[added - left..]);
+                }
+                // The rest stays where it is: a copy after each of many pauses would take quadratic time.
+                pending.advance(pending.len() - left);
+                self.pending = pending;
+            }
+            bytes = &bytes[added..];
+            if bytes.is_empty() {
+                break;
+            }
         }
-        Ok(())
+        Ok(bytes)
     }
 
-    /// Parses the bytes that were put back. After another pause, the rest stays where it is: copying it each time would
-    /// take quadratic time for a sequence of paused frames.
-    #[inline(never)]
-    fn parse_unread(&mut self, sink: &mut impl Sink) -> Result<(), Error> {
-        self.unread = false;
-        let mut bytes = mem::take(&mut self.pending);
-        let used = self.parse(&bytes, sink)?;
-        if used < bytes.len() {
-            bytes.advance(used);
-            self.pending = bytes;
-            self.unread = true;
-        }
-        Ok(())
-    }
-
-    /// Parses bytes, and returns how many were used. That is all of them, unless the sink paused or has no memory.
-    fn parse(&mut self, bytes: &[u8], sink: &mut impl Sink) -> Result<usize, Error> {
-        let mut at = 0;
-        while at < bytes.len() {
-            let rest = &bytes[at..];
-            at += match &mut self.step {
-                Step::Start { .. } if self.pending.is_empty() => match self.take_small(rest, sink)? {
-                    0 => self.start(rest, sink)?,
-                    taken => taken,
-                },
-                Step::Start { need } => {
-                    let need = *need;
-                    self.top_up(need, rest, sink)?
-                }
-                Step::Gather(lengths) => {
-                    let lengths = *lengths;
-                    self.gather(lengths, rest, sink)?
-                }
-                Step::Direct(direct) => {
-                    let taken = direct.copy(rest, sink)?;
-                    if taken == 0 {
-                        break;
-                    }
-                    self.finish_direct(sink)?;
-                    taken
-                }
-                Step::Discard(held) => {
-                    let taken = held.body_len.min(rest.len() as u64);
-                    held.body_len -= taken;
-                    self.finish_discard(sink)?;
-                    taken as usize
-                }
-                Step::Paused(_) => break,
-            };
-        }
-        Ok(at)
-    }
-
-    /// Lets the sink take small frames. This is the common case.
+    /// Takes bytes until lengths are incomplete, or the sink pauses or has no memory. Returns the rest.
     #[inline(always)]
-    fn take_small(&mut self, bytes: &[u8], sink: &mut impl Sink) -> Result<usize, Error> {
-        let taken =
-            sink.take_small(&self.mode, bytes, self.limits.max_message.min(self.limits.max_head.into()) as usize)?;
-        self.bulk &= taken == 0;
-        Ok(taken)
-    }
-
-    /// Parses a frame from its first byte, with nothing pending.
-    #[inline(never)]
-    fn start(&mut self, bytes: &[u8], sink: &mut impl Sink) -> Result<usize, Error> {
-        let lengths = match find_lengths(&self.mode, &self.limits, bytes, sink)? {
-            Found::Frame(lengths) => lengths,
-            Found::Need(need) => {
-                self.pending.extend_from_slice(bytes);
-                self.step = Step::Start { need };
-                return Ok(bytes.len());
+    fn parse<'a>(&mut self, mut bytes: &'a [u8], sink: &mut impl Sink) -> Result<&'a [u8]> {
+        while !bytes.is_empty() {
+            if !matches!(self.step, Step::Start) {
+                match self.go_on(bytes, sink)? {
+                    0 => break,
+                    taken => bytes = &bytes[taken..],
+                }
+                continue;
             }
-        };
-        let buffered_len = lengths.buffered_len();
-        if bytes.len() < buffered_len && buffered_len > GATHERED {
-            self.step = Step::Direct(Box::new(Direct::head(lengths)));
-            return Ok(0);
-        }
-        if bytes.len() < buffered_len {
-            self.pending = BytesMut::with_capacity(buffered_len);
-            self.pending.extend_from_slice(bytes);
-            self.step = Step::Gather(lengths);
-            return Ok(bytes.len());
-        }
-        let header = &bytes[PREFIX.min(lengths.skip)..lengths.skip];
-        let payload = crate::small::copy(&bytes[lengths.skip..buffered_len]);
-        let beyond = self.take(header, payload, lengths, &bytes[buffered_len..], sink)?;
-        Ok(buffered_len + beyond)
-    }
-
-    /// Adds bytes to a frame whose lengths are still unknown.
-    #[inline(never)]
-    fn top_up(&mut self, need: usize, bytes: &[u8], sink: &mut impl Sink) -> Result<usize, Error> {
-        let missing = need.saturating_sub(self.pending.len());
-        let wanted = match &self.mode {
-            // Take exactly the prefix, then exactly the header, and never a byte beyond the frame.
-            Mode::Native => missing,
-            // A framer that looks for an end mark asks for one more byte each time. Double the bytes instead, so that
-            // it does not scan them again for every byte.
-            Mode::Foreign(_) => missing.max(self.pending.len()),
-        };
-        let added = wanted.min(bytes.len());
-        self.pending.extend_from_slice(&bytes[..added]);
-        if self.pending.len() < need {
-            return Ok(added);
-        }
-        let lengths = match find_lengths(&self.mode, &self.limits, &self.pending, sink)? {
-            Found::Frame(lengths) => lengths,
-            Found::Need(need) => {
-                self.step = Step::Start { need };
-                return Ok(added);
+            let Some((head, len)) = self.cut(&mut bytes, sink)? else { break };
+            if len == head && head <= bytes.len() as u64 {
+                let whole;
+                (whole, bytes) = bytes.split_at(head as usize);
+                self.is_bulk = false;
+                sink.on_frame(small::copy(whole).into())?;
+            } else {
+                bytes = self.begin(head as usize, len - head, bytes, sink)?;
             }
+        }
+        Ok(bytes)
+    }
+
+    /// Finds the lengths of the next head and of its whole frame, and skips the header. Checks the limits before any memory is
+    /// taken.
+    #[inline(always)]
+    fn cut(&mut self, bytes: &mut &[u8], sink: &mut impl Sink) -> Result<Option<(u64, u64)>> {
+        let ReadLimits { max_head, max_message } = self.limits;
+        let mut need = |need| {
+            self.need = need;
+            Ok(None)
         };
-        let buffered_len = lengths.buffered_len();
-        if self.pending.len() < buffered_len && buffered_len <= GATHERED {
-            self.pending.reserve(buffered_len - self.pending.len());
-            self.step = Step::Gather(lengths);
-            return Ok(added);
-        }
-        if self.pending.len() == buffered_len {
-            return Ok(added + self.take_pending(lengths, &bytes[added..], sink)?);
-        }
-        self.step = match self.pending.len() {
-            have if have < buffered_len => Step::Direct(Box::new(Direct::head(lengths))),
-            // A foreign frame that ends before the bytes that revealed its end. Start over.
-            _ => Step::Start { need: 1 },
-        };
-        self.pending.extend_from_slice(&bytes[added..]);
-        self.parse_unread(sink)?;
-        Ok(bytes.len())
-    }
-
-    /// Adds bytes to a frame whose lengths are known.
-    #[inline(never)]
-    fn gather(&mut self, lengths: Lengths, bytes: &[u8], sink: &mut impl Sink) -> Result<usize, Error> {
-        let added = (lengths.buffered_len() - self.pending.len()).min(bytes.len());
-        self.pending.extend_from_slice(&bytes[..added]);
-        if self.pending.len() < lengths.buffered_len() {
-            return Ok(added);
-        }
-        Ok(added + self.take_pending(lengths, &bytes[added..], sink)?)
-    }
-
-    fn take_pending(&mut self, lengths: Lengths, rest: &[u8], sink: &mut impl Sink) -> Result<usize, Error> {
-        let payload = mem::take(&mut self.pending).freeze();
-        self.take_gathered(payload, lengths, rest, sink)
-    }
-
-    fn take_gathered(
-        &mut self,
-        mut payload: Bytes,
-        lengths: Lengths,
-        rest: &[u8],
-        sink: &mut impl Sink,
-    ) -> Result<usize, Error> {
-        let header = Header::new(&payload[PREFIX.min(lengths.skip)..lengths.skip]);
-        payload.advance(lengths.skip);
-        self.take(header.as_slice(), payload, lengths, rest, sink)
-    }
-
-    /// Delivers a frame, or starts to receive its body. Returns how many bytes of `rest` (which follows `payload`) it
-    /// used.
-    #[inline(never)]
-    fn take(
-        &mut self,
-        header: &[u8],
-        mut payload: Bytes,
-        lengths: Lengths,
-        rest: &[u8],
-        sink: &mut impl Sink,
-    ) -> Result<usize, Error> {
-        self.step = Step::Start { need: 1 };
-        self.bulk = lengths.body >= LARGE_BODY as u64;
-        if !lengths.direct {
-            let head = payload.split_to(lengths.head);
-            sink.on_frame(header, head, payload.into())?;
-            return Ok(0);
-        }
-        if lengths.skipped {
-            sink.on_frame(header, payload, Body::Empty)?;
-            let held = Held { header: Header::new(header), head: Bytes::new(), body_len: lengths.body };
-            self.step = Step::Discard(Box::new(held));
-            return Ok(0);
-        }
-        let decision = sink.place(header, &payload, lengths.body)?;
-        let held = Held { header: Header::new(header), head: payload, body_len: lengths.body };
-        let mut direct = match decision {
-            Decision::Pause => {
-                self.step = Step::Paused(Box::new(held));
-                return Ok(0);
+        let (head, len) = match &self.mode {
+            Mode::Native => {
+                let Some((prefix, rest)) = bytes.split_first_chunk() else { return need(PREFIX) };
+                let (header_len, len) = decode_prefix(*prefix)?;
+                check("message of", len, max_message)?;
+                let Some((header, rest)) = rest.split_at_checked(header_len) else { return need(PREFIX + header_len) };
+                *bytes = rest;
+                match sink.on_header(header, len)? {
+                    head if head > len => {
+                        return Err(Error::new(ErrorKind::Protocol, "a head that is longer than its frame"));
+                    }
+                    head => (head, len),
+                }
             }
-            Decision::Discard => {
-                self.step = Step::Discard(Box::new(held));
-                return Ok(0);
-            }
-            Decision::Into(target) => Direct::planned(held, target),
-            Decision::Pool => Direct::pooled(held),
+            Mode::Foreign(framer) => match framer.cut(bytes) {
+                Cut::Frame { head: head @ 1.., body } => {
+                    let len = body.saturating_add(head as u64);
+                    if len > max_message && !framer.skips_large() {
+                        check("message of", len, max_message)?;
+                    }
+                    (head as u64, len)
+                }
+                Cut::Frame { .. } => {
+                    let text = format!("the {} framer returned a frame without a head", framer.name());
+                    return Err(Error::new(ErrorKind::Protocol, text));
+                }
+                Cut::NeedMore(more) => {
+                    let more = more.max(bytes.len() + 1);
+                    return check("head of at least", more as u64, max_head.into()).and(need(more));
+                }
+                Cut::Bad(text) => return Err(Error::new(ErrorKind::Protocol, text)),
+            },
         };
-        direct.check()?;
-        let taken = direct.copy(rest, sink)?;
-        if direct.is_whole() {
-            self.deliver(direct, sink)?;
-        } else {
-            self.step = Step::Direct(Box::new(direct));
+        check("head of at least", head, max_head.into())?;
+        Ok(Some((head, len)))
+    }
+
+    /// Begins a frame that has a body, or has not arrived whole. Returns the bytes that it has left.
+    #[inline(never)]
+    fn begin<'a>(&mut self, head: usize, body: u64, bytes: &'a [u8], sink: &mut impl Sink) -> Result<&'a [u8]> {
+        let is_apart = body >= DIRECT_BODY || head as u64 + body > self.limits.max_message || sink.wants_plan();
+        let (first, rest) = if is_apart { (head, body) } else { (head + body as usize, 0) };
+        let lengths = Lengths { head, rest };
+        let Some((whole, bytes)) = bytes.split_at_checked(first) else {
+            self.step = Step::Fill(Part::new(What::First(lengths), None, first));
+            return Ok(bytes);
+        };
+        self.take(small::copy(whole), lengths, sink).map(|()| bytes)
+    }
+
+    /// Delivers a frame whose `first` part has arrived, or chooses the step for the rest.
+    fn take(&mut self, mut first: Bytes, Lengths { head, rest }: Lengths, sink: &mut impl Sink) -> Result<()> {
+        self.is_bulk = rest >= LARGE_BODY as u64;
+        if rest == 0 {
+            return sink.on_frame(Frame::new(first.split_to(head), first));
+        }
+        self.step = Step::Discard(rest);
+        if head as u64 + rest > self.limits.max_message {
+            return sink.on_frame(first.into());
+        }
+        self.step = match sink.place(&first, rest)? {
+            RecvPlan::Refuse(_) => return Ok(()),
+            RecvPlan::Later => Step::Paused(Part::new(What::Planned(first), None, rest as usize)),
+            RecvPlan::Into(buf) => Step::Fill(Part::new(What::Planned(first), Some(buf), rest as usize)),
+            RecvPlan::Pool => Step::Fill(Part::new(What::Pooled(first), None, rest as usize)),
+        };
+        Ok(())
+    }
+
+    /// Takes bytes of a frame that has begun, and returns how many.
+    #[inline(never)]
+    fn go_on(&mut self, bytes: &[u8], sink: &mut impl Sink) -> Result<usize> {
+        let mut taken = 0;
+        if let Step::Discard(left) = self.step {
+            taken = left.min(bytes.len() as u64) as usize;
+            self.step = if left == taken as u64 { Step::Start } else { Step::Discard(left - taken as u64) };
+        } else if let Step::Fill(part) = &mut self.step {
+            if part.has_room(sink)? {
+                let missing = part.missing();
+                taken = missing.len().min(bytes.len());
+                missing[..taken].copy_from_slice(&bytes[..taken]);
+                self.advance(taken, sink)?;
+            }
         }
         Ok(taken)
     }
 
+    /// Counts bytes that have come into the part's memory, and passes on a whole part.
     #[inline(never)]
-    fn finish_direct(&mut self, sink: &mut impl Sink) -> Result<(), Error> {
-        if matches!(&self.step, Step::Direct(direct) if direct.is_whole()) {
-            if let Step::Direct(direct) = mem::replace(&mut self.step, Step::Start { need: 1 }) {
-                self.deliver(*direct, sink)?;
-            }
+    fn advance(&mut self, got: usize, sink: &mut impl Sink) -> Result<()> {
+        let Step::Fill(part) = &mut self.step else { return Ok(()) };
+        part.filled += got;
+        if part.filled < part.len {
+            return Ok(());
         }
-        Ok(())
+        let Step::Fill(part) = mem::replace(&mut self.step, Step::Start) else { return Ok(()) };
+        let Part { what, mut buf, len, .. } = *part;
+        buf.truncate(len);
+        match what {
+            What::First(lengths) if lengths.rest > 0 => self.take(buf.freeze_unfinished(), lengths, sink),
+            What::First(lengths) => self.take(buf.freeze(), lengths, sink),
+            What::Pooled(head) => sink.on_frame(Frame { head, body: Body::Bytes(buf.freeze()) }),
+            What::Planned(head) => sink.on_frame(Frame { head, body: Body::Buf(buf) }),
+        }
+    }
+}
+
+impl Part {
+    fn new(what: What, buf: Option<RecvBuf>, len: usize) -> Box<Self> {
+        Box::new(Self { what, buf: buf.unwrap_or_else(|| BytesMut::new().into()), len, filled: 0 })
     }
 
-    fn deliver(&mut self, direct: Direct, sink: &mut impl Sink) -> Result<(), Error> {
-        match direct.finish() {
-            Whole::Head(head, lengths) => self.take_gathered(head, lengths, &[], sink).map(drop),
-            Whole::Body(held, body) => sink.on_frame(held.header.as_slice(), held.head, body),
+    /// Makes sure that there is memory for the next byte. Returns `false` if there is none now.
+    fn has_room(&mut self, sink: &mut dyn Sink) -> Result<bool> {
+        match (&self.what, &mut self.buf) {
+            (_, buf) if self.filled < buf.len() => Ok(true),
+            (What::Planned(_), _) => Err(Error::new(ErrorKind::Invalid, "a body does not fit into its planned buffer")),
+            (What::First(_), RecvBuf::Bytes(buf)) if self.len <= GATHERED => {
+                // Pages are touched only as bytes come.
+                buf.reserve(self.len - self.filled);
+                buf.resize(self.len.min(LOOKAHEAD.max(4 * self.filled)), 0);
+                Ok(true)
+            }
+            (what, buf) => sink.grow(buf, self.len, matches!(what, What::Pooled(_))),
         }
     }
 
+    /// Reads into the part's memory, and what follows the part into `scratch`. Also returns how much it asked for each.
     #[inline(never)]
-    fn finish_discard(&mut self, sink: &mut impl Sink) -> Result<(), Error> {
-        if matches!(&self.step, Step::Discard(held) if held.body_len == 0) {
-            if let Step::Discard(held) = mem::replace(&mut self.step, Step::Start { need: 1 }) {
-                sink.on_discarded(held.header.as_slice(), held.head)?;
-            }
-        }
-        Ok(())
+    fn read(&mut self, stream: &Stream, scratch: &mut [u8], budget: usize) -> (usize, usize, io::Result<usize>) {
+        let ahead = if self.len < LARGE_BODY { scratch.len() } else { LOOKAHEAD.min(scratch.len()) };
+        let ahead = if self.buf.len() < self.len { 0 } else { ahead };
+        let missing = self.missing();
+        let direct = missing.len().min(budget);
+        let spare = ahead.min(budget - direct);
+        let mut slices = [IoSliceMut::new(&mut missing[..direct]), IoSliceMut::new(&mut scratch[..spare])];
+        (direct, spare, stream.read_vectored(&mut slices))
     }
+
+    /// The memory for bytes that have not arrived yet.
+    fn missing(&mut self) -> &mut [u8] {
+        let end = self.buf.len().min(self.len);
+        &mut self.buf.as_mut_slice()[self.filled..end]
+    }
+}
+
+#[inline(always)]
+fn check(what: &str, len: u64, limit: u64) -> Result<()> {
+    if len <= limit { Ok(()) } else { Err(too_long(what, len, limit)) }
+}
+
+#[cold]
+fn too_long(what: &str, len: u64, limit: u64) -> Error {
+    Error::new(ErrorKind::Limit, format!("a {what} {len} bytes: the limit is {limit}"))
 }

@@ -1,7 +1,6 @@
 //! Helpers for the tests of this module: connected pairs, a sink that records frames, and frames with their bytes.
 
 mod allocations;
-mod bench;
 mod edges;
 mod foreign;
 mod reading;
@@ -11,12 +10,14 @@ mod writing;
 use std::{net, os::fd::AsFd, os::unix, sync::Arc};
 
 use bytes::{Bytes, BytesMut};
+use mio::{Interest, Token, unix::SourceFd};
 
 use super::*;
 use crate::{
     error::{Error, ErrorKind},
-    frame::{Body, RecvBuf},
+    frame::{Body, Frame, RecvBuf},
     framing::{Cut, Detect},
+    plan::RecvPlan,
     proto::header::encode_prefix,
 };
 
@@ -65,6 +66,12 @@ fn frame(seed: usize, head: usize, body: usize) -> Sent {
 }
 
 impl Sent {
+    fn push_to(self, writer: &mut Writer) {
+        writer.copy(&encode_prefix(self.header.len(), (self.head.len() + self.body.len()) as u64));
+        writer.copy(&self.header);
+        writer.push(Frame::new(self.head, self.body));
+    }
+
     fn on_wire(&self) -> Vec<u8> {
         let payload = (self.head.len() + self.body.len()) as u64;
         let prefix = encode_prefix(self.header.len(), payload);
@@ -75,22 +82,16 @@ impl Sent {
 /// What the sink does with a body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Choice {
-    Bytes,
     /// Into memory from [`Sink::grow`].
     Pool,
     Own,
+    /// Into memory that lacks one byte.
+    Short,
     Discard,
     /// Pause, then receive.
     Later,
     /// Pause, then refuse.
     LaterRefused,
-}
-
-/// Provides memory without a quota.
-fn all_of_it(buf: &mut RecvBuf, len: usize) -> Result<bool, Error> {
-    assert!(buf.is_empty(), "all of it was given before");
-    *buf = RecvBuf::Bytes(BytesMut::zeroed(len));
-    Ok(true)
 }
 
 struct Memory {
@@ -99,22 +100,23 @@ struct Memory {
     headers: usize,
     placed: Vec<(Choice, u64)>,
     got: Vec<Sent>,
-    /// How each body was delivered: `Own` for `Body::Buf`, otherwise `Bytes`.
+    /// How each body was delivered: `Own` for `Body::Buf`, otherwise `Pool`.
     kinds: Vec<Choice>,
-    discarded: Vec<Sent>,
+    /// The header of the frame that is being read.
+    header: Vec<u8>,
     starves: bool,
 }
 
 impl Memory {
     fn new(choice: impl FnMut(u64) -> Choice + 'static) -> Self {
-        let (placed, got, kinds, discarded) = (vec![], vec![], vec![], vec![]);
-        Self { choice: Box::new(choice), plan_all: false, headers: 0, placed, got, kinds, discarded, starves: false }
+        let (placed, got, kinds, header) = (vec![], vec![], vec![], vec![]);
+        Self { choice: Box::new(choice), plan_all: false, headers: 0, placed, got, kinds, header, starves: false }
     }
 }
 
-fn target(len: u64, returned_as: BufKind) -> Target {
+fn target(len: u64) -> RecvBuf {
     // Longer than the body, so that the reader must shorten it.
-    Target { buf: RecvBuf::Bytes(BytesMut::zeroed(len as usize + 3)), returned_as }
+    BytesMut::zeroed(len as usize + 3).into()
 }
 
 impl Sink for Memory {
@@ -124,18 +126,19 @@ impl Sink for Memory {
 
     fn on_header(&mut self, header: &[u8], _payload_len: u64) -> Result<u64, Error> {
         self.headers += 1;
+        self.header = header.to_vec();
         Ok(u64::from_le_bytes(*header.first_chunk().unwrap()))
     }
 
-    fn place(&mut self, _header: &[u8], _head: &Bytes, body_len: u64) -> Result<Decision, Error> {
+    fn place(&mut self, _head: &Bytes, body_len: u64) -> Result<RecvPlan, Error> {
         let choice = (self.choice)(body_len);
         self.placed.push((choice, body_len));
         Ok(match choice {
-            Choice::Bytes => Decision::Into(target(body_len, BufKind::Bytes)),
-            Choice::Pool => Decision::Pool,
-            Choice::Own => Decision::Into(target(body_len, BufKind::Own)),
-            Choice::Discard => Decision::Discard,
-            Choice::Later | Choice::LaterRefused => Decision::Pause,
+            Choice::Pool => RecvPlan::Pool,
+            Choice::Own => RecvPlan::Into(target(body_len)),
+            Choice::Short => RecvPlan::Into(target(body_len - 4)),
+            Choice::Discard => RecvPlan::Refuse("no".into()),
+            Choice::Later | Choice::LaterRefused => RecvPlan::Later,
         })
     }
 
@@ -151,15 +154,10 @@ impl Sink for Memory {
         Ok(true)
     }
 
-    fn on_frame(&mut self, header: &[u8], head: Bytes, body: Body) -> Result<(), Error> {
-        self.kinds.push(if matches!(body, Body::Buf(_)) { Choice::Own } else { Choice::Bytes });
+    fn on_frame(&mut self, Frame { head, body }: Frame) -> Result<(), Error> {
+        self.kinds.push(if matches!(body, Body::Buf(_)) { Choice::Own } else { Choice::Pool });
         let body = body.into_bytes().unwrap().to_vec();
-        self.got.push(Sent { header: header.to_vec(), head: head.to_vec(), body });
-        Ok(())
-    }
-
-    fn on_discarded(&mut self, header: &[u8], head: Bytes) -> Result<(), Error> {
-        self.discarded.push(Sent { header: header.to_vec(), head: head.to_vec(), body: vec![] });
+        self.got.push(Sent { header: self.header.clone(), head: head.to_vec(), body });
         Ok(())
     }
 }
@@ -176,8 +174,8 @@ fn pump(
         match reader.read(stream, scratch, &mut budget.clone(), sink)? {
             ReadEnd::Budget | ReadEnd::Starved => {}
             ReadEnd::Paused => match *sink.placed.last().unwrap() {
-                (Choice::Later, len) => reader.resume(target(len, BufKind::Own)),
-                _ => reader.refuse(),
+                (Choice::Later, len) => reader.resume(Some(target(len))),
+                _ => reader.resume(None),
             },
             end => return Ok(end),
         }

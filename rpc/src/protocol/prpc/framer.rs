@@ -43,9 +43,17 @@ impl Framer for PrpcFramer {
     }
 
     fn cut(&self, bytes: &[u8]) -> Cut {
-        if let Some(whole) = short(bytes, &self.limits) {
-            return Cut::Frame { head: whole, body: 0 };
-        }
+        short(bytes, &self.limits).map_or_else(|| self.cut_long(bytes), |head| Cut::Frame { head, body: 0 })
+    }
+
+    fn skips_large(&self) -> bool {
+        true
+    }
+}
+
+impl PrpcFramer {
+    #[inline(never)]
+    fn cut_long(&self, bytes: &[u8]) -> Cut {
         if let Some((head, message)) = lone_message(bytes, &self.limits) {
             if message as usize >= MESSAGE_AS_BODY {
                 return Cut::Frame { head, body: message.into() };
@@ -68,14 +76,6 @@ impl Framer for PrpcFramer {
             return Cut::Frame { head: layout.message_at(), body: layout.message_len.into() };
         }
         Cut::Frame { head: layout.head_len(), body: layout.body_len.into() }
-    }
-
-    fn short_frame_len(&self, bytes: &[u8]) -> usize {
-        short(bytes, &self.limits).unwrap_or(0)
-    }
-
-    fn skips_large(&self) -> bool {
-        true
     }
 }
 

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use crate::{
-    Body, Error, ErrorKind, Frame, RecvBuf, Result,
+    Error, ErrorKind, Frame, RecvBuf, Result,
     link::{
         core::ConnCore,
         io::Io,
@@ -12,9 +12,7 @@ use crate::{
         ucx::workers::UcxOp,
         ucx::{UcxLink, gone},
     },
-    plan::PendingBody,
     proto::header::{FrameHeader, HeadPlace, Kind},
-    tcp::BufKind,
     ucx::Rendezvous,
 };
 
@@ -36,6 +34,15 @@ pub(crate) enum Held {
     Here(Bytes),
 }
 
+impl Held {
+    fn len(&self) -> u64 {
+        match self {
+            Self::Rendezvous(rndv) => rndv.len() as u64,
+            Self::Here(body) => body.len() as u64,
+        }
+    }
+}
+
 impl UcxLink {
     /// Handles a data message that arrived completely.
     pub(crate) fn on_data(
@@ -47,59 +54,43 @@ impl UcxLink {
         mut payload: Bytes,
     ) -> Result<()> {
         let head_len = header.head_len.map_or(payload.len(), |n| n as usize);
-        let (head, body) = match header.place {
-            HeadPlace::InPayload => {
-                if head_len > payload.len() {
-                    return Err(Error::new(ErrorKind::Protocol, "the head is longer than its message"));
-                }
-                (payload.split_to(head_len), payload)
+        let head = match header.place {
+            HeadPlace::InPayload if head_len > payload.len() => {
+                return Err(Error::new(ErrorKind::Protocol, "the head is longer than its message"));
             }
-            HeadPlace::InHeader => (Bytes::copy_from_slice(inline), payload),
-            HeadPlace::Before => {
-                receive::check_head(core, head_len)?;
-                receive::admit(core, (head_len + payload.len()) as u64)?;
-                // A head that is sent by rendezvous may arrive after its eager body.
-                return match self.take_head(header.seq, head_len)? {
-                    Some(head) => self.on_whole(core, io, header.seq, head, payload),
-                    None => {
-                        self.headless.push(Headless { seq: header.seq, head_len, body: Held::Here(payload) });
-                        Ok(())
-                    }
-                };
-            }
+            HeadPlace::InPayload => payload.split_to(head_len),
+            _ => return self.on_apart(core, io, header, inline, Held::Here(payload)),
         };
         receive::check_head(core, head.len())?;
-        receive::admit(core, (head.len() + body.len()) as u64)?;
-        self.on_whole(core, io, header.seq, head, body)
+        receive::admit(core, (head.len() + payload.len()) as u64)?;
+        self.on_body(core, io, header.seq, head, Held::Here(payload))
     }
 
-    /// Handles a frame whose head and body have both arrived. Its credit has been counted.
-    #[inline]
-    fn on_whole(&mut self, core: &mut ConnCore, io: &mut Io, seq: u32, head: Bytes, body: Bytes) -> Result<()> {
-        if body.is_empty() || !core.config.has_plans() {
-            return deliver(core, seq, Frame { head, body: body.into() });
+    /// Handles a body whose head is `inline`, or in a message of its own.
+    fn on_apart(
+        &mut self,
+        core: &mut ConnCore,
+        io: &mut Io,
+        of: &FrameHeader,
+        inline: &[u8],
+        body: Held,
+    ) -> Result<()> {
+        let (seq, head_len) = (of.seq, of.head_len.map_or(body.len(), u64::from) as usize);
+        receive::check_head(core, head_len)?;
+        receive::admit(core, head_len as u64 + body.len())?;
+        let head = match of.place {
+            HeadPlace::InHeader => Some(Bytes::copy_from_slice(inline)),
+            HeadPlace::Before => self.take_head(seq, head_len)?,
+            HeadPlace::InPayload => {
+                return Err(Error::new(ErrorKind::Protocol, "a rendezvous with the head inside its payload"));
+            }
+        };
+        match head {
+            Some(head) => return self.on_body(core, io, seq, head, body),
+            // A head that is sent by rendezvous may arrive after its body.
+            None => self.headless.push(Headless { seq, head_len, body }),
         }
-        match receive::place(core, io, &head, body.len() as u64)? {
-            Placed::Into(mut buf) => {
-                buf.as_mut_slice().copy_from_slice(&body);
-                deliver(core, seq, Frame { head, body: Body::Buf(buf) })
-            }
-            // The body is already in memory, and a pool buffer would only add a copy.
-            Placed::Pool => deliver(core, seq, Frame { head, body: body.into() }),
-            Placed::Skip => {
-                let frame = receive::head_alone(core, head, body.len() as u64);
-                deliver(core, seq, frame)
-            }
-            Placed::Later => {
-                let len = body.len() as u64;
-                self.hold(core, seq, head, len, Held::Here(body))
-            }
-            Placed::Refuse(text) => {
-                let len = (head.len() + body.len()) as u64;
-                receive::note_refusal(core, io, seq, len, &text);
-                deliver(core, seq, None)
-            }
-        }
+        Ok(())
     }
 
     /// Handles a body that the peer has announced and not transferred yet.
@@ -124,57 +115,36 @@ impl UcxLink {
             let fetch = UcxOp::FetchHead { connection: core.key, seq, whole };
             return self.fetch_pooled(core, io, rndv, fetch);
         }
-        let head_len = header.head_len.unwrap_or(0) as usize;
-        receive::check_head(core, head_len)?;
-        receive::admit(core, head_len as u64 + rndv.len() as u64)?;
-        let head = match header.place {
-            HeadPlace::InHeader => Bytes::copy_from_slice(inline),
-            HeadPlace::Before => match self.take_head(seq, head_len)? {
-                Some(head) => head,
-                None => {
-                    self.headless.push(Headless { seq, head_len, body: Held::Rendezvous(rndv) });
-                    return Ok(());
-                }
-            },
-            HeadPlace::InPayload => {
-                return Err(Error::new(ErrorKind::Protocol, "a rendezvous with the head inside its payload"));
-            }
-        };
-        self.receive_body(core, io, seq, head, rndv)
+        self.on_apart(core, io, header, inline, Held::Rendezvous(rndv))
     }
 
-    fn receive_body(
-        &mut self,
-        core: &mut ConnCore,
-        io: &mut Io,
-        seq: u32,
-        head: Bytes,
-        rndv: Rendezvous,
-    ) -> Result<()> {
-        let len = rndv.len() as u64;
-        match receive::place(core, io, &head, len)? {
-            Placed::Into(buf) => {
-                let op = UcxOp::Fetch { connection: core.key, seq, head, kind: BufKind::Own };
-                self.start_fetch(io, rndv, buf, op)
+    /// Puts a body where the receive plan wants it. Its head has arrived, and its credit has been counted.
+    fn on_body(&mut self, core: &mut ConnCore, io: &mut Io, seq: u32, head: Bytes, body: Held) -> Result<()> {
+        let is_usual = matches!(&body, Held::Here(body) if body.is_empty() || !core.config.has_plans());
+        let placed = if is_usual { Placed::Pool } else { receive::place(core, io, seq, &head, body.len())? };
+        let connection = core.key;
+        match (placed, body) {
+            // The body is already in memory, and a pool buffer would only add a copy.
+            (Placed::Pool, Held::Here(body)) => deliver(core, seq, Frame::new(head, body)),
+            (Placed::Pool, Held::Rendezvous(rndv)) => {
+                self.fetch_pooled(core, io, rndv, UcxOp::Fetch { connection, seq, head })
             }
-            Placed::Later => self.hold(core, seq, head, len, Held::Rendezvous(rndv)),
-            Placed::Refuse(text) => {
-                if let Some(worker) = io.worker_of(self.ep) {
-                    worker.refuse(rndv);
-                }
-                receive::note_refusal(core, io, seq, head.len() as u64 + len, &text);
-                deliver(core, seq, None)
+            (Placed::Into(mut buf), Held::Here(body)) => {
+                buf.as_mut_slice().copy_from_slice(&body);
+                deliver(core, seq, Frame::new(head, buf))
             }
-            Placed::Skip => {
-                if let Some(worker) = io.worker_of(self.ep) {
-                    worker.refuse(rndv);
-                }
-                let frame = receive::head_alone(core, head, len);
+            (Placed::Into(buf), Held::Rendezvous(rndv)) => {
+                self.start_fetch(io, rndv, buf, UcxOp::Fetch { connection, seq, head })
+            }
+            (Placed::Later(id, frame), body) => {
+                self.held.push((id, body));
                 deliver(core, seq, frame)
             }
-            Placed::Pool => {
-                let fetch = UcxOp::Fetch { connection: core.key, seq, head, kind: BufKind::Bytes };
-                self.fetch_pooled(core, io, rndv, fetch)
+            (Placed::Nowhere(frame), body) => {
+                if let (Held::Rendezvous(rndv), Some(worker)) = (body, io.worker_of(self.ep)) {
+                    worker.refuse(rndv);
+                }
+                deliver(core, seq, frame)
             }
         }
     }
@@ -200,14 +170,6 @@ impl UcxLink {
                 Err(error)
             }
         }
-    }
-
-    /// Delivers the frame without its body. The application decides about the body later.
-    fn hold(&mut self, core: &mut ConnCore, seq: u32, head: Bytes, len: u64, held: Held) -> Result<()> {
-        let id = core.postpone();
-        self.held.push((id, held));
-        let pending = PendingBody::new(len, id, core.shared.clone());
-        deliver(core, seq, Frame { head, body: Body::Pending(pending) })
     }
 
     /// Asks the pool again for the transfers that wait for memory.
@@ -245,19 +207,10 @@ impl UcxLink {
                 reply.complete(result.map(|()| buf));
                 failed
             }
-            UcxOp::Fetch { seq, head, kind, .. } => {
-                result?;
-                let body = if kind == BufKind::Own { Body::Buf(buf) } else { buf.into() };
-                deliver(core, seq, Frame { head, body })
-            }
-            UcxOp::FetchHead { seq, whole: true, .. } => {
-                result?;
-                deliver(core, seq, Frame { head: buf.freeze(), body: Body::Empty })
-            }
-            UcxOp::FetchHead { seq, whole: false, .. } => {
-                result?;
-                self.on_head(core, io, seq, buf.freeze())
-            }
+            _ if result.is_err() => result,
+            UcxOp::Fetch { seq, head, .. } => deliver(core, seq, Frame::new(head, buf)),
+            UcxOp::FetchHead { seq, whole: true, .. } => deliver(core, seq, Frame::from(buf.freeze())),
+            UcxOp::FetchHead { seq, whole: false, .. } => self.on_head(core, io, seq, buf.freeze()),
         }
     }
 
@@ -298,10 +251,7 @@ impl UcxLink {
         if let Some(index) = self.headless.iter().position(|w| w.seq == seq) {
             let Headless { head_len, body, .. } = self.headless.swap_remove(index);
             self.match_head(&head, head_len)?;
-            return match body {
-                Held::Rendezvous(rndv) => self.receive_body(core, io, seq, head, rndv),
-                Held::Here(body) => self.on_whole(core, io, seq, head, body),
-            };
+            return self.on_body(core, io, seq, head, body);
         }
         if self.heads.len() >= core.config.recv_window_frames as usize {
             return Err(Error::new(ErrorKind::Protocol, "heads without bodies exceed the window in frames"));

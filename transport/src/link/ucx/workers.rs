@@ -24,7 +24,6 @@ use crate::{
     },
     plan::FetchReply,
     shared::sent::Completion,
-    tcp::BufKind,
     ucx::{self, Doubt, EndpointId, Verdict, WorkerId},
 };
 
@@ -53,7 +52,7 @@ pub(crate) enum UcxOp {
     /// A send, and the caller who waits for it.
     Send { connection: Key, done: Option<Completion> },
     /// The fetch of a body into a buffer of the pool or of the receive plan.
-    Fetch { connection: Key, seq: u32, head: Bytes, kind: BufKind },
+    Fetch { connection: Key, seq: u32, head: Bytes },
     /// The fetch of a head that the peer sent by rendezvous.
     FetchHead { connection: Key, seq: u32, whole: bool },
     /// A fetch that the application requested.

@@ -13,28 +13,28 @@ impl Sink for Count {
         Ok(u64::from_le_bytes(*header.first_chunk().unwrap()))
     }
 
-    fn place(&mut self, _: &[u8], _: &Bytes, len: u64) -> Result<Decision, Error> {
-        Ok(Decision::Into(target(len, BufKind::Bytes)))
+    fn wants_plan(&self) -> bool {
+        false
     }
 
-    fn grow(&mut self, buf: &mut RecvBuf, len: usize, _: bool) -> Result<bool, Error> {
-        all_of_it(buf, len)
+    fn place(&mut self, _: &Bytes, _: u64) -> Result<RecvPlan, Error> {
+        unreachable!("all frames are small")
     }
 
-    fn on_frame(&mut self, _: &[u8], _: Bytes, _: Body) -> Result<(), Error> {
+    fn grow(&mut self, _: &mut RecvBuf, _: usize, _: bool) -> Result<bool, Error> {
+        unreachable!("all frames are small")
+    }
+
+    fn on_frame(&mut self, _: Frame) -> Result<(), Error> {
         self.0 += 1;
         Ok(())
-    }
-
-    fn on_discarded(&mut self, _: &[u8], _: Bytes) -> Result<(), Error> {
-        unreachable!("nothing was refused")
     }
 }
 
 #[test]
 fn small_frames_are_received_without_allocation() {
     let (ours, mut theirs) = unix_pair();
-    let mut reader = Reader::new(Mode::Native, LIMITS);
+    let mut reader = Reader::new(Mode::Native, LIMITS, &[]);
     let (mut scratch, mut sink) = (vec![0; 65_536], Count(0));
     let mut receive = |sent: &Sent| {
         theirs.write_all(&sent.on_wire()).unwrap();
@@ -57,21 +57,19 @@ fn small_frames_are_received_without_allocation() {
 #[test]
 fn small_frames_are_sent_without_allocation() {
     let (ours, mut theirs) = unix_pair();
-    let mut writer = Writer::new(&Mode::Native);
+    let mut writer = Writer::default();
     let payload = Bytes::from(vec![1; 64]).slice(..);
     let larger = Bytes::from(vec![2; 3000]).slice(..);
     let mut sink = vec![0; 300_000];
     let mut round = || {
         let taken = measure(|| {
             for _ in 0..20 {
-                writer.push(&[0; 16], payload.clone(), Body::Empty);
-                writer.push(&[0; 16], payload.clone(), Body::Bytes(larger.clone()));
-                writer.push_front_control(&[0; 32], &[9; 8]);
+                writer.copy(&[0; 24]);
+                writer.push(payload.clone().into());
+                writer.push(Frame::new(payload.clone(), larger.clone()));
             }
-            assert_eq!(writer.flush(&ours, &mut usize::MAX.clone()).unwrap(), FlushEnd::Done);
-            for body in [Body::Empty, Body::Bytes(larger.clone())] {
-                assert_eq!(writer.send_now(&ours, &[0; 16], payload.clone(), body).unwrap(), FlushEnd::Done);
-            }
+            assert_eq!(writer.flush(|slices| ours.write_vectored(slices)), Ok(true));
+            writer.write(&ours, &payload).unwrap();
         });
         assert!(theirs.read(&mut sink).unwrap() > 60_000);
         taken.count_total
@@ -79,13 +77,13 @@ fn small_frames_are_sent_without_allocation() {
     // The first round allocates the queue, which the thread then keeps as a spare one.
     assert!(round() > 0);
     assert_eq!((0..10).map(|_| round()).sum::<u64>(), 0);
-    assert!(writer.is_idle());
+    assert!(writer.queue.is_none());
 }
 
 #[test]
 fn idle_connections_are_small() {
     assert!(size_of::<Reader>() <= 136, "{}", size_of::<Reader>());
     assert!(size_of::<Writer>() <= 48, "{}", size_of::<Writer>());
-    let made = measure(|| drop((Reader::new(Mode::Native, LIMITS), Writer::new(&Mode::Native))));
+    let made = measure(|| drop((Reader::new(Mode::Native, LIMITS, &[]), Writer::default())));
     assert_eq!(made.count_total, 0);
 }

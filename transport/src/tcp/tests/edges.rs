@@ -28,10 +28,12 @@ impl Peer for net::TcpStream {
 }
 
 /// Runs a driver's loop until the end of the stream. Only an edge may end a wait.
-fn drive(mut stream: Stream, sink: &mut Memory) -> ReadEnd {
+fn drive(stream: Stream, sink: &mut Memory) -> ReadEnd {
     let mut poll = Poll::new().unwrap();
-    poll.registry().register(&mut stream, Token(0), Interest::READABLE | Interest::WRITABLE).unwrap();
-    let mut reader = Reader::new(Mode::Native, LIMITS);
+    poll.registry()
+        .register(&mut SourceFd(&stream.as_raw_fd()), Token(0), Interest::READABLE | Interest::WRITABLE)
+        .unwrap();
+    let mut reader = Reader::new(Mode::Native, LIMITS, &[]);
     let (mut events, mut scratch) = (Events::with_capacity(8), vec![0; 65_536]);
     loop {
         let asleep = Instant::now();
@@ -39,7 +41,7 @@ fn drive(mut stream: Stream, sink: &mut Memory) -> ReadEnd {
         assert!(asleep.elapsed() < Duration::from_secs(20), "an edge was lost");
         for event in &events {
             if event.is_read_closed() || event.is_error() {
-                reader.expect_end();
+                reader.expects_end = true;
             }
             if event.is_readable() || event.is_read_closed() {
                 let end = pump(&mut reader, &stream, &mut scratch, usize::MAX, sink).unwrap();
@@ -56,7 +58,7 @@ fn data_with_the_end(pair: (Stream, impl Peer)) {
     // Data and end arrive before the first edge is taken. The end raises no edge of its own.
     theirs.write_all(&frame(0, 5, 6).on_wire()).unwrap();
     theirs.close_sending();
-    let mut sink = Memory::new(|_| Choice::Bytes);
+    let mut sink = Memory::new(|_| Choice::Own);
     assert_eq!(drive(ours, &mut sink), ReadEnd::Eof { mid_frame: false });
     assert_eq!(sink.got, [frame(0, 5, 6)]);
 }
@@ -76,7 +78,7 @@ fn a_stream_of_frames(pair: (Stream, impl Peer), count: usize) {
         }
         // The stream is dropped here, so its end races with the last data.
     });
-    let mut sink = Memory::new(|_| Choice::Bytes);
+    let mut sink = Memory::new(|_| Choice::Own);
     assert_eq!(drive(ours, &mut sink), ReadEnd::Eof { mid_frame: false });
     sender.join().unwrap();
     assert_eq!(sink.got.len(), count);
@@ -109,7 +111,7 @@ fn the_end_is_seen_when_it_races_with_a_single_frame() {
 
 /// Queues frames and flushes them only at writable edges, while the peer reads at its own pace.
 fn write_by_edges(pair: (Stream, impl std::io::Read + Send + 'static), count: usize) {
-    let (mut ours, mut theirs) = pair;
+    let (ours, mut theirs) = pair;
     let frame_of = |i: usize| frame(i, i % 300, i * 977 % 40_000);
     let total: usize = (0..count).map(|i| frame_of(i).on_wire().len()).sum();
     let peer = thread::spawn(move || {
@@ -123,24 +125,24 @@ fn write_by_edges(pair: (Stream, impl std::io::Read + Send + 'static), count: us
         wire
     });
     let mut poll = Poll::new().unwrap();
-    poll.registry().register(&mut ours, Token(0), Interest::READABLE | Interest::WRITABLE).unwrap();
-    let (mut events, mut writer, mut pushed) = (Events::with_capacity(8), Writer::new(&Mode::Native), 0);
-    while pushed < count || writer.pending_bytes() > 0 {
+    poll.registry()
+        .register(&mut SourceFd(&ours.as_raw_fd()), Token(0), Interest::READABLE | Interest::WRITABLE)
+        .unwrap();
+    let (mut events, mut writer, mut pushed) = (Events::with_capacity(8), Writer::default(), 0);
+    while pushed < count || writer.pending() > 0 {
         poll.poll(&mut events, Some(Duration::from_secs(20))).unwrap();
         assert!(events.iter().any(|e| e.is_writable()), "an edge was lost");
         loop {
-            while pushed < count && writer.pending_bytes() < 500_000 {
-                let f = frame_of(pushed);
-                writer.push(&f.header, f.head.into(), f.body.into());
+            while pushed < count && writer.pending() < 500_000 {
+                frame_of(pushed).push_to(&mut writer);
                 pushed += 1;
             }
-            let end = writer.flush(&ours, &mut 100_000).unwrap();
-            if end == FlushEnd::WouldBlock || (end == FlushEnd::Done && pushed == count) {
+            if !writer.flush(|slices| ours.write_vectored(slices)).unwrap() || pushed == count {
                 break;
             }
         }
     }
-    assert_eq!(writer.frames_done(), count as u64);
+    assert_eq!(writer.written, total as u64);
     let wire = peer.join().unwrap();
     assert!(wire == (0..count).flat_map(|i| frame_of(i).on_wire()).collect::<Vec<_>>());
 }

@@ -4,8 +4,8 @@ use super::*;
 
 fn read_all(framer: impl Framer, limits: ReadLimits, chunks: &[&[u8]]) -> (Result<ReadEnd, Error>, Memory) {
     let (ours, mut theirs) = unix_pair();
-    let mut reader = Reader::new(Mode::Foreign(Arc::new(framer)), limits);
-    let mut sink = Memory::new(|_| Choice::Bytes);
+    let mut reader = Reader::new(Mode::Foreign(Arc::new(framer)), limits, &[]);
+    let mut sink = Memory::new(|_| Choice::Own);
     let mut end = Ok(ReadEnd::Drained);
     for chunk in chunks {
         theirs.write_all(chunk).unwrap();

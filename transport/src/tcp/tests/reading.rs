@@ -15,7 +15,7 @@ fn receive(
     sink: &mut Memory,
 ) -> Result<ReadEnd, Error> {
     let (ours, mut theirs) = unix_pair();
-    let mut reader = Reader::new(mode, LIMITS);
+    let mut reader = Reader::new(mode, LIMITS, &[]);
     let mut scratch = vec![0; scratch];
     let (mut at, mut sizes) = (0, cuts.iter().cycle());
     while at < bytes.len() {
@@ -25,15 +25,15 @@ fn receive(
         at += size;
         assert_eq!(pump(&mut reader, &ours, &mut scratch, budget, sink)?, ReadEnd::Drained);
     }
-    assert_eq!(reader.pending_capacity(), 0, "an idle reader holds no buffer");
+    assert_eq!(reader.pending.capacity(), 0, "an idle reader holds no buffer");
     hang_up(theirs, &ours);
-    reader.expect_end();
+    reader.expects_end = true;
     pump(&mut reader, &ours, &mut scratch, budget, sink)
 }
 
 fn check_all(frames: &[Sent], cuts: &[usize], scratch: usize) {
     let wire: Vec<u8> = frames.iter().flat_map(Sent::on_wire).collect();
-    let mut sink = Memory::new(|_| Choice::Bytes);
+    let mut sink = Memory::new(|_| Choice::Own);
     let end = receive(Mode::Native, &wire, cuts, scratch, usize::MAX, &mut sink).unwrap();
     assert_eq!(end, ReadEnd::Eof { mid_frame: false });
     assert_eq!(sink.headers, frames.len());
@@ -77,7 +77,7 @@ fn one_byte_of_scratch_and_budget_is_enough() {
     let frames = [frame(0, 0, 0), frame(1, 3, 0), frame(2, 0, 5), frame(3, 2, 16_385), frame(1, 1, 1)];
     check_all(&frames, &[65_536], 1);
     let wire: Vec<u8> = frames.iter().flat_map(Sent::on_wire).collect();
-    let mut sink = Memory::new(|_| Choice::Bytes);
+    let mut sink = Memory::new(|_| Choice::Own);
     receive(Mode::Native, &wire, &[9000], 65_536, 1, &mut sink).unwrap();
     assert!(sink.got == frames);
 }
@@ -105,16 +105,16 @@ fn an_end_inside_a_frame_differs_from_a_clean_end() {
         if cut > 100 && cut + 100 < whole.len() && cut % 997 != 0 {
             continue;
         }
-        for choice in [Choice::Bytes, Choice::Discard] {
+        for choice in [Choice::Own, Choice::Discard] {
             let (ours, mut theirs) = unix_pair();
             theirs.write_all(&whole[..cut]).unwrap();
             hang_up(theirs, &ours);
-            let mut reader = Reader::new(Mode::Native, LIMITS);
-            reader.expect_end();
+            let mut reader = Reader::new(Mode::Native, LIMITS, &[]);
+            reader.expects_end = true;
             let mut sink = Memory::new(move |_| choice);
             let end = pump(&mut reader, &ours, &mut [0; 4096], usize::MAX, &mut sink).unwrap();
             assert_eq!(end, ReadEnd::Eof { mid_frame: cut > 0 }, "cut at {cut}");
-            assert_eq!(sink.got.len() + sink.discarded.len(), 0);
+            assert_eq!(sink.got.len(), 0);
         }
     }
 }
@@ -122,10 +122,10 @@ fn an_end_inside_a_frame_differs_from_a_clean_end() {
 fn refused(wire: &[u8], limits: ReadLimits) -> (Error, Memory) {
     let (ours, mut theirs) = unix_pair();
     theirs.write_all(wire).unwrap();
-    let mut sink = Memory::new(|_| Choice::Bytes);
-    let mut reader = Reader::new(Mode::Native, limits);
+    let mut sink = Memory::new(|_| Choice::Own);
+    let mut reader = Reader::new(Mode::Native, limits, &[]);
     let error = reader.read(&ours, &mut [0; 4096], &mut usize::MAX.clone(), &mut sink).unwrap_err();
-    assert!(reader.pending_capacity() <= 64, "memory was taken before the limit was checked");
+    assert!(reader.pending.capacity() <= 64, "memory was taken before the limit was checked");
     (error, sink)
 }
 
@@ -154,8 +154,8 @@ fn frames_of_exactly_the_limits_are_accepted() {
     let (ours, mut theirs) = unix_pair();
     let sent = frame(0, 100, 900);
     theirs.write_all(&sent.on_wire()).unwrap();
-    let mut sink = Memory::new(|_| Choice::Bytes);
-    let mut reader = Reader::new(Mode::Native, ReadLimits { max_head: 100, max_message: 1000 });
+    let mut sink = Memory::new(|_| Choice::Own);
+    let mut reader = Reader::new(Mode::Native, ReadLimits { max_head: 100, max_message: 1000 }, &[]);
     reader.read(&ours, &mut [0; 4096], &mut usize::MAX.clone(), &mut sink).unwrap();
     assert_eq!(sink.got, [sent]);
 }
@@ -165,8 +165,8 @@ fn the_budget_limits_how_much_is_read() {
     let (ours, mut theirs) = unix_pair();
     let sent = frame(0, 10, 50_000);
     theirs.write_all(&sent.on_wire()).unwrap();
-    let mut sink = Memory::new(|_| Choice::Bytes);
-    let mut reader = Reader::new(Mode::Native, LIMITS);
+    let mut sink = Memory::new(|_| Choice::Own);
+    let mut reader = Reader::new(Mode::Native, LIMITS, &[]);
     let mut scratch = vec![0; 65_536];
     for _ in 0..50 {
         let mut budget = 1000;
@@ -186,7 +186,7 @@ fn a_pause_stops_reading_and_keeps_later_frames() {
     let wire: Vec<u8> = frames.iter().flat_map(Sent::on_wire).collect();
     theirs.write_all(&wire).unwrap();
     let mut sink = Memory::new(|_| Choice::Later);
-    let mut reader = Reader::new(Mode::Native, LIMITS);
+    let mut reader = Reader::new(Mode::Native, LIMITS, &[]);
     let mut scratch = vec![0; 65_536];
     let mut read = |reader: &mut Reader, sink: &mut Memory| {
         let mut budget = 1 << 20;
@@ -195,53 +195,33 @@ fn a_pause_stops_reading_and_keeps_later_frames() {
     };
     assert_eq!(read(&mut reader, &mut sink), (ReadEnd::Paused, wire.len()));
     assert_eq!(read(&mut reader, &mut sink), (ReadEnd::Paused, 0));
-    assert!(reader.is_paused() && sink.got.is_empty());
-    reader.resume(target(20_000, BufKind::Own));
+    assert!(sink.got.is_empty());
+    reader.resume(Some(target(20_000)));
     assert_eq!(read(&mut reader, &mut sink), (ReadEnd::Paused, 0));
     assert_eq!((sink.got.len(), sink.placed.len()), (1, 2));
-    reader.refuse();
+    reader.resume(None);
     assert_eq!(read(&mut reader, &mut sink), (ReadEnd::Paused, 0));
-    assert_eq!((sink.got.len(), sink.discarded.len()), (2, 1));
-    reader.resume(target(17_000, BufKind::Bytes));
+    assert_eq!((sink.got.len(), sink.placed.len()), (2, 3));
+    reader.resume(Some(target(17_000)));
     assert_eq!(read(&mut reader, &mut sink), (ReadEnd::Drained, 0));
     assert_eq!(sink.got, [frames[0].clone(), frames[2].clone(), frames[3].clone()]);
-    assert_eq!(sink.discarded, [Sent { body: vec![], ..frames[1].clone() }]);
-    assert_eq!(sink.kinds, [Choice::Own, Choice::Bytes, Choice::Bytes]);
-    assert_eq!(reader.pending_capacity(), 0);
+    assert_eq!(sink.kinds, [Choice::Own, Choice::Pool, Choice::Own]);
+    assert_eq!(reader.pending.capacity(), 0);
 }
 
 #[test]
 fn a_target_that_is_too_short_is_an_error() {
-    struct Short;
-    impl Sink for Short {
-        fn on_header(&mut self, header: &[u8], _: u64) -> Result<u64, Error> {
-            Ok(u64::from(header[0]))
-        }
-        fn place(&mut self, _: &[u8], head: &Bytes, len: u64) -> Result<Decision, Error> {
-            let buf = RecvBuf::Bytes(BytesMut::zeroed(len as usize - 1));
-            let short = Target { buf, returned_as: BufKind::Own };
-            Ok(if head.len() == 1 { Decision::Pause } else { Decision::Into(short) })
-        }
-        fn grow(&mut self, _: &mut RecvBuf, _: usize, _: bool) -> Result<bool, Error> {
-            unreachable!("every place was named")
-        }
-        fn on_frame(&mut self, _: &[u8], _: Bytes, _: Body) -> Result<(), Error> {
-            unreachable!("no frame can be complete")
-        }
-        fn on_discarded(&mut self, _: &[u8], _: Bytes) -> Result<(), Error> {
-            unreachable!("nothing was refused")
-        }
-    }
-    for head in [0, 1] {
+    for choice in [Choice::Short, Choice::Later] {
+        let mut sink = Memory::new(move |_| choice);
         let (ours, mut theirs) = unix_pair();
-        theirs.write_all(&frame(0, head, 20_000).on_wire()).unwrap();
-        let mut reader = Reader::new(Mode::Native, LIMITS);
+        theirs.write_all(&frame(0, 1, 20_000).on_wire()).unwrap();
+        let mut reader = Reader::new(Mode::Native, LIMITS, &[]);
         let mut scratch = vec![0; 65_536];
-        let mut read = |reader: &mut Reader| reader.read(&ours, &mut scratch, &mut usize::MAX.clone(), &mut Short);
+        let mut read = |reader: &mut Reader| reader.read(&ours, &mut scratch, &mut usize::MAX.clone(), &mut sink);
         let mut result = read(&mut reader);
-        if head == 1 {
+        if choice == Choice::Later {
             assert_eq!(result, Ok(ReadEnd::Paused));
-            reader.resume(Target { buf: RecvBuf::Bytes(BytesMut::zeroed(19_999)), returned_as: BufKind::Own });
+            reader.resume(Some(BytesMut::zeroed(19_999).into()));
             result = read(&mut reader);
         }
         assert_eq!(result.unwrap_err().kind(), ErrorKind::Invalid);
@@ -254,14 +234,12 @@ fn bytes_that_the_handshake_read_come_first() {
     let wire: Vec<u8> = frames.iter().flat_map(Sent::on_wire).collect();
     for split in [0, 1, 7, 8, 20, 31, 40, 100, 10_000, wire.len() - 1, wire.len()] {
         let (ours, mut theirs) = unix_pair();
-        let mut reader = Reader::new(Mode::Native, LIMITS);
-        reader.prepend(&wire[..split / 2]);
-        reader.prepend(&wire[split / 2..split]);
+        let mut reader = Reader::new(Mode::Native, LIMITS, &wire[..split]);
         theirs.write_all(&wire[split..]).unwrap();
-        let mut sink = Memory::new(|_| Choice::Bytes);
+        let mut sink = Memory::new(|_| Choice::Own);
         pump(&mut reader, &ours, &mut [0; 4096], usize::MAX, &mut sink).unwrap();
         assert_eq!(sink.got, frames);
-        assert_eq!(reader.pending_capacity(), 0);
+        assert_eq!(reader.pending.capacity(), 0);
     }
 }
 
@@ -270,8 +248,8 @@ fn a_reset_is_reported_as_a_reset() {
     let (ours, theirs) = tcp_pair();
     socket2::SockRef::from(&theirs).set_linger(Some(std::time::Duration::ZERO)).unwrap();
     hang_up(theirs, &ours);
-    let mut reader = Reader::new(Mode::Native, LIMITS);
-    let mut sink = Memory::new(|_| Choice::Bytes);
+    let mut reader = Reader::new(Mode::Native, LIMITS, &[]);
+    let mut sink = Memory::new(|_| Choice::Own);
     let error = pump(&mut reader, &ours, &mut [0; 64], usize::MAX, &mut sink).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Reset);
 }
@@ -298,7 +276,7 @@ proptest! {
         budget in prop_oneof![Just(usize::MAX), 1..5000_usize],
         foreign: bool,
         plan_all: bool,
-        choices in prop::collection::vec(0..6_usize, 1..6),
+        choices in prop::collection::vec(0..5_usize, 1..6),
     ) {
         let make = |(i, &(head, body)): (usize, &(usize, usize))| {
             if foreign { Toy::frame(i, head, body) } else { frame(i, head, body) }
@@ -307,7 +285,7 @@ proptest! {
         let wire: Vec<u8> = frames.iter()
             .flat_map(|f| if foreign { [&f.head[..], &f.body].concat() } else { f.on_wire() })
             .collect();
-        let all = [Choice::Bytes, Choice::Pool, Choice::Own, Choice::Discard, Choice::Later, Choice::LaterRefused];
+        let all = [Choice::Pool, Choice::Own, Choice::Discard, Choice::Later, Choice::LaterRefused];
         let mut cycle: Vec<_> = choices.iter().map(|&i| all[i]).collect();
         let mut next = cycle.clone().into_iter().cycle();
         let mut sink = Memory::new(move |_| next.next().unwrap());
@@ -316,20 +294,17 @@ proptest! {
         let end = receive(mode, &wire, &chunks, scratch, budget, &mut sink).unwrap();
         prop_assert_eq!(end, ReadEnd::Eof { mid_frame: false });
 
-        let (mut got, mut discarded, mut turn) = (vec![], vec![], 0);
+        let (mut got, mut turn) = (vec![], 0);
         for frame in frames {
             let direct = frame.body.len() >= 16 << 10 || (plan_all && !frame.body.is_empty());
             let choice = cycle[turn % cycle.len()];
             turn += usize::from(direct);
-            if direct && matches!(choice, Choice::Discard | Choice::LaterRefused) {
-                discarded.push(Sent { body: vec![], ..frame });
-            } else {
+            if !direct || !matches!(choice, Choice::Discard | Choice::LaterRefused) {
                 got.push(frame);
             }
         }
         cycle.clear();
         prop_assert_eq!(sink.placed.len(), turn);
         prop_assert!(sink.got == got);
-        prop_assert!(sink.discarded == discarded);
     }
 }

@@ -39,7 +39,7 @@ fn accept_all(listener: &Listener) -> Vec<Stream> {
 /// Waits for the writable edge, like the driver.
 fn finish(stream: &mut Stream) -> Result<Progress, Error> {
     let mut poll = Poll::new().unwrap();
-    poll.registry().register(stream, Token(0), Interest::WRITABLE).unwrap();
+    poll.registry().register(&mut SourceFd(&stream.as_raw_fd()), Token(0), Interest::WRITABLE).unwrap();
     let (mut events, started) = (Events::with_capacity(1), Instant::now());
     loop {
         poll.poll(&mut events, Some(Duration::from_secs(20))).unwrap();
