@@ -10,7 +10,7 @@ mod receiver;
 
 pub use connecting::Connecting;
 pub use observer::Observer;
-pub use receiver::{Receiver, Recv};
+pub use receiver::{Frames, Receiver, Recv};
 
 use std::{
     fmt,

@@ -19,7 +19,6 @@ mod fallback;
 mod panics;
 mod rings;
 pub(crate) mod run;
-mod serve;
 mod sleep;
 mod spin;
 pub(crate) mod tasks;

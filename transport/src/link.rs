@@ -3,7 +3,6 @@
 mod backend;
 pub(crate) mod core;
 pub(crate) mod curve;
-pub(crate) mod inbox;
 pub(crate) mod io;
 pub(crate) mod receive;
 pub(crate) mod shm;

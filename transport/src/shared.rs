@@ -4,6 +4,7 @@ pub(crate) mod command;
 pub(crate) mod connection;
 pub(crate) mod dispatcher;
 pub(crate) mod farewell;
+pub(crate) mod inbox;
 pub(crate) mod info;
 pub(crate) mod listener;
 pub(crate) mod load;

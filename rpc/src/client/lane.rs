@@ -324,7 +324,7 @@ impl Lane {
     }
 
     /// A connection has ended. The next call that needs one connects again.
-    fn lost(&self, conn: &Arc<Conn>, why: Status) {
+    pub(super) fn lost(&self, conn: &Arc<Conn>, why: Status) {
         // A call may have noticed that before, and started another task.
         if self.replace(Some(conn), LanePhase::Idle, false) {
             self.lock().loss = Some(why);
@@ -370,7 +370,7 @@ impl Task {
                     }
                     drop(inner);
                     temporary = Some(conn.clone());
-                    dispatcher.spawn_task(move || read(conn, connection));
+                    dispatcher.spawn_task(move || Reader::run(conn, connection));
                     if !faster_possible && !is_broken {
                         break;
                     }
@@ -466,11 +466,4 @@ impl Drop for Task {
 /// Whether RDMA may work later without a restart of either side.
 fn may_mend(reason: &FallbackReason) -> bool {
     matches!(reason, FallbackReason::Unreachable(_) | FallbackReason::ProofTimedOut(_) | FallbackReason::Failed(_))
-}
-
-/// Reads until the connection ends.
-async fn read(conn: Arc<Conn>, connection: Connection) {
-    let status = Reader::new(conn.clone(), connection).run().await;
-    log!(debug, %status, address = %conn.lane.endpoint.address, "a connection ended");
-    conn.lane.lost(&conn, status);
 }

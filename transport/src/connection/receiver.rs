@@ -1,23 +1,23 @@
 //! The receiving half of a connection.
 
 use std::{
-    collections::VecDeque,
     future::Future,
     pin::Pin,
+    rc::Rc,
     sync::atomic::{AtomicU64, Ordering},
-    task::{Context, Poll},
+    task::{Context, Poll, Waker},
 };
-
-use bytes::Bytes;
 
 #[cfg(doc)]
 use crate::{Connection, ErrorKind};
 use crate::{
-    Frame, Result,
+    Error, Frame, Result,
     connection::Sender,
     driver::current,
-    link::inbox::Here,
-    shared::connection::{Inlet, Shared},
+    shared::{
+        connection::{Inlet, Shared},
+        inbox::{Inbox, Protocol},
+    },
 };
 
 /// The receiving half of a connection, from [`Connection::split`]. The connection stays open as long as this half
@@ -27,15 +27,13 @@ pub struct Receiver {
     // Dropped before the sender: the peer hears that nobody takes its frames any more.
     inlet: Inlet,
     sender: Sender,
-    /// Frames without a body that come before all others.
-    batch: VecDeque<Bytes>,
     untold_frames: u32,
     untold_bytes: u64,
 }
 
 impl Receiver {
     pub(super) fn new(inlet: Inlet, sender: Sender) -> Self {
-        Self { inlet, sender, batch: VecDeque::new(), untold_frames: 0, untold_bytes: 0 }
+        Self { inlet, sender, untold_frames: 0, untold_bytes: 0 }
     }
 
     pub(crate) fn sender(&self) -> &Sender {
@@ -54,42 +52,20 @@ impl Receiver {
         Recv { receiver: self }
     }
 
-    /// Makes all small frames that have arrived available to [`Receiver::next_head`], in one step. Returns true if nothing
-    /// else waits, and the task will be woken for the next frame. Otherwise go on with [`Receiver::poll_recv`] after them.
+    /// Gives the connection to a protocol. Call this on the dispatcher's own thread, and poll the future there in a task, which
+    /// owns the protocol.
     #[doc(hidden)]
-    pub fn fetch(&mut self, cx: &Context<'_>) -> bool {
+    pub fn serve<P: Protocol + 'static>(mut self, make: impl FnOnce(Frames) -> P) -> Serving {
         let shared = self.sender.shared();
-        // While this flag is set, the queue is empty until the connection ends.
-        shared.reads_here.load(Ordering::Relaxed) && current::fetch_here(shared, &mut self.batch, cx.waker())
-    }
-
-    /// Takes the next of the fetched frames, which have no body.
-    #[doc(hidden)]
-    #[inline(always)]
-    pub fn next_head(&mut self) -> Option<Bytes> {
-        self.count(self.batch.front()?.len() as u64);
-        self.batch.pop_front()
-    }
-
-    /// Returns true if [`Receiver::next_head`] has more.
-    #[doc(hidden)]
-    #[inline]
-    pub fn has_heads(&self) -> bool {
-        !self.batch.is_empty()
-    }
-
-    /// How many frames were taken, and how many have arrived.
-    #[doc(hidden)]
-    #[inline]
-    pub fn progress(&self) -> (u64, u64) {
-        let shared = self.sender.shared();
-        (shared.consumed_frames.load(Ordering::Relaxed), shared.counters.frames_received.get())
-    }
-
-    /// Lets the dispatcher poll its sockets in the next turn. A local task calls this when its work has taken long.
-    #[doc(hidden)]
-    pub fn read_soon(&self) {
-        current::read_soon(self.sender.shared());
+        let inbox = current::inbox(shared).unwrap_or_else(|| Inbox::new(shared));
+        assert!(self.sender.dispatcher().is_current(), "a protocol runs on the dispatcher of its connection");
+        let earlier: Vec<_> = std::iter::from_fn(|| self.inlet.frames.pop()).collect();
+        earlier.into_iter().rev().for_each(|frame| inbox.frames.borrow_mut().push_front(frame));
+        // The protocol reads nothing before its task has a waker.
+        inbox.register(Waker::noop());
+        inbox.is_woken.set(true);
+        inbox.protocol.replace(Some(Box::new(make(Frames { inbox: inbox.clone(), receiver: self }))));
+        Serving(inbox)
     }
 
     /// Takes the next frame if it has arrived.
@@ -101,10 +77,9 @@ impl Receiver {
             return Ok(Some(frame));
         }
         if self.sender.shared().reads_here.load(Ordering::Relaxed) {
-            match current::take_here(self.sender.shared()) {
-                Here::Frame(frame) => return Ok(Some(self.taken(frame))),
-                Here::Nothing => {}
-                Here::Elsewhere => self.read_elsewhere(),
+            match current::own_inbox(self.sender.shared()).map(|inbox| inbox.pop()) {
+                Some(frame) => return Ok(frame.map(|frame| self.taken(frame))),
+                None => self.read_elsewhere(),
             }
         }
         match self.sender.shared().end() {
@@ -135,14 +110,13 @@ impl Receiver {
         if let Some(frame) = self.pop() {
             return Poll::Ready(Ok(frame));
         }
-        match current::poll_here(self.sender.shared(), cx.waker()) {
-            Here::Frame(frame) => return Poll::Ready(Ok(self.taken(frame))),
-            // The connection can't have ended: that happens on this thread, and takes the inbox away.
-            Here::Nothing => {
-                self.sender.shared().reads_here.store(true, Ordering::Relaxed);
-                return Poll::Pending;
+        if let Some(inbox) = current::inbox(self.sender.shared()) {
+            if let Some(frame) = inbox.pop() {
+                return Poll::Ready(Ok(self.taken(frame)));
             }
-            Here::Elsewhere => {}
+            inbox.is_woken.set(false);
+            inbox.register(cx.waker());
+            return Poll::Pending;
         }
         self.sender.shared().reader.register(cx.waker());
         if self.sender.shared().reads_here.load(Ordering::Relaxed) {
@@ -166,20 +140,14 @@ impl Receiver {
 
     #[inline]
     fn pop(&mut self) -> Option<Frame> {
-        let frame = self.batch.pop_front().map(Frame::from).or_else(|| self.inlet.frames.pop())?;
+        let frame = self.inlet.frames.pop()?;
         Some(self.taken(frame))
     }
 
     /// Counts a frame that the application gets.
     #[inline(always)]
     fn taken(&mut self, frame: Frame) -> Frame {
-        self.count(frame.len());
-        frame
-    }
-
-    #[inline(always)]
-    fn count(&mut self, bytes: u64) {
-        let shared: &Shared = self.sender.shared();
+        let (shared, bytes): (&Shared, _) = (self.sender.shared(), frame.len());
         // Only this receiver writes these two, so a plain load and store do. The bytes go first: whoever sees a frame
         // counted sees its bytes.
         let add = |counter: &AtomicU64, n| counter.store(counter.load(Ordering::Relaxed) + n, Ordering::Release);
@@ -193,6 +161,70 @@ impl Receiver {
             (self.untold_frames, self.untold_bytes) = (0, 0);
             shared.announce();
         }
+        frame
+    }
+}
+
+/// The frames that have arrived for a [`Protocol`].
+#[doc(hidden)]
+#[expect(missing_debug_implementations, reason = "only for ucrpc's own crates")]
+pub struct Frames {
+    inbox: Rc<Inbox>,
+    receiver: Receiver,
+}
+
+impl Frames {
+    #[inline(always)]
+    pub fn pop(&mut self) -> Option<Frame> {
+        let frame = self.inbox.pop()?;
+        Some(self.receiver.taken(frame))
+    }
+
+    /// How many frames were taken.
+    #[inline]
+    pub fn taken(&self) -> u64 {
+        self.inbox.shared.consumed_frames.load(Ordering::Relaxed)
+    }
+
+    /// How many frames wait.
+    #[inline]
+    pub fn left(&self) -> usize {
+        self.inbox.frames.borrow().len()
+    }
+
+    /// The error that ended the connection, after the last frame was taken.
+    #[inline]
+    pub fn end(&self) -> Option<&Error> {
+        self.inbox.shared.end().filter(|_| self.left() == 0)
+    }
+
+    /// Asks for [`Protocol::read`] in the next turn, after what was sent so far has left.
+    pub fn later(&self) {
+        if self.inbox.shared.end().is_some() { self.inbox.waker.borrow().wake_by_ref() } else { self.inbox.wake() }
+    }
+
+    /// Lets the dispatcher poll its sockets in the next turn, because this one has taken long.
+    pub fn read_soon(&self) {
+        current::read_soon(&self.inbox.shared);
+    }
+}
+
+/// Future of [`Receiver::serve`].
+#[expect(missing_debug_implementations, reason = "only for ucrpc's own crates")]
+pub struct Serving(Rc<Inbox>);
+
+impl Future for Serving {
+    type Output = ();
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        self.0.register(cx.waker());
+        self.0.protocol.borrow_mut().as_mut().map_or(Poll::Ready(()), |protocol| protocol.poll(cx))
+    }
+}
+
+impl Drop for Serving {
+    fn drop(&mut self) {
+        drop((self.0.protocol.take(), self.0.frames.take()));
     }
 }
 

@@ -12,7 +12,7 @@ use std::{
 use crate::{
     driver::{core::Core, current::on_own_thread},
     queue::at_exit,
-    shared::{command::Command, connection::Phase, dispatcher, farewell::Stage, panics::guard, tasks::forget_current},
+    shared::{command::Command, connection::Phase, dispatcher, farewell::Stage, panics::guard, tasks::set_current},
 };
 
 /// How long the peers of byte streams may take nothing before the rest is given up. A peer takes what fits into its window
@@ -47,7 +47,7 @@ fn end_process() {
     let mut all: Vec<_> = free.map_or_else(Vec::new, |all| all.iter().filter_map(Weak::upgrade).collect());
     all.retain(|dispatcher| dispatcher.farewell.is_due() && !dispatcher.is_left_behind());
     all.iter().for_each(|dispatcher| dispatcher.command(Command::Exit));
-    forget_current();
+    set_current(0);
     for dispatcher in &all {
         // Nobody else runs the dispatchers of this thread.
         if on_own_thread(dispatcher.id, (), |core, ()| core.send_rest()).is_err() {

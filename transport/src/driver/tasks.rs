@@ -2,7 +2,6 @@
 
 use std::{
     cell::{Cell, RefCell},
-    rc::Rc,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -17,9 +16,10 @@ use crate::{
     link::io::Timer,
     queue::Announce,
     shared::{
+        connection::Phase,
         dispatcher::{self, SleepState},
         panics::guard,
-        tasks::{LocalFuture, ReadyTasks, TaskWaker, Woken, is_current},
+        tasks::{LocalFuture, ReadyTasks, TaskWaker, Woken, is_current, with_ready},
     },
 };
 
@@ -76,13 +76,12 @@ impl Drop for Polled<'_> {
 pub(crate) struct Tasks {
     /// `None` while the task is being polled.
     table: Table<Option<Box<Task>>>,
-    pub(crate) ready: Rc<RefCell<ReadyTasks>>,
     dispatcher: Arc<dispatcher::Shared>,
 }
 
 impl Tasks {
     pub(crate) fn new(dispatcher: Arc<dispatcher::Shared>) -> Self {
-        Self { table: Table::new(), ready: Rc::default(), dispatcher }
+        Self { table: Table::new(), dispatcher }
     }
 
     /// Adds a task. It is polled soon, but not within this call.
@@ -90,16 +89,35 @@ impl Tasks {
         let key = self.table.insert(None);
         let (is_listed, queued) = (AtomicBool::new(false), Announce::new());
         let state = Arc::new(TaskWaker { key, is_listed, queued, dispatcher: self.dispatcher.clone() });
-        self.ready.borrow_mut().wake(&state);
+        state.wake_by_ref();
         self.put(key, Box::new(Task { future, waker: state.clone().into(), state }));
         self.dispatcher.counters.tasks.set(self.table.len() as u64);
     }
 
-    /// Polls the tasks that are ready. Does not borrow `this` while a future runs, so that the future can spawn other
-    /// tasks. A panic ends only its own task.
-    pub(crate) fn run(this: &RefCell<Self>, ready: &RefCell<ReadyTasks>, dispatcher: &dispatcher::Shared) {
-        TURN_BEGAN.set(None);
-        ready.borrow_mut().begin();
+    /// Lets protocols read what has arrived, and then polls the tasks that are ready. Returns true if there was either.
+    #[inline(always)]
+    pub(crate) fn run(this: &RefCell<Self>, dispatcher: &dispatcher::Shared) -> bool {
+        TURN_BEGAN.with(|began| began.set(None));
+        let arrived = with_ready(|ready| ready.arrived.len());
+        for _ in 0..arrived.min(TASKS_PER_TURN) {
+            let Some(inbox) = with_ready(|ready| ready.arrived.pop_front()) else { break };
+            inbox.is_woken.set(false);
+            let Some(protocol) = &mut *inbox.protocol.borrow_mut() else { continue };
+            let read = || protocol.read(&mut Context::from_waker(&inbox.waker.borrow()));
+            if guard(&dispatcher.counters, "a protocol", read).is_none() {
+                inbox.shared.want_close(Phase::Aborted);
+            }
+        }
+        let has_tasks = !dispatcher.woken_tasks.is_empty() || with_ready(|ready| ready.has_tasks());
+        if has_tasks {
+            Self::poll(this, dispatcher);
+        }
+        has_tasks || arrived > 0
+    }
+
+    /// Does not borrow `this` while a future runs, so that the future can spawn other tasks. A panic ends only its own task.
+    fn poll(this: &RefCell<Self>, dispatcher: &dispatcher::Shared) {
+        with_ready(ReadyTasks::begin);
         for _ in 0..TASKS_PER_TURN {
             // This check is much cheaper than popping from an empty queue.
             if dispatcher.woken_tasks.is_empty() {
@@ -107,17 +125,17 @@ impl Tasks {
             }
             let Some(Woken(task)) = dispatcher.woken_tasks.pop() else { break };
             task.queued.begin_drain();
-            ready.borrow_mut().wake(&task);
+            with_ready(|ready| ready.wake(&task));
         }
         for _ in 0..TASKS_PER_TURN {
-            let Some(key) = ready.borrow_mut().next() else { return };
+            let Some(key) = with_ready(ReadyTasks::next) else { return };
             let task = Polled { task: this.borrow_mut().table.get_mut(key).and_then(Option::take), dispatcher };
             match guard(&dispatcher.counters, "a task", || task.poll()).flatten() {
                 Some(task) => this.borrow_mut().put(key, task),
                 None => drop(this.borrow_mut().finish(key)),
             }
         }
-        ready.borrow_mut().polled = None;
+        with_ready(|ready| ready.polled = None);
     }
 
     #[inline]
@@ -145,9 +163,6 @@ impl Tasks {
                 guard(&dispatcher.counters, "the destructor of a task", || drop(task));
             }
         }
-        let ready = this.borrow().ready.clone();
-        let stale = std::mem::take(&mut *ready.borrow_mut());
-        drop(stale);
     }
 }
 

@@ -1,19 +1,27 @@
 //! The state that every connection has, whether it is open or opening and whatever transport carries it.
 
-use std::{sync::Arc, time::Instant};
+use std::{
+    rc::Rc,
+    sync::{
+        Arc,
+        atomic::Ordering::{Acquire, Relaxed},
+    },
+    time::Instant,
+};
 
 use crate::{
-    Frame,
+    Error, Frame,
     config::ConnectionConfig,
     event::{pipe::ReadyPipe, poller::Key, timer::TimerId},
     framing::Framer,
-    link::{inbox::Inbox, io::Io, stall::Progress},
+    link::{io::Io, stall::Progress},
     plan::PendingId,
     proto::{connection::Connection, header::Credit},
     queue::{Receiver, Sender},
     shared::{
         connection::{AppHalf, DriverHalf, NO_RECEIVER, Outgoing, Shared},
         dispatcher,
+        inbox::Inbox,
         listener::ListenerShared,
     },
 };
@@ -46,7 +54,7 @@ pub(crate) struct ConnCore {
     /// Whether the connection is already in `Io::ready`.
     pub(crate) is_ready: bool,
     /// Frames for a reader on the dispatcher's own thread.
-    pub(crate) inbox: Inbox,
+    pub(crate) inbox: Option<Rc<Inbox>>,
 }
 
 impl ConnCore {
@@ -72,11 +80,10 @@ impl ConnCore {
             is_accepted: false,
             last_frame: now,
             accepted: None,
-
             progress: Progress::default(),
             look_at: None,
             is_ready: false,
-            inbox: Inbox::default(),
+            inbox: None,
         }
     }
 
@@ -106,7 +113,6 @@ impl ConnCore {
     /// Tells the protocol what the application has taken.
     #[inline]
     pub(crate) fn note_consumed(&mut self) {
-        use std::sync::atomic::Ordering::Acquire;
         // The receiver adds the bytes before the frames, so the bytes read here cover at least these frames.
         let frames = self.shared.consumed_frames.load(Acquire);
         if frames != self.known.0 {
@@ -136,5 +142,75 @@ impl ConnCore {
             self.is_ready = true;
             io.ready.push_back(self.key);
         }
+    }
+
+    /// Passes a frame to the application. The caller wakes the reader.
+    #[inline(always)]
+    pub(crate) fn hand_over(&mut self, frame: Frame) {
+        let counters = &self.shared.counters;
+        counters.frames_received.add(1);
+        counters.bytes_received.add(frame.len());
+        match &self.inbox {
+            Some(inbox) => inbox.frames.borrow_mut().push_back(frame),
+            None => self.enqueue(frame),
+        }
+    }
+
+    #[inline(never)]
+    fn enqueue(&self, frame: Frame) {
+        let len = frame.len();
+        // This fails if the application dropped the receiver. Every arriving frame then counts as consumed.
+        if self.deliver.push(frame, len).is_err() {
+            self.shared.announce();
+        }
+    }
+
+    /// Frames and bytes that the application has not taken yet.
+    #[inline]
+    pub(crate) fn untaken(&self) -> (usize, u64) {
+        let (shared, frames) = (&*self.shared, self.shared.consumed_frames.load(Acquire));
+        if frames == NO_RECEIVER || shared.end().is_some() {
+            return (0, 0);
+        }
+        let bytes = shared.counters.bytes_received.get() - shared.consumed_bytes.load(Acquire);
+        ((shared.counters.frames_received.get() - frames) as usize, bytes)
+    }
+
+    /// Lets the receiver report often enough what it has taken, if no more than `window` bytes may wait for it.
+    pub(crate) fn report_within(&self, window: u64) {
+        self.shared.tell_bytes.fetch_min((window / 8).max(1), Relaxed);
+    }
+
+    /// Wakes the reader, on whichever thread it waits.
+    #[inline(always)]
+    pub(crate) fn wake_reader(&mut self) {
+        match &self.inbox {
+            Some(inbox) => inbox.wake(),
+            None => self.shared.reader.wake(),
+        }
+    }
+
+    /// Lets all frames go to the queue, except those that a protocol has already.
+    fn leave_inbox(&mut self) -> Option<Rc<Inbox>> {
+        let inbox = self.inbox.take()?;
+        if !inbox.has_protocol() {
+            inbox.frames.take().into_iter().for_each(|frame| self.enqueue(frame));
+        }
+        Some(inbox)
+    }
+
+    /// Notices a reader that is gone, or has moved to another thread. It announces the connection then.
+    pub(crate) fn follow_reader(&mut self) {
+        let is_here = self.shared.reads_here.load(Relaxed) && self.shared.consumed_frames.load(Acquire) != NO_RECEIVER;
+        if !is_here && self.leave_inbox().is_some() {
+            self.shared.reader.wake();
+        }
+    }
+
+    /// Ends the connection for its handles. They still receive every frame that has arrived.
+    pub(crate) fn finish(&mut self, error: Error) {
+        let inbox = self.leave_inbox();
+        self.shared.finish(error);
+        inbox.inspect(|inbox| inbox.waker.borrow().wake_by_ref());
     }
 }

@@ -256,12 +256,12 @@ impl ShmLink {
                 break;
             };
             worked = true;
-            if let Some((header, head)) = self.reader.take_small::<MIN_HEADER>(record, &mut io.chunks) {
+            if let Some((header, head)) = self.reader.take_small::<MIN_HEADER>(record) {
                 budget.spend(head.len() as u64);
                 match header::decode_plain(header, core.key.index, core.key.generation) {
                     Some(seq) => {
                         self.admit(core, seq, head.len(), 0)?;
-                        core.hand_over_head(head);
+                        core.hand_over(head.into());
                     }
                     None => self.on_frame(
                         core,

@@ -4,6 +4,7 @@ use std::{
     cell::{Cell, RefCell},
     collections::VecDeque,
     future::Future,
+    mem::ManuallyDrop,
     pin::Pin,
     rc::Rc,
     sync::{
@@ -13,7 +14,11 @@ use std::{
     task::Wake,
 };
 
-use crate::{event::poller::Key, queue::Announce, shared::dispatcher};
+use crate::{
+    event::poller::Key,
+    queue::Announce,
+    shared::{dispatcher, inbox::Inbox},
+};
 
 pub(crate) type LocalFuture = Pin<Box<dyn Future<Output = ()>>>;
 
@@ -34,7 +39,7 @@ impl Wake for TaskWaker {
     #[inline]
     fn wake_by_ref(self: &Arc<Self>) {
         if is_current(self.dispatcher.id) {
-            let _ = READY.try_with(|ready| ready.borrow().as_ref().map(|ready| ready.borrow_mut().wake(self)));
+            with_ready(|ready| ready.wake(self));
         } else {
             self.wake_from_elsewhere();
         }
@@ -54,8 +59,14 @@ impl TaskWaker {
 thread_local! {
     /// The id of the dispatcher that runs on this thread, or 0. It allows a quick check.
     static CURRENT_ID: Cell<u64> = const { Cell::new(0) };
-    /// The tasks that this dispatcher polls next.
-    static READY: RefCell<Option<Rc<RefCell<ReadyTasks>>>> = const { RefCell::new(None) };
+    /// What this dispatcher runs next. It is empty while none runs, and without a destructor each use saves a check.
+    static READY: RefCell<ManuallyDrop<ReadyTasks>> = const { RefCell::new(ManuallyDrop::new(ReadyTasks::NONE)) };
+}
+
+/// Calls `act` with the ready tasks of the dispatcher that runs on this thread.
+#[inline(always)]
+pub(crate) fn with_ready<R>(act: impl FnOnce(&mut ReadyTasks) -> R) -> R {
+    READY.with(|ready| act(&mut ready.borrow_mut()))
 }
 
 /// Whether dispatcher `id` runs on this thread.
@@ -64,26 +75,9 @@ pub(crate) fn is_current(id: u64) -> bool {
     CURRENT_ID.get() == id
 }
 
-/// Marks dispatcher `id` as running on this thread. Returns `false` if another one already runs, or if the thread is
-/// ending.
-pub(crate) fn enter(id: u64, ready: &Rc<RefCell<ReadyTasks>>) -> bool {
-    if CURRENT_ID.try_with(Cell::get) != Ok(0) {
-        return false;
-    }
+/// Marks dispatcher `id` as running on this thread, or none for 0.
+pub(crate) fn set_current(id: u64) {
     CURRENT_ID.set(id);
-    READY.set(Some(ready.clone()));
-    true
-}
-
-/// Marks this thread as running no dispatcher.
-pub(crate) fn leave() {
-    CURRENT_ID.set(0);
-    READY.set(None);
-}
-
-/// Marks this thread as running no dispatcher, after its `thread_local!`s have been dropped.
-pub(crate) fn forget_current() {
-    CURRENT_ID.set(0);
 }
 
 /// A task that must be polled.
@@ -94,8 +88,9 @@ pub(crate) struct Woken(pub(crate) Arc<TaskWaker>);
 ///
 /// A task that wakes itself during its poll yields: it continues in the next turn, after the other tasks have run and
 /// the frames that it sent have left. A task that another task wakes is polled in the same turn.
-#[derive(Default)]
 pub(crate) struct ReadyTasks {
+    /// Connections whose protocols have frames to read.
+    pub(crate) arrived: VecDeque<Rc<Inbox>>,
     ready: VecDeque<Key>,
     /// Tasks that woke themselves in this turn.
     yielded: Vec<Key>,
@@ -103,9 +98,17 @@ pub(crate) struct ReadyTasks {
 }
 
 impl ReadyTasks {
+    pub(crate) const NONE: Self =
+        Self { arrived: VecDeque::new(), ready: VecDeque::new(), yielded: Vec::new(), polled: None };
+
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
-        self.ready.is_empty() && self.yielded.is_empty()
+        self.arrived.is_empty() && !self.has_tasks()
+    }
+
+    #[inline]
+    pub(crate) fn has_tasks(&self) -> bool {
+        !(self.ready.is_empty() && self.yielded.is_empty())
     }
 
     #[inline]

@@ -329,15 +329,11 @@ impl Reader {
 
     /// Copies the header and the head of the usual frame, which has a header of `N` bytes and no body.
     #[inline(always)]
-    pub(crate) fn take_small<const N: usize>(
-        &mut self,
-        record: Record,
-        chunks: &mut small::Chunks,
-    ) -> Option<([u8; N], Bytes)> {
+    pub(crate) fn take_small<const N: usize>(&mut self, record: Record) -> Option<([u8; N], Bytes)> {
         let len = record.len.checked_sub(N).filter(|len| *len <= INLINE && record.label == label(WHOLE, N, *len))?;
         let mut header = [0; N];
         header.copy_from_slice(self.ring.read(&mut [MaybeUninit::uninit(); N]));
-        Some((header, self.copy(len, chunks.buffer(len))))
+        Some((header, self.copy(len)))
     }
 
     /// Takes any frame.
@@ -359,8 +355,7 @@ impl Reader {
         };
         let mut bytes = [MaybeUninit::uninit(); MAX_HEADER];
         received.header[..header].copy_from_slice(self.ring.read(&mut bytes[..header]));
-        let mut payload =
-            if head + body == 0 { Bytes::new() } else { self.copy(head + body, small::buffer(head + body)) };
+        let mut payload = if head + body == 0 { Bytes::new() } else { self.copy(head + body) };
         match reference {
             None => {
                 received.head =
@@ -373,7 +368,8 @@ impl Reader {
     }
 
     #[inline(always)]
-    fn copy(&mut self, len: usize, mut copy: bytes::BytesMut) -> Bytes {
+    fn copy(&mut self, len: usize) -> Bytes {
+        let mut copy = small::buffer(len);
         self.ring.read(&mut copy.spare_capacity_mut()[..len]);
         // SAFETY: `read` has initialised this many bytes.
         unsafe { copy.set_len(len) };

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
-use ucrpc_transport::Receiver;
+use ucrpc_transport::Frames;
 
 /// How many frames had been read at the beginning of each turn that left some of them waiting. The receive window limits
 /// the frames that wait, and so the entries.
@@ -12,18 +12,18 @@ pub(super) struct Arrivals(VecDeque<(u64, Instant)>);
 
 impl Arrivals {
     /// Call this when frames may be left for a later turn.
-    pub(super) fn note(&mut self, receiver: &Receiver, now: Instant) {
-        let (taken, read) = receiver.progress();
+    pub(super) fn note(&mut self, frames: &Frames, now: Instant) {
+        let (taken, read) = (frames.taken(), frames.taken() + frames.left() as u64);
         if read > taken.max(self.0.back().map_or(0, |(noted, _)| *noted)) {
             self.0.push_back((read, now));
         }
     }
 
-    /// When the frame was read that the receiver has just returned.
+    /// When the frame was read that was taken last.
     #[inline]
-    pub(super) fn of_last(&mut self, receiver: &Receiver, now: Instant) -> Instant {
+    pub(super) fn of_last(&mut self, frames: &Frames, now: Instant) -> Instant {
         while let Some(&(read, at)) = self.0.front() {
-            if receiver.progress().0 <= read {
+            if frames.taken() <= read {
                 return at;
             }
             self.0.pop_front();

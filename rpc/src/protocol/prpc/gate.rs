@@ -2,11 +2,11 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use std::time::Instant;
 
 use bytes::Bytes;
-use ucrpc_transport::{Dispatcher, Error, Frame, Receiver};
+use ucrpc_transport::{Dispatcher, Frame, Frames};
 
 use crate::Status;
 use crate::call::Peer;
@@ -24,31 +24,31 @@ pub(super) struct Gate {
 
 impl Gate {
     /// The next frame, and when it arrived. A request comes only after the verdict. `peer` gets the identity.
-    pub(super) fn poll_recv(
+    pub(super) fn next(
         &mut self,
         server: &Arc<ServerInner>,
-        receiver: &mut Receiver,
+        frames: &mut Frames,
         peer: &mut Arc<Peer>,
         dispatcher: &Dispatcher,
         cx: &mut Context<'_>,
-    ) -> Poll<Result<(Frame, Instant), Error>> {
+    ) -> Option<(Frame, Instant)> {
         let (mut identifying, frame, at) = match self.waiting.take() {
             Some(waiting) => waiting,
             None => {
-                let (frame, at) = (ready!(receiver.poll_recv(cx))?, Instant::now());
+                let (frame, at) = (frames.pop()?, Instant::now());
                 let shown = if self.verdict.is_none() { credentials(server, &frame) } else { None };
                 match shown.and_then(|shown| server.identify(shown, peer, dispatcher)) {
                     Some(identifying) => (identifying, frame, at),
-                    None => return Poll::Ready(Ok((frame, at))),
+                    None => return Some((frame, at)),
                 }
             }
         };
         let Poll::Ready(verdict) = Pin::new(&mut identifying).poll(cx) else {
             self.waiting = Some((identifying, frame, at));
-            return Poll::Pending;
+            return None;
         };
         self.verdict = Some(verdict.map(|identity| Arc::make_mut(peer).set_identity(identity)));
-        Poll::Ready(Ok((frame, at)))
+        Some((frame, at))
     }
 
     pub(super) fn holds_a_request(&self) -> bool {

@@ -79,6 +79,17 @@ fn range(head: &Bytes, body: &Bytes, from: usize, to: usize) -> Bytes {
     }
 }
 
+/// The bytes of a body that has some.
+#[inline(always)]
+pub(crate) fn bytes_of(body: Body) -> Option<Bytes> {
+    if matches!(body, Body::Empty) {
+        // Its destructor would be a call.
+        std::mem::forget(body);
+        return None;
+    }
+    body.into_bytes().filter(|body| !body.is_empty())
+}
+
 /// The bytes of head and body together from `at` on, which is in the head. They are copied only if they are in both.
 #[inline(always)]
 pub(crate) fn rest_of(mut head: Bytes, body: Option<Bytes>, at: usize) -> Bytes {

@@ -18,7 +18,7 @@ use super::streams::{Offered, StreamCore, Streams};
 use crate::alarm::Deadlines;
 use crate::call::{Accepted, Reply};
 use crate::codec::{encode_error, encode_response_with};
-use crate::server::{Running, ServerInner, count};
+use crate::server::{Running, ServerInner, ServerPhase, count};
 use crate::wire::stream::response_frame;
 use crate::wire::{Head, Limits, MessageBuf, RpcMeta, Segments, Signal, parse_here};
 use crate::{Code, Status};
@@ -290,8 +290,8 @@ impl Replies {
             let RunningCalls { running: all, by_id, deadlines } = &mut *self.calls.borrow_mut();
             let key = all.insert(running.clone());
             by_id.insert(id, key);
-            if let Some(at) = running.deadline {
-                deadlines.add(at, key);
+            if running.deadline.is_some_and(|at| deadlines.add(at, key)) {
+                self.wake_session();
             }
             key
         };
@@ -312,7 +312,7 @@ impl Replies {
             }
             (gone, calls.running.is_empty())
         };
-        if empty {
+        if empty && self.server.life.phase() != ServerPhase::Running {
             self.wake_session();
         }
         Some(gone)

@@ -1,20 +1,20 @@
-//! A connection of a server. Its session is a local task that reads requests and starts handlers.
+//! A connection of a server. Its session reads requests and starts handlers, on the dispatcher.
 
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ucrpc_transport::{Body, Connection, Dispatcher, Frame, PendingBody, Receiver, Sender};
+use ucrpc_transport::{Body, Connection, Dispatcher, Frame, Frames, PendingBody, Protocol, Sender};
 
 use super::arrivals::Arrivals;
 use super::gate::Gate;
 use super::replies::{Replies, ReplyTo};
 use super::streams::Offered;
 use super::unpack::{self, Unpacking};
-use super::{Incoming, rest_of, take_apart};
+use super::{Incoming, bytes_of, rest_of, take_apart};
 use crate::alarm::Alarm;
 use crate::call::{Attachment, CallContext, Deadline, Peer, StreamHost};
 use crate::codec::{CompressType, bad_request, check_request, encode_signal};
@@ -38,7 +38,7 @@ type Closing = Pin<Box<dyn Future<Output = ()>>>;
 pub(super) struct Session {
     server: Arc<ServerInner>,
     sender: Sender,
-    receiver: Receiver,
+    frames: Frames,
     peer: Arc<Peer>,
     replies: Rc<Replies>,
     ticket: Ticket,
@@ -48,6 +48,8 @@ pub(super) struct Session {
     /// `None` once the client is let in.
     gate: Option<Box<Gate>>,
     told: bool,
+    /// The client has sent an invalid frame.
+    is_broken: bool,
     closing: Option<Closing>,
     /// A call whose message another thread decompresses. The session reads no frames until that is done.
     parked: Option<Parked>,
@@ -84,7 +86,7 @@ pub(crate) fn serve(server: Arc<ServerInner>, ticket: Ticket, connection: Connec
     let (sender, receiver) = connection.split();
     let peer = Arc::new(Peer::new(&server.life, &sender));
     ticket.observe(&sender);
-    let mut session = Session {
+    receiver.serve(|frames| Session {
         replies: Replies::new(server.clone(), sender.clone(), is_native),
         peer,
         ticket,
@@ -100,12 +102,8 @@ pub(crate) fn serve(server: Arc<ServerInner>, ticket: Ticket, connection: Connec
         known: Vec::new(),
         server,
         sender,
-        receiver,
-    };
-    let server = session.server.clone();
-    std::future::poll_fn(move |cx| {
-        let _runtime = server.handlers.enter();
-        session.poll(cx)
+        frames,
+        is_broken: false,
     })
 }
 
@@ -119,65 +117,84 @@ impl Drop for Session {
     }
 }
 
-impl Session {
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        self.ticket.note(cx);
-        if self.replies.session.borrow().is_none() {
-            *self.replies.session.borrow_mut() = Some(cx.waker().clone());
-            self.replies.streams.when_empty(cx.waker());
-        }
+impl Protocol for Session {
+    fn read(&mut self, cx: &mut Context<'_>) {
+        let replies = self.replies.clone();
+        let _runtime = replies.server.handlers.enter();
         // The session reads no requests while replies wait for room in the transport.
-        if !self.replies.has_backlog() || self.replies.poll_flush(cx).is_ready() {
-            self.replies.collect();
-            let end = self.read(cx);
-            // If something still waits, this also makes sure that the session is woken when there is room.
-            let _ = self.replies.poll_flush(cx);
-            if end.is_ready() {
-                return Poll::Ready(());
+        if replies.has_backlog() || self.is_broken {
+            return;
+        }
+        replies.collect();
+        self.unpacked = 0;
+        let (now, mut count) = (ucrpc_transport::turn_began(), 0);
+        while self.read_one(now, cx) {
+            count += 1;
+            let is_long = busy_since(now).is_some_and(|busy| busy > LONG_TURN);
+            if is_long {
+                self.frames.read_soon();
             }
+            if is_long || count == FRAMES_PER_TURN || self.unpacked >= unpack::AT_ONCE {
+                self.arrivals.note(&self.frames, now);
+                self.frames.later();
+                break;
+            }
+        }
+        // If something still waits, this also makes sure that the session is woken when there is room.
+        let _ = replies.poll_flush(cx);
+        if self.is_broken || (count > 0 && (self.told || self.closing.is_some())) {
+            cx.waker().wake_by_ref();
+        }
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let replies = self.replies.clone();
+        let _runtime = replies.server.handlers.enter();
+        self.ticket.note(cx);
+        if replies.session.borrow().is_none() {
+            *replies.session.borrow_mut() = Some(cx.waker().clone());
+            replies.streams.when_empty(cx.waker());
+        }
+        if replies.poll_flush(cx).is_ready() && (self.frames.left() > 0 || self.holds_a_request()) {
+            self.read(cx);
+        }
+        if self.is_broken || (self.frames.end().is_some() && !self.holds_a_request()) {
+            return Poll::Ready(());
         }
         self.poll_deadlines(cx);
         self.poll_end(cx)
     }
+}
 
-    fn read(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        self.unpacked = 0;
-        let (is_all, now) = (self.gate.is_none() && self.receiver.fetch(cx), ucrpc_transport::turn_began());
-        for _ in 0..FRAMES_PER_TURN {
-            if self.parked.is_some() && !self.resume(cx) {
-                return Poll::Pending;
-            }
-            let handled = match self.receiver.next_head() {
-                Some(head) => {
-                    let received = self.arrivals.of_last(&self.receiver, now);
-                    self.on_parts(head, None, received, cx)
-                }
-                None if is_all => return Poll::Pending,
-                None => match ready!(self.read_any(now, cx)) {
-                    Some(handled) => handled,
-                    None => return Poll::Ready(()),
-                },
-            };
-            if let Err(status) = handled {
-                log!(debug, peer = self.peer.remote(), %status, "a client sent an invalid frame, and is disconnected");
-                count(&self.server.counters.bad_frames);
-                self.sender.abort();
-                return Poll::Ready(());
-            }
-            if busy_since(now).is_some_and(|busy| busy > LONG_TURN) {
-                self.receiver.read_soon();
-                break;
-            }
-            if self.unpacked >= unpack::AT_ONCE {
-                break;
-            }
+impl Session {
+    /// Handles the next frame. Returns false if there is none, or it has to wait.
+    #[inline(always)]
+    fn read_one(&mut self, now: Instant, cx: &mut Context<'_>) -> bool {
+        if self.parked.is_some() && !self.resume(cx) {
+            return false;
         }
-        self.arrivals.note(&self.receiver, now);
-        cx.waker().wake_by_ref();
-        Poll::Pending
+        let next = match &mut self.gate {
+            None => self.frames.pop().map(|frame| (frame, self.arrivals.of_last(&self.frames, now))),
+            Some(gate) => gate.next(&self.server, &mut self.frames, &mut self.peer, &self.dispatcher, cx),
+        };
+        let Some((Frame { head, body }, at)) = next else { return false };
+        let handled = match body {
+            Body::Pending(body) => self.on_announced(&head, body, at, cx),
+            body => self.on_parts(head, bytes_of(body), at, cx),
+        };
+        handled.map_err(|status| self.break_off(&status)).is_ok()
+    }
+
+    #[cold]
+    fn break_off(&mut self, status: &Status) {
+        log!(debug, peer = self.peer.remote(), %status, "a client sent an invalid frame, and is disconnected");
+        count(&self.server.counters.bad_frames);
+        self.sender.abort();
+        self.is_broken = true;
     }
 
     /// Goes on with the call that was parked. False if it has to wait longer.
+    #[inline(never)]
     fn resume(&mut self, cx: &mut Context<'_>) -> bool {
         while let Some(at) = unpack::next() {
             let dispatcher = &self.dispatcher;
@@ -202,19 +219,6 @@ impl Session {
             (Ok(_), None) => {}
         }
         true
-    }
-
-    /// Handles the next frame, whatever it is. `None` after the last one.
-    #[inline(never)]
-    fn read_any(&mut self, now: Instant, cx: &mut Context<'_>) -> Poll<Option<Result<(), Status>>> {
-        let next = match &mut self.gate {
-            None => self.receiver.poll_recv(cx).map_ok(|frame| (frame, self.arrivals.of_last(&self.receiver, now))),
-            Some(gate) => gate.poll_recv(&self.server, &mut self.receiver, &mut self.peer, &self.dispatcher, cx),
-        };
-        Poll::Ready(ready!(next).ok().map(|(Frame { head, body }, received)| match body {
-            Body::Pending(body) => self.on_announced(&head, body, received, cx),
-            body => self.on_parts(head, body.into_bytes().filter(|body| !body.is_empty()), received, cx),
-        }))
     }
 
     /// Handles a frame. An error closes the connection.
@@ -275,6 +279,7 @@ impl Session {
     }
 
     /// Handles a request whose attachment is still at the client. [`OnDemand`](super::OnDemand) has looked at its head.
+    #[inline(never)]
     fn on_announced(
         &mut self,
         head: &Bytes,
@@ -426,7 +431,7 @@ impl Session {
         if let Some(call) = call.start_in(&mut ended, context, message, Some(at), cx) {
             self.replies.keep(call, to);
         } else if let Some(result) = &mut ended {
-            if self.replies.answer_small(&to, result, self.receiver.has_heads()) {
+            if self.replies.answer_small(&to, result, self.frames.left() > 0) {
                 return;
             }
             if let Some(result) = ended {
@@ -488,10 +493,12 @@ impl Session {
         }
     }
 
+    fn holds_a_request(&self) -> bool {
+        self.parked.is_some() || self.gate.as_ref().is_some_and(|gate| gate.holds_a_request())
+    }
+
     fn is_idle(&self) -> bool {
-        self.parked.is_none()
-            && self.replies.is_idle()
-            && !self.gate.as_ref().is_some_and(|gate| gate.holds_a_request())
+        self.replies.is_idle() && !self.holds_a_request()
     }
 
     fn close(&mut self) {
