@@ -26,7 +26,7 @@ impl Echo for Service {
 }
 
 #[test]
-fn a_small_call_allocates_only_its_handler() {
+fn a_small_call_allocates_nothing() {
     let config = ucrpc::DispatcherConfig::default().ucx(false).wait(WaitPolicy::Busy);
     let local = LocalDispatcher::new(config).unwrap();
     let on = local.handle();
@@ -46,5 +46,5 @@ fn a_small_call_allocates_only_its_handler() {
     calls();
     let counted = measure(calls).count_total;
     // A frame that is kept keeps its chunk of memory, so a few chunks are new.
-    assert!((CALLS..CALLS + CALLS / 10).contains(&counted), "{counted} allocations for {CALLS} calls");
+    assert!(counted < CALLS / 10, "{counted} allocations for {CALLS} calls");
 }

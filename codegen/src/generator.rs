@@ -205,7 +205,7 @@ fn write_trait(service: &Service, full: &str, buf: &mut String) {
 }
 
 fn write_arm(at: usize, method: &Method, service: &str, buf: &mut String) {
-    put!(buf, "                {at} => ::std::boxed::Box::pin(async move {{");
+    put!(buf, "                {at} => rpc::boxed(async move {{");
     put!(buf, "                    let result = async {{");
     let call = format!("{service}::{}(&*inner, &mut context, request)", method.name);
     let (_, output) = message_types(method);

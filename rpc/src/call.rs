@@ -181,6 +181,12 @@ impl CallContext {
         Self { method, deadline: Deadline::NEVER, peer: None, extras: LazyBox::default() }
     }
 
+    /// The context of a request that has only a message.
+    #[inline(always)]
+    pub(crate) fn plain(method: MethodName, deadline: Deadline, peer: Arc<Peer>) -> Self {
+        Self { method, deadline, peer: Some(peer), extras: LazyBox::default() }
+    }
+
     /// Adds metadata, as a caller would.
     ///
     /// # Panics

@@ -134,7 +134,7 @@ impl Channel {
 
     /// Makes a raw call that opens a stream.
     pub fn open_raw(&self, call: RawCall, config: StreamConfig) -> OpenStream {
-        OpenStream::new(ChannelCall::start(self.clone(), call, Some(config)))
+        OpenStream::new(ChannelCall::open(self.clone(), call, config))
     }
 
     /// The channel's counters.
@@ -169,7 +169,7 @@ impl RawCaller for Channel {
 
     #[inline(always)]
     fn into_call(self, call: RawCall) -> ChannelCall {
-        ChannelCall::start(self, call, None)
+        ChannelCall::start(self, call)
     }
 
     #[inline(always)]
@@ -177,7 +177,7 @@ impl RawCaller for Channel {
         call: &mut ChannelCall,
         cx: &std::task::Context<'_>,
     ) -> std::task::Poll<Option<(bytes::Bytes, crate::call::CallStats)>> {
-        call.poll_small(cx)
+        call.poll_plain(cx)
     }
 
     /// Runs a future to its end, and parks this thread between polls.

@@ -13,7 +13,7 @@ pub use compress::{CompressError, CompressType, DecompressError};
 pub(crate) use decode::{bad_request, check_request, decode_parts};
 pub use decode::{decode_request, decode_response};
 pub use encode::{AttemptMeta, encode_request, encode_response, encode_response_with};
-pub(crate) use encode::{encode_error, encode_signal, encode_success};
+pub(crate) use encode::{encode_attempt, encode_error, encode_signal, encode_success};
 
 use crate::{Code, Status};
 
@@ -25,8 +25,11 @@ pub const MAX_MESSAGE_SIZE: usize = 64 << 20;
 /// # Errors
 ///
 /// [`Code::EREQUEST`] if the bytes are not a valid `M`.
+#[inline]
 pub fn decode_request_message<M: Message + Default>(message: Bytes) -> Result<M, Status> {
-    M::decode(message).map_err(|error| Status::new(Code::EREQUEST, format!("cannot parse request: {error}")))
+    let mut decoded = M::default();
+    decoded.merge(message).map_err(|error| Status::new(Code::EREQUEST, format!("cannot parse request: {error}")))?;
+    Ok(decoded)
 }
 
 /// Decodes a response's message.
@@ -34,6 +37,9 @@ pub fn decode_request_message<M: Message + Default>(message: Bytes) -> Result<M,
 /// # Errors
 ///
 /// [`Code::ERESPONSE`] if the bytes are not a valid `M`.
+#[inline]
 pub fn decode_response_message<M: Message + Default>(message: Bytes) -> Result<M, Status> {
-    M::decode(message).map_err(|error| Status::new(Code::ERESPONSE, format!("cannot parse response: {error}")))
+    let mut decoded = M::default();
+    decoded.merge(message).map_err(|error| Status::new(Code::ERESPONSE, format!("cannot parse response: {error}")))?;
+    Ok(decoded)
 }

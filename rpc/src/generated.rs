@@ -3,6 +3,7 @@
 use std::future::{Ready, ready};
 
 pub use bytes::Bytes;
+pub use ucrpc_transport::queue::spare::boxed;
 pub use {prost, prost_types};
 
 pub use crate::call::{MethodName, Reply};

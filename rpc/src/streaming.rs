@@ -163,7 +163,7 @@ impl StreamWriter {
                 if self.pending.is_none() {
                     match Pin::new(&mut messages).poll_next(cx) {
                         Poll::Ready(Some(Ok(message))) => {
-                            self.pending = Some(MessageBuf::encode(&message, 0).into_segments());
+                            self.pending = Some(MessageBuf::encode(&message, 0).segments());
                         }
                         Poll::Ready(Some(Err(status))) => return Poll::Ready(Err(Unsent::Failed(status))),
                         Poll::Ready(None) => return self.poll_write(false, cx).map_err(|status| self.unsent(status)),

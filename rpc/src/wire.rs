@@ -36,7 +36,7 @@ pub use frame::{FRAME_HEADER_LEN, Layout, PRPC_MAGIC, PrpcHead, STRM_MAGIC, Step
 pub(crate) use frame::{Found, Refused, parse_here};
 pub use head::{Head, MessageBuf};
 pub use meta::{RequestMeta, ResponseMeta, RpcMeta, Signal, UserFields};
-pub(crate) use plain::{Names, PlainRequest, lone_message, plain_request, plain_response};
+pub(crate) use plain::{Names, Number, PlainMeta, PlainRequest, lone_message, plain_request, plain_response};
 pub use segments::Segments;
 pub use strm::{StreamFrameKind, StreamFrameMeta, StreamSettings};
 

@@ -8,7 +8,7 @@ use std::{
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, buf::UninitSlice};
 
-use crate::{Pool, PoolBuf, PoolConfig, Purpose, small};
+use crate::{Pool, PoolBuf, PoolConfig, Purpose};
 
 /// A `Bytes` of at least this many bytes is kept as it is. Copying less is cheaper than sending one more piece.
 ///
@@ -18,7 +18,7 @@ pub const LARGE: usize = 16 << 10;
 
 /// Bytes in a message before a large part, or between two of them, are mostly just a few numbers. They get this much room
 /// first.
-const FEW: usize = 256;
+pub const FEW: usize = 256;
 
 /// The reused memory. It belongs to the process, because callers on any thread encode messages for any connection.
 static POOL: LazyLock<Pool> = LazyLock::new(|| Pool::new(&PoolConfig::default()));
@@ -30,19 +30,12 @@ pub enum Memory {
     Own(BytesMut),
     /// A reused buffer.
     Pool(PoolBuf),
-    /// A reused small buffer.
-    Small(small::Draft),
 }
 
 impl Memory {
     /// Memory of `len` bytes, which may hold bytes of earlier messages.
-    #[inline]
     #[must_use]
     pub fn new(len: usize) -> Self {
-        if len <= small::SMALL { Self::Small(small::Draft::new(len)) } else { Self::larger(len) }
-    }
-
-    fn larger(len: usize) -> Self {
         let own = || Self::Own(BytesMut::zeroed(len));
         if len < LARGE { own() } else { POOL.get(len, Purpose::Send).map_or_else(|_| own(), Self::Pool) }
     }
@@ -63,11 +56,10 @@ impl Memory {
         match self {
             Self::Own(buf) => buf.truncate(len),
             Self::Pool(buf) => buf.truncate(len),
-            Self::Small(buf) => buf.len = buf.len.min(len),
         }
     }
 
-    /// The bytes from `at` on. Only small memory is copied.
+    /// The bytes from `at` on.
     #[inline]
     #[must_use]
     pub fn freeze(self, at: usize) -> Bytes {
@@ -77,7 +69,6 @@ impl Memory {
                 buf.freeze()
             }
             Self::Pool(buf) => buf.freeze().split_off(at),
-            Self::Small(buf) => small::copy(&buf[at..]),
         }
     }
 }
@@ -85,23 +76,21 @@ impl Memory {
 impl Deref for Memory {
     type Target = [u8];
 
-    #[inline]
+    #[inline(always)]
     fn deref(&self) -> &[u8] {
         match self {
             Self::Own(buf) => buf,
             Self::Pool(buf) => buf,
-            Self::Small(buf) => buf,
         }
     }
 }
 
 impl DerefMut for Memory {
-    #[inline]
+    #[inline(always)]
     fn deref_mut(&mut self) -> &mut [u8] {
         match self {
             Self::Own(buf) => buf,
             Self::Pool(buf) => buf,
-            Self::Small(buf) => buf,
         }
     }
 }
@@ -122,7 +111,13 @@ impl Gather {
     /// Takes a message of `len` bytes. Its first piece begins with `start` bytes that are not part of it.
     #[must_use]
     pub fn new(start: usize, len: usize) -> Self {
-        Self { piece: Memory::new(start + len.min(FEW)), filled: start, left: len, first: None, rest: Vec::new() }
+        Self::reusing(Memory::new(start + len.min(FEW)), Vec::new(), start, len)
+    }
+
+    /// Does the same with memory of at least `start` bytes for the first piece, and an empty list for the others.
+    #[must_use]
+    pub fn reusing(piece: Memory, rest: Vec<Bytes>, start: usize, len: usize) -> Self {
+        Self { piece, filled: start, left: len, first: None, rest }
     }
 
     /// Returns the first piece, and the others.

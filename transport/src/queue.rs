@@ -46,6 +46,7 @@ mod list;
 mod mpsc;
 pub(crate) mod primitive;
 mod ring;
+pub mod spare;
 mod wake;
 
 pub(crate) use exit::at_exit;

@@ -7,36 +7,28 @@
 //!
 //! Whoever keeps a piece keeps the whole chunk alive: 4 KiB.
 
-use std::{
-    cell::RefCell,
-    fmt,
-    ops::{Deref, DerefMut},
-};
+use std::{cell::RefCell, ops::Range};
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 
 /// The longest frame that is copied straight to its wire, bytes.
-pub const FRAME: usize = 4 << 10;
+pub const FRAME: usize = 8 << 10;
 
 /// Size of a chunk, bytes. A single piece can keep this much memory alive.
 const CHUNK: usize = 4 << 10;
 /// Largest piece that is cut from a chunk, bytes. Larger ones get an allocation of their own.
-pub(crate) const SMALL: usize = 512;
+pub(crate) const SMALL: usize = 2 << 10;
 
 /// Chunks for each thread: enough for the messages of 64 concurrent calls.
 const CHUNKS: usize = 8;
 
-/// Unused [`Draft`]s that a thread keeps: 128 KiB.
-const DRAFTS: usize = 256;
-
 thread_local! {
-    static DRAFTS_HERE: RefCell<Vec<Box<[u8]>>> = const { RefCell::new(Vec::new()) };
     static CHUNKS_HERE: RefCell<Chunks> = RefCell::default();
 }
 
-/// The chunks of a thread, or those into which a dispatcher receives.
+/// The chunks of a thread.
 #[derive(Default)]
-pub(crate) struct Chunks {
+struct Chunks {
     /// The unused rest of the chunk that pieces are cut from, and of the others.
     current: BytesMut,
     rest: [BytesMut; CHUNKS - 1],
@@ -44,15 +36,28 @@ pub(crate) struct Chunks {
 }
 
 /// Returns an empty buffer with room for `len` bytes.
-#[inline]
+#[inline(always)]
 #[must_use]
 pub fn buffer(len: usize) -> BytesMut {
+    if len > SMALL {
+        return BytesMut::with_capacity(len);
+    }
+    let piece = CHUNKS_HERE.try_with(
+        #[inline(always)]
+        |here| {
+            let mut chunks = here.borrow_mut();
+            if chunks.current.capacity() < len {
+                chunks.next();
+            }
+            let after = chunks.current.split_off(len);
+            std::mem::replace(&mut chunks.current, after)
+        },
+    );
     // A thread that is ending has no chunks any more.
-    CHUNKS_HERE.try_with(|here| here.borrow_mut().buffer(len)).unwrap_or_else(|_| BytesMut::with_capacity(len))
+    piece.unwrap_or_else(|_| BytesMut::with_capacity(len))
 }
 
 /// Copies `bytes`.
-#[inline]
 #[must_use]
 pub fn copy(bytes: &[u8]) -> Bytes {
     if bytes.is_empty() {
@@ -63,71 +68,26 @@ pub fn copy(bytes: &[u8]) -> Bytes {
     copy.freeze()
 }
 
-/// Memory in which a small message is written, and from which it is copied to its wire. It has one owner, so it needs no
-/// reference count. A new one holds bytes of earlier messages.
-pub struct Draft {
-    bytes: Box<[u8]>,
-    pub(crate) len: usize,
+/// How many of `all` bytes that have arrived to copy at once, if the `first` frame has so many. Short frames are copied as a
+/// run, and then cut apart.
+#[inline(always)]
+pub(crate) fn run_len(first: usize, all: usize) -> usize {
+    if first <= SMALL / 4 { all.min(SMALL) } else { first }
 }
 
-impl Draft {
-    /// Memory of `len` bytes, at most [`SMALL`].
-    #[inline]
-    pub(crate) fn new(len: usize) -> Self {
-        let used = DRAFTS_HERE.try_with(|drafts| drafts.borrow_mut().pop()).ok().flatten();
-        Self { bytes: used.unwrap_or_else(|| vec![0; SMALL].into()), len }
+/// Removes the first `used` bytes of a run, and returns the `frame` among them.
+#[inline(always)]
+pub(crate) fn cut(run: &mut Bytes, frame: Range<usize>, used: usize) -> Bytes {
+    // The last frame needs no reference of its own.
+    let mut piece = if used == run.len() { std::mem::take(run) } else { (run.clone(), run.advance(used)).0 };
+    if frame.end < piece.len() {
+        piece.truncate(frame.end);
     }
-}
-
-impl Drop for Draft {
-    #[inline]
-    fn drop(&mut self) {
-        let _ = DRAFTS_HERE.try_with(|drafts| {
-            let mut drafts = drafts.borrow_mut();
-            if drafts.len() < DRAFTS {
-                drafts.push(std::mem::take(&mut self.bytes));
-            }
-        });
-    }
-}
-
-impl Deref for Draft {
-    type Target = [u8];
-
-    #[inline]
-    fn deref(&self) -> &[u8] {
-        &self.bytes[..self.len]
-    }
-}
-
-impl DerefMut for Draft {
-    #[inline]
-    fn deref_mut(&mut self) -> &mut [u8] {
-        &mut self.bytes[..self.len]
-    }
-}
-
-/// Leaves out the bytes, which may be those of another call.
-impl fmt::Debug for Draft {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Draft({} bytes)", self.len)
-    }
+    piece.advance(frame.start);
+    piece
 }
 
 impl Chunks {
-    /// See [`buffer`].
-    #[inline(always)]
-    pub(crate) fn buffer(&mut self, len: usize) -> BytesMut {
-        if len > SMALL {
-            return BytesMut::with_capacity(len);
-        }
-        if self.current.capacity() < len {
-            self.next();
-        }
-        let after = self.current.split_off(len);
-        std::mem::replace(&mut self.current, after)
-    }
-
     /// Moves on to the next chunk. Reuses its memory if all its pieces have been dropped.
     #[cold]
     fn next(&mut self) {
@@ -146,7 +106,7 @@ mod tests {
 
     #[test]
     fn pieces_do_not_overlap() {
-        let pieces: Vec<(usize, Bytes)> = (0..1000).map(|n| (n, copy(&vec![n as u8; n % (SMALL + 100)]))).collect();
+        let pieces: Vec<(usize, Bytes)> = (0..3000).map(|n| (n, copy(&vec![n as u8; n % (SMALL + 100)]))).collect();
         for (n, piece) in pieces {
             assert_eq!(piece, vec![n as u8; n % (SMALL + 100)]);
         }

@@ -28,7 +28,7 @@ use proto::{
 };
 
 /// The transport, how many calls are in flight, and the instructions of each.
-const CASES: [(&str, usize, u64); 4] = [("tcp", 64, 5_740), ("tcp", 1, 7_900), ("shm", 64, 6_170), ("shm", 1, 8_090)];
+const CASES: [(&str, usize, u64); 4] = [("tcp", 64, 4_400), ("tcp", 1, 6_120), ("shm", 64, 4_520), ("shm", 1, 6_030)];
 
 /// How much a case may grow, per cent. Small changes of the compiler and of libc stay below it.
 const TOLERANCE: u64 = 3;

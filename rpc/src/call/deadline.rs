@@ -38,13 +38,7 @@ impl Deadline {
     /// If the deadline has passed, and with it the reason to send the call.
     #[inline]
     pub fn to_wire(self, now: Instant) -> Result<Option<i32>, Expired> {
-        Self::millis(self.remaining(now))
-    }
-
-    /// The same for the time that is `left`.
-    #[inline]
-    pub(crate) fn millis(left: Option<Duration>) -> Result<Option<i32>, Expired> {
-        match left {
+        match self.remaining(now) {
             None => Ok(None),
             Some(Duration::ZERO) => Err(Expired),
             Some(left) => {

@@ -38,8 +38,13 @@ pub struct Inherited {
     pub trace: Option<Trace>,
 }
 
+type Ids = (Option<i64>, Option<Trace>);
+
 thread_local! {
-    static CURRENT: Cell<Inherited> = const { Cell::new(Inherited::NONE) };
+    static DEADLINE: Cell<Deadline> = const { Cell::new(Deadline::NEVER) };
+    static IDS: Cell<Ids> = const { Cell::new((None, None)) };
+    /// One of them is set. Most calls have neither, and need not copy any.
+    static HAS_IDS: Cell<bool> = const { Cell::new(false) };
 }
 
 impl Inherited {
@@ -49,21 +54,37 @@ impl Inherited {
     /// What calls inherit that start on this thread now. A server sets it while it polls a handler.
     #[inline]
     pub fn current() -> Self {
-        CURRENT.get()
+        let (log_id, trace) = IDS.get();
+        Self { deadline: DEADLINE.get(), log_id, trace }
+    }
+
+    /// Returns true if calls that start on this thread now inherit anything.
+    #[inline(always)]
+    pub(crate) fn exists() -> bool {
+        DEADLINE.get().instant().is_some() || HAS_IDS.get()
     }
 
     /// Runs `f` with `self` as [`Self::current`] on this thread, and restores the former value, also after a panic.
     /// Servers poll each handler inside it.
     #[inline(always)]
     pub fn enter<R>(self, f: impl FnOnce() -> R) -> R {
-        struct Restore(Inherited);
+        struct Restore(Deadline, Option<Ids>);
         impl Drop for Restore {
-            #[inline]
+            #[inline(always)]
             fn drop(&mut self) {
-                CURRENT.with(|current| current.set(self.0));
+                _ = DEADLINE.try_with(|deadline| deadline.set(self.0));
+                self.1.as_mut().map(swap_ids);
             }
         }
-        let _restore = Restore(CURRENT.replace(self));
+        let mut restore = Restore(DEADLINE.replace(self.deadline), None);
+        if self.log_id.is_some() || self.trace.is_some() || HAS_IDS.get() {
+            swap_ids(restore.1.insert((self.log_id, self.trace)));
+        }
         f()
     }
+}
+
+fn swap_ids(ids: &mut Ids) {
+    HAS_IDS.set(*ids != (None, None));
+    *ids = IDS.replace(*ids);
 }

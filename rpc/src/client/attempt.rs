@@ -66,7 +66,7 @@ impl Attempt {
     /// Notes how the attempt ended, this long after the start of the call.
     #[inline]
     pub(super) fn ended(&mut self, outcome: Outcome, latency: Duration) {
-        self.picked.set_outcome(outcome, latency.saturating_sub(self.waited));
+        self.picked.report(outcome, latency.saturating_sub(self.waited));
     }
 
     /// Lets the connection's reader send the request when there is room.

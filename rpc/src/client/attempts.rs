@@ -17,36 +17,16 @@ use super::{Channel, RawCall};
 use crate::alarm::Alarm;
 use crate::call::{CallOptions, CallStats, Decoded, MethodName, RawResponse};
 use crate::cluster::balance::Outcome;
-use crate::codec::{AttemptMeta, CompressType, encode_request};
+use crate::codec::{AttemptMeta, encode_attempt};
 use crate::protocol::prpc::{Opener, StreamCore, frame};
 use crate::streaming::StreamConfig;
-use crate::wire::{Head, MessageBuf, Segments};
+use crate::wire::{Head, MessageBuf};
 use crate::{Code, Deadline, Status};
-
-/// The serialized message. It is kept while another attempt may need it.
-enum Payload {
-    Fresh(MessageBuf),
-    Kept(Segments),
-    Gone,
-}
-
-/// What every call has.
-pub(super) struct Begun {
-    /// The connection for the first attempt, if it was picked already.
-    pub(super) picked: Option<Picked>,
-    /// The id and the bytes of that attempt, if it was sent already.
-    pub(super) sent: Option<(i64, u64)>,
-    pub(super) channel: Channel,
-    pub(super) call: RawCall,
-    pub(super) started: Instant,
-    pub(super) number: u64,
-    pub(super) search: Search,
-}
 
 /// A call with everything that may happen to it. Dropping it cancels the call.
 pub(super) struct CallState {
     channel: Channel,
-    /// How many calls the channel made before this one.
+    /// Its place among those that wait for a connection.
     number: u64,
     /// It waits for a connection, and may stand in line for one.
     in_line: bool,
@@ -54,7 +34,7 @@ pub(super) struct CallState {
     options: CallOptions,
     /// When to stop waiting for the response. For a stream, `options.deadline` may be later, and covers all of it.
     deadline: Deadline,
-    payload: Payload,
+    message: MessageBuf,
     /// The current attempt, and its hedge.
     live: [Option<Attempt>; 2],
     /// Opens a stream with the call, and has it afterwards.
@@ -71,8 +51,6 @@ pub(super) struct CallState {
     stats: CallStats,
     /// It is time to read the clock.
     due: bool,
-    /// The call is being started, and `started` is still the current time.
-    at_start: bool,
     /// Why the call ended before its first poll.
     ended: Option<Status>,
     observers: Observers,
@@ -80,8 +58,8 @@ pub(super) struct CallState {
 }
 
 impl CallState {
-    pub(super) fn start(begun: Begun, opens: Option<StreamConfig>) -> Box<Self> {
-        let Begun { picked, sent, channel, mut call, started, number, search } = begun;
+    /// Makes the state of a call. Go on with [`Self::begin`] or [`Self::adopt`].
+    pub(super) fn new(channel: Channel, mut call: RawCall, started: Instant, opens: Option<StreamConfig>) -> Box<Self> {
         let inner = &channel.inner;
         let (observers, passed) = Observers::begin(&inner.interceptors, &mut call);
         let mut ended = passed.err();
@@ -94,15 +72,15 @@ impl CallState {
             options.deadline = deadline;
         }
         let hedge_after = inner.hedge_for(&options).filter(|_| opens.is_none());
-        let mut state = Box::new(Self {
-            number,
+        Box::new(Self {
+            number: inner.next_waiter(),
             in_line: false,
             method,
             options,
             deadline,
-            payload: Payload::Fresh(message),
+            message,
             live: [None, None],
-            search,
+            search: Search::new(opens.is_some()),
             opens,
             opened: None,
             started,
@@ -112,21 +90,18 @@ impl CallState {
             alarm: Alarm::default(),
             stats: CallStats::default(),
             due: false,
-            at_start: true,
             ended,
             observers,
             failure: None,
             channel,
-        });
-        match (picked, sent) {
-            (Some(picked), Some((id, bytes))) => {
-                state.live[0] = Some(Attempt::new(picked, id, Duration::ZERO));
-                (state.stats.attempts, state.stats.bytes_sent) = (1, bytes);
-            }
-            (picked, _) => state.begin(picked),
-        }
-        state.at_start = false;
-        state
+        })
+    }
+
+    /// Takes over a first attempt of so many bytes, which was sent without this state.
+    pub(super) fn adopt(&mut self, picked: Picked, id: i64, bytes: u64) {
+        self.search.add(picked.tried);
+        self.live[0] = Some(Attempt::new(picked, id, Duration::ZERO));
+        (self.stats.attempts, self.stats.bytes_sent) = (1, bytes);
     }
 
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<RawResponse, Status>> {
@@ -134,46 +109,21 @@ impl CallState {
     }
 
     /// Sends the request if a connection is open, which is the usual case.
-    fn begin(&mut self, picked: Option<Picked>) {
+    pub(super) fn begin(&mut self, picked: Option<Picked>) {
         if self.ended.is_none() {
-            let picked = picked.or_else(|| self.channel.inner.pick_first(&mut self.search, &self.options));
-            if let Some(Err((status, is_end))) = picked.map(|picked| self.send(0, picked)) {
+            let picked = picked.or_else(|| self.channel.inner.pick_first(self.search.for_stream, &self.options));
+            picked.iter().for_each(|picked| self.search.add(picked.tried));
+            if let Some(Err((status, is_end))) = picked.map(|picked| self.send(0, picked, self.started)) {
                 let over = if is_end { Err(status) } else { self.fail(status, true) };
                 self.ended = over.err();
             }
         }
     }
 
-    fn may_repeat(&self) -> bool {
-        self.channel.inner.retry.max_attempts > 1 || self.options.max_attempts.is_some() || self.hedge_after.is_some()
-    }
-
-    /// Takes the message for another attempt.
-    fn take_message(&mut self) -> MessageBuf {
-        let names = self.method.len() + self.options.metadata.bytes();
-        match std::mem::replace(&mut self.payload, Payload::Gone) {
-            Payload::Fresh(message) if self.options.compress != CompressType::None && self.may_repeat() => {
-                let message = message.into_segments();
-                let copy = MessageBuf::again(&message, names);
-                self.payload = Payload::Kept(message);
-                copy
-            }
-            Payload::Fresh(message) => message,
-            Payload::Kept(message) => {
-                let copy = MessageBuf::again(&message, names);
-                self.payload = Payload::Kept(message);
-                copy
-            }
-            Payload::Gone => MessageBuf::with_capacity(0, names),
-        }
-    }
-
     /// Starts an attempt, unless the connection has just ended: then the call picks another one. An error comes with
     /// whether it ends the call.
-    fn send(&mut self, slot: usize, picked: Picked) -> Result<(), (Status, bool)> {
-        // The first attempt usually starts with the call, and saves reading the clock.
-        let now = if self.at_start { self.started } else { Instant::now() };
-        let waited = if self.at_start { Duration::ZERO } else { now - self.started };
+    fn send(&mut self, slot: usize, picked: Picked, now: Instant) -> Result<(), (Status, bool)> {
+        let waited = now - self.started;
         // Connecting does not count: another request would not help.
         self.hedge_at = self.hedge_after.map(|after| now + after);
         let wake_at = self.wake_at();
@@ -235,16 +185,11 @@ impl CallState {
 
     /// Encodes the request of an attempt.
     fn encode(&mut self, conn: &Conn, id: i64, now: Instant) -> Result<Head, Status> {
-        let message = self.take_message();
         let inner = &self.channel.inner;
         let credentials = if conn.is_settled() { None } else { inner.credentials.get() };
         let meta =
             AttemptMeta { correlation_id: id, authentication_data: credentials.as_deref(), signal: conn.signal() };
-        let head = encode_request(&self.method, message, &self.options, meta, now, &inner.limits)?;
-        if self.may_repeat() && matches!(self.payload, Payload::Gone) {
-            self.payload = Payload::Kept(head.message());
-        }
-        Ok(head)
+        encode_attempt(&self.method, &mut self.message, &self.options, meta, now, &inner.limits)
     }
 
     /// When the call has to be woken if no answer comes before.
@@ -334,7 +279,7 @@ impl CallState {
         let found = inner.poll_pick(self.number, &mut self.search, &self.options, cx);
         self.in_line = found.is_pending();
         Poll::Ready(match ready!(found) {
-            Ok(picked) => match self.send(0, picked) {
+            Ok(picked) => match self.send(0, picked, Instant::now()) {
                 Err((status, false)) => self.fail(status, true),
                 sent => sent.map_err(|(status, _)| status),
             },
@@ -415,7 +360,7 @@ impl CallState {
         if let Some(picked) = inner.pick_another(&mut self.search, &self.options) {
             if !inner.budget.spend() {
                 inner.counters.budget_refused.fetch_add(1, Ordering::Relaxed);
-            } else if self.send(slot, picked).is_ok() && self.live[slot].is_some() {
+            } else if self.send(slot, picked, now).is_ok() && self.live[slot].is_some() {
                 self.channel.inner.counters.hedges.fetch_add(1, Ordering::Relaxed);
             }
         }

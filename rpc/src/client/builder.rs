@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use ucrpc_transport::{Address, ConnectionConfig, Error, ErrorKind, Tls};
@@ -14,6 +14,7 @@ use super::keeper::Keeper;
 use super::pick::{Lanes, Line};
 use super::retry::Budget;
 use super::{Backoff, BudgetConfig, Channel, ChannelInner, ConnectionType, RetryPolicy};
+use crate::Deadline;
 use crate::Status;
 use crate::cluster::names::Source;
 use crate::cluster::policy::Policy;
@@ -24,6 +25,7 @@ use crate::place::{IntoAddress, Place};
 use crate::protocol::prpc;
 use crate::streaming::StreamConfig;
 use crate::wire::Limits;
+use crate::wire::Number;
 
 /// Configures a channel: its servers, credentials, retries and hedges.
 ///
@@ -280,6 +282,10 @@ impl ChannelBuilder {
             max_streams: self.max_streams,
             streaming: self.streaming,
             timeout: self.timeout,
+            usual_timeout: self.timeout.and_then(|timeout| {
+                let now = Instant::now();
+                Some((timeout, Number::timeout(Some(Deadline::after(now, timeout).to_wire(now).ok()??))))
+            }),
             wait_for_ready: self.wait_for_ready,
             backoff: self.backoff,
             retry: self.retry,

@@ -193,7 +193,6 @@ impl<C, Req, Resp> Call<C, Req, Resp> {
     }
 
     /// Serializes the message and settles the deadline.
-    #[inline(always)]
     pub(crate) fn into_raw(self) -> Result<(C, RawCall), Status>
     where
         Req: Message,
@@ -202,44 +201,57 @@ impl<C, Req, Resp> Call<C, Req, Resp> {
     }
 
     /// As [`Self::into_raw`]. `encode` makes the message, with room for so many bytes of names.
-    #[inline(always)]
-    pub(crate) fn serialize(
-        mut self,
-        encode: impl FnOnce(&Req, usize) -> MessageBuf,
-    ) -> Result<(C, Req, RawCall), Status> {
-        if let Some(error) = self.refused {
-            return Err(Status::new(Code::EREQUEST, error.to_string()));
-        }
-        let inherited = Inherited::current();
-        let options = &mut self.options;
-        if let Some(timeout) = self.timeout {
-            let now = Instant::now();
-            options.deadline = options.deadline.min(Deadline::after(now, timeout));
-            options.started = Some(now);
-        }
-        options.deadline = options.deadline.min(inherited.deadline);
-        // Only calls that have these options need memory for them.
-        if let (None, Some(log_id)) = (options.log_id, inherited.log_id) {
-            options.log_id = Some(log_id);
-        }
-        options.settle_trace(inherited.trace);
-        let names = self.method.len() + options.metadata.bytes();
-        let message = encode(&self.request, names);
-        Ok((self.caller, self.request, RawCall { method: self.method, message, options: self.options }))
+    pub(crate) fn serialize(self, encode: impl FnOnce(&Req, usize) -> MessageBuf) -> Result<(C, Req, RawCall), Status> {
+        let Self { caller, method, request, options, timeout, refused, .. } = self;
+        let options = complete(options, timeout, refused)?;
+        let message = encode(&request, method.len() + options.metadata.bytes());
+        Ok((caller, request, RawCall { method, message, options }))
     }
+}
+
+/// Adds to a call's options what follows from its timeout, and what it inherits.
+fn complete(
+    mut options: CallOptions,
+    timeout: Option<Duration>,
+    refused: Option<MetadataError>,
+) -> Result<CallOptions, Status> {
+    if let Some(error) = refused {
+        return Err(Status::new(Code::EREQUEST, error.to_string()));
+    }
+    let inherited = Inherited::current();
+    if let Some(timeout) = timeout {
+        let now = Instant::now();
+        options.deadline = options.deadline.min(Deadline::after(now, timeout));
+        options.started = Some(now);
+    }
+    options.deadline = options.deadline.min(inherited.deadline);
+    // Only calls that have these options need memory for them.
+    if let (None, Some(log_id)) = (options.log_id, inherited.log_id) {
+        options.log_id = Some(log_id);
+    }
+    options.settle_trace(inherited.trace);
+    Ok(options)
 }
 
 impl<C: RawCaller, Req: Message, Resp: Message + Default> IntoFuture for Call<C, Req, Resp> {
     type Output = Result<Response<Resp>, Status>;
     type IntoFuture = CallFuture<C, Resp>;
 
+    #[inline(always)]
     fn into_future(self) -> Self::IntoFuture {
-        match self.serialize(MessageBuf::encode) {
-            Ok((caller, _, call)) => {
-                CallFuture { state: State::Running(caller.into_call(call)), response: PhantomData }
-            }
-            Err(status) => CallFuture { state: State::Refused(Some(status)), response: PhantomData },
+        // Taken apart first, so that the compiler need not build the whole.
+        let Self { caller, method, request, mut options, timeout, refused, response } = self;
+        let mut names = method.len();
+        if timeout.is_some() || refused.is_some() || !options.is_bare() || Inherited::exists() {
+            options = match complete(options, timeout, refused) {
+                Ok(options) => options,
+                Err(status) => return CallFuture { state: State::Refused(Some(status)), response },
+            };
+            names += options.metadata.bytes();
         }
+        let message = MessageBuf::encode(&request, names);
+        drop(request);
+        CallFuture { state: State::Running(caller.into_call(RawCall { method, message, options })), response }
     }
 }
 
@@ -260,6 +272,7 @@ enum State<F> {
 impl<C: RawCaller, Resp: Message + Default> Future for CallFuture<C, Resp> {
     type Output = Result<Response<Resp>, Status>;
 
+    #[inline]
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         if let State::Running(future) = &mut self.state {
             if let Some((message, stats)) = std::task::ready!(C::poll_plain(future, cx)) {
@@ -267,6 +280,13 @@ impl<C: RawCaller, Resp: Message + Default> Future for CallFuture<C, Resp> {
                 return Poll::Ready(Ok(Response { message, raw: RawResponse { stats, ..RawResponse::default() } }));
             }
         }
+        self.poll_other(cx)
+    }
+}
+
+impl<C: RawCaller, Resp: Message + Default> CallFuture<C, Resp> {
+    #[inline(never)]
+    fn poll_other(&mut self, cx: &mut Context<'_>) -> Poll<Result<Response<Resp>, Status>> {
         let result = match &mut self.state {
             State::Running(future) => std::task::ready!(Pin::new(future).poll(cx)),
             State::Refused(status) => Err(status.take().unwrap_or(Code::EINTERNAL.into())),

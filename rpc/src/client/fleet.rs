@@ -145,23 +145,22 @@ impl Fleet {
 
     /// Picks an open connection for the first attempt of a call.
     #[inline(always)]
-    pub(super) fn pick_first(&self, inner: &Arc<ChannelInner>, search: &mut Search, aim: &Aim) -> Option<Picked> {
-        let is_usual = matches!((self.balance, aim.among), (Balance::P2c, Among::All)) && !search.for_stream;
-        match if is_usual { self.pick_usual(search) } else { (None, false) } {
-            (Some(conn), is_timed) => Some(Picked::of(conn, Some(is_timed))),
-            (None, _) => self.pick(inner, search, aim),
+    pub(super) fn pick_first(&self, inner: &Arc<ChannelInner>, for_stream: bool, aim: &Aim) -> Option<Picked> {
+        let is_usual = matches!((self.balance, aim.among), (Balance::P2c, Among::All)) && !for_stream;
+        match if is_usual { self.pick_usual() } else { None } {
+            None => self.pick(inner, &mut Search::new(for_stream), aim),
+            picked => picked,
         }
     }
 
-    /// The connection to the better of two servers, and whether the attempt is timed. `benches/instructions` counts this.
+    /// The connection to the better of two servers. `benches/instructions` counts this.
     #[inline(never)]
-    fn pick_usual(&self, search: &mut Search) -> (Option<Arc<Conn>>, bool) {
+    fn pick_usual(&self) -> Option<Picked> {
         self.news.tell_call();
         let table = self.table();
-        let Some(better) = table.whole.open.better_of_any_two(fastrand::u64(..)) else { return (None, false) };
-        let Some(conn) = better.server.only.as_ref().filter(|conn| conn.takes_calls()) else { return (None, false) };
-        search.add_first(better.server.id);
-        (Some(conn.clone()), better.load.begin())
+        let better = table.whole.open.better_of_any_two(fastrand::u64(..))?;
+        let conn = better.server.only.as_ref().filter(|conn| conn.takes_calls())?.clone();
+        Some(Picked { conn, tried: better.server.id, is_timed: Some(better.load.begin()) })
     }
 
     /// Picks an open connection to a server that the call has not tried.
@@ -238,7 +237,7 @@ impl Fleet {
 
 fn take(seat: &Seat, inner: &Arc<ChannelInner>, search: &mut Search) -> Option<Picked> {
     let picked = match &seat.only {
-        Some(conn) if !search.for_stream => Picked::new(conn),
+        Some(conn) if !search.for_stream => Picked { conn: conn.clone(), tried: seat.id, is_timed: None },
         _ => seat.member.lanes.pick_next(inner, &mut search.anew())?,
     };
     Some(count(picked, seat, search))
@@ -246,7 +245,7 @@ fn take(seat: &Seat, inner: &Arc<ChannelInner>, search: &mut Search) -> Option<P
 
 fn count(mut picked: Picked, seat: &Seat, search: &mut Search) -> Picked {
     search.add(seat.id);
-    picked.is_timed = Some(seat.member.load.begin());
+    (picked.tried, picked.is_timed) = (seat.id, Some(seat.member.load.begin()));
     picked
 }
 

@@ -17,7 +17,7 @@ use crate::call::CallOptions;
 use crate::layer::ClientInterceptor;
 use crate::place::Place;
 use crate::streaming::StreamConfig;
-use crate::wire::Limits;
+use crate::wire::{Limits, Number};
 
 ucrpc_transport::counters! {
     /// Counters of a channel.
@@ -64,6 +64,8 @@ pub(super) struct ChannelInner {
     /// The limits of methods that are declared with `stream`.
     pub(super) streaming: StreamConfig,
     pub(super) timeout: Option<Duration>,
+    /// That timeout as it goes on the wire, unless it is zero or endless.
+    pub(super) usual_timeout: Option<(Duration, Number)>,
     pub(super) wait_for_ready: bool,
     pub(super) backoff: Backoff,
     pub(super) retry: RetryPolicy,

@@ -145,6 +145,7 @@ impl Lane {
         Arc::new(Self { endpoint, number, membership, state: Mutex::new(state), line, health: Health::default() })
     }
 
+    #[inline(always)]
     fn lock(&self) -> MutexGuard<'_, LaneState> {
         self.state.lock()
     }
@@ -162,17 +163,17 @@ impl Lane {
 
     /// The open connection for one more attempt, unless another call has it to itself. With `for_stream`, it is one that
     /// no faster one will replace.
-    #[inline]
+    #[inline(always)]
     pub(super) fn pick(&self, for_stream: bool) -> Option<Picked> {
         self.take(&mut self.lock(), for_stream)
     }
 
-    #[inline]
+    #[inline(always)]
     fn take(&self, state: &mut LaneState, for_stream: bool) -> Option<Picked> {
         if state.taken {
             return None;
         }
-        let picked = state.usable(for_stream).map(Picked::new)?;
+        let picked = Picked { conn: state.usable(for_stream)?.clone(), tried: self.number, is_timed: None };
         state.taken = self.line.is_some();
         Some(picked)
     }

@@ -28,8 +28,8 @@ pub(super) struct Original {
 }
 
 impl Original {
-    pub(super) fn new(call: RawCall) -> Self {
-        Self { method: call.method, message: call.message.into_segments(), options: call.options }
+    pub(super) fn new(mut call: RawCall) -> Self {
+        Self { method: call.method, message: call.message.segments(), options: call.options }
     }
 
     pub(super) fn copy(&self) -> RawCall {

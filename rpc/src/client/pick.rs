@@ -22,52 +22,39 @@ use crate::{Code, Deadline, Status};
 /// How many servers a call remembers as tried.
 const TRIED: usize = 8;
 
-/// A connection that was picked for an attempt. Dropping it returns the connection, and reports the outcome.
+/// A connection that was picked for an attempt. Dropping it returns the connection.
 pub(super) struct Picked {
     pub(super) conn: Arc<Conn>,
-    outcome: Outcome,
-    nanos: u64,
-    /// In a cluster: whether this is the server's attempt that is timed.
+    /// What a [`Search`] remembers of it.
+    pub(super) tried: u32,
+    /// In a cluster, until the outcome is reported: whether this is the server's attempt that is timed.
     pub(super) is_timed: Option<bool>,
 }
 
 impl Picked {
-    #[inline]
-    pub(super) fn new(conn: &Arc<Conn>) -> Self {
-        Self::of(conn.clone(), None)
-    }
-
-    #[inline]
-    pub(super) fn of(conn: Arc<Conn>, is_timed: Option<bool>) -> Self {
-        Self { conn, outcome: Outcome::Cancelled, nanos: 0, is_timed }
-    }
-
-    /// Sets the outcome to report, and how long the attempt took.
-    #[inline]
-    pub(super) fn set_outcome(&mut self, outcome: Outcome, took: Duration) {
-        (self.outcome, self.nanos) = (outcome, took.as_nanos() as u64);
-    }
-
+    /// Tells the server's records how the attempt ended, and how long it took.
     #[inline(always)]
-    fn report(&self, outcome: Outcome) {
-        let lane = &*self.conn.lane;
-        lane.health.note(outcome, self.nanos);
-        if let (Some(is_timed), Some(membership)) = (self.is_timed, &lane.membership) {
-            membership.load.end(is_timed, outcome, self.nanos);
+    pub(super) fn report(&mut self, outcome: Outcome, took: Duration) {
+        let (lane, nanos) = (&*self.conn.lane, took.as_nanos() as u64);
+        lane.health.note(outcome, nanos);
+        if let (Some(is_timed), Some(membership)) = (self.is_timed.take(), &lane.membership) {
+            membership.load.end(is_timed, outcome, nanos);
         }
-        lane.put_back();
     }
 
     #[cold]
-    fn report_unanswered(&self) {
-        self.report(self.outcome);
+    fn report_cancelled(&mut self) {
+        self.report(Outcome::Cancelled, Duration::ZERO);
     }
 }
 
 impl Drop for Picked {
-    #[inline]
+    #[inline(always)]
     fn drop(&mut self) {
-        if self.outcome == Outcome::Answered { self.report(Outcome::Answered) } else { self.report_unanswered() }
+        if self.is_timed.is_some() {
+            self.report_cancelled();
+        }
+        self.conn.lane.put_back();
     }
 }
 
@@ -93,11 +80,6 @@ impl Search {
 
     pub(super) fn is_new(&self) -> bool {
         self.tries == 0
-    }
-
-    #[inline]
-    pub(super) fn add_first(&mut self, id: u32) {
-        (self.tried[0], self.tries) = (id, 1);
     }
 
     pub(super) fn add(&mut self, id: u32) {
@@ -157,6 +139,7 @@ impl Line {
 pub(super) struct Lanes {
     pub(super) all: Vec<Arc<Lane>>,
     turn: AtomicUsize,
+    waiters: AtomicU64,
     /// `None` if calls share connections.
     pub(super) line: Option<Arc<Line>>,
 }
@@ -168,7 +151,7 @@ impl Lanes {
     }
 
     pub(super) fn none(line: Option<Arc<Line>>) -> Self {
-        Self { all: Vec::new(), turn: AtomicUsize::new(0), line }
+        Self { all: Vec::new(), turn: AtomicUsize::new(0), waiters: AtomicU64::new(0), line }
     }
 
     pub(super) fn close(&self) {
@@ -244,13 +227,13 @@ impl Lanes {
 impl ChannelInner {
     /// Picks an open connection for the first attempt of a call.
     #[inline(always)]
-    pub(super) fn pick_first(self: &Arc<Self>, search: &mut Search, options: &CallOptions) -> Option<Picked> {
+    pub(super) fn pick_first(self: &Arc<Self>, for_stream: bool, options: &CallOptions) -> Option<Picked> {
         match (self.lanes.all.as_slice(), &self.lanes.line, &self.fleet) {
-            ([only], None, _) => only.pick(search.for_stream).inspect(|_| search.add_first(only.number)),
-            (_, None, Some(fleet)) => fleet.pick_first(self, search, &options.aim),
+            ([only], None, _) => only.pick(for_stream),
+            (_, None, Some(fleet)) => fleet.pick_first(self, for_stream, &options.aim),
             // Only new calls advance the turn. If hedges did too, each call would start with the same connection.
-            (_, None, None) => self.lanes.pick_next(self, search),
-            (_, Some(_), _) => self.pick_another(search, options),
+            (_, None, None) => self.lanes.pick_next(self, &mut Search::new(for_stream)),
+            (_, Some(_), _) => self.pick_another(&mut Search::new(for_stream), options),
         }
     }
 
@@ -326,7 +309,7 @@ impl ChannelInner {
     }
 
     /// Waits until `poll` is ready, at most until the deadline, or else for the channel's timeout. `poll` gets a number to
-    /// wait under, which no call has.
+    /// wait under.
     pub(super) async fn wait<T>(
         &self,
         deadline: Deadline,
@@ -338,8 +321,7 @@ impl ChannelInner {
                 self.0.leave_line(self.1);
             }
         }
-        static NEXT: AtomicU64 = AtomicU64::new(u64::MAX);
-        let waiter = Waiter(self, NEXT.fetch_sub(1, Ordering::Relaxed));
+        let waiter = Waiter(self, self.next_waiter());
         let (until, mut alarm) = (self.limit(deadline, Instant::now()).instant(), Alarm::default());
         let late = |()| Err(Status::new(Code::ERPCTIMEDOUT, format!("no connection in time{}", self.while_opening())));
         std::future::poll_fn(|cx| match poll(waiter.1, cx) {
@@ -356,6 +338,11 @@ impl ChannelInner {
             (None, Some(timeout)) => Deadline::after(started, timeout),
             _ => deadline,
         }
+    }
+
+    /// A number for one that may have to wait for a connection. The lowest is served first.
+    pub(super) fn next_waiter(&self) -> u64 {
+        self.lanes.waiters.fetch_add(1, Ordering::Relaxed)
     }
 
     /// A call no longer waits for a connection.

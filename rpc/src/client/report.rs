@@ -7,7 +7,6 @@ use super::Channel;
 use super::fleet::Seat;
 use super::health::{ServerHealth, ServerState, nearness};
 use super::lane::Lane;
-use super::pick::Search;
 use crate::call::CallOptions;
 use crate::cluster::ResolveError;
 use crate::cluster::balance::Outcome;
@@ -39,8 +38,8 @@ impl Channel {
         let options = std::hint::black_box(CallOptions::default());
         (0..times).all(|time| {
             let took = Duration::from_nanos((20_000 + time % 256).into());
-            let mut picked = self.inner.pick_first(&mut Search::new(false), &options);
-            picked.as_mut().map(|picked| picked.set_outcome(Outcome::Answered, took)).is_some()
+            let mut picked = self.inner.pick_first(false, &options);
+            picked.as_mut().map(|picked| picked.report(Outcome::Answered, took)).is_some()
         })
     }
 }

@@ -1,6 +1,7 @@
-//! A call of a channel. Most calls are small, have no options, and are answered at their first attempt. They need a slot in
+//! A call of a channel. Most calls have no options, and are answered at their first attempt. They need a slot in
 //! their connection's table and little else. When anything else happens, such a call becomes a [`CallState`].
 
+use std::mem::ManuallyDrop;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,105 +10,150 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::attempts::{Begun, CallState};
+use super::attempts::CallState;
 use super::connection::Conn;
-use super::pick::{Picked, Search};
+use super::pick::Picked;
 use super::{Channel, RawCall};
-use crate::call::{CallStats, RawResponse};
+use crate::call::{CallOptions, CallStats, MethodName, RawResponse};
 use crate::cluster::balance::Outcome;
-use crate::protocol::prpc::StreamCore;
+use crate::protocol::prpc::{StreamCore, frame};
 use crate::streaming::StreamConfig;
+use crate::wire::{Limits, MessageBuf, Number, PlainMeta, Segments};
 use crate::{Code, Deadline, Status};
 
 /// A call of a [`Channel`] in progress. Dropping it cancels the call, also on the server.
 #[must_use = "dropping it cancels the call"]
-pub struct ChannelCall {
-    /// A small call that waits for the answer to its first attempt.
-    small: Option<Begun>,
-    /// Any other call.
-    full: Option<Box<CallState>>,
+pub struct ChannelCall(
+    // Most calls have ended when they are dropped, and then need no call of a destructor.
+    ManuallyDrop<State>,
+);
+
+enum State {
+    Plain(Plain),
+    Full(Box<CallState>),
+    Ended,
 }
 
+/// A call without options that waits for the answer to its first attempt.
+struct Plain {
+    picked: Picked,
+    id: i64,
+    bytes_sent: u32,
+    started: Instant,
+    deadline: Deadline,
+    // What another attempt needs.
+    channel: Channel,
+    method: MethodName,
+    message: MessageBuf,
+    repeatable: Option<bool>,
+}
+
+// The compiler moves larger values with a call of `memcpy`.
+const _: () = assert!(size_of::<ChannelCall>() <= 128);
+
 impl ChannelCall {
-    #[inline(always)]
-    pub(super) fn start(channel: Channel, mut call: RawCall, opens: Option<StreamConfig>) -> Self {
-        let started = call.options.started.unwrap_or_else(Instant::now);
-        channel.inner.budget.earn();
-        let number = channel.inner.counters.calls.fetch_add(1, Ordering::Relaxed);
-        let (mut search, mut picked) = (Search::new(opens.is_some()), None);
-        let sent =
-            if opens.is_none() { send_small(&channel, &mut call, started, &mut search, &mut picked) } else { None };
-        if sent.is_some() {
-            return Self { small: Some(Begun { picked, sent, channel, call, started, number, search }), full: None };
-        }
-        Self {
-            small: None,
-            full: Some(CallState::start(Begun { picked, sent, channel, call, started, number, search }, opens)),
-        }
+    pub(super) fn start(channel: Channel, mut call: RawCall) -> Self {
+        let (inner, options) = (&channel.inner, &call.options);
+        let started = channel.count_call(options);
+        let is_plain = options.is_bare() && inner.interceptors.is_empty() && inner.hedge_for(options).is_none();
+        let Some(picked) = (if is_plain { inner.pick_first(false, options) } else { None }) else {
+            return Self::full(channel, call, started, None, None);
+        };
+        let Some((id, bytes_sent)) = send(&channel, &picked.conn, &mut call, started) else {
+            return Self::full(channel, call, started, Some(picked), None);
+        };
+        let RawCall { method, message, options } = call;
+        let (deadline, repeatable) = (options.deadline, options.repeatable);
+        // Bare options own nothing.
+        std::mem::forget(options);
+        Self(ManuallyDrop::new(State::Plain(Plain {
+            picked,
+            id,
+            bytes_sent,
+            started,
+            deadline,
+            channel,
+            method,
+            message,
+            repeatable,
+        })))
     }
 
+    /// Starts a call that opens a stream.
+    pub(super) fn open(channel: Channel, call: RawCall, config: StreamConfig) -> Self {
+        let started = channel.count_call(&call.options);
+        Self::full(channel, call, started, None, Some(config))
+    }
+
+    #[inline(never)]
+    fn full(on: Channel, call: RawCall, started: Instant, picked: Option<Picked>, opens: Option<StreamConfig>) -> Self {
+        let mut state = CallState::new(on, call, started, opens);
+        state.begin(picked);
+        Self(ManuallyDrop::new(State::Full(state)))
+    }
+
+    /// Gives a plain call the full state.
     #[inline(never)]
     fn grow(&mut self) {
-        self.full = self.small.take().map(|begun| CallState::start(begun, None));
+        if !matches!(*self.0, State::Plain(_)) {
+            return;
+        }
+        let State::Plain(plain) = std::mem::replace(&mut *self.0, State::Ended) else { return };
+        let mut call = RawCall { method: plain.method, message: plain.message, options: CallOptions::default() };
+        (call.options.deadline, call.options.repeatable) = (plain.deadline, plain.repeatable);
+        let mut state = CallState::new(plain.channel, call, plain.started, None);
+        state.adopt(plain.picked, plain.id, plain.bytes_sent.into());
+        *self.0 = State::Full(state);
     }
 
-    /// Polls a small call for a plain answer. `None` if it is another call, or has another end.
+    /// The full state knows how to cancel.
+    fn cancel(&mut self) {
+        self.grow();
+        *self.0 = State::Ended;
+    }
+
+    /// Polls a plain call for a plain answer. `None` if it is another call, or has another end.
     #[inline(always)]
-    pub(super) fn poll_small(&mut self, cx: &Context<'_>) -> Poll<Option<(Bytes, CallStats)>> {
-        let Some(Begun { picked: Some(picked), sent: Some((id, sent)), started, call, .. }) = &mut self.small else {
-            return Poll::Ready(None);
-        };
-        let has_deadline = call.options.deadline.instant().is_some();
-        let Some((message, bytes_received)) = ready!(picked.conn.poll_plain(*id, has_deadline, cx)) else {
-            return Poll::Ready(None);
-        };
-        let (latency, transport, bytes_sent) = (started.elapsed(), picked.conn.transport, *sent);
-        picked.set_outcome(Outcome::Answered, latency);
-        self.small = None;
-        Poll::Ready(Some((
-            message,
-            CallStats { latency, attempts: 1, retries: 0, bytes_sent, bytes_received, transport },
-        )))
-    }
-
-    #[inline(never)]
-    fn poll_full(&mut self, cx: &mut Context<'_>) -> Poll<Result<RawResponse, Status>> {
-        if self.small.is_some() {
-            self.grow();
-        }
-        match &mut self.full {
-            Some(state) => state.poll(cx),
-            None => Poll::Ready(Err(Status::new(Code::EINVAL, "the call was polled after its end"))),
-        }
+    pub(super) fn poll_plain(&mut self, cx: &Context<'_>) -> Poll<Option<(Bytes, CallStats)>> {
+        let State::Plain(call) = &mut *self.0 else { return Poll::Ready(None) };
+        let polled = call.picked.conn.calls().poll_plain(call.id, call.deadline.instant().is_some(), cx);
+        let Some((message, bytes_received)) = ready!(polled) else { return Poll::Ready(None) };
+        let (latency, transport, bytes_sent) =
+            (call.started.elapsed(), call.picked.conn.transport, call.bytes_sent.into());
+        call.picked.report(Outcome::Answered, latency);
+        *self.0 = State::Ended;
+        let stats = CallStats { latency, attempts: 1, retries: 0, bytes_sent, bytes_received, transport };
+        Poll::Ready(Some((message, stats)))
     }
 
     /// Takes the stream that was opened, after the call has succeeded.
     pub(super) fn take_stream(&mut self) -> Option<Arc<StreamCore>> {
-        self.full.as_mut()?.opened.take()
+        if let State::Full(state) = &mut *self.0 { state.opened.take() } else { None }
     }
 }
 
-/// Sends the request of a small call, and returns its id and its bytes. `None` if the call is not one, or cannot be sent at once.
-fn send_small(
-    channel: &Channel,
-    call: &mut RawCall,
-    started: Instant,
-    search: &mut Search,
-    picked: &mut Option<Picked>,
-) -> Option<(i64, u64)> {
-    let (inner, RawCall { method, message, options }) = (&channel.inner, call);
-    if !options.is_bare() || !message.is_small() || !inner.interceptors.is_empty() || inner.hedge_for(options).is_some()
-    {
-        return None;
+impl Channel {
+    /// Counts a new call, and returns when it began.
+    #[inline(always)]
+    fn count_call(&self, options: &CallOptions) -> Instant {
+        self.inner.budget.earn();
+        self.inner.counters.calls.fetch_add(1, Ordering::Relaxed);
+        options.started.unwrap_or_else(Instant::now)
     }
-    let timeout_ms = match (options.deadline.instant(), inner.timeout) {
-        (None, Some(timeout)) => {
-            options.deadline = Deadline::after(started, timeout);
-            Deadline::millis(options.deadline.instant().map(|_| timeout)).ok()?
+}
+
+/// Sends the request of a plain call, and returns its id and its bytes. `None` if it cannot be sent at once.
+#[inline(always)]
+fn send(channel: &Channel, conn: &Conn, call: &mut RawCall, started: Instant) -> Option<(i64, u32)> {
+    let (inner, RawCall { method, message, options }) = (&channel.inner, call);
+    let timeout;
+    (options.deadline, timeout) = match (options.deadline.instant(), &inner.usual_timeout) {
+        (None, Some((timeout, number))) => (Deadline::after(started, *timeout), *number),
+        _ => {
+            let deadline = inner.limit(options.deadline, started);
+            (deadline, Number::timeout(deadline.to_wire(started).ok()?))
         }
-        _ => options.deadline.to_wire(started).ok()?,
     };
-    let conn: &Conn = &picked.insert(inner.pick_first(search, options)?).conn;
     let (entered, waiting) = {
         let mut calls = conn.calls();
         // The first requests carry credentials, and none may pass those that wait for room.
@@ -119,20 +165,44 @@ fn send_small(
     if entered.rearm {
         conn.wake_reader();
     }
-    match message.plain_request((&method.service, &method.method), timeout_ms, entered.id, &inner.limits) {
-        Some(frame) if conn.send_small(frame, waiting) => return Some((entered.id, frame.len() as u64)),
-        _ => _ = conn.calls().leave(entered.id),
+    let meta = || PlainMeta { correlation_id: entered.id, request: Some((&method.service, &method.method, timeout)) };
+    match if conn.dispatcher.is_current() { message.small_frame(meta(), &inner.limits) } else { None } {
+        Some(frame) if conn.sender.send_small(frame, ucrpc_transport::more_tasks()) => {
+            Some((entered.id, frame.len() as u32))
+        }
+        _ => send_frame(conn, message, meta(), &inner.limits, waiting).map(|len| (entered.id, len)),
     }
-    None
+}
+
+/// Sends a request that is large, or cannot be copied to the wire on this thread.
+#[inline(never)]
+fn send_frame(
+    conn: &Conn,
+    message: &mut MessageBuf,
+    meta: PlainMeta<'_>,
+    limits: &Limits,
+    waiting: usize,
+) -> Option<u32> {
+    let request = message.plain_head(meta, limits).map(|head| frame(head, Segments::new()));
+    let sent =
+        request.and_then(|request| request.len().try_into().ok().filter(|_| conn.send(request, waiting).is_ok()));
+    if sent.is_none() {
+        conn.calls().leave(meta.correlation_id);
+    }
+    sent
 }
 
 impl Future for ChannelCall {
     type Output = Result<RawResponse, Status>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        match ready!(self.poll_small(cx)) {
-            Some((message, stats)) => Poll::Ready(Ok(RawResponse { message, stats, ..RawResponse::default() })),
-            None => self.poll_full(cx),
+        if let Some((message, stats)) = ready!(self.poll_plain(cx)) {
+            return Poll::Ready(Ok(RawResponse { message, stats, ..RawResponse::default() }));
+        }
+        self.grow();
+        match &mut *self.0 {
+            State::Full(state) => state.poll(cx),
+            _ => Poll::Ready(Err(Status::new(Code::EINVAL, "the call was polled after its end"))),
         }
     }
 }
@@ -140,17 +210,19 @@ impl Future for ChannelCall {
 impl Drop for ChannelCall {
     #[inline]
     fn drop(&mut self) {
-        if self.small.is_some() {
-            // The full state knows how to cancel.
-            self.grow();
+        if !matches!(*self.0, State::Ended) {
+            self.cancel();
         }
     }
 }
 
 impl std::fmt::Debug for ChannelCall {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let method =
-            self.small.as_ref().map(|begun| &begun.call.method).or(self.full.as_ref().map(|full| &full.method));
+        let method = match &*self.0 {
+            State::Plain(call) => Some(&call.method),
+            State::Full(call) => Some(&call.method),
+            State::Ended => None,
+        };
         f.debug_struct("ChannelCall").field("method", &method).finish_non_exhaustive()
     }
 }

@@ -22,47 +22,41 @@ const MAX_CALLS: usize = 1 << PLACE_BITS;
 
 /// The answer to an attempt.
 #[derive(Debug)]
+#[repr(u8)]
 pub(super) enum Answer {
     /// A message and nothing else.
     Plain(Bytes),
     /// Decoded by the reader.
     Decoded(Result<Decoded, Status>),
-    /// Compressed or with a checksum. The caller decodes it on its own thread.
-    Packed(Frame),
-    /// The same, received inside a stream.
-    PackedBytes(Bytes),
+    /// A head and a body, compressed or with a checksum. The caller decodes them on its own thread.
+    Packed(Bytes, Bytes),
     /// The connection ended.
     Lost(Status),
 }
 
-enum Slot {
-    /// The next free place.
-    Free(usize),
-    Waiting {
-        id: i64,
-        waker: Option<Waker>,
-        /// When its caller wants to be woken if nothing arrives.
-        wake_at: Option<Instant>,
-    },
-    Done {
-        id: i64,
-        answer: Answer,
-        /// Bytes of the frame that brought it.
-        bytes: u64,
-    },
+#[derive(Default)]
+struct Slot {
+    /// 0 while the place is free.
+    id: i64,
+    waker: Option<Waker>,
+    /// When its caller wants to be woken if nothing arrives. The timer clears the time when it has come.
+    wake_at: Option<Instant>,
+    answer: Option<Answer>,
+    /// Bytes of the frame that brought the answer.
+    bytes: u64,
 }
 
 impl Slot {
-    /// Replaces a slot that owns nothing. An assignment would call its destructor all the same.
-    #[inline(always)]
-    fn fill(&mut self, with: Self) {
-        std::mem::forget(std::mem::replace(self, with));
+    #[inline]
+    fn is_waiting(&self) -> bool {
+        self.id != 0 && self.answer.is_none()
     }
 }
 
+#[derive(Default)]
 pub(super) struct CallTable {
     slots: Vec<Slot>,
-    free: usize,
+    free: Vec<u32>,
     /// How many attempts have entered.
     entered: u64,
     /// Attempts without an answer.
@@ -111,48 +105,37 @@ fn register(waker: &mut Option<Waker>, cx: &Context<'_>) {
     }
 }
 
-const NO_FREE: usize = usize::MAX;
-
 impl CallTable {
-    pub(super) fn new() -> Self {
-        Self {
-            slots: Vec::new(),
-            free: NO_FREE,
-            entered: 0,
-            waiting: 0,
-            line: BTreeMap::new(),
-            deadlines: Deadlines::default(),
-            ended: false,
-        }
-    }
-
     /// Enters an attempt.
     #[inline(always)]
     pub(super) fn enter(&mut self, wake_at: Option<Instant>) -> Result<Entered, Refused> {
         if self.ended {
             return Err(Refused::Ended);
         }
-        let place = match self.free {
-            NO_FREE if self.slots.len() >= MAX_CALLS => {
-                let text = format!("more than {MAX_CALLS} calls on a connection");
-                return Err(Refused::Full(Status::new(Code::EOVERCROWDED, text)));
-            }
-            NO_FREE => {
-                self.slots.push(Slot::Free(NO_FREE));
-                self.slots.len() - 1
-            }
-            place => place,
+        let place = match self.free.pop() {
+            Some(place) => place as usize,
+            None => self.add_slot()?,
         };
         // The id is positive, and no two of 2^43 attempts in a row share it.
         self.entered += 1;
         let number = (self.entered & ((1 << (63 - PLACE_BITS)) - 1)).max(1);
         let id = (number << PLACE_BITS | place as u64) as i64;
-        if let slot @ &mut Slot::Free(next) = &mut self.slots[place] {
-            self.free = next;
-            slot.fill(Slot::Waiting { id, waker: None, wake_at });
-        }
+        let slot = &mut self.slots[place];
+        (slot.id, slot.wake_at) = (id, wake_at);
         self.waiting += 1;
         Ok(Entered { id, rearm: self.arm(place, wake_at) })
+    }
+
+    #[cold]
+    fn add_slot(&mut self) -> Result<usize, Refused> {
+        if self.slots.len() >= MAX_CALLS {
+            return Err(Refused::Full(Status::new(
+                Code::EOVERCROWDED,
+                format!("more than {MAX_CALLS} calls on a connection"),
+            )));
+        }
+        self.slots.push(Slot::default());
+        Ok(self.slots.len() - 1)
     }
 
     #[inline]
@@ -166,84 +149,59 @@ impl CallTable {
 
     /// Whether an attempt waits for this id.
     fn is_waiting(&self, id: i64) -> bool {
-        matches!(self.slots.get(Self::place(id)), Some(Slot::Waiting { id: own, .. }) if *own == id)
+        self.slots.get(Self::place(id)).is_some_and(|slot| slot.id == id && slot.is_waiting())
     }
 
-    /// Completes an attempt and returns the waker of its caller. If no attempt waits for this id, the answer comes
-    /// back.
+    /// Completes the attempt that waits for this id. Returns the waker of its caller, and where to put the answer.
     #[inline(always)]
-    pub(super) fn complete(&mut self, id: i64, answer: Answer, bytes: u64) -> Result<Option<Waker>, Answer> {
-        let Some(slot) = self.slots.get_mut(Self::place(id)) else { return Err(answer) };
-        let waker = match slot {
-            Slot::Waiting { id: own, waker, .. } if *own == id => waker.take(),
-            _ => return Err(answer),
-        };
-        slot.fill(Slot::Done { id, answer, bytes });
+    pub(super) fn complete(&mut self, id: i64, bytes: u64) -> Option<(Option<Waker>, &mut Option<Answer>)> {
+        let slot = self.slots.get_mut(Self::place(id)).filter(|slot| slot.id == id && slot.is_waiting())?;
+        slot.bytes = bytes;
         self.waiting -= 1;
-        Ok(waker)
+        Some((slot.waker.take(), &mut slot.answer))
     }
 
     /// Takes out a plain answer with the bytes of its frame, or registers the caller. `None` if [`Self::poll`] has other news.
     #[inline(always)]
     pub(super) fn poll_plain(&mut self, id: i64, has_deadline: bool, cx: &Context<'_>) -> Poll<Option<(Bytes, u64)>> {
         let slot = &mut self.slots[Self::place(id)];
-        match slot {
-            // The timer clears the time when it has come.
-            Slot::Waiting { waker, wake_at, .. } if wake_at.is_some() == has_deadline => {
-                register(waker, cx);
+        match &mut slot.answer {
+            None if slot.wake_at.is_some() == has_deadline => {
+                register(&mut slot.waker, cx);
                 Poll::Pending
             }
-            Slot::Done { answer: Answer::Plain(message), bytes, .. } => {
-                let answer = (std::mem::take(message), *bytes);
-                slot.fill(Slot::Free(std::mem::replace(&mut self.free, Self::place(id))));
-                Poll::Ready(Some(answer))
+            Some(Answer::Plain(message)) => {
+                self.free.push(Self::place(std::mem::take(&mut slot.id)) as u32);
+                let message = std::mem::take(message);
+                // What is left owns nothing.
+                std::mem::forget(slot.answer.take());
+                Poll::Ready(Some((message, slot.bytes)))
             }
             _ => Poll::Ready(None),
         }
     }
 
     /// Takes out an attempt's answer, or registers its caller, to be woken at `wake_at` at the latest.
-    #[inline]
     pub(super) fn poll(&mut self, id: i64, wake_at: Option<Instant>, cx: &Context<'_>) -> Polled {
-        let place = Self::place(id);
-        match &mut self.slots[place] {
-            Slot::Waiting { id: own, waker, wake_at: at } if *own == id => {
-                register(waker, cx);
-                // The timer clears the time when it has come. Only then is it worth reading the clock.
-                if let (None, Some(wake_at)) = (*at, wake_at) {
-                    if wake_at <= Instant::now() {
-                        return Polled::Due;
-                    }
-                }
-                if *at == wake_at {
-                    return Polled::Pending { rearm: false };
-                }
-                *at = wake_at;
-                Polled::Pending { rearm: self.arm(place, wake_at) }
-            }
-            slot @ Slot::Done { .. } => {
-                let before = std::mem::replace(slot, Slot::Free(self.free));
-                self.free = place;
-                match before {
-                    Slot::Done { answer, bytes, .. } => Polled::Answer(answer, bytes),
-                    Slot::Free(_) | Slot::Waiting { .. } => Polled::Pending { rearm: false },
-                }
-            }
-            Slot::Free(_) | Slot::Waiting { .. } => Polled::Pending { rearm: false },
+        let slot = &mut self.slots[Self::place(id)];
+        if let Some(answer) = slot.answer.take() {
+            self.free.push(Self::place(std::mem::take(&mut slot.id)) as u32);
+            return Polled::Answer(answer, slot.bytes);
         }
+        register(&mut slot.waker, cx);
+        if slot.wake_at.is_none() && wake_at.is_some_and(|at| at <= Instant::now()) {
+            return Polled::Due;
+        }
+        let is_new = std::mem::replace(&mut slot.wake_at, wake_at) != wake_at;
+        Polled::Pending { rearm: is_new && self.arm(Self::place(id), wake_at) }
     }
 
     /// Removes an attempt whose caller has given up. True if the answer had not arrived.
     pub(super) fn leave(&mut self, id: i64) -> bool {
-        let place = Self::place(id);
-        let was_waiting = match self.slots.get(place) {
-            Some(Slot::Waiting { id: own, .. }) if *own == id => true,
-            Some(Slot::Done { id: own, .. }) if *own == id => false,
-            _ => return false,
-        };
+        let Some(slot) = self.slots.get_mut(Self::place(id)).filter(|slot| slot.id == id) else { return false };
         // This drops what the slot held, under the lock. Nothing in it takes the same lock.
-        self.slots[place] = Slot::Free(self.free);
-        self.free = place;
+        let was_waiting = std::mem::take(slot).is_waiting();
+        self.free.push(Self::place(id) as u32);
         self.waiting -= usize::from(was_waiting);
         was_waiting
     }
@@ -289,11 +247,9 @@ impl CallTable {
     pub(super) fn expire(&mut self, now: Instant) -> Vec<Waker> {
         let mut due = Vec::new();
         self.deadlines.expire(now, |place, at| {
-            if let Slot::Waiting { waker, wake_at, .. } = &mut self.slots[place] {
-                if *wake_at == Some(at) {
-                    *wake_at = None;
-                    due.extend(waker.take());
-                }
+            let slot = &mut self.slots[place];
+            if slot.wake_at.take_if(|wake_at| *wake_at == at).is_some() {
+                due.extend(slot.waker.take());
             }
         });
         due
@@ -302,12 +258,9 @@ impl CallTable {
     /// Ends the table. Every waiting attempt is lost, and no further one can enter.
     pub(super) fn end(&mut self, status: Status) -> Vec<Waker> {
         let mut wakers = Vec::new();
-        for slot in &mut self.slots {
-            if let Slot::Waiting { id, waker, .. } = slot {
-                let (id, waker) = (*id, waker.take());
-                wakers.extend(waker);
-                *slot = Slot::Done { id, answer: Answer::Lost(status.clone()), bytes: 0 };
-            }
+        for slot in self.slots.iter_mut().filter(|slot| slot.is_waiting()) {
+            wakers.extend(slot.waker.take());
+            (slot.answer, slot.bytes) = (Some(Answer::Lost(status.clone())), 0);
         }
         self.waiting = 0;
         self.deadlines = Deadlines::default();
@@ -332,7 +285,7 @@ mod tests {
 
     #[test]
     fn a_table_that_ends_while_idle_takes_no_more_attempts() {
-        let mut table = CallTable::new();
+        let mut table = CallTable::default();
         let Entered { id, .. } = table.enter(None).expect("a place");
         assert!(!table.end_if_idle(), "an attempt waits");
         assert!(table.leave(id) && table.end_if_idle());

@@ -6,7 +6,9 @@ use bytes::Bytes;
 
 use super::{ChecksumType, CompressType, crc32c_value};
 use crate::call::{CallOptions, Metadata, MethodName, Reply, ResponseParts};
-use crate::wire::{EncodeError, Head, Limits, MessageBuf, RequestMeta, ResponseMeta, RpcMeta, Segments, Signal};
+use crate::wire::{
+    EncodeError, Head, Limits, MessageBuf, Number, PlainMeta, RequestMeta, ResponseMeta, RpcMeta, Segments, Signal,
+};
 use crate::{Code, Status};
 
 /// What differs between the attempts of one call.
@@ -32,10 +34,21 @@ impl AttemptMeta<'_> {
 ///
 /// [`Code::ERPCTIMEDOUT`] if the deadline passed before `now`, [`Code::EREQUEST`] if the request is above `limits` or
 /// cannot be compressed.
-#[inline]
 pub fn encode_request(
     method: &MethodName,
-    message: MessageBuf,
+    mut message: MessageBuf,
+    options: &CallOptions,
+    attempt: AttemptMeta<'_>,
+    now: Instant,
+    limits: &Limits,
+) -> Result<Head, Status> {
+    encode_attempt(method, &mut message, options, attempt, now, limits)
+}
+
+/// Does the same, and keeps the message for another attempt.
+pub(crate) fn encode_attempt(
+    method: &MethodName,
+    message: &mut MessageBuf,
     options: &CallOptions,
     attempt: AttemptMeta<'_>,
     now: Instant,
@@ -47,19 +60,21 @@ pub fn encode_request(
     if metadata.len() > limits.max_user_fields {
         return Err(too_many_entries(Code::EREQUEST, "request", metadata.len(), limits));
     }
-    let mut message = message;
     if attempt.is_plain() && options.is_plain() {
-        let (service_name, method_name) = (&*method.service, &*method.method);
-        let request = RequestMeta { service_name, method_name, timeout_ms, ..RequestMeta::default() };
-        match message.into_plain_request(&request, attempt.correlation_id, limits) {
-            Ok(head) => return Ok(head),
-            Err(back) => message = back,
+        let request = Some((&*method.service, &*method.method, Number::timeout(timeout_ms)));
+        if let Some(head) = message.plain_head(PlainMeta { correlation_id: attempt.correlation_id, request }, limits) {
+            return Ok(head);
         }
     }
-    let names = method.len() + options.metadata.bytes();
-    let message = compress(options.compress, message, names, Code::EREQUEST)?;
+    let mut packed;
+    let mut message = message;
+    if options.compress != CompressType::None {
+        let names = method.len() + options.metadata.bytes();
+        packed = compress(options.compress, MessageBuf::again(&message.segments(), 0), names, Code::EREQUEST)?;
+        message = &mut packed;
+    }
     let covered = options.checksum_attachment.then_some(&options.attachment);
-    let checksum = checksum(options.checksum, &message, covered);
+    let checksum = checksum(options.checksum, message, covered);
     let meta = RpcMeta {
         request: Some(RequestMeta {
             service_name: &method.service,
@@ -82,7 +97,7 @@ pub fn encode_request(
         signal: attempt.signal,
         ..RpcMeta::default()
     };
-    message.into_head(&meta, options.attachment.len(), limits).map_err(refused)
+    message.head(&meta, options.attachment.len(), limits).map_err(refused)
 }
 
 /// Encodes a response: its head, and the attachment that follows.
@@ -98,12 +113,11 @@ pub fn encode_response(reply: Reply, correlation_id: i64, limits: &Limits) -> (H
 #[inline]
 pub fn encode_response_with(reply: Reply, correlation_id: i64, signal: Signal, limits: &Limits) -> (Head, Segments) {
     let Reply { mut result, mut context } = reply;
-    if signal == Signal::None && context.response.is_plain() {
-        result = match result.map(|message| message.into_plain_response(correlation_id, limits)) {
-            Ok(Ok(head)) => return (head, Segments::new()),
-            Ok(Err(message)) => Ok(message),
-            Err(status) => Err(status),
-        };
+    let plain = result.as_mut().ok().filter(|_| signal == Signal::None && context.has_plain_response());
+    if let Some(head) =
+        plain.and_then(|message| message.plain_head(PlainMeta { correlation_id, request: None }, limits))
+    {
+        return (head, Segments::new());
     }
     match result.and_then(|message| encode_success(message, &context.response, correlation_id, signal, limits)) {
         Ok(head) => (head, context.take_response_attachment()),

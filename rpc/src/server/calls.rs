@@ -225,7 +225,7 @@ impl NewCall {
         poll_fn(|cx| {
             let _runtime = server.handlers.enter();
             let Some((admitted, context, message)) = first.take() else { return waiting.poll(cx) };
-            let start = || admitted.start(context, message, cx);
+            let start = || admitted.start(context, message, None, cx);
             match if is_paced { unpack::serve(start) } else { start() } {
                 Started::Ended(result) => return Poll::Ready(result),
                 Started::Running(call) => waiting.call = Some(call),

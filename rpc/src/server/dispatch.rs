@@ -21,7 +21,7 @@ use super::notices::{Called, Hold, busy_since, report_cause};
 use super::observe::Observed;
 use super::{ServerInner, ServerPhase, count};
 use super::{runtime, traced};
-use crate::call::{CallContext, Inherited, MethodName, Reply};
+use crate::call::{CallContext, Deadline, Inherited, MethodName, Reply};
 use crate::service::{MethodId, ReplyFuture, Service, ServiceDescriptor};
 use crate::{Code, Status};
 
@@ -36,13 +36,6 @@ impl ServerInner {
         let found = runtime::guard(self, || self.registry.resolve(service, method)).and_then(|found| found);
         let (service, id) = found.map_err(|status| self.refusal(status))?;
         Ok(Method { server: self, service, descriptor: service.descriptor(), id })
-    }
-
-    /// The method of a call that has the same names as one before. `None` if the server is stopping.
-    #[inline]
-    pub(crate) fn known<'a>(self: &'a Arc<Self>, known: &'a KnownMethod) -> Option<Method<'a>> {
-        let running = self.life.phase() == ServerPhase::Running;
-        running.then_some(known.of(self))
     }
 
     /// Whether the large attachments of this method stay at the client until its handler asks for them.
@@ -60,8 +53,15 @@ pub(crate) struct KnownMethod {
 }
 
 impl KnownMethod {
-    /// The method of a call that was accepted before. That call goes on even if the server is stopping by now.
-    pub(super) fn of<'a>(&'a self, server: &'a Arc<ServerInner>) -> Method<'a> {
+    /// The name of a method that its service declares.
+    #[inline(always)]
+    pub(crate) fn name(&self) -> MethodName {
+        MethodName::from_static(self.descriptor.name, self.descriptor.methods[self.id.0 as usize].name)
+    }
+
+    /// The method, even if the server is stopping by now.
+    #[inline(always)]
+    pub(crate) fn of<'a>(&'a self, server: &'a Arc<ServerInner>) -> Method<'a> {
         Method { server, service: &self.service, descriptor: self.descriptor, id: self.id }
     }
 }
@@ -107,20 +107,20 @@ impl<'a> Method<'a> {
     /// Refuses a call that has spent more than half of its time waiting for other handlers. Under overload its answer would
     /// come too late, and so would those of all calls behind it. Its caller still has the time to try another server.
     #[inline(always)]
-    pub(crate) fn in_time(self, read: Instant, timeout_ms: Option<i32>) -> Result<Self, Status> {
+    pub(crate) fn in_time(self, read: Instant, timeout_ms: Option<i32>) -> Result<(), Status> {
         match (busy_since(read), timeout_ms) {
             (Some(waited), Some(ms @ 1..)) if waited.as_micros() > ms as u128 * 500 => {
-                Err(self.overloaded(waited.as_millis(), ms))
+                Err(Self::overloaded(self.server, waited.as_millis(), ms))
             }
-            _ => Ok(self),
+            _ => Ok(()),
         }
     }
 
     #[cold]
-    fn overloaded(self, waited: u128, timeout: i32) -> Status {
-        count(&self.server.counters.limited);
+    fn overloaded(server: &ServerInner, waited: u128, timeout: i32) -> Status {
+        count(&server.counters.limited);
         let text = format!("the server is overloaded: the call has waited for {waited} of its {timeout} ms");
-        self.server.refusal(Status::new(Code::ELIMIT, text))
+        server.refusal(Status::new(Code::ELIMIT, text))
     }
 
     /// Takes a place for a call whose request has `bytes`. The error says which limit is reached.
@@ -190,48 +190,82 @@ pub(crate) enum Started {
 
 impl Admitted<'_> {
     /// Runs the interceptors, and the handler until it ends or has to wait.
-    #[inline]
-    pub(crate) fn start(self, context: CallContext, message: Bytes, cx: &mut Context<'_>) -> Started {
-        let mut ended = None;
-        match (self.start_in(&mut ended, context, message, None, cx), ended) {
-            (Some(running), _) => Started::Running(running),
-            (None, ended) => Started::Ended(ended.expect("a call runs or has ended")),
-        }
-    }
-
-    /// Does the same, and leaves the result in `ended`. A reply is large, and this way it is not moved. `read` says
-    /// since when the request has waited in its connection.
-    #[inline(always)]
-    pub(crate) fn start_in(
+    /// `read` says since when the request has waited in its connection.
+    pub(crate) fn start(
         self,
-        ended: &mut Option<Result<Reply, Status>>,
         mut context: CallContext,
         message: Bytes,
         read: Option<Instant>,
         cx: &mut Context<'_>,
-    ) -> Option<Running> {
-        let Method { server, service, descriptor, id } = self.method;
-        let called = Called { service: descriptor, method: id };
-        let begun = server.latencies.as_ref().map(|latencies| latencies.begin(read));
-        let observed = match Observed::begin(server, &**service, &mut context) {
-            None => None,
-            Some((observed, Ok(()))) => Some(observed),
-            Some((observed, Err(status))) => {
-                let ending = Ending { called, observed: Some(observed), begun };
+    ) -> Started {
+        let (Method { server, service, id, .. }, mut ending) = (self.method, self.ending(read));
+        if let Some((observed, passed)) = Observed::begin(server, &**service, &mut context) {
+            ending.observed = Some(observed);
+            if let Err(status) = passed {
                 drop(self);
-                ending.finish(server, ended.insert(Ok(Reply { result: Err(status), context })), false);
-                return None;
+                let mut result = Ok(Reply { result: Err(status), context });
+                ending.finish(server, &mut result, false);
+                return Started::Ended(result);
             }
-        };
-        let ending = Ending { called, observed, begun };
+        }
+        let (inherited, mut ended) = (context.inherited(), None);
+        let call = || server.handlers.place(traced::call(&**service, id, context, message), inherited);
+        match self.run(&mut ended, ending, || inherited, call, cx) {
+            Some(running) => Started::Running(running),
+            None => Started::Ended(ended.expect("a call runs or has ended")),
+        }
+    }
+
+    /// Returns true if nothing stands between a request and its handler: no interceptor, no span, no other thread.
+    #[inline(always)]
+    pub(crate) fn is_direct(&self) -> bool {
+        let Method { server, service, .. } = self.method;
+        !(Observed::is_wanted(server, &**service) || traced::is_on() || server.handlers.away)
+    }
+
+    /// Starts such a call, whose request has only a message. Its context and its result are large, and this way neither is moved.
+    #[inline(always)]
+    pub(crate) fn start_direct(
+        self,
+        ended: &mut Option<Result<Reply, Status>>,
+        (read, deadline): (Instant, Deadline),
+        context: impl FnOnce() -> CallContext,
+        message: Bytes,
+        cx: &mut Context<'_>,
+    ) -> Option<Running> {
+        let (Method { service, id, .. }, ending) = (self.method, self.ending(Some(read)));
+        self.run(
+            ended,
+            ending,
+            move || Inherited { deadline, ..Inherited::NONE },
+            move || service.call(id, context(), message),
+            cx,
+        )
+    }
+
+    #[inline(always)]
+    fn ending(&self, read: Option<Instant>) -> Ending {
+        let begun = self.method.server.latencies.as_ref().map(|latencies| latencies.begin(read));
+        Ending { called: Called { service: self.method.descriptor, method: self.method.id }, observed: None, begun }
+    }
+
+    /// Polls the handler that `call` makes, and leaves its result in `ended`.
+    #[inline(always)]
+    fn run(
+        self,
+        ended: &mut Option<Result<Reply, Status>>,
+        ending: Ending,
+        inherited: impl Fn() -> Inherited,
+        call: impl FnOnce() -> ReplyFuture,
+        cx: &mut Context<'_>,
+    ) -> Option<Running> {
+        let (server, called) = (self.method.server, ending.called);
         count(&server.counters.started);
-        let inherited = context.inherited();
         let hold = Hold::begin();
         let mut handler = None;
         let polled = runtime::guard_handler(server, called, || {
-            inherited.enter(|| {
-                let future = server.handlers.place(traced::call(&**service, id, context, message), inherited);
-                if let Poll::Ready(reply) = handler.insert(future).as_mut().poll(cx) {
+            inherited().enter(|| {
+                if let Poll::Ready(reply) = handler.insert(call()).as_mut().poll(cx) {
                     // It was `None`. An assignment would move the reply once more, around a call of the destructor.
                     std::mem::forget(ended.replace(Ok(reply)));
                 }
@@ -242,7 +276,7 @@ impl Admitted<'_> {
             *ended = Some(Err(status));
         }
         let Some(result) = ended else {
-            let taken = self.taken.to_owned();
+            let (taken, inherited) = (self.taken.to_owned(), inherited());
             // From now on `Running` has the place, and frees it.
             std::mem::forget(self);
             return Some(Running { server: server.clone(), handler, inherited, taken, ending: Some(ending) });
@@ -352,7 +386,7 @@ mod tests {
         let method = server.resolve("Three", name)?;
         let context = CallContext::new(method.name("Three", name));
         let message = Bytes::from_static(b"hello");
-        Ok(method.admit(message.len())?.start(context, message, &mut Context::from_waker(Waker::noop())))
+        Ok(method.admit(message.len())?.start(context, message, None, &mut Context::from_waker(Waker::noop())))
     }
 
     #[test]

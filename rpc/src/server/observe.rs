@@ -29,8 +29,12 @@ impl Observed {
         service: &dyn Service,
         context: &mut CallContext,
     ) -> Option<(Box<Self>, Result<(), Status>)> {
-        let exist = !server.interceptors.is_empty() || !service.interceptors().is_empty();
-        exist.then(|| Self::show(server, service, context))
+        Self::is_wanted(server, service).then(|| Self::show(server, service, context))
+    }
+
+    #[inline]
+    pub(super) fn is_wanted(server: &ServerInner, service: &dyn Service) -> bool {
+        !server.interceptors.is_empty() || !service.interceptors().is_empty()
     }
 
     fn show(

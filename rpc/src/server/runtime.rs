@@ -17,7 +17,7 @@ use crate::{Code, Status};
 pub(crate) struct Handlers {
     runtime: Option<Handle>,
     /// They run on the runtime's own threads, not on the connection's dispatcher.
-    away: bool,
+    pub(super) away: bool,
 }
 
 impl Handlers {
@@ -48,7 +48,7 @@ impl Handlers {
 }
 
 /// Runs the application's code for a call. A panic becomes an error.
-#[inline]
+#[inline(always)]
 pub(crate) fn guard<R>(server: &ServerInner, step: impl FnOnce() -> R) -> Result<R, Status> {
     catch_unwind(AssertUnwindSafe(step)).map_err(|panic| panicked(server, None, &*panic))
 }
@@ -74,9 +74,9 @@ pub(super) fn poll(
 }
 
 /// Drops a handler. A panic in its destructors must not harm other calls.
-#[inline]
+#[inline(always)]
 pub(crate) fn discard(server: &ServerInner, future: ReplyFuture) {
-    let _ = guard(server, move || drop(future));
+    let _ = guard(server, move || ucrpc_transport::queue::spare::recycle(future));
 }
 
 #[cold]

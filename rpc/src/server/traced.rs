@@ -12,10 +12,16 @@ use crate::service::{MethodId, ReplyFuture, Service};
 /// The most characters of a caller's text in a span. Each log line of the handler repeats them.
 const MAX_TEXT: usize = 128;
 
+/// Returns false if no subscriber takes spans of calls.
+#[inline(always)]
+pub(super) fn is_on() -> bool {
+    Level::INFO <= LevelFilter::current()
+}
+
 /// [`Service::call`]. Without a subscriber and without a trace, it adds two comparisons.
 #[inline]
 pub(super) fn call(service: &dyn Service, id: MethodId, context: CallContext, message: Bytes) -> ReplyFuture {
-    if Level::INFO <= LevelFilter::current() || context.trace().is_some() {
+    if is_on() || context.trace().is_some() {
         return call_in_scope(service, id, context, message);
     }
     service.call(id, context, message)

@@ -1,27 +1,40 @@
 //! Writing a frame's head: header, meta and message in one contiguous buffer.
 
+use std::cell::RefCell;
+use std::{fmt, mem};
+
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
-use ucrpc_transport::gather::{Gather, LARGE, Memory};
+use ucrpc_transport::gather::{FEW, Gather, LARGE, Memory};
 use ucrpc_transport::small;
 
 use super::pb::{Back, Sink as _, padding, write_padding};
-use super::{EncodeError, FRAME_HEADER_LEN, Limits, PRPC_MAGIC, RequestMeta, RpcMeta, Segments, plain};
+use super::{EncodeError, FRAME_HEADER_LEN, Limits, PRPC_MAGIC, PlainMeta, RpcMeta, Segments, plain};
 
 /// Room for the header and the meta of a response, or of a request without its names. It is enough for ids, sizes and a
 /// checksum, but not for metadata.
 const HEADROOM: usize = 88;
 
+/// How many unused buffers of small messages a thread keeps: about 1 MiB at most.
+const SPARES: usize = 128;
+
+thread_local! {
+    #[expect(clippy::vec_box, reason = "a message is one pointer, and takes the very box from here")]
+    static SPARE: RefCell<Vec<Box<Parts>>> = const { RefCell::new(Vec::new()) };
+}
+
 /// A serialized message with room in front of it for the header and the meta.
 ///
 /// Header and meta are written last, because they depend on the message's length and checksum. If they fit into the
 /// room, the message is not moved. Large `Bytes` in the message are not copied: each stays a piece of its own.
-#[derive(Debug)]
-pub struct MessageBuf {
+pub struct MessageBuf(Option<Box<Parts>>);
+
+struct Parts {
+    /// The first piece lies between `start` and `end`, or the end of this memory. The other bytes are those of earlier messages.
     buf: Memory,
     start: usize,
-    /// What follows in other pieces. Boxed to keep small messages small.
-    rest: Option<Box<Segments>>,
+    end: usize,
+    rest: Vec<Bytes>,
 }
 
 /// An encoded head.
@@ -62,59 +75,83 @@ fn header(size: u32, meta_len: u32) -> [[u8; 4]; 3] {
 }
 
 impl MessageBuf {
+    /// A message of `len` arbitrary bytes.
+    #[inline(always)]
+    fn with_len(len: usize, names: usize) -> Self {
+        let mut parts = SPARE.try_with(|spare| spare.borrow_mut().pop()).ok().flatten().unwrap_or_else(Parts::new);
+        (parts.start, parts.end) = (HEADROOM + names, HEADROOM + names + len);
+        if parts.buf.len() < parts.end {
+            parts.enlarge();
+        }
+        Self(Some(parts))
+    }
+
+    #[inline(always)]
+    fn parts(&mut self) -> &mut Parts {
+        self.0.as_mut().expect("taken only by the destructor")
+    }
+
     /// An empty message with room for `capacity` bytes, and for `names` bytes of names and metadata in the meta.
     pub fn with_capacity(capacity: usize, names: usize) -> Self {
-        let start = HEADROOM + names;
-        let mut buf = small::buffer(start + capacity);
-        buf.put_bytes(0, start);
-        Self { buf: Memory::Own(buf), start, rest: None }
+        let mut this = Self::with_len(0, names);
+        if capacity > 0 {
+            this.out().reserve(capacity);
+        }
+        this
     }
 
     /// Serializes `message`. `names` as in [`Self::with_capacity`].
+    #[inline]
     pub fn encode<M: Message>(message: &M, names: usize) -> Self {
-        let (start, len) = (HEADROOM + names, message.encoded_len());
+        let len = message.encoded_len();
         if len >= LARGE {
-            let mut gather = Gather::new(start, len);
-            message.encode_raw(&mut gather);
-            let (buf, rest) = gather.finish();
-            return Self { buf, start, rest: (!rest.is_empty()).then(|| Box::new(rest.into())) };
+            return Self::gather(len, names, &|gather| message.encode_raw(gather));
         }
-        let mut buf = Memory::new(start + len);
-        let mut room = &mut buf[start..];
+        let mut this = Self::with_len(len, names);
+        let Parts { buf, start, end, .. } = this.parts();
+        let mut room = &mut buf[*start..*end];
         message.encode_raw(&mut room);
-        let unused = room.len();
-        if unused > 0 {
-            // The memory may hold other messages, which must not be sent when a message is shorter than it says.
-            buf.truncate(start + len - unused);
-        }
-        Self { buf, start, rest: None }
+        // Earlier messages must not be sent when this one is shorter than it says.
+        *end -= room.len();
+        this
+    }
+
+    fn gather(len: usize, names: usize, encode: &dyn Fn(&mut Gather)) -> Self {
+        let mut this = Self::with_len(FEW, names);
+        let parts = this.parts();
+        let mut gather = Gather::reusing(parts.take_buf(), mem::take(&mut parts.rest), parts.start, len);
+        encode(&mut gather);
+        ((parts.buf, parts.rest), parts.end) = (gather.finish(), usize::MAX);
+        this
     }
 
     /// Copies a serialized message.
     pub fn copy_from_slice(message: &[u8], names: usize) -> Self {
-        let start = HEADROOM + names;
-        let mut buf = Memory::new(start + message.len());
-        buf[start..].copy_from_slice(message);
-        Self { buf, start, rest: None }
+        let mut this = Self::with_len(message.len(), names);
+        let Parts { buf, start, end, .. } = this.parts();
+        buf[*start..*end].copy_from_slice(message);
+        this
     }
 
     /// A message that is serialized already, to be sent again. Large ones are not copied.
     pub(crate) fn again(message: &Segments, names: usize) -> Self {
-        match message.pieces() {
-            [one] if one.len() < LARGE => Self::copy_from_slice(one, names),
-            _ => Self { rest: Some(Box::new(message.clone())), ..Self::with_capacity(0, names) },
-        }
+        let (first, rest) = match message.pieces() {
+            [one] if one.len() < LARGE => (&one[..], &[][..]),
+            pieces => (&[][..], pieces),
+        };
+        let mut this = Self::copy_from_slice(first, names);
+        this.parts().rest.extend_from_slice(rest);
+        this
     }
 
     /// The pieces of the message, in order.
     pub fn pieces(&self) -> impl Iterator<Item = &[u8]> {
-        let rest = self.rest.iter().flat_map(|rest| rest.pieces());
-        std::iter::once(&self.buf[self.start..]).chain(rest.map(|piece| &piece[..]))
+        self.0.iter().flat_map(|parts| [parts.first()].into_iter().chain(parts.rest.iter().map(|piece| &piece[..])))
     }
 
     /// Bytes of the message.
     pub fn len(&self) -> usize {
-        self.buf.len() - self.start + self.rest.as_ref().map_or(0, |rest| rest.len())
+        self.0.as_deref().map_or(0, Parts::len)
     }
 
     /// Whether the message has no bytes.
@@ -124,30 +161,32 @@ impl MessageBuf {
 
     /// Where to append to the message. Joins its pieces.
     pub fn out(&mut self) -> &mut BytesMut {
-        let rest = self.rest.take();
-        let buf = self.buf.grow();
-        rest.iter().flat_map(|rest| rest.pieces()).for_each(|piece| buf.put_slice(piece));
+        let Parts { buf, start, end, rest } = self.parts();
+        buf.truncate(mem::replace(end, usize::MAX));
+        let buf = buf.grow();
+        // The caller sees the room, too.
+        buf[..*start].fill(0);
+        mem::take(rest).into_iter().for_each(|piece| buf.put_slice(&piece));
         buf
     }
 
-    /// The message without the room in front. This copies it only if it has several pieces.
-    pub fn freeze(self) -> Bytes {
-        self.into_segments().into_bytes()
+    /// The message without the room in front. A large one is copied only if it has several pieces.
+    pub fn freeze(mut self) -> Bytes {
+        self.segments().into_bytes()
     }
 
-    /// The pieces of the message after another protocol's `prefix`, which may have up to 64 bytes. This copies nothing else.
+    /// The pieces of the message after another protocol's `prefix`, which may have up to 64 bytes. Large ones are not copied.
     pub fn with_prefix<const N: usize>(mut self, prefix: [u8; N]) -> Segments {
         const { assert!(N <= 64 && 64 <= HEADROOM) };
-        self.start -= N;
-        self.buf[self.start..][..N].copy_from_slice(&prefix);
-        self.into_segments()
+        let Parts { buf, start, .. } = self.parts();
+        *start -= N;
+        buf[*start..][..N].copy_from_slice(&prefix);
+        self.segments()
     }
 
-    /// The pieces of the message, without the room in front. This does not copy them.
-    pub(crate) fn into_segments(self) -> Segments {
-        let mut message = Segments::from(self.buf.freeze(self.start));
-        self.rest.into_iter().flat_map(|rest| rest.into_vec()).for_each(|piece| message.push(piece));
-        message
+    /// The pieces of the message, without the room in front.
+    pub(crate) fn segments(&mut self) -> Segments {
+        self.parts().share(0).into_pieces().collect()
     }
 
     /// Writes header and meta before the message. Uses `attachment_len`, and ignores `meta.attachment_size`.
@@ -155,133 +194,159 @@ impl MessageBuf {
     /// # Errors
     ///
     /// If the meta or the frame would exceed `limits`. The message is lost then.
-    pub fn into_head(self, meta: &RpcMeta<'_>, attachment_len: usize, limits: &Limits) -> Result<Head, EncodeError> {
+    pub fn into_head(
+        mut self,
+        meta: &RpcMeta<'_>,
+        attachment_len: usize,
+        limits: &Limits,
+    ) -> Result<Head, EncodeError> {
+        self.head(meta, attachment_len, limits)
+    }
+
+    /// Does the same, and keeps the message for another attempt.
+    pub(crate) fn head(&mut self, meta: &RpcMeta<'_>, attached: usize, limits: &Limits) -> Result<Head, EncodeError> {
         // `attachment_size` is an int32 on the wire.
-        let attachment_size = i32::try_from(attachment_len)
-            .map_err(|_| EncodeError::AttachmentTooLarge { size: attachment_len as u64 })?;
-        let attachment_size = i64::from(attachment_size);
-        let mut this = self;
-        if attachment_len > 0 && this.rest.is_some() {
+        let attachment_size =
+            i32::try_from(attached).map_err(|_| EncodeError::AttachmentTooLarge { size: attached as u64 })?;
+        if attached > 0 && !self.parts().rest.is_empty() {
             // The receiver takes the message out of the head and the attachment out of the body, so a message in both would
             // be copied there.
-            this.out();
+            self.out();
         }
-        let meta_len = this.write_meta(meta, attachment_size);
+        let parts = self.parts();
+        let mut room = Back::new(&mut parts.buf[..parts.start]);
+        meta.write_with(&mut room, attachment_size.into());
+        let meta_len = room.len();
+        let size = parts.check(meta_len, attached, limits)?;
+        if parts.start >= FRAME_HEADER_LEN + meta_len {
+            return Ok(parts.finish(meta_len, size, limits));
+        }
+        let mut wider = Self::copy_from_slice(parts.first(), meta_len);
+        wider.parts().rest = mem::take(&mut parts.rest);
+        *self = wider;
+        self.head(meta, attached, limits)
+    }
+
+    /// Does the same with the shortcut of `plain.rs`. `None` if the meta finds no room, or the frame exceeds `limits`.
+    pub(crate) fn plain_head(&mut self, meta: PlainMeta<'_>, limits: &Limits) -> Option<Head> {
+        let parts = self.parts();
+        let room = parts.buf.get_mut(FRAME_HEADER_LEN..parts.start)?;
+        let meta_len = room.len() - meta.write(room)?.len();
+        Some(parts.finish(meta_len, parts.check(meta_len, 0, limits).ok()?, limits))
+    }
+
+    /// The same in place, if the frame is short enough to be copied to its wire.
+    #[inline(always)]
+    pub(crate) fn small_frame(&mut self, meta: PlainMeta<'_>, limits: &Limits) -> Option<&[u8]> {
+        let Parts { buf: Memory::Own(buf), start, end: end @ ..=small::FRAME, rest } = self.parts() else {
+            return None;
+        };
+        let (start, end) = (*start, *end);
+        let buf = buf.get_mut(..end).filter(|_| rest.is_empty())?;
+        let room = meta.write(buf.get_mut(..start)?)?;
+        let (meta_len, size) = ((start - room.len()) as u32, (end - room.len()) as u32);
+        let at = plain::put(room, header(size, meta_len).as_flattened())?.len();
+        buf.get(at..).filter(|_| meta_len <= limits.max_meta_size && size <= limits.max_body_size)
+    }
+}
+
+impl Drop for MessageBuf {
+    #[inline]
+    fn drop(&mut self) {
+        self.0.take().into_iter().for_each(Parts::leave);
+    }
+}
+
+/// Leaves out the bytes in front, which may be those of another call.
+impl fmt::Debug for MessageBuf {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "MessageBuf({} bytes)", self.len())
+    }
+}
+
+impl Parts {
+    #[cold]
+    fn new() -> Box<Self> {
+        Box::new(Self { buf: Memory::new(0), start: 0, end: 0, rest: Vec::new() })
+    }
+
+    #[inline(never)]
+    fn enlarge(&mut self) {
+        match &mut self.buf {
+            Memory::Own(buf) if buf.capacity() >= self.end => buf.resize(self.end, 0),
+            buf => *buf = Memory::new(if self.end < small::FRAME { self.end.next_multiple_of(FEW) } else { self.end }),
+        }
+    }
+
+    /// Leaves small memory to the next message of this thread.
+    #[inline]
+    fn leave(mut self: Box<Self>) {
+        if !self.rest.is_empty() {
+            self.drop_rest();
+        }
+        if matches!(&self.buf, Memory::Own(buf) if buf.capacity() <= small::FRAME) {
+            let _ = SPARE.try_with(|spare| {
+                let spare = &mut *spare.borrow_mut();
+                (spare.len() < SPARES).then(|| spare.push(self))
+            });
+        }
+    }
+
+    #[cold]
+    fn drop_rest(&mut self) {
+        self.rest.clear();
+        self.rest.shrink_to(4);
+    }
+
+    fn take_buf(&mut self) -> Memory {
+        mem::replace(&mut self.buf, Memory::Own(BytesMut::new()))
+    }
+
+    fn first(&self) -> &[u8] {
+        &self.buf[self.start..self.end.min(self.buf.len())]
+    }
+
+    fn len(&self) -> usize {
+        self.first().len() + self.rest.iter().map(Bytes::len).sum::<usize>()
+    }
+
+    /// Returns the size of the frame without its header, if it is within `limits`.
+    fn check(&self, meta_len: usize, attached: usize, limits: &Limits) -> Result<u32, EncodeError> {
         if meta_len > limits.max_meta_size as usize {
             return Err(EncodeError::MetaTooLarge { size: meta_len as u64, limit: limits.max_meta_size.into() });
         }
-        let size = meta_len as u64 + this.len() as u64 + attachment_len as u64;
-        let limit = u64::from(limits.max_body_size);
-        if size > limit {
-            return Err(EncodeError::BodyTooLarge { size, limit });
+        let (size, limit) = ((meta_len + self.len() + attached) as u64, limits.max_body_size.into());
+        if size > limit { Err(EncodeError::BodyTooLarge { size, limit }) } else { Ok(size as u32) }
+    }
+
+    /// Writes the header in front of the complete meta. That of a large frame is padded, if there is room.
+    fn finish(&mut self, mut meta_len: usize, mut size: u32, limits: &Limits) -> Head {
+        let (len, end) = (padding(FRAME_HEADER_LEN + meta_len), self.start - meta_len);
+        let spare = (limits.max_body_size - size).min(limits.max_meta_size - meta_len as u32);
+        if size as usize >= LARGE && len <= spare as usize && end >= FRAME_HEADER_LEN + len {
+            write_padding(&mut self.buf[end - len..end]);
+            (meta_len, size) = (meta_len + len, size + len as u32);
         }
-        let message_at = FRAME_HEADER_LEN + meta_len;
-        if this.start < message_at {
-            let rest = this.rest.take();
-            this = Self { rest, ..Self::copy_from_slice(&this.buf[this.start..], message_at) };
-            this.write_meta(meta, attachment_size);
+        let at = self.start - meta_len - FRAME_HEADER_LEN;
+        self.buf[at..][..FRAME_HEADER_LEN].copy_from_slice(header(size, meta_len as u32).as_flattened());
+        self.share(self.start - at)
+    }
+
+    /// The message with `message_at` bytes in front. A small first piece is copied, and a large one is shared from now on.
+    fn share(&mut self, message_at: usize) -> Head {
+        let (at, end) = (self.start - message_at, self.end.min(self.buf.len()));
+        // With room for the first piece, which a frame's body begins with.
+        let mut rest = Vec::with_capacity(if self.rest.is_empty() { 0 } else { self.rest.len() + 1 });
+        rest.extend_from_slice(&self.rest);
+        let rest = (!rest.is_empty()).then(|| Box::new(rest.into()));
+        if end <= small::FRAME {
+            return Head { bytes: small::copy(&self.buf[at..end]), message_at, rest };
         }
-        Ok(this.finish(meta_len, size as u32, limits))
-    }
-
-    /// Does the same as [`Self::into_head`] for a response that has only a message: see `plain.rs`. Returns the message
-    /// if the meta does not fit into the room, or the frame exceeds `limits`.
-    #[inline]
-    pub(crate) fn into_plain_response(self, correlation_id: i64, limits: &Limits) -> Result<Head, Self> {
-        self.into_plain(limits, |room| plain::write_response(room, correlation_id))
-    }
-
-    /// The same for a request that has only names, perhaps a timeout, and a message.
-    #[inline]
-    pub(crate) fn into_plain_request(
-        self,
-        request: &RequestMeta<'_>,
-        correlation_id: i64,
-        limits: &Limits,
-    ) -> Result<Head, Self> {
-        self.into_plain(limits, |room| {
-            plain::write_request(room, (request.service_name, request.method_name), request.timeout_ms, correlation_id)
-        })
-    }
-
-    #[inline]
-    fn into_plain(mut self, limits: &Limits, write: impl FnOnce(&mut [u8]) -> Option<&mut [u8]>) -> Result<Head, Self> {
-        let (first, len) = (self.buf.len() - self.start, self.len());
-        match self.plain(limits, write).map(|frame| frame.len() - FRAME_HEADER_LEN - first) {
-            Some(meta_len) if meta_len + len <= limits.max_body_size as usize => {
-                Ok(self.finish(meta_len, (meta_len + len) as u32, limits))
-            }
-            _ => Err(self),
-        }
-    }
-
-    /// Returns true if the message is short enough to be copied to its wire.
-    #[inline]
-    pub(crate) fn is_small(&self) -> bool {
-        self.rest.is_none() && self.buf.len() <= small::FRAME
-    }
-
-    /// The whole frame of such a response with a [small](Self::is_small) message, in place.
-    #[inline(always)]
-    pub(crate) fn plain_response(&mut self, correlation_id: i64, limits: &Limits) -> Option<&[u8]> {
-        self.plain(limits, |room| plain::write_response(room, correlation_id))
-    }
-
-    /// The same for such a request. The message stays as it is, for another attempt.
-    #[inline(always)]
-    pub(crate) fn plain_request(
-        &mut self,
-        names: (&str, &str),
-        timeout_ms: Option<i32>,
-        correlation_id: i64,
-        limits: &Limits,
-    ) -> Option<&[u8]> {
-        self.plain(limits, |room| plain::write_request(room, names, timeout_ms, correlation_id))
-    }
-
-    /// Makes a frame of the first piece.
-    #[inline(always)]
-    fn plain(&mut self, limits: &Limits, write: impl FnOnce(&mut [u8]) -> Option<&mut [u8]>) -> Option<&[u8]> {
-        let buf = &mut *self.buf;
-        let end = buf.len();
-        let room = write(&mut buf[..self.start])?;
-        let (meta_len, size) = (self.start - room.len(), end - room.len());
-        let at = plain::put(room, header(size as u32, meta_len as u32).as_flattened())?.len();
-        (meta_len <= limits.max_meta_size as usize && size <= limits.max_body_size as usize).then(|| &buf[at..])
-    }
-
-    /// Writes the header in front of the complete meta.
-    #[inline]
-    fn finish(mut self, mut meta_len: usize, mut size: u32, limits: &Limits) -> Head {
-        if size as usize >= LARGE {
-            let spare = (limits.max_body_size - size).min(limits.max_meta_size - meta_len as u32);
-            let padding = self.pad(meta_len, spare);
-            meta_len += padding;
-            size += padding as u32;
-        }
-        let message_at = FRAME_HEADER_LEN + meta_len;
-        let (mut buf, at) = (self.buf, self.start - message_at);
-        buf[at..at + FRAME_HEADER_LEN].copy_from_slice(header(size, meta_len as u32).as_flattened());
-        Head { bytes: buf.freeze(at), message_at, rest: self.rest }
-    }
-
-    /// Fills the meta up, so that the message begins at [`APART`], if there is room and the frame may grow by `spare` bytes.
-    /// Returns the number of bytes.
-    fn pad(&mut self, meta_len: usize, spare: u32) -> usize {
-        let len = padding(FRAME_HEADER_LEN + meta_len);
-        let end = self.start - meta_len;
-        if len > spare as usize || end < FRAME_HEADER_LEN + len {
-            return 0;
-        }
-        write_padding(&mut self.buf[end - len..end]);
-        len
-    }
-
-    /// Writes the meta in front of the message if there is room, and returns its length.
-    fn write_meta(&mut self, meta: &RpcMeta<'_>, attachment_size: i64) -> usize {
-        let mut room = Back::new(&mut self.buf[..self.start]);
-        meta.write_with(&mut room, attachment_size);
-        room.len()
+        self.buf.truncate(end);
+        let bytes = self.take_buf().freeze(at);
+        self.rest.insert(0, bytes.slice(message_at..));
+        self.start = 0;
+        Head { bytes, message_at, rest }
     }
 }
 

@@ -118,26 +118,6 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The number behind the one-byte tag `tag`, if that comes next.
-    #[inline(always)]
-    pub(super) fn after(&mut self, tag: u8) -> Option<u64> {
-        let (_, rest) = self.rest.split_first().filter(|(first, _)| **first == tag)?;
-        let mut value = 0;
-        // Nine bytes cannot overflow.
-        for at in 0..MAX_VARINT_LEN - 1 {
-            let byte = *rest.get(at)?;
-            value |= u64::from(byte & 0x7f) << (7 * at);
-            if byte < 0x80 {
-                self.rest = &rest[at + 1..];
-                return Some(value);
-            }
-        }
-        let mut long = Self { rest };
-        let value = long.long_varint().ok();
-        *self = long;
-        value
-    }
-
     pub(super) fn is_empty(&self) -> bool {
         self.rest.is_empty()
     }

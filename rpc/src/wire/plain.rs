@@ -64,9 +64,30 @@ pub(crate) fn lone_message(bytes: &[u8], limits: &Limits) -> Option<(usize, u32)
 #[inline(always)]
 pub(crate) fn plain_response(head: &[u8], body: usize, limits: &Limits) -> Option<(i64, usize)> {
     let meta = meta(head, body, limits)?;
-    let mut id = Reader::new(skip_padding(meta)?.strip_prefix(&START)?);
-    let number = id.after(ID)?;
-    id.is_empty().then_some((number as i64, FRAME_HEADER_LEN + meta.len()))
+    let id = skip_padding(meta)?.strip_prefix(&START)?.len();
+    let message_at = FRAME_HEADER_LEN + meta.len();
+    Some((last_number(&head[..message_at], id, ID)? as i64, message_at))
+}
+
+/// The number in the last `len` bytes, if those are one field with this tag. It undoes [`put_number`].
+#[inline(always)]
+fn last_number(bytes: &[u8], len: usize, tag: u8) -> Option<u64> {
+    let (2..=8, Some(word)) = (len, bytes.last_chunk()) else { return long_number(&bytes[bytes.len() - len..], tag) };
+    // After this, the marks of a whole varint are all zero.
+    let word = (u64::from_le_bytes(*word) ^ MORE >> 8) >> (64 - 8 * len);
+    if word & (MORE | 0xff) != u64::from(tag ^ 0x80) {
+        return None;
+    }
+    let bytes = word >> 8;
+    let quarters = bytes - ((bytes & !EIGHTHS) >> 1);
+    let halves = quarters - 3 * ((quarters & !QUARTERS) >> 2);
+    Some(u64::from(halves as u32) | (halves >> 32) << 28)
+}
+
+#[cold]
+fn long_number(field: &[u8], tag: u8) -> Option<u64> {
+    let mut number = Reader::new(field.strip_prefix(&[tag])?);
+    number.varint().ok().filter(|_| number.is_empty())
 }
 
 /// Writes `bytes` to the end of `room`, and returns the rest of the room.
@@ -77,25 +98,53 @@ pub(super) fn put<'a>(room: &'a mut [u8], bytes: &[u8]) -> Option<&'a mut [u8]> 
     Some(rest)
 }
 
-/// Does the same for a tag and a number.
+/// A tag and a number, encoded at the end of one word.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Number {
+    word: u64,
+    len: u8,
+}
+
+impl Number {
+    /// `value` has at most 49 bits.
+    #[inline(always)]
+    fn new(tag: u8, value: u64) -> Self {
+        // Each seven bits go to a byte of their own, and all bytes but the last are marked.
+        let len = (value | 1).ilog2() * 37 / 256 + 2;
+        let halves = value & 0x0fff_ffff | (value >> 28) << 32;
+        let quarters = halves + 3 * (halves & !QUARTERS);
+        let bytes = quarters + (quarters & !EIGHTHS);
+        Self { word: (bytes << 8 | u64::from(tag ^ 0x80)) << (64 - 8 * len) ^ MORE >> 8, len: len as u8 }
+    }
+
+    /// The field for a timeout, which is not negative.
+    #[inline]
+    pub(crate) fn timeout(ms: Option<i32>) -> Self {
+        ms.map_or_else(Self::default, |ms| Self::new(TIMEOUT, ms.unsigned_abs().into()))
+    }
+
+    /// Does the same as [`put`].
+    #[inline(always)]
+    fn put(self, room: &mut [u8]) -> Option<&mut [u8]> {
+        *room.last_chunk_mut()? = self.word.to_le_bytes();
+        let left = room.len() - usize::from(self.len);
+        room.get_mut(..left)
+    }
+}
+
+/// Does the same as [`put`] for a tag and any number.
 #[inline(always)]
 fn put_number(room: &mut [u8], tag: u8, value: u64) -> Option<&mut [u8]> {
-    if value >> 49 != 0 {
-        let mut back = Back::new(room);
-        back.varint(value);
-        back.put(&[tag]);
-        let len = back.len();
-        return room.len().checked_sub(len).map(|left| &mut room[..left]);
-    }
-    // Tag and number fit into one word: each seven bits go to a byte of their own, and all bytes but the last are marked.
-    let len = (value | 1).ilog2() * 37 / 256 + 1;
-    let halves = value & 0x0fff_ffff | (value >> 28) << 32;
-    let quarters = halves & QUARTERS | (halves & !QUARTERS) << 2;
-    let bytes = quarters & EIGHTHS | (quarters & !EIGHTHS) << 1;
-    let word = ((bytes | MORE) << 8 | u64::from(tag)) << (56 - 8 * len);
-    *room.last_chunk_mut()? = (word & u64::MAX >> 1).to_le_bytes();
-    let left = room.len() - 1 - len as usize;
-    room.get_mut(..left)
+    if value >> 49 == 0 { Number::new(tag, value).put(room) } else { put_long_number(room, tag, value) }
+}
+
+#[cold]
+fn put_long_number(room: &mut [u8], tag: u8, value: u64) -> Option<&mut [u8]> {
+    let mut back = Back::new(room);
+    back.varint(value);
+    back.put(&[tag]);
+    let len = back.len();
+    room.len().checked_sub(len).map(|left| &mut room[..left])
 }
 
 /// The bits of a varint that say that another byte follows.
@@ -103,18 +152,6 @@ const MORE: u64 = 0x8080_8080_8080_8080;
 /// The lower 14 bits of each half of a word, and the lower 7 bits of each quarter.
 const QUARTERS: u64 = 0x0000_3fff_0000_3fff;
 const EIGHTHS: u64 = 0x007f_007f_007f_007f;
-
-/// Does the same for a tag and a length of one byte.
-#[inline(always)]
-fn put_len(room: &mut [u8], tag: u8, len: usize) -> Option<&mut [u8]> {
-    put(room, &[tag, i8::try_from(len).ok()? as u8])
-}
-
-/// Writes such a meta to the end of `room`, and returns the rest of the room.
-#[inline(always)]
-pub(super) fn write_response(room: &mut [u8], correlation_id: i64) -> Option<&mut [u8]> {
-    put(put_number(room, ID, signed(correlation_id))?, &START)
-}
 
 /// The names of a request as they are on the wire.
 #[derive(Debug, Default)]
@@ -155,35 +192,37 @@ pub(crate) struct PlainRequest {
 pub(crate) fn plain_request(head: &[u8], body: usize, names: &Names, limits: &Limits) -> Option<PlainRequest> {
     let meta = meta(head, body, limits)?;
     let [REQUEST, len @ ..0x80, fields @ ..] = skip_padding(meta)? else { return None };
-    let (request, fields) = fields.split_at_checked(usize::from(*len))?;
-    let mut fields = Reader::new(fields);
-    let mut request = Reader::new(request.strip_prefix(&names.0[..]).filter(|_| !names.0.is_empty())?);
-    let timeout_ms = match request.is_empty() {
-        true => None,
-        false => Some(request.after(TIMEOUT)? as i32),
-    };
-    let correlation_id = fields.after(ID)? as i64;
-    let whole = request.is_empty() && fields.is_empty();
-    whole.then_some(PlainRequest { correlation_id, timeout_ms, message_at: FRAME_HEADER_LEN + meta.len() })
+    let (request, id) = fields.split_at_checked(usize::from(*len))?;
+    let timeout = request.strip_prefix(&names.0[..]).filter(|_| !names.0.is_empty())?.len();
+    let message_at = FRAME_HEADER_LEN + meta.len();
+    let timeout_ms =
+        if timeout > 0 { Some(last_number(&head[..message_at - id.len()], timeout, TIMEOUT)? as i32) } else { None };
+    Some(PlainRequest {
+        correlation_id: last_number(&head[..message_at], id.len(), ID)? as i64,
+        timeout_ms,
+        message_at,
+    })
 }
 
-/// Writes such a meta to the end of `room`, and returns the rest of the room. `None` if the names are very long.
-#[inline(always)]
-pub(super) fn write_request<'a>(
-    room: &'a mut [u8],
-    (service, method): (&str, &str),
-    timeout_ms: Option<i32>,
-    correlation_id: i64,
-) -> Option<&'a mut [u8]> {
-    let mut room = put_number(room, ID, signed(correlation_id))?;
-    let end = room.len();
-    if let Some(ms) = timeout_ms {
-        room = put_number(room, TIMEOUT, signed(ms))?;
+/// The meta of such a request or response.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct PlainMeta<'a> {
+    pub(crate) correlation_id: i64,
+    /// The service, the method and the timeout. `None` for a response.
+    pub(crate) request: Option<(&'a str, &'a str, Number)>,
+}
+
+impl PlainMeta<'_> {
+    /// Writes it to the end of `room`, and returns the rest of the room. `None` if the names are very long.
+    #[inline(always)]
+    pub(super) fn write(self, room: &mut [u8]) -> Option<&mut [u8]> {
+        let room = put_number(room, ID, signed(self.correlation_id))?;
+        let Some((service, method, timeout)) = self.request else { return put(room, &START) };
+        // If the length of all fits into one byte, so do those of the names.
+        let len = i8::try_from(2 + service.len() + 2 + method.len() + usize::from(timeout.len)).ok()?;
+        let room = put(put(timeout.put(room)?, method.as_bytes())?, &[METHOD, method.len() as u8])?;
+        put(put(room, service.as_bytes())?, &[REQUEST, len as u8, SERVICE, service.len() as u8])
     }
-    room = put_len(put(room, method.as_bytes())?, METHOD, method.len())?;
-    room = put_len(put(room, service.as_bytes())?, SERVICE, service.len())?;
-    let len = end - room.len();
-    put_len(room, REQUEST, len)
 }
 
 #[cfg(test)]
@@ -205,13 +244,14 @@ mod tests {
         let (message, mut names) = (|| MessageBuf::copy_from_slice(&[7; 20_000], 2), Names::default());
         names.set("S", "M");
         assert!(names.are("S", "M") && !names.are("S", "N") && !names.are("", "M"));
-        let request = RequestMeta { service_name: "S", method_name: "M", ..RequestMeta::default() };
-        let request = message().into_plain_request(&request, 5, &LIMITS).expect("room").bytes;
+        let request = PlainMeta { correlation_id: 5, request: Some(("S", "M", Number::timeout(None))) };
+        let request = message().plain_head(request, &LIMITS).expect("room").bytes;
         assert_eq!(
             plain_request(&request, 0, &names, &LIMITS),
             Some(PlainRequest { correlation_id: 5, timeout_ms: None, message_at: 64 })
         );
-        let response = message().into_plain_response(5, &LIMITS).expect("room").bytes;
+        let response =
+            message().plain_head(PlainMeta { correlation_id: 5, request: None }, &LIMITS).expect("room").bytes;
         assert_eq!(plain_response(&response, 0, &LIMITS), Some((5, 64)));
     }
 
@@ -224,7 +264,7 @@ mod tests {
                 prost::encoding::encode_varint(value, &mut wanted);
                 let left = put_number(&mut room, ID, value).expect("room").len();
                 assert_eq!(room[left..], wanted, "{value:#x}");
-                assert_eq!(Reader::new(&wanted).after(ID), Some(value));
+                assert_eq!(last_number(&room, wanted.len(), ID), Some(value));
             }
         }
     }
@@ -234,7 +274,9 @@ mod tests {
         for (id, len) in IDS.into_iter().flat_map(|id| [0, 1, 64, 5000].map(|len| (id, len))) {
             let message = vec![len as u8; len];
             let head = general(id, &message);
-            let plain = MessageBuf::copy_from_slice(&message, 0).into_plain_response(id, &LIMITS).expect("room");
+            let plain = MessageBuf::copy_from_slice(&message, 0)
+                .plain_head(PlainMeta { correlation_id: id, request: None }, &LIMITS)
+                .expect("room");
             assert_eq!(plain, head);
             let Ok(Step::Prpc(parsed)) = parse(&head.bytes, &LIMITS) else { panic!("no frame") };
             let at = parsed.layout.message_at();
@@ -259,7 +301,11 @@ mod tests {
         let narrow = |limits: Limits| plain_response(&frame, 0, &limits).is_none();
         assert!(narrow(Limits { max_body_size: frame.len() as u32 - 13, ..LIMITS }));
         assert!(narrow(Limits { max_meta_size: START.len() as u32, ..LIMITS }));
-        let refused = |limits| MessageBuf::copy_from_slice(b"message", 0).into_plain_response(77, &limits).is_err();
+        let refused = |limits| {
+            MessageBuf::copy_from_slice(b"message", 0)
+                .plain_head(PlainMeta { correlation_id: 77, request: None }, &limits)
+                .is_none()
+        };
         assert!(refused(Limits { max_body_size: 12, ..LIMITS }) && refused(Limits { max_meta_size: 5, ..LIMITS }));
     }
 
@@ -283,11 +329,14 @@ mod tests {
 
     #[test]
     fn both_ways_write_the_same_requests_and_read_them_alike() {
-        for (id, timeout_ms) in IDS.into_iter().flat_map(|id| [None, Some(0), Some(200), Some(-1)].map(|t| (id, t))) {
+        for (id, timeout_ms) in
+            IDS.into_iter().flat_map(|id| [None, Some(0), Some(200), Some(i32::MAX)].map(|t| (id, t)))
+        {
             let frame = frame_of(request(timeout_ms), RpcMeta { correlation_id: id, ..RpcMeta::default() });
-            let plain =
-                MessageBuf::copy_from_slice(b"message", 99).into_plain_request(&request(timeout_ms), id, &LIMITS);
-            assert_eq!(plain.expect("room").bytes, frame);
+            let meta = PlainMeta { correlation_id: id, request: Some((ECHO.0, ECHO.1, Number::timeout(timeout_ms))) };
+            let mut message = MessageBuf::copy_from_slice(b"message", 99);
+            assert_eq!(message.plain_head(meta, &LIMITS).expect("room").bytes, frame);
+            assert_eq!(message.small_frame(meta, &LIMITS), Some(&frame[..]));
             let expected = PlainRequest { correlation_id: id, timeout_ms, message_at: frame.len() - 7 };
             assert_eq!(plain_request(&frame, 0, &names(ECHO), &LIMITS), Some(expected));
         }

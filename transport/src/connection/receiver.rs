@@ -8,6 +8,8 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
+use bytes::Bytes;
+
 #[cfg(doc)]
 use crate::{Connection, ErrorKind};
 use crate::{
@@ -59,11 +61,12 @@ impl Receiver {
         let shared = self.sender.shared();
         let inbox = current::inbox(shared).unwrap_or_else(|| Inbox::new(shared));
         assert!(self.sender.dispatcher().is_current(), "a protocol runs on the dispatcher of its connection");
-        let earlier: Vec<_> = std::iter::from_fn(|| self.inlet.frames.pop()).collect();
-        earlier.into_iter().rev().for_each(|frame| inbox.frames.borrow_mut().push_front(frame));
+        let earlier = std::iter::from_fn(|| self.inlet.frames.pop().or_else(|| inbox.pop())).collect();
+        inbox.frames.borrow_mut().others = earlier;
         // The protocol reads nothing before its task has a waker.
         inbox.register(Waker::noop());
         inbox.is_woken.set(true);
+        inbox.called_by.set(Some(shared.dispatcher.id));
         inbox.protocol.replace(Some(Box::new(make(Frames { inbox: inbox.clone(), receiver: self }))));
         Serving(inbox)
     }
@@ -147,7 +150,13 @@ impl Receiver {
     /// Counts a frame that the application gets.
     #[inline(always)]
     fn taken(&mut self, frame: Frame) -> Frame {
-        let (shared, bytes): (&Shared, _) = (self.sender.shared(), frame.len());
+        self.count(frame.len());
+        frame
+    }
+
+    #[inline(always)]
+    fn count(&mut self, bytes: u64) {
+        let shared: &Shared = &self.inlet.shared;
         // Only this receiver writes these two, so a plain load and store do. The bytes go first: whoever sees a frame
         // counted sees its bytes.
         let add = |counter: &AtomicU64, n| counter.store(counter.load(Ordering::Relaxed) + n, Ordering::Release);
@@ -161,7 +170,6 @@ impl Receiver {
             (self.untold_frames, self.untold_bytes) = (0, 0);
             shared.announce();
         }
-        frame
     }
 }
 
@@ -174,7 +182,14 @@ pub struct Frames {
 }
 
 impl Frames {
+    /// Takes the next frame if it has no body, and that is quick to tell.
     #[inline(always)]
+    pub fn pop_head(&mut self) -> Option<Bytes> {
+        let head = self.inbox.frames.borrow_mut().heads.pop_front()?;
+        self.receiver.count(head.len() as u64);
+        Some(head)
+    }
+
     pub fn pop(&mut self) -> Option<Frame> {
         let frame = self.inbox.pop()?;
         Some(self.receiver.taken(frame))
@@ -189,7 +204,8 @@ impl Frames {
     /// How many frames wait.
     #[inline]
     pub fn left(&self) -> usize {
-        self.inbox.frames.borrow().len()
+        let list = self.inbox.frames.borrow();
+        list.heads.len() + list.others.len()
     }
 
     /// The error that ended the connection, after the last frame was taken.

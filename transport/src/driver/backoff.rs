@@ -110,7 +110,7 @@ impl Core {
         let conn = self.conns.get_mut(key)?;
         let State::Open(Link::Tcp(link)) = &mut conn.state else { return None };
         match link.read(&mut conn.core, &mut self.io) {
-            Ok(false) => Some(false),
+            Ok(has_data) if !(has_data && conn.core.is_unsettled) => Some(has_data),
             result => {
                 self.after_socket(key, result.map(drop));
                 Some(true)

@@ -91,6 +91,7 @@ impl Core {
     /// that went. No other function decides whether a connection stays.
     pub(crate) fn settle(&mut self, key: Key, result: Result<()>) {
         let Some(conn) = self.conns.get_mut(key) else { return };
+        conn.core.is_unsettled = false;
         if let (State::Open(link), Some(until)) = (&mut conn.state, conn.core.proto.leaves_at()) {
             let aborted = conn.core.shared.phase() == Phase::Aborted;
             if result.is_err() || !conn.core.proto.has_wire() || aborted || self.io.now >= until {
@@ -211,15 +212,16 @@ impl Core {
         let Some(link) = conn.state.link_mut() else {
             return self.on_opening_edge(key, edge.closed.then_some(edge.key));
         };
+        // A connection that is closing may wait for anything.
+        conn.core.is_unsettled |= !conn.core.proto.is_open();
         let result = link.on_socket(&mut conn.core, &mut self.io, edge);
         self.after_socket(key, result);
     }
 
     /// Handles the result of reading a connection's socket.
-    #[inline(always)]
     pub(crate) fn after_socket(&mut self, key: Key, result: Result<()>) {
         match result {
-            Ok(()) if self.conns.get(key).is_some_and(Conn::is_steady) => {}
+            Ok(()) if self.conns.get(key).is_some_and(|conn| !conn.core.is_unsettled) => {}
             Err(error) if error.kind() == ErrorKind::Reset => self.end_after_drain(key, error),
             result => self.settle(key, result),
         }

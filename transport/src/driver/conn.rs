@@ -4,9 +4,8 @@ use std::time::Instant;
 
 use crate::{
     Error,
-    link::{Backend, Link, core::ConnCore},
+    link::{Link, core::ConnCore},
     open::Opening,
-    shared::connection::Phase,
     ucx::{EndpointId, WorkerId},
 };
 
@@ -84,18 +83,6 @@ impl Conn {
     pub(crate) fn lost(&self) -> Option<Error> {
         let link = self.state.link().filter(|_| !self.core.proto.has_wire())?;
         Some(self.core.proto.mutual_end().unwrap_or_else(|| link.lost(&self.core)))
-    }
-
-    /// Whether a socket has brought whole frames and nothing else, which is the usual case. Then there is nothing to settle.
-    #[inline]
-    pub(crate) fn is_steady(&self) -> bool {
-        let State::Open(Link::Tcp(link)) = &self.state else { return false };
-        let ConnCore { shared, proto, .. } = &self.core;
-        !(link.unfinished.is_watched() || link.is_paused())
-            && proto.is_open()
-            && proto.has_wire()
-            && shared.phase() == Phase::Open
-            && !self.core.needs_look()
     }
 
     /// When the connection next needs attention.

@@ -51,7 +51,7 @@ impl Core {
         let Some(Link::Shm(link)) = conn.state.link_mut() else { return None };
         let result = link.look(&mut conn.core, &mut self.io);
         match result {
-            Ok(looked) if !looked.worked => {
+            Ok(false) => {
                 link.idle += self.io.rings.len() as u32;
                 if link.idle < COOLS_AFTER {
                     return Some(false);
@@ -65,9 +65,9 @@ impl Core {
                     Err(error) => self.after_socket(key, Err(error)),
                 }
             }
-            Ok(looked) => {
+            Ok(true) => {
                 link.idle = 0;
-                if looked.unsettled {
+                if conn.core.is_unsettled {
                     self.after_socket(key, Ok(()));
                 }
             }

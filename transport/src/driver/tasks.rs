@@ -34,7 +34,7 @@ thread_local!(static TURN_BEGAN: Cell<Option<Instant>> = const { Cell::new(None)
 pub fn turn_began() -> Instant {
     TURN_BEGAN.get().unwrap_or_else(|| {
         let now = Instant::now();
-        TURN_BEGAN.with(|began| began.set(Some(now)));
+        _ = TURN_BEGAN.try_with(|began| began.set(Some(now)));
         now
     })
 }
@@ -97,7 +97,7 @@ impl Tasks {
     /// Lets protocols read what has arrived, and then polls the tasks that are ready. Returns true if there was either.
     #[inline(always)]
     pub(crate) fn run(this: &RefCell<Self>, dispatcher: &dispatcher::Shared) -> bool {
-        TURN_BEGAN.with(|began| began.set(None));
+        _ = TURN_BEGAN.try_with(|began| began.set(None));
         let arrived = with_ready(|ready| ready.arrived.len());
         for _ in 0..arrived.min(TASKS_PER_TURN) {
             let Some(inbox) = with_ready(|ready| ready.arrived.pop_front()) else { break };

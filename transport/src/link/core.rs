@@ -9,8 +9,10 @@ use std::{
     time::Instant,
 };
 
+use bytes::Bytes;
+
 use crate::{
-    Error, Frame,
+    Body, Error, Frame,
     config::ConnectionConfig,
     event::{pipe::ReadyPipe, poller::Key, timer::TimerId},
     framing::Framer,
@@ -53,6 +55,8 @@ pub(crate) struct ConnCore {
     pub(crate) look_at: Option<Instant>,
     /// Whether the connection is already in `Io::ready`.
     pub(crate) is_ready: bool,
+    /// More has happened than that whole frames have arrived, so the driver must look at the state and the timers.
+    pub(crate) is_unsettled: bool,
     /// Frames for a reader on the dispatcher's own thread.
     pub(crate) inbox: Option<Rc<Inbox>>,
 }
@@ -83,6 +87,7 @@ impl ConnCore {
             progress: Progress::default(),
             look_at: None,
             is_ready: false,
+            is_unsettled: false,
             inbox: None,
         }
     }
@@ -145,19 +150,38 @@ impl ConnCore {
     }
 
     /// Passes a frame to the application. The caller wakes the reader.
-    #[inline(always)]
     pub(crate) fn hand_over(&mut self, frame: Frame) {
+        if matches!(frame.body, Body::Empty) {
+            return self.hand_over_head(frame.head);
+        }
+        self.count(frame.len());
+        self.enqueue(frame);
+    }
+
+    /// Does the same for a frame without a body.
+    #[inline(always)]
+    pub(crate) fn hand_over_head(&mut self, head: Bytes) {
+        self.count(head.len() as u64);
+        if let Some(mut list) = self.inbox.as_ref().map(|inbox| inbox.frames.borrow_mut()) {
+            if list.others.is_empty() {
+                return list.heads.push_back(head);
+            }
+        }
+        self.enqueue(head.into());
+    }
+
+    #[inline(always)]
+    fn count(&self, bytes: u64) {
         let counters = &self.shared.counters;
         counters.frames_received.add(1);
-        counters.bytes_received.add(frame.len());
-        match &self.inbox {
-            Some(inbox) => inbox.frames.borrow_mut().push_back(frame),
-            None => self.enqueue(frame),
-        }
+        counters.bytes_received.add(bytes);
     }
 
     #[inline(never)]
     fn enqueue(&self, frame: Frame) {
+        if let Some(inbox) = &self.inbox {
+            return inbox.frames.borrow_mut().others.push_back(frame);
+        }
         let len = frame.len();
         // This fails if the application dropped the receiver. Every arriving frame then counts as consumed.
         if self.deliver.push(frame, len).is_err() {
@@ -181,6 +205,16 @@ impl ConnCore {
         self.shared.tell_bytes.fetch_min((window / 8).max(1), Relaxed);
     }
 
+    /// Ends a read that has handed frames over.
+    #[inline(always)]
+    pub(crate) fn on_frames(&mut self, io: &Io) {
+        self.last_frame = io.now;
+        if !self.proto.is_open() || (self.inbox.is_none() && self.needs_look()) {
+            self.is_unsettled = true;
+        }
+        self.wake_reader();
+    }
+
     /// Wakes the reader, on whichever thread it waits.
     #[inline(always)]
     pub(crate) fn wake_reader(&mut self) {
@@ -193,8 +227,8 @@ impl ConnCore {
     /// Lets all frames go to the queue, except those that a protocol has already.
     fn leave_inbox(&mut self) -> Option<Rc<Inbox>> {
         let inbox = self.inbox.take()?;
-        if !inbox.has_protocol() {
-            inbox.frames.take().into_iter().for_each(|frame| self.enqueue(frame));
+        if inbox.called_by.get().is_none() {
+            std::iter::from_fn(|| inbox.pop()).for_each(|frame| self.enqueue(frame));
         }
         Some(inbox)
     }

@@ -162,6 +162,7 @@ pub(crate) fn control(
     (kind, seq): (Kind, u32),
     payload: &[u8],
 ) -> Result<()> {
+    core.is_unsettled = true;
     match core.proto.on_control(kind, seq, payload, io.now)? {
         Heard::Nothing => {}
         Heard::Ping(pong, id) => backend.control(core, io, pong, &id)?,

@@ -32,7 +32,7 @@ use crate::{
         send::{Budget, Numbering},
         sent::Completion,
     },
-    shm::{Payload, Push, Reader, Shared, Writer},
+    shm::{Payload, Push, Reader, Received, Shared, Writer},
     small,
 };
 
@@ -69,15 +69,6 @@ enum Held {
     Landing(Landing),
 }
 
-/// What a look at the rings came to.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Looked {
-    /// Whether anything has moved.
-    pub(crate) worked: bool,
-    /// Whether the connection's state may have changed, and not only its data.
-    pub(crate) unsettled: bool,
-}
-
 /// The state of a connection over shared memory.
 pub(crate) struct ShmLink {
     writer: Writer,
@@ -103,7 +94,6 @@ pub(crate) struct ShmLink {
     /// Whether the dispatcher looks at the rings in every turn, and how many looks in a row have found nothing.
     is_watched: bool,
     pub(crate) idle: u32,
-    unsettled: bool,
     trimmed: Option<Instant>,
 }
 
@@ -130,7 +120,6 @@ impl ShmLink {
             starved: 0,
             is_watched: false,
             idle: 0,
-            unsettled: false,
             trimmed: None,
         }
     }
@@ -175,9 +164,9 @@ impl ShmLink {
         self.held.is_none() && !self.is_watched && self.reader.has_records()
     }
 
-    /// Sends and receives what is possible now.
-    #[inline]
-    pub(crate) fn look(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<Looked> {
+    /// Sends and receives what is possible now. Returns true if anything has moved.
+    #[inline(always)]
+    pub(crate) fn look(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<bool> {
         let mut worked = false;
         if !self.controls.is_empty() || (self.blocked.is_some() && !self.delayed) {
             worked = self.send_waiting(core, io)?;
@@ -186,8 +175,7 @@ impl ShmLink {
         if self.held.is_some() || self.reader.has_news() {
             worked |= self.receive(core, io)?;
         }
-        let unsettled = std::mem::take(&mut self.unsettled);
-        Ok(Looked { worked: worked || unsettled, unsettled })
+        Ok(worked || core.is_unsettled)
     }
 
     /// Gives memory back that no frame has needed for a while.
@@ -250,58 +238,34 @@ impl ShmLink {
         while self.held.is_none() && !budget.is_spent() {
             let Some(record) = self.reader.next()? else {
                 if self.reader.has_ended() {
-                    self.unsettled = true;
+                    core.is_unsettled = true;
                     core.proto.on_wire_closed();
                 }
                 break;
             };
             worked = true;
-            if let Some((header, head)) = self.reader.take_small::<MIN_HEADER>(record) {
-                budget.spend(head.len() as u64);
-                match header::decode_plain(header, core.key.index, core.key.generation) {
-                    Some(seq) => {
-                        self.admit(core, seq, head.len(), 0)?;
-                        core.hand_over(head.into());
-                    }
-                    None => self.on_frame(
-                        core,
-                        io,
-                        header::decode_exact(&header)?,
-                        Payload::Here(head),
-                        Payload::Here(Bytes::new()),
-                    )?,
-                }
+            let small = self.reader.small::<MIN_HEADER>(record);
+            let plain = |(header, len)| Some((header::decode_plain(header, core.key.index, core.key.generation)?, len));
+            if let Some((seq, len)) = small.and_then(plain) {
+                budget.spend(len as u64);
+                admit(core, seq, len, 0)?;
+                core.hand_over_head(self.reader.take_small(record, len));
             } else {
-                let received = self.reader.take(record)?;
-                budget.spend((received.head.len() + received.body.len()) as u64);
-                self.on_frame(core, io, header::decode_exact(received.header())?, received.head, received.body)?;
+                let frame = self.reader.take(record)?;
+                budget.spend((frame.head.len() + frame.body.len()) as u64);
+                self.on_frame(core, io, frame)?;
             }
         }
         if worked {
-            core.last_frame = io.now;
-            core.wake_reader();
+            core.on_frames(io);
             core.heard(io);
         }
         Ok(worked)
     }
 
-    /// Checks a data frame against the limits, the credit and the order.
-    #[inline(always)]
-    fn admit(&mut self, core: &mut ConnCore, seq: u32, head: usize, body: usize) -> Result<()> {
-        receive::check_head(core, head)?;
-        receive::admit(core, (head + body) as u64)?;
-        self.unsettled |= !core.proto.is_open();
-        core.proto.in_order(seq)
-    }
-
-    fn on_frame(
-        &mut self,
-        core: &mut ConnCore,
-        io: &mut Io,
-        header: FrameHeader,
-        head: Payload,
-        body: Payload,
-    ) -> Result<()> {
+    #[inline(never)]
+    fn on_frame(&mut self, core: &mut ConnCore, io: &mut Io, frame: Received) -> Result<()> {
+        let (header, Received { head, body, .. }) = (header::decode_exact(frame.header())?, frame);
         receive::check_key(core, &header)?;
         if let Some(credit) = header.credit {
             self.numbering.proto.give(credit)?;
@@ -310,10 +274,9 @@ impl ShmLink {
             }
         }
         if header.kind != Kind::Data {
-            self.unsettled = true;
             return receive::control(core, io, self, (header.kind, header.seq), &head.into_bytes());
         }
-        self.admit(core, header.seq, head.len(), body.len())?;
+        admit(core, header.seq, head.len(), body.len())?;
         let head = head.into_bytes();
         match body {
             // The planner need not be asked about a short body that it has no plans for.
@@ -396,6 +359,14 @@ impl ShmLink {
     }
 }
 
+/// Checks a data frame against the limits, the credit and the order.
+#[inline(always)]
+fn admit(core: &mut ConnCore, seq: u32, head: usize, body: usize) -> Result<()> {
+    receive::check_head(core, head)?;
+    receive::admit(core, (head + body) as u64)?;
+    core.proto.in_order(seq)
+}
+
 impl Outlet for ShmLink {
     fn has_room(&mut self) -> Result<bool> {
         Ok(self.blocked.is_none())
@@ -431,11 +402,9 @@ impl Backend for ShmLink {
             return Ok(false);
         }
         let mut header = [0; MAX_HEADER];
-        match self.numbering.proto.header(None, core.credit_due()).encode(&mut header) {
-            // With a length that the compiler knows, the copy is two stores.
-            MIN_HEADER => self.writer.push_small(&header[..MIN_HEADER], head),
-            len => self.writer.push_small(&header[..len], head),
-        }
+        // Credit goes in frames of its own, which cost no system call here.
+        self.numbering.proto.header(None, None).encode(&mut header);
+        self.writer.push_small(&header[..MIN_HEADER], head);
         if !more {
             self.writer.publish();
         }

@@ -31,7 +31,6 @@ impl ConnCore {
     }
 
     /// Whether something is waiting, and no look is planned.
-    #[inline(always)]
     pub(crate) fn needs_look(&self) -> bool {
         if self.proto.has_heartbeat() || self.look_at.is_some() {
             return false;

@@ -49,7 +49,7 @@ pub(crate) struct TcpLink {
     starved: u32,
     /// How many bytes may wait for the application. Foreign protocols have no credit that would stop the peer.
     pub(crate) window: u64,
-    pub(crate) unfinished: Unfinished,
+    unfinished: Unfinished,
     /// There may be more data to read, and no edge will announce it.
     unread: bool,
     /// It waits for its turn to be read.
@@ -133,7 +133,9 @@ impl TcpLink {
         }
         let full = |core: &ConnCore| {
             let (frames, bytes) = core.untaken();
-            bytes >= core.config.recv_window_bytes.min(self.window) || frames >= core.config.recv_window_frames as usize
+            frames > 0
+                && (bytes >= core.config.recv_window_bytes.min(self.window)
+                    || frames >= core.config.recv_window_frames as usize)
         };
         if !self.native && full(core) {
             self.unfinished.pause();
@@ -149,13 +151,10 @@ impl TcpLink {
         io.scratch = scratch;
         let ended = core.shared.counters.frames_received.get() != before;
         if ended {
-            core.last_frame = io.now;
-            core.wake_reader();
+            core.on_frames(io);
         }
         let heard = budget < all;
         io.read += all - budget;
-        let refused = io.shared.pool.crowded();
-        self.unfinished.on_read(io.now, (all - budget) as u64, ended, self.reader.is_mid_frame(), refused);
         if heard {
             core.heard(io);
         }
@@ -168,7 +167,14 @@ impl TcpLink {
                 receive::control(core, io, self, header, &payload)?;
             }
         }
-        let end = end?;
+        let (end, is_mid_frame) = (end?, self.reader.is_mid_frame());
+        if end == ReadEnd::Drained && !is_mid_frame && (ended || !heard) {
+            (self.unread, self.starved) = (false, 0);
+            self.unfinished.pause();
+            return Ok(heard);
+        }
+        core.is_unsettled = true;
+        self.unfinished.on_read(io.now, (all - budget) as u64, ended, is_mid_frame, io.shared.pool.crowded());
         self.starved = if end == ReadEnd::Starved { self.starved.saturating_add(1) } else { 0 };
         match end {
             ReadEnd::Drained => self.unread = false,
@@ -291,6 +297,7 @@ impl Backend for TcpLink {
             self.read(core, io)?;
         }
         if edge.writable && !(core.queue.is_empty() && self.half.lock().is_idle()) {
+            core.is_unsettled = true;
             self.pump(core, io)?;
             core.shared.wake_waiters();
         }
@@ -411,28 +418,30 @@ impl Sink for StreamSink<'_> {
         receive::grow(self.io, buf, len, is_body)
     }
 
-    #[inline(always)]
-    fn on_frame(&mut self, frame: Frame) -> Result<()> {
-        if self.arriving.control.is_some() || self.arriving.fetching.is_some() {
-            return self.on_other(frame.head, frame.body);
+    fn on_frame(&mut self, Frame { head, body }: Frame) -> Result<()> {
+        let Arriving { seq, control, controls, fetching, .. } = self.arriving;
+        match (*control, fetching.take(), body) {
+            (Some(_), ..) if controls.len() >= MAX_CONTROLS => {
+                return Err(Error::new(ErrorKind::Protocol, "too many control frames at once"));
+            }
+            (Some(Kind::Credit), ..) => {}
+            (Some(kind), ..) => controls.push(((kind, *seq), head)),
+            // The application got the head when the body was announced.
+            (None, Some(reply), Body::Buf(buf)) => {
+                self.core.proto.on_fetched();
+                reply.complete(Ok(buf));
+            }
+            (None, _, body) => self.core.hand_over(Frame { head, body }),
         }
-        self.core.hand_over(frame);
         Ok(())
     }
-}
 
-impl StreamSink<'_> {
-    /// Takes a control frame, or a body that the application has fetched. It got that head before.
-    #[cold]
-    fn on_other(&mut self, head: Bytes, body: Body) -> Result<()> {
-        let Arriving { seq, control, controls, fetching, .. } = self.arriving;
-        if let (Some(reply), Body::Buf(buf)) = (fetching.take(), body) {
-            self.core.proto.on_fetched();
-            reply.complete(Ok(buf));
-        } else if controls.len() >= MAX_CONTROLS {
-            return Err(Error::new(ErrorKind::Protocol, "too many control frames at once"));
+    #[inline(always)]
+    fn on_head(&mut self, head: Bytes) -> Result<()> {
+        if self.arriving.control.is_some() {
+            return self.on_frame(head.into());
         }
-        controls.extend(control.filter(|kind| *kind != Kind::Credit).map(|kind| ((kind, *seq), head)));
+        self.core.hand_over_head(head);
         Ok(())
     }
 }

@@ -151,7 +151,7 @@ impl UcxLink {
 
     /// Reads the control socket. It may bring a late READY, PINGs, or its end.
     fn read_control(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
-        self.unread = false;
+        (self.unread, core.is_unsettled) = (false, true);
         let mut bytes = [0; 512];
         while core.proto.has_wire() {
             while let Decoded::Message(message, used) = hello::decode(&self.inbox)? {

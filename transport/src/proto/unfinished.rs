@@ -61,12 +61,6 @@ impl Unfinished {
         self.0 = None;
     }
 
-    /// Whether a frame is unfinished.
-    #[inline]
-    pub(crate) fn is_watched(&self) -> bool {
-        self.0.is_some()
-    }
-
     /// When to call [`check`](Self::check).
     pub(crate) fn next_timeout(&self, timeout: Duration) -> Option<Instant> {
         let frame = self.0.as_ref()?;

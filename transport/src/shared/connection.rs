@@ -257,6 +257,7 @@ impl Shared {
     }
 
     /// Puts the connection on its dispatcher's ready ring, unless it is there already.
+    #[inline(never)]
     pub(crate) fn announce(&self) {
         if self.announce.announce() {
             match self.key() {
@@ -342,7 +343,7 @@ impl Drop for Handle {
 
 /// The receiving end of a connection, for the application.
 pub(crate) struct Inlet {
-    shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
     pub(crate) frames: queue::Receiver<Frame>,
 }
 

@@ -13,6 +13,8 @@ use std::{
     task::{Context, Poll, Waker},
 };
 
+use bytes::Bytes;
+
 use crate::{
     Frame,
     shared::{connection::Shared, tasks},
@@ -30,23 +32,39 @@ pub trait Protocol {
 
 pub(crate) struct Inbox {
     pub(crate) shared: Arc<Shared>,
-    pub(crate) frames: RefCell<VecDeque<Frame>>,
+    pub(crate) frames: RefCell<List>,
     pub(crate) waker: RefCell<Waker>,
     /// The reader will look at the frames without another wake-up.
     pub(crate) is_woken: Cell<bool>,
+    /// The id of the dispatcher, if the reader is a protocol.
+    pub(crate) called_by: Cell<Option<u64>>,
     pub(crate) protocol: RefCell<Option<Box<dyn Protocol>>>,
+}
+
+#[derive(Default)]
+pub(crate) struct List {
+    /// The first frames, as far as they have no body. A head is much cheaper to move than a [`Frame`].
+    pub(crate) heads: VecDeque<Bytes>,
+    pub(crate) others: VecDeque<Frame>,
 }
 
 impl Inbox {
     pub(crate) fn new(shared: &Arc<Shared>) -> Rc<Self> {
-        // Most connections never have more than one frame here.
-        let (frames, waker) = (VecDeque::with_capacity(1).into(), Waker::noop().clone().into());
-        Rc::new(Self { shared: shared.clone(), frames, waker, is_woken: false.into(), protocol: None.into() })
+        let (frames, waker) = (RefCell::default(), Waker::noop().clone().into());
+        Rc::new(Self {
+            shared: shared.clone(),
+            frames,
+            waker,
+            is_woken: false.into(),
+            called_by: None.into(),
+            protocol: None.into(),
+        })
     }
 
     #[inline(always)]
     pub(crate) fn pop(&self) -> Option<Frame> {
-        self.frames.borrow_mut().pop_front()
+        let list = &mut *self.frames.borrow_mut();
+        list.heads.pop_front().map(Frame::from).or_else(|| list.others.pop_front())
     }
 
     #[inline]
@@ -57,22 +75,20 @@ impl Inbox {
         }
     }
 
-    #[inline]
-    pub(crate) fn has_protocol(&self) -> bool {
-        !self.protocol.try_borrow().is_ok_and(|protocol| protocol.is_none())
-    }
-
     /// Lets the reader look at the frames in the next turn.
     #[inline(always)]
     pub(crate) fn wake(self: &Rc<Self>) {
         if self.is_woken.replace(true) {
             return;
         }
-        if self.has_protocol() && tasks::is_current(self.shared.dispatcher.id) {
-            return tasks::with_ready(|ready| ready.arrived.push_back(self.clone()));
+        if self.called_by.get().is_some_and(tasks::is_current) {
+            return tasks::with_ready(
+                #[inline(always)]
+                |ready| ready.arrived.push_back(self.clone()),
+            );
         }
         // A protocol's task reads, too, and leaves the flag alone.
-        self.is_woken.set(!self.has_protocol());
+        self.is_woken.set(self.called_by.get().is_none());
         self.waker.borrow().wake_by_ref();
     }
 }

@@ -66,7 +66,13 @@ thread_local! {
 /// Calls `act` with the ready tasks of the dispatcher that runs on this thread.
 #[inline(always)]
 pub(crate) fn with_ready<R>(act: impl FnOnce(&mut ReadyTasks) -> R) -> R {
-    READY.with(|ready| act(&mut ready.borrow_mut()))
+    // Unlike `with`, this is inlined.
+    READY
+        .try_with(
+            #[inline(always)]
+            |ready| act(&mut ready.borrow_mut()),
+        )
+        .expect("it has no destructor")
 }
 
 /// Whether dispatcher `id` runs on this thread.

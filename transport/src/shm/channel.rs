@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 
 use super::{
     RING,
@@ -14,7 +14,7 @@ use super::{
     loans::{Loans, Shared},
     pool::{Filling, Grant, Pool, obstacle},
     record::{INLINE, MAX_HEADER, REFERENCE, REFERRING, Reference, WHOLE, constant_body, label, needs, piece, pieces},
-    ring::{Record, RingReader, RingWriter},
+    ring::{Record, RingReader, RingWriter, WORD, violation},
     segment::{OwnSegment, PeerSegment, close_elsewhere},
     sides::Sides,
     sleep::{Caller, News, Sleeper},
@@ -285,6 +285,8 @@ pub struct Reader {
     sides: Arc<Sides>,
     ring: RingReader<Arc<OwnSegment>, Arc<PeerSegment>>,
     caller: Caller,
+    /// A copy of the first bytes that wait in the ring. Nobody looks at a record anywhere else.
+    run: Bytes,
     sleeper: Sleeper,
     loans: Loans,
     wake: Option<OwnedFd>,
@@ -297,7 +299,7 @@ impl Reader {
         let ring = RingReader::new(sides.mine.clone(), sides.peer.clone());
         let loans = Loans::new(sides.clone(), limit);
         let (caller, sleeper) = (Caller::default(), Sleeper::default());
-        Self { sides, ring, caller, sleeper, loans, wake, core: usize::MAX, ended: false }
+        Self { sides, ring, caller, run: Bytes::new(), sleeper, loans, wake, core: usize::MAX, ended: false }
     }
 
     /// The next frame, if there is one.
@@ -313,27 +315,53 @@ impl Reader {
         self.take(record).map(Some)
     }
 
-    /// Goes on to the next record, for [`Reader::take_small`] or [`Reader::take`].
+    /// The next record, for [`Reader::take_small`] or [`Reader::take`].
     #[inline(always)]
     pub(crate) fn next(&mut self) -> Result<Option<Record>> {
+        match self.whole_record() {
+            None if self.has_news() => self.copy_run(),
+            record => Ok(record),
+        }
+    }
+
+    #[inline(always)]
+    fn whole_record(&self) -> Option<Record> {
+        Record::of(&self.run).filter(|record| record.size() <= self.run.len())
+    }
+
+    #[inline(never)]
+    fn copy_run(&mut self) -> Result<Option<Record>> {
         if self.ring.unpublished() >= GIVE_BACK {
             self.give_back();
         }
-        let Some(record) = self.ring.next()? else {
-            return Ok(None);
-        };
+        let all @ 1.. = self.ring.waiting()? else { return Ok(None) };
         // The peer may have rung for this arming, and rings once for each.
         self.disarm();
-        Ok(Some(record))
+        // This word only says how much to copy. It may have changed in the copy.
+        let first = Record::of(self.ring.peek(&mut [MaybeUninit::uninit(); WORD as usize])).map_or(0, Record::size);
+        let len = small::run_len(first.min(all), all);
+        let mut run = small::buffer(len);
+        self.ring.peek(&mut run.spare_capacity_mut()[..len]);
+        // SAFETY: `peek` has initialised this many bytes.
+        unsafe { run.set_len(len) };
+        self.run = run.freeze();
+        self.whole_record().map(Some).ok_or_else(|| violation("sent a record that ends behind the ring's end"))
     }
 
-    /// Copies the header and the head of the usual frame, which has a header of `N` bytes and no body.
+    /// The header of the usual frame, which has `N` bytes of it and no body, and the length of its head.
     #[inline(always)]
-    pub(crate) fn take_small<const N: usize>(&mut self, record: Record) -> Option<([u8; N], Bytes)> {
-        let len = record.len.checked_sub(N).filter(|len| *len <= INLINE && record.label == label(WHOLE, N, *len))?;
-        let mut header = [0; N];
-        header.copy_from_slice(self.ring.read(&mut [MaybeUninit::uninit(); N]));
-        Some((header, self.copy(len)))
+    pub(crate) fn small<const N: usize>(&self, record: Record) -> Option<([u8; N], usize)> {
+        let len = record.len.wrapping_sub(N);
+        let header = self.run.get(WORD as usize..)?.first_chunk()?;
+        (len <= INLINE && record.label == label(WHOLE, N, len)).then_some((*header, len))
+    }
+
+    /// Takes a record, and returns its last `len` bytes.
+    #[inline(always)]
+    pub(crate) fn take_small(&mut self, record: Record, len: usize) -> Bytes {
+        self.ring.skip(record);
+        let end = WORD as usize + record.len;
+        small::cut(&mut self.run, end - len..end, record.size())
     }
 
     /// Takes any frame.
@@ -344,18 +372,18 @@ impl Reader {
         let rest = record.len.checked_sub(lead + header + head);
         let rest = rest.filter(|rest| head + rest <= INLINE && (kind == WHOLE || *rest == 0));
         let (Some(body), true) = (rest, header <= MAX_HEADER && matches!(kind, WHOLE | REFERRING)) else {
-            return Err(Error::new(ErrorKind::Protocol, "the peer sent a record of unknown form (shared memory)"));
+            return Err(violation("sent a record of unknown form"));
         };
-        let reference = if kind == REFERRING { Some(self.read_reference()) } else { None };
+        let mut payload = self.take_small(record, record.len);
+        let reference = payload.first_chunk().filter(|_| kind == REFERRING).map(Reference::decode);
         let mut received = Received {
             header: [0; MAX_HEADER],
             header_len: header,
             head: Payload::Here(Bytes::new()),
             body: Payload::Here(Bytes::new()),
         };
-        let mut bytes = [MaybeUninit::uninit(); MAX_HEADER];
-        received.header[..header].copy_from_slice(self.ring.read(&mut bytes[..header]));
-        let mut payload = if head + body == 0 { Bytes::new() } else { self.copy(head + body) };
+        received.header[..header].copy_from_slice(&payload[lead..][..header]);
+        payload.advance(lead + header);
         match reference {
             None => {
                 received.head =
@@ -365,21 +393,6 @@ impl Reader {
             Some(reference) => self.resolve(reference, payload, &mut received)?,
         }
         Ok(received)
-    }
-
-    #[inline(always)]
-    fn copy(&mut self, len: usize) -> Bytes {
-        let mut copy = small::buffer(len);
-        self.ring.read(&mut copy.spare_capacity_mut()[..len]);
-        // SAFETY: `read` has initialised this many bytes.
-        unsafe { copy.set_len(len) };
-        copy.freeze()
-    }
-
-    fn read_reference(&mut self) -> Reference {
-        let mut bytes = [0; REFERENCE];
-        bytes.copy_from_slice(self.ring.read(&mut [MaybeUninit::uninit(); REFERENCE]));
-        Reference::decode(&bytes)
     }
 
     fn resolve(&mut self, reference: Reference, head: Bytes, received: &mut Received) -> Result<()> {

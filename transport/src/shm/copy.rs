@@ -5,9 +5,9 @@
 //! must leave as they are, into memory of our own. A peer that writes at the same time only makes us see nonsense, which it
 //! could have sent as well.
 
-/// From this length on, the processor's own copy loop is faster than words. It costs some 30 cycles to start.
+/// From this length on, the processor's own copy loop is faster than blocks.
 #[cfg(all(target_arch = "x86_64", not(miri)))]
-const LONG: usize = 256;
+const LONG: usize = PIECE + 1;
 
 /// Memory is copied in pieces of this many bytes if `rep movsb` is slow for it. libc uses that instruction from about twice as
 /// many on.
@@ -62,22 +62,32 @@ pub(super) unsafe fn copy_out(from: *const u8, to: *mut u8, len: usize) {
         }
         return;
     }
+    // A `u128` would take two loads there.
+    #[cfg(target_arch = "x86_64")]
+    type Wide = std::arch::x86_64::__m128i;
+    #[cfg(not(target_arch = "x86_64"))]
+    type Wide = u128;
     #[repr(C, packed)]
-    struct Block(u128);
+    struct Block(Wide);
+    #[repr(C, packed)]
+    struct Word(u64);
     // SAFETY: by contract: every block and byte below ends within `len`. A packed block may lie at any address.
     unsafe {
         let block = |at| to.add(at).cast::<Block>().write(from.add(at).cast::<Block>().read_volatile());
+        if len == size_of::<Word>() {
+            return to.cast::<Word>().write(from.cast::<Word>().read_volatile());
+        }
         let Some(last) = len.checked_sub(size_of::<Block>()) else {
             return (0..len).for_each(|at| to.add(at).write(from.add(at).read_volatile()));
         };
         let mut at = 0;
-        while at + size_of::<Block>() < last {
-            block(at);
-            block(at + size_of::<Block>());
-            at += 2 * size_of::<Block>();
+        while at + 3 * size_of::<Block>() < last {
+            (0..4).for_each(|number| block(at + number * size_of::<Block>()));
+            at += 4 * size_of::<Block>();
         }
-        if at < last {
+        while at < last {
             block(at);
+            at += size_of::<Block>();
         }
         // It may overlap the one before. Nobody has looked at those bytes yet.
         block(last);
@@ -92,7 +102,7 @@ mod tests {
     fn every_length_and_alignment_is_copied_and_nothing_around_it() {
         let source: Vec<u8> = (0..2000_u32).map(|n| (n * 31 + 7) as u8).collect();
         let longest = if cfg!(miri) { 40 } else { 700 };
-        for len in (0..40).chain([255, 256, 257, longest]) {
+        for len in (0..if cfg!(miri) { 40 } else { 150 }).chain([255, 256, 257, longest]) {
             for (skip, into) in (0..9).flat_map(|skip| (0..3).map(move |into| (skip, into))) {
                 let mut target = vec![0xaa; len + 16];
                 // SAFETY: both ranges are inside their vectors.

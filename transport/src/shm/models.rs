@@ -3,7 +3,7 @@
 use std::{cell::Cell, mem::MaybeUninit};
 
 use super::{
-    ring::{RingReader, RingWriter},
+    ring::{Record, RingReader, RingWriter},
     sleep::{Caller, News, Sleeper},
     words::{Mine, Theirs, Word},
 };
@@ -66,9 +66,10 @@ impl<const FENCED: bool> Theirs for Arc<Segment<FENCED>> {
     }
 
     fn read<'a>(&self, at: usize, into: &'a mut [MaybeUninit<u8>]) -> &'a mut [u8] {
-        // SAFETY: as in `write`.
-        let bytes = self.ring[at / 8].with(|cell| unsafe { *cell });
-        into.copy_from_slice(&bytes.map(MaybeUninit::new));
+        for (into, word) in into.chunks_mut(8).zip(&self.ring[at / 8..]) {
+            // SAFETY: as in `write`.
+            into.copy_from_slice(&word.with(|cell| unsafe { *cell }).map(MaybeUninit::new));
+        }
         // SAFETY: every byte was written above, and both types have one layout.
         unsafe { &mut *(std::ptr::from_mut(into) as *mut [u8]) }
     }
@@ -133,10 +134,13 @@ fn transfer<const FENCED: bool>(count: u64, batch: u64) {
     let (mut sleeper, mut caller) = (Sleeper::default(), Caller::default());
     let received = Cell::new(0);
     while received.get() < count {
-        while let Some(record) = ring.next().expect("an honest peer") {
-            assert_eq!(record.len, 8);
+        while ring.waiting().expect("an honest peer") > 0 {
+            let mut copy = [MaybeUninit::uninit(); 16];
+            let copy = ring.peek(&mut copy);
+            let record = Record::of(copy).expect("a word");
             received.set(received.get() + 1);
-            assert_eq!(ring.read(&mut [MaybeUninit::uninit(); 8]), received.get().to_le_bytes());
+            assert_eq!((record.len, &copy[8..]), (8, &received.get().to_le_bytes()[..]));
+            ring.skip(record);
         }
         if ring.unpublished() > 0 {
             ring.publish();

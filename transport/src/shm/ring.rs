@@ -13,7 +13,7 @@ use super::words::{Mine, Theirs, Word};
 use crate::{Error, ErrorKind, Result};
 
 /// Bytes of a record's first word. The length of every record is a multiple of it.
-const WORD: u64 = 8;
+pub(super) const WORD: u64 = 8;
 
 /// The end that adds records.
 pub(super) struct RingWriter<M, P> {
@@ -72,14 +72,13 @@ impl<M: Mine, P: Theirs> RingWriter<M, P> {
     #[inline(always)]
     pub(super) fn push<'a>(&mut self, label: u32, len: usize, parts: impl IntoIterator<Item = &'a [u8]>) {
         assert!(self.fits(len), "a record was pushed without room");
-        let mut at = self.written;
-        let first = u64::from(label) << 32 | len as u64;
-        self.write(&mut at, &first.to_le_bytes());
+        let (mut at, mut left) = (self.written & !(WORD - 1), len);
+        self.write(&mut at, &(u64::from(label) << 32 | len as u64).to_le_bytes());
         for part in parts {
-            assert!(part.len() as u64 <= self.written + WORD + len as u64 - at, "a record is longer than announced");
+            left = left.checked_sub(part.len()).expect("a record is not longer than announced");
             self.write(&mut at, part);
         }
-        assert_eq!(at, self.written + WORD + len as u64, "a record is shorter than announced");
+        assert!(left == 0, "a record is shorter than announced");
         self.written += size(len);
     }
 
@@ -114,12 +113,11 @@ impl<M: Mine, P: Theirs> RingWriter<M, P> {
     }
 }
 
-/// The end that takes records out.
+/// The end that takes records out. To its reader, the ring is a pipe of bytes.
 pub(super) struct RingReader<M, P> {
     mine: M,
     peer: P,
-    /// Where the current record goes on, and where the next one begins.
-    at: u64,
+    /// Where the next record begins.
     next: u64,
     /// The count that was published.
     published: u64,
@@ -134,45 +132,44 @@ pub(crate) struct Record {
     pub(super) len: usize,
 }
 
-impl<M: Mine, P: Theirs> RingReader<M, P> {
-    pub(super) fn new(mine: M, peer: P) -> Self {
-        Self { mine, peer, at: 0, next: 0, published: 0, written: 0 }
+impl Record {
+    #[inline(always)]
+    pub(super) fn of(bytes: &[u8]) -> Option<Self> {
+        let word = u64::from_le_bytes(*bytes.first_chunk()?);
+        Some(Self { label: (word >> 32) as u32, len: word as u32 as usize })
     }
 
-    /// Goes on to the next record, whether or not the last one was read to its end.
+    /// Bytes that it takes up, with this word and the padding.
+    #[inline(always)]
+    pub(super) fn size(self) -> usize {
+        size(self.len) as usize
+    }
+}
+
+impl<M: Mine, P: Theirs> RingReader<M, P> {
+    pub(super) fn new(mine: M, peer: P) -> Self {
+        Self { mine, peer, next: 0, published: 0, written: 0 }
+    }
+
+    /// How many bytes wait.
     ///
     /// # Errors
     /// If the peer breaks the rules of the ring.
     #[inline(always)]
-    pub(super) fn next(&mut self) -> Result<Option<Record>> {
+    pub(super) fn waiting(&mut self) -> Result<usize> {
         if self.next == self.written {
-            let written = self.peer.load(Word::Written);
-            self.note(written)?;
-            if self.next == written {
-                return Ok(None);
-            }
+            self.note(self.peer.load(Word::Written))?;
         }
-        self.at = self.next;
-        let mut first = [MaybeUninit::uninit(); WORD as usize];
-        let mut word = [0; WORD as usize];
-        word.copy_from_slice(self.peer.read(self.at as usize & (M::RING - 1), &mut first));
-        let word = u64::from_le_bytes(word);
-        let record = Record { label: (word >> 32) as u32, len: word as u32 as usize };
-        if size(record.len) > self.written - self.next {
-            return Err(violation("sent a record that ends behind the ring's end"));
-        }
-        self.at += WORD;
-        self.next += size(record.len);
-        Ok(Some(record))
+        Ok((self.written - self.next) as usize)
     }
 
-    /// Whether [`RingReader::next`] would find nothing.
+    /// Returns true if no bytes wait.
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.peer.load(Word::Written) == self.next
     }
 
-    /// Whether [`RingReader::next`] would find nothing, after this side has said that it will sleep.
+    /// Returns true if no bytes wait, after this side has said that it will sleep.
     pub(super) fn is_empty_after_fence(&mut self) -> Result<bool> {
         let written = self.peer.load_after_fence(Word::Written);
         self.note(written)?;
@@ -188,16 +185,16 @@ impl<M: Mine, P: Theirs> RingReader<M, P> {
         Ok(())
     }
 
-    /// Copies the next bytes of the current record.
-    ///
-    /// # Panics
-    /// If the record has fewer.
+    /// Goes on behind a record that waits.
     #[inline(always)]
-    pub(super) fn read<'a>(&mut self, into: &'a mut [MaybeUninit<u8>]) -> &'a mut [u8] {
-        let len = into.len();
-        assert!(len as u64 <= self.next - self.at, "a record was read beyond its end");
-        let start = self.at as usize & (M::RING - 1);
-        self.at += len as u64;
+    pub(super) fn skip(&mut self, record: Record) {
+        self.next += size(record.len);
+    }
+
+    /// Copies the first bytes that wait.
+    #[inline(always)]
+    pub(super) fn peek<'a>(&self, into: &'a mut [MaybeUninit<u8>]) -> &'a mut [u8] {
+        let (start, len) = (self.next as usize & (M::RING - WORD as usize), into.len());
         if len <= M::RING - start {
             return self.peer.read(start, into);
         }
@@ -208,16 +205,15 @@ impl<M: Mine, P: Theirs> RingReader<M, P> {
         unsafe { &mut *(std::ptr::from_mut(into) as *mut [u8]) }
     }
 
-    /// Bytes that were taken and not given back yet, with the current record.
+    /// Bytes that were taken and not given back yet.
     #[inline]
     pub(super) fn unpublished(&self) -> u64 {
         self.next - self.published
     }
 
-    /// Gives the room of all records so far back to the peer, with the current one.
+    /// Gives the room of all records so far back to the peer.
     #[inline]
     pub(super) fn publish(&mut self) {
-        self.at = self.next;
         self.published = self.next;
         self.mine.store(Word::Taken, self.next);
     }
@@ -230,6 +226,6 @@ const fn size(len: usize) -> u64 {
 }
 
 #[cold]
-fn violation(what: &str) -> Error {
+pub(super) fn violation(what: &str) -> Error {
     Error::new(ErrorKind::Protocol, format!("the peer {what} (shared memory)"))
 }

@@ -67,6 +67,11 @@ pub(crate) trait Sink {
     fn grow(&mut self, buf: &mut RecvBuf, len: usize, is_body: bool) -> Result<bool>;
 
     fn on_frame(&mut self, frame: Frame) -> Result<()>;
+
+    /// Does the same for the usual frame, which has no body and has arrived whole.
+    fn on_head(&mut self, head: Bytes) -> Result<()> {
+        self.on_frame(head.into())
+    }
 }
 
 /// The largest head and the largest frame that a peer may send, bytes.
@@ -80,6 +85,8 @@ pub(crate) struct ReadLimits {
 pub(crate) struct Reader {
     mode: Mode,
     limits: ReadLimits,
+    /// The lower of both limits.
+    longest_head: u32,
     /// Bytes that were read, and that the step could not take yet.
     pub(super) pending: BytesMut,
     /// The lengths of the next frame are known when so many bytes are pending.
@@ -130,7 +137,17 @@ impl Reader {
     pub(crate) fn new(mode: Mode, mut limits: ReadLimits, ahead: &[u8]) -> Self {
         // A length that this machine can't address is refused, whatever the limit.
         limits.max_message = limits.max_message.min(isize::MAX as u64);
-        Self { mode, limits, pending: ahead.into(), need: 0, expects_end: false, is_bulk: false, step: Step::Start }
+        let longest_head = limits.max_message.min(limits.max_head.into()) as u32;
+        Self {
+            mode,
+            limits,
+            longest_head,
+            pending: ahead.into(),
+            need: 0,
+            expects_end: false,
+            is_bulk: false,
+            step: Step::Start,
+        }
     }
 
     /// After [`RecvPlan::Later`], sets the memory for the body, or throws the body away. Then call [`Reader::read`].
@@ -187,6 +204,7 @@ impl Reader {
                 bytes = self.parse_pending(bytes, sink)?;
             }
             match self.parse(bytes, sink)? {
+                [] if is_empty && !self.is_mid_frame() => return Ok(ReadEnd::Drained),
                 [] => {}
                 rest => self.pending = rest.into(),
             }
@@ -239,8 +257,10 @@ impl Reader {
     }
 
     /// Takes bytes until lengths are incomplete, or the sink pauses or has no memory. Returns the rest.
-    #[inline(always)]
+    #[inline(never)]
     fn parse<'a>(&mut self, mut bytes: &'a [u8], sink: &mut impl Sink) -> Result<&'a [u8]> {
+        // A copy of some of the bytes, and how many follow it.
+        let mut run: Option<(Bytes, usize)> = None;
         while !bytes.is_empty() {
             if !matches!(self.step, Step::Start) {
                 match self.go_on(bytes, sink)? {
@@ -249,76 +269,69 @@ impl Reader {
                 }
                 continue;
             }
-            let Some((head, len)) = self.cut(&mut bytes, sink)? else { break };
-            if len == head && head <= bytes.len() as u64 {
-                let whole;
-                (whole, bytes) = bytes.split_at(head as usize);
-                self.is_bulk = false;
-                sink.on_frame(small::copy(whole).into())?;
-            } else {
-                bytes = self.begin(head as usize, len - head, bytes, sink)?;
-            }
+            let cut = match &self.mode {
+                Mode::Native => self.limits.cut(&mut bytes, sink)?,
+                Mode::Foreign(framer) => framer.cut(bytes),
+            };
+            let head = match cut {
+                Cut::Frame { head, body: 0 } if head.wrapping_sub(1) < bytes.len().min(self.longest_head as usize) => {
+                    head
+                }
+                cut => match self.begin(cut, bytes, sink)? {
+                    None => break,
+                    Some(rest) => {
+                        bytes = rest;
+                        continue;
+                    }
+                },
+            };
+            self.is_bulk = false;
+            let (run, behind) = match &mut run {
+                None if head == bytes.len() => return sink.on_head(small::copy(bytes)).map(|()| &[][..]),
+                Some(run) if bytes.len() - head >= run.1 => run,
+                run => {
+                    let (first, behind) = bytes.split_at(small::run_len(head, bytes.len()));
+                    run.insert((small::copy(first), behind.len()))
+                }
+            };
+            let at = run.len() + *behind - bytes.len();
+            sink.on_head(small::cut(run, at..at + head, at + head))?;
+            bytes = &bytes[head..];
         }
         Ok(bytes)
     }
 
-    /// Finds the lengths of the next head and of its whole frame, and skips the header. Checks the limits before any memory is
-    /// taken.
-    #[inline(always)]
-    fn cut(&mut self, bytes: &mut &[u8], sink: &mut impl Sink) -> Result<Option<(u64, u64)>> {
-        let ReadLimits { max_head, max_message } = self.limits;
-        let mut need = |need| {
-            self.need = need;
-            Ok(None)
-        };
-        let (head, len) = match &self.mode {
-            Mode::Native => {
-                let Some((prefix, rest)) = bytes.split_first_chunk() else { return need(PREFIX) };
-                let (header_len, len) = decode_prefix(*prefix)?;
-                check("message of", len, max_message)?;
-                let Some((header, rest)) = rest.split_at_checked(header_len) else { return need(PREFIX + header_len) };
-                *bytes = rest;
-                match sink.on_header(header, len)? {
-                    head if head > len => {
-                        return Err(Error::new(ErrorKind::Protocol, "a head that is longer than its frame"));
-                    }
-                    head => (head, len),
-                }
-            }
-            Mode::Foreign(framer) => match framer.cut(bytes) {
-                Cut::Frame { head: head @ 1.., body } => {
-                    let len = body.saturating_add(head as u64);
-                    if len > max_message && !framer.skips_large() {
-                        check("message of", len, max_message)?;
-                    }
-                    (head as u64, len)
-                }
-                Cut::Frame { .. } => {
-                    let text = format!("the {} framer returned a frame without a head", framer.name());
-                    return Err(Error::new(ErrorKind::Protocol, text));
-                }
-                Cut::NeedMore(more) => {
-                    let more = more.max(bytes.len() + 1);
-                    return check("head of at least", more as u64, max_head.into()).and(need(more));
-                }
-                Cut::Bad(text) => return Err(Error::new(ErrorKind::Protocol, text)),
-            },
-        };
-        check("head of at least", head, max_head.into())?;
-        Ok(Some((head, len)))
-    }
-
-    /// Begins a frame that has a body, or has not arrived whole. Returns the bytes that it has left.
+    /// Begins any frame, and checks the limits before any memory is taken. Returns the bytes that it has left, or `None` if they
+    /// do not tell the lengths yet.
     #[inline(never)]
-    fn begin<'a>(&mut self, head: usize, body: u64, bytes: &'a [u8], sink: &mut impl Sink) -> Result<&'a [u8]> {
-        let is_apart = body >= DIRECT_BODY || head as u64 + body > self.limits.max_message || sink.wants_plan();
+    fn begin<'a>(&mut self, cut: Cut, bytes: &'a [u8], sink: &mut impl Sink) -> Result<Option<&'a [u8]>> {
+        let ReadLimits { max_head, max_message } = self.limits;
+        let (head, body) = match (cut, &self.mode) {
+            (Cut::Bad(text), _) => return Err(Error::new(ErrorKind::Protocol, text)),
+            (Cut::NeedMore(need), mode) => {
+                self.need = need.max(bytes.len() + 1);
+                let head = if matches!(mode, Mode::Native) { 0 } else { self.need };
+                return check("head of at least", head as u64, max_head.into()).map(|()| None);
+            }
+            (Cut::Frame { head: 0, .. }, Mode::Foreign(framer)) => {
+                let text = format!("the {} framer returned a frame without a head", framer.name());
+                return Err(Error::new(ErrorKind::Protocol, text));
+            }
+            (Cut::Frame { head, body }, _) => (head, body),
+        };
+        let len = body.saturating_add(head as u64);
+        if len > max_message && !matches!(&self.mode, Mode::Foreign(framer) if framer.skips_large()) {
+            return Err(too_long("message of", len, max_message));
+        }
+        check("head of at least", head as u64, max_head.into())?;
+        let is_apart = body >= DIRECT_BODY || len > max_message || sink.wants_plan();
         let (first, rest) = if is_apart { (head, body) } else { (head + body as usize, 0) };
         let lengths = Lengths { head, rest };
         let Some((whole, bytes)) = bytes.split_at_checked(first) else {
             self.step = Step::Fill(Part::new(What::First(lengths), None, first));
-            return Ok(bytes);
+            return Ok(Some(bytes));
         };
-        self.take(small::copy(whole), lengths, sink).map(|()| bytes)
+        self.take(small::copy(whole), lengths, sink).map(|()| Some(bytes))
     }
 
     /// Delivers a frame whose `first` part has arrived, or chooses the step for the rest.
@@ -328,7 +341,7 @@ impl Reader {
             return sink.on_frame(Frame::new(first.split_to(head), first));
         }
         self.step = Step::Discard(rest);
-        if head as u64 + rest > self.limits.max_message {
+        if rest.saturating_add(head as u64) > self.limits.max_message {
             return sink.on_frame(first.into());
         }
         self.step = match sink.place(&first, rest)? {
@@ -375,6 +388,25 @@ impl Reader {
             What::Pooled(head) => sink.on_frame(Frame { head, body: Body::Bytes(buf.freeze()) }),
             What::Planned(head) => sink.on_frame(Frame { head, body: Body::Buf(buf) }),
         }
+    }
+}
+
+impl ReadLimits {
+    /// Does for ucrpc's own format what a framer does for others, and skips the header.
+    #[inline(always)]
+    fn cut(&self, bytes: &mut &[u8], sink: &mut impl Sink) -> Result<Cut> {
+        let Some((prefix, rest)) = bytes.split_first_chunk() else { return Ok(Cut::NeedMore(PREFIX)) };
+        let (header_len, len) = decode_prefix(*prefix)?;
+        check("message of", len, self.max_message)?;
+        let Some((header, rest)) = rest.split_at_checked(header_len) else {
+            return Ok(Cut::NeedMore(PREFIX + header_len));
+        };
+        *bytes = rest;
+        let head = sink.on_header(header, len)?;
+        Ok(match len.checked_sub(head) {
+            Some(body) => Cut::Frame { head: head as usize, body },
+            None => Cut::Bad("a head that is longer than its frame".into()),
+        })
     }
 }
 

@@ -52,7 +52,7 @@ impl Framer for PrpcFramer {
 }
 
 impl PrpcFramer {
-    #[inline(never)]
+    #[cold]
     fn cut_long(&self, bytes: &[u8]) -> Cut {
         if let Some((head, message)) = lone_message(bytes, &self.limits) {
             if message as usize >= MESSAGE_AS_BODY {
@@ -90,6 +90,6 @@ fn short(bytes: &[u8], limits: &Limits) -> Option<usize> {
     }
     let body = u32::from_be_bytes(*sizes.first_chunk()?);
     let meta = u32::from_be_bytes(*sizes.last_chunk()?);
-    let fits = body <= SHORT.min(limits.max_body_size) && meta <= body.min(limits.max_meta_size);
+    let fits = body <= SHORT && body <= limits.max_body_size && meta <= body && meta <= limits.max_meta_size;
     fits.then_some(FRAME_HEADER_LEN + body as usize)
 }

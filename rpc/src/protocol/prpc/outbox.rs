@@ -85,12 +85,6 @@ impl Outbox {
         Ok(())
     }
 
-    /// Copies a small frame to the wire, if that takes it now and no other one waits.
-    #[inline]
-    pub(crate) fn send_small(&self, frame: &[u8], more: bool) -> bool {
-        self.waiting.is_empty() && self.sender.send_small(frame, more)
-    }
-
     /// Sends frames while there is room. True if none is left.
     #[inline]
     pub(crate) fn flush(&mut self) -> Result<bool, SendError> {

@@ -1,6 +1,6 @@
 //! Translates between the transport and this protocol: frames, configuration, errors.
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use ucrpc_transport::{Body, Frame};
 
 use super::framer::MESSAGE_AS_BODY;
@@ -79,25 +79,9 @@ fn range(head: &Bytes, body: &Bytes, from: usize, to: usize) -> Bytes {
     }
 }
 
-/// The bytes of a body that has some.
-#[inline(always)]
-pub(crate) fn bytes_of(body: Body) -> Option<Bytes> {
-    if matches!(body, Body::Empty) {
-        // Its destructor would be a call.
-        std::mem::forget(body);
-        return None;
-    }
-    body.into_bytes().filter(|body| !body.is_empty())
-}
-
 /// The bytes of head and body together from `at` on, which is in the head. They are copied only if they are in both.
-#[inline(always)]
-pub(crate) fn rest_of(mut head: Bytes, body: Option<Bytes>, at: usize) -> Bytes {
-    let Some(body) = body else {
-        head.advance(at);
-        return head;
-    };
-    if at == head.len() { body } else { range(&head, &body, at, head.len() + body.len()) }
+pub(crate) fn rest_of(head: &Bytes, body: Bytes, at: usize) -> Bytes {
+    if at == head.len() { body } else { range(head, &body, at, head.len() + body.len()) }
 }
 
 impl Refused {

@@ -20,7 +20,7 @@ use crate::call::{Accepted, Reply};
 use crate::codec::{encode_error, encode_response_with};
 use crate::server::{Running, ServerInner, ServerPhase, count};
 use crate::wire::stream::response_frame;
-use crate::wire::{Head, Limits, MessageBuf, RpcMeta, Segments, Signal, parse_here};
+use crate::wire::{Head, Limits, MessageBuf, PlainMeta, RpcMeta, Segments, Signal, parse_here};
 use crate::{Code, Status};
 
 /// Where a reply goes.
@@ -59,6 +59,7 @@ struct RunningCalls {
 pub(super) struct Replies {
     pub(super) server: Arc<ServerInner>,
     pub(super) streams: Arc<Streams>,
+    sender: Sender,
     calls: RefCell<RunningCalls>,
     outbox: RefCell<Outbox>,
     /// Bytes of responses that wait for a client that does not read, as the server has counted them.
@@ -82,7 +83,8 @@ impl Replies {
             server,
             streams,
             calls: RefCell::default(),
-            outbox: RefCell::new(Outbox::new(sender)),
+            outbox: RefCell::new(Outbox::new(sender.clone())),
+            sender,
             unread: Cell::new(0),
             collecting: Cell::new(false),
             gates: RefCell::default(),
@@ -188,16 +190,19 @@ impl Replies {
 
     /// Answers a call without a stream, if its reply is a small message and can leave at once. Otherwise returns false.
     #[inline(always)]
-    pub(super) fn answer_small(&self, to: &ReplyTo, result: &mut Result<Reply, Status>, more: bool) -> bool {
+    pub(super) fn answer_small(&self, correlation_id: i64, result: &mut Result<Reply, Status>, more: bool) -> bool {
         let Ok(Reply { result: Ok(message), context }) = result else { return false };
-        let is_plain =
-            to.stream.is_none() && context.has_plain_response() && message.is_small() && !self.hello_due.get();
+        let is_plain = context.has_plain_response() && !self.hello_due.get() && !self.has_backlog();
+        let meta = PlainMeta { correlation_id, request: None };
         is_plain
-            && matches!(message.plain_response(to.correlation_id, &self.server.limits), Some(frame) if self.outbox.borrow().send_small(frame, more))
+            && message.small_frame(meta, &self.server.limits).is_some_and(|frame| self.sender.send_small(frame, more))
     }
 
-    /// Answers with a handler's result.
-    pub(super) fn answer(&self, to: ReplyTo, result: Result<Reply, Status>) {
+    /// Answers with a handler's result. `more` says that other answers follow in this turn.
+    pub(super) fn answer(&self, to: ReplyTo, mut result: Result<Reply, Status>, more: bool) {
+        if to.stream.is_none() && self.answer_small(to.correlation_id, &mut result, more) {
+            return;
+        }
         match result {
             Ok(reply) => self.reply(to, reply),
             Err(status) => self.refuse(to, &status),
@@ -412,11 +417,9 @@ impl Waiting {
                 *self.call.borrow_mut() = Some(call);
                 Poll::Pending
             }
-            Poll::Ready(mut result) => {
+            Poll::Ready(result) => {
                 replies.finish(key);
-                if !replies.answer_small(&self.to, &mut result, ucrpc_transport::more_tasks()) {
-                    replies.answer(self.to.clone(), result);
-                }
+                replies.answer(self.to.clone(), result, ucrpc_transport::more_tasks());
                 Poll::Ready(())
             }
         }

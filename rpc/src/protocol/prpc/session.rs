@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use ucrpc_transport::{Body, Connection, Dispatcher, Frame, Frames, PendingBody, Protocol, Sender};
 
 use super::arrivals::Arrivals;
@@ -14,11 +14,11 @@ use super::gate::Gate;
 use super::replies::{Replies, ReplyTo};
 use super::streams::Offered;
 use super::unpack::{self, Unpacking};
-use super::{Incoming, bytes_of, rest_of, take_apart};
+use super::{Incoming, rest_of, take_apart};
 use crate::alarm::Alarm;
 use crate::call::{Attachment, CallContext, Deadline, Peer, StreamHost};
 use crate::codec::{CompressType, bad_request, check_request, encode_signal};
-use crate::server::{Admitted, KnownMethod, Method, ServerInner, ServerPhase, Ticket, busy_since, count};
+use crate::server::{Admitted, KnownMethod, Method, ServerInner, ServerPhase, Started, Ticket, busy_since, count};
 use crate::wire::{Found, Names, PlainRequest, RequestMeta, RpcMeta, Signal, parse_here, plain_request};
 use crate::{Code, Status};
 
@@ -52,7 +52,7 @@ pub(super) struct Session {
     is_broken: bool,
     closing: Option<Closing>,
     /// A call whose message another thread decompresses. The session reads no frames until that is done.
-    parked: Option<Parked>,
+    parked: Option<Box<Parked>>,
     /// Waits until it is the turn of the next large message.
     rest: Option<Closing>,
     /// Bytes decompressed in this turn, counted before and after decompression.
@@ -170,6 +170,20 @@ impl Session {
     /// Handles the next frame. Returns false if there is none, or it has to wait.
     #[inline(always)]
     fn read_one(&mut self, now: Instant, cx: &mut Context<'_>) -> bool {
+        if self.parked.is_some() || self.gate.is_some() {
+            return self.read_any(now, cx);
+        }
+        let Some(mut head) = self.frames.pop_head() else { return self.frames.left() > 0 && self.read_any(now, cx) };
+        let at = self.arrivals.of_last(&self.frames, now);
+        let Some((known, request)) = self.recognise(&head, 0) else { return self.on_frame(head.into(), at, cx) };
+        head.advance(request.message_at);
+        self.on_known(known, &request, head, at, cx);
+        true
+    }
+
+    /// Does the same in the less usual cases.
+    #[inline(never)]
+    fn read_any(&mut self, now: Instant, cx: &mut Context<'_>) -> bool {
         if self.parked.is_some() && !self.resume(cx) {
             return false;
         }
@@ -177,20 +191,28 @@ impl Session {
             None => self.frames.pop().map(|frame| (frame, self.arrivals.of_last(&self.frames, now))),
             Some(gate) => gate.next(&self.server, &mut self.frames, &mut self.peer, &self.dispatcher, cx),
         };
-        let Some((Frame { head, body }, at)) = next else { return false };
-        let handled = match body {
-            Body::Pending(body) => self.on_announced(&head, body, at, cx),
-            body => self.on_parts(head, bytes_of(body), at, cx),
-        };
-        handled.map_err(|status| self.break_off(&status)).is_ok()
+        next.is_some_and(|(frame, at)| self.on_frame(frame, at, cx))
     }
 
-    #[cold]
-    fn break_off(&mut self, status: &Status) {
-        log!(debug, peer = self.peer.remote(), %status, "a client sent an invalid frame, and is disconnected");
-        count(&self.server.counters.bad_frames);
-        self.sender.abort();
-        self.is_broken = true;
+    /// Returns false if the frame is invalid, which closes the connection.
+    #[inline(never)]
+    fn on_frame(&mut self, Frame { head, body }: Frame, at: Instant, cx: &mut Context<'_>) -> bool {
+        let handled = match (self.recognise(&head, body.len() as usize), body) {
+            (_, Body::Pending(body)) => self.on_announced(&head, body, at, cx),
+            (None, body) => self.on_other(&head, body.into_bytes().unwrap_or_default(), at, cx),
+            (Some((known, request)), body) => {
+                let message = rest_of(&head, body.into_bytes().unwrap_or_default(), request.message_at);
+                self.on_known(known, &request, message, at, cx);
+                Ok(())
+            }
+        };
+        if let Err(status) = handled {
+            log!(debug, peer = self.peer.remote(), %status, "a client sent an invalid frame, and is disconnected");
+            count(&self.server.counters.bad_frames);
+            self.sender.abort();
+            self.is_broken = true;
+        }
+        !self.is_broken
     }
 
     /// Goes on with the call that was parked. False if it has to wait longer.
@@ -205,7 +227,7 @@ impl Session {
             self.rest = None;
         }
         let Some(result) = self.parked.as_ref().and_then(|parked| parked.message.poll()) else { return false };
-        let Some(Parked { head, attachment, at, .. }) = self.parked.take() else { return true };
+        let Some(Parked { head, attachment, at, .. }) = self.parked.take().map(|parked| *parked) else { return true };
         let mut meta = RpcMeta::default();
         // This cannot fail: the same head was parsed before.
         let _ = parse_here(&head, &self.server.limits, &mut meta);
@@ -221,27 +243,15 @@ impl Session {
         true
     }
 
-    /// Handles a frame. An error closes the connection.
+    /// Finds the method of a request that has only a message, if the session remembers it and the server takes it.
     #[inline(always)]
-    fn on_parts(
-        &mut self,
-        head: Bytes,
-        body: Option<Bytes>,
-        received: Instant,
-        cx: &mut Context<'_>,
-    ) -> Result<(), Status> {
-        let body_len = body.as_ref().map_or(0, Bytes::len);
+    fn recognise(&self, head: &[u8], body: usize) -> Option<(&KnownMethod, PlainRequest)> {
         for (names, known) in &self.known {
-            let Some(request) = plain_request(&head, body_len, names, &self.server.limits) else { continue };
-            let method = self.server.known(known);
-            let len = head.len() + body_len - request.message_at;
-            if let Some(method) = method.filter(|_| len <= self.server.max_message) {
-                let message = rest_of(head, body, request.message_at);
-                self.on_known(method, request, message, received, cx);
-                return Ok(());
-            }
+            let Some(request) = plain_request(head, body, names, &self.server.limits) else { continue };
+            let fits = head.len() + body - request.message_at <= self.server.max_message;
+            return (fits && self.server.life.phase() == ServerPhase::Running).then_some((known, request));
         }
-        self.on_other(&head, body.unwrap_or_default(), received, cx)
+        None
     }
 
     #[inline(never)]
@@ -299,19 +309,31 @@ impl Session {
     }
 
     /// Starts or refuses a call of a method that the session remembers.
-    #[inline(always)]
-    fn on_known(&self, method: Method<'_>, request: PlainRequest, message: Bytes, at: Instant, cx: &mut Context<'_>) {
-        let to = ReplyTo { correlation_id: request.correlation_id, stream: None };
+    #[inline(never)]
+    fn on_known(&self, known: &KnownMethod, request: &PlainRequest, message: Bytes, at: Instant, cx: &mut Context<'_>) {
+        let (method, to) =
+            (known.of(&self.server), || ReplyTo { correlation_id: request.correlation_id, stream: None });
         if let Err(status) = method.in_time(at, request.timeout_ms) {
-            return self.replies.refuse(to, &status);
+            return self.replies.refuse(to(), &status);
         }
-        match method.admit(message.len()) {
-            Ok(admitted) => {
-                let mut context = CallContext::new(method.name("", ""));
-                context.limit_deadline(Deadline::from_wire(request.timeout_ms, at));
-                self.start(admitted, context, message, at, to, cx);
-            }
-            Err(status) => self.replies.refuse(to, &status),
+        let call = match method.admit(message.len()) {
+            Ok(call) => call,
+            Err(status) => return self.replies.refuse(to(), &status),
+        };
+        let deadline = Deadline::from_wire(request.timeout_ms, at);
+        let context = move || CallContext::plain(known.name(), deadline, self.peer.clone());
+        if !call.is_direct() {
+            return self.start(call, context(), message, at, to(), cx);
+        }
+        let mut ended = None;
+        if let Some(call) = call.start_direct(&mut ended, (at, deadline), context, message, cx) {
+            return self.replies.keep(call, to());
+        }
+        if !ended
+            .as_mut()
+            .is_some_and(|result| self.replies.answer_small(request.correlation_id, result, self.frames.left() > 0))
+        {
+            ended.into_iter().for_each(|result| self.replies.answer(to(), result, true));
         }
     }
 
@@ -369,7 +391,7 @@ impl Session {
         // The other handle of the server is atomic, and this is the way of every call.
         let replies = self.replies.clone();
         let method = replies.server.resolve(request.service_name, request.method_name);
-        let method = match method.and_then(|method| method.in_time(arrived.at, request.timeout_ms)) {
+        let method = match method.and_then(|method| method.in_time(arrived.at, request.timeout_ms).map(|()| method)) {
             Ok(method) => method,
             Err(status) => return self.replies.refuse(to, &status),
         };
@@ -389,6 +411,7 @@ impl Session {
         let name = method.name(request.service_name, request.method_name);
         let attachment = if method.is_on_demand() { attachment.on_demand() } else { attachment };
         let mut context = CallContext::arrived(name, meta, request, attachment, at);
+        context.set_peer(self.peer.clone());
         if let Some(offered) = &to.stream {
             context.set_stream_host(StreamHost {
                 streams: self.replies.streams.clone(),
@@ -416,27 +439,19 @@ impl Session {
     }
 
     /// Runs a call's handler until it ends or has to wait.
-    #[inline(always)]
+    #[inline(never)]
     fn start(
         &self,
         call: Admitted<'_>,
-        mut context: CallContext,
+        context: CallContext,
         message: Bytes,
         at: Instant,
         to: ReplyTo,
         cx: &mut Context<'_>,
     ) {
-        context.set_peer(self.peer.clone());
-        let mut ended = None;
-        if let Some(call) = call.start_in(&mut ended, context, message, Some(at), cx) {
-            self.replies.keep(call, to);
-        } else if let Some(result) = &mut ended {
-            if self.replies.answer_small(&to, result, self.frames.left() > 0) {
-                return;
-            }
-            if let Some(result) = ended {
-                self.replies.answer(to, result);
-            }
+        match call.start(context, message, Some(at), cx) {
+            Started::Running(call) => self.replies.keep(call, to),
+            Started::Ended(result) => self.replies.answer(to, result, self.frames.left() > 0),
         }
     }
 
@@ -454,7 +469,7 @@ impl Session {
         let Some(result) = unpack::at_once(how, &message, max) else {
             let message = Unpacking::start(&self.server, how, message, cx.waker());
             let attachment = std::mem::replace(&mut call.attachment, Attachment::Here(Bytes::new()));
-            self.parked = Some(Parked { head: call.head.clone(), message, attachment, at: call.at });
+            self.parked = Some(Box::new(Parked { head: call.head.clone(), message, attachment, at: call.at }));
             return Ok(false);
         };
         call.message = result.map_err(|error| bad_request(&error))?;

@@ -48,9 +48,9 @@ fn small_frames_are_received_without_allocation() {
     assert!((0..1000).map(|_| receive(&frame(0, 64, 0))).sum::<u64>() > 0);
     let small = [frame(0, 64, 0), frame(0, 0, 64), frame(0, 0, 0), frame(0, 32, 64)];
     assert_eq!((0..100).flat_map(|_| &small).map(&mut receive).sum::<u64>(), 0);
-    assert_eq!(receive(&frame(0, 1000, 0)), 1);
+    assert_eq!(receive(&frame(0, 3000, 0)), 1);
     // Head and body share one buffer. The second allocation is the reference count of `Bytes`.
-    assert_eq!(receive(&frame(0, 1000, 64)), 2);
+    assert_eq!(receive(&frame(0, 3000, 64)), 2);
     assert_eq!(sink.0, 1402);
 }
 
