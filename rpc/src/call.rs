@@ -187,6 +187,17 @@ impl CallContext {
         Self { method, deadline, peer: Some(peer), extras: LazyBox::default() }
     }
 
+    /// Drops the context. That of most calls owns only its peer, and then needs no call of a destructor.
+    #[inline(always)]
+    pub(crate) fn end(mut self) {
+        if matches!(self.method, MethodName { service: Cow::Borrowed(_), method: Cow::Borrowed(_) })
+            && self.extras.is_unset()
+        {
+            self.peer = None;
+            std::mem::forget(self);
+        }
+    }
+
     /// Adds metadata, as a caller would.
     ///
     /// # Panics

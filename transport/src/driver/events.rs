@@ -8,7 +8,7 @@ use crate::{
         conn::{Conn, State},
         core::Core,
     },
-    event::poller::{Edge, Key},
+    event::poller::Key,
     link::{
         Link,
         io::{Source, Timer, WorkerSlot},
@@ -210,26 +210,20 @@ impl Core {
         }
     }
 
-    /// Polls for edges and handles them.
-    pub(crate) fn poll(&mut self, timeout: Option<Duration>) -> bool {
-        if let Err(error) = self.io.poller.poll(timeout) {
-            log!(error, %error, "the poller failed");
-            return false;
-        }
-        self.take_edges()
+    /// Polls for edges and handles them. Returns true if one brought something.
+    pub(crate) fn poll(&mut self, timeout: Duration) -> bool {
+        self.io.poller.poll(timeout);
+        self.act_on_edges(|_, _| {})
     }
 
-    pub(crate) fn take_edges(&mut self) -> bool {
-        let mut edges = std::mem::take(&mut self.io.edges);
-        self.io.poller.take(&mut edges);
-        let worked = !edges.is_empty();
-        self.act_on(edges);
-        worked
-    }
-
-    /// Handles edges, and returns their memory for the next poll.
-    pub(crate) fn act_on(&mut self, mut edges: Vec<Edge>) {
-        for edge in &edges {
+    /// Handles the edges of the last poll, and shows the key of each to `note`.
+    #[inline(always)]
+    pub(crate) fn act_on_edges(&mut self, note: impl Fn(&Self, Key)) -> bool {
+        let mut worked = false;
+        while let Some(edge) = &self.io.poller.next() {
+            note(self, edge.key);
+            // A socket that was read before its edge was taken is only writable now. That proves nothing about spinning.
+            worked |= edge.readable || edge.closed;
             match self.io.sources.get(edge.key).copied() {
                 Some(Source::Socket(key)) => {
                     self.heat(key, edge);
@@ -242,8 +236,7 @@ impl Core {
                 Some(Source::Worker) | None => {}
             }
         }
-        edges.clear();
-        self.io.edges = edges;
+        worked
     }
 
     pub(crate) fn fire_timers(&mut self) -> bool {

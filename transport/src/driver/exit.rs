@@ -84,7 +84,7 @@ impl Core {
                 }
                 if !self.turn() {
                     self.update_clock();
-                    self.poll(Some(PAUSE));
+                    self.poll(PAUSE);
                     self.fire_timers();
                 }
             }

@@ -2,6 +2,7 @@
 //! new one.
 
 use std::{
+    collections::VecDeque,
     io,
     os::fd::{AsRawFd, RawFd},
     sync::Arc,
@@ -48,6 +49,8 @@ pub(crate) struct Edge {
 pub(crate) struct Poller {
     poll: mio::Poll,
     events: mio::Events,
+    /// The edges that nobody has taken yet.
+    edges: VecDeque<Edge>,
 }
 
 impl Poller {
@@ -55,7 +58,7 @@ impl Poller {
     pub(crate) fn new() -> io::Result<(Self, Arc<mio::Waker>)> {
         let poll = mio::Poll::new()?;
         let waker = mio::Waker::new(poll.registry(), Key::WAKER.token())?;
-        Ok((Self { poll, events: mio::Events::with_capacity(EVENTS) }, Arc::new(waker)))
+        Ok((Self { poll, events: mio::Events::with_capacity(EVENTS), edges: VecDeque::new() }, Arc::new(waker)))
     }
 
     /// Watches a descriptor for reading and writing, edge-triggered. The caller must keep it open until it is removed.
@@ -84,31 +87,30 @@ impl Poller {
         let _ = self.poll.registry().deregister(&mut SourceFd(&fd.as_raw_fd()));
     }
 
-    /// Waits for edges, at most for `timeout`. `None` means forever.
-    pub(crate) fn poll(&mut self, timeout: Option<Duration>) -> io::Result<()> {
-        match self.poll.poll(&mut self.events, timeout) {
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {
-                self.events.clear();
-                Ok(())
-            }
-            other => other,
+    /// Waits for edges, at most for `timeout`.
+    pub(crate) fn poll(&mut self, timeout: Duration) {
+        match self.poll.poll(&mut self.events, Some(timeout)) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => log!(error, %error, "the poller failed"),
+            Ok(()) => self.events.iter().for_each(|event| {
+                self.edges.push_back(Edge {
+                    key: Key::of(event.token()),
+                    readable: event.is_readable(),
+                    writable: event.is_writable(),
+                    closed: event.is_read_closed() || event.is_write_closed() || event.is_error(),
+                });
+            }),
         }
     }
 
-    /// Whether the last [`Poller::poll`] found nothing.
+    /// Returns true if no edge waits for [`Poller::next`].
     pub(crate) fn is_silent(&self) -> bool {
-        self.events.is_empty()
+        self.edges.is_empty()
     }
 
-    /// Moves the edges that the last [`Poller::poll`] found to `out`.
-    pub(crate) fn take(&mut self, out: &mut Vec<Edge>) {
-        out.extend(self.events.iter().map(|event| Edge {
-            key: Key::of(event.token()),
-            readable: event.is_readable(),
-            writable: event.is_writable(),
-            closed: event.is_read_closed() || event.is_write_closed() || event.is_error(),
-        }));
-        self.events.clear();
+    #[inline]
+    pub(crate) fn next(&mut self) -> Option<Edge> {
+        self.edges.pop_front()
     }
 }
 

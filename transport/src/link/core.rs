@@ -193,7 +193,8 @@ impl ConnCore {
     #[inline]
     pub(crate) fn untaken(&self) -> (usize, u64) {
         let (shared, frames) = (&*self.shared, self.shared.consumed_frames.load(Acquire));
-        if frames == NO_RECEIVER || shared.end().is_some() {
+        // `NO_RECEIVER` is the highest number.
+        if frames >= shared.counters.frames_received.get() || shared.end().is_some() {
             return (0, 0);
         }
         let bytes = shared.counters.bytes_received.get() - shared.consumed_bytes.load(Acquire);

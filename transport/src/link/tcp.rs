@@ -127,6 +127,7 @@ impl TcpLink {
         self.read_now(core, io)
     }
 
+    #[inline(never)]
     fn read_now(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<bool> {
         if !self.unread || self.arriving.waiting.is_some() || !core.proto.has_wire() {
             return Ok(false);
@@ -158,23 +159,29 @@ impl TcpLink {
         if heard {
             core.heard(io);
         }
-        if let Some(credit) = self.arriving.granted.take() {
-            self.half.lock().numbering.proto.give(credit)?;
-            core.make_ready(io);
-        }
-        if !self.arriving.controls.is_empty() {
-            for (header, payload) in std::mem::take(&mut self.arriving.controls) {
-                receive::control(core, io, self, header, &payload)?;
-            }
-        }
-        let (end, is_mid_frame) = (end?, self.reader.is_mid_frame());
-        if end == ReadEnd::Drained && !is_mid_frame && (ended || !heard) {
+        // The usual read brings whole data frames, or nothing.
+        let is_mid_frame = self.reader.is_mid_frame();
+        let has_more = is_mid_frame || self.arriving.granted.is_some() || !self.arriving.controls.is_empty();
+        if matches!(end, Ok(ReadEnd::Drained)) && ended == heard && !has_more {
             (self.unread, self.starved) = (false, 0);
             self.unfinished.pause();
             return Ok(heard);
         }
-        core.is_unsettled = true;
         self.unfinished.on_read(io.now, (all - budget) as u64, ended, is_mid_frame, io.shared.pool.crowded());
+        self.after_read(core, io, end).map(|()| heard || !core.proto.has_wire())
+    }
+
+    #[inline(never)]
+    fn after_read(&mut self, core: &mut ConnCore, io: &mut Io, end: Result<ReadEnd>) -> Result<()> {
+        core.is_unsettled = true;
+        if let Some(credit) = self.arriving.granted.take() {
+            self.half.lock().numbering.proto.give(credit)?;
+            core.make_ready(io);
+        }
+        for (header, payload) in std::mem::take(&mut self.arriving.controls) {
+            receive::control(core, io, self, header, &payload)?;
+        }
+        let end = end?;
         self.starved = if end == ReadEnd::Starved { self.starved.saturating_add(1) } else { 0 };
         match end {
             ReadEnd::Drained => self.unread = false,
@@ -187,10 +194,10 @@ impl TcpLink {
             ReadEnd::Eof { mid_frame } => {
                 core.proto.on_wire_closed();
                 let cut = || Error::new(ErrorKind::Reset, "the peer's stream ended inside a frame");
-                return if mid_frame { Err(cut()) } else { Ok(true) };
+                return if mid_frame { Err(cut()) } else { Ok(()) };
             }
         }
-        Ok(heard)
+        Ok(())
     }
 }
 
@@ -296,10 +303,10 @@ impl Backend for TcpLink {
         if edge.readable || edge.closed {
             self.read(core, io)?;
         }
-        if edge.writable && !(core.queue.is_empty() && self.half.lock().is_idle()) {
-            core.is_unsettled = true;
-            self.pump(core, io)?;
-            core.shared.wake_waiters();
+        if core.proto.leaves_at().is_some() {
+            self.half.lock().flush()?;
+        } else if edge.writable && !(core.queue.is_empty() && self.half.lock().is_idle()) {
+            core.make_ready(io);
         }
         Ok(())
     }

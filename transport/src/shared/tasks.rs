@@ -66,7 +66,6 @@ thread_local! {
 /// Calls `act` with the ready tasks of the dispatcher that runs on this thread.
 #[inline(always)]
 pub(crate) fn with_ready<R>(act: impl FnOnce(&mut ReadyTasks) -> R) -> R {
-    // Unlike `with`, this is inlined.
     READY
         .try_with(
             #[inline(always)]

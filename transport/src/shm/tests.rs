@@ -84,7 +84,8 @@ impl End {
     fn sleep(&mut self, waiting: Option<&Frame>) {
         if self.reader.arm(&mut self.writer, waiting).expect("an honest peer") {
             let started = Instant::now();
-            self.poller.poll(Some(PATIENCE)).expect("an epoll set");
+            self.poller.poll(PATIENCE);
+            while self.poller.next().is_some() {}
             assert!(started.elapsed() < PATIENCE, "a wake-up was lost");
             self.reader.disarm();
         }

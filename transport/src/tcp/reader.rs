@@ -7,6 +7,7 @@
 use std::{
     io::{self, IoSliceMut},
     mem,
+    ops::ControlFlow::{self, Break, Continue},
 };
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -25,7 +26,7 @@ const DIRECT_BODY: u64 = 16 << 10;
 /// How much to read at the start of a frame that follows a large body, bytes. Another large body is likely, and its
 /// bytes would be copied once more if they came through the scratch buffer. This is enough for the prefix, the header
 /// and most heads.
-const LOOKAHEAD: usize = 4 << 10;
+const LOOKAHEAD: usize = 1 << 10;
 /// Bodies of at least this many bytes justify the second read that `LOOKAHEAD` may cause.
 const LARGE_BODY: usize = 32 << 10;
 /// Up to this many bytes are collected in the connection's own memory. A longer head gets its memory from the pool like
@@ -174,41 +175,76 @@ impl Reader {
         }
         let mut is_empty = false;
         loop {
-            let is_stuck = self.is_stuck();
-            let room = scratch.len().min(*budget);
-            let (direct, spare, result) = match &mut self.step {
-                Step::Paused(_) => return Ok(ReadEnd::Paused),
-                _ if is_stuck => return Ok(ReadEnd::Starved),
-                _ if is_empty => return Ok(ReadEnd::Drained),
-                _ if room == 0 => return Ok(ReadEnd::Budget),
-                Step::Fill(part) => match part.has_room(sink)? {
-                    true => part.read(stream, scratch, *budget),
-                    false => return Ok(ReadEnd::Starved),
-                },
-                step => {
-                    let room = if self.is_bulk && matches!(step, Step::Start) { room.min(LOOKAHEAD) } else { room };
-                    (0, room, stream.read(&mut scratch[..room]))
-                }
-            };
-            let got = match result {
-                Ok(0) => return Ok(ReadEnd::Eof { mid_frame: self.is_mid_frame() }),
-                Ok(got) => got,
-                Err(e) if e.kind() == io::ErrorKind::WouldBlock => return Ok(ReadEnd::Drained),
-                Err(e) => return Err(Error::from_io("reading from the connection", &e)),
-            };
-            *budget -= got;
-            is_empty = got < direct + spare && !self.expects_end;
-            let mut bytes = &scratch[..got.saturating_sub(direct)];
+            let (asked, got);
             if self.is_mid_frame() {
-                self.advance(got.min(direct), sink)?;
-                bytes = self.parse_pending(bytes, sink)?;
+                match self.read_rest(stream, scratch, if is_empty { None } else { Some(*budget) }, sink)? {
+                    Continue(read) => (asked, got) = read,
+                    Break(end) => return Ok(end),
+                }
+            } else if is_empty {
+                return Ok(ReadEnd::Drained);
+            } else {
+                asked = scratch.len().min(if self.is_bulk { LOOKAHEAD.min(*budget) } else { *budget });
+                match if asked == 0 {
+                    Break(ReadEnd::Budget)
+                } else {
+                    received(stream.read(&mut scratch[..asked]), false)?
+                } {
+                    Continue(read) => got = read,
+                    Break(end) => return Ok(end),
+                }
+                self.parse_new(&scratch[..got], sink)?;
             }
-            match self.parse(bytes, sink)? {
-                [] if is_empty && !self.is_mid_frame() => return Ok(ReadEnd::Drained),
-                [] => {}
-                rest => self.pending = rest.into(),
-            }
+            *budget -= got;
+            is_empty = got < asked && !self.expects_end;
         }
+    }
+
+    /// Reads once inside a frame, and returns how many bytes it asked for and got. There is no `budget` if the socket is empty.
+    #[inline(never)]
+    fn read_rest(
+        &mut self,
+        stream: &Stream,
+        scratch: &mut [u8],
+        budget: Option<usize>,
+        sink: &mut impl Sink,
+    ) -> Result<ControlFlow<ReadEnd, (usize, usize)>> {
+        let (direct, ahead, budget) = match (self.is_stuck(), &mut self.step, budget) {
+            (_, Step::Paused(_), _) => return Ok(Break(ReadEnd::Paused)),
+            (true, ..) => return Ok(Break(ReadEnd::Starved)),
+            (.., None) => return Ok(Break(ReadEnd::Drained)),
+            (.., Some(0)) => return Ok(Break(ReadEnd::Budget)),
+            (_, Step::Fill(part), Some(budget)) => {
+                if !part.has_room(sink)? {
+                    return Ok(Break(ReadEnd::Starved));
+                }
+                // The same call reads what follows the part.
+                let ahead = if part.len < LARGE_BODY { usize::MAX } else { LOOKAHEAD };
+                let ahead = if part.buf.len() < part.len { 0 } else { ahead };
+                (part.missing(), ahead, budget)
+            }
+            (.., Some(budget)) => (&mut [][..], usize::MAX, budget),
+        };
+        let own = direct.len().min(budget);
+        let spare = ahead.min(budget - own).min(scratch.len());
+        let read = received(
+            stream.read_vectored(&mut [&mut direct[..own], &mut scratch[..spare]].map(IoSliceMut::new)),
+            true,
+        )?;
+        if let Continue(got) = read {
+            self.advance(got.min(own), sink)?;
+            let bytes = self.parse_pending(&scratch[..got.saturating_sub(own)], sink)?;
+            self.parse_new(bytes, sink)?;
+        }
+        Ok(read.map_continue(|got| (own + spare, got)))
+    }
+
+    #[inline(always)]
+    fn parse_new(&mut self, bytes: &[u8], sink: &mut impl Sink) -> Result<()> {
+        if let rest @ [_, ..] = self.parse(bytes, sink)? {
+            self.pending = rest.into();
+        }
+        Ok(())
     }
 
     /// Bytes of memory that the unfinished frame occupies.
@@ -423,29 +459,27 @@ impl Part {
             (What::First(_), RecvBuf::Bytes(buf)) if self.len <= GATHERED => {
                 // Pages are touched only as bytes come.
                 buf.reserve(self.len - self.filled);
-                buf.resize(self.len.min(LOOKAHEAD.max(4 * self.filled)), 0);
+                buf.resize(self.len.min(4 * self.filled.max(LOOKAHEAD)), 0);
                 Ok(true)
             }
             (what, buf) => sink.grow(buf, self.len, matches!(what, What::Pooled(_))),
         }
     }
 
-    /// Reads into the part's memory, and what follows the part into `scratch`. Also returns how much it asked for each.
-    #[inline(never)]
-    fn read(&mut self, stream: &Stream, scratch: &mut [u8], budget: usize) -> (usize, usize, io::Result<usize>) {
-        let ahead = if self.len < LARGE_BODY { scratch.len() } else { LOOKAHEAD.min(scratch.len()) };
-        let ahead = if self.buf.len() < self.len { 0 } else { ahead };
-        let missing = self.missing();
-        let direct = missing.len().min(budget);
-        let spare = ahead.min(budget - direct);
-        let mut slices = [IoSliceMut::new(&mut missing[..direct]), IoSliceMut::new(&mut scratch[..spare])];
-        (direct, spare, stream.read_vectored(&mut slices))
-    }
-
     /// The memory for bytes that have not arrived yet.
     fn missing(&mut self) -> &mut [u8] {
         let end = self.buf.len().min(self.len);
         &mut self.buf.as_mut_slice()[self.filled..end]
+    }
+}
+
+#[inline(always)]
+fn received(result: io::Result<usize>, mid_frame: bool) -> Result<ControlFlow<ReadEnd, usize>> {
+    match result {
+        Ok(0) => Ok(Break(ReadEnd::Eof { mid_frame })),
+        Ok(got) => Ok(Continue(got)),
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(Break(ReadEnd::Drained)),
+        Err(error) => Err(Error::from_io("reading from the connection", &error)),
     }
 }
 

@@ -16,7 +16,7 @@ use super::streams::Offered;
 use super::unpack::{self, Unpacking};
 use super::{Incoming, rest_of, take_apart};
 use crate::alarm::Alarm;
-use crate::call::{Attachment, CallContext, Deadline, Peer, StreamHost};
+use crate::call::{Attachment, CallContext, Deadline, Peer, Reply, StreamHost};
 use crate::codec::{CompressType, bad_request, check_request, encode_signal};
 use crate::server::{Admitted, KnownMethod, Method, ServerInner, ServerPhase, Started, Ticket, busy_since, count};
 use crate::wire::{Found, Names, PlainRequest, RequestMeta, RpcMeta, Signal, parse_here, plain_request};
@@ -329,11 +329,12 @@ impl Session {
         if let Some(call) = call.start_direct(&mut ended, (at, deadline), context, message, cx) {
             return self.replies.keep(call, to());
         }
-        if !ended
-            .as_mut()
-            .is_some_and(|result| self.replies.answer_small(request.correlation_id, result, self.frames.left() > 0))
-        {
-            ended.into_iter().for_each(|result| self.replies.answer(to(), result, true));
+        let more = self.frames.left() > 0;
+        let is_sent =
+            ended.as_mut().is_some_and(|result| self.replies.answer_small(request.correlation_id, result, more));
+        match ended {
+            Some(Ok(Reply { result: Ok(_message), context })) if is_sent => context.end(),
+            ended => ended.into_iter().for_each(|result| self.replies.answer(to(), result, more)),
         }
     }
 

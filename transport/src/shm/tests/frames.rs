@@ -170,11 +170,9 @@ fn a_side_that_takes_no_frames_sleeps_beside_them_and_is_woken_for_room() {
     assert!(!one.reader.arm_for_room(&mut one.writer, Some(&small)).expect("an honest peer"), "there is room");
     while one.push(&[], &small) {}
     assert!(one.reader.arm_for_room(&mut one.writer, Some(&small)).expect("an honest peer"));
-    let mut edges = Vec::new();
-    let mut rung = |end: &mut End| {
-        end.poller.poll(Some(Duration::ZERO)).expect("an epoll set");
-        end.poller.take(&mut edges);
-        edges.drain(..).any(|edge| edge.key.index == 0)
+    let rung = |end: &mut End| {
+        end.poller.poll(Duration::ZERO);
+        std::iter::from_fn(|| end.poller.next()).filter(|edge| edge.key.index == 0).count() > 0
     };
     assert!(!rung(&mut one));
     while other.next().is_some() {}
