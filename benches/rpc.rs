@@ -158,7 +158,9 @@ fn on_one_host(time: Duration) -> Vec<Row> {
             unix(large),
         ),
     );
-    rows.push(Row::new(small(MANY, "shared memory"), RATE, ours(Mode::TwoCores, "rate", Load::MANY)).goal(2.5e6));
+    rows.push(Row::new(small(MANY, "shared memory"), RATE, ours(Mode::TwoCores, "rate", Load::MANY)));
+    let by_default = small(&format!("{MANY}, by default"), "shared memory");
+    rows.push(Row::new(by_default, RATE, ours(Mode::ByDefault, "rate", Load::MANY)).goal(2.5e6));
     for (mode, name, goal) in [(Mode::Spin, "polling", 1.5), (Mode::OneCore, "one core", 10.0)] {
         let name = format!("1 MiB that is in shared memory already, {name}");
         rows.push(Row::new(name, P50, ours(mode, "block", Load::ONE)).goal(goal));

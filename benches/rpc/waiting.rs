@@ -40,6 +40,7 @@ pub(crate) fn run(options: &Options) {
     let loads = [
         ("TCP", Way::Tcp, Load::ONE),
         ("TCP, 64 callers", Way::Tcp, Load::MANY),
+        ("TCP, 64 KiB", Way::Tcp, Load { size: 64 << 10, ..Load::ONE }),
         ("shared memory", Way::SharedMemory, Load::ONE),
         ("UCX", Way::Ucx, Load::ONE),
     ];

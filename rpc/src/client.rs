@@ -1,6 +1,5 @@
 //! The client: channels that carry calls to one or more servers.
 
-mod attempt;
 mod attempts;
 mod builder;
 mod call;

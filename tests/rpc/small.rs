@@ -87,7 +87,8 @@ fn small_calls_time_out_and_are_cancelled(bed: &Bed) {
 fn a_small_call_is_repeated_with_its_message(bed: &Bed) {
     let server = counting(|number, _| if number % 3 == 0 { Ok(()) } else { Err(Status::unavailable("later")) });
     here(bed, server, RetryOn::Retryable, async |_, client| {
-        for len in [0, 64, 3000] {
+        // Three attempts each, within the budget for retries: copied to the wire, in one shared piece, and in several pieces.
+        for len in [0, 3000, 12_000, 300_000] {
             let response = client.echo(request(bytes_of(len, len))).await.unwrap();
             assert_eq!((&response.payload, response.stats().attempts), (&bytes_of(len, len), 3));
         }
@@ -101,7 +102,8 @@ fn small_and_large_calls_fill_the_wire_and_keep_their_order(bed: &Bed) {
     );
     here(bed, server, RetryOn::Never, async |_, client| {
         let all = bytes_of(7, 30_000);
-        let payload = |i: usize| all.slice(i..i + if i % 500 == 0 { 20_000 } else { [0, 380, 3900][i % 3] + i % 211 });
+        let payload =
+            |i: usize| all.slice(i..i + if i % 500 == 0 { 20_000 } else { [0, 380, 1900, 7990][i % 4] + i % 211 });
         let call = |i: usize| client.echo(EchoRequest { payload: payload(i), ..sleeping(i as u32) }).into_future();
         for (i, response) in (1..).zip(join_all((1..3000).map(call)).await) {
             assert_eq!(response.unwrap().payload, payload(i));

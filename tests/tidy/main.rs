@@ -307,8 +307,8 @@ fn rooms_import_only_what_they_may() {
 /// The floors of the transport, from the ground up. A file may use its own floor and those below.
 const FLOORS: &[&[&str]] = &[
     &[
-        "address", "config", "error", "frame", "framing", "gather", "key", "lock", "log", "memory", "plan", "setters",
-        "small", "stats", "tls",
+        "address", "config", "error", "frame", "framing", "gather", "key", "lock", "log", "memory", "outcome", "plan",
+        "setters", "small", "stats", "tls",
     ],
     &["event", "proto", "queue", "shm", "tcp", "ucx"],
     &["shared"],

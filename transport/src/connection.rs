@@ -24,13 +24,13 @@ use crate::{
     Body, Error, ErrorKind, FallbackReason, Frame, Result, SendError,
     driver::current,
     event::pipe::ReadyPipe,
+    outcome::{Sent, completion},
     queue::PushError,
     shared::{
         command,
         connection::{AppHalf, Handle, Outgoing, Phase, Shared, too_large},
         info::{ConnectionInfo, Stall, Transport},
         pieces::Pieces,
-        sent::{Sent, completion},
     },
     stats::ConnectionStats,
 };
@@ -372,11 +372,11 @@ impl Sender {
         let shared = self.shared();
         let len = outgoing.frame.len();
         if let Some(error) = too_large(shared, &outgoing.frame, len) {
-            return Err(SendError::TooLarge(outgoing.into_frame(), error));
+            return Err(SendError::TooLarge(outgoing.frame, error));
         }
         if matches!(outgoing.frame.body, Body::Pending(_)) {
             let error = Error::new(ErrorKind::Invalid, "a pending body can't be sent: fetch it first");
-            return Err(SendError::Invalid(outgoing.into_frame(), error));
+            return Err(SendError::Invalid(outgoing.frame, error));
         }
         let mut outgoing = Some(outgoing);
         current::send_at_once(shared, &mut outgoing, len, more);
@@ -407,7 +407,7 @@ impl Sender {
         let shared = self.shared();
         if shared.dispatcher.is_left_behind() {
             if let Some(error) = shared.dispatcher.gone() {
-                return Err(SendError::Closed(outgoing.into_frame(), error));
+                return Err(SendError::Closed(outgoing.frame, error));
             }
         }
         match shared.queue.push(outgoing, len) {
@@ -417,9 +417,9 @@ impl Sender {
             }
             Err(PushError::Full(out)) => {
                 shared.refused_len.store(len, Ordering::Relaxed);
-                Err(SendError::Full(out.into_frame()))
+                Err(SendError::Full(out.frame))
             }
-            Err(PushError::Closed(out)) => Err(SendError::Closed(out.into_frame(), self.closing())),
+            Err(PushError::Closed(out)) => Err(SendError::Closed(out.frame, self.closing())),
         }
     }
 }

@@ -16,7 +16,6 @@ mod events;
 mod evict;
 mod exit;
 mod fallback;
-mod panics;
 mod rings;
 pub(crate) mod run;
 mod sleep;

@@ -9,14 +9,13 @@ use std::{
     task::{Context, Poll},
 };
 
-use atomic_waker::AtomicWaker;
 use bytes::Bytes;
 
 use crate::{
     Error, ErrorKind, Result,
     frame::RecvBuf,
-    lock::Mutex,
     memory::{Pool, Purpose},
+    outcome::{Completion, Outcome},
 };
 
 /// A frame whose body is about to be transferred.
@@ -89,13 +88,13 @@ pub(crate) trait Announcer: Send + Sync {
 pub struct PendingBody {
     len: u64,
     id: PendingId,
-    /// `None` after the body was fetched or refused.
-    announcer: Option<Arc<dyn Announcer>>,
+    announcer: Arc<dyn Announcer>,
+    is_decided: bool,
 }
 
 impl PendingBody {
     pub(crate) fn new(len: u64, id: PendingId, announcer: Arc<dyn Announcer>) -> Self {
-        Self { len, id, announcer: Some(announcer) }
+        Self { len, id, announcer, is_decided: false }
     }
 
     /// Length that the peer announced, bytes.
@@ -119,7 +118,7 @@ impl PendingBody {
     pub fn fetch(mut self, buf: RecvBuf) -> Fetch {
         if (buf.len() as u64) < self.len {
             let text = format!("a buffer of {} bytes can't take a body of {}", buf.len(), self.len);
-            return Fetch(FetchState::Failed(Some(Error::new(ErrorKind::Invalid, text))));
+            return failed(Error::new(ErrorKind::Invalid, text));
         }
         self.start(Some(buf))
     }
@@ -132,10 +131,9 @@ impl PendingBody {
     /// # Cancel safety
     /// As for [`PendingBody::fetch`].
     pub fn fetch_pooled(mut self) -> Fetch {
-        let Some(announcer) = &self.announcer else { return Fetch(FetchState::Failed(None)) };
-        match announcer.pool().get(self.len as usize, Purpose::Receive) {
+        match self.announcer.pool().get(self.len as usize, Purpose::Receive) {
             Ok(buf) => self.start(Some(RecvBuf::Pool(buf))),
-            Err(error) => Fetch(FetchState::Failed(Some(Error::new(ErrorKind::Limit, error.to_string())))),
+            Err(error) => failed(Error::new(ErrorKind::Limit, error.to_string())),
         }
     }
 
@@ -143,17 +141,18 @@ impl PendingBody {
     pub fn refuse(self) {}
 
     fn start(&mut self, buf: Option<RecvBuf>) -> Fetch {
-        let cell = Arc::new(FetchCell { result: Mutex::new(None), waker: AtomicWaker::new() });
-        let reply = FetchReply { buf, cell: Some(cell.clone()) };
-        let Some(announcer) = self.announcer.take() else { return Fetch(FetchState::Failed(None)) };
-        announcer.decide(self.id, reply);
-        Fetch(FetchState::Waiting(cell))
+        let (done, outcome) = Completion::new("the connection ended before the body was fetched");
+        self.is_decided = true;
+        self.announcer.decide(self.id, FetchReply { buf, done });
+        Fetch(outcome)
     }
 }
 
 impl Drop for PendingBody {
     fn drop(&mut self) {
-        drop(self.start(None));
+        if !self.is_decided {
+            drop(self.start(None));
+        }
     }
 }
 
@@ -163,66 +162,29 @@ impl fmt::Debug for PendingBody {
     }
 }
 
-struct FetchCell {
-    result: Mutex<Option<Result<RecvBuf>>>,
-    waker: AtomicWaker,
-}
-
-/// The dispatcher's side of [`Fetch`]. It answers exactly once, at the latest when it is dropped.
+/// The dispatcher's side of [`Fetch`].
 pub(crate) struct FetchReply {
     /// Where to put the body. `None` refuses it.
     pub(crate) buf: Option<RecvBuf>,
-    cell: Option<Arc<FetchCell>>,
+    pub(crate) done: Completion<RecvBuf>,
 }
 
-impl FetchReply {
-    pub(crate) fn complete(mut self, result: Result<RecvBuf>) {
-        self.set(result);
-    }
-
-    /// Answers with an error. The reply stays usable as a buffer, but nobody waits for it any more.
-    pub(crate) fn fail(&mut self, error: Error) {
-        self.set(Err(error));
-    }
-
-    fn set(&mut self, result: Result<RecvBuf>) {
-        if let Some(cell) = self.cell.take() {
-            *cell.result.lock() = Some(result);
-            cell.waker.wake();
-        }
-    }
-}
-
-impl Drop for FetchReply {
-    fn drop(&mut self) {
-        self.set(Err(Error::new(ErrorKind::Closed, "the connection ended before the body was fetched")));
-    }
-}
-
-enum FetchState {
-    Waiting(Arc<FetchCell>),
-    Failed(Option<Error>),
+fn failed(error: Error) -> Fetch {
+    let (done, outcome) = Completion::new("");
+    done.complete(Err(error));
+    Fetch(outcome)
 }
 
 /// The future that [`PendingBody::fetch`] returns.
 #[must_use = "futures do nothing unless awaited"]
-pub struct Fetch(FetchState);
+pub struct Fetch(Arc<Outcome<RecvBuf>>);
 
 impl Future for Fetch {
     type Output = Result<RecvBuf>;
 
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        match &mut self.0 {
-            FetchState::Failed(error) => {
-                let decided = || Error::new(ErrorKind::Invalid, "the body was already fetched or refused");
-                Poll::Ready(Err(error.take().unwrap_or_else(decided)))
-            }
-            FetchState::Waiting(cell) => {
-                cell.waker.register(cx.waker());
-                let result = cell.result.lock().take();
-                result.map_or(Poll::Pending, Poll::Ready)
-            }
-        }
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        self.0.waker.register(cx.waker());
+        self.0.result.lock().take().map_or(Poll::Pending, Poll::Ready)
     }
 }
 

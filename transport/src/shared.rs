@@ -12,5 +12,4 @@ pub(crate) mod panics;
 pub(crate) mod pieces;
 pub(crate) mod poor;
 pub(crate) mod send;
-pub(crate) mod sent;
 pub(crate) mod tasks;

@@ -6,13 +6,12 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use ucrpc_transport::SendError;
+use ucrpc_transport::{RecvBuf, SendError};
 
-use super::attempt::{Attempt, Progress, outcome_of};
 use super::connection::Conn;
 use super::observers::Observers;
 use super::pick::{Picked, Search};
-use super::table::{Entered, Refused};
+use super::table::{Answer, Entered, Polled, Refused};
 use super::{Channel, RawCall};
 use crate::alarm::Alarm;
 use crate::call::{CallOptions, CallStats, Decoded, MethodName, RawResponse};
@@ -138,7 +137,8 @@ impl CallState {
         };
         let mut attempt = Attempt::new(picked, id, waited);
         if let Some(buf) = self.options.take_receive_into() {
-            attempt.land_in(buf);
+            attempt.lands = true;
+            attempt.conn().receive_buffers.put(id, buf);
         }
         let head = match self.open(attempt.conn(), id).and_then(|()| self.encode(attempt.conn(), id, now)) {
             Ok(head) => head,
@@ -153,7 +153,11 @@ impl CallState {
         let sent = if has_line { Err(attempt.conn().full(frame)) } else { attempt.conn().send(frame, waiting) };
         match sent {
             Ok(()) => {}
-            Err(SendError::Full(frame)) => attempt.send_later(frame),
+            Err(SendError::Full(frame)) => {
+                // The connection's reader sends it when there is room.
+                attempt.conn().calls().join_line(id, frame);
+                attempt.conn().wake_reader();
+            }
             Err(SendError::Closed(_, error)) => {
                 self.options.receive_into = attempt.reclaim();
                 attempt.abandon();
@@ -194,10 +198,7 @@ impl CallState {
 
     /// When the call has to be woken if no answer comes before.
     fn wake_at(&self) -> Option<Instant> {
-        match (self.deadline.instant(), self.hedge_at) {
-            (Some(a), Some(b)) => Some(a.min(b)),
-            (a, b) => a.or(b),
-        }
+        self.deadline.instant().into_iter().chain(self.hedge_at).min()
     }
 
     fn is_live(&self) -> bool {
@@ -214,19 +215,22 @@ impl CallState {
         let wake_at = self.wake_at();
         for slot in 0..2 {
             let Some(attempt) = &mut self.live[slot] else { continue };
-            let (result, outcome, not_started) = match attempt.poll(wake_at, cx) {
-                Progress::Pending => continue,
-                Progress::Due => {
-                    self.due = true;
-                    continue;
+            let polled = attempt.conn().calls().poll(attempt.id, wake_at, cx);
+            let Polled::Answer(answer, bytes) = polled else {
+                self.due |= matches!(polled, Polled::Due);
+                if matches!(polled, Polled::Pending { rearm: true }) {
+                    attempt.conn().wake_reader();
                 }
-                Progress::Answered(result, bytes) => {
-                    self.stats.bytes_received += bytes;
-                    let outcome = result.as_ref().err().map_or(Outcome::Answered, |why| outcome_of(why, bytes > 0));
-                    (result, outcome, outcome == Outcome::Refused)
-                }
-                Progress::NotStarted(status) => (Err(status), Outcome::Failed, true),
+                continue;
             };
+            attempt.over = true;
+            self.stats.bytes_received += bytes;
+            // The transport says "refused" if a connection ended before anything had arrived.
+            let is_unheard =
+                matches!(&answer, Answer::Lost(why) if attempt.was_unsent() || why.code() == Code::ECONNREFUSED);
+            let result = attempt.conn().decode(answer);
+            let outcome = result.as_ref().err().map_or(Outcome::Answered, |why| outcome_of(why, bytes > 0));
+            let not_started = is_unheard || outcome == Outcome::Refused;
             // A successful call ends here, so `finish` need not read the clock.
             self.stats.latency = self.started.elapsed();
             attempt.ended(outcome, self.stats.latency);
@@ -303,11 +307,8 @@ impl CallState {
                     if !std::mem::take(&mut self.due) {
                         return Poll::Pending;
                     }
-                    match self.poll_times() {
-                        Poll::Ready(Err(status)) => return Poll::Ready(Err(status)),
-                        Poll::Ready(Ok(())) => continue,
-                        Poll::Pending => return Poll::Pending,
-                    }
+                    ready!(self.poll_times())?;
+                    continue;
                 }
             }
             let now = Instant::now();
@@ -321,17 +322,11 @@ impl CallState {
                 }
                 self.retry_at = None;
             }
-            match self.poll_start(cx) {
-                Poll::Ready(Ok(())) => self.alarm = Alarm::default(),
-                Poll::Ready(Err(status)) => return Poll::Ready(Err(status)),
-                Poll::Pending => {
-                    let deadline = self.deadline.instant();
-                    return self
-                        .alarm
-                        .poll(self.channel.inner.place.home(), deadline, cx)
-                        .map(|()| Err(self.timed_out()));
-                }
+            if self.poll_start(cx)?.is_pending() {
+                ready!(self.alarm.poll(self.channel.inner.place.home(), self.deadline.instant(), cx));
+                return Poll::Ready(Err(self.timed_out()));
             }
+            self.alarm = Alarm::default();
         }
     }
 
@@ -422,5 +417,75 @@ impl Drop for CallState {
         self.drop_stream("the call was dropped");
         let Self { observers, stats, started, .. } = self;
         observers.dropped(|| CallStats { latency: started.elapsed(), ..std::mem::take(stats) });
+    }
+}
+
+/// One attempt, on one connection.
+struct Attempt {
+    picked: Picked,
+    id: i64,
+    /// From the start of the call to the start of this attempt.
+    waited: Duration,
+    /// The caller's buffer waits for the attachment.
+    lands: bool,
+    over: bool,
+}
+
+impl Drop for Attempt {
+    #[inline]
+    fn drop(&mut self) {
+        drop(self.reclaim());
+        if !self.over {
+            self.conn().leave(self.id);
+        }
+    }
+}
+
+/// What an attempt's error says about its server. `is_response` is false if the server sent nothing.
+pub(super) fn outcome_of(status: &Status, is_response: bool) -> Outcome {
+    match status.code() {
+        _ if !is_response => Outcome::Failed,
+        // The server may notice the deadline first. That is not an answer in time either.
+        Code::ERPCTIMEDOUT | Code::EINTERNAL | Code::ERESPONSE => Outcome::Failed,
+        _ if status.is_refusal() => Outcome::Refused,
+        _ => Outcome::Answered,
+    }
+}
+
+impl Attempt {
+    fn new(picked: Picked, id: i64, waited: Duration) -> Self {
+        Self { picked, id, waited, lands: false, over: false }
+    }
+
+    fn conn(&self) -> &Conn {
+        &self.picked.conn
+    }
+
+    /// Notes how the attempt ended, this long after the start of the call.
+    #[inline]
+    fn ended(&mut self, outcome: Outcome, latency: Duration) {
+        self.picked.report(outcome, latency.saturating_sub(self.waited));
+    }
+
+    fn is_unsent(&self) -> bool {
+        self.conn().calls().is_in_line(self.id)
+    }
+
+    /// Takes back the caller's buffer, if no attachment arrived.
+    fn reclaim(&mut self) -> Option<RecvBuf> {
+        if std::mem::take(&mut self.lands) { self.conn().receive_buffers.take(self.id) } else { None }
+    }
+
+    /// Returns whether the request was never sent, and drops it then.
+    fn was_unsent(&self) -> bool {
+        // Dropped after the lock is free, because a request may contain memory with a destructor of the application's.
+        let request = self.conn().calls().leave_line(self.id);
+        request.is_some()
+    }
+
+    /// Leaves the table without telling the server, which has not heard of the attempt.
+    fn abandon(&mut self) {
+        self.over = true;
+        self.conn().calls().leave(self.id);
     }
 }

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use fastrand::Rng;
 
-use super::attempt::outcome_of;
+use super::attempts::outcome_of;
 use super::parallel::{CombinedCall, Original};
 use super::{Channel, RawCall, RawCaller, park_on};
 use crate::call::RawResponse;

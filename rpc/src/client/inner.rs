@@ -113,13 +113,15 @@ impl ChannelInner {
     /// How long the first request of a call may take before another is sent.
     #[inline]
     pub(super) fn hedge_for(&self, options: &CallOptions) -> Option<Duration> {
-        let after = match options.repeatable {
-            None => options.hedge_after.or(self.hedge_unmarked),
-            Some(true) => options.hedge_after.or(self.hedge),
-            Some(false) => None,
-        };
+        let after = options.hedge_after.filter(|_| options.repeatable != Some(false)).or(self.usual_hedge(options));
         // A longer time would overflow the clock.
         after.filter(|after| after.as_secs() < u32::MAX.into() && options.max_attempts.is_none_or(|most| most > 1))
+    }
+
+    /// The same for a call that does not choose that time.
+    #[inline]
+    pub(super) fn usual_hedge(&self, options: &CallOptions) -> Option<Duration> {
+        options.repeatable.map_or(self.hedge_unmarked, |may| self.hedge.filter(|_| may))
     }
 
     /// The open connections to all servers.

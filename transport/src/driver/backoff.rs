@@ -39,13 +39,10 @@ const LONGEST_WAIT: usize = 16;
 impl Core {
     /// Notes that a socket had an edge, since more data may follow soon.
     pub(crate) fn heat(&mut self, key: Key, edge: &Edge) {
-        if self.io.hot.iter().any(|hot| hot.key == key) {
+        if self.io.hot.iter().any(|hot| hot.key == key) || self.io.sleeps_at_once {
             return;
         }
-        if self.io.sleeps_at_once {
-            return;
-        }
-        self.io.poll_often();
+        (self.io.poll_distance, self.io.turns_to_poll) = (TURNS_PER_POLL[0], TURNS_PER_POLL[0]);
         if edge.readable
             && self.io.hot.len() < HOT_STREAMS
             && self.conns.get(key).is_some_and(|conn| matches!(conn.state, State::Open(Link::Tcp(_))))
@@ -162,11 +159,5 @@ impl Io {
             self.hot.clear();
         }
         self.sleeps_at_once = sleeps;
-    }
-
-    /// Polls more often, since a socket that had data may have more soon.
-    fn poll_often(&mut self) {
-        self.poll_distance = TURNS_PER_POLL[0];
-        self.turns_to_poll = TURNS_PER_POLL[0];
     }
 }

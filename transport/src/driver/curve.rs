@@ -6,14 +6,12 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
-
 use crate::{
     Error, ErrorKind, Result,
     config::Lanes,
     driver::{accept::Listening, conn::State, core::Core, current},
     event::poller::Key,
-    link::{Link, ucx::workers::ManagedWorker},
+    link::ucx::workers::ManagedWorker,
     open::Stage,
     proto::negotiate,
     shared::{
@@ -21,7 +19,7 @@ use crate::{
         dispatcher,
         listener::{CmListen, ListenSocket, ListenerShared},
     },
-    ucx::{ConnRequest, EndpointId, Rendezvous, WorkerId},
+    ucx::{ConnRequest, WorkerId},
 };
 
 /// How long `listen` waits for the dispatcher, which must make the listener on its own thread.
@@ -149,40 +147,5 @@ impl Core {
             Ok(ep) => worker.close(ep),
             Err(error) => log!(debug, %error, "a connection request failed"),
         }
-    }
-
-    /// Handles a message for an endpoint that UCX's connection manager made.
-    pub(crate) fn on_cm_message(&mut self, from: EndpointId, header: &[u8], data: Bytes) {
-        let Some(key) = self.io.owner_of(from) else { return self.stale("no such connection") };
-        self.guarded(key, |core| core.on_cm_message_for(key, header, data));
-    }
-
-    fn on_cm_message_for(&mut self, key: Key, header: &[u8], data: Bytes) {
-        let Some(conn) = self.conns.get_mut(key) else { return self.stale("no such connection") };
-        conn.core.heard(&mut self.io);
-        let result = match conn.state.link_mut() {
-            None => {
-                return self.opening_step(key, |opening, core, io| opening.on_cm_message(core, io, header, &data));
-            }
-            Some(Link::Cm(link)) => link.on_message(&mut conn.core, &mut self.io, header, data),
-            Some(_) => return self.stale("the connection does not use ucx's connection manager"),
-        };
-        conn.core.wake_reader();
-        self.settle(key, result);
-    }
-
-    pub(crate) fn on_cm_announced(&mut self, from: EndpointId, header: &[u8], rndv: Rendezvous) {
-        let Some(key) = self.io.owner_of(from) else { return self.stale("no such connection") };
-        self.guarded(key, |core| core.on_cm_announced_for(key, header, rndv));
-    }
-
-    fn on_cm_announced_for(&mut self, key: Key, header: &[u8], rndv: Rendezvous) {
-        let Some(conn) = self.conns.get_mut(key) else { return self.stale("no such connection") };
-        conn.core.heard(&mut self.io);
-        let result = match conn.state.link_mut() {
-            Some(Link::Cm(link)) => link.on_announced(&mut conn.core, &mut self.io, header, rndv),
-            _ => Err(Error::new(ErrorKind::Protocol, "a rendezvous in the handshake")),
-        };
-        self.settle(key, result);
     }
 }

@@ -68,7 +68,7 @@ mod tests {
         let silent = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = format!("auto://{}", silent.local_addr().expect("bound"));
         let local = LocalDispatcher::new(DispatcherConfig::default().ucx(false)).expect("a dispatcher");
-        let (core, on) = (local.runner().core(), local.handle());
+        let (core, on) = (local.runner().parts().1, local.handle());
         let config = ConnectionConfig::default()
             .connect_timeout(Duration::from_millis(500))
             .answer_timeout(Duration::from_millis(20));

@@ -12,13 +12,13 @@ use crate::{
     link::{
         Link,
         io::{Source, Timer, WorkerSlot},
-        receive,
-        ucx::workers::UcxOp,
+        ucx::{incoming::Held, workers::UcxOp},
     },
     open::NO_TOKEN,
-    proto::header::{self, Kind},
-    shared::{panics::guard, sent::Completion},
-    ucx::{Event, WorkerId},
+    outcome::Completion,
+    proto::header::{self, FrameHeader, Kind},
+    shared::panics::guard,
+    ucx::{EndpointId, Event, WorkerId},
 };
 
 /// How often to call UCX's progress in one turn before looking at sockets and queues.
@@ -50,13 +50,19 @@ impl Core {
             let worker = engine.worker.id();
             let Some(event) = engine.worker.poll_event() else { return taken > 0 };
             match event {
-                Event::Message { header, data, from: None } => self.on_message(worker, &header, data),
-                Event::Message { header, data, from: Some(ep) } => self.on_cm_message(ep, &header, data),
-                Event::Announced { header, rndv, from: None } => self.on_announced(&header, rndv),
-                Event::Announced { header, rndv, from: Some(ep) } => self.on_cm_announced(ep, &header, rndv),
+                Event::Message { header, data, from } => self.on_message(worker, from, &header, Held::Here(data)),
+                Event::Announced { header, rndv, from } => {
+                    self.on_message(worker, from, &header, Held::Rendezvous(rndv))
+                }
                 Event::SendDone { token: NO_TOKEN, .. } => {}
-                Event::SendDone { token, result } => self.on_sent(worker, token, result),
-                Event::FetchDone { token, buf, result } => self.on_fetch_done(worker, token, buf, result),
+                Event::SendDone { token, result } => {
+                    let Some(UcxOp::Send { connection, done }) = self.io.take_op(worker, token) else { continue };
+                    self.guarded(connection, |core| core.on_sent(connection, token, done, result));
+                }
+                Event::FetchDone { token, buf, result } => {
+                    let Some(op) = self.io.take_op(worker, token) else { continue };
+                    self.guarded(op.connection(), |core| core.on_fetched(op.connection(), op, buf, result));
+                }
                 Event::EndpointFailed { ep, error } => self.on_endpoint_failed(ep, error),
                 Event::ConnRequest { listener, request, client_addr } => {
                     self.on_cm_request(worker, listener, request, client_addr);
@@ -66,130 +72,63 @@ impl Core {
         true
     }
 
+    /// Finds the connection of a message. UCX says where it comes `from` if its connection manager made the endpoint.
     #[inline]
-    fn on_message(&mut self, worker: WorkerId, bytes: &[u8], data: bytes::Bytes) {
-        let Ok((header, inline)) = header::decode_with_head(bytes) else { return self.headless(bytes) };
-        let key = Key { index: header.conn, generation: header.generation };
-        self.guarded(key, |core| core.on_message_for(worker, key, header, inline, data));
+    fn on_message(&mut self, worker: WorkerId, from: Option<EndpointId>, bytes: &[u8], data: Held) {
+        if let Some(from) = from {
+            let Some(key) = self.io.owner_of(from) else { return self.stale("no such connection") };
+            self.guarded(key, |core| core.on_cm_message(key, bytes, data));
+        } else if let Ok((header, inline)) = header::decode_with_head(bytes) {
+            let key = Key { index: header.conn, generation: header.generation };
+            self.guarded(key, |core| core.on_ucx_message(worker, key, &header, inline, data));
+        } else if !bytes.is_empty() {
+            // An empty one comes from the peer's UCX, which announces an endpoint that the peer has given up.
+            self.stale("an undecodable header");
+        }
     }
 
     #[inline]
-    fn on_message_for(
-        &mut self,
-        worker: WorkerId,
-        key: Key,
-        header: header::FrameHeader,
-        inline: &[u8],
-        data: bytes::Bytes,
-    ) {
-        let Some(conn) = self.conns.get_mut(key) else { return self.stale("no such connection") };
-        conn.core.heard(&mut self.io);
-        let link = match conn.state.link_mut() {
-            Some(Link::Ucx(link)) => {
-                if self.io.in_doubt && link.over_memory {
-                    self.io.heard_over_memory(link.ep);
-                }
-                link
+    fn on_ucx_message(&mut self, worker: WorkerId, key: Key, header: &FrameHeader, inline: &[u8], data: Held) {
+        // A connection that is not open yet gets a PROVE or PROVED, or data that overtook the peer's READY.
+        if let Some(conn) = self.conns.get(key).filter(|conn| conn.state.is_opening()) {
+            if conn.worker().is_some_and(|of| of != worker) {
+                return self.stale("it belongs to an earlier attempt to connect");
             }
-            None => return self.on_early_message(worker, key, header, inline, data),
-            Some(_) => return self.stale("the connection does not use ucx"),
+            self.opening_step(key, |opening, core, io| opening.on_proof(core, io, header.kind));
+            if matches!(header.kind, Kind::Prove | Kind::Proved) {
+                return;
+            }
+        }
+        let Some(Conn { core, state: State::Open(Link::Ucx(link)) }) = self.conns.get_mut(key) else {
+            return self.stale("no such connection over ucx");
         };
-        let given = match header.credit {
-            Some(credit) => {
-                let given = link.numbering.proto.give(credit);
-                conn.core.make_ready(&mut self.io);
-                given
-            }
-            None => Ok(()),
-        };
-        let (core, io) = (&mut conn.core, &mut self.io);
-        let result = given.and_then(|()| match header.kind {
-            Kind::Data => {
-                let result = link.on_data(core, io, &header, inline, data);
-                core.wake_reader();
-                result
-            }
-            Kind::Head => link.on_head_message(core, io, header.seq, data),
-            // A repeated proof is harmless. The peer opened when it received ours.
-            Kind::Prove | Kind::Proved => Ok(()),
-            _ => receive::control(core, io, &mut **link, (header.kind, header.seq), &data),
-        });
-        if result.is_err() || header.kind != Kind::Data || !core.proto.is_open() {
+        core.heard(&mut self.io);
+        if self.io.in_doubt && link.over_memory {
+            self.io.heard_over_memory(link.ep);
+        }
+        let is_whole = header.kind == Kind::Data && matches!(data, Held::Here(_));
+        let result = link.on_message(core, &mut self.io, (header, inline), data);
+        if matches!(header.kind, Kind::Data | Kind::Head) {
+            core.wake_reader();
+        }
+        if result.is_err() || !is_whole || !core.proto.is_open() {
             self.settle(key, result);
         }
     }
 
-    /// Handles a message for a connection that is not open yet: a PROVE or PROVED, or data that overtook the peer's
-    /// READY.
-    fn on_early_message(
-        &mut self,
-        worker: WorkerId,
-        key: Key,
-        header: header::FrameHeader,
-        inline: &[u8],
-        data: bytes::Bytes,
-    ) {
-        if self.conns.get(key).and_then(Conn::worker).is_some_and(|of| of != worker) {
-            return self.stale("it belongs to an earlier attempt to connect");
-        }
-        let kind = header.kind;
-        self.opening_step(key, |opening, core, io| opening.on_proof(core, io, kind));
-        let is_open = self.conns.get(key).is_some_and(|c| matches!(c.state, State::Open(Link::Ucx(_))));
-        if is_open && !matches!(kind, Kind::Prove | Kind::Proved) {
-            let mut bytes = [0; header::MAX_HEADER];
-            let len = header.encode(&mut bytes);
-            self.on_message(worker, &[&bytes[..len], inline].concat(), data);
-        }
-    }
-
-    fn on_announced(&mut self, bytes: &[u8], rndv: crate::ucx::Rendezvous) {
-        let Ok((header, inline)) = header::decode_with_head(bytes) else { return self.stale("an undecodable header") };
-        let key = Key { index: header.conn, generation: header.generation };
-        self.guarded(key, |core| core.on_announced_for(key, &header, inline, rndv));
-    }
-
-    fn on_announced_for(
-        &mut self,
-        key: Key,
-        header: &header::FrameHeader,
-        inline: &[u8],
-        rndv: crate::ucx::Rendezvous,
-    ) {
-        let is_data = matches!(header.kind, Kind::Data | Kind::Head);
-        if is_data && self.conns.get(key).is_some_and(|conn| conn.state.is_opening()) {
-            self.opening_step(key, |opening, core, io| opening.on_proof(core, io, Kind::Data));
-        }
-        let Some(conn) = self.conns.get_mut(key) else { return self.stale("no such connection") };
-        let Some(Link::Ucx(link)) = conn.state.link_mut() else {
-            return self.stale("the connection does not use ucx");
-        };
-        if self.io.in_doubt && link.over_memory {
-            self.io.heard_over_memory(link.ep);
-        }
-        conn.core.heard(&mut self.io);
-        let (core, io) = (&mut conn.core, &mut self.io);
-        let given = header.credit.map_or(Ok(()), |credit| {
-            core.make_ready(io);
-            link.numbering.proto.give(credit)
-        });
-        let result = given.and_then(|()| {
-            if is_data {
-                let result = link.on_announced(core, io, header, inline, rndv);
-                core.wake_reader();
-                return result;
+    fn on_cm_message(&mut self, key: Key, header: &[u8], data: Held) {
+        let Some(Conn { core, state }) = self.conns.get_mut(key) else { return self.stale("no such connection") };
+        core.heard(&mut self.io);
+        let result = match (state.link_mut(), data) {
+            (Some(Link::Cm(link)), data) => link.on_message(core, &mut self.io, header, data),
+            (Some(_), _) => return self.stale("the connection does not use ucx's connection manager"),
+            (None, Held::Here(data)) => {
+                return self.opening_step(key, |opening, core, io| opening.on_cm_message(core, io, header, &data));
             }
-            Err(Error::new(ErrorKind::Protocol, format!("a {:?} frame by rendezvous", header.kind)))
-        });
+            (None, Held::Rendezvous(_)) => Err(Error::new(ErrorKind::Protocol, "a rendezvous in the handshake")),
+        };
+        core.wake_reader();
         self.settle(key, result);
-    }
-
-    /// Handles a message without our header. An empty one comes from the peer's UCX, which announces an endpoint that
-    /// the peer has given up.
-    #[cold]
-    fn headless(&mut self, bytes: &[u8]) {
-        if !bytes.is_empty() {
-            self.stale("an undecodable header");
-        }
     }
 
     #[cold]
@@ -198,7 +137,7 @@ impl Core {
         log!(debug, why, "ucx message dropped");
     }
 
-    fn on_endpoint_failed(&mut self, ep: crate::ucx::EndpointId, error: Error) {
+    fn on_endpoint_failed(&mut self, ep: EndpointId, error: Error) {
         // The endpoint may have been closed after the event was queued.
         let Some(key) = self.io.owner_of(ep) else { return };
         let Some(conn) = self.conns.get(key) else { return };
@@ -251,16 +190,8 @@ impl Core {
         }
         worked
     }
-}
 
-impl Core {
-    /// Handles the end of a send.
-    pub(crate) fn on_sent(&mut self, worker: WorkerId, token: u64, result: Result<()>) {
-        let Some(UcxOp::Send { connection, done }) = self.io.take_op(worker, token) else { return };
-        self.guarded(connection, |core| core.on_sent_for(connection, token, done, result));
-    }
-
-    fn on_sent_for(&mut self, connection: Key, token: u64, done: Option<Completion>, result: Result<()>) {
+    fn on_sent(&mut self, connection: Key, token: u64, done: Option<Completion>, result: Result<()>) {
         if let Some(done) = done {
             done.complete(result.clone());
         }
@@ -282,14 +213,7 @@ impl Core {
         }
     }
 
-    /// Handles the end of a fetch.
-    pub(crate) fn on_fetch_done(&mut self, worker: WorkerId, token: u64, buf: RecvBuf, result: Result<()>) {
-        let Some(op) = self.io.take_op(worker, token) else { return };
-        let key = op.connection();
-        self.guarded(key, |core| core.on_fetched_for(key, op, buf, result));
-    }
-
-    fn on_fetched_for(&mut self, key: Key, op: UcxOp, buf: RecvBuf, result: Result<()>) {
+    fn on_fetched(&mut self, key: Key, op: UcxOp, buf: RecvBuf, result: Result<()>) {
         let Some(conn) = self.conns.get_mut(key) else { return };
         let (core, io, failed) = (&mut conn.core, &mut self.io, result.is_err());
         let result = match conn.state.link_mut() {
@@ -300,5 +224,26 @@ impl Core {
         core.wake_reader();
         let result = result.map_err(|error| if failed { conn.end_by_ucx(error) } else { error });
         self.settle(key, result);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{io::Write, os::unix::net::UnixStream};
+
+    use super::*;
+    use crate::{DispatcherConfig, LocalDispatcher};
+
+    /// Otherwise a loop that sends large frames would go on spinning on the core that its peer needs.
+    #[test]
+    fn an_edge_that_only_offers_room_is_no_work() {
+        let local = LocalDispatcher::new(DispatcherConfig::default()).expect("a dispatcher");
+        let mut core = local.runner().parts().1.borrow_mut();
+        let (ours, mut theirs) = UnixStream::pair().expect("sockets");
+        core.io.poller.add(&ours, Key { index: 7, generation: 7 }).expect("added");
+        core.io.poller.poll(Duration::ZERO);
+        assert!(!core.io.poller.is_silent() && !core.poll(Duration::ZERO));
+        theirs.write_all(b"input").expect("written");
+        assert!(core.poll(Duration::ZERO));
     }
 }

@@ -49,29 +49,21 @@ impl Core {
     fn look_at(&mut self, key: Key) -> Option<bool> {
         let conn = self.conns.get_mut(key)?;
         let Some(Link::Shm(link)) = conn.state.link_mut() else { return None };
-        let result = link.look(&mut conn.core, &mut self.io);
-        match result {
-            Ok(false) => {
-                link.idle += self.io.rings.len() as u32;
-                if link.idle < COOLS_AFTER {
-                    return Some(false);
-                }
-                match link.arm() {
-                    Ok(true) => {
-                        link.unwatch();
-                        return None;
-                    }
-                    Ok(false) => return Some(true),
-                    Err(error) => self.after_socket(key, Err(error)),
-                }
+        let mut result = link.look(&mut conn.core, &mut self.io);
+        if matches!(result, Ok(false)) {
+            link.idle += self.io.rings.len() as u32;
+            if link.idle < COOLS_AFTER {
+                return Some(false);
             }
-            Ok(true) => {
-                link.idle = 0;
-                if conn.core.is_unsettled {
-                    self.after_socket(key, Ok(()));
-                }
+            result = link.arm();
+            if matches!(result, Ok(true)) {
+                link.unwatch();
+                return None;
             }
-            Err(error) => self.after_socket(key, Err(error)),
+        }
+        link.idle = 0;
+        if result.is_err() || conn.core.is_unsettled {
+            self.after_socket(key, result.map(drop));
         }
         Some(true)
     }
@@ -203,7 +195,7 @@ mod tests {
         // It never sleeps, because that would also end the looks.
         let config = DispatcherConfig::default().ucx(false).wait(WaitPolicy::Busy);
         let local = LocalDispatcher::new(config).expect("a dispatcher");
-        let core = local.runner().core();
+        let core = local.runner().parts().1;
         let on = local.handle();
         let looked_at = local.block_on(async {
             let mut listener = listen(&on, "rings", ConnectionConfig::default());

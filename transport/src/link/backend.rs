@@ -87,10 +87,8 @@ pub(crate) trait Backend {
 }
 
 pub(crate) fn lost() -> Error {
-    Error::new(
-        ErrorKind::Reset,
-        "the peer's socket closed without a goodbye: it aborted the connection, or its process has ended",
-    )
+    let text = "the peer's socket closed without a goodbye: it aborted the connection, or its process has ended";
+    Error::new(ErrorKind::Reset, text)
 }
 
 /// What takes a connection's frames, one after another. [`send_queued`] fills it.

@@ -16,7 +16,6 @@ use std::{
 };
 
 use bytes::{Bytes, BytesMut};
-use slab::Slab;
 
 use crate::{
     Error, ErrorKind, RecvBuf, Result,
@@ -25,13 +24,13 @@ use crate::{
         Backend,
         backend::{Outlet, send_first, send_queued},
         core::ConnCore,
-        curve::frames::{deliver, join, said_nothing},
+        curve::frames::{deliver, join},
         io::Io,
         receive,
-        ucx::workers::Broken,
-        ucx::workers::UcxOp,
-        ucx::{MAX_INFLIGHT, SMALL, fail_operations, gather_small, gone},
+        ucx::workers::{Broken, UcxOp},
+        ucx::{MAX_INFLIGHT, SMALL, fail_operations, incoming::Held, start_fetch, start_send},
     },
+    outcome::Completion,
     plan::{FetchReply, PendingId},
     proto::{
         control,
@@ -39,8 +38,8 @@ use crate::{
         header::{FrameHeader, Kind},
         order::Reorder,
     },
-    shared::{connection::Outgoing, send::Numbering, sent::Completion},
-    ucx::{EndpointId, Mode, Rendezvous, Sent},
+    shared::{connection::Outgoing, send::Numbering},
+    ucx::{EndpointId, Mode, Rendezvous, Worker},
 };
 
 /// The content of the PING that announces this side's close.
@@ -158,33 +157,13 @@ impl CmLink {
         parts: [&[u8]; 2],
         done: Option<Completion>,
     ) -> Result<()> {
-        let Some(engine) = io.engine_of(self.ep) else { return Err(gone()) };
-        let token = engine.ops.insert(UcxOp::Send { connection: core.key, done }) as u64;
-        let sent = engine.worker.send_copy(self.ep, &header.encode(), parts, token);
-        self.sent_or_pending(&mut engine.ops, token, sent)
+        let send = |worker: &mut Worker, token| worker.send_copy(self.ep, &header.encode(), parts, token);
+        start_send(core, io, self.ep, done, send).map(|token| self.inflight += u32::from(token.is_some()))
     }
 
     fn say(&mut self, core: &ConnCore, io: &mut Io, command: Command, content: &[u8]) -> Result<()> {
         let header = self.header(command);
         self.copy(core, io, header, [content, &[]], None)
-    }
-
-    fn sent_or_pending(&mut self, ops: &mut Slab<UcxOp>, token: u64, sent: Result<Sent>) -> Result<()> {
-        match sent {
-            Ok(Sent::Pending) => {
-                self.inflight += 1;
-                return Ok(());
-            }
-            Ok(Sent::Done) => {}
-            Err(error) => {
-                ops.remove(token as usize);
-                return Err(error);
-            }
-        }
-        if let UcxOp::Send { done: Some(done), .. } = ops.remove(token as usize) {
-            done.complete(Ok(()));
-        }
-        Ok(())
     }
 
     pub(crate) fn on_sent(&mut self, token: u64) {
@@ -198,10 +177,13 @@ impl CmLink {
         }
     }
 
-    /// Handles a message that arrived completely.
-    pub(crate) fn on_message(&mut self, core: &mut ConnCore, io: &mut Io, header: &[u8], data: Bytes) -> Result<()> {
+    pub(crate) fn on_message(&mut self, core: &mut ConnCore, io: &mut Io, header: &[u8], data: Held) -> Result<()> {
         self.excused = None;
         let header = Header::decode(header)?;
+        let data = match data {
+            Held::Here(data) => data,
+            Held::Rendezvous(rndv) => return self.on_announced(core, io, header, rndv),
+        };
         let content = data.slice(header.content(data.len())?..);
         match header.command {
             Command::Data => {
@@ -241,20 +223,13 @@ impl CmLink {
     }
 
     /// Handles a message that the peer has announced and not transferred yet.
-    pub(crate) fn on_announced(
-        &mut self,
-        core: &mut ConnCore,
-        io: &mut Io,
-        header: &[u8],
-        rndv: Rendezvous,
-    ) -> Result<()> {
-        self.excused = None;
-        let Header { command, pad, sn } = Header::decode(header)?;
+    fn on_announced(&mut self, core: &mut ConnCore, io: &mut Io, header: Header, rndv: Rendezvous) -> Result<()> {
+        let Header { command, pad, sn } = header;
         if command != Command::Data {
             return Err(Error::new(ErrorKind::Protocol, format!("a {command:?} message by rendezvous")));
         }
         core.shared.counters.rendezvous_received.add(1);
-        let content = rndv.len() - Header { command, pad, sn }.content(rndv.len())?;
+        let content = rndv.len() - header.content(rndv.len())?;
         check_len(core, io, content as u64)?;
         self.turn(sn)?;
         let at = self.announced.partition_point(|other| other.sn < sn);
@@ -285,12 +260,7 @@ impl CmLink {
                 }
             };
             let Some(Announced { sn, pad, rndv }) = self.announced.pop_front() else { break };
-            let Some(engine) = io.engine_of(self.ep) else { return Err(gone()) };
-            let token = engine.ops.insert(UcxOp::FetchCm { connection: core.key, sn, pad }) as u64;
-            if let Err((error, _)) = engine.worker.fetch(rndv, buf, token) {
-                engine.ops.remove(token as usize);
-                return Err(error);
-            }
+            start_fetch(io, self.ep, rndv, buf, UcxOp::FetchCm { connection: core.key, sn, pad })?;
             self.fetching = (self.fetching.0 + len as u64, self.fetching.1 + 1);
         }
         Ok(())
@@ -386,7 +356,7 @@ impl Outlet for CmLink {
         // UCX does not use rendezvous for empty messages.
         let probe = len > 0 && (self.run.messages >= RUN.messages || self.run.bytes >= RUN.bytes);
         if len <= SMALL && !probe {
-            let body = gather_small(frame.body);
+            let body = frame.body.into_bytes().unwrap_or_default();
             return self.copy(core, io, header, [&frame.head, &body], done);
         }
         let payload = join(io, frame)?;
@@ -394,16 +364,13 @@ impl Outlet for CmLink {
         if mode == Mode::Rendezvous {
             core.shared.counters.rendezvous_sent.add(1);
         }
-        let Some(engine) = io.engine_of(self.ep) else { return Err(gone()) };
-        let token = engine.ops.insert(UcxOp::Send { connection: core.key, done }) as u64;
-        let sent = engine.worker.send_owned(self.ep, &header.encode(), payload, mode, token);
-        if matches!(sent, Ok(Sent::Pending)) {
+        let send = |worker: &mut Worker, token| worker.send_owned(self.ep, &header.encode(), payload, mode, token);
+        if let Some(token) = start_send(core, io, self.ep, done, send)? {
+            self.inflight += 1;
             self.sending.push((token, len));
-            if probe {
-                self.probe = Some(token);
-            }
+            self.probe = probe.then_some(token);
         }
-        self.sent_or_pending(&mut engine.ops, token, sent)
+        Ok(())
     }
 }
 
@@ -424,7 +391,7 @@ impl Backend for CmLink {
             Kind::Goodbye => self.say(core, io, Command::Ping, &GOODBYE.to_le_bytes()),
             Kind::GoodbyeAck => self.say(core, io, Command::Pong, &GOODBYE.to_le_bytes()),
             // The protocol has no messages for the other kinds, and nothing here sends them.
-            _ => said_nothing(header.kind),
+            _ => Ok(()),
         }
     }
 
@@ -442,7 +409,7 @@ impl Backend for CmLink {
 
     fn fetch(&mut self, _: &mut ConnCore, _: &mut Io, _: PendingId, mut reply: FetchReply) -> Result<()> {
         // This transport asks no receive plan, so no body is ever postponed.
-        reply.fail(Error::new(ErrorKind::Invalid, "no body of this connection is waiting"));
+        reply.done.fail(Error::new(ErrorKind::Invalid, "no body of this connection is waiting"));
         Ok(())
     }
 

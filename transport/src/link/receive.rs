@@ -57,6 +57,13 @@ pub(crate) fn admit(core: &mut ConnCore, len: u64) -> Result<()> {
     core.proto.admit(len)
 }
 
+/// Does the same, and checks the length of its head.
+#[inline(always)]
+pub(crate) fn admit_parts(core: &mut ConnCore, head: usize, body: u64) -> Result<()> {
+    check_head(core, head)?;
+    admit(core, head as u64 + body)
+}
+
 /// Checks the length of a head that has arrived.
 #[inline]
 pub(crate) fn check_head(core: &ConnCore, len: usize) -> Result<()> {

@@ -30,7 +30,6 @@ use crate::{
     shared::{
         connection::Outgoing,
         send::{Budget, Numbering},
-        sent::Completion,
     },
     shm::{Payload, Push, Reader, Received, Shared, Writer},
     small,
@@ -43,21 +42,7 @@ const MAX_UNREAD_CONTROL: usize = 16 << 10;
 const TRIM: Duration = Duration::from_secs(2);
 
 /// A frame with its header, on its way into the ring.
-struct EncodedFrame {
-    header: [u8; MAX_HEADER],
-    header_len: usize,
-    frame: Frame,
-    done: Option<Completion>,
-}
-
-impl EncodedFrame {
-    #[inline]
-    fn new(header: &FrameHeader, frame: Frame, done: Option<Completion>) -> Self {
-        let mut bytes = [0; MAX_HEADER];
-        let header_len = header.encode(&mut bytes);
-        Self { header: bytes, header_len, frame, done }
-    }
-}
+type Numbered = (FrameHeader, Outgoing);
 
 /// A body that can't be delivered yet. Nothing behind it is received meanwhile.
 enum Held {
@@ -81,9 +66,9 @@ pub(crate) struct ShmLink {
     /// How many bytes of a large frame to copy in one turn.
     piece: usize,
     /// Control frames for which the ring has no room.
-    controls: VecDeque<EncodedFrame>,
+    controls: VecDeque<Numbered>,
     /// A data frame for which there is no room. It is sent first.
-    blocked: Option<EncodedFrame>,
+    blocked: Option<Numbered>,
     /// The system has no memory or descriptors for the blocked frame. A timer starts the next attempt.
     delayed: bool,
     /// The blocked frame is being copied, one piece at each look.
@@ -147,7 +132,7 @@ impl ShmLink {
         }
         // Nothing rings for a frame that waits for the system.
         let waiting = self.controls.front().or(self.blocked.as_ref().filter(|_| !self.delayed));
-        let waiting = waiting.map(|encoded| &encoded.frame);
+        let waiting = waiting.map(|(_, out)| &out.frame);
         if self.held.is_some() {
             return self.reader.arm_for_room(&mut self.writer, waiting);
         }
@@ -188,22 +173,24 @@ impl ShmLink {
 
     /// Copies a frame into shared memory. Returns it if there is no room.
     #[inline]
-    fn push(&mut self, core: &mut ConnCore, io: &mut Io, encoded: EncodedFrame) -> Result<Option<EncodedFrame>> {
-        let pushed = self.writer.push_some(&encoded.header[..encoded.header_len], &encoded.frame, self.piece)?;
+    fn push(&mut self, core: &mut ConnCore, io: &mut Io, (header, out): Numbered) -> Result<Option<Numbered>> {
+        let mut bytes = [0; MAX_HEADER];
+        let len = header.encode(&mut bytes);
+        let pushed = self.writer.push_some(&bytes[..len], &out.frame, self.piece)?;
         self.partly = matches!(pushed, Push::Partly);
         match pushed {
             Push::Done => {
-                if let Some(done) = encoded.done {
+                if let Some(done) = out.done {
                     done.complete(Ok(()));
                 }
                 Ok(None)
             }
-            Push::Partly | Push::Full => Ok(Some(encoded)),
+            Push::Partly | Push::Full => Ok(Some((header, out))),
             Push::Later(error) => {
                 log!(debug, peer = core.remote(), connection = ?core.key, %error, "a frame waits for the system");
                 self.delayed = true;
                 receive::retry_later(core, io);
-                Ok(Some(encoded))
+                Ok(Some((header, out)))
             }
         }
     }
@@ -211,15 +198,15 @@ impl ShmLink {
     /// Sends the frames for which there was no room. Returns whether that has changed.
     fn send_waiting(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<bool> {
         let mut worked = false;
-        while let Some(encoded) = self.controls.pop_front() {
-            if let Some(back) = self.push(core, io, encoded)? {
+        while let Some(numbered) = self.controls.pop_front() {
+            if let Some(back) = self.push(core, io, numbered)? {
                 self.controls.push_front(back);
                 return Ok(worked);
             }
             worked = true;
         }
-        if let Some(encoded) = self.blocked.take() {
-            self.blocked = self.push(core, io, encoded)?;
+        if let Some(numbered) = self.blocked.take() {
+            self.blocked = self.push(core, io, numbered)?;
             worked |= self.partly;
             if self.blocked.is_none() {
                 // The queue may hold more, or a close may have waited for this frame.
@@ -248,7 +235,8 @@ impl ShmLink {
             let plain = |(header, len)| Some((header::decode_plain(header, core.key.index, core.key.generation)?, len));
             if let Some((seq, len)) = small.and_then(plain) {
                 budget.spend(len as u64);
-                admit(core, seq, len, 0)?;
+                receive::admit_parts(core, len, 0)?;
+                core.proto.in_order(seq)?;
                 core.hand_over_head(self.reader.take_small(record, len));
             } else {
                 let frame = self.reader.take(record)?;
@@ -276,7 +264,8 @@ impl ShmLink {
         if header.kind != Kind::Data {
             return receive::control(core, io, self, (header.kind, header.seq), &head.into_bytes());
         }
-        admit(core, header.seq, head.len(), body.len())?;
+        receive::admit_parts(core, head.len(), body.len() as u64)?;
+        core.proto.in_order(header.seq)?;
         let head = head.into_bytes();
         match body {
             // The planner need not be asked about a short body that it has no plans for.
@@ -359,14 +348,6 @@ impl ShmLink {
     }
 }
 
-/// Checks a data frame against the limits, the credit and the order.
-#[inline(always)]
-fn admit(core: &mut ConnCore, seq: u32, head: usize, body: usize) -> Result<()> {
-    receive::check_head(core, head)?;
-    receive::admit(core, (head + body) as u64)?;
-    core.proto.in_order(seq)
-}
-
 impl Outlet for ShmLink {
     fn has_room(&mut self) -> Result<bool> {
         Ok(self.blocked.is_none())
@@ -379,10 +360,9 @@ impl Outlet for ShmLink {
     /// Copies a frame into shared memory, or keeps it until there is room.
     #[inline]
     fn put(&mut self, core: &mut ConnCore, io: &mut Io, out: Outgoing, _: u64) -> Result<()> {
-        let Outgoing { frame, done } = out;
         // The record says where the head ends.
         let header = self.numbering.proto.header(None, core.credit_due());
-        self.blocked = self.push(core, io, EncodedFrame::new(&header, frame, done))?;
+        self.blocked = self.push(core, io, (header, out))?;
         Ok(())
     }
 }
@@ -430,7 +410,7 @@ impl Backend for ShmLink {
         if self.controls.len() >= MAX_UNREAD_CONTROL {
             return Err(Error::new(ErrorKind::Limit, "the peer does not read the answers that it asks for"));
         }
-        self.controls.push_back(EncodedFrame::new(&header, small::copy(payload).into(), None));
+        self.controls.push_back((header, Outgoing { frame: small::copy(payload).into(), done: None }));
         self.watch(core.key, io);
         self.send_waiting(core, io)?;
         self.writer.publish();

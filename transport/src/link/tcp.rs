@@ -436,7 +436,7 @@ impl Sink for StreamSink<'_> {
             // The application got the head when the body was announced.
             (None, Some(reply), Body::Buf(buf)) => {
                 self.core.proto.on_fetched();
-                reply.complete(Ok(buf));
+                reply.done.complete(Ok(buf));
             }
             (None, _, body) => self.core.hand_over(Frame { head, body }),
         }

@@ -1,7 +1,7 @@
 //! A connection over UCX: active messages carry the data, and the TCP socket of the handshake stays open to show that
 //! the peer is alive.
 
-mod incoming;
+pub(crate) mod incoming;
 pub(crate) mod pairing;
 pub(crate) mod workers;
 
@@ -19,18 +19,19 @@ use crate::{
         io::Io,
         receive,
         ucx::incoming::{Headless, Held, Waiting},
-        ucx::workers::{Broken, ManagedWorker, UcxOp},
+        ucx::workers::{Broken, UcxOp},
     },
     memory::Purpose,
+    outcome::Completion,
     plan::{FetchReply, PendingId},
     proto::{
         control,
         header::{FrameHeader, HeadPlace, Kind, MAX_HEADER},
         hello::{self, Decoded, Message},
     },
-    shared::{connection::Outgoing, send::Numbering, sent::Completion},
+    shared::{connection::Outgoing, send::Numbering},
     tcp::Stream,
-    ucx::{self, EndpointId, Mode, Payload, Sent},
+    ucx::{self, EndpointId, Mode, Payload, Rendezvous, Sent, Worker},
 };
 
 /// Frames up to this size, bytes, are copied into one contiguous message. That is cheaper than a second slice or a
@@ -203,12 +204,8 @@ impl UcxLink {
     ) -> Result<()> {
         let mut bytes = [0; MAX_HEADER];
         let len = header.encode(&mut bytes);
-        // Choose the slot before calling UCX and fill it afterwards. If the send completes within the call, its event
-        // is handled later.
-        let Some(engine) = io.engine_of(self.ep) else { return Err(gone()) };
-        let token = engine.ops.vacant_key() as u64;
-        let sent = engine.worker.send_copy(self.ep, &bytes[..len], parts, token);
-        self.sent_or_pending(core, engine, token, done, sent)
+        let send = |worker: &mut Worker, token| worker.send_copy(self.ep, &bytes[..len], parts, token);
+        start_send(core, io, self.ep, done, send).map(|token| self.inflight += u32::from(token.is_some()))
     }
 
     fn own(
@@ -228,34 +225,9 @@ impl UcxLink {
         if mode == Mode::Rendezvous {
             core.shared.counters.rendezvous_sent.add(1);
         }
-        let Some(engine) = io.engine_of(self.ep) else { return Err(gone()) };
-        let token = engine.ops.vacant_key() as u64;
-        let sent = engine.worker.send_owned(self.ep, &bytes[..len + head.len()], payload, mode, token);
-        self.sent_or_pending(core, engine, token, done, sent)
-    }
-
-    #[inline]
-    fn sent_or_pending(
-        &mut self,
-        core: &ConnCore,
-        engine: &mut ManagedWorker,
-        token: u64,
-        done: Option<Completion>,
-        sent: Result<Sent>,
-    ) -> Result<()> {
-        match sent? {
-            Sent::Pending => {
-                self.inflight += 1;
-                let slot = engine.ops.insert(UcxOp::Send { connection: core.key, done });
-                debug_assert_eq!(slot as u64, token, "nothing else takes a slot while UCX is called");
-            }
-            Sent::Done => {
-                if let Some(done) = done {
-                    done.complete(Ok(()));
-                }
-            }
-        }
-        Ok(())
+        let bytes = &bytes[..len + head.len()];
+        let send = |worker: &mut Worker, token| worker.send_owned(self.ep, bytes, payload, mode, token);
+        start_send(core, io, self.ep, done, send).map(|token| self.inflight += u32::from(token.is_some()))
     }
 }
 
@@ -274,7 +246,7 @@ impl Outlet for UcxLink {
         let body_len = frame.body.len();
         let mut header = self.numbering.proto.header((body_len > 0).then_some(frame.head.len()), core.credit_due());
         if len <= SMALL {
-            let body = gather_small(frame.body);
+            let body = frame.body.into_bytes().unwrap_or_default();
             return self.copy(core, io, &header, [&frame.head, &body], done);
         }
         if body_len == 0 {
@@ -350,18 +322,15 @@ impl Backend for UcxLink {
             (Held::Here(body), Some(mut buf)) => {
                 buf.truncate(body.len());
                 buf.as_mut_slice().copy_from_slice(&body);
-                reply.complete(Ok(buf));
+                reply.done.complete(Ok(buf));
                 Ok(())
             }
-            (Held::Here(_), None) => Ok(()),
             (Held::Rendezvous(rndv), Some(mut buf)) => {
                 buf.truncate(rndv.len());
                 self.start_fetch(io, rndv, buf, UcxOp::FetchFor { connection: core.key, reply })
             }
-            (Held::Rendezvous(rndv), None) => {
-                if let Some(worker) = io.worker_of(self.ep) {
-                    worker.refuse(rndv);
-                }
+            (held, None) => {
+                self.refuse(io, held);
                 Ok(())
             }
         }
@@ -411,24 +380,37 @@ pub(crate) fn fail_operations(core: &ConnCore, io: &mut Io, ep: EndpointId) {
     let Some(engine) = io.engine_of(ep) else { return };
     for (_, op) in engine.ops.iter_mut().filter(|(_, op)| op.connection() == core.key) {
         match op {
-            UcxOp::Send { done, .. } => {
-                if let Some(mut done) = done.take() {
-                    done.fail(end.clone());
-                }
-            }
-            UcxOp::FetchFor { reply, .. } => reply.fail(end.clone()),
+            UcxOp::Send { done, .. } => done.iter_mut().for_each(|done| done.fail(end.clone())),
+            UcxOp::FetchFor { reply, .. } => reply.done.fail(end.clone()),
             UcxOp::Fetch { .. } | UcxOp::FetchHead { .. } | UcxOp::FetchCm { .. } => {}
         }
     }
 }
 
+/// Lets `send` give a message to UCX. Returns its token if it ends later, with an event.
 #[inline]
-pub(crate) fn gather_small(body: Body) -> Bytes {
-    match body {
-        Body::Empty => Bytes::new(),
-        Body::Bytes(bytes) => bytes,
-        other => other.into_bytes().unwrap_or_default(),
+pub(crate) fn start_send(
+    core: &ConnCore,
+    io: &mut Io,
+    ep: EndpointId,
+    done: Option<Completion>,
+    send: impl FnOnce(&mut Worker, u64) -> Result<Sent>,
+) -> Result<Option<u64>> {
+    let engine = io.engine_of(ep).ok_or_else(gone)?;
+    // The slot is filled afterwards, because events are never handled within a call of UCX.
+    if matches!(send(&mut engine.worker, engine.ops.vacant_key() as u64)?, Sent::Pending) {
+        return Ok(Some(engine.ops.insert(UcxOp::Send { connection: core.key, done }) as u64));
     }
+    done.into_iter().for_each(|done| done.complete(Ok(())));
+    Ok(None)
+}
+
+/// Starts to fetch announced data. An event tells the end.
+pub(crate) fn start_fetch(io: &mut Io, ep: EndpointId, rndv: Rendezvous, buf: RecvBuf, op: UcxOp) -> Result<()> {
+    let engine = io.engine_of(ep).ok_or_else(gone)?;
+    engine.worker.fetch(rndv, buf, engine.ops.vacant_key() as u64).map_err(|(error, _)| error)?;
+    engine.ops.insert(op);
+    Ok(())
 }
 
 /// Joins a body into one piece. Over verbs, UCX copies lists of pieces anyway, and does it slowly.

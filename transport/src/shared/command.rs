@@ -60,7 +60,7 @@ impl Command {
     pub(crate) fn reject(self, error: &Error) {
         match self {
             Self::Connect { half, .. } => half.shared.finish(error.clone()),
-            Self::Fetch { mut reply, .. } => reply.fail(error.clone()),
+            Self::Fetch { mut reply, .. } => reply.done.fail(error.clone()),
             Self::Listen { listener, .. } => listener.close(error.clone()),
             Self::Adopt { listener, .. } => listener.handshake_over(),
             Self::Sleep(state) => state.fire(),

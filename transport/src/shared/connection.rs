@@ -18,6 +18,7 @@ use crate::{
     config::ConnectionConfig,
     event::{pipe::ReadyPipe, poller::Key},
     lock::Mutex,
+    outcome::Completion,
     plan::{Announcer, FetchReply, PendingId},
     queue::{self, Announce, Limits},
     shared::{
@@ -27,7 +28,6 @@ use crate::{
         panics,
         pieces::Pieces,
         send,
-        sent::Completion,
     },
     stats::ConnectionCounters,
 };
@@ -49,16 +49,6 @@ pub(crate) enum Phase {
 pub(crate) struct Outgoing {
     pub(crate) frame: Frame,
     pub(crate) done: Option<Completion>,
-}
-
-impl Outgoing {
-    /// Returns the frame, without informing those who track its sending.
-    pub(crate) fn into_frame(mut self) -> Frame {
-        if let Some(done) = self.done.take() {
-            done.forget();
-        }
-        self.frame
-    }
 }
 
 /// The state that a connection's handles share with its dispatcher.
@@ -313,7 +303,7 @@ impl Announcer for Shared {
     fn decide(&self, id: PendingId, mut reply: FetchReply) {
         match self.key() {
             Some(connection) => self.dispatcher.command(Command::Fetch { connection, id, reply }),
-            None => reply.fail(Error::new(ErrorKind::Closed, "the connection is not open")),
+            None => reply.done.fail(Error::new(ErrorKind::Closed, "the connection is not open")),
         }
     }
 

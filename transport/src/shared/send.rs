@@ -7,6 +7,7 @@ use crate::{
     Error, ErrorKind, Result,
     event::poller::Key,
     gather::LARGE,
+    outcome::Completion,
     proto::{
         connection::Sending,
         header::{Credit, FrameHeader, MAX_HEADER, encode_prefix},
@@ -15,7 +16,6 @@ use crate::{
     shared::{
         connection::{self, Outgoing, Phase, Shared},
         pieces::Pieces,
-        sent::Completion,
     },
     tcp::{Stream, Writer},
 };

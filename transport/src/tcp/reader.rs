@@ -185,11 +185,10 @@ impl Reader {
                 return Ok(ReadEnd::Drained);
             } else {
                 asked = scratch.len().min(if self.is_bulk { LOOKAHEAD.min(*budget) } else { *budget });
-                match if asked == 0 {
-                    Break(ReadEnd::Budget)
-                } else {
-                    received(stream.read(&mut scratch[..asked]), false)?
-                } {
+                if asked == 0 {
+                    return Ok(ReadEnd::Budget);
+                }
+                match received(stream.read(&mut scratch[..asked]), false)? {
                     Continue(read) => got = read,
                     Break(end) => return Ok(end),
                 }

@@ -1,13 +1,11 @@
 //! Frames in Curve's message format. Each message contains one or more whole frames.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use crate::{
-    Body, Error, ErrorKind, Frame, RecvBuf, Result,
+    Body, Error, ErrorKind, Frame, Result,
     framing::{Cut, Framer},
     link::{core::ConnCore, io::Io, ucx::gather},
-    memory::Purpose,
-    proto::header::Kind,
     ucx::Payload,
 };
 
@@ -68,26 +66,10 @@ pub(crate) fn join(io: &Io, frame: Frame) -> Result<Payload> {
         Body::Empty => return Ok(Payload::Bytes(head)),
         Body::Bytes(bytes) => vec![head, bytes],
         Body::Segments(segments) => std::iter::once(head).chain(segments).collect(),
-        Body::Buf(buf) => {
-            let (head_len, total) = (head.len(), head.len() + buf.len());
-            let mut joined = match io.shared.pool.get(total, Purpose::Send) {
-                Ok(pooled) => RecvBuf::Pool(pooled),
-                Err(_) => RecvBuf::Bytes(BytesMut::zeroed(total)),
-            };
-            joined.as_mut_slice()[..head_len].copy_from_slice(&head);
-            joined.as_mut_slice()[head_len..].copy_from_slice(buf.as_slice());
-            return gather(io, Body::Buf(joined));
-        }
+        Body::Buf(buf) => vec![head, buf.freeze()],
         pending @ Body::Pending(_) => return gather(io, pending),
     };
     gather(io, Body::Segments(segments))
-}
-
-/// Ignores a control frame that this protocol can't express.
-#[cold]
-pub(crate) fn said_nothing(kind: Kind) -> Result<()> {
-    log!(debug, ?kind, "curve's protocol has no such message");
-    Ok(())
 }
 
 #[cfg(test)]

@@ -35,7 +35,7 @@ impl Whose {
     pub(crate) fn give(self, core: &mut ConnCore, buf: RecvBuf) {
         match self {
             Self::Receiver(head) => core.hand_over(Frame { head, body: Body::Buf(buf) }),
-            Self::Fetcher(reply) => reply.complete(Ok(buf)),
+            Self::Fetcher(reply) => reply.done.complete(Ok(buf)),
         }
     }
 }

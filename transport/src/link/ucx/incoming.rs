@@ -10,7 +10,7 @@ use crate::{
         io::Io,
         receive::{self, Placed},
         ucx::workers::UcxOp,
-        ucx::{UcxLink, gone},
+        ucx::{UcxLink, start_fetch},
     },
     proto::header::{FrameHeader, HeadPlace, Kind},
     ucx::Rendezvous,
@@ -29,6 +29,7 @@ pub(crate) struct Headless {
     body: Held,
 }
 
+/// The data of a message: still at the peer, or here.
 pub(crate) enum Held {
     Rendezvous(Rendezvous),
     Here(Bytes),
@@ -44,26 +45,51 @@ impl Held {
 }
 
 impl UcxLink {
-    /// Handles a data message that arrived completely.
-    pub(crate) fn on_data(
+    /// Handles an active message. `inline` follows our header in that of the message.
+    #[inline]
+    pub(crate) fn on_message(
         &mut self,
         core: &mut ConnCore,
         io: &mut Io,
-        header: &FrameHeader,
-        inline: &[u8],
-        mut payload: Bytes,
+        (header, inline): (&FrameHeader, &[u8]),
+        data: Held,
     ) -> Result<()> {
-        let head_len = header.head_len.map_or(payload.len(), |n| n as usize);
-        let head = match header.place {
-            HeadPlace::InPayload if head_len > payload.len() => {
-                return Err(Error::new(ErrorKind::Protocol, "the head is longer than its message"));
+        if let Some(credit) = header.credit {
+            core.make_ready(io);
+            self.numbering.proto.give(credit)?;
+        }
+        if matches!(data, Held::Rendezvous(_)) {
+            core.shared.counters.rendezvous_received.add(1);
+        }
+        let (connection, seq, len) = (core.key, header.seq, data.len() as usize);
+        match (header.kind, data) {
+            (Kind::Data, Held::Here(mut payload)) if header.place == HeadPlace::InPayload => {
+                let head_len = header.head_len.map_or(len, |n| n as usize);
+                if head_len > len {
+                    return Err(Error::new(ErrorKind::Protocol, "the head is longer than its message"));
+                }
+                receive::admit_parts(core, head_len, (len - head_len) as u64)?;
+                self.on_body(core, io, seq, payload.split_to(head_len), Held::Here(payload))
             }
-            HeadPlace::InPayload => payload.split_to(head_len),
-            _ => return self.on_apart(core, io, header, inline, Held::Here(payload)),
-        };
-        receive::check_head(core, head.len())?;
-        receive::admit(core, (head.len() + payload.len()) as u64)?;
-        self.on_body(core, io, header.seq, head, Held::Here(payload))
+            (Kind::Data, Held::Rendezvous(rndv)) if header.head_len.is_none() => {
+                receive::admit_parts(core, len, 0)?;
+                self.fetch_pooled(core, io, rndv, UcxOp::FetchHead { connection, seq, whole: true })
+            }
+            (Kind::Data, body) => self.on_apart(core, io, header, inline, body),
+            (Kind::Head, Held::Here(head)) => {
+                self.admit_head(core, len).and_then(|()| self.on_head(core, io, seq, head))
+            }
+            (Kind::Head, Held::Rendezvous(rndv)) => {
+                self.admit_head(core, len)?;
+                self.fetch_pooled(core, io, rndv, UcxOp::FetchHead { connection, seq, whole: false })
+            }
+            (kind, Held::Rendezvous(_)) => {
+                Err(Error::new(ErrorKind::Protocol, format!("a {kind:?} frame by rendezvous")))
+            }
+            // A repeated proof is harmless. The peer opened when it received ours.
+            (Kind::Prove | Kind::Proved, _) => Ok(()),
+            (kind, Held::Here(payload)) => receive::control(core, io, self, (kind, seq), &payload),
+        }
     }
 
     /// Handles a body whose head is `inline`, or in a message of its own.
@@ -76,8 +102,7 @@ impl UcxLink {
         body: Held,
     ) -> Result<()> {
         let (seq, head_len) = (of.seq, of.head_len.map_or(body.len(), u64::from) as usize);
-        receive::check_head(core, head_len)?;
-        receive::admit(core, head_len as u64 + body.len())?;
+        receive::admit_parts(core, head_len, body.len())?;
         let head = match of.place {
             HeadPlace::InHeader => Some(Bytes::copy_from_slice(inline)),
             HeadPlace::Before => self.take_head(seq, head_len)?,
@@ -91,31 +116,6 @@ impl UcxLink {
             None => self.headless.push(Headless { seq, head_len, body }),
         }
         Ok(())
-    }
-
-    /// Handles a body that the peer has announced and not transferred yet.
-    pub(crate) fn on_announced(
-        &mut self,
-        core: &mut ConnCore,
-        io: &mut Io,
-        header: &FrameHeader,
-        inline: &[u8],
-        rndv: Rendezvous,
-    ) -> Result<()> {
-        let seq = header.seq;
-        core.shared.counters.rendezvous_received.add(1);
-        if header.kind == Kind::Head || header.head_len.is_none() {
-            let whole = header.kind == Kind::Data;
-            if whole {
-                receive::check_head(core, rndv.len())?;
-                receive::admit(core, rndv.len() as u64)?;
-            } else {
-                self.admit_head(core, rndv.len())?;
-            }
-            let fetch = UcxOp::FetchHead { connection: core.key, seq, whole };
-            return self.fetch_pooled(core, io, rndv, fetch);
-        }
-        self.on_apart(core, io, header, inline, Held::Rendezvous(rndv))
     }
 
     /// Puts a body where the receive plan wants it. Its head has arrived, and its credit has been counted.
@@ -141,9 +141,7 @@ impl UcxLink {
                 deliver(core, seq, frame)
             }
             (Placed::Nowhere(frame), body) => {
-                if let (Held::Rendezvous(rndv), Some(worker)) = (body, io.worker_of(self.ep)) {
-                    worker.refuse(rndv);
-                }
+                self.refuse(io, body);
                 deliver(core, seq, frame)
             }
         }
@@ -158,17 +156,12 @@ impl UcxLink {
     }
 
     pub(crate) fn start_fetch(&mut self, io: &mut Io, rndv: Rendezvous, buf: RecvBuf, op: UcxOp) -> Result<()> {
-        let Some(engine) = io.engine_of(self.ep) else { return Err(gone()) };
-        let token = engine.ops.insert(op) as u64;
-        match engine.worker.fetch(rndv, buf, token) {
-            Ok(()) => {
-                self.fetches += 1;
-                Ok(())
-            }
-            Err((error, _)) => {
-                engine.ops.remove(token as usize);
-                Err(error)
-            }
+        start_fetch(io, self.ep, rndv, buf, op).map(|()| self.fetches += 1)
+    }
+
+    pub(super) fn refuse(&self, io: &mut Io, body: Held) {
+        if let (Held::Rendezvous(rndv), Some(worker)) = (body, io.worker_of(self.ep)) {
+            worker.refuse(rndv);
         }
     }
 
@@ -204,7 +197,7 @@ impl UcxLink {
             UcxOp::FetchFor { reply, .. } => {
                 core.proto.on_fetched();
                 let failed = result.clone();
-                reply.complete(result.map(|()| buf));
+                reply.done.complete(result.map(|()| buf));
                 failed
             }
             _ if result.is_err() => result,
@@ -212,12 +205,6 @@ impl UcxLink {
             UcxOp::FetchHead { seq, whole: true, .. } => deliver(core, seq, Frame::from(buf.freeze())),
             UcxOp::FetchHead { seq, whole: false, .. } => self.on_head(core, io, seq, buf.freeze()),
         }
-    }
-
-    /// Handles a head that was sent before its body and arrived completely.
-    pub(crate) fn on_head_message(&mut self, core: &mut ConnCore, io: &mut Io, seq: u32, head: Bytes) -> Result<()> {
-        self.admit_head(core, head.len())?;
-        self.on_head(core, io, seq, head)
     }
 
     /// Checks a head that arrives before its body, before any memory is reserved for it. Its credit is counted together

@@ -22,8 +22,8 @@ use crate::{
         io::{Io, Source, WorkerSlot},
         ucx::pairing::Pairing,
     },
+    outcome::Completion,
     plan::FetchReply,
-    shared::sent::Completion,
     ucx::{self, Doubt, EndpointId, Verdict, WorkerId},
 };
 
