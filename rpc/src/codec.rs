@@ -25,7 +25,7 @@ pub const MAX_MESSAGE_SIZE: usize = 64 << 20;
 /// # Errors
 ///
 /// [`Code::EREQUEST`] if the bytes are not a valid `M`.
-#[inline]
+#[inline(always)]
 pub fn decode_request_message<M: Message + Default>(message: Bytes) -> Result<M, Status> {
     let mut decoded = M::default();
     decoded.merge(message).map_err(|error| Status::new(Code::EREQUEST, format!("cannot parse request: {error}")))?;

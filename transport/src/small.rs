@@ -59,6 +59,7 @@ pub fn buffer(len: usize) -> BytesMut {
 
 /// Copies `bytes`.
 #[must_use]
+#[inline]
 pub fn copy(bytes: &[u8]) -> Bytes {
     if bytes.is_empty() {
         return Bytes::new();

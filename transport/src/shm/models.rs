@@ -46,6 +46,9 @@ impl<const FENCED: bool> Mine for Arc<Segment<FENCED>> {
     }
 
     unsafe fn write(&self, at: usize, bytes: &[u8]) {
+        if bytes.is_empty() {
+            return;
+        }
         // SAFETY: the ring's protocol, which is what is tested.
         self.ring[at / 8].with_mut(|cell| unsafe { *cell = bytes.try_into().expect("a whole word") });
     }

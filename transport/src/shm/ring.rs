@@ -72,7 +72,7 @@ impl<M: Mine, P: Theirs> RingWriter<M, P> {
     #[inline(always)]
     pub(super) fn push<'a>(&mut self, label: u32, len: usize, parts: impl IntoIterator<Item = &'a [u8]>) {
         assert!(self.fits(len), "a record was pushed without room");
-        let (mut at, mut left) = (self.written & !(WORD - 1), len);
+        let (mut at, mut left) = (self.written as usize & (M::RING - WORD as usize), len);
         self.write(&mut at, &(u64::from(label) << 32 | len as u64).to_le_bytes());
         for part in parts {
             left = left.checked_sub(part.len()).expect("a record is not longer than announced");
@@ -83,20 +83,21 @@ impl<M: Mine, P: Theirs> RingWriter<M, P> {
     }
 
     #[inline(always)]
-    fn write(&self, at: &mut u64, bytes: &[u8]) {
-        let start = *at as usize & (M::RING - 1);
+    fn write(&self, at: &mut usize, bytes: &[u8]) {
+        let start = *at;
+        *at += bytes.len();
         // SAFETY: `&mut self` of the callers: the segment has one writer. `push` made sure that the peer has taken, or never
         // seen, what is here.
         unsafe {
-            if bytes.len() <= M::RING - start {
+            if *at <= M::RING {
                 self.mine.write(start, bytes);
             } else {
                 let (before, after) = bytes.split_at(M::RING - start);
                 self.mine.write(start, before);
                 self.mine.write(0, after);
+                *at = after.len();
             }
         }
-        *at += bytes.len() as u64;
     }
 
     /// Bytes of records that were not published yet.
