@@ -1,5 +1,7 @@
 //! Runs a handler inside a `tracing` span, and inside its caller's W3C trace context.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use tracing::field::Empty;
 use tracing::level_filters::LevelFilter;
@@ -49,13 +51,19 @@ fn span_of(context: &CallContext) -> Span {
         parent: None,
         "call",
         rpc.system.name = %context.protocol(),
-        rpc.method = %format_args!("{}/{}", short(&name.service).escape_debug(), short(&name.method).escape_debug()),
+        rpc.method = %format_args!("{}/{}", escaped(&name.service), escaped(&name.method)),
         request_id = context.request_id().map(short),
         log_id = context.log_id(),
         trace_id = context.trace_parent().map(|parent| tracing::field::display(format!("{:032x}", parent.trace_id))),
         rpc.status_code = Empty,
         "error.type" = Empty,
     )
+}
+
+/// Escaping takes 150 instructions for each character, and names seldom need it.
+fn escaped(name: &str) -> Cow<'_, str> {
+    let is_plain = name.len() <= MAX_TEXT && name.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'.' || c == b'_');
+    if is_plain { name.into() } else { short(name).escape_debug().collect() }
 }
 
 fn short(text: &str) -> &str {
@@ -98,5 +106,15 @@ impl Scope {
 impl Drop for Scope {
     fn drop(&mut self) {
         attempt(|| self.span = Span::none());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_name_stays_one_short_line() {
+        assert_eq!(super::escaped("a.B_1"), "a.B_1");
+        assert_eq!(super::escaped("a\n\x1b[0m"), r"a\n\u{1b}[0m");
+        assert_eq!(super::escaped(&"a".repeat(500)).len(), super::MAX_TEXT);
     }
 }
