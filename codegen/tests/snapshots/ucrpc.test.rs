@@ -381,7 +381,7 @@ pub mod echo_service_server {
             let inner = ::std::sync::Arc::clone(&self.inner);
             match method.0 {
                 0 => {
-                    ::std::boxed::Box::pin(async move {
+                    rpc::boxed(async move {
                         let result = async {
                             let request = rpc::decode_request_message(message)?;
                             let response = EchoService::echo(
@@ -397,7 +397,7 @@ pub mod echo_service_server {
                     })
                 }
                 1 => {
-                    ::std::boxed::Box::pin(async move {
+                    rpc::boxed(async move {
                         let result = async {
                             let request = rpc::decode_request_message(message)?;
                             let response = EchoService::ping(
@@ -413,7 +413,7 @@ pub mod echo_service_server {
                     })
                 }
                 2 => {
-                    ::std::boxed::Box::pin(async move {
+                    rpc::boxed(async move {
                         let result = async {
                             let request = rpc::decode_request_message(message)?;
                             let response = EchoService::new(
@@ -429,7 +429,7 @@ pub mod echo_service_server {
                     })
                 }
                 3 => {
-                    ::std::boxed::Box::pin(async move {
+                    rpc::boxed(async move {
                         let result = async {
                             let request = rpc::decode_request_message(message)?;
                             let response = EchoService::r#type(
@@ -445,7 +445,7 @@ pub mod echo_service_server {
                     })
                 }
                 4 => {
-                    ::std::boxed::Box::pin(async move {
+                    rpc::boxed(async move {
                         let result = async {
                             let mut stream = rpc::ServedStream::accept::<
                                 super::EchoResponse,
@@ -461,7 +461,7 @@ pub mod echo_service_server {
                     })
                 }
                 5 => {
-                    ::std::boxed::Box::pin(async move {
+                    rpc::boxed(async move {
                         let result = async {
                             let request = rpc::decode_request_message(message)?;
                             let stream = rpc::ServedStream::accept::<
@@ -480,7 +480,7 @@ pub mod echo_service_server {
                     })
                 }
                 6 => {
-                    ::std::boxed::Box::pin(async move {
+                    rpc::boxed(async move {
                         let result = async {
                             let mut stream = rpc::ServedStream::accept::<
                                 super::EchoResponse,
@@ -745,7 +745,7 @@ pub mod result_server {
             let inner = ::std::sync::Arc::clone(&self.inner);
             match method.0 {
                 0 => {
-                    ::std::boxed::Box::pin(async move {
+                    rpc::boxed(async move {
                         let result = async {
                             let request = rpc::decode_request_message(message)?;
                             let response = Result::send(&*inner, &mut context, request)

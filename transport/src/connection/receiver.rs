@@ -18,7 +18,7 @@ use crate::{
     driver::current,
     shared::{
         connection::{Inlet, Shared},
-        inbox::{Inbox, Protocol},
+        inbox::{Inbox, List, Protocol},
     },
 };
 
@@ -61,8 +61,13 @@ impl Receiver {
         let shared = self.sender.shared();
         let inbox = current::inbox(shared).unwrap_or_else(|| Inbox::new(shared));
         assert!(self.sender.dispatcher().is_current(), "a protocol runs on the dispatcher of its connection");
-        let earlier = std::iter::from_fn(|| self.inlet.frames.pop().or_else(|| inbox.pop())).collect();
-        inbox.frames.borrow_mut().others = earlier;
+        // Most connections never need room for more than one head.
+        let mut list = List { heads: Vec::with_capacity(1).into(), ..List::default() };
+        while let Some(frame) = self.inlet.frames.pop().or_else(|| inbox.pop()) {
+            let is_head = frame.body.is_empty() && list.others.is_empty();
+            if is_head { list.heads.push_back(frame.head) } else { list.others.push_back(frame) }
+        }
+        inbox.frames.replace(list);
         // The protocol reads nothing before its task has a waker.
         inbox.register(Waker::noop());
         inbox.is_woken.set(true);
