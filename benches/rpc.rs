@@ -158,7 +158,7 @@ fn on_one_host(time: Duration) -> Vec<Row> {
             unix(large),
         ),
     );
-    rows.push(Row::new(small(MANY, "shared memory"), RATE, ours(Mode::TwoCores, "rate", Load::MANY)));
+    rows.push(Row::new(small(MANY, "shared memory"), RATE, ours(Mode::TwoCores, "rate", Load::MANY)).goal(2.5e6));
     let by_default = small(&format!("{MANY}, by default"), "shared memory");
     rows.push(Row::new(by_default, RATE, ours(Mode::ByDefault, "rate", Load::MANY)).goal(2.5e6));
     for (mode, name, goal) in [(Mode::Spin, "polling", 1.5), (Mode::OneCore, "one core", 10.0)] {
