@@ -1,4 +1,6 @@
 //! The parsers of gRPC, its headers and JSON must not panic, and must read what they write.
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| _ = ucrpc_http::fuzz::check(data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+    _ = ucrpc_http::fuzz::check(data);
+});
