@@ -91,6 +91,8 @@ impl Core {
                 break;
             }
             let Some(key) = self.io.unread.pop_front() else { break };
+            // Such a turn is long, and all other connections wait for their edges.
+            self.io.turns_to_poll = 0;
             self.guarded(key, |core| {
                 let Some(conn) = core.conns.get_mut(key) else { return };
                 let Some(Link::Tcp(link)) = conn.state.link_mut() else { return };
@@ -159,5 +161,22 @@ impl Io {
             self.hot.clear();
         }
         self.sleeps_at_once = sleeps;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{DispatcherConfig, LocalDispatcher};
+
+    #[test]
+    fn the_poller_is_asked_after_each_turn_with_large_messages() {
+        let local = LocalDispatcher::new(DispatcherConfig::default()).expect("a dispatcher");
+        let mut core = local.runner().parts().1.borrow_mut();
+        core.io.set_sleeps_at_once(true);
+        core.io.polled();
+        assert!(!core.read_rest() && !core.io.due_for_poll(false));
+        core.io.unread.push_back(Key { index: 7, generation: 7 });
+        assert!(core.read_rest() && core.io.due_for_poll(false));
     }
 }

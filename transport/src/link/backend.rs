@@ -112,6 +112,10 @@ pub(crate) fn send_queued(outlet: &mut impl Outlet, core: &mut ConnCore, io: &mu
         let Some(out) = outlet.numbering().next(&mut core.queue, &core.shared)? else { break };
         let len = out.frame.len();
         budget.spend(len);
+        if budget.bytes == 0 {
+            // Such a turn is long, and all other connections wait for their edges.
+            io.turns_to_poll = 0;
+        }
         outlet.put(core, io, out, len)?;
     }
     Ok(())
