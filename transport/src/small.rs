@@ -19,6 +19,9 @@ const CHUNK: usize = 4 << 10;
 /// Largest piece that is cut from a chunk, bytes. Larger ones get an allocation of their own.
 pub(crate) const SMALL: usize = 2 << 10;
 
+/// The longest frame that begins a run, bytes. The frame at the end of a run may be copied twice, so several must fit.
+const SHORT: usize = SMALL / 4;
+
 /// Chunks for each thread: enough for the messages of 64 concurrent calls.
 const CHUNKS: usize = 8;
 
@@ -73,7 +76,7 @@ pub fn copy(bytes: &[u8]) -> Bytes {
 /// run, and then cut apart.
 #[inline(always)]
 pub(crate) fn run_len(first: usize, all: usize) -> usize {
-    if first <= SMALL / 4 { all.min(SMALL) } else { first }
+    if first <= SHORT { all.min(SMALL) } else { first }
 }
 
 /// Removes the first `used` bytes of a run, and returns the `frame` among them.

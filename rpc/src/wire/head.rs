@@ -17,6 +17,8 @@ const HEADROOM: usize = 88;
 
 /// How many unused buffers of small messages a thread keeps: about 1 MiB at most.
 const SPARES: usize = 128;
+/// Each keeps room for this many pieces, which is enough for a message with one large field.
+const SPARE_PIECES: usize = 4;
 
 thread_local! {
     #[expect(clippy::vec_box, reason = "a message is one pointer, and takes the very box from here")]
@@ -295,7 +297,7 @@ impl Parts {
     #[cold]
     fn drop_rest(&mut self) {
         self.rest.clear();
-        self.rest.shrink_to(4);
+        self.rest.shrink_to(SPARE_PIECES);
     }
 
     fn take_buf(&mut self) -> Memory {

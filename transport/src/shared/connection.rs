@@ -65,7 +65,7 @@ pub(crate) struct Shared {
     pub(crate) refused_len: AtomicU64,
     /// The waker of the receiver.
     pub(crate) reader: AtomicWaker,
-    /// Whether the receiver last polled on the dispatcher's own thread, where its frames wait (`inbox.rs`).
+    /// True if the receiver last polled on the dispatcher's thread. Its frames then go to the inbox (`inbox.rs`).
     pub(crate) reads_here: AtomicBool,
     /// Wakers of `opened`, `ready` and `closed`. `waiting` says whether there are any.
     waiters: Mutex<Vec<Waker>>,
