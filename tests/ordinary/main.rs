@@ -1,0 +1,44 @@
+//! Demanding honest programs, as users write them: multi-thread tokio and default settings. They keep their data, send
+//! bursts, pause, and drop calls. They may wait or pay for a copy, but they must not hang or lose another call.
+//!
+//! Each case runs in a process of its own, because the default dispatchers and UCX's settings belong to the process.
+//! `cargo test --test ordinary -- shm/` runs one transport. To run one case in this process, for a debugger, set
+//! `UCRPC_CHILD` to its name.
+
+#![allow(unreachable_pub, reason = "a test program has no public interface")]
+
+mod calls;
+mod case;
+#[path = "../util/child.rs"]
+mod child;
+mod handlers;
+mod memory;
+mod registration;
+mod serving;
+
+use std::{process::ExitCode, time::Duration};
+
+use libtest_mimic::{Arguments, Trial};
+
+use self::case::{Case, TRANSPORTS};
+
+const CASES: &[&[Case]] = &[calls::CASES, handlers::CASES, memory::CASES, registration::CASES, serving::CASES];
+
+fn main() -> ExitCode {
+    let cases = || CASES.iter().copied().flatten();
+    if let Ok(name) = std::env::var(child::CHILD) {
+        let (over, case) = name.split_once('/').expect("transport/case");
+        let over = TRANSPORTS.iter().find(|known| known.name == over).expect("a known transport");
+        let case = cases().find(|known| known.name == case).expect("a known case");
+        child::end_after(Duration::from_secs(150));
+        (case.run)(over);
+        return ExitCode::SUCCESS;
+    }
+    let trials = cases().flat_map(|case| {
+        case.over.iter().map(move |over| {
+            let name = format!("{}/{}", over.name, case.name);
+            Trial::test(name.clone(), move || child::run(over.environment, &name))
+        })
+    });
+    libtest_mimic::run(&Arguments::from_args(), trials.collect()).exit_code()
+}
