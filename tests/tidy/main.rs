@@ -23,8 +23,14 @@ const LONG_FUNCTIONS: &[(&str, &str, usize, &str)] =
     &[("sys/src/settings.rs", "defaults", 100, "a table with one row for each setting, and why")];
 
 /// Where `unsafe` may stand.
-const UNSAFE_ROOMS: &[&str] =
-    &["sys/", "transport/src/ucx", "transport/src/queue", "transport/src/shm", "transport/src/gather.rs"];
+const UNSAFE_ROOMS: &[&str] = &[
+    "sys/",
+    "transport/src/ucx",
+    "transport/src/queue",
+    "transport/src/shm",
+    "transport/src/memory",
+    "transport/src/gather.rs",
+];
 /// Single tests that need it elsewhere.
 const UNSAFE_TESTS: &[(&str, &str)] =
     &[("tests/hostile/fork.rs", "forks"), ("tests/two_process/peer/perish.rs", "dies of memory that nobody can read")];
@@ -36,7 +42,7 @@ const ROOMS: &[(&str, &[&str])] = &[
     ("event", &["queue"]),
     ("ucx", &["event", "frame", "error", "config", "memory", "small"]),
     ("tcp", &["event", "frame", "error", "config", "framing", "plan", "proto::header", "small", "tls"]),
-    ("shm", &["frame", "error", "small", "queue::Process"]),
+    ("shm", &["frame", "error", "memory", "small", "queue::Process"]),
 ];
 
 /// Crates that a room must not name.
@@ -198,7 +204,7 @@ fn unsafe_stays_in_its_rooms_and_says_why() {
         }
     }
     fail(
-        "unsafe code is in ucx_sys and the transport's ucx, queue, shm and gather.rs, and each block names its invariant",
+        "unsafe code is in ucx_sys and the transport's ucx, queue, shm, memory and gather.rs, and each block names its invariant",
         &found,
     );
 }
