@@ -27,6 +27,9 @@ pub const SHM: Over =
 pub const UCX: Over =
     Over { name: "ucx-posix", listen: "ucx://127.0.0.1:0", transport: "ucx", environment: &[("UCX_TLS", "posix")] };
 
+/// RDMA in a guest of `cargo xtask rdma-vm`. `UCRPC_TEST_RDMA=1` runs these cases instead of the others.
+pub const VERBS: Over = Over { name: "verbs", listen: "auto://127.0.0.1:0", transport: "ucx", environment: &[] };
+
 pub const TRANSPORTS: &[Over] = &[TCP, SHM, UCX];
 
 /// A test. One that runs over no transport is the second process of another case.

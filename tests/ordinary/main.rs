@@ -20,22 +20,23 @@ use std::{process::ExitCode, time::Duration};
 
 use libtest_mimic::{Arguments, Trial};
 
-use self::case::{Case, TRANSPORTS};
+use self::case::{Case, TRANSPORTS, VERBS};
 
 const CASES: &[&[Case]] = &[calls::CASES, handlers::CASES, memory::CASES, registration::CASES, serving::CASES];
 
 fn main() -> ExitCode {
     let cases = || CASES.iter().copied().flatten();
+    let in_guest = std::env::var_os("UCRPC_TEST_RDMA").is_some();
     if let Ok(name) = std::env::var(child::CHILD) {
         let (over, case) = name.split_once('/').expect("transport/case");
-        let over = TRANSPORTS.iter().find(|known| known.name == over).expect("a known transport");
+        let over = TRANSPORTS.iter().chain([&VERBS]).find(|known| known.name == over).expect("a known transport");
         let case = cases().find(|known| known.name == case).expect("a known case");
-        child::end_after(Duration::from_secs(150));
+        child::end_after(Duration::from_secs(if in_guest { 900 } else { 150 }));
         (case.run)(over);
         return ExitCode::SUCCESS;
     }
     let trials = cases().flat_map(|case| {
-        case.over.iter().map(move |over| {
+        case.over.iter().filter(move |over| (over.name == VERBS.name) == in_guest).map(move |over| {
             let name = format!("{}/{}", over.name, case.name);
             Trial::test(name.clone(), move || child::run(over.environment, &name))
         })
