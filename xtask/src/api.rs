@@ -11,17 +11,20 @@ use crate::run::root;
 /// Where the lists are.
 const LISTS: &str = "tests/api";
 
-/// Each library, its package, and those of its features that have something public.
-const LIBRARIES: [(&str, &str, &[&str]); 8] = [
-    ("ucrpc", "ucrpc", &["tower"]),
-    ("ucrpc_build", "ucrpc-build", &[]),
-    ("ucrpc_http", "ucrpc-http", &["grpc", "json"]),
-    ("ucrpc_names", "ucrpc-names", &[]),
-    ("ucrpc_net", "ucrpc-net", &["axum", "tonic"]),
-    ("ucrpc_rpc", "ucrpc-rpc", &["tower"]),
-    ("ucrpc_transport", "ucrpc-transport", &[]),
-    ("ucx_sys", "ucrpc-ucx-sys", &[]),
+/// Each library, its package, and its folder.
+const LIBRARIES: [(&str, &str, &str); 8] = [
+    ("ucrpc", "ucrpc", "."),
+    ("ucrpc_build", "ucrpc-build", "codegen"),
+    ("ucrpc_http", "ucrpc-http", "http"),
+    ("ucrpc_names", "ucrpc-names", "names"),
+    ("ucrpc_net", "ucrpc-net", "net"),
+    ("ucrpc_rpc", "ucrpc-rpc", "rpc"),
+    ("ucrpc_transport", "ucrpc-transport", "transport"),
+    ("ucx_sys", "ucrpc-ucx-sys", "sys"),
 ];
+
+/// The only features that the lists leave out. They need UCX's headers, and add no item.
+const LEFT_OUT: [&str; 2] = ["ucrpc-ucx-sys/bindgen", "ucrpc-ucx-sys/link"];
 
 /// Arguments of `cargo xtask api`.
 #[derive(clap::Args)]
@@ -69,9 +72,14 @@ fn describe() -> Result<std::path::PathBuf, String> {
     let target = root().join("target/api");
     let mut command = Command::new("cargo");
     command.args(["doc", "--quiet", "--no-deps", "--lib"]);
-    for (_, package, features) in LIBRARIES {
+    for (_, package, folder) in LIBRARIES {
         command.args(["--package", package]);
-        features.iter().for_each(|feature| _ = command.args(["--features", &format!("{package}/{feature}")]));
+        let path = root().join(folder).join("Cargo.toml");
+        let manifest = fs::read_to_string(&path).map_err(|e| format!("{}: {e}", path.display()))?;
+        let features = features(&manifest).map(|feature| format!("{package}/{feature}"));
+        for feature in features.filter(|feature| !LEFT_OUT.contains(&feature.as_str())) {
+            command.args(["--features", &feature]);
+        }
     }
     // Only rustdoc gets the unstable options. Otherwise cargo would build everything again.
     command.env("RUSTDOC", root().join("ci/rustdoc-json.sh"));
@@ -81,6 +89,13 @@ fn describe() -> Result<std::path::PathBuf, String> {
         true => Ok(target.join("doc")),
         false => Err("rustdoc failed".to_owned()),
     }
+}
+
+/// The features that a manifest declares.
+fn features(manifest: &str) -> impl Iterator<Item = &str> {
+    let table = manifest.lines().skip_while(|line| *line != "[features]").skip(1);
+    let entries = table.take_while(|line| !line.starts_with('[')).filter(|line| !line.starts_with('#'));
+    entries.filter_map(|line| Some(line.split_once(" = ")?.0))
 }
 
 /// The version of a description's format, if it is not the one that `public-api` reads. Each release of Rust may have
