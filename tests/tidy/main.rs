@@ -31,9 +31,12 @@ const UNSAFE_ROOMS: &[&str] = &[
     "transport/src/memory",
     "transport/src/gather.rs",
 ];
-/// Single tests that need it elsewhere.
-const UNSAFE_TESTS: &[(&str, &str)] =
-    &[("tests/hostile/fork.rs", "forks"), ("tests/two_process/peer/perish.rs", "dies of memory that nobody can read")];
+/// Single tests and examples that need it elsewhere.
+const UNSAFE_TESTS: &[(&str, &str)] = &[
+    ("tests/hostile/fork.rs", "forks"),
+    ("tests/released/3d846d6/src/signatures/ucx_sys.rs", "has the signatures of unsafe functions, and never runs"),
+    ("tests/two_process/peer/perish.rs", "dies of memory that nobody can read"),
+];
 
 /// What each room of the transport may name of the others. All may use `lock`.
 const ROOMS: &[(&str, &[&str])] = &[
