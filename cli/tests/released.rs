@@ -1,47 +1,69 @@
-//! Today's tool and the released one, each as the other's server. `cargo xtask test released` builds the released one.
+//! Today's tool and each released one, each as the other's server. `cargo xtask test released` builds the released ones.
 
+#[path = "../../tests/util/certs.rs"]
+mod certs;
 mod util;
 
-use std::process::Stdio;
+use std::process::{Output, Stdio};
 
 use util::{Server, finish, json, number, stderr, ucrpc_at};
 
 const TODAY: &str = env!("CARGO_BIN_EXE_ucrpc");
-const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/released/bin/ucrpc");
+const RELEASES: &[&str] = &["ec01c64", "3d846d6"];
+const WITH_TLS: &[&str] = RELEASES.split_at(1).1;
 
-/// Runs `check` with each of the two tools, while the other one is `perf server`.
-fn with_each(check: impl Fn(&Server, &dyn Fn(&[&str]) -> std::process::Output)) {
-    for (server, client) in [(RELEASED, TODAY), (TODAY, RELEASED)] {
-        println!("server {server}, client {client}");
-        let server = Server::start_command(ucrpc_at(server, &["perf", "server", "--listen", "auto://127.0.0.1:0"]));
-        check(&server, &|args| {
-            let child = ucrpc_at(client, args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-            finish(child.expect("it starts"))
-        });
+fn released(commit: &str) -> String {
+    format!("{}/../target/released/bin/{commit}/ucrpc", env!("CARGO_MANIFEST_DIR"))
+}
+
+/// Runs `check` with today's tool and with each released one, while the other one is `perf server`. Both get `options`.
+fn with_each(releases: &[&str], options: &[&str], check: impl Fn(&Server, &dyn Fn(&[&str]) -> Output)) {
+    for released in releases.iter().map(|commit| released(commit)) {
+        for (server, client) in [(released.as_str(), TODAY), (TODAY, released.as_str())] {
+            println!("server {server}, client {client}");
+            let serve = [&["perf", "server", "--listen", "auto://127.0.0.1:0"], options].concat();
+            check(&Server::start_command(ucrpc_at(server, &serve)), &|args| {
+                let child = ucrpc_at(client, args).args(options).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
+                finish(child.expect("it starts"))
+            });
+        }
+    }
+}
+
+/// Measures small and large messages in these modes, over TCP and shared memory.
+fn measure(modes: &[&str], server: &Server, client: &dyn Fn(&[&str]) -> Output) {
+    for (scheme, transport) in [("tcp", "tcp"), ("auto", "shared memory")] {
+        for mode in modes {
+            let address = server.over(scheme);
+            let run = ["perf", "client", "--addr", &address, "--mode", mode, "--size", "64,1M", "--json"];
+            let points = json(&client(&[&run[..], &["--warmup", "0", "--seconds", "0.1"]].concat()));
+            assert_eq!(points.len(), 2);
+            for point in points {
+                assert!(number(&point, "count") > 0.0 && number(&point, "errors") == 0.0, "{point}");
+                assert_eq!(point["transport"], transport, "{point}");
+            }
+        }
     }
 }
 
 #[test]
-#[ignore = "needs the released tool: cargo xtask test released"]
+#[ignore = "needs the released tools: cargo xtask test released"]
 fn each_tool_measures_the_other_in_every_mode() {
-    with_each(|server, client| {
-        for (scheme, transport) in [("tcp", "tcp"), ("auto", "shared memory")] {
-            for mode in ["echo", "attachment", "oneway", "stream", "pingpong", "send"] {
-                let address = server.over(scheme);
-                let run = ["perf", "client", "--addr", &address, "--mode", mode, "--size", "64,1M", "--json"];
-                let points = json(&client(&[&run[..], &["--warmup", "0", "--seconds", "0.1"]].concat()));
-                assert_eq!(points.len(), 2);
-                for point in points {
-                    assert!(number(&point, "count") > 0.0 && number(&point, "errors") == 0.0, "{point}");
-                    assert_eq!(point["transport"], transport, "{point}");
-                }
-            }
-        }
-    });
+    let modes = ["echo", "attachment", "oneway", "stream", "pingpong", "send"];
+    with_each(RELEASES, &[], |server, client| measure(&modes, server, client));
 }
 
 #[test]
-#[ignore = "needs the released tool: cargo xtask test released"]
+#[ignore = "needs the released tools: cargo xtask test released"]
+fn each_tool_measures_the_other_over_tls() {
+    let (folder, authority) = (tempfile::tempdir().expect("a folder"), certs::Authority::new("ca"));
+    let [certificate, key] = authority.issue(&[]).write(folder.path(), "tls");
+    let tls = ["--tls-ca", &authority.write(folder.path()), "--tls-cert", &certificate, "--tls-key", &key];
+    with_each(WITH_TLS, &tls, |server, client| measure(&["attachment", "stream"], server, client));
+}
+
+#[test]
+#[ignore = "needs the released tools: cargo xtask test released"]
 fn calls_bring_every_byte_back() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = |name: &str| folder.path().join(name).to_str().expect("text").to_owned();
@@ -50,7 +72,7 @@ fn calls_bring_every_byte_back() {
     let request = [&[0x0a, 0x80, 0x80, 0xc0, 0x01], &bytes[..]].concat();
     std::fs::write(file("request"), &request).expect("a file");
     std::fs::write(file("attachment"), &bytes).expect("a file");
-    with_each(|server, client| {
+    with_each(RELEASES, &[], |server, client| {
         for scheme in ["tcp", "auto"] {
             let (address, back) = (server.over(scheme), file("back"));
             let call = ["call", &address, "ucrpc.perf.Perf/Echo", "--raw", &file("request")].map(str::to_owned);

@@ -56,8 +56,13 @@ fn main() -> ExitCode {
     if let Some(status) = far::role() {
         return status;
     }
-    if std::env::var_os(process::ROLE).is_some() {
-        return peer::main();
+    match std::env::var(process::ROLE).as_deref() {
+        Ok(released::USER) => {
+            released::program::main();
+            return ExitCode::SUCCESS;
+        }
+        Ok(_) => return peer::main(),
+        Err(_) => {}
     }
     let mut arguments = Arguments::from_args();
     // Most tests wait for deadlines of 2.3 s. With more of them at once, two cores could not keep the deadlines.

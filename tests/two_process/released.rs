@@ -1,20 +1,53 @@
-//! This build and the released one, in both directions: the release is the server, or the client.
+//! This build and each released one, in both directions: the release is the server, or the client.
 //!
-//! `cargo xtask test released` builds the release's copy of this program, which takes the same commands.
+//! `cargo xtask test released` builds each release's copy of this test program, which takes the same commands. It also
+//! builds [`program`] against each release.
+
+pub(crate) mod program;
 
 use libtest_mimic::Trial;
 
 use crate::{
+    Outcome,
     negotiation::NO_UCX,
-    process::{PROGRAM, SHARED_MEMORY},
+    process::{Env, PROGRAM, Peer, SHARED_MEMORY, SOON},
+    retry,
     suite::{self, Path, here},
 };
 
-/// The release's copy of this program.
-pub(crate) const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/bin/two_process");
+/// The name of a peer that runs [`program`].
+pub(crate) const USER: &str = "user";
+
+/// A release, and where `ci/released.sh` puts its programs.
+struct Release {
+    commit: &'static str,
+    peer: &'static str,
+    program: &'static str,
+}
+
+macro_rules! release {
+    ($commit:literal) => {
+        Release {
+            commit: $commit,
+            peer: concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/bin/", $commit, "/two_process"),
+            program: concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/bin/", $commit, "/program"),
+        }
+    };
+}
+
+const RELEASES: &[Release] = &[release!("ec01c64"), release!("3d846d6")];
+
+/// The first release's copy of this test program.
+pub(crate) const RELEASED: &str = RELEASES[0].peer;
+
+pub(crate) fn trials() -> Vec<Trial> {
+    let trials = RELEASES.iter().flat_map(|release| suites(release).into_iter().chain(programs(release)));
+    // They need the releases, so they run only with `--ignored`.
+    trials.map(|trial| trial.with_ignored_flag(true)).collect()
+}
 
 /// The suite over each address, and over each choice that `auto://` has.
-pub(crate) fn trials() -> Vec<Trial> {
+fn suites(release: &Release) -> Vec<Trial> {
     let paths = [
         here("tcp", "tcp", &[NO_UCX], "tcp"),
         here("unix", "unix", &[NO_UCX], "unix"),
@@ -27,13 +60,61 @@ pub(crate) fn trials() -> Vec<Trial> {
     ];
     let both = |path: &Path| {
         let (mut from, mut to) = (path.clone(), path.clone());
-        from.client.push((PROGRAM, RELEASED));
-        to.server.push((PROGRAM, RELEASED));
-        [suite::trials_over("from-released", &from), suite::trials_over("to-released", &to)]
+        from.client.push((PROGRAM, release.peer));
+        to.server.push((PROGRAM, release.peer));
+        let room = |direction| format!("released/{}/{direction}", release.commit);
+        [suite::trials_over(&room("is-client"), &from), suite::trials_over(&room("is-server"), &to)]
     };
     let trials = paths.iter().flat_map(both).flatten();
     // How a death is noticed does not depend on the other side's release.
-    let trials = trials.filter(|trial| !trial.name().contains("/ended-calls/"));
-    // They need the release, so they run only with `--ignored`.
-    trials.map(|trial| trial.with_ignored_flag(true)).collect()
+    trials.filter(|trial| !trial.name().contains("/ended-calls/")).collect()
+}
+
+/// The checks of [`program`] over each address.
+fn programs(release: &'static Release) -> Vec<Trial> {
+    const TRAFFIC: &[&str] = &["attachments", "streams"];
+    const WITH_SILENCE: &[&str] = &["attachments", "streams", "silence"];
+    // Empty messages take the longest. What a side knows of the other comes from calls over TCP, and otherwise from the
+    // handshake, so they need one path of each kind.
+    let paths = [
+        (here("tcp", "tcp", &[NO_UCX], "tcp"), &["attachments", "streams", "empty-streams"][..]),
+        (here("unix", "unix", &[NO_UCX], "unix"), TRAFFIC),
+        (here("shm", "shm", &[NO_UCX], "shared memory"), WITH_SILENCE),
+        (here("auto", "auto", &[NO_UCX], "shared memory"), &["attachments", "streams", "empty-streams", "silence"]),
+        (here("ucx-posix", "ucx", &[("UCX_TLS", "posix")], "posix"), WITH_SILENCE),
+        (here("ucx-cm", "ucx+cm", &[("UCX_TLS", "tcp")], "ucx"), WITH_SILENCE),
+    ];
+    let trials = paths.iter().flat_map(|(path, checks)| {
+        checks.iter().map(|&check| {
+            let (name, path) = (format!("released/{}/program/{check}/{}", release.commit, path.name), path.clone());
+            retry::trial(name, move || each_calls_the_other(release, &path, check))
+        })
+    });
+    trials.collect()
+}
+
+/// Runs a check in both directions at once, each between two processes of its own.
+fn each_calls_the_other(release: &Release, path: &Path, check: &str) -> Outcome {
+    let folder = tempfile::tempdir()?;
+    let released = [&path.server[..], &[(PROGRAM, release.program)]].concat();
+    let start = |socket: &str, server: Env<'_>, client: Env<'_>| {
+        let address = match path.listen.ends_with("://") {
+            true => format!("{}{}", path.listen, folder.path().join(socket).display()),
+            false => format!("{}:0", path.listen),
+        };
+        let (mut server, mut client) = (Peer::start(USER, server), Peer::start(USER, client));
+        let serving = server.ask(&format!("serve {address}"), "serving");
+        client.say(&format!("check {check} {}", serving.get("addr")));
+        (server, client)
+    };
+    let pairs = [("server", start("a", &released, &path.client)), ("client", start("b", &path.server, &released))];
+    for (role, (server, mut client)) in pairs {
+        // This names the direction in the output of a failure.
+        println!("{check} over {}: {} is the {role}", path.name, release.commit);
+        let checked = client.expect_within("checked", *SOON * 4);
+        assert!(checked.get("transport").contains(path.over), "not over {}: {checked:?}", path.over);
+        client.quit();
+        server.quit();
+    }
+    Ok(())
 }

@@ -56,7 +56,7 @@ pub(crate) enum Need {
     OldRust,
     /// A C compiler for aarch64, and QEMU to run its programs.
     Aarch64,
-    /// The git history up to the release that today's build must get along with.
+    /// The git history up to the first release that today's build must get along with.
     History,
     /// A nightly toolchain, for its sanitizers.
     Nightly,

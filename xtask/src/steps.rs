@@ -344,7 +344,7 @@ pub(crate) const STEPS: &[Step] = &[
     },
     Step {
         name: "released",
-        about: "today's build and the released one talk to each other, in both directions",
+        about: "today's build and each released one talk to each other, in both directions",
         needs: &[Ucx, History],
         lines: &[
             line(&["sh", "ci/released.sh"]),
