@@ -5,8 +5,10 @@
 //! weights load node1:7200 model.safetensors              # on each other machine
 //! ```
 //!
-//! The server keeps the weights in memory, and sends them without copying them. Each piece arrives directly in a
-//! page-aligned buffer, as `O_DIRECT` and accelerators want it.
+//! The server maps the file read-only and sends slices of the mapping, so it starts at once and needs no memory of its own
+//! for the weights. Each piece arrives directly in a page-aligned buffer, as `O_DIRECT` and accelerators want it.
+//!
+//! Do not write to the file or truncate it while it is served. To replace it, rename a new file over it.
 
 use std::{
     collections::VecDeque,
@@ -18,6 +20,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use memmap2::Mmap;
 use tokio::task::{JoinHandle, spawn_blocking};
 use ucrpc::{CallContext, Server, Status, transport::AlignedBuf};
 
@@ -59,16 +62,31 @@ async fn main() -> Result<(), Failure> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     match &arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["serve", address, file] => {
-            let service = WeightsServer::new(Weights(std::fs::read(file)?.into()));
+            let service = WeightsServer::new(Weights(map(file)?));
             let server = Server::builder().service(service).listen(*address).start()?;
             println!("listening {}", server.address());
             tokio::signal::ctrl_c().await?;
             server.shutdown(Duration::from_secs(10)).await;
             Ok(())
         }
-        ["load", address, file] => load(address, Arc::new(File::create(file)?)).await,
+        ["load", address, file] => {
+            // On one host, the server may have mapped this very file, so it must not be truncated.
+            let partial = format!("{file}.partial");
+            load(address, Arc::new(File::create(&partial)?)).await?;
+            Ok(std::fs::rename(partial, file)?)
+        }
         _ => Err("usage: weights serve ADDRESS FILE | weights load ADDRESS FILE".into()),
     }
+}
+
+/// The file's content. The mapping lasts until the last slice of it is dropped.
+fn map(path: &str) -> std::io::Result<Bytes> {
+    let file = File::open(path)?;
+    // SAFETY: this is sound only while no process changes the file, which this program cannot enforce and leaves to its
+    // user. A write would change bytes that Rust takes for immutable, and clients would get a mix of old and new. After a
+    // truncation, reading a page behind the new end kills the process with SIGBUS. Renaming and deleting are harmless.
+    let mapping = unsafe { Mmap::map(&file)? };
+    Ok(Bytes::from_owner(mapping))
 }
 
 async fn load(address: &str, file: Arc<File>) -> Result<(), Failure> {

@@ -33,6 +33,7 @@ const UNSAFE_ROOMS: &[&str] = &[
 ];
 /// Single tests and examples that need it elsewhere.
 const UNSAFE_TESTS: &[(&str, &str)] = &[
+    ("examples/weights.rs", "maps a file, which another process could change"),
     ("tests/hostile/fork.rs", "forks"),
     ("tests/released/3d846d6/src/signatures/ucx_sys.rs", "has the signatures of unsafe functions, and never runs"),
     ("tests/two_process/peer/perish.rs", "dies of memory that nobody can read"),
