@@ -7,6 +7,7 @@ mod encode;
 
 use bytes::Bytes;
 use prost::Message;
+use ucrpc_transport::keep::Fields;
 
 pub use checksum::{ChecksumType, crc32c_value};
 pub use compress::{CompressError, CompressType, DecompressError};
@@ -28,7 +29,9 @@ pub const MAX_MESSAGE_SIZE: usize = 64 << 20;
 #[inline(always)]
 pub fn decode_request_message<M: Message + Default>(message: Bytes) -> Result<M, Status> {
     let mut decoded = M::default();
-    decoded.merge(message).map_err(|error| Status::new(Code::EREQUEST, format!("cannot parse request: {error}")))?;
+    decoded
+        .merge(Fields::from(message))
+        .map_err(|error| Status::new(Code::EREQUEST, format!("cannot parse request: {error}")))?;
     Ok(decoded)
 }
 
@@ -40,6 +43,8 @@ pub fn decode_request_message<M: Message + Default>(message: Bytes) -> Result<M,
 #[inline]
 pub fn decode_response_message<M: Message + Default>(message: Bytes) -> Result<M, Status> {
     let mut decoded = M::default();
-    decoded.merge(message).map_err(|error| Status::new(Code::ERESPONSE, format!("cannot parse response: {error}")))?;
+    decoded
+        .merge(Fields::from(message))
+        .map_err(|error| Status::new(Code::ERESPONSE, format!("cannot parse response: {error}")))?;
     Ok(decoded)
 }

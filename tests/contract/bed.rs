@@ -155,7 +155,7 @@ impl Backend {
     }
 }
 
-/// Bytes that the pool lends for a body between 300 kB and 1 MiB.
+/// Bytes that the pool lends for a body of 1 MiB.
 pub const POOL_BUFFER: u64 = (1 << 20) + (4 << 10);
 
 /// A server's and a client's dispatcher.

@@ -89,7 +89,11 @@ impl Holdings {
         let statm = std::fs::read_to_string("/proc/self/statm").expect("proc");
         let pages: u64 = statm.split(' ').nth(1).and_then(|p| p.parse().ok()).expect("resident pages");
         let page = rustix::param::page_size() as u64;
-        Self { descriptors: count("/proc/self/fd"), threads: count("/proc/self/task"), rss: pages * page }
+        // The thread that returns free buffers ends a few seconds after the last one.
+        let name = |task: std::fs::DirEntry| std::fs::read_to_string(task.path().join("comm")).ok();
+        let names = std::fs::read_dir("/proc/self/task").expect("proc").flatten().filter_map(name);
+        let threads = names.filter(|name| name.trim() != "ucrpc-memory").count();
+        Self { descriptors: count("/proc/self/fd"), threads, rss: pages * page }
     }
 }
 

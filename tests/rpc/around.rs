@@ -10,7 +10,7 @@ use ucrpc::raw::client::{RawCall, RawCaller};
 use ucrpc::raw::codec::{ChecksumType, CompressType};
 use ucrpc::raw::tower::{Layered, LayeredService};
 use ucrpc::raw::{ClientInterceptor, Origin, ServerInterceptor};
-use ucrpc::transport::{AlignedBuf, Dispatcher, RecvBuf};
+use ucrpc::transport::{AlignedBuf, Purpose, RecvBuf};
 use ucrpc::{CallContext, Channel, Code, Server, Status};
 
 use crate::bed::{Bed, Case, cases};
@@ -381,14 +381,10 @@ impl echo::echo_server::Echo for Stores {
         assert!(len == 0 || short.is_err_and(|status| status.code() == Code::EMSGSIZE));
         let buffer = AlignedBuf::new(len + 1000, 4096);
         let address = buffer.as_ptr() as usize;
-        let pool = Dispatcher::current().unwrap().pool().clone();
-        let before = pool.stats().receive_in_use;
         let block = context.receive_attachment(buffer).await?;
         assert!(block.as_ptr() as usize == address && block.len() == len && context.attachment_len() == 0);
-        // Bytes that the pool has lent before and after the attachment is received.
-        let pooled = before.max(pool.stats().receive_in_use);
         context.set_attachment(block);
-        Ok(EchoResponse { payload: pooled.to_le_bytes().to_vec().into() })
+        Ok(EchoResponse::default())
     }
 }
 
@@ -405,15 +401,11 @@ fn attachments_arrive_in_the_handlers_own_memory(bed: &Bed) {
         client.caller().block_on(client.caller().connected()).unwrap();
         for (round, len) in [0, 1, 5_000, 20_000, 300_000, 8 << 20, 64].into_iter().enumerate() {
             let sent = bytes_of(round, len);
+            // The pool then has no memory for the largest attachment, and must not be needed.
+            let _held = on_demand.then(|| bed.server.pool().get((1 << 30) - (4 << 20), Purpose::Receive).unwrap());
             let call = client.echo(EchoRequest::default()).attachment(sent.clone());
             let response = call.blocking().unwrap();
             assert!(response.attachment() == &sent, "{len} bytes");
-            let pooled = u64::from_le_bytes(response.payload[..].try_into().unwrap());
-            if len == 8 << 20 {
-                // Memory that the client shares is read in place.
-                let uses_pool = !on_demand && bed.backend.transport != "shared memory";
-                assert_eq!(pooled >= len as u64, uses_pool, "{pooled} bytes in the pool");
-            }
         }
         let ask = |fail_with, len| {
             let call = client.echo(EchoRequest { fail_with, ..EchoRequest::default() });

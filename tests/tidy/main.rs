@@ -23,14 +23,8 @@ const LONG_FUNCTIONS: &[(&str, &str, usize, &str)] =
     &[("sys/src/settings.rs", "defaults", 100, "a table with one row for each setting, and why")];
 
 /// Where `unsafe` may stand.
-const UNSAFE_ROOMS: &[&str] = &[
-    "sys/",
-    "transport/src/ucx",
-    "transport/src/queue",
-    "transport/src/shm",
-    "transport/src/memory",
-    "transport/src/gather.rs",
-];
+const UNSAFE_ROOMS: &[&str] =
+    &["sys/", "transport/src/ucx", "transport/src/queue", "transport/src/shm", "transport/src/memory"];
 /// Single tests and examples that need it elsewhere.
 const UNSAFE_TESTS: &[(&str, &str)] = &[
     ("examples/weights.rs", "maps a file, which another process could change"),
@@ -41,11 +35,11 @@ const UNSAFE_TESTS: &[(&str, &str)] = &[
 
 /// What each room of the transport may name of the others. All may use `lock`.
 const ROOMS: &[(&str, &[&str])] = &[
-    ("queue", &[]),
+    ("queue", &["memory::spare"]),
     ("proto", &["frame", "error", "config", "key"]),
     ("event", &["queue"]),
     ("ucx", &["event", "frame", "error", "config", "memory", "small"]),
-    ("tcp", &["event", "frame", "error", "config", "framing", "plan", "proto::header", "small", "tls"]),
+    ("tcp", &["event", "frame", "error", "config", "framing", "memory", "plan", "proto::header", "small", "tls"]),
     ("shm", &["frame", "error", "memory", "small", "queue::Process"]),
 ];
 
@@ -208,7 +202,7 @@ fn unsafe_stays_in_its_rooms_and_says_why() {
         }
     }
     fail(
-        "unsafe code is in ucx_sys and the transport's ucx, queue, shm, memory and gather.rs, and each block names its invariant",
+        "unsafe code is in ucx_sys and the transport's ucx, queue, shm and memory, and each block names its invariant",
         &found,
     );
 }
@@ -317,10 +311,10 @@ fn rooms_import_only_what_they_may() {
 /// The floors of the transport, from the ground up. A file may use its own floor and those below.
 const FLOORS: &[&[&str]] = &[
     &[
-        "address", "config", "error", "frame", "framing", "gather", "key", "lock", "log", "memory", "outcome", "plan",
-        "setters", "small", "stats", "tls",
+        "address", "config", "error", "frame", "framing", "key", "lock", "log", "memory", "outcome", "plan", "queue",
+        "setters", "stats", "tls",
     ],
-    &["event", "proto", "queue", "shm", "tcp", "ucx"],
+    &["event", "proto", "shm", "tcp", "ucx"],
     &["shared"],
     &["link"],
     &["open"],

@@ -6,13 +6,16 @@ use bytes::{Bytes, BytesMut};
 
 use crate::{
     error::{Error, ErrorKind},
-    memory::{AlignedBuf, PoolBuf},
+    memory::{AlignedBuf, Pool, PoolBuf},
 };
 
 /// One message: a small head and a body that may be large.
 ///
 /// Head and body arrive as they were sent, and frames arrive in the order of sending. Either part may be empty. Put
 /// into the head whatever the receiver needs to decide where the body goes ([`crate::RecvPlan`]).
+///
+/// On every transport, a received body whose length is a multiple of 4 KiB begins on a page, as `O_DIRECT` needs it. The
+/// exceptions are a buffer that the receiver supplied, and a slice of a [`SharedBuf`](crate::SharedBuf) that is read in place.
 #[derive(Default)]
 pub struct Frame {
     /// The small part: an RPC header, metadata or a short message. It is contiguous.
@@ -38,6 +41,17 @@ impl Frame {
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
+    }
+
+    /// The application takes this received frame, whose memory leaves the quota of `pool`.
+    #[inline]
+    pub(crate) fn leave_quota(&mut self, pool: &Pool) {
+        pool.taken(&self.head);
+        match &mut self.body {
+            Body::Bytes(bytes) => pool.taken(bytes),
+            Body::Buf(buf) => buf.leave_quota(),
+            _ => {}
+        }
     }
 }
 
@@ -124,11 +138,18 @@ impl RecvBuf {
         }
     }
 
-    /// Like [`freeze`](Self::freeze), for the head of a frame whose body is still to come. Until the head is dropped,
-    /// the pool counts it as part of an unfinished frame.
+    /// The application takes this buffer, which leaves the quota if it is one of a pool.
+    pub(crate) fn leave_quota(&mut self) {
+        if let Self::Pool(buf) = self {
+            buf.taken();
+        }
+    }
+
+    /// Like [`freeze`](Self::freeze), for the head of a frame whose body is still to come. Until the application takes the
+    /// frame, the pool counts the head as part of an unfinished frame.
     pub(crate) fn freeze_unfinished(self) -> Bytes {
         match self {
-            Self::Pool(buf) => Bytes::from_owner(buf),
+            Self::Pool(buf) => buf.freeze_unfinished(),
             other => other.freeze(),
         }
     }

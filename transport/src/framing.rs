@@ -45,8 +45,9 @@ pub trait Framer: Send + Sync + 'static {
     fn cut(&self, bytes: &[u8]) -> Cut;
 
     /// Whether a frame is skipped that exceeds [`max_message`](crate::ConnectionConfig::max_message) or the pool's
-    /// [`receive_quota`](crate::PoolConfig::receive_quota). The application then gets its head, with an empty body, and
-    /// can refuse it. Default: no, and such a frame ends the connection.
+    /// [`receive_quota`](crate::PoolConfig::receive_quota), or for which other connections have left nothing of that quota
+    /// for 2 s. The application then gets its head, with an empty body, and can refuse it. Default: no. A frame that is too
+    /// large then ends the connection, and one that finds no memory waits.
     fn skips_large(&self) -> bool {
         false
     }

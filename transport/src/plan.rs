@@ -184,7 +184,9 @@ impl Future for Fetch {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         self.0.waker.register(cx.waker());
-        self.0.result.lock().take().map_or(Poll::Pending, Poll::Ready)
+        let Some(mut result) = self.0.result.lock().take() else { return Poll::Pending };
+        result.iter_mut().for_each(RecvBuf::leave_quota);
+        Poll::Ready(result)
     }
 }
 

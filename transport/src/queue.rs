@@ -46,7 +46,6 @@ mod list;
 mod mpsc;
 pub(crate) mod primitive;
 mod ring;
-pub mod spare;
 mod wake;
 
 pub(crate) use exit::at_exit;
@@ -54,6 +53,8 @@ pub(crate) use fork::Process;
 pub use mpsc::{Limits, PushError, Receiver, Sender, bounded};
 pub use ring::{Announce, ReadyRing, RingReceiver, RingSender, ready_ring};
 pub use wake::WakeState;
+
+pub use crate::memory::spare;
 
 #[cfg(test)]
 mod models;

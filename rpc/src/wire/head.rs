@@ -1,12 +1,11 @@
 //! Writing a frame's head: header, meta and message in one contiguous buffer.
 
-use std::cell::RefCell;
 use std::{fmt, mem};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use ucrpc_transport::gather::{FEW, Gather, LARGE, Memory};
-use ucrpc_transport::small;
+use ucrpc_transport::{queue::spare::Spares, small};
 
 use super::pb::{Back, Sink as _, padding, write_padding};
 use super::{EncodeError, FRAME_HEADER_LEN, Limits, PRPC_MAGIC, PlainMeta, RpcMeta, Segments, plain};
@@ -15,14 +14,11 @@ use super::{EncodeError, FRAME_HEADER_LEN, Limits, PRPC_MAGIC, PlainMeta, RpcMet
 /// checksum, but not for metadata.
 const HEADROOM: usize = 88;
 
-/// How many unused buffers of small messages a thread keeps: about 1 MiB at most.
-const SPARES: usize = 128;
-/// Each keeps room for this many pieces, which is enough for a message with one large field.
+/// A spare buffer keeps room for this many pieces, which is enough for a message with one large field.
 const SPARE_PIECES: usize = 4;
 
 thread_local! {
-    #[expect(clippy::vec_box, reason = "a message is one pointer, and takes the very box from here")]
-    static SPARE: RefCell<Vec<Box<Parts>>> = const { RefCell::new(Vec::new()) };
+    static SPARE: Spares<Parts> = const { Spares::new() };
 }
 
 /// A serialized message with room in front of it for the header and the meta.
@@ -80,7 +76,7 @@ impl MessageBuf {
     /// A message of `len` arbitrary bytes.
     #[inline(always)]
     fn with_len(len: usize, names: usize) -> Self {
-        let mut parts = SPARE.try_with(|spare| spare.borrow_mut().pop()).ok().flatten().unwrap_or_else(Parts::new);
+        let mut parts = SPARE.try_with(Spares::take).ok().flatten().unwrap_or_else(Parts::new);
         (parts.start, parts.end) = (HEADROOM + names, HEADROOM + names + len);
         if parts.buf.len() < parts.end {
             parts.enlarge();
@@ -287,10 +283,7 @@ impl Parts {
             self.drop_rest();
         }
         if matches!(&self.buf, Memory::Own(buf) if buf.capacity() <= small::FRAME) {
-            let _ = SPARE.try_with(|spare| {
-                let spare = &mut *spare.borrow_mut();
-                (spare.len() < SPARES).then(|| spare.push(self))
-            });
+            let _ = SPARE.try_with(|spare| spare.leave(self));
         }
     }
 

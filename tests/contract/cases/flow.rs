@@ -176,32 +176,24 @@ fn pooled() -> ConnectionConfig {
         .rendezvous_from(16 << 10)
 }
 
-/// When the quota is used up, bodies wait until the application drops others.
+/// When the quota is used up, bodies wait until the application takes others. Those that it keeps do not count.
 fn quota(bed: &Bed) {
     let quota = 3 * POOL_BUFFER;
     let bed = bed_with_quota(bed, quota);
     let (client, mut server) = bed.pair(&pooled());
-    let (sender, count, body) = (client.sender(), 40, 300_000);
+    let (sender, count) = (client.sender(), 20);
     let sending = thread::spawn(move || {
         for i in 0..count {
-            block_on(sender.send(numbered(0, i, 8, body))).unwrap();
+            block_on(sender.send(numbered(0, i, 8, 1 << 20))).unwrap();
         }
     });
-    let mut held = Vec::new();
-    for i in 0..count {
-        if held.len() == 3 {
-            // All memory is in use, so the next body must wait for the application.
-            eventually("a body finds the quota used up", || bed.server.pool().stats().refused > 0);
-            assert!(server.try_recv().unwrap().is_none());
-            assert!(bed.server.pool().stats().receive_in_use <= quota);
-            held.clear();
-        }
-        let frame = server.blocking_recv().unwrap();
-        let (head, body) = (frame.head, frame.body.into_bytes().unwrap());
-        assert_eq!(check_numbered(Frame::new(head, body.clone())), (0, i));
-        held.push(body);
+    eventually("a body finds the quota used up", || bed.server.pool().stats().refused > 0);
+    assert!(bed.server.pool().stats().receive_in_use <= quota && server.stats().frames_received <= 3);
+    let kept: Vec<_> = (0..count).map(|_| server.blocking_recv().unwrap()).collect();
+    assert_eq!(bed.server.pool().stats().receive_in_use, 0);
+    for (i, frame) in (0..).zip(kept) {
+        assert_eq!(check_numbered(frame), (0, i));
     }
-    drop(held);
     sending.join().unwrap();
     drop((client, server));
     bed.finish();

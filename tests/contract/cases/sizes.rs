@@ -14,6 +14,7 @@ use crate::{
 pub const CASES: &[Case] = &[
     Case::all("frames_come_back_unchanged", echo).and_auto(),
     Case::all("bodies_of_every_size_arrive", body_sizes).and_auto(),
+    Case::all("bodies_of_whole_pages_begin_on_a_page", whole_pages),
     Case::all("heads_of_every_size_arrive", head_sizes),
     Case::all("all_sizes_of_heads_and_bodies_go_together", heads_and_bodies),
     Case::all("the_threshold_of_rendezvous_can_be_set", rendezvous_from),
@@ -35,6 +36,19 @@ fn echo(bed: &Bed) {
     assert_eq!((client.stats().frames_sent, client.stats().frames_received), (1000, 1000));
     block_on(client.close()).unwrap();
     assert_eq!(server.blocking_recv().unwrap_err().kind(), ErrorKind::PeerClosed);
+}
+
+fn whole_pages(bed: &Bed) {
+    let (client, mut server) = bed.pair(&ConnectionConfig::default());
+    for head in [8, 5001, 20_001] {
+        for pages in [1, 2, 3, 4, 16, 256] {
+            client.try_send(numbered(0, pages, head, pages as usize * 4096)).unwrap();
+            let Frame { head, body } = server.blocking_recv().unwrap();
+            let body = body.into_bytes().unwrap();
+            assert_eq!(body.as_ptr() as usize % 4096, 0, "{pages} pages after a head of {} bytes", head.len());
+            assert_eq!(check_numbered(Frame::new(head, body)), (0, pages));
+        }
+    }
 }
 
 fn body_sizes(bed: &Bed) {

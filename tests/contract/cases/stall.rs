@@ -76,7 +76,7 @@ fn stalled_application(bed: &Bed) {
     becomes("the sending side, later", &client, None);
 }
 
-/// The application keeps bodies until the pool's quota is used up. The next body waits.
+/// Bodies wait for the application until the pool's quota is used up. The next body waits.
 fn stalled_pool(bed: &Bed) {
     let pool = PoolConfig::default().receive_quota(3 * POOL_BUFFER);
     let server = DispatcherConfig::default().pool(pool);
@@ -84,18 +84,13 @@ fn stalled_pool(bed: &Bed) {
     let planner = |_: &Announcement<'_>| RecvPlan::Pool;
     let config = watched().planner(planner).rendezvous_from(16 << 10);
     let (client, mut server) = bed.pair(&config);
-    let mut held = Vec::new();
-    for i in 0..3 {
+    for i in 0..4 {
         client.try_send(numbered(0, i, 8, 1 << 20)).unwrap();
-        let frame = server.blocking_recv().unwrap();
-        held.push((frame.head, frame.body.into_bytes().unwrap()));
     }
-    client.try_send(numbered(0, 3, 8, 1 << 20)).unwrap();
     becomes("the receiving side", &server, Some(Stall::Pool));
-    for (i, (head, body)) in held.drain(..).enumerate() {
-        assert_eq!(check_numbered(Frame::new(head, body)), (0, i as u32));
+    for i in 0..4 {
+        assert_eq!(check_numbered(server.blocking_recv().unwrap()), (0, i));
     }
-    assert_eq!(check_numbered(server.blocking_recv().unwrap()), (0, 3));
     becomes("the receiving side, later", &server, None);
     drop((client, server));
     bed.finish();

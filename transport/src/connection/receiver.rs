@@ -90,13 +90,10 @@ impl Receiver {
                 None => self.read_elsewhere(),
             }
         }
-        match self.sender.shared().end() {
+        match self.sender.shared().end().cloned() {
             None => Ok(None),
             // The end was published after the last frame: look once more.
-            Some(end) => match self.inlet.frames.pop() {
-                Some(frame) => Ok(Some(frame)),
-                None => Err(end.clone()),
-            },
+            Some(end) => self.pop().map(Some).ok_or(end),
         }
     }
 
@@ -154,8 +151,9 @@ impl Receiver {
 
     /// Counts a frame that the application gets.
     #[inline(always)]
-    fn taken(&mut self, frame: Frame) -> Frame {
+    fn taken(&mut self, mut frame: Frame) -> Frame {
         self.count(frame.len());
+        frame.leave_quota(&self.inlet.shared.dispatcher.pool);
         frame
     }
 
@@ -192,6 +190,7 @@ impl Frames {
     pub fn pop_head(&mut self) -> Option<Bytes> {
         let head = self.inbox.frames.borrow_mut().heads.pop_front()?;
         self.receiver.count(head.len() as u64);
+        self.inbox.shared.dispatcher.pool.taken(&head);
         Some(head)
     }
 

@@ -113,14 +113,28 @@ pub(crate) fn place(core: &mut ConnCore, io: &mut Io, seq: u32, head: &Bytes, bo
             Placed::Nowhere(None)
         }
         RecvPlan::Pool => match check_quota(io, body_len) {
-            Err(_) if core.config.framers.iter().any(|framer| framer.skips_large()) => {
-                // The application returns the credit for the frame and its head.
-                core.proto.on_consumed(Credit { messages: 0, bytes: body_len });
-                Placed::Nowhere(Some(head.clone().into()))
-            }
+            Err(_) if can_skip(core) => Placed::Nowhere(Some(skip(core, head.clone(), body_len))),
             checked => checked.map(|()| Placed::Pool)?,
         },
     })
+}
+
+/// Whether the protocol can refuse a single frame when it gets the head alone.
+fn can_skip(core: &ConnCore) -> bool {
+    core.config.framers.iter().any(|framer| framer.skips_large())
+}
+
+/// Whether a body that has just found no memory should be [skipped](skip), because nobody takes the frames that hold the quota.
+/// A connection that has such frames itself waits: that is backpressure.
+pub(crate) fn is_shortage(core: &ConnCore, io: &Io, body_len: usize) -> bool {
+    can_skip(core) && core.untaken().0 == 0 && io.shared.pool.is_exhausted(body_len, io.now)
+}
+
+/// Returns the frame that the application gets instead of one whose body is not received.
+pub(crate) fn skip(core: &mut ConnCore, head: Bytes, body_len: u64) -> Frame {
+    // The application returns the credit for the frame and its head.
+    core.proto.on_consumed(Credit { messages: 0, bytes: body_len });
+    head.into()
 }
 
 /// Rejects a part that is larger than the whole quota: waiting would not help.

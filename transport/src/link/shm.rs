@@ -25,6 +25,7 @@ use crate::{
         receive::{self, Placed},
         shm::landing::{Landing, Whose},
     },
+    memory::keep,
     plan::{FetchReply, PendingId},
     proto::header::{self, FrameHeader, Kind, MAX_HEADER, MIN_HEADER},
     shared::{
@@ -270,7 +271,7 @@ impl ShmLink {
         match body {
             // The planner need not be asked about a short body that it has no plans for.
             Payload::Here(body) if body.is_empty() || !core.config.has_plans() => {
-                core.hand_over(Frame { head, body: body.into() });
+                core.hand_over(Frame::new(head, keep::aligned(body)));
                 Ok(())
             }
             body => self.on_body(core, io, header.seq, head, body),
@@ -287,10 +288,10 @@ impl ShmLink {
                 core.hand_over(frame);
             }
             // The body is already in memory of ours, and a pool buffer would only add a copy.
-            (Placed::Pool, Payload::Here(body)) => core.hand_over(Frame { head, body: body.into() }),
+            (Placed::Pool, Payload::Here(body)) => core.hand_over(Frame::new(head, keep::aligned(body))),
             (Placed::Pool, Payload::There(body)) => {
                 // Whoever plans for the pool wants memory of the pool. Everyone else reads the peer's.
-                let lent = if core.config.has_plans() { Err(body) } else { body.lend() };
+                let lent = if core.config.has_plans() || body.is_misaligned() { Err(body) } else { body.lend() };
                 match lent {
                     Ok(body) => core.hand_over(Frame { head, body: body.into() }),
                     Err(body) => {
@@ -338,6 +339,14 @@ impl ShmLink {
                 self.starved = 0;
                 if let Some(Held::Starved { head, body }) = self.held.take() {
                     self.copy(core, Payload::There(body), buf, Whose::Receiver(head));
+                }
+            }
+            None if receive::is_shortage(core, io, body.len()) => {
+                self.starved = 0;
+                if let Some(Held::Starved { head, body }) = self.held.take() {
+                    let frame = receive::skip(core, head, body.len() as u64);
+                    core.hand_over(frame);
+                    core.on_frames(io);
                 }
             }
             None => {

@@ -189,6 +189,12 @@ impl TcpLink {
             ReadEnd::Paused => self.unfinished.pause(),
             ReadEnd::Starved => {
                 self.unfinished.pause();
+                if let Some((head, len)) = self.reader.skip_body_if(|len| receive::is_shortage(core, io, len)) {
+                    let frame = receive::skip(core, head, len as u64);
+                    core.hand_over(frame);
+                    core.on_frames(io);
+                    self.starved = 0;
+                }
                 receive::retry_again(core, io, self.starved);
             }
             ReadEnd::Eof { mid_frame } => {

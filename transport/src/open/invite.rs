@@ -23,6 +23,7 @@ use crate::{
         core::ConnCore,
         io::{Io, Source},
     },
+    memory::budget::MAPPINGS,
     open::{Opening, Stage, Step},
     proto::{
         hello::{self, ClientHello, Fallback, Message, Want},
@@ -65,6 +66,8 @@ impl Opening {
             format!("`ulimit -f` allows {} bytes, and a message may have {message}", shm::largest())
         } else if shm::Supply::after(stream.as_fd()) == shm::Supply::Short {
             format!("{FOR_NOW}the process has few descriptors left: raise `ulimit -n`")
+        } else if MAPPINGS.is_exceeded() {
+            format!("{FOR_NOW}the process has few memory mappings left: raise `vm.max_map_count`")
         } else {
             return;
         };

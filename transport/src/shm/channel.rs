@@ -12,7 +12,7 @@ use super::{
     RING,
     constant::Constant,
     loans::{Loans, Shared},
-    pool::{Filling, Grant, Pool, obstacle},
+    pool::{Filling, Grant, Growth, Pool, obstacle},
     record::{INLINE, MAX_HEADER, REFERENCE, REFERRING, Reference, WHOLE, constant_body, label, needs, piece, pieces},
     ring::{Record, RingReader, RingWriter, WORD, violation},
     segment::{OwnSegment, PeerSegment, close_elsewhere},
@@ -153,7 +153,7 @@ impl Writer {
     fn push_copied(&mut self, header: &[u8], frame: &Frame, record: usize, buffer: usize, most: usize) -> Result<Push> {
         let mut filling = match self.filling.take() {
             Some(filling) => filling,
-            None => match self.pool.get(buffer, &self.sides.socket)? {
+            None => match self.pool.get(buffer, self.growth(), &self.sides.socket)? {
                 Grant::Buffer(slot) => self.pool.begin(slot, buffer),
                 other => return Ok(other.into()),
             },
@@ -178,6 +178,11 @@ impl Writer {
         let reference = Reference { used, at: 0, len: buffer as u64, head: in_buffer.len() as u32 };
         self.push_reference(header, record, reference, in_record);
         Ok(Push::Done)
+    }
+
+    /// With few mappings, a frame waits until the peer has read the earlier ones, whose buffers then usually come back.
+    fn growth(&self) -> Growth {
+        if self.sides.has_few_mappings() && !self.ring.is_drained() { Growth::Replace } else { Growth::Add }
     }
 
     fn push_reference(&mut self, header: &[u8], record: usize, reference: Reference, head: &[u8]) {
@@ -207,16 +212,18 @@ impl Writer {
     /// Whether there is room for a frame, after this side has said that it will sleep.
     fn has_room_after_fence(&mut self, frame: &Frame) -> Result<bool> {
         let (record, buffer) = needs(MAX_HEADER, frame);
+        let has_room = self.ring.has_room_after_fence(record)?;
         let has_buffer = || {
             let constant = constant_body(frame).and_then(|(constant, _)| self.pool.place(&constant));
-            constant.is_some() || self.pool.has(buffer)
+            constant.is_some() || self.pool.has(buffer, self.growth())
         };
-        Ok(self.ring.has_room_after_fence(record)? && (buffer == 0 || self.filling.is_some() || has_buffer()))
+        Ok(has_room && (buffer == 0 || self.filling.is_some() || has_buffer()))
     }
 
     /// Returns memory to the system that no frame has needed since the last call. Call this every few seconds.
     pub fn trim(&mut self) {
         self.pool.trim(&self.sides.socket);
+        self.sides.report_mappings();
     }
 
     /// The parts that a hostile peer can write to as it likes, and the buffers.

@@ -4,7 +4,7 @@ use std::{
     mem::MaybeUninit,
     os::fd::OwnedFd,
     sync::{
-        Arc, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicUsize, Ordering},
     },
 };
@@ -18,12 +18,30 @@ use super::{
     sleep::{Caller, News},
     words,
 };
-use crate::{Error, ErrorKind, Result, queue::Process};
+use crate::{
+    Error, ErrorKind, Result,
+    memory::{
+        LARGE, PAGE, Pool,
+        budget::{LENT_MAPPINGS, LENT_SLACK, MAPPINGS, Share},
+        keep,
+    },
+    queue::Process,
+};
 
 /// A mapped buffer of the peer.
 struct Mapped {
     memory: PeerSegment,
     serial: u32,
+    /// Set when the application first gets bytes of it.
+    lent: OnceLock<Share>,
+}
+
+impl Mapped {
+    /// Whether the process can afford that the application keeps this mapping.
+    fn may_be_kept(&self) -> bool {
+        let first_loan = || LENT_MAPPINGS.take(1).filter(|_| !MAPPINGS.is_exceeded());
+        self.lent.get().is_some() || first_loan().map(|share| self.lent.set(share)).is_some()
+    }
 }
 
 /// All buffers of the peer.
@@ -65,8 +83,9 @@ impl Loans {
         if memory.is_constant() != constant {
             return Err(violation("seals a buffer after sending it"));
         }
-        self.mapped[place] = Some(Arc::new(Mapped { memory, serial }));
+        self.mapped[place] = Some(Arc::new(Mapped { memory, serial, lent: OnceLock::new() }));
         *total += len;
+        self.sides.report_mappings();
         Ok(())
     }
 
@@ -106,6 +125,8 @@ impl Loans {
             sides: Arc::downgrade(&self.sides),
             lent: self.lent.clone(),
             weight: 0.into(),
+            unused: mapped.memory.len() - len,
+            slack: OnceLock::new(),
             limit: self.limit / 2,
             process: self.process,
         };
@@ -130,19 +151,27 @@ struct Loan {
     lent: Arc<AtomicUsize>,
     /// Its bytes in `lent`. 0 until the application has it.
     weight: AtomicUsize,
+    /// The bytes of the buffer that the frame does not use. They count once the application has it.
+    unused: usize,
+    slack: OnceLock<Share>,
     limit: usize,
     process: Process,
 }
 
 impl Loan {
-    fn memory(&self) -> &PeerSegment {
-        &self.mapped.as_ref().expect("taken only in drop").memory
+    fn mapped(&self) -> &Mapped {
+        self.mapped.as_ref().expect("taken only in drop")
     }
 
-    /// Counts it as lent, unless that would leave the peer too few buffers to go on. The peer never waits for a constant one.
+    fn memory(&self) -> &PeerSegment {
+        &self.mapped().memory
+    }
+
+    /// Counts it as lent, unless that would leave the peer too few buffers to go on, or exceed a budget of the process. The
+    /// peer never waits for a constant one.
     fn lend(&self) -> bool {
         if self.memory().is_constant() {
-            return true;
+            return self.mapped().may_be_kept();
         }
         if !self.trusted {
             return false;
@@ -150,6 +179,7 @@ impl Loan {
         if self.weight.load(Ordering::Relaxed) > 0 {
             return true;
         }
+        let Some(slack) = LENT_SLACK.take(self.unused).filter(|_| self.mapped().may_be_kept()) else { return false };
         // Half of the bytes, and half of the numbers.
         let weight = self.memory().len().max(self.limit.div_ceil(SLOTS / 2));
         if self.lent.fetch_add(weight, Ordering::Relaxed) + weight > self.limit {
@@ -160,6 +190,7 @@ impl Loan {
             // Head and body were lent by two threads at once.
             self.lent.fetch_sub(weight, Ordering::Relaxed);
         }
+        let _ = self.slack.set(slack);
         true
     }
 }
@@ -201,6 +232,11 @@ impl Shared {
         self.len == 0
     }
 
+    /// Whether they are a body that must be copied in order to begin on a page. Constant bytes are read where they are.
+    pub(crate) fn is_misaligned(&self) -> bool {
+        keep::is_whole_pages(self.len as u64) && self.at % PAGE != 0 && !self.loan.memory().is_constant()
+    }
+
     /// Copies the bytes to the beginning of `into`.
     ///
     /// # Panics
@@ -223,6 +259,10 @@ impl Shared {
     /// A copy in memory of its own.
     #[must_use]
     pub fn copy(&self) -> Bytes {
+        if let Some(mut copy) = (self.len >= LARGE).then(|| Pool::uncounted(self.len)).flatten() {
+            self.copy_to(&mut copy);
+            return copy.freeze();
+        }
         let mut copy = BytesMut::with_capacity(self.len);
         self.loan.memory().read(self.at, &mut copy.spare_capacity_mut()[..self.len]);
         // SAFETY: `read` has initialised them.
@@ -230,7 +270,7 @@ impl Shared {
         copy.freeze()
     }
 
-    /// Lends the bytes in place, if they are constant, or if the peer is trusted and the application does not hold too many
+    /// Lends the bytes in place, if they are constant or the peer is trusted, and the application does not hold too many
     /// already.
     ///
     /// A trusted peer has promised not to write to them until the last reference is dropped. Nothing can enforce this. So only a

@@ -93,6 +93,15 @@ pub(super) enum Grant {
     Later(Error),
 }
 
+/// How a frame may get a buffer if no free one fits.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Growth {
+    /// By making another one, up to the limits.
+    Add,
+    /// Only in place of a free one.
+    Replace,
+}
+
 pub(super) enum Choice {
     Take(u8),
     Make,
@@ -128,15 +137,15 @@ impl Pool {
     ///
     /// # Errors
     /// [`ErrorKind::Limit`] if none can ever be so large; of the socket.
-    pub(super) fn get(&mut self, len: usize, socket: &Socket) -> Result<Grant> {
+    pub(super) fn get(&mut self, len: usize, growth: Growth, socket: &Socket) -> Result<Grant> {
         if len > self.largest() {
             let text = format!("a frame of {len} bytes is too large for {} bytes of shared memory", self.limit);
             return Err(Error::new(ErrorKind::Limit, text));
         }
-        match self.choose(len) {
+        match self.choose(len, growth) {
             None => Ok(Grant::Full),
             Some(Choice::Take(slot)) => Ok(Grant::Buffer(slot)),
-            Some(Choice::Make) => self.make(self.size(len), socket).or_else(|error| {
+            Some(Choice::Make) => self.make(self.size(len), growth, socket).or_else(|error| {
                 // Any buffer will do before the frame has to wait.
                 let large = |(slot, buffer): &(u8, &Buffer)| {
                     matches!(buffer.memory, Memory::Own(_)) && buffer.memory.len() >= len && self.is_free(*slot)
@@ -181,19 +190,19 @@ impl Pool {
     }
 
     /// Whether [`Pool::get`] would find or make one.
-    pub(super) fn has(&self, len: usize) -> bool {
-        self.choose(len).is_some()
+    pub(super) fn has(&self, len: usize, growth: Growth) -> bool {
+        self.choose(len, growth).is_some()
     }
 
     /// A free buffer of about this size, if there are enough to use them in turn. Otherwise a new one; at the limit, buffers of
     /// other sizes that are free make way for it.
-    fn choose(&self, len: usize) -> Option<Choice> {
+    fn choose(&self, len: usize, growth: Growth) -> Option<Choice> {
         let size = self.size(len);
         let own = || self.buffers().filter(|(_, buffer)| matches!(buffer.memory, Memory::Own(_)));
         let free = own().filter(|(slot, _)| self.is_free(*slot));
         let fits = |(_, buffer): &(u8, &Buffer)| (len..=4 * size).contains(&buffer.memory.len());
         let next = free.clone().filter(fits).take(IN_TURN).min_by_key(|(_, buffer)| buffer.used);
-        let grows = self.total + size <= self.limit && self.buffers().count() < SLOTS;
+        let grows = growth == Growth::Add && self.total + size <= self.limit && self.buffers().count() < SLOTS;
         match next {
             Some((slot, _)) if !grows || own().filter(fits).count() >= IN_TURN => Some(Choice::Take(slot)),
             _ if grows => Some(Choice::Make),
@@ -219,8 +228,9 @@ impl Pool {
         len.next_multiple_of(step).min(self.largest())
     }
 
-    fn make(&mut self, size: usize, socket: &Socket) -> io::Result<Grant> {
-        while self.total + size > self.limit || self.buffers().count() == SLOTS {
+    fn make(&mut self, size: usize, growth: Growth, socket: &Socket) -> io::Result<Grant> {
+        let most = if growth == Growth::Add { SLOTS } else { self.buffers().count() };
+        while self.total + size > self.limit || self.buffers().count() == most {
             let idle = self.buffers().filter(|(slot, _)| self.is_free(*slot));
             match idle.min_by_key(|(_, buffer)| buffer.used).map(|(slot, _)| slot) {
                 Some(slot) => self.forget(slot, socket)?,

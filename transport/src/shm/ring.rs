@@ -100,6 +100,11 @@ impl<M: Mine, P: Theirs> RingWriter<M, P> {
         }
     }
 
+    /// Whether the peer says that it has taken every record.
+    pub(super) fn is_drained(&self) -> bool {
+        self.peer.load(Word::Taken) == self.written
+    }
+
     /// Bytes of records that were not published yet.
     #[inline]
     pub(super) fn unpublished(&self) -> u64 {

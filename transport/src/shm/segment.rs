@@ -24,7 +24,10 @@ use super::{
     copy::{copy_in, copy_out},
     supply::largest,
 };
-use crate::{Error, ErrorKind, Result};
+use crate::{
+    Error, ErrorKind, Result,
+    memory::budget::{MAPPINGS, Share},
+};
 
 /// The owner seals its segment with these.
 const SEALS: SealFlags = SealFlags::SHRINK.union(SealFlags::GROW).union(SealFlags::FUTURE_WRITE).union(SealFlags::SEAL);
@@ -48,6 +51,7 @@ static UNMAPPING: AtomicUsize = AtomicUsize::new(0);
 struct Mapping {
     base: NonNull<u8>,
     len: usize,
+    counted: Option<Share>,
 }
 
 // SAFETY: a mapping belongs to the process, not to a thread. Every access goes through the methods of the two kinds of
@@ -70,7 +74,7 @@ impl Mapping {
         // SAFETY: the kernel chooses an address that is free.
         let base = unsafe { rustix::mm::mmap(ptr::null_mut(), len, access, flags, fd, 0)? };
         let base = NonNull::new(base.cast()).ok_or(Errno::NOMEM)?;
-        Ok(Self { base, len })
+        Ok(Self { base, len, counted: Some(MAPPINGS.count(1)) })
     }
 
     /// The address of `len` bytes from `at` on.
@@ -194,8 +198,9 @@ impl Draft {
     }
 
     pub(super) fn seal(self) -> io::Result<ConstantSegment> {
-        let Self { mapping, fd } = self;
+        let Self { mut mapping, fd } = self;
         let len = mapping.len;
+        drop(mapping.counted.take());
         // The kernel refuses the seal as long as somebody could write.
         let mapping = ManuallyDrop::new(mapping);
         // SAFETY: nobody else has borrowed from it, and it is not dropped.

@@ -5,7 +5,9 @@ use std::{os::fd::OwnedFd, sync::Arc};
 use super::{
     segment::{OwnSegment, PeerSegment},
     socket::{Note, Socket},
+    words::{Mine, Theirs, Word},
 };
+use crate::memory::budget::MAPPINGS;
 
 /// Both sides of a connection.
 pub(super) struct Sides {
@@ -20,6 +22,16 @@ pub(super) struct Sides {
 }
 
 impl Sides {
+    /// Tells the peer whether this process is short of mappings.
+    pub(super) fn report_mappings(&self) {
+        self.mine.store(Word::FewMappings, MAPPINGS.is_exceeded().into());
+    }
+
+    /// Whether either process is short of mappings. A new buffer takes one in both.
+    pub(super) fn has_few_mappings(&self) -> bool {
+        MAPPINGS.is_exceeded() || self.peer.load(Word::FewMappings) != 0
+    }
+
     /// Wakes the peer.
     #[cold]
     pub(super) fn ring(&self) {

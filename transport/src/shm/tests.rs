@@ -3,6 +3,7 @@
 mod constants;
 mod frames;
 mod hostile;
+mod mappings;
 mod oracle;
 mod processes;
 mod segments;

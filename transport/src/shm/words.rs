@@ -32,6 +32,8 @@ pub(super) enum Word {
     Sleep,
     /// The core that the owner was last seen on, plus one.
     Core,
+    /// 1 while the owner's process is short of memory mappings. It then asks for as few new buffers as possible.
+    FewMappings,
     /// How often the owner has finished reading a buffer of the peer with this number.
     Released(u8),
 }
@@ -44,6 +46,7 @@ impl Word {
             Self::Taken => 128,
             Self::Sleep => 256,
             Self::Core => 384,
+            Self::FewMappings => 512,
             Self::Released(slot) => 1024 + 8 * slot as usize,
         }
     }

@@ -16,13 +16,14 @@ use super::{Mode, Stream};
 use crate::{
     Body, Error, ErrorKind, Frame, RecvBuf, RecvPlan, Result,
     framing::Cut,
+    memory::{LARGE, keep},
     proto::header::{PREFIX, decode_prefix},
     small,
 };
 
 /// Bodies of at least this many bytes are read directly into memory that the [`Sink`] chooses. Shorter ones are copied
-/// together with their head, which costs less than choosing memory for them.
-const DIRECT_BODY: u64 = 16 << 10;
+/// together with their head, which costs less than choosing memory for them, unless they must begin on a page.
+const DIRECT_BODY: u64 = LARGE as u64;
 /// How much to read at the start of a frame that follows a large body, bytes. Another large body is likely, and its
 /// bytes would be copied once more if they came through the scratch buffer. This is enough for the prefix, the header
 /// and most heads.
@@ -158,6 +159,16 @@ impl Reader {
             (Step::Paused(part), None) => Step::Discard(part.len as u64),
             (other, _) => other,
         };
+    }
+
+    /// Throws away the rest of the body that waits for memory of the sink, if `is_hopeless` says so of its length. Returns the
+    /// frame's head and that length.
+    pub(crate) fn skip_body_if(&mut self, is_hopeless: impl FnOnce(usize) -> bool) -> Option<(Bytes, usize)> {
+        let Step::Fill(part) = &self.step else { return None };
+        let What::Pooled(head) = &part.what else { return None };
+        let (skipped, left) = (is_hopeless(part.len).then(|| (head.clone(), part.len))?, part.len - part.filled);
+        self.step = Step::Discard(left as u64);
+        Some(skipped)
     }
 
     /// Reads until the socket is empty, the stream ends, the sink pauses, or `budget` bytes have been read. Nothing stays in
@@ -359,7 +370,7 @@ impl Reader {
             return Err(too_long("message of", len, max_message));
         }
         check("head of at least", head as u64, max_head.into())?;
-        let is_apart = body >= DIRECT_BODY || len > max_message || sink.wants_plan();
+        let is_apart = body >= DIRECT_BODY || keep::is_whole_pages(body) || len > max_message || sink.wants_plan();
         let (first, rest) = if is_apart { (head, body) } else { (head + body as usize, 0) };
         let lengths = Lengths { head, rest };
         let Some((whole, bytes)) = bytes.split_at_checked(first) else {

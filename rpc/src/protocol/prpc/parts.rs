@@ -1,7 +1,7 @@
 //! Translates between the transport and this protocol: frames, configuration, errors.
 
 use bytes::{Bytes, BytesMut};
-use ucrpc_transport::{Body, Frame};
+use ucrpc_transport::{Body, Dispatcher, Frame, Purpose, keep};
 
 use super::framer::MESSAGE_AS_BODY;
 use crate::call::Decoded;
@@ -54,8 +54,9 @@ pub(crate) fn take_apart<'a>(
         Found::Prpc(layout) if layout.frame_len() != actual => wrong(layout.frame_len(), None),
         Found::Prpc(layout) => {
             let (message_at, body_at) = (layout.message_at(), layout.head_len());
-            let message = range(head, &body, message_at, body_at);
-            let attachment = range(head, &body, body_at, actual as usize);
+            // The application may keep one of them, and both may lie in the same memory.
+            let part = |from, to| keep::part(range(head, &body, from, to), actual as usize);
+            let (message, attachment) = (part(message_at, body_at), part(body_at, actual as usize));
             Ok(Incoming::Prpc { message, attachment })
         }
     }
@@ -94,8 +95,7 @@ impl Refused {
                 format!("the {what} has {size} bytes of metadata and names, and the {side}'s max_meta_size is {limit}")
             }
             WireError::Length { claimed, actual } if claimed > actual => {
-                let text = format!("the {what} has {claimed} bytes, which are above the {side}'s receive_quota");
-                return Status::new(Code::EMSGSIZE, text);
+                return not_received(what, *claimed, claimed - actual, side);
             }
             WireError::Meta(MetaError::TooManyUserFields { limit }) => {
                 format!("the {what} has more entries of metadata than the {side}'s max_user_fields of {limit}")
@@ -105,6 +105,19 @@ impl Refused {
         };
         Status::new(code, text)
     }
+}
+
+/// The status of a request or response whose `body` the transport has skipped, on the dispatcher that runs on this thread.
+fn not_received(what: &str, size: u64, body: u64, side: &str) -> Status {
+    let quota = Dispatcher::current().map_or(0, |dispatcher| dispatcher.pool().quota(Purpose::Receive));
+    if body > quota {
+        let text = format!("the {what} has {size} bytes, which are above the {side}'s receive_quota");
+        return Status::new(Code::EMSGSIZE, text);
+    }
+    let text = format!(
+        "no memory for the {what} of {size} bytes: unread data of other connections fills the {side}'s receive_quota of {quota}"
+    );
+    Status::new(Code::ELIMIT, text)
 }
 
 /// The status of a request or response that is above a limit for whole frames.

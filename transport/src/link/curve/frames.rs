@@ -6,6 +6,7 @@ use crate::{
     Body, Error, ErrorKind, Frame, Result,
     framing::{Cut, Framer},
     link::{core::ConnCore, io::Io, ucx::gather},
+    memory::LARGE,
     ucx::Payload,
 };
 
@@ -15,14 +16,19 @@ pub(crate) fn deliver(core: &mut ConnCore, content: Bytes) -> Result<()> {
         core.hand_over(Frame { head: content, body: Body::Empty });
         return Ok(());
     };
-    let mut rest = content;
+    let (mut rest, mut has_large) = (content.clone(), false);
     while !rest.is_empty() {
         let mut frame = cut(&*framer, &mut rest, core.config.max_head)?;
         if frame.len() > core.config.max_message {
             // A copy, so that the message's memory is free at once.
             frame = Frame::from(Bytes::copy_from_slice(&frame.head));
         }
+        has_large |= frame.body.len().max(frame.head.len() as u64) >= LARGE as u64;
         core.hand_over(frame);
+    }
+    if !has_large {
+        // Short frames never count against the quota, so taking them would not release their message.
+        core.shared.dispatcher.pool.taken(&content);
     }
     Ok(())
 }

@@ -12,6 +12,7 @@ use crate::{
         ucx::workers::UcxOp,
         ucx::{UcxLink, start_fetch},
     },
+    memory::keep,
     proto::header::{FrameHeader, HeadPlace, Kind},
     ucx::Rendezvous,
 };
@@ -125,7 +126,7 @@ impl UcxLink {
         let connection = core.key;
         match (placed, body) {
             // The body is already in memory, and a pool buffer would only add a copy.
-            (Placed::Pool, Held::Here(body)) => deliver(core, seq, Frame::new(head, body)),
+            (Placed::Pool, Held::Here(body)) => deliver(core, seq, Frame::new(head, keep::aligned(body))),
             (Placed::Pool, Held::Rendezvous(rndv)) => {
                 self.fetch_pooled(core, io, rndv, UcxOp::Fetch { connection, seq, head })
             }
@@ -171,11 +172,21 @@ impl UcxLink {
             let Some(waiting) = self.no_room.pop_front() else { break };
             match receive::pool_buf(io, waiting.rndv.len() as u64) {
                 Some(buf) => self.start_fetch(io, waiting.rndv, buf, waiting.fetch)?,
-                None => {
-                    self.no_room.push_front(waiting);
-                    receive::retry_later(core, io);
-                    break;
-                }
+                None => match waiting {
+                    Waiting { rndv, fetch: UcxOp::Fetch { seq, head, .. } }
+                        if receive::is_shortage(core, io, rndv.len()) =>
+                    {
+                        let frame = receive::skip(core, head, rndv.len() as u64);
+                        self.refuse(io, Held::Rendezvous(rndv));
+                        deliver(core, seq, frame)?;
+                        core.on_frames(io);
+                    }
+                    waiting => {
+                        self.no_room.push_front(waiting);
+                        receive::retry_later(core, io);
+                        break;
+                    }
+                },
             }
         }
         Ok(())

@@ -3,25 +3,16 @@
 use std::{
     mem,
     ops::{Deref, DerefMut},
-    sync::LazyLock,
 };
 
 use bytes::{Buf, BufMut, Bytes, BytesMut, buf::UninitSlice};
 
-use crate::{Pool, PoolBuf, PoolConfig, Purpose};
-
-/// A `Bytes` of at least this many bytes is kept as it is. Copying less is cheaper than sending one more piece.
-///
-/// Memory of at least this many bytes is reused. The allocator returns the memory of large messages to the system again
-/// and again, and then each page costs a fault: for 64 KiB, ten times what copying costs.
-pub const LARGE: usize = 16 << 10;
+pub use super::LARGE;
+use super::pool::{Pool, PoolBuf};
 
 /// Bytes in a message before a large part, or between two of them, are mostly just a few numbers. They get this much room
 /// first.
 pub const FEW: usize = 256;
-
-/// The reused memory. It belongs to the process, because callers on any thread encode messages for any connection.
-static POOL: LazyLock<Pool> = LazyLock::new(|| Pool::new(&PoolConfig::default()));
 
 /// Memory for a message, or for a piece of it.
 #[derive(Debug)]
@@ -36,8 +27,8 @@ impl Memory {
     /// Memory of `len` bytes, which may hold bytes of earlier messages.
     #[must_use]
     pub fn new(len: usize) -> Self {
-        let own = || Self::Own(BytesMut::zeroed(len));
-        if len < LARGE { own() } else { POOL.get(len, Purpose::Send).map_or_else(|_| own(), Self::Pool) }
+        let pooled = if len < LARGE { None } else { Pool::uncounted(len) };
+        pooled.map_or_else(|| Self::Own(BytesMut::zeroed(len)), Self::Pool)
     }
 
     /// The memory as a buffer that can grow.
@@ -148,8 +139,10 @@ impl Gather {
 
     #[cold]
     fn enlarge(&mut self, more: usize) {
-        let is_new = self.filled == 0 && more <= FEW;
-        let mut larger = Memory::new(if is_new { self.left.min(FEW) } else { self.filled + self.left });
+        // The first piece is often the whole message. Later ones double, because there may be thousands of them.
+        let rest = self.filled + self.left;
+        let len = if self.first.is_none() { rest } else { (2 * self.filled + more).max(FEW).min(rest) };
+        let mut larger = Memory::new(len);
         larger[..self.filled].copy_from_slice(&self.piece[..self.filled]);
         self.piece = larger;
     }
@@ -237,6 +230,18 @@ mod tests {
                 assert_eq!(pieces[1].as_ptr(), part[1..].as_ptr(), "not copied");
             }
         }
+    }
+
+    #[test]
+    fn a_batch_takes_memory_in_proportion_to_its_copied_bytes() {
+        let (text, block) = ([b'x'; 300], Bytes::from(vec![7; LARGE]));
+        let mut gather = Gather::new(0, 1000 * (text.len() + block.len()));
+        for entry in 0..1000 {
+            gather.put_slice(&text);
+            assert!(entry == 0 || gather.piece.len() <= 2 * text.len(), "{} bytes of room", gather.piece.len());
+            gather.put(block.clone());
+        }
+        assert_eq!(gather.finish().1.len(), 1999);
     }
 
     #[test]

@@ -1,8 +1,9 @@
-//! Lets a boxed future take the memory of the last one. Most handlers end before the next one begins.
+//! Lets the boxes of a call take the memory of earlier ones on the same thread. Most handlers end before the next one begins,
+//! and most messages are sent before many others are encoded.
 
 use std::{
     alloc::{Layout, dealloc},
-    cell::Cell,
+    cell::{Cell, RefCell},
     pin::Pin,
 };
 
@@ -50,6 +51,36 @@ pub fn recycle<T: ?Sized>(value: Pin<Box<T>>) {
     // SAFETY: the box is gone, so nothing else drops or uses the value.
     unsafe { value.drop_in_place() };
     _ = SPARE.try_with(|spare| empty.0.set(spare.0.replace(empty.0.get())));
+}
+
+/// How many values a [`Spares`] keeps: about 1 MiB at most, if they are buffers of small messages.
+const SPARES: usize = 128;
+
+/// Unused values, which keep the memory that they own. For a `thread_local!`.
+#[derive(Debug, Default)]
+pub struct Spares<T>(RefCell<Vec<Box<T>>>);
+
+impl<T> Spares<T> {
+    /// An empty list.
+    #[must_use]
+    pub const fn new() -> Self {
+        Self(RefCell::new(Vec::new()))
+    }
+
+    /// Takes the value that was left last.
+    #[inline(always)]
+    pub fn take(&self) -> Option<Box<T>> {
+        self.0.borrow_mut().pop()
+    }
+
+    /// Keeps a value, or drops it if enough are kept.
+    #[inline(always)]
+    pub fn leave(&self, value: Box<T>) {
+        let spares = &mut *self.0.borrow_mut();
+        if spares.len() < SPARES {
+            spares.push(value);
+        }
+    }
 }
 
 #[cfg(test)]

@@ -11,6 +11,8 @@ use std::{cell::RefCell, ops::Range};
 
 use bytes::{Buf, Bytes, BytesMut};
 
+use super::keep;
+
 /// The longest frame that is copied straight to its wire, bytes.
 pub const FRAME: usize = 8 << 10;
 
@@ -66,6 +68,9 @@ pub fn buffer(len: usize) -> BytesMut {
 pub fn copy(bytes: &[u8]) -> Bytes {
     if bytes.is_empty() {
         return Bytes::new();
+    }
+    if bytes.len() > SMALL {
+        return keep::copy(bytes);
     }
     let mut copy = buffer(bytes.len());
     copy.extend_from_slice(bytes);

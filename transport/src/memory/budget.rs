@@ -1,0 +1,66 @@
+//! Budgets for what all connections of the process share: its memory mappings.
+//!
+//! Linux allows a process `vm.max_map_count` mappings, and each buffer of shared memory is one. At the limit, every `mmap`
+//! fails, also the allocator's.
+
+use std::sync::{
+    LazyLock,
+    atomic::{AtomicUsize, Ordering},
+};
+
+/// Linux's default for `vm.max_map_count`.
+const DEFAULT_MAX_MAPPINGS: usize = 65_530;
+
+static MAX_MAPPINGS: LazyLock<usize> = LazyLock::new(|| {
+    let text = std::fs::read_to_string("/proc/sys/vm/max_map_count").unwrap_or_default();
+    text.trim().parse().unwrap_or(DEFAULT_MAX_MAPPINGS)
+});
+
+/// All mappings of shared memory. Above this budget, connections make do with the buffers that they have, and new ones use TCP.
+pub(crate) static MAPPINGS: Budget = Budget::new(|| *MAX_MAPPINGS / 2);
+
+/// The mappings of peers' buffers that the application has got bytes of. It may keep them beyond their connection, so they get
+/// at most half of [`MAPPINGS`].
+pub(crate) static LENT_MAPPINGS: Budget = Budget::new(|| DEFAULT_MAX_MAPPINGS.min(*MAX_MAPPINGS) / 4);
+
+/// The bytes by which those buffers are larger than the data in them.
+pub(crate) static LENT_SLACK: Budget = Budget::new(|| 64 << 20);
+
+/// A counter with a limit. It orders nothing.
+pub(crate) struct Budget {
+    used: AtomicUsize,
+    limit: fn() -> usize,
+}
+
+impl Budget {
+    const fn new(limit: fn() -> usize) -> Self {
+        Self { used: AtomicUsize::new(0), limit }
+    }
+
+    /// Counts an amount, even beyond the limit.
+    pub(crate) fn count(&'static self, amount: usize) -> Share {
+        self.used.fetch_add(amount, Ordering::Relaxed);
+        Share { budget: self, amount }
+    }
+
+    /// Counts an amount if it fits.
+    pub(crate) fn take(&'static self, amount: usize) -> Option<Share> {
+        Some(self.count(amount)).filter(|_| !self.is_exceeded())
+    }
+
+    pub(crate) fn is_exceeded(&self) -> bool {
+        self.used.load(Ordering::Relaxed) > (self.limit)()
+    }
+}
+
+/// An amount that counts against a budget until this is dropped.
+pub(crate) struct Share {
+    budget: &'static Budget,
+    amount: usize,
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        self.budget.used.fetch_sub(self.amount, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,85 @@
+//! Prepares received data for an application that may keep it: it costs about its own size, and whole pages are aligned.
+
+use bytes::{Buf, Bytes};
+
+use super::{LARGE, PAGE, pool::Pool};
+
+/// A large part shares the memory of its frame if it is at least this fraction of it. A copy of a smaller one costs little next
+/// to receiving the frame.
+const SHARED_FRACTION: usize = 16;
+
+/// Copies `bytes` into memory of their own.
+pub(crate) fn copy(bytes: &[u8]) -> Bytes {
+    let pooled = if bytes.len() >= LARGE { in_pool(bytes) } else { None };
+    pooled.unwrap_or_else(|| Bytes::copy_from_slice(bytes))
+}
+
+fn in_pool(bytes: &[u8]) -> Option<Bytes> {
+    let mut buf = Pool::uncounted(bytes.len())?;
+    buf.copy_from_slice(bytes);
+    Some(buf.freeze())
+}
+
+/// Whether a received body of this length must begin on a page, so that the application can use it for `O_DIRECT`.
+#[inline]
+pub(crate) fn is_whole_pages(len: u64) -> bool {
+    len > 0 && len % PAGE as u64 == 0
+}
+
+/// Returns a received body, or its copy if it must begin on a page and does not.
+#[inline]
+pub(crate) fn aligned(body: Bytes) -> Bytes {
+    if is_whole_pages(body.len() as u64) && body.as_ptr().addr() % PAGE != 0 {
+        return in_pool(&body).unwrap_or(body);
+    }
+    body
+}
+
+/// Returns `part` of a frame of `whole` bytes, or its copy if keeping it would pin much more than its own size.
+#[inline(always)]
+#[must_use]
+pub fn part(part: Bytes, whole: usize) -> Bytes {
+    if whole <= PAGE { part } else { part_of_large(part, whole) }
+}
+
+#[inline(never)]
+fn part_of_large(part: Bytes, whole: usize) -> Bytes {
+    let fraction = if part.len() < LARGE { 2 } else { SHARED_FRACTION };
+    if part.len() >= whole / fraction { part } else { aligned(copy(&part)) }
+}
+
+/// A message that is being decoded. Its `bytes` fields share its memory where [`part`] says so.
+#[derive(Debug)]
+pub struct Fields {
+    rest: Bytes,
+    whole: usize,
+}
+
+impl From<Bytes> for Fields {
+    #[inline(always)]
+    fn from(message: Bytes) -> Self {
+        Self { whole: message.len(), rest: message }
+    }
+}
+
+impl Buf for Fields {
+    #[inline(always)]
+    fn remaining(&self) -> usize {
+        self.rest.remaining()
+    }
+
+    #[inline(always)]
+    fn chunk(&self) -> &[u8] {
+        self.rest.chunk()
+    }
+
+    #[inline(always)]
+    fn advance(&mut self, count: usize) {
+        self.rest.advance(count);
+    }
+
+    #[inline(always)]
+    fn copy_to_bytes(&mut self, len: usize) -> Bytes {
+        part(self.rest.copy_to_bytes(len), self.whole)
+    }
+}

@@ -1,0 +1,35 @@
+//! Global state that a forked child does not inherit.
+
+use std::{
+    ptr,
+    sync::atomic::{AtomicPtr, Ordering},
+};
+
+use crate::queue::Process;
+
+/// A lazily made static value. A forked child makes its own, because it may find the locks of its parent taken for ever, and
+/// pages that its parent has registered with an RDMA device are missing in the child.
+pub(super) struct PerProcess<T> {
+    /// Null, or a leaked box.
+    value: AtomicPtr<(Process, T)>,
+    make: fn() -> T,
+}
+
+impl<T: Send + Sync> PerProcess<T> {
+    pub(super) const fn new(make: fn() -> T) -> Self {
+        Self { value: AtomicPtr::new(ptr::null_mut()), make }
+    }
+
+    pub(super) fn get(&'static self) -> &'static T {
+        loop {
+            let known = self.value.load(Ordering::Acquire);
+            // SAFETY: a pointer that was published is never freed, and its value was complete before it was published.
+            if let Some((_, value)) = unsafe { known.as_ref() }.filter(|(process, _)| process.is_this()) {
+                return value;
+            }
+            // If two threads get here at once, one value is leaked unused.
+            let made = Box::into_raw(Box::new((Process::this(), (self.make)())));
+            let _ = self.value.compare_exchange(known, made, Ordering::Release, Ordering::Relaxed);
+        }
+    }
+}

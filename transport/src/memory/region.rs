@@ -1,0 +1,252 @@
+//! Large anonymous mappings, and the runs of pages that are cut from them.
+//!
+//! A few large regions need few mappings and few registrations, however many buffers the application keeps. A free run has no
+//! pages, unless its region is registered: the device would go on using the old ones.
+//!
+//! Pages are unmapped and discarded through the C library (rustix's `use-libc`), where UCX watches for that.
+
+use std::{
+    any::Any,
+    collections::{BTreeMap, BTreeSet},
+    ptr::{self, NonNull},
+    sync::Arc,
+};
+
+use rustix::mm::{Advice, MapFlags, ProtFlags};
+
+use super::{PAGE, per_process::PerProcess};
+use crate::{lock::Mutex, queue::Process};
+
+/// Bytes of a region. One registration then serves hundreds of buffers, and several fit into a small memlock limit.
+pub(super) const REGION: usize = 8 << 20;
+/// A longer run gets a region of its own length, because it would leave too much of a shared one unused.
+const SHARED_UP_TO: usize = REGION / 3;
+
+static ARENA: PerProcess<Mutex<Arena>> = PerProcess::new(Mutex::default);
+
+/// What a device made of a region. Dropping the last reference undoes the registration.
+pub(crate) type Handle = Arc<dyn Any + Send + Sync>;
+
+/// Whether a region's pages are pinned. Lock this before the arena.
+#[derive(Default)]
+pub(super) struct Pinning {
+    /// Each transfer in flight has a clone.
+    pub(super) handle: Option<Handle>,
+    /// The tick in which a transfer last asked for the handle. `None` before the first request.
+    pub(super) asked: Option<u64>,
+}
+
+/// One mapping. Its last page is never lent, so that free runs of two regions never touch.
+pub(super) struct Region {
+    base: NonNull<u8>,
+    /// Bytes without the last page.
+    len: usize,
+    process: Process,
+    pub(super) pinning: Mutex<Pinning>,
+}
+
+// SAFETY: a mapping belongs to the process, not to a thread. Its bytes are reached only through runs, which do not overlap.
+unsafe impl Send for Region {}
+// SAFETY: as above.
+unsafe impl Sync for Region {}
+
+impl Region {
+    fn map(len: usize) -> Option<Self> {
+        let (access, mapped) = (ProtFlags::READ | ProtFlags::WRITE, len.checked_add(system_page())?);
+        // SAFETY: the kernel chooses an address that is free.
+        let base = unsafe { rustix::mm::mmap_anonymous(ptr::null_mut(), mapped, access, MapFlags::PRIVATE) }.ok()?;
+        Some(Self { base: NonNull::new(base.cast())?, len, process: Process::this(), pinning: Mutex::default() })
+    }
+
+    /// The region that contains all of `bytes`.
+    pub(super) fn of(bytes: &[u8]) -> Option<Arc<Self>> {
+        let (start, arena) = (bytes.as_ptr().addr(), ARENA.get().lock());
+        let (_, region) = arena.regions.range(..=start).next_back()?;
+        (start + bytes.len() <= region.address() + region.len).then(|| region.clone())
+    }
+
+    fn address(&self) -> usize {
+        self.base.addr().get()
+    }
+
+    /// All memory of the region, with its last page.
+    pub(super) fn memory(&self) -> NonNull<[u8]> {
+        NonNull::slice_from_raw_parts(self.base, self.len + system_page())
+    }
+
+    /// Takes the free runs of a region that has just lost its registration. Dropping them returns their pages.
+    pub(super) fn take_free_runs(self: &Arc<Self>) -> Vec<Run> {
+        // UCX keeps unused registrations in a cache, and their pages pinned, until it sees that one of the pages is discarded.
+        // SAFETY: the last page belongs to no run.
+        unsafe { self.discard(self.len, system_page()) };
+        let mut arena = ARENA.get().lock();
+        let inside = arena.free.range(self.address()..self.address() + self.len);
+        let runs: Vec<_> = inside.map(|(start, len)| self.run(*start, *len)).collect();
+        runs.iter().for_each(|run| arena.remove_free(run.address(), run.len));
+        runs
+    }
+
+    fn run(self: &Arc<Self>, address: usize, len: usize) -> Run {
+        Run { region: self.clone(), at: address - self.address(), len }
+    }
+
+    /// Returns the whole pages of the system among `len` bytes from `at` on. They read as zeroes afterwards.
+    ///
+    /// # Safety
+    /// The bytes are inside the mapping, nobody uses them, and the region has no registration.
+    unsafe fn discard(&self, at: usize, len: usize) {
+        let page = system_page();
+        let (start, end) = (at.next_multiple_of(page), (at + len) / page * page);
+        if start < end {
+            // It fails for memory that the application has locked, and the pages then stay.
+            // SAFETY: by contract.
+            let _ = unsafe {
+                rustix::mm::madvise(self.base.add(start).as_ptr().cast(), end - start, Advice::LinuxDontNeed)
+            };
+        }
+    }
+}
+
+impl Drop for Region {
+    fn drop(&mut self) {
+        // SAFETY: the mapping of `map`. Every run and the list of registered regions hold a reference, so nobody uses it.
+        let unmapped = unsafe { rustix::mm::munmap(self.base.as_ptr().cast(), self.memory().len()) };
+        debug_assert!(unmapped.is_ok());
+    }
+}
+
+fn system_page() -> usize {
+    rustix::param::page_size()
+}
+
+/// Whole pages of a region, which belong to this value alone.
+pub(super) struct Run {
+    region: Arc<Region>,
+    at: usize,
+    len: usize,
+}
+
+impl Run {
+    /// Takes at least `len` bytes. Returns `None` if the system has no memory.
+    pub(super) fn new(len: usize) -> Option<Self> {
+        let len = len.max(1).checked_next_multiple_of(PAGE)?;
+        if let Some(run) = ARENA.get().lock().take(len) {
+            return Some(run);
+        }
+        let size = if len <= SHARED_UP_TO { REGION } else { len.checked_next_multiple_of(system_page())? };
+        let region = Arc::new(Region::map(size)?);
+        let mut arena = ARENA.get().lock();
+        if len < size {
+            arena.add_free(region.address() + len, size - len);
+        }
+        arena.regions.insert(region.address(), region.clone());
+        arena.mapped += size;
+        Some(Self { region, at: 0, len })
+    }
+
+    fn address(&self) -> usize {
+        self.region.address() + self.at
+    }
+
+    pub(super) fn region(&self) -> &Arc<Region> {
+        &self.region
+    }
+
+    /// Whether this process has inherited the run from the one that it was forked from.
+    #[inline]
+    pub(super) fn is_inherited(&self) -> bool {
+        !self.region.process.is_this()
+    }
+
+    #[inline]
+    pub(super) fn bytes(&self) -> &[u8] {
+        // SAFETY: the bytes are inside the mapping, which the kernel has initialised, and no other run has them.
+        unsafe { std::slice::from_raw_parts(self.region.base.add(self.at).as_ptr(), self.len) }
+    }
+
+    #[inline]
+    pub(super) fn bytes_mut(&mut self) -> &mut [u8] {
+        // SAFETY: as in `bytes`, and `self` is borrowed by `&mut`.
+        unsafe { std::slice::from_raw_parts_mut(self.region.base.add(self.at).as_ptr(), self.len) }
+    }
+}
+
+impl Drop for Run {
+    fn drop(&mut self) {
+        if self.is_inherited() {
+            return;
+        }
+        // Nobody registers the region while its pages change.
+        let pinning = self.region.pinning.lock();
+        let is_pinned = pinning.handle.is_some();
+        if !is_pinned {
+            // SAFETY: the bytes are this run's, which ends here, and the region has no registration.
+            unsafe { self.region.discard(self.at, self.len) };
+        }
+        let mut arena = ARENA.get().lock();
+        if arena.merge_free(self.address(), self.len) == self.region.len && !is_pinned {
+            arena.remove_free(self.region.address(), self.region.len);
+            arena.regions.remove(&self.region.address());
+            arena.mapped -= self.region.len;
+        }
+    }
+}
+
+/// Bytes of all regions, and of all runs.
+pub(super) fn usage() -> (usize, usize) {
+    let arena = ARENA.get().lock();
+    (arena.mapped, arena.mapped - arena.free_bytes)
+}
+
+/// The regions of the process, and their free runs. Each operation takes logarithmic time.
+#[derive(Default)]
+struct Arena {
+    /// By address.
+    regions: BTreeMap<usize, Arc<Region>>,
+    /// Address and length of each free run, and the same the other way round. No two of them touch.
+    free: BTreeMap<usize, usize>,
+    by_length: BTreeSet<(usize, usize)>,
+    mapped: usize,
+    free_bytes: usize,
+}
+
+impl Arena {
+    /// Cuts a run from the shortest free one that is long enough.
+    fn take(&mut self, len: usize) -> Option<Run> {
+        let &(found, address) = self.by_length.range((len, 0)..).next()?;
+        self.remove_free(address, found);
+        if len < found {
+            self.add_free(address + len, found - len);
+        }
+        let (_, region) = self.regions.range(..=address).next_back().expect("a free run lies in a region");
+        Some(region.run(address, len))
+    }
+
+    /// Adds a free run and joins it with its neighbours. Returns the length of the result.
+    fn merge_free(&mut self, mut address: usize, mut len: usize) -> usize {
+        if let Some(&after) = self.free.get(&(address + len)) {
+            self.remove_free(address + len, after);
+            len += after;
+        }
+        if let Some((&start, &before)) =
+            self.free.range(..address).next_back().filter(|(at, len)| *at + *len == address)
+        {
+            self.remove_free(start, before);
+            (address, len) = (start, len + before);
+        }
+        self.add_free(address, len);
+        len
+    }
+
+    fn add_free(&mut self, address: usize, len: usize) {
+        self.free.insert(address, len);
+        self.by_length.insert((len, address));
+        self.free_bytes += len;
+    }
+
+    fn remove_free(&mut self, address: usize, len: usize) {
+        self.free.remove(&address);
+        self.by_length.remove(&(len, address));
+        self.free_bytes -= len;
+    }
+}
