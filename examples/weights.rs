@@ -15,6 +15,7 @@ use std::{
     error::Error,
     fs::File,
     os::unix::fs::FileExt,
+    path::Path,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -70,10 +71,11 @@ async fn main() -> Result<(), Failure> {
             Ok(())
         }
         ["load", address, file] => {
-            // On one host, the server may have mapped this very file, so it must not be truncated.
-            let partial = format!("{file}.partial");
-            load(address, Arc::new(File::create(&partial)?)).await?;
-            Ok(std::fs::rename(partial, file)?)
+            // A server on this host may have mapped the old file, so it is deleted instead of truncated.
+            if Path::new(file).is_file() {
+                std::fs::remove_file(file)?;
+            }
+            load(address, Arc::new(File::create(file)?)).await
         }
         _ => Err("usage: weights serve ADDRESS FILE | weights load ADDRESS FILE".into()),
     }
@@ -93,7 +95,7 @@ async fn load(address: &str, file: Arc<File>) -> Result<(), Failure> {
     let started = Instant::now();
     let server = WeightsClient::connect(address).await?;
     let model = server.describe(DescribeRequest {}).await?;
-    let mut under_way: VecDeque<JoinHandle<Result<(), Failure>>> = VecDeque::new();
+    let mut under_way: VecDeque<JoinHandle<Result<&str, Failure>>> = VecDeque::new();
     for start in (0..model.size).step_by(PIECE as usize) {
         if under_way.len() == AHEAD {
             under_way.pop_front().expect("it is full").await??;
@@ -103,14 +105,17 @@ async fn load(address: &str, file: Arc<File>) -> Result<(), Failure> {
         under_way.push_back(tokio::spawn(async move {
             let buffer = AlignedBuf::new((range.end - range.start) as usize, 4096);
             let piece = server.read(range).receive_into(buffer).await?;
+            let transport = piece.stats().transport;
             spawn_blocking(move || file.write_all_at(piece.attachment(), start)).await??;
-            Ok(())
+            Ok(transport)
         }));
     }
+    // The first calls to an `auto://` address use TCP, so the last piece tells which transport did the work.
+    let mut transport = model.stats().transport;
     for piece in under_way {
-        piece.await??;
+        transport = piece.await??;
     }
     let rate = model.size as f64 / started.elapsed().as_secs_f64() / 1e6;
-    println!("{} bytes over {}, {rate:.0} MB/s", model.size, model.stats().transport);
+    println!("{} bytes over {transport}, {rate:.0} MB/s", model.size);
     Ok(())
 }
