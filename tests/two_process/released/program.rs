@@ -31,7 +31,7 @@ const LATE: Duration = Duration::from_millis(50);
 #[derive(Clone, Copy)]
 struct Shape(usize, &'static [usize]);
 
-/// Only empty messages: more than a window of 2 MiB holds if each one counts as 32 bytes. A release acknowledges none.
+/// Only empty messages, of which a release acknowledges none. They are more than the 65,536 that a writer may be ahead.
 const EMPTY: Shape = Shape(70_000, &[0]);
 /// Several windows, of messages that a side which counted more than their payload would acknowledge wrongly.
 const MIXED: Shape = Shape(4000, &[0, 1, 0, 0, 9000, 100, 0, 3]);

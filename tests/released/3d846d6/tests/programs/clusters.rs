@@ -40,7 +40,7 @@ async fn a_key_stays_with_its_server() -> Outcome {
     for key in (0..60).map(|user| format!("user:{user}")) {
         let first = names(&*client.search(query("word")).key(&key).await?);
         let code = Hash::Murmur3.of(&key);
-        assert_eq!(names(&*client.update(query("other")).request_code(code.into()).await?), first);
+        assert_eq!(names(&*client.update(query("other")).request_code(code).await?), first);
         seen.insert(first);
     }
     assert_eq!(seen.len(), 3);

@@ -1,6 +1,6 @@
 //! Programs that use what the release 3d846d6 added. Do not edit them.
 
-#![allow(deprecated, reason = "a later release may deprecate what they use")]
+#![allow(deprecated, clippy::all, reason = "programs of users")]
 
 mod clusters;
 mod generated;
