@@ -21,7 +21,7 @@ use crate::{
     tcp,
 };
 
-/// Accepts connections. Dropping it stops listening and frees its TCP port at once. Accepted connections stay open.
+/// Accepts connections. Dropping it stops listening and frees its TCP port or path at once. Accepted connections stay open.
 #[derive(Debug)]
 pub struct Listener {
     shared: Arc<ListenerShared>,
@@ -104,8 +104,12 @@ impl Listener {
     /// # Errors
     /// If the listener has ended or has no TCP socket, or if descriptors have run out.
     pub fn try_clone_socket(&self) -> Result<net::TcpListener> {
-        let port =
-            self.port.upgrade().ok_or_else(|| Error::new(ErrorKind::Invalid, "the listener has no tcp socket"))?;
+        let is_tcp = self.local_address().host_port().is_some();
+        let port = self
+            .port
+            .upgrade()
+            .filter(|_| is_tcp)
+            .ok_or_else(|| Error::new(ErrorKind::Invalid, "the listener has no tcp socket"))?;
         let socket = port.socket().try_clone();
         socket.map(Into::into).map_err(|error| Error::from_io("duplicating the listener's socket", &error))
     }

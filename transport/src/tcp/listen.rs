@@ -10,7 +10,7 @@ use std::{
     sync::{Arc, MutexGuard, Weak},
 };
 
-use mio::net::{TcpStream, UnixListener, UnixStream};
+use mio::net::{TcpStream, UnixStream};
 use rustix::{
     io::{DupFlags, Errno, dup3},
     net::{SocketFlags, accept_with},
@@ -59,26 +59,30 @@ pub(crate) struct Listener {
 #[derive(Debug)]
 enum ListenSocket {
     Tcp(Arc<Port>),
-    /// The file is removed when the listener is dropped.
-    Unix(UnixListener, #[allow(dead_code, reason = "its destructor removes the file")] SocketFile, Host),
+    Unix(Arc<Port>, Host),
 }
 
-/// A listening TCP socket that another thread may close.
+/// A listening socket that another thread may close.
 #[derive(Debug)]
-pub(crate) struct Port(Mutex<OwnedFd>);
+pub(crate) struct Port {
+    /// The file of a Unix socket. It goes first: while the socket is open, no other file can get its inode.
+    file: Mutex<Option<SocketFile>>,
+    socket: Mutex<OwnedFd>,
+}
 
 impl Port {
     fn new(socket: impl Into<OwnedFd>) -> Arc<Self> {
-        Arc::new(Self(Mutex::new(socket.into())))
+        Arc::new(Self { file: Mutex::new(None), socket: Mutex::new(socket.into()) })
     }
 
     pub(crate) fn socket(&self) -> MutexGuard<'_, OwnedFd> {
-        self.0.lock()
+        self.socket.lock()
     }
 
     /// Closes the socket now. The dispatcher still knows its number, so a socket that accepts nothing takes that number.
     /// `shutdown` would also stop the other processes that have this socket.
     pub(crate) fn close(&self) -> io::Result<()> {
+        drop(self.file.lock().take());
         let unused = Socket::new(Domain::UNIX, Type::STREAM, None)?;
         Ok(dup3(unused, &mut self.socket(), DupFlags::CLOEXEC)?)
     }
@@ -95,11 +99,11 @@ impl Listener {
     /// Lets new clients of a Unix socket see the user who runs this process now. It may have given up root since it began to
     /// listen.
     pub(crate) fn show_user(&self) {
-        let ListenSocket::Unix(socket, _, host) = &self.socket else { return };
+        let ListenSocket::Unix(port, host) = &self.socket else { return };
         let user = geteuid();
         if host.user.replace(user) != user {
             // If this fails, clients do without shared memory.
-            let _ = SockRef::from(socket).listen(host.backlog);
+            let _ = SockRef::from(&*port.socket()).listen(host.backlog);
         }
     }
 
@@ -158,7 +162,9 @@ impl Listener {
         let file = SocketFile::of(path);
         let host = Host { user: Cell::new(geteuid()), backlog: backlog.min(i32::MAX as u32) as i32 };
         socket.listen(host.backlog).map_err(failed)?;
-        Ok(Self { socket: ListenSocket::Unix(UnixListener::from_std(socket.into()), file, host), options })
+        let port = Port::new(socket);
+        *port.file.lock() = Some(file);
+        Ok(Self { socket: ListenSocket::Unix(port, host), options })
     }
 
     /// The TCP address of the listener. If port 0 was requested, it contains the port that the kernel chose.
@@ -169,12 +175,10 @@ impl Listener {
         }
     }
 
-    /// The TCP socket, for as long as this listener exists.
+    /// The socket, for as long as this listener exists.
     pub(crate) fn port(&self) -> Weak<Port> {
-        match &self.socket {
-            ListenSocket::Tcp(port) => Arc::downgrade(port),
-            ListenSocket::Unix(..) => Weak::new(),
-        }
+        let (ListenSocket::Tcp(port) | ListenSocket::Unix(port, _)) = &self.socket;
+        Arc::downgrade(port)
     }
 
     /// Accepts clients until none is waiting or `budget` attempts are used up. Passes each stream to `on_accept`.
@@ -201,13 +205,11 @@ impl Listener {
     }
 
     fn accept_one(&self) -> io::Result<Stream> {
-        match &self.socket {
-            ListenSocket::Tcp(port) => {
-                let socket = accept_with(&*port.socket(), SocketFlags::NONBLOCK | SocketFlags::CLOEXEC)?;
-                Ok(Stream::Tcp(TcpStream::from_std(socket.into())))
-            }
-            ListenSocket::Unix(s, ..) => s.accept().map(|(stream, _)| Stream::Unix(stream)),
-        }
+        let accept = |port: &Port| accept_with(&*port.socket(), SocketFlags::NONBLOCK | SocketFlags::CLOEXEC);
+        Ok(match &self.socket {
+            ListenSocket::Tcp(port) => Stream::Tcp(TcpStream::from_std(accept(port)?.into())),
+            ListenSocket::Unix(port, _) => Stream::Unix(UnixStream::from_std(accept(port)?.into())),
+        })
     }
 
     fn set_up(&self, stream: Stream) -> Option<Stream> {
@@ -224,10 +226,8 @@ impl Listener {
 
 impl AsRawFd for Listener {
     fn as_raw_fd(&self) -> RawFd {
-        match &self.socket {
-            ListenSocket::Tcp(port) => port.socket().as_raw_fd(),
-            ListenSocket::Unix(s, ..) => s.as_raw_fd(),
-        }
+        let (ListenSocket::Tcp(port) | ListenSocket::Unix(port, _)) = &self.socket;
+        port.socket().as_raw_fd()
     }
 }
 
