@@ -17,6 +17,7 @@ mod shared;
 mod shutdown;
 mod stats;
 mod traced;
+mod unread;
 
 use std::fmt;
 use std::future::poll_fn;
@@ -25,7 +26,7 @@ use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use ucrpc_transport::{Address, ConnectionInfo};
+use ucrpc_transport::{Address, ConnectionInfo, Listener, lock::Mutex};
 
 pub use self::activity::{Activity, ClientActivity};
 pub use self::builder::{ServeError, ServerBuilder};
@@ -41,18 +42,39 @@ pub use self::shutdown::Stopping;
 pub(crate) use self::shutdown::{Life, ServerPhase, Ticket};
 pub use self::stats::ServerStats;
 pub(crate) use self::stats::count;
+pub(crate) use self::unread::{Pause, Unread};
+use crate::alarm::Alarm;
 use crate::place::Place;
 use crate::protocol::{self, prpc};
 
-/// A running server. Dropping it stops it immediately, without a grace period.
+/// A listener that both its task and the server can close.
+type Listening = Mutex<Option<Listener>>;
+
+/// A running server. Dropping it stops it immediately, without a grace period, and its addresses can be bound again at once
+/// (those of `ucx+cm://` a moment later). To know that its services are dropped with it, call [`Self::shutdown`] first.
 #[must_use = "dropping a server stops it"]
 pub struct Server {
     inner: Arc<ServerInner>,
     addresses: Vec<Address>,
     place: Place,
+    listeners: Vec<Arc<Listening>>,
+    /// Each monitor that the application has holds a clone.
+    lent: Arc<()>,
 }
 
 impl Server {
+    /// Begins to serve the connections of `listeners`.
+    fn accept_on(listeners: Vec<Listener>, inner: Arc<ServerInner>, place: Place) -> Self {
+        let addresses = listeners.iter().map(|listener| listener.local_address().clone()).collect();
+        let listeners = listeners.into_iter().map(|listener| Arc::new(Mutex::new(Some(listener)))).collect();
+        let server = Self { inner, addresses, place, listeners, lent: Arc::default() };
+        for listener in &server.listeners {
+            let (ticket, monitor, listener) = (server.inner.life.enroll(), server.own_monitor(), listener.clone());
+            server.place.home().spawn_task(move || accept(monitor, ticket, listener));
+        }
+        server
+    }
+
     /// A server without services or addresses.
     pub fn builder() -> ServerBuilder {
         ServerBuilder::new()
@@ -81,7 +103,12 @@ impl Server {
 
     /// A view for metrics, which does not keep the server running.
     pub fn monitor(&self) -> Monitor {
-        Monitor { server: self.inner.clone(), place: self.place.clone() }
+        Monitor { _lent: Some(self.lent.clone()), ..self.own_monitor() }
+    }
+
+    /// A monitor for a task that ends with the server.
+    fn own_monitor(&self) -> Monitor {
+        Monitor { server: self.inner.clone(), place: self.place.clone(), _lent: None }
     }
 
     /// Says to health checks whether clients should use this server. It serves all calls either way. Before a
@@ -94,17 +121,20 @@ impl Server {
     /// Stops gracefully. The server accepts no more connections, tells ucrpc's clients to go elsewhere, and refuses new
     /// calls with [`ELOGOFF`](crate::Code::ELOGOFF). Running calls and open streams may end within `grace`. After that
     /// the server drops them, and their callers get [`ELOGOFF`](crate::Code::ELOGOFF). The future is ready when all
-    /// connections are closed.
+    /// connections are closed and all handlers are gone. Dropping the server then drops its services, unless the
+    /// application has a [`Monitor`], or a handler blocks its thread for more than a second.
+    ///
+    /// With [`Duration::MAX`], calls and streams have all the time that they need.
     ///
     /// # Cancel safety
     ///
     /// Once it was polled, the server takes no new calls. If the future is dropped, running calls are not stopped.
     pub async fn shutdown(&self, grace: Duration) {
         self.inner.life.advance(ServerPhase::Draining);
-        let mut timer = std::pin::pin!(self.place.home().sleep_until(Instant::now() + grace));
+        let (mut alarm, until) = (Alarm::default(), Instant::now().checked_add(grace));
         let mut stopping = false;
         poll_fn(|cx| {
-            if !stopping && timer.as_mut().poll(cx).is_ready() {
+            if !stopping && alarm.poll(self.place.home(), until, cx).is_ready() {
                 stopping = true;
                 self.inner.life.advance(ServerPhase::Stopped);
             }
@@ -112,6 +142,19 @@ impl Server {
         })
         .await;
         self.inner.life.advance(ServerPhase::Stopped);
+        self.released().await;
+    }
+
+    /// Waits until only the application refers to the server's state. Tasks on several threads drop their references just
+    /// after the last connection has closed. Nothing announces that, and a handler that blocks may never do it. So this
+    /// looks at growing intervals, and gives up after 1.6 s.
+    async fn released(&self) {
+        for pause in (0..14).map(|doublings| Duration::from_micros(100 << doublings)) {
+            if Arc::strong_count(&self.inner) <= Arc::strong_count(&self.lent) {
+                return;
+            }
+            self.place.home().sleep_until(Instant::now() + pause).await;
+        }
     }
 
     /// Waits until the server has stopped.
@@ -123,6 +166,7 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         self.inner.life.advance(ServerPhase::Stopped);
+        self.listeners.iter().for_each(|listener| close(listener));
     }
 }
 
@@ -132,15 +176,21 @@ impl fmt::Debug for Server {
     }
 }
 
+/// Frees the listener's address. It keeps the lock meanwhile, so that a second caller also returns only when that is done.
+fn close(listener: &Listening) {
+    *listener.lock() = None;
+}
+
 /// Accepts connections until the server stops or the listener ends. Runs on the listener's dispatcher.
-async fn accept(monitor: Monitor, mut ticket: Ticket, mut listener: ucrpc_transport::Listener) {
+async fn accept(monitor: Monitor, mut ticket: Ticket, listening: Arc<Listening>) {
     let server = &monitor.server;
     std::future::poll_fn(|cx| {
         ticket.note(cx);
         loop {
-            if server.life.phase() != ServerPhase::Running {
+            let mut listener = listening.lock();
+            let Some(listener) = listener.as_mut().filter(|_| server.life.phase() == ServerPhase::Running) else {
                 return Poll::Ready(());
-            }
+            };
             match listener.poll_accept(cx) {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(Err(error)) => {
@@ -162,4 +212,5 @@ async fn accept(monitor: Monitor, mut ticket: Ticket, mut listener: ucrpc_transp
         }
     })
     .await;
+    close(&listening);
 }

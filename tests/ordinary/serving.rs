@@ -1,5 +1,47 @@
 //! Servers under bursts, slow readers and restarts.
 
-use crate::case::{Case, cases};
+mod limits;
+mod overload;
+mod stopping;
 
-pub const CASES: &[Case] = cases![];
+use std::time::{Duration, Instant};
+
+use ucrpc::{Channel, Server, ServerBuilder};
+
+use self::{limits::*, overload::*, stopping::*};
+use crate::case::{Case, Over, SHM, TCP, TRANSPORTS, cases, echo_client::EchoClient, echo_server};
+
+pub const CASES: &[Case] = cases![
+    a_burst_that_fits_its_timeouts_loses_nothing: &[TCP],
+    an_overloaded_server_answers_what_it_can: &[TCP, SHM],
+    a_thousand_large_responses_wait_for_their_reader: TRANSPORTS,
+    a_client_that_never_reads_is_bounded_and_does_not_prevent_a_shutdown: &[TCP],
+    limits_of_running_calls_and_streams_name_their_setting: &[TCP],
+    a_dropped_server_frees_its_addresses_at_once: &[TCP, SHM],
+    a_stopped_server_drops_its_services: TRANSPORTS,
+    the_longest_durations_mean_no_limit: &[TCP, SHM],
+];
+
+/// A timeout that even a very busy machine does not reach.
+const LONG: Duration = Duration::from_secs(100);
+
+fn serve(over: &Over, server: ServerBuilder, service: impl echo_server::Echo) -> Server {
+    server.service(echo_server::EchoServer::new(service)).listen(over.listen).start().unwrap()
+}
+
+async fn connect(server: &Server) -> EchoClient {
+    EchoClient::new(Channel::builder(server.address()).timeout(LONG).connect().await.unwrap())
+}
+
+/// Stands for work on the CPU.
+fn work(ms: u32) {
+    std::thread::sleep(Duration::from_millis(ms.into()));
+}
+
+async fn until(what: &str, is_so: impl Fn() -> bool) {
+    let begun = Instant::now();
+    while !is_so() {
+        assert!(begun.elapsed() < LONG, "it does not happen that {what}");
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+}

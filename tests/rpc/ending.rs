@@ -354,7 +354,7 @@ fn hundreds_of_calls_end_at_their_own_deadlines(bed: &Bed) {
     client.echo(request(bytes_of(1, 1))).blocking().unwrap();
     let patient = client.echo(sleeping(3_600_000)).timeout(Duration::from_secs(3600)).into_future();
     eventually("the call with the last deadline runs", || server.stats().running == 1);
-    // The server would refuse a call that waits for half of its time until its handler starts.
+    // The server would refuse a call whose deadline passes before its handler starts.
     let timeout = |i: usize| Duration::from_millis(2000 + (i * 37 % 230) as u64);
     // The timeout begins when the call becomes a future.
     let begun: std::cell::RefCell<Vec<Instant>> = std::cell::RefCell::default();

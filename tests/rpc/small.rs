@@ -6,8 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use ucrpc::{
-    CallContext, Channel, Code, DispatcherConfig, LocalDispatcher, Origin, RetryOn, RetryPolicy, Server, ServerBuilder,
-    Status,
+    CallContext, Channel, Code, DispatcherConfig, LocalDispatcher, RetryOn, RetryPolicy, Server, ServerBuilder, Status,
 };
 
 use crate::bed::{Bed, Case, cases};
@@ -19,7 +18,7 @@ pub const CASES: &[Case] = cases![
     small_calls_time_out_and_are_cancelled,
     a_small_call_is_repeated_with_its_message,
     small_and_large_calls_fill_the_wire_and_keep_their_order,
-    a_call_that_has_waited_for_half_of_its_time_is_refused,
+    a_call_whose_time_has_run_out_gets_no_handler,
 ];
 
 /// Runs server and client on this thread.
@@ -111,7 +110,7 @@ fn small_and_large_calls_fill_the_wire_and_keep_their_order(bed: &Bed) {
     });
 }
 
-fn a_call_that_has_waited_for_half_of_its_time_is_refused(bed: &Bed) {
+fn a_call_whose_time_has_run_out_gets_no_handler(bed: &Bed) {
     let server = counting(|_, request| {
         std::thread::sleep(Duration::from_millis(request.sleep_ms.into()));
         Ok(())
@@ -119,14 +118,13 @@ fn a_call_that_has_waited_for_half_of_its_time_is_refused(bed: &Bed) {
     here(bed, server, RetryOn::Never, async |server, client| {
         // Each of the first handlers takes a turn of its own. So the last calls are read long before their turn comes.
         let slow = join_all((0..14).map(|_| client.echo(sleeping(50)).into_future()));
-        let hasty = || client.echo(sleeping(0)).timeout(Duration::from_millis(800));
+        let hasty = || client.echo(sleeping(0)).timeout(Duration::from_millis(400));
         let hasty = [hasty().into_future(), hasty().metadata("a", "b").into_future()];
         client.echo(sleeping(0)).await.expect("it has time");
         assert!(slow.await.iter().all(Result::is_ok));
         for call in hasty {
             let status = call.await.unwrap_err();
-            assert_eq!((status.code(), status.origin()), (Code::ELIMIT, Origin::Server), "{status}");
-            assert!(status.message().ends_with("of its 800 ms"), "{status}");
+            assert!([Code::ERPCTIMEDOUT, Code::ELIMIT].contains(&status.code()), "{status}");
         }
         assert_eq!((server.stats().started, server.stats().limited), (16, 2));
         client.echo(sleeping(0)).timeout(Duration::from_millis(800)).await.expect("it has not waited");

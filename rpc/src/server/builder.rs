@@ -11,7 +11,7 @@ use ucrpc_transport::{Address, ConnectionConfig, ErrorKind, ListenConfig, Tls, f
 use super::activity::History;
 use super::identify::refused;
 use super::latency::Latencies;
-use super::{Server, ServerInner, accept};
+use super::{Server, ServerInner};
 use crate::call::{Identity, Peer};
 use crate::layer::ServerInterceptor;
 use crate::place::{IntoAddress, Place};
@@ -134,8 +134,9 @@ impl ServerBuilder {
     /// refuses a call that would exceed it immediately, with [`ELIMIT`](crate::Code::ELIMIT). Default: 1 GiB. Without
     /// this limit, a few megabytes of compressed messages to waiting handlers could fill the memory.
     ///
-    /// The responses that wait for clients that do not read them have another limit of the same size. Instead of a
-    /// response that would exceed it, the client gets [`ELIMIT`](crate::Code::ELIMIT).
+    /// The responses that clients have not read yet have another limit of the same size. A connection may have as much as
+    /// is left of it, so one alone has half. Beyond that, its handlers are not polled until the client has read more. If
+    /// the client reads no response for 2 s, they go on, and it gets [`ELIMIT`](crate::Code::ELIMIT) instead of theirs.
     pub fn max_running_bytes(mut self, bytes: u64) -> Self {
         self.inner.admission.max_bytes = bytes;
         self
@@ -338,7 +339,7 @@ impl ServerBuilder {
         let mut connection: ConnectionConfig = prpc::connection_config(&self.listen.connection, &inner.limits);
         connection.framers.extend(self.framers);
         if !inner.on_demand.is_empty() {
-            connection.planner = Some(Arc::new(OnDemand::new(inner.clone(), connection.planner.take())));
+            connection.planner = Some(Arc::new(OnDemand::new(&inner, connection.planner.take())));
         }
         let can_wait = connection.framers.iter().any(|framer| framer.is_background());
         let background = if can_wait || self.measure_latency { Some(Place::background()?) } else { None };
@@ -349,14 +350,9 @@ impl ServerBuilder {
         if let Some(background) = &background {
             listeners.iter().for_each(|listener| listener.set_background(background));
         }
-        let addresses = listeners.iter().map(|listener| listener.local_address().clone()).collect();
-        let server = Server { inner: inner.clone(), addresses, place };
-        for listener in listeners {
-            let (ticket, monitor) = (inner.life.enroll(), server.monitor());
-            server.place.home().spawn_task(move || accept(monitor, ticket, listener));
-        }
+        let server = Server::accept_on(listeners, inner, place);
         if let Some(background) = background {
-            let (monitor, on) = (server.monitor(), background.clone());
+            let (monitor, on) = (server.own_monitor(), background.clone());
             background.spawn_task(move || monitor.keep_history(on));
         }
         Ok(server)

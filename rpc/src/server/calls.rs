@@ -4,13 +4,12 @@ use std::fmt;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use ucrpc_transport::{Dispatcher, Sender};
 
-use super::{KnownMethod, Monitor, Running, ServerInner, ServerPhase, Started, count};
+use super::{KnownMethod, Monitor, Pause, Running, ServerInner, ServerPhase, Started, Unread, count};
 use crate::alarm::Alarm;
 use crate::call::{CallContext, Deadline, Heading, Peer, Reply};
 use crate::codec::CompressType;
@@ -30,8 +29,7 @@ struct Client {
     server: Arc<ServerInner>,
     peer: Arc<Peer>,
     dispatcher: Dispatcher,
-    /// Bytes of responses that the client has not read.
-    unread: AtomicUsize,
+    unread: Arc<Unread>,
 }
 
 impl Monitor {
@@ -43,7 +41,7 @@ impl Monitor {
             server: self.server.clone(),
             peer: Arc::new(Peer::new(&self.server.life, connection)),
             dispatcher: dispatcher.clone(),
-            unread: AtomicUsize::new(0),
+            unread: Unread::new(self.server.clone(), dispatcher.clone()),
         }))
     }
 }
@@ -130,20 +128,15 @@ impl Calls {
         Ok(held)
     }
 
-    /// Counts a response until the client has read it.
+    /// Counts a response until the client has read it. While it has much to read, [`NewCall::run`] pauses its handlers.
     ///
     /// # Errors
     ///
-    /// [`Code::ELIMIT`] if the client has left too much unread.
+    /// [`Code::ELIMIT`] if the client has left too much unread and has stopped reading, or all clients together have
+    /// reached the limit.
     pub fn hold_response(&self, bytes: usize) -> Result<HeldBytes, Status> {
-        let Client { server, unread, .. } = &*self.0;
-        let before = unread.load(Ordering::Relaxed);
-        if before > 0 && !server.admission.may_leave_unread(before, bytes) {
-            count(&server.counters.limited);
-            return Err(Status::new(Code::ELIMIT, "the client has left too many responses unread").after_handler(true));
-        }
-        unread.fetch_add(bytes, Ordering::Relaxed);
-        server.admission.count_unread(0, bytes);
+        self.0.unread.check(bytes)?;
+        self.0.unread.add(bytes);
         Ok(HeldBytes { calls: self.clone(), bytes, is_response: true })
     }
 }
@@ -167,8 +160,7 @@ impl Drop for HeldBytes {
     fn drop(&mut self) {
         let Client { server, unread, .. } = &*self.calls.0;
         if self.is_response {
-            unread.fetch_sub(self.bytes, Ordering::Relaxed);
-            server.admission.count_unread(self.bytes, 0);
+            unread.remove(self.bytes);
         } else {
             server.admission.give_bytes(self.bytes);
         }
@@ -220,10 +212,15 @@ impl NewCall {
         }
         let server = &calls.0.server;
         let is_paced = is_packed && message.len() > unpack::AT_ONCE;
+        let deadline = context.deadline();
         let mut first = Some((method.of(server).admit(message.len())?, context, message));
-        let mut waiting = Waiting { client: &calls.0, call: None, alarm: Alarm::default() };
+        let mut waiting = Waiting { client: &calls.0, call: None, deadline, alarm: Alarm::default() };
+        let mut pause = Pause::default();
         poll_fn(|cx| {
             let _runtime = server.handlers.enter();
+            if pause.poll(&calls.0.unread, cx).is_pending() {
+                return waiting.poll_deadline(cx).map(Err);
+            }
             let Some((admitted, context, message)) = first.take() else { return waiting.poll(cx) };
             let start = || admitted.start(context, message, None, cx);
             match if is_paced { unpack::serve(start) } else { start() } {
@@ -247,6 +244,8 @@ struct Waiting<'a> {
     client: &'a Client,
     /// `None` before and after that.
     call: Option<Running>,
+    /// The caller's. A call that runs has its own, which interceptors may have changed.
+    deadline: Deadline,
     alarm: Alarm,
 }
 
@@ -261,8 +260,10 @@ impl Waiting<'_> {
     }
 
     fn poll_deadline(&mut self, cx: &mut Context<'_>) -> Poll<Status> {
-        std::task::ready!(self.alarm.poll(&self.client.dispatcher, self.call.as_ref().and_then(Running::deadline), cx));
-        let status = Status::deadline_exceeded("the deadline passed before the handler ended").after_handler(true);
+        let deadline = self.call.as_ref().map_or(self.deadline.instant(), Running::deadline);
+        std::task::ready!(self.alarm.poll(&self.client.dispatcher, deadline, cx));
+        let status = Status::deadline_exceeded("the deadline passed before the handler ended");
+        let status = status.after_handler(self.call.is_some());
         count(&self.client.server.counters.expired);
         self.call.take().into_iter().for_each(|call| call.end(&status));
         Poll::Ready(status)

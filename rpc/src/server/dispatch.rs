@@ -12,15 +12,15 @@
 use std::error::Error;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
 use super::limits::{MethodLimit, Taken};
-use super::notices::{Called, Hold, busy_since, report_cause};
+use super::notices::{Called, Hold, report_cause};
 use super::observe::Observed;
 use super::{ServerInner, ServerPhase, count};
-use super::{runtime, traced};
+use super::{on_tokio, runtime, traced};
 use crate::call::{CallContext, Deadline, Inherited, MethodName, Reply};
 use crate::service::{MethodId, ReplyFuture, Service, ServiceDescriptor};
 use crate::{Code, Status};
@@ -104,23 +104,16 @@ impl<'a> Method<'a> {
         !on_demand.is_empty() && on_demand.contains(&(self.descriptor.name, self.id))
     }
 
-    /// Refuses a call that has spent more than half of its time waiting for other handlers. Under overload its answer would
-    /// come too late, and so would those of all calls behind it. Its caller still has the time to try another server.
-    #[inline(always)]
-    pub(crate) fn in_time(self, read: Instant, timeout_ms: Option<i32>) -> Result<(), Status> {
-        match (busy_since(read), timeout_ms) {
-            (Some(waited), Some(ms @ 1..)) if waited.as_micros() > ms as u128 * 500 => {
-                Err(Self::overloaded(self.server, waited.as_millis(), ms))
-            }
-            _ => Ok(()),
-        }
-    }
-
+    /// Refuses a call that has waited behind other handlers for too long.
     #[cold]
-    fn overloaded(server: &ServerInner, waited: u128, timeout: i32) -> Status {
-        count(&server.counters.limited);
-        let text = format!("the server is overloaded: the call has waited for {waited} of its {timeout} ms");
-        server.refusal(Status::new(Code::ELIMIT, text))
+    pub(crate) fn overloaded(self, waited: Duration, timeout: Duration) -> Status {
+        count(&self.server.counters.limited);
+        let (waited, timeout) = (waited.as_millis(), timeout.as_millis());
+        let text = format!(
+            "the server is overloaded, so send less, add servers or raise the call's timeout: \
+             the call has waited for {waited} of its {timeout} ms"
+        );
+        self.server.refusal(Status::new(Code::ELIMIT, text))
     }
 
     /// Takes a place for a call whose request has `bytes`. The error says which limit is reached.
@@ -209,7 +202,8 @@ impl Admitted<'_> {
             }
         }
         let (inherited, mut ended) = (context.inherited(), None);
-        let call = || server.handlers.place(traced::call(&**service, id, context, message), inherited);
+        let handler = || on_tokio::with_server(traced::call(&**service, id, context, message), server);
+        let call = || server.handlers.place(handler(), inherited);
         match self.run(&mut ended, ending, || inherited, call, cx) {
             Some(running) => Started::Running(running),
             None => Started::Ended(ended.expect("a call runs or has ended")),

@@ -74,7 +74,7 @@ impl Admission {
         let load = self.load.fetch_add(CALL + admitted.bytes, Ordering::Relaxed);
         if load / CALL >= self.max_calls as u64 {
             self.leave(&admitted);
-            return Err(Status::new(Code::ELIMIT, "too many calls are running"));
+            return Err(too_many("calls", "max_concurrency", self.max_calls));
         }
         if load % CALL + admitted.bytes > self.max_bytes {
             self.leave(&admitted);
@@ -87,7 +87,7 @@ impl Admission {
         admitted.method = Some(limit);
         if limit.running.fetch_add(1, Ordering::Relaxed) >= limit.max {
             self.leave(&admitted);
-            return Err(Status::new(Code::ELIMIT, "too many calls of this method are running"));
+            return Err(too_many("calls of this method", "max_method_concurrency", limit.max));
         }
         Ok(admitted)
     }
@@ -142,6 +142,11 @@ impl Admission {
     pub(crate) fn bytes(&self) -> u64 {
         self.load.load(Ordering::Relaxed) % CALL
     }
+}
+
+#[cold]
+fn too_many(what: &str, setting: &str, max: usize) -> Status {
+    Status::new(Code::ELIMIT, format!("too many {what} are running: the server's {setting} is {max}"))
 }
 
 #[cfg(test)]

@@ -9,11 +9,14 @@ use super::{MethodLatency, ServerInner, ServerPhase, ServerStats, Stopping};
 use crate::Service;
 use crate::place::Place;
 
-/// A view of a running server, for metrics and other protocols on its ports. It does not keep the server running.
+/// A view of a running server, for metrics and other protocols on its ports. It does not keep the server running,
+/// but its services are not dropped before it.
 #[derive(Clone)]
 pub struct Monitor {
     pub(crate) server: Arc<ServerInner>,
     pub(super) place: Place,
+    /// Counts the monitors that the application has. `None` for those of the server's own tasks.
+    pub(super) _lent: Option<Arc<()>>,
 }
 
 impl Monitor {

@@ -1,11 +1,13 @@
 //! Handlers on a tokio runtime.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
+use super::ServerInner;
 use crate::call::{CallContext, Inherited, Reply};
 use crate::service::ReplyFuture;
 use crate::{Code, Status};
@@ -14,6 +16,24 @@ use crate::{Code, Status};
 pub(super) fn spawn(runtime: &Handle, mut future: ReplyFuture, inherited: Inherited) -> ReplyFuture {
     let run = std::future::poll_fn(move |cx| inherited.enter(|| future.as_mut().poll(cx)));
     Box::pin(Remote(runtime.spawn(run)))
+}
+
+/// Lets a handler refer to its server until the runtime has dropped it, so that a shutdown waits for that.
+pub(super) fn with_server(handler: ReplyFuture, server: &Arc<ServerInner>) -> ReplyFuture {
+    if server.handlers.away { Box::pin(WithServer { handler, _server: server.clone() }) } else { handler }
+}
+
+struct WithServer {
+    handler: ReplyFuture,
+    _server: Arc<ServerInner>,
+}
+
+impl Future for WithServer {
+    type Output = Reply;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Reply> {
+        self.handler.as_mut().poll(cx)
+    }
 }
 
 struct Remote(JoinHandle<Reply>);

@@ -1,7 +1,7 @@
 //! The running calls of a connection, and its responses. All on the thread of its dispatcher.
 
 use std::borrow::Cow;
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -15,13 +15,13 @@ use super::brpc_codes::for_brpc;
 use super::outbox::Outbox;
 use super::parts::{body, frame, too_large};
 use super::streams::{Offered, StreamCore, Streams};
+use crate::Status;
 use crate::alarm::Deadlines;
 use crate::call::{Accepted, Reply};
 use crate::codec::{encode_error, encode_response_with};
-use crate::server::{Running, ServerInner, ServerPhase, count};
+use crate::server::{Pause, Running, ServerInner, ServerPhase, Unread, count};
 use crate::wire::stream::response_frame;
 use crate::wire::{Head, Limits, MessageBuf, PlainMeta, RpcMeta, Segments, Signal, parse_here};
-use crate::{Code, Status};
 
 /// Where a reply goes.
 #[derive(Clone)]
@@ -44,6 +44,7 @@ struct Waiting {
     /// `None` while it is polled, and after its end.
     call: RefCell<Option<Running>>,
     waker: RefCell<Option<Waker>>,
+    pause: RefCell<Pause>,
     to: ReplyTo,
     deadline: Option<Instant>,
 }
@@ -62,8 +63,8 @@ pub(super) struct Replies {
     sender: Sender,
     calls: RefCell<RunningCalls>,
     outbox: RefCell<Outbox>,
-    /// Bytes of responses that wait for a client that does not read, as the server has counted them.
-    unread: Cell<usize>,
+    /// The responses in the outbox, as the server has counted them. Most connections never lack room, and have none.
+    unread: OnceCell<Arc<Unread>>,
     /// The session is reading requests. Their responses go out together at the end of its turn.
     collecting: Cell<bool>,
     /// Streams whose responses wait in the outbox.
@@ -85,7 +86,7 @@ impl Replies {
             calls: RefCell::default(),
             outbox: RefCell::new(Outbox::new(sender.clone())),
             sender,
-            unread: Cell::new(0),
+            unread: OnceCell::new(),
             collecting: Cell::new(false),
             gates: RefCell::default(),
             session: RefCell::new(None),
@@ -103,7 +104,7 @@ impl Replies {
     #[inline]
     pub(super) fn poll_flush(&self, cx: &mut Context<'_>) -> Poll<()> {
         self.collecting.set(false);
-        let is_done = !self.has_backlog() && self.unread.get() == 0 && self.gates.borrow().is_empty();
+        let is_done = !self.has_backlog() && self.unread_bytes() == 0 && self.gates.borrow().is_empty();
         if is_done { Poll::Ready(()) } else { self.poll_backlog(cx) }
     }
 
@@ -167,10 +168,21 @@ impl Replies {
     #[inline]
     fn count_unread(&self) {
         let now = self.outbox.borrow().stuck();
-        let before = self.unread.replace(now);
-        if now != before {
-            self.server.admission.count_unread(before, now);
+        let before = self.unread_bytes();
+        if now > before {
+            self.unread().add(now - before);
+        } else if now < before {
+            self.unread().remove(before - now);
         }
+    }
+
+    #[inline]
+    fn unread_bytes(&self) -> usize {
+        self.unread.get().map_or(0, |unread| unread.bytes())
+    }
+
+    pub(super) fn unread(&self) -> &Unread {
+        self.unread.get_or_init(|| Unread::new(self.server.clone(), self.sender.dispatcher()))
     }
 
     #[inline]
@@ -220,14 +232,10 @@ impl Replies {
         let accepted = reply.context.take_accepted();
         let (ok, server_id) = (reply.result.is_ok(), reply.context.response.stream.as_ref().map(|s| s.stream_id));
         let (head, attachment) = encode_response_with(reply, to.correlation_id, self.signal(), &self.server.limits);
-        let unread = self.unread.get();
-        if unread > 0
-            && to.stream.is_none()
-            && !self.server.admission.may_leave_unread(unread, head.len() + attachment.len())
-        {
-            count(&self.server.counters.limited);
-            let status = Status::new(Code::ELIMIT, "the client has left too many responses unread");
-            return self.refuse(to, &status.after_handler(true));
+        if let (Some(unread), None) = (self.unread.get(), &to.stream) {
+            if let Err(status) = unread.check(head.len() + attachment.len()) {
+                return self.refuse(to, &status);
+            }
         }
         let ok = self.respond(to, head, attachment, server_id.filter(|_| ok)) && ok;
         if ok && self.has_backlog() {
@@ -290,7 +298,8 @@ impl Replies {
     /// Goes on with a call as a local task.
     pub(super) fn keep(self: &Rc<Self>, call: Running, to: ReplyTo) {
         let (deadline, id) = (call.deadline(), to.correlation_id);
-        let running = Rc::new(Waiting { call: RefCell::new(Some(call)), waker: RefCell::new(None), to, deadline });
+        let (waker, pause) = Default::default();
+        let running = Rc::new(Waiting { call: RefCell::new(Some(call)), waker, pause, to, deadline });
         let key = {
             let RunningCalls { running: all, by_id, deadlines } = &mut *self.calls.borrow_mut();
             let key = all.insert(running.clone());
@@ -388,12 +397,6 @@ impl Replies {
     }
 }
 
-impl Drop for Replies {
-    fn drop(&mut self) {
-        self.server.admission.count_unread(self.unread.get(), 0);
-    }
-}
-
 /// The error for a caller whose response is larger than its side accepts. `None` if the connection has ended, which the
 /// session notices when it reads.
 #[cold]
@@ -412,7 +415,10 @@ impl Waiting {
         if self.waker.borrow().is_none() {
             *self.waker.borrow_mut() = Some(cx.waker().clone());
         }
-        match call.poll(cx) {
+        // Streams have backpressure of their own.
+        let unread = replies.unread.get().filter(|_| self.to.stream.is_none());
+        let is_paused = unread.is_some_and(|unread| self.pause.borrow_mut().poll(unread, cx).is_pending());
+        match if is_paused { Poll::Pending } else { call.poll(cx) } {
             Poll::Pending => {
                 *self.call.borrow_mut() = Some(call);
                 Poll::Pending

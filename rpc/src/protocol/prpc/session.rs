@@ -36,6 +36,9 @@ const KNOWN: usize = 8;
 type Closing = Pin<Box<dyn Future<Output = ()>>>;
 
 pub(super) struct Session {
+    /// The names in the last requests, and the methods that they mean. A shutdown waits until `server` is dropped, so
+    /// these references to services go first.
+    known: Vec<(Names, KnownMethod)>,
     server: Arc<ServerInner>,
     sender: Sender,
     frames: Frames,
@@ -57,8 +60,6 @@ pub(super) struct Session {
     rest: Option<Closing>,
     /// Bytes decompressed in this turn, counted before and after decompression.
     unpacked: usize,
-    /// The names in the last requests, and the methods that they mean.
-    known: Vec<(Names, KnownMethod)>,
 }
 
 /// The parts of a call's frame.
@@ -136,6 +137,9 @@ impl Protocol for Session {
             }
             if is_long || count == FRAMES_PER_TURN || self.unpacked >= unpack::AT_ONCE {
                 self.arrivals.note(&self.frames, now);
+                if is_long && self.gate.is_none() {
+                    self.arrivals.read_ahead(&mut self.frames, &self.dispatcher, now);
+                }
                 self.frames.later();
                 break;
             }
@@ -170,7 +174,7 @@ impl Session {
     /// Handles the next frame. Returns false if there is none, or it has to wait.
     #[inline(always)]
     fn read_one(&mut self, now: Instant, cx: &mut Context<'_>) -> bool {
-        if self.parked.is_some() || self.gate.is_some() {
+        if self.parked.is_some() || self.gate.is_some() || self.arrivals.has_read_ahead() {
             return self.read_any(now, cx);
         }
         let Some(mut head) = self.frames.pop_head() else { return self.frames.left() > 0 && self.read_any(now, cx) };
@@ -188,7 +192,7 @@ impl Session {
             return false;
         }
         let next = match &mut self.gate {
-            None => self.frames.pop().map(|frame| (frame, self.arrivals.of_last(&self.frames, now))),
+            None => self.arrivals.pop(&mut self.frames, now),
             Some(gate) => gate.next(&self.server, &mut self.frames, &mut self.peer, &self.dispatcher, cx),
         };
         next.is_some_and(|(frame, at)| self.on_frame(frame, at, cx))
@@ -313,7 +317,7 @@ impl Session {
     fn on_known(&self, known: &KnownMethod, request: &PlainRequest, message: Bytes, at: Instant, cx: &mut Context<'_>) {
         let (method, to) =
             (known.of(&self.server), || ReplyTo { correlation_id: request.correlation_id, stream: None });
-        if let Err(status) = method.in_time(at, request.timeout_ms) {
+        if let Err(status) = self.arrivals.in_time(&self.frames, method, at, request.timeout_ms) {
             return self.replies.refuse(to(), &status);
         }
         let call = match method.admit(message.len()) {
@@ -392,7 +396,8 @@ impl Session {
         // The other handle of the server is atomic, and this is the way of every call.
         let replies = self.replies.clone();
         let method = replies.server.resolve(request.service_name, request.method_name);
-        let method = match method.and_then(|method| method.in_time(arrived.at, request.timeout_ms).map(|()| method)) {
+        let in_time = |method| self.arrivals.in_time(&self.frames, method, arrived.at, request.timeout_ms);
+        let method = match method.and_then(|method| in_time(method).map(|()| method)) {
             Ok(method) => method,
             Err(status) => return self.replies.refuse(to, &status),
         };
@@ -500,7 +505,7 @@ impl Session {
         // A client that understands signals closes the connection itself after its last response. This way it loses no
         // calls.
         let done = phase == ServerPhase::Stopped || (phase == ServerPhase::Draining && !is_ucrpc && self.is_idle());
-        if done && !self.replies.has_backlog() {
+        if done && (!self.replies.has_backlog() || self.poll_patience(cx).is_ready()) {
             self.close();
         }
         match &mut self.closing {
@@ -509,8 +514,14 @@ impl Session {
         }
     }
 
+    /// Ready if the client has stopped reading its responses. It must not keep the server from stopping.
+    fn poll_patience(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.alarm.poll(&self.dispatcher, Some(self.replies.unread().patient_until()), cx)
+    }
+
     fn holds_a_request(&self) -> bool {
-        self.parked.is_some() || self.gate.as_ref().is_some_and(|gate| gate.holds_a_request())
+        let is_at_gate = self.gate.as_ref().is_some_and(|gate| gate.holds_a_request());
+        self.parked.is_some() || is_at_gate || self.arrivals.has_read_ahead()
     }
 
     fn is_idle(&self) -> bool {

@@ -426,7 +426,9 @@ impl Streams {
     ) -> Result<Arc<StreamCore>, Status> {
         let mut open = self.lock();
         if open.len() >= self.max {
-            return Err(Status::new(Code::ELIMIT, format!("more than {} streams on a connection", self.max)));
+            let side = if matches!(opener, Opener::Call(_)) { "client" } else { "server" };
+            let text = format!("more than {} streams on a connection: raise the {side}'s max_streams", self.max);
+            return Err(Status::new(Code::ELIMIT, text));
         }
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let outbox = Outbox::new(sender.clone());

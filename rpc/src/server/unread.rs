@@ -1,0 +1,130 @@
+//! Responses that a client has not read yet, for every protocol.
+//!
+//! When a connection has its share of the server's limit, its handlers are paused until the client has read more. Paused
+//! handlers may hold locks that other clients need. So if the client does not read, they go on, and their responses are
+//! refused.
+
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+
+use tokio::sync::Notify;
+use ucrpc_transport::{Dispatcher, lock::Mutex};
+
+use super::{ServerInner, count};
+use crate::{Code, Status};
+
+/// A client that has read no response for this long is not waited for.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// The unread responses of one connection.
+pub(crate) struct Unread {
+    server: Arc<ServerInner>,
+    dispatcher: Dispatcher,
+    bytes: AtomicUsize,
+    /// When the client last read a response, or had none to read.
+    read_at: Mutex<Instant>,
+    /// Wakes one paused handler, which wakes the next if there is room.
+    room: Notify,
+}
+
+impl Unread {
+    pub(crate) fn new(server: Arc<ServerInner>, dispatcher: Dispatcher) -> Arc<Self> {
+        let (bytes, read_at) = (AtomicUsize::new(0), Mutex::new(Instant::now()));
+        Arc::new(Self { server, dispatcher, bytes, read_at, room: Notify::new() })
+    }
+
+    #[inline]
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Counts responses that wait for the client.
+    pub(crate) fn add(&self, bytes: usize) {
+        self.server.admission.count_unread(0, bytes);
+        if self.bytes.fetch_add(bytes, Ordering::Relaxed) == 0 {
+            *self.read_at.lock() = Instant::now();
+        }
+    }
+
+    /// Counts responses that the client has read.
+    pub(crate) fn remove(&self, bytes: usize) {
+        self.server.admission.count_unread(bytes, 0);
+        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        *self.read_at.lock() = Instant::now();
+        self.room.notify_one();
+    }
+
+    /// Until when the server waits for the client to read its next response.
+    pub(crate) fn patient_until(&self) -> Instant {
+        *self.read_at.lock() + PATIENCE
+    }
+
+    /// Whether a response of `len` bytes may wait behind the others.
+    pub(crate) fn check(&self, len: usize) -> Result<(), Status> {
+        let (admission, unread) = (&self.server.admission, self.bytes());
+        // Pausing keeps a client that reads within one response of its share. Only the server's whole limit applies to it.
+        let fits = unread == 0
+            || admission.may_leave_unread(unread, len)
+            || (admission.may_leave_unread(0, len) && Instant::now() < self.patient_until());
+        if fits {
+            return Ok(());
+        }
+        count(&self.server.counters.limited);
+        let text = format!(
+            "the client has left too many responses unread: {unread} bytes, its share of the server's max_running_bytes of {}",
+            admission.max_bytes
+        );
+        Err(Status::new(Code::ELIMIT, text).after_handler(true))
+    }
+
+    #[inline]
+    fn is_full(&self) -> bool {
+        let unread = self.bytes();
+        unread > 0 && !self.server.admission.may_leave_unread(unread, 0)
+    }
+
+    /// Waits until there is room for a response, or the client is not waited for any more.
+    async fn wait(self: Arc<Self>) {
+        loop {
+            let until = self.patient_until();
+            if !self.is_full() || until <= Instant::now() {
+                return self.room.notify_one();
+            }
+            let (mut room, mut timer) = (pin!(self.room.notified()), self.dispatcher.sleep_until(until));
+            let is_read = poll_fn(|cx| match room.as_mut().poll(cx) {
+                Poll::Ready(()) => Poll::Ready(true),
+                Poll::Pending => Pin::new(&mut timer).poll(cx).map(|()| false),
+            });
+            if !is_read.await && Instant::now() < until {
+                // The dispatcher stops, and no timer waits any more.
+                return;
+            }
+        }
+    }
+}
+
+impl Drop for Unread {
+    fn drop(&mut self) {
+        self.server.admission.count_unread(self.bytes(), 0);
+    }
+}
+
+/// Holds one handler back.
+#[derive(Default)]
+pub(crate) struct Pause(Option<Pin<Box<dyn Future<Output = ()> + Send>>>);
+
+impl Pause {
+    /// Ready if the handler may be polled.
+    #[inline]
+    pub(crate) fn poll(&mut self, unread: &Arc<Unread>, cx: &mut Context<'_>) -> Poll<()> {
+        if self.0.is_some() || unread.is_full() {
+            ready!(self.0.get_or_insert_with(|| Box::pin(unread.clone().wait())).as_mut().poll(cx));
+            self.0 = None;
+        }
+        Poll::Ready(())
+    }
+}
