@@ -15,6 +15,7 @@ mod caller;
 mod messages;
 mod piped;
 mod serve;
+mod time_slice;
 
 use std::fmt;
 use std::pin::Pin;
@@ -32,8 +33,9 @@ pub use self::messages::{StreamSender, Streaming};
 pub(crate) use self::piped::Piped;
 pub use self::piped::{Outflow, Streamed};
 pub use self::serve::ServedStream;
+use self::time_slice::TimeSlice;
 use crate::alarm::Alarm;
-use crate::protocol::prpc::{Owner, StreamCore, StreamEnd};
+use crate::protocol::prpc::{Owner, StreamCore, StreamEnd, UnsentBytes};
 use crate::wire::{MessageBuf, Segments};
 use crate::{Code, Status};
 
@@ -51,6 +53,7 @@ pub struct StreamReader {
     /// When the caller stops waiting.
     deadline: Option<Instant>,
     alarm: Alarm,
+    slice: TimeSlice,
 }
 
 impl StreamReader {
@@ -105,19 +108,17 @@ impl Stream for StreamReader {
         if self.over {
             return Poll::Ready(None);
         }
+        ready!(self.slice.poll(cx));
         let owner = self.owner.clone();
         let mut state = owner.0.lock();
-        if let Some(message) = state.received.pop_front() {
-            state.wire.consume(message.len());
-            if let Some(feedback) = state.wire.poll_feedback() {
-                owner.0.tell(&mut state, &feedback);
-            }
+        if let Some(message) = owner.0.take_message(&mut state) {
             drop(state);
             return Poll::Ready(Some(Ok(message.into_bytes())));
         }
         // Under the same lock, or a message could come in between and wake nobody.
         let ended = state.poll_end(cx);
         drop(state);
+        let ended = self.slice.after(ended);
         let end = ready!(self.or_deadline(ended, cx));
         self.over = true;
         Poll::Ready(match end {
@@ -137,6 +138,7 @@ pub struct StreamWriter {
     owner: Arc<Owner>,
     /// A message that has not entered the window yet.
     pending: Option<Segments>,
+    slice: TimeSlice,
 }
 
 impl StreamWriter {
@@ -151,36 +153,47 @@ impl StreamWriter {
     ///
     /// If the future is dropped before it is ready, the message is sent as a whole or not at all.
     pub async fn send(&mut self, message: impl Into<Segments>) -> Result<(), Status> {
-        std::future::poll_fn(|cx| self.poll_write(false, cx)).await?;
+        std::future::poll_fn(|cx| Pin::new(&mut *self).poll_ready(cx)).await?;
         self.pending = Some(message.into());
         std::future::poll_fn(|cx| self.poll_write(false, cx)).await
     }
 
     /// Sends messages until they end, and waits until the transport has them.
     pub(crate) async fn send_all<T: Message>(&mut self, mut messages: Streaming<T>) -> Result<(), Unsent> {
+        let mut unsent = UnsentBytes::new(self.stream());
         std::future::poll_fn(|cx| {
-            for _ in 0..BURST {
-                if self.pending.is_none() {
-                    match Pin::new(&mut messages).poll_next(cx) {
-                        Poll::Ready(Some(Ok(message))) => {
-                            self.pending = Some(MessageBuf::encode(&message, 0).segments());
-                        }
-                        Poll::Ready(Some(Err(status))) => return Poll::Ready(Err(Unsent::Failed(status))),
-                        Poll::Ready(None) => return self.poll_write(false, cx).map_err(|status| self.unsent(status)),
-                        Poll::Pending => {
-                            ready!(self.poll_write(false, cx)).map_err(|status| self.unsent(status))?;
-                            // The producer is dropped as soon as nobody reads what it makes.
-                            return self.stream().poll_over(false, cx).map(|status| Err(Unsent::Unwanted(status)));
-                        }
-                    }
-                }
-                ready!(self.poll_write(true, cx)).map_err(|status| self.unsent(status))?;
-            }
-            ready!(self.poll_write(false, cx)).map_err(|status| self.unsent(status))?;
-            cx.waker().wake_by_ref();
-            Poll::Pending
+            let sent = self.poll_burst(&mut messages, cx);
+            unsent.update(self.stream(), self.pending.as_ref().map_or(0, Segments::len));
+            sent
         })
         .await
+    }
+
+    /// Sends the messages that are ready, at most a burst of them. Ready after the last one.
+    fn poll_burst<T: Message>(
+        &mut self,
+        messages: &mut Streaming<T>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(), Unsent>> {
+        for _ in 0..BURST {
+            if self.pending.is_none() {
+                ready!(self.stream().poll_demand(cx));
+                match Pin::new(&mut *messages).poll_next(cx) {
+                    Poll::Ready(Some(Ok(message))) => self.pending = Some(MessageBuf::encode(&message, 0).segments()),
+                    Poll::Ready(Some(Err(status))) => return Poll::Ready(Err(Unsent::Failed(status))),
+                    Poll::Ready(None) => return self.poll_write(false, cx).map_err(|status| self.unsent(status)),
+                    Poll::Pending => {
+                        ready!(self.poll_write(false, cx)).map_err(|status| self.unsent(status))?;
+                        // The producer is dropped as soon as nobody reads what it makes.
+                        return self.stream().poll_over(false, cx).map(|status| Err(Unsent::Unwanted(status)));
+                    }
+                }
+            }
+            ready!(self.poll_write(true, cx)).map_err(|status| self.unsent(status))?;
+        }
+        ready!(self.poll_write(false, cx)).map_err(|status| self.unsent(status))?;
+        cx.waker().wake_by_ref();
+        Poll::Pending
     }
 
     /// Why a write has failed. Only the end of the stream means that the peer wants no more.
@@ -213,7 +226,9 @@ impl Sink<Bytes> for StreamWriter {
     type Error = Status;
 
     fn poll_ready(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
-        self.poll_write(false, cx)
+        ready!(self.slice.poll(cx));
+        let written = self.poll_write(false, cx);
+        self.slice.after(written)
     }
 
     fn start_send(mut self: Pin<&mut Self>, message: Bytes) -> Result<(), Status> {
@@ -259,8 +274,9 @@ pub struct ByteStream {
 impl ByteStream {
     pub(crate) fn new(stream: Arc<StreamCore>) -> Self {
         let owner = Arc::new(Owner(stream));
-        let reader = StreamReader { owner: owner.clone(), over: false, deadline: None, alarm: Alarm::default() };
-        Self { reader, writer: StreamWriter { owner, pending: None } }
+        let (alarm, slice) = Default::default();
+        let reader = StreamReader { owner: owner.clone(), over: false, deadline: None, alarm, slice };
+        Self { reader, writer: StreamWriter { owner, pending: None, slice: TimeSlice::default() } }
     }
 
     /// The next message: see [`StreamReader::next`].

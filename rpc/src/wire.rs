@@ -23,6 +23,7 @@
 
 mod error;
 mod frame;
+mod grants;
 mod head;
 mod meta;
 mod pb;
@@ -34,6 +35,7 @@ mod strm;
 pub use error::{BadFrame, EncodeError, MetaError, WireError};
 pub use frame::{FRAME_HEADER_LEN, Layout, PRPC_MAGIC, PrpcHead, STRM_MAGIC, Step, StrmHead, parse};
 pub(crate) use frame::{Found, Refused, parse_here};
+pub(crate) use grants::{GRANT, Grants};
 pub use head::{Head, MessageBuf};
 pub use meta::{RequestMeta, ResponseMeta, RpcMeta, Signal, UserFields};
 pub(crate) use plain::{Names, Number, PlainMeta, PlainRequest, lone_message, plain_request, plain_response};

@@ -3,12 +3,13 @@
 mod limits;
 mod overload;
 mod stopping;
+mod streams;
 
 use std::time::{Duration, Instant};
 
 use ucrpc::{Channel, Server, ServerBuilder};
 
-use self::{limits::*, overload::*, stopping::*};
+use self::{limits::*, overload::*, stopping::*, streams::*};
 use crate::case::{Case, Over, SHM, TCP, TRANSPORTS, cases, echo_client::EchoClient, echo_server};
 
 pub const CASES: &[Case] = cases![
@@ -17,6 +18,11 @@ pub const CASES: &[Case] = cases![
     a_thousand_large_responses_wait_for_their_reader: TRANSPORTS,
     a_client_that_never_reads_is_bounded_and_does_not_prevent_a_shutdown: &[TCP],
     limits_of_running_calls_and_streams_name_their_setting: &[TCP],
+    empty_messages_wait_for_their_reader: &[TCP],
+    work_on_each_message_lets_other_calls_pass: &[TCP],
+    a_timeout_around_a_reading_loop_fires: &[TCP],
+    streams_that_are_read_one_after_the_other_all_arrive: &[TCP, SHM],
+    too_many_unread_streams_fail_alone_and_name_the_setting: &[TCP, SHM],
     a_dropped_server_frees_its_addresses_at_once: &[TCP, SHM],
     a_stopped_server_drops_its_services: TRANSPORTS,
     the_longest_durations_mean_no_limit: &[TCP, SHM],

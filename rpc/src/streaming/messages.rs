@@ -10,6 +10,7 @@ use futures_core::Stream;
 use tokio::sync::mpsc;
 use ucrpc_transport::Dispatcher;
 
+use super::TimeSlice;
 use crate::call::RawResponse;
 use crate::client::park_on;
 use crate::server::Stopping;
@@ -24,7 +25,8 @@ type Items<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 /// error.
 ///
 /// A reader that is slower than the producer holds it back. Dropping a `Streaming` drops its producer, on the other side
-/// of the connection, too.
+/// of the connection, too. A task that always finds the next message ready yields every few milliseconds, so that other
+/// tasks and timers get their turn.
 ///
 /// ```
 /// # use ucrpc_rpc::{Code, Status, Streaming};
@@ -39,6 +41,7 @@ pub struct Streaming<T> {
     /// `None` after the end.
     items: Option<Items<T>>,
     response: Option<Box<RawResponse>>,
+    slice: TimeSlice,
 }
 
 impl<T> Streaming<T> {
@@ -49,7 +52,7 @@ impl<T> Streaming<T> {
     ///
     /// The stream is polled where the handler ran, and must not block.
     pub fn new(messages: impl Stream<Item = Result<T, Status>> + Send + 'static) -> Self {
-        Self { items: Some(Box::pin(messages)), response: None }
+        Self { items: Some(Box::pin(messages)), response: None, slice: TimeSlice::default() }
     }
 
     /// Passes on what an iterator yields, up to its end or its first error. The iterator must not block.
@@ -72,7 +75,10 @@ impl<T> Streaming<T> {
     {
         let (messages, received) = mpsc::channel(capacity);
         let end = Arc::<OnceLock<_>>::default();
-        (StreamSender { messages, end: end.clone() }, Self::new(Received { messages: received, end }))
+        (
+            StreamSender { messages, end: end.clone(), slice: TimeSlice::default() },
+            Self::new(Received { messages: received, end }),
+        )
     }
 
     /// Ends with [`Code::ELOGOFF`] when the server begins to stop. For messages that may go on forever, for example
@@ -140,8 +146,9 @@ impl<T> Stream for Streaming<T> {
     type Item = Result<T, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let Some(items) = &mut self.items else { return Poll::Ready(None) };
-        let item = ready!(items.as_mut().poll_next(cx));
+        let Self { items: Some(items), slice, .. } = &mut *self else { return Poll::Ready(None) };
+        ready!(slice.poll(cx));
+        let item = ready!(slice.after(items.as_mut().poll_next(cx)));
         if !matches!(item, Some(Ok(_))) {
             self.items = None;
         }
@@ -202,6 +209,7 @@ impl<I: Iterator> Stream for Iter<I> {
 /// dropped before, the reader gets an error.
 pub struct StreamSender<T> {
     messages: mpsc::Sender<T>,
+    slice: TimeSlice,
     end: Arc<OnceLock<Result<(), Status>>>,
 }
 
@@ -216,6 +224,7 @@ impl<T> StreamSender<T> {
     ///
     /// If the future is dropped before it is ready, the message is not sent.
     pub async fn send(&mut self, message: T) -> Result<(), Status> {
+        std::future::poll_fn(|cx| self.slice.poll(cx)).await;
         self.messages.send(message).await.map_err(|_| Status::new(Code::ECANCELED, "nobody reads the stream any more"))
     }
 

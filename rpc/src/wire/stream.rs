@@ -29,7 +29,8 @@ pub const INVALID_STREAM_ID: i64 = -1;
 #[non_exhaustive]
 pub struct StreamConfig {
     /// How much this side may write before the peer consumes it. The last message may exceed the limit. 0 means no
-    /// limit. Default: 2 MiB, like brpc.
+    /// limit. Default: 2 MiB, like brpc. With a limit, a reader that is ucrpc's also keeps this side from being more than
+    /// 65,536 messages ahead, however short they are.
     pub window: u64,
     /// After how many consumed bytes a reader reports to the writer. Default: 256 KiB.
     pub feedback_step: u64,
@@ -360,13 +361,24 @@ impl Stream {
         if len > self.config.max_message {
             return Err(WriteError::TooLong(message));
         }
-        if len > 0 && self.config.window > 0 && self.unacknowledged() >= self.config.window {
-            self.blocked = true;
+        if len > 0 && !self.has_room() {
             return Err(WriteError::Full(message));
         }
         self.written += len as u64;
         let meta = StreamFrameMeta::new(StreamFrameKind::Data, peer.id, Some(self.id));
         Ok(DataFrames { meta, rest: Some(message), max_segment: self.config.max_segment.max(1) })
+    }
+
+    /// Whether the window has room. If not, the report that makes some leads to a [`StreamEvent::Writable`].
+    pub(crate) fn has_room(&mut self) -> bool {
+        let is_full = self.config.window > 0 && self.unacknowledged() >= self.config.window;
+        self.blocked |= is_full;
+        !is_full
+    }
+
+    /// The peer's id, if the peer is ucrpc and wants flow control.
+    pub(crate) fn takes_grants(&self) -> Option<i64> {
+        self.peer.filter(|peer| peer.ends && peer.need_feedback && self.phase == Phase::Open).map(|peer| peer.id)
     }
 
     /// Notes that the application has taken `len` bytes of messages.

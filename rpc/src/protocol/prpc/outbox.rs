@@ -112,6 +112,11 @@ impl Outbox {
         Poll::Ready(Ok(()))
     }
 
+    /// Ready when the transport has room, or the connection has ended.
+    pub(crate) fn poll_room(&self, cx: &mut Context<'_>) -> Poll<()> {
+        self.sender.poll_ready(cx).map(drop)
+    }
+
     /// Hands a frame to the transport. It comes back if there is no room.
     #[inline]
     fn transmit(&self, frame: Frame, more: bool) -> Result<Option<Frame>, SendError> {

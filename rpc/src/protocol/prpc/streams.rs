@@ -1,9 +1,11 @@
 //! The state that a stream's halves share with its connection, and the streams of a connection.
 
 mod calls;
+mod flow;
+mod received;
 
-use std::collections::{HashMap, VecDeque};
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, MutexGuard, OnceLock};
 use std::task::{Context, Poll, Waker, ready};
 
@@ -11,11 +13,13 @@ use bytes::Bytes;
 use ucrpc_transport::{Frame, Sender, lock::Mutex};
 
 pub(crate) use self::calls::Offered;
+pub(crate) use self::flow::UnsentBytes;
+use self::received::Received;
 use super::outbox::Outbox;
 use super::parts::body;
 use crate::codec::encode_error;
 use crate::wire::stream::{Stream, StreamConfig, StreamError, StreamEvent, WriteError};
-use crate::wire::{Limits, Segments, Signal, StreamFrameMeta, StreamSettings};
+use crate::wire::{GRANT, Grants, Limits, Segments, Signal, StreamFrameKind, StreamFrameMeta, StreamSettings};
 use crate::{Code, Status};
 
 /// How a stream ended.
@@ -37,7 +41,8 @@ pub(crate) struct StreamState {
     room: usize,
     /// Nothing may be written yet: the server has not sent the response, or the client has not received it.
     gated: bool,
-    pub(crate) received: VecDeque<Segments>,
+    received: Received,
+    grants: Grants,
     outbox: Outbox,
     /// A task sends what waits in the outbox.
     draining: bool,
@@ -45,7 +50,8 @@ pub(crate) struct StreamState {
     call: i64,
     /// On the client: there are no more requests.
     pub(crate) finished: bool,
-    /// On the client: why a request could not be sent. Whatever the server answers, it has not seen all of them.
+    /// Why a message was lost: a client's request could not be sent, or unread messages were dropped. Whatever the peer says
+    /// at its end, the stream has failed.
     lost: Option<Status>,
     /// On the server: how the requests ended. The server may still write.
     pub(crate) requests_end: Option<StreamEnd>,
@@ -130,6 +136,7 @@ impl StreamCore {
     pub(crate) fn open_gate(self: &Arc<Self>) {
         let mut state = self.lock();
         state.gated = false;
+        self.grant(&mut state);
         self.flush_or_drain(&mut state);
         wake(state);
     }
@@ -237,24 +244,52 @@ impl StreamCore {
         failed
     }
 
-    fn on_frame(self: &Arc<Self>, meta: &StreamFrameMeta, data: Bytes) -> Option<OpeningEnd> {
+    fn on_frame(self: &Arc<Self>, meta: &StreamFrameMeta, mut data: Bytes) -> Option<OpeningEnd> {
         let mut state = self.lock();
+        // A server keeps the data of its client's end frame like a message. On a client, it is the call's response.
+        let is_kept = meta.kind == StreamFrameKind::Data || (meta.kind == StreamFrameKind::End && state.serves);
+        if is_kept && !state.wire.is_opening() {
+            let StreamState { received, wire, outbox, .. } = &mut *state;
+            received.join(self, wire.config(), || outbox.dispatcher());
+            data = received.count(data);
+        }
+        let shortage = state.received.shortage();
+        let end = self.handle_frame(state, meta, data);
+        shortage.inspect(|budget| budget.make_room());
+        end
+    }
+
+    fn handle_frame(
+        self: &Arc<Self>,
+        mut state: MutexGuard<'_, StreamState>,
+        meta: &StreamFrameMeta,
+        data: Bytes,
+    ) -> Option<OpeningEnd> {
         let opening = state.wire.is_opening();
         let event = match state.wire.handle_frame(meta, data) {
             Ok(event) => event,
             Err(error) => {
                 let status = match error {
                     StreamError::MessageTooLong { limit } => state.too_long(limit),
+                    StreamError::TooFarAhead { .. } => {
+                        let remedy = "give the writer a smaller window, or raise the reader's max_unconsumed";
+                        Status::new(Code::EREQUEST, format!("{error}: {remedy}"))
+                    }
                     error => Status::new(Code::EREQUEST, error.to_string()),
                 };
                 return self.refuse(state, opening, status);
             }
         };
         match event {
+            StreamEvent::None if meta.kind == GRANT => {
+                state.grants.note_grant(meta);
+                wake(state);
+            }
             StreamEvent::None => {}
             StreamEvent::Response(bytes) => return Some(OpeningEnd::Response(self.clone(), bytes)),
             StreamEvent::Message(message) => {
-                state.received.push_back(message);
+                state.received.push(message);
+                self.grant(&mut state);
                 let reader = state.reader.take();
                 drop(state);
                 reader.into_iter().for_each(Waker::wake);
@@ -290,8 +325,12 @@ fn wake(mut state: MutexGuard<'_, StreamState>) {
 }
 
 impl StreamState {
+    fn side(&self) -> &'static str {
+        if self.serves { "server" } else { "client" }
+    }
+
     fn too_long(&self, limit: usize) -> Status {
-        let side = if self.serves { "server" } else { "client" };
+        let side = self.side();
         let text = format!("a message on the stream is longer than the {side}'s max_message of {limit} bytes");
         Status::new(Code::EMSGSIZE, text)
     }
@@ -333,7 +372,8 @@ impl StreamState {
         }
         let Some(next) = message.take() else { return Poll::Ready(Ok(())) };
         let len = next.len();
-        let frames = match self.wire.write(next) {
+        let written = if self.grants.may_write() { self.wire.write(next) } else { Err(WriteError::Full(next)) };
+        let frames = match written {
             Ok(frames) => frames,
             Err(WriteError::Full(next) | WriteError::NotConnected(next)) => {
                 *message = Some(next);
@@ -347,6 +387,7 @@ impl StreamState {
             }
             Err(error) => return Poll::Ready(Err(Status::new(Code::ECLOSE, error.to_string()))),
         };
+        self.grants.note_written();
         for (meta, data) in frames {
             let head = meta.encode_head(data.len(), limits);
             let head = head.map_err(|error| Status::new(Code::EMSGSIZE, error.to_string()))?;
@@ -382,13 +423,15 @@ pub(crate) struct Streams {
     when_empty: OnceLock<Waker>,
     /// Frames for streams that do not exist.
     stray: AtomicU64,
+    /// The sum of the writers' [`UnsentBytes`].
+    unsent: AtomicUsize,
 }
 
 impl Streams {
     /// An empty table for at most `max` streams.
     pub(crate) fn new(limits: Limits, max: usize) -> Arc<Self> {
         let (open, next_id, stray) = (Mutex::default(), AtomicI64::new(1), AtomicU64::new(0));
-        Arc::new(Self { open, next_id, limits, max, when_empty: OnceLock::new(), stray })
+        Arc::new(Self { open, next_id, limits, max, when_empty: OnceLock::new(), stray, unsent: AtomicUsize::new(0) })
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<i64, Arc<StreamCore>>> {
@@ -443,7 +486,8 @@ impl Streams {
             serves,
             room,
             gated: true,
-            received: VecDeque::new(),
+            received: Received::default(),
+            grants: Grants::default(),
             outbox,
             draining: false,
             call,

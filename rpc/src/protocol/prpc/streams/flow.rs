@@ -1,0 +1,75 @@
+//! Backpressure on a stream: what its reader tells the writer, and when a producer is asked for its next message.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll, ready};
+
+use super::{StreamCore, StreamState, Streams};
+use crate::wire::Segments;
+
+/// What the streams of one connection may have taken from their producers and not sent, bytes. Beyond that, a producer is
+/// asked only when its message can leave at once.
+const UNSENT: usize = 16 << 20;
+
+impl StreamCore {
+    /// Takes the next message for the application, and tells the peer when that has made enough room.
+    pub(crate) fn take_message(self: &Arc<Self>, state: &mut StreamState) -> Option<Segments> {
+        let message = state.received.pop()?;
+        state.wire.consume(message.len());
+        state.grants.note_taken();
+        if let Some(feedback) = state.wire.poll_feedback() {
+            self.tell(state, &feedback);
+        }
+        self.grant(state);
+        Some(message)
+    }
+
+    /// Tells the peer how many messages it may write, if that is due.
+    pub(super) fn grant(self: &Arc<Self>, state: &mut StreamState) {
+        let peer = state.wire.takes_grants().filter(|_| !state.gated);
+        if let Some(grant) = peer.and_then(|peer| state.grants.poll_grant(peer, state.received.len())) {
+            self.tell(state, &grant);
+        }
+    }
+
+    /// Ready when the producer may be asked for its next message, or the stream has ended.
+    pub(crate) fn poll_demand(&self, cx: &mut Context<'_>) -> Poll<()> {
+        // Usually it is asked ahead, so that the end of its messages need not wait for the reader.
+        if self.table.unsent.load(Ordering::Relaxed) <= UNSENT {
+            return Poll::Ready(());
+        }
+        let mut state = self.lock();
+        state.writer = Some(cx.waker().clone());
+        if state.end.is_some() || ready!(state.poll_flush(cx)).is_err() {
+            return Poll::Ready(());
+        }
+        if state.wire.has_room() && state.grants.may_write() { state.outbox.poll_room(cx) } else { Poll::Pending }
+    }
+}
+
+/// The bytes that one waiting writer adds to those of its connection.
+pub(crate) struct UnsentBytes {
+    table: Arc<Streams>,
+    bytes: usize,
+}
+
+impl UnsentBytes {
+    pub(crate) fn new(stream: &StreamCore) -> Self {
+        Self { table: stream.table.clone(), bytes: 0 }
+    }
+
+    /// Counts the frames that wait for the transport, and a message of `pending` bytes that waits for the window.
+    pub(crate) fn update(&mut self, stream: &StreamCore, pending: usize) {
+        let bytes = pending + stream.lock().outbox.stuck();
+        if bytes != self.bytes {
+            self.table.unsent.fetch_add(bytes.wrapping_sub(self.bytes), Ordering::Relaxed);
+            self.bytes = bytes;
+        }
+    }
+}
+
+impl Drop for UnsentBytes {
+    fn drop(&mut self) {
+        self.table.unsent.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}

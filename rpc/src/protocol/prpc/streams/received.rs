@@ -1,0 +1,182 @@
+//! The messages that have arrived on a stream, and the limit for those of all streams of a dispatcher.
+//!
+//! A writer may fill its window without asking, so the windows of many streams can exceed any memory. Together they may hold as
+//! much as the dispatcher's receive quota. They are counted apart from the frames in the transport, so that unread streams
+//! cannot keep calls from being read. Beyond the limit, the connection with the most unread messages loses its fullest stream.
+
+use std::cell::RefCell;
+use std::cmp::Reverse;
+use std::collections::{HashMap, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use slab::Slab;
+use ucrpc_transport::{Dispatcher, Purpose, lock::Mutex};
+
+use super::StreamCore;
+use crate::wire::Segments;
+use crate::wire::stream::StreamConfig;
+use crate::{Code, Status};
+
+/// What a frame costs in addition to its data, bytes.
+const FRAME_COST: u64 = 96;
+
+/// Data below this length may keep a buffer alive that is many times as large.
+const SHORT: usize = 4 << 10;
+
+/// The unread messages of all streams of one dispatcher.
+pub(super) struct Budget {
+    quota: u64,
+    /// The quota, unless one stream may have more.
+    limit: AtomicU64,
+    used: AtomicU64,
+    /// Streams that have ended are here too, for as long as their messages can be read.
+    streams: Mutex<Slab<Weak<StreamCore>>>,
+}
+
+impl Budget {
+    /// The budget of the dispatcher that runs on this thread.
+    fn of(dispatcher: &Dispatcher) -> Arc<Self> {
+        thread_local!(static BUDGETS: RefCell<Vec<(u64, Weak<Budget>)>> = const { RefCell::new(Vec::new()) });
+        BUDGETS.with_borrow_mut(|all| {
+            all.retain(|(_, budget)| budget.strong_count() > 0);
+            let known = all.iter().filter(|(id, _)| *id == dispatcher.id()).find_map(|(_, budget)| budget.upgrade());
+            known.unwrap_or_else(|| {
+                let quota = dispatcher.pool().quota(Purpose::Receive);
+                let (limit, used) = (AtomicU64::new(quota), AtomicU64::new(0));
+                let budget = Arc::new(Self { quota, limit, used, streams: Mutex::default() });
+                all.push((dispatcher.id(), Arc::downgrade(&budget)));
+                budget
+            })
+        })
+    }
+
+    /// Whether more than one of so many parts of the limit is used.
+    fn exceeds_one_of(&self, parts: u64) -> bool {
+        self.used.load(Ordering::Relaxed) > self.limit.load(Ordering::Relaxed) / parts
+    }
+
+    /// Breaks the fullest streams of the connection that has the most. The caller holds no stream's lock.
+    #[cold]
+    pub(super) fn make_room(&self) {
+        let all: Vec<_> = self.streams.lock().iter().filter_map(|(_, stream)| stream.upgrade()).collect();
+        let mut connections = HashMap::<_, Vec<_>>::new();
+        for stream in &all {
+            connections.entry(Arc::as_ptr(&stream.table)).or_default().push((stream.lock().received.cost, stream));
+        }
+        let fullest = connections.into_values().max_by_key(|streams| streams.iter().map(|(cost, _)| cost).sum::<u64>());
+        let mut streams = fullest.unwrap_or_default();
+        streams.sort_unstable_by_key(|(cost, _)| Reverse(*cost));
+        // The search looks at every stream, so it must free enough that the next frame does not repeat it.
+        let mut wanted = self.limit.load(Ordering::Relaxed) / 1024 + 1;
+        for (cost, stream) in streams {
+            if wanted == 0 || cost == 0 {
+                break;
+            }
+            wanted = wanted.saturating_sub(cost);
+            stream.drop_unread(self.quota);
+        }
+    }
+}
+
+impl StreamCore {
+    /// Drops the messages that wait, and breaks the stream.
+    fn drop_unread(self: &Arc<Self>, quota: u64) {
+        let mut state = self.lock();
+        let (side, cost) = (state.side(), state.received.cost);
+        let text = format!(
+            "the {side} has no room for the unread messages of its streams, and this one had {cost} bytes: \
+             read them sooner, use fewer streams, or raise the {side}'s receive_quota of {quota}"
+        );
+        let status = Status::new(Code::ELIMIT, text);
+        state.received.clear();
+        state.requests_end = None;
+        state.lost = Some(status.clone());
+        if state.end.is_none() {
+            self.break_off(state, status);
+        } else {
+            state.end = Some(super::StreamEnd::Broken(status));
+        }
+    }
+}
+
+/// The messages of one stream that the application has not taken.
+#[derive(Default)]
+pub(super) struct Received {
+    /// Each with its cost.
+    messages: VecDeque<(Segments, u64)>,
+    /// The cost of the frames after the last whole message.
+    arriving: u64,
+    /// The cost of both.
+    cost: u64,
+    /// The budget and this stream's key in it, from the first frame on.
+    share: Option<(Arc<Budget>, usize)>,
+}
+
+impl Received {
+    /// Makes the stream's messages count. Call this on the thread of its dispatcher.
+    pub(super) fn join(&mut self, stream: &Arc<StreamCore>, config: &StreamConfig, on: impl FnOnce() -> Dispatcher) {
+        self.share.get_or_insert_with(|| {
+            let budget = Budget::of(&on());
+            if config.max_message > StreamConfig::default().max_message {
+                // Whoever allows such messages needs no second setting for one of them.
+                budget.limit.fetch_max(config.max_unconsumed, Ordering::Relaxed);
+            }
+            let key = budget.streams.lock().insert(Arc::downgrade(stream));
+            (budget, key)
+        });
+    }
+
+    /// Counts the data of a frame, and returns it.
+    pub(super) fn count(&mut self, data: Bytes) -> Bytes {
+        let Some((budget, _)) = &self.share else { return data };
+        let cost = data.len() as u64 + FRAME_COST;
+        budget.used.fetch_add(cost, Ordering::Relaxed);
+        self.cost += cost;
+        self.arriving += cost;
+        // Short data costs what is counted only after a copy. That does not matter while there is little of it.
+        if data.len() < SHORT && budget.exceeds_one_of(64) { Bytes::copy_from_slice(&data) } else { data }
+    }
+
+    /// The budget, if it is exceeded.
+    pub(super) fn shortage(&self) -> Option<Arc<Budget>> {
+        self.share.as_ref().map(|(budget, _)| budget).filter(|budget| budget.exceeds_one_of(1)).cloned()
+    }
+
+    /// Adds the message that the frames since the last one have made.
+    pub(super) fn push(&mut self, message: Segments) {
+        self.messages.push_back((message, std::mem::take(&mut self.arriving)));
+    }
+
+    pub(super) fn pop(&mut self) -> Option<Segments> {
+        let (message, cost) = self.messages.pop_front()?;
+        self.release(cost);
+        Some(message)
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.messages.len()
+    }
+
+    pub(super) fn clear(&mut self) {
+        (self.messages, self.arriving) = (VecDeque::new(), 0);
+        self.release(self.cost);
+    }
+
+    fn release(&mut self, cost: u64) {
+        self.cost -= cost;
+        if let Some((budget, _)) = &self.share {
+            budget.used.fetch_sub(cost, Ordering::Relaxed);
+        }
+    }
+}
+
+impl Drop for Received {
+    fn drop(&mut self) {
+        self.clear();
+        if let Some((budget, key)) = &self.share {
+            budget.streams.lock().remove(*key);
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! Streams whose readers are slow, or work on each message.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering::SeqCst},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use ucrpc::{
+    CallContext, Channel, Code, Dispatcher, DispatcherConfig, Server, Status, Streaming, transport::PoolConfig,
+};
+
+use super::{LONG, connect, serve, until, work};
+use crate::case::{EchoRequest, EchoResponse, Over, echo_client::EchoClient, echo_server::Echo};
+
+/// Counts the messages that it has made or taken.
+#[derive(Clone, Default)]
+struct Counts {
+    messages: Arc<AtomicU32>,
+    /// Lets the reader of requests begin.
+    go: Arc<tokio::sync::Notify>,
+}
+
+impl Counts {
+    fn get(&self) -> u32 {
+        self.messages.load(SeqCst)
+    }
+
+    /// `count` times `message`, with `ms` of work for each.
+    fn repeat<T: Clone + Send + 'static>(&self, message: T, count: u32, ms: u32) -> Streaming<T> {
+        let made = self.messages.clone();
+        Streaming::iter((0..count).map(move |_| {
+            work(ms);
+            made.fetch_add(1, SeqCst);
+            Ok(message.clone())
+        }))
+    }
+
+    /// Waits until no more messages are made. The calls pass through the same connection and the same threads as they do.
+    async fn at_rest(&self, client: &EchoClient) -> u32 {
+        loop {
+            let before = self.get();
+            for _ in 0..20 {
+                client.echo(EchoRequest::default()).await.unwrap();
+            }
+            if self.get() == before {
+                return before;
+            }
+        }
+    }
+}
+
+impl Echo for Counts {
+    async fn echo(&self, _: &mut CallContext, request: EchoRequest) -> Result<EchoResponse, Status> {
+        Ok(EchoResponse { payload: request.payload })
+    }
+
+    async fn list(&self, _: &mut CallContext, request: EchoRequest) -> Result<Streaming<EchoResponse>, Status> {
+        Ok(self.repeat(EchoResponse { payload: request.payload }, request.fail_with as u32, request.sleep_ms))
+    }
+
+    async fn join(&self, _: &mut CallContext, mut all: Streaming<EchoRequest>) -> Result<EchoResponse, Status> {
+        all.next().await;
+        self.go.notified().await;
+        while let Some(request) = all.next().await {
+            work(request?.sleep_ms);
+            self.messages.fetch_add(1, SeqCst);
+        }
+        Ok(EchoResponse::default())
+    }
+}
+
+/// Asks for `count` messages with this payload, and `sleep_ms` of work for each.
+fn list(payload: Bytes, count: u32, sleep_ms: u32) -> EchoRequest {
+    EchoRequest { payload, sleep_ms, fail_with: count as i32 }
+}
+
+async fn count<T>(mut messages: Streaming<T>) -> Result<u32, Status> {
+    let mut count = 0;
+    while messages.next().await.transpose()?.is_some() {
+        count += 1;
+    }
+    Ok(count)
+}
+
+pub async fn empty_messages_wait_for_their_reader(over: &'static Over) {
+    const WINDOW: u32 = 1 << 16;
+    // Until the reader's first grant arrives, only the connection holds the writer back.
+    const MOST: u32 = 4 * WINDOW;
+    let counts = Counts::default();
+    let server = serve(over, Server::builder(), counts.clone());
+    let client = connect(&server).await;
+    let mut unread = client.list(list(Bytes::new(), u32::MAX >> 1, 0)).await.unwrap();
+    let stop = until("the writer has not been held back", || counts.get() > MOST);
+    let made = tokio::select! { made = counts.at_rest(&client) => made, () = stop => MOST + 1 };
+    assert!((WINDOW..=MOST).contains(&made), "{made}");
+    for _ in 0..made + 1 {
+        unread.next().await.unwrap().unwrap();
+    }
+    drop(unread);
+    until("the producer is dropped", || server.stats().running == 0).await;
+
+    let sent = Counts::default();
+    let upload = tokio::spawn(client.join(sent.repeat(EchoRequest::default(), MOST / 2, 0)).into_future());
+    until("the window is full", || sent.get() >= WINDOW).await;
+    assert!(sent.at_rest(&client).await < MOST / 2);
+    counts.go.notify_one();
+    upload.await.unwrap().unwrap();
+}
+
+/// Asserts that calls are answered after a few messages each, while the server is busy with a stream.
+async fn calls_pass(client: &EchoClient, counts: &Counts) {
+    let begun = counts.get();
+    until("the server works", || counts.get() > begun).await;
+    let mut fewest = u32::MAX;
+    for _ in 0..20 {
+        let before = counts.get();
+        client.echo(EchoRequest::default()).await.unwrap();
+        fewest = fewest.min(counts.get() - before);
+    }
+    assert!(fewest <= 24, "each call has waited for {fewest} messages");
+    let during = counts.get();
+    until("the stream goes on", || counts.get() > during).await;
+}
+
+pub async fn work_on_each_message_lets_other_calls_pass(over: &'static Over) {
+    for is_upload in [true, false] {
+        let (counts, on) = (Counts::default(), Dispatcher::spawn(DispatcherConfig::default()).unwrap());
+        let server = serve(over, Server::builder().on(&on), counts.clone());
+        let client = connect(&server).await;
+        if is_upload {
+            let sent = Counts::default();
+            tokio::spawn(client.join(sent.repeat(list(Bytes::new(), 0, 2), 10_000, 0)).into_future());
+            until("all requests wait", || sent.get() == 10_000).await;
+            counts.go.notify_one();
+        } else {
+            tokio::spawn(count(client.list(list("entry".into(), 10_000, 2)).await.unwrap()));
+        }
+        calls_pass(&client, &counts).await;
+    }
+}
+
+pub async fn a_timeout_around_a_reading_loop_fires(over: &'static Over) {
+    let counts = Counts::default();
+    let server = serve(over, Server::builder(), counts.clone());
+    let client = connect(&server).await;
+    let mut messages = client.list(list("entry".into(), 5000, 0)).await.unwrap();
+    until("all messages are sent", || server.stats().running == 0).await;
+    client.echo(EchoRequest::default()).await.unwrap();
+    let reading = async {
+        while messages.next().await.is_some() {
+            work(1);
+        }
+    };
+    tokio::time::timeout(Duration::from_millis(50), reading).await.expect_err("the loop takes 5 s");
+    // Whoever only asks whether a message is there still gets it.
+    for _ in 0..3 {
+        work(12);
+        assert!(messages.next().now_or_never().is_some());
+    }
+}
+
+/// The streams that are not read yet have more than a connection may keep ahead of their windows.
+pub async fn streams_that_are_read_one_after_the_other_all_arrive(over: &'static Over) {
+    let counts = Counts::default();
+    let server = serve(over, Server::builder(), counts.clone());
+    let (client, block, mut streams) = (connect(&server).await, Bytes::from(vec![7; 1 << 20]), Vec::new());
+    for _ in 0..40 {
+        streams.push(client.list(list(block.clone(), 5, 0)).await.unwrap());
+    }
+    // Two messages fill a window. The server has made a third for the first 16 streams or so.
+    until("the windows are full", || counts.get() >= 2 * 40).await;
+    assert!(counts.at_rest(&client).await < 3 * 40);
+    for stream in streams.into_iter().rev() {
+        assert_eq!(count(stream).await.unwrap(), 5);
+    }
+}
+
+/// The windows of the streams are twice the client's receive quota.
+pub async fn too_many_unread_streams_fail_alone_and_name_the_setting(over: &'static Over) {
+    let counts = Counts::default();
+    let server = serve(over, Server::builder(), counts.clone());
+    let on = Dispatcher::spawn(DispatcherConfig::default().pool(PoolConfig::default().receive_quota(64 << 20)));
+    let channel = Channel::builder(server.address()).on(on.unwrap()).timeout(LONG);
+    let (client, block) = (EchoClient::new(channel.connect().await.unwrap()), Bytes::from(vec![7; 60 << 10]));
+    let mut streams = Vec::new();
+    for _ in 0..64 {
+        streams.push(client.list(list(block.clone(), 50, 0)).await.unwrap());
+    }
+    counts.at_rest(&client).await;
+    client.echo(list(vec![1; 1 << 20].into(), 0, 0)).await.expect("calls still have room");
+    let mut complete = 0;
+    for stream in streams {
+        match count(stream).await {
+            Ok(count) => complete += u32::from(count == 50),
+            Err(status) => {
+                assert!(status.code() == Code::ELIMIT && status.message().contains("client's receive_quota"))
+            }
+        }
+    }
+    assert!((27..=32).contains(&complete), "the quota has room for 32 windows, and {complete} have arrived");
+}
