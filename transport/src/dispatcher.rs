@@ -231,7 +231,7 @@ impl Dispatchers {
 
     /// Opens a connection on the dispatcher that the placement chooses.
     pub fn connect(&self, address: impl TryInto<Address, Error: Into<Error>>, config: ConnectionConfig) -> Connecting {
-        self.placement.choose(&self.all, &self.turn).connect(address, config)
+        self.all[self.placement.choose(&self.all, &[], &self.turn)].connect(address, config)
     }
 
     /// Listens on the first dispatcher. The placement distributes the accepted connections, except those of

@@ -10,6 +10,7 @@ pub(crate) mod listener;
 pub(crate) mod load;
 pub(crate) mod panics;
 pub(crate) mod pieces;
+pub(crate) mod placed;
 pub(crate) mod poor;
 pub(crate) mod send;
 pub(crate) mod tasks;

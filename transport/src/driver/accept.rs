@@ -24,6 +24,7 @@ use crate::{
         connection::{self, Socket},
         info::{ConnectionInfo, Transport},
         listener::{ListenSocket, ListenerShared},
+        placed::Placed,
     },
     tcp::{AcceptEnd, Stream},
     ucx,
@@ -186,11 +187,11 @@ impl Core {
             self.show_user(&shared);
         }
         for stream in streams {
-            let place = shared.place();
+            let (place, placed) = shared.place();
             if place.id == self.io.shared.id {
-                self.adopt_stream(&shared, stream, &[]);
+                self.adopt_stream(&shared, stream, &[], placed);
             } else {
-                place.command(Command::Adopt { listener: shared.clone(), stream, ahead: Bytes::new() });
+                place.command(Command::Adopt { listener: shared.clone(), stream, ahead: Bytes::new(), placed });
             }
         }
     }
@@ -219,16 +220,28 @@ impl Core {
     }
 
     /// Starts the handshake on an accepted socket. `ahead` has arrived already.
-    pub(crate) fn adopt_stream(&mut self, listener: &Arc<ListenerShared>, stream: Stream, ahead: &[u8]) {
+    pub(crate) fn adopt_stream(
+        &mut self,
+        listener: &Arc<ListenerShared>,
+        stream: Stream,
+        ahead: &[u8],
+        placed: Placed,
+    ) {
         let is_full = self.conns.len() >= self.io.shared.config.max_connections;
         if is_full && !self.end_idlest(1, |conn| conn.state.is_opening()) {
             let peer = stream.addresses().0.map(tracing::field::display);
-            log!(warn, peer, limit = self.conns.len(), "connection refused: the dispatcher is at its limit");
+            log!(
+                warn,
+                peer,
+                limit = self.conns.len(),
+                "connection refused: the dispatcher is at its limit: raise `max_connections`"
+            );
             self.io.shared.counters.handshakes_failed.add(1);
             return listener.handshake_over();
         }
         let key = self.new_accepted(listener);
         let Some(conn) = self.conns.get_mut(key) else { return };
+        conn.core.placed = placed;
         let State::Opening(opening) = &mut conn.state else { return };
         let source = self.io.sources.insert(Source::Socket(key));
         let stream = Arc::new(stream);
@@ -338,7 +351,10 @@ impl Core {
         conn.core.finish(Error::new(ErrorKind::Closed, why));
         self.close_link(key);
         match (accepted, moved) {
-            (Some((_, listener)), Some((to, stream))) => to.command(Command::Adopt { listener, stream, ahead }),
+            (Some((_, listener)), Some((to, stream))) => {
+                let placed = Placed::new(&to.staying, None);
+                to.command(Command::Adopt { listener, stream, ahead, placed });
+            }
             (Some((handle, listener)), None) => {
                 listener.hand_out(handle);
                 listener.handshake_over();

@@ -12,7 +12,7 @@ use crate::{
     link::core::ConnCore,
     open::{Opening, Role},
     proto::negotiate::Policy,
-    shared::{connection::DriverHalf, poor},
+    shared::{connection::DriverHalf, placed::Placed, poor},
 };
 
 /// The UCX policy for an address that is dialled.
@@ -28,7 +28,10 @@ impl Core {
     /// Opens a connection.
     pub(crate) fn connect(&mut self, half: DriverHalf, address: Address, resolved: Vec<SocketAddr>) {
         if self.conns.len() >= self.io.shared.config.max_connections {
-            let text = format!("the dispatcher has reached its limit of {} connections", self.conns.len());
+            let text = format!(
+                "the dispatcher has reached its limit of {} connections: raise `max_connections`",
+                self.conns.len()
+            );
             return half.shared.finish(Error::new(ErrorKind::Limit, text));
         }
         let deadline = self.io.after(half.config.connect_timeout);
@@ -41,7 +44,8 @@ impl Core {
 
     /// Adds a connection to the table.
     pub(crate) fn adopt(&mut self, half: DriverHalf, opening: Opening) -> Key {
-        let core = ConnCore::new(half, self.io.now);
+        let mut core = ConnCore::new(half, self.io.now);
+        core.placed = Placed::new(&self.io.shared.staying, None);
         self.io.handshakes += 1;
         let key = self.conns.insert(Conn { core, state: State::Opening(Box::new(opening)) });
         if let Some(conn) = self.conns.get_mut(key) {

@@ -105,7 +105,7 @@ impl Core {
     /// closed.
     pub(crate) fn out_of_descriptors(&mut self, listener: &Arc<ListenerShared>, since: Instant, nobody_came: bool) {
         let anyone = nobody_came && self.io.now.saturating_duration_since(since) >= PATIENCE;
-        let chosen = listener.place().id;
+        let chosen = listener.next_in_turn().id;
         for place in listener.places() {
             let anyone = anyone && place.id == chosen;
             if place.id == self.io.shared.id {
@@ -142,7 +142,7 @@ impl Core {
         for (since, key) in &idle {
             let idle = now.saturating_duration_since(*since).as_secs();
             let text = format!(
-                "closed after {idle} s of silence: the process has reached its limit of connections or descriptors"
+                "closed after {idle} s of silence: the process has reached its limit of connections or descriptors (`max_connections`, `ulimit -n`)"
             );
             self.io.shared.counters.gave_way.add(1);
             self.end(*key, Error::new(ErrorKind::Limit, text));

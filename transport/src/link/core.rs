@@ -25,6 +25,7 @@ use crate::{
         dispatcher,
         inbox::Inbox,
         listener::ListenerShared,
+        placed::Placed,
     },
 };
 
@@ -49,6 +50,8 @@ pub(crate) struct ConnCore {
     pub(crate) last_frame: Instant,
     /// The handle of an accepted connection. It goes to the listener when the connection is open.
     pub(crate) accepted: Option<(AppHalf, Arc<ListenerShared>)>,
+    /// Counts the connection for the placement of others.
+    pub(crate) placed: Placed,
     /// What the stall watchdog saw the last time.
     pub(crate) progress: Progress,
     /// When the stall watchdog looks next, for connections that have no heartbeat.
@@ -84,6 +87,7 @@ impl ConnCore {
             is_accepted: false,
             last_frame: now,
             accepted: None,
+            placed: Placed::default(),
             progress: Progress::default(),
             look_at: None,
             is_ready: false,

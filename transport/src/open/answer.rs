@@ -25,6 +25,8 @@ impl Opening {
         // A client may want TCP now, and something faster later.
         let may_wait = self.policy == Policy::Auto && hello.want == Want::Auto;
         let tcp_first = may_wait && hello.supported_features & negotiate::TCP_FIRST != 0;
+        // Before the answer, because the client's next connection may be placed as soon as it has read that.
+        core.placed.set_stays(invite.is_none());
         if let Some(invite) = invite.filter(|_| !tcp_first) {
             // Another dispatcher may get the client as soon as it has read this.
             let expected = self.expect_client(core);
@@ -38,6 +40,7 @@ impl Opening {
             Answer::Reject { code, text } => self.reject(code, text),
             answer if tcp_first && (invite.is_some() || matches!(answer, Answer::Challenge(..))) => {
                 self.faster_possible = true;
+                core.placed.set_stays(false);
                 local.supported_features |= negotiate::TCP_FIRST;
                 self.accept_tcp(core, io, &local, terms, None)
             }

@@ -15,6 +15,7 @@ use crate::{
         connection::{self, DriverHalf},
         dispatcher::SleepState,
         listener::{CmListen, ListenSocket, ListenerShared},
+        placed::Placed,
         tasks::LocalFuture,
     },
     tcp,
@@ -38,7 +39,7 @@ pub(crate) enum Command {
     /// been used.
     GiveWay { anyone: bool },
     /// Serve a socket that another dispatcher accepted for this one.
-    Adopt { listener: Arc<ListenerShared>, stream: tcp::Stream, ahead: Bytes },
+    Adopt { listener: Arc<ListenerShared>, stream: tcp::Stream, ahead: Bytes, placed: Placed },
     /// Go on opening a connection, because a step of its TLS handshake is done.
     Handshake { connection: Key },
     /// Watch the new readiness pipes of a connection.

@@ -23,6 +23,7 @@ use crate::{
         connection::pack,
         farewell::Farewell,
         load::Load,
+        placed::Staying,
         tasks::{self, Woken},
     },
     stats::DispatcherCounters,
@@ -41,6 +42,7 @@ pub(crate) struct Shared {
     pub(crate) pool: Pool,
     pub(crate) counters: DispatcherCounters,
     pub(crate) load: Load,
+    pub(crate) staying: Staying,
     stopped: AtomicBool,
     process: Process,
     pub(crate) farewell: Farewell,
@@ -75,6 +77,7 @@ impl Shared {
             pool: Pool::new(&config.pool),
             counters: DispatcherCounters::default(),
             load: Load::new(),
+            staying: Staying::default(),
             stopped: AtomicBool::new(false),
             process: Process::this(),
             farewell: Farewell::new(),
@@ -157,30 +160,32 @@ impl Shared {
 }
 
 /// How a set of dispatchers distributes new connections. A connection stays where it was placed.
+///
+/// An `auto://` client opens up to two TCP connections before its fastest one. These do not count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum Placement {
-    /// Each dispatcher in turn.
+    /// Each dispatcher in turn. A listener passes over those that have more of its connections than others.
     #[default]
     RoundRobin,
-    /// The dispatcher with the fewest connections.
+    /// The dispatcher with the fewest connections of any kind.
     LeastLoaded,
 }
 
 impl Placement {
-    /// Chooses a dispatcher. Prefers one that has not stopped.
-    pub(crate) fn choose<'a, T: AsRef<Shared>>(self, from: &'a [T], turn: &AtomicUsize) -> &'a T {
-        match self {
-            Self::RoundRobin => {
-                let first = turn.fetch_add(1, Ordering::Relaxed);
-                let mut in_turn = (0..from.len()).map(|i| &from[first.wrapping_add(i) % from.len()]);
-                in_turn.find(|d| !d.as_ref().is_stopped()).unwrap_or(&from[0])
-            }
-            Self::LeastLoaded => {
-                let load = |d: &&T| (d.as_ref().is_stopped(), d.as_ref().counters.connections.get());
-                from.iter().min_by_key(load).expect("a set is never empty")
-            }
-        }
+    /// Chooses a dispatcher, and returns its index. Prefers one that has not stopped. A listener gives its `own` connections on
+    /// each of them.
+    pub(crate) fn choose<T: AsRef<Shared>>(self, from: &[T], own: &[Staying], turn: &AtomicUsize) -> usize {
+        let first = turn.fetch_add(1, Ordering::Relaxed);
+        let load = |index: &usize| {
+            let dispatcher = from[*index].as_ref();
+            let connections = match self {
+                Self::RoundRobin => own.get(*index).map_or(0, Staying::get),
+                Self::LeastLoaded => dispatcher.staying.get(),
+            };
+            (dispatcher.is_stopped(), connections)
+        };
+        (0..from.len()).map(|i| first.wrapping_add(i) % from.len()).min_by_key(load).expect("a set is never empty")
     }
 }
 

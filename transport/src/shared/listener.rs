@@ -26,6 +26,7 @@ use crate::{
         connection::AppHalf,
         dispatcher::{self, Placement},
         panics::guard,
+        placed::{Placed, Staying},
     },
     tcp::{self, Stream},
     tls::{Established, Proof},
@@ -68,6 +69,8 @@ pub(crate) struct ListenerShared {
     invited: Mutex<HashMap<Proof, Arc<Established>>>,
     pub(crate) config: ListenConfig,
     places: Vec<Arc<dispatcher::Shared>>,
+    /// How many of the listener's connections stay on each of them.
+    staying: Vec<Staying>,
     /// The dispatcher for connections that can wait.
     pub(crate) background: OnceLock<Arc<dispatcher::Shared>>,
     placement: Placement,
@@ -95,6 +98,7 @@ impl ListenerShared {
             invite,
             invited: Mutex::default(),
             config,
+            staying: places.iter().map(|_| Staying::default()).collect(),
             places,
             background: OnceLock::new(),
             placement,
@@ -123,8 +127,14 @@ impl ListenerShared {
     }
 
     /// The dispatcher for the next connection.
-    pub(crate) fn place(&self) -> &Arc<dispatcher::Shared> {
-        self.placement.choose(&self.places, &self.turn)
+    pub(crate) fn place(&self) -> (&Arc<dispatcher::Shared>, Placed) {
+        let index = self.placement.choose(&self.places, &self.staying, &self.turn);
+        (&self.places[index], Placed::new(&self.places[index].staying, Some(&self.staying[index])))
+    }
+
+    /// Each of the dispatchers in turn.
+    pub(crate) fn next_in_turn(&self) -> &Arc<dispatcher::Shared> {
+        &self.places[Placement::RoundRobin.choose(&self.places, &[], &self.turn)]
     }
 
     pub(crate) fn register(&self, waker: &Waker) {
@@ -193,7 +203,8 @@ impl ListenerShared {
         }
         let (ours, theirs) = Stream::pair()?;
         self.handshake_begins();
-        self.place().command(Command::Adopt { listener: self.clone(), stream: theirs, ahead: Bytes::new() });
+        let (place, placed) = self.place();
+        place.command(Command::Adopt { listener: self.clone(), stream: theirs, ahead: Bytes::new(), placed });
         Ok(ours)
     }
 
