@@ -73,6 +73,10 @@ pub struct DispatcherConfig {
     /// The niceness of the thread, 0 to 19. With a higher one, it gives way to other threads. Default: 0, which changes
     /// nothing.
     pub nice: i32,
+    /// The stack of the dispatcher's thread, on which handlers run, bytes. Only what they use takes memory. Default: 8 MiB,
+    /// like a main thread, or the variable `RUST_MIN_STACK` if that is more. A [`LocalDispatcher`](crate::LocalDispatcher)
+    /// has the stack of its thread.
+    pub stack_size: usize,
     /// Whether the dispatcher may use UCX. Default: yes. The UCX library is loaded when the first connection needs it.
     pub ucx: bool,
     /// Whether `auto://` may use shared memory with processes of the same user on this host. Default: yes. It does not
@@ -109,6 +113,7 @@ impl Default for DispatcherConfig {
             wait: WaitPolicy::default(),
             pin: None,
             nice: 0,
+            stack_size: default_stack(),
             ucx: true,
             shared_memory: true,
             lanes: Lanes::default(),
@@ -120,6 +125,11 @@ impl Default for DispatcherConfig {
             max_connections: 65_536,
         }
     }
+}
+
+fn default_stack() -> usize {
+    let asked = std::env::var("RUST_MIN_STACK").ok().and_then(|bytes| bytes.parse().ok());
+    asked.unwrap_or(0).max(8 << 20)
 }
 
 /// Configuration of a connection. Each side has its own. The two sides agree on common values in the handshake.

@@ -47,7 +47,7 @@ impl Dispatcher {
     /// If descriptors or threads have run out, or if the CPU to pin to does not exist.
     pub fn spawn(config: DispatcherConfig) -> Result<Self> {
         let (tell, hear) = std::sync::mpsc::sync_channel(1);
-        let name = config.name.clone();
+        let thread = std::thread::Builder::new().name(config.name.clone()).stack_size(config.stack_size);
         let body = move || match Runner::new(config) {
             Ok(runner) => {
                 let _ = tell.send(Ok(Self { shared: runner.shared().clone() }));
@@ -57,8 +57,7 @@ impl Dispatcher {
                 let _ = tell.send(Err(error));
             }
         };
-        let thread = std::thread::Builder::new().name(name).spawn(body);
-        let thread = thread.map_err(|e| Error::from_io("dispatcher thread", &e))?;
+        let thread = thread.spawn(body).map_err(|e| Error::from_io("dispatcher thread", &e))?;
         let dispatcher: Self =
             hear.recv().map_err(|_| Error::new(ErrorKind::Stopped, "the dispatcher thread ended at once"))??;
         *dispatcher.shared.thread.lock() = Some(thread);

@@ -51,6 +51,7 @@ __setters! {
         detector: Duration,
         max_connections: usize,
         nice: i32,
+        stack_size: usize,
         ;
         pin: usize,
         key: ClusterKey,
