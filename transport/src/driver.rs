@@ -16,6 +16,7 @@ mod events;
 mod evict;
 mod exit;
 mod fallback;
+pub(crate) mod pace;
 mod rings;
 pub(crate) mod run;
 mod sleep;

@@ -74,6 +74,7 @@ impl Hold {
     #[cold]
     fn ticked(self, now: Timespec, server: &ServerInner, called: Called) {
         BUSY_AT.set(Some(Instant::now()));
+        ucrpc_transport::took_long();
         let held = Duration::try_from(now - self.0).unwrap_or_default();
         if held > HOLD {
             report(server, called, held);

@@ -11,7 +11,7 @@ use std::{
 };
 
 use crate::{
-    driver::core::Core,
+    driver::{core::Core, pace},
     event::{poller::Key, table::Table, timer::TimerId},
     link::io::Timer,
     queue::Announce,
@@ -23,8 +23,11 @@ use crate::{
     },
 };
 
-/// How many tasks to poll in one turn before looking at sockets and UCX again.
+/// How many quick tasks to poll in one turn before their frames leave. [`pace`] ends the turn earlier if they are slow.
 const TASKS_PER_TURN: usize = 256;
+
+/// How many batches of messages to take from UCX after a long turn.
+const BATCHES_AFTER_LONG_TURN: usize = 256;
 
 thread_local!(static TURN_BEGAN: Cell<Option<Instant>> = const { Cell::new(None) });
 
@@ -96,7 +99,7 @@ impl Tasks {
 
     /// Lets protocols read what has arrived, and then polls the tasks that are ready. Returns true if there was either.
     #[inline(always)]
-    pub(crate) fn run(this: &RefCell<Self>, dispatcher: &dispatcher::Shared) -> bool {
+    pub(crate) fn run(this: &RefCell<Self>, core: &RefCell<Core>, dispatcher: &dispatcher::Shared) -> bool {
         _ = TURN_BEGAN.try_with(|began| began.set(None));
         let arrived = with_ready(|ready| ready.arrived.len());
         for _ in 0..arrived.min(TASKS_PER_TURN) {
@@ -107,16 +110,19 @@ impl Tasks {
             if guard(&dispatcher.counters, "a protocol", read).is_none() {
                 inbox.shared.want_close(Phase::Aborted);
             }
+            if Core::end_step(core) {
+                break;
+            }
         }
         let has_tasks = !dispatcher.woken_tasks.is_empty() || with_ready(|ready| ready.has_tasks());
         if has_tasks {
-            Self::poll(this, dispatcher);
+            Self::poll(this, core, dispatcher);
         }
         has_tasks || arrived > 0
     }
 
     /// Does not borrow `this` while a future runs, so that the future can spawn other tasks. A panic ends only its own task.
-    fn poll(this: &RefCell<Self>, dispatcher: &dispatcher::Shared) {
+    fn poll(this: &RefCell<Self>, core: &RefCell<Core>, dispatcher: &dispatcher::Shared) {
         with_ready(ReadyTasks::begin);
         for _ in 0..TASKS_PER_TURN {
             // This check is much cheaper than popping from an empty queue.
@@ -133,6 +139,9 @@ impl Tasks {
             match guard(&dispatcher.counters, "a task", || task.poll()).flatten() {
                 Some(task) => this.borrow_mut().put(key, task),
                 None => drop(this.borrow_mut().finish(key)),
+            }
+            if Core::end_step(core) {
+                break;
             }
         }
         with_ready(|ready| ready.polled = None);
@@ -167,6 +176,28 @@ impl Tasks {
 }
 
 impl Core {
+    /// Ends a step of the application's code. Returns true if the turn has used up its time.
+    #[inline(always)]
+    pub(crate) fn end_step(this: &RefCell<Self>) -> bool {
+        pace::step().inspect(|overrun| this.borrow_mut().catch_up(*overrun)).is_some()
+    }
+
+    /// Makes the rest of the turn poll the sockets and timers.
+    #[cold]
+    fn catch_up(&mut self, overrun: pace::Overrun) {
+        self.io.turns_to_poll = 0;
+        if overrun == pace::Overrun::Long && self.io.needs_care() {
+            // A turn takes only one batch of messages from UCX. A peer's PING would wait for as many long turns as there are
+            // batches before it, while the control socket answers at once: that looks like a cut path.
+            self.update_clock();
+            for _ in 0..BATCHES_AFTER_LONG_TURN {
+                if !(self.progress() | self.take_events()) {
+                    break;
+                }
+            }
+        }
+    }
+
     /// Arms the timer of a [`crate::Sleep`], unless nobody waits for it any more.
     pub(crate) fn arm_sleep(&mut self, state: Arc<SleepState>) {
         if state.try_arm() {

@@ -25,7 +25,7 @@ use tokio::{
 
 use crate::{
     Error, Result,
-    driver::{run::Runner, sleep::Asleep},
+    driver::{core::Core, pace, run::Runner, sleep::Asleep},
     shared::{
         dispatcher,
         tasks::{self, LocalFuture},
@@ -46,7 +46,7 @@ pub(crate) fn in_same_runtime(future: impl Future<Output = ()> + 'static) -> Loc
     })
 }
 
-/// How many turns to run in one poll before the runtime's other tasks get their turn. This also limits how often a
+/// How many quick turns to run in one poll before the runtime's other tasks get their turn. This also limits how often a
 /// future is polled after tokio has told it to wait for its next turn.
 const ROUNDS: usize = 64;
 
@@ -118,7 +118,8 @@ impl Adapter<'_> {
     ) -> Poll<Result<F::Output>> {
         self.root.task.register(cx.waker());
         self.wake_up(cx)?;
-        for _ in 0..ROUNDS {
+        let began = pace::epoch();
+        for _ in (0..ROUNDS).take_while(|_| pace::epoch() == began) {
             if self.root.woken.swap(false, Ordering::AcqRel) {
                 let polled = self.local.guarded(|| future.as_mut().poll(&mut Context::from_waker(waker)));
                 if let Poll::Ready(output) = polled {
@@ -126,6 +127,7 @@ impl Adapter<'_> {
                     self.local.guarded_turn();
                     return Poll::Ready(Ok(output));
                 }
+                self.local.guarded(|| Core::end_step(self.local.parts().1));
             }
             if self.local.guarded_turn() || self.root.woken.load(Ordering::Acquire) {
                 continue;
