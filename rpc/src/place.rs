@@ -1,6 +1,7 @@
 //! Which dispatchers channels and servers use.
 
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use ucrpc_transport::{
     Address, Connecting, ConnectionConfig, Dispatcher, DispatcherConfig, Dispatchers, ListenConfig, Listener,
@@ -18,7 +19,7 @@ enum Dispatching {
 }
 
 impl Place {
-    /// The dispatchers that all channels and servers of this process share by default: one for each core, at most 4.
+    /// The dispatchers that all servers of this process share by default: one for each core, at most 4.
     /// The first use starts them. A forked child gets dispatchers of its own, which do not use UCX, because UCX does not
     /// survive a fork.
     ///
@@ -27,8 +28,18 @@ impl Place {
     /// If the operating system cannot start them. The next call tries again.
     pub fn process() -> Result<Self> {
         static SHARED: Shared<Dispatchers> = Shared::new(None);
-        let spawn = |config: DispatcherConfig| Dispatchers::spawn(0, &config, Placement::RoundRobin);
-        of_this_process(&SHARED, spawn).map(|set| Self(Dispatching::Set(set)))
+        of_this_process(&SHARED, || default_set("ucrpc")).map(Self::from)
+    }
+
+    /// The same for channels. If they shared a thread with handlers, one that blocks would stop their calls and timeouts.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::process`].
+    #[doc(hidden)]
+    pub fn channels() -> Result<Self> {
+        static SHARED: Shared<Dispatchers> = Shared::new(None);
+        of_this_process(&SHARED, || default_set("ucrpc-client")).map(Self::from)
     }
 
     /// The dispatcher for connections that can wait, such as those of HTTP. All servers of this process share it. It gives
@@ -39,8 +50,10 @@ impl Place {
     /// As [`Self::process`].
     pub(crate) fn background() -> Result<Dispatcher> {
         static SHARED: Shared<Dispatcher> = Shared::new(None);
-        of_this_process(&SHARED, |config| {
-            Dispatcher::spawn(config.name("ucrpc-http").wait(WaitPolicy::Event).ucx(false).nice(10))
+        of_this_process(&SHARED, || {
+            Dispatcher::spawn(
+                DispatcherConfig::default().name("ucrpc-http").wait(WaitPolicy::Event).ucx(false).nice(10),
+            )
         })
     }
 
@@ -91,17 +104,25 @@ impl Place {
     }
 }
 
+fn default_set(name: &str) -> Result<Dispatchers> {
+    /// The process that has started the first set. Any other one was forked from it.
+    static FIRST: AtomicU32 = AtomicU32::new(0);
+    let process = std::process::id();
+    let first = FIRST.compare_exchange(0, process, Ordering::Relaxed, Ordering::Relaxed).err().unwrap_or(process);
+    Dispatchers::spawn(0, &DispatcherConfig::default().name(name).ucx(first == process), Placement::RoundRobin)
+}
+
 /// What all of a process share, and the number of that process.
-type Shared<T> = Mutex<Option<(u32, T)>>;
+pub(crate) type Shared<T> = Mutex<Option<(u32, T)>>;
 
 /// Starts what this process shares, unless it has that already.
-fn of_this_process<T: Clone>(shared: &Shared<T>, spawn: impl FnOnce(DispatcherConfig) -> Result<T>) -> Result<T> {
+pub(crate) fn of_this_process<T: Clone, E>(shared: &Shared<T>, spawn: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
     let mut shared = shared.lock();
     let process = std::process::id();
     if let Some((_, running)) = shared.as_ref().filter(|(of, _)| *of == process) {
         return Ok(running.clone());
     }
-    let spawned = spawn(DispatcherConfig::default().ucx(shared.is_none()))?;
+    let spawned = spawn()?;
     // A forked child leaves alone what belongs to its parent.
     std::mem::forget(shared.replace((process, spawned.clone())));
     Ok(spawned)

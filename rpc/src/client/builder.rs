@@ -139,7 +139,8 @@ impl ChannelBuilder {
         self
     }
 
-    /// Connects on these dispatchers. Default: [`Place::process`].
+    /// Connects on these dispatchers. Default: dispatchers that all channels of this process share, one for each core and at most
+    /// 4. They are not those of [`Place::process`], so calls and their timeouts go on while a handler blocks.
     pub fn on(mut self, place: impl Into<Place>) -> Self {
         self.place = Some(place.into());
         self
@@ -258,7 +259,7 @@ impl ChannelBuilder {
             return Err(error);
         }
         let source = self.source()?;
-        let place = self.place.map_or_else(Place::process, Ok)?;
+        let place = self.place.map_or_else(Place::channels, Ok)?;
         let (each, is_pooled) = match self.connections {
             ConnectionType::Shared(count) => (count, false),
             ConnectionType::Pooled(count) => (count, true),
