@@ -21,6 +21,15 @@ enum Cut {
     LinkDown,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Fault {
+    LostHost,
+    /// The server is stopped first, for longer than the keepalive's deadline.
+    LostHostAfterPause,
+    /// Only UCX's network is cut. The control socket goes on working.
+    UcxPath,
+}
+
 pub(crate) fn trials() -> Vec<Trial> {
     let mut trials = Vec::new();
     for backend in BACKENDS.iter().filter(|b| ["tcp", "ucx-tcp"].contains(&b.name)) {
@@ -34,6 +43,15 @@ pub(crate) fn trials() -> Vec<Trial> {
         }
     }
     trials.push(crate::retry::trial("cut/dropped-calls", dropped_calls));
+    for (name, scheme, fault) in [
+        ("lost-host", "auto", Fault::LostHost),
+        ("lost-host", "ucx", Fault::LostHost),
+        ("lost-host-after-pause", "auto", Fault::LostHostAfterPause),
+        ("lost-host-after-pause", "ucx", Fault::LostHostAfterPause),
+        ("ucx-path", "ucx", Fault::UcxPath),
+    ] {
+        trials.push(crate::retry::trial(format!("cut/calls-{name}/{scheme}"), move || not_a_pause(scheme, fault)));
+    }
     trials
 }
 
@@ -55,6 +73,39 @@ fn dropped_calls() -> Outcome {
     client.ask("calm", "calm");
     client.quit();
     server.quit();
+    Ok(())
+}
+
+/// Channels wait for a paused server, and do not mistake these faults for that.
+fn not_a_pause(scheme: &str, fault: Fault) -> Outcome {
+    let net = Net::new();
+    let env: &[_] = if scheme == "ucx" { &[("UCX_TLS", "tcp"), ("UCX_NET_DEVICES", "eth1")] } else { &[NO_UCX] };
+    let mut server = Peer::start_in(Some(&net.host(Host::A)), "server", env);
+    let address = server.ask(&format!("serve {scheme}://10.77.0.1:0 {PATIENT}"), "serving").get("addr").to_owned();
+    let mut client = Peer::start_in(Some(&net.host(Host::B)), "client", env);
+    client.say(&format!("storm {address} size=10 callers=1 {PATIENT}"));
+    assert!(client.expect("calls-well").get("transport").starts_with(if scheme == "ucx" { "ucx" } else { "tcp" }));
+    if fault == Fault::LostHostAfterPause {
+        server.stop();
+        std::thread::sleep(Duration::from_secs(3));
+        assert!(!client.has_said("calls-fail"), "a paused server was given up:\n{}", client.log());
+    }
+    net.drop_packets(u32::from(fault == Fault::UcxPath), true);
+    let since = now_us();
+    if fault != Fault::UcxPath {
+        net.drop_packets(1, true);
+    }
+    let failed = client.expect("calls-fail");
+    let took = Duration::from_micros(failed.number("at").saturating_sub(since));
+    println!("{fault:?} over {scheme}: {} after {took:.1?}", failed.get("text"));
+    let says = |text| failed.get("text").contains(text);
+    let is_explained = match fault {
+        // The server may notice it first.
+        Fault::UcxPath => says("nothing arrives over ucx") || (says("without a goodbye") && server.stat("failed") > 0),
+        _ => says("timed out"),
+    };
+    // The call's own limit is a minute. The tests of `proto/pause.rs` check the exact times.
+    assert!(is_explained && took < Duration::from_secs(10), "{failed:?}");
     Ok(())
 }
 

@@ -132,6 +132,18 @@ fn default_stack() -> usize {
     asked.unwrap_or(0).max(8 << 20)
 }
 
+/// The [`ConnectionConfig::pause_timeout`] of channels and servers. It allows for a breakpoint in a debugger, and for the
+/// migration of a virtual machine.
+const PAUSE_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Which fields a program has given a value with their setters, even if it is the default.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Chosen {
+    pub(crate) keepalive: bool,
+    pub(crate) frame_timeout: bool,
+    pub(crate) connect_timeout: bool,
+}
+
 /// Configuration of a connection. Each side has its own. The two sides agree on common values in the handshake.
 #[derive(Clone)]
 #[non_exhaustive]
@@ -153,17 +165,26 @@ pub struct ConnectionConfig {
     /// Default: 16 MiB.
     pub recv_window_bytes: u64,
     /// Time limit for opening a connection, over all addresses of the name and including the handshake. Also applies to
-    /// the handshakes of accepted connections. It does not include the name lookup. Default: 5 s.
+    /// the handshakes of accepted connections. It does not include the name lookup. Default: 5 s. Unless it is set, a
+    /// channel waits up to [`pause_timeout`](Self::pause_timeout) for a server whose host has taken the connection.
     pub connect_timeout: Duration,
     /// How long UCX may take to prove that its path works, before `auto://` falls back to TCP. Part of
     /// `connect_timeout`. Default: 2 s.
     pub prove_timeout: Duration,
     /// How to detect a peer that has stopped answering. With `None`, only the end of the socket reveals it.
     pub keepalive: Option<Keepalive>,
+    /// With a value, a peer stays connected beyond the keepalive's deadline if it is only paused or busy: its host answers,
+    /// and its process does not. It is given up if frames wait for it in this side's memory for so long. A lost host and a
+    /// cut UCX path still end the connection at the deadline. It has no effect on `ucx+cm://`, and on protocols without a
+    /// heartbeat, which always wait for a paused peer.
+    ///
+    /// Default: none. Channels and servers use 10 minutes instead, unless [`keepalive`](Self::keepalive) was set.
+    pub pause_timeout: Option<Duration>,
     /// How long the peer may pause in the middle of a frame. Within this time, the frame must end or
     /// [`frame_progress`](Self::frame_progress) more bytes of it must arrive; otherwise the connection ends. The whole
     /// frame may take as long as it needs. Applies to TCP and Unix sockets, and only while this side reads.
-    /// Default: 10 s, which is longer than TCP needs to recover on a lossy link.
+    /// Default: 10 s, which is longer than TCP needs to recover on a lossy link. Unless it is set, channels and servers use
+    /// [`pause_timeout`](Self::pause_timeout) if that is longer.
     pub frame_timeout: Duration,
     /// Bytes that count as progress within `frame_timeout`. Default: 16 KiB, so that 1.6 kB/s suffice. Every link in
     /// use today is faster.
@@ -198,6 +219,9 @@ pub struct ConnectionConfig {
     pub tls: Option<Tls>,
     /// How long the server may take to begin its answer to the hello.
     pub(crate) answer_timeout: Option<Duration>,
+    /// How long opening may take if the server's host has taken the connection.
+    pub(crate) paused_connect_timeout: Option<Duration>,
+    pub(crate) chosen: Chosen,
 }
 
 impl ConnectionConfig {
@@ -207,6 +231,24 @@ impl ConnectionConfig {
     #[must_use]
     pub fn answer_timeout(mut self, timeout: Duration) -> Self {
         self.answer_timeout = Some(timeout);
+        self
+    }
+
+    /// Applies the defaults of channels and servers, which wait for a paused peer. What the program has set stays.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_calls(mut self) -> Self {
+        let default = Self::default();
+        if !self.chosen.keepalive && self.keepalive == default.keepalive {
+            self.pause_timeout.get_or_insert(PAUSE_TIMEOUT);
+        }
+        let Some(pause) = self.pause_timeout else { return self };
+        if !self.chosen.frame_timeout && self.frame_timeout == default.frame_timeout {
+            self.frame_timeout = self.frame_timeout.max(pause);
+        }
+        if !self.chosen.connect_timeout && self.connect_timeout == default.connect_timeout {
+            self.paused_connect_timeout = Some(pause);
+        }
         self
     }
 
@@ -229,6 +271,7 @@ impl Default for ConnectionConfig {
             connect_timeout: Duration::from_secs(5),
             prove_timeout: Duration::from_secs(2),
             keepalive: Some(Keepalive::default()),
+            pause_timeout: None,
             frame_timeout: Duration::from_secs(10),
             frame_progress: 16 << 10,
             linger: Duration::from_secs(5),
@@ -240,6 +283,8 @@ impl Default for ConnectionConfig {
             rendezvous_from: None,
             tls: None,
             answer_timeout: None,
+            paused_connect_timeout: None,
+            chosen: Chosen::default(),
         }
     }
 }
@@ -254,6 +299,7 @@ impl fmt::Debug for ConnectionConfig {
             .field("connect_timeout", &self.connect_timeout)
             .field("prove_timeout", &self.prove_timeout)
             .field("keepalive", &self.keepalive)
+            .field("pause_timeout", &self.pause_timeout)
             .field("frame_progress", &(self.frame_progress, self.frame_timeout))
             .field("linger", &self.linger)
             .field("planner", &self.planner.is_some())
@@ -295,5 +341,25 @@ impl Default for ListenConfig {
             max_handshakes: 1024,
             ucx: true,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn calls_wait_for_a_paused_peer_unless_the_program_has_chosen_otherwise() {
+        let times = |config: ConnectionConfig| {
+            let config = config.for_calls();
+            [config.pause_timeout, Some(config.frame_timeout), config.paused_connect_timeout]
+                .map(|time| time.map(|time| time.as_secs()))
+        };
+        let (config, secs) = (ConnectionConfig::default, Duration::from_secs);
+        assert_eq!(times(config()), [Some(600); 3]);
+        assert_eq!(times(config().keepalive(Keepalive::default())), [None, Some(10), None]);
+        assert_eq!(times(ConnectionConfig { keepalive: None, ..config() }), [None, Some(10), None]);
+        assert_eq!(times(config().frame_timeout(secs(10)).connect_timeout(secs(5))), [Some(600), Some(10), None]);
+        assert_eq!(times(config().keepalive(Keepalive::default()).pause_timeout(secs(60))), [Some(60); 3]);
     }
 }

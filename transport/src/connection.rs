@@ -343,6 +343,14 @@ impl Sender {
         self.shared().stall()
     }
 
+    /// Whether the peer is silent beyond the keepalive's deadline, and stays on account of
+    /// [`pause_timeout`](crate::ConnectionConfig::pause_timeout). A change wakes the connection's [`Protocol`](crate::Protocol).
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_peer_paused(&self) -> bool {
+        self.shared().is_peer_paused.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     /// How many frames and bytes are in the send queue.
     pub fn queued(&self) -> (usize, u64) {
         self.shared().queued()

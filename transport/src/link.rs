@@ -4,6 +4,7 @@ mod backend;
 pub(crate) mod core;
 pub(crate) mod curve;
 pub(crate) mod io;
+mod pause;
 pub(crate) mod receive;
 pub(crate) mod shm;
 pub(crate) mod stall;

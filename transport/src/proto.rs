@@ -30,6 +30,7 @@ pub mod lifecycle;
 pub mod liveness;
 pub mod negotiate;
 pub mod order;
+pub(crate) mod pause;
 pub(crate) mod unfinished;
 
 use crate::{Error, ErrorKind};

@@ -63,15 +63,13 @@ __setters! {
         send_queue_bytes: u64,
         recv_window_frames: u32,
         recv_window_bytes: u64,
-        connect_timeout: Duration,
         prove_timeout: Duration,
-        frame_timeout: Duration,
         frame_progress: u64,
         linger: Duration,
         byte_stream: bool,
         tcp_first: bool,
         ;
-        keepalive: Keepalive,
+        pause_timeout: Duration,
         rendezvous_from: u64,
         tls: Tls,
     }
@@ -94,6 +92,27 @@ impl DispatcherConfig {
 }
 
 impl ConnectionConfig {
+    /// Sets the field `connect_timeout`.
+    #[must_use]
+    pub fn connect_timeout(mut self, connect_timeout: Duration) -> Self {
+        (self.connect_timeout, self.chosen.connect_timeout) = (connect_timeout, true);
+        self
+    }
+
+    /// Sets the field `frame_timeout`.
+    #[must_use]
+    pub fn frame_timeout(mut self, frame_timeout: Duration) -> Self {
+        (self.frame_timeout, self.chosen.frame_timeout) = (frame_timeout, true);
+        self
+    }
+
+    /// Sets the field `keepalive`.
+    #[must_use]
+    pub fn keepalive(mut self, keepalive: impl Into<Option<Keepalive>>) -> Self {
+        (self.keepalive, self.chosen.keepalive) = (keepalive.into(), true);
+        self
+    }
+
     /// Sets the field `planner`.
     #[must_use]
     pub fn planner(mut self, planner: impl Planner) -> Self {

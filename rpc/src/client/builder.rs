@@ -154,6 +154,9 @@ impl ChannelBuilder {
 
     /// Configures the transport: windows, keepalive, the time to connect. [`Self::limits`] overrides its sizes and its
     /// framer.
+    ///
+    /// The channel waits for a server that is paused or busy, unless this sets a keepalive: see
+    /// [`ConnectionConfig::pause_timeout`].
     pub fn transport(mut self, config: ConnectionConfig) -> Self {
         let tls = config.tls.clone().or(self.transport.tls);
         self.transport = config.tls(tls);
@@ -277,7 +280,7 @@ impl ChannelBuilder {
             place,
             lanes,
             fleet,
-            connection: prpc::connection_config(&self.transport, &limits),
+            connection: prpc::connection_config(&self.transport, &limits).for_calls(),
             limits,
             max_message: self.max_message,
             max_streams: self.max_streams,

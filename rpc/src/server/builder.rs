@@ -304,6 +304,8 @@ impl ServerBuilder {
     }
 
     /// Configures the transport: windows, keepalive, backlog. [`Self::limits`] overrides its sizes and its framers.
+    ///
+    /// The server waits for clients that are paused or busy, unless this sets a keepalive: see [`ConnectionConfig::pause_timeout`].
     pub fn transport(mut self, config: ListenConfig) -> Self {
         self.listen = config;
         self
@@ -336,7 +338,8 @@ impl ServerBuilder {
         self.inner.limits = self.inner.limits.with_room_for(self.inner.max_message);
         self.inner.tls = self.inner.tls.or(self.listen.connection.tls.take());
         let inner = Arc::new(self.inner);
-        let mut connection: ConnectionConfig = prpc::connection_config(&self.listen.connection, &inner.limits);
+        let mut connection: ConnectionConfig =
+            prpc::connection_config(&self.listen.connection, &inner.limits).for_calls();
         connection.framers.extend(self.framers);
         if !inner.on_demand.is_empty() {
             connection.planner = Some(Arc::new(OnDemand::new(&inner, connection.planner.take())));

@@ -130,7 +130,7 @@ impl Program {
     /// Makes calls without end. Reports when they begin to succeed and to fail.
     pub(super) fn storm(&self, words: &Words<'_>) {
         let sizes = words.get("size").map_or(vec![10, 3000, 70_000, 400_000], |size| vec![size]);
-        for caller in 0..CALLERS {
+        for caller in 0..words.get("callers").unwrap_or(CALLERS) {
             let (channel, storm, sizes) = (channel(&self.dispatcher, words), self.storm.clone(), sizes.clone());
             let client = EchoClient::new(channel.clone());
             let run = move || {

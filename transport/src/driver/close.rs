@@ -82,7 +82,10 @@ impl Conn {
         core.make_ready(io);
         core.watch(&mut **link);
         link.on_time(core, io)?;
-        core.proto.on_time(io.now, link.is_paused())?.map_or(Ok(()), |id| link.ping(core, io, id))
+        if let Some(id) = core.proto.on_time(io.now, link.is_paused())? {
+            link.ping(core, io, id)?;
+        }
+        link.look_at_peer(core, io.now)
     }
 }
 

@@ -52,6 +52,8 @@ pub(crate) struct ConnCore {
     pub(crate) accepted: Option<(AppHalf, Arc<ListenerShared>)>,
     /// Counts the connection for the placement of others.
     pub(crate) placed: Placed,
+    /// Whether the kernel's keepalive was turned on because the peer paused.
+    pub(crate) is_probed_by_kernel: bool,
     /// What the stall watchdog saw the last time.
     pub(crate) progress: Progress,
     /// When the stall watchdog looks next, for connections that have no heartbeat.
@@ -88,6 +90,7 @@ impl ConnCore {
             last_frame: now,
             accepted: None,
             placed: Placed::default(),
+            is_probed_by_kernel: false,
             progress: Progress::default(),
             look_at: None,
             is_ready: false,

@@ -179,7 +179,7 @@ impl UcxLink {
     }
 
     /// Sends a message on the control socket.
-    fn say(&mut self, message: &Message) -> Result<()> {
+    pub(crate) fn say(&mut self, message: &Message) -> Result<()> {
         match self.stream.write(&hello::encode(message)) {
             // If the peer does not read its socket, drop the message. The peer would not answer either.
             Ok(_) => Ok(()),

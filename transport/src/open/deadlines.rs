@@ -24,8 +24,10 @@ impl Opening {
         if io.now >= self.deadline && self.tcp_socket.is_some() {
             return Err(Error::new(ErrorKind::TimedOut, "the server took too long to share memory"));
         }
-        if io.now >= self.deadline {
-            let (limit, step) = (core.config.connect_timeout.as_millis(), self.step());
+        if io.now >= self.deadline && !self.waits_for_paused_server(core, io) {
+            let waited = io.now.saturating_duration_since(core.last_frame);
+            let limit = core.config.paused_connect_timeout.filter(|limit| waited >= *limit);
+            let (limit, step) = (limit.unwrap_or_default().max(core.config.connect_timeout).as_millis(), self.step());
             let text = format!("opening the connection took longer than {limit} ms, while {step}");
             return Err(Error::new(ErrorKind::TimedOut, text).at(self.slowest()));
         }
@@ -43,6 +45,21 @@ impl Opening {
             }
         }
         Ok(Step::Wait)
+    }
+
+    /// Postpones the deadline if the server's host has taken all that was sent, and its process has yet to answer.
+    fn waits_for_paused_server(&mut self, core: &ConnCore, io: &Io) -> bool {
+        let Some(timeout) = core.config.paused_connect_timeout else { return false };
+        let left = timeout.saturating_sub(io.now.saturating_duration_since(core.last_frame));
+        let is_its_turn = self.role == Role::Dial && matches!(self.stage, Stage::Greeting | Stage::Shown(_));
+        let Some(stream) = self.stream.as_ref().filter(|_| is_its_turn && !left.is_zero()) else { return false };
+        if crate::ucx::unanswered(&**stream).is_some() {
+            return false;
+        }
+        // The kernel ends the connection if the host is lost from now on.
+        core.watch_by_kernel(stream);
+        self.deadline = io.after(left);
+        true
     }
 
     /// What is under way, for the text of a timeout.

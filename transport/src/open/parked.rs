@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::{
     link::{core::ConnCore, io::Io},
-    open::{Opening, Role, Stage, socket},
+    open::{Opening, Role, Stage},
 };
 
 impl Opening {
@@ -16,7 +16,7 @@ impl Opening {
         }
         (self.is_parked, self.deadline) = (true, io.after(Duration::MAX));
         if let Some(stream) = &self.stream {
-            socket::watch_by_kernel(core, stream);
+            core.watch_by_kernel(stream);
         }
         true
     }

@@ -9,7 +9,7 @@ use crate::{
     event::poller::Key,
     framing::Framer,
     link::{Link, core::ConnCore, tcp::TcpLink, tcp::answers::Answers},
-    open::{Opened, Opening, Stage, Step, socket, terms::Terms},
+    open::{Opened, Opening, Stage, Step, terms::Terms},
     proto::negotiate,
     shared::{
         dispatcher,
@@ -56,7 +56,7 @@ impl Opening {
         }
         let native = framer.is_none();
         if !native {
-            socket::watch_by_kernel(core, &stream);
+            core.watch_by_kernel(&stream);
         }
         let peer = terms.map_or(Key { index: 0, generation: 0 }, |t| t.key);
         let numbering = Numbering::new(peer, terms.map(|t| t.credit));

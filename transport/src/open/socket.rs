@@ -201,11 +201,3 @@ impl Opening {
         self.failure.take().unwrap_or_else(|| error.at(self.current.filter(|_| self.role == Role::Dial)))
     }
 }
-
-/// Turns on the kernel's keepalive, for streams without ucrpc's own heartbeat.
-pub(crate) fn watch_by_kernel(core: &ConnCore, stream: &tcp::Stream) {
-    let Some(keepalive) = core.config.keepalive else { return };
-    if let Err(error) = stream.set_keepalive(&keepalive) {
-        log!(warn, %error, "the kernel's keepalive cannot be set");
-    }
-}

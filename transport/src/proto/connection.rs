@@ -15,6 +15,7 @@ use super::{
     lifecycle::{self, Lifecycle},
     liveness::{Liveness, LivenessAction},
     order::Reorder,
+    pause::{Inquiry, Sign},
 };
 use crate::{Error, ErrorKind, Frame, Result, config::ConnectionConfig};
 
@@ -23,6 +24,10 @@ mod tests;
 
 /// The number of a PONG that answers no PING. PINGs are numbered from 1.
 const UNASKED: u64 = 0;
+
+/// The number of a PING on the control socket of UCX that only asks whether the peer's process runs. Its answer says nothing
+/// about the path of the data.
+pub(crate) const PROBE: u64 = u64::MAX;
 
 /// Limit for frames that arrived out of order. The window that the peer was granted may set a lower one.
 const MAX_PARKED: u32 = 1 << 16;
@@ -76,6 +81,11 @@ pub(crate) struct Connection {
     /// Frames that were delivered without their bodies. The goodbye waits until those are fetched or refused.
     postponed: u32,
     liveness: Option<Liveness>,
+    pause_timeout: Option<Duration>,
+    /// What has happened since the last PING, if a paused peer may stay.
+    inquiry: Option<Inquiry>,
+    /// A [`PROBE`] has not been answered.
+    is_probing: bool,
     /// When the peer expects the next sign of life.
     pong_at: Option<Instant>,
     controls: VecDeque<(FrameHeader, Vec<u8>)>,
@@ -94,6 +104,9 @@ impl Connection {
             order: Reorder::new(config.recv_window_frames.clamp(1, MAX_PARKED)),
             postponed: 0,
             liveness: config.keepalive.map(|keepalive| Liveness::new(keepalive, now)),
+            pause_timeout: config.pause_timeout,
+            inquiry: None,
+            is_probing: false,
             pong_at: None,
             controls: VecDeque::new(),
             life: Lifecycle::new(),
@@ -232,6 +245,10 @@ impl Connection {
     ) -> Result<Heard<'a>> {
         Ok(match kind {
             Kind::Ping => Heard::Ping(self.header(Kind::Pong, 0), control::encode_ping(control::decode_ping(payload)?)),
+            Kind::Pong if control::decode_ping(payload)? == PROBE => {
+                self.is_probing = false;
+                Heard::Nothing
+            }
             Kind::Pong => {
                 let id = control::decode_ping(payload)?;
                 self.liveness
@@ -305,19 +322,50 @@ impl Connection {
         if is_paused {
             self.heard(now);
         }
-        match self.liveness.as_mut().and_then(|liveness| liveness.poll(now)) {
-            Some(LivenessAction::Ping(id)) => Ok(Some(id)),
+        let is_inquiring = self.inquiry().is_some();
+        let Some(liveness) = self.liveness.as_mut().filter(|_| !is_inquiring) else { return Ok(None) };
+        match liveness.poll(now) {
+            Some(LivenessAction::Ping(id)) => {
+                self.inquiry = self.pause_timeout.map(|timeout| liveness.inquire(timeout, now));
+                Ok(Some(id))
+            }
             Some(LivenessAction::Dead(silence)) => {
-                let text = format!("no sign of life from the peer for {} ms", silence.as_millis());
+                let silence = silence.as_millis();
+                let text = format!("no sign of life from the peer for {silence} ms, the deadline of `keepalive`");
                 Err(Error::new(ErrorKind::TimedOut, text))
             }
             None => Ok(None),
         }
     }
 
-    /// When to call [`Self::on_time`], which may return the number of a PING to send.
+    /// The inquiry about a peer that has been silent since the last PING.
+    fn inquiry(&self) -> Option<&Inquiry> {
+        self.inquiry.as_ref().filter(|_| self.liveness.as_ref().is_some_and(Liveness::is_asking))
+    }
+
+    /// Returns the time between two looks at a silent peer, if it is time for [`Self::on_look`].
+    pub(crate) fn look_due(&self, now: Instant) -> Option<Duration> {
+        self.inquiry().filter(|inquiry| now >= inquiry.next_look()).map(Inquiry::step)
+    }
+
+    /// See [`Inquiry::look`].
+    pub(crate) fn on_look(&mut self, now: Instant, sign: Sign, holds_memory: bool) -> Result<()> {
+        self.inquiry.as_mut().map_or(Ok(()), |inquiry| inquiry.look(now, sign, holds_memory))
+    }
+
+    /// Returns true if the last [`PROBE`] was answered. The caller then sends the next one.
+    pub(crate) fn begin_probe(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_probing, true)
+    }
+
+    /// Whether the peer is silent beyond the keepalive's deadline, and may stay.
+    pub(crate) fn is_peer_paused(&self) -> bool {
+        self.inquiry().is_some_and(Inquiry::is_overdue)
+    }
+
+    /// When to call [`Self::on_time`], which may return the number of a PING to send, and [`Self::look_due`].
     pub(crate) fn next_deadline(&self, is_paused: bool) -> Option<Instant> {
-        let alive = self.liveness.as_ref().and_then(Liveness::next_timeout);
+        let alive = self.inquiry().map(Inquiry::next_look).or_else(|| self.liveness.as_ref()?.next_timeout());
         [alive, self.pong_at.filter(|_| is_paused), self.life.next_timeout()].into_iter().flatten().min()
     }
 

@@ -5,6 +5,7 @@
 
 use std::time::{Duration, Instant};
 
+use super::pause::Inquiry;
 use crate::config::Keepalive;
 
 /// Longest keepalive time. Longer ones are reduced to it, so that no `Instant` overflows.
@@ -85,6 +86,16 @@ impl Liveness {
         self.heard(now);
         let (_, sent) = self.ping.take_if(|(asked, _)| *asked == id)?;
         Some(now.saturating_duration_since(sent))
+    }
+
+    /// Whether a PING was sent, and nothing has arrived since.
+    pub(crate) fn is_asking(&self) -> bool {
+        matches!(self.state, State::Asked { .. })
+    }
+
+    /// Begins to find out why the peer is silent. While this side [asks](Self::is_asking), that replaces [`Self::poll`].
+    pub(crate) fn inquire(&self, pause_timeout: Duration, now: Instant) -> Inquiry {
+        Inquiry::new((self.interval / STALL_SHARE, self.grace), pause_timeout, self.last_heard, now)
     }
 
     /// When to call [`Liveness::poll`], at the latest. [`Liveness::heard`] postpones this time. Calling earlier is

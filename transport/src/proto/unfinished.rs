@@ -74,7 +74,7 @@ impl Unfinished {
     /// [`ErrorKind::TimedOut`] if it has not.
     pub(crate) fn check(&mut self, now: Instant, timeout: Duration, least: u64, memory: Memory) -> Result<()> {
         let Some(frame) = &mut self.0 else { return Ok(()) };
-        frame.usual.check(now, timeout, least, "")?;
+        frame.usual.check(now, timeout, least, " (`frame_timeout` and `frame_progress`)")?;
         if now.saturating_duration_since(frame.crowded.since) >= CROWDED {
             let share = if frame.refused == memory.refused { 0 } else { memory.held / CROWDED_SHARE };
             frame.crowded.check(now, CROWDED, share, " while others waited for memory")?;

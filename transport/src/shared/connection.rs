@@ -59,6 +59,7 @@ pub(crate) struct Shared {
     pub(crate) announce: Announce,
     phase: AtomicU8,
     stall: AtomicU8,
+    pub(crate) is_peer_paused: AtomicBool,
     end: OnceLock<Error>,
     pub(crate) info: OnceLock<ConnectionInfo>,
     /// Length of the last frame that found the queue full. `ready` waits until such a frame would fit.
@@ -124,6 +125,7 @@ impl Shared {
             announce: Announce::new(),
             phase: AtomicU8::new(Phase::Opening as u8),
             stall: AtomicU8::new(0),
+            is_peer_paused: AtomicBool::new(false),
             end: OnceLock::new(),
             info: OnceLock::new(),
             refused_len: AtomicU64::new(1),

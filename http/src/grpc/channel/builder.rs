@@ -84,7 +84,7 @@ impl GrpcChannelBuilder {
     /// If the address is not valid, or the dispatchers cannot be started.
     pub fn connect_lazy(self) -> Result<GrpcChannel, Status> {
         let Self { address, place, transport, timeout, max_message, credentials, interceptors } = self;
-        let link = Link::new(address?, transport, place.map_or_else(Place::channels, Ok)?.any().clone())?;
+        let link = Link::new(address?, transport.for_calls(), place.map_or_else(Place::channels, Ok)?.any().clone())?;
         Ok(GrpcChannel(Arc::new(Inner { link, timeout, max_message, credentials: credentials.into(), interceptors })))
     }
 
