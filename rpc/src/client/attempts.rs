@@ -6,9 +6,10 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use ucrpc_transport::{RecvBuf, SendError};
+use ucrpc_transport::{Error, ErrorKind, RecvBuf, SendError};
 
 use super::connection::Conn;
+use super::fleet::Fleet;
 use super::observers::Observers;
 use super::pick::{Picked, Search};
 use super::table::{Answer, Entered, Polled, Refused};
@@ -272,6 +273,31 @@ impl CallState {
         Ok(())
     }
 
+    /// Prepares a retry, as after a lost connection, if the server is paused and another one is not. Returns false if the call
+    /// goes on waiting, because it may not be repeated.
+    fn leave_paused_server(&mut self) -> bool {
+        let ([Some(attempt), None] | [None, Some(attempt)]) = &self.live else { return false };
+        let has_other = |fleet: &Fleet| fleet.has_running_server(&self.options.aim);
+        if !attempt.conn().sender.is_peer_paused() || !self.channel.inner.fleet.as_ref().is_some_and(has_other) {
+            return false;
+        }
+        let (conn, id) = (attempt.picked.conn.clone(), attempt.id);
+        // The request leaves the line first, so that it cannot be sent after it was found unsent.
+        let unsent = conn.calls().leave_line(id);
+        let status = Error::new(ErrorKind::TimedOut, "the server is paused or busy").into();
+        if self.fail(status, unsent.is_some()).is_err() {
+            if let Some(request) = unsent {
+                conn.calls().join_line(id, request);
+                conn.wake_reader();
+            }
+            return false;
+        }
+        let buf = self.live.iter_mut().flatten().find_map(Attempt::reclaim);
+        self.options.receive_into = self.options.receive_into.take().or(buf);
+        self.end_live(Outcome::Failed);
+        true
+    }
+
     /// Retries after attempts that were never sent.
     fn retries_unsent(&self) -> u32 {
         (self.stats.retries + 1).saturating_sub(self.stats.attempts.max(1))
@@ -302,7 +328,7 @@ impl CallState {
                 if let Poll::Ready(result) = self.poll_live(cx) {
                     return Poll::Ready(result);
                 }
-                if self.is_live() {
+                if self.is_live() && !self.leave_paused_server() {
                     // Read the clock only if the timer has woken the call.
                     if !std::mem::take(&mut self.due) {
                         return Poll::Pending;

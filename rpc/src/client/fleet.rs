@@ -41,6 +41,8 @@ pub(super) struct Seat {
     pub(super) state: ServerState,
     /// It is about to open, and worth waiting for.
     pub(super) is_due: bool,
+    /// Its process does not answer. It gets calls only if no other server is open.
+    pub(super) is_paused: bool,
     pub(super) weight: u32,
     /// Why it is near.
     pub(super) near: Option<&'static str>,
@@ -143,6 +145,14 @@ impl Fleet {
         is_open && (seat.only.is_some() || seat.member.lanes.any_free())
     }
 
+    /// Whether a call can go to a server that is open and not paused.
+    #[cold]
+    pub(super) fn has_running_server(&self, aim: &Aim) -> bool {
+        let runs = |seat: &Seat| seat.state == ServerState::Open && !seat.member.lanes.is_paused();
+        !matches!(aim.among, Among::Server(_))
+            && self.table().view(aim.among).is_some_and(|view| view.listed.iter().any(runs))
+    }
+
     /// Picks an open connection for the first attempt of a call.
     #[inline(always)]
     pub(super) fn pick_first(&self, inner: &Arc<ChannelInner>, for_stream: bool, aim: &Aim) -> Option<Picked> {
@@ -188,7 +198,9 @@ impl Fleet {
                 let fits =
                     |seat: &&Seat| !search.has_tried(seat.id) && (seat.is_due || seat.state == ServerState::Open);
                 let along = || view.ring.from(code).map(|place| &view.listed[place]).filter(fits);
-                return along().find(|seat| !seat.member.load.is_outlier()).or_else(|| along().next());
+                let running = || along().filter(|seat| !seat.is_paused);
+                let usual = running().find(|seat| !seat.member.load.is_outlier());
+                return usual.or_else(|| running().next()).or_else(|| along().next());
             }
         };
         chosen.map(|chosen| &chosen.server)

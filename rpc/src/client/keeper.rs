@@ -213,7 +213,8 @@ impl Keeper {
         let is_chosen = catch_unwind(AssertUnwindSafe(is_near)).unwrap_or(false);
         self.last_id = self.last_id.wrapping_add(1);
         let state = ServerState::Idle;
-        let seat = Seat { id: self.last_id, member, only: None, state, is_due: true, weight: 1, near: None };
+        let seat =
+            Seat { id: self.last_id, member, only: None, state, is_due: true, is_paused: false, weight: 1, near: None };
         Kept { seat, is_chosen, transport: "", dialled: None, left: None, short_lives: 0 }
     }
 
@@ -253,6 +254,8 @@ impl Keeper {
             let Some(best) = lanes.best() else { continue };
             self.wants_hint |=
                 best.state != seat.state && (seat.state == ServerState::Open || best.state == ServerState::Down);
+            let was_paused = std::mem::replace(&mut seat.is_paused, lanes.is_paused());
+            self.wants_hint |= seat.is_paused && !was_paused;
             let has_closed = best.cause.as_ref().is_none_or(|cause| cause.code() == Code::ECLOSE);
             if seat.state == ServerState::Open && best.state.wants_connection() && has_closed {
                 *left = Some(now);
@@ -311,6 +314,8 @@ impl Keeper {
             (None, None) => self.list.as_ref().map(|_| Status::new(Code::ENODATA, "the list has no server")),
         };
         let open = listed.iter().filter(|seat| seat.state == ServerState::Open);
+        let any_runs = open.clone().any(|seat| !seat.is_paused);
+        let open = open.filter(|seat| !(seat.is_paused && any_runs));
         let open = open.map(|at| Candidate::new(at.clone(), at.member.load.clone(), at.weight, at.near.is_some()));
         View { open: Choice::new(open.collect(), &mut self.rng), listed, ring, down }
     }

@@ -209,7 +209,7 @@ impl Lane {
         self.lock().taken
     }
 
-    fn tell_cluster(&self) {
+    pub(super) fn tell_cluster(&self) {
         self.membership.iter().for_each(|membership| membership.news.tell_change());
     }
 

@@ -168,6 +168,11 @@ impl Lanes {
         self.all.iter().any(|lane| lane.open().is_some())
     }
 
+    /// Whether the server has stopped answering on a connection that stays open.
+    pub(super) fn is_paused(&self) -> bool {
+        self.all.iter().filter_map(|lane| lane.open()).any(|conn| conn.sender.is_peer_paused())
+    }
+
     /// Whether a call can have a connection, perhaps after opening it.
     #[inline(never)]
     pub(super) fn any_free(&self) -> bool {

@@ -58,6 +58,9 @@ fn describe(lane: &Lane, seat: Option<&Seat>) -> ServerHealth {
         (ServerState::Leaving, _) => why.push("its connection takes no more calls".to_owned()),
         _ => {}
     }
+    if look.conn.as_ref().is_some_and(|conn| conn.sender.is_peer_paused()) {
+        why.push("paused or busy: its host answers, and its process does not".to_owned());
+    }
     if load.is_some_and(|load| load.is_outlier()) {
         why.push("passed over: it fails, or is far slower than the others".to_owned());
     }

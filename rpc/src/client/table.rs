@@ -255,6 +255,11 @@ impl CallTable {
         due
     }
 
+    /// Takes the wakers of all callers that wait.
+    pub(super) fn take_wakers(&mut self) -> Vec<Waker> {
+        self.slots.iter_mut().filter(|slot| slot.is_waiting()).filter_map(|slot| slot.waker.take()).collect()
+    }
+
     /// Ends the table. Every waiting attempt is lost, and no further one can enter.
     pub(super) fn end(&mut self, status: Status) -> Vec<Waker> {
         let mut wakers = Vec::new();
