@@ -2,6 +2,7 @@
 
 mod activity;
 mod builder;
+mod called;
 mod calls;
 mod dispatch;
 mod histogram;
@@ -18,6 +19,7 @@ mod shutdown;
 mod stats;
 mod traced;
 mod unread;
+mod watchdog;
 
 use std::fmt;
 use std::future::poll_fn;

@@ -11,13 +11,13 @@ use ucrpc_transport::{Address, ConnectionConfig, ErrorKind, ListenConfig, Tls, f
 use super::activity::History;
 use super::identify::refused;
 use super::latency::Latencies;
-use super::{Server, ServerInner};
+use super::{Server, ServerInner, watchdog};
 use crate::call::{Identity, Peer};
 use crate::layer::ServerInterceptor;
 use crate::place::{IntoAddress, Place};
 use crate::protocol::Protocol;
 use crate::protocol::prpc::{self, OnDemand};
-use crate::service::{MethodId, RegisterError};
+use crate::service::{MethodId, RegisterError, ServiceDescriptor};
 use crate::streaming::StreamConfig;
 use crate::wire::Limits;
 use crate::{Service, Status};
@@ -33,6 +33,8 @@ pub struct ServerBuilder {
     inner: ServerInner,
     failed: Option<ServeError>,
     addresses: Vec<Address>,
+    /// Those of all services, including the fallback.
+    descriptors: Vec<&'static ServiceDescriptor>,
     place: Option<Place>,
     listen: ListenConfig,
     /// Those of other protocols.
@@ -63,6 +65,7 @@ impl ServerBuilder {
             inner,
             failed: None,
             addresses: Vec::new(),
+            descriptors: Vec::new(),
             place: None,
             listen,
             framers: Vec::new(),
@@ -78,12 +81,14 @@ impl ServerBuilder {
 
     /// Adds a service that is also used elsewhere.
     pub fn shared_service(mut self, service: Arc<dyn Service>) -> Self {
+        self.descriptors.push(service.descriptor());
         let result = self.inner.registry.add(service);
         self.note(result)
     }
 
     /// Handles calls to unregistered services, for example in a gateway.
     pub fn fallback(mut self, service: impl Service) -> Self {
+        self.descriptors.push(service.descriptor());
         let result = self.inner.registry.set_fallback(Arc::new(service));
         self.note(result)
     }
@@ -353,6 +358,7 @@ impl ServerBuilder {
         if let Some(background) = &background {
             listeners.iter().for_each(|listener| listener.set_background(background));
         }
+        watchdog::include(&place, self.descriptors);
         let server = Server::accept_on(listeners, inner, place);
         if let Some(background) = background {
             let (monitor, on) = (server.own_monitor(), background.clone());

@@ -2,34 +2,20 @@
 
 use std::cell::Cell;
 use std::collections::HashMap;
-use std::fmt;
 use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, Timespec, clock_gettime};
 use ucrpc_transport::lock::Mutex;
 
+pub(super) use super::called::Called;
 use super::{ServerInner, count};
 use crate::Status;
-use crate::service::{MethodId, ServiceDescriptor};
+use crate::service::MethodId;
 
 /// How long a handler may hold its dispatcher without a warning.
 const HOLD: Duration = Duration::from_millis(10);
 
 const PAUSE: Duration = Duration::from_secs(1);
-
-/// A method, for a log.
-#[derive(Clone, Copy)]
-pub(super) struct Called {
-    pub(super) service: &'static ServiceDescriptor,
-    pub(super) method: MethodId,
-}
-
-impl fmt::Display for Called {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let method = self.service.methods.get(self.method.0 as usize).map_or("?", |method| method.name);
-        write!(f, "{}/{method}", self.service.name)
-    }
-}
 
 /// When a method was last mentioned, and how many warnings were left out since.
 type Last = (Instant, u64);

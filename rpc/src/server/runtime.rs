@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use tokio::runtime::{EnterGuard, Handle};
 
 use super::notices::Called;
-use super::{ServerInner, count};
+use super::{ServerInner, count, watchdog};
 use crate::call::{Inherited, Reply};
 use crate::service::ReplyFuture;
 use crate::{Code, Status};
@@ -56,7 +56,8 @@ pub(crate) fn guard<R>(server: &ServerInner, step: impl FnOnce() -> R) -> Result
 /// The same for a handler, whose method the log names.
 #[inline(always)]
 pub(super) fn guard_handler<R>(server: &ServerInner, called: Called, step: impl FnOnce() -> R) -> Result<R, Status> {
-    catch_unwind(AssertUnwindSafe(step)).map_err(|panic| panicked(server, Some(called), &*panic))
+    watchdog::watch(called, || catch_unwind(AssertUnwindSafe(step)))
+        .map_err(|panic| panicked(server, Some(called), &*panic))
 }
 
 /// Polls a handler.

@@ -1,0 +1,156 @@
+//! Names a handler in the log while it holds its dispatcher. One thread of the process looks at all dispatchers that serve.
+//!
+//! Each poll of a handler stores its method in a word of its thread, and clears the word afterwards. The watchdog sets a bit in
+//! that word. Any later store clears the bit, so the poll has not ended if the next look finds it.
+
+use std::cell::{Cell, OnceCell};
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::time::{Duration, Instant};
+
+use ucrpc_transport::lock::Mutex;
+
+use super::called::Called;
+use crate::place::{Place, Shared, of_this_process};
+use crate::service::{MethodId, ServiceDescriptor};
+
+/// The time between two looks.
+const PERIOD: Duration = Duration::from_millis(500);
+
+/// A poll is reported after so many periods, and again whenever their number has doubled.
+const FIRST_REPORT: u32 = 2;
+
+/// The bit that the watchdog sets. It is free in the address of a descriptor, because that is aligned.
+const SEEN: u64 = 1;
+
+/// The low bits of a word have the address of the service's descriptor, and the others the number of the method.
+const ADDRESS_BITS: u32 = 48;
+
+/// The method that a thread runs, or 0. It has a cache line of its own.
+#[derive(Default)]
+#[repr(align(128))]
+struct Word(AtomicU64);
+
+/// The words of threads that have ended.
+static FREE: Mutex<Vec<&'static Word>> = Mutex::new(Vec::new());
+
+/// Gives its word back when the thread ends.
+struct Lease(&'static Word);
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        WORD.set(None);
+        FREE.lock().push(self.0);
+    }
+}
+
+thread_local! {
+    /// Without a destructor, each use saves a check.
+    static WORD: Cell<Option<&'static Word>> = const { Cell::new(None) };
+    static LEASE: OnceCell<Lease> = const { OnceCell::new() };
+}
+
+fn address(service: &'static ServiceDescriptor) -> u64 {
+    std::ptr::from_ref(service).addr() as u64
+}
+
+/// Runs a poll of a handler, which must not unwind.
+#[inline(always)]
+pub(super) fn watch<R>(called: Called, poll: impl FnOnce() -> R) -> R {
+    if let Some(word) = WORD.get() {
+        word.0.store(address(called.service) | u64::from(called.method.0) << ADDRESS_BITS, Relaxed);
+    }
+    let result = poll();
+    if let Some(word) = WORD.get() {
+        word.0.store(0, Relaxed);
+    }
+    result
+}
+
+enum News {
+    Services(Vec<&'static ServiceDescriptor>),
+    Thread(&'static Word, String),
+}
+
+/// Watches the handlers of these services on these dispatchers. The first use starts the watchdog's thread.
+pub(super) fn include(place: &Place, services: Vec<&'static ServiceDescriptor>) {
+    static WATCHDOG: Shared<Sender<News>> = Shared::new(None);
+    let started = of_this_process(&WATCHDOG, || {
+        let (tell, news) = channel();
+        let thread = std::thread::Builder::new().name("ucrpc-watchdog".to_owned()).spawn(move || run(&news));
+        thread.map(|_| tell)
+    });
+    let tell = match started {
+        Ok(tell) => tell,
+        Err(error) => return log!(warn, %error, "no thread for the watchdog: stuck handlers will not be logged"),
+    };
+    let _ = tell.send(News::Services(services));
+    for dispatcher in place.all() {
+        let (tell, name) = (tell.clone(), dispatcher.name().to_owned());
+        dispatcher.spawn_task(move || {
+            let lease = || Lease(FREE.lock().pop().unwrap_or_else(|| Box::leak(Box::default())));
+            let word = LEASE.with(|own| own.get_or_init(lease).0);
+            WORD.set(Some(word));
+            let _ = tell.send(News::Thread(word, name));
+            std::future::ready(())
+        });
+    }
+}
+
+struct Watched {
+    word: &'static Word,
+    dispatcher: String,
+    /// For how many periods the current poll has run. Time in which the whole process was stopped does not count.
+    periods: u32,
+}
+
+impl Watched {
+    /// Returns the word of a poll that is due for a report.
+    fn look(&mut self) -> Option<u64> {
+        let word = self.word.0.load(Relaxed);
+        if word & SEEN == 0 {
+            self.periods = 0;
+            if word != 0 {
+                // If this fails, the poll has ended.
+                let _ = self.word.0.compare_exchange(word, word | SEEN, Relaxed, Relaxed);
+            }
+            return None;
+        }
+        self.periods = self.periods.saturating_add(1);
+        (self.periods >= FIRST_REPORT && self.periods.is_power_of_two()).then_some(word ^ SEEN)
+    }
+}
+
+fn run(news: &Receiver<News>) {
+    let (mut services, mut threads) = (HashMap::new(), Vec::<Watched>::new());
+    let mut next_look = Instant::now() + PERIOD;
+    loop {
+        match news.recv_timeout(next_look.saturating_duration_since(Instant::now())) {
+            Ok(News::Services(more)) => services.extend(more.into_iter().map(|service| (address(service), service))),
+            Ok(News::Thread(word, dispatcher)) => {
+                threads.retain(|thread| !std::ptr::eq(thread.word, word));
+                threads.push(Watched { word, dispatcher, periods: 0 });
+            }
+            Err(RecvTimeoutError::Timeout) => {
+                for thread in &mut threads {
+                    thread.look().into_iter().for_each(|word| report(thread, word, &services));
+                }
+                next_look = Instant::now() + PERIOD;
+            }
+            Err(RecvTimeoutError::Disconnected) => return,
+        }
+    }
+}
+
+fn report(thread: &Watched, word: u64, services: &HashMap<u64, &'static ServiceDescriptor>) {
+    let (service, method) = (word & ((1 << ADDRESS_BITS) - 1), MethodId((word >> ADDRESS_BITS) as u32));
+    let method = services.get(&service).map(|&service| tracing::field::display(Called { service, method }));
+    log!(
+        warn,
+        method,
+        dispatcher = thread.dispatcher,
+        seconds = (PERIOD * thread.periods).as_secs(),
+        "a handler is stuck, and all other calls of its dispatcher wait: use spawn_blocking, or `handlers_on`"
+    );
+}
