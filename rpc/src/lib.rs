@@ -19,6 +19,7 @@ pub mod codec;
 #[doc(hidden)]
 pub mod generated;
 mod layer;
+mod nested;
 mod place;
 mod protocol;
 pub mod server;

@@ -37,7 +37,7 @@ use self::time_slice::TimeSlice;
 use crate::alarm::Alarm;
 use crate::protocol::prpc::{Owner, StreamCore, StreamEnd, UnsentBytes};
 use crate::wire::{MessageBuf, Segments};
-use crate::{Code, Status};
+use crate::{Code, Status, nested};
 
 pub use crate::wire::stream::StreamConfig;
 
@@ -92,6 +92,9 @@ impl StreamReader {
     }
 
     fn poll_deadline(&mut self, cx: &mut Context<'_>) -> Poll<Status> {
+        if nested::parks_thread(cx) && self.owner.0.dispatcher().is_current() {
+            return Poll::Ready(nested::deadlock());
+        }
         if self.deadline.is_none() {
             return Poll::Pending;
         }
@@ -217,6 +220,10 @@ impl StreamWriter {
         let written = state.poll_write(&mut self.pending, more, &stream.table.limits, cx);
         if written.is_pending() {
             state.writer = Some(cx.waker().clone());
+            drop(state);
+            if nested::parks_thread(cx) && stream.dispatcher().is_current() {
+                return Poll::Ready(Err(nested::deadlock()));
+            }
         }
         written
     }

@@ -21,7 +21,7 @@ use crate::codec::{AttemptMeta, encode_attempt};
 use crate::protocol::prpc::{Opener, StreamCore, frame};
 use crate::streaming::StreamConfig;
 use crate::wire::{Head, MessageBuf};
-use crate::{Code, Deadline, Status};
+use crate::{Code, Deadline, Status, nested};
 
 /// A call with everything that may happen to it. Dropping it cancels the call.
 pub(super) struct CallState {
@@ -105,7 +105,22 @@ impl CallState {
     }
 
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<RawResponse, Status>> {
-        self.poll_call(cx).map(|result| self.finish(result))
+        match self.poll_call(cx) {
+            Poll::Pending if nested::parks_thread(cx) && self.needs_this_thread() => {
+                Poll::Ready(Err(nested::deadlock()))
+            }
+            polled => polled,
+        }
+        .map(|result| self.finish(result))
+    }
+
+    /// Whether this thread runs the dispatcher that has the call's timer.
+    fn needs_this_thread(&self) -> bool {
+        let mut live = self.live.iter().flatten().peekable();
+        if live.peek().is_none() {
+            return self.channel.inner.place.home().is_current();
+        }
+        live.all(|attempt| attempt.conn().dispatcher.is_current())
     }
 
     /// Sends the request if a connection is open, which is the usual case.

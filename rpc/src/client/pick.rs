@@ -17,7 +17,7 @@ use crate::alarm::Alarm;
 use crate::call::CallOptions;
 use crate::cluster::Endpoint;
 use crate::cluster::balance::Outcome;
-use crate::{Code, Deadline, Status};
+use crate::{Code, Deadline, Status, nested};
 
 /// How many servers a call remembers as tried.
 const TRIED: usize = 8;
@@ -330,6 +330,9 @@ impl ChannelInner {
         let (until, mut alarm) = (self.limit(deadline, Instant::now()).instant(), Alarm::default());
         let late = |()| Err(Status::new(Code::ERPCTIMEDOUT, format!("no connection in time{}", self.while_opening())));
         std::future::poll_fn(|cx| match poll(waiter.1, cx) {
+            Poll::Pending if nested::parks_thread(cx) && self.place.home().is_current() => {
+                Poll::Ready(Err(nested::deadlock()))
+            }
             Poll::Pending => alarm.poll(self.place.home(), until, cx).map(late),
             ready => ready,
         })

@@ -117,6 +117,9 @@ impl ChannelCall {
     pub(super) fn poll_plain(&mut self, cx: &Context<'_>) -> Poll<Option<(Bytes, CallStats)>> {
         let State::Plain(call) = &mut *self.0 else { return Poll::Ready(None) };
         let polled = call.picked.conn.calls().poll_plain(call.id, call.deadline.instant().is_some(), cx);
+        if polled.is_pending() && crate::nested::parks_thread(cx) && call.picked.conn.dispatcher.is_current() {
+            return Poll::Ready(None);
+        }
         if polled.is_pending() && call.picked.conn.sender.is_peer_paused() {
             return Poll::Ready(None);
         }

@@ -358,6 +358,7 @@ impl ServerBuilder {
         if let Some(background) = &background {
             listeners.iter().for_each(|listener| listener.set_background(background));
         }
+        crate::nested::prepare();
         watchdog::include(&place, self.descriptors);
         let server = Server::accept_on(listeners, inner, place);
         if let Some(background) = background {
