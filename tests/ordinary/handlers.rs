@@ -1,5 +1,28 @@
 //! Handlers that work or block, and processes that pause.
 
-use crate::case::{Case, cases};
+mod busy;
+mod paused;
+mod service;
+mod spread;
 
-pub const CASES: &[Case] = cases![];
+use self::{busy::*, paused::*, spread::*};
+use crate::case::{Case, SHM, TCP, TRANSPORTS, UCX, cases};
+
+pub const CASES: &[Case] = cases![
+    a_blocked_dispatcher_keeps_its_clients_and_gets_new_ones: &[SHM, UCX],
+    slow_handlers_let_other_clients_in: TRANSPORTS,
+    slow_tasks_let_timers_fire: &[SHM],
+    a_handler_may_block_on_a_nested_call: &[TCP, SHM],
+    a_handler_that_would_wait_for_itself_fails_alone: &[TCP],
+    a_stuck_handler_is_named_while_it_is_stuck: &[TCP],
+    handlers_have_a_large_stack: &[TCP],
+    calls_survive_a_stopped_server: TRANSPORTS,
+    calls_survive_a_stopped_client: &[SHM, UCX],
+    a_frame_may_pause_for_longer_than_ten_seconds: &[TCP],
+    a_stopped_server_is_dropped_if_the_program_says_so: &[SHM, UCX],
+    a_cluster_avoids_a_stopped_server: &[SHM],
+    clients_spread_over_the_dispatchers: &[TCP, SHM],
+    clients_that_move_to_ucx_spread_over_the_dispatchers: &[UCX],
+    stoppable_server: &[],
+    stoppable_client: &[],
+];
