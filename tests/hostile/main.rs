@@ -8,5 +8,6 @@ mod deadlines;
 mod fork;
 mod panics;
 mod unfinished;
+mod unread;
 #[path = "../util/wait.rs"]
 mod wait;

@@ -69,7 +69,7 @@ impl Budget {
         let mut streams = fullest.unwrap_or_default();
         streams.sort_unstable_by_key(|(cost, _)| Reverse(*cost));
         // The search looks at every stream, so it must free enough that the next frame does not repeat it.
-        let mut wanted = self.limit.load(Ordering::Relaxed) / 1024 + 1;
+        let mut wanted = self.limit.load(Ordering::Relaxed) / 256 + 1;
         for (cost, stream) in streams {
             if wanted == 0 || cost == 0 {
                 break;
