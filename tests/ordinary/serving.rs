@@ -16,6 +16,7 @@ pub const CASES: &[Case] = cases![
     a_burst_that_fits_its_timeouts_loses_nothing: &[TCP],
     an_overloaded_server_answers_what_it_can: &[TCP, SHM],
     a_thousand_large_responses_wait_for_their_reader: TRANSPORTS,
+    responses_of_other_protocols_wait_for_their_reader: &[TCP],
     a_client_that_never_reads_is_bounded_and_does_not_prevent_a_shutdown: &[TCP],
     limits_of_running_calls_and_streams_name_their_setting: &[TCP],
     empty_messages_wait_for_their_reader: &[TCP],

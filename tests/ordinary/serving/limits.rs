@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use tokio::sync::watch;
 use ucrpc::{
-    CallContext, Channel, Code, Server, Status, Streaming,
+    CallContext, Channel, Code, CompressType, Server, Status, Streaming,
     raw::wire::{FRAME_HEADER_LEN, Limits, MessageBuf, RequestMeta, RpcMeta, Step, parse},
 };
 
@@ -52,6 +52,38 @@ pub async fn a_thousand_large_responses_wait_for_their_reader(over: &'static Ove
     while let Some(len) = gets.next().await {
         assert_eq!(len.unwrap().unwrap(), BLOCK);
     }
+}
+
+/// The test plays a protocol such as gRPC, which counts each response until its client has read it.
+pub async fn responses_of_other_protocols_wait_for_their_reader(over: &'static Over) {
+    let (open, cache) = cache();
+    let server = serve(over, Server::builder().max_running_bytes(8 << 20), cache);
+    let monitor = server.monitor();
+    let connection = monitor.dispatchers()[0].connect(server.address(), Default::default()).await.unwrap();
+    let calls = monitor.calls(&connection.sender());
+    let (responses, mut unread) = tokio::sync::mpsc::unbounded_channel();
+    let start = || {
+        let (calls, responses, on) = (calls.clone(), responses.clone(), calls.dispatcher());
+        on.spawn_task(move || async move {
+            let call = calls.accept("Echo", "Echo", Default::default()).await.unwrap();
+            call.run(Bytes::new(), CompressType::None).await.unwrap();
+            responses.send(calls.hold_response(BLOCK)).unwrap();
+        });
+    };
+    (0..40).for_each(|_| start());
+    until("all handlers wait", || server.stats().running == 40).await;
+    open.send_replace(true);
+    until("the client has its share", || unread.len() >= 5).await;
+    for _ in 0..40 {
+        assert!(unread.len() <= 5, "half of the limit, and one response");
+        drop(unread.recv().await.unwrap().expect("the client reads"));
+    }
+    // Now it stops reading.
+    (0..8).for_each(|_| start());
+    until("all calls have ended", || unread.len() == 8).await;
+    let all: Vec<_> = std::iter::from_fn(|| unread.try_recv().ok()).collect();
+    assert_eq!(all.iter().filter(|held| held.is_ok()).count(), 5);
+    all.into_iter().skip(5).for_each(|refused| names(refused, "max_running_bytes"));
 }
 
 /// Connects and sends `count` requests, as a client whose process then stops.
