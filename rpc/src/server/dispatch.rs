@@ -202,8 +202,12 @@ impl Admitted<'_> {
             }
         }
         let (inherited, mut ended) = (context.inherited(), None);
-        let handler = || on_tokio::with_server(traced::call(&**service, id, context, message), server);
-        let call = || server.handlers.place(handler(), inherited);
+        let call = || {
+            let handler = traced::call(&**service, id, context, message);
+            // A shutdown waits for all references to the server, and so for this handler.
+            let handler = if server.handlers.away { on_tokio::keeping(handler, server.clone()) } else { handler };
+            server.handlers.place(handler, inherited)
+        };
         match self.run(&mut ended, ending, || inherited, call, cx) {
             Some(running) => Started::Running(running),
             None => Started::Ended(ended.expect("a call runs or has ended")),

@@ -1,13 +1,11 @@
 //! Handlers on a tokio runtime.
 
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-use super::ServerInner;
 use crate::call::{CallContext, Inherited, Reply};
 use crate::service::ReplyFuture;
 use crate::{Code, Status};
@@ -18,17 +16,17 @@ pub(super) fn spawn(runtime: &Handle, mut future: ReplyFuture, inherited: Inheri
     Box::pin(Remote(runtime.spawn(run)))
 }
 
-/// Lets a handler refer to its server until the runtime has dropped it, so that a shutdown waits for that.
-pub(super) fn with_server(handler: ReplyFuture, server: &Arc<ServerInner>) -> ReplyFuture {
-    if server.handlers.away { Box::pin(WithServer { handler, _server: server.clone() }) } else { handler }
+/// Makes a handler keep `value` until the runtime has dropped it. An aborted task is dropped some time later.
+pub(super) fn keeping(handler: ReplyFuture, value: impl Send + Unpin + 'static) -> ReplyFuture {
+    Box::pin(Keeping { handler, _value: value })
 }
 
-struct WithServer {
+struct Keeping<T> {
     handler: ReplyFuture,
-    _server: Arc<ServerInner>,
+    _value: T,
 }
 
-impl Future for WithServer {
+impl<T: Unpin> Future for Keeping<T> {
     type Output = Reply;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Reply> {
