@@ -13,7 +13,10 @@ pub struct Metadata(Vec<(Bytes, Bytes)>);
 
 /// An entry that is too long for any meta.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("metadata entry of {len} bytes is longer than {}", Metadata::MAX_ENTRY)]
+#[error(
+    "metadata entry of {len} bytes is longer than {}: send it in the message or as an attachment",
+    Metadata::MAX_ENTRY
+)]
 pub struct MetadataError {
     /// Bytes of key and value.
     pub len: usize,

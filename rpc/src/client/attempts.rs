@@ -141,12 +141,7 @@ impl CallState {
         let waited = now - self.started;
         // Connecting does not count: another request would not help.
         self.hedge_at = self.hedge_after.map(|after| now + after);
-        let wake_at = self.wake_at();
-        let (entered, waiting, has_line) = {
-            let mut calls = picked.conn.calls();
-            (calls.enter(wake_at), calls.waiting(), calls.has_line())
-        };
-        let Entered { id, rearm } = match entered {
+        let Entered { id, waiting, has_line } = match picked.conn.enter(self.wake_at()) {
             Ok(entered) => entered,
             Err(Refused::Ended) => return Ok(()),
             Err(Refused::Full(status)) => return Err((status, false)),
@@ -184,9 +179,6 @@ impl CallState {
                 attempt.abandon();
                 return Err((error.into(), true));
             }
-        }
-        if rearm {
-            attempt.conn().wake_reader();
         }
         self.live[slot] = Some(attempt);
         Ok(())
@@ -405,11 +397,18 @@ impl CallState {
 
     fn timed_out(&mut self) -> Status {
         self.end_live(Outcome::Failed);
-        let waited = self.started.elapsed().as_millis();
-        let text = match (&self.failure, self.stats.attempts) {
-            (Some(failure), _) => format!("no answer within {waited} ms; before: {failure}"),
-            (None, 0) => format!("no connection within {waited} ms{}", self.channel.inner.while_opening()),
-            (None, _) => format!("no answer within {waited} ms"),
+        let inner = &self.channel.inner;
+        let mut waited = format!("{} ms", self.started.elapsed().as_millis());
+        if self.deadline == inner.limit(Deadline::NEVER, self.started) {
+            waited += " (`ChannelBuilder::timeout`)";
+        }
+        let text = match (&self.failure, (self.stats.attempts == 0).then(|| inner.while_opening())) {
+            (Some(failure), _) => format!("no answer within {waited}; before: {failure}"),
+            (None, Some(opening)) if opening.is_empty() && inner.lanes.line.is_some() => format!(
+                "no free connection within {waited}: raise the number in `ConnectionType::Pooled`, and poll each call that waits"
+            ),
+            (None, Some(opening)) => format!("no connection within {waited}{opening}"),
+            (None, None) => format!("no answer within {waited}"),
         };
         Status::new(Code::ERPCTIMEDOUT, text)
     }

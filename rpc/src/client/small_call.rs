@@ -13,6 +13,7 @@ use bytes::Bytes;
 use super::attempts::CallState;
 use super::connection::Conn;
 use super::pick::Picked;
+use super::table::Entered;
 use super::{Channel, RawCall};
 use crate::call::{CallOptions, CallStats, MethodName, RawResponse};
 use crate::cluster::balance::Outcome;
@@ -160,23 +161,19 @@ fn send(channel: &Channel, conn: &Conn, call: &mut RawCall, started: Instant) ->
             (deadline, Number::timeout(deadline.to_wire(started).ok()?))
         }
     };
-    let (entered, waiting) = {
-        let mut calls = conn.calls();
-        // The first requests carry credentials, and none may pass those that wait for room.
-        if !conn.is_settled() || calls.has_line() {
-            return None;
-        }
-        (calls.enter(options.deadline.instant()).ok()?, calls.waiting())
-    };
-    if entered.rearm {
-        conn.wake_reader();
+    // The first requests carry credentials.
+    if !conn.is_settled() {
+        return None;
     }
-    let meta = || PlainMeta { correlation_id: entered.id, request: Some((&method.service, &method.method, timeout)) };
+    let Entered { id, waiting, has_line } = conn.enter(options.deadline.instant()).ok()?;
+    if has_line {
+        conn.calls().leave(id);
+        return None;
+    }
+    let meta = || PlainMeta { correlation_id: id, request: Some((&method.service, &method.method, timeout)) };
     match if conn.dispatcher.is_current() { message.small_frame(meta(), &inner.limits) } else { None } {
-        Some(frame) if conn.sender.send_small(frame, ucrpc_transport::more_tasks()) => {
-            Some((entered.id, frame.len() as u32))
-        }
-        _ => send_frame(conn, message, meta(), &inner.limits, waiting).map(|len| (entered.id, len)),
+        Some(frame) if conn.sender.send_small(frame, ucrpc_transport::more_tasks()) => Some((id, frame.len() as u32)),
+        _ => send_frame(conn, message, meta(), &inner.limits, waiting).map(|len| (id, len)),
     }
 }
 

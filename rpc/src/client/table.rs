@@ -73,8 +73,10 @@ pub(super) struct CallTable {
 /// An attempt that has entered the table.
 pub(super) struct Entered {
     pub(super) id: i64,
-    /// The reader has to set its timer to an earlier time.
-    pub(super) rearm: bool,
+    /// Attempts without an answer, including this one.
+    pub(super) waiting: usize,
+    /// Frames wait for room in the transport, and the request must not overtake them.
+    pub(super) has_line: bool,
 }
 
 /// Why an attempt can't enter.
@@ -106,9 +108,9 @@ fn register(waker: &mut Option<Waker>, cx: &Context<'_>) {
 }
 
 impl CallTable {
-    /// Enters an attempt.
+    /// Enters an attempt. Also returns whether the reader has to set its timer to an earlier time.
     #[inline(always)]
-    pub(super) fn enter(&mut self, wake_at: Option<Instant>) -> Result<Entered, Refused> {
+    pub(super) fn enter(&mut self, wake_at: Option<Instant>) -> Result<(Entered, bool), Refused> {
         if self.ended {
             return Err(Refused::Ended);
         }
@@ -123,7 +125,7 @@ impl CallTable {
         let slot = &mut self.slots[place];
         (slot.id, slot.wake_at) = (id, wake_at);
         self.waiting += 1;
-        Ok(Entered { id, rearm: self.arm(place, wake_at) })
+        Ok((Entered { id, waiting: self.waiting, has_line: self.has_line() }, self.arm(place, wake_at)))
     }
 
     #[cold]
@@ -131,7 +133,7 @@ impl CallTable {
         if self.slots.len() >= MAX_CALLS {
             return Err(Refused::Full(Status::new(
                 Code::EOVERCROWDED,
-                format!("more than {MAX_CALLS} calls on a connection"),
+                format!("more than {MAX_CALLS} calls on a connection: open more with `ChannelBuilder::connections`"),
             )));
         }
         self.slots.push(Slot::default());
@@ -291,7 +293,7 @@ mod tests {
     #[test]
     fn a_table_that_ends_while_idle_takes_no_more_attempts() {
         let mut table = CallTable::default();
-        let Entered { id, .. } = table.enter(None).expect("a place");
+        let (Entered { id, .. }, _) = table.enter(None).expect("a place");
         assert!(!table.end_if_idle(), "an attempt waits");
         assert!(table.leave(id) && table.end_if_idle());
         assert!(matches!(table.enter(None), Err(Refused::Ended)));
