@@ -32,6 +32,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use ucrpc_transport::ConnectionInfo;
 
+use self::attempts::Opens;
 pub use self::builder::ChannelBuilder;
 pub use self::call::{Call, CallFuture, RawCall, RawCaller};
 pub use self::group::Group;
@@ -133,7 +134,7 @@ impl Channel {
 
     /// Makes a raw call that opens a stream.
     pub fn open_raw(&self, call: RawCall, config: StreamConfig) -> OpenStream {
-        OpenStream::new(ChannelCall::open(self.clone(), call, config))
+        OpenStream::new(ChannelCall::open(self.clone(), call, Opens { config, is_upload: false }))
     }
 
     /// The channel's counters.

@@ -1,13 +1,16 @@
 //! A call in progress. It makes attempts, one after the other or side by side, until one is answered or the deadline
 //! passes.
 
+mod attempt;
+
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use ucrpc_transport::{Error, ErrorKind, RecvBuf, SendError};
+use ucrpc_transport::{Error, ErrorKind, SendError};
 
+use self::attempt::Attempt;
 use super::connection::Conn;
 use super::fleet::Fleet;
 use super::observers::Observers;
@@ -22,6 +25,14 @@ use crate::protocol::prpc::{Opener, StreamCore, frame};
 use crate::streaming::StreamConfig;
 use crate::wire::{Head, MessageBuf};
 use crate::{Code, Deadline, Status, nested};
+
+/// The stream that a call opens.
+#[derive(Clone, Copy)]
+pub(super) struct Opens {
+    pub(super) config: StreamConfig,
+    /// Only the client streams.
+    pub(super) is_upload: bool,
+}
 
 /// A call with everything that may happen to it. Dropping it cancels the call.
 pub(super) struct CallState {
@@ -40,6 +51,9 @@ pub(super) struct CallState {
     /// Opens a stream with the call, and has it afterwards.
     opens: Option<StreamConfig>,
     pub(super) opened: Option<Arc<StreamCore>>,
+    /// The caller sees nothing of the stream's opening, which comes with the handler's first read. So the channel's timeout
+    /// ends when the handler runs.
+    is_upload: bool,
     started: Instant,
     /// How long the first request may take before another is sent. `None` after that.
     hedge_after: Option<Duration>,
@@ -59,7 +73,7 @@ pub(super) struct CallState {
 
 impl CallState {
     /// Makes the state of a call. Go on with [`Self::begin`] or [`Self::adopt`].
-    pub(super) fn new(channel: Channel, mut call: RawCall, started: Instant, opens: Option<StreamConfig>) -> Box<Self> {
+    pub(super) fn new(channel: Channel, mut call: RawCall, started: Instant, opens: Option<Opens>) -> Box<Self> {
         let inner = &channel.inner;
         let (observers, passed) = Observers::begin(&inner.interceptors, &mut call);
         let mut ended = passed.err();
@@ -81,8 +95,9 @@ impl CallState {
             message,
             live: [None, None],
             search: Search::new(opens.is_some()),
-            opens,
+            opens: opens.map(|opens| opens.config),
             opened: None,
+            is_upload: opens.is_some_and(|opens| opens.is_upload),
             started,
             hedge_after,
             hedge_at: None,
@@ -164,11 +179,7 @@ impl CallState {
         let sent = if has_line { Err(attempt.conn().full(frame)) } else { attempt.conn().send(frame, waiting) };
         match sent {
             Ok(()) => {}
-            Err(SendError::Full(frame)) => {
-                // The connection's reader sends it when there is room.
-                attempt.conn().calls().join_line(id, frame);
-                attempt.conn().wake_reader();
-            }
+            Err(SendError::Full(frame)) => attempt.conn().send_later(id, frame),
             Err(SendError::Closed(_, error)) => {
                 self.options.receive_into = attempt.reclaim();
                 attempt.abandon();
@@ -189,7 +200,7 @@ impl CallState {
         if let Some(config) = self.opens {
             let stream = conn.streams.open(&conn.sender, config, Opener::Call(id))?;
             self.options.stream = Some(stream.settings());
-            self.drop_stream("the call was tried again");
+            self.drop_stream();
             self.opened = Some(stream);
         }
         Ok(())
@@ -213,9 +224,10 @@ impl CallState {
         self.live.iter().any(Option::is_some)
     }
 
-    fn drop_stream(&mut self, why: &'static str) {
+    /// Ends a stream that the caller will not get. If the server has accepted it already, it is told.
+    fn drop_stream(&mut self) {
         if let Some(stream) = self.opened.take() {
-            stream.fail(Status::new(Code::ECANCELED, why));
+            stream.reset();
         }
     }
 
@@ -290,12 +302,11 @@ impl CallState {
         }
         let (conn, id) = (attempt.picked.conn.clone(), attempt.id);
         // The request leaves the line first, so that it cannot be sent after it was found unsent.
-        let unsent = conn.calls().leave_line(id);
+        let unsent = conn.calls().take_unsent(id);
         let status = Error::new(ErrorKind::TimedOut, "the server is paused or busy").into();
         if self.fail(status, unsent.is_some()).is_err() {
             if let Some(request) = unsent {
-                conn.calls().join_line(id, request);
-                conn.wake_reader();
+                conn.send_later(id, request);
             }
             return false;
         }
@@ -370,7 +381,7 @@ impl CallState {
         }
         let now = Instant::now();
         if self.deadline.is_expired(now) {
-            return Poll::Ready(Err(self.timed_out()));
+            return Poll::Ready(self.at_deadline());
         }
         if self.hedge_at.is_none_or(|at| at > now) {
             return Poll::Pending;
@@ -393,6 +404,16 @@ impl CallState {
             }
         }
         Poll::Ready(Ok(()))
+    }
+
+    /// Ends the call, unless it is an upload that may go on without a deadline.
+    fn at_deadline(&mut self) -> Result<(), Status> {
+        let runs = |attempt: &Attempt| attempt.conn().calls().is_running(attempt.id);
+        if self.is_upload && self.options.deadline == Deadline::NEVER && self.live.iter().flatten().any(runs) {
+            self.deadline = Deadline::NEVER;
+            return Ok(());
+        }
+        Err(self.timed_out())
     }
 
     fn timed_out(&mut self) -> Status {
@@ -430,7 +451,7 @@ impl CallState {
         };
         self.observers.end(&mut result);
         if result.is_err() {
-            self.drop_stream("the call that would open the stream failed");
+            self.drop_stream();
         }
         result
     }
@@ -454,30 +475,9 @@ impl CallState {
 impl Drop for CallState {
     fn drop(&mut self) {
         self.cancel();
-        self.drop_stream("the call was dropped");
+        self.drop_stream();
         let Self { observers, stats, started, .. } = self;
         observers.dropped(|| CallStats { latency: started.elapsed(), ..std::mem::take(stats) });
-    }
-}
-
-/// One attempt, on one connection.
-struct Attempt {
-    picked: Picked,
-    id: i64,
-    /// From the start of the call to the start of this attempt.
-    waited: Duration,
-    /// The caller's buffer waits for the attachment.
-    lands: bool,
-    over: bool,
-}
-
-impl Drop for Attempt {
-    #[inline]
-    fn drop(&mut self) {
-        drop(self.reclaim());
-        if !self.over {
-            self.conn().leave(self.id);
-        }
     }
 }
 
@@ -489,43 +489,5 @@ pub(super) fn outcome_of(status: &Status, is_response: bool) -> Outcome {
         Code::ERPCTIMEDOUT | Code::EINTERNAL | Code::ERESPONSE => Outcome::Failed,
         _ if status.is_refusal() => Outcome::Refused,
         _ => Outcome::Answered,
-    }
-}
-
-impl Attempt {
-    fn new(picked: Picked, id: i64, waited: Duration) -> Self {
-        Self { picked, id, waited, lands: false, over: false }
-    }
-
-    fn conn(&self) -> &Conn {
-        &self.picked.conn
-    }
-
-    /// Notes how the attempt ended, this long after the start of the call.
-    #[inline]
-    fn ended(&mut self, outcome: Outcome, latency: Duration) {
-        self.picked.report(outcome, latency.saturating_sub(self.waited));
-    }
-
-    fn is_unsent(&self) -> bool {
-        self.conn().calls().is_in_line(self.id)
-    }
-
-    /// Takes back the caller's buffer, if no attachment arrived.
-    fn reclaim(&mut self) -> Option<RecvBuf> {
-        if std::mem::take(&mut self.lands) { self.conn().receive_buffers.take(self.id) } else { None }
-    }
-
-    /// Returns whether the request was never sent, and drops it then.
-    fn was_unsent(&self) -> bool {
-        // Dropped after the lock is free, because a request may contain memory with a destructor of the application's.
-        let request = self.conn().calls().leave_line(self.id);
-        request.is_some()
-    }
-
-    /// Leaves the table without telling the server, which has not heard of the attempt.
-    fn abandon(&mut self) {
-        self.over = true;
-        self.conn().calls().leave(self.id);
     }
 }

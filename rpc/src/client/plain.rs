@@ -11,7 +11,7 @@ use ucrpc_transport::{Connection, Frame};
 use crate::alarm::Alarm;
 use crate::call::{CallOptions, MethodName};
 use crate::codec::{AttemptMeta, encode_request};
-use crate::protocol::prpc::take_apart;
+use crate::protocol::prpc::{PROBE_ID, take_apart};
 use crate::wire::{Limits, MessageBuf, RpcMeta, Signal};
 use crate::{Code, Status};
 
@@ -29,7 +29,7 @@ pub(super) async fn ask(
     connection.opened().await.ok()?;
     // Only a server that speaks the protocol refuses this call.
     let method = MethodName::from_static("ucrpc.Nobody", "Nothing");
-    let meta = AttemptMeta { correlation_id: 1, authentication_data: credentials, signal: Signal::Hello };
+    let meta = AttemptMeta { correlation_id: PROBE_ID, authentication_data: credentials, signal: Signal::Hello };
     let now = Instant::now();
     let message = MessageBuf::with_capacity(0, method.len());
     let question = encode_request(&method, message, &CallOptions::default(), meta, now, limits).ok()?;

@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::attempts::CallState;
+use super::attempts::{CallState, Opens};
 use super::connection::Conn;
 use super::pick::Picked;
 use super::table::Entered;
@@ -18,7 +18,6 @@ use super::{Channel, RawCall};
 use crate::call::{CallOptions, CallStats, MethodName, RawResponse};
 use crate::cluster::balance::Outcome;
 use crate::protocol::prpc::{StreamCore, frame};
-use crate::streaming::StreamConfig;
 use crate::wire::{Limits, MessageBuf, Number, PlainMeta, Segments};
 use crate::{Code, Deadline, Status};
 
@@ -81,13 +80,13 @@ impl ChannelCall {
     }
 
     /// Starts a call that opens a stream.
-    pub(super) fn open(channel: Channel, call: RawCall, config: StreamConfig) -> Self {
+    pub(super) fn open(channel: Channel, call: RawCall, opens: Opens) -> Self {
         let started = channel.count_call(&call.options);
-        Self::full(channel, call, started, None, Some(config))
+        Self::full(channel, call, started, None, Some(opens))
     }
 
     #[inline(never)]
-    fn full(on: Channel, call: RawCall, started: Instant, picked: Option<Picked>, opens: Option<StreamConfig>) -> Self {
+    fn full(on: Channel, call: RawCall, started: Instant, picked: Option<Picked>, opens: Option<Opens>) -> Self {
         let mut state = CallState::new(on, call, started, opens);
         state.begin(picked);
         Self(ManuallyDrop::new(State::Full(state)))

@@ -9,7 +9,8 @@ use bytes::Bytes;
 use futures_core::Stream;
 use prost::Message;
 
-use super::{Call, Channel, OpenStream};
+use super::attempts::Opens;
+use super::{Call, Channel, ChannelCall, OpenStream};
 use crate::call::{RawResponse, Response};
 use crate::codec::decode_response_message;
 use crate::protocol::prpc::{StreamCore, StreamEnd};
@@ -30,11 +31,11 @@ where
     type IntoFuture = StreamingCall<Streaming<T>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let opening = Opening::start(self, MessageBuf::encode).map(|(_, opening)| opening);
+        let opening = Opening::start(self, false, MessageBuf::encode).map(|(_, opening)| opening);
         Box::pin(async move {
             let (response, replies, _) = opening?.wait().await?;
             // There are no requests, so dropping the replies is a regular end.
-            replies.0.stream().lock().finished = true;
+            replies.reader.stream().lock().finished = true;
             Ok(replies.decode(response))
         })
     }
@@ -50,7 +51,7 @@ where
     type IntoFuture = StreamingCall<Response<Resp>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let opening = Opening::start(self, |_, names| MessageBuf::encode(&Req::default(), names));
+        let opening = Opening::start(self, true, |_, names| MessageBuf::encode(&Req::default(), names));
         Box::pin(async move {
             let (requests, opening) = opening?;
             let (first, mut replies, writer) = opening.wait().await?;
@@ -66,7 +67,7 @@ where
                     }
                     sent = Some(result);
                 }
-                replies.0.poll_end(cx)
+                replies.reader.poll_end(cx)
             })
             .await;
             let (message, mut raw) = match (end, sent) {
@@ -99,7 +100,7 @@ where
     type IntoFuture = StreamingCall<Streaming<T>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let opening = Opening::start(self, |_, names| MessageBuf::encode(&Req::default(), names));
+        let opening = Opening::start(self, false, |_, names| MessageBuf::encode(&Req::default(), names));
         Box::pin(async move {
             let (requests, opening) = opening?;
             let (response, replies, writer) = opening.wait().await?;
@@ -126,24 +127,49 @@ impl Opening {
     /// Starts a call, and returns its request.
     fn start<Req, Resp>(
         call: Call<Channel, Req, Resp>,
+        is_upload: bool,
         encode: impl FnOnce(&Req, usize) -> MessageBuf,
     ) -> Result<(Req, Self), Status> {
         let (channel, request, call) = call.serialize(encode)?;
         let deadline = call.options.deadline.instant();
-        Ok((request, Self { call: channel.open_raw(call, channel.inner.streaming), deadline }))
+        let opens = Opens { config: channel.inner.streaming, is_upload };
+        Ok((request, Self { call: OpenStream::new(ChannelCall::open(channel, call, opens)), deadline }))
     }
 
     async fn wait(self) -> Result<(RawResponse, Replies, StreamWriter), Status> {
         let (response, stream) = self.call.await?;
         let (reader, writer) = stream.split();
-        Ok((response, Replies(reader.until(self.deadline)), writer))
+        Ok((response, Replies { reader: reader.until(self.deadline), deadline: self.deadline }, writer))
     }
 }
 
 /// What the server sends. Dropping it cancels the call.
-struct Replies(StreamReader);
+struct Replies {
+    reader: StreamReader,
+    /// `None` also after the stream has turned out to have ended in time.
+    deadline: Option<Instant>,
+}
 
 impl Replies {
+    /// Fails after the deadline, even if messages wait. Those of a stream that has ended in time are all delivered.
+    fn check_deadline(&mut self) -> Result<(), Status> {
+        if self.deadline.take_if(|at| *at <= Instant::now()).is_none() {
+            return Ok(());
+        }
+        let stream = self.reader.stream();
+        let end = stream.lock().end.clone();
+        let is_late = match end {
+            // The server has the same deadline.
+            Some(StreamEnd::Said(last)) => stream.decode_end(last).is_err_and(|why| why.code() == Code::ERPCTIMEDOUT),
+            end => end.is_none(),
+        };
+        if is_late {
+            stream.reset();
+            return Err(Status::new(Code::ERPCTIMEDOUT, "the stream did not end before the deadline"));
+        }
+        Ok(())
+    }
+
     fn decode<T: Message + Default + 'static>(self, response: RawResponse) -> Streaming<T> {
         Streaming::decode(self, decode_response_message).with_response(response)
     }
@@ -153,13 +179,14 @@ impl Stream for Replies {
     type Item = Result<Bytes, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        Pin::new(&mut self.0).poll_next(cx)
+        self.check_deadline()?;
+        Pin::new(&mut self.reader).poll_next(cx)
     }
 }
 
 impl Drop for Replies {
     fn drop(&mut self) {
-        self.0.stream().leave();
+        self.reader.stream().leave();
     }
 }
 

@@ -44,6 +44,8 @@ struct Slot {
     answer: Option<Answer>,
     /// Bytes of the frame that brought the answer.
     bytes: u64,
+    /// The last id in this place of which the server has said that its handler runs.
+    running: i64,
 }
 
 impl Slot {
@@ -64,7 +66,12 @@ pub(super) struct CallTable {
     /// Requests that wait for room in the transport. Ids grow, so the first has waited longest. The connection's reader sends
     /// them in this order. If each caller tried by itself, the last to be woken would never find room. And if they took
     /// turns, a caller that does not poll its call would hold up the others.
-    line: BTreeMap<i64, Frame>,
+    ///
+    /// A cancel waits under the id of its call, and the reset of a stream under the negative id of that stream. `None` keeps the
+    /// place of the frame that the reader is sending, so that no other thread overtakes it.
+    line: BTreeMap<i64, Option<Frame>>,
+    /// Attempts that were given up before it was known whether the server understands a cancel.
+    uncancelled: Vec<i64>,
     deadlines: Deadlines,
     /// No further attempt can enter.
     ended: bool,
@@ -86,6 +93,15 @@ pub(super) enum Refused {
     Ended,
     /// There are [`MAX_CALLS`] attempts.
     Full(Status),
+}
+
+/// How far the request of an attempt had come.
+pub(super) enum Request {
+    /// Drop it after the table's lock is free, because it may contain memory with a destructor of the application's.
+    Unsent(Frame),
+    /// The reader is handing it to the transport.
+    BeingSent,
+    Sent,
 }
 
 /// What a look at an attempt finds.
@@ -149,9 +165,15 @@ impl CallTable {
         id as usize & (MAX_CALLS - 1)
     }
 
-    /// Whether an attempt waits for this id.
-    fn is_waiting(&self, id: i64) -> bool {
-        self.slots.get(Self::place(id)).is_some_and(|slot| slot.id == id && slot.is_waiting())
+    /// Notes that the server has said that it runs the handler of an attempt.
+    pub(super) fn set_running(&mut self, id: i64) {
+        if let Some(slot) = self.slots.get_mut(Self::place(id)).filter(|slot| slot.id == id) {
+            slot.running = id;
+        }
+    }
+
+    pub(super) fn is_running(&self, id: i64) -> bool {
+        self.slots[Self::place(id)].running == id
     }
 
     /// Completes the attempt that waits for this id. Returns the waker of its caller, and where to put the answer.
@@ -208,13 +230,30 @@ impl CallTable {
         was_waiting
     }
 
-    /// Whether there is a line of requests that wait for room in the transport. A new request then joins its end.
+    /// Remembers to cancel an attempt if the server turns out to be ucrpc. A server that never answers cannot make us remember
+    /// more than [`MAX_CALLS`].
+    pub(super) fn cancel_later(&mut self, id: i64) {
+        if self.uncancelled.len() < MAX_CALLS {
+            self.uncancelled.push(id);
+        }
+    }
+
+    pub(super) fn take_uncancelled(&mut self) -> Vec<i64> {
+        std::mem::take(&mut self.uncancelled)
+    }
+
+    /// Whether there is a line of frames that wait for room in the transport. A new request then joins its end.
+    #[inline]
     pub(super) fn has_line(&self) -> bool {
         !self.line.is_empty()
     }
 
-    pub(super) fn join_line(&mut self, id: i64, request: Frame) {
-        self.line.insert(id, request);
+    pub(super) fn join_line(&mut self, id: i64, frame: Frame) {
+        self.line.insert(id, Some(frame));
+    }
+
+    pub(super) fn resets_in_line(&self) -> usize {
+        self.line.range(..0).count()
     }
 
     /// Whether an attempt's request is still waiting to be sent.
@@ -222,22 +261,30 @@ impl CallTable {
         self.line.contains_key(&id)
     }
 
-    /// Takes an attempt's request out of the line, if it has not been sent.
-    pub(super) fn leave_line(&mut self, id: i64) -> Option<Frame> {
-        self.line.remove(&id)
+    /// Takes an attempt's request out of the line, if it still waits there.
+    pub(super) fn take_unsent(&mut self, id: i64) -> Option<Frame> {
+        self.line.get(&id)?.as_ref()?;
+        self.line.remove(&id)?
     }
 
-    /// Takes the request that has waited longest.
+    /// Takes an attempt out of the line, because its caller has given up.
+    pub(super) fn leave_line(&mut self, id: i64) -> Request {
+        self.line.remove(&id).map_or(Request::Sent, |request| request.map_or(Request::BeingSent, Request::Unsent))
+    }
+
+    /// Takes the frame that has waited longest. It keeps its place until [`Self::after_sending`].
     pub(super) fn next_in_line(&mut self) -> Option<(i64, Frame)> {
-        self.line.pop_first()
+        self.line.iter_mut().find_map(|(id, frame)| Some((*id, frame.take()?)))
     }
 
-    /// Puts that request back, because there was no room. It comes back if its caller has given up meanwhile.
-    pub(super) fn back_in_line(&mut self, id: i64, request: Frame) -> Option<Frame> {
-        if !self.is_waiting(id) {
-            return Some(request);
+    /// Frees the place of that frame, or puts it back if it is `unsent`. It comes back if its caller has given up meanwhile.
+    pub(super) fn after_sending(&mut self, id: i64, unsent: Option<Frame>) -> Option<Frame> {
+        match self.line.get_mut(&id) {
+            Some(place @ None) if unsent.is_some() => *place = unsent,
+            Some(None) => drop(self.line.remove(&id)),
+            Some(Some(_)) | None => return unsent,
         }
-        self.line.insert(id, request)
+        None
     }
 
     /// When to call [`Self::expire`].
@@ -289,6 +336,19 @@ impl CallTable {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_request_keeps_its_place_while_it_is_being_sent() {
+        let mut table = CallTable::default();
+        table.join_line(1, Frame::from(&b"request"[..]));
+        let (id, request) = table.next_in_line().expect("a request");
+        assert!(table.has_line(), "a new request would overtake it");
+        assert!(matches!(table.leave_line(id), Request::BeingSent));
+        table.join_line(id, Frame::from(&b"cancel"[..]));
+        assert!(table.after_sending(id, Some(request)).is_some(), "its caller has given up");
+        assert_eq!(table.next_in_line().expect("the cancel").1.head, "cancel");
+        assert!(table.after_sending(id, None).is_none() && !table.has_line());
+    }
 
     #[test]
     fn a_table_that_ends_while_idle_takes_no_more_attempts() {

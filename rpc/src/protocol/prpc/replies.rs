@@ -18,10 +18,13 @@ use super::streams::{Offered, StreamCore, Streams};
 use crate::Status;
 use crate::alarm::Deadlines;
 use crate::call::{Accepted, Reply};
-use crate::codec::{encode_error, encode_response_with};
+use crate::codec::{encode_error, encode_response_with, encode_signal};
 use crate::server::{Pause, Running, ServerInner, ServerPhase, Unread, count};
 use crate::wire::stream::response_frame;
 use crate::wire::{Head, Limits, MessageBuf, PlainMeta, RpcMeta, Segments, Signal, parse_here};
+
+/// The id of the call with which a client asks whether a server speaks this protocol. It takes the first frame for the answer.
+pub(crate) const PROBE_ID: i64 = 1;
 
 /// Where a reply goes.
 #[derive(Clone)]
@@ -75,6 +78,8 @@ pub(super) struct Replies {
     pub(super) is_ucrpc: Cell<bool>,
     /// The client has said so. The next response says the same of this side.
     pub(super) hello_due: Cell<bool>,
+    /// The client knows that without a response: from the handshake, or from [`Self::say_running`].
+    is_introduced: Cell<bool>,
 }
 
 impl Replies {
@@ -92,6 +97,7 @@ impl Replies {
             session: RefCell::new(None),
             is_ucrpc: Cell::new(is_ucrpc),
             hello_due: Cell::new(false),
+            is_introduced: Cell::new(is_ucrpc),
         })
     }
 
@@ -295,8 +301,19 @@ impl Replies {
         fits
     }
 
+    /// Tells a client that is ucrpc that a handler runs and has to wait, if the client needs to know. It cannot cancel before
+    /// it knows that this side is ucrpc, and an upload outlasts its channel's timeout only while its handler runs.
+    fn say_running(&self, to: &ReplyTo) {
+        let is_opening = to.stream.as_ref().is_some_and(|stream| stream.opened.get().is_none());
+        if (is_opening || !self.is_introduced.get()) && self.is_ucrpc.get() && to.correlation_id != PROBE_ID {
+            self.is_introduced.set(true);
+            self.push(Frame::from(encode_signal(Signal::Hello, to.correlation_id)));
+        }
+    }
+
     /// Goes on with a call as a local task.
     pub(super) fn keep(self: &Rc<Self>, call: Running, to: ReplyTo) {
+        self.say_running(&to);
         let (deadline, id) = (call.deadline(), to.correlation_id);
         let (waker, pause) = Default::default();
         let running = Rc::new(Waiting { call: RefCell::new(Some(call)), waker, pause, to, deadline });

@@ -12,7 +12,7 @@ use ucrpc_transport::{Body, Connection, Dispatcher, Frame, Frames, PendingBody, 
 use super::arrivals::Arrivals;
 use super::gate::Gate;
 use super::replies::{Replies, ReplyTo};
-use super::streams::Offered;
+use super::streams::{Offered, OpeningEnd, disown};
 use super::unpack::{self, Unpacking};
 use super::{Incoming, rest_of, take_apart};
 use crate::alarm::Alarm;
@@ -265,7 +265,9 @@ impl Session {
         match incoming.map_err(|error| Status::new(Code::EREQUEST, error.to_string()))? {
             Incoming::Strm { meta, data } => {
                 // A server makes no calls, so no stream brings it a response.
-                drop(self.replies.streams.on_frame(&self.sender, &meta, data));
+                if let Some(OpeningEnd::Dropped(..)) = self.replies.streams.on_frame(&self.sender, &meta, data) {
+                    disown(&self.sender, &meta);
+                }
             }
             Incoming::Reject(error) => self.refuse(&meta, &Status::new(Code::EREQUEST, error.to_string())),
             Incoming::Refused(refused) => {

@@ -75,6 +75,8 @@ pub(crate) enum OpeningEnd {
     Response(Arc<StreamCore>, Bytes),
     /// The response of the call with this id cannot be taken.
     Failed(i64, Status),
+    /// This side has dropped the stream with this id, perhaps before it knew whom to tell. The peer needs this reset.
+    Dropped(i64, StreamFrameMeta),
 }
 
 /// A stream.
@@ -246,6 +248,9 @@ impl StreamCore {
 
     fn on_frame(self: &Arc<Self>, meta: &StreamFrameMeta, mut data: Bytes) -> Option<OpeningEnd> {
         let mut state = self.lock();
+        if state.wire.is_closed() && state.gated && !state.serves {
+            return meta.unknown_stream_reply().map(|reset| OpeningEnd::Dropped(self.id, reset));
+        }
         // A server keeps the data of its client's end frame like a message. On a client, it is the call's response.
         let is_kept = meta.kind == StreamFrameKind::Data || (meta.kind == StreamFrameKind::End && state.serves);
         if is_kept && !state.wire.is_opening() {
@@ -407,7 +412,7 @@ impl StreamState {
 
 /// Tells the sender of a frame that its stream does not exist here. Best effort: we do not wait for a peer that floods
 /// dead streams.
-fn disown(sender: &Sender, meta: &StreamFrameMeta) {
+pub(super) fn disown(sender: &Sender, meta: &StreamFrameMeta) {
     let head = meta.unknown_stream_reply().and_then(|reply| reply.encode_head(0, &Limits::DEFAULT).ok());
     if let Some(head) = head {
         let _ = sender.try_send(Frame::from(head));
@@ -507,8 +512,7 @@ impl Streams {
     pub(crate) fn on_frame(&self, sender: &Sender, meta: &StreamFrameMeta, data: Bytes) -> Option<OpeningEnd> {
         let Some(stream) = self.get(meta.stream_id) else {
             self.stray.fetch_add(1, Ordering::Relaxed);
-            disown(sender, meta);
-            return None;
+            return meta.unknown_stream_reply().map(|reset| OpeningEnd::Dropped(meta.stream_id, reset));
         };
         let end = stream.on_frame(meta, data);
         if matches!(end, Some(OpeningEnd::Failed(..))) {
