@@ -24,6 +24,7 @@ mod small_call;
 mod steer;
 mod streaming_call;
 mod table;
+mod unsent;
 
 use std::fmt;
 use std::sync::Arc;

@@ -20,11 +20,14 @@ use super::{Channel, RawCall};
 use crate::alarm::Alarm;
 use crate::call::{CallOptions, CallStats, Decoded, MethodName, RawResponse};
 use crate::cluster::balance::Outcome;
-use crate::codec::{AttemptMeta, encode_attempt};
+use crate::codec::{AttemptMeta, CompressType, encode_attempt};
 use crate::protocol::prpc::{Opener, StreamCore, frame};
 use crate::streaming::StreamConfig;
 use crate::wire::{Head, MessageBuf};
 use crate::{Code, Deadline, Status, nested};
+
+/// The longest message that a dispatcher compresses for a call that has waited for its connection.
+const COMPRESSED_BY_OTHERS: usize = 64 << 10;
 
 /// The stream that a call opens.
 #[derive(Clone, Copy)]
@@ -36,9 +39,11 @@ pub(super) struct Opens {
 
 /// A call with everything that may happen to it. Dropping it cancels the call.
 pub(super) struct CallState {
-    channel: Channel,
+    pub(super) channel: Channel,
     /// Its place among those that wait for a connection.
-    number: u64,
+    pub(super) number: u64,
+    /// It has neither had a connection nor failed to get one.
+    is_new: bool,
     /// It waits for a connection, and may stand in line for one.
     in_line: bool,
     pub(super) method: MethodName,
@@ -88,6 +93,7 @@ impl CallState {
         let hedge_after = inner.hedge_for(&options).filter(|_| opens.is_none());
         Box::new(Self {
             number: inner.next_waiter(),
+            is_new: ended.is_none(),
             in_line: false,
             method,
             options,
@@ -115,6 +121,7 @@ impl CallState {
     /// Takes over a first attempt of so many bytes, which was sent without this state.
     pub(super) fn adopt(&mut self, picked: Picked, id: i64, bytes: u64) {
         self.search.add(picked.tried);
+        self.is_new = false;
         self.live[0] = Some(Attempt::new(picked, id, Duration::ZERO));
         (self.stats.attempts, self.stats.bytes_sent) = (1, bytes);
     }
@@ -140,19 +147,51 @@ impl CallState {
 
     /// Sends the request if a connection is open, which is the usual case.
     pub(super) fn begin(&mut self, picked: Option<Picked>) {
-        if self.ended.is_none() {
-            let picked = picked.or_else(|| self.channel.inner.pick_first(self.search.for_stream, &self.options));
-            picked.iter().for_each(|picked| self.search.add(picked.tried));
-            if let Some(Err((status, is_end))) = picked.map(|picked| self.send(0, picked, self.started)) {
-                let over = if is_end { Err(status) } else { self.fail(status, true) };
-                self.ended = over.err();
+        if self.is_new {
+            if let Some(picked) = picked.or_else(|| self.pick()) {
+                self.send_first(picked, self.started);
             }
+        }
+    }
+
+    /// An open connection for the first attempt.
+    pub(super) fn pick(&self) -> Option<Picked> {
+        self.channel.inner.pick_first(self.opens_stream(), &self.options)
+    }
+
+    pub(super) fn opens_stream(&self) -> bool {
+        self.opens.is_some()
+    }
+
+    /// Whether the call has found no connection, and is left to [the one that opens](super::unsent). A call of a pool is not,
+    /// because it would keep that connection from the calls that are polled.
+    pub(super) fn is_sent_by_others(&self) -> bool {
+        let is_cheap = || self.options.compress == CompressType::None || self.message.len() <= COMPRESSED_BY_OTHERS;
+        self.is_new && self.channel.inner.lanes.line.is_none() && is_cheap()
+    }
+
+    /// Sends the request of such a call. False if it still waits for a connection.
+    pub(super) fn begin_late(&mut self, pick: impl FnOnce(&Self) -> Option<Picked>) -> bool {
+        let now = Instant::now();
+        if self.is_new && !self.deadline.is_expired(now) {
+            let Some(picked) = pick(self) else { return false };
+            self.leave_line();
+            self.send_first(picked, now);
+        }
+        true
+    }
+
+    fn send_first(&mut self, picked: Picked, now: Instant) {
+        self.search.add(picked.tried);
+        if let Err((status, is_end)) = self.send(0, picked, now) {
+            self.ended = if is_end { Some(status) } else { self.fail(status, true).err() };
         }
     }
 
     /// Starts an attempt, unless the connection has just ended: then the call picks another one. An error comes with
     /// whether it ends the call.
     fn send(&mut self, slot: usize, picked: Picked, now: Instant) -> Result<(), (Status, bool)> {
+        self.is_new = false;
         let waited = now - self.started;
         // Connecting does not count: another request would not help.
         self.hedge_at = self.hedge_after.map(|after| now + after);
@@ -272,6 +311,7 @@ impl CallState {
 
     /// The last attempt has failed. Prepares a retry, or returns the error that ends the call.
     fn fail(&mut self, status: Status, not_started: bool) -> Result<(), Status> {
+        self.is_new = false;
         let inner = &self.channel.inner;
         let (retry, most) = (&inner.retry, self.options.max_attempts.unwrap_or(inner.retry.max_attempts));
         let more = self.stats.attempts.max(1) + self.retries_unsent() < most;
@@ -463,9 +503,14 @@ impl CallState {
     }
 
     fn cancel(&mut self) {
+        self.is_new = false;
         if self.is_live() {
             self.end_live(Outcome::Cancelled);
         }
+        self.leave_line();
+    }
+
+    fn leave_line(&mut self) {
         if std::mem::take(&mut self.in_line) {
             self.channel.inner.leave_line(self.number);
         }

@@ -280,6 +280,7 @@ impl ChannelBuilder {
             place,
             lanes,
             fleet,
+            unsent: Default::default(),
             connection: prpc::connection_config(&self.transport, &limits).for_calls(),
             limits,
             max_message: self.max_message,

@@ -102,7 +102,7 @@ pub(super) struct Fleet {
     balance: Balance,
     pub(super) news: Arc<News>,
     /// Who waits for the next table, by the number of the call.
-    waiters: Mutex<FxHashMap<u64, Waker>>,
+    waiters: Mutex<BTreeMap<u64, Waker>>,
 }
 
 impl Fleet {

@@ -13,6 +13,7 @@ use super::lane::Lane;
 use super::pick::Lanes;
 use super::receive_buffers::ReceiveBuffers;
 use super::retry::{Backoff, Budget, RetryPolicy};
+use super::unsent::Unsent;
 use crate::call::CallOptions;
 use crate::layer::ClientInterceptor;
 use crate::place::Place;
@@ -57,6 +58,7 @@ pub(super) struct ChannelInner {
     /// The connections of a channel to one address. A cluster has only its line here.
     pub(super) lanes: Lanes,
     pub(super) fleet: Option<Fleet>,
+    pub(super) unsent: Unsent,
     pub(super) connection: ConnectionConfig,
     pub(super) limits: Limits,
     pub(super) max_message: usize,

@@ -47,6 +47,24 @@ enum LanePhase {
     Closed,
 }
 
+/// Calls that wait for the connection to open, each with its place in their order. The key identifies a waker, so that a call
+/// which looks again is found quickly among 100,000 others.
+#[derive(Default)]
+struct Waiters(FxHashMap<(usize, usize), (usize, Waker)>);
+
+impl Waiters {
+    fn add(&mut self, waker: &Waker) {
+        let (identity, place) = ((waker.data().addr(), std::ptr::from_ref(waker.vtable()).addr()), self.0.len());
+        self.0.entry(identity).or_insert_with(|| (place, waker.clone()));
+    }
+
+    fn wake(self) {
+        let mut all: Vec<_> = self.0.into_values().collect();
+        all.sort_unstable_by_key(|(place, _)| *place);
+        all.into_iter().for_each(|(_, waker)| waker.wake());
+    }
+}
+
 struct LaneState {
     phase: LanePhase,
     since: Instant,
@@ -58,9 +76,7 @@ struct LaneState {
     upgrade_now: bool,
     /// One call has the connection to itself.
     taken: bool,
-    /// Calls that wait for the connection to open. The key identifies a waker, so that a call which looks again is
-    /// found quickly among 100,000 others.
-    waiters: FxHashMap<(usize, usize), Waker>,
+    waiters: Waiters,
     /// Wakes the lane's task while it waits before the next attempt.
     task: Option<Waker>,
     /// The connection that is being opened.
@@ -138,7 +154,7 @@ impl Lane {
             is_temporary: false,
             upgrade_now: false,
             taken: false,
-            waiters: FxHashMap::default(),
+            waiters: Waiters::default(),
             task: None,
             opening: None,
         };
@@ -253,9 +269,7 @@ impl Lane {
             if start {
                 state.enter(LanePhase::Connecting);
             }
-            let waker = cx.waker();
-            let identity = (waker.data().addr(), std::ptr::from_ref(waker.vtable()).addr());
-            state.waiters.entry(identity).or_insert_with(|| waker.clone());
+            state.waiters.add(cx.waker());
             (start, if state.upgrade_now { state.task.take() } else { None })
         };
         if start {
@@ -275,28 +289,60 @@ impl Lane {
     }
 
     fn set(&self, phase: LanePhase) {
-        self.replace(None, phase, false);
+        self.replace(self.lock(), None, phase, false);
+    }
+
+    /// Lets calls use a new connection, as [`Self::replace`] does. If it is the first, the calls that have waited for it are
+    /// sent before any other call can find it.
+    fn publish(&self, inner: &ChannelInner, before: Option<&Arc<Conn>>, conn: &Arc<Conn>, is_temporary: bool) -> bool {
+        let credentials = inner.credentials.get();
+        let picked = || Picked { conn: conn.clone(), tried: self.number, is_timed: None };
+        let state = loop {
+            // In a cluster, the keeper chooses their servers.
+            if before.is_some() || self.membership.is_some() {
+                break self.lock();
+            }
+            let added = inner.unsent.added();
+            inner.unsent.send(|call| (!(is_temporary && call.opens_stream())).then(picked));
+            // A call that is added later looks at this lane again.
+            let state = self.lock();
+            if inner.unsent.added() == added {
+                break state;
+            }
+        };
+        let is_published = self.replace(state, before, LanePhase::Open(conn.clone()), is_temporary);
+        // `set_credentials` has not seen the connection while those calls were sent.
+        if !is_published || inner.credentials.get() != credentials {
+            conn.retire();
+        }
+        is_published
     }
 
     /// Changes the phase, unless the lane is closed, or expected to have a connection that it no longer has. `is_temporary` says that a
     /// faster connection follows. Returns whether the phase was changed.
-    fn replace(&self, expected: Option<&Arc<Conn>>, phase: LanePhase, is_temporary: bool) -> bool {
-        let (before, is_same, waiters, task) = {
-            let mut state = self.lock();
-            if matches!(state.phase, LanePhase::Closed) || expected.is_some_and(|conn| !state.has(conn)) {
-                return false;
-            }
-            (state.is_temporary, state.upgrade_now) = (is_temporary, false);
-            let is_same = matches!((&state.phase, &phase), (LanePhase::Down(old), LanePhase::Down(new)) if old == new);
-            (state.enter(phase), is_same, std::mem::take(&mut state.waiters), state.task.take())
-        };
+    fn replace(
+        &self,
+        mut state: MutexGuard<'_, LaneState>,
+        expected: Option<&Arc<Conn>>,
+        phase: LanePhase,
+        is_temporary: bool,
+    ) -> bool {
+        if matches!(state.phase, LanePhase::Closed) || expected.is_some_and(|conn| !state.has(conn)) {
+            drop(state);
+            return false;
+        }
+        (state.is_temporary, state.upgrade_now) = (is_temporary, false);
+        let is_same = matches!((&state.phase, &phase), (LanePhase::Down(old), LanePhase::Down(new)) if old == new);
+        let (before, waiters, task) = (state.enter(phase), std::mem::take(&mut state.waiters), state.task.take());
+        drop(state);
         if let LanePhase::Open(conn) = before {
             conn.retire();
         }
         if !is_same {
             self.tell_cluster();
         }
-        waiters.into_values().chain(task).for_each(Waker::wake);
+        waiters.wake();
+        task.into_iter().for_each(Waker::wake);
         true
     }
 
@@ -310,7 +356,7 @@ impl Lane {
             (state.is_temporary, state.upgrade_now) = (false, false);
             std::mem::take(&mut state.waiters)
         };
-        waiters.into_values().for_each(Waker::wake);
+        waiters.wake();
         true
     }
 
@@ -327,7 +373,7 @@ impl Lane {
     /// A connection has ended. The next call that needs one connects again.
     pub(super) fn lost(&self, conn: &Arc<Conn>, why: Status) {
         // A call may have noticed that before, and started another task.
-        if self.replace(Some(conn), LanePhase::Idle, false) {
+        if self.replace(self.lock(), Some(conn), LanePhase::Idle, false) {
             self.lock().loss = Some(why);
         }
     }
@@ -365,13 +411,13 @@ impl Task {
                 }
                 Ok(faster_possible) => {
                     let conn = inner.new_conn(&self.lane, &connection, receive_buffers);
-                    let phase = LanePhase::Open(conn.clone());
-                    if !self.lane.replace(temporary.as_ref(), phase, faster_possible) {
+                    Reader::spawn(conn.clone(), connection);
+                    if !self.lane.publish(&inner, temporary.as_ref(), &conn, faster_possible) {
                         break;
                     }
                     drop(inner);
-                    temporary = Some(conn.clone());
-                    dispatcher.spawn_task(move || Reader::run(conn, connection));
+                    self.send_streams();
+                    temporary = Some(conn);
                     if !faster_possible && !is_broken {
                         break;
                     }
@@ -390,6 +436,7 @@ impl Task {
                     Instant::now() + delay
                 }
             };
+            self.send_streams();
             if !self.pause(&dispatcher, at, temporary.as_ref()).await {
                 break;
             }
@@ -399,6 +446,13 @@ impl Task {
             connection = dispatcher.connect(&self.lane.endpoint.address, config.0).into_connection();
         }
         self.over = true;
+    }
+
+    /// Sends the calls that have waited for a connection that stays, if the lane now has one.
+    fn send_streams(&self) {
+        if let Some(inner) = self.inner.upgrade().filter(|_| self.lane.membership.is_none()) {
+            inner.unsent.send(|call| self.lane.pick(call.opens_stream()));
+        }
     }
 
     /// Waits until the connection is open, and returns whether a faster one is possible. With `any`, a server that does not

@@ -14,6 +14,7 @@ use super::attempts::{CallState, Opens};
 use super::connection::Conn;
 use super::pick::Picked;
 use super::table::Entered;
+use super::unsent::UnsentCall;
 use super::{Channel, RawCall};
 use crate::call::{CallOptions, CallStats, MethodName, RawResponse};
 use crate::cluster::balance::Outcome;
@@ -31,6 +32,7 @@ pub struct ChannelCall(
 enum State {
     Plain(Plain),
     Full(Box<CallState>),
+    Unsent(UnsentCall),
     Ended,
 }
 
@@ -89,7 +91,11 @@ impl ChannelCall {
     fn full(on: Channel, call: RawCall, started: Instant, picked: Option<Picked>, opens: Option<Opens>) -> Self {
         let mut state = CallState::new(on, call, started, opens);
         state.begin(picked);
-        Self(ManuallyDrop::new(State::Full(state)))
+        Self(ManuallyDrop::new(if state.is_sent_by_others() {
+            State::Unsent(UnsentCall::new(state))
+        } else {
+            State::Full(state)
+        }))
     }
 
     /// Gives a plain call the full state.
@@ -134,7 +140,11 @@ impl ChannelCall {
 
     /// Takes the stream that was opened, after the call has succeeded.
     pub(super) fn take_stream(&mut self) -> Option<Arc<StreamCore>> {
-        if let State::Full(state) = &mut *self.0 { state.opened.take() } else { None }
+        match &mut *self.0 {
+            State::Full(state) => state.opened.take(),
+            State::Unsent(call) => call.with(|state| state.opened.take())?,
+            State::Plain(_) | State::Ended => None,
+        }
     }
 }
 
@@ -204,6 +214,7 @@ impl Future for ChannelCall {
         self.grow();
         match &mut *self.0 {
             State::Full(state) => state.poll(cx),
+            State::Unsent(call) => call.poll(cx),
             _ => Poll::Ready(Err(Status::new(Code::EINVAL, "the call was polled after its end"))),
         }
     }
@@ -221,8 +232,9 @@ impl Drop for ChannelCall {
 impl std::fmt::Debug for ChannelCall {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let method = match &*self.0 {
-            State::Plain(call) => Some(&call.method),
-            State::Full(call) => Some(&call.method),
+            State::Plain(call) => Some(call.method.clone()),
+            State::Full(call) => Some(call.method.clone()),
+            State::Unsent(call) => call.with(|state| state.method.clone()),
             State::Ended => None,
         };
         f.debug_struct("ChannelCall").field("method", &method).finish_non_exhaustive()
