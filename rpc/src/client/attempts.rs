@@ -23,6 +23,7 @@ use crate::cluster::balance::Outcome;
 use crate::codec::{AttemptMeta, CompressType, encode_attempt};
 use crate::protocol::prpc::{Opener, StreamCore, frame};
 use crate::streaming::StreamConfig;
+use crate::testing::PausedTimer;
 use crate::wire::{Head, MessageBuf};
 use crate::{Code, Deadline, Status, nested};
 
@@ -66,6 +67,9 @@ pub(super) struct CallState {
     retry_at: Option<Instant>,
     /// Wakes the call while it has no attempt. Attempts use the alarm of their connection.
     alarm: Alarm,
+    /// `deadline` and `retry_at` on the paused clock of a test.
+    paused_deadline: PausedTimer,
+    paused_retry: PausedTimer,
     search: Search,
     stats: CallStats,
     /// It is time to read the clock.
@@ -87,6 +91,7 @@ impl CallState {
             ended = Some(Status::new(Code::EINVAL, "open streams with `open_stream`: a channel numbers them itself"));
         }
         let deadline = inner.limit(options.deadline, started);
+        let paused_deadline = inner.paused_deadline(options.deadline, started).or_else(|| inner.paused_timeout());
         if opens.is_none() {
             options.deadline = deadline;
         }
@@ -109,6 +114,8 @@ impl CallState {
             hedge_at: None,
             retry_at: None,
             alarm: Alarm::default(),
+            paused_deadline: paused_deadline.unwrap_or_default(),
+            paused_retry: PausedTimer::default(),
             stats: CallStats::default(),
             due: false,
             ended,
@@ -127,13 +134,18 @@ impl CallState {
     }
 
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<RawResponse, Status>> {
-        match self.poll_call(cx) {
-            Poll::Pending if nested::parks_thread(cx) && self.needs_this_thread() => {
-                Poll::Ready(Err(nested::deadlock()))
-            }
-            polled => polled,
+        self.poll_result(cx).map(|result| self.finish(result))
+    }
+
+    fn poll_result(&mut self, cx: &mut Context<'_>) -> Poll<Result<Decoded, Status>> {
+        let polled = self.poll_call(cx);
+        if polled.is_pending() && nested::parks_thread(cx) && self.needs_this_thread() {
+            return Poll::Ready(Err(nested::deadlock()));
         }
-        .map(|result| self.finish(result))
+        if polled.is_pending() && self.paused_deadline.fires(cx) {
+            self.at_deadline()?;
+        }
+        polled
     }
 
     /// Whether this thread runs the dispatcher that has the call's timer.
@@ -327,7 +339,8 @@ impl CallState {
         }
         inner.counters.retries.fetch_add(1, Ordering::Relaxed);
         self.stats.retries += 1;
-        self.retry_at = Some(Instant::now() + retry.backoff.delay(self.stats.retries));
+        let delay = retry.backoff.delay(self.stats.retries);
+        (self.retry_at, self.paused_retry) = (Some(Instant::now() + delay), inner.paused_timer(delay));
         self.failure = Some(status);
         Ok(())
     }
@@ -400,7 +413,7 @@ impl CallState {
                 return Poll::Ready(Err(self.timed_out()));
             }
             if let Some(at) = self.retry_at {
-                if at > now {
+                if at > now && !self.paused_retry.fires(cx) {
                     let at = self.deadline.min(Deadline::at(at)).instant();
                     ready!(self.alarm.poll(self.channel.inner.place.home(), at, cx));
                 }
@@ -459,7 +472,9 @@ impl CallState {
     fn timed_out(&mut self) -> Status {
         self.end_live(Outcome::Failed);
         let inner = &self.channel.inner;
-        let mut waited = format!("{} ms", self.started.elapsed().as_millis());
+        // On a paused clock, the deadline comes in no time.
+        let waited = self.started.elapsed().max(self.deadline.remaining(self.started).unwrap_or_default());
+        let mut waited = format!("{} ms", waited.as_millis());
         if self.deadline == inner.limit(Deadline::NEVER, self.started) {
             waited += " (`ChannelBuilder::timeout`)";
         }

@@ -1,7 +1,7 @@
 //! Configuring a channel.
 
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use ucrpc_transport::{Address, ConnectionConfig, Error, ErrorKind, Tls};
 
 use super::credentials::Credentials;
 use super::fleet::Fleet;
-use super::inner::Counters;
+use super::inner::{Counters, Paused};
 use super::keeper::Keeper;
 use super::pick::{Lanes, Line};
 use super::retry::Budget;
@@ -24,6 +24,7 @@ use crate::layer::ClientInterceptor;
 use crate::place::{IntoAddress, Place};
 use crate::protocol::prpc;
 use crate::streaming::StreamConfig;
+use crate::testing::PausedClock;
 use crate::wire::Limits;
 use crate::wire::Number;
 
@@ -45,6 +46,8 @@ pub struct ChannelBuilder {
     max_streams: usize,
     streaming: StreamConfig,
     timeout: Option<Duration>,
+    has_timeout: bool,
+    paused: Option<Weak<PausedClock>>,
     wait_for_ready: bool,
     backoff: Backoff,
     retry: RetryPolicy,
@@ -70,6 +73,8 @@ impl ChannelBuilder {
             max_streams: 1024,
             streaming: StreamConfig::default(),
             timeout: Some(Duration::from_secs(5)),
+            has_timeout: false,
+            paused: None,
             wait_for_ready: false,
             backoff: Backoff { first: Duration::from_millis(20), max: Duration::from_secs(3), jitter: 0.5 },
             retry: RetryPolicy::default(),
@@ -146,6 +151,16 @@ impl ChannelBuilder {
         self
     }
 
+    pub(crate) fn has_place(&self) -> bool {
+        self.place.is_some()
+    }
+
+    /// Lets the timers of calls follow the paused clock of a test.
+    pub(crate) fn follow(mut self, clock: Weak<PausedClock>) -> Self {
+        self.paused = Some(clock);
+        self
+    }
+
     /// Sets how calls use connections. Default: they all share one.
     pub fn connections(mut self, connections: ConnectionType) -> Self {
         self.connections = connections;
@@ -194,7 +209,7 @@ impl ChannelBuilder {
 
     /// Limits calls that have no deadline, including connecting and retries. `None` means no limit. Default: 5 s.
     pub fn timeout(mut self, timeout: impl Into<Option<Duration>>) -> Self {
-        self.timeout = timeout.into();
+        (self.timeout, self.has_timeout) = (timeout.into(), true);
         self
     }
 
@@ -291,6 +306,8 @@ impl ChannelBuilder {
                 let now = Instant::now();
                 Some((timeout, Number::timeout(Some(Deadline::after(now, timeout).to_wire(now).ok()??))))
             }),
+            allows_plain: self.interceptors.is_empty() && self.paused.is_none(),
+            paused: self.paused.map(|clock| Paused { clock, has_timeout: self.has_timeout }),
             wait_for_ready: self.wait_for_ready,
             backoff: self.backoff,
             retry: self.retry,

@@ -1,8 +1,8 @@
 //! What the clones and the calls of a channel share.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
 
 use ucrpc_transport::{Connection, ConnectionConfig};
 
@@ -14,10 +14,11 @@ use super::pick::Lanes;
 use super::receive_buffers::ReceiveBuffers;
 use super::retry::{Backoff, Budget, RetryPolicy};
 use super::unsent::Unsent;
-use crate::call::CallOptions;
+use crate::call::{CallOptions, Deadline, Inherited};
 use crate::layer::ClientInterceptor;
 use crate::place::Place;
 use crate::streaming::StreamConfig;
+use crate::testing::{PausedClock, PausedTimer};
 use crate::wire::{Limits, Number};
 
 ucrpc_transport::counters! {
@@ -53,6 +54,12 @@ ucrpc_transport::counters! {
     }
 }
 
+pub(super) struct Paused {
+    pub(super) clock: Weak<PausedClock>,
+    /// The program has set the channel's timeout. The default would end a handler that waits for a real thread or socket at once.
+    pub(super) has_timeout: bool,
+}
+
 pub(super) struct ChannelInner {
     pub(super) place: Place,
     /// The connections of a channel to one address. A cluster has only its line here.
@@ -68,6 +75,8 @@ pub(super) struct ChannelInner {
     pub(super) timeout: Option<Duration>,
     /// That timeout as it goes on the wire, unless it is zero or endless.
     pub(super) usual_timeout: Option<(Duration, Number)>,
+    /// The clock that timers follow in a test, besides the real one.
+    pub(super) paused: Option<Paused>,
     pub(super) wait_for_ready: bool,
     pub(super) backoff: Backoff,
     pub(super) retry: RetryPolicy,
@@ -77,6 +86,8 @@ pub(super) struct ChannelInner {
     pub(super) hedge_unmarked: Option<Duration>,
     pub(super) credentials: Credentials,
     pub(super) interceptors: Vec<Arc<dyn ClientInterceptor>>,
+    /// Neither interceptors nor a paused clock need the full state of each call.
+    pub(super) allows_plain: bool,
     pub(super) budget: Budget,
     pub(super) counters: Counters,
     pub(super) strays: Arc<Strays>,
@@ -124,6 +135,24 @@ impl ChannelInner {
     #[inline]
     pub(super) fn usual_hedge(&self, options: &CallOptions) -> Option<Duration> {
         options.repeatable.map_or(self.hedge_unmarked, |may| self.hedge.filter(|_| may))
+    }
+
+    /// A timer on the paused clock of a test. Elsewhere it never fires.
+    pub(super) fn paused_timer(&self, after: Duration) -> PausedTimer {
+        self.paused.as_ref().map_or_else(PausedTimer::default, |paused| PausedTimer::new(&paused.clock, after))
+    }
+
+    /// The same for the deadline of a call, if it has its own. An inherited one ends the call that it comes from, and with it
+    /// this one.
+    pub(super) fn paused_deadline(&self, deadline: Deadline, started: Instant) -> Option<PausedTimer> {
+        self.paused.as_ref().filter(|_| deadline != Inherited::current().deadline)?;
+        deadline.remaining(started).map(|after| self.paused_timer(after))
+    }
+
+    /// The same for the channel's timeout.
+    pub(super) fn paused_timeout(&self) -> Option<PausedTimer> {
+        self.paused.as_ref().filter(|paused| paused.has_timeout)?;
+        self.timeout.map(|after| self.paused_timer(after))
     }
 
     /// The open connections to all servers.

@@ -57,7 +57,7 @@ impl ChannelCall {
     pub(super) fn start(channel: Channel, mut call: RawCall) -> Self {
         let (inner, options) = (&channel.inner, &call.options);
         let started = channel.count_call(options);
-        let is_plain = options.is_bare() && inner.interceptors.is_empty() && inner.usual_hedge(options).is_none();
+        let is_plain = options.is_bare() && inner.allows_plain && inner.usual_hedge(options).is_none();
         let Some(picked) = (if is_plain { inner.pick_first(false, options) } else { None }) else {
             return Self::full(channel, call, started, None, None);
         };

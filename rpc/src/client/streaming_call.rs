@@ -15,6 +15,7 @@ use crate::call::{RawResponse, Response};
 use crate::codec::decode_response_message;
 use crate::protocol::prpc::{StreamCore, StreamEnd};
 use crate::streaming::{StreamReader, StreamWriter, Streaming, Unsent};
+use crate::testing::PausedTimer;
 use crate::wire::MessageBuf;
 use crate::{Code, Status};
 
@@ -67,7 +68,10 @@ where
                     }
                     sent = Some(result);
                 }
-                replies.reader.poll_end(cx)
+                match replies.check_deadline(cx) {
+                    Ok(()) => replies.reader.poll_end(cx),
+                    Err(late) => Poll::Ready(StreamEnd::Broken(late)),
+                }
             })
             .await;
             let (message, mut raw) = match (end, sent) {
@@ -121,6 +125,8 @@ struct Opening {
     call: OpenStream,
     /// The caller's own, which covers the whole stream. The channel's timeout covers only the opening.
     deadline: Option<Instant>,
+    /// The same on the paused clock of a test.
+    paused: PausedTimer,
 }
 
 impl Opening {
@@ -132,14 +138,20 @@ impl Opening {
     ) -> Result<(Req, Self), Status> {
         let (channel, request, call) = call.serialize(encode)?;
         let deadline = call.options.deadline.instant();
+        let started = call.options.started.unwrap_or_else(Instant::now);
+        let paused = channel.inner.paused_deadline(call.options.deadline, started).unwrap_or_default();
         let opens = Opens { config: channel.inner.streaming, is_upload };
-        Ok((request, Self { call: OpenStream::new(ChannelCall::open(channel, call, opens)), deadline }))
+        Ok((request, Self { call: OpenStream::new(ChannelCall::open(channel, call, opens)), deadline, paused }))
     }
 
     async fn wait(self) -> Result<(RawResponse, Replies, StreamWriter), Status> {
         let (response, stream) = self.call.await?;
         let (reader, writer) = stream.split();
-        Ok((response, Replies { reader: reader.until(self.deadline), deadline: self.deadline }, writer))
+        Ok((
+            response,
+            Replies { reader: reader.until(self.deadline), deadline: self.deadline, paused: self.paused },
+            writer,
+        ))
     }
 }
 
@@ -148,12 +160,13 @@ struct Replies {
     reader: StreamReader,
     /// `None` also after the stream has turned out to have ended in time.
     deadline: Option<Instant>,
+    paused: PausedTimer,
 }
 
 impl Replies {
     /// Fails after the deadline, even if messages wait. Those of a stream that has ended in time are all delivered.
-    fn check_deadline(&mut self) -> Result<(), Status> {
-        if self.deadline.take_if(|at| *at <= Instant::now()).is_none() {
+    fn check_deadline(&mut self, cx: &mut Context<'_>) -> Result<(), Status> {
+        if self.deadline.take_if(|at| *at <= Instant::now() || self.paused.fires(cx)).is_none() {
             return Ok(());
         }
         let stream = self.reader.stream();
@@ -179,7 +192,7 @@ impl Stream for Replies {
     type Item = Result<Bytes, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.check_deadline()?;
+        self.check_deadline(cx)?;
         Pin::new(&mut self.reader).poll_next(cx)
     }
 }

@@ -116,6 +116,10 @@ impl ServerBuilder {
         self
     }
 
+    pub(crate) fn has_place(&self) -> bool {
+        self.place.is_some()
+    }
+
     /// Runs handlers on the threads of a tokio runtime instead of the dispatcher. For services that block a lot.
     ///
     /// Without this, handlers run on the dispatcher, and may use the tokio runtime in which the server was started:
