@@ -133,11 +133,8 @@ impl CallState {
         (self.stats.attempts, self.stats.bytes_sent) = (1, bytes);
     }
 
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<RawResponse, Status>> {
-        self.poll_result(cx).map(|result| self.finish(result))
-    }
-
-    fn poll_result(&mut self, cx: &mut Context<'_>) -> Poll<Result<Decoded, Status>> {
+    /// Ready with the result, which goes to [`Self::finish`].
+    pub(super) fn poll_result(&mut self, cx: &mut Context<'_>) -> Poll<Result<Decoded, Status>> {
         let polled = self.poll_call(cx);
         if polled.is_pending() && nested::parks_thread(cx) && self.needs_this_thread() {
             return Poll::Ready(Err(nested::deadlock()));
@@ -481,7 +478,7 @@ impl CallState {
         let text = match (&self.failure, (self.stats.attempts == 0).then(|| inner.while_opening())) {
             (Some(failure), _) => format!("no answer within {waited}; before: {failure}"),
             (None, Some(opening)) if opening.is_empty() && inner.lanes.line.is_some() => format!(
-                "no free connection within {waited}: raise the number in `ConnectionType::Pooled`, and poll each call that waits"
+                "no connection within {waited}: with `ConnectionType::Pooled`, a call needs a free one, and must be polled to get it"
             ),
             (None, Some(opening)) => format!("no connection within {waited}{opening}"),
             (None, None) => format!("no answer within {waited}"),
@@ -490,7 +487,7 @@ impl CallState {
     }
 
     /// Cancels the remaining attempts, and adds the statistics.
-    fn finish(&mut self, result: Result<Decoded, Status>) -> Result<RawResponse, Status> {
+    pub(super) fn finish(&mut self, result: Result<Decoded, Status>) -> Result<RawResponse, Status> {
         self.cancel();
         if result.is_err() {
             self.stats.latency = self.started.elapsed();

@@ -295,7 +295,9 @@ impl Lane {
     /// Lets calls use a new connection, as [`Self::replace`] does. If it is the first, the calls that have waited for it are
     /// sent before any other call can find it.
     fn publish(&self, inner: &ChannelInner, before: Option<&Arc<Conn>>, conn: &Arc<Conn>, is_temporary: bool) -> bool {
+        // `set_credentials` does not see the connection yet.
         let credentials = inner.credentials.get();
+        let is_stale = || inner.credentials.get() != credentials;
         let picked = || Picked { conn: conn.clone(), tried: self.number, is_timed: None };
         let state = loop {
             // In a cluster, the keeper chooses their servers.
@@ -303,16 +305,18 @@ impl Lane {
                 break self.lock();
             }
             let added = inner.unsent.added();
-            inner.unsent.send(|call| (!(is_temporary && call.opens_stream())).then(picked));
+            inner.unsent.send(|call| (!(is_temporary && call.opens_stream() || is_stale())).then(picked));
             // A call that is added later looks at this lane again.
             let state = self.lock();
             if inner.unsent.added() == added {
                 break state;
             }
         };
+        if is_stale() {
+            conn.retire();
+        }
         let is_published = self.replace(state, before, LanePhase::Open(conn.clone()), is_temporary);
-        // `set_credentials` has not seen the connection while those calls were sent.
-        if !is_published || inner.credentials.get() != credentials {
+        if !is_published {
             conn.retire();
         }
         is_published

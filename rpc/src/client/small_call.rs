@@ -140,11 +140,7 @@ impl ChannelCall {
 
     /// Takes the stream that was opened, after the call has succeeded.
     pub(super) fn take_stream(&mut self) -> Option<Arc<StreamCore>> {
-        match &mut *self.0 {
-            State::Full(state) => state.opened.take(),
-            State::Unsent(call) => call.with(|state| state.opened.take())?,
-            State::Plain(_) | State::Ended => None,
-        }
+        if let State::Full(state) = &mut *self.0 { state.opened.take() } else { None }
     }
 }
 
@@ -213,8 +209,13 @@ impl Future for ChannelCall {
         }
         self.grow();
         match &mut *self.0 {
-            State::Full(state) => state.poll(cx),
-            State::Unsent(call) => call.poll(cx),
+            State::Full(state) => state.poll_result(cx).map(|result| state.finish(result)),
+            State::Unsent(call) => {
+                let (mut state, result) = ready!(call.poll(cx));
+                let result = state.finish(result);
+                *self.0 = State::Full(state);
+                Poll::Ready(result)
+            }
             _ => Poll::Ready(Err(Status::new(Code::EINVAL, "the call was polled after its end"))),
         }
     }
@@ -234,7 +235,7 @@ impl std::fmt::Debug for ChannelCall {
         let method = match &*self.0 {
             State::Plain(call) => Some(call.method.clone()),
             State::Full(call) => Some(call.method.clone()),
-            State::Unsent(call) => call.with(|state| state.method.clone()),
+            State::Unsent(call) => call.method(),
             State::Ended => None,
         };
         f.debug_struct("ChannelCall").field("method", &method).finish_non_exhaustive()

@@ -13,10 +13,10 @@ use super::Channel;
 use super::attempts::CallState;
 use super::pick::Picked;
 use crate::Status;
-use crate::call::RawResponse;
+use crate::call::{Decoded, MethodName};
 
 struct Shared {
-    /// `None` after the caller has dropped the call.
+    /// `None` after the call has ended or was dropped.
     state: Option<Box<CallState>>,
     caller: Option<Waker>,
 }
@@ -89,16 +89,18 @@ impl UnsentCall {
         Self { shared, channel, number }
     }
 
-    pub(super) fn poll(&self, cx: &mut Context<'_>) -> Poll<Result<RawResponse, Status>> {
+    /// Returns the state with the result, so that the interceptors see the end without a lock that a dispatcher may wait for.
+    pub(super) fn poll(&self, cx: &mut Context<'_>) -> Poll<(Box<CallState>, Result<Decoded, Status>)> {
         let mut shared = self.shared.lock();
         let _before = shared.caller.replace(cx.waker().clone());
-        let polled = shared.state.as_mut().map_or(Poll::Pending, |state| state.poll(cx));
+        let polled = shared.state.as_mut().map_or(Poll::Pending, |state| state.poll_result(cx));
+        let state = shared.state.take_if(|_| polled.is_ready());
         drop(shared);
-        polled
+        state.map_or(Poll::Pending, |state| polled.map(|result| (state, result)))
     }
 
-    pub(super) fn with<R>(&self, act: impl FnOnce(&mut CallState) -> R) -> Option<R> {
-        self.shared.lock().state.as_deref_mut().map(act)
+    pub(super) fn method(&self) -> Option<MethodName> {
+        self.shared.lock().state.as_ref().map(|state| state.method.clone())
     }
 }
 

@@ -52,7 +52,8 @@ pub enum Signal {
     #[default]
     None,
     /// The sender is ucrpc and understands signals. Sent with the first request of a connection, and with the next
-    /// response.
+    /// response. A server also sends it in a frame of its own, to say that the handler of the call with this correlation id
+    /// runs.
     Hello,
     /// The caller no longer waits for the call with this correlation id.
     Cancel,
