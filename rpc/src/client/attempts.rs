@@ -2,6 +2,7 @@
 //! passes.
 
 mod attempt;
+mod waiting;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,11 +12,13 @@ use std::time::{Duration, Instant};
 use ucrpc_transport::{Error, ErrorKind, SendError};
 
 use self::attempt::Attempt;
+pub(super) use self::waiting::UnsentCall;
 use super::connection::Conn;
 use super::fleet::Fleet;
 use super::observers::Observers;
 use super::pick::{Picked, Search};
 use super::table::{Answer, Entered, Polled, Refused};
+use super::unsent::Pick;
 use super::{Channel, RawCall};
 use crate::alarm::Alarm;
 use crate::call::{CallOptions, CallStats, Decoded, MethodName, RawResponse};
@@ -40,9 +43,9 @@ pub(super) struct Opens {
 
 /// A call with everything that may happen to it. Dropping it cancels the call.
 pub(super) struct CallState {
-    pub(super) channel: Channel,
+    channel: Channel,
     /// Its place among those that wait for a connection.
-    pub(super) number: u64,
+    number: u64,
     /// It has neither had a connection nor failed to get one.
     is_new: bool,
     /// It waits for a connection, and may stand in line for one.
@@ -157,19 +160,12 @@ impl CallState {
     /// Sends the request if a connection is open, which is the usual case.
     pub(super) fn begin(&mut self, picked: Option<Picked>) {
         if self.is_new {
-            if let Some(picked) = picked.or_else(|| self.pick()) {
+            if let Some(picked) =
+                picked.or_else(|| self.channel.inner.pick_first(self.search.for_stream, &self.options))
+            {
                 self.send_first(picked, self.started);
             }
         }
-    }
-
-    /// An open connection for the first attempt.
-    pub(super) fn pick(&self) -> Option<Picked> {
-        self.channel.inner.pick_first(self.opens_stream(), &self.options)
-    }
-
-    pub(super) fn opens_stream(&self) -> bool {
-        self.opens.is_some()
     }
 
     /// Whether the call has found no connection, and is left to [the one that opens](super::unsent). A call of a pool is not,
@@ -180,10 +176,10 @@ impl CallState {
     }
 
     /// Sends the request of such a call. False if it still waits for a connection.
-    pub(super) fn begin_late(&mut self, pick: impl FnOnce(&Self) -> Option<Picked>) -> bool {
+    fn begin_late(&mut self, pick: Pick<'_>) -> bool {
         let now = Instant::now();
         if self.is_new && !self.deadline.is_expired(now) {
-            let Some(picked) = pick(self) else { return false };
+            let Some(picked) = pick(self.search.for_stream, &self.options) else { return false };
             self.leave_line();
             self.send_first(picked, now);
         }

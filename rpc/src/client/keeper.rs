@@ -13,7 +13,6 @@ use std::time::{Duration, Instant};
 use fastrand::Rng;
 use rustc_hash::FxHashMap;
 
-use super::attempts::CallState;
 use super::fleet::{Fleet, Member, Seat, Table, View};
 use super::health::{ServerState, nearness};
 use super::inner::ChannelInner;
@@ -247,7 +246,7 @@ impl Keeper {
         table.whole.open.upkeep(0);
         inner.counters.tables.fetch_add(1, Ordering::Relaxed);
         fleet.publish(table);
-        inner.unsent.send(CallState::pick);
+        inner.unsent.send(&|for_stream, options| inner.pick_first(for_stream, options));
     }
 
     fn look(&mut self, now: Instant) {

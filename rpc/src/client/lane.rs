@@ -305,7 +305,7 @@ impl Lane {
                 break self.lock();
             }
             let added = inner.unsent.added();
-            inner.unsent.send(|call| (!(is_temporary && call.opens_stream() || is_stale())).then(picked));
+            inner.unsent.send(&|for_stream, _| (!((is_temporary && for_stream) || is_stale())).then(picked));
             // A call that is added later looks at this lane again.
             let state = self.lock();
             if inner.unsent.added() == added {
@@ -455,7 +455,7 @@ impl Task {
     /// Sends the calls that have waited for a connection that stays, if the lane now has one.
     fn send_streams(&self) {
         if let Some(inner) = self.inner.upgrade().filter(|_| self.lane.membership.is_none()) {
-            inner.unsent.send(|call| self.lane.pick(call.opens_stream()));
+            inner.unsent.send(&|for_stream, _| self.lane.pick(for_stream));
         }
     }
 

@@ -10,11 +10,10 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::attempts::{CallState, Opens};
+use super::attempts::{CallState, Opens, UnsentCall};
 use super::connection::Conn;
 use super::pick::Picked;
 use super::table::Entered;
-use super::unsent::UnsentCall;
 use super::{Channel, RawCall};
 use crate::call::{CallOptions, CallStats, MethodName, RawResponse};
 use crate::cluster::balance::Outcome;
