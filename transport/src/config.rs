@@ -31,7 +31,7 @@ impl Default for WaitPolicy {
 /// several times for one connection.
 pub type MakeSocket = dyn Fn(std::net::SocketAddr) -> std::io::Result<std::os::fd::OwnedFd> + Send + Sync;
 
-/// How to detect a peer that has stopped answering.
+/// How to detect a peer that has stopped answering. One that is only paused may stay: see [`ConnectionConfig::pause_timeout`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Keepalive {
     /// Ping the peer after it has been silent for this long. Zero means never, and the peer is then assumed to be

@@ -79,7 +79,8 @@ impl Core {
             begun.is_some_and(|begun| self.io.now.saturating_duration_since(begun) >= PATIENCE)
         };
         if let Some(key) = accepting.into_iter().find(is_old) {
-            let text = format!("a handshake that took more than {PATIENCE:?} gave way to newer ones");
+            let text =
+                format!("a handshake that took more than {PATIENCE:?} gave way to newer ones (`max_handshakes`)");
             self.io.shared.counters.gave_way.add(1);
             self.end(key, Error::new(ErrorKind::TimedOut, text));
         }

@@ -57,7 +57,9 @@ impl ConnCore {
         let stall = match () {
             () if backend.waits_for_pool() => Some(Stall::Pool),
             () if reader_stands => Some(Stall::Application),
-            () if writer_stands && backend.waits_for_credit() => Some(Stall::PeerApplication),
+            () if writer_stands && (backend.waits_for_credit() || self.proto.is_peer_paused()) => {
+                Some(Stall::PeerApplication)
+            }
             () if writer_stands => Some(Stall::Path),
             () => None,
         };

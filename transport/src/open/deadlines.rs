@@ -28,7 +28,7 @@ impl Opening {
             let waited = io.now.saturating_duration_since(core.last_frame);
             let limit = core.config.paused_connect_timeout.filter(|limit| waited >= *limit);
             let (limit, step) = (limit.unwrap_or_default().max(core.config.connect_timeout).as_millis(), self.step());
-            let text = format!("opening the connection took longer than {limit} ms, while {step}");
+            let text = format!("opening the connection took longer than {limit} ms (`connect_timeout`), while {step}");
             return Err(Error::new(ErrorKind::TimedOut, text).at(self.slowest()));
         }
         if self.may_dial_another() && io.now >= self.next_try {

@@ -206,7 +206,7 @@ impl Lifecycle {
     /// Ends the connection if closing has taken too long.
     pub fn on_timeout(&mut self, now: Instant) {
         if self.next_timeout().is_some_and(|deadline| now >= deadline) {
-            self.finish(Err(Error::timed_out("close", self.linger)));
+            self.finish(Err(Error::timed_out("close (`linger`)", self.linger)));
         }
     }
 

@@ -39,7 +39,7 @@ impl fmt::Display for Transport {
 pub enum Stall {
     /// This side's application does not take the frames that have arrived.
     Application = 1,
-    /// The peer's application does not take the frames that were sent, so there is no credit left.
+    /// The peer's application does not take the frames that were sent, so there is no credit left; or its process is paused.
     PeerApplication,
     /// This side's buffer pool has no quota left for a body that the peer announced.
     Pool,

@@ -199,7 +199,8 @@ impl ListenerShared {
     /// [`ErrorKind::Refused`] if the listener is full. Only a kernel's queue could make the client wait.
     pub(crate) fn dial_mem(self: &Arc<Self>) -> Result<Stream> {
         if self.is_full() {
-            return Err(Error::new(ErrorKind::Refused, format!("the listener on {} is full", self.address)));
+            let text = format!("the listener on {} is full: raise `accept_queue` or `max_handshakes`", self.address);
+            return Err(Error::new(ErrorKind::Refused, text));
         }
         let (ours, theirs) = Stream::pair()?;
         self.handshake_begins();
