@@ -19,6 +19,7 @@ pub const CASES: &[Case] = cases![
     a_timeout_ends_a_stream_whose_messages_wait: &[TCP],
     an_upload_waits_for_a_handler_that_reads_late: TRANSPORTS,
     errors_at_the_limits_of_a_channel_name_the_setting: &[TCP],
+    a_slow_server_without_the_handshake_is_named: &[TCP],
     calls_keep_their_order_while_the_channel_connects: &[TCP, UCX],
     calls_keep_their_order_behind_a_full_queue: TRANSPORTS,
     calls_of_a_lazy_channel_are_sent_before_they_are_polled: &[TCP, SHM],

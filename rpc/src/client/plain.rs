@@ -6,7 +6,7 @@
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use ucrpc_transport::{Connection, Frame};
+use ucrpc_transport::{Connection, Error, ErrorKind, Frame};
 
 use crate::alarm::Alarm;
 use crate::call::{CallOptions, MethodName};
@@ -20,7 +20,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 
 /// Waits until a connection without ucrpc's handshake is open, and asks the server for a method that nobody has. Returns
 /// whether the server is ucrpc after all: it may have been starting when it closed the first connection. `None` if it does
-/// not speak the protocol, and an error if it refuses the credentials.
+/// not speak the protocol, and an error if it refuses the credentials or stays silent.
 pub(super) async fn ask(
     connection: &mut Connection,
     credentials: Option<&[u8]>,
@@ -36,10 +36,17 @@ pub(super) async fn ask(
     connection.send(Frame::from(question.bytes)).await.ok()?;
     let (mut alarm, dispatcher) = (Alarm::default(), connection.dispatcher());
     let answer = std::future::poll_fn(|cx| match connection.poll_recv(cx) {
-        Poll::Ready(answer) => Poll::Ready(answer.ok()),
+        Poll::Ready(answer) => Poll::Ready(Some(answer)),
         Poll::Pending => alarm.poll(&dispatcher, Some(now + PATIENCE), cx).map(|()| None),
     });
-    let answer = answer.await?;
+    let Some(answer) = answer.await else {
+        let text = format!(
+            "the peer closed the socket during the handshake, and has not answered in brpc's protocol within {PATIENCE:?}: \
+             if it is a busy server of brpc, use tcp://"
+        );
+        return Some(Err(Error::new(ErrorKind::Reset, text).into()));
+    };
+    let answer = answer.ok()?;
 
     let mut meta = RpcMeta::default();
     take_apart(&answer.head, answer.body.into_bytes()?, limits, &mut meta).ok()?;

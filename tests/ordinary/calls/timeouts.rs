@@ -86,3 +86,14 @@ pub async fn errors_at_the_limits_of_a_channel_name_the_setting(over: &Over) {
     let _holder = pool.echo(request("", HOUR)).timeout(HOUR).into_future();
     check(&failure(pool.echo(EchoRequest::default()).timeout(SHORT)).await, Code::ERPCTIMEDOUT, "Pooled");
 }
+
+/// brpc's server closes a connection that begins with ucrpc's handshake. This one is too busy to answer on the next.
+pub async fn a_slow_server_without_the_handshake_is_named(_: &Over) {
+    let (listener, address) = silent_server();
+    let channel = Channel::builder(address.replace("tcp", "auto")).timeout(HOUR).connect_lazy().unwrap();
+    let call = EchoClient::new(channel).echo(EchoRequest::default()).into_future();
+    let (mut first, _) = listener.accept().unwrap();
+    std::io::Read::read_exact(&mut first, &mut [0]).unwrap();
+    drop(first);
+    check(&failure(call).await, Code::ECONNRESET, "use tcp://");
+}
