@@ -20,9 +20,9 @@ type Items<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// Messages one after the other, and then a status: what a method takes or returns where its `.proto` file says `stream`.
 ///
-/// `None` means that the messages are complete. If the producer fails, panics, or is dropped half-way, if the connection
-/// breaks or the deadline passes, the reader gets an error after the messages that had arrived. Nothing comes after an
-/// error.
+/// `None` means that the messages are complete. If the producer fails, panics, or is dropped half-way, or if the
+/// connection breaks, the reader gets an error after the messages that had arrived. After the deadline of its call, a client
+/// gets the error at once, unless the stream had ended in time. Nothing comes after an error.
 ///
 /// A reader that is slower than the producer holds it back. Dropping a `Streaming` drops its producer, on the other side
 /// of the connection, too. A task that always finds the next message ready yields every few milliseconds, so that other
