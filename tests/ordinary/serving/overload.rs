@@ -109,5 +109,5 @@ pub async fn an_overloaded_server_answers_what_it_can(over: &'static Over) {
         }
         panic!("the server answers less than 90 % of what it can under {load:?}");
     };
-    join_all([(1.5, 1, 1024), (3.0, 1, 1024), (1.5, 8, 1024), (3.0, 8, 1024), (3.0, 1, 16)].map(check)).await;
+    join_all([(1.5, 1, 1024), (3.0, 1, 1024), (1.5, 8, 1024), (3.0, 48, 1024), (3.0, 1, 16)].map(check)).await;
 }

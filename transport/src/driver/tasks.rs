@@ -111,6 +111,7 @@ impl Tasks {
                 inbox.shared.want_close(Phase::Aborted);
             }
             if Core::end_step(core) {
+                Self::postpone();
                 break;
             }
         }
@@ -119,6 +120,17 @@ impl Tasks {
             Self::poll(this, core, dispatcher);
         }
         has_tasks || arrived > 0
+    }
+
+    /// Tells the protocols that get no time in this turn, so that they know how long their frames have waited.
+    #[cold]
+    fn postpone() {
+        for inbox in (0..).map_while(|at| with_ready(|ready| ready.arrived.get(at).cloned())) {
+            // The one that has just read may be in line again.
+            if let Ok(Some(protocol)) = inbox.protocol.try_borrow_mut().as_deref_mut() {
+                protocol.postponed();
+            }
+        }
     }
 
     /// Does not borrow `this` while a future runs, so that the future can spawn other tasks. A panic ends only its own task.

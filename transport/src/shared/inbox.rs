@@ -26,6 +26,10 @@ pub trait Protocol {
     /// Takes frames that have arrived. The loop has let go of its connections, so this may send. `cx` wakes [`Self::poll`].
     fn read(&mut self, cx: &mut Context<'_>);
 
+    /// Says that frames wait, and that the turn has run out of time before [`Self::read`]. They were read before
+    /// [`turn_began`](crate::turn_began).
+    fn postponed(&mut self) {}
+
     /// Does everything else, as a task: timers, waiting for room, and the end. The connection's end wakes it.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()>;
 }

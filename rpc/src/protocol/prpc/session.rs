@@ -151,6 +151,13 @@ impl Protocol for Session {
         }
     }
 
+    fn postponed(&mut self) {
+        // The gate keeps its own time.
+        if self.gate.is_none() {
+            self.arrivals.note(&self.frames, ucrpc_transport::turn_began());
+        }
+    }
+
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let replies = self.replies.clone();
         let _runtime = replies.server.handlers.enter();
