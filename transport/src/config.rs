@@ -165,11 +165,12 @@ pub struct ConnectionConfig {
     /// Default: 16 MiB.
     pub recv_window_bytes: u64,
     /// Time limit for opening a connection, over all addresses of the name and including the handshake. Also applies to
-    /// the handshakes of accepted connections. It does not include the name lookup. Default: 5 s. Unless it is set, a
-    /// channel waits up to [`pause_timeout`](Self::pause_timeout) for a server whose host has taken the connection.
+    /// the handshakes of accepted connections. It does not include the name lookup. Default: 5 s. Unless it is set,
+    /// channels and servers wait up to [`pause_timeout`](Self::pause_timeout) for a peer whose host has taken the handshake so far.
     pub connect_timeout: Duration,
     /// How long UCX may take to prove that its path works, before `auto://` falls back to TCP. Part of
-    /// `connect_timeout`. Default: 2 s.
+    /// `connect_timeout`. Default: 2 s. A `ucx://` channel that has not set that timeout waits longer if the handshake before
+    /// the proof has taken more than this.
     pub prove_timeout: Duration,
     /// How to detect a peer that has stopped answering. With `None`, only the end of the socket reveals it.
     pub keepalive: Option<Keepalive>,
@@ -219,7 +220,7 @@ pub struct ConnectionConfig {
     pub tls: Option<Tls>,
     /// How long the server may take to begin its answer to the hello.
     pub(crate) answer_timeout: Option<Duration>,
-    /// How long opening may take if the server's host has taken the connection.
+    /// How long opening may take if the peer's host answers.
     pub(crate) paused_connect_timeout: Option<Duration>,
     pub(crate) chosen: Chosen,
 }

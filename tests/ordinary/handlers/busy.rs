@@ -22,13 +22,15 @@ fn dispatcher() -> Dispatcher {
     Dispatcher::spawn(DispatcherConfig::default()).unwrap()
 }
 
-/// The handler also blocks for longer than the time to connect.
+/// The handler also blocks for longer than the time to connect. It blocks again after each step of a handshake over UCX.
 pub async fn a_blocked_dispatcher_keeps_its_clients_and_gets_new_ones(over: &'static Over) {
     static BLOCKS: AtomicBool = AtomicBool::new(false);
-    let server = server(over.listen, |payload| {
-        if payload == b"block" {
+    static IS_SERVED: AtomicBool = AtomicBool::new(false);
+    let (blocks, each) = if over.transport == "ucx" { (8, 2400 * MS) } else { (1, 2 * BEYOND_KEEPALIVE) };
+    let server = server(over.listen, move |payload| {
+        if payload == b"block" && !IS_SERVED.load(SeqCst) {
             BLOCKS.store(true, SeqCst);
-            tokio::task::block_in_place(|| sleep(2 * BEYOND_KEEPALIVE));
+            tokio::task::block_in_place(|| sleep(each));
         }
         Ok(Vec::new())
     });
@@ -36,10 +38,14 @@ pub async fn a_blocked_dispatcher_keeps_its_clients_and_gets_new_ones(over: &'st
     let channel = || Channel::builder(server.address());
     let (caller, other) = (connect(over, channel()).await, connect(over, channel()).await);
     let stream = open_stream(&other).await;
-    let blocking = caller.echo(request("block")).into_future();
+    let blocking: Vec<_> = (0..blocks).map(|_| caller.echo(request("block")).into_future()).collect();
     until(|| BLOCKS.load(SeqCst)).await;
-    EchoClient::new(channel().timeout(LONG).connect_lazy().unwrap()).echo(request("new")).await.unwrap();
-    blocking.await.unwrap();
+    let new = channel().timeout(LONG).connect().await.unwrap();
+    IS_SERVED.store(true, SeqCst);
+    EchoClient::new(new).echo(request("new")).await.unwrap();
+    for call in blocking {
+        call.await.unwrap();
+    }
     stream.await;
 }
 

@@ -6,13 +6,18 @@ use crate::{
     Error, ErrorKind, FallbackReason, Result,
     link::{core::ConnCore, io::Io},
     open::{Opening, Role, Stage, Step},
+    proto::negotiate::Policy,
 };
+
+/// With a slow server, the proof may take so many times as long as the handshake before it. UCX needs several round trips
+/// to connect its endpoints, and each waits for a turn of the server.
+const SLOW_PROOF: u32 = 4;
 
 impl Opening {
     /// When the opening next needs attention.
     pub(crate) fn next_deadline(&self) -> Instant {
         match &self.stage {
-            Stage::Proving { deadline, .. } => self.deadline.min(*deadline),
+            Stage::Proving { deadline, .. } if self.role == Role::Dial => self.deadline.min(*deadline),
             _ if self.may_dial_another() => self.deadline.min(self.next_try),
             Stage::Greeting => self.plain_at.map_or(self.deadline, |at| self.deadline.min(at)),
             _ => self.deadline,
@@ -24,7 +29,7 @@ impl Opening {
         if io.now >= self.deadline && self.tcp_socket.is_some() {
             return Err(Error::new(ErrorKind::TimedOut, "the server took too long to share memory"));
         }
-        if io.now >= self.deadline && !self.waits_for_paused_server(core, io) {
+        if io.now >= self.deadline && !self.waits_for_paused_peer(core, io) {
             let waited = io.now.saturating_duration_since(core.last_frame);
             let limit = core.config.paused_connect_timeout.filter(|limit| waited >= *limit);
             let (limit, step) = (limit.unwrap_or_default().max(core.config.connect_timeout).as_millis(), self.step());
@@ -39,7 +44,7 @@ impl Opening {
             return self.on_silence(core, io);
         }
         if let Stage::Proving { terms, deadline, started, .. } = self.stage {
-            if io.now >= deadline && self.role == Role::Dial {
+            if io.now >= deadline && self.role == Role::Dial && !self.waits_for_slow_proof(core, io) {
                 let waited = io.now.saturating_duration_since(started).as_millis() as u64;
                 return self.give_up_ucx(io, terms, FallbackReason::ProofTimedOut(waited));
             }
@@ -47,19 +52,36 @@ impl Opening {
         Ok(Step::Wait)
     }
 
-    /// Postpones the deadline if the server's host has taken all that was sent, and its process has yet to answer.
-    fn waits_for_paused_server(&mut self, core: &ConnCore, io: &Io) -> bool {
+    /// Postpones the deadline if the peer's host has taken all that was sent, and its process has yet to answer.
+    fn waits_for_paused_peer(&mut self, core: &ConnCore, io: &Io) -> bool {
         let Some(timeout) = core.config.paused_connect_timeout else { return false };
         let left = timeout.saturating_sub(io.now.saturating_duration_since(core.last_frame));
-        let is_its_turn = self.role == Role::Dial && matches!(self.stage, Stage::Greeting | Stage::Shown(_));
-        let Some(stream) = self.stream.as_ref().filter(|_| is_its_turn && !left.is_zero()) else { return false };
-        if crate::ucx::unanswered(&**stream).is_some() {
+        let has_begun = match self.stage {
+            Stage::Greeting => self.role == Role::Dial,
+            Stage::Challenged(_) | Stage::Shown(_) | Stage::Proving { .. } | Stage::FallingBack { .. } => true,
+            Stage::Sharing(_) => true,
+            _ => false,
+        };
+        let is_lost = self.stream.as_ref().is_some_and(|stream| crate::ucx::unanswered(&**stream).is_some());
+        if !has_begun || is_lost || left.is_zero() {
             return false;
         }
         // The kernel ends the connection if the host is lost from now on.
-        core.watch_by_kernel(stream);
+        self.stream.iter().for_each(|stream| core.watch_by_kernel(stream));
         self.deadline = io.after(left);
         true
+    }
+
+    /// Postpones the end of the proof if the server was slow before it, and there is no TCP to fall back to. The handshake has no
+    /// message that would tell a busy server from a path that does not work.
+    fn waits_for_slow_proof(&mut self, core: &ConnCore, io: &Io) -> bool {
+        let Stage::Proving { deadline, started, .. } = &mut self.stage else { return false };
+        let before = started.saturating_duration_since(core.last_frame);
+        let is_slow = core.config.paused_connect_timeout.is_some() && before >= core.config.prove_timeout;
+        if is_slow && self.policy == Policy::UcxRequired {
+            *deadline = *started + before * SLOW_PROOF;
+        }
+        io.now < *deadline
     }
 
     /// What is under way, for the text of a timeout.
