@@ -262,7 +262,7 @@ impl Keeper {
                 *left = Some(now);
             }
             let current = best.conn.as_ref().map_or("", |conn| conn.transport);
-            if std::mem::replace(transport, current) != current {
+            if std::mem::replace(transport, current) != current || (was_paused && !seat.is_paused) {
                 load.forget();
             }
             seat.near = match self.policy.near {
