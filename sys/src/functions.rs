@@ -154,6 +154,10 @@ function_table! {
         fn ucp_memh_buffer_release(buffer: *mut c_void, params: *const crate::newer::ucp_memh_buffer_release_params_t);
         /// `ucp_rkey_compare`, newer than UCX 1.13.
         fn ucp_rkey_compare(worker: ucp_worker_h, rkey1: ucp_rkey_h, rkey2: ucp_rkey_h, params: *const crate::newer::ucp_rkey_compare_params_t, result: *mut c_int) -> ucs_status_t;
+        /// `ucp_dt_create_generic`: makes a datatype whose bytes UCX copies with the caller's functions.
+        fn ucp_dt_create_generic(ops: *const ucp_generic_dt_ops_t, context: *mut c_void, datatype: *mut ucp_datatype_t) -> ucs_status_t;
+        /// `ucm_vm_munmap` of libucm: tells the registration caches that a range is no longer mapped. It unmaps nothing.
+        fn ucm_vm_munmap(address: *mut c_void, length: usize);
         /// `ucs_debug_disable_signal` of libucs: restores the handler of a signal that UCX took when it was loaded.
         fn ucs_debug_disable_signal(signal: c_int);
         /// `ucs_global_opts_set_value` of libucs: changes a global setting (`LOG_FILE`, `LOG_LEVEL`) of the running

@@ -29,6 +29,7 @@ const UNSAFE_ROOMS: &[&str] =
 const UNSAFE_TESTS: &[(&str, &str)] = &[
     ("examples/weights.rs", "maps a file, which another process could change"),
     ("tests/hostile/fork.rs", "forks"),
+    ("tests/ordinary/registration.rs", "maps memory read-only"),
     ("tests/released/3d846d6/src/signatures/ucx_sys.rs", "has the signatures of unsafe functions, and never runs"),
     ("tests/two_process/peer/perish.rs", "dies of memory that nobody can read"),
 ];

@@ -18,13 +18,15 @@
 //! - `quota` counts what peers make us hold. Data leaves the quota when the application takes it.
 //! - `pool` is the public face of these.
 //!
-//! [`keep`] copies data that would otherwise pin more than its own size. `budget` counts the mappings of shared memory.
+//! [`keep`] copies data that would otherwise pin more than its own size. `budget` counts the mappings of shared memory,
+//! and `locked` the memory that RDMA devices pin.
 
 mod aligned;
 pub(crate) mod budget;
 mod cache;
 pub mod gather;
 pub mod keep;
+pub(crate) mod locked;
 mod per_process;
 mod pool;
 mod quota;
@@ -40,7 +42,8 @@ pub use aligned::AlignedBuf;
 pub use cache::SizeClass;
 pub use pool::{Pool, PoolBuf, PoolConfig};
 pub use quota::{PoolStats, Purpose, QuotaExceeded};
-pub(crate) use registration::Registrar;
+pub(crate) use region::Handle;
+pub(crate) use registration::{Registrar, is_pooled, unpin_oldest};
 
 /// The unit of pool memory and the alignment of pool buffers, bytes. `O_DIRECT` and DMA engines need it.
 pub(crate) const PAGE: usize = 4096;

@@ -8,6 +8,8 @@
 //! - Memory that UCX may access (header, payload, target buffer) belongs to an [`op::Op`] until the operation's
 //!   completion was taken from the event queue. Operations can't be cancelled. Only closing the endpoint ends one
 //!   early.
+//! - UCX never registers the memory of a transfer with an RDMA device on its own, because it does not survive a failure:
+//!   see [`registry`].
 //! - Memory that UCX has lent us (descriptors) returns to UCX on the worker's thread, whichever thread drops it: see
 //!   [`lent`].
 //! - UCX trusts its peers: anyone who can reach its sockets or segments can crash the process. Our handshake decides
@@ -15,10 +17,12 @@
 
 mod address;
 mod am;
+mod cached;
 mod callback;
 mod cm;
 mod conf;
 mod context;
+mod copying;
 mod endpoint;
 mod event;
 mod fifo_health;
@@ -26,9 +30,10 @@ mod ids;
 pub(crate) mod inspect;
 mod lanes;
 mod lent;
-mod memlock;
 mod op;
 mod ports;
+mod queues;
+mod registry;
 mod sockets;
 mod status;
 #[cfg(test)]

@@ -7,6 +7,7 @@
 use std::{
     any::Any,
     collections::VecDeque,
+    ptr::NonNull,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -32,7 +33,7 @@ static TICKS: AtomicU64 = AtomicU64::new(0);
 pub(crate) trait Registrar: Send + Sync {
     /// Registers `memory`, which must not move until the returned value is dropped. Returns `None` if no device needs
     /// registration, or if the memory cannot be pinned.
-    fn register(&self, memory: &[u8]) -> Option<Box<dyn Any + Send + Sync>>;
+    fn register(&self, memory: NonNull<[u8]>) -> Option<Box<dyn Any + Send + Sync>>;
 }
 
 /// Why a transfer needs a region.
@@ -42,6 +43,11 @@ pub(super) enum Use {
     Buffer,
     /// To send data that the application has kept. That does not justify pinning a region a second time.
     Kept,
+}
+
+/// Whether `bytes` are in a region. Such memory is registered with its region, or not at all.
+pub(crate) fn is_pooled(bytes: &[u8]) -> bool {
+    Region::of(bytes).is_some()
 }
 
 /// The region's registration, which is made if necessary. The transfer must hold it until its end.
@@ -54,8 +60,8 @@ pub(super) fn handle(region: &Arc<Region>, registrar: &dyn Registrar, purpose: U
         return pinning.handle.clone();
     }
     loop {
-        // SAFETY: the region is mapped for as long as `REGISTERED` has it.
-        pinning.handle = registrar.register(unsafe { region.memory().as_ref() }).map(Handle::from);
+        // The region is mapped for as long as `REGISTERED` has it.
+        pinning.handle = registrar.register(region.memory()).map(Handle::from);
         if let Some(handle) = pinning.handle.clone() {
             drop(pinning);
             REGISTERED.get().lock().push_back(region.clone());

@@ -1,6 +1,7 @@
 //! Active messages: sending them, and fetching payloads that a peer has announced.
 
 use std::{
+    ffi::c_void,
     mem,
     ptr::{self, NonNull},
 };
@@ -9,18 +10,19 @@ use ucx_sys::{self as sys, ucs_status_t};
 
 use super::{
     MAX_AM_HEADER, callback,
-    context::Registration,
     endpoint::Target,
     event::Event,
     ids::EndpointId,
     lent::Rendezvous,
     op::{Hold, Mode, Op, Payload, Sent},
+    registry::{Access, Registry},
     status,
     worker::{AM_ID, Item, Worker},
 };
 use crate::{
     error::{Error, ErrorKind},
     frame::RecvBuf,
+    memory::Purpose,
 };
 
 impl Worker {
@@ -41,17 +43,21 @@ impl Worker {
     ) -> Result<Sent, Error> {
         let (target, op) = self.begin(ep, header, token)?;
         // SAFETY: the operation is unused until UCX gets it.
-        let buffer = unsafe { &mut (*op.as_ptr()).buffer };
+        let ours = unsafe { &mut *op.as_ptr() };
+        let buffer = &mut ours.buffer;
         let len = parts[0].len() + parts[1].len();
         buffer.reserve(len);
         buffer.extend_from_slice(parts[0]);
         buffer.extend_from_slice(parts[1]);
-        let payload = buffer[header.len()..].as_ptr();
+        let memory = &raw mut buffer[header.len()..];
+        // Under a tight limit of locked memory, UCX copies eager messages. Otherwise it can register this heap memory.
+        let payload = ours.describe(memory, &Access::Plain);
         // SAFETY: the payload is part of the operation.
-        unsafe { self.submit(&target, op, header.len(), payload, len, Mode::Eager, ptr::null_mut()) }
+        unsafe { self.submit(&target, op, header.len(), payload, len, Mode::Eager) }
     }
 
-    /// Sends a header with a payload that is not copied. The operation owns the payload until it ends.
+    /// Sends a header with a payload. The operation owns the payload until it ends, and copies it only if an RDMA device
+    /// can't read it.
     ///
     /// # Errors
     /// As for [`send_copy`](Self::send_copy). The payload is dropped.
@@ -64,24 +70,38 @@ impl Worker {
         token: u64,
     ) -> Result<Sent, Error> {
         let (target, op) = self.begin(ep, header, token)?;
-        let (data, len) = (payload.as_slice().as_ptr(), payload.as_slice().len());
-        let memh = match &payload {
-            Payload::Pool(buf) => self.memory_handle(buf.registration()),
-            Payload::Bytes(_) => ptr::null_mut(),
+        let (access, payload) = match self.core().context.registry() {
+            Some(registry) if mode == Mode::Rendezvous || registry.needs.for_eager => {
+                self.readable(registry, payload, mode)
+            }
+            _ => (Access::Plain, payload),
         };
+        let memory = ptr::from_ref(payload.as_slice()).cast_mut();
         // SAFETY: the operation is unused until UCX gets it.
-        unsafe { (*op.as_ptr()).hold = Hold::Payload(payload) };
+        let ours = unsafe { &mut *op.as_ptr() };
+        let data = ours.describe(memory, &access);
+        ours.hold = Hold::Payload(access, payload);
         // SAFETY: the payload is held by the operation, and moving it there did not move its bytes.
-        unsafe { self.submit(&target, op, header.len(), data, len, mode, memh) }
+        unsafe { self.submit(&target, op, header.len(), data, memory.len(), mode) }
     }
 
-    /// The handle of registered memory, if this worker's context registered it. Handles of another context are not
-    /// valid here.
-    fn memory_handle(&self, registration: Option<&(dyn std::any::Any + Send + Sync)>) -> sys::ucp_mem_h {
-        registration
-            .and_then(|any| any.downcast_ref::<Registration>())
-            .filter(|known| ptr::eq(known.context, self.core().context))
-            .map_or(ptr::null_mut(), |known| known.memh)
+    /// Makes a payload readable for the RDMA devices, in the cheapest way that is possible now.
+    fn readable(&self, registry: &'static Registry, payload: Payload, mode: Mode) -> (Access, Payload) {
+        let access = match &payload {
+            Payload::Pool(buf) => registry.access_buffer(buf),
+            Payload::Bytes(bytes) => {
+                registry.access(bytes, self.pool.as_ref().and_then(|pool| pool.registration_of(bytes)))
+            }
+        };
+        // After one copy into registered memory, the peer's device reads it. UCX's fragments cost a copy on each side.
+        let copy = || {
+            let mut buf = self.pool.as_ref()?.get(payload.as_slice().len(), Purpose::Send).ok()?;
+            let access = Some(registry.access_buffer(&buf)).filter(|access| !access.is_copying())?;
+            buf.copy_from_slice(payload.as_slice());
+            Some((access, Payload::Pool(buf)))
+        };
+        let copied = (access.is_copying() && mode == Mode::Rendezvous).then(copy).flatten();
+        copied.unwrap_or((access, payload))
     }
 
     #[inline]
@@ -101,18 +121,17 @@ impl Worker {
     }
 
     /// # Safety
-    /// `op` comes from `begin`; its buffer starts with the header, and `payload[..len]` is kept by it.
+    /// `op` comes from `begin`; its buffer starts with the header, and `payload` is what it has described of `len` bytes that
+    /// it keeps.
     #[inline]
-    #[allow(clippy::too_many_arguments)]
     unsafe fn submit(
         &mut self,
         target: &Target,
         op: NonNull<Op>,
         header_len: usize,
-        payload: *const u8,
+        payload: *const c_void,
         len: usize,
         mode: Mode,
-        memh: sys::ucp_mem_h,
     ) -> Result<Sent, Error> {
         let core = self.core();
         // SAFETY: by the contract the operation is still ours alone.
@@ -126,12 +145,10 @@ impl Worker {
         }
         ours.param.flags = flags;
         ours.param.cb.send = Some(callback::sent);
-        set_memory_handle(&mut ours.param, memh);
         let (header, param) = (ours.buffer.as_ptr().cast(), &raw const ours.param);
         // SAFETY: a live endpoint; header and payload are kept by the operation until its end was taken; nothing is
         // borrowed.
-        let request =
-            unsafe { core.ucx.ucp_am_send_nbx(target.ep, AM_ID, header, header_len, payload.cast(), len, param) };
+        let request = unsafe { core.ucx.ucp_am_send_nbx(target.ep, AM_ID, header, header_len, payload, len, param) };
         if sys::UCS_PTR_IS_PTR(request) {
             core.sends.set(core.sends.get() + 1);
             return Ok(Sent::Pending);
@@ -174,16 +191,17 @@ impl Worker {
         if buf.len() < len {
             return Err((Error::new(ErrorKind::Limit, format!("{len} bytes do not fit into {}", buf.len())), buf));
         }
-        let memh = match &buf {
-            RecvBuf::Pool(pool) => self.memory_handle(pool.registration()),
-            _ => ptr::null_mut(),
-        };
-        let data = buf.as_mut_slice().as_mut_ptr();
+        let access = core.context.registry().map_or(Access::Plain, |registry| match &buf {
+            RecvBuf::Pool(buf) => registry.access_buffer(buf),
+            _ => registry.access(&buf[..len], None),
+        });
+        let memory = &raw mut buf.as_mut_slice()[..len];
         let op = core.ops.borrow_mut().take(self.core_ptr());
         // SAFETY: nobody else has a pointer to a free operation.
         let ours = unsafe { &mut *op.as_ptr() };
         ours.token = token;
-        ours.hold = Hold::Target(buf);
+        let data = ours.describe(memory, &access);
+        ours.hold = Hold::Target(access, buf);
         if len == 0 {
             // UCX 1.13 leaks the descriptor of an empty payload that is fetched. Releasing it completes the sender,
             // too.
@@ -194,17 +212,15 @@ impl Worker {
         }
         ours.param.flags = 0;
         ours.param.cb.recv_am = Some(callback::fetched);
-        set_memory_handle(&mut ours.param, memh);
         let (desc, param) = (rndv.into_desc(), &raw const ours.param);
         core.announced.set(core.announced.get() - 1);
         // SAFETY: an unused descriptor of this worker; exactly the announced length, which UCX asserts, of a buffer
         // that the operation keeps; moving it there did not move its bytes. Nothing is borrowed.
-        let request =
-            unsafe { core.ucx.ucp_am_recv_data_nbx(core.handle, desc.0.as_ptr().cast(), data.cast(), len, param) };
+        let request = unsafe { core.ucx.ucp_am_recv_data_nbx(core.handle, desc.0.as_ptr().cast(), data, len, param) };
         if sys::UCS_PTR_IS_ERR(request) {
             // SAFETY: the fetch was not started, so UCX does not know the operation. The descriptor is lost: UCX has
             // marked it as used.
-            let Hold::Target(buf) = (unsafe { self.recycle(op) }) else { unreachable!("it was just put there") };
+            let Hold::Target(_, buf) = (unsafe { self.recycle(op) }) else { unreachable!("it was just put there") };
             return Err((self.refused("fetching", request), buf));
         }
         core.fetches.set(core.fetches.get() + 1);
@@ -227,25 +243,15 @@ impl Worker {
         let token = unsafe { (*op.as_ptr()).token };
         // SAFETY: as above.
         match unsafe { self.recycle(op) } {
-            Hold::Target(buf) => {
+            Hold::Target(_, buf) => {
                 core.fetches.set(core.fetches.get() - 1);
                 Event::FetchDone { token, buf, result: status::check(core.ucx, "fetching", status) }
             }
-            Hold::Payload(_) | Hold::Nothing => {
+            Hold::Payload(..) | Hold::Nothing => {
                 core.sends.set(core.sends.get() - 1);
                 Event::SendDone { token, result: status::check(core.ucx, "sending", status) }
             }
         }
-    }
-}
-
-#[inline]
-fn set_memory_handle(param: &mut sys::ucp_request_param_t, memh: sys::ucp_mem_h) {
-    param.memh = memh;
-    if memh.is_null() {
-        param.op_attr_mask &= !sys::UCP_OP_ATTR_FIELD_MEMH;
-    } else {
-        param.op_attr_mask |= sys::UCP_OP_ATTR_FIELD_MEMH;
     }
 }
 

@@ -14,16 +14,13 @@ use super::{
     event::SmallHeader,
     lent::{Lent, Rendezvous},
     op::Op,
+    queues::LENT_MAX,
     worker::{Core, Item},
 };
 
 /// Eager payloads up to this length, in bytes, are copied. Otherwise UCX lends a whole descriptor of 8 KiB, which costs
 /// two allocations and a return. Copying 2 KiB takes about 30 ns.
 const COPY_MAX: usize = 2048;
-
-/// When this many descriptors are lent out, further payloads are copied, whatever their length. An application that
-/// keeps messages for long must not use up UCX's receive memory (2 MiB at 8 KiB each).
-const LENT_MAX: usize = 256;
 
 /// Longer messages than this, in bytes, can't be genuine: no machine could hold one.
 const MAX_LENGTH: usize = 1 << 40;

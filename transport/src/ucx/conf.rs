@@ -33,9 +33,33 @@ fn setting(line: &str) -> Option<(String, String)> {
     name.starts_with("UCX_").then(|| (name.to_owned(), value.trim().to_owned()))
 }
 
+/// Parses a size in the format of UCX's settings: `8k`, `65536`, `1mb`.
+pub(super) fn memory_size(text: &str) -> Option<u64> {
+    let text = text.trim().to_ascii_lowercase();
+    let text = text.strip_suffix('b').unwrap_or(&text);
+    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
+    let shift = match &text[digits.len()..] {
+        "" => 0,
+        "k" => 10,
+        "m" => 20,
+        "g" => 30,
+        _ => return None,
+    };
+    digits.parse::<u64>().ok()?.checked_mul(1 << shift)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn sizes_are_parsed_like_ucx_does() {
+        for (text, bytes) in
+            [("8k", Some(8192)), ("65536", Some(65536)), ("1MB", Some(1 << 20)), ("inf", None), ("", None)]
+        {
+            assert_eq!(memory_size(text), bytes, "{text:?}");
+        }
+    }
 
     #[test]
     fn lines_are_parsed_like_ucx_does() {

@@ -1,22 +1,22 @@
 //! The process-wide state of UCX: one context for each set of transports.
 
-use std::{
-    any::Any,
-    ffi::{CString, c_void},
-    mem,
-    path::Path,
-    ptr,
-    sync::OnceLock,
-    time::Instant,
-};
+use std::{collections::BTreeSet, ffi::CString, mem, path::Path, ptr, sync::OnceLock, time::Instant};
 
 use ucx_sys::{self as sys, Ucx, ucp_context_h};
 
-use super::{conf, inspect, lanes, memlock, ports::Ports, status};
+use super::{
+    conf::{self, memory_size},
+    inspect::{self, UcxResource},
+    lanes,
+    ports::Ports,
+    queues::Queues,
+    registry::{Needs, Registry},
+    status,
+};
 use crate::{
     config::Lanes,
     error::{Error, ErrorKind, FallbackReason},
-    memory::Registrar,
+    memory::locked::Budget,
 };
 
 /// Settings that must have the same value on both sides, given by the beginnings of their names. `UCX_TLS` and the
@@ -37,7 +37,7 @@ pub(crate) struct Context {
     pub(super) handle: ucp_context_h,
     settings: String,
     fingerprint: u64,
-    has_device: bool,
+    registry: Option<Registry>,
     over_memory: bool,
     over_sockets: bool,
     ports: Ports,
@@ -78,21 +78,27 @@ impl Context {
             let text = format!("ucx {major}.{minor} crashes with UCX_MEM_EVENTS={mem_events}: set it to y");
             return Err(FallbackReason::NoLibrary(text.into()));
         }
-        if let Some(text) = memlock::refusal() {
+        let mut chosen = conf::settings(Path::new(ucx.path()));
+        chosen.extend(
+            std::env::vars_os()
+                .filter_map(|(name, value)| Some((name.into_string().ok()?, value.to_string_lossy().into_owned()))),
+        );
+        let allowed = tls.as_ref().or_else(|| chosen.get("UCX_TLS")).map_or("", String::as_str);
+        let devices = lanes::rdma_devices(root, allowed);
+        let budget = Budget::of_process().filter(|_| devices > 0);
+        if let Some(text) = budget.and_then(Budget::refusal) {
             return Err(FallbackReason::NoLibrary(text.into()));
         }
-        let (handle, rails) = init(ucx, tls).map_err(|error| FallbackReason::NoLibrary(error.to_string().into()))?;
+        let queues = Queues::new(&chosen, allowed, budget.map(|budget| budget.limit() / devices));
+        let failed = |error: Error| FallbackReason::NoLibrary(error.to_string().into());
+        let changes = tls.as_deref().map(|tls| ("TLS", tls)).into_iter().chain(queues.ours());
+        let (handle, rails) = init(ucx, changes).map_err(failed)?;
         let resources = inspect::resources_of(ucx, handle);
         if let (Lanes::Rdma, Some(other)) = (lanes, resources.iter().find(|r| !lanes::is_rdma(&r.transport))) {
             // Peers could then reach more than the RDMA device.
             let text = format!("ucx uses {other} although it was told to use rdma only");
             return Err(FallbackReason::NoLibrary(text.into()));
         }
-        let mut chosen = conf::settings(Path::new(ucx.path()));
-        chosen.extend(
-            std::env::vars_os()
-                .filter_map(|(name, value)| Some((name.into_string().ok()?, value.to_string_lossy().into_owned()))),
-        );
         let settings = settings(ucx.version(), lanes, chosen.into_iter());
         // Version 0.1.0 does not know about rails, and must get the same fingerprint. So they are only in the text, near its
         // beginning, which no limit cuts off.
@@ -100,9 +106,16 @@ impl Context {
             (fnv1a(settings.as_bytes()), settings.replacen(" lanes=", &format!("{rails} lanes="), 1));
         let over_memory = resources.iter().any(|resource| super::over_memory(&resource.transport));
         let over_sockets = resources.iter().any(|resource| resource.transport == "tcp");
-        let devices = resources.into_iter().map(|resource| resource.device);
-        let (has_device, ports) = (has_device(root), Ports::new(root, devices));
-        Ok(Self { ucx, handle, settings, fingerprint, has_device, over_memory, over_sockets, ports })
+        let registry =
+            needs(root, &resources, &queues).map(|needs| Registry::new(ucx, handle, needs, Budget::of_process()));
+        let registry = registry.transpose().map_err(failed)?;
+        let ports = Ports::new(root, resources.into_iter().map(|resource| resource.device));
+        Ok(Self { ucx, handle, settings, fingerprint, registry, over_memory, over_sockets, ports })
+    }
+
+    /// Registers memory with the context's RDMA devices. `None` if it has none.
+    pub(crate) fn registry(&self) -> Option<&Registry> {
+        self.registry.as_ref()
     }
 
     /// Checks whether UCX can be used for new connections now.
@@ -147,16 +160,21 @@ fn crashes(version: (u32, u32, u32), mem_events: &str) -> bool {
     off && (16..22).contains(&version.1) && version.0 == 1
 }
 
-/// Starts UCX. Also returns its [`rails`].
-fn init(ucx: &'static Ucx, tls: Option<String>) -> Result<(ucp_context_h, String), Error> {
+/// Starts UCX with these names and values changed in its configuration. Also returns its [`rails`].
+fn init<'a>(
+    ucx: &'static Ucx,
+    changes: impl Iterator<Item = (&'a str, &'a str)>,
+) -> Result<(ucp_context_h, String), Error> {
     let mut config = ptr::null_mut();
     // SAFETY: no prefix, no file, a place to write to.
     let status = unsafe { ucx.ucp_config_read(ptr::null(), ptr::null(), &mut config) };
     status::check(ucx, "reading the configuration of ucx", status)?;
-    if let Some(tls) = tls.and_then(|tls| CString::new(tls).ok()) {
+    for (name, value) in changes {
+        let (Ok(c_name), Ok(c_value)) = (CString::new(name), CString::new(value)) else { continue };
         // SAFETY: the configuration was read above; both texts end with zero and are copied.
-        let status = unsafe { ucx.ucp_config_modify(config, c"TLS".as_ptr(), tls.as_ptr()) };
-        if let Err(error) = status::check(ucx, "choosing the transports of ucx", status) {
+        let status = unsafe { ucx.ucp_config_modify(config, c_name.as_ptr(), c_value.as_ptr()) };
+        // A build of UCX without verbs may not know the settings of their queues, and does not need them.
+        if let (Err(error), "TLS") = (status::check(ucx, "choosing the transports of ucx", status), name) {
             // SAFETY: released once, and not used after.
             unsafe { ucx.ucp_config_release(config) };
             return Err(error);
@@ -226,73 +244,21 @@ pub(super) fn check_for_strangers() -> Result<(), Error> {
     Ok(())
 }
 
-/// Parses a size in the format of UCX's settings: `8k`, `65536`, `1mb`.
-fn memory_size(text: &str) -> Option<u64> {
-    let text = text.trim().to_ascii_lowercase();
-    let text = text.strip_suffix('b').unwrap_or(&text);
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let shift = match &text[digits.len()..] {
-        "" => 0,
-        "k" => 10,
-        "m" => 20,
-        "g" => 30,
-        _ => return None,
-    };
-    digits.parse::<u64>().ok()?.checked_mul(1 << shift)
-}
-
 /// FNV-1a. A hash of the standard library would not do, because the two sides may be different builds.
 fn fnv1a(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3))
 }
 
-/// Whether the machine has a device for which memory should be registered.
-fn has_device(root: &Path) -> bool {
-    let rdma = std::fs::read_dir(root.join("sys/class/infiniband")).is_ok_and(|mut list| list.next().is_some());
-    rdma || root.join("dev/nvidiactl").exists() || root.join("dev/kfd").exists()
-}
-
-/// Memory that is registered with UCX.
-pub(super) struct Registration {
-    pub(super) context: &'static Context,
-    pub(super) memh: sys::ucp_mem_h,
-}
-
-// SAFETY: the context's locks cover registration (`mt_workers_shared`); the handle itself is only passed along.
-unsafe impl Send for Registration {}
-// SAFETY: as above.
-unsafe impl Sync for Registration {}
-
-impl Drop for Registration {
-    fn drop(&mut self) {
-        // SAFETY: mapped in `register`, unmapped once; operations that used it are over, because they own the buffer.
-        let status = unsafe { self.context.ucx.ucp_mem_unmap(self.context.handle, self.memh) };
-        if status != sys::ucs_status_t::UCS_OK {
-            log!(warn, status = status.0, "ucx did not unmap memory");
-        }
-    }
-}
-
-impl Registrar for &'static Context {
-    fn register(&self, memory: &[u8]) -> Option<Box<dyn Any + Send + Sync>> {
-        if !self.has_device {
-            return None;
-        }
-        // SAFETY: integers and pointers: zero is valid.
-        let mut params: sys::ucp_mem_map_params_t = unsafe { mem::zeroed() };
-        params.field_mask = u64::from(sys::UCP_MEM_MAP_PARAM_FIELD_ADDRESS | sys::UCP_MEM_MAP_PARAM_FIELD_LENGTH);
-        params.address = memory.as_ptr().cast::<c_void>().cast_mut();
-        params.length = memory.len();
-        let mut memh = ptr::null_mut();
-        // SAFETY: the memory exists and stays in place until the registration is dropped (contract of `Registrar`).
-        let status = unsafe { self.ucx.ucp_mem_map(self.handle, &params, &mut memh) };
-        if let Err(error) = status::check(self.ucx, "registering a pool buffer", status) {
-            // This is not fatal: UCX then registers the memory on each use, or copies.
-            log!(warn, %error, bytes = memory.len(), "pool memory is not registered");
-            return None;
-        }
-        Some(Box::new(Registration { context: self, memh }))
-    }
+/// What memory must be registered for. `None` if no resource is on an RDMA device.
+fn needs(root: &Path, resources: &[UcxResource], queues: &Queues) -> Option<Needs> {
+    let device = |resource: &UcxResource| {
+        let (name, _port) = resource.device.split_once(':')?;
+        Some(root.join("sys/class/infiniband").join(name)).filter(|path| path.exists())
+    };
+    let devices = resources.iter().filter_map(device).collect::<BTreeSet<_>>().len() as u64;
+    let on_devices = resources.iter().filter(|resource| device(resource).is_some());
+    let worker_size = queues.worker_size(on_devices.map(|resource| (&*resource.transport, &*resource.device)));
+    (devices > 0).then(|| Needs { devices, worker_size, for_eager: !queues.copy_eager_messages() })
 }
 
 #[cfg(test)]
@@ -327,39 +293,9 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_parsed_like_ucx_does() {
-        for (text, bytes) in
-            [("8k", Some(8192)), ("65536", Some(65536)), ("1MB", Some(1 << 20)), ("inf", None), ("", None)]
-        {
-            assert_eq!(memory_size(text), bytes, "{text:?}");
-        }
-    }
-
-    #[test]
     fn crashing_versions_are_recognised() {
         assert!(crashes((1, 16, 0), "n") && crashes((1, 19, 0), "No"));
         assert!(!crashes((1, 19, 0), "y") && !crashes((1, 19, 0), ""));
         assert!(!crashes((1, 13, 1), "n") && !crashes((1, 22, 0), "n"));
-    }
-
-    #[test]
-    fn memory_can_be_registered_and_unregistered() {
-        let context = Context::get(crate::config::Lanes::All).expect("this test needs UCX");
-        // Register even if this machine has no such device. Mapping memory works without one.
-        let with_device = Box::leak(Box::new(Context {
-            fingerprint: 0,
-            ucx: context.ucx,
-            handle: context.handle,
-            settings: String::new(),
-            has_device: true,
-            over_memory: false,
-            over_sockets: false,
-            ports: Ports::new(Path::new("/nowhere"), std::iter::empty()),
-        }));
-        let memory = vec![7_u8; 1 << 16];
-        for _ in 0..100 {
-            let registration = (&*with_device).register(&memory).expect("mapping host memory works everywhere");
-            assert!(!registration.downcast_ref::<Registration>().expect("our type").memh.is_null());
-        }
     }
 }

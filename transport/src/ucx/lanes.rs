@@ -16,6 +16,23 @@ pub(super) fn is_rdma(transport: &str) -> bool {
     RDMA.iter().chain([&DC]).any(|family| transport.strip_prefix(family).is_some_and(|rest| rest.starts_with('_')))
 }
 
+/// Whether this value of `UCX_TLS` lets UCX use a family of RDMA transports, such as `rc`.
+pub(super) fn allows(tls: &str, family: &str) -> bool {
+    let (excludes, list) = tls.strip_prefix('^').map_or((false, tls), |list| (true, list));
+    let mut words = list.split(',').map(str::trim).filter(|word| !word.is_empty()).peekable();
+    if excludes {
+        return !words.any(|word| word == "ib" || word == family);
+    }
+    words.peek().is_none() || words.any(|word| word == "all" || word == "ib" || word.starts_with(family))
+}
+
+/// How many RDMA devices UCX may open with this value of `UCX_TLS`.
+pub(super) fn rdma_devices(root: &Path, tls: &str) -> u64 {
+    let is_allowed = RDMA.iter().chain([&DC]).any(|family| allows(tls, family));
+    std::fs::read_dir(root.join("sys/class/infiniband"))
+        .map_or(0, |list| if is_allowed { list.count() as u64 } else { 0 })
+}
+
 /// The value of `UCX_TLS` for a context with RDMA only, derived from the user's value. `root` is the root of the file
 /// system.
 ///
@@ -121,6 +138,19 @@ mod tests {
         ] {
             let text = chosen(device, user).expect_err("no rdma");
             assert!(text.contains(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn devices_count_only_if_the_settings_use_verbs() {
+        let root = tempfile::tempdir().expect("a folder");
+        assert_eq!(rdma_devices(root.path(), ""), 0);
+        std::fs::create_dir_all(root.path().join("sys/class/infiniband/rxe0")).expect("a folder");
+        for tls in ["", "all", "rc", "rc_verbs,sm", "tcp,ud_v", "ib", "dc_x", "^tcp", "^rc"] {
+            assert_eq!(rdma_devices(root.path(), tls), 1, "{tls}");
+        }
+        for tls in ["tcp", "posix,sysv", "^ib", "^tcp,ib", "self,sm"] {
+            assert_eq!(rdma_devices(root.path(), tls), 0, "{tls}");
         }
     }
 

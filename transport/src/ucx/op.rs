@@ -1,11 +1,14 @@
 //! Operations in flight. Each owns the memory that UCX may access, at an address that does not change.
 
-use std::ptr::{self, NonNull};
+use std::{
+    ffi::c_void,
+    ptr::{self, NonNull},
+};
 
 use bytes::Bytes;
 use ucx_sys as sys;
 
-use super::{callback, worker::Core};
+use super::{callback, copying::Span, registry::Access, worker::Core};
 use crate::{frame::RecvBuf, memory::PoolBuf};
 
 /// How many free operations to keep for reuse.
@@ -51,11 +54,20 @@ impl Payload {
     }
 }
 
-/// What an operation keeps alive in addition to its header.
+/// The parameters that every operation has.
+const PARAMETERS: u32 = sys::UCP_OP_ATTR_FIELD_CALLBACK
+    | sys::UCP_OP_ATTR_FIELD_USER_DATA
+    | sys::UCP_OP_ATTR_FIELD_FLAGS
+    // All our memory is host memory. Saying so saves UCX a lookup.
+    | sys::UCP_OP_ATTR_FIELD_MEMORY_TYPE;
+
+/// What an operation keeps alive in addition to its header. The access comes first, because a registration must be
+/// dropped before its memory.
+#[expect(dead_code, reason = "the fields are there to live as long as the operation")]
 pub(super) enum Hold {
     Nothing,
-    Payload(#[expect(dead_code, reason = "it is there to live as long as the operation")] Payload),
-    Target(RecvBuf),
+    Payload(Access, Payload),
+    Target(Access, RecvBuf),
 }
 
 /// An operation in flight, or a free one.
@@ -65,10 +77,34 @@ pub(super) struct Op {
     pub(super) hold: Hold,
     /// The header, followed by the payload if it was copied.
     pub(super) buffer: Vec<u8>,
+    /// The payload or the target, if UCX copies it.
+    span: Span,
     pub(super) param: sys::ucp_request_param_t,
     /// Index in [`Ops::all`].
     place: usize,
     in_use: bool,
+}
+
+impl Op {
+    /// Tells UCX how to get at `memory`. Returns the buffer to pass to it.
+    #[inline]
+    pub(super) fn describe(&mut self, memory: Span, access: &Access) -> *mut c_void {
+        let memh = match access {
+            Access::Plain => {
+                self.param.op_attr_mask = PARAMETERS;
+                return memory.cast();
+            }
+            Access::Copying(datatype) => {
+                self.param.op_attr_mask = PARAMETERS | sys::UCP_OP_ATTR_FIELD_DATATYPE;
+                (self.param.datatype, self.span) = (*datatype, memory);
+                return (&raw mut self.span).cast();
+            }
+            Access::Region { memh, .. } => *memh,
+            Access::Registered(registration) => registration.memh,
+        };
+        (self.param.op_attr_mask, self.param.memh) = (PARAMETERS | sys::UCP_OP_ATTR_FIELD_MEMH, memh);
+        memory.cast()
+    }
 }
 
 /// All operations of a worker, and the free ones among them.
@@ -92,16 +128,11 @@ impl Ops {
     fn make(&mut self, core: NonNull<Core>) -> NonNull<Op> {
         // SAFETY: all fields are integers, pointers and unions of pointers to functions in an `Option`: zero is valid.
         let param: sys::ucp_request_param_t = unsafe { std::mem::zeroed() };
-        let (hold, place) = (Hold::Nothing, self.all.len());
-        let op = Box::new(Op { core, token: 0, hold, buffer: Vec::new(), param, place, in_use: false });
+        let (hold, span, place) = (Hold::Nothing, ptr::slice_from_raw_parts_mut(ptr::null_mut(), 0), self.all.len());
+        let op = Box::new(Op { core, token: 0, hold, buffer: Vec::new(), span, param, place, in_use: false });
         let op = NonNull::from(Box::leak(op));
         self.all.push(op);
         let param = sys::ucp_request_param_t {
-            op_attr_mask: sys::UCP_OP_ATTR_FIELD_CALLBACK
-                | sys::UCP_OP_ATTR_FIELD_USER_DATA
-                | sys::UCP_OP_ATTR_FIELD_FLAGS
-                // All our memory is host memory. Saying so saves UCX a lookup.
-                | sys::UCP_OP_ATTR_FIELD_MEMORY_TYPE,
             cb: sys::ucp_request_param_t__bindgen_ty_1 { send: Some(callback::sent) },
             user_data: op.as_ptr().cast(),
             memory_type: sys::UCS_MEMORY_TYPE_HOST,

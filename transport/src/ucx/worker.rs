@@ -27,11 +27,13 @@ use super::{
     ids::{EndpointId, WorkerId},
     lent::{Rendezvous, Return, Returns},
     op::{Op, Ops},
+    registry::Registry,
     status,
 };
 use crate::{
     config::Lanes,
     error::{Error, ErrorKind},
+    memory::{Pool, locked::Charge},
 };
 
 /// The only AM id in use. Unknown ids crash UCX (1.12 to 1.16), so all messages have id 0 and our own header.
@@ -115,6 +117,8 @@ pub(super) struct Core {
     pub(super) dropped: Cell<u64>,
     /// How many endpoints wait to be closed.
     pub(super) closing: Cell<usize>,
+    /// The worker's locked memory. A parked worker never returns it.
+    _locked: Option<Charge>,
 }
 
 impl Core {
@@ -131,6 +135,8 @@ pub(crate) struct Worker {
     core: NonNull<Core>,
     address: Box<[u8]>,
     pub(super) checker: Checker,
+    /// Has the buffers for payloads that an RDMA device can't read where they are.
+    pub(super) pool: Option<Pool>,
     event_fd: RawFd,
     ended: bool,
     /// Whether to ignore endpoints that wait to be closed.
@@ -141,10 +147,11 @@ impl Worker {
     /// Makes a worker in the process's context for `lanes`.
     ///
     /// # Errors
-    /// [`ErrorKind::NoUcx`] if UCX is not available, or an error that UCX reports (file descriptors, shared memory).
+    /// [`ErrorKind::NoUcx`] if UCX is not available, [`ErrorKind::Limit`] if the process may not lock the worker's
+    /// memory, or an error that UCX reports (file descriptors, shared memory).
     pub(crate) fn new(lanes: Lanes) -> Result<Self, Error> {
         let context = Context::get(lanes).map_err(|reason| Error::new(ErrorKind::NoUcx, reason.to_string()))?;
-        let ucx = context.ucx;
+        let (ucx, locked) = (context.ucx, context.registry().map_or(Ok(None), Registry::reserve_worker)?);
         // SAFETY: integers and pointers: zero is valid.
         let mut params: sys::ucp_worker_params_t = unsafe { mem::zeroed() };
         params.field_mask = u64::from(sys::UCP_WORKER_PARAM_FIELD_THREAD_MODE);
@@ -169,6 +176,7 @@ impl Worker {
             announced: Cell::new(0),
             dropped: Cell::new(0),
             closing: Cell::new(0),
+            _locked: locked,
         });
         let core = NonNull::from(Box::leak(core));
         // From here on, dropping the worker cleans up.
@@ -176,6 +184,7 @@ impl Worker {
             core,
             address: Box::default(),
             checker: Checker::default(),
+            pool: None,
             event_fd: -1,
             ended: false,
             deaf: false,
@@ -186,6 +195,14 @@ impl Worker {
         worker.address = worker.query_address()?;
         worker.checker = Checker::new(&worker.address, lanes);
         Ok(worker)
+    }
+
+    /// Has `pool` register its memory with this worker's RDMA devices, if it has any, and takes buffers for copies from it.
+    pub(crate) fn use_pool(&mut self, pool: &Pool) {
+        if let Some(registry) = self.core().context.registry() {
+            pool.set_registrar(Arc::new(registry));
+            self.pool = Some(pool.clone());
+        }
     }
 
     fn set_handler(&self) -> Result<(), Error> {

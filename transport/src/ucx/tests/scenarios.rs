@@ -44,7 +44,7 @@ pub(super) fn sizes() {
     println!("lanes: {}", pair.group.workers[0].endpoint_info(pair.ab));
     assert!(!pair.group.workers[0].endpoint_info(pair.ab).is_empty());
     let pool = Pool::new(&PoolConfig::default());
-    pool.set_registrar(std::sync::Arc::new(Context::get(crate::config::Lanes::All).expect("UCX")));
+    pair.group.workers[0].use_pool(&pool);
     let mut seed = 0;
     for size in SIZES {
         for header_len in HEADERS {
