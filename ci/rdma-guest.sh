@@ -81,8 +81,22 @@ cases() { # PROGRAM BACKEND CASE...
     return $status
 }
 
+# Memory that can't be registered, and limits on locked memory, which CAP_IPC_LOCK would lift. The cases read the devices' counters,
+# so they run one at a time.
+registration() { # [FOLDER OF UCX]
+    local case all status=0 short='the_least_limit_that_fits_a_worker_is_enough dispatchers_without_room_for_a_worker_use_tcp'
+    all=$("$folder/ordinary" --list | sed -n 's|^verbs/\(.*\): test$|\1|p')
+    [ -z "${UCRPC_RDMA_SHORT:-}" ] || all=$short
+    for case in ${UCRPC_RDMA_CASES:-$all}; do
+        UCRPC_UCX_LIBRARY=${1:-} UCRPC_TIMES=1 UCX_NET_DEVICES=rxe0:1 UCX_RC_VERBS_TIMEOUT=1s UCX_UD_VERBS_TIMEOUT=30s \
+            setpriv --bounding-set=-ipc_lock "$folder/ordinary" --exact "verbs/$case" >/run/case 2>&1
+        if grep -q ' 1 passed' /run/case; then grep -oE ' +[0-9.]+ s  .*' /run/case; else status=1; cat /run/case; fi
+    done
+    return $status
+}
+
 case ${UCRPC_RDMA_SUITES:-all} in
-all) suites="wake close contract rpc tonic bytes faults red"; [ -z "${UCRPC_RDMA_SHORT:-}" ] || suites="close contract rpc tonic red" ;;
+all) suites="wake close contract rpc registration tonic bytes faults red"; [ -z "${UCRPC_RDMA_SHORT:-}" ] || suites="close contract rpc registration tonic red" ;;
 *) suites=$UCRPC_RDMA_SUITES ;;
 esac
 for suite in $suites; do
@@ -102,6 +116,9 @@ for suite in $suites; do
             # shellcheck disable=SC2086
             suite "${rpc_part:+part of }rpc over $backend" cases rpc "$backend" $rpc_part
         done ;;
+    registration)
+        suite "registration with the system's ucx" registration
+        for library in ${UCRPC_RDMA_UCX:-}; do suite "registration with $library" registration "$library"; done ;;
     tonic)
         for tls in rc ud; do
             suite "tonic over $tls" env UCX_TLS=$tls UCX_NET_DEVICES=rxe0:1 "$folder/tonic" --exact over_the_lanes_of_ucx_tls --ignored
