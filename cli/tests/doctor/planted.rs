@@ -45,6 +45,29 @@ fn the_limit_of_locked_memory_does_not_matter_with_cap_ipc_lock() {
 }
 
 #[test]
+fn cap_ipc_lock_does_not_help_in_a_user_namespace() {
+    let said = plant("memlock", "error", |machine| {
+        machine.write("proc/self/limits", "Max locked memory 65536 65536 bytes\n");
+        machine.write("proc/self/status", "CapEff:\t000001ffffffffff\nCpus_allowed_list:\t0-3\n");
+        std::fs::create_dir(machine.path("proc/self/ns")).expect("a directory");
+        std::os::unix::fs::symlink("user:[4026532201]", machine.path("proc/self/ns/user")).expect("a link");
+    });
+    assert!(said.contains("user namespace") && said.contains("auto:// uses TCP"), "{said}");
+}
+
+#[test]
+fn a_finite_limit_of_locked_memory_is_reported_with_its_effect() {
+    for (mib, level, effect) in
+        [(84_u64, "warning", "use TCP"), (256, "info", "queues are smaller"), (4096, "ok", "enough")]
+    {
+        let machine = Machine::new();
+        machine.write("proc/self/limits", &format!("Max locked memory {0} {0} bytes\n", mib << 20));
+        let said = machine.run().find("memlock", level).expect("found").to_string();
+        assert!(said.contains(effect), "{said}");
+    }
+}
+
+#[test]
 fn an_inactive_port_is_an_error_that_names_its_interface() {
     let said = plant("rdma-port", "error", |machine| machine.write(&format!("{DEVICE}/ports/1/state"), "1: DOWN\n"));
     assert!(said.contains("mlx5_0:1 is DOWN") && said.contains("ip link set eth5 up"), "{said}");

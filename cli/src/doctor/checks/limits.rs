@@ -5,8 +5,14 @@ use crate::doctor::machine::bytes;
 
 /// The number of `CAP_IPC_LOCK`. A process that has it may lock any amount of memory.
 const IPC_LOCK: u32 = 14;
-/// Pools and receive queues need about this much locked memory with an RDMA device, bytes.
-const MEMLOCK: u64 = 1 << 30;
+/// How the kernel names the initial user namespace, the only one in which that capability counts.
+const INITIAL_NAMESPACE: &str = "user:[4026531837]";
+/// Below this limit of locked memory, bytes, the transport does not open RDMA devices.
+const MEMLOCK_LEAST: u64 = 16 << 20;
+/// From this limit for each device on, the eight default dispatchers have room for their UCX workers.
+const MEMLOCK_ENOUGH: u64 = 256 << 20;
+/// From this limit for each device on, the transport leaves UCX's queues as large as they are.
+const MEMLOCK_ROOMY: u64 = 4 << 30;
 /// Descriptors that a process uses before its first connection.
 const BASE: u64 = 64;
 /// Descriptors of one connection over UCX: its own socket, and those of its lanes.
@@ -23,28 +29,41 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
 
 fn memlock(evidence: &Evidence<'_>) -> Option<Finding> {
     let limit = evidence.machine.limit("Max locked memory")?;
-    let Some(soft) = limit.soft.filter(|soft| *soft < MEMLOCK) else {
+    let devices = evidence.devices.len().max(1) as u64;
+    let Some(soft) = limit.soft.filter(|soft| *soft / devices < MEMLOCK_ROOMY) else {
         return Some(Finding::ok("memlock", "this process may lock enough memory"));
     };
-    let what = format!("this process may lock only {} of memory", bytes(soft));
+    let mut what = format!("this process may lock only {} of memory", bytes(soft));
     if evidence.machine.has_capability(IPC_LOCK) {
-        return Some(
-            Finding::info("memlock", format!("{what}, but CAP_IPC_LOCK lifts the limit"))
-                .effect("none for this user; processes without that capability cannot register memory for RDMA"),
-        );
+        if evidence.machine.link("/proc/self/ns/user").is_none_or(|name| name == INITIAL_NAMESPACE) {
+            return Some(
+                Finding::info("memlock", format!("{what}, but CAP_IPC_LOCK lifts the limit"))
+                    .effect("none for this user; the limit holds for processes without that capability"),
+            );
+        }
+        what.push_str(", and CAP_IPC_LOCK does not lift the limit in a user namespace");
     }
     if evidence.devices.is_empty() {
         return Some(Finding::info("memlock", what).effect("none without an RDMA device"));
     }
-    let finding = if soft <= 16 << 20 { Finding::error("memlock", what) } else { Finding::warning("memlock", what) };
-    Some(
-        finding
-            .effect("UCX cannot register enough memory with the RDMA device: it does not use the device, or fails under load")
-            .fix(
-                "ulimit -l unlimited. Permanently: LimitMEMLOCK=infinity in the systemd unit, '* - memlock unlimited' in \
-                 /etc/security/limits.d/rdma.conf, or docker run --ulimit memlock=-1",
-            ),
-    )
+    if devices > 1 {
+        what = format!(
+            "{what}; memory counts once for each of the {devices} RDMA devices, unless UCX_NET_DEVICES leaves some out"
+        );
+    }
+    let finding = if soft < MEMLOCK_LEAST {
+        Finding::error("memlock", what).effect("RDMA is not used: auto:// uses TCP, and ucx:// fails")
+    } else if soft / devices < MEMLOCK_ENOUGH {
+        Finding::warning("memlock", what)
+            .effect("dispatchers that find no room for a UCX worker use TCP, and large transfers are often copied")
+    } else {
+        Finding::info("memlock", what)
+            .effect("UCX's queues are smaller, and transfers that exceed the limit are copied")
+    };
+    Some(finding.fix(
+        "ulimit -l unlimited. Permanently: LimitMEMLOCK=infinity in the systemd unit, '* - memlock unlimited' in \
+         /etc/security/limits.d/rdma.conf, or docker run --ulimit memlock=-1",
+    ))
 }
 
 fn files(evidence: &Evidence<'_>) -> Option<Finding> {
