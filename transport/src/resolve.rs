@@ -68,10 +68,10 @@ pub(crate) fn connect(dispatcher: &Arc<dispatcher::Shared>, address: Address, ha
         Err(error) => return half.shared.finish(error),
     };
     let Some(hp) = address.host_port().cloned() else {
-        return dispatcher.command(Command::Connect { half, address, resolved: Vec::new() });
+        return dispatcher.command(Command::Connect { half: Box::new(half), address, resolved: Vec::new() });
     };
     if let Some(literal) = hp.literal() {
-        return dispatcher.command(Command::Connect { half, address, resolved: vec![literal] });
+        return dispatcher.command(Command::Connect { half: Box::new(half), address, resolved: vec![literal] });
     }
     *half.shared.step.lock() = "waiting for the name server";
     let until = Instant::now().checked_add(half.config.connect_timeout);
@@ -115,7 +115,7 @@ fn work() {
             continue;
         }
         match now(&host) {
-            Ok(resolved) => dispatcher.command(Command::Connect { half, address, resolved }),
+            Ok(resolved) => dispatcher.command(Command::Connect { half: Box::new(half), address, resolved }),
             Err(error) => half.shared.finish(error),
         }
     }

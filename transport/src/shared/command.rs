@@ -24,7 +24,7 @@ use crate::{
 /// A command for a dispatcher.
 pub(crate) enum Command {
     /// Open a connection. Try the addresses in order.
-    Connect { half: DriverHalf, address: Address, resolved: Vec<SocketAddr> },
+    Connect { half: Box<DriverHalf>, address: Address, resolved: Vec<SocketAddr> },
     /// Serve a listener whose socket is already bound.
     Listen { listener: Arc<ListenerShared>, socket: ListenSocket },
     /// Listen with UCX's connection manager, and send back the result.

@@ -219,7 +219,7 @@ fn a_slow_address_is_kept_while_the_next_is_dialled_with_and_without_tls() {
         let resolved = [&first, &second].map(|listener| listener.local_addr().unwrap());
         let (client, half) = connection::pair(on.shared.clone(), config.clone());
         on.shared.command(Command::Connect {
-            half,
+            half: Box::new(half),
             address: "localhost:1".parse().unwrap(),
             resolved: resolved.into(),
         });
