@@ -26,8 +26,8 @@
 //! | `Put(stream A) returns (B)` | `let b = client.put(Streaming::new(..)).await?;` | `request: Streaming<A>` |
 //! | `Chat(stream A) returns (stream B)` | `let mut replies = client.chat(Streaming::new(..)).await?;` | both |
 //!
-//! **Bytes.** `bytes` fields are `bytes::Bytes`. They share the memory of the received frame, so that large ones are not copied. A
-//! small one that is kept for long keeps its whole frame.
+//! **Bytes.** `bytes` fields are `bytes::Bytes`. One that is a large part of its frame shares the frame's memory. Others are
+//! copied, so that keeping one costs about its own size.
 //!
 //! **Text that is not UTF-8.** C++ programs with proto2 may put any bytes into `string` fields. Such a message is refused, unless the
 //! field is `bytes` in your copy of the `.proto` file, which changes nothing on the wire. [`Builder::strings_as_bytes`] does the same.

@@ -14,7 +14,7 @@ use crate::{
 /// Head and body arrive as they were sent, and frames arrive in the order of sending. Either part may be empty. Put
 /// into the head whatever the receiver needs to decide where the body goes ([`crate::RecvPlan`]).
 ///
-/// On every transport, a received body whose length is a multiple of 4 KiB begins on a page, as `O_DIRECT` needs it. The
+/// On every transport except `ucx+cm://`, a received body whose length is a multiple of 4 KiB begins on a page, as `O_DIRECT` needs it. The
 /// exceptions are a buffer that the receiver supplied, and a slice of a [`SharedBuf`](crate::SharedBuf) that is read in place.
 #[derive(Default)]
 pub struct Frame {

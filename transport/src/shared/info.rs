@@ -56,7 +56,7 @@ impl fmt::Display for Stall {
         f.write_str(match self {
             Self::Application => "this side's application does not receive",
             Self::PeerApplication => "the peer's application does not receive",
-            Self::Pool => "this side's buffer pool is used up",
+            Self::Pool => "unread and arriving frames fill this side's `PoolConfig::receive_quota`",
             Self::Path => "the network accepts no data",
         })
     }
