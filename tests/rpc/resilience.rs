@@ -370,7 +370,8 @@ fn a_handlers_answer_ends_a_call_with_a_hedge(bed: &Bed) {
     let (missing, _) = Moody::new(u64::MAX, Code::ENOENT);
     let missing = bed.serve(Server::builder().service(EchoServer::new(missing)));
     let channel = bed.channel(&silent).address(missing.address()).hedge_after(Duration::from_millis(1));
-    let channel = channel.connect_lazy().unwrap();
+    // On a busy machine every call is hedged, which would use up the default budget before the calls that count.
+    let channel = channel.budget(BudgetConfig { per_call: 1.0, burst: 200 }).connect_lazy().unwrap();
     let client = EchoClient::new(channel.clone());
     while channel.transports().len() < 2 {
         let _ = client.echo(request(bytes_of(1, 1))).blocking();

@@ -169,7 +169,7 @@ fn returned_memory_does_not_count_as_a_lost_wake_up() {
     let mut listener = server.listen(&address, config).expect("listen");
     let sending = within("connect", client.connect(listener.local_address(), connection_config())).expect("ucx");
     let mut receiving = within("accept", listener.accept()).expect("accept");
-    sending.try_send(Frame::new(&b"head"[..], vec![1_u8; 16 << 10])).expect("send");
+    sending.try_send(Frame::new(&b"head"[..], vec![1_u8; 16_000])).expect("send");
     let frame = within("recv", receiving.recv()).expect("recv");
     // When only the detector has ended two sleeps, the dispatcher has no work left.
     let rests = || server.stats().detector_timeouts;
