@@ -7,7 +7,7 @@ use std::{
         atomic::{AtomicBool, Ordering},
     },
     task::{Context, Wake, Waker},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use crate::{
@@ -101,18 +101,20 @@ impl Tasks {
     #[inline(always)]
     pub(crate) fn run(this: &RefCell<Self>, core: &RefCell<Core>, dispatcher: &dispatcher::Shared) -> bool {
         _ = TURN_BEGAN.try_with(|began| began.set(None));
-        let arrived = with_ready(|ready| ready.arrived.len());
+        let (share, arrived) = (pace::resume(), with_ready(|ready| ready.arrived.len()));
         for _ in 0..arrived.min(TASKS_PER_TURN) {
             let Some(inbox) = with_ready(|ready| ready.arrived.pop_front()) else { break };
             inbox.is_woken.set(false);
-            let Some(protocol) = &mut *inbox.protocol.borrow_mut() else { continue };
+            let mut borrowed = inbox.protocol.borrow_mut();
+            let Some(protocol) = &mut *borrowed else { continue };
             let read = || protocol.read(&mut Context::from_waker(&inbox.waker.borrow()));
             if guard(&dispatcher.counters, "a protocol", read).is_none() {
                 inbox.shared.want_close(Phase::Aborted);
             }
+            drop(borrowed);
             if Core::end_step(core) {
-                Self::postpone();
-                break;
+                Self::postpone(this, core, dispatcher, share);
+                return true;
             }
         }
         let has_tasks = !dispatcher.woken_tasks.is_empty() || with_ready(|ready| ready.has_tasks());
@@ -122,14 +124,24 @@ impl Tasks {
         has_tasks || arrived > 0
     }
 
-    /// Tells the protocols that get no time in this turn, so that they know how long their frames have waited.
+    /// Tells the protocols that get no time in this turn, so that they know how long their frames have waited. The tasks still
+    /// get their `share`.
     #[cold]
-    fn postpone() {
+    fn postpone(this: &RefCell<Self>, core: &RefCell<Core>, dispatcher: &dispatcher::Shared, share: Option<Duration>) {
         for inbox in (0..).map_while(|at| with_ready(|ready| ready.arrived.get(at).cloned())) {
-            // The one that has just read may be in line again.
-            if let Ok(Some(protocol)) = inbox.protocol.try_borrow_mut().as_deref_mut() {
+            if let Some(protocol) = &mut *inbox.protocol.borrow_mut() {
                 protocol.postponed();
             }
+        }
+        pace::grant(share.unwrap_or_default());
+        Self::poll(this, core, dispatcher);
+        Self::note_leftovers();
+    }
+
+    #[cold]
+    fn note_leftovers() {
+        if !with_ready(|ready| ready.is_empty()) {
+            pace::interrupt();
         }
     }
 
@@ -153,6 +165,7 @@ impl Tasks {
                 None => drop(this.borrow_mut().finish(key)),
             }
             if Core::end_step(core) {
+                Self::note_leftovers();
                 break;
             }
         }
