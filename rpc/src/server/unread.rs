@@ -18,14 +18,14 @@ use super::{ServerInner, count};
 use crate::{Code, Status};
 
 /// A client that has read no response for this long is not waited for.
-const PATIENCE: Duration = Duration::from_secs(2);
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The unread responses of one connection.
 pub(crate) struct Unread {
     server: Arc<ServerInner>,
     dispatcher: Dispatcher,
     bytes: AtomicUsize,
-    /// When the client last read a response, or had none to read.
+    /// When the client last read a response, or last had less than its share to read.
     read_at: Mutex<Instant>,
     /// Wakes one paused handler, which wakes the next if there is room.
     room: Notify,
@@ -44,10 +44,11 @@ impl Unread {
 
     /// Counts responses that wait for the client.
     pub(crate) fn add(&self, bytes: usize) {
-        self.server.admission.count_unread(0, bytes);
-        if self.bytes.fetch_add(bytes, Ordering::Relaxed) == 0 {
+        if !self.is_full() {
             *self.read_at.lock() = Instant::now();
         }
+        self.server.admission.count_unread(0, bytes);
+        self.bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
     /// Counts responses that the client has read.
@@ -60,7 +61,7 @@ impl Unread {
 
     /// Until when the server waits for the client to read its next response.
     pub(crate) fn patient_until(&self) -> Instant {
-        *self.read_at.lock() + PATIENCE
+        *self.read_at.lock() + READ_TIMEOUT
     }
 
     /// Whether a response of `len` bytes may wait behind the others.
@@ -69,7 +70,7 @@ impl Unread {
         // Pausing keeps a client that reads within one response of its share. Only the server's whole limit applies to it.
         let fits = unread == 0
             || admission.may_leave_unread(unread, len)
-            || (admission.may_leave_unread(0, len) && Instant::now() < self.patient_until());
+            || (admission.may_leave_unread(0, len) && (!self.is_full() || Instant::now() < self.patient_until()));
         if fits {
             return Ok(());
         }

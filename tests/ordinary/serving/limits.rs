@@ -10,7 +10,7 @@ use ucrpc::{
     raw::wire::{FRAME_HEADER_LEN, Limits, MessageBuf, RequestMeta, RpcMeta, Step, parse},
 };
 
-use super::{LONG, connect, serve, until};
+use super::{LONG, connect, serve, until, work};
 use crate::case::{EchoRequest, EchoResponse, Over, echo_client::EchoClient, echo_server::Echo};
 
 const BLOCK: usize = 1 << 20;
@@ -27,14 +27,28 @@ fn cache() -> (watch::Sender<bool>, Cache) {
 }
 
 impl Echo for Cache {
-    async fn echo(&self, context: &mut CallContext, _: EchoRequest) -> Result<EchoResponse, Status> {
+    async fn echo(&self, context: &mut CallContext, request: EchoRequest) -> Result<EchoResponse, Status> {
         self.is_open.clone().wait_for(|is_open| *is_open).await.unwrap();
+        work(request.sleep_ms);
         context.response.attachment = self.block.clone().into();
         Ok(EchoResponse::default())
     }
 
     async fn list(&self, _: &mut CallContext, _: EchoRequest) -> Result<Streaming<EchoResponse>, Status> {
         Ok(Streaming::new(futures_util::stream::pending()))
+    }
+}
+
+/// The handlers work for longer than the server waits for a client that does not read.
+pub async fn large_responses_of_handlers_that_work_wait_for_their_reader(over: &'static Over) {
+    let (open, cache) = cache();
+    let server = serve(over, Server::builder().max_running_bytes(64 << 20), cache);
+    let (client, request) = (connect(&server).await, EchoRequest { sleep_ms: 60, ..EchoRequest::default() });
+    let mut gets: FuturesUnordered<_> = (0..70).map(|_| client.echo(request.clone()).into_future()).collect();
+    until("all handlers wait", || server.stats().running == 70).await;
+    open.send_replace(true);
+    while let Some(response) = gets.next().await {
+        assert_eq!(response.unwrap().attachment().len(), BLOCK);
     }
 }
 

@@ -166,6 +166,8 @@ impl Replies {
         }
         if !outbox.is_empty() {
             drop(outbox);
+            // The session's task may be in line behind many handlers, and the client must not be blamed for that time.
+            self.flush();
             self.count_unread();
             self.wake_session();
         }
