@@ -465,9 +465,9 @@ impl CallState {
     fn timed_out(&mut self) -> Status {
         self.end_live(Outcome::Failed);
         let inner = &self.channel.inner;
-        // On a paused clock, the deadline comes in no time.
-        let waited = self.started.elapsed().max(self.deadline.remaining(self.started).unwrap_or_default());
-        let mut waited = format!("{} ms", waited.as_millis());
+        // The text has the timeout itself: a paused process notices it later, and a paused clock in no time.
+        let waited = self.deadline.remaining(self.started).unwrap_or_else(|| self.started.elapsed());
+        let mut waited = format!("{} ms", waited.as_micros().div_ceil(1000));
         if self.deadline == inner.limit(Deadline::NEVER, self.started) {
             waited += " (`ChannelBuilder::timeout`)";
         }
