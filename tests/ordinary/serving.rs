@@ -10,12 +10,13 @@ use std::time::{Duration, Instant};
 use ucrpc::{Channel, Server, ServerBuilder};
 
 use self::{limits::*, overload::*, stopping::*, streams::*};
-use crate::case::{Case, Over, SHM, TCP, TRANSPORTS, cases, echo_client::EchoClient, echo_server};
+use crate::case::{Case, Over, SHM, TCP, TRANSPORTS, UCX, cases, echo_client::EchoClient, echo_server};
 
 pub const CASES: &[Case] = cases![
     a_burst_that_fits_its_timeouts_loses_nothing: &[TCP],
     an_overloaded_server_answers_what_it_can: &[TCP, SHM],
     a_thousand_large_responses_wait_for_their_reader: TRANSPORTS,
+    large_responses_of_handlers_that_work_wait_for_their_reader: &[TCP, UCX],
     responses_of_other_protocols_wait_for_their_reader: &[TCP],
     a_client_that_never_reads_is_bounded_and_does_not_prevent_a_shutdown: &[TCP],
     limits_of_running_calls_and_streams_name_their_setting: &[TCP],
@@ -23,6 +24,7 @@ pub const CASES: &[Case] = cases![
     work_on_each_message_lets_other_calls_pass: &[TCP],
     a_timeout_around_a_reading_loop_fires: &[TCP],
     streams_that_are_read_one_after_the_other_all_arrive: &[TCP, SHM],
+    streams_that_are_read_slowly_may_exceed_the_quota: &[TCP, SHM],
     too_many_unread_streams_fail_alone_and_name_the_setting: &[TCP, SHM],
     a_dropped_server_frees_its_addresses_at_once: &[TCP, SHM],
     a_stopped_server_drops_its_services: TRANSPORTS,

@@ -19,7 +19,9 @@ pub(crate) use self::on_demand::OnDemand;
 pub(crate) use self::parts::{Incoming, decode_frame, frame, rest_of, take_apart};
 pub(crate) use self::replies::PROBE_ID;
 pub(crate) use self::session::serve;
-pub(crate) use self::streams::{Offered, Opener, OpeningEnd, Owner, StreamCore, StreamEnd, Streams, UnsentBytes};
+pub(crate) use self::streams::{
+    Backpressure, Offered, Opener, OpeningEnd, Owner, StreamCore, StreamEnd, Streams, UnsentBytes,
+};
 use crate::wire::{FRAME_HEADER_LEN, Limits};
 
 /// Sets the transport's limits and framing for this protocol. The transport uses the framer for `tcp://` and `unix://`,

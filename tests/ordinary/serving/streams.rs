@@ -204,3 +204,42 @@ pub async fn too_many_unread_streams_fail_alone_and_name_the_setting(over: &'sta
     }
     assert!((27..=32).contains(&complete), "the quota has room for 32 windows, and {complete} have arrived");
 }
+
+/// The windows of the streams are several times the quota, and each reader is slower than its writer.
+pub async fn streams_that_are_read_slowly_may_exceed_the_quota(over: &'static Over) {
+    let config = DispatcherConfig::default().pool(PoolConfig::default().receive_quota(16 << 20));
+    let [serving, calling] = [(); 2].map(|()| Dispatcher::spawn(config.clone()).unwrap());
+    let server = serve(over, Server::builder().on(serving), SlowEcho);
+    let channel = Channel::builder(server.address()).on(calling).timeout(LONG).connect().await.unwrap();
+    let (client, block) = (EchoClient::new(channel), Bytes::from(vec![7; 256 << 10]));
+    let download = |_| async {
+        let mut messages = client.list(list(block.clone(), 12, 0)).await?;
+        while let Some(message) = messages.next().await {
+            assert_eq!(message?.payload, block);
+            tokio::time::sleep(SLOW).await;
+        }
+        Ok::<_, Status>(())
+    };
+    futures_util::future::try_join_all((0..40).map(download)).await.unwrap();
+    let upload = |_| client.join(Streaming::iter(vec![Ok(list(block.clone(), 0, 0)); 12])).into_future();
+    futures_util::future::try_join_all((0..40).map(upload)).await.unwrap();
+}
+
+/// What a slow reader takes for each message.
+const SLOW: Duration = Duration::from_millis(100);
+
+struct SlowEcho;
+
+impl Echo for SlowEcho {
+    async fn list(&self, cx: &mut CallContext, request: EchoRequest) -> Result<Streaming<EchoResponse>, Status> {
+        Counts::default().list(cx, request).await
+    }
+
+    async fn join(&self, _: &mut CallContext, mut all: Streaming<EchoRequest>) -> Result<EchoResponse, Status> {
+        while let Some(request) = all.next().await {
+            request?;
+            tokio::time::sleep(SLOW).await;
+        }
+        Ok(EchoResponse::default())
+    }
+}

@@ -12,7 +12,7 @@ use ucrpc_transport::{Body, Connection, Dispatcher, Frame, Frames, PendingBody, 
 use super::arrivals::Arrivals;
 use super::gate::Gate;
 use super::replies::{Replies, ReplyTo};
-use super::streams::{Offered, OpeningEnd, disown};
+use super::streams::{Backpressure, Offered, OpeningEnd, disown};
 use super::unpack::{self, Unpacking};
 use super::{Incoming, rest_of, take_apart};
 use crate::alarm::Alarm;
@@ -48,6 +48,7 @@ pub(super) struct Session {
     dispatcher: Dispatcher,
     alarm: Alarm,
     arrivals: Arrivals,
+    backpressure: Backpressure,
     /// `None` once the client is let in.
     gate: Option<Box<Gate>>,
     told: bool,
@@ -94,6 +95,7 @@ pub(crate) fn serve(server: Arc<ServerInner>, ticket: Ticket, connection: Connec
         dispatcher: sender.dispatcher(),
         alarm: Alarm::default(),
         arrivals: Arrivals::default(),
+        backpressure: Backpressure::default(),
         gate: server.authenticator.is_some().then(Box::default),
         told: false,
         closing: None,
@@ -181,7 +183,7 @@ impl Session {
     /// Handles the next frame. Returns false if there is none, or it has to wait.
     #[inline(always)]
     fn read_one(&mut self, now: Instant, cx: &mut Context<'_>) -> bool {
-        if self.parked.is_some() || self.gate.is_some() || self.arrivals.has_read_ahead() {
+        if self.parked.is_some() || self.gate.is_some() || self.arrivals.has_read_ahead() || self.backpressure.is_on() {
             return self.read_any(now, cx);
         }
         let Some(mut head) = self.frames.pop_head() else { return self.frames.left() > 0 && self.read_any(now, cx) };
@@ -195,7 +197,7 @@ impl Session {
     /// Does the same in the less usual cases.
     #[inline(never)]
     fn read_any(&mut self, now: Instant, cx: &mut Context<'_>) -> bool {
-        if self.parked.is_some() && !self.resume(cx) {
+        if (self.parked.is_some() && !self.resume(cx)) || self.backpressure.poll(cx).is_pending() {
             return false;
         }
         let next = match &mut self.gate {
@@ -275,6 +277,7 @@ impl Session {
                 if let Some(OpeningEnd::Dropped(..)) = self.replies.streams.on_frame(&self.sender, &meta, data) {
                     disown(&self.sender, &meta);
                 }
+                self.backpressure.check(&self.replies.streams, &self.dispatcher);
             }
             Incoming::Reject(error) => self.refuse(&meta, &Status::new(Code::EREQUEST, error.to_string())),
             Incoming::Refused(refused) => {

@@ -2,6 +2,7 @@
 
 mod calls;
 mod flow;
+mod reading;
 mod received;
 
 use std::collections::HashMap;
@@ -14,7 +15,9 @@ use ucrpc_transport::{Frame, Sender, lock::Mutex};
 
 pub(crate) use self::calls::Offered;
 pub(crate) use self::flow::UnsentBytes;
-use self::received::Received;
+pub(crate) use self::reading::Backpressure;
+use self::reading::Reading;
+use self::received::{Budget, Received};
 use super::outbox::Outbox;
 use super::parts::body;
 use crate::codec::encode_error;
@@ -430,13 +433,17 @@ pub(crate) struct Streams {
     stray: AtomicU64,
     /// The sum of the writers' [`UnsentBytes`].
     unsent: AtomicUsize,
+    /// That of the connection's dispatcher, from the first message on.
+    budget: OnceLock<Arc<Budget>>,
+    reading: Arc<Reading>,
 }
 
 impl Streams {
     /// An empty table for at most `max` streams.
     pub(crate) fn new(limits: Limits, max: usize) -> Arc<Self> {
         let (open, next_id, stray) = (Mutex::default(), AtomicI64::new(1), AtomicU64::new(0));
-        Arc::new(Self { open, next_id, limits, max, when_empty: OnceLock::new(), stray, unsent: AtomicUsize::new(0) })
+        let (when_empty, unsent, budget, reading) = Default::default();
+        Arc::new(Self { open, next_id, limits, max, when_empty, stray, unsent, budget, reading })
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<i64, Arc<StreamCore>>> {

@@ -2,19 +2,22 @@
 //!
 //! A writer may fill its window without asking, so the windows of many streams can exceed any memory. Together they may hold as
 //! much as the dispatcher's receive quota. They are counted apart from the frames in the transport, so that unread streams
-//! cannot keep calls from being read. Beyond the limit, the connection with the most unread messages loses its fullest stream.
+//! cannot keep calls from being read. At the limit, connections [wait for their readers](super::reading). If the one with the most
+//! unread messages has no reader to wait for, it loses its fullest streams.
 
 use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use slab::Slab;
 use ucrpc_transport::{Dispatcher, Purpose, lock::Mutex};
 
 use super::StreamCore;
+use super::reading::Reading;
 use crate::wire::Segments;
 use crate::wire::stream::StreamConfig;
 use crate::{Code, Status};
@@ -25,6 +28,9 @@ const FRAME_COST: u64 = 96;
 /// Data below this length may keep a buffer alive that is many times as large.
 const SHORT: usize = 4 << 10;
 
+/// For this long, the search for the fullest connection is not repeated after it has found one that is being read.
+const SPARED: Duration = Duration::from_millis(100);
+
 /// The unread messages of all streams of one dispatcher.
 pub(super) struct Budget {
     quota: u64,
@@ -33,6 +39,7 @@ pub(super) struct Budget {
     used: AtomicU64,
     /// Streams that have ended are here too, for as long as their messages can be read.
     streams: Mutex<Slab<Weak<StreamCore>>>,
+    spared_until: Mutex<Option<Instant>>,
 }
 
 impl Budget {
@@ -45,7 +52,8 @@ impl Budget {
             known.unwrap_or_else(|| {
                 let quota = dispatcher.pool().quota(Purpose::Receive);
                 let (limit, used) = (AtomicU64::new(quota), AtomicU64::new(0));
-                let budget = Arc::new(Self { quota, limit, used, streams: Mutex::default() });
+                let budget =
+                    Arc::new(Self { quota, limit, used, streams: Mutex::default(), spared_until: Mutex::default() });
                 all.push((dispatcher.id(), Arc::downgrade(&budget)));
                 budget
             })
@@ -57,9 +65,19 @@ impl Budget {
         self.used.load(Ordering::Relaxed) > self.limit.load(Ordering::Relaxed) / parts
     }
 
-    /// Breaks the fullest streams of the connection that has the most. The caller holds no stream's lock.
+    pub(super) fn is_exceeded(&self) -> bool {
+        self.exceeds_one_of(1)
+    }
+
+    /// Breaks the fullest streams of the connection that has the most, unless its readers make room. Other connections may exceed
+    /// the limit by an eighth meanwhile. The caller holds no stream's lock.
     #[cold]
     pub(super) fn make_room(&self) {
+        let (now, limit) = (Instant::now(), self.limit.load(Ordering::Relaxed));
+        let can_wait = self.used.load(Ordering::Relaxed).saturating_sub(limit) <= limit / 8;
+        if can_wait && self.spared_until.lock().is_some_and(|until| now < until) {
+            return;
+        }
         let all: Vec<_> = self.streams.lock().iter().filter_map(|(_, stream)| stream.upgrade()).collect();
         let mut connections = HashMap::<_, Vec<_>>::new();
         for stream in &all {
@@ -67,9 +85,13 @@ impl Budget {
         }
         let fullest = connections.into_values().max_by_key(|streams| streams.iter().map(|(cost, _)| cost).sum::<u64>());
         let mut streams = fullest.unwrap_or_default();
+        if can_wait && streams.first().is_some_and(|(_, stream)| stream.table.reading.is_draining(now)) {
+            *self.spared_until.lock() = Some(now + SPARED);
+            return;
+        }
         streams.sort_unstable_by_key(|(cost, _)| Reverse(*cost));
         // The search looks at every stream, so it must free enough that the next frame does not repeat it.
-        let mut wanted = self.limit.load(Ordering::Relaxed) / 256 + 1;
+        let mut wanted = limit / 256 + 1;
         for (cost, stream) in streams {
             if wanted == 0 || cost == 0 {
                 break;
@@ -110,27 +132,34 @@ pub(super) struct Received {
     arriving: u64,
     /// The cost of both.
     cost: u64,
-    /// The budget and this stream's key in it, from the first frame on.
-    share: Option<(Arc<Budget>, usize)>,
+    /// From the first frame on.
+    share: Option<Share>,
+}
+
+struct Share {
+    budget: Arc<Budget>,
+    /// The stream's key in the budget.
+    key: usize,
+    reading: Arc<Reading>,
 }
 
 impl Received {
     /// Makes the stream's messages count. Call this on the thread of its dispatcher.
     pub(super) fn join(&mut self, stream: &Arc<StreamCore>, config: &StreamConfig, on: impl FnOnce() -> Dispatcher) {
         self.share.get_or_insert_with(|| {
-            let budget = Budget::of(&on());
+            let budget = stream.table.budget.get_or_init(|| Budget::of(&on())).clone();
             if config.max_message > StreamConfig::default().max_message {
                 // Whoever allows such messages needs no second setting for one of them.
                 budget.limit.fetch_max(config.max_unconsumed, Ordering::Relaxed);
             }
             let key = budget.streams.lock().insert(Arc::downgrade(stream));
-            (budget, key)
+            Share { budget, key, reading: stream.table.reading.clone() }
         });
     }
 
     /// Counts the data of a frame, and returns it.
     pub(super) fn count(&mut self, data: Bytes) -> Bytes {
-        let Some((budget, _)) = &self.share else { return data };
+        let Some(Share { budget, .. }) = &self.share else { return data };
         let cost = data.len() as u64 + FRAME_COST;
         budget.used.fetch_add(cost, Ordering::Relaxed);
         self.cost += cost;
@@ -141,17 +170,23 @@ impl Received {
 
     /// The budget, if it is exceeded.
     pub(super) fn shortage(&self) -> Option<Arc<Budget>> {
-        self.share.as_ref().map(|(budget, _)| budget).filter(|budget| budget.exceeds_one_of(1)).cloned()
+        self.share.as_ref().map(|share| &share.budget).filter(|budget| budget.is_exceeded()).cloned()
     }
 
     /// Adds the message that the frames since the last one have made.
     pub(super) fn push(&mut self, message: Segments) {
         self.messages.push_back((message, std::mem::take(&mut self.arriving)));
+        if let Some(share) = &self.share {
+            share.reading.unread.fetch_add(1, Ordering::Relaxed);
+        }
     }
 
     pub(super) fn pop(&mut self) -> Option<Segments> {
         let (message, cost) = self.messages.pop_front()?;
-        self.release(cost);
+        self.release(1, cost);
+        if let Some(share) = &self.share {
+            share.reading.taken.fetch_add(1, Ordering::Relaxed);
+        }
         Some(message)
     }
 
@@ -160,14 +195,15 @@ impl Received {
     }
 
     pub(super) fn clear(&mut self) {
+        self.release(self.messages.len(), self.cost);
         (self.messages, self.arriving) = (VecDeque::new(), 0);
-        self.release(self.cost);
     }
 
-    fn release(&mut self, cost: u64) {
+    fn release(&mut self, messages: usize, cost: u64) {
         self.cost -= cost;
-        if let Some((budget, _)) = &self.share {
+        if let Some(Share { budget, reading, .. }) = &self.share {
             budget.used.fetch_sub(cost, Ordering::Relaxed);
+            reading.unread.fetch_sub(messages as u64, Ordering::Relaxed);
         }
     }
 }
@@ -175,7 +211,7 @@ impl Received {
 impl Drop for Received {
     fn drop(&mut self) {
         self.clear();
-        if let Some((budget, key)) = &self.share {
+        if let Some(Share { budget, key, .. }) = &self.share {
             budget.streams.lock().remove(*key);
         }
     }
