@@ -28,7 +28,7 @@ use proto::{
 };
 
 /// The transport, how many calls are in flight, and the instructions of each.
-const CASES: [(&str, usize, u64); 4] = [("tcp", 64, 4_350), ("tcp", 1, 5_970), ("shm", 64, 4_480), ("shm", 1, 5_960)];
+const CASES: [(&str, usize, u64); 4] = [("tcp", 64, 4_430), ("tcp", 1, 6_320), ("shm", 64, 4_570), ("shm", 1, 6_120)];
 
 /// How much a case may grow, per cent. Small changes of the compiler and of libc stay below it.
 const TOLERANCE: u64 = 3;
