@@ -7,4 +7,4 @@ if ! cargo +nightly miri --version >/dev/null 2>&1; then
     exit 1
 fi
 MIRIFLAGS="${MIRIFLAGS:-} -Zmiri-strict-provenance -Zmiri-disable-isolation -Zmiri-many-seeds=0..8" \
-    exec cargo +nightly miri test -p ucrpc-transport --lib queue::
+    exec cargo +nightly miri test -p ucrpc-transport --lib -- queue:: memory::spare::

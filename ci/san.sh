@@ -7,7 +7,7 @@ cd "$(dirname "$0")/.."
 target=$(rustc -vV | sed -n 's/^host: //p')
 run() {
     RUSTFLAGS="${RUSTFLAGS:-} -Zsanitizer=$1 -Cunsafe-allow-abi-mismatch=sanitizer" CARGO_TARGET_DIR="target-san-$1" \
-        cargo +nightly test -p ucrpc-transport --lib --target "$target" queue::
+        cargo +nightly test -p ucrpc-transport --lib --target "$target" -- queue:: memory::spare::
 }
 run address
 log=$(mktemp)
