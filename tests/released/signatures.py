@@ -14,6 +14,7 @@ import json
 import re
 import sys
 from pathlib import Path
+from typing import ClassVar
 
 CRATES = ["ucx_sys", "ucrpc_transport", "ucrpc_rpc", "ucrpc_net", "ucrpc_http", "ucrpc_names", "ucrpc_build", "ucrpc"]
 
@@ -25,12 +26,14 @@ use std::{
 };
 """
 
+PRELUDE = """
+AsMut AsRef Box Clone Copy Default DoubleEndedIterator Drop Eq ExactSizeIterator Extend Fn FnMut FnOnce From
+FromIterator Future Into IntoFuture IntoIterator Iterator Option Ord PartialEq PartialOrd Send Sized String Sync
+TryFrom TryInto Unpin Vec
+"""
+
 # Names of the standard library that the prelude or IMPORTS has.
-IN_SCOPE = set(re.findall(r"\b[A-Z]\w+", IMPORTS)) | set(
-    "AsMut AsRef Box Clone Copy Default DoubleEndedIterator Drop Eq ExactSizeIterator Extend Fn FnMut FnOnce From "
-    "FromIterator Future Into IntoFuture IntoIterator Iterator Option Ord PartialEq PartialOrd Send Sized String Sync "
-    "TryFrom TryInto Unpin Vec".split()
-)
+IN_SCOPE = set(re.findall(r"\b[A-Z]\w+", IMPORTS)) | set(PRELUDE.split())
 
 # Rustdoc names the module that defines an item, which may be private. These rules lead to a public path.
 PUBLIC_PATHS = [
@@ -71,7 +74,7 @@ class Crate:
     """The description of a library, and the paths at which users reach its items."""
 
     # For the definition of each item of all crates: whether it is hidden, and its best public path.
-    names = {}
+    names: ClassVar[dict] = {}
 
     def __init__(self, folder, name):
         described = json.loads((folder / f"{name}.json").read_text())
