@@ -28,7 +28,7 @@ pub(crate) fn prepare() {
     }
 }
 
-/// Whether this thread is parked if the future is not ready.
+/// Returns true if this thread is parked if the future is not ready.
 #[inline(always)]
 pub(crate) fn parks_thread(cx: &Context<'_>) -> bool {
     table(cx) == BLOCK_ON.load(Relaxed)

@@ -343,7 +343,7 @@ impl Sender {
         self.shared().stall()
     }
 
-    /// Whether the peer is silent beyond the keepalive's deadline, and stays on account of
+    /// Returns true if the peer is silent beyond the keepalive's deadline, and stays on account of
     /// [`pause_timeout`](crate::ConnectionConfig::pause_timeout). A change wakes the connection's [`Protocol`](crate::Protocol).
     #[doc(hidden)]
     #[inline]

@@ -148,7 +148,7 @@ impl CallState {
         polled
     }
 
-    /// Whether this thread runs the dispatcher that has the call's timer.
+    /// Returns true if this thread runs the dispatcher that has the call's timer.
     fn needs_this_thread(&self) -> bool {
         let mut live = self.live.iter().flatten().peekable();
         if live.peek().is_none() {
@@ -168,7 +168,7 @@ impl CallState {
         }
     }
 
-    /// Whether the call has found no connection, and is left to [the one that opens](super::unsent). A call of a pool is not,
+    /// Returns true if the call has found no connection, and is left to [the one that opens](super::unsent). A call of a pool is not,
     /// because it would keep that connection from the calls that are polled.
     pub(super) fn is_sent_by_others(&self) -> bool {
         let is_cheap = || self.options.compress == CompressType::None || self.message.len() <= COMPRESSED_BY_OTHERS;

@@ -145,7 +145,7 @@ impl Fleet {
         is_open && (seat.only.is_some() || seat.member.lanes.any_free())
     }
 
-    /// Whether a call can go to a server that is open and not paused.
+    /// Returns true if a call can go to a server that is open and not paused.
     #[cold]
     pub(super) fn has_running_server(&self, aim: &Aim) -> bool {
         let runs = |seat: &Seat| seat.state == ServerState::Open && !seat.member.lanes.is_paused();

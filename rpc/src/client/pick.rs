@@ -168,7 +168,7 @@ impl Lanes {
         self.all.iter().any(|lane| lane.open().is_some())
     }
 
-    /// Whether the server has stopped answering on a connection that stays open.
+    /// Returns true if the server has stopped answering on a connection that stays open.
     pub(super) fn is_paused(&self) -> bool {
         self.all.iter().filter_map(|lane| lane.open()).any(|conn| conn.sender.is_peer_paused())
     }

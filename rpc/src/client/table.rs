@@ -242,7 +242,7 @@ impl CallTable {
         std::mem::take(&mut self.uncancelled)
     }
 
-    /// Whether there is a line of frames that wait for room in the transport. A new request then joins its end.
+    /// Returns true if there is a line of frames that wait for room in the transport. A new request then joins its end.
     #[inline]
     pub(super) fn has_line(&self) -> bool {
         !self.line.is_empty()

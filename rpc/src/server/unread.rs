@@ -64,7 +64,7 @@ impl Unread {
         *self.read_at.lock() + READ_TIMEOUT
     }
 
-    /// Whether a response of `len` bytes may wait behind the others.
+    /// Returns true if a response of `len` bytes may wait behind the others.
     pub(crate) fn check(&self, len: usize) -> Result<(), Status> {
         let (admission, unread) = (&self.server.admission, self.bytes());
         // Pausing keeps a client that reads within one response of its share. Only the server's whole limit applies to it.

@@ -369,7 +369,7 @@ impl Stream {
         Ok(DataFrames { meta, rest: Some(message), max_segment: self.config.max_segment.max(1) })
     }
 
-    /// Whether the window has room. If not, the report that makes some leads to a [`StreamEvent::Writable`].
+    /// Returns true if the window has room. If not, the report that makes some leads to a [`StreamEvent::Writable`].
     pub(crate) fn has_room(&mut self) -> bool {
         let is_full = self.config.window > 0 && self.unacknowledged() >= self.config.window;
         self.blocked |= is_full;

@@ -52,7 +52,7 @@ pub(crate) struct ConnCore {
     pub(crate) accepted: Option<(AppHalf, Arc<ListenerShared>)>,
     /// Counts the connection for the placement of others.
     pub(crate) placed: Placed,
-    /// Whether the kernel's keepalive was turned on because the peer paused.
+    /// True if the kernel's keepalive was turned on because the peer paused.
     pub(crate) is_probed_by_kernel: bool,
     /// What the stall watchdog saw the last time.
     pub(crate) progress: Progress,

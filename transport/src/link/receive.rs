@@ -119,12 +119,12 @@ pub(crate) fn place(core: &mut ConnCore, io: &mut Io, seq: u32, head: &Bytes, bo
     })
 }
 
-/// Whether the protocol can refuse a single frame when it gets the head alone.
+/// Returns true if the protocol can refuse a single frame when it gets the head alone.
 fn can_skip(core: &ConnCore) -> bool {
     core.config.framers.iter().any(|framer| framer.skips_large())
 }
 
-/// Whether a body that has just found no memory should be [skipped](skip), because nobody takes the frames that hold the quota.
+/// Returns true if a body that has just found no memory should be [skipped](skip), because nobody takes the frames that hold the quota.
 /// A connection that has such frames itself waits: that is backpressure.
 pub(crate) fn is_shortage(core: &ConnCore, io: &Io, body_len: usize) -> bool {
     can_skip(core) && core.untaken().0 == 0 && io.shared.pool.is_exhausted(body_len, io.now)

@@ -20,7 +20,7 @@ fn in_pool(bytes: &[u8]) -> Option<Bytes> {
     Some(buf.freeze())
 }
 
-/// Whether a received body of this length must begin on a page, so that the application can use it for `O_DIRECT`.
+/// Returns true if a received body of this length must begin on a page, so that the application can use it for `O_DIRECT`.
 #[inline]
 pub(crate) fn is_whole_pages(len: u64) -> bool {
     len > 0 && len % PAGE as u64 == 0

@@ -111,7 +111,7 @@ impl Budget {
         })
     }
 
-    /// Whether a worker would fit if transfers gave up their memory.
+    /// Returns true if a worker would fit if transfers gave up their memory.
     pub(crate) fn could_fit_worker(&self, bytes: u64) -> bool {
         let spent = self.spent.lock();
         spent.workers + spent.foreign + bytes <= self.usable()
@@ -148,7 +148,7 @@ pub(crate) fn pinned() -> u64 {
     value.and_then(|kib| kib.parse::<u64>().ok()).map_or(0, |kib| kib << 10)
 }
 
-/// Whether the limit does not apply. The kernel honours the capability only in the initial user namespace, although the
+/// Returns true if the limit does not apply. The kernel honours the capability only in the initial user namespace, although the
 /// root of a rootless container has it, too.
 fn is_exempt(process: &Path) -> bool {
     let mask = status(process, "CapEff:").and_then(|mask| u64::from_str_radix(&mask, 16).ok());

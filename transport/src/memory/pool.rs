@@ -146,7 +146,7 @@ impl Pool {
         }
     }
 
-    /// Whether unfinished frames hold so much memory that other frames may have to wait.
+    /// Returns true if unfinished frames hold so much memory that other frames may have to wait.
     pub(crate) fn is_crowded(&self) -> bool {
         self.0.quota.is_crowded()
     }

@@ -27,7 +27,7 @@ static ARENA: PerProcess<Mutex<Arena>> = PerProcess::new(Mutex::default);
 /// What a device made of a region. Dropping the last reference undoes the registration.
 pub(crate) type Handle = Arc<dyn Any + Send + Sync>;
 
-/// Whether a region's pages are pinned. Lock this before the arena.
+/// True if a region's pages are pinned. Lock this before the arena.
 #[derive(Default)]
 pub(super) struct Pinning {
     /// Each transfer in flight has a clone.
@@ -152,7 +152,7 @@ impl Run {
         &self.region
     }
 
-    /// Whether this process has inherited the run from the one that it was forked from.
+    /// Returns true if this process has inherited the run from the one that it was forked from.
     #[inline]
     pub(super) fn is_inherited(&self) -> bool {
         !self.region.process.is_this()

@@ -45,7 +45,7 @@ pub(super) enum Use {
     Kept,
 }
 
-/// Whether `bytes` are in a region. Such memory is registered with its region, or not at all.
+/// Returns true if `bytes` are in a region. Such memory is registered with its region, or not at all.
 pub(crate) fn is_pooled(bytes: &[u8]) -> bool {
     Region::of(bytes).is_some()
 }

@@ -358,7 +358,7 @@ impl Connection {
         !std::mem::replace(&mut self.is_probing, true)
     }
 
-    /// Whether the peer is silent beyond the keepalive's deadline, and may stay.
+    /// Returns true if the peer is silent beyond the keepalive's deadline, and may stay.
     pub(crate) fn is_peer_paused(&self) -> bool {
         self.inquiry().is_some_and(Inquiry::is_overdue)
     }

@@ -88,7 +88,7 @@ impl Liveness {
         Some(now.saturating_duration_since(sent))
     }
 
-    /// Whether a PING was sent, and nothing has arrived since.
+    /// Returns true if a PING was sent, and nothing has arrived since.
     pub(crate) fn is_asking(&self) -> bool {
         matches!(self.state, State::Asked { .. })
     }

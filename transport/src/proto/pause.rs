@@ -64,7 +64,7 @@ impl Inquiry {
         self.looked + self.grace.saturating_sub(self.ran + self.unreachable).clamp(self.step / 4, self.step)
     }
 
-    /// Whether the peer has been silent beyond the keepalive's deadline.
+    /// Returns true if the peer has been silent beyond the keepalive's deadline.
     pub(crate) fn is_overdue(&self) -> bool {
         self.waited >= self.grace
     }

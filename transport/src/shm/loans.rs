@@ -37,7 +37,7 @@ struct Mapped {
 }
 
 impl Mapped {
-    /// Whether the process can afford that the application keeps this mapping.
+    /// Returns true if the process can afford that the application keeps this mapping.
     fn may_be_kept(&self) -> bool {
         let first_loan = || LENT_MAPPINGS.take(1).filter(|_| !MAPPINGS.is_exceeded());
         self.lent.get().is_some() || first_loan().map(|share| self.lent.set(share)).is_some()
@@ -232,7 +232,7 @@ impl Shared {
         self.len == 0
     }
 
-    /// Whether they are a body that must be copied in order to begin on a page. Constant bytes are read where they are.
+    /// Returns true if they are a body that must be copied in order to begin on a page. Constant bytes are read where they are.
     pub(crate) fn is_misaligned(&self) -> bool {
         keep::is_whole_pages(self.len as u64) && self.at % PAGE != 0 && !self.loan.memory().is_constant()
     }

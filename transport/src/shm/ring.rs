@@ -100,7 +100,7 @@ impl<M: Mine, P: Theirs> RingWriter<M, P> {
         }
     }
 
-    /// Whether the peer says that it has taken every record.
+    /// Returns true if the peer says that it has taken every record.
     pub(super) fn is_drained(&self) -> bool {
         self.peer.load(Word::Taken) == self.written
     }

@@ -27,7 +27,7 @@ impl Sides {
         self.mine.store(Word::FewMappings, MAPPINGS.is_exceeded().into());
     }
 
-    /// Whether either process is short of mappings. A new buffer takes one in both.
+    /// Returns true if either process is short of mappings. A new buffer takes one in both.
     pub(super) fn has_few_mappings(&self) -> bool {
         MAPPINGS.is_exceeded() || self.peer.load(Word::FewMappings) != 0
     }

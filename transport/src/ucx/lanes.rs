@@ -16,7 +16,7 @@ pub(super) fn is_rdma(transport: &str) -> bool {
     RDMA.iter().chain([&DC]).any(|family| transport.strip_prefix(family).is_some_and(|rest| rest.starts_with('_')))
 }
 
-/// Whether this value of `UCX_TLS` lets UCX use a family of RDMA transports, such as `rc`.
+/// Returns true if this value of `UCX_TLS` lets UCX use a family of RDMA transports, such as `rc`.
 pub(super) fn allows(tls: &str, family: &str) -> bool {
     let (excludes, list) = tls.strip_prefix('^').map_or((false, tls), |list| (true, list));
     let mut words = list.split(',').map(str::trim).filter(|word| !word.is_empty()).peekable();

@@ -75,7 +75,7 @@ impl Queues {
         self.ours.iter().map(|(name, value)| (name.as_str(), *value))
     }
 
-    /// Whether UCX copies all eager messages, and so never registers their memory.
+    /// Returns true if UCX copies all eager messages, and so never registers their memory.
     pub(super) fn copy_eager_messages(&self) -> bool {
         self.settings.get("UCX_ZCOPY_THRESH").is_some_and(|value| value == "inf")
     }

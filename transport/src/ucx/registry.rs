@@ -52,7 +52,7 @@ pub(super) struct Needs {
     pub(super) devices: u64,
     /// The bytes that a worker pins.
     pub(super) worker_size: u64,
-    /// Whether UCX may register the payload of an eager message.
+    /// True if UCX may register the payload of an eager message.
     pub(super) for_eager: bool,
 }
 
@@ -231,7 +231,7 @@ impl Drop for Registration {
     }
 }
 
-/// Whether the memory begins in a writable mapping. UCX registers all memory for writing, which fails for constants,
+/// Returns true if the memory begins in a writable mapping. UCX registers all memory for writing, which fails for constants,
 /// read-only files and a peer's shared memory. Trying it would fill the log with UCX's errors.
 fn is_writable(memory: &[u8]) -> bool {
     let skipped = memory.as_ptr().align_offset(align_of::<u32>());

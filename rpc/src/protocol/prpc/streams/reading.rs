@@ -30,7 +30,7 @@ pub(super) struct Reading {
 }
 
 impl Reading {
-    /// Whether waiting will free memory.
+    /// Returns true if waiting will free memory.
     pub(super) fn is_draining(&self, now: Instant) -> bool {
         let (taken, mut seen) = (self.taken.load(Relaxed), self.seen.lock());
         if taken != seen.0 {

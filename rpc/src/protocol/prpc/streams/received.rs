@@ -60,7 +60,7 @@ impl Budget {
         })
     }
 
-    /// Whether more than one of so many parts of the limit is used.
+    /// Returns true if more than one of so many parts of the limit is used.
     fn exceeds_one_of(&self, parts: u64) -> bool {
         self.used.load(Ordering::Relaxed) > self.limit.load(Ordering::Relaxed) / parts
     }
