@@ -28,7 +28,7 @@ pub(crate) fn prepare() {
     }
 }
 
-/// Returns true if this thread is parked if the future is not ready.
+/// Returns true if a pending future would park this thread.
 #[inline(always)]
 pub(crate) fn parks_thread(cx: &Context<'_>) -> bool {
     table(cx) == BLOCK_ON.load(Relaxed)

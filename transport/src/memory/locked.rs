@@ -111,7 +111,7 @@ impl Budget {
         })
     }
 
-    /// Returns true if a worker would fit if transfers gave up their memory.
+    /// Returns true if a worker would fit without the memory of transfers.
     pub(crate) fn could_fit_worker(&self, bytes: u64) -> bool {
         let spent = self.spent.lock();
         spent.workers + spent.foreign + bytes <= self.usable()

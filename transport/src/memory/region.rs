@@ -27,7 +27,7 @@ static ARENA: PerProcess<Mutex<Arena>> = PerProcess::new(Mutex::default);
 /// What a device made of a region. Dropping the last reference undoes the registration.
 pub(crate) type Handle = Arc<dyn Any + Send + Sync>;
 
-/// True if a region's pages are pinned. Lock this before the arena.
+/// The registration of a region, and its last use. Lock this before the arena.
 #[derive(Default)]
 pub(super) struct Pinning {
     /// Each transfer in flight has a clone.
