@@ -1,5 +1,6 @@
 //! Generates the services that the tests, examples and benches of this package use.
 
 fn main() -> std::io::Result<()> {
-    ucrpc_build::compile_protos(&["proto/blockstore.proto", "proto/echo.proto", "proto/weights.proto"], &["proto"])
+    let files = ["blockstore", "echo", "weights"].map(|name| format!("examples/proto/{name}.proto"));
+    ucrpc_build::compile_protos(&files, &["examples/proto"])
 }

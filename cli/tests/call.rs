@@ -445,7 +445,7 @@ fn each_message_of_a_stream_is_one_line_of_json() {
     let _inside = runtime.enter();
     let server = Server::builder().service(echo_server::EchoServer::new(Streams)).listen("tcp://127.0.0.1:0").start();
     let address = server.as_ref().expect("a server").address().to_string();
-    let proto = concat!(env!("CARGO_MANIFEST_DIR"), "/../proto/echo.proto");
+    let proto = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/proto/echo.proto");
     let run = |method: &str, json: &str| Said::of(util::run(&["call", &address, method, "-p", proto, "-d", json]));
     let lines = |said: &Said| String::from_utf8(said.out.clone()).expect("text");
 

@@ -2,7 +2,7 @@
 //! once per process, and aborts on misuse.
 //!
 //! `cargo test --test contract -- ucx-posix` runs one backend. To run one case in this process, for a debugger, set
-//! `UCRPC_CHILD=tcp/frames_come_back_unchanged`. `ci/soak.sh` says which variables make the run longer.
+//! `UCRPC_CHILD=tcp/frames_come_back_unchanged`. `xtask/scripts/soak.sh` says which variables make the run longer.
 
 #![allow(unreachable_pub, reason = "nothing is reachable from outside a test binary")]
 

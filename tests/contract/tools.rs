@@ -97,7 +97,7 @@ impl Holdings {
     }
 }
 
-/// How long a soak runs, if `ci/soak.sh` has set that. `None` for the short version.
+/// How long a soak runs, if `xtask/scripts/soak.sh` has set that. `None` for the short version.
 pub fn soak_seconds() -> Option<Duration> {
     let text = std::env::var("UCRPC_SOAK_SECONDS").ok()?;
     Some(Duration::from_secs(text.parse().expect("UCRPC_SOAK_SECONDS is a number of seconds")))

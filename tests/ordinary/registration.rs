@@ -1,6 +1,6 @@
 //! Memory that UCX cannot register, and limits on locked memory.
 //!
-//! The cases over verbs run in a guest, one at a time and without `CAP_IPC_LOCK`: see `registration` in `ci/rdma-guest.sh`.
+//! The cases over verbs run in a guest, one at a time and without `CAP_IPC_LOCK`: see `registration` in `xtask/scripts/rdma-guest.sh`.
 
 mod bed;
 

@@ -2,7 +2,7 @@
 //!
 //! The test binary runs itself as the peers (`peer.rs`), which take commands on stdin and report on stdout. Cut links and
 //! unreachable addresses need network namespaces, so this suite needs root and `ip` (iproute2); without them those tests
-//! fail. UCX 1.13 must be installed, and the version tests need the wheels that `ci/wheels.sh` fetches.
+//! fail. UCX 1.13 must be installed, and the version tests need the wheels that `xtask/scripts/wheels.sh` fetches.
 //!
 //! `cargo test --test two_process -- kill` runs the tests with `kill` in their names; the detection times are printed at the end.
 

@@ -21,7 +21,7 @@ const MISSING: (&str, &str) = ("UCRPC_UCX_LIBRARY", "/nonexistent/libucp.so.0");
 
 /// The installed version of UCX.
 const INSTALLED: &str = "1.13";
-/// The versions of UCX that `ci/wheels.sh` fetches.
+/// The versions of UCX that `xtask/scripts/wheels.sh` fetches.
 const WHEELS: [&str; 3] = ["1.16", "1.19", "1.22"];
 
 pub(crate) fn trials() -> Vec<Trial> {
@@ -106,7 +106,7 @@ fn wheel(version: &str) -> String {
     };
     let folder = std::env::var_os("UCRPC_UCX_WHEELS").map_or_else(cache, PathBuf::from);
     let library = folder.join(version).join("libucx/lib/libucp.so.0");
-    assert!(library.exists(), "{} is missing: run ci/wheels.sh", library.display());
+    assert!(library.exists(), "{} is missing: run xtask/scripts/wheels.sh", library.display());
     library.to_str().expect("utf-8").to_owned()
 }
 

@@ -18,7 +18,7 @@ use crate::{
 /// The name of a peer that runs [`program`].
 pub(crate) const USER: &str = "user";
 
-/// A release, and where `ci/released.sh` puts its programs.
+/// A release, and where `xtask/scripts/released.sh` puts its programs.
 struct Release {
     commit: &'static str,
     peer: &'static str,

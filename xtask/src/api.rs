@@ -82,7 +82,7 @@ fn describe() -> Result<std::path::PathBuf, String> {
         }
     }
     // Only rustdoc gets the unstable options. Otherwise cargo would build everything again.
-    command.env("RUSTDOC", root().join("ci/rustdoc-json.sh"));
+    command.env("RUSTDOC", root().join("xtask/scripts/rustdoc-json.sh"));
     command.env("CARGO_TARGET_DIR", &target).env("CARGO_BUILD_BUILD_DIR", root().join("target"));
     let status = command.current_dir(root()).stdin(Stdio::null()).status();
     match status.map_err(|e| format!("cannot start cargo: {e}"))?.success() {

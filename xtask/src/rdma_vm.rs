@@ -1,4 +1,4 @@
-//! `cargo xtask rdma-vm`: runs a command in a virtual machine with Soft-RoCE. `ci/rdma-vm.sh` does the work.
+//! `cargo xtask rdma-vm`: runs a command in a virtual machine with Soft-RoCE. `xtask/scripts/rdma-vm.sh` does the work.
 
 use std::{
     os::unix::process::CommandExt,
@@ -64,7 +64,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode, String> {
     if !missing.is_empty() {
         return Err(format!("missing tools: {}", missing.join("; ")));
     }
-    let mut command = Command::new(run::root().join("ci/rdma-vm.sh"));
+    let mut command = Command::new(run::root().join("xtask/scripts/rdma-vm.sh"));
     let mut option = |name: &str, value: &dyn ToString| {
         command.args([name, &value.to_string()]);
     };
@@ -82,5 +82,5 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode, String> {
     }
     command.arg("--").args(&args.command);
     // The script replaces this process, so that it gets signals.
-    Err(format!("cannot start ci/rdma-vm.sh: {}", command.exec()))
+    Err(format!("cannot start xtask/scripts/rdma-vm.sh: {}", command.exec()))
 }

@@ -109,7 +109,7 @@ pub(crate) const STEPS: &[Step] = &[
         about: "downloads other versions of UCX, which some tests use",
         needs: &[Pip],
         quick: true,
-        lines: &[line(&["sh", "ci/wheels.sh"])],
+        lines: &[line(&["sh", "xtask/scripts/wheels.sh"])],
         ..STEP
     },
     Step {
@@ -196,8 +196,8 @@ pub(crate) const STEPS: &[Step] = &[
         needs: crate::rdma_vm::NEEDS,
         wants: &[Nftables],
         // Virtual machines are slow without KVM.
-        lines: &[Line { env: &[("UCRPC_RDMA_SHORT", "1")], words: &["bash", "ci/rdma.sh"] }],
-        thorough: &[line(&["bash", "ci/rdma.sh"])],
+        lines: &[Line { env: &[("UCRPC_RDMA_SHORT", "1")], words: &["bash", "xtask/scripts/rdma.sh"] }],
+        thorough: &[line(&["bash", "xtask/scripts/rdma.sh"])],
         ..STEP
     },
     Step {
@@ -337,7 +337,7 @@ pub(crate) const STEPS: &[Step] = &[
         about: "tonic, hyper, axum, tarpc and a Redis client over ucrpc-net",
         needs: &[Ucx, Redis],
         lines: &[
-            line(&["cargo", "test", "--manifest-path", "net/interop/Cargo.toml", "--no-fail-fast"]),
+            line(&["cargo", "test", "--workspace", "--test", "net", "--", "--ignored", "with_redis"]),
             line(&["cargo", "test", "-p", "ucrpc-net", "--doc", "--all-features"]),
         ],
         ..STEP
@@ -347,7 +347,7 @@ pub(crate) const STEPS: &[Step] = &[
         about: "today's build and each released one talk to each other, in both directions",
         needs: &[Ucx, History],
         lines: &[
-            line(&["sh", "ci/released.sh"]),
+            line(&["sh", "xtask/scripts/released.sh"]),
             line(&["cargo", "test", "--workspace", "--test", "two_process", "--", "--ignored", "released"]),
             line(&["cargo", "test", "--workspace", "--test", "released", "--", "--ignored"]),
         ],
@@ -358,7 +358,7 @@ pub(crate) const STEPS: &[Step] = &[
         long: true,
         about: "100,000 calls over 100 connections with random faults, on every transport",
         needs: &[Ucx],
-        lines: &[line(&["sh", "ci/stress.sh"])],
+        lines: &[line(&["sh", "xtask/scripts/stress.sh"])],
         ..STEP
     },
     Step {
@@ -392,7 +392,7 @@ pub(crate) const STEPS: &[Step] = &[
     Step {
         name: "loom",
         about: "all interleavings of the queues, the rings of shared memory and the sleep protocol",
-        lines: &[line(&["sh", "ci/loom.sh"])],
+        lines: &[line(&["sh", "xtask/scripts/loom.sh"])],
         ..STEP
     },
     Step {
@@ -400,7 +400,7 @@ pub(crate) const STEPS: &[Step] = &[
         long: true,
         about: "the UCX backend and UCX under valgrind",
         needs: &[Ucx, Valgrind],
-        lines: &[line(&["sh", "ci/valgrind.sh"])],
+        lines: &[line(&["sh", "xtask/scripts/valgrind.sh"])],
         ..STEP
     },
     Step {
@@ -409,7 +409,7 @@ pub(crate) const STEPS: &[Step] = &[
         about: "the queues under AddressSanitizer and ThreadSanitizer",
         needs: &[Nightly],
         optional: true,
-        lines: &[line(&["sh", "ci/san.sh"])],
+        lines: &[line(&["sh", "xtask/scripts/san.sh"])],
         ..STEP
     },
     Step {
@@ -418,7 +418,7 @@ pub(crate) const STEPS: &[Step] = &[
         about: "the contract tests over UCX under AddressSanitizer",
         needs: &[Nightly, Ucx],
         optional: true,
-        lines: &[line(&["sh", "ci/san-ucx.sh"])],
+        lines: &[line(&["sh", "xtask/scripts/san-ucx.sh"])],
         ..STEP
     },
     Step {
@@ -426,7 +426,7 @@ pub(crate) const STEPS: &[Step] = &[
         about: "the queues under Miri",
         needs: &[Miri],
         optional: true,
-        lines: &[line(&["sh", "ci/miri.sh"])],
+        lines: &[line(&["sh", "xtask/scripts/miri.sh"])],
         ..STEP
     },
     Step {
@@ -434,7 +434,7 @@ pub(crate) const STEPS: &[Step] = &[
         about: "each fuzz target for a few seconds",
         needs: &[Fuzz],
         optional: true,
-        lines: &[line(&["sh", "ci/fuzz.sh", "20"])],
+        lines: &[line(&["sh", "xtask/scripts/fuzz.sh", "20"])],
         ..STEP
     },
     Step {

@@ -1,7 +1,7 @@
 //! A user's program with default settings, which serves and calls. It takes commands on stdin, and a check that fails
 //! ends it.
 //!
-//! `ci/released.sh` also builds this file against each release, as an example. So it must stay one file, and may use only
+//! `xtask/scripts/released.sh` also builds this file against each release, as an example. So it must stay one file, and may use only
 //! what ec01c64 has.
 
 use std::{sync::Mutex, time::Duration};

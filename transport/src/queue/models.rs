@@ -1,4 +1,4 @@
-//! Scenarios for `ci/loom.sh`, which explores all their interleavings. Without loom, they run many times with real
+//! Scenarios for `xtask/scripts/loom.sh`, which explores all their interleavings. Without loom, they run many times with real
 //! threads.
 
 use super::primitive::{Arc, AtomicBool, AtomicU64, Condvar, Mutex, Ordering, model, thread};

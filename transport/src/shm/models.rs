@@ -1,4 +1,4 @@
-//! Scenarios for `ci/loom.sh`, which explores all their interleavings. Without loom they run many times over with real threads.
+//! Scenarios for `xtask/scripts/loom.sh`, which explores all their interleavings. Without loom they run many times over with real threads.
 
 use std::{cell::Cell, mem::MaybeUninit};
 

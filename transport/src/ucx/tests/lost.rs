@@ -3,7 +3,7 @@
 //!
 //! Over verbs, it is not enough to sleep as soon as `ucp_worker_arm` succeeds. On Soft-RoCE, one more progress right
 //! away is not enough either (`arm_worker` in `driver/sleep.rs` says why). This counts how often each way of falling
-//! asleep misses a wake-up. `ci/rdma-guest.sh` runs it over verbs. To run it over tcp:
+//! asleep misses a wake-up. `xtask/scripts/rdma-guest.sh` runs it over verbs. To run it over tcp:
 //!
 //! `UCX_TLS=tcp UCRPC_TEST_UCX_SCENARIO=rally <the test binary> --exact ucx::tests::child --ignored --nocapture`
 

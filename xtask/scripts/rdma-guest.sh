@@ -1,0 +1,161 @@
+#!/bin/bash
+# xtask/scripts/rdma-guest.sh FOLDER: the checks over RDMA, inside a guest of xtask/scripts/rdma-vm.sh; FOLDER has the test programs.
+# Prints what the devices counted for each suite, and ends with a check of the checks: broken verbs must make them fail.
+set -u
+folder=$1
+export UCRPC_TEST_RDMA=1
+ulimit -l unlimited
+bad=0
+counter() { cat "/sys/class/infiniband/$1/ports/1/hw_counters/$2" 2>/dev/null || echo 0; }
+# What the links under the devices have sent. It stays when a device is made anew, and nothing but RDMA goes over them.
+carried() { local sum=0 d; for d in eth0 eth1; do sum=$((sum + $(cat /sys/class/net/$d/statistics/tx_packets))); done; echo $sum; }
+total() { local sum=0 d; for d in rxe0 rxe1; do sum=$((sum + $(counter $d "$1"))); done; echo $sum; }
+
+suite() { # NAME PROGRAM ARGUMENT...
+    local name=$1 sent sends before=$SECONDS status
+    shift
+    sent=$(total sent_pkts) sends=$(total rdma_sends)
+    "$@"
+    status=$?
+    echo "rdma: $name: $([ $status = 0 ] && echo ok || echo FAILED) in $((SECONDS - before)) s;" \
+        "the devices sent $(($(total sent_pkts) - sent)) packets for $(($(total rdma_sends) - sends)) sends"
+    [ $status = 0 ] || bad=1
+    # A suite that passes without the device has tested something else.
+    if [ "$(total sent_pkts)" -le "$sent" ]; then echo "rdma: $name: FAILED: no packet went over RDMA"; bad=1; fi
+}
+
+# Bursts between two sleeping workers, with each ritual of falling asleep. The one that we use loses no wake-up.
+rally() { # UCX_TLS RITUAL
+    local out
+    out=$(UCX_TLS=$1 UCX_NET_DEVICES=rxe0:1 UCX_KEEPALIVE_INTERVAL=60s UCRPC_TEST_UCX_SCENARIO=rally UCRPC_RITUAL=$2 \
+        UCRPC_RALLY_SECONDS="${UCRPC_RALLY_SECONDS:-8}" timeout $((${UCRPC_RALLY_SECONDS:-8} + 90)) \
+        "$folder/transport" --exact ucx::tests::child --ignored --nocapture --test-threads=1 2>&1) || { echo "$out"; return 1; }
+    echo "rdma: wake-ups over $1, ritual $2: $(echo "$out" | grep '^SLEEPS')"
+    [ "$2" = bare ] || echo "$out" | grep -q 'LOST 0$'
+}
+
+# Endpoints that are given up while UCX's own thread answers the peer: 1.13.1 aborts on a close that does not wait for that.
+closing() { # UCX_TLS
+    local out
+    out=$(UCX_TLS=$1 UCX_NET_DEVICES=rxe0:1 UCRPC_TEST_UCX_SCENARIO=unproven timeout 100 \
+        "$folder/transport" --exact ucx::tests::child --ignored --nocapture --test-threads=1 2>&1) || { echo "$out"; return 1; }
+    echo "$out" | grep -q 'scenario passed: unproven'
+}
+
+# All of the contract.
+part=''
+# Left out of RPC under emulation: what measures timers (deadlines, hedging, budgets) and what repeats another case by another interface.
+rpc_part='payloads_attachments_and_metadata_come_back messages_of_every_size_arrive failures_reach_their_callers_and_harm_no_other_call
+    interceptors_run_in_order_and_a_refusal_fails_one_call credentials_are_checked_once_for_each_connection
+    attachments_arrive_in_the_callers_own_memory everything_sent_with_a_message_arrives handlers_know_the_deadline_and_nested_calls_inherit_it
+    handlers_end_when_their_client_is_gone dropping_a_call_drops_its_handler calls_fail_when_their_server_is_gone
+    calls_above_a_limit_are_refused a_graceful_shutdown_lets_running_calls_end calls_that_outlast_the_grace_period_fail
+    no_call_is_lost_when_a_busy_server_stops messages_go_both_ways a_slow_reader_holds_up_only_its_writer
+    a_channel_reconnects_when_its_server_is_back only_the_chosen_failures_are_retried random_faults_lose_and_leak_nothing'
+[ "${RDMA_VM_ACCEL:-}" != kvm ] && [ -z "${UCRPC_RDMA_ALL:-}" ] || rpc_part=''
+
+# The short way: what shows that the path is there, used and checked.
+short_contract='frames_come_back_unchanged large_bodies_go_by_rdma_read small_bodies_go_by_send
+    the_application_can_decide_about_bodies_later an_abort_ends_every_frame_once only_the_same_tls_session_leaves_tcp'
+short_rpc='payloads_attachments_and_metadata_come_back messages_of_every_size_arrive dropping_a_call_drops_its_handler messages_go_both_ways'
+if [ -n "${UCRPC_RDMA_SHORT:-}" ]; then part=$short_contract rpc_part=$short_rpc; fi
+
+[ -z "${UCRPC_RDMA_CASES:-}" ] || part=$UCRPC_RDMA_CASES rpc_part=$UCRPC_RDMA_CASES
+
+cases() { # PROGRAM BACKEND CASE...
+    local case status=0 program=$1 backend=$2
+    shift 2
+    if [ $# = 0 ] && [ "${RDMA_VM_ACCEL:-}" = kvm ]; then "$folder/$program" "$backend/"; return; fi
+    # Under emulation one at a time, and each is told.
+    # shellcheck disable=SC2046
+    [ $# != 0 ] || set -- $("$folder/$program" --list | sed -n "s|^$backend/\(.*\): test$|\1|p")
+    one() { UCRPC_TIMES=1 "$folder/$program" --exact "$backend/$1" >/run/case 2>&1 && grep -q '1 passed' /run/case; }
+    for case; do
+        if ! one "$case"; then
+            cat /run/case
+            # As everywhere in CI: once more, and it is said. But an abort or a crash is never a matter of time.
+            if ! grep -q '^signal: ' /run/case && one "$case"; then echo "FLAKY: $backend/$case failed once and passed when it was run again."; else status=1; cat /run/case; fi
+        fi
+        grep -E '^ +[0-9.]+ s  ' /run/case
+    done
+    return $status
+}
+
+# Memory that can't be registered, and limits on locked memory, which CAP_IPC_LOCK would lift. The cases read the devices' counters,
+# so they run one at a time.
+registration() { # [FOLDER OF UCX]
+    local case all status=0 short='the_least_limit_that_fits_a_worker_is_enough dispatchers_without_room_for_a_worker_use_tcp'
+    all=$("$folder/ordinary" --list | sed -n 's|^verbs/\(.*\): test$|\1|p')
+    [ -z "${UCRPC_RDMA_SHORT:-}" ] || all=$short
+    for case in ${UCRPC_RDMA_CASES:-$all}; do
+        UCRPC_UCX_LIBRARY=${1:-} UCRPC_TIMES=1 UCX_NET_DEVICES=rxe0:1 UCX_RC_VERBS_TIMEOUT=1s UCX_UD_VERBS_TIMEOUT=30s \
+            setpriv --bounding-set=-ipc_lock "$folder/ordinary" --exact "verbs/$case" >/run/case 2>&1
+        if grep -q ' 1 passed' /run/case; then grep -oE ' +[0-9.]+ s  .*' /run/case; else status=1; cat /run/case; fi
+    done
+    return $status
+}
+
+case ${UCRPC_RDMA_SUITES:-all} in
+all) suites="wake close contract rpc registration tonic bytes faults red"; [ -z "${UCRPC_RDMA_SHORT:-}" ] || suites="close contract rpc registration tonic red" ;;
+*) suites=$UCRPC_RDMA_SUITES ;;
+esac
+for suite in $suites; do
+    case $suite in
+    wake)
+        for tls in rc ud_verbs; do
+            for ritual in bare twice; do suite "sleep over $tls" rally $tls $ritual; done
+        done ;;
+    close) suite 'closing over ud_verbs' closing ud_verbs ;;
+    contract)
+        for backend in ${UCRPC_RDMA_BACKENDS:-ucx-rc ucx-ud}; do
+            # shellcheck disable=SC2086
+            suite "${part:+part of }the contract over $backend" cases contract "$backend" $part
+        done ;;
+    rpc)
+        for backend in ${UCRPC_RDMA_BACKENDS:-ucx-rc ucx-ud}; do
+            # shellcheck disable=SC2086
+            suite "${rpc_part:+part of }rpc over $backend" cases rpc "$backend" $rpc_part
+        done ;;
+    registration)
+        suite "registration with the system's ucx" registration
+        for library in ${UCRPC_RDMA_UCX:-}; do suite "registration with $library" registration "$library"; done ;;
+    tonic)
+        for tls in rc ud; do
+            suite "tonic over $tls" env UCX_TLS=$tls UCX_NET_DEVICES=rxe0:1 "$folder/tonic" --exact with_tonic::over_the_lanes_of_ucx_tls --ignored
+        done ;;
+    bytes)
+        # Each run starts UCX anew. With its usual number of buffers, that outlasts a handshake on a busy host.
+        suite 'byte streams over rc' env UCX_TLS=rc UCX_NET_DEVICES=rxe0:1 UCX_{IB,RC_VERBS,UD_VERBS}_RX_QUEUE_LEN=128 \
+            UCX_IB_RX_BUFS_GROW=192 UCX_IB_TX_BUFS_GROW=64 UCX_RC_VERBS_TIMEOUT=1s UCX_UD_VERBS_TIMEOUT=20s \
+            "$folder/bytes" --test-threads=1 ;;
+    faults)
+        # These make devices anew, whose counters begin at zero.
+        before=$SECONDS sent=$(carried)
+        "$folder/two_process" "${UCRPC_RDMA_FILTER:-verbs/}" || bad=1
+        sent=$(($(carried) - sent))
+        echo "rdma: faults of the RDMA path: $([ $bad = 0 ] && echo ok || echo FAILED, here or before) in $((SECONDS - before)) s; the links carried $sent packets"
+        # Neighbours and multicast alone are a few dozen.
+        if [ "$sent" -lt 500 ]; then echo "rdma: faults of the RDMA path: FAILED: hardly a packet went over RDMA"; bad=1; fi ;;
+    red)
+        # Broken on purpose: each of these must fail.
+        red() { # WHAT COMMAND...
+            local what=$1
+            shift
+            if timeout 100 "$@" >/run/red.log 2>&1; then
+                echo "rdma: $what: FAILED: the checks pass all the same"
+                bad=1
+            else
+                echo "rdma: $what: the checks fail, as they must: $(grep -m1 -oE 'ucx not available.*|unreachable.*|panicked.*' /run/red.log | cut -c1-150)"
+            fi
+        }
+        red 'wrong GID' env UCX_IB_GID_INDEX=9 "$folder/contract" --exact ucx-rc/frames_come_back_unchanged
+        rdma link delete rxe0
+        red 'no device, rc' "$folder/contract" --exact ucx-rc/frames_come_back_unchanged
+        red 'no device, ud' "$folder/contract" --exact ucx-ud/frames_come_back_unchanged
+        rdma link add rxe0 type rxe netdev eth0
+        suite 'the device is back' "$folder/contract" --exact ucx-rc/frames_come_back_unchanged ;;
+    nodes) ;; # In two guests: xtask/scripts/rdma-nodes.sh.
+    *) echo "rdma: FAILED: no suite $suite"; bad=1 ;;
+    esac
+done
+exit $bad
