@@ -222,6 +222,7 @@ impl CallContext {
 
     /// The context of a request that arrived at `received`, with its attachment. This copies metadata, request id and
     /// authentication data out of the meta.
+    #[doc(hidden)]
     pub fn from_request(
         method: MethodName,
         meta: &RpcMeta<'_>,

@@ -1,9 +1,16 @@
 //! RPC over every ucrpc transport, with brpc's protocol.
 //!
-//! - [`Server`] serves calls, and [`Channel`] makes them. [`streaming`] carries messages in both directions.
+//! Most programs depend on the crate `ucrpc`, which re-exports the common items, and all of this crate as `ucrpc::raw`.
+//!
+//! - [`Server`] serves calls, and [`Channel`] makes them. [`cluster`] finds servers and balances calls between them.
 //! - [`Status`] and [`Code`] say why a call failed. [`call`] has everything that travels with a message.
-//! - [`service`] and [`client`] are the interfaces for code that `ucrpc-build` generates.
-//! - [`wire`] has the bytes of the protocol, without I/O. [`codec`] turns messages into bytes and back.
+//! - [`streaming`] has streams of messages and streams of bytes.
+//! - Gateways and proxies handle serialized messages: they implement [`Service`], and call through
+//!   [`RawCaller`](client::RawCaller).
+//! - [`Protocol`] adds another protocol to a server's ports.
+//!
+//! Items that are public but missing from this documentation are internals, such as the frame parser. They keep working
+//! for programs that already use them, but new code should not need them.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![forbid(unsafe_code)]
@@ -36,8 +43,12 @@ pub use client::{Channel, ConnectionType};
 pub use layer::tower;
 pub use layer::{ClientInterceptor, EndedCall, Intercepted, ServerInterceptor};
 pub use place::{IntoAddress, Place};
-pub use protocol::{Protocol, prpc::PrpcFramer};
+pub use protocol::Protocol;
+#[doc(hidden)]
+pub use protocol::prpc::PrpcFramer;
 pub use server::Server;
-pub use service::{Registry, Service};
+#[doc(hidden)]
+pub use service::Registry;
+pub use service::Service;
 pub use status::{Code, Origin, Status};
 pub use streaming::Streaming;

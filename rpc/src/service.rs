@@ -182,6 +182,7 @@ pub enum RegisterError {
 /// The services of a server, found by full name (`package.Service`) or by bare name.
 ///
 /// If several services share a bare name, only their full names find them.
+#[doc(hidden)]
 #[derive(Clone, Default)]
 pub struct Registry {
     /// By full and by bare name. An ambiguous bare name has `None`.

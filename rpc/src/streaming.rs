@@ -32,6 +32,7 @@ pub use self::caller::{RawRequests, StreamCaller};
 pub use self::messages::{StreamSender, Streaming};
 pub(crate) use self::piped::Piped;
 pub use self::piped::{Outflow, Streamed};
+#[doc(hidden)]
 pub use self::serve::ServedStream;
 use self::time_slice::TimeSlice;
 use crate::alarm::Alarm;
@@ -39,6 +40,7 @@ use crate::protocol::prpc::{Owner, StreamCore, StreamEnd, UnsentBytes};
 use crate::wire::{MessageBuf, Segments};
 use crate::{Code, Status, nested};
 
+#[doc(inline)]
 pub use crate::wire::stream::StreamConfig;
 
 /// Messages that are written together. After them, other tasks of the dispatcher get their turn.

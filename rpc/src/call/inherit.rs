@@ -18,6 +18,7 @@ pub struct Trace {
 
 impl Trace {
     /// The trace in a request, if it names one.
+    #[doc(hidden)]
     pub fn from_wire(request: &RequestMeta<'_>) -> Option<Self> {
         request.trace_id.map(|trace_id| Self {
             trace_id,

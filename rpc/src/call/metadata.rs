@@ -87,6 +87,7 @@ impl Metadata {
     }
 
     /// The entries as they go into a meta.
+    #[doc(hidden)]
     pub fn as_user_fields(&self) -> UserFields<'_> {
         UserFields::from(self.0.as_slice())
     }
@@ -98,6 +99,7 @@ impl Metadata {
     }
 }
 
+#[doc(hidden)]
 impl From<UserFields<'_>> for Metadata {
     fn from(fields: UserFields<'_>) -> Self {
         if fields.is_empty() {

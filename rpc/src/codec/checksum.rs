@@ -15,6 +15,7 @@ pub enum ChecksumType {
 
 impl ChecksumType {
     /// The type with this number on the wire.
+    #[doc(hidden)]
     pub fn from_wire(number: i32) -> Option<Self> {
         match number {
             0 => Some(Self::None),
@@ -24,6 +25,7 @@ impl ChecksumType {
     }
 
     /// The number on the wire.
+    #[doc(hidden)]
     pub fn to_wire(self) -> i32 {
         match self {
             Self::None => 0,

@@ -31,6 +31,7 @@ pub enum CompressType {
 
 impl CompressType {
     /// The type with this number on the wire.
+    #[doc(hidden)]
     pub fn from_wire(number: i32) -> Option<Self> {
         match number {
             0 => Some(Self::None),
@@ -43,6 +44,7 @@ impl CompressType {
     }
 
     /// The number on the wire.
+    #[doc(hidden)]
     pub fn to_wire(self) -> i32 {
         match self {
             Self::None => 0,
@@ -109,6 +111,7 @@ impl CompressType {
     /// # Errors
     ///
     /// If the message is too long for the format.
+    #[doc(hidden)]
     pub fn compress(self, message: MessageBuf, names: usize) -> Result<MessageBuf, CompressError> {
         if self == Self::None {
             return Ok(message);
@@ -146,6 +149,7 @@ impl CompressType {
     /// # Errors
     ///
     /// If the result would be longer, or the data are corrupt.
+    #[doc(hidden)]
     pub fn decompress(self, message: Bytes, limit: usize) -> Result<Bytes, DecompressError> {
         match self {
             Self::None if message.len() > limit => Err(DecompressError::TooLong { limit }),

@@ -192,6 +192,7 @@ impl MessageBuf {
     /// # Errors
     ///
     /// If the meta or the frame would exceed `limits`. The message is lost then.
+    #[doc(hidden)]
     pub fn into_head(
         mut self,
         meta: &RpcMeta<'_>,

@@ -17,7 +17,7 @@ pub struct StreamSettings {
     pub writable: bool,
     /// Other streams that the same call opens.
     pub extra_stream_ids: Vec<i64>,
-    /// The sender understands [`StreamFrameKind::End`]. An extension of ucrpc, which brpc skips.
+    /// The sender understands the frame that ends one direction of a stream. An extension of ucrpc, which brpc skips.
     pub ends: bool,
 }
 
