@@ -1,6 +1,8 @@
 //! Generates the services that the tests, examples and benches of this package use.
 
 fn main() -> std::io::Result<()> {
-    let files = ["blockstore", "echo", "weights"].map(|name| format!("examples/proto/{name}.proto"));
-    ucrpc_build::compile_protos(&files, &["examples/proto"])
+    let path = |name| format!("examples/proto/{name}.proto");
+    ucrpc_build::compile_protos(&["blockstore", "echo", "weights"].map(path), &["examples/proto"])?;
+    // JSON and gRPC's reflection need the descriptors. `include_proto!()` includes the packages of this last call.
+    ucrpc_build::configure().descriptors(true).compile(&["hello", "words"].map(path), &["examples/proto"])
 }

@@ -19,6 +19,11 @@ mod api {
 }
 use api::{GetRequest, ListRequest, PutRequest, block_store_client::BlockStoreClient};
 
+/// Runs the tests of this example with those of this file, which saves linking one more program.
+#[path = "../examples/testing.rs"]
+#[allow(dead_code, reason = "its `main` runs as a program")]
+mod testing;
+
 /// How long an example may take.
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -148,6 +153,44 @@ fn assert_refused(output: &Output, reason: &str) {
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success() && said.contains(reason), "{said}");
     assert!(output.stdout.is_empty());
+}
+
+/// Runs an example that ends by itself, and compares its output with `lines`.
+#[track_caller]
+fn assert_prints(name: &str, lines: &[&str]) {
+    let printed = text(&example(name).output().expect("it starts"));
+    assert_eq!(printed.lines().collect::<Vec<_>>(), lines);
+}
+
+#[test]
+fn hello_greets() {
+    assert_prints("hello", &["Hello, world!"]);
+}
+
+#[test]
+fn streams_of_all_three_kinds_arrive() {
+    assert_prints("streams", &["split: one", "split: two", "count: 3", "shout: PING", "shout: PONG"]);
+}
+
+#[test]
+fn tls_names_one_client_and_refuses_the_other() {
+    assert_prints("tls", &["Hello, ada.example!", "without a certificate: connection refused"]);
+}
+
+#[test]
+fn grpc_and_json_reach_the_same_handler() {
+    let json = r#"{"greeting":"Hello, world, over http!"}"#;
+    assert_prints("grpc", &["Hello, world, over brpc!", "Hello, world, over grpc!", json]);
+}
+
+#[test]
+fn interceptors_admit_one_call_and_refuse_the_other() {
+    assert_prints("interceptors", &["fr: served by node7", "Bonjour, Ada!", "la: invalid argument: unknown language"]);
+}
+
+#[test]
+fn testing_calls_in_memory() {
+    assert_prints("testing", &["Hello, Ada! (mem)"]);
 }
 
 #[test]
