@@ -1,0 +1,46 @@
+//! Turns each page into a Rust file with the same name and the same line numbers, so that the compiler's errors point to
+//! the page. Also generates the service that the pages use, from its definition in `docs/rpc.md`.
+
+#[allow(dead_code, reason = "only the test reads the prose")]
+mod page;
+
+use std::{env, fs, io, path::PathBuf};
+
+use page::Page;
+
+fn main() -> io::Result<()> {
+    let out = PathBuf::from(env::var_os("OUT_DIR").expect("Cargo sets it"));
+    let pages = page::all();
+
+    let manual = pages.iter().find(|page| page.path == "docs/rpc.md").expect("docs/rpc.md exists");
+    let proto = manual.blocks.iter().find(|block| block.language == "protobuf").expect("it defines the service");
+    fs::write(out.join("store.proto"), &proto.code)?;
+    ucrpc_build::configure().emit_rerun_if_changed(false).compile(&[out.join("store.proto")], &[&out])?;
+
+    // The root cannot be watched for new pages, because it contains `target`. The test notices a page that was missed.
+    println!("cargo:rerun-if-changed={}", page::root().join("docs").display());
+    let (mut modules, mut compiled) = (String::new(), Vec::new());
+    for (number, page) in pages.iter().enumerate() {
+        println!("cargo:rerun-if-changed={}", page::root().join(&page.path).display());
+        let file = out.join(&page.path);
+        fs::create_dir_all(file.parent().expect("it is below OUT_DIR"))?;
+        fs::write(&file, source(page))?;
+        modules += &format!("mod page_{number} {{ use super::*; include!({file:?}); }}\n");
+        compiled.extend(page.blocks.iter().filter(|block| block.is_rust()).map(|block| (&page.path, block.line)));
+    }
+    modules += &format!("pub(crate) const COMPILED: &[(&str, usize)] = &{compiled:?};\n");
+    fs::write(out.join("pages.rs"), modules)
+}
+
+/// Makes each Rust block the body of a function. `context.rs` has the names that a block may use without defining them.
+fn source(page: &Page) -> String {
+    let mut source = String::new();
+    for block in page.blocks.iter().filter(|block| block.is_rust()) {
+        source += &"\n".repeat(block.line - 1 - source.lines().count());
+        source += &format!(
+            "async fn line_{}(Given {{ channel, store, service, routes, app }}: Given) -> Outcome {{ {{\n{}}}; Ok(()) }}\n",
+            block.line, block.code
+        );
+    }
+    source
+}
