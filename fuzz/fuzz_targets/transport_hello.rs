@@ -6,8 +6,8 @@ use libfuzzer_sys::fuzz_target;
 use ucrpc_transport::{
     FallbackReason,
     proto::{
-        header::Credit,
         auth::{ClusterKey, LEN, Transcript, Trust},
+        header::Credit,
         hello::{self, Decoded, LaneSets, Message, UcxInfo},
         negotiate::{self, Ability, Local, Policy},
     },
@@ -18,7 +18,8 @@ fn info() -> UcxInfo {
 }
 
 fn local(policy: Policy, ucx: bool) -> Local {
-    let ability = Ability { lanes: LaneSets { rdma: true, all: true }, key: Some(ClusterKey::new([1; LEN])), open: true };
+    let ability =
+        Ability { lanes: LaneSets { rdma: true, all: true }, key: Some(ClusterKey::new([1; LEN])), open: true };
     Local {
         policy,
         required_features: 1,
@@ -54,7 +55,8 @@ fuzz_target!(|bytes: &[u8]| {
                 Message::Fallback(fallback) => {
                     drop(negotiate::mirror(&negotiate::from_wire(fallback.code, &fallback.text)));
                 }
-                Message::Ready(_) | Message::Ping(_) | Message::Pong(_) | Message::ShmInvite(_) | Message::Proof(_) => {}
+                Message::Ready(_) | Message::Ping(_) | Message::Pong(_) | Message::ShmInvite(_) | Message::Proof(_) => {
+                }
             }
         }
     }

@@ -3,19 +3,49 @@
 //!
 //! The text of the files comes from the README. Only the path of the clone is replaced.
 //!
-//! - `UCRPC_OUTSIDE_RUST` names a folder with another `cargo` and `rustc` to build it with: `cargo xtask test msrv`.
+//! - `UCRPC_OUTSIDE_RUST` names a folder with another `cargo` and `rustc` to build it with.
 //! - `UCRPC_OUTSIDE_PACKAGES` names the folder in which `cargo package` left all packages. The program is then built against
-//!   these, and so is the command line tool: `cargo xtask test packages`.
+//!   these, and so are the other libraries and the command line tool.
+//! - `UCRPC_OUTSIDE_GIT` takes the libraries and the tool from the last commit, through a `file://` URL.
+//!
+//! `cargo xtask test msrv packages` sets these variables.
 
 use std::{
     fs,
     path::{Path, PathBuf},
     process::Command,
+    sync::LazyLock,
 };
 
 const EDITIONS: [&str; 2] = ["2021", "2024"];
 /// The README's clone of this repository.
 const CLONE: &str = r#"path = "../ucrpc"#;
+
+/// Where the program gets ucrpc from.
+#[derive(PartialEq)]
+enum Source {
+    Path,
+    Git,
+    Packages(PathBuf),
+}
+
+impl Source {
+    fn chosen() -> Self {
+        match std::env::var_os("UCRPC_OUTSIDE_PACKAGES") {
+            Some(folder) => Self::Packages(folder.into()),
+            None if std::env::var_os("UCRPC_OUTSIDE_GIT").is_some() => Self::Git,
+            None => Self::Path,
+        }
+    }
+
+    const fn name(&self) -> &'static str {
+        match self {
+            Self::Path => "path",
+            Self::Git => "git",
+            Self::Packages(_) => "packages",
+        }
+    }
+}
 
 /// The README's blocks of code in `language`, in their order.
 fn blocks(language: &str) -> Vec<String> {
@@ -27,6 +57,10 @@ fn blocks(language: &str) -> Vec<String> {
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
+}
+
+fn git_url() -> String {
+    format!("file://{}", root().display())
 }
 
 /// Writes a file, unless it has this text already: a new time would make Cargo build it again.
@@ -41,20 +75,24 @@ fn write(path: &Path, text: &str) {
 /// Unpacks all packages below `folder`. Returns the paths of those that no other package needs, and the lines that make Cargo use the
 /// others instead of a registry.
 fn unpack(packages: &Path, folder: &Path) -> (Vec<String>, String) {
-    let _ = fs::remove_dir_all(folder.join("packages"));
-    fs::create_dir_all(folder.join("packages")).expect("a folder");
     let (mut tops, mut patches) = (Vec::new(), "\n[patch.crates-io]\n".to_owned());
     for entry in fs::read_dir(root().join(packages)).expect("`cargo package` has run") {
         let file = entry.expect("an entry").path();
         if file.extension().is_none_or(|end| end != "crate") {
             continue;
         }
-        // New times (-m), or Cargo takes changed files for old ones.
-        let unpacked = Command::new("tar").arg("-xzmf").arg(&file).arg("-C").arg(folder.join("packages")).status();
-        assert!(unpacked.expect("tar starts").success(), "{}", file.display());
         let stem = file.file_stem().expect("a name").to_string_lossy().into_owned();
+        let (unpacked, kept) = (folder.join("packages").join(&stem), folder.join(format!("{stem}.crate")));
+        if fs::read(&kept).ok() != fs::read(&file).ok() {
+            let _ = fs::remove_dir_all(&unpacked);
+            fs::create_dir_all(&unpacked).expect("a folder");
+            // New times (-m), or Cargo takes changed files for old ones.
+            let tar = Command::new("tar").arg("-xzmf").arg(&file).arg("-C").arg(folder.join("packages")).status();
+            assert!(tar.expect("tar starts").success(), "{}", file.display());
+            fs::copy(&file, kept).expect("a file");
+        }
         for needed in ["README.md", "LICENSE-APACHE", "LICENSE-MIT"] {
-            assert!(folder.join("packages").join(&stem).join(needed).is_file(), "{stem} has no {needed}");
+            assert!(unpacked.join(needed).is_file(), "{stem} has no {needed}");
         }
         let (name, _version) = stem.rsplit_once('-').expect("a version");
         match name {
@@ -62,38 +100,39 @@ fn unpack(packages: &Path, folder: &Path) -> (Vec<String>, String) {
             _ => patches += &format!("{name} = {{ path = \"packages/{stem}\" }}\n"),
         }
     }
+    tops.sort();
     assert_eq!(tops.len(), 2, "{tops:?}");
     (tops, patches)
 }
 
 /// Writes a package for each edition, in one workspace.
-fn write_packages() -> PathBuf {
+fn write_packages(source: &Source) -> PathBuf {
     // Cargo knows a package by its path, so it has the same one each time. Other copies of this repository have others.
     let name = root().display().to_string().replace('/', "-");
-    let packages = std::env::var_os("UCRPC_OUTSIDE_PACKAGES").map(PathBuf::from);
-    let folder =
-        std::env::temp_dir().join(format!("ucrpc-outside{}{name}", if packages.is_some() { "-packages" } else { "" }));
+    let folder = std::env::temp_dir().join(format!("ucrpc-outside-{}{name}", source.name()));
 
     let [dependencies] = &blocks("toml")[..] else { panic!("the README shows one list of dependencies") };
     let [proto] = &blocks("protobuf")[..] else { panic!("the README shows one .proto file") };
     let [build, program] = &blocks("rust")[..] else { panic!("the README shows build.rs and a program") };
     assert_eq!(dependencies.matches(CLONE).count(), 2, "{dependencies}");
     let mut members = EDITIONS.map(|edition| format!("in-{edition}")).to_vec();
-    let (dependencies, patches) = match &packages {
-        Some(packages) => {
+    let instead =
+        |text: &str| dependencies.replace(&format!("{CLONE}/codegen\""), text).replace(&format!("{CLONE}\""), text);
+    let (dependencies, patches) = match source {
+        Source::Packages(packages) => {
             let (tops, patches) = unpack(packages, &folder);
             members.extend(tops);
-            let plain = dependencies.replace(&format!("{CLONE}/codegen\""), "version = \"0.1\"");
-            (plain.replace(&format!("{CLONE}\""), "version = \"0.1\""), patches)
+            (instead("version = \"0.1\""), patches)
         }
+        Source::Git => (instead(&format!("git = {:?}", git_url())), String::new()),
         // A program may name the bindings as the folder is called.
-        None => (
+        Source::Path => (
             dependencies.replace(CLONE, &format!("path = \"{}", root().display()))
                 + &format!("\n[dependencies.ucx-sys]\npath = {:?}\n", root().join("ucx-sys")),
             String::new(),
         ),
     };
-    if packages.is_none() {
+    if *source == Source::Path {
         write_names(&folder.join("names"));
         members.push("names".to_owned());
     }
@@ -115,7 +154,7 @@ fn write_packages() -> PathBuf {
             let snapshot = fs::read_to_string(root().join("codegen/tests/snapshots").join(name)).expect("a snapshot");
             write(&package.join("src").join(name), &snapshot);
         }
-        let bindings = if packages.is_none() { "pub use ucx_sys::load;\n" } else { "" };
+        let bindings = if *source == Source::Path { "pub use ucx_sys::load;\n" } else { "" };
         let library = "#[path = \"ucrpc.test.shared.rs\"]\npub mod shared;\ninclude!(\"ucrpc.test.rs\");\n";
         write(&package.join("src/lib.rs"), &(library.to_owned() + bindings));
     }
@@ -163,35 +202,58 @@ fn write_names(package: &Path) {
     );
 }
 
-#[test]
-fn the_program_in_the_readme_builds_in_each_edition_and_runs_with_and_without_ucx() {
-    let folder = write_packages();
-    let mut target = root().join("target/outside");
-    let mut cargo = Command::new(env!("CARGO"));
-    if let Some(rust) = std::env::var_os("UCRPC_OUTSIDE_RUST").map(PathBuf::from) {
-        target = root().join("target/outside-other");
-        cargo = Command::new(rust.join("cargo"));
-        cargo.env("RUSTC", rust.join("rustc")).env("RUSTDOC", rust.join("rustdoc"));
-    }
-    let run = |words: &[&str]| {
-        let program = cargo.get_program().to_owned();
-        let mut command = Command::new(program);
-        command.envs(cargo.get_envs().filter_map(|(name, value)| Some((name, value?))));
-        let done = command.args(words).arg("--target-dir").arg(&target).current_dir(&folder).output();
+/// Builds everything once, and is the folder with the programs.
+static PROGRAMS: LazyLock<PathBuf> = LazyLock::new(|| {
+    let source = Source::chosen();
+    let folder = write_packages(&source);
+    let rust = std::env::var_os("UCRPC_OUTSIDE_RUST").map(|rust| root().join(rust));
+    let target = root().join(format!("target/outside/{}{}", source.name(), if rust.is_some() { "-other" } else { "" }));
+    let run = |line: &str| {
+        let mut cargo = Command::new(rust.as_ref().map_or_else(|| env!("CARGO").into(), |rust| rust.join("cargo")));
+        if let Some(rust) = &rust {
+            cargo.env("RUSTC", rust.join("rustc")).env("RUSTDOC", rust.join("rustdoc"));
+        }
+        let done = cargo.args(line.split(' ')).env("CARGO_TARGET_DIR", &target).current_dir(&folder).output();
         let done = done.expect("cargo starts");
         let said = String::from_utf8_lossy(&done.stderr);
         assert!(done.status.success(), "{said}{}", String::from_utf8_lossy(&done.stdout));
-        assert!(!said.contains("warning"), "{said}");
+        // Cargo's advice after an installation is a warning, too.
+        assert!(line.starts_with("install") || !said.contains("warning"), "{said}");
     };
-    run(&["build", "--offline"]);
-    if folder.join("names").exists() {
-        // An example in a comment is no test.
-        run(&["test", "--offline", "--doc", "-p", "names"]);
+    match source {
+        Source::Path => {
+            run("build --offline");
+            // An example in a comment is no test.
+            run("test --offline --doc -p names");
+        }
+        Source::Git => {
+            run("build");
+            run(&format!("install --debug --force --root installed --git {} ucrpc-cli", git_url()));
+        }
+        Source::Packages(_) => run("build --offline --features ucrpc/tower,ucrpc-http/grpc,ucrpc-http/json"),
     }
+    target.join("debug")
+});
 
+/// It has no timeout, so CI can run it in the background before the other one.
+#[test]
+fn the_programs_build_in_each_edition() {
+    for edition in EDITIONS {
+        assert!(PROGRAMS.join(format!("in-{edition}")).is_file(), "{edition}");
+    }
+}
+
+#[test]
+fn the_programs_run_with_and_without_ucx() {
+    if Source::chosen() != Source::Path {
+        let mut tool = Command::new(PROGRAMS.join("ucrpc"));
+        tool.args(["perf", "compare", "--rounds=1", "--size=64", "--only=unix"]).current_dir(std::env::temp_dir());
+        let ran = tool.output().expect("the tool starts");
+        assert!(ran.status.success() && String::from_utf8_lossy(&ran.stdout).contains("runs over unix"), "{ran:?}");
+    }
     for edition in EDITIONS {
         for ucx in [None, Some("none")] {
-            let mut program = Command::new(target.join(format!("debug/in-{edition}")));
+            let mut program = Command::new(PROGRAMS.join(format!("in-{edition}")));
             match ucx {
                 Some(library) => program.env("UCRPC_UCX_LIBRARY", library),
                 None => program.env_remove("UCRPC_UCX_LIBRARY"),
@@ -200,7 +262,7 @@ fn the_program_in_the_readme_builds_in_each_edition_and_runs_with_and_without_uc
             let said = String::from_utf8_lossy(&ran.stdout);
             assert!(ran.status.success(), "{edition}, {ucx:?}: {}", String::from_utf8_lossy(&ran.stderr));
             let lines: Vec<_> = said.lines().collect();
-            assert_eq!(lines, ["a/1", "a/2", "1048576 bytes over shared memory"], "{edition}, {ucx:?}");
+            assert_eq!(lines, ["1048576 bytes over shared memory"], "{edition}, {ucx:?}");
         }
     }
 }

@@ -1,12 +1,12 @@
 #!/bin/bash
-# Builds tests for aarch64 with Debian's compiler, and runs a short form of them in emulation, with UCX. A step of `cargo xtask test`.
+# Builds tests for aarch64 with the oldest supported Rust, and runs a short form of them in emulation, with UCX. A step of `cargo xtask test`.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 root=$PWD/target/aarch64
-version=$(dpkg-query --showformat '${Version}' --show libstd-rust-web-dev)
+rust=$PWD/target/tools/rust/bin
 
-# The standard library, UCX and what it needs, unpacked and not installed. Debian's tools think that this is another machine.
-if [ "$(cat "$root/version" 2>/dev/null)" != "$version" ]; then
+# UCX and what it needs, unpacked and not installed. Debian's tools think that this is another machine.
+if [ ! -e "$root/unpacked" ]; then
     rm -rf "$root"
     mkdir -p "$root"/{lists,archives}/partial
     : >"$root/status"
@@ -15,17 +15,16 @@ if [ "$(cat "$root/version" 2>/dev/null)" != "$version" ]; then
         -o Dir::Cache::srcpkgcache= -o APT::Sandbox::User=root)
     "${apt[@]}" update
     "${apt[@]}" install --download-only -y --no-install-recommends libucx0 libgcc-s1
-    (cd "$root/archives" && "${apt[@]}" download "libstd-rust-web-dev=$version")
     for package in "$root"/archives/*.deb; do dpkg -x "$package" "$root"; done
     rm -rf "$root"/{lists,archives}
-    echo "$version" >"$root/version"
+    touch "$root/unpacked"
 fi
 
-export RUSTC=/usr/bin/rustc CARGO_TARGET_DIR=$PWD/target/msrv CARGO_BUILD_TARGET=aarch64-unknown-linux-gnu
+export RUSTC=$rust/rustc CARGO_TARGET_DIR=$PWD/target/msrv CARGO_BUILD_TARGET=aarch64-unknown-linux-gnu
 export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc
-export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUSTFLAGS=--sysroot=$root/usr
+export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUSTFLAGS=--sysroot=$PWD/target/tools/rust-aarch64
 export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=0
-/usr/bin/cargo test --locked --no-run -p ucrpc-ucx-sys -p ucrpc-transport -p contract-alone --lib --test load --test contract-alone \
+"$rust/cargo" test --locked --no-run -p ucrpc-ucx-sys -p ucrpc-transport -p contract-alone --lib --test load --bench contract-alone \
     2>&1 | tee "$root/log"
 
 # The tests start themselves, so the kernel must know programs for aarch64. Only these processes see that. On several CPUs, QEMU
@@ -39,7 +38,8 @@ run=(taskset -c 0 unshare --user --map-root-user --mount bash -euc '
 export QEMU_LD_PREFIX=$root QEMU_SET_ENV=LD_LIBRARY_PATH=$root/usr/lib/aarch64-linux-gnu
 export PROPTEST_CASES=8 RUST_BACKTRACE=0
 emulate() { # PROGRAM ARGUMENT...
-    "${run[@]}" "$PWD/$(sed -n "s/.*Executable .* (\(.*\/$1-.*\))/\1/p" "$root/log")" "${@:2}"
+    "${run[@]}" "$PWD/$(sed -n "s/.*Executable .* (\(.*\/$1-.*\))/\1/p" "$root/log")" "${@:2}" | tee "$root/result"
+    grep -q '^test result: ok. [1-9]' "$root/result"
 }
 emulate ucx_sys
 emulate load
@@ -52,8 +52,7 @@ emulate ucrpc_transport "${slow[@]/#/--skip=}"
 promises() { # BACKEND CASE...
     local case
     for case in "${@:2}"; do
-        emulate contract_alone --exact "$1/$case" | tee "$root/case"
-        grep -q ' 1 passed' "$root/case"
+        emulate contract_alone --exact "$1/$case"
     done
 }
 for backend in tcp shm ucx-posix; do

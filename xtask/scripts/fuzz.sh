@@ -1,11 +1,18 @@
 #!/bin/sh
-# Runs each fuzz target for some seconds (default 60) from the kept corpus; a finding fails. Needs nightly and cargo-fuzz.
+# fuzz.sh SECONDS: runs each fuzz target for that long, beginning with its corpus. A finding is a failure, and its input stays in
+# target/fuzz. The build is not optimised, so that it is short: use cargo-fuzz for a real search (fuzz/README.md).
 set -eu
-cd "$(dirname "$0")/../../fuzz"
-seconds="${1:-60}"
-for target in $(cargo +nightly fuzz list); do
+cd "$(dirname "$0")/../.."
+targets=$(basename -s .rs fuzz/fuzz_targets/*.rs)
+# Naming a test gives the dependencies the features that they have in the other steps, so they are not built again.
+# shellcheck disable=SC2046,SC2086 # one word for each target
+sh xtask/scripts/asan.sh cargo build --workspace --features ucrpc-fuzz/libfuzzer --test contract $(printf -- '--bin %s ' $targets)
+for target in $targets; do
     # New inputs go to a scratch corpus: what is kept is chosen by hand.
-    scratch="target/corpus/$target"
+    scratch=target/fuzz/$target
     mkdir -p "$scratch"
-    cargo +nightly fuzz run "$target" "$scratch" "corpus/$target" -- -max_total_time="$seconds" -timeout=10
+    "target/asan/debug/$target" "$scratch" "fuzz/corpus/$target" -max_total_time="$1" -timeout=60 -artifact_prefix="$scratch-" \
+        2>"$scratch.log" || { cat "$scratch.log"; exit 1; }
+    printf '%s: ' "$target"
+    grep 'DONE *cov: [1-9]' "$scratch.log"
 done

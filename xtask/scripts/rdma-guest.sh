@@ -1,6 +1,7 @@
 #!/bin/bash
 # xtask/scripts/rdma-guest.sh FOLDER: the checks over RDMA, inside a guest of xtask/scripts/rdma-vm.sh; FOLDER has the test programs.
 # Prints what the devices counted for each suite, and ends with a check of the checks: broken verbs must make them fail.
+# shellcheck disable=SC2317 # `suite` calls the functions that it gets as arguments
 set -u
 folder=$1
 export UCRPC_TEST_RDMA=1
@@ -26,9 +27,9 @@ suite() { # NAME PROGRAM ARGUMENT...
 
 # Bursts between two sleeping workers, with each ritual of falling asleep. The one that we use loses no wake-up.
 rally() { # UCX_TLS RITUAL
-    local out
+    local out seconds=${UCRPC_RALLY_SECONDS:-8}
     out=$(UCX_TLS=$1 UCX_NET_DEVICES=rxe0:1 UCX_KEEPALIVE_INTERVAL=60s UCRPC_TEST_UCX_SCENARIO=rally UCRPC_RITUAL=$2 \
-        UCRPC_RALLY_SECONDS="${UCRPC_RALLY_SECONDS:-8}" timeout $((${UCRPC_RALLY_SECONDS:-8} + 90)) \
+        UCRPC_RALLY_SECONDS=$seconds timeout $((seconds + 90)) \
         "$folder/transport" --exact ucx::tests::child --ignored --nocapture --test-threads=1 2>&1) || { echo "$out"; return 1; }
     echo "rdma: wake-ups over $1, ritual $2: $(echo "$out" | grep '^SLEEPS')"
     [ "$2" = bare ] || echo "$out" | grep -q 'LOST 0$'
@@ -69,16 +70,12 @@ cases() { # PROGRAM BACKEND CASE...
     # Under emulation one at a time, and each is told.
     # shellcheck disable=SC2046
     [ $# != 0 ] || set -- $("$folder/$program" --list | sed -n "s|^$backend/\(.*\): test$|\1|p")
-    one() { UCRPC_TIMES=1 "$folder/$program" --exact "$backend/$1" >/run/case 2>&1 && grep -q '1 passed' /run/case; }
     for case; do
-        if ! one "$case"; then
-            cat /run/case
-            # As everywhere in CI: once more, and it is said. But an abort or a crash is never a matter of time.
-            if ! grep -q '^signal: ' /run/case && one "$case"; then echo "FLAKY: $backend/$case failed once and passed when it was run again."; else status=1; cat /run/case; fi
-        fi
+        UCRPC_TIMES=1 "$folder/$program" --exact "$backend/$case" >/run/case 2>&1
+        grep -q ' 1 passed' /run/case || { status=1; cat /run/case; }
         grep -E '^ +[0-9.]+ s  ' /run/case
     done
-    return $status
+    return "$status"
 }
 
 # Memory that can't be registered, and limits on locked memory, which CAP_IPC_LOCK would lift. The cases read the devices' counters,
@@ -92,7 +89,7 @@ registration() { # [FOLDER OF UCX]
             setpriv --bounding-set=-ipc_lock "$folder/ordinary" --exact "verbs/$case" >/run/case 2>&1
         if grep -q ' 1 passed' /run/case; then grep -oE ' +[0-9.]+ s  .*' /run/case; else status=1; cat /run/case; fi
     done
-    return $status
+    return "$status"
 }
 
 case ${UCRPC_RDMA_SUITES:-all} in

@@ -367,6 +367,7 @@ start_node() { # NODE ACCEL
         link+=(-device "virtio-net-pci,netdev=net0,mac=52:54:00:77:00:0$((n + 1)),host_mtu=$mtu,$nic")
     # Second, so that it is eth1: for what must get through whatever happens to the link.
     [ "$nodes" = 1 ] || link+=(-device "virtio-net-pci,netdev=net1,mac=52:54:00:78:00:0$((n + 1)),$nic")
+    # shellcheck disable=SC2054 # the commas are QEMU's
     local q=(qemu-system-x86_64 -nodefaults -no-user-config -display none -no-reboot
         -name "rdma-vm-$n" -m "$mem" -smp "$cpus"
         -kernel "$image" -initrd "$initrd"
@@ -380,13 +381,13 @@ start_node() { # NODE ACCEL
         -virtfs "local,path=$d,mount_tag=run,security_model=none"
         -chardev "file,id=con,path=$d.console" -serial chardev:con)
     [ -z "$share" ] || q+=(-virtfs "local,path=$share,mount_tag=share,security_model=none")
-    if [ "$2" = kvm ]; then q+=(-accel kvm -cpu host); else q+=(-accel tcg,thread=multi -cpu max); fi
+    if [ "$2" = kvm ]; then q+=(-accel kvm -cpu host); else q+=(-accel 'tcg,thread=multi' -cpu max); fi
     cat "$d.cable.out" >/dev/null & pids+=($!)
     : >"$d.console"
     if [ -n "$verbose" ]; then tail -f "$d.console" >&2 & cats+=($!); pids+=($!); fi
     # From its own folder: the path of a socket may be 107 bytes at most.
     (cd "$work" && exec "${q[@]}") </dev/null >"$d.qemu" 2>&1 &
-    node_pid[$n]=$!
+    node_pid[n]=$!
     pids+=($!)
 }
 

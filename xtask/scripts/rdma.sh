@@ -5,7 +5,7 @@
 # UCRPC_RDMA_UCX="/opt/a/lib /opt/b/lib": registration runs with these builds of UCX next to the system's. The default is 1.16 and 1.22 of conda-forge,
 #   which micromamba installs below ~/.cache/ucrpc, and none in the short form.
 # UCRPC_RDMA_LIMIT=SECONDS: for all that runs in one guest.
-# UCRPC_RDMA_SHORT=1, as in `cargo xtask test` and CI: a few cases of each suite over rc and ud, and the check of the checks.
+# UCRPC_RDMA_SHORT=1, as in `cargo xtask test --ci`: a few cases of each suite over rc and ud, and the check of the checks.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 share=$(mktemp -d)
@@ -37,6 +37,6 @@ cp "$(sed -n 's/.*Executable tests\/exit.rs (\(.*\))/\1/p' "$share/log" | tail -
 cp "$(cargo metadata --format-version 1 --no-deps | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')/debug/ucrpc" "$share/bin/"
 cp "$(sed -n 's/.*Executable tests\/net\/main.rs (\(.*\))/\1/p' "$share/log" | tail -n 1)" "$share/bin/tonic"
 limit=${UCRPC_RDMA_LIMIT:-$([ -z "${UCRPC_RDMA_ALL:-}" ] && echo 4200 || echo 7200)}
-[ "${UCRPC_RDMA_SUITES:-}" = nodes ] || xtask/scripts/rdma-vm.sh --mem 2048 --timeout $limit -- bash "$PWD/xtask/scripts/rdma-guest.sh" "$share/bin"
+[ "${UCRPC_RDMA_SUITES:-}" = nodes ] || xtask/scripts/rdma-vm.sh --mem 2048 --timeout "$limit" -- bash "$PWD/xtask/scripts/rdma-guest.sh" "$share/bin"
 case " ${UCRPC_RDMA_SUITES:-all} " in *" all "* | *" nodes "*) ;; *) exit 0 ;; esac
-xtask/scripts/rdma-vm.sh --nodes 2 --may-crash 0 --env CI --mem 1024 --timeout 900 -- bash "$PWD/xtask/scripts/rdma-nodes.sh" "$share/bin" | sed -u 's/^\[1\] //'
+xtask/scripts/rdma-vm.sh --nodes 2 --may-crash 0 --mem 1024 --timeout 900 -- bash "$PWD/xtask/scripts/rdma-nodes.sh" "$share/bin" | sed -u 's/^\[1\] //'

@@ -6,7 +6,7 @@ use std::{
     process::{Command, ExitCode, Stdio},
 };
 
-use crate::run::root;
+use crate::{run::NOT_CHECKED, workspace::root};
 
 /// Where the lists are.
 const LISTS: &str = "tests/api";
@@ -40,7 +40,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode, String> {
     for (library, ..) in LIBRARIES {
         let json = docs.join(format!("{library}.json"));
         if let Some(other) = other_format(&json)? {
-            return not_checked(&other);
+            return Ok(not_checked(&other));
         }
         let (list, now) = (format!("{LISTS}/{library}.txt"), list(&json)?);
         let path = root().join(&list);
@@ -83,7 +83,7 @@ fn describe() -> Result<std::path::PathBuf, String> {
     }
     // Only rustdoc gets the unstable options. Otherwise cargo would build everything again.
     command.env("RUSTDOC", root().join("xtask/scripts/rustdoc-json.sh"));
-    command.env("CARGO_TARGET_DIR", &target).env("CARGO_BUILD_BUILD_DIR", root().join("target"));
+    command.env("CARGO_TARGET_DIR", &target).env("CARGO_BUILD_BUILD_DIR", root().join("target/lint"));
     let status = command.current_dir(root()).stdin(Stdio::null()).status();
     match status.map_err(|e| format!("cannot start cargo: {e}"))?.success() {
         true => Ok(target.join("doc")),
@@ -107,18 +107,13 @@ fn other_format(json: &Path) -> Result<Option<String>, String> {
     Ok((version != rustdoc_types::FORMAT_VERSION.to_string()).then(|| version.to_owned()))
 }
 
-/// Another compiler is no fault of a contributor. CI has the right one.
-fn not_checked(other: &str) -> Result<ExitCode, String> {
-    let text = format!(
-        "this compiler describes libraries in format {other}, and the crate `public-api` of this tree reads format {}: \
+fn not_checked(other: &str) -> ExitCode {
+    println!(
+        "api: this compiler describes libraries in format {other}, and the crate `public-api` of this tree reads format {}: \
          the lists were NOT CHECKED. Run `cargo +1.95 xtask api`",
         rustdoc_types::FORMAT_VERSION
     );
-    if std::env::var_os("CI").is_some() {
-        return Err(text);
-    }
-    println!("api: {text}");
-    Ok(ExitCode::SUCCESS)
+    ExitCode::from(NOT_CHECKED)
 }
 
 /// The public items, one a line.

@@ -13,7 +13,8 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args) -> Result<ExitCode, String> {
     let mut command = Command::new(env!("CARGO"));
     command.args(["run", "--quiet", "--package", "xtask", "--features", "api", "--", "api"]);
+    command.env("CARGO_TARGET_DIR", crate::workspace::root().join("target/lint"));
     command.args(args.check.then_some("--check"));
     let status = command.status().map_err(|error| format!("cannot start cargo: {error}"))?;
-    Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(status.code().and_then(|code| u8::try_from(code).ok()).map_or(ExitCode::FAILURE, ExitCode::from))
 }

@@ -7,22 +7,23 @@ use std::{
 };
 
 use crate::{
-    need::{self, Need},
-    run,
+    install::install,
+    need::{LIBCLANG, UCX_HEADERS},
+    workspace::root,
 };
 
 const COMMITTED: &str = "sys/src/bindings.rs";
 
 pub(crate) fn run() -> Result<ExitCode, String> {
-    let needs = [Need::UcxHeaders, Need::Libclang, Need::PkgConfig];
-    need::install(&needs);
+    let needs = [UCX_HEADERS, LIBCLANG];
+    install(&needs);
     if let Some(missing) = needs.iter().find(|n| !n.is_met()) {
         return Err(format!("missing: {}", missing.remedy()));
     }
     // Cargo reports the build script's OUT_DIR only in its messages.
     let mut command = Command::new("cargo");
     command.args(["build", "-p", "ucrpc-ucx-sys", "--features", "bindgen", "--message-format=json-render-diagnostics"]);
-    command.current_dir(run::root()).stdin(Stdio::null()).stderr(Stdio::inherit());
+    command.current_dir(root()).stdin(Stdio::null()).stderr(Stdio::inherit());
     let output = command.output().map_err(|e| format!("cannot start cargo: {e}"))?;
     if !output.status.success() {
         return Err("the build with feature bindgen failed".to_owned());
@@ -30,7 +31,7 @@ pub(crate) fn run() -> Result<ExitCode, String> {
     let messages = String::from_utf8_lossy(&output.stdout);
     let generated = messages.lines().filter_map(out_dir).map(|dir| dir.join("bindings.rs")).find(|f| f.is_file());
     let generated = generated.ok_or("the build script did not write bindings.rs")?;
-    let committed = run::root().join(COMMITTED);
+    let committed = root().join(COMMITTED);
     let read = |path: &PathBuf| fs::read(path).map_err(|e| format!("{}: {e}", path.display()));
     if read(&generated)? == read(&committed)? {
         println!("{COMMITTED} is up to date");

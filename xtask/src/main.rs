@@ -1,4 +1,4 @@
-//! The project's own commands: `cargo xtask test` runs all checks, `cargo xtask demo` compares the transports on this machine,
+//! The project's own commands: `cargo xtask test` runs the tests, `cargo xtask demo` compares the transports on this machine,
 //! `cargo xtask rdma-vm` runs a command with RDMA devices, `cargo xtask bindings` regenerates the bindings to UCX, and
 //! `cargo xtask api` lists the public API.
 
@@ -11,12 +11,17 @@ mod api;
 mod api;
 mod bindings;
 mod demo;
+mod filters;
+mod install;
 mod need;
 mod rdma_vm;
 mod report;
 mod run;
+mod shell;
 mod steps;
 mod test;
+mod ucx;
+mod workspace;
 
 use std::process::ExitCode;
 
@@ -31,7 +36,7 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Installs missing tools, runs the checks, and prints a table of the results
+    /// Runs the tests, and prints a table of the results
     ///
     /// Exit codes: 0 all checks passed, 1 a check failed, 2 a required check could not run.
     Test(test::Args),

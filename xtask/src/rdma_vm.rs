@@ -6,13 +6,13 @@ use std::{
 };
 
 use crate::{
-    need::{self, Need},
-    run,
+    install::install,
+    need::{GUEST_KERNEL, GUEST_TOOLS, IPROUTE, NFTABLES, Need, UCX, VERBS},
+    workspace::root,
 };
 
 /// What the host needs to run a virtual machine.
-pub(crate) const NEEDS: &[Need] =
-    &[Need::Ucx, Need::Verbs, Need::Qemu, Need::Busybox, Need::Cpio, Need::Kmod, Need::Xz, Need::Iproute];
+pub(crate) const NEEDS: &[Need] = &[UCX, VERBS, GUEST_TOOLS, GUEST_KERNEL, IPROUTE, NFTABLES];
 
 /// Arguments of `cargo xtask rdma-vm`.
 #[derive(clap::Args)]
@@ -58,13 +58,13 @@ pub(crate) struct Args {
 /// Runs the command and exits with its exit code.
 pub(crate) fn run(args: &Args) -> Result<ExitCode, String> {
     if !args.no_install {
-        need::install(NEEDS);
+        install(NEEDS);
     }
-    let missing: Vec<String> = NEEDS.iter().filter(|n| !n.is_met()).map(|n| n.remedy()).collect();
+    let missing: Vec<String> = NEEDS.iter().filter(|n| !n.is_met()).map(Need::remedy).collect();
     if !missing.is_empty() {
         return Err(format!("missing tools: {}", missing.join("; ")));
     }
-    let mut command = Command::new(run::root().join("xtask/scripts/rdma-vm.sh"));
+    let mut command = Command::new(root().join("xtask/scripts/rdma-vm.sh"));
     let mut option = |name: &str, value: &dyn ToString| {
         command.args([name, &value.to_string()]);
     };

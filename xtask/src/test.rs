@@ -1,152 +1,204 @@
-//! `cargo xtask test`: installs tools, runs the steps, and prints a summary.
+//! `cargo xtask test`: chooses the steps, runs them, and prints a summary.
 
 use std::{
     process::ExitCode,
+    sync::mpsc,
     time::{Duration, Instant},
 };
 
 use crate::{
+    install::install,
     need::{self, Need},
     report,
-    run::{FLAKY, MAX_FLAKY},
-    steps::{STEPS, Step},
+    run::{self, Fault, Mode},
+    steps::{self, Step, Tier},
 };
 
 /// Arguments of `cargo xtask test`.
 #[derive(clap::Args)]
 #[command(after_help = after_help())]
+#[command(group = clap::ArgGroup::new("choice").args(["quick", "ci", "all", "rdma"]))]
 pub(crate) struct Args {
-    /// Runs only the steps that should pass before each commit
+    /// Adds format, clippy, the documentation and the API list: what should pass before each commit
     #[arg(long)]
     quick: bool,
-    /// Runs the long steps, too
-    #[arg(long, conflicts_with = "quick")]
+    /// Adds the steps of CI, which need root, servers and a virtual machine
+    #[arg(long)]
+    ci: bool,
+    /// Adds the steps of CI in their long form, and those that take hours
+    #[arg(long)]
     all: bool,
-    /// Runs only the step `rdma`, but all of it
-    #[arg(long, conflicts_with_all = ["quick", "all", "steps"])]
+    /// With --ci: leaves out the steps that `cargo xtask test` has run already
+    #[arg(long, requires = "ci")]
+    only: bool,
+    /// Runs only the step `rdma`, in its long form
+    #[arg(long, conflicts_with = "steps")]
     rdma: bool,
     /// Does not fail if this machine cannot run virtual machines for the step `rdma`
     #[arg(long)]
     allow_no_rdma: bool,
-    /// Does not install missing tools
+    /// Neither installs nor downloads what is missing
     #[arg(long)]
     no_install: bool,
-    /// The steps to run [default: all but the long ones]
-    #[arg(value_name = "STEP", value_parser = STEPS.iter().map(|s| s.name).collect::<Vec<_>>())]
+    /// The steps to run instead of a tier, in their long form; with --ci, in the form that CI runs
+    #[arg(value_name = "STEP", value_parser = steps::all().map(|step| step.name).collect::<Vec<_>>())]
     steps: Vec<String>,
 }
 
 fn after_help() -> String {
-    let row = |s: &Step| {
-        format!(
-            "  {:<9} {}{}\n",
-            s.name,
-            s.about,
-            if s.quick {
-                " (quick)"
-            } else if s.long {
-                " (--all)"
-            } else {
-                ""
-            }
-        )
+    let tier = |(tier, steps): &(Tier, &[Step])| {
+        let rows: String = steps.iter().map(|step| format!("  {:<13} {}\n", step.name, step.about)).collect();
+        format!("{}:\n{rows}", tier.title())
     };
-    format!("Steps:\n{}", STEPS.iter().map(row).collect::<String>())
+    steps::TIERS.iter().map(tier).collect::<Vec<_>>().join("\n")
 }
 
-enum Outcome {
-    Passed,
-    Failed(String),
-    /// It could not run because these are missing.
-    Missing(Vec<Need>),
+impl Args {
+    fn chosen(&self) -> Vec<&'static Step> {
+        if self.rdma || !self.steps.is_empty() {
+            let is_named = |name| self.steps.iter().any(|named| named == name) || (self.rdma && name == "rdma");
+            return steps::all().filter(|step| is_named(step.name)).collect();
+        }
+        let is_chosen = |tier| match tier {
+            Tier::Default => !self.only,
+            Tier::Lints => self.quick || self.ci || self.all,
+            Tier::Ci => self.ci || self.all,
+            Tier::All => self.all,
+            Tier::ByName => false,
+        };
+        steps::TIERS.iter().filter(|(tier, _)| is_chosen(*tier)).flat_map(|(_, steps)| *steps).collect()
+    }
+
+    fn lines(&self, step: &Step) -> &'static [&'static str] {
+        let is_long = self.all || self.rdma || !(self.steps.is_empty() || self.ci);
+        if is_long && !step.long.is_empty() { step.long } else { step.lines }
+    }
+
+    /// Returns true if the exit code may be 0 although this step could not run.
+    fn excuses(&self, step: &Step) -> bool {
+        match step.name {
+            "rdma" => self.allow_no_rdma,
+            "ucx" => self.steps.is_empty() && !(self.ci || self.all || need::in_ci()),
+            _ => false,
+        }
+    }
 }
 
 struct Done {
     step: &'static Step,
-    outcome: Outcome,
-    results: Vec<String>,
+    result: Result<(), Fault>,
+    /// How long its builds took in the background.
+    background: Option<Duration>,
     took: Duration,
-    /// Whether the result is complete without it.
-    optional: bool,
 }
 
-/// The step that needs a virtual machine. It fails if it cannot run, because a skipped test over RDMA must not look like one that
-/// passed.
-const RDMA: &str = "rdma";
+/// What the builds of a step have printed in the background.
+struct Built {
+    step: &'static Step,
+    result: Result<(), Fault>,
+    output: String,
+    took: Duration,
+}
 
 pub(crate) fn run(args: &Args) -> Result<ExitCode, String> {
-    let chosen = |s: &&Step| match args.steps.is_empty() {
-        true if args.rdma => s.name == RDMA,
-        true => (!args.quick || s.quick) && (!s.long || args.all),
-        false => args.steps.iter().any(|n| n == s.name),
-    };
-    let steps: Vec<&'static Step> = STEPS.iter().filter(chosen).collect();
-    if !args.no_install {
-        let needs: Vec<Need> = steps.iter().flat_map(|s| s.needs.iter().chain(s.wants)).copied().collect();
-        need::install(&needs);
-    }
     let started = Instant::now();
-    let done: Vec<Done> = steps.into_iter().map(|step| one(step, args)).collect();
+    let steps = args.chosen();
+    if !args.no_install {
+        install(&steps.iter().flat_map(|step| step.needs).copied().collect::<Vec<_>>());
+    }
+    // Tests mostly wait. In the tiers that take long, what only compiles uses that time.
+    let overlaps = (args.ci || args.all) && args.steps.is_empty();
+    let (later, first): (Vec<_>, Vec<_>) = steps.into_iter().partition(|step| overlaps && !step.builds.is_empty());
+    let (sender, built) = mpsc::channel();
+    let done: Vec<Done> = std::thread::scope(|scope| {
+        scope.spawn(move || later.into_iter().try_for_each(|step| sender.send(in_background(step))));
+        let first = first.into_iter().map(|step| in_foreground(step, None, args));
+        first.chain(built.iter().map(|built| in_foreground(built.step, Some(built), args))).collect()
+    });
     sum_up(&done, started.elapsed());
-    let failed = done.iter().any(|d| matches!(d.outcome, Outcome::Failed(_)));
-    let incomplete = done.iter().any(|d| matches!(d.outcome, Outcome::Missing(_)) && !d.optional);
-    Ok(match (failed, incomplete) {
-        (true, _) => ExitCode::FAILURE,
-        (false, true) => ExitCode::from(2),
-        (false, false) => ExitCode::SUCCESS,
-    })
+    let failed = done.iter().any(|done| matches!(done.result, Err(Fault::Failed(_))));
+    let incomplete = done.iter().any(|done| done.result.is_err() && !args.excuses(done.step));
+    Ok(ExitCode::from(if failed { 1 } else { 2 * u8::from(incomplete) }))
 }
 
-fn one(step: &'static Step, args: &Args) -> Done {
-    println!("\n== {}: {}", step.name, step.about);
-    for want in step.wants.iter().filter(|w| !w.is_met()) {
-        println!("-- some tests may fail; to avoid that: {}", want.remedy());
+fn check_needs(step: &Step) -> Result<(), Fault> {
+    let remedies: Vec<String> = step.needs.iter().filter(|need| !need.is_met()).map(Need::remedy).collect();
+    if remedies.is_empty() { Ok(()) } else { Err(Fault::NotRun(remedies.join("; "))) }
+}
+
+fn in_background(step: &'static Step) -> Built {
+    let (started, mut output) = (Instant::now(), String::new());
+    let result = check_needs(step).and_then(|()| run::lines(step.builds, Mode::Background(&mut output)));
+    if let Err(Fault::Failed(why)) = &result {
+        println!("\n== {} has failed in the background, and its output follows the tests: {why}", step.name);
     }
-    let missing: Vec<Need> = step.needs.iter().filter(|n| !n.is_met()).copied().collect();
-    let (started, mut results) = (Instant::now(), Vec::new());
-    let outcome = if missing.is_empty() {
-        let thorough = args.all || args.rdma || !args.steps.is_empty();
-        let lines = if thorough && !step.thorough.is_empty() { step.thorough } else { step.lines };
-        let failure = lines.iter().find_map(|line| match line.run() {
-            Ok(mut lines) => {
-                results.append(&mut lines);
-                None
-            }
-            Err(error) => Some(error),
-        });
-        let flaky = results.iter().filter(|line| line.starts_with(FLAKY)).count();
-        let too_flaky = || (flaky > MAX_FLAKY).then(|| format!("{flaky} tests are flaky; at most {MAX_FLAKY} may be"));
-        failure.or_else(too_flaky).map_or(Outcome::Passed, Outcome::Failed)
-    } else if step.name == RDMA && !args.allow_no_rdma {
-        let remedies: Vec<_> = missing.iter().map(|n| n.remedy()).collect();
-        Outcome::Failed(format!("missing tools: {}; --allow-no-rdma skips this step", remedies.join("; ")))
-    } else {
-        Outcome::Missing(missing)
+    Built { step, result, output, took: started.elapsed() }
+}
+
+fn in_foreground(step: &'static Step, built: Option<Built>, args: &Args) -> Done {
+    println!("\n== {}: {}", step.name, step.about);
+    let (started, background) = (Instant::now(), built.as_ref().map(|built| built.took));
+    let result = match built {
+        Some(built) => {
+            print!("{}", built.output);
+            built.result
+        }
+        None => check_needs(step).and_then(|()| run::lines(step.builds, Mode::Foreground)),
     };
-    let optional = step.optional || (step.name == RDMA && args.allow_no_rdma);
-    Done { step, outcome, results, took: started.elapsed(), optional }
+    let result = result.and_then(|()| run::lines(args.lines(step), Mode::Foreground));
+    Done { step, result, background, took: started.elapsed() }
 }
 
 fn sum_up(done: &[Done], took: Duration) {
     println!("\n== summary");
-    for step in done {
-        step.results.iter().for_each(|line| println!("{:<8} {line}", step.step.name));
-    }
-    println!();
     let rows: Vec<Vec<String>> = done.iter().map(row).collect();
     report::table(&["step", "result", "time", "note"], &rows, &[2]);
-    println!("\n{} steps in {} s", done.len(), took.as_secs());
+    println!("\n{} steps in {} min {} s", done.len(), took.as_secs() / 60, took.as_secs() % 60);
+    for done in done.iter().filter(|done| matches!(done.result, Err(Fault::NotRun(_)))) {
+        println!("NOT CHECKED: {}", done.step.about);
+    }
 }
 
 fn row(done: &Done) -> Vec<String> {
-    let (result, note) = match &done.outcome {
-        Outcome::Passed => ("ok", String::new()),
-        Outcome::Failed(line) => ("FAILED", line.clone()),
-        Outcome::Missing(needs) => {
-            let remedies: Vec<_> = needs.iter().map(|n| n.remedy()).collect();
-            let result = if done.optional { "not run" } else { "MISSING" };
-            (result, remedies.join("; "))
-        }
+    let (result, note) = match (&done.result, done.background) {
+        (Ok(()), None) => ("ok", String::new()),
+        (Ok(()), Some(took)) => ("ok", format!("and {} s in the background", took.as_secs())),
+        (Err(Fault::Failed(why)), _) => ("FAILED", why.clone()),
+        (Err(Fault::NotRun(remedy)), _) => ("NOT RUN", remedy.clone()),
     };
     vec![done.step.name.to_owned(), result.to_owned(), format!("{} s", done.took.as_secs()), note]
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::Args;
+
+    #[derive(Parser)]
+    struct Cli {
+        #[command(flatten)]
+        args: Args,
+    }
+
+    fn chosen(arguments: &str) -> Vec<&'static str> {
+        let cli = Cli::try_parse_from(["test"].into_iter().chain(arguments.split_whitespace())).expect("arguments");
+        cli.args.chosen().iter().map(|step| step.name).collect()
+    }
+
+    #[test]
+    fn each_tier_has_the_steps_of_the_one_below() {
+        assert_eq!([chosen(""), chosen("--ci --only")].concat(), chosen("--ci"));
+        assert!(chosen("--all").starts_with(&chosen("--ci")) && chosen("--ci").starts_with(&chosen("--quick")));
+        assert_eq!(chosen("--rdma --allow-no-rdma --no-install"), ["rdma"]);
+    }
+
+    #[test]
+    fn the_step_names_of_the_releases_still_work() {
+        let names = "fmt clippy docs api wheels test users no-ucx rdma instructions link msrv packages aarch64 bindgen \
+                     tunnel http grpc cluster interop released stress hostile loom valgrind san san-ucx miri fuzz deny";
+        for name in names.split_whitespace() {
+            assert_eq!(chosen(name), [name]);
+        }
+    }
 }

@@ -1,0 +1,54 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  schedule:
+    - cron: "17 3 * * 0"
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}-${{ github.event_name }}
+  cancel-in-progress: true
+
+jobs:
+  # What a newcomer runs: no root and no UCX, with the oldest and the newest Rust that builds the tests.
+  default:
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    strategy:
+      matrix:
+        rust: ["1.88", stable]
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install ${{ matrix.rust }} --profile minimal
+      - run: cargo +${{ matrix.rust }} xtask test
+
+  # Both tiers, on the system and with the compiler that the lints and the API list are written for.
+  ci:
+    runs-on: ubuntu-latest
+    timeout-minutes: 360
+    container:
+      image: rust:1.95-bookworm
+      # Network namespaces need this.
+      options: --privileged --shm-size=4g
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The released commits are built from the history.
+          fetch-depth: 0
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: rustup component add clippy rustfmt
+      - if: github.event_name != 'schedule'
+        run: .ci/run
+      - if: github.event_name == 'schedule'
+        run: |
+          apt-get update
+          rustup toolchain install nightly --profile minimal --component miri,rust-src
+          cargo xtask test --all

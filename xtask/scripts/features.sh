@@ -1,0 +1,12 @@
+#!/bin/sh
+# Checks the libraries without features, and with each feature alone in its crate. The step `clippy` has all features at once.
+set -eu
+check() {
+    echo "features: ${1:-none}"
+    cargo clippy --quiet -p ucrpc -p ucrpc-http -p ucrpc-net -p ucrpc-names --features "$1" -- -D warnings
+}
+check ''
+check ucrpc/tls,ucrpc-http/grpc,ucrpc-net/axum
+check ucrpc/tower,ucrpc-http/json,ucrpc-net/tonic
+echo "features: the tool as the demo builds it"
+cargo clippy --quiet -p ucrpc-cli --no-default-features -- -D warnings

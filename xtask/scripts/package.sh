@@ -1,0 +1,6 @@
+#!/bin/sh
+# Packs all published crates into target/package, as a registry would have them.
+set -eu
+rm -rf target/package
+exec cargo package --quiet --no-verify --allow-dirty -p ucrpc -p ucrpc-ucx-sys -p ucrpc-transport -p ucrpc-rpc -p ucrpc-build \
+    -p ucrpc-net -p ucrpc-http -p ucrpc-measure -p ucrpc-cli -p ucrpc-names

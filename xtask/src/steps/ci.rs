@@ -1,0 +1,207 @@
+//! The steps that `--ci` adds. With the default steps and the lints, they must stay below 50 minutes on two cores.
+
+use super::step::{STEP, Step};
+use crate::need::{
+    ACTIONLINT, CURL, CXX, DENY, ETCD, GRPCIO, HISTORY, IPERF, IPROUTE, LIBCLANG, NAMESPACES, NFTABLES, OLD_RUST, PIP,
+    POSTGRES, PROMETHEUS, REDIS, ROOT, SHELLCHECK, UCX, UCX_HEADERS, UCX_UTILS, VALGRIND,
+};
+
+pub(super) const STEPS: &[Step] = &[
+    Step {
+        name: "suites",
+        about: "all other test programs, and the contract and the RPC suite over the other backends",
+        needs: &[UCX, UCX_UTILS],
+        lines: &[
+            // This also builds the examples, which a test runs.
+            "cargo test --workspace --no-run",
+            "UCRPC_BACKENDS=-tcp,-shm,-ucx-posix cargo test --workspace --test '*' --no-fail-fast",
+        ],
+        long: &["UCRPC_LONG=1 cargo test --workspace --no-fail-fast"],
+        ..STEP
+    },
+    Step {
+        name: "no-ucx",
+        about: "the unit tests and the examples in the documentation, with UCX switched off",
+        lines: &[
+            "UCRPC_UCX_LIBRARY=none cargo test --workspace --lib --no-fail-fast -- --skip=ucx::",
+            "UCRPC_UCX_LIBRARY=none cargo test --workspace --doc -- transport/src sys/src",
+        ],
+        ..STEP
+    },
+    Step {
+        name: "wheels",
+        about: "processes with other versions of UCX, which this step downloads",
+        needs: &[UCX, PIP],
+        lines: &["sh xtask/scripts/wheels.sh", "cargo test --workspace --test two_process -- --ignored versions/"],
+        ..STEP
+    },
+    Step {
+        name: "netns",
+        about: "several hosts and cut links, in network namespaces",
+        needs: &[UCX, PIP, IPROUTE, NFTABLES, NAMESPACES],
+        lines: &[
+            "sh xtask/scripts/wheels.sh",
+            "cargo test --workspace --test two_process -- --ignored netns/",
+            "cargo test --workspace --test doctor -- --ignored",
+        ],
+        ..STEP
+    },
+    Step {
+        name: "users",
+        about: "connections between processes of different users",
+        needs: &[UCX, ROOT],
+        lines: &[
+            "cargo test --workspace --lib -- --ignored another_user_is_refused_or_copied_from",
+            "cargo test --workspace --test two_process -- --ignored root/",
+        ],
+        ..STEP
+    },
+    Step {
+        name: "rdma",
+        about: "tests over RDMA in virtual machines with Soft-RoCE",
+        needs: crate::rdma_vm::NEEDS,
+        // Virtual machines are slow without KVM.
+        lines: &["UCRPC_RDMA_SHORT=1 bash xtask/scripts/rdma.sh"],
+        long: &["bash xtask/scripts/rdma.sh"],
+        ..STEP
+    },
+    Step {
+        name: "tunnel",
+        about: "programs that know nothing of ucrpc, through ucrpc tunnel",
+        needs: &[UCX, REDIS, IPERF, POSTGRES],
+        lines: &["cargo test --workspace --test tunnel -- --ignored"],
+        ..STEP
+    },
+    Step {
+        name: "http",
+        about: "curl and Prometheus with the pages and metrics of ucrpc-http",
+        needs: &[UCX, CURL, PROMETHEUS],
+        lines: &["cargo test --workspace --test pages -- --ignored"],
+        ..STEP
+    },
+    Step {
+        name: "grpc",
+        about: "gRPC with Python's grpcio, and JSON with curl",
+        needs: &[CURL, GRPCIO],
+        lines: &["cargo test --workspace --test grpc -- --ignored"],
+        ..STEP
+    },
+    Step {
+        name: "cluster",
+        about: "channels follow a real etcd while servers die, hang and return, and try UCX again after a fallback",
+        needs: &[UCX, ETCD],
+        lines: &["cargo test --workspace --test rpc -- --ignored cluster/"],
+        ..STEP
+    },
+    Step {
+        name: "interop",
+        about: "tonic, hyper, axum, tarpc and a Redis client over ucrpc-net",
+        needs: &[UCX, REDIS],
+        lines: &["cargo test --workspace --test net -- --include-ignored --skip=over_the_lanes_of_ucx_tls"],
+        ..STEP
+    },
+    Step {
+        name: "released",
+        about: "today's build and each released one talk to each other, in both directions",
+        needs: &[UCX, HISTORY],
+        lines: &[
+            "sh xtask/scripts/released.sh",
+            "cargo test --workspace --test two_process -- --ignored released",
+            "cargo test --workspace --test released -- --ignored",
+        ],
+        ..STEP
+    },
+    Step {
+        name: "san-ucx",
+        about: "the contract over UCX under AddressSanitizer",
+        needs: &[UCX],
+        // These cases pass through every way on which a frame can travel, and every way in which a connection can end.
+        lines: &[
+            "UCRPC_BACKENDS=ucx-posix sh xtask/scripts/asan.sh cargo test --workspace --test contract -- bodies_go_into",
+            "UCRPC_BACKENDS=ucx-posix sh xtask/scripts/asan.sh cargo test --workspace --test contract -- drop",
+            "UCRPC_BACKENDS=ucx-posix sh xtask/scripts/asan.sh cargo test --workspace --test contract -- close",
+            "UCRPC_BACKENDS=ucx-tcp,shm sh xtask/scripts/asan.sh cargo test --workspace --test contract -- frames_come_back",
+            "UCRPC_BACKENDS=ucx-tcp,ucx-posix,shm sh xtask/scripts/asan.sh cargo test --workspace --test contract -- an_abort",
+        ],
+        long: &["UCRPC_BACKENDS=ucx-tcp,ucx-posix,shm sh xtask/scripts/asan.sh cargo test --workspace --test contract"],
+        ..STEP
+    },
+    Step {
+        name: "fuzz",
+        about: "each fuzz target under AddressSanitizer, for some seconds",
+        needs: &[CXX],
+        lines: &["sh xtask/scripts/fuzz.sh 2"],
+        long: &["sh xtask/scripts/fuzz.sh 60"],
+        ..STEP
+    },
+    Step {
+        name: "scripts",
+        about: "shellcheck and actionlint have no warnings",
+        needs: &[SHELLCHECK, ACTIONLINT],
+        builds: &["shellcheck .ci/run xtask/scripts/*.sh", "actionlint .github/workflows/*.yml"],
+        ..STEP
+    },
+    Step {
+        name: "deny",
+        about: "the licences and sources of dependencies; the long form also asks the internet for advisories",
+        needs: &[DENY],
+        lines: &["cargo-deny --log-level error check licenses bans sources"],
+        long: &["cargo-deny --log-level error check"],
+        ..STEP
+    },
+    Step {
+        name: "features",
+        about: "the libraries build without features, and with each one alone",
+        builds: &["CARGO_TARGET_DIR=target/lint sh xtask/scripts/features.sh"],
+        ..STEP
+    },
+    Step {
+        name: "link",
+        about: "ucx_sys with libucp linked at build time",
+        needs: &[UCX, UCX_HEADERS],
+        builds: &["CARGO_TARGET_DIR=target/lint cargo test -p ucrpc-ucx-sys --features link"],
+        ..STEP
+    },
+    Step {
+        name: "bindgen",
+        about: "the committed bindings match the installed headers",
+        needs: &[UCX, UCX_HEADERS, LIBCLANG],
+        builds: &["CARGO_TARGET_DIR=target/lint cargo test -p ucrpc-ucx-sys --features bindgen"],
+        ..STEP
+    },
+    Step {
+        name: "loom",
+        about: "all interleavings of the queues, the rings of shared memory and the sleep protocol",
+        builds: &[
+            "CARGO_TARGET_DIR=target/loom RUSTFLAGS='--cfg loom' cargo test -p ucrpc-transport --lib --release -- \
+             queue::models:: shm::models::",
+        ],
+        ..STEP
+    },
+    Step {
+        name: "instructions",
+        about: "a small call and the choice of a server stay within their numbers of instructions",
+        needs: &[VALGRIND],
+        builds: &["cargo build --release -p instructions --bins --examples"],
+        lines: &[
+            "cargo run --release -p instructions",
+            "ulimit -n 11000 && cargo run --release -p instructions --example pick",
+        ],
+        ..STEP
+    },
+    Step {
+        name: "msrv",
+        about: "the oldest supported Rust builds all packages as a registry would have them, and runs the tool and the \
+                README's program",
+        needs: &[OLD_RUST],
+        builds: &[
+            "sh xtask/scripts/package.sh",
+            "UCRPC_OUTSIDE_RUST=target/tools/rust/bin UCRPC_OUTSIDE_PACKAGES=target/package \
+             cargo test --workspace --test outside -- the_programs_build",
+            "RUSTC=target/tools/rust/bin/rustc target/tools/rust/bin/cargo check --locked --target-dir target/msrv -p xtask",
+        ],
+        lines: &["UCRPC_OUTSIDE_RUST=target/tools/rust/bin UCRPC_OUTSIDE_PACKAGES=target/package \
+                  cargo test --workspace --test outside"],
+        ..STEP
+    },
+];

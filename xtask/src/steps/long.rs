@@ -1,0 +1,101 @@
+//! The steps that take too long for CI.
+
+use super::step::{STEP, Step};
+use crate::need::{AARCH64_TOOLS, ANY_UCX, HISTORY, MIRI, OLD_RUST, OLD_RUST_FOR_AARCH64, PIP, UCX, VALGRIND};
+
+pub(super) const STEPS: &[Step] = &[
+    Step {
+        name: "packages",
+        about: "this Rust builds and runs the tool and the README's program from the packages, and from a git URL",
+        needs: &[HISTORY],
+        lines: &[
+            "sh xtask/scripts/package.sh",
+            "UCRPC_OUTSIDE_PACKAGES=target/package cargo test --workspace --test outside",
+            "UCRPC_OUTSIDE_GIT=1 cargo test --workspace --test outside",
+        ],
+        ..STEP
+    },
+    Step {
+        name: "aarch64",
+        about: "short suites of the bindings, the transport and its contract on an emulated aarch64",
+        needs: &[OLD_RUST, OLD_RUST_FOR_AARCH64, AARCH64_TOOLS],
+        lines: &["bash xtask/scripts/aarch64.sh"],
+        ..STEP
+    },
+    Step {
+        name: "ucx-matrix",
+        about: "the contract with UCX 1.16, 1.19 and 1.22",
+        needs: &[PIP],
+        lines: &[
+            "UCRPC_UCX_LIBRARY=$(sh xtask/scripts/wheels.sh)/1.16/libucx/lib UCRPC_BACKENDS=ucx-tcp,ucx-posix,ucx-all \
+             cargo test --workspace --test contract",
+            "UCRPC_UCX_LIBRARY=$(sh xtask/scripts/wheels.sh)/1.19/libucx/lib UCRPC_BACKENDS=ucx-tcp,ucx-posix,ucx-all \
+             cargo test --workspace --test contract",
+            "UCRPC_UCX_LIBRARY=$(sh xtask/scripts/wheels.sh)/1.22/libucx/lib UCRPC_BACKENDS=ucx-tcp,ucx-posix,ucx-all \
+             cargo test --workspace --test contract",
+        ],
+        ..STEP
+    },
+    Step {
+        name: "stress",
+        about: "100,000 calls over 100 connections with random faults, on every transport",
+        needs: &[UCX],
+        lines: &["UCRPC_STRESS=full cargo test --release -p ucrpc --test rpc -- --nocapture random_"],
+        ..STEP
+    },
+    Step {
+        name: "soak",
+        about: "bursts between dispatchers for a minute each, and 10,000 connections that open and end, on every backend",
+        needs: &[UCX],
+        lines: &[
+            "UCRPC_SOAK_SECONDS=${UCRPC_SOAK_SECONDS:-60} cargo test --release -p ucrpc --test contract -- \
+             --test-threads=1 a_soak_of",
+            "UCRPC_CYCLES=10000 cargo test --release -p ucrpc --test contract -- --test-threads=1 cycles",
+        ],
+        ..STEP
+    },
+    Step {
+        name: "hostile",
+        about: "100,000 changed handshakes, 50,000 short clients over each transport, and 100,000 calls that time out",
+        needs: &[UCX],
+        lines: &[
+            "UCRPC_CONVERSATIONS=100000 cargo test --release -p ucrpc --test two_process -- hostile/mutations",
+            "UCRPC_CLIENTS=50000 cargo test --release -p ucrpc --test two_process -- crowd/",
+            "cargo test --release -p ucrpc --test hostile -- deadlines::",
+        ],
+        ..STEP
+    },
+    Step {
+        name: "valgrind",
+        about: "the UCX backend and UCX itself under valgrind",
+        needs: &[UCX, VALGRIND],
+        lines: &["sh xtask/scripts/valgrind.sh cargo test -p ucrpc-transport --lib -- \
+                  --skip=latency --skip=cycles --skip=come_and_go --test-threads=1 ucx::tests::"],
+        ..STEP
+    },
+    Step {
+        name: "san",
+        about: "the queues and the rings of shared memory under AddressSanitizer and ThreadSanitizer",
+        lines: &[
+            "sh xtask/scripts/asan.sh cargo test --workspace --lib -- queue:: memory::spare:: shm::",
+            "sh xtask/scripts/tsan.sh cargo test -p ucrpc-transport --lib -- queue:: memory::spare::",
+        ],
+        ..STEP
+    },
+    Step {
+        name: "miri",
+        about: "the queues under Miri, with eight schedules",
+        needs: &[MIRI],
+        lines: &["MIRIFLAGS='-Zmiri-strict-provenance -Zmiri-disable-isolation -Zmiri-many-seeds=0..8' \
+                  cargo +nightly miri test -p ucrpc-transport --lib -- queue:: memory::spare::"],
+        ..STEP
+    },
+];
+
+pub(super) const BY_NAME: &[Step] = &[Step {
+    name: "test",
+    about: "plain `cargo test`: all tests that need neither root nor servers",
+    needs: &[ANY_UCX],
+    lines: &["cargo test --workspace --no-fail-fast"],
+    ..STEP
+}];
