@@ -9,6 +9,9 @@ use ucrpc::{
 
 use crate::out;
 
+/// What a command returns.
+pub(crate) type Done = Result<(), Failure>;
+
 /// The exit codes. [`HELP`] explains them to users.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]

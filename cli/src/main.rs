@@ -3,27 +3,34 @@
 //! Results go to stdout, everything else to stderr. [`exit`] has the exit codes.
 
 #![forbid(unsafe_code)]
+#![cfg_attr(not(feature = "full"), allow(dead_code, unused_imports, reason = "the other commands use it"))]
 
+#[cfg(feature = "full")]
 mod call;
 mod compare;
+#[cfg(feature = "full")]
 mod doctor;
 mod exit;
 mod out;
 mod peer;
 mod perf;
 mod plot;
+#[cfg(feature = "full")]
 mod press;
 mod process;
+#[cfg(feature = "full")]
 mod servers;
+#[cfg(feature = "full")]
 mod shell;
 mod tls;
+#[cfg(feature = "full")]
 mod tunnel;
 mod units;
 
 use std::{io::IsTerminal, process::ExitCode};
 
 use clap::{ArgAction, Parser, Subcommand};
-use exit::Failure;
+use exit::Done;
 use tracing_subscriber::EnvFilter;
 
 /// Calls, measures and diagnoses RPC over RDMA, shared memory and TCP
@@ -50,24 +57,31 @@ enum Command {
     #[command(subcommand)]
     Perf(perf::Perf),
     /// Calls a service at a fixed rate and measures its latency
+    #[cfg(feature = "full")]
     #[command(after_help = press::HELP)]
     Press(Box<press::Press>),
     /// Calls a method once, with JSON for request and response
+    #[cfg(feature = "full")]
     #[command(after_help = call::HELP)]
     Call(call::Args),
     /// Shows the servers of a cluster: their state and latency, and which are near
+    #[cfg(feature = "full")]
     #[command(after_help = servers::HELP)]
     Servers(servers::Args),
     /// Checks UCX and RDMA on this machine, and says how to fix what is wrong
+    #[cfg(feature = "full")]
     #[command(after_help = doctor::HELP)]
     Doctor(doctor::Args),
     /// Carries the TCP connections of any two programs over RDMA
+    #[cfg(feature = "full")]
     #[command(after_help = tunnel::HELP)]
     Tunnel(tunnel::Args),
     /// Prints a completion script for your shell
+    #[cfg(feature = "full")]
     #[command(after_help = shell::COMPLETIONS_HELP)]
     Completions(shell::Completions),
     /// Prints the manual page
+    #[cfg(feature = "full")]
     Man(shell::Man),
 }
 
@@ -85,12 +99,19 @@ fn main() -> ExitCode {
         Command::Perf(perf::Perf::Client(args)) => perf::client(args),
         Command::Perf(perf::Perf::Compare(args)) => compare::run(args),
         Command::Perf(perf::Perf::Baseline { args }) => perf::baseline(args),
+        #[cfg(feature = "full")]
         Command::Press(args) => press::run(args),
+        #[cfg(feature = "full")]
         Command::Call(args) => call::run(args),
+        #[cfg(feature = "full")]
         Command::Servers(args) => servers::run(args),
+        #[cfg(feature = "full")]
         Command::Doctor(args) => doctor::run(args),
+        #[cfg(feature = "full")]
         Command::Tunnel(args) => tunnel::run(args),
+        #[cfg(feature = "full")]
         Command::Completions(args) => shell::completions(args),
+        #[cfg(feature = "full")]
         Command::Man(args) => shell::man(args),
     };
     match done {
@@ -107,6 +128,3 @@ fn log_to_stderr(verbose: u8) {
     // Otherwise it panics where a line cannot be written.
     log.log_internal_errors(false).init();
 }
-
-/// What a command returns.
-type Done = Result<(), Failure>;

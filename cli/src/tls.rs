@@ -43,12 +43,22 @@ impl TlsArgs {
             let is_wanted = self.tls_ca.is_some() || self.tls_cert.is_some() || self.tls_trust_rdma;
             return if is_wanted { Err(Error::new(ErrorKind::Invalid, missing)) } else { Ok(None) };
         }
+        self.read_files().map(Some)
+    }
+
+    #[cfg(not(feature = "full"))]
+    fn read_files(&self) -> Result<Tls, Error> {
+        Err(Error::new(ErrorKind::Invalid, "this build of the tool has no TLS: build it with its default features"))
+    }
+
+    #[cfg(feature = "full")]
+    fn read_files(&self) -> Result<Tls, Error> {
         let tls = match (&self.tls_cert, &self.tls_key) {
             (Some(certificate), Some(key)) => Tls::from_files(certificate, key)?,
             _ => Tls::anonymous(),
         };
         let tls = self.tls_ca.iter().try_fold(tls, Tls::trust)?;
-        Ok(Some(self.tls_name.iter().fold(tls, Tls::expect).trust_rdma(self.tls_trust_rdma)))
+        Ok(self.tls_name.iter().fold(tls, Tls::expect).trust_rdma(self.tls_trust_rdma))
     }
 
     /// Gives a child process the same options.
