@@ -83,7 +83,7 @@ impl Place {
     /// On the thread of one of them, because it would wait for itself.
     pub fn block_on<F: Future>(&self, future: F) -> F::Output {
         assert!(!self.is_current(), "a blocking call on the dispatcher's own thread would wait for itself: use .await");
-        crate::client::park_on(future)
+        ucrpc_transport::park_on(future)
     }
 
     pub(crate) fn all(&self) -> &[Dispatcher] {

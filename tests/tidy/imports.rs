@@ -1,7 +1,7 @@
 //! Which file of a crate uses which, as far as a scan of the sources can tell.
 //!
 //! A name is followed to the file that defines it, through re-exports: `crate::Error` is an import of `error.rs`, not of `lib.rs`. A
-//! re-export itself does not count as an import.
+//! re-export counts as an import only if the file also uses the name.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,7 +37,8 @@ impl Imports {
         let mut files = BTreeMap::new();
         for (path, code) in sources {
             let name = path.strip_suffix(".rs").expect("a Rust file");
-            let module: Module = if name == "lib" { Vec::new() } else { name.split('/').map(str::to_owned).collect() };
+            let module: Module =
+                if ["lib", "main"].contains(&name) { Vec::new() } else { name.split('/').map(str::to_owned).collect() };
             let code = without_comments(code);
             let (uses, rest) = split_uses(&code, &module);
             let items = items(&rest);
@@ -54,13 +55,20 @@ impl Imports {
     fn used_by(&self, module: &Module, file: &File) -> BTreeSet<&str> {
         let mut found = BTreeSet::new();
         let mut add = |path: &[String]| {
+            // What is taken out of an imported module counts, not the module.
+            if self.files.contains_key(path) {
+                return;
+            }
             if let Some(target) = self.resolve(path, 8).filter(|target| *target != module) {
                 found.insert(self.files[target].path.as_str());
             }
         };
-        for import in file.uses.iter().filter(|import| !import.public && import.name != "*") {
-            // What is taken out of an imported module counts, not the module.
-            if !self.files.contains_key(&import.path) {
+        let words: BTreeSet<&str> = file.code.split(|c| !is_name(c)).collect();
+        for import in &file.uses {
+            if import.name == "*" {
+                let others = words.iter().filter(|word| !word.is_empty() && !file.items.contains(**word));
+                others.map(|word| [&import.path[..], &[(*word).to_owned()]].concat()).for_each(|path| add(&path));
+            } else if !import.public || words.contains(import.name.as_str()) {
                 add(&import.path);
             }
         }
@@ -92,22 +100,22 @@ impl Imports {
                 continue;
             }
             let (module, file) = self.files.get_key_value(&at)?;
-            if file.items.contains(name) {
-                return Some(module);
-            }
             let follow = |import: &Use| {
                 let more = if import.name == "*" { &path[index..] } else { &path[index + 1..] };
                 let path = [&import.path[..], more].concat();
                 (depth > 0).then(|| self.resolve(&path, depth - 1)).flatten()
             };
-            let named = file.uses.iter().filter(|import| import.name == *name);
-            return named.chain(file.uses.iter().filter(|import| import.name == "*")).find_map(follow);
+            // A method may have the name of something that the file re-exports, so imports come first.
+            let imported = |name: &str| file.uses.iter().filter(|import| import.name == name).find_map(follow);
+            // What a file re-exports from another crate is that file's own.
+            let is_own = file.items.contains(name) || file.uses.iter().any(|import| import.name == *name);
+            return imported(name).or_else(|| is_own.then_some(module)).or_else(|| imported("*"));
         }
         self.files.get_key_value(&at).map(|(module, _)| module)
     }
 
     /// Sets of files that all use each other, directly or not: the largest first.
-    pub(crate) fn circles(&self) -> Vec<Vec<&str>> {
+    pub(crate) fn cycles(&self) -> Vec<Vec<&str>> {
         let edges = self.edges();
         let mut reached = BTreeMap::new();
         for file in edges.keys() {
@@ -117,15 +125,15 @@ impl Imports {
             }
             reached.insert(*file, seen);
         }
-        let mut circles: Vec<Vec<&str>> = Vec::new();
+        let mut cycles: Vec<Vec<&str>> = Vec::new();
         for (file, from_here) in &reached {
-            if circles.iter().any(|circle| circle.contains(file)) || !from_here.contains(file) {
+            if cycles.iter().any(|cycle| cycle.contains(file)) || !from_here.contains(file) {
                 continue;
             }
-            circles.push(from_here.iter().copied().filter(|other| reached[other].contains(file)).collect());
+            cycles.push(from_here.iter().copied().filter(|other| reached[other].contains(file)).collect());
         }
-        circles.sort_by_key(|circle| std::cmp::Reverse(circle.len()));
-        circles
+        cycles.sort_by_key(|cycle| std::cmp::Reverse(cycle.len()));
+        cycles
     }
 }
 
@@ -182,12 +190,9 @@ fn split_uses(code: &str, module: &Module) -> (Vec<Use>, String) {
         let mut leaves = Vec::new();
         tree(&code[start + 4..start + end], &mut Vec::new(), &mut leaves);
         for (name, path) in leaves {
-            if let Some(path) = absolute(&path, module) {
-                uses.push(Use { name, path, public: !before.is_empty() });
-            } else if !before.is_empty() {
-                // `pub use child::Name`.
-                uses.push(Use { name, path: [&module[..], &path[..]].concat(), public: true });
-            }
+            // Any other path begins with a child module, or with another crate, for which no file is found later.
+            let path = absolute(&path, module).unwrap_or_else(|| [&module[..], &path[..]].concat());
+            uses.push(Use { name, path, public: !before.is_empty() });
         }
         rest.push_str(&code[at..line]);
         at = start + end + 1;
@@ -263,8 +268,26 @@ fn names_are_followed_to_where_they_are_defined() {
     assert_eq!(edges["lib.rs"], BTreeSet::new());
     assert_eq!(edges["a/inner.rs"], ["a.rs"].into());
     assert_eq!(edges["b.rs"], ["a/inner.rs"].into());
-    assert_eq!(imports.circles(), Vec::<Vec<&str>>::new());
+    assert_eq!(imports.cycles(), Vec::<Vec<&str>>::new());
     let round =
         [("lib.rs", ""), ("a.rs", "use crate::b::B;\npub struct A;"), ("b.rs", "struct B;\nfn f(a: super::a::A) {}")];
-    assert_eq!(Imports::new(round.into_iter()).circles(), [["a.rs", "b.rs"]]);
+    assert_eq!(Imports::new(round.into_iter()).cycles(), [["a.rs", "b.rs"]]);
+}
+
+#[test]
+fn a_cycle_is_found_however_the_name_is_imported() {
+    let child = ("a/b.rs", "pub struct B(super::A);");
+    for import in
+        ["pub use b::B;", "pub(crate) use self::b::B;", "use b::B;", "use b::*;", "use crate::a::b::{self, B};"]
+    {
+        let parent = format!("{import}\npub struct A(B);");
+        let sources = [("lib.rs", ""), ("a.rs", &parent), child];
+        assert_eq!(Imports::new(sources.into_iter()).cycles(), [["a.rs", "a/b.rs"]], "{import}");
+    }
+    let only_exported = [("lib.rs", ""), ("a.rs", "pub use b::B;\npub struct A;"), child];
+    assert!(Imports::new(only_exported.into_iter()).cycles().is_empty());
+    let foreign = [("lib.rs", ""), ("a.rs", "pub use other::A;\nfn f(b: b::B) {}"), child];
+    assert_eq!(Imports::new(foreign.into_iter()).cycles(), [["a.rs", "a/b.rs"]]);
+    let program = [("main.rs", "type Done = ();\nfn main() { a::run() }"), ("a.rs", "pub fn run() -> crate::Done {}")];
+    assert_eq!(Imports::new(program.into_iter()).cycles(), [["a.rs", "main.rs"]]);
 }

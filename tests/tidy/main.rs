@@ -323,8 +323,6 @@ const FLOORS: &[&[&str]] = &[
     &["byte_stream", "connection", "dispatcher", "listener", "local", "resolve"],
     &["lib"],
 ];
-/// The most files that may all use each other, directly or not.
-const CIRCLE: usize = 8;
 
 /// The imports between the files of a crate.
 fn imports_of(name: &str, all: &[Source]) -> imports::Imports {
@@ -355,16 +353,31 @@ fn imports_go_down() {
 }
 
 #[test]
-fn circles_are_small() {
+fn import_cycles_only_shrink() {
     let all = sources();
-    let mut found = Vec::new();
+    let listed = fs::read_to_string(root().join("tests/tidy/cycles.txt")).expect("the list of cycles");
+    let listed: Vec<BTreeSet<&str>> =
+        listed.split("\n\n").filter(|block| !block.starts_with('#')).map(|block| block.lines().collect()).collect();
     let crates: BTreeSet<&str> = all.iter().filter_map(|s| Some(s.path.split_once("/src/")?.0)).collect();
+    let (mut new, mut in_cycles) = (Vec::new(), BTreeSet::new());
     for name in crates {
-        let imports = imports_of(name, &all);
-        let large = imports.circles().into_iter().filter(|circle| circle.len() > CIRCLE);
-        found.extend(large.map(|circle| format!("{name}: {}", circle.join(", "))));
+        for cycle in imports_of(name, &all).cycles() {
+            let cycle: Vec<String> = cycle.iter().map(|file| format!("{name}/src/{file}")).collect();
+            let outside =
+                |known: &BTreeSet<&str>| cycle.iter().filter(|file| !known.contains(file.as_str())).cloned().collect();
+            let added: Vec<String> = listed.iter().map(outside).min_by_key(Vec::len).unwrap_or_else(|| cycle.clone());
+            if !added.is_empty() {
+                new.push(format!("{} (in a cycle of {} files)", added.join(" "), cycle.len()));
+            }
+            in_cycles.extend(cycle);
+        }
     }
-    fail(&format!("at most {CIRCLE} files may all use each other"), &found);
+    fail("these files have joined an import cycle; move what they share into a file of its own", &new);
+    let gone = listed.iter().flatten().filter(|file| !in_cycles.contains(**file));
+    fail(
+        "these files are in no cycle: remove them from tests/tidy/cycles.txt",
+        &gone.map(|file| (*file).to_owned()).collect::<Vec<_>>(),
+    );
 }
 
 #[test]

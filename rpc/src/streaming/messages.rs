@@ -12,7 +12,6 @@ use ucrpc_transport::Dispatcher;
 
 use super::TimeSlice;
 use crate::call::RawResponse;
-use crate::client::park_on;
 use crate::server::Stopping;
 use crate::{CallContext, Code, Status};
 
@@ -133,7 +132,7 @@ impl<T> Streaming<T> {
             Dispatcher::current().is_none(),
             "blocking_next on a dispatcher's thread would stop it: use next().await"
         );
-        park_on(self.next())
+        ucrpc_transport::park_on(self.next())
     }
 
     /// On a client: the response that opened the stream, with its metadata, attachment and statistics.
