@@ -61,7 +61,17 @@ struct Sent {
 fn frame(seed: usize, head: usize, body: usize) -> Sent {
     let mut header = (head as u64).to_le_bytes().to_vec();
     header.resize([16, 20, 28, 32][seed % 4], seed as u8);
-    let pattern = |salt: usize, len: usize| (0..len).map(|i| (i * 31 + i / 251 + seed * 7 + salt) as u8).collect();
+    // The bytes come from a table, because a debug build would spend most of its time on computing them.
+    static TABLE: std::sync::LazyLock<Vec<u8>> =
+        std::sync::LazyLock::new(|| (0..251 * 256_usize).map(|i| (i * 31 + i / 251) as u8).collect());
+    let pattern = |salt: usize, len: usize| {
+        let mut bytes = TABLE[(seed * 7 + salt * 1000) % TABLE.len()..].to_vec();
+        while bytes.len() < len {
+            bytes.extend_from_slice(&TABLE);
+        }
+        bytes.truncate(len);
+        bytes
+    };
     Sent { header, head: pattern(1, head), body: pattern(2, body) }
 }
 

@@ -113,13 +113,22 @@ fn collect(mut from: impl Read + Send + 'static) -> JoinHandle<String> {
     })
 }
 
+/// Returns `long` if `UCRPC_LONG` is set, as `cargo xtask test --all` does, and otherwise `usual`.
+fn scaled<T>(usual: T, long: T) -> T {
+    if std::env::var_os("UCRPC_LONG").is_some() { long } else { usual }
+}
+
+/// Makes a test of each scenario. `long` names a transport for long runs only: `sysv` is `posix` with other segments.
 macro_rules! over {
-    ($($name:ident: $scenario:literal over $($tls:literal),+;)*) => {
+    ($($name:ident: $scenario:literal over $($tls:literal),+ $(long $long:literal)?;)*) => {
         $(#[test]
         fn $name() {
             for tls in [$($tls),+] {
                 run($scenario, tls);
             }
+            $(if scaled(false, true) {
+                run($scenario, $long);
+            })?
         })*
     };
 }
@@ -128,18 +137,18 @@ over! {
     every_size_arrives_intact: "sizes" over "tcp", "posix", "sysv", "all";
     refused_payloads_complete_the_sender: "refuse" over "tcp", "posix", "all";
     misuse_is_answered: "stale" over "tcp", "all";
-    a_forced_close_ends_every_operation_once: "force_close" over "tcp", "posix", "sysv", "all";
+    a_forced_close_ends_every_operation_once: "force_close" over "tcp", "posix", "all" long "sysv";
     held_messages_come_back_from_any_thread: "held" over "tcp", "posix", "sysv";
     a_worker_whose_memory_is_held_is_parked: "parked" over "posix";
-    a_thousand_cycles_leave_nothing: "cycles" over "tcp", "posix", "all";
+    many_cycles_leave_nothing: "cycles" over "tcp", "posix", "all";
     sleeping_workers_are_woken: "wake" over "tcp", "posix", "sysv", "all";
     a_worker_can_talk_to_itself: "self" over "tcp", "posix", "sysv", "all";
     garbage_addresses_are_refused: "garbage" over "tcp", "posix", "all";
-    endpoints_can_be_closed_at_any_time: "abrupt" over "tcp", "posix", "sysv", "all";
-    both_sides_may_close_with_data_under_way: "busy_close" over "tcp", "posix", "sysv", "all";
+    endpoints_can_be_closed_at_any_time: "abrupt" over "tcp", "posix", "all" long "sysv";
+    both_sides_may_close_with_data_under_way: "busy_close" over "tcp", "posix", "all" long "sysv";
     a_peer_that_does_not_read_is_given_up: "unread" over "tcp";
     sockets_get_a_time_limit: "limited" over "tcp";
-    endpoints_can_be_closed_before_their_proof: "unproven" over "tcp", "posix", "sysv", "all";
+    endpoints_can_be_closed_before_their_proof: "unproven" over "tcp", "posix", "all" long "sysv";
     a_worker_is_not_used_with_too_many_endpoints_to_close: "crowded" over "tcp";
     a_killed_peer_fails_everything_once: "killed" over "tcp", "posix", "sysv", "all";
     connection_requests_are_accepted: "cm" over "tcp", "all";

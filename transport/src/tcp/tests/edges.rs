@@ -144,7 +144,7 @@ fn write_by_edges(pair: (Stream, impl std::io::Read + Send + 'static), count: us
     }
     assert_eq!(writer.written, total as u64);
     let wire = peer.join().unwrap();
-    assert!(wire == (0..count).flat_map(|i| frame_of(i).on_wire()).collect::<Vec<_>>());
+    assert!(wire == (0..count).map(|i| frame_of(i).on_wire()).collect::<Vec<_>>().concat());
 }
 
 #[test]

@@ -18,7 +18,7 @@ fn fill(pair: &mut Pair, from: usize) -> usize {
 /// One side closes while its socket is full. Then the other side, which reads, closes: its goodbye arrives together
 /// with room for the remaining data. Without our waiting, UCX would then use the lane that it has just freed.
 pub(super) fn both_give_up() {
-    for round in 0..30 {
+    for round in 0..scaled(9, 30) {
         let mut pair = Pair::proven();
         assert!(fill(&mut pair, 0) > 0, "everything fitted into the sockets");
         if round % 3 == 2 {

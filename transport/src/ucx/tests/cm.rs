@@ -176,12 +176,12 @@ pub(super) fn reject() {
     group.end();
 }
 
-/// Two hundred consecutive connections leave nothing behind, and the number of descriptors stays the same.
+/// Many consecutive connections leave nothing behind, and the number of descriptors stays the same.
 pub(super) fn cycles() {
     let mut group = Group::of(2);
     let listener = group.workers[1].listen_cm(loopback(0)).expect("listens");
     let mut fds = 0;
-    for cycle in 0..200_u64 {
+    for cycle in 0..scaled(50_u64, 200) {
         let (client, request) = dial(&mut group, &listener);
         let server = group.workers[1].accept_cm(request).expect("accepts");
         let _ = group.workers[0].send_copy(client, b"h", [b"there", b""], cycle).expect("sends");
@@ -196,6 +196,8 @@ pub(super) fn cycles() {
         // The server may also learn of it before it closes.
         group.workers[1].close(server);
         group.until_all_zero();
+        // Each worker handles the last events of its descriptors before the other one reuses them: see `rejecter`.
+        group.spin(10);
         if cycle == 20 {
             fds = open_fds();
         }
@@ -204,7 +206,7 @@ pub(super) fn cycles() {
     std::thread::sleep(Duration::from_millis(50));
     group.spin(100);
     let now = open_fds();
-    println!("fds after 20 connections: {fds}, after 200: {now}");
+    println!("fds after 20 connections: {fds}, at the end: {now}");
     assert!(now <= fds + 8, "descriptors leak: {fds} -> {now}");
     group.workers[1].close_listener(listener);
     group.end();

@@ -23,6 +23,10 @@ const NO_FEATURES: [u8; 16] = [0; 16];
 /// The hand-written peer.
 struct Hand {
     group: Group,
+    /// The other side.
+    dispatcher: Dispatcher,
+    /// How many of its connections stay open while others come and go.
+    staying: u64,
 }
 
 impl Hand {
@@ -79,6 +83,25 @@ impl Hand {
             _ => None,
         });
         self.group.workers[0].close(ep);
+        self.settle();
+    }
+
+    /// Lets both workers handle the last events of their closed descriptors. A UCX with assertions aborts if the other
+    /// worker has reused one by then (`async.c:643`).
+    fn settle(&mut self) {
+        let (dispatcher, staying) = (self.dispatcher.clone(), self.staying);
+        let turns = |hand: &mut Self| {
+            let (tell, hear) = std::sync::mpsc::channel();
+            let timer = dispatcher.clone();
+            dispatcher.spawn_task(move || async move {
+                timer.sleep_until(Instant::now() + Duration::from_millis(2)).await;
+                tell.send(()).expect("the hand waits");
+            });
+            hand.wait("a turn", || hear.try_recv().ok());
+        };
+        turns(self);
+        self.wait("the end on the other side", || (dispatcher.stats().ucx_endpoints <= staying).then_some(()));
+        turns(self);
     }
 }
 
@@ -93,7 +116,7 @@ pub(super) fn accepting() {
     let config = ListenConfig { connection, ..ListenConfig::default() };
     let address = "ucx+cm://127.0.0.1:0";
     let mut listener = dispatcher.listen(address, config).expect("listens");
-    let mut hand = Hand { group: Group::of(1) };
+    let mut hand = Hand { group: Group::of(1), dispatcher: dispatcher.clone(), staying: 1 };
     let (ep, mut good) = hand.open(&mut listener);
     talk(&mut hand, ep, &mut good);
     refuse_handshakes(&mut hand, &listener);
@@ -189,7 +212,7 @@ fn refuse_messages(hand: &mut Hand, listener: &mut Listener) {
 
 pub(super) fn dialling() {
     let dispatcher = dispatcher();
-    let mut hand = Hand { group: Group::of(1) };
+    let mut hand = Hand { group: Group::of(1), dispatcher: dispatcher.clone(), staying: 0 };
     let at = SocketAddr::from(([127, 0, 0, 1], 0));
     let listener = hand.group.workers[0].listen_cm(at).expect("listens");
     let address: Address = format!("ucx+cm://127.0.0.1:{}", listener.addr().port()).parse().expect("an address");

@@ -207,12 +207,13 @@ pub(super) fn stale_and_invalid() {
 /// Closes endpoints with everything in flight: eager messages in the queues, undecided announcements, fetches in
 /// progress.
 pub(super) fn force_close() {
-    for round in 0..10 {
+    let bulk = Bytes::from(pattern(100_000, 1));
+    for round in (0..10).step_by(scaled(3, 1)) {
         let mut pair = Pair::proven();
         let mut tokens = Vec::new();
         let mut ends = Ends::default();
         for token in 0..300_u64 {
-            let data = Bytes::from(pattern(if token % 3 == 0 { 100_000 } else { 4000 }, token));
+            let data = bulk.slice(..if token % 3 == 0 { 100_000 } else { 4000 });
             let mode = if token % 3 == 0 { Mode::Rendezvous } else { Mode::Eager };
             let sent =
                 pair.group.workers[0].send_owned(pair.ab, b"bulk", Payload::Bytes(data), mode, token).expect("sends");
@@ -351,7 +352,7 @@ pub(super) fn cycles() {
     let mut group = Group::of(2);
     let addresses: Vec<Vec<u8>> = group.workers.iter().map(|worker| worker.address().to_vec()).collect();
     let mut fds = 0;
-    for cycle in 0..1000_u64 {
+    for cycle in 0..scaled(100_u64, 1000) {
         let ab = group.workers[0].connect(&addresses[1]).expect("connects");
         let ba = group.workers[1].connect(&addresses[0]).expect("connects");
         for (from, ep) in [(0, ab), (1, ba)] {
@@ -370,7 +371,7 @@ pub(super) fn cycles() {
     }
     group.spin(100);
     let now = open_fds();
-    println!("fds after 20 cycles: {fds}, after 1000: {now}");
+    println!("fds after 20 cycles: {fds}, at the end: {now}");
     assert!(now <= fds + 4, "descriptors leak: {fds} -> {now}");
     group.end();
 }
@@ -391,7 +392,7 @@ impl Group {
 
 /// Two threads sleep between messages. Neither may miss one.
 pub(super) fn wake() {
-    const ROUNDS: u64 = 2000;
+    let rounds: u64 = scaled(400, 2000);
     let (to_a, from_b) = mpsc::channel::<Vec<u8>>();
     let (to_b, from_a) = mpsc::channel::<Vec<u8>>();
     let (done_a, wait_b) = mpsc::channel::<()>();
@@ -414,7 +415,7 @@ pub(super) fn wake() {
             if starts {
                 send(&mut worker, 0);
             }
-            while next < ROUNDS {
+            while next < rounds {
                 while worker.progress() > 0 {}
                 let mut worked = false;
                 while let Some(event) = worker.poll_event() {
@@ -423,12 +424,12 @@ pub(super) fn wake() {
                         let number = u64::from_le_bytes(header[..].try_into().expect("eight bytes"));
                         assert!(number == next && data == pattern((number as usize * 37) % 20_000, number));
                         next += 1;
-                        if !starts || next < ROUNDS {
+                        if !starts || next < rounds {
                             send(&mut worker, if starts { next } else { number });
                         }
                     }
                 }
-                if worked || next == ROUNDS || worker.arm().expect("arms") == Armed::Busy {
+                if worked || next == rounds || worker.arm().expect("arms") == Armed::Busy {
                     continue;
                 }
                 // On verbs, a completion between the last progress and the arming raises no event.
@@ -452,8 +453,8 @@ pub(super) fn wake() {
     let a = run(to_b, from_b, done_a, wait_a, true);
     let b = run(to_a, from_a, done_b, wait_b, false);
     let sleeps = (a.join().expect("a"), b.join().expect("b"));
-    println!("sleeps: {sleeps:?} of {ROUNDS}");
-    assert!(sleeps.0 + sleeps.1 > 100, "nobody slept: {sleeps:?}");
+    println!("sleeps: {sleeps:?} of {rounds}");
+    assert!(sleeps.0 + sleeps.1 > rounds / 20, "nobody slept: {sleeps:?}");
 }
 
 /// Tests a worker's connection to itself, with peer failure handling.
@@ -525,7 +526,7 @@ pub(super) fn garbage_addresses() {
 pub(super) fn abrupt() {
     let mut group = Group::of(3);
     let addresses: Vec<Vec<u8>> = group.workers.iter().map(|worker| worker.address().to_vec()).collect();
-    for turn in 0..400_usize {
+    for turn in 0..scaled(136_usize, 400) {
         let ab = group.workers[0].connect(&addresses[1]).expect("connects");
         let ba = (turn % 3 == 0).then(|| group.workers[1].connect(&addresses[0]).expect("connects"));
         for token in 0..turn as u64 % 4 {

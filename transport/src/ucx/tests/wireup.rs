@@ -22,7 +22,8 @@ enum Order {
 pub(super) fn unproven() {
     let mut group = Group::of(2);
     let addresses: Vec<Vec<u8>> = group.workers.iter().map(|worker| worker.address().to_vec()).collect();
-    for round in 0..48 {
+    // Sixteen rounds have each order with each pause.
+    for round in 0..scaled(16, 48) {
         let order = [Order::Accepting, Order::DiallingFirst, Order::Alone, Order::TooLate][round % 4];
         // UCX's own thread looks for messages every 100 ms.
         let pause = Duration::from_millis([120, 1, 8, 120][round / 4 % 4]);
