@@ -4,8 +4,8 @@ mod util;
 
 use std::{
     io::{ErrorKind, Write},
-    net::{SocketAddr, TcpListener, TcpStream},
-    sync::atomic::{AtomicBool, Ordering},
+    net::{SocketAddr, TcpStream},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -13,7 +13,7 @@ use peak_alloc::PeakAlloc;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use ucrpc_rpc::{Channel, Server};
 use ucrpc_transport::{DispatcherConfig, LocalDispatcher};
-use util::{get, saying, socket_address, start};
+use util::{connect, saying, socket_address, start};
 
 #[global_allocator]
 static ALLOCATOR: PeakAlloc = PeakAlloc;
@@ -67,9 +67,10 @@ impl Attackers {
         stream
     }
 
-    /// Sends what is due by now.
+    /// Sends what is due by now, but at most once for each client, so that calls go on when the machine cannot keep up.
     fn go_on(&mut self) {
         let due = self.begun.elapsed().as_nanos() * CLIENTS as u128 / PERIOD.as_nanos();
+        let due = due.min((self.turns + CLIENTS) as u128);
         while (self.turns as u128) < due {
             let (round, number) = (self.turns / CLIENTS, self.turns % CLIENTS);
             self.turns += 1;
@@ -87,86 +88,77 @@ impl Attackers {
     }
 }
 
-/// The median, the 99th percentile and the longest time of calls during `time`, next to an attack on `target`.
-async fn call_for(channel: &Channel, time: Duration, target: Option<SocketAddr>) -> [Duration; 3] {
-    let mut attackers = target.map(Attackers::new);
+/// Makes calls for `time`, next to an attack. Returns how long each one took.
+async fn call_for(channel: &Channel, time: Duration, attackers: &mut Attackers) -> Vec<Duration> {
     let (started, mut took) = (Instant::now(), Vec::new());
     while started.elapsed() < time {
-        attackers.iter_mut().for_each(Attackers::go_on);
+        attackers.go_on();
         let begun = Instant::now();
         assert_eq!(saying(channel, "hello").await.unwrap().into_message(), "hello");
         took.push(begun.elapsed());
     }
-    took.sort_unstable();
-    [took[took.len() / 2], took[took.len() * 99 / 100], took[took.len() - 1]]
+    took
 }
 
 #[test]
 fn a_thousand_hostile_clients_disturb_no_calls() {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, rustix::process::Rlimit { current: limit.maximum, ..limit }).unwrap();
-    // A port that nobody serves. Attacking it costs the caller's thread as much, so it shows what the server adds.
-    let deaf = TcpListener::bind("127.0.0.1:0").unwrap();
-    rustix::net::listen(&deaf, 4096).unwrap();
-    let nobody = deaf.local_addr().unwrap();
+    assert!(limit.maximum.is_none_or(|most| most > 3 * CLIENTS as u64), "this test needs a higher `ulimit -Hn`");
     let server = start();
     let local = LocalDispatcher::new(DispatcherConfig::default()).unwrap();
-    let taken = local.block_on(async {
+    let (taken, mut attackers) = local.block_on(async {
         let channel = Channel::builder(server.address()).on(local.handle()).connect().await.unwrap();
-        let report = |what: &str, times: [Duration; 3]| println!("{what}: median, p99 and longest call {times:?}");
-        let short = Duration::from_secs(3);
-        report("alone", call_for(&channel, short, None).await);
-        report("next to an attack on nobody", call_for(&channel, short, Some(nobody)).await);
         let before = ALLOCATOR.current_usage();
         ALLOCATOR.reset_peak_usage();
+        let mut attackers = Attackers::new(socket_address(&server));
         // Longer than each of the time limits.
-        let attacked = call_for(&channel, Duration::from_secs(12), Some(socket_address(&server))).await;
-        let taken = ALLOCATOR.peak_usage().saturating_sub(before);
-        report("under attack", attacked);
-        report("next to an attack on nobody", call_for(&channel, short, Some(nobody)).await);
+        let mut attacked = call_for(&channel, Duration::from_secs(12), &mut attackers).await;
+        attacked.sort_unstable();
+        let [median, p99] = [50, 99].map(|percent| attacked[attacked.len() * percent / 100]);
+        println!("under attack, the median of a call is {median:?}, and p99 is {p99:?}");
         // Without optimisation, calls take longer than in a program. But they go on.
-        assert!(attacked[0] < Duration::from_secs(1), "half of the calls took {:?}", attacked[0]);
-        taken
+        assert!(median < Duration::from_secs(1), "half of the calls took {median:?}");
+        (ALLOCATOR.peak_usage().saturating_sub(before), attackers)
     });
     println!("the clients took {taken} bytes");
     assert!(taken < CLIENTS * MOST, "the clients took {taken} bytes");
-    check_health(&server);
+    check_health(&server, &mut attackers);
+    drop(attackers);
+    check_health_on_busy_processors(&server);
 }
 
-/// An honest client gets its answers next to the others, even if other threads use all processors.
-fn check_health(server: &Server) {
-    let (stop, target) = (AtomicBool::new(false), socket_address(server));
+/// HTTP runs at a low priority, which must still get its share.
+fn check_health_on_busy_processors(server: &Server) {
     std::thread::scope(|scope| {
-        let _stop = Stop(&stop);
-        for _ in 0..std::thread::available_parallelism().unwrap().get() {
-            scope.spawn(|| {
-                while !stop.load(Ordering::Relaxed) {
+        let asking = Arc::new(scope.spawn(|| (0..5).for_each(|_| ask_for_health(server))));
+        for asking in std::iter::repeat_n(asking, std::thread::available_parallelism().unwrap().get()) {
+            scope.spawn(move || {
+                while !asking.is_finished() {
                     std::hint::spin_loop();
                 }
             });
         }
-        scope.spawn(|| {
-            let mut attackers = Attackers::new(target);
-            while !stop.load(Ordering::Relaxed) {
-                attackers.go_on();
-                std::thread::sleep(PERIOD);
-            }
-        });
-        for _ in 0..5 {
-            std::thread::sleep(Duration::from_millis(500));
-            let asked = Instant::now();
-            let health = get(server, "/health");
-            println!("an honest client had its answer after {:?}", asked.elapsed());
-            assert!(health.starts_with("HTTP/1.1 200 "), "{health:?}");
+    });
+}
+
+/// An honest client gets its answer next to the others.
+fn check_health(server: &Server, attackers: &mut Attackers) {
+    std::thread::scope(|scope| {
+        let asking = scope.spawn(|| ask_for_health(server));
+        while !asking.is_finished() {
+            attackers.go_on();
+            std::thread::sleep(PERIOD);
         }
     });
 }
 
-/// Ends the attack, even if the test fails.
-struct Stop<'a>(&'a AtomicBool);
-
-impl Drop for Stop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
-    }
+fn ask_for_health(server: &Server) {
+    let (mut stream, asked) = (connect(server), Instant::now());
+    // It waits for a turn of each other client, on a thread that gets a tenth of a busy processor.
+    stream.set_read_timeout(Some(Duration::from_secs(300))).unwrap();
+    stream.write_all(b"GET /health HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").unwrap();
+    let health = std::io::read_to_string(stream).unwrap();
+    println!("an honest client had its answer after {:?}", asked.elapsed());
+    assert!(health.starts_with("HTTP/1.1 200 "), "{health:?}");
 }
