@@ -144,7 +144,7 @@ impl Bed {
 fn call(address: &str, arguments: &[&str], folder: &TempDir) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_ucrpc"));
     command.args(["call", address]).args(arguments).current_dir(folder.path());
-    command.env_remove("UCRPC_TRANSPORT").env_remove("UCRPC_UCX_LIBRARY");
+    command.env_remove("UCRPC_TRANSPORT");
     command
 }
 

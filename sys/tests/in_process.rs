@@ -6,12 +6,7 @@ use ucx_sys::{Effect, Source};
 
 #[test]
 fn settings_that_a_function_can_change_are_corrected() {
-    let library = std::env::var_os("UCRPC_UCX_LIBRARY")
-        .map_or_else(|| "libucs.so.0".into(), |path| std::path::PathBuf::from(path).with_file_name("libucs.so.0"));
-    let library = std::ffi::CString::new(library.into_os_string().into_encoded_bytes()).expect("no zero in a path");
-    // SAFETY: UCX's constructors may run at any time.
-    let other = unsafe { libc::dlopen(library.as_ptr(), libc::RTLD_NOW) };
-    assert!(!other.is_null(), "UCX is installed");
+    util::load_libucs();
     assert!(util::file_of(util::handlers()[4]).contains("libucs"), "UCX takes SIGHUP by default");
 
     let ucx = ucx_sys::load().expect("UCX is installed");

@@ -54,7 +54,7 @@ impl Said {
     }
 }
 
-/// The program without any variables of UCX or ucrpc.
+/// The program without any variables of UCX or ucrpc, except the one that says where UCX is.
 fn doctor() -> Command {
     clean(Command::new(env!("CARGO_BIN_EXE_ucrpc")), &["doctor", "--json"])
 }
@@ -69,7 +69,7 @@ fn doctor_under(program: &str, arguments: &[&str]) -> Command {
 fn clean(mut command: Command, arguments: &[&str]) -> Command {
     for (name, _) in std::env::vars_os() {
         let name = name.to_string_lossy();
-        if name.starts_with("UCX_") || name.starts_with("UCRPC_") {
+        if (name.starts_with("UCX_") || name.starts_with("UCRPC_")) && name != "UCRPC_UCX_LIBRARY" {
             command.env_remove(&*name);
         }
     }

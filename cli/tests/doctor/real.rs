@@ -194,6 +194,7 @@ fn a_limited_address_space_is_a_warning() {
 }
 
 #[test]
+#[ignore = "needs root or user namespaces"]
 fn a_small_dev_shm_is_an_error() {
     let command = unshared("-m", "mount -t tmpfs -o size=1m tmpfs /dev/shm");
     let (_, text) = compare(command, "dev-shm", "error");
@@ -201,6 +202,7 @@ fn a_small_dev_shm_is_an_error() {
 }
 
 #[test]
+#[ignore = "needs root or user namespaces"]
 fn an_inactive_loopback_is_an_error() {
     let command = unshared("-n", "true");
     let (_, text) = compare(command, "lanes", "error");
@@ -215,7 +217,8 @@ fn a_single_cpu_is_a_warning() {
 
 #[test]
 fn a_preloaded_ucx_is_a_warning() {
-    with_env(&[("LD_PRELOAD", "libucp.so.0")], "ucx-preloaded", "warning");
+    let library = std::env::var("UCRPC_UCX_LIBRARY").unwrap_or_else(|_| "libucp.so.0".to_owned());
+    with_env(&[("LD_PRELOAD", &library)], "ucx-preloaded", "warning");
 }
 
 #[test]

@@ -125,3 +125,13 @@ pub fn library(name: &str, source: &str) -> std::path::PathBuf {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     library
 }
+
+/// Loads UCX's base library as another library of the process would: from where `UCRPC_UCX_LIBRARY` says, or the system's.
+pub fn load_libucs() {
+    let library = std::env::var_os("UCRPC_UCX_LIBRARY")
+        .map_or_else(|| "libucs.so.0".into(), |path| std::path::PathBuf::from(path).with_file_name("libucs.so.0"));
+    let library = std::ffi::CString::new(library.into_os_string().into_encoded_bytes()).expect("no zero in a path");
+    // SAFETY: UCX's constructors may run at any time.
+    let other = unsafe { libc::dlopen(library.as_ptr(), libc::RTLD_NOW) };
+    assert!(!other.is_null(), "UCX is installed");
+}
