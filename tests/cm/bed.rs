@@ -27,6 +27,13 @@ impl Bed {
         Self { server: dispatcher("server"), client: dispatcher("client") }
     }
 
+    /// For cases that open a connection after another one has ended. A UCX with assertions may abort if two workers of a
+    /// process reuse a descriptor of its connection manager (`async.c:643`, see `docs/rdma.md`).
+    pub(super) fn on_one_dispatcher() -> Self {
+        let both = dispatcher("both");
+        Self { server: both.clone(), client: both }
+    }
+
     pub(super) fn listen(&self, config: ListenConfig) -> Listener {
         self.server.listen(any_port(), config).unwrap()
     }

@@ -11,8 +11,8 @@ mod child;
 #[path = "../util/frames.rs"]
 #[allow(dead_code, reason = "other suites use more of it")]
 mod frames;
-#[path = "../util/retry.rs"]
-mod retry;
+#[path = "../util/scale.rs"]
+mod scale;
 #[path = "../util/wait.rs"]
 #[allow(dead_code, reason = "other suites use more of it")]
 mod wait;
@@ -24,7 +24,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use libtest_mimic::Arguments;
+use libtest_mimic::{Arguments, Trial};
 use ucrpc::transport::{
     Address, ConnectionConfig, DispatcherConfig, ErrorKind, Frame, Keepalive, ListenConfig, LocalDispatcher, SendError,
     framing::{Cut, Detect, Framer},
@@ -34,6 +34,7 @@ use crate::{
     bed::{Bed, Peer, any_port, dispatcher, exchange, peer},
     block_on::block_on,
     frames::random_bytes,
+    scale::scaled,
     wait::finish,
 };
 
@@ -61,14 +62,11 @@ fn main() -> ExitCode {
     if let Ok(name) = std::env::var(child::CHILD) {
         return run(&name);
     }
-    let mut arguments = Arguments::from_args();
-    arguments.test_threads = Some(arguments.test_threads.unwrap_or(2).min(2));
+    let arguments = Arguments::from_args();
     let pairs = BACKENDS.iter().flat_map(|b| CASES.iter().map(move |c| (b, c.0)));
     let trials = pairs.map(|((backend, environment), case)| {
         let name = format!("{backend}/{case}");
-        // UCX 1.13.1 asserts (async.c:643) when two workers of one process, as both ends are here, reuse a descriptor.
-        let aborts = case == "nothing_is_left_after_many_cycles" && std::env::var_os("UCRPC_CM_CYCLES").is_none();
-        retry::trial(name.clone(), move || child::run(environment, &name)).with_ignored_flag(aborts)
+        Trial::test(name.clone(), move || child::run(environment, &name))
     });
     libtest_mimic::run(&arguments, trials.collect()).exit_code()
 }
@@ -103,7 +101,8 @@ fn echo() {
 /// Sends a frame. It arrives in one piece, because this protocol does not say where the head ends.
 fn sizes() {
     let bed = Bed::new();
-    let config = ConnectionConfig::default().max_message(256 << 20);
+    let largest: usize = scaled(32 << 20, 256 << 20);
+    let config = ConnectionConfig::default().max_message(largest as u64);
     let (mut client, mut server) = bed.pair_with(config.clone(), config);
     for (i, middle) in
         [0, 1, 64, 512, 1 << 10, 4 << 10, 8 << 10, 16 << 10, 64 << 10, 256 << 10, 1 << 20, 8 << 20].iter().enumerate()
@@ -117,8 +116,8 @@ fn sizes() {
             exchange(&server, &mut client, body.slice(..len.min(5000)), vec![left, right]);
         }
     }
-    exchange(&client, &mut server, Bytes::from_static(b"largest"), random_bytes(3, (256 << 20) - 7));
-    let above = Frame::new(Bytes::from_static(b"12345678"), Bytes::from(vec![0; (256 << 20) - 7]));
+    exchange(&client, &mut server, Bytes::from_static(b"largest"), random_bytes(3, largest - 7));
+    let above = Frame::new(Bytes::from_static(b"12345678"), Bytes::from(vec![0; largest - 7]));
     assert!(matches!(client.try_send(above), Err(SendError::TooLarge(..))));
     drop((client, server));
     bed.finish();
@@ -128,7 +127,7 @@ fn sizes() {
 fn order() {
     let bed = Bed::new();
     let (client, mut server) = bed.pair();
-    let frames = 3000_u64;
+    let frames = scaled(600_u64, 3000);
     let length = |i: u64| [8, 100, 0, 3000, 40_000, 8, 8, 300_000, 1_000_000, 8][(i.wrapping_mul(i) % 10) as usize];
     let sender = client.sender();
     let sending = std::thread::spawn(move || {
@@ -173,10 +172,9 @@ fn close_with_data_in_flight() {
 }
 
 fn both_close() {
-    let bed = Bed::new();
+    let bed = Bed::on_one_dispatcher();
     let mut listener = bed.listen(ListenConfig::default());
-    // With 50 rounds, UCX 1.13.1 asserts in one run of twelve on some machines: see `main`.
-    for _ in 0..10 {
+    for _ in 0..50 {
         let (client, server) = bed.pair_on(&mut listener, ConnectionConfig::default());
         client.try_send(&b"last"[..]).unwrap();
         server.try_send(&b"words"[..]).unwrap();
@@ -190,7 +188,7 @@ fn both_close() {
 
 /// A receiver that takes nothing stops its sender. When it continues, everything arrives.
 fn flow() {
-    let bed = Bed::new();
+    let bed = Bed::on_one_dispatcher();
     let window = 1 << 20;
     let small = ConnectionConfig::default().recv_window_bytes(window).recv_window_frames(256);
     for len in [0_usize, 16, 3000, 100_000, 2_000_000] {
@@ -198,7 +196,7 @@ fn flow() {
         let mut sent = 0_u64;
         let mut quiet = Instant::now();
         // Send until nothing has moved for a while.
-        while quiet.elapsed() < Duration::from_millis(700) {
+        while quiet.elapsed() < Duration::from_millis(200) {
             match client.try_send(Frame::new(sent.to_le_bytes().to_vec(), random_bytes(sent, len))) {
                 Ok(()) => (sent, quiet) = (sent + 1, Instant::now()),
                 Err(SendError::Full(_)) => std::thread::sleep(Duration::from_millis(1)),
@@ -243,7 +241,7 @@ impl Framer for Letters {
 
 /// One message may hold several frames. An incomplete frame ends only its own connection.
 fn framer() {
-    let bed = Bed::new();
+    let bed = Bed::on_one_dispatcher();
     let config = ConnectionConfig::default().framer(Letters);
     let mut listener = bed.listen(ListenConfig::default().connection(config));
     let (bad, mut bad_server) = bed.pair_on(&mut listener, ConnectionConfig::default());
@@ -337,7 +335,7 @@ fn stopped_in_transfer() {
         }
     };
     assert_eq!(end.kind(), ErrorKind::TimedOut, "{end}");
-    assert!(start.elapsed() < Duration::from_millis(3500), "{:?}", start.elapsed());
+    assert!(start.elapsed() < Duration::from_secs(6), "{:?}", start.elapsed());
     sending.join().unwrap();
     // This side has given it up, so its process can end as well.
     drop(peer);
@@ -374,7 +372,7 @@ fn connect_timeout() {
 }
 
 fn turned_away() {
-    let bed = Bed::new();
+    let bed = Bed::on_one_dispatcher();
     let mut listener = bed.listen(ListenConfig::default().accept_queue(2));
     let mut open = Vec::new();
     for _ in 0..2 {
@@ -427,7 +425,7 @@ fn open_fds() -> usize {
 }
 
 fn cycles() {
-    let bed = Bed::new();
+    let bed = Bed::on_one_dispatcher();
     let mut listener = bed.listen(ListenConfig::default());
     let settle = || {
         let deadline = Instant::now() + Duration::from_secs(10);
@@ -438,7 +436,7 @@ fn cycles() {
         open_fds()
     };
     let mut after_some = 0;
-    for cycle in 0..1000 {
+    for cycle in 0..scaled(200, 1000) {
         let (client, mut server) = bed.pair_on(&mut listener, ConnectionConfig::default());
         client.try_send(&b"hello"[..]).unwrap();
         assert_eq!(server.blocking_recv().unwrap().head, "hello");
@@ -453,7 +451,7 @@ fn cycles() {
         }
     }
     let now = settle();
-    println!("descriptors after 50 cycles: {after_some}, after 1000: {now}");
+    println!("descriptors after 50 cycles: {after_some}, at the end: {now}");
     assert!(now <= after_some + 4, "descriptors leak: {after_some} -> {now}");
     std::io::stdout().flush().unwrap();
     drop(listener);

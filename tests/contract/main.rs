@@ -1,11 +1,14 @@
 //! The transport's contract, on every backend. Each case runs in a process of its own, because UCX reads its settings
 //! once per process, and aborts on misuse.
 //!
-//! `cargo test --test contract -- ucx-posix` runs one backend. To run one case in this process, for a debugger, set
-//! `UCRPC_CHILD=tcp/frames_come_back_unchanged`. `xtask/scripts/soak.sh` says which variables make the run longer.
+//! `UCRPC_BACKENDS=tcp,shm` runs only these backends, and `UCRPC_BACKENDS=-tcp,-shm` all others. `UCRPC_LONG=1` repeats
+//! more and sends more. To run one case in this process, for a debugger, set
+//! `UCRPC_CHILD=tcp/frames_come_back_unchanged`. `cargo xtask test soak` runs the soaks for minutes.
 
 #![allow(unreachable_pub, reason = "nothing is reachable from outside a test binary")]
 
+#[path = "../util/backends.rs"]
+mod backends;
 mod bed;
 #[path = "../util/block_on.rs"]
 mod block_on;
@@ -18,8 +21,8 @@ mod child;
 mod counters;
 #[path = "../util/frames.rs"]
 mod frames;
-#[path = "../util/retry.rs"]
-mod retry;
+#[path = "../util/scale.rs"]
+mod scale;
 mod tools;
 #[path = "../util/wait.rs"]
 #[allow(dead_code, reason = "other suites use more of it")]
@@ -27,7 +30,7 @@ mod wait;
 
 use std::{process::ExitCode, time::Duration};
 
-use libtest_mimic::Arguments;
+use libtest_mimic::{Arguments, Trial};
 
 use self::{
     bed::{Backend, Bed, backends},
@@ -38,15 +41,13 @@ fn main() -> ExitCode {
     if let Ok(name) = std::env::var(child::CHILD) {
         return run(&name);
     }
-    let mut arguments = Arguments::from_args();
-    // With two cores, more processes would only make each other miss deadlines.
-    arguments.test_threads = Some(arguments.test_threads.unwrap_or(2).min(2));
+    let arguments = Arguments::from_args();
     let pairs = backends().iter().flat_map(|b| cases::all().map(move |c| (b, c)));
     let trials = pairs.filter(|(backend, case)| is_for(backend, case)).map(|(backend, case)| {
         let name = format!("{}/{}", backend.name, case.name);
-        retry::trial(name.clone(), move || child::run(backend.environment, &name))
+        Trial::test(name.clone(), move || child::run(backend.environment, &name))
     });
-    libtest_mimic::run(&arguments, trials.collect()).exit_code()
+    libtest_mimic::run(&arguments, backends::chosen(trials.collect())).exit_code()
 }
 
 /// The `auto` backends run the cases that negotiation can affect. For the others, the code is the same as with

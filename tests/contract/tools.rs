@@ -4,7 +4,7 @@ use std::{
     future::Future,
     pin::{Pin, pin},
     sync::{
-        Arc,
+        Arc, Barrier,
         atomic::{AtomicU64, Ordering},
     },
     task::{Context, Poll, Wake, Waker},
@@ -12,11 +12,12 @@ use std::{
 };
 
 use bytes::Bytes;
-use ucrpc_transport::{Body, Connection, Frame, Sender};
+use ucrpc_transport::{Body, Connection, Dispatcher, Frame, Sender};
 
 pub(crate) use crate::{
     block_on::{Unpark, block_on},
     frames::{Rng, Sum, check_numbered, numbered, random_bytes, sizes_around},
+    scale::scaled,
     wait::eventually,
 };
 
@@ -43,6 +44,22 @@ pub fn block_for<F: Future>(patience: Duration, future: F) -> Option<F::Output> 
         }
         std::thread::park_timeout(deadline.checked_duration_since(Instant::now())?);
     }
+}
+
+/// How long to wait for room in a send queue before it counts as full. While room `must_come`, no busy machine takes as long.
+pub fn full_after(must_come: bool) -> Duration {
+    if must_come { Duration::from_secs(20) } else { Duration::from_millis(100) }
+}
+
+/// Runs `work` while a dispatcher does nothing.
+pub fn while_paused<T>(dispatcher: &Dispatcher, work: impl FnOnce() -> T) -> T {
+    let here = Arc::new(Barrier::new(2));
+    let there = here.clone();
+    dispatcher.spawn_task(move || async move { _ = (there.wait(), there.wait()) });
+    here.wait();
+    let result = work();
+    here.wait();
+    result
 }
 
 /// Polls a future `times` times without a wake-up, with pauses of about `pause` spins.
@@ -97,7 +114,7 @@ impl Holdings {
     }
 }
 
-/// How long a soak runs, if `xtask/scripts/soak.sh` has set that. `None` for the short version.
+/// How long a soak runs, if `cargo xtask test soak` has set that. `None` for the short version.
 pub fn soak_seconds() -> Option<Duration> {
     let text = std::env::var("UCRPC_SOAK_SECONDS").ok()?;
     Some(Duration::from_secs(text.parse().expect("UCRPC_SOAK_SECONDS is a number of seconds")))

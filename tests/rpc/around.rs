@@ -20,13 +20,15 @@ use crate::wait::eventually;
 
 pub const CASES: &[Case] = cases![
     interceptors_run_in_order_and_a_refusal_fails_one_call,
-    tower_layers_work_on_both_sides,
     credentials_are_checked_once_for_each_connection,
     everything_sent_with_a_message_arrives,
     failures_say_where_they_come_from,
     attachments_arrive_in_the_callers_own_memory,
     attachments_arrive_in_the_handlers_own_memory,
 ];
+
+/// Cases that wait for timers above the transport.
+pub const TIMERS: &[Case] = cases![tower_layers_work_on_both_sides];
 
 type Log = Arc<Mutex<Vec<String>>>;
 
@@ -122,7 +124,7 @@ fn tower_layers_work_on_both_sides(bed: &Bed) {
     let (service, seen) = Service::new(Way::Tokio);
     let layered = LayeredService::new(EchoServer::new(service), |inner| {
         let builder = tower::ServiceBuilder::new().load_shed().concurrency_limit(2);
-        builder.timeout(Duration::from_millis(200)).service(inner)
+        builder.timeout(Duration::from_secs(1)).service(inner)
     });
     let server = bed.serve(Server::builder().service(layered).handlers_on(runtime.handle().clone()));
     let channel = bed.channel(&server).connect_lazy().unwrap();
@@ -141,32 +143,19 @@ fn tower_layers_work_on_both_sides(bed: &Bed) {
     let status = client.echo(EchoRequest { fail_with: 4242, ..EchoRequest::default() }).blocking().unwrap_err();
     assert_eq!((status.code(), status.message()), (Code::from_wire(4242), "as asked"));
     let slow = EchoRequest { sleep_ms: 60_000, ..EchoRequest::default() };
-    let status = client.echo(slow.clone()).blocking().unwrap_err();
-    assert_eq!(status.code(), Code::EINTERNAL, "the server's timeout layer: {status:?}");
-    eventually("its handler was dropped", || Seen::get(&seen.dropped) == 1);
-    // More calls than the layer admits. It refuses some at once, and the others succeed. Here the runtime drives the
-    // client.
-    let (done, shed) = runtime.block_on(async {
-        let calls: Vec<_> = (0..6)
-            .map(|_| {
-                let wanted = EchoRequest { sleep_ms: 100, ..EchoRequest::default() };
-                tokio::spawn(client.echo(wanted).into_future())
-            })
-            .collect();
-        let (mut done, mut shed) = (0, 0);
+    // More calls than the layer admits. It refuses some at once, and the others run into the server's timeout layer. Here
+    // the runtime drives the client.
+    let before = Seen::get(&seen.started);
+    runtime.block_on(async {
+        let calls: Vec<_> = (0..6).map(|_| tokio::spawn(client.echo(slow.clone()).into_future())).collect();
         for call in calls {
-            match call.await.unwrap() {
-                Ok(_) => done += 1,
-                Err(status) => {
-                    assert_eq!(status.code(), Code::EINTERNAL, "{status:?}");
-                    shed += 1;
-                }
-            }
+            assert_eq!(call.await.unwrap().unwrap_err().code(), Code::EINTERNAL);
         }
-        (done, shed)
     });
-    assert!(done >= 1 && shed >= 1 && done + shed == 6, "{done} done, {shed} shed");
-    assert_eq!(counted.load(Ordering::SeqCst), 9);
+    let admitted = Seen::get(&seen.started) - before;
+    assert!((2..6).contains(&admitted), "{admitted} of 6 were admitted");
+    eventually("their handlers were dropped", || Seen::get(&seen.dropped) == admitted);
+    assert_eq!(counted.load(Ordering::SeqCst), 8);
     // A channel is itself a tower service. Our own deadlines need no runtime.
     let status = EchoClient::new(Layered::new(channel)).echo(slow).timeout(Duration::from_millis(30)).blocking();
     assert_eq!(status.unwrap_err().code(), Code::ERPCTIMEDOUT);

@@ -15,6 +15,9 @@ use crate::wait::{comes_to_rest, finish};
 
 pub type Case = (&'static str, fn(&Bed));
 
+/// Whether cases run over a backend.
+pub type RunsOver = fn(&Backend) -> bool;
+
 /// A table of cases. Each has the name of its function.
 macro_rules! cases {
     ($($case:ident),* $(,)?) => { &[$((stringify!($case), $case)),*] };

@@ -20,13 +20,10 @@ use ucrpc::cluster::Endpoint;
 use ucrpc::raw::client::{Call, RawCaller};
 use ucrpc::{CallContext, Channel, ChannelBuilder, Code, Dispatcher, Server, Status};
 
-use crate::bed::{BACKENDS, Backend, Bed, Case};
+use crate::bed::{BACKENDS, Bed, Case, RunsOver};
+use crate::child;
 use crate::echo::{EchoClient, EchoRequest, EchoResponse, EchoServer, echo_server};
 use crate::wait::eventually;
-use crate::{child, retry};
-
-/// Whether cases run over a backend.
-type RunsOver = fn(&Backend) -> bool;
 
 const TABLE: &[(&[&[Case]], RunsOver)] = &[
     (&[choice::ON_UCX], |at| at.name == "auto-ucx"),
@@ -50,7 +47,7 @@ pub fn trials() -> Vec<Trial> {
         for backend in BACKENDS.iter().filter(|backend| runs_over(backend)) {
             trials.extend(cases.iter().copied().flatten().map(|(case, _)| {
                 let name = format!("{}/{case}", backend.name);
-                let trial = retry::trial(format!("cluster/{name}"), move || child::run(backend.environment, &name));
+                let trial = Trial::test(format!("cluster/{name}"), move || child::run(backend.environment, &name));
                 trial.with_ignored_flag(case.starts_with("etcd_") || case.starts_with("half_a_minute"))
             }));
         }
@@ -60,6 +57,8 @@ pub fn trials() -> Vec<Trial> {
 
 const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
+/// How soon a channel follows a change of its list on a busy machine. On an idle one it takes less than a second.
+const SOON: Duration = Duration::from_secs(4);
 
 /// A service that answers with its name, as payload and as attachment. Tests change its mood while it runs.
 #[derive(Default)]

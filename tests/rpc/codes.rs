@@ -16,14 +16,13 @@ use ucrpc::{CallContext, Code, Server, Service, Status};
 use crate::bed::{Bed, Case, cases};
 use crate::echo::EchoResponse;
 use crate::hostile::{connect, prpc, read_frame};
-use crate::identity::an_authenticator_that_hangs_is_dropped;
+
 use crate::recorded::{PLAIN, bytes};
 use crate::unary::request;
 use crate::wait::eventually;
 
 /// Only on `tcp`, as `hostile`.
 pub const CASES: &[Case] = cases![
-    an_authenticator_that_hangs_is_dropped,
     only_refusals_reach_a_brpc_client_as_codes_on_which_it_acts,
     a_brpc_client_learns_that_the_server_has_stopped,
     a_call_to_a_brpc_server_is_repeated_after_a_refusal,

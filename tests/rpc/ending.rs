@@ -23,11 +23,13 @@ pub const CASES: &[Case] = cases![
     calls_that_outlast_the_grace_period_fail,
     handlers_learn_that_the_server_stops,
     no_call_is_lost_when_a_busy_server_stops,
-    hundreds_of_calls_end_at_their_own_deadlines,
     server_and_client_can_share_one_thread,
     a_small_call_is_sent_while_larger_ones_fill_the_queue,
     dispatchers_that_stop_leave_no_descriptors_open,
 ];
+
+/// Cases that wait for timers above the transport.
+pub const TIMERS: &[Case] = cases![hundreds_of_calls_end_at_their_own_deadlines];
 
 const LONG: u32 = 60_000;
 
@@ -70,7 +72,6 @@ fn calls_and_their_handlers_end_at_the_deadline(bed: &Bed) {
         let server = bed.serve(server);
         let client = EchoClient::new(bed.channel(&server).connect_lazy().unwrap());
         client.echo(request(bytes_of(1, 1))).blocking().unwrap();
-        let started = Instant::now();
         let timeouts = [30, 5, 100, 60, 30, 1];
         let calls: Vec<_> = timeouts
             .iter()
@@ -85,16 +86,12 @@ fn calls_and_their_handlers_end_at_the_deadline(bed: &Bed) {
             assert_eq!(status.code(), Code::ERPCTIMEDOUT, "{status:?}");
             assert!(begun.elapsed() >= Duration::from_millis(*ms), "{ms} ms: too early: {status:?}");
         }
-        // Make one call at a time, so that no other call can delay it. Others use the machine, so the best of several
-        // counts.
-        let overshoot = (0..10).map(|_| {
+        // A busy machine can only add to the delay, so one punctual call shows the timer's resolution.
+        eventually("a call ends within 5 ms of its deadline", || {
             let begun = Instant::now();
             let _ = client.echo(sleeping(LONG)).timeout(Duration::from_millis(20)).blocking().unwrap_err();
-            begun.elapsed() - Duration::from_millis(20)
+            begun.elapsed() < Duration::from_millis(25)
         });
-        let best = overshoot.min().unwrap();
-        assert!(best < Duration::from_millis(5), "a call outlives its deadline by {best:?}");
-        assert!(started.elapsed() < Duration::from_secs(20));
         eventually("handlers dropped", || {
             Seen::get(&seen.started) == Seen::get(&seen.dropped) + Seen::get(&seen.ended)
         });
@@ -217,18 +214,19 @@ fn calls_above_a_limit_are_refused(bed: &Bed) {
     let server = bed.serve(server.max_concurrency(8).max_method_concurrency("ucrpc.example.Echo", "Echo", 3));
     let client = EchoClient::new(bed.channel(&server).retry(no_retry()).connect_lazy().unwrap());
     client.echo(request(bytes_of(1, 1))).blocking().unwrap();
-    let calls: Vec<_> = (0..3).map(|_| client.echo(sleeping(300)).into_future()).collect();
+    let calls: Vec<_> = (0..3).map(|_| client.echo(sleeping(LONG)).into_future()).collect();
     eventually("handlers started", || Seen::get(&seen.started) == 4);
     for _ in 0..5 {
         let status = client.echo(sleeping(0)).blocking().unwrap_err();
         assert_eq!(status.code(), Code::ELIMIT);
     }
     assert_eq!(server.stats().limited, 5);
-    for call in calls {
-        client.caller().block_on(call).unwrap();
+    drop(calls);
+    // Calls that are cancelled free their places, and so do calls that are answered.
+    for _ in 0..4 {
+        eventually("places are free", || server.stats().running == 0);
+        client.echo(sleeping(1)).blocking().unwrap();
     }
-    eventually("places are free", || server.stats().running == 0);
-    client.echo(sleeping(0)).blocking().unwrap();
 }
 
 fn a_graceful_shutdown_lets_running_calls_end(bed: &Bed) {

@@ -151,7 +151,7 @@ fn bad_requests_fail_alone(bed: &Bed) {
 
 /// brpc's clients keep idle connections open for any time, and keepalive must not end them.
 fn idle_brpc_clients_stay_connected(bed: &Bed) {
-    let keepalive = Keepalive { interval: Duration::from_millis(300), deadline: Duration::from_secs(1) };
+    let keepalive = Keepalive { interval: Duration::from_millis(200), deadline: Duration::from_millis(600) };
     let config = ListenConfig::default().connection(ConnectionConfig::default().keepalive(keepalive));
     let (service, _) = Service::new(Way::Inline);
     let server = bed.serve(Server::builder().service(EchoServer::new(service)).transport(config));
@@ -302,12 +302,13 @@ fn bad_responses_fail_alone(bed: &Bed) {
     let builder = Channel::builder(&address).on(&bed.client).retry(no_retry()).max_message(2 << 20);
     let channel = builder.connect_lazy().unwrap();
     let client = EchoClient::new(channel.clone());
-    let call = || client.echo(EchoRequest::default()).timeout(Duration::from_millis(500)).blocking();
+    let within = |timeout| client.echo(EchoRequest::default()).timeout(timeout).blocking();
+    let call = || within(Duration::from_secs(20));
     assert_eq!(call().unwrap().payload, &b"ok"[..]);
     eventually("strays were counted", || channel.stats().stray_responses == 4);
     assert_eq!(call().unwrap_err().code(), Code::ERESPONSE);
     // The invalid frame names no waiting call. So the call times out, and the connection stays open.
-    assert_eq!(call().unwrap_err().code(), Code::ERPCTIMEDOUT);
+    assert_eq!(within(Duration::from_millis(500)).unwrap_err().code(), Code::ERPCTIMEDOUT);
     assert_eq!(call().unwrap().payload, &b"ok"[..]);
     assert_eq!(channel.stats().stray_frames, 1);
     assert_eq!(channel.stats().connects, 1);
@@ -440,10 +441,11 @@ fn only_whole_requests_run_if_a_client_dies(bed: &Bed) {
         end(stream, reset);
     }
     client.echo(request(bytes_of(1, 1))).blocking().unwrap();
+    eventually("a whole request has arrived", || Seen::get(&seen.started) >= 3);
     eventually("nothing runs", || server.stats().running == 0 && server.stats().tasks == 2);
     let started = Seen::get(&seen.started);
     // After a reset, the server may never have read the last bytes.
     assert!(started == 3 || started == 4, "{started} handlers for whole requests");
-    assert_eq!(Seen::get(&seen.ended) + Seen::get(&seen.dropped), started);
+    eventually("all have ended", || Seen::get(&seen.ended) + Seen::get(&seen.dropped) == Seen::get(&seen.started));
     assert_eq!((Seen::get(&seen.ended), client.caller().stats().connects), (2, 1), "unharmed");
 }

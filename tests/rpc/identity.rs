@@ -18,6 +18,9 @@ pub const CASES: &[Case] = cases![
     credentials_change_while_calls_run,
 ];
 
+/// This takes 10 s and does not depend on the transport, so it runs only on `mem`.
+pub const SLOW: &[Case] = cases![an_authenticator_that_hangs_is_dropped];
+
 /// Returns the caller's identity.
 struct Who;
 
@@ -80,8 +83,7 @@ fn an_authenticator_that_cannot_decide_does_not_blame_the_client(bed: &Bed) {
     assert_eq!(who(&channel, 1), [Ok("ada".into())]);
 }
 
-/// It takes 10 s, so it runs on one transport.
-pub fn an_authenticator_that_hangs_is_dropped(bed: &Bed) {
+fn an_authenticator_that_hangs_is_dropped(bed: &Bed) {
     let lock = Arc::new(Semaphore::new(1));
     let asked = AtomicU64::new(0);
     let server = bed.serve(server().identify(move |token, _| {

@@ -1,12 +1,15 @@
 //! The RPC suite over every transport: each case runs in a process of its own, because UCX reads its settings once per
 //! process, and aborts on misuse.
 //!
-//! `cargo test --test rpc -- ucx-posix` runs one backend. To run one case in this process, for a debugger, set
+//! `UCRPC_BACKENDS=tcp,shm` runs only these backends, and `UCRPC_BACKENDS=-tcp,-shm` all others. `UCRPC_LONG=1` repeats
+//! more and sends more. To run one case in this process, for a debugger, set
 //! `UCRPC_CHILD=tcp/messages_of_every_size_arrive`.
 
 #![allow(unreachable_pub, reason = "a test program has no public interface")]
 
 mod around;
+#[path = "../util/backends.rs"]
+mod backends;
 mod bed;
 #[path = "../util/calls.rs"]
 mod calls;
@@ -24,8 +27,8 @@ mod limits;
 mod proxy;
 mod recorded;
 mod resilience;
-#[path = "../util/retry.rs"]
-mod retry;
+#[path = "../util/scale.rs"]
+mod scale;
 mod server;
 mod small;
 mod streaming;
@@ -39,39 +42,43 @@ mod whole;
 
 use std::process::ExitCode;
 
-use libtest_mimic::Arguments;
+use libtest_mimic::{Arguments, Trial};
 
-use self::bed::{Case, backends};
+use self::bed::{Case, RunsOver, backends};
+use self::scale::scaled;
 
 fn main() -> ExitCode {
     if let Ok(name) = std::env::var(child::CHILD) {
         return run(&name);
     }
-    let mut arguments = Arguments::from_args();
-    // With two cores, more processes would only make each other miss deadlines.
-    arguments.test_threads = Some(arguments.test_threads.unwrap_or(2).min(2));
-    let everywhere =
-        backends().iter().flat_map(|backend| EVERYWHERE.iter().copied().flatten().map(move |case| (backend, case)));
-    let raw = backends().iter().filter(|backend| backend.name == "tcp");
-    let raw = raw.flat_map(|backend| {
-        [hostile::CASES, recorded::CASES, codes::CASES].into_iter().flatten().map(move |case| (backend, case))
-    });
-    // A proxy can cut these. UCX's own traffic does not pass through it, so `two_process` cuts its links.
-    let sockets = backends().iter().filter(|backend| ["tcp", "unix"].contains(&backend.transport));
-    let sockets =
-        sockets.flat_map(|backend| stress::ON_SOCKETS.iter().chain(whole::ON_SOCKETS).map(move |case| (backend, case)));
-    let auto = backends().iter().filter(|backend| backend.transports().len() > 1);
-    let auto = auto.flat_map(|backend| resilience::ON_AUTO.iter().map(move |case| (backend, case)));
-    let cm = backends().iter().filter(|backend| backend.name == "ucx-tcp");
-    let cm = cm.flat_map(|backend| limits::OVER_CM.iter().map(move |case| (backend, case)));
-    let ports = backends().iter().filter(|backend| ["tcp", "auto-shm", "auto-ucx"].contains(&backend.name));
-    let ports = ports.flat_map(|backend| tls::ON_PORTS.iter().map(move |case| (backend, case)));
-    let trials = everywhere.chain(ports).chain(raw).chain(sockets).chain(auto).chain(cm).map(|(backend, (case, _))| {
-        let (backend, name) = (*backend, format!("{}/{case}", backend.name));
-        retry::trial(name.clone(), move || child::run(backend.environment, &name))
-    });
-    libtest_mimic::run(&arguments, trials.chain(cluster::trials()).collect()).exit_code()
+    let arguments = Arguments::from_args();
+    let mut trials = Vec::new();
+    for backend in backends() {
+        let tables = TABLE.iter().filter(|(_, runs_over)| runs_over(backend)).flat_map(|(tables, _)| *tables);
+        trials.extend(tables.copied().flatten().map(|(case, _)| {
+            let name = format!("{}/{case}", backend.name);
+            Trial::test(name.clone(), move || child::run(backend.environment, &name))
+        }));
+    }
+    trials.extend(cluster::trials());
+    libtest_mimic::run(&arguments, backends::chosen(trials)).exit_code()
 }
+
+/// Tables of cases, and the backends that they run over.
+const TABLE: &[(&[&[Case]], RunsOver)] = &[
+    (&[identity::SLOW], |at| at.name == "mem"),
+    (EVERYWHERE, |_| true),
+    // `tcp` has brpc's frames and `shm` has ucrpc's own. The other backends add nothing to that.
+    (&[around::TIMERS, ending::TIMERS, resilience::TIMERS, streaming::TIMERS], |at| {
+        scaled(["tcp", "shm"].contains(&at.name), true)
+    }),
+    (&[tls::ON_PORTS], |at| ["tcp", "auto-shm", "auto-ucx"].contains(&at.name)),
+    (&[hostile::CASES, recorded::CASES, codes::CASES], |at| at.name == "tcp"),
+    // A proxy can cut these. UCX's own traffic does not pass through it, so `two_process` cuts its links.
+    (&[stress::ON_SOCKETS, whole::ON_SOCKETS], |at| ["tcp", "unix"].contains(&at.transport)),
+    (&[resilience::ON_AUTO], |at| at.transports().len() > 1),
+    (&[limits::OVER_CM], |at| at.name == "ucx-tcp"),
+];
 
 /// Cases that hold on every transport.
 const EVERYWHERE: &[&[Case]] = &[
@@ -92,17 +99,7 @@ const EVERYWHERE: &[&[Case]] = &[
 fn run(name: &str) -> ExitCode {
     let (backend, case) = name.split_once('/').expect("backend/case");
     let backend = backends().iter().find(|b| b.name == backend).expect("a known backend");
-    let others = [
-        hostile::CASES,
-        recorded::CASES,
-        codes::CASES,
-        stress::ON_SOCKETS,
-        whole::ON_SOCKETS,
-        resilience::ON_AUTO,
-        tls::ON_PORTS,
-        limits::OVER_CM,
-    ];
-    let mut cases = EVERYWHERE.iter().chain(&others).copied().chain(cluster::cases()).flatten();
+    let mut cases = TABLE.iter().flat_map(|(tables, _)| *tables).copied().chain(cluster::cases()).flatten();
     let (_, run) = cases.find(|(n, _)| *n == case).expect("a known case");
     child::end_after(std::time::Duration::from_secs(150));
     let bed = bed::Bed::new(backend);

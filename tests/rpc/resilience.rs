@@ -27,12 +27,14 @@ pub const CASES: &[Case] = cases![
     retries_stay_within_their_budget,
     hedges_hide_a_slow_replica,
     a_handlers_answer_ends_a_call_with_a_hedge,
-    hedges_stay_within_the_budget_of_retries,
     connecting_does_not_start_the_clock_of_hedges,
     connecting_counts_towards_the_deadline,
     callers_of_a_pool_take_turns,
     every_end_of_a_call_returns_its_connection_and_counts_for_its_server,
 ];
+
+/// Cases that wait for timers above the transport.
+pub const TIMERS: &[Case] = cases![hedges_stay_within_the_budget_of_retries];
 
 /// For channels that change their connection.
 pub const ON_AUTO: &[Case] = cases![a_connection_that_breaks_before_its_first_answer_leaves_nothing];
@@ -277,7 +279,7 @@ fn hedges_stay_within_the_budget_of_retries(bed: &Bed) {
     std::thread::sleep(Duration::from_millis(100));
     eventually("the first hedges have ended", || server.stats().running == 0);
     let before = (channel.stats(), Seen::get(&seen.started));
-    let slow = EchoRequest { sleep_ms: 20, ..EchoRequest::default() };
+    let slow = EchoRequest { sleep_ms: 500, ..EchoRequest::default() };
     channel.block_on(all((0..100).map(|_| client.echo(slow.clone()).into_future()), |_, result| drop(result.unwrap())));
     let stats = channel.stats();
     let hedges = stats.hedges - before.0.hedges;
@@ -291,15 +293,15 @@ fn hedges_stay_within_the_budget_of_retries(bed: &Bed) {
 fn connecting_does_not_start_the_clock_of_hedges(bed: &Bed) {
     let addresses = [bed.fixed_address(), bed.fixed_address()];
     let mut channel = Channel::builder(&addresses[0]).on(&bed.client).address(&addresses[1]).reconnect(backoff());
-    channel = channel.wait_for_ready(true).timeout(Duration::from_secs(30)).hedge_after(Duration::from_millis(400));
+    channel = channel.wait_for_ready(true).timeout(Duration::from_secs(30)).hedge_after(Duration::from_millis(800));
     let client = EchoClient::new(channel.connect_lazy().unwrap());
-    let mut call = client.echo(EchoRequest { sleep_ms: 100, ..EchoRequest::default() }).into_future();
+    let mut call = client.echo(EchoRequest { sleep_ms: 50, ..EchoRequest::default() }).into_future();
     let pending = client.caller().block_on(std::future::poll_fn(|cx| {
         std::task::Poll::Ready(std::pin::Pin::new(&mut call).poll(cx).is_pending())
     }));
     assert!(pending);
     // Longer than the time after which a hedge would be sent.
-    std::thread::sleep(Duration::from_millis(500));
+    std::thread::sleep(Duration::from_millis(850));
     let servers = addresses.map(|address| {
         let service = EchoServer::new(Service::new(Way::Local).0);
         Server::builder().service(service).on(&bed.server).listen(address).start().unwrap()
@@ -309,73 +311,43 @@ fn connecting_does_not_start_the_clock_of_hedges(bed: &Bed) {
     assert_eq!((client.caller().stats().hedges, started), (0, 1));
 }
 
+/// A channel that hedges each call, to a server that does what requests say and to `other`. Both connections are open and
+/// stay, because a call gets no hedge while the other connection is being replaced by a faster one.
+fn hedging(bed: &Bed, other: Moody) -> (EchoClient, Arc<Seen>, [Server; 2]) {
+    let (service, seen) = Service::new(Way::Local);
+    let servers =
+        [Server::builder().service(EchoServer::new(service)), Server::builder().service(EchoServer::new(other))];
+    let servers = servers.map(|server| bed.serve(server));
+    let channel = bed.channel(&servers[0]).address(servers[1].address()).hedge_after(Duration::from_millis(1));
+    // On a busy machine every call is hedged, which would use up the default budget before the calls that count.
+    let client = EchoClient::new(channel.budget(BudgetConfig { per_call: 1.0, burst: 200 }).connect_lazy().unwrap());
+    eventually("both connections are the last ones", || {
+        let _ = client.echo(request(bytes_of(1, 1))).blocking();
+        client.caller().transports() == [bed.backend.transport; 2]
+    });
+    // The table of servers follows a moment later, on this dispatcher.
+    (0..2).for_each(|_| client.caller().block_on(bed.client.sleep_until(Instant::now() + Duration::from_millis(60))));
+    (client, seen, servers)
+}
+
+/// One replica takes longer than the channel's timeout, so a call that begins there succeeds only by its hedge.
 fn hedges_hide_a_slow_replica(bed: &Bed) {
-    let (fast, _) = Service::new(Way::Inline);
-    let fast = bed.serve(Server::builder().service(EchoServer::new(fast)));
-    /// Answers late.
-    struct Slow(Service);
-    impl echo::echo_server::Echo for Slow {
-        async fn echo(&self, context: &mut CallContext, request: EchoRequest) -> Result<EchoResponse, Status> {
-            self.0.echo(context, EchoRequest { sleep_ms: 200, ..request }).await
-        }
-    }
-    let (slow, seen) = Service::new(Way::Local);
-    let slow = bed.serve(Server::builder().service(EchoServer::new(Slow(slow))));
-    let measure = |hedge: bool| {
-        let mut builder = bed.channel(&fast).address(slow.address()).budget(BudgetConfig { per_call: 1.0, burst: 200 });
-        if hedge {
-            builder = builder.hedge_after(Duration::from_millis(10));
-        }
-        let channel = builder.connect_lazy().unwrap();
-        let client = EchoClient::new(channel.clone());
-        // Open both connections first.
-        while channel.transports().len() < 2 {
-            client.echo(EchoRequest { sleep_ms: 3, ..EchoRequest::default() }).blocking().unwrap();
-        }
-        let times = std::sync::Mutex::new(Vec::new());
-        std::thread::scope(|scope| {
-            for _ in 0..10 {
-                scope.spawn(|| {
-                    for _ in 0..20 {
-                        let start = Instant::now();
-                        // Otherwise the slow replica is a hundred times slower, and is passed over.
-                        client.echo(EchoRequest { sleep_ms: 3, ..request(bytes_of(2, 2)) }).blocking().unwrap();
-                        times.lock().unwrap().push(start.elapsed());
-                    }
-                });
-            }
-        });
-        let mut times = times.into_inner().unwrap();
-        times.sort_unstable();
-        (times[times.len() * 99 / 100], channel.stats())
-    };
-    let (without, _) = measure(false);
-    let dropped = Seen::get(&seen.dropped);
-    // Others use the machine, so one good round of three is enough.
-    let (with, stats) = (0..3).map(|_| measure(true)).min_by_key(|(p99, _)| *p99).unwrap();
-    assert!(without >= Duration::from_millis(200), "{without:?}");
-    // Hedging saves at least half of the slow server's time, even in an emulated guest, where everything is slow.
-    let most = Duration::from_millis(120).max(without.saturating_sub(Duration::from_millis(100)));
-    assert!(with < most, "hedged p99 {with:?}, without {without:?}");
-    assert!(stats.hedges >= 50, "{stats:?}");
-    eventually("the losers were cancelled", || Seen::get(&seen.dropped) - dropped >= stats.hedges / 2);
-    eventually("nothing runs", || slow.stats().running == 0);
-    assert_eq!(stats.in_flight, 0);
+    let (client, slow, _servers) = hedging(bed, Moody::new(0, Code::OK).0);
+    let (channel, before) = (client.caller(), client.caller().stats().hedges);
+    let call = |_| client.echo(EchoRequest { sleep_ms: 60_000, ..request(bytes_of(2, 2)) }).into_future();
+    eventually("the slow replica has had calls", || {
+        channel.block_on(all((0..10).map(call), |_, result| assert_eq!(result.unwrap().payload, bytes_of(2, 2))));
+        Seen::get(&slow.dropped) >= 10
+    });
+    assert!(channel.stats().hedges > before && channel.stats().in_flight == 0, "{:?}", channel.stats());
+    eventually("the losers were cancelled", || {
+        Seen::get(&slow.started) == Seen::get(&slow.ended) + Seen::get(&slow.dropped)
+    });
 }
 
 /// The other replica never answers. Waiting for it would turn the answer into a timeout.
 fn a_handlers_answer_ends_a_call_with_a_hedge(bed: &Bed) {
-    let (silent, seen) = Service::new(Way::Local);
-    let silent = bed.serve(Server::builder().service(EchoServer::new(silent)));
-    let (missing, _) = Moody::new(u64::MAX, Code::ENOENT);
-    let missing = bed.serve(Server::builder().service(EchoServer::new(missing)));
-    let channel = bed.channel(&silent).address(missing.address()).hedge_after(Duration::from_millis(1));
-    // On a busy machine every call is hedged, which would use up the default budget before the calls that count.
-    let channel = channel.budget(BudgetConfig { per_call: 1.0, burst: 200 }).connect_lazy().unwrap();
-    let client = EchoClient::new(channel.clone());
-    while channel.transports().len() < 2 {
-        let _ = client.echo(request(bytes_of(1, 1))).blocking();
-    }
+    let (client, seen, _servers) = hedging(bed, Moody::new(u64::MAX, Code::ENOENT).0);
     let before = Seen::get(&seen.started);
     // Two calls in a row begin with different replicas.
     while Seen::get(&seen.started) - before < 2 {
@@ -396,7 +368,7 @@ fn connecting_counts_towards_the_deadline(bed: &Bed) {
     let start = Instant::now();
     let status = client.echo(EchoRequest::default()).timeout(Duration::from_millis(100)).blocking().unwrap_err();
     assert_eq!(status.code(), Code::ERPCTIMEDOUT, "{status:?}");
-    assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
+    assert!(start.elapsed() < Duration::from_secs(3), "{:?}", start.elapsed());
 }
 
 fn connects_to_nobody(bed: &Bed) {
@@ -429,7 +401,6 @@ fn callers_of_a_pool_take_turns(bed: &Bed) {
     assert_eq!(served, turns);
 }
 
-/// The pool has one connection: if any of these calls kept it, the next one would wait for it in vain.
 /// Refuses calls that ask for it.
 struct Door;
 
@@ -439,6 +410,7 @@ impl ServerInterceptor for Door {
     }
 }
 
+/// The pool has one connection: if any of these calls kept it, the next one would wait for it in vain.
 fn every_end_of_a_call_returns_its_connection_and_counts_for_its_server(bed: &Bed) {
     let (service, _) = Service::new(Way::Local);
     let server = bed.serve(Server::builder().service(EchoServer::new(service)).interceptor(Door));

@@ -124,7 +124,8 @@ fn interceptors_see_each_call_begin_and_end_once(bed: &Bed) {
         call(1, asked(0, 4242)).blocking().unwrap_err();
         call(2, asked(0, -1)).blocking().unwrap_err();
         call(3, asked(0, 0)).metadata("refuse", "").blocking().unwrap_err();
-        call(4, asked(60_000, 0)).timeout(Duration::from_millis(50)).blocking().unwrap_err();
+        call(4, asked(60_000, 0)).timeout(Duration::from_millis(400)).blocking().unwrap_err();
+        eventually("it has ended", || ends.lock().unwrap().get(&4).is_some_and(|codes| !codes.is_empty()));
         let started = Seen::get(&seen.started);
         let dropped = call(5, asked(60_000, 0)).into_future();
         eventually("it runs", || Seen::get(&seen.started) > started);

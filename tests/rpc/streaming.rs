@@ -23,10 +23,12 @@ pub const CASES: &[Case] = cases![
     a_method_that_fails_before_its_first_message_fails_its_call,
     a_slow_reader_holds_the_producer_back,
     a_reader_that_goes_away_stops_the_producer,
-    a_timeout_covers_the_whole_stream,
     streams_count_as_running_calls,
     a_stream_breaks_when_its_server_stops,
 ];
+
+/// Cases that wait for timers above the transport.
+pub const TIMERS: &[Case] = cases![a_timeout_covers_the_whole_stream];
 
 const ALL: usize = 2000;
 const HALF_WAY: usize = 10;
@@ -325,17 +327,18 @@ fn a_timeout_covers_the_whole_stream(bed: &Bed) {
     let scene = scene(bed, |server| server);
     let connect = |channel: &Channel| eventually("connected", || channel.block_on(channel.connected()).is_ok());
     connect(&scene.channel);
-    let call = scene.client.list(request("waits".into())).timeout(Duration::from_secs(1));
-    let (count, status) = scene.read(call.blocking().unwrap());
-    assert_eq!((count, status.map(|status| status.code())), (1, Some(Code::ERPCTIMEDOUT)));
-    scene.at_rest();
-    // The channel's own timeout covers only the opening.
-    let channel = bed.channel(&scene.server).timeout(Duration::from_millis(300)).connect_lazy().unwrap();
+    // The channel's own timeout covers only the opening, so this stream outlives the next one.
+    let timeout = Duration::from_secs(1);
+    let channel = bed.channel(&scene.server).timeout(timeout).connect_lazy().unwrap();
     connect(&channel);
     let mut entries = EchoClient::new(channel.clone()).list(request("waits".into())).blocking().unwrap();
     channel.block_on(entries.next()).unwrap().unwrap();
-    std::thread::sleep(Duration::from_millis(500));
-    assert_eq!(scene.server.stats().running, 1);
+
+    let call = scene.client.list(request("waits".into())).timeout(timeout);
+    let (count, status) = scene.read(call.blocking().unwrap());
+    assert_eq!((count, status.map(|status| status.code())), (1, Some(Code::ERPCTIMEDOUT)));
+    std::thread::sleep(Duration::from_millis(100));
+    eventually("only the first stream runs", || scene.server.stats().running == 1);
     drop(entries);
     scene.at_rest();
 }

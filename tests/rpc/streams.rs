@@ -170,7 +170,7 @@ fn callers_get_the_response_whatever_becomes_of_the_stream(bed: &Bed) {
         assert_eq!(open("keep", fail_with, 0, 20_000).unwrap_err().code(), code);
         assert!(hear.recv_timeout(Duration::from_secs(20)).unwrap(), "the stream ended with its call");
     }
-    assert_eq!(open("keep", 0, 10_000, 50).unwrap_err().code(), Code::ERPCTIMEDOUT);
+    assert_eq!(open("keep", 0, 10_000, 500).unwrap_err().code(), Code::ERPCTIMEDOUT);
     assert!(hear.recv_timeout(Duration::from_secs(5)).unwrap(), "the stream ended with its call's deadline");
     client.echo(EchoRequest::default()).blocking().unwrap();
 }
@@ -357,7 +357,7 @@ fn no_message_is_missed_by_its_reader(bed: &Bed) {
     let open = client.echo(EchoRequest::default()).open_stream(StreamConfig::default());
     let (_, mut stream) = channel.block_on(open).unwrap();
     channel.block_on(async {
-        for round in 0..5_000 {
+        for round in 0..crate::scale::scaled(1_000, 5_000) {
             for _ in 0..3 {
                 stream.send(Bytes::from_static(b"ping")).await.unwrap();
             }

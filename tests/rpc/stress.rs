@@ -19,7 +19,7 @@ pub const CASES: &[Case] = cases![random_faults_lose_and_leak_nothing,];
 pub const ON_SOCKETS: &[Case] = cases![random_cuts_lose_and_leak_nothing,];
 
 /// The number of calls and connections, and after how many bytes a connection may be cut. `UCRPC_STRESS=full` makes
-/// 100,000 calls over 100 connections (`xtask/scripts/stress.sh`).
+/// 100,000 calls over 100 connections (`cargo xtask test stress`).
 fn scale() -> (u64, usize, u64) {
     match std::env::var("UCRPC_STRESS").as_deref() {
         Ok("full") => (100_000, 100, 1 << 20),

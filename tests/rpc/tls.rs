@@ -183,7 +183,7 @@ fn tls_handshakes_do_not_hold_up_calls(bed: &Bed) {
 fn tls_handshakes_that_stall_are_ended(bed: &Bed) {
     let (log, ca) = (Log::start(), Authority::new("ca"));
     let tls = showing(&ca.issue(&[]), &ca);
-    let hasty = ConnectionConfig::default().connect_timeout(Duration::from_millis(200));
+    let hasty = ConnectionConfig::default().connect_timeout(Duration::from_millis(500));
     let server = bed.serve(server(&tls).transport(ListenConfig::default().connection(hasty.clone())));
     // Half a record, a record that is too long, and one with nonsense.
     for bytes in [&[0x16, 3, 1, 1, 0, 1][..], &[0x16, 3, 1, 0xff, 0xff, 0], &[0x16, 3, 1, 0, 4, 9, 0, 0, 0]] {

@@ -11,6 +11,7 @@ use crate::bed::{Bed, Case, cases};
 pub(crate) use crate::calls::{bytes_of, request};
 use crate::calls::{check_failures, check_payloads, check_sizes};
 use crate::echo::{EchoClient, EchoRequest, EchoServer, Seen, Service, Way};
+use crate::scale::scaled;
 
 pub const CASES: &[Case] = cases![
     payloads_attachments_and_metadata_come_back,
@@ -52,14 +53,14 @@ fn payloads_attachments_and_metadata_come_back(bed: &Bed) {
 
 fn concurrent_calls_get_their_own_answers(bed: &Bed) {
     everywhere(bed, |client, _| {
-        let calls: Vec<_> = (0..200).map(|i| client.echo(request(bytes_of(i, 64))).into_future()).collect();
+        let calls: Vec<_> = (0..scaled(60, 200)).map(|i| client.echo(request(bytes_of(i, 64))).into_future()).collect();
         for (i, call) in calls.into_iter().enumerate() {
             assert_eq!(client.caller().block_on(call).unwrap().payload, bytes_of(i, 64));
         }
         std::thread::scope(|scope| {
             for thread in 0..4 {
                 scope.spawn(move || {
-                    for i in 0..50 {
+                    for i in 0..scaled(15, 50) {
                         let payload = bytes_of(thread * 1000 + i, 100);
                         assert_eq!(client.echo(request(payload.clone())).blocking().unwrap().payload, payload);
                     }

@@ -289,7 +289,7 @@ fn a_stream_that_breaks_anywhere_never_looks_whole(bed: &Bed) {
     let proxy = Proxy::cutting(server.address(), move || planned.lock().unwrap().cut());
     let mut never = RetryPolicy::default();
     never.on = RetryOn::Never;
-    for plan in (first..first + number("UCRPC_ROUNDS").unwrap_or(300)).map(Plan) {
+    for plan in (first..first + number("UCRPC_ROUNDS").unwrap_or(crate::scale::scaled(100, 300))).map(Plan) {
         let tell = Tell(plan);
         *current.lock().unwrap() = plan;
         let channel = bed.channel_to(proxy.address()).retry(never.clone()).connect_lazy().unwrap();

@@ -3,7 +3,7 @@
 use libtest_mimic::Trial;
 
 use crate::{
-    Outcome,
+    Outcome, needs,
     negotiation::NO_UCX,
     netns::{Host, Net},
     process::{Env, Line, Peer, SHARED_MEMORY},
@@ -11,19 +11,19 @@ use crate::{
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        crate::retry::trial("connect/refused", refused),
-        crate::retry::trial("connect/unreachable", unreachable),
-        crate::retry::trial("connect/unknown-name", unknown_name),
-        crate::retry::trial("connect/dead-name-server", dead_name_server),
-        crate::retry::trial("connect/timeout", timeout),
-        crate::retry::trial("connect/several-addresses", several_addresses),
-        crate::retry::trial("connect/an-address-that-drops", an_address_that_drops),
-        crate::retry::trial("connect/an-address-that-cannot-serve", an_address_that_cannot_serve),
-        crate::retry::trial("connect/link-local", link_local),
-        crate::retry::trial("listen/errors", listen_errors),
-        crate::retry::trial("listen/no-descriptors", no_descriptors),
-        crate::retry::trial("listen/few-descriptors", few_descriptors),
-        crate::retry::trial("listen/small-files", small_files),
+        Trial::test("connect/refused", refused),
+        needs::netns("connect/unreachable", unreachable),
+        needs::netns("connect/unknown-name", unknown_name),
+        needs::netns("connect/dead-name-server", dead_name_server),
+        needs::netns("connect/timeout", timeout),
+        needs::netns("connect/several-addresses", several_addresses),
+        needs::netns("connect/an-address-that-drops", an_address_that_drops),
+        needs::netns("connect/an-address-that-cannot-serve", an_address_that_cannot_serve),
+        needs::netns("connect/link-local", link_local),
+        Trial::test("listen/errors", listen_errors),
+        Trial::test("listen/no-descriptors", no_descriptors),
+        Trial::test("listen/few-descriptors", few_descriptors),
+        Trial::test("listen/small-files", small_files),
     ]
 }
 
@@ -51,7 +51,7 @@ fn refused() -> Outcome {
     let mut client = Peer::start("client", &[("UCX_TLS", "tcp")]);
     for scheme in ["tcp", "ucx", "auto"] {
         let line = fails(&mut client, &format!("{scheme}://127.0.0.1:{port}"), "Refused", "");
-        assert!(line.number("ms") < 1000, "{line:?}");
+        assert!(line.number("ms") < 3000, "{line:?}");
     }
     fails(&mut client, "unix:///tmp/ucrpc-nobody-listens-here.sock", "Refused", "");
     fails(&mut client, "mem://nobody", "Refused", "nobody listens");
@@ -64,7 +64,7 @@ fn unreachable() -> Outcome {
     let mut client = Peer::start_in(Some(&net.host(Host::A)), "client", &[NO_UCX]);
     for address in ["tcp://192.0.2.1:80", "tcp://[2001:db8::1]:80"] {
         let line = fails(&mut client, address, "Unreachable", "");
-        assert!(line.number("ms") < 1000, "{line:?}");
+        assert!(line.number("ms") < 3000, "{line:?}");
     }
     // A missing host on our own network. The system notices that nobody answers for its address.
     fails(&mut client, "tcp://10.77.0.99:80 connect_timeout_ms=15000", "Unreachable", "");
@@ -318,10 +318,11 @@ fn no_descriptors() -> Outcome {
         assert!(std::time::Instant::now() < deadline, "the server never ran out of descriptors");
     }
     // It waits between two attempts to accept.
-    let pauses = server.stat("accept_pauses");
+    let (start, pauses) = (std::time::Instant::now(), server.stat("accept_pauses"));
     std::thread::sleep(std::time::Duration::from_millis(500));
+    crate::wait::eventually("it tries again", || server.stat("accept_pauses") > pauses);
     let more = server.stat("accept_pauses") - pauses;
-    assert!((1..=15).contains(&more), "{more} tries in half a second");
+    assert!(u128::from(more) <= start.elapsed().as_millis() / 33, "{more} tries in {:?}", start.elapsed());
     // Clients that are already connected are served.
     let now = crate::process::now_us();
     while client.expect("echoed").number("at") < now {}

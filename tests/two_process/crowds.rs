@@ -28,13 +28,13 @@ pub(crate) fn trials() -> Vec<Trial> {
         ("ucx-posix", "ucx", &[("UCX_TLS", "posix")], "ucx (posix)"),
     ];
     let trial = |&(name, scheme, env, over): &(&'static str, &'static str, Env<'static>, &'static str)| {
-        crate::retry::trial(format!("crowd/{name}"), move || crowd(name, scheme, env, over))
+        Trial::test(format!("crowd/{name}"), move || crowd(name, scheme, env, over))
     };
     BACKENDS.iter().map(trial).collect()
 }
 
 fn clients() -> u64 {
-    std::env::var("UCRPC_CLIENTS").map_or(400, |text| text.parse().expect("a number"))
+    std::env::var("UCRPC_CLIENTS").map_or(crate::scale::scaled(200, 400), |text| text.parse().expect("a number"))
 }
 
 /// How many descriptors and mappings of shared memory a process has.

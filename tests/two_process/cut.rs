@@ -7,9 +7,11 @@ use libtest_mimic::Trial;
 use crate::{
     Outcome,
     death::{BACKENDS, Backend, PATIENT},
+    needs,
     negotiation::NO_UCX,
     netns::{Host, Net},
     process::{Peer, now_us},
+    scale::scaled,
     table,
 };
 
@@ -35,14 +37,15 @@ pub(crate) fn trials() -> Vec<Trial> {
     for backend in BACKENDS.iter().filter(|b| ["tcp", "ucx-tcp"].contains(&b.name)) {
         for (cut, how) in [(Cut::Silent, "dropped"), (Cut::LinkDown, "down")] {
             for mode in ["idle", "load"] {
-                for v6 in [false, true] {
+                // The address family matters for how a cut is reported, and not for what is in flight.
+                for v6 in [false, true].into_iter().filter(|v6| scaled(*v6 == (mode == "idle"), true)) {
                     let name = format!("cut/{how}-{mode}-ipv{}/{}", if v6 { 6 } else { 4 }, backend.name);
-                    trials.push(crate::retry::trial(name, move || run(backend, cut, mode, v6)));
+                    trials.push(needs::netns(&name, move || run(backend, cut, mode, v6)));
                 }
             }
         }
     }
-    trials.push(crate::retry::trial("cut/dropped-calls", dropped_calls));
+    trials.push(needs::netns("cut/dropped-calls", dropped_calls));
     for (name, scheme, fault) in [
         ("lost-host", "auto", Fault::LostHost),
         ("lost-host", "ucx", Fault::LostHost),
@@ -50,7 +53,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         ("lost-host-after-pause", "ucx", Fault::LostHostAfterPause),
         ("ucx-path", "ucx", Fault::UcxPath),
     ] {
-        trials.push(crate::retry::trial(format!("cut/calls-{name}/{scheme}"), move || not_a_pause(scheme, fault)));
+        trials.push(needs::netns(&format!("cut/calls-{name}/{scheme}"), move || not_a_pause(scheme, fault)));
     }
     trials
 }
@@ -123,7 +126,7 @@ fn run(backend: &Backend, cut: Cut, mode: &str, v6: bool) -> Outcome {
     assert!(opened.get("transport").starts_with(backend.lane), "{opened:?}");
     let accepted = server.expect("accepted");
     if mode == "load" {
-        std::thread::sleep(Duration::from_millis(300));
+        client.ask(&format!("loaded {}", opened.get("id")), "loaded");
     }
     let since = now_us();
     set(&net, cut, true);

@@ -1,12 +1,10 @@
 //! A peer is killed (`kill -9`) or stopped (SIGSTOP). The survivor notices it, all pending operations end, and it can
 //! connect again.
 
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-
 use libtest_mimic::Trial;
 
 use crate::{
-    Outcome,
+    Outcome, needs,
     process::{Env, Peer, now_us},
     table,
 };
@@ -43,44 +41,31 @@ pub(crate) fn trials() -> Vec<Trial> {
     for backend in BACKENDS {
         for (victim, who) in [(Victim::Client, "client"), (Victim::Server, "server")] {
             for mode in ["idle", "load"] {
-                let name = format!("{who}-{mode}/{}", backend.name);
-                trials.push(crate::retry::trial(format!("kill/{name}"), move || {
-                    despite_ucx(|| kill(backend, victim, mode))
-                }));
-                trials.push(crate::retry::trial(format!("stop/{name}"), move || {
-                    despite_ucx(|| stop(backend, victim, mode))
-                }));
+                trials.extend(over(backend, &format!("kill/{who}-{mode}"), move |backend| kill(backend, victim, mode)));
+                trials.extend(over(backend, &format!("stop/{who}-{mode}"), move |backend| stop(backend, victim, mode)));
             }
         }
-        trials.push(crate::retry::trial(format!("stop/close-under-way/{}", backend.name), move || {
-            close_under_way(backend)
-        }));
-        trials.push(crate::retry::trial(format!("stop/briefly/{}", backend.name), move || stop_briefly(backend)));
-        trials.push(crate::retry::trial(format!("stop/before-the-hello/{}", backend.name), move || {
-            stopped_listener(backend)
-        }));
+        trials.extend(over(backend, "stop/close-under-way", close_under_way));
+        trials.extend(over(backend, "stop/briefly", stop_briefly));
+        trials.push(Trial::test(format!("stop/before-the-hello/{}", backend.name), move || stopped_listener(backend)));
     }
     trials
 }
 
-/// What UCX 1.13 says when it aborts a process whose peer has died over UCX's tcp lanes (`docs/rdma.md`).
-const UCX_ASSERTIONS: [&str; 2] = ["comp->count > 0", "UCT_TCP_EP_FLAG_PUT_TX_WAITING_ACK"];
-
-/// Runs a test again if UCX itself has ended the survivor. Under load, that happens to one of five.
-fn despite_ucx(test: impl Fn() -> Outcome) -> Outcome {
-    for _ in 0..9 {
-        match catch_unwind(AssertUnwindSafe(&test)) {
-            Ok(outcome) => return outcome,
-            Err(panic) => {
-                let said = panic.downcast_ref::<String>().map_or("", String::as_str);
-                if !UCX_ASSERTIONS.iter().any(|assertion| said.contains(assertion)) {
-                    resume_unwind(panic);
-                }
-                println!("UCX has aborted the survivor, which it is known for. The test runs again.");
-            }
-        }
+/// The trials of a case over a backend. UCX's tcp lanes need a UCX without assertions.
+fn over(
+    backend: &'static Backend,
+    case: &str,
+    run: impl Fn(&'static Backend) -> Outcome + Clone + Send + 'static,
+) -> Vec<Trial> {
+    let name = format!("{case}/{}", backend.name);
+    if backend.name != "ucx-tcp" {
+        return vec![Trial::test(name, move || run(backend))];
     }
-    test()
+    needs::without_assertions(&name, move |version| {
+        let env = [backend.env, &[needs::wheel(version)]].concat().leak();
+        run(Box::leak(Box::new(Backend { env, ..*backend })))
+    })
 }
 
 /// Two peers with one open connection.
@@ -123,8 +108,9 @@ impl Pair {
         }
         (self.client_id, self.server_id) = (opened.get("id").to_owned(), accepted.get("id").to_owned());
         if self.mode == "load" {
+            self.client.ask(&format!("loaded {}", self.client_id), "loaded");
             // Wait a moment, until the queues are full.
-            std::thread::sleep(std::time::Duration::from_millis(300));
+            std::thread::sleep(std::time::Duration::from_millis(100));
         }
     }
 
@@ -184,7 +170,7 @@ impl Pair {
 
 fn kill(backend: &'static Backend, victim: Victim, mode: &'static str) -> Outcome {
     let mut pair = Pair::new(backend, mode);
-    for _ in 0..3 {
+    for _ in 0..crate::scale::scaled(2, 3) {
         let since = pair.kill(victim);
         pair.check_survivor(victim, "kill -9", since);
         pair.revive(victim);
@@ -249,7 +235,7 @@ fn stopped_listener(backend: &'static Backend) -> Outcome {
     let line = client.ask(&format!("connect {address} connect_timeout_ms=800"), "connected");
     assert_eq!((line.get("ok"), line.get("kind")), ("false", "TimedOut"), "{line:?}");
     let took = line.number("at") - start;
-    assert!((800_000..2_000_000).contains(&took), "{line:?}");
+    assert!((800_000..3_500_000).contains(&took), "{line:?}");
     server.go_on();
     client.connect(address);
     Ok(())

@@ -29,8 +29,8 @@ pub(crate) fn trials() -> Vec<Trial> {
     let both = |(name, run): &(&str, Run)| {
         let run = *run;
         [
-            crate::retry::trial(format!("future/{name}"), move || run(&[NO_UCX], false)),
-            crate::retry::trial(format!("future/released/{name}"), move || run(&[NO_UCX, (PROGRAM, RELEASED)], true))
+            Trial::test(format!("future/{name}"), move || run(&[NO_UCX], false)),
+            Trial::test(format!("future/released/{name}"), move || run(&[NO_UCX, (PROGRAM, RELEASED)], true))
                 .with_ignored_flag(true),
         ]
     };

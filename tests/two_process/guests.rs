@@ -23,7 +23,7 @@ use crate::{
 
 pub(crate) fn trials() -> Vec<Trial> {
     let mut trials = Vec::new();
-    let mut add = |name: String, run: Box<dyn Fn() -> Outcome + Send>| trials.push(crate::retry::trial(name, run));
+    let mut add = |name: String, run: Box<dyn Fn() -> Outcome + Send>| trials.push(Trial::test(name, run));
     add("guests/chosen".to_owned(), Box::new(chosen));
     for backend in BACKENDS {
         add(format!("guests/bodies/{}", backend.name), Box::new(move || bodies(backend)));

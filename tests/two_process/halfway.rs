@@ -8,7 +8,7 @@ use libtest_mimic::Trial;
 use crate::{
     Outcome,
     death::{BACKENDS, Backend, PATIENT},
-    process::{Line, Peer, now_us},
+    process::{Line, Peer, SOON, now_us},
     table,
 };
 
@@ -28,14 +28,14 @@ pub(crate) fn trials() -> Vec<Trial> {
         for (survivor, victim) in [(Survivor::Client, "server"), (Survivor::Server, "client")] {
             for (company, others) in [("alone", false), ("among-others", true)] {
                 let name = format!("kill/halfway-{victim}-{company}/{}", backend.name);
-                trials.push(crate::retry::trial(name, move || dies_halfway(backend, survivor, others)));
+                trials.push(Trial::test(name, move || dies_halfway(backend, survivor, others)));
             }
         }
     }
-    trials.push(crate::retry::trial("kill/halfway-beside-tcp", beside_tcp));
-    trials.push(crate::retry::trial("kill/halfway-many-times", many_times));
-    trials.push(crate::retry::trial("kill/halfway-end-under-load", ends_under_load));
-    trials.push(crate::retry::trial("kill/looks-halfway", looks_like_it));
+    trials.push(Trial::test("kill/halfway-beside-tcp", beside_tcp));
+    trials.push(Trial::test("kill/halfway-many-times", many_times));
+    trials.push(Trial::test("kill/halfway-end-under-load", ends_under_load));
+    trials.push(Trial::test("kill/looks-halfway", looks_like_it));
     trials
 }
 
@@ -146,6 +146,7 @@ impl Mixed {
         let pair = Pair { backend: TCP, survivor: Survivor::Server, address };
         let mut loaded = Peer::start("loaded", TCP.env);
         let (here, there) = pair.connect_in("load", &mut self.here, &mut loaded);
+        loaded.ask(&format!("loaded {there}"), "loaded");
         (loaded, here, there)
     }
 
@@ -156,7 +157,7 @@ impl Mixed {
         let (id, at_victim) = pair.connect(&mut self.here, &mut victim);
         victim.say(&format!("perish {at_victim}"));
         self.here.expect_of("ended", &id);
-        let deadline = now_us() + BLOCKED.as_micros() as u64;
+        let deadline = now_us() + SOON.as_micros() as u64;
         while self.here.stat("ucx_blocked_workers") < nth {
             assert!(now_us() < deadline, "the worker is not given up");
             std::thread::sleep(Duration::from_millis(20));

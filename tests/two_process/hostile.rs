@@ -71,8 +71,8 @@ impl Bed {
     /// Everything but the witness is gone; then that, too, in order.
     fn finish(mut self) -> Outcome {
         self.check_witness();
-        let (connections, handshakes) = (self.server.stat("connections"), self.server.stat("handshakes"));
-        assert_eq!((connections, handshakes), (1, 0), "something stayed");
+        let mut left = || (self.server.stat("connections"), self.server.stat("handshakes"));
+        crate::wait::eventually("only the witness is left", || left() == (1, 0));
         self.witness.say(&format!("close {}", self.witness_id));
         assert_eq!(self.witness.expect("closed").get("ok"), "true");
         self.server.check_balance();

@@ -6,6 +6,7 @@ use libtest_mimic::Trial;
 use crate::{
     Outcome,
     death::PATIENT,
+    needs,
     netns::{Host, Net},
     process::{Env, Line, Peer},
 };
@@ -28,16 +29,16 @@ pub(crate) fn trials() -> Vec<Trial> {
         for mtu in [1400, 1500, 9000] {
             for v6 in [false, true] {
                 let name = format!("hosts/mtu-{mtu}-ipv{}/{}", if v6 { 6 } else { 4 }, way.name);
-                trials.push(crate::retry::trial(name, move || mtu_of(way, mtu, v6)));
+                trials.push(needs::netns(&name, move || mtu_of(way, mtu, v6)));
             }
         }
-        trials.push(crate::retry::trial(format!("hosts/asymmetric/{}", way.name), || asymmetric(way)));
+        trials.push(needs::netns(&format!("hosts/asymmetric/{}", way.name), || asymmetric(way)));
         for listen in ["0.0.0.0", "[::]"] {
             let name = format!("hosts/listen-on-{listen}/{}", way.name);
-            trials.push(crate::retry::trial(name, move || wildcard(way, listen)));
+            trials.push(needs::netns(&name, move || wildcard(way, listen)));
         }
     }
-    trials.push(crate::retry::trial("hosts/ucx-on-the-other-nic", other_nic));
+    trials.push(needs::netns("hosts/ucx-on-the-other-nic", other_nic));
     trials
 }
 

@@ -17,7 +17,7 @@ const SHARED: Backend =
     Backend { name: "auto-shm", env: &[NO_UCX, (SHARED_MEMORY, "1")], scheme: "auto", lane: "shared memory" };
 
 pub(crate) fn trials() -> Vec<Trial> {
-    let trial = |(name, victim)| crate::retry::trial(format!("kill/many-{name}"), move || kill_many(victim));
+    let trial = |(name, victim)| Trial::test(format!("kill/many-{name}"), move || kill_many(victim));
     [("clients", Victim::Client), ("servers", Victim::Server)].map(trial).into()
 }
 

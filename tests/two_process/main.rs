@@ -1,8 +1,12 @@
 //! Real processes: negotiation, messages and calls, death, cut links, hostile peers, and connecting that fails.
 //!
-//! The test binary runs itself as the peers (`peer.rs`), which take commands on stdin and report on stdout. Cut links and
-//! unreachable addresses need network namespaces, so this suite needs root and `ip` (iproute2); without them those tests
-//! fail. UCX 1.13 must be installed, and the version tests need the wheels that `xtask/scripts/wheels.sh` fetches.
+//! The test binary runs itself as the peers (`peer.rs`), which take commands on stdin and report on stdout. UCX must be
+//! installed. Cases that need more are ignored, and the beginning of their names says what it is:
+//!
+//! - `netns/`: `ip` (iproute2), and root or user namespaces.
+//! - `versions/`: the other versions of UCX that `xtask/scripts/wheels.sh` fetches.
+//! - `root/`: root, to run peers as other users.
+//! - `released/` and `future/released/`: the programs that `xtask/scripts/released.sh` builds.
 //!
 //! `cargo test --test two_process -- kill` runs the tests with `kill` in their names; the detection times are printed at the end.
 
@@ -28,6 +32,7 @@ mod halfway;
 mod hostile;
 mod hosts;
 mod leftovers;
+mod needs;
 mod negotiation;
 mod netns;
 mod peer;
@@ -36,8 +41,8 @@ mod process;
 mod raw;
 mod relay;
 mod released;
-#[path = "../util/retry.rs"]
-mod retry;
+#[path = "../util/scale.rs"]
+mod scale;
 mod suite;
 mod table;
 mod verbs;
@@ -65,8 +70,6 @@ fn main() -> ExitCode {
         Err(_) => {}
     }
     let mut arguments = Arguments::from_args();
-    // Most tests wait for deadlines of 2.3 s. With more of them at once, two cores could not keep the deadlines.
-    arguments.test_threads = Some(arguments.test_threads.unwrap_or(3).min(3));
     if !arguments.list {
         netns::remove_leftovers();
     }

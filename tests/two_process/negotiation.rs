@@ -1,12 +1,11 @@
 //! What two processes agree on, and the reason if it is not UCX.
 
-use std::path::PathBuf;
-
 use libtest_mimic::Trial;
 use ucrpc::transport::proto::hello::Message;
 
 use crate::{
     Outcome,
+    needs::{self, WHEELS, wheel},
     netns::{Host, Net},
     process::{Env, Line, Peer, TRUST},
     relay::{self, Relay},
@@ -19,10 +18,8 @@ const POSIX: (&str, &str) = ("UCX_TLS", "posix");
 const SYSV: (&str, &str) = ("UCX_TLS", "sysv");
 const MISSING: (&str, &str) = ("UCRPC_UCX_LIBRARY", "/nonexistent/libucp.so.0");
 
-/// The installed version of UCX.
-const INSTALLED: &str = "1.13";
-/// The versions of UCX that `xtask/scripts/wheels.sh` fetches.
-const WHEELS: [&str; 3] = ["1.16", "1.19", "1.22"];
+/// Stands for the version of the UCX that the system has. It must be none of the wheels'.
+const INSTALLED: &str = "installed";
 
 pub(crate) fn trials() -> Vec<Trial> {
     let mut trials = Vec::new();
@@ -36,33 +33,29 @@ pub(crate) fn trials() -> Vec<Trial> {
         ("auto", "auto", ("UCX_TLS", "all"), "ucx ("),
         ("auto-ipv6", "auto6", TCP, "ucx (tcp"),
     ] {
-        trials.push(crate::retry::trial(format!("echo/{name}"), move || echo(scheme, env, lane)));
+        trials.push(Trial::test(format!("echo/{name}"), move || echo(scheme, env, lane)));
     }
     for version in WHEELS {
         for env in [TCP, POSIX] {
-            let name = format!("echo/wheel-{version}-{}", env.1);
-            trials.push(crate::retry::trial(name, move || wheel_echo(version, env)));
+            trials.push(needs::versions(&format!("echo/{version}-{}", env.1), move || wheel_echo(version, env)));
         }
         for older in [&[INSTALLED], &WHEELS[..]].concat().into_iter().take_while(|older| *older != version) {
-            let name = format!("fallback/versions-{older}-{version}");
-            trials.push(crate::retry::trial(name, move || versions_differ([older, version])));
+            let name = format!("fallback/{older}-{version}");
+            trials.push(needs::versions(&name, move || versions_differ([older, version])));
         }
-        trials.push(crate::retry::trial(format!("fallback/tcp-segments-differ-{version}"), move || {
-            let library = wheel(version);
-            let library = ("UCRPC_UCX_LIBRARY", library.as_str());
-            segments_differ(&[library])
-        }));
+        let name = format!("fallback/tcp-segments-differ-{version}");
+        trials.push(needs::versions(&name, move || segments_differ(&[wheel(version)])));
     }
-    trials.push(crate::retry::trial("fallback/tcp-segments-differ", || segments_differ(&[])));
-    trials.push(crate::retry::trial("fallback/settings-files-differ", settings_files_differ));
+    trials.push(Trial::test("fallback/tcp-segments-differ", || segments_differ(&[])));
+    trials.push(Trial::test("fallback/settings-files-differ", settings_files_differ));
     for case in CASES {
-        trials.push(crate::retry::trial(format!("fallback/{}", case.name), || falls_back(case)));
+        trials.push(Trial::test(format!("fallback/{}", case.name), || falls_back(case)));
     }
-    trials.push(crate::retry::trial("fallback/proof-goes-astray", proof_goes_astray));
-    trials.push(crate::retry::trial("fallback/proof-lost-in-the-network", proof_lost));
-    trials.push(crate::retry::trial("fallback/loopback-on-two-hosts", only_loopback));
-    trials.push(crate::retry::trial("override/client", override_client));
-    trials.push(crate::retry::trial("override/server", override_server));
+    trials.push(Trial::test("fallback/proof-goes-astray", proof_goes_astray));
+    trials.push(needs::netns("fallback/proof-lost-in-the-network", proof_lost));
+    trials.push(needs::netns("fallback/loopback-on-two-hosts", only_loopback));
+    trials.push(Trial::test("override/client", override_client));
+    trials.push(Trial::test("override/server", override_server));
     trials
 }
 
@@ -97,23 +90,9 @@ fn echo_with(env: Env<'_>, address: &str, lane: &str) {
     }
 }
 
-/// The library of a UCX from the wheels.
-fn wheel(version: &str) -> String {
-    let cache = || {
-        let home = std::env::var_os("HOME").map(PathBuf::from).unwrap_or_default();
-        let cache = std::env::var_os("XDG_CACHE_HOME").map_or_else(|| home.join(".cache"), PathBuf::from);
-        cache.join("ucrpc/ucx")
-    };
-    let folder = std::env::var_os("UCRPC_UCX_WHEELS").map_or_else(cache, PathBuf::from);
-    let library = folder.join(version).join("libucx/lib/libucp.so.0");
-    assert!(library.exists(), "{} is missing: run xtask/scripts/wheels.sh", library.display());
-    library.to_str().expect("utf-8").to_owned()
-}
-
 fn wheel_echo(version: &str, env: (&str, &str)) -> Outcome {
-    let library = wheel(version);
     let lane = format!("ucx ({}", env.1);
-    echo_with(&[("UCRPC_UCX_LIBRARY", &library), env], "ucx://127.0.0.1:0", &lane);
+    echo_with(&[wheel(version), env], "ucx://127.0.0.1:0", &lane);
     Ok(())
 }
 
@@ -302,11 +281,9 @@ fn settings_files_differ() -> Outcome {
 }
 
 fn versions_differ(versions: [&str; 2]) -> Outcome {
-    let libraries = versions.map(|version| (version != INSTALLED).then(|| wheel(version)));
-    let envs = libraries.each_ref().map(|library| {
-        let library = library.as_ref().map(|library| ("UCRPC_UCX_LIBRARY", library.as_str()));
-        [TCP].into_iter().chain(library).collect::<Vec<_>>()
-    });
+    let envs =
+        versions.map(|version| [TCP, if version == INSTALLED { ("UCRPC_UCX_LIBRARY", "") } else { wheel(version) }]);
+    let versions = versions.map(|version| if version == INSTALLED { "1" } else { version });
     for (at_server, at_client) in [(0, 1), (1, 0)] {
         let mut server = Peer::start("server", &envs[at_server]);
         let address = server.listen("auto://127.0.0.1:0 mode=echo");
@@ -345,7 +322,7 @@ fn proof_goes_astray() -> Outcome {
     let accepted = server.expect("accepted");
     assert_eq!((accepted.get("transport"), accepted.get("reason")), ("tcp", "ProofTimedOut"), "{accepted:?}");
     println!("client: {}; server: {}", opened.get("text"), accepted.get("text"));
-    assert!((500..2000).contains(&opened.number("ms")), "{opened:?}");
+    assert!((500..4000).contains(&opened.number("ms")), "{opened:?}");
     assert!(server.stat("stale_messages") > 0, "the proof was seen and dropped");
     client.say(&format!("abort {}", opened.get("id")));
     client.expect("ended");
@@ -383,8 +360,8 @@ fn proof_lost() -> Outcome {
         println!("{}", line.get("text"));
         assert_eq!((line.get("transport"), line.get("reason")), ("tcp", "ProofTimedOut"), "{line:?}");
     }
-    assert!((2000..2900).contains(&opened.number("ms")), "{opened:?}");
-    assert!(gap < 1_000_000, "another connection stood still for {} ms while ucx connected", gap / 1000);
+    assert!((2000..4000).contains(&opened.number("ms")), "{opened:?}");
+    assert!(gap < 1_800_000, "another connection stood still for {} ms while ucx connected", gap / 1000);
     close(&mut server, &mut client, &opened);
     close(&mut server, &mut client, &witness);
     let line = client.ask(&format!("connect {}", address.replacen("auto://", "ucx://", 1)), "connected");

@@ -212,6 +212,7 @@ impl Program {
             "close" => self.close(words),
             "abort" => self.with(words, Sender::abort),
             "perish" => self.with(words, perish::perish),
+            "loaded" => self.with(words, occupy::until_loaded),
             "bodies" => self.bodies(words),
             "read" => messages::read(),
             "serve" => self.serve(words),

@@ -128,12 +128,8 @@ impl Peer {
             }
             None => Command::new(me),
         };
-        for (key, _) in std::env::vars().filter(|(key, _)| far::is_setting(key)) {
+        for (key, _) in std::env::vars().filter(|(key, _)| far::is_setting(key) && key != "UCRPC_UCX_LIBRARY") {
             command.env_remove(key);
-        }
-        // For runs with another UCX than the installed one.
-        if let Some(library) = std::env::var_os("UCRPC_TEST_UCX") {
-            command.env("UCRPC_UCX_LIBRARY", library);
         }
         // Some handlers panic. On a busy machine, a backtrace would hold up their dispatcher for seconds.
         command.env_remove("RUST_BACKTRACE");
@@ -319,7 +315,7 @@ impl Peer {
 
     /// All connections gone, all counters at zero, no lost wake-up.
     pub(crate) fn check_balance(&mut self) {
-        self.check_balance_within(5000);
+        self.check_balance_within(15_000);
     }
 
     /// As [`Peer::check_balance`], with another deadline in milliseconds.

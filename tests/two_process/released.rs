@@ -11,7 +11,6 @@ use crate::{
     Outcome,
     negotiation::NO_UCX,
     process::{Env, PROGRAM, Peer, SHARED_MEMORY, SOON},
-    retry,
     suite::{self, Path, here},
 };
 
@@ -87,7 +86,7 @@ fn programs(release: &'static Release) -> Vec<Trial> {
     let trials = paths.iter().flat_map(|(path, checks)| {
         checks.iter().map(|&check| {
             let (name, path) = (format!("released/{}/program/{check}/{}", release.commit, path.name), path.clone());
-            retry::trial(name, move || each_calls_the_other(release, &path, check))
+            Trial::test(name, move || each_calls_the_other(release, &path, check))
         })
     });
     trials.collect()

@@ -12,7 +12,7 @@ use std::{
 use libtest_mimic::Trial;
 
 use crate::{
-    Outcome,
+    Outcome, needs,
     negotiation::NO_UCX,
     process::{Env, Line, Peer, SHARED_MEMORY, SOON},
 };
@@ -60,7 +60,13 @@ pub(crate) fn trials() -> Vec<Trial> {
         here("ucx-posix", "ucx", &[("UCX_TLS", "posix")], "posix"),
         here("ucx-all", "ucx", &[], "ucx"),
     ];
-    paths.iter().flat_map(|path| trials_over("suite", path)).collect()
+    let mut trials: Vec<_> = paths.iter().flat_map(|path| trials_over("suite", path)).collect();
+    let name = "suite/ended-calls/ucx-tcp";
+    trials.retain(|trial| trial.name() != name);
+    trials.extend(needs::without_assertions(name, |version| {
+        ended_calls(&here("ucx-tcp", "ucx", vec![("UCX_TLS", "tcp"), needs::wheel(version)].leak(), "tcp/"))
+    }));
+    trials
 }
 
 /// The tests over one path. Their names begin with `room`.
@@ -70,7 +76,7 @@ pub(crate) fn trials_over(room: &str, path: &Path) -> Vec<Trial> {
         &[("sizes", sizes), ("delivery", delivery), ("calls", calls), ("ended-calls", ended_calls)];
     let trial = |(name, run): &(&str, Run)| {
         let (run, path) = (*run, path.clone());
-        crate::retry::trial(format!("{room}/{name}/{}", path.name), move || run(&path))
+        Trial::test(format!("{room}/{name}/{}", path.name), move || run(&path))
     };
     ALL.iter().map(trial).collect()
 }

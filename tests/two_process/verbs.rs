@@ -67,7 +67,7 @@ fn path(backend: &Verbs) -> suite::Path {
 pub(crate) fn trials() -> Vec<Trial> {
     let room = if far::two_guests() { "guests" } else { "verbs" };
     let mut trials: Vec<_> = BACKENDS.iter().flat_map(|backend| suite::trials_over(room, &path(backend))).collect();
-    let mut add = |name: String, run: Box<dyn Fn() -> Outcome + Send>| trials.push(crate::retry::trial(name, run));
+    let mut add = |name: String, run: Box<dyn Fn() -> Outcome + Send>| trials.push(Trial::test(name, run));
     for backend in BACKENDS {
         for mode in ["idle", "load"] {
             add(format!("verbs/cut-{mode}/{}", backend.name), Box::new(move || cut(backend, mode)));

@@ -1,5 +1,6 @@
 //! Checks of the tests' service from the client's side, wherever the server is.
 
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -12,11 +13,13 @@ use ucrpc::{Code, Deadline, Streaming};
 
 use crate::echo::{EchoClient, EchoRequest, EchoResponse};
 
+/// Bytes that depend on a seed. They come from a table, because a debug build would spend most of its time on computing them.
 pub(crate) fn bytes_of(seed: usize, len: usize) -> Bytes {
     // The content repeats after this.
     const PERIOD: usize = 1 << 16;
-    let byte = |i: usize| (seed.wrapping_mul(31).wrapping_add(i.wrapping_mul(7)) ^ i >> 8) as u8;
-    let mut bytes: Vec<u8> = (0..len.min(PERIOD)).map(byte).collect();
+    static TABLE: LazyLock<Vec<u8>> =
+        LazyLock::new(|| (0..PERIOD).map(|i| ((i * 7) ^ (i >> 8)) as u8).collect::<Vec<_>>().repeat(2));
+    let mut bytes = TABLE[seed.wrapping_mul(31) % PERIOD..][..len.min(PERIOD)].to_vec();
     while bytes.len() < len {
         bytes.extend_from_within(..bytes.len().min(len - bytes.len()));
     }

@@ -32,7 +32,9 @@ pub(crate) fn random_bytes(seed: u64, len: usize) -> Bytes {
     const PIECE: usize = 4096;
     static TABLE: LazyLock<Vec<u8>> = LazyLock::new(|| {
         let mut rng = Rng::new(0);
-        (0..(1 << 20) / 8).flat_map(|_| rng.next().to_le_bytes()).collect()
+        let mut table = Vec::new();
+        (0..(256 << 10) / 8).for_each(|_| table.extend_from_slice(&rng.next().to_le_bytes()));
+        table
     });
     let mut rng = Rng::new(seed);
     let mut bytes = Vec::with_capacity(len);

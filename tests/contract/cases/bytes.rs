@@ -14,7 +14,7 @@ use ucrpc_transport::{ByteReader, ByteWriter, ConnectionConfig, ErrorKind, Resul
 use super::Case;
 use crate::{
     bed::{Bed, Carrier},
-    tools::{Rng, block_for, block_on, random_bytes},
+    tools::{Rng, block_for, block_on, full_after, random_bytes},
 };
 
 pub const CASES: &[Case] = &[
@@ -111,7 +111,7 @@ fn slow_reader(bed: &Bed) {
     let ((mut reader, _), (_, mut writer)) = (client.into_bytes(), server.into_bytes());
     let (piece, mut written) = (random_bytes(1, 50_000), 0);
     while let Some(done) =
-        block_for(Duration::from_millis(300), poll_fn(|cx| writer.poll_write(cx, &[IoSlice::new(&piece)])))
+        block_for(full_after(written <= WINDOW), poll_fn(|cx| writer.poll_write(cx, &[IoSlice::new(&piece)])))
     {
         written += done.unwrap() as u64;
         assert!(written < 8 * WINDOW, "nothing slows the writer");

@@ -8,7 +8,7 @@ use ucrpc_transport::{Announcement, Body, Connection, ConnectionConfig, Frame, R
 use super::Case;
 use crate::{
     bed::Bed,
-    tools::{Rng, block_for, block_on, check_numbered, numbered, poll_times},
+    tools::{Rng, block_for, block_on, check_numbered, numbered, poll_times, scaled},
 };
 
 pub const CASES: &[Case] = &[
@@ -36,8 +36,8 @@ fn drop_connecting(bed: &Bed) {
     let config = ConnectionConfig::default().linger(Duration::from_millis(500));
     let mut listener = bed.listen_as(&config);
     let mut rng = Rng::new(1);
-    let mut opened = 0;
-    for round in 0..150 {
+    let (rounds, mut opened) = (scaled(60, 150), 0);
+    for round in 0..rounds {
         let mut connecting = pin!(bed.connect(listener.local_address(), config.clone()));
         let polls = rng.below(4);
         let result = poll_times(connecting.as_mut(), polls, &mut rng);
@@ -50,15 +50,17 @@ fn drop_connecting(bed: &Bed) {
             opened += 1;
         }
     }
-    assert!(opened >= 15);
+    assert!(opened >= rounds / 10);
     // The server accepted some of them before they were dropped. Each of these ends.
-    while let Some(connection) = block_for(Duration::from_millis(300), listener.accept()) {
-        let mut connection = connection.unwrap();
-        block_for(Duration::from_secs(10), connection.recv()).expect("its end").unwrap_err();
-    }
-    let (client, mut server) = bed.pair_on(&mut listener, &config);
+    let client = bed.connect(listener.local_address(), config).blocking().unwrap();
     client.try_send(&b"still works"[..]).unwrap();
-    assert_eq!(server.blocking_recv().unwrap().head, "still works");
+    let frame = loop {
+        let mut server = listener.blocking_accept().unwrap();
+        if let Ok(frame) = block_for(Duration::from_secs(20), server.recv()).expect("its end") {
+            break frame;
+        }
+    };
+    assert_eq!(frame.head, "still works");
 }
 
 fn drop_accept(bed: &Bed) {
@@ -207,7 +209,7 @@ fn drop_connection_with_data_in_flight(bed: &Bed) {
             }
         }
     };
-    for round in 0..40 {
+    for round in 0..scaled(10, 40) {
         let (client, mut server) = bed.pair_on(&mut listener, &config);
         fill(&client, &mut rng);
         fill(&server, &mut rng);

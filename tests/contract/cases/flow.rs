@@ -10,7 +10,9 @@ use ucrpc_transport::{
 use super::{Case, On};
 use crate::{
     bed::{Bed, POOL_BUFFER},
-    tools::{Holdings, block_for, block_on, check_numbered, eventually, numbered, random_bytes},
+    tools::{
+        Holdings, block_for, block_on, check_numbered, eventually, full_after, numbered, random_bytes, while_paused,
+    },
 };
 
 pub const CASES: &[Case] = &[
@@ -26,7 +28,7 @@ pub const CASES: &[Case] = &[
     Case::on("large_frames_arrive_even_if_each_turn_is_used_up", On::Streams, turns_used_up),
 ];
 
-/// Sends until the queue has been full for a while. Returns how many frames it accepted.
+/// Sends until the window is used up and the queue has been full for a while. Returns how many frames it accepted.
 fn fill(
     bed: &Bed,
     config: &ConnectionConfig,
@@ -38,7 +40,7 @@ fn fill(
         match client.try_send(numbered(0, sent, 8, body)) {
             Ok(()) => sent += 1,
             Err(SendError::Full(_)) => {
-                if block_for(Duration::from_millis(300), client.ready()).is_none() {
+                if block_for(full_after(false), client.ready()).is_none() && client.stats().credit_stalls > 0 {
                     return (sent, client, server);
                 }
             }
@@ -80,7 +82,7 @@ fn reader_stops(bed: &Bed) {
     let most = window + queue + 2 * body as u64;
     assert!(taken <= most, "{taken} bytes taken with a window of {window} and a queue of {queue}");
     assert!(server.stats().bytes_received <= window, "{} received", server.stats().bytes_received);
-    assert!(client.stats().credit_stalls > 0);
+
     let in_use = bed.server.pool().stats().receive_in_use;
     assert!(in_use <= window / body as u64 * POOL_BUFFER, "{in_use} bytes of the pool in use");
     let grown = Holdings::now().rss.saturating_sub(before);
@@ -97,6 +99,7 @@ fn reader_stops_small(bed: &Bed) {
     let config = ConnectionConfig::default().recv_window_frames(100).send_queue_frames(50);
     let (sent, client, server) = fill(bed, &config, 10);
     assert!(sent <= 100 + 50 + 1, "{sent} frames taken with a window of 100 and a queue of 50");
+    eventually("the window has arrived", || server.stats().frames_received >= 100);
     assert_eq!(server.stats().frames_received, 100);
     drain(server, &client, sent, 10);
 }
@@ -118,33 +121,29 @@ fn window_below_frame(bed: &Bed) {
     sending.join().unwrap();
 }
 
-/// Eight senders never stop. When one of them is through, the others must not have waited.
+/// Eight connections have a long queue each. When one of them is through, the others must not have waited.
 fn large_in_turn(bed: &Bed) {
     const FRAMES: u32 = 60;
-    let mut pairs: Vec<_> = (0..8).map(|_| bed.pair(&ConnectionConfig::default())).collect();
+    let config = ConnectionConfig::default().send_queue_bytes(u64::from(FRAMES) << 20);
+    let mut pairs: Vec<_> = (0..8).map(|_| bed.pair(&config)).collect();
     let body = random_bytes(1, 1 << 20);
-    let mut received = [0; 8];
-    thread::scope(|scope| {
+    while_paused(&bed.server, || {
         for (client, _) in &pairs {
-            let (sender, body) = (client.sender(), body.clone());
-            scope.spawn(move || {
-                (0..FRAMES).for_each(|_| block_on(sender.send(Frame::new(Bytes::new(), body.clone()))).expect("open"));
-            });
+            (0..FRAMES).for_each(|_| client.try_send(Frame::new(Bytes::new(), body.clone())).expect("room"));
         }
-        let mut first = None;
-        while received.iter().any(|count| *count < FRAMES) {
-            for ((_, server), count) in pairs.iter_mut().zip(&mut received) {
-                while server.try_recv().expect("open").is_some() {
-                    *count += 1;
-                }
-            }
-            if first.is_none() && received.contains(&FRAMES) {
-                first = Some(received);
-            }
-        }
-        let least = first.into_iter().flatten().min();
-        assert!(least >= Some(FRAMES / 10), "{first:?} of {FRAMES} frames when the first was through");
     });
+    let mut received = [0; 8];
+    while !received.contains(&FRAMES) {
+        for ((_, server), count) in pairs.iter_mut().zip(&mut received) {
+            *count += u32::from(server.try_recv().expect("open").is_some());
+        }
+        thread::yield_now();
+    }
+    assert!(
+        received.iter().all(|count| *count >= FRAMES / 10),
+        "{received:?} of {FRAMES} frames when the first was through"
+    );
+    pairs.iter().for_each(|(client, _)| client.abort());
 }
 
 /// With such short turns, somebody else has always read enough.
@@ -268,7 +267,7 @@ fn credit_both_ways(bed: &Bed) {
     let body = random_bytes(1, 50_000);
     let full = |end: &ucrpc_transport::Sender| {
         let mut sent = 0_u32;
-        while block_for(Duration::from_millis(200), end.send(Frame::new(sent.to_le_bytes().to_vec(), body.clone())))
+        while block_for(full_after(sent < 16), end.send(Frame::new(sent.to_le_bytes().to_vec(), body.clone())))
             .is_some()
         {
             sent += 1;

@@ -12,7 +12,7 @@ use ucrpc_transport::{
 use super::{Case, On};
 use crate::{
     bed::Bed,
-    tools::{block_for, block_on, eventually, exchange, random_bytes},
+    tools::{block_for, block_on, eventually, exchange, full_after, random_bytes},
 };
 
 pub const CASES: &[Case] = &[
@@ -215,7 +215,7 @@ fn foreign_reader_stops(bed: &Bed) {
             match client.try_send(toy(&sent.to_le_bytes(), vec![5; body])) {
                 Ok(()) => sent += 1,
                 Err(SendError::Full(_)) => {
-                    if block_for(Duration::from_millis(300), client.ready()).is_none() {
+                    if block_for(full_after(false), client.ready()).is_none() {
                         break;
                     }
                 }

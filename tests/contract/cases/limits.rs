@@ -8,7 +8,7 @@ use ucrpc_transport::{Body, ConnectionConfig, DispatcherConfig, ErrorKind, Frame
 use super::Case;
 use crate::{
     bed::Bed,
-    tools::{Sum, block_for, block_on, exchange, random_bytes},
+    tools::{Sum, block_for, block_on, exchange, random_bytes, while_paused},
 };
 
 pub const CASES: &[Case] = &[
@@ -58,18 +58,12 @@ fn limits_are_agreed(bed: &Bed) {
 /// sender learns the reason, and the peer never sees the frame.
 fn too_large_before_open(bed: &Bed) {
     let mut listener = bed.listen_as(&ConnectionConfig::default().max_message(10_000));
-    // If the connection opens before this call, the frame comes back. That is another case.
-    let mut tries = 0;
-    let (client, tracked, mut server) = loop {
+    let (client, tracked) = while_paused(&bed.client, || {
         let client = bed.client.connect(listener.local_address(), ConnectionConfig::default()).into_connection();
-        let sent = client.send_tracked(vec![1; 20_000]);
-        let server = listener.blocking_accept().unwrap();
-        match sent {
-            Ok(tracked) => break (client, tracked, server),
-            Err(SendError::TooLarge(..)) if tries < 100 => tries += 1,
-            Err(other) => panic!("{other}"),
-        }
-    };
+        let tracked = client.send_tracked(vec![1; 20_000]);
+        (client, tracked)
+    });
+    let (tracked, mut server) = (tracked.unwrap(), listener.blocking_accept().unwrap());
     let end = block_for(Duration::from_secs(10), client.closed()).expect("an end");
     assert_eq!(end.kind(), ErrorKind::Limit, "{end}");
     block_for(Duration::from_secs(10), tracked).expect("a result").unwrap_err();
@@ -104,17 +98,15 @@ fn accept_queue(bed: &Bed) {
     let dial = || bed.client.connect(listener.local_address(), ConnectionConfig::default()).into_connection();
     let clients: Vec<_> = (0..12).map(|_| dial()).collect();
     crate::tools::eventually("the queue is full", || clients.iter().filter(|c| c.is_open()).count() >= 3);
-    let mut served = 0;
-    while let Some(server) = block_for(Duration::from_millis(500), listener.accept()) {
+    // Sockets wait in the kernel's queue. `mem://` has none, and refuses the client.
+    let (least, mut served) = (if bed.backend.has_socket() { 12 } else { 3 }, 0);
+    while let Some(server) =
+        block_for(Duration::from_millis(if served < least { 20_000 } else { 100 }), listener.accept())
+    {
         server.unwrap().try_send(&b"served"[..]).unwrap();
         served += 1;
     }
-    // Sockets wait in the kernel's queue. `mem://` has none, and refuses the client.
-    if bed.backend.has_socket() {
-        assert_eq!(served, 12);
-    } else {
-        assert!(served >= 3);
-    }
+    assert!((least..=12).contains(&served), "{served} were served");
     for client in clients {
         match block_for(Duration::from_secs(10), client.opened()).expect("open or refused") {
             Ok(()) => {}

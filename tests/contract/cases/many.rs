@@ -11,12 +11,12 @@ use ucrpc_transport::{ConnectionConfig, Dispatcher, ErrorKind, ListenConfig, Lis
 use super::Case;
 use crate::{
     bed::{Bed, patient_over_verbs},
-    tools::{Holdings, Rng, block_for, block_on, check_numbered, numbered, random_bytes},
+    tools::{Holdings, Rng, block_for, block_on, check_numbered, numbered, random_bytes, scaled},
     wait::comes_to_rest,
 };
 
 pub const CASES: &[Case] = &[
-    Case::all("a_thousand_connections_work_at_once", thousand_at_once),
+    Case::all("hundreds_of_connections_work_at_once", many_at_once),
     Case::all("connections_that_end_leave_their_neighbours_alone", neighbours).and_auto(),
     Case::all("both_sides_can_connect_to_each_other_at_once", mutual).and_auto(),
     Case::all("nothing_is_left_after_many_cycles", cycles),
@@ -28,12 +28,12 @@ fn number(name: &str, usual: u32) -> u32 {
     std::env::var(name).map_or(usual, |text| text.parse().expect("a number"))
 }
 
-/// Two dispatchers have a thousand open connections, and use all of them. After that, nothing is left.
-fn thousand_at_once(bed: &Bed) {
+/// Two dispatchers have 200 open connections, or a thousand in a long run, and use all of them. After that, nothing is left.
+fn many_at_once(bed: &Bed) {
     raise_descriptor_limit();
     // In an emulated guest, a thousand queue pairs do not all get processor time within 2 s, and Soft-RoCE waits no
     // longer for an answer.
-    let count = number("UCRPC_CONNECTIONS", if bed.backend.is_verbs() { 200 } else { 1000 });
+    let count = number("UCRPC_CONNECTIONS", if bed.backend.is_verbs() { 200 } else { scaled(200, 1000) });
     let config = ConnectionConfig::default().connect_timeout(Duration::from_secs(60));
     let config = patient_over_verbs(bed, config);
     // Open one connection first. What UCX and the pools allocate once is not a leak.
@@ -101,7 +101,7 @@ fn raise_descriptor_limit() {
 
 /// Threads and descriptors disappear a moment after the counters reach zero.
 fn settle(target: Holdings) -> Holdings {
-    for _ in 0..200 {
+    for _ in 0..2000 {
         let now = Holdings::now();
         if now.threads <= target.threads && now.descriptors <= target.descriptors {
             return now;
@@ -172,7 +172,7 @@ fn run_cycles(bed: &Bed, count: u32, cycle: impl Fn(&mut ucrpc_transport::Listen
 
 /// Connects, uses the connection, and closes it, again and again. Nothing may accumulate.
 fn cycles(bed: &Bed) {
-    let usual = if bed.backend.is_ucx() { 400 } else { 2000 };
+    let usual = if bed.backend.is_ucx() { scaled(100, 400) } else { scaled(400, 2000) };
     let body = random_bytes(1, 50_000);
     run_cycles(bed, number("UCRPC_CYCLES", usual), |listener, i| {
         let (client, mut server) = bed.pair_on(listener, &ConnectionConfig::default());
@@ -191,7 +191,7 @@ fn cycles(bed: &Bed) {
 
 /// The same, but the connections are aborted.
 fn aborted_cycles(bed: &Bed) {
-    run_cycles(bed, number("UCRPC_CYCLES", 200), |listener, i| {
+    run_cycles(bed, number("UCRPC_CYCLES", scaled(60, 200)), |listener, i| {
         let (client, server) = bed.pair_on(listener, &ConnectionConfig::default());
         for number in 0..5 {
             client.try_send(numbered(0, number, 8, 40_000)).unwrap();
@@ -211,7 +211,7 @@ fn aborted_cycles(bed: &Bed) {
 fn neighbours(bed: &Bed) {
     let config = patient_over_verbs(bed, ConnectionConfig::default());
     let mut listener = bed.listen_as(&config);
-    for round in 0..4_u32 {
+    for round in 0..scaled(1_u32, 4) {
         let dialled: Vec<_> =
             (0..20).map(|_| bed.client.connect(listener.local_address(), config.clone()).into_connection()).collect();
         let mut pairs = Vec::new();
@@ -259,7 +259,7 @@ fn mutual(bed: &Bed) {
     let mut to_server = bed.listen_as(&config);
     let mut to_client = bed.client.listen(bed.backend.address(), ListenConfig::default()).unwrap();
     let mut rng = Rng::new(11);
-    for round in 0..15_u32 {
+    for round in 0..scaled(5_u32, 15) {
         let dial =
             |from: &Dispatcher, to: &Listener| from.connect(to.local_address(), config.clone()).into_connection();
         let (mut there, mut back) = (Vec::new(), Vec::new());

@@ -16,7 +16,7 @@ use ucrpc_transport::{Connection, ConnectionConfig, Frame, SendError, Sender};
 use super::Case;
 use crate::{
     bed::Bed,
-    tools::{Count, Rng, Sum, block_on, check_numbered, eventually, numbered},
+    tools::{Count, Rng, Sum, block_on, check_numbered, eventually, numbered, scaled},
 };
 
 pub const CASES: &[Case] = &[
@@ -101,7 +101,7 @@ fn senders_on_short_queues(bed: &Bed) {
 
 fn order_of_mixed_sizes(bed: &Bed) {
     let (client, mut server) = bed.pair(&ConnectionConfig::default());
-    let count = 1500;
+    let count = scaled(300, 1500);
     let sender = client.sender();
     let sending = thread::spawn(move || {
         for i in 0..count {

@@ -18,7 +18,7 @@ use ucrpc_transport::{
 use super::{Case, On};
 use crate::{
     bed::Bed,
-    tools::{block_for, block_on, check_numbered, exchange, numbered, random_bytes},
+    tools::{block_for, block_on, check_numbered, exchange, numbered, random_bytes, scaled},
 };
 
 pub const CASES: &[Case] = &[
@@ -51,13 +51,13 @@ fn wait_policies(bed: &Bed) {
         bed.set_wait(policy);
         assert_eq!((bed.client.wait_policy(), bed.server.wait_policy()), (policy, policy));
         let (mut client, mut server) = bed.pair(&ConnectionConfig::default());
-        ping_pong(&mut client, &mut server, 100);
+        ping_pong(&mut client, &mut server, scaled(20, 100));
         let before = bed.client.stats();
         thread::sleep(Duration::from_millis(50));
         let after = bed.client.stats();
         if policy == WaitPolicy::Busy {
-            assert_eq!(before.sleeps, after.sleeps, "a busy dispatcher never sleeps");
-            assert!(after.turns > before.turns);
+            crate::tools::eventually("it turns", || bed.client.stats().turns > before.turns);
+            assert_eq!(before.sleeps, bed.client.stats().sleeps, "a busy dispatcher never sleeps");
         } else {
             assert!(after.turns - before.turns < 5000, "{} turns in 50 ms of rest", after.turns - before.turns);
         }
@@ -80,7 +80,7 @@ fn policy_switched(bed: &Bed) {
                 thread::sleep(Duration::from_micros(300));
             }
         });
-        ping_pong(&mut client, &mut server, 300);
+        ping_pong(&mut client, &mut server, scaled(100, 300));
         done.store(true, Ordering::SeqCst);
     });
 }
@@ -101,7 +101,7 @@ fn local_client(bed: &Bed) {
     for policy in [WaitPolicy::Busy, ADAPTIVE, WaitPolicy::Event] {
         dispatcher.set_wait_policy(policy);
         local.block_on(async {
-            for i in 0..150 {
+            for i in 0..scaled(40, 150) {
                 let body = [0, 300, 20_000, 300_000][i as usize % 4];
                 client.try_send(numbered(0, i, 8, body)).unwrap();
                 assert_eq!(check_numbered(client.recv().await.unwrap()), (0, i));

@@ -211,17 +211,15 @@ fn plan_later_and_close(bed: &Bed) {
 /// The application takes longer than the keepalive allows for silence. The connection stays open, because both sides
 /// still answer.
 fn plan_later_slowly(bed: &Bed) {
-    let keepalive = Some(Keepalive { interval: Duration::from_millis(300), deadline: Duration::from_millis(1000) });
+    let keepalive = Some(Keepalive { interval: Duration::from_millis(100), deadline: Duration::from_millis(1500) });
     let server = planned(|_| RecvPlan::Later).keepalive(keepalive);
     let client = ConnectionConfig::default().keepalive(keepalive);
     let (client, mut server) = bed.pair_with(&client, &server);
     send(&client, 9);
     client.try_send(&b"next"[..]).unwrap();
     let pending = expect_pending(server.blocking_recv().unwrap(), 9);
-    for end in [client.sender(), server.sender()] {
-        let early = block_for(Duration::from_millis(1500), end.closed());
-        assert!(early.is_none(), "{early:?} while the application thinks");
-    }
+    let early = block_for(Duration::from_secs(2), client.closed());
+    assert!(early.is_none() && server.is_open(), "{early:?}, {:?} while the application thinks", server.error());
     let buf = block_on(pending.fetch_pooled()).unwrap();
     assert_eq!(Sum::of(&[], buf.as_slice()), Sum::of(&[], &body(9)));
     assert_eq!(server.blocking_recv().unwrap().head, "next");

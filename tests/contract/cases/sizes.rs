@@ -8,7 +8,7 @@ use ucrpc_transport::{Body, ConnectionConfig, ErrorKind, Frame, Keepalive, SendE
 use super::Case;
 use crate::{
     bed::Bed,
-    tools::{Rng, block_on, check_numbered, exchange, numbered, random_bytes, sizes_around},
+    tools::{Rng, block_on, check_numbered, exchange, numbered, random_bytes, scaled, sizes_around},
 };
 
 pub const CASES: &[Case] = &[
@@ -146,15 +146,13 @@ fn segments(bed: &Bed) {
     }
 }
 
-/// On a busy machine, one message may take longer than the default keepalive allows.
-fn patient() -> ConnectionConfig {
-    let keepalive = Keepalive { deadline: Duration::from_secs(60), ..Keepalive::default() };
-    ConnectionConfig::default().keepalive(keepalive).max_message(256 << 20)
-}
-
 fn largest(bed: &Bed) {
-    let (mut client, mut server) = bed.pair(&patient());
-    let body = random_bytes(3, 256 << 20);
+    let largest: usize = scaled(32 << 20, 256 << 20);
+    // On a busy machine, one message may take longer than the default keepalive allows.
+    let keepalive = Keepalive { deadline: Duration::from_secs(60), ..Keepalive::default() };
+    let (mut client, mut server) =
+        bed.pair(&ConnectionConfig::default().keepalive(keepalive).max_message(largest as u64));
+    let body = random_bytes(3, largest);
     let sum = crc32c::crc32c(&body);
     for to_server in [true, false] {
         let frame = Frame::new(Bytes::new(), body.clone());
@@ -163,10 +161,10 @@ fn largest(bed: &Bed) {
         let got = to.blocking_recv();
         let got = got.unwrap_or_else(|error| panic!("{error}; the sender's end: {}", block_on(from.closed())));
         let got = got.body.into_bytes().unwrap();
-        assert_eq!((got.len(), crc32c::crc32c(&got)), (256 << 20, sum));
+        assert_eq!((got.len(), crc32c::crc32c(&got)), (largest, sum));
     }
     let Err(SendError::TooLarge(back, error)) = client.try_send(Frame::new(vec![1], body)) else { panic!("too large") };
-    assert_eq!((back.len(), error.kind()), ((256 << 20) + 1, ErrorKind::Limit));
+    assert_eq!((back.len(), error.kind()), (largest as u64 + 1, ErrorKind::Limit));
     drop(back);
     exchange(&client.sender(), &mut server, Bytes::from_static(b"still open"), Body::Empty);
 }

@@ -11,7 +11,7 @@ use ucrpc_transport::{Connection, ConnectionConfig, DispatcherConfig, WaitPolicy
 use super::Case;
 use crate::{
     bed::Bed,
-    tools::{Rng, block_for, block_on, check_numbered, numbered, soak_seconds},
+    tools::{Rng, block_for, block_on, check_numbered, numbered, scaled, soak_seconds},
 };
 
 pub const CASES: &[Case] = &[
@@ -72,7 +72,7 @@ fn receive(end: &mut Connection, id: u32) -> u32 {
 fn soak(bed: &Bed, client: WaitPolicy, server: WaitPolicy) {
     bed.client.set_wait_policy(client);
     bed.server.set_wait_policy(server);
-    let until = Instant::now() + soak_seconds().unwrap_or(Duration::from_millis(1500));
+    let until = Instant::now() + soak_seconds().unwrap_or(Duration::from_millis(scaled(250, 1500)));
     let config = ConnectionConfig::default().recv_window_frames(64);
     let mut listener = bed.listen_as(&config);
     let mut pairs: Vec<_> = (0..3).map(|_| bed.pair_on(&mut listener, &config)).collect();

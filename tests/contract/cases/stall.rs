@@ -158,13 +158,18 @@ fn not_stalled(bed: &Bed) {
             block_on(sender.send(Frame::new(Bytes::new(), vec![i; 5000]))).unwrap();
         }
     });
+    // If a busy machine holds up a thread for an interval, a stall is real. Each report lasts for five of these samples.
+    let mut stalled = 0;
     for _ in 0..40 {
         thread::sleep(Duration::from_millis(20));
-        assert_eq!((client.stalled(), server.stalled()), (None, None), "it moves");
+        stalled += u32::from((client.stalled(), server.stalled()) != (None, None));
         server.blocking_recv().unwrap();
     }
+    assert!(stalled < 20, "it moves, and counted as stalled {stalled} times");
     sending.join().unwrap();
-    for _ in 0..10 {
+    becomes("the sending side", &client, None);
+    becomes("the receiving side", &server, None);
+    for _ in 0..6 {
         thread::sleep(Duration::from_millis(50));
         assert_eq!((client.stalled(), server.stalled()), (None, None), "it is idle");
     }

@@ -7,7 +7,7 @@ use std::{
         linux::net::SocketAddrExt,
         unix::net::{SocketAddr, UnixListener},
     },
-    sync::{Arc, Barrier},
+    sync::Arc,
     thread,
     time::Duration,
 };
@@ -27,8 +27,7 @@ use crate::{
     bed::{Bed, Carrier, mutual, patient},
     certs::Authority,
     frames::random_bytes,
-    tools::block_for,
-    tools::exchange,
+    tools::{block_for, exchange, while_paused},
 };
 
 pub const CASES: &[Case] = &[
@@ -149,12 +148,7 @@ fn left_over(bed: &Bed) {
     // One of these sizes is a little more than the kernel's buffers hold.
     for len in (1..=8).map(|n| n * 60_000) {
         let (client, mut server) = bed.pair(&config);
-        let pause = Arc::new(Barrier::new(2));
-        let paused = pause.clone();
-        bed.server.spawn_task(move || async move { _ = (paused.wait(), paused.wait()) });
-        pause.wait();
-        client.try_send(Frame::new("head", vec![7; len])).unwrap();
-        pause.wait();
+        while_paused(&bed.server, || client.try_send(Frame::new("head", vec![7; len]))).unwrap();
         let frame = block_for(Duration::from_secs(20), server.recv()).expect("the rest of the frame");
         assert_eq!(frame.unwrap().body.len(), len as u64);
     }

@@ -4,7 +4,7 @@ use std::{
     io::{ErrorKind as IoError, Read, Write},
     net::TcpStream,
     os::unix::net::UnixStream,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -20,7 +20,7 @@ use ucrpc_transport::{
 use super::{Case, On};
 use crate::{
     bed::Bed,
-    tools::{Rng, block_for, block_on, exchange, random_bytes},
+    tools::{Rng, block_for, block_on, exchange, random_bytes, scaled},
 };
 
 pub const CASES: &[Case] = &[
@@ -202,7 +202,7 @@ fn dribble(bed: &Bed) {
 fn random_cuts(bed: &Bed) {
     let mut listener = bed.listen_as(&ConnectionConfig::default());
     let sizes = [0, 3, 500, 4000, 16_383, 16_384, 40_000, 0, 300_000, 1_000_000, 5];
-    for seed in 0..12 {
+    for seed in 0..scaled(3, 12) {
         let mut rng = Rng::new(seed);
         let largest = [3000, 100, 70_000][seed as usize % 3];
         let between = Duration::from_micros(if seed % 3 == 1 { 0 } else { 20 });
@@ -233,42 +233,46 @@ fn half_frame_then_close(bed: &Bed) {
 
 /// The peer stops in the middle of a frame and stays connected. Its connection times out, and others are not disturbed.
 fn half_frame_then_silence(bed: &Bed) {
-    let keepalive = Keepalive { interval: Duration::from_millis(200), deadline: Duration::from_millis(800) };
+    let keepalive = Keepalive { interval: Duration::from_millis(200), deadline: Duration::from_millis(1500) };
     let mut listener = bed.listen_as(&ConnectionConfig::default().keepalive(keepalive));
-    for keep in [3, 12, 40, 70_000] {
-        let (mut raw, mut server) = Raw::open(&mut listener, usize::MAX);
+    let silent = [3, 12, 40, 70_000].map(|keep| {
+        let (mut raw, server) = Raw::open(&mut listener, usize::MAX);
         let half = raw.data(b"half", &random_bytes(1, 100_000));
         raw.socket.write_all(&half[..keep]).expect("write");
-        let (client, mut other) = bed.pair_on(&mut listener, &ConnectionConfig::default());
+        (raw, server)
+    });
+    let (client, mut other) = bed.pair_on(&mut listener, &ConnectionConfig::default());
+    for (raw, mut server) in silent {
         exchange(&client.sender(), &mut other, Bytes::from_static(b"not disturbed"), random_bytes(2, 50_000));
-        let started = Instant::now();
-        let error = block_for(Duration::from_secs(10), server.recv()).expect("an end").unwrap_err();
+        // This is less than the time limit for unfinished frames, so only the keepalive can end it.
+        let error = block_for(Duration::from_secs(8), server.recv()).expect("an end").unwrap_err();
         assert_eq!(error.kind(), ErrorKind::TimedOut, "{error}");
-        assert!(started.elapsed() < Duration::from_secs(3), "{:?}", started.elapsed());
-        exchange(&client.sender(), &mut other, Bytes::from_static(b"not disturbed"), random_bytes(3, 50_000));
         // The server has sent PINGs, and then closed the stream.
         raw.expect_end();
     }
+    exchange(&client.sender(), &mut other, Bytes::from_static(b"not disturbed"), random_bytes(3, 50_000));
 }
 
 /// A client connects and sends nothing, or half of a hello.
 fn half_hello(bed: &Bed) {
-    // An honest handshake must still succeed. An emulated guest takes half a second to connect a queue pair.
-    let connect_timeout = Duration::from_millis(if bed.backend.is_verbs() { 2500 } else { 500 });
-    let config = ConnectionConfig::default().connect_timeout(connect_timeout);
-    let mut listener = bed.listen_as(&config);
+    // An honest handshake must succeed within the same time, so UCX starts before it.
+    drop(bed.pair(&ConnectionConfig::default()));
+    let connect_timeout = Duration::from_millis(if bed.backend.is_verbs() { 2500 } else { 1500 });
+    let mut listener = bed.listen_as(&ConnectionConfig::default().connect_timeout(connect_timeout));
     let hello = client_hello();
+    let (before, mut held) = (bed.server.stats().handshakes_failed, Vec::new());
     for keep in [0, 1, 4, 11, 12, 13, hello.len() - 1] {
         for stays in [true, false] {
-            let before = bed.server.stats().handshakes_failed;
             let mut socket = dial(listener.local_address());
             socket.write_all(&hello[..keep]).expect("write");
-            let held = stays.then_some(socket);
-            crate::tools::eventually("the handshake is given up", || bed.server.stats().handshakes_failed > before);
-            if let Some(mut socket) = held {
-                let mut rest = Vec::new();
-                let _ = socket.read_to_end(&mut rest);
-            }
+            held.extend(stays.then_some(socket));
+        }
+    }
+    let failed = || bed.server.stats().handshakes_failed - before;
+    crate::tools::eventually("all handshakes are given up", || failed() == 2 * held.len() as u64);
+    for mut socket in held {
+        if let Err(error) = socket.read_to_end(&mut Vec::new()) {
+            assert_eq!(error.kind(), IoError::ConnectionReset, "{error}");
         }
     }
     let (client, mut server) = bed.pair_on(&mut listener, &ConnectionConfig::default());

@@ -70,25 +70,30 @@ fn turns_are_exact_and_weights_hold(bed: &Bed) {
 
 fn only_calls_that_may_run_twice_are_hedged(bed: &Bed) {
     type Unsent = Call<Channel, EchoRequest, EchoResponse>;
-    let [a, b] = replicas(bed);
-    let runs = |channel: &Channel, set: fn(Unsent) -> Unsent| {
-        let before = (a.runs(), b.runs());
-        let calls = (0..10).map(|_| set(slow_call(channel, 250)).into_future());
+    type Row = (fn(ChannelBuilder) -> ChannelBuilder, fn(Unsent) -> Unsent, u64);
+    #[allow(deprecated, reason = "`hedge_after` of the channel keeps its meaning")]
+    let rows: [Row; 7] = [
+        (|channel| channel.hedge(MS), |call| call, 10),
+        (|channel| channel.hedge(MS), |call| call.repeatable(true), 20),
+        (|channel| channel.hedge(MS), |call| call.repeatable(true).max_attempts(1), 10),
+        (|channel| channel.hedge(MS), |call| call.repeatable(true).hedge_after(Duration::MAX), 10),
+        (|channel| channel, |call| call.hedge_after(MS), 20),
+        (|channel| channel.hedge_after(MS), |call| call, 20),
+        (|channel| channel.hedge_after(MS), |call| call.repeatable(false), 10),
+    ];
+    let check = |row: usize, (configure, set, runs): Row| {
+        let [a, b] = replicas(bed);
+        let channel = open(bed, configure(Channel::cluster(format!("list://{a},{b}"))));
+        let calls = (0..10).map(|_| set(slow_call(&channel, 1000)).into_future());
         channel.block_on(all(calls, |_, answer| drop(answer.unwrap())));
-        let each = (a.runs() - before.0, b.runs() - before.1);
-        assert!(each.0 <= 10 && each.1 <= 10, "a hedge goes to another server: {each:?}");
-        each.0 + each.1
+        assert!(a.runs() <= 10 && b.runs() <= 10, "row {row}: a hedge goes to another server");
+        assert_eq!(a.runs() + b.runs(), runs, "row {row}");
     };
-    let builder = || Channel::cluster(format!("list://{a},{b}"));
-    let channel = open(bed, builder().hedge(MS));
-    assert_eq!(runs(&channel, |call| call), 10);
-    assert_eq!(runs(&channel, |call| call.repeatable(true)), 20);
-    assert_eq!(runs(&channel, |call| call.repeatable(true).max_attempts(1)), 10);
-    assert_eq!(runs(&channel, |call| call.repeatable(true).hedge_after(Duration::MAX)), 10);
-    assert_eq!(runs(&open(bed, builder()), |call| call.hedge_after(MS)), 20);
-    #[allow(deprecated, reason = "it keeps its meaning")]
-    let channel = open(bed, builder().hedge_after(MS));
-    assert_eq!((runs(&channel, |call| call), runs(&channel, |call| call.repeatable(false))), (20, 10));
+    std::thread::scope(|scope| {
+        for (number, row) in rows.into_iter().enumerate() {
+            scope.spawn(move || check(number, row));
+        }
+    });
 }
 
 fn retries_go_to_other_servers_as_often_as_the_call_says(bed: &Bed) {
@@ -160,7 +165,7 @@ fn a_server_that_hangs_up_is_not_dialled_in_a_loop(bed: &Bed) {
     let start = Instant::now();
     eventually("a second passes", || who(call(&channel).repeatable(true)) == "a" && start.elapsed() > SECOND);
     let stats = channel.stats();
-    assert!(stats.connects + stats.failed_connects <= 20, "{stats:?}");
+    assert!(stats.connects + stats.failed_connects <= 20 * start.elapsed().as_secs(), "{stats:?}");
 }
 
 fn connections_open_32_at_a_time(bed: &Bed) {

@@ -11,7 +11,7 @@ use super::*;
 use crate::bed::cases;
 
 pub const CASES: &[Case] = cases![
-    etcd_puts_deletes_and_leases_arrive_within_a_second,
+    etcd_puts_deletes_and_leases_arrive_soon,
     etcd_may_die_and_return,
     etcd_may_compact_past_the_watch,
     etcd_may_want_a_password,
@@ -90,10 +90,10 @@ fn post(host: &str, path: &str, message: &Value) -> Option<Value> {
 #[track_caller]
 fn soon(what: &str, took: Duration) {
     println!("{what}: seen after {took:.0?}");
-    assert!(took < SECOND, "{what} took {took:?}");
+    assert!(took < SOON, "{what} took {took:?}");
 }
 
-fn etcd_puts_deletes_and_leases_arrive_within_a_second(bed: &Bed) {
+fn etcd_puts_deletes_and_leases_arrive_soon(bed: &Bed) {
     let ([a, b, c], etcd) = (replicas(bed), Etcd::new(bed));
     etcd.put("echo/a", &a);
     etcd.put("echo/broken", "{\"Addr\":");

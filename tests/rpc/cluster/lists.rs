@@ -29,7 +29,7 @@ fn a_file_is_followed_and_a_bad_one_changes_nothing(bed: &Bed) {
     write(format!("{a}").as_bytes());
     eventually("there is a list", || channel.resolve_error().is_none());
     write(format!("\u{feff}# ours\r\n{a}\r\n{a}\r\nno-port\r\n\t{b}\t2 # new\r\n{c} 0").as_bytes());
-    assert!(comes_to(&channel, "ab") < SECOND);
+    assert!(comes_to(&channel, "ab") < SOON);
     let too_many: String = (0..10_001).map(|tag| format!("{c} t{tag}\n")).collect();
     let bad: [(Vec<u8>, &str); 7] = [
         (Vec::new(), "has no server"),
@@ -83,14 +83,14 @@ fn a_config_map_is_followed(bed: &Bed) {
     let channel = lazy(bed, Channel::cluster(format!("file://{}", at("servers").display())));
     comes_to(&channel, "a");
     publish("..2", &b);
-    assert!(comes_to(&channel, "b") < SECOND);
+    assert!(comes_to(&channel, "b") < SOON);
 }
 
 fn servers_that_stay_keep_their_connections_and_others_end_their_calls(bed: &Bed) {
     let ([a, b], (list, resolver)) = (replicas(bed), feed());
     list.send(Ok(vec![a.entry("")]));
     let channel = open(bed, Channel::with_resolver(resolver).allow_empty(true));
-    let running = slow_call(&channel, 300).into_future();
+    let running = slow_call(&channel, 1500).into_future();
     let mut heavier = a.entry("");
     heavier.weight = 7;
     list.send(Ok(vec![heavier]));

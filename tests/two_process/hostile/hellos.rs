@@ -144,6 +144,7 @@ fn slow_loris() -> Outcome {
 /// If the listener is full of handshakes, it accepts again when their deadlines have passed.
 fn slow_loris_at_the_limit() -> Outcome {
     let mut bed = Bed::new(&[NO_UCX], "tcp", "mode=echo connect_timeout_ms=500 max_handshakes=8");
+    let start = Instant::now();
     let mut lorises: Vec<Raw> = (0..24).map(|_| Raw::connect(bed.port())).collect();
     for raw in &mut lorises {
         raw.write(b"UCR");
@@ -151,7 +152,7 @@ fn slow_loris_at_the_limit() -> Outcome {
     let address = bed.address.clone();
     // This client waits behind 24 others. 8 at a time take half a second each.
     let opened = bed.witness.connect(&format!("{address} connect_timeout_ms=15000"));
-    assert!(opened.number("ms") >= 500, "the listener did not pause: {opened:?}");
+    assert!(start.elapsed() >= Duration::from_millis(500), "the listener did not pause: {opened:?}");
     assert!(bed.server.stat("accept_pauses") > 0);
     for raw in &mut lorises {
         raw.expect_closed("slow loris");

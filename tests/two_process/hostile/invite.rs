@@ -25,7 +25,7 @@ use ucrpc::transport::proto::{
 
 use super::hellos;
 use crate::{
-    Outcome,
+    Outcome, needs,
     negotiation::NO_UCX,
     process::{Env, LATER_USER, Peer, SHARED_MEMORY as SHARES, USER},
     raw::{CLOSES, Raw, hello},
@@ -39,9 +39,9 @@ const SOMEBODY: &str = "12345";
 pub(super) fn trials() -> Vec<Trial> {
     vec![
         Trial::test("hostile/invite/garbage", garbage),
-        Trial::test("hostile/invite/another-user", another_user),
+        needs::root("hostile/invite/another-user", another_user),
         Trial::test("hostile/invite/leads-nowhere", leads_nowhere),
-        Trial::test("hostile/invite/gave-up-root", gave_up_root),
+        needs::root("hostile/invite/gave-up-root", gave_up_root),
     ]
 }
 

@@ -1,6 +1,6 @@
 //! Conversations with changed bytes, against a live server and a live client.
 //!
-//! They begin with the kept corpus of negotiation messages. `UCRPC_CONVERSATIONS` sets how many there are; a normal run has a few
+//! They begin with the kept corpus of negotiation messages. `UCRPC_CONVERSATIONS` sets how many there are; a normal run has a
 //! thousand.
 
 use std::{
@@ -44,7 +44,8 @@ pub(super) fn trials() -> Vec<Trial> {
 }
 
 fn conversations() -> usize {
-    std::env::var("UCRPC_CONVERSATIONS").map_or(3000, |text| text.parse().expect("a number"))
+    std::env::var("UCRPC_CONVERSATIONS")
+        .map_or(crate::scale::scaled(1000, 3000), |text| text.parse().expect("a number"))
 }
 
 pub(super) struct Random(pub(super) u64);

@@ -16,11 +16,8 @@ use ucrpc::transport::{Body, Connection, Error, Frame, Result, SendError, Sender
 use super::{messages, report};
 use crate::{block_on::block_on, process::now_us};
 
-/// How long pending operations may take to end after their connection.
-const PENDING: Duration = Duration::from_secs(2);
-/// The same in a guest without KVM. On a busy host, a thread there needs a second to make a frame of a megabyte. We
-/// have seen the last operation end 0.2 s after the connection, over RC and UD.
-const PENDING_IN_A_GUEST: Duration = Duration::from_secs(5);
+/// How long pending operations may take to end after their connection, on a busy machine or in a guest without KVM.
+const PENDING: Duration = Duration::from_secs(10);
 
 /// The numbers of operations that have begun and ended.
 #[derive(Default)]
@@ -98,7 +95,7 @@ pub(super) fn run(id: u64, connection: Connection, mode: &str, forget: impl FnOn
     let (end, at): (Error, u64) = ended.recv().expect("the thread sends before it ends");
     tally.stop.store(true, Ordering::Release);
     forget();
-    let deadline = Instant::now() + if super::in_a_guest() { PENDING_IN_A_GUEST } else { PENDING };
+    let deadline = Instant::now() + PENDING;
     while !tally.left().is_empty() && Instant::now() < deadline {
         std::thread::sleep(Duration::from_millis(1));
     }
@@ -194,6 +191,15 @@ fn ping(id: u64, mut connection: Connection, tally: &Arc<Tally>) {
 /// Lengths of the bodies under load. On every backend, some go eagerly and some by rendezvous, and the application
 /// fetches some later.
 const BODIES: [usize; 6] = [0, 100, 5_000, 40_001, 300_006, 1_000_010];
+
+/// Reports when a connection under load has sent and received bodies of every length.
+pub(super) fn until_loaded(sender: &Sender) {
+    let moved = || sender.stats().frames_sent.min(sender.stats().frames_received);
+    while moved() < 4 * BODIES.len() as u64 && sender.is_open() {
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    report("loaded", &[]);
+}
 
 /// Sends in both directions as fast as possible: tracked sends, waits for room, and fetches.
 fn load(connection: Connection, tally: &Arc<Tally>) {
