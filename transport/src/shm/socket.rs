@@ -58,9 +58,15 @@ impl Peer {
     /// Whether it runs as our user, and could therefore read and write our memory anyway.
     #[must_use]
     pub fn is_same_user(&self) -> bool {
-        // Two users that are unknown here look alike.
-        self.uid == rustix::process::geteuid().as_raw() && self.uid != UNKNOWN_USER
+        let uid_map = || std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
+        self.uid == rustix::process::geteuid().as_raw() && is_one_user(self.uid, uid_map)
     }
+}
+
+/// Whether `uid` stands for a single user. Two users that are unknown here look alike, and like `nobody`. But outside of
+/// user namespaces, the map of users is one range of all numbers, and none is unknown.
+pub(super) fn is_one_user(uid: u32, uid_map: impl FnOnce() -> String) -> bool {
+    uid != UNKNOWN_USER || uid_map().split_whitespace().eq(["0", "0", "4294967295"])
 }
 
 /// What the two sides tell each other over the socket.

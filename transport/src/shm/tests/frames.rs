@@ -216,8 +216,10 @@ fn a_process_sees_when_its_peer_runs_on_the_same_core() {
 
 #[test]
 fn other_users_are_refused_unless_they_are_allowed() {
-    let unknown = Peer { pid: 1, uid: 65534 };
-    assert!(!unknown.is_same_user());
+    let is_one_user = |uid, map: &str| crate::shm::socket::is_one_user(uid, || map.to_owned());
+    let (host, container) = ("         0          0 4294967295\n", "         0     100000      65536\n");
+    assert!(is_one_user(65534, host) && is_one_user(1000, container));
+    assert!(!is_one_user(65534, container) && !is_one_user(65534, ""));
     let me = rustix::process::geteuid().as_raw();
     assert!(Peer { pid: 0, uid: me }.is_same_user());
     assert!(!Peer { pid: 1, uid: me + 1 }.is_same_user());
