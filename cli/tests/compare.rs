@@ -10,7 +10,7 @@ use std::{
 use serde_json::Value;
 use util::{json, lines, number, run, run_with, stderr, stdout};
 
-const SHORT: &[&str] = &["perf", "compare", "--rounds", "2", "--slice", "0.02", "--size", "64,64k"];
+const SHORT: &[&str] = &["perf", "compare", "--slice", "0.02", "--size", "64,64k"];
 
 /// Compares with short rounds. Each comparison keeps two CPUs busy, so only one runs at a time.
 fn compare(args: &[&str], env: &[(&str, &str)]) -> Output {
@@ -25,7 +25,7 @@ fn points(all: &[Value]) -> Vec<&Value> {
 
 #[test]
 fn json_has_the_machine_and_each_transport_with_its_baseline_and_ratios() {
-    let all = json(&compare(&["--only", "tcp,unix", "--json"], &[]));
+    let all = json(&compare(&["--rounds", "2", "--only", "tcp,unix", "--json"], &[]));
     assert_eq!(all[0]["kind"], "machine");
     for field in ["cpu", "kernel", "commit", "version", "command"] {
         assert!(all[0][field].as_str().is_some_and(|text| !text.is_empty()), "{field}");
@@ -56,7 +56,7 @@ fn json_has_the_machine_and_each_transport_with_its_baseline_and_ratios() {
 
 #[test]
 fn ucx_runs_over_the_transport_that_the_row_names() {
-    let all = json(&compare(&["--only", "ucx over tcp,memory", "--json"], &[]));
+    let all = json(&compare(&["--rounds", "1", "--only", "ucx over tcp,memory", "--json"], &[]));
     for (name, transport) in [("ucx over tcp", "ucx (tcp/"), ("ucx over shared memory", "ucx (posix")] {
         let points: Vec<_> = points(&all).into_iter().filter(|point| point["name"] == name).collect();
         assert_eq!(points.len(), 2, "{name}: {all:?}");
@@ -70,7 +70,7 @@ fn ucx_runs_over_the_transport_that_the_row_names() {
 
 #[test]
 fn ucx_that_is_switched_off_is_not_measured_and_the_note_says_why() {
-    let output = compare(&["--only", "unix,ucx"], &[("UCRPC_UCX_LIBRARY", "none")]);
+    let output = compare(&["--rounds", "1", "--only", "unix,ucx"], &[("UCRPC_UCX_LIBRARY", "none")]);
     let text = lines(&output).join("\n");
     for name in ["ucx over tcp", "ucx over shared memory"] {
         let start = format!("note: {name}: not measured: ");
@@ -86,7 +86,7 @@ fn ucx_that_is_switched_off_is_not_measured_and_the_note_says_why() {
 fn the_table_and_the_diagram_name_transport_and_baseline() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("compare.svg");
-    let output = compare(&["--only", "unix", "--svg", file.to_str().expect("text")], &[]);
+    let output = compare(&["--rounds", "1", "--only", "unix", "--svg", file.to_str().expect("text")], &[]);
     let text = lines(&output).join("\n");
     for part in ["machine  ", "| transport ", "| baseline us ", "baseline: a bare Unix socket"] {
         assert!(text.contains(part), "no {part:?} in {text}");

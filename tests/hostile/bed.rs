@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::pin::Pin;
+use std::process::Command;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -148,4 +149,19 @@ impl<F> Drop for PanicsInDrop<F> {
 /// On a busy machine, printing a backtrace holds up a dispatcher until its peers take it for dead.
 fn without_backtraces() {
     std::panic::set_hook(Box::new(|panic| eprintln!("{panic}")));
+}
+
+/// Runs the calling test in a process of its own, and checks its result. Returns true in that process.
+pub fn is_alone() -> bool {
+    const ALONE: &str = "UCRPC_HOSTILE_ALONE";
+    if std::env::var_os(ALONE).is_some() {
+        return true;
+    }
+    let test = std::thread::current();
+    let mut command = Command::new(std::env::current_exe().unwrap());
+    let output = command.args(["--exact", test.name().unwrap(), "--nocapture"]).env(ALONE, "1").output().unwrap();
+    let (said, complained) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    println!("{said}{complained}");
+    assert!(output.status.success() && said.contains("1 passed"));
+    false
 }

@@ -85,6 +85,10 @@ async fn slowest(client: EchoClient, on: Dispatcher, done: Rc<Cell<bool>>) -> (D
 
 /// Makes calls that time out, to the server or to `elsewhere`. Makes others at the same time, on the same dispatcher.
 fn check(elsewhere: Option<&str>) {
+    // The CPU time of other tests must not count.
+    if !crate::bed::is_alone() {
+        return;
+    }
     let (serving, calling) = (dispatcher(), dispatcher());
     let server = Server::builder().service(echo_server::EchoServer::new(Service)).on(&serving);
     let server = server.listen("tcp://127.0.0.1:0").start().unwrap();

@@ -1,4 +1,5 @@
-//! A forked process has the memory and the sockets of its parent, but not the threads.
+//! A forked process has the memory and the sockets of its parent, but not the threads. Each test runs alone, so that
+//! no other one holds a lock at the fork.
 
 use std::time::{Duration, Instant};
 
@@ -8,6 +9,8 @@ use ucrpc::raw::client::{RawCall, RawCaller};
 use ucrpc::raw::wire::MessageBuf;
 use ucrpc::transport::{Dispatcher, DispatcherConfig};
 use ucrpc::{Channel, Code, Server};
+
+use crate::bed::is_alone;
 
 /// Calls a service that the server does not have. The error shows that the server has received the call.
 fn ask(channel: &Channel) -> Code {
@@ -19,6 +22,9 @@ fn ask(channel: &Channel) -> Code {
 /// A child that had no descriptors for its dispatchers tries again with the next channel.
 #[test]
 fn a_new_channel_in_a_forked_child_has_dispatchers_of_its_own() {
+    if !is_alone() {
+        return;
+    }
     let dispatcher = Dispatcher::spawn(DispatcherConfig::default()).unwrap();
     let server = Server::builder().on(&dispatcher).listen("tcp://127.0.0.1:0").start().unwrap();
     let channel = || Channel::builder(server.address()).timeout(Duration::from_secs(20)).connect_lazy();
@@ -45,6 +51,9 @@ fn a_new_channel_in_a_forked_child_has_dispatchers_of_its_own() {
 
 #[test]
 fn a_call_in_a_forked_child_fails_at_once_and_leaves_the_parents_connection_alone() {
+    if !is_alone() {
+        return;
+    }
     let dispatcher = Dispatcher::spawn(DispatcherConfig::default()).unwrap();
     for address in ["tcp://127.0.0.1:0", "mem://fork"] {
         let server = Server::builder().on(&dispatcher).listen(address).start().unwrap();

@@ -208,13 +208,13 @@ fn an_unfinished_frame_without_progress_ends_its_connection() {
 
 #[test]
 fn a_slow_frame_is_served_as_long_as_it_progresses() {
-    let bed = Bed::new("tcp", 64 << 20, impatient());
-    let mut slow = bed.announce(Wire::Call, 60_000);
-    for _ in 0..30 {
+    let bed = Bed::new("tcp", 64 << 20, impatient().frame_timeout(Duration::from_secs(1)));
+    let mut slow = bed.announce(Wire::Call, 100_000);
+    for _ in 0..50 {
         std::thread::sleep(Duration::from_millis(50));
         slow.write_all(&[7; 2000]).unwrap();
     }
-    let mut answer = vec![0; 60_000];
+    let mut answer = vec![0; 100_000];
     slow.read_exact(&mut answer).unwrap();
     assert_eq!(answer[..4], *b"PRPC");
     assert_eq!(bed.dispatcher.stats().unfinished_frames, 0);
@@ -328,8 +328,7 @@ fn silent_clients_do_not_hold_up_a_listener() {
 
 #[test]
 fn clients_that_dial_early_and_call_late_are_served() {
-    // With a longer time, these clients would occupy all eight handshakes of the listener.
-    for (scheme, connect_timeout) in [("tcp", 200), ("auto", 200), ("unix", 200), ("tcp", 4000)] {
+    let check = |scheme: &str, connect_timeout| {
         let connect_timeout = Duration::from_millis(connect_timeout);
         let bed = Bed::new(scheme, 64 << 20, ConnectionConfig::default().connect_timeout(connect_timeout));
         let mut early: Vec<_> = (0..20).map(|_| bed.dial()).collect();
@@ -345,5 +344,11 @@ fn clients_that_dial_early_and_call_late_are_served() {
         std::thread::sleep(Duration::from_millis(500));
         slow.write_all(b"PR").unwrap();
         assert!(is_closed(&mut slow), "{scheme}");
-    }
+    };
+    std::thread::scope(|scope| {
+        // With a longer time, these clients would occupy all eight handshakes of the listener.
+        for (scheme, connect_timeout) in [("tcp", 200), ("auto", 200), ("unix", 200), ("tcp", 4000)] {
+            scope.spawn(move || check(scheme, connect_timeout));
+        }
+    });
 }

@@ -3,7 +3,7 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::process::Command;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
@@ -15,6 +15,7 @@ use ucrpc::transport::PoolConfig;
 use ucrpc::{CallContext, Channel, Dispatcher, DispatcherConfig, Server, Status, Streaming};
 
 use self::echo_client::EchoClient;
+use crate::bed::is_alone;
 use crate::wait::eventually;
 
 ucrpc::include_proto!("ucrpc.example");
@@ -31,22 +32,6 @@ const EACH_STREAM: usize = 8 << 10;
 
 /// The length of the server's messages.
 const MESSAGE: usize = 256 << 10;
-
-/// Set in the process that runs a test alone.
-const ALONE: &str = "UCRPC_HOSTILE_ALONE";
-
-/// Returns true in the test's own process. Otherwise it runs that process, and checks its result.
-fn is_alone(test: &str) -> bool {
-    if std::env::var_os(ALONE).is_some() {
-        return true;
-    }
-    let mut command = Command::new(std::env::current_exe().unwrap());
-    let output = command.args(["--exact", &format!("unread::{test}"), "--nocapture"]).env(ALONE, "1").output().unwrap();
-    let (said, complained) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    println!("{said}{complained}");
-    assert!(output.status.success() && said.contains("1 passed"));
-    false
-}
 
 /// The most memory that this process has had, bytes.
 fn peak() -> usize {
@@ -143,7 +128,7 @@ impl Bed {
 /// The windows of these streams have room for 8 GiB.
 #[test]
 fn streams_that_the_peer_does_not_read_stay_within_the_limits() {
-    if !is_alone("streams_that_the_peer_does_not_read_stay_within_the_limits") {
+    if !is_alone() {
         return;
     }
     let bed = Bed::new();
@@ -174,7 +159,7 @@ fn hear_of_quota(socket: &mut TcpStream) {
 /// Each connection sends more than the quota in its own way: long messages, short ones, empty ones, and some without an end.
 #[test]
 fn streams_that_the_handlers_do_not_read_stay_within_the_quota() {
-    if !is_alone("streams_that_the_handlers_do_not_read_stay_within_the_quota") {
+    if !is_alone() {
         return;
     }
     let bed = Bed::new();

@@ -23,7 +23,8 @@ pub const ON_SOCKETS: &[Case] = cases![random_cuts_lose_and_leak_nothing,];
 fn scale() -> (u64, usize, u64) {
     match std::env::var("UCRPC_STRESS").as_deref() {
         Ok("full") => (100_000, 100, 1 << 20),
-        _ => (3_000, 12, 40 << 10),
+        // A batch sends 240 kB. Most connections must carry that much, or a busy machine answers no call before a cut.
+        _ => (3_000, 12, 120 << 10),
     }
 }
 

@@ -338,6 +338,7 @@ impl Program {
                 ("opened_tcp", &stats.opened_tcp),
                 ("accept_pauses", &stats.accept_pauses),
                 ("ucx_blocked_workers", &stats.ucx_blocked_workers),
+                ("ucx_inflight", &stats.ucx_inflight),
                 ("turns", &stats.turns),
                 ("receive_in_use", &pool.receive_in_use),
                 ("rss_kb", &status_kb("VmRSS:")),

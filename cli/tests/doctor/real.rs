@@ -151,9 +151,17 @@ fn transports_that_cannot_connect_are_an_error() {
 }
 
 #[test]
-fn a_setting_that_breaks_ucx_1_13_is_an_error() {
-    let (said, _) = with_env(&[("UCX_TCP_SYN_CNT", "2")], "tcp-syn-count", "error");
-    said.expect("lanes", "error");
+fn a_setting_that_breaks_ucx_1_13_is_an_error_only_there() {
+    let mut command = doctor();
+    command.arg("--quick").env("UCX_TCP_SYN_CNT", "2");
+    let said = run(command);
+    let minor = said.report["ucx"]["facts"]["library"]["version"][1].as_u64().expect("this test needs UCX");
+    if minor == 13 {
+        said.expect("tcp-syn-count", "error");
+        said.expect("lanes", "error");
+    } else {
+        assert!(said.find("tcp-syn-count", "error").is_none(), "{:?}", said.findings());
+    }
 }
 
 #[test]
