@@ -52,6 +52,10 @@ pub(crate) const PAGE: usize = 4096;
 /// again, or never. A `Bytes` of this length is also sent as a piece of its own, because copying it would cost more.
 pub const LARGE: usize = 16 << 10;
 
+/// Memory is copied in pieces of this many bytes where `rep movsb` may be slow for it (`shm/copy.rs` says when). libc uses that
+/// instruction only for longer copies.
+pub(crate) const COPY_PIECE: usize = 2 << 10;
+
 /// Where messages begin in a page, bytes. At the start of a page, sending one on would be a slow copy (`shm/copy.rs`), because the
 /// kernel puts it behind a short header, also at the start of a page.
 const MESSAGE_AT: usize = PAGE / 2;

@@ -2,7 +2,7 @@
 
 use bytes::{Buf, Bytes};
 
-use super::{LARGE, PAGE, pool::Pool};
+use super::{COPY_PIECE, LARGE, PAGE, pool::Pool};
 
 /// A large part shares the memory of its frame if it is at least this fraction of it. A copy of a smaller one costs little next
 /// to receiving the frame.
@@ -16,7 +16,10 @@ pub(crate) fn copy(bytes: &[u8]) -> Bytes {
 
 fn in_pool(bytes: &[u8]) -> Option<Bytes> {
     let mut buf = Pool::uncounted(bytes.len())?;
-    buf.copy_from_slice(bytes);
+    // The allocator has chosen where the source lies in its page, and may choose the same slow place for every frame.
+    for (to, from) in buf.chunks_mut(COPY_PIECE).zip(bytes.chunks(COPY_PIECE)) {
+        to.copy_from_slice(from);
+    }
     Some(buf.freeze())
 }
 

@@ -5,13 +5,11 @@
 //! must leave as they are, into memory of our own. A peer that writes at the same time only makes us see nonsense, which it
 //! could have sent as well.
 
+use crate::memory::COPY_PIECE as PIECE;
+
 /// From this length on, the processor's own copy loop is faster than blocks.
 #[cfg(all(target_arch = "x86_64", not(miri)))]
 const LONG: usize = PIECE + 1;
-
-/// Memory is copied in pieces of this many bytes if `rep movsb` is slow for it. libc uses that instruction from about twice as
-/// many on.
-const PIECE: usize = 2 << 10;
 
 /// True if `to` lies 1 to 31 bytes further in its page than `from`. On some processors, among them AMD's Zen 3, `rep movsb`
 /// then takes 5 to 15 times as long.
