@@ -13,7 +13,7 @@ use ucrpc::{
 };
 
 use crate::case::{
-    Case, EchoRequest, EchoResponse, Over, Peer, SHM, TRANSPORTS, cases,
+    Case, EchoRequest, EchoResponse, Over, Peer, SHM, TCP, TRANSPORTS, UCX, cases,
     echo_client::EchoClient,
     echo_server::{Echo, EchoServer},
     parent_line,
@@ -21,6 +21,7 @@ use crate::case::{
 
 pub const CASES: &[Case] = cases![
     a_store_keeps_more_than_the_quota_and_returns_the_memory: TRANSPORTS,
+    values_of_many_sizes_take_the_memory_of_the_largest_one: &[TCP, UCX],
     short_parts_of_large_requests_cost_their_own_size: TRANSPORTS,
     a_client_keeps_more_than_the_quota: TRANSPORTS,
     a_proxy_holds_more_than_the_quota_in_running_calls: TRANSPORTS,
@@ -129,6 +130,19 @@ async fn a_store_keeps_more_than_the_quota_and_returns_the_memory(over: &Over) {
     while resident(&server) > before + total / 10 {
         assert!(Instant::now() < deadline, "{} bytes instead of {before}", resident(&server));
         tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// The store holds one value at a time, and each has a size class of its own. Over shared memory, they would stay in the client's
+/// buffers.
+async fn values_of_many_sizes_take_the_memory_of_the_largest_one(over: &Over) {
+    let (server, _, client) = remote_store(over).await;
+    let (before, largest) = (resident(&server), value(1, 14 << 20));
+    for mib in [7, 3, 12, 5, 10, 4, 8, 6, 14] {
+        client.echo(ask(KEEP_ATTACHMENT, 0)).attachment(largest.slice(..mib << 20)).await.unwrap();
+        let grown = resident(&server).saturating_sub(before);
+        assert!(grown < largest.len() * 5 / 2, "{grown} bytes for a value of {mib} MiB");
+        client.echo(ask(CLEAR, 0)).await.unwrap();
     }
 }
 

@@ -2,11 +2,17 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::{PAGE, region::Run};
+use super::{
+    PAGE,
+    region::{Run, SHARED_UP_TO},
+};
 use crate::lock::Mutex;
 
 /// Bytes that a cache keeps over all classes, unless a single class asks for more.
 pub(super) const CACHED: usize = 256 << 20;
+
+/// A miss does not shrink a cache below this fraction of the bytes that it has recently missed.
+const MISSED_FRACTION: usize = 8;
 
 /// One size class of a pool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,6 +49,8 @@ pub(super) struct Cache {
     classes: Vec<(SizeClass, Mutex<FreeList>)>,
     bytes: AtomicUsize,
     max_bytes: usize,
+    /// Bytes of the large runs that were not in the cache. Each [`trim`](Self::trim) halves the sum.
+    missed: AtomicUsize,
 }
 
 impl Cache {
@@ -50,7 +58,7 @@ impl Cache {
         let mut classes: Vec<_> = classes.iter().filter(|c| c.size > 0).map(|c| (*c, Mutex::default())).collect();
         classes.sort_by_key(|(class, _)| class.size);
         let max_bytes = classes.iter().map(|(class, _)| class.size.saturating_mul(class.keep)).fold(CACHED, usize::max);
-        Self { classes, bytes: AtomicUsize::new(0), max_bytes }
+        Self { classes, bytes: AtomicUsize::new(0), max_bytes, missed: AtomicUsize::new(0) }
     }
 
     /// The smallest class for `len` bytes, and its size.
@@ -68,6 +76,22 @@ impl Cache {
         Some(run).filter(|run| !run.is_inherited())
     }
 
+    /// Notes that a run of `size` bytes was not in the cache. If it is large, frees about as many bytes of other large runs.
+    ///
+    /// So a few transfers of different sizes take the memory of the largest one, not of one in each class. Steady traffic of
+    /// mixed sizes misses until the cache may hold all of its classes, and nothing is freed here while it does not miss.
+    pub(super) fn on_miss(&self, size: usize) {
+        if size <= SHARED_UP_TO {
+            return;
+        }
+        let missed = self.missed.fetch_add(size, Ordering::Relaxed).saturating_add(size);
+        let goal = self.bytes.load(Ordering::Relaxed).saturating_sub(size).max(missed / MISSED_FRACTION);
+        let large = self.classes.partition_point(|(class, _)| class.size <= SHARED_UP_TO);
+        for class in (large..self.classes.len()).map(Class) {
+            while self.bytes.load(Ordering::Relaxed) > goal && self.take(class).is_some() {}
+        }
+    }
+
     /// Keeps a run, or frees it if enough are kept.
     pub(super) fn put(&self, Class(index): Class, run: Run) {
         let (class, free) = &self.classes[index];
@@ -80,6 +104,7 @@ impl Cache {
 
     /// Frees the runs that nobody has needed since the last call.
     pub(super) fn trim(&self) {
+        self.missed.store(self.missed.load(Ordering::Relaxed) / 2, Ordering::Relaxed);
         for (class, free) in &self.classes {
             let Some(mut free) = free.try_lock() else { continue };
             let unused = free.unused;

@@ -29,6 +29,7 @@ const FIRST_ROOM: usize = 64 << 10;
 pub struct PoolConfig {
     /// The size classes, in any order. Default: 4 KiB to 64 MiB, and at most 25 % apart from 16 KiB on. A pool keeps at most
     /// 256 MiB of free buffers, or as much as its largest class asks for. It frees those that were not used for 2 to 4 s.
+    /// Unless traffic is heavy, a new buffer of 3 MiB or more takes the place of free ones of other such sizes.
     pub classes: Vec<SizeClass>,
     /// Bytes of received data that may be arriving, or waiting for the application. Data that the application has taken does
     /// not count. Default: 1 GiB. Peers that announce frames without sending them can hold at most half of it; the other half
@@ -122,7 +123,10 @@ impl Pool {
 
     /// Lends `len` bytes from byte `at` of a page on, or from its start if the class has no room for that.
     fn lend(&self, len: usize, size: Size, charge: Option<Charge>, at: usize) -> Option<PoolBuf> {
-        let fresh = || Run::new(size.bytes).inspect(|_| reclaim::start());
+        let fresh = || {
+            self.0.cache.on_miss(size.bytes);
+            Run::new(size.bytes).inspect(|_| reclaim::start())
+        };
         let Some(run) = size.class.and_then(|class| self.0.cache.take(class)).or_else(fresh) else {
             charge.into_iter().for_each(|charge| self.0.quota.release(charge));
             return None;
@@ -180,7 +184,8 @@ impl Pool {
     /// The device registration of `bytes`, if they were frozen from a buffer of any pool and its region is registered. A
     /// transfer must hold the value until its end.
     pub(crate) fn registration_of(&self, bytes: &[u8]) -> Option<Handle> {
-        registration::handle(&Region::of(bytes)?, &**self.0.registrar.get()?, Use::Kept)
+        let region = Region::of(bytes)?;
+        registration::handle(&region, &**self.0.registrar.get()?, Use::of_kept(bytes, &region))
     }
 }
 

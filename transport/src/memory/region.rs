@@ -20,7 +20,10 @@ use crate::{lock::Mutex, queue::Process};
 /// Bytes of a region. One registration then serves hundreds of buffers, and several fit into a small memlock limit.
 pub(super) const REGION: usize = 8 << 20;
 /// A longer run gets a region of its own length, because it would leave too much of a shared one unused.
-const SHARED_UP_TO: usize = REGION / 3;
+pub(super) const SHARED_UP_TO: usize = REGION / 3;
+
+/// [`Region::find_empty`] looks at so many of the longest free runs, because it holds the lock of the arena.
+const EMPTY_AMONG: usize = 64;
 
 static ARENA: PerProcess<Mutex<Arena>> = PerProcess::new(Mutex::default);
 
@@ -34,6 +37,8 @@ pub(super) struct Pinning {
     pub(super) handle: Option<Handle>,
     /// The tick in which a transfer last asked for the handle. `None` before the first request.
     pub(super) asked: Option<u64>,
+    /// The region was registered again only to send data that the application has kept.
+    pub(super) is_for_kept: bool,
 }
 
 /// One mapping. Its last page is never lent, so that free runs of two regions never touch.
@@ -63,6 +68,13 @@ impl Region {
         let (start, arena) = (bytes.as_ptr().addr(), ARENA.get().lock());
         let (_, region) = arena.regions.range(..=start).next_back()?;
         (start + bytes.len() <= region.address() + region.len).then(|| region.clone())
+    }
+
+    /// A region in which nothing is lent or cached. Only its registration keeps such a region mapped.
+    pub(super) fn find_empty() -> Option<Arc<Self>> {
+        let arena = ARENA.get().lock();
+        let mut long = arena.by_length.range((SHARED_UP_TO + 1, 0)..).rev().take(EMPTY_AMONG);
+        long.find_map(|(len, address)| arena.regions.get(address).filter(|region| region.len == *len).cloned())
     }
 
     fn address(&self) -> usize {

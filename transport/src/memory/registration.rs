@@ -1,8 +1,9 @@
 //! Registers whole regions with an RDMA device, and unpins those that transfers no longer use.
 //!
 //! Received data stays where it has arrived, so a store fills region after region. When the process may lock no more memory, a
-//! new region takes the place of the oldest registered one. Each region can do that only once, so that two of them do not keep
-//! displacing each other. Transfers in a region without registration pay a copy.
+//! new region takes the place of the oldest registered one. A region that is registered again displaces only those that are quiet
+//! or serve kept data, so that two busy ones do not keep displacing each other, and kept data does not use up what transfers
+//! need. Transfers in a region without registration pay a copy.
 
 use std::{
     any::Any,
@@ -16,13 +17,16 @@ use std::{
 
 use super::{
     per_process::PerProcess,
-    region::{Handle, Region},
+    region::{Handle, Pinning, Region},
 };
 use crate::lock::Mutex;
 
 /// A region is unpinned after this many calls of [`tick`] without a transfer. Registering takes milliseconds, so a program that
 /// pauses between its calls should not pay for it each time.
 pub(super) const IDLE_TICKS: u64 = 15;
+
+/// After this many calls of [`tick`] without a transfer, a region gives way to any other. Two include one whole interval.
+pub(super) const QUIET_TICKS: u64 = 2;
 
 /// The registered regions, oldest first. No region is locked while this lock is held.
 static REGISTERED: PerProcess<Mutex<VecDeque<Arc<Region>>>> = PerProcess::new(Mutex::default);
@@ -41,8 +45,17 @@ pub(crate) trait Registrar: Send + Sync {
 pub(super) enum Use {
     /// For a buffer of the pool, which later transfers will use again.
     Buffer,
-    /// To send data that the application has kept. That does not justify pinning a region a second time.
-    Kept,
+    /// To send kept data that is most of the region. A copy would cost about as much time as registering the region again, and
+    /// a second buffer of that size.
+    MostOfKept,
+    /// To send less of the kept data. That does not justify pinning a region a second time.
+    PartOfKept,
+}
+
+impl Use {
+    pub(super) fn of_kept(bytes: &[u8], region: &Region) -> Self {
+        if bytes.len() > region.memory().len() / 2 { Self::MostOfKept } else { Self::PartOfKept }
+    }
 }
 
 /// Returns true if `bytes` are in a region. Such memory is registered with its region, or not at all.
@@ -54,21 +67,28 @@ pub(crate) fn is_pooled(bytes: &[u8]) -> bool {
 pub(super) fn handle(region: &Arc<Region>, registrar: &dyn Registrar, purpose: Use) -> Option<Handle> {
     let now = TICKS.load(Ordering::Relaxed);
     let mut pinning = region.pinning.lock();
+    if pinning.asked.is_none() {
+        drop(pinning);
+        unpin_empty(region.memory().len());
+        pinning = region.pinning.lock();
+    }
     let asked = pinning.asked.replace(now);
-    // After a failure, the next attempt waits for the next tick.
-    if pinning.handle.is_some() || asked.is_some_and(|asked| asked == now || purpose == Use::Kept) {
+    // After a failure or a displacement, the next attempt waits for the next tick.
+    if pinning.handle.is_some() || asked.is_some_and(|asked| asked == now || purpose == Use::PartOfKept) {
         return pinning.handle.clone();
     }
+    let is_new = asked.is_none();
     loop {
         // The region is mapped for as long as `REGISTERED` has it.
         pinning.handle = registrar.register(region.memory()).map(Handle::from);
         if let Some(handle) = pinning.handle.clone() {
+            pinning.is_for_kept = !is_new && purpose != Use::Buffer;
             drop(pinning);
             REGISTERED.get().lock().push_back(region.clone());
             return Some(handle);
         }
         drop(pinning);
-        if asked.is_some() || !unpin_oldest() {
+        if !unpin_first(|other| is_new || other.is_for_kept || is_idle(other, QUIET_TICKS, now)) {
             return None;
         }
         pinning = region.pinning.lock();
@@ -78,30 +98,58 @@ pub(super) fn handle(region: &Arc<Region>, registrar: &dyn Registrar, purpose: U
     }
 }
 
+/// Unpins about `bytes` of empty regions, which returns them to the system. They were too short for the run that a new region was
+/// mapped for, and that region takes their place.
+fn unpin_empty(mut bytes: usize) {
+    while let Some(empty) = (bytes > 0).then(Region::find_empty).flatten() {
+        bytes = bytes.saturating_sub(empty.memory().len());
+        let mut registered = REGISTERED.get().lock();
+        let index = registered.iter().rposition(|region| Arc::ptr_eq(region, &empty));
+        let region = index.and_then(|index| registered.remove(index));
+        drop(registered);
+        if !region.is_some_and(|region| unpin(region, |_| true)) {
+            return;
+        }
+    }
+}
+
 /// Unpins the oldest region that has no transfer in flight. Returns `false` if there is none.
 pub(crate) fn unpin_oldest() -> bool {
-    (0..count()).any(|_| visit(|_| true))
+    unpin_first(|_| true)
+}
+
+fn unpin_first(is_due: impl Fn(&Pinning) -> bool) -> bool {
+    (0..count()).any(|_| visit(&is_due))
 }
 
 /// Unpins the regions that have been idle for [`IDLE_TICKS`].
 pub(super) fn tick() {
     let now = TICKS.fetch_add(1, Ordering::Relaxed) + 1;
     for _ in 0..count() {
-        visit(|asked| asked + IDLE_TICKS <= now);
+        visit(|pinning| is_idle(pinning, IDLE_TICKS, now));
     }
+}
+
+fn is_idle(pinning: &Pinning, ticks: u64, now: u64) -> bool {
+    pinning.asked.is_some_and(|asked| asked + ticks <= now)
 }
 
 fn count() -> usize {
     REGISTERED.get().lock().len()
 }
 
-/// Unpins the first region of the list if the tick of its last use `is_due`, or moves it to the end. Returns whether it was unpinned.
-fn visit(is_due: impl FnOnce(u64) -> bool) -> bool {
-    let Some(region) = REGISTERED.get().lock().pop_front() else { return false };
+/// Calls [`unpin`] for the first region of the list.
+fn visit(is_due: impl FnOnce(&Pinning) -> bool) -> bool {
+    let first = REGISTERED.get().lock().pop_front();
+    first.is_some_and(|region| unpin(region, is_due))
+}
+
+/// Unpins a region that was taken from the list if it `is_due` and has no transfer in flight, or puts it back at the end.
+/// Returns whether it was unpinned.
+fn unpin(region: Arc<Region>, is_due: impl FnOnce(&Pinning) -> bool) -> bool {
     let mut pinning = region.pinning.lock();
-    let is_due = pinning.asked.is_some_and(is_due);
     // Clones are made only under the lock. `get_mut` also orders the end of the last transfer before what follows.
-    if !is_due || pinning.handle.as_mut().and_then(Arc::get_mut).is_none() {
+    if !is_due(&pinning) || pinning.handle.as_mut().and_then(Arc::get_mut).is_none() {
         drop(pinning);
         REGISTERED.get().lock().push_back(region);
         return false;

@@ -234,6 +234,70 @@ fn kept_data_gives_up_its_registration_and_transfers_do_not() {
 }
 
 #[test]
+fn large_kept_data_is_registered_again_and_gives_way_to_buffers() {
+    if !is_alone("large_kept_data_is_registered_again_and_gives_way_to_buffers") {
+        return;
+    }
+    let (pool, device) = (without_classes(u64::MAX), Arc::<Device>::default());
+    pool.set_registrar(device.clone());
+    let receive = || Some(pool.get(REGION, Purpose::Receive).unwrap()).filter(|buf| buf.registration().is_some());
+    let kept: Vec<_> = (0..4).map(|_| receive().unwrap().freeze()).collect();
+    let busy = [receive().unwrap(), receive().unwrap()];
+    let quiet = || (0..registration::QUIET_TICKS).for_each(|_| registration::tick());
+    quiet();
+    assert!(pool.registration_of(&kept[0]).is_none(), "both are in use");
+    let _quiet = busy.map(PoolBuf::freeze);
+    quiet();
+    assert!(pool.registration_of(&kept[3][..REGION / 4]).is_none(), "a short part is copied");
+    assert!(kept[..3].iter().all(|value| pool.registration_of(value).is_some()));
+    let region = region::Region::of(&kept[3]).unwrap();
+    registration::tick();
+    assert!(pool.registration_of(&kept[1]).is_some() && pool.registration_of(&kept[2]).is_some());
+    assert!(registration::handle(&region, &*device, registration::Use::Buffer).is_some(), "kept data gives way");
+    let sending = pool.registration_of(&kept[0]).expect("one value displaces another");
+    registration::tick();
+    assert!(registration::handle(&region, &*device, registration::Use::Buffer).is_some());
+    assert!(pool.registration_of(&kept[1]).is_none(), "kept data has displaced a busy buffer");
+    drop(sending);
+}
+
+#[test]
+fn a_new_region_takes_the_place_of_empty_registered_ones() {
+    if !is_alone("a_new_region_takes_the_place_of_empty_registered_ones") {
+        return;
+    }
+    let (pool, device) = (Pool::new(&PoolConfig::default()), Arc::<Device>::default());
+    pool.set_registrar(device.clone());
+    for mib in [4, 8, 16, 32, 16, 4] {
+        let buf = pool.get(mib << 20, Purpose::Receive).unwrap();
+        assert!(buf.registration().is_some());
+        assert!(region::usage().0 <= (32 << 20) + PAGE && device.pinned.load(SeqCst) == 1, "{mib} MiB");
+    }
+}
+
+#[test]
+fn a_cache_grows_until_steady_traffic_of_mixed_sizes_does_not_miss() {
+    let cache = cache::Cache::new(&PoolConfig::default().classes);
+    let is_hit = |mib: &usize| {
+        let (class, size) = cache.class_of(mib << 20).unwrap();
+        let cached = cache.take(class);
+        let is_hit = cached.is_some();
+        if !is_hit {
+            cache.on_miss(size);
+        }
+        cache.put(class, cached.or_else(|| region::Run::new(size)).unwrap());
+        is_hit
+    };
+    let sizes = [4, 32, 8, 20, 12];
+    let hits: Vec<_> = (0..30).map(|_| sizes.iter().filter(|mib| is_hit(mib)).count()).collect();
+    assert!(hits[1] < sizes.len() && hits[20..].iter().all(|hits| *hits == sizes.len()), "{hits:?}");
+    for _ in 0..20 {
+        cache.trim();
+        assert!(sizes.iter().all(is_hit));
+    }
+}
+
+#[test]
 fn a_part_shares_its_frame_only_if_it_is_much_of_it() {
     for (whole, len, shares) in [
         (4000, 10, true),
