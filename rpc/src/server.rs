@@ -13,11 +13,13 @@ mod monitor;
 mod notices;
 mod observe;
 mod on_tokio;
+mod overload;
 mod runtime;
 mod shared;
 mod shutdown;
 mod stats;
 mod traced;
+mod turns;
 mod unread;
 mod watchdog;
 

@@ -14,7 +14,12 @@ use crate::case::{Case, Over, SHM, TCP, TRANSPORTS, UCX, cases, echo_client::Ech
 
 pub const CASES: &[Case] = cases![
     a_burst_that_fits_its_timeouts_loses_nothing: &[TCP],
+    a_burst_that_fits_loses_nothing_after_one_that_did_not: &[TCP],
+    handlers_that_only_wait_are_not_refused: &[TCP],
     an_overloaded_server_answers_what_it_can: &[TCP, SHM],
+    overload_is_seen_wherever_handlers_work: &[TCP],
+    overload_is_seen_over_http_and_when_callers_give_up: &[TCP],
+    a_burst_loses_nothing_because_its_caller_drops_a_part: &[TCP],
     a_thousand_large_responses_wait_for_their_reader: TRANSPORTS,
     large_responses_of_handlers_that_work_wait_for_their_reader: &[TCP, UCX],
     responses_of_other_protocols_wait_for_their_reader: &[TCP],

@@ -5,10 +5,14 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use ucrpc_transport::{Dispatcher, Sender};
 
+use super::called::Called;
+use super::overload::Booking;
+use super::turns::Turn;
 use super::{KnownMethod, Monitor, Pause, Running, ServerInner, ServerPhase, Started, Unread, count};
 use crate::alarm::Alarm;
 use crate::call::{CallContext, Deadline, Heading, Peer, Reply};
@@ -198,8 +202,8 @@ impl NewCall {
     ///
     /// # Errors
     ///
-    /// Why there is no reply: the message is corrupt, a limit is reached, the deadline has passed, or the handler has
-    /// panicked.
+    /// Why there is no reply: the message is corrupt, a limit is reached, the server is overloaded, the deadline has
+    /// passed, or the handler has panicked.
     ///
     /// # Cancel safety
     ///
@@ -212,24 +216,46 @@ impl NewCall {
         }
         let server = &calls.0.server;
         let is_paced = is_packed && message.len() > unpack::AT_ONCE;
-        let deadline = context.deadline();
-        let mut first = Some((method.of(server).admit(message.len())?, context, message));
-        let mut waiting = Waiting { client: &calls.0, call: None, deadline, alarm: Alarm::default() };
-        let mut pause = Pause::default();
-        poll_fn(|cx| {
+        let (method, deadline) = (method.of(server), context.deadline());
+        let begun = deadline.instant().map(|deadline| (Instant::now(), deadline));
+        if let Some((now, deadline)) = begun {
+            // Calls wait for their turn only after this, where they count as backlog.
+            method.in_time(now, || Some(deadline - now), |_| Duration::ZERO)?;
+        }
+        let mut first = Some((method.admit(message.len())?, context, message));
+        let unanswered = begun.map(|(now, deadline)| (method.called(), now, deadline - now));
+        let mut waiting = Waiting { client: &calls.0, call: None, deadline, alarm: Alarm::default(), unanswered };
+        let (mut pause, mut turn, mut booking) = (Pause::default(), Turn::default(), None::<Booking>);
+        let result = poll_fn(|cx| {
             let _runtime = server.handlers.enter();
-            if pause.poll(&calls.0.unread, cx).is_pending() {
-                return waiting.poll_deadline(cx).map(Err);
+            let step = |cx: &mut Context<'_>| {
+                std::task::ready!(pause.poll(&calls.0.unread, cx));
+                let Some((admitted, context, message)) = first.take() else { return waiting.poll(cx) };
+                if let Some(late) = booking.as_ref().filter(|booking| booking.is_too_late()) {
+                    return Poll::Ready(Err(method.overloaded(
+                        late.age(Instant::now()),
+                        Duration::ZERO,
+                        late.timeout(),
+                    )));
+                }
+                let start = || admitted.start(context, message, None, booking.take(), cx);
+                match if is_paced { unpack::serve(start) } else { start() } {
+                    Started::Ended(result) => return Poll::Ready(result),
+                    Started::Running(call) => waiting.call = Some(call),
+                }
+                Poll::Pending
+            };
+            if let Poll::Ready(Poll::Ready(result)) = turn.poll(cx, step) {
+                return Poll::Ready(result);
             }
-            let Some((admitted, context, message)) = first.take() else { return waiting.poll(cx) };
-            let start = || admitted.start(context, message, None, cx);
-            match if is_paced { unpack::serve(start) } else { start() } {
-                Started::Ended(result) => return Poll::Ready(result),
-                Started::Running(call) => waiting.call = Some(call),
+            if first.is_some() && booking.is_none() {
+                booking = method.book(deadline);
             }
             waiting.poll_deadline(cx).map(Err)
         })
-        .await
+        .await;
+        waiting.unanswered = None;
+        result
     }
 }
 
@@ -247,15 +273,16 @@ struct Waiting<'a> {
     /// The caller's. A call that runs has its own, which interceptors may have changed.
     deadline: Deadline,
     alarm: Alarm,
+    /// The method, the time of admission and the timeout, until a call with a deadline has its result.
+    unanswered: Option<(Called, Instant, Duration)>,
 }
 
 impl Waiting<'_> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Reply, Status>> {
         let polled = self.call.as_mut().map_or(Poll::Pending, |call| call.poll(cx));
-        if polled.is_pending() {
-            return self.poll_deadline(cx).map(Err);
+        if polled.is_ready() {
+            self.call = None;
         }
-        self.call = None;
         polled
     }
 
@@ -272,6 +299,9 @@ impl Waiting<'_> {
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
+        if let Some((called, begun, timeout)) = self.unanswered {
+            self.client.server.handlers.executor().abandoned(called, begun, timeout);
+        }
         let (Some(call), server) = (self.call.take(), &self.client.server) else { return };
         // Dropping a handler may need the runtime.
         let _runtime = server.handlers.enter();

@@ -3,7 +3,7 @@
 //! A protocol takes four steps:
 //!
 //! 1. [`ServerInner::resolve`] finds the method. Then the protocol reads the message.
-//! 2. [`Method::admit`] checks the limits, and takes a place for the call.
+//! 2. [`Method::in_time`] checks for overload. [`Method::admit`] checks the limits, and takes a place for the call.
 //! 3. [`Admitted::start`] runs the interceptors, and polls the handler once.
 //! 4. If the handler has to wait, [`Running`] is the rest of the call.
 //!
@@ -19,11 +19,14 @@ use bytes::Bytes;
 use super::limits::{MethodLimit, Taken};
 use super::notices::{Called, Hold, report_cause};
 use super::observe::Observed;
+use super::overload::{self, Booking};
 use super::{ServerInner, ServerPhase, count};
-use super::{on_tokio, runtime, traced};
+use super::{runtime, traced};
 use crate::call::{CallContext, Deadline, Inherited, MethodName, Reply};
 use crate::service::{MethodId, ReplyFuture, Service, ServiceDescriptor};
 use crate::{Code, Status};
+
+const OVERLOADED: &str = "the server is overloaded, so send less, add servers or raise the call's timeout";
 
 impl ServerInner {
     /// Finds the method of a new call. Refuses the call if the server is stopping.
@@ -42,6 +45,13 @@ impl ServerInner {
     pub(crate) fn is_on_demand(&self, service: &str, method: &str) -> bool {
         let found = runtime::guard(self, || self.registry.resolve(service, method)).and_then(|found| found);
         found.is_ok_and(|(service, id)| self.on_demand.contains(&(service.descriptor().name, id)))
+    }
+
+    /// Counts a handler that is dropped because it [cannot end in time](Booking::is_too_late).
+    #[cold]
+    pub(super) fn too_late(&self) -> Status {
+        count(&self.counters.expired);
+        Status::deadline_exceeded(format!("{OVERLOADED}: the handler could not have ended before the deadline"))
     }
 }
 
@@ -104,16 +114,48 @@ impl<'a> Method<'a> {
         !on_demand.is_empty() && on_demand.contains(&(self.descriptor.name, self.id))
     }
 
-    /// Refuses a call that has waited behind other handlers for too long.
+    /// Refuses a call that would wait for other handlers for too long. `read` is when its timeout began. `behind` gets how long
+    /// the call has waited, and says how much work waits behind it in its connection.
+    #[inline(always)]
+    pub(crate) fn in_time(
+        self,
+        read: Instant,
+        timeout: impl FnOnce() -> Option<Duration>,
+        behind: impl FnOnce(Duration) -> Duration,
+    ) -> Result<(), Status> {
+        match overload::needs_check(read).then(timeout).flatten() {
+            Some(timeout) if overload::may_be_late(read, timeout) => self.judge(read, timeout, behind),
+            _ => Ok(()),
+        }
+    }
+
     #[cold]
-    pub(crate) fn overloaded(self, waited: Duration, timeout: Duration) -> Status {
+    #[inline(never)]
+    fn judge(self, read: Instant, timeout: Duration, behind: impl FnOnce(Duration) -> Duration) -> Result<(), Status> {
+        let now = Instant::now();
+        let admitted = self.server.handlers.executor().admit(self.called(), (read, timeout), behind(now - read), now);
+        admitted.map_err(|backlog| self.overloaded(now - read, backlog, timeout))
+    }
+
+    /// Refuses a call whose handler has not started.
+    #[cold]
+    pub(super) fn overloaded(self, waited: Duration, backlog: Duration, timeout: Duration) -> Status {
         count(&self.server.counters.limited);
-        let (waited, timeout) = (waited.as_millis(), timeout.as_millis());
-        let text = format!(
-            "the server is overloaded, so send less, add servers or raise the call's timeout: \
-             the call has waited for {waited} of its {timeout} ms"
-        );
+        let [waited, backlog, timeout] = [waited, backlog, timeout].map(|time| time.as_millis());
+        let more = if backlog > 0 { format!(", and {backlog} ms of work are ahead of it") } else { String::new() };
+        let text = format!("{OVERLOADED}: the call has waited for {waited} of its {timeout} ms{more}");
         self.server.refusal(Status::new(Code::ELIMIT, text))
+    }
+
+    /// Adds a call that has to wait to the backlog of this dispatcher. A handler on tokio has its booking there.
+    pub(super) fn book(self, deadline: Deadline) -> Option<Booking> {
+        let handlers = &self.server.handlers;
+        if handlers.away { None } else { handlers.executor().book(self.called(), deadline) }
+    }
+
+    #[inline(always)]
+    pub(super) fn called(self) -> Called {
+        Called { service: self.descriptor, method: self.id }
     }
 
     /// Takes a place for a call whose request has `bytes`. The error says which limit is reached.
@@ -183,12 +225,13 @@ pub(crate) enum Started {
 
 impl Admitted<'_> {
     /// Runs the interceptors, and the handler until it ends or has to wait.
-    /// `read` says since when the request has waited in its connection.
+    /// `read` says since when the request has waited in its connection, and a call that has waited since then has a `booking`.
     pub(crate) fn start(
         self,
         mut context: CallContext,
         message: Bytes,
         read: Option<Instant>,
+        booking: Option<Booking>,
         cx: &mut Context<'_>,
     ) -> Started {
         let (Method { server, service, id, .. }, mut ending) = (self.method, self.ending(read));
@@ -202,13 +245,9 @@ impl Admitted<'_> {
             }
         }
         let (inherited, mut ended) = (context.inherited(), None);
-        let call = || {
-            let handler = traced::call(&**service, id, context, message);
-            // A shutdown waits for all references to the server, and so for this handler.
-            let handler = if server.handlers.away { on_tokio::keeping(handler, server.clone()) } else { handler };
-            server.handlers.place(handler, inherited)
-        };
-        match self.run(&mut ended, ending, || inherited, call, cx) {
+        let called = ending.called;
+        let call = || server.handlers.place(traced::call(&**service, id, context, message), server, called, inherited);
+        match self.run(&mut ended, (ending, booking), || inherited, call, cx) {
             Some(running) => Started::Running(running),
             None => Started::Ended(ended.expect("a call runs or has ended")),
         }
@@ -234,7 +273,7 @@ impl Admitted<'_> {
         let (Method { service, id, .. }, ending) = (self.method, self.ending(Some(read)));
         self.run(
             ended,
-            ending,
+            (ending, None),
             move || Inherited { deadline, ..Inherited::NONE },
             move || service.call(id, context(), message),
             cx,
@@ -244,7 +283,7 @@ impl Admitted<'_> {
     #[inline(always)]
     fn ending(&self, read: Option<Instant>) -> Ending {
         let begun = self.method.server.latencies.as_ref().map(|latencies| latencies.begin(read));
-        Ending { called: Called { service: self.method.descriptor, method: self.method.id }, observed: None, begun }
+        Ending { called: self.method.called(), observed: None, begun }
     }
 
     /// Polls the handler that `call` makes, and leaves its result in `ended`.
@@ -252,7 +291,7 @@ impl Admitted<'_> {
     fn run(
         self,
         ended: &mut Option<Result<Reply, Status>>,
-        ending: Ending,
+        (ending, booking): (Ending, Option<Booking>),
         inherited: impl Fn() -> Inherited,
         call: impl FnOnce() -> ReplyFuture,
         cx: &mut Context<'_>,
@@ -275,10 +314,15 @@ impl Admitted<'_> {
         }
         let Some(result) = ended else {
             let (taken, inherited) = (self.taken.to_owned(), inherited());
+            let mut booking = booking.or_else(|| self.method.book(inherited.deadline));
+            booking.iter_mut().for_each(|booking| booking.polled(hold.elapsed(), false));
             // From now on `Running` has the place, and frees it.
             std::mem::forget(self);
-            return Some(Running { server: server.clone(), handler, inherited, taken, ending: Some(ending) });
+            return Some(Running { server: server.clone(), handler, inherited, taken, booking, ending: Some(ending) });
         };
+        if let Some(mut booking) = booking {
+            booking.polled(hold.elapsed(), true);
+        }
         if let Some(future) = handler {
             runtime::discard(server, future);
         }
@@ -302,6 +346,7 @@ pub(crate) struct Running {
     handler: Option<ReplyFuture>,
     inherited: Inherited,
     taken: Taken<Arc<MethodLimit>>,
+    booking: Option<Booking>,
     /// `None` after the end.
     ending: Option<Ending>,
 }
@@ -312,13 +357,18 @@ impl Running {
         self.inherited.deadline.instant()
     }
 
-    /// Polls the handler. An error means that the handler panicked, and there is no reply.
+    /// Polls the handler. An error means that there is no reply: the handler panicked, or could not have ended in time.
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Reply, Status>> {
         let (Some(future), Some(ending)) = (&mut self.handler, &self.ending) else { return Poll::Pending };
-        let hold = Hold::begin();
-        let polled = runtime::poll(&self.server, ending.called, future, self.inherited, cx);
-        hold.end(&self.server, ending.called);
-        let mut result = std::task::ready!(polled);
+        let mut result = if self.booking.as_ref().is_some_and(Booking::is_too_late) {
+            Err(self.server.too_late())
+        } else {
+            let hold = Hold::begin();
+            let polled = runtime::poll(&self.server, ending.called, future, self.inherited, cx);
+            hold.end(&self.server, ending.called);
+            self.booking.iter_mut().for_each(|booking| booking.polled(hold.elapsed(), polled.is_ready()));
+            std::task::ready!(polled)
+        };
         self.free();
         let Some(ending) = self.ending.take() else { return Poll::Pending };
         ending.finish(&self.server, &mut result, true);
@@ -338,6 +388,7 @@ impl Running {
         if let Some(future) = self.handler.take() {
             runtime::discard(&self.server, future);
             self.server.admission.leave(&self.taken);
+            self.booking = None;
         }
     }
 }
@@ -384,7 +435,7 @@ mod tests {
         let method = server.resolve("Three", name)?;
         let context = CallContext::new(method.name("Three", name));
         let message = Bytes::from_static(b"hello");
-        Ok(method.admit(message.len())?.start(context, message, None, &mut Context::from_waker(Waker::noop())))
+        Ok(method.admit(message.len())?.start(context, message, None, None, &mut Context::from_waker(Waker::noop())))
     }
 
     #[test]

@@ -8,7 +8,7 @@ use rustix::time::{ClockId, Timespec, clock_gettime};
 use ucrpc_transport::lock::Mutex;
 
 pub(super) use super::called::Called;
-use super::{ServerInner, count};
+use super::{ServerInner, count, overload};
 use crate::Status;
 use crate::service::MethodId;
 
@@ -41,6 +41,7 @@ impl Notices {
 }
 
 /// Measures how long a handler holds its dispatcher.
+#[derive(Clone, Copy)]
 pub(super) struct Hold(Timespec);
 
 impl Hold {
@@ -57,11 +58,19 @@ impl Hold {
         }
     }
 
+    /// The time so far, in whole ticks. Over many polls, their sum is right even if each is much shorter than a tick.
+    #[inline]
+    pub(super) fn elapsed(self) -> Duration {
+        let now = coarse_now();
+        if now == self.0 { Duration::ZERO } else { Duration::try_from(now - self.0).unwrap_or_default() }
+    }
+
     #[cold]
     fn ticked(self, now: Timespec, server: &ServerInner, called: Called) {
-        BUSY_AT.set(Some(Instant::now()));
+        let (at, held) = (Instant::now(), Duration::try_from(now - self.0).unwrap_or_default());
+        BUSY_AT.set(Some(at));
+        overload::note_slow_poll(at, held);
         ucrpc_transport::took_long();
-        let held = Duration::try_from(now - self.0).unwrap_or_default();
         if held > HOLD {
             report(server, called, held);
         }

@@ -1,36 +1,59 @@
 //! Handlers on a tokio runtime.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
+use super::ServerInner;
+use super::notices::{Called, Hold};
+use super::overload::{Booking, Executor};
 use crate::call::{CallContext, Inherited, Reply};
 use crate::service::ReplyFuture;
 use crate::{Code, Status};
 
 /// Starts a handler on the runtime, and returns a future of its result. Dropping the future aborts the handler.
-pub(super) fn spawn(runtime: &Handle, mut future: ReplyFuture, inherited: Inherited) -> ReplyFuture {
-    let run = std::future::poll_fn(move |cx| inherited.enter(|| future.as_mut().poll(cx)));
-    Box::pin(Remote(runtime.spawn(run)))
-}
-
-/// Makes a handler keep `value` until the runtime has dropped it. An aborted task is dropped some time later.
-pub(super) fn keeping(handler: ReplyFuture, value: impl Send + Unpin + 'static) -> ReplyFuture {
-    Box::pin(Keeping { handler, _value: value })
-}
-
-struct Keeping<T> {
+pub(super) fn spawn(
+    runtime: &Handle,
     handler: ReplyFuture,
-    _value: T,
+    server: Arc<ServerInner>,
+    called: Called,
+    inherited: Inherited,
+) -> ReplyFuture {
+    let executor = server.handlers.executor();
+    let booking = executor.clone().book(called, inherited.deadline);
+    Box::pin(Remote(runtime.spawn(Task { handler, inherited, booking, executor, server })))
 }
 
-impl<T: Unpin> Future for Keeping<T> {
+struct Task {
+    handler: ReplyFuture,
+    inherited: Inherited,
+    booking: Option<Booking>,
+    executor: Arc<Executor>,
+    /// A shutdown waits for all references to the server, and so for the handler. An aborted task is dropped some time later.
+    server: Arc<ServerInner>,
+}
+
+impl Future for Task {
     type Output = Reply;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Reply> {
-        self.handler.as_mut().poll(cx)
+        let Self { handler, inherited, booking, executor, server } = &mut *self;
+        if booking.as_ref().is_some_and(Booking::is_too_late) {
+            return Poll::Ready(Reply { result: Err(server.too_late()), context: CallContext::default() });
+        }
+        let hold = Hold::begin();
+        let polled = inherited.enter(|| handler.as_mut().poll(cx));
+        let time = hold.elapsed();
+        if !time.is_zero() {
+            executor.add_work(time);
+        }
+        if let Some(booking) = booking {
+            booking.polled(time, polled.is_ready());
+        }
+        polled
     }
 }
 

@@ -2,11 +2,13 @@
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use tokio::runtime::{EnterGuard, Handle};
 
 use super::notices::Called;
+use super::overload::Executor;
 use super::{ServerInner, count, watchdog};
 use crate::call::{Inherited, Reply};
 use crate::service::ReplyFuture;
@@ -18,12 +20,15 @@ pub(crate) struct Handlers {
     runtime: Option<Handle>,
     /// They run on the runtime's own threads, not on the connection's dispatcher.
     pub(super) away: bool,
+    /// The load of those threads.
+    executor: Option<Arc<Executor>>,
 }
 
 impl Handlers {
     /// Handlers that run on the threads of `runtime`.
     pub(super) fn on(runtime: Handle) -> Self {
-        Self { runtime: Some(runtime), away: true }
+        let executor = Some(Executor::new(runtime.metrics().num_workers()));
+        Self { runtime: Some(runtime), away: true, executor }
     }
 
     /// Lets handlers use the runtime that this thread is in.
@@ -37,11 +42,22 @@ impl Handlers {
         self.runtime.as_ref().map(Handle::enter)
     }
 
+    /// What polls the handlers of the calls that this thread admits.
+    pub(super) fn executor(&self) -> Arc<Executor> {
+        self.executor.clone().unwrap_or_else(Executor::of_this_thread)
+    }
+
     /// The future that the dispatcher polls for a handler.
     #[inline]
-    pub(crate) fn place(&self, future: ReplyFuture, inherited: Inherited) -> ReplyFuture {
+    pub(super) fn place(
+        &self,
+        future: ReplyFuture,
+        server: &Arc<ServerInner>,
+        called: Called,
+        inherited: Inherited,
+    ) -> ReplyFuture {
         match &self.runtime {
-            Some(runtime) if self.away => super::on_tokio::spawn(runtime, future, inherited),
+            Some(runtime) if self.away => super::on_tokio::spawn(runtime, future, server.clone(), called, inherited),
             _ => future,
         }
     }

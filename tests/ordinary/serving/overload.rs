@@ -1,34 +1,93 @@
 //! More calls than a server can answer at once.
 
 use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::SeqCst},
-    },
+    cmp::Reverse,
+    collections::{BTreeMap, HashMap, VecDeque},
+    sync::{Arc, Mutex},
+    thread::{ThreadId, current},
     time::{Duration, Instant},
 };
 
 use futures_util::future::join_all;
+use prost::Message;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+    runtime::Runtime,
+    task::{JoinHandle, yield_now},
+    time::sleep,
+};
 use ucrpc::{
     CallContext, Channel, Code, Dispatcher, DispatcherConfig, Server, Status,
     transport::{ConnectionConfig, ListenConfig},
 };
+use ucrpc_http::{GrpcChannel, Http};
 
-use super::{connect, serve, work};
+use super::{LONG, serve, until, work};
 use crate::case::{EchoRequest, EchoResponse, Over, echo_client::EchoClient, echo_server::Echo};
 
-/// Works as long as it is told, and answers with the microseconds that this really took. It also adds them up.
-#[derive(Default, Clone)]
-struct Works(Arc<AtomicU64>);
+/// When a handler does its work.
+#[derive(Debug, Clone, Copy)]
+enum Kind {
+    WorksFirst,
+    YieldsFirst,
+    SleepsFirst,
+    /// It yields before each half of its work.
+    AwaitsTwice,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Place {
+    Dispatcher,
+    /// `handlers_on`, with so many workers.
+    Tokio(usize),
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Protocol {
+    Brpc,
+    Grpc,
+    Json,
+}
+
+use self::{Kind::*, Protocol::*};
+
+type Setup = (Kind, Place, Protocol);
+
+/// Work that a handler has done for the call with this number.
+struct Worked {
+    call: usize,
+    began: Instant,
+    took: Duration,
+}
+
+/// Works for `sleep_ms`, and records how long this really took. `fail_with` has the number of the call. Before that, it waits
+/// for as many milliseconds as the payload has bytes.
+#[derive(Clone)]
+struct Works(Kind, Arc<Mutex<Vec<Worked>>>);
 
 impl Echo for Works {
     async fn echo(&self, _: &mut CallContext, request: EchoRequest) -> Result<EchoResponse, Status> {
-        let begun = Instant::now();
-        work(request.sleep_ms);
-        let took = begun.elapsed().as_micros() as u64;
-        self.0.fetch_add(took, SeqCst);
-        Ok(EchoResponse { payload: took.to_le_bytes().to_vec().into() })
+        if !request.payload.is_empty() {
+            sleep(ms(request.payload.len() as u64)).await;
+        }
+        let parts = if matches!(self.0, AwaitsTwice) { 2 } else { 1 };
+        for _ in 0..parts {
+            match self.0 {
+                WorksFirst => {}
+                YieldsFirst | AwaitsTwice => yield_now().await,
+                SleepsFirst => sleep(ms(20)).await,
+            }
+            let began = Instant::now();
+            work(request.sleep_ms / parts);
+            self.1.lock().unwrap().push(Worked { call: request.fail_with as usize, began, took: began.elapsed() });
+        }
+        Ok(EchoResponse::default())
     }
+}
+
+fn ms(ms: u64) -> Duration {
+    Duration::from_millis(ms)
 }
 
 fn working(sleep_ms: u32) -> EchoRequest {
@@ -39,15 +98,194 @@ fn own_thread() -> Dispatcher {
     Dispatcher::spawn(DispatcherConfig::default()).unwrap()
 }
 
-/// The last calls wait for two thirds of their time. One in their middle has too little, which must not harm the others.
-pub async fn a_burst_that_fits_its_timeouts_loses_nothing(over: &'static Over) {
-    let server = serve(over, Server::builder().on(own_thread()), Works::default());
-    let client = connect(&server).await;
-    let timeout = |i| Duration::from_millis(if i == 29 { 100 } else { 3000 });
-    let ends = join_all((0..40).map(|i| client.echo(working(50)).timeout(timeout(i)).into_future())).await;
-    for (i, end) in ends.iter().enumerate() {
-        assert_eq!(end.is_ok(), i != 29, "call {i}: {end:?}");
+#[derive(Clone)]
+enum Client {
+    Brpc(EchoClient),
+    Grpc(EchoClient<GrpcChannel>),
+    Json(u16),
+}
+
+impl Client {
+    fn call(&self, request: EchoRequest, timeout: Duration) -> JoinHandle<Result<(), Status>> {
+        fn spawn(
+            call: impl Future<Output = Result<impl Sized, Status>> + Send + 'static,
+        ) -> JoinHandle<Result<(), Status>> {
+            tokio::spawn(async { call.await.map(drop) })
+        }
+        match self {
+            Self::Brpc(client) => spawn(client.echo(request).timeout(timeout).into_future()),
+            Self::Grpc(client) => spawn(client.echo(request).timeout(timeout).into_future()),
+            Self::Json(port) => {
+                let call = tokio::time::timeout(timeout, post(*port, request, timeout));
+                spawn(async { call.await.unwrap_or_else(|_| Err(Code::ERPCTIMEDOUT.into())) })
+            }
+        }
     }
+}
+
+/// Calls as curl does, on a connection of its own. The body is protobuf, because this service has no schema for JSON.
+async fn post(port: u16, request: EchoRequest, timeout: Duration) -> Result<(), Status> {
+    let (body, timeout) = (request.encode_to_vec(), timeout.as_millis());
+    let head = format!(
+        "POST /ucrpc.example.Echo/Echo HTTP/1.1\r\nhost: test\r\nconnection: close\r\ngrpc-timeout: {timeout}m\r\n\
+         content-type: application/proto\r\ncontent-length: {}\r\n\r\n",
+        body.len()
+    );
+    let (mut socket, mut response) = (TcpStream::connect(("127.0.0.1", port)).await.unwrap(), String::new());
+    socket.write_all(&[head.as_bytes(), &body].concat()).await.unwrap();
+    socket.read_to_string(&mut response).await.unwrap();
+    match response.split(' ').nth(1) {
+        Some("200") => Ok(()),
+        Some("503") => Err(Status::new(Code::ELIMIT, response)),
+        Some("504") => Err(Status::new(Code::ERPCTIMEDOUT, response)),
+        _ => panic!("{response}"),
+    }
+}
+
+/// How long the workers of a runtime have slept. tokio publishes its own figure only now and then.
+#[derive(Default)]
+struct Parked(Mutex<(Duration, HashMap<ThreadId, Instant>)>);
+
+impl Parked {
+    fn runtime(self: &Arc<Self>, workers: usize) -> Runtime {
+        let (parks, unparks) = (self.clone(), self.clone());
+        let mut builder = tokio::runtime::Builder::new_multi_thread();
+        builder.on_thread_park(move || _ = parks.0.lock().unwrap().1.insert(current().id(), Instant::now()));
+        builder.on_thread_unpark(move || {
+            let (ended, since) = &mut *unparks.0.lock().unwrap();
+            *ended += since.remove(&current().id()).map_or(Duration::ZERO, |since| since.elapsed());
+        });
+        builder.worker_threads(workers).enable_time().build().unwrap()
+    }
+
+    fn time(&self) -> Duration {
+        let (ended, since) = &*self.0.lock().unwrap();
+        *ended + since.values().map(Instant::elapsed).sum::<Duration>()
+    }
+}
+
+/// A server with threads of its own, and its clients.
+struct Bed {
+    server: Server,
+    serving: Dispatcher,
+    runtime: Option<Runtime>,
+    parked: Arc<Parked>,
+    works: Works,
+    clients: Vec<Client>,
+}
+
+impl Bed {
+    /// `window` says how many requests of a connection fit into the server's receive window.
+    async fn new(over: &Over, (kind, place, protocol): Setup, connections: usize, window: u32) -> Self {
+        let listen = ListenConfig::default().connection(ConnectionConfig::default().recv_window_frames(window));
+        let (serving, works) = (own_thread(), Works(kind, Arc::default()));
+        let http = Http::new().grpc(true).json(true).max_connections(4096);
+        let (mut builder, mut runtime) = (Server::builder().on(&serving).transport(listen).protocol(http), None);
+        let parked = Arc::<Parked>::default();
+        if let Place::Tokio(workers) = place {
+            builder = builder.handlers_on(runtime.insert(parked.runtime(workers)).handle().clone());
+        }
+        let server = serve(over, builder, works.clone());
+        let (on, port, mut clients) = (own_thread(), server.address().host_port().unwrap().port, Vec::new());
+        for _ in 0..connections {
+            let client = match protocol {
+                Brpc => {
+                    Client::Brpc(EchoClient::new(Channel::builder(server.address()).on(&on).connect().await.unwrap()))
+                }
+                Grpc => Client::Grpc(EchoClient::new(
+                    GrpcChannel::builder(server.address()).on(&on).connect().await.unwrap(),
+                )),
+                Json => Client::Json(port),
+            };
+            client.call(working(0), LONG).await.unwrap().unwrap();
+            clients.push(client);
+        }
+        serving.measure_load();
+        Self { server, serving, runtime, parked, works, clients }
+    }
+
+    /// Sends calls of 200 ms all at once. They are long, so that waiting for a CPU adds little.
+    async fn burst(&self, calls: usize, timeout: impl Fn(usize) -> Duration) -> Vec<Result<(), Status>> {
+        let ends = join_all((0..calls).map(|i| self.clients[0].call(working(200), timeout(i)))).await;
+        ends.into_iter().map(Result::unwrap).collect()
+    }
+
+    /// The threads that run handlers.
+    fn threads(&self) -> u32 {
+        self.runtime.as_ref().map_or(1, |runtime| runtime.metrics().num_workers() as u32)
+    }
+
+    /// A clock that counts the seconds in which they are idle, on average. Only differences with the same `since` mean something.
+    fn idle_time(&self, since: Instant) -> f64 {
+        match self.runtime {
+            Some(_) => (self.parked.time() / self.threads()).as_secs_f64(),
+            None => since.elapsed().as_secs_f64() - self.serving.busy_time().unwrap().as_secs_f64(),
+        }
+    }
+}
+
+impl Drop for Bed {
+    fn drop(&mut self) {
+        self.runtime.take().into_iter().for_each(Runtime::shutdown_background);
+    }
+}
+
+/// One for each way in which calls wait.
+const SETUPS: [Setup; 5] = [
+    (WorksFirst, Place::Dispatcher, Brpc),
+    (YieldsFirst, Place::Dispatcher, Brpc),
+    (SleepsFirst, Place::Tokio(1), Brpc),
+    (WorksFirst, Place::Dispatcher, Grpc),
+    (AwaitsTwice, Place::Dispatcher, Grpc),
+];
+
+/// The last calls wait for more than half of their time. Some in their middle have too little, which must not harm the others:
+/// neither those of the burst, nor one that comes after the first has failed.
+pub async fn a_burst_that_fits_its_timeouts_loses_nothing(over: &'static Over) {
+    let check = async |setup| {
+        let bed = Bed::new(over, setup, 1, 1024).await;
+        let late = async {
+            until("the burst is under way", || bed.works.1.lock().unwrap().len() > 3).await;
+            bed.burst(1, |_| ms(4500)).await
+        };
+        let (ends, late) = tokio::join!(bed.burst(15, |i| ms(if i % 5 == 4 { 300 } else { 4500 })), late);
+        for (i, end) in ends.iter().chain(&late).enumerate() {
+            assert!(end.is_ok() || i % 5 == 4, "{setup:?}, call {i}: {end:?}");
+        }
+    };
+    join_all(SETUPS.map(check)).await;
+}
+
+pub async fn a_burst_that_fits_loses_nothing_after_one_that_did_not(over: &'static Over) {
+    let check = async |setup| {
+        let bed = Bed::new(over, setup, 1, 1024).await;
+        assert!(bed.burst(40, |_| ms(2800)).await.iter().any(Result::is_err));
+        bed.burst(1, |_| LONG).await;
+        until("the first burst has ended", || bed.server.stats().running == 0).await;
+        for end in bed.burst(7, |_| ms(2800)).await {
+            assert!(end.is_ok(), "{setup:?}: {end:?}");
+        }
+    };
+    join_all(SETUPS.map(check)).await;
+}
+
+/// The method is known to be expensive, and so many of its calls run that they would never fit if they all worked. Some time out.
+pub async fn handlers_that_only_wait_are_not_refused(over: &'static Over) {
+    let check = async |setup| {
+        let bed = Bed::new(over, setup, 1, 1024).await;
+        let waiting = |ms| EchoRequest { payload: vec![0; ms].into(), ..EchoRequest::default() };
+        bed.burst(2, |_| ms(1000)).await;
+        let mut calls = Vec::new();
+        for i in 0..200 {
+            calls.push(bed.clients[0].call(waiting(if i % 20 == 0 { 5000 } else { 900 }), ms(1000)));
+            sleep(ms(if i < 150 { 2 } else { 25 })).await;
+        }
+        for status in join_all(calls).await.into_iter().filter_map(|end| end.unwrap().err()) {
+            assert!(status.code() == Code::ERPCTIMEDOUT && !status.message().contains("overloaded"), "{status}");
+        }
+        assert_eq!(bed.server.stats().limited, 0, "{setup:?}");
+    };
+    join_all([SETUPS[1], SETUPS[2], SETUPS[3]].map(check)).await;
 }
 
 /// Calls that come at a steady rate, whatever the server answers.
@@ -55,59 +293,102 @@ pub async fn a_burst_that_fits_its_timeouts_loses_nothing(over: &'static Over) {
 struct Load {
     /// The rate, as a multiple of the server's capacity.
     times: f64,
-    connections: usize,
-    /// How many requests of a connection fit into the server's receive window.
-    window: u32,
+    work_ms: u32,
+    timeout: Duration,
+    lasts: Duration,
+    /// Leaves out so many of the worst spans of one timeout. A machine that stalls makes answers late in some of them, and a
+    /// server that refuses wrongly in all.
+    forgiven: usize,
 }
 
-const WORK_MS: u32 = 10;
-const TIMEOUT: Duration = Duration::from_millis(400);
-/// A server that refuses nothing answers in time for less than half of this.
-const LASTS: Duration = Duration::from_secs(3);
-
 /// The answers that arrive in time, as a share of what is possible. A server can miss that in two ways: by work whose answer
-/// comes too late, and by being idle. Time in which it waits for a CPU is neither.
-async fn useful_share(over: &Over, load: Load) -> f64 {
-    let listen = ListenConfig::default().connection(ConnectionConfig::default().recv_window_frames(load.window));
-    let (serving, works) = (own_thread(), Works::default());
-    let server = serve(over, Server::builder().on(&serving).transport(listen), works.clone());
-    let (on, mut clients) = (own_thread(), Vec::new());
-    for _ in 0..load.connections {
-        let client = EchoClient::new(Channel::builder(server.address()).on(&on).connect().await.unwrap());
-        client.echo(working(0)).await.unwrap();
-        clients.push(client);
-    }
-    serving.measure_load();
-    let gap = Duration::from_millis(WORK_MS.into()).div_f64(load.times);
+/// comes too late, and by being idle. Time in which it waits for a CPU is neither. Also returns the errors.
+async fn useful_share(bed: &Bed, Load { times, work_ms, timeout, lasts, forgiven }: Load) -> (f64, Vec<Status>) {
+    let gap = ms(work_ms.into()).div_f64(times * f64::from(bed.threads()));
     let (begun, mut calls) = (Instant::now(), Vec::new());
-    for i in (0..).take_while(|i| gap * *i < LASTS) {
+    let idle_before = bed.idle_time(begun);
+    for i in (0..).take_while(|i| gap * *i < lasts) {
         tokio::time::sleep_until((begun + gap * i).into()).await;
-        let call = clients[i as usize % clients.len()].echo(working(WORK_MS)).timeout(TIMEOUT).into_future();
-        calls.push(tokio::spawn(call));
+        let request = EchoRequest { fail_with: i as i32, ..working(work_ms) };
+        calls.push(bed.clients[i as usize % bed.clients.len()].call(request, timeout));
     }
-    let (busy, mut useful) = (serving.busy_time().unwrap().div_duration_f64(begun.elapsed()), 0);
-    for call in calls {
-        match call.await.unwrap() {
-            Ok(response) => useful += u64::from_le_bytes(response.payload[..].try_into().unwrap()),
-            Err(status) if status.code() == Code::ELIMIT => assert!(status.message().contains("add servers")),
-            Err(status) => assert_eq!(status.code(), Code::ERPCTIMEDOUT, "{status}"),
-        }
+    let busy = 1.0 - (bed.idle_time(begun) - idle_before) / begun.elapsed().as_secs_f64();
+    let ends: Vec<_> = join_all(calls).await.into_iter().map(Result::unwrap).collect();
+    for status in ends.iter().filter_map(|end| end.as_ref().err()) {
+        let is_refusal = status.code() == Code::ELIMIT && status.message().contains("add servers");
+        assert!(is_refusal || status.code() == Code::ERPCTIMEDOUT, "{status}");
     }
-    busy * useful as f64 / works.0.load(SeqCst) as f64
+    let worked = bed.works.1.lock().unwrap();
+    // The useful work and all work of each span.
+    let mut spans = BTreeMap::<u32, [Duration; 2]>::new();
+    for Worked { call, began, took } in worked.iter().filter(|worked| worked.began >= begun) {
+        let [useful, all] = spans.entry((*began - begun).div_duration_f64(timeout) as u32).or_default();
+        (*useful, *all) = (*useful + *took * u32::from(ends[*call].is_ok()), *all + *took);
+    }
+    let mut spans: Vec<_> = spans.into_values().collect();
+    spans.sort_by_key(|[useful, all]| Reverse(*all - *useful));
+    let sum = |part: usize| spans[forgiven..].iter().map(|span| span[part]).sum::<Duration>();
+    (busy * sum(0).div_duration_f64(sum(1)), ends.into_iter().filter_map(Result::err).collect())
 }
 
 pub async fn an_overloaded_server_answers_what_it_can(over: &'static Over) {
     let check = async |(times, connections, window)| {
-        let load = Load { times, connections, window };
-        // A machine that stalls makes answers late in one round. A server that refuses wrongly does so in all.
-        for _ in 0..5 {
-            let share = useful_share(over, load).await;
-            println!("{load:?}: {:.1} % of what is possible", share * 100.0);
-            if share >= 0.9 {
-                return;
-            }
-        }
-        panic!("the server answers less than 90 % of what it can under {load:?}");
+        // A server that refuses nothing answers in time for less than half of this time.
+        let load = Load { times, work_ms: 25, timeout: ms(800), lasts: ms(6400), forgiven: 3 };
+        let (share, _) = useful_share(&Bed::new(over, SETUPS[0], connections, window).await, load).await;
+        println!("{times} times, {connections} connections, window {window}: {:.1} %", share * 100.0);
+        assert!(share >= 0.9, "{share} of what is possible: {times} times, {connections} connections, window {window}");
     };
     join_all([(1.5, 1, 1024), (3.0, 1, 1024), (1.5, 8, 1024), (3.0, 48, 1024), (3.0, 1, 16)].map(check)).await;
+}
+
+pub async fn overload_is_seen_wherever_handlers_work(over: &'static Over) {
+    let check = async |(times, setup): (f64, Setup)| {
+        let load = Load { times, work_ms: 50, timeout: ms(1100), lasts: ms(11_000), forgiven: 4 };
+        let (share, errors) = useful_share(&Bed::new(over, setup, 1, 1024).await, load).await;
+        println!("{times} times, {setup:?}: {:.1} %", share * 100.0);
+        assert!(share >= 0.9, "{share} of what is possible: {times} times, {setup:?}");
+        // Of the calls that were admitted before the overload was known, those without a chance got no work.
+        let is_dropped = |status: &Status| status.message().contains("could not have ended");
+        assert!(times < 3.0 || matches!(setup.2, Grpc) || errors.iter().any(is_dropped), "{setup:?}");
+    };
+    let cells = [
+        (3.0, (YieldsFirst, Place::Dispatcher, Brpc)),
+        (1.5, (SleepsFirst, Place::Dispatcher, Brpc)),
+        (3.0, (WorksFirst, Place::Tokio(2), Brpc)),
+        (1.5, (WorksFirst, Place::Dispatcher, Grpc)),
+        (3.0, (YieldsFirst, Place::Dispatcher, Grpc)),
+    ];
+    join_all(cells.map(check)).await;
+}
+
+/// A busy machine starves the thread of HTTP/1, and 256 calls of gRPC that miss their timeout need many seconds. So this only
+/// waits for a refusal. The callers of gRPC give up long before the deadline that the server knows, as if they had queued.
+pub async fn overload_is_seen_over_http_and_when_callers_give_up(over: &'static Over) {
+    let check = async |(protocol, work_ms, timeout): (Protocol, u32, Duration)| {
+        let bed = Bed::new(over, (YieldsFirst, Place::Dispatcher, protocol), 1, 1024).await;
+        let (mut ticks, begun) = (tokio::time::interval(ms(work_ms.into()) / 3), Instant::now());
+        let mut calls = VecDeque::new();
+        loop {
+            assert!(begun.elapsed() < LONG / 2, "{protocol:?}: no call is refused");
+            calls.push_back((ticks.tick().await, bed.clients[0].call(working(work_ms), timeout)));
+            if calls[0].0.elapsed() > ms(1500) {
+                let call = calls.pop_front().unwrap().1;
+                call.abort();
+                if matches!(call.await, Ok(Err(status)) if status.code() == Code::ELIMIT) {
+                    return calls.iter().for_each(|(_, call)| call.abort());
+                }
+            }
+        }
+    };
+    join_all([(Json, 100, ms(1000)), (Grpc, 24, LONG)].map(check)).await;
+}
+
+/// The burst exceeds the limit of its connection, so calls still arrive after the others were dropped.
+pub async fn a_burst_loses_nothing_because_its_caller_drops_a_part(over: &'static Over) {
+    let bed = Bed::new(over, (WorksFirst, Place::Dispatcher, Grpc), 1, 1024).await;
+    let mut calls: Vec<_> = (0..450).map(|_| bed.clients[0].call(working(4), LONG)).collect();
+    until("the burst is under way", || bed.works.1.lock().unwrap().len() > 50).await;
+    calls.drain(150..250).for_each(|call| call.abort());
+    join_all(calls).await.into_iter().for_each(|end| end.unwrap().unwrap());
 }

@@ -1,10 +1,4 @@
-//! The requests of a connection that wait for their turn: when they were read, and which of them to refuse.
-//!
-//! A server refuses nothing while every call gets its turn before its deadline. So a burst that fits its timeouts loses nothing.
-//! A call whose deadline has passed is refused, and proves that the dispatcher is overloaded. Serving the calls behind it in
-//! order would answer each of them just too late. So from then on, a call that has waited for half of its time is refused if
-//! more work waits behind it than fits into its timeout. The server stays busy with younger calls, and the caller still has
-//! the time to try another server. This ends by itself when no call has been refused for the length of a timeout.
+//! The requests of a connection that wait for their turn: when they were read, and how much work waits behind each.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -13,7 +7,7 @@ use std::time::{Duration, Instant};
 use ucrpc_transport::{Dispatcher, Frame, Frames, Purpose};
 
 use crate::Status;
-use crate::server::{Method, busy_since};
+use crate::server::Method;
 
 /// How much a busy session takes out of the receive window, bytes: as much again as the default window. All sessions of a
 /// dispatcher together take at most a quarter of its receive quota.
@@ -26,8 +20,6 @@ const BEHIND: Duration = Duration::from_millis(20);
 const FRAME_COST: u64 = 256;
 
 thread_local! {
-    /// Until when this thread's dispatcher counts as overloaded.
-    static OVERLOADED_UNTIL: Cell<Option<Instant>> = const { Cell::new(None) };
     /// The cost of the frames that the sessions of this thread have read ahead.
     static ALL_AHEAD: Cell<u64> = const { Cell::new(0) };
 }
@@ -124,31 +116,17 @@ impl Arrivals {
         read: Instant,
         timeout_ms: Option<i32>,
     ) -> Result<(), Status> {
-        match (busy_since(read), timeout_ms) {
-            (Some(waited), Some(ms @ 1..)) if waited.as_micros() > ms as u128 * 500 => {
-                self.judge(frames, method, read, Duration::from_millis(ms as u64))
-            }
-            _ => Ok(()),
-        }
+        let timeout = || timeout_ms.filter(|ms| *ms > 0).map(|ms| Duration::from_millis(ms as u64));
+        let checked = method.in_time(read, timeout, |waited| self.behind(frames, waited));
+        checked.inspect_err(|_| self.refused.set(self.refused.get() + 1))
     }
 
-    /// Decides about a call that has waited for more than half of its timeout.
-    #[cold]
-    fn judge(&self, frames: &Frames, method: Method<'_>, read: Instant, timeout: Duration) -> Result<(), Status> {
-        let (now, deadline) = (Instant::now(), read + timeout);
-        let (waited, overloaded_until) = (now - read, OVERLOADED_UNTIL.get());
-        // A call with a short timeout proves nothing about those that have more time.
-        let is_overloaded = overloaded_until.is_some_and(|until| deadline <= until);
+    /// How long the frames that wait will take, if the one that was taken last has `waited` for those before it.
+    fn behind(&self, frames: &Frames, waited: Duration) -> Duration {
         // The connection's own pace includes the turns of all others.
         let served = self.turns.front().map_or(1, |turn| self.served(frames).saturating_sub(turn.served).max(1));
         // The last request also needs a turn to be read, and one to be answered.
-        let needed = (self.ahead.len() + frames.left() + 3) as u128;
-        let has_too_much = waited.as_micros() * needed > timeout.as_micros() * u128::from(served);
-        if now >= deadline || (is_overloaded && has_too_much) {
-            OVERLOADED_UNTIL.set(overloaded_until.max(Some(now + timeout)));
-            self.refused.set(self.refused.get() + 1);
-            return Err(method.overloaded(waited, timeout));
-        }
-        Ok(())
+        let needed = self.ahead.len() + frames.left() + 3;
+        waited.mul_f64(needed as f64 / served as f64)
     }
 }

@@ -467,7 +467,7 @@ impl Session {
         to: ReplyTo,
         cx: &mut Context<'_>,
     ) {
-        match call.start(context, message, Some(at), cx) {
+        match call.start(context, message, Some(at), None, cx) {
             Started::Running(call) => self.replies.keep(call, to),
             Started::Ended(result) => self.replies.answer(to, result, self.frames.left() > 0),
         }
