@@ -91,8 +91,10 @@ fn ours(evidence: &Evidence<'_>) -> Vec<Finding> {
 
 /// Variables that UCX's log lists as unused.
 fn unused(evidence: &Evidence<'_>) -> Vec<Finding> {
-    let words = evidence.answer().log.iter().filter_map(|line| line.text.strip_prefix("unused env variable"));
-    let names = words.filter_map(|rest| rest.split_once(": ")?.1.split(" (").next()).flat_map(|list| list.split(','));
+    // UCX 1.13 writes "unused env variables: A,B (set ...)", and 1.22 "unused environment variables: A (maybe: C?); B".
+    let words = evidence.answer().log.iter().filter_map(|line| line.text.strip_prefix("unused env")?.split_once(": "));
+    let lists = words.flat_map(|(_, rest)| rest.split(';')).filter_map(|part| part.split(" (").next());
+    let names = lists.flat_map(|list| list.split(','));
     // The list also has ucrpc's defaults for transports that this machine lacks. They are not the user's mistake.
     let names = names.map(str::trim).filter(|name| evidence.machine.env(name).is_some());
     let finding = |name: &str| {

@@ -102,7 +102,8 @@ fn about(library: &Library) -> Vec<Finding> {
 fn complaints(evidence: &Evidence<'_>) -> Vec<Finding> {
     let lines = evidence.answer().log.iter().filter(|line| line.level == "WARN" || line.level == "ERROR");
     let mut found: Vec<Finding> = Vec::new();
-    for line in lines.filter(|line| !line.text.starts_with("unused env variable")) {
+    let is_about_variables = |text: &str| text.starts_with("unused env") || text.starts_with("(set UCX_WARN_UNUSED");
+    for line in lines.filter(|line| !is_about_variables(&line.text)) {
         let finding = complaint(&line.text, line.level == "ERROR");
         if !found.iter().any(|other| other.what == finding.what) {
             found.push(finding);
