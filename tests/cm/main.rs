@@ -18,7 +18,6 @@ mod scale;
 mod wait;
 
 use std::{
-    io::Write,
     process::ExitCode,
     time::{Duration, Instant},
 };
@@ -450,10 +449,9 @@ fn cycles() {
             after_some = settle();
         }
     }
-    let now = settle();
-    println!("descriptors after 50 cycles: {after_some}, at the end: {now}");
-    assert!(now <= after_some + 4, "descriptors leak: {after_some} -> {now}");
-    std::io::stdout().flush().unwrap();
+    println!("descriptors after 50 cycles: {after_some}, at the end: {}", settle());
+    // UCX closes the sockets of an endpoint a moment after it.
+    wait::eventually("no descriptors leak", || open_fds() <= after_some + 4);
     drop(listener);
     bed.finish();
 }

@@ -16,7 +16,7 @@ use ucrpc::{CallContext, Channel, Dispatcher, DispatcherConfig, Server, Status, 
 
 use self::echo_client::EchoClient;
 use crate::bed::is_alone;
-use crate::wait::eventually;
+use crate::wait::within;
 
 ucrpc::include_proto!("ucrpc.example");
 
@@ -24,6 +24,8 @@ const MIB: usize = 1 << 20;
 const CONNECTIONS: usize = 4;
 const STREAMS: usize = 1024;
 
+/// How long a busy machine may take to open or end all streams.
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// The server's receive quota.
 const QUOTA: usize = 16 * MIB;
 
@@ -109,7 +111,7 @@ impl Bed {
         let port = self.server.address().host_port().unwrap().port;
         let mut sockets: Vec<_> = (0..CONNECTIONS).map(|_| TcpStream::connect(("127.0.0.1", port)).unwrap()).collect();
         sockets.iter_mut().for_each(|socket| socket.write_all(&requests).unwrap());
-        eventually("all streams are open", || self.server.stats().running == (CONNECTIONS * STREAMS) as u64);
+        within(TIMEOUT, "all streams are open", || self.server.stats().running == (CONNECTIONS * STREAMS) as u64);
         sockets
     }
 
@@ -120,7 +122,7 @@ impl Bed {
         println!("memory has grown by {} of {} MiB", grown / MIB, allowed / MIB);
         assert!(grown <= allowed);
         drop(sockets);
-        eventually("all streams have ended", || self.server.stats().running == 0);
+        within(TIMEOUT, "all streams have ended", || self.server.stats().running == 0);
         self.check_honest();
     }
 }
@@ -135,7 +137,7 @@ fn streams_that_the_peer_does_not_read_stay_within_the_limits() {
     let sockets = bed.open("List");
     // The honest stream takes many turns of the server, in each of which a producer could be asked.
     let mut before = 0;
-    eventually("the producers rest", || {
+    within(TIMEOUT, "the producers rest", || {
         bed.check_honest();
         std::mem::replace(&mut before, bed.made.load(SeqCst)) == before
     });

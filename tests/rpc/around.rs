@@ -171,6 +171,8 @@ fn credentials_are_checked_once_for_each_connection(bed: &Bed) {
         if data == b"sesame" { Ok(()) } else { Err(Status::new(Code::EPERM, "who are you?")) }
     }));
     let good = EchoClient::new(bed.channel(&server).credentials("sesame").connect_lazy().unwrap());
+    // Over `auto://`, the first calls would otherwise use a connection of their own.
+    good.caller().block_on(good.caller().connected()).unwrap();
     for i in 0..5 {
         good.echo(request(bytes_of(i, i))).blocking().unwrap();
     }

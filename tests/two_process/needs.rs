@@ -14,6 +14,7 @@ const AS_ROOT: &str = r#"set -e
 mount -t tmpfs tmpfs /run
 mkdir /run/etc
 touch /run/etc/hosts /run/etc/resolv.conf
+echo multi on >/run/etc/host.conf
 for file in /etc/ld.so.cache /etc/nsswitch.conf; do test ! -e $file || cp $file /run/etc; done
 mount --bind /run/etc /etc
 PATH=$PATH:/usr/sbin:/sbin exec "$@""#;

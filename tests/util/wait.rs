@@ -8,10 +8,15 @@ use std::{
 use ucrpc_transport::Dispatcher;
 
 /// Waits until `check` returns true.
-pub(crate) fn eventually(what: &str, mut check: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(20);
+pub(crate) fn eventually(what: &str, check: impl FnMut() -> bool) {
+    within(Duration::from_secs(20), what, check);
+}
+
+/// Like [`eventually`], for work that takes seconds even on an idle machine.
+pub(crate) fn within(timeout: Duration, what: &str, mut check: impl FnMut() -> bool) {
+    let deadline = Instant::now() + timeout;
     while !check() {
-        assert!(Instant::now() < deadline, "not within 20 s: {what}");
+        assert!(Instant::now() < deadline, "not within {timeout:?}: {what}");
         std::thread::sleep(Duration::from_millis(1));
     }
 }
