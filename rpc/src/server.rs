@@ -40,7 +40,7 @@ pub use self::histogram::Histogram;
 pub(crate) use self::identify::Identifying;
 pub use self::latency::{ErrorCounts, MethodLatency};
 pub use self::monitor::Monitor;
-pub(crate) use self::notices::busy_since;
+pub(crate) use self::overload::busy_since;
 pub(crate) use self::shared::ServerInner;
 pub use self::shutdown::Stopping;
 pub(crate) use self::shutdown::{Life, ServerPhase, Ticket};

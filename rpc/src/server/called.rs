@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use super::overload::MethodKey;
 use crate::service::{MethodId, ServiceDescriptor};
 
 /// A method, for a log.
@@ -9,6 +10,14 @@ use crate::service::{MethodId, ServiceDescriptor};
 pub(super) struct Called {
     pub(super) service: &'static ServiceDescriptor,
     pub(super) method: MethodId,
+}
+
+impl Called {
+    /// All methods that the service does not declare share a key, so that callers cannot add keys.
+    pub(super) fn key(self) -> MethodKey {
+        let method = self.service.methods.len().min(self.method.0 as usize);
+        MethodKey { service: std::ptr::from_ref(self.service).addr(), method }
+    }
 }
 
 impl fmt::Display for Called {

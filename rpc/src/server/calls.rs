@@ -300,7 +300,7 @@ impl Waiting<'_> {
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         if let Some((called, begun, timeout)) = self.unanswered {
-            self.client.server.handlers.executor().abandoned(called, begun, timeout);
+            self.client.server.handlers.executor().abandoned(called.key(), begun, timeout);
         }
         let (Some(call), server) = (self.call.take(), &self.client.server) else { return };
         // Dropping a handler may need the runtime.

@@ -133,7 +133,8 @@ impl<'a> Method<'a> {
     #[inline(never)]
     fn judge(self, read: Instant, timeout: Duration, behind: impl FnOnce(Duration) -> Duration) -> Result<(), Status> {
         let now = Instant::now();
-        let admitted = self.server.handlers.executor().admit(self.called(), (read, timeout), behind(now - read), now);
+        let admitted =
+            self.server.handlers.executor().admit(self.called().key(), (read, timeout), behind(now - read), now);
         admitted.map_err(|backlog| self.overloaded(now - read, backlog, timeout))
     }
 
@@ -150,7 +151,7 @@ impl<'a> Method<'a> {
     /// Adds a call that has to wait to the backlog of this dispatcher. A handler on tokio has its booking there.
     pub(super) fn book(self, deadline: Deadline) -> Option<Booking> {
         let handlers = &self.server.handlers;
-        if handlers.away { None } else { handlers.executor().book(self.called(), deadline) }
+        if handlers.away { None } else { handlers.executor().book(self.called().key(), deadline.instant()) }
     }
 
     #[inline(always)]

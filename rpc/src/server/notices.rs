@@ -67,9 +67,8 @@ impl Hold {
 
     #[cold]
     fn ticked(self, now: Timespec, server: &ServerInner, called: Called) {
-        let (at, held) = (Instant::now(), Duration::try_from(now - self.0).unwrap_or_default());
-        BUSY_AT.set(Some(at));
-        overload::note_slow_poll(at, held);
+        let held = Duration::try_from(now - self.0).unwrap_or_default();
+        overload::note_slow_poll(held);
         ucrpc_transport::took_long();
         if held > HOLD {
             report(server, called, held);
@@ -82,17 +81,6 @@ impl Hold {
 #[inline]
 fn coarse_now() -> Timespec {
     clock_gettime(ClockId::MonotonicCoarse)
-}
-
-thread_local! {
-    /// When the last handler ended during which that clock moved.
-    static BUSY_AT: Cell<Option<Instant>> = const { Cell::new(None) };
-}
-
-/// How long handlers have kept this thread since `then`, at least. It reads no clock, and may lack a tick.
-#[inline]
-pub(crate) fn busy_since(then: Instant) -> Option<Duration> {
-    BUSY_AT.get().filter(|at| *at > then).map(|at| at - then)
 }
 
 #[cold]

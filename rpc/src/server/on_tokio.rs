@@ -23,7 +23,7 @@ pub(super) fn spawn(
     inherited: Inherited,
 ) -> ReplyFuture {
     let executor = server.handlers.executor();
-    let booking = executor.clone().book(called, inherited.deadline);
+    let booking = executor.clone().book(called.key(), inherited.deadline.instant());
     Box::pin(Remote(runtime.spawn(Task { handler, inherited, booking, executor, server })))
 }
 

@@ -18,10 +18,6 @@ use std::time::{Duration, Instant};
 
 use ucrpc_transport::lock::Mutex;
 
-use super::called::Called;
-use super::notices::busy_since;
-use crate::call::Deadline;
-
 /// The longest backlog of an overloaded executor, as a share of a new call's timeout. A call may take twice as long as the
 /// backlog that it finds, because tokio does not poll tasks in the order in which they became ready.
 const BACKLOG: f64 = 0.4;
@@ -37,9 +33,11 @@ const TICK: Duration = Duration::from_millis(10);
 
 thread_local! {
     static DISPATCHER: OnceCell<Arc<Executor>> = const { OnceCell::new() };
+    /// When the last handler ended during which the coarse clock moved.
+    static BUSY_AT: Cell<Option<Instant>> = const { Cell::new(None) };
     /// Until when this thread may be admitting calls for an overloaded executor.
     static OVERLOADED_UNTIL: Cell<Option<Instant>> = const { Cell::new(None) };
-    /// The later of that and the end of the last slow poll, so that the fast path reads only one value.
+    /// The later of these two, so that the fast path reads only one value.
     static CHECK_UNTIL: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
@@ -55,34 +53,43 @@ pub(super) fn may_be_late(read: Instant, timeout: Duration) -> bool {
     has_queued(read, timeout) || OVERLOADED_UNTIL.get() > Some(read)
 }
 
+/// How long handlers have kept this thread since `then`, at least. It reads no clock, and may lack a tick.
+#[inline]
+pub(crate) fn busy_since(then: Instant) -> Option<Duration> {
+    BUSY_AT.get().filter(|at| *at > then).map(|at| at - then)
+}
+
 /// Whether handlers have kept this thread for half of a call's time.
 #[inline]
 fn has_queued(read: Instant, timeout: Duration) -> bool {
     busy_since(read).is_some_and(|busy| busy > timeout.saturating_sub(busy))
 }
 
-/// Notes a poll that has kept this thread's dispatcher until `now`.
-pub(super) fn note_slow_poll(now: Instant, held: Duration) {
-    CHECK_UNTIL.set(CHECK_UNTIL.get().max(Some(now)));
+/// Notes a poll that has kept this thread's dispatcher until now.
+pub(super) fn note_slow_poll(held: Duration) {
+    let now = Some(Instant::now());
+    BUSY_AT.set(now);
+    CHECK_UNTIL.set(CHECK_UNTIL.get().max(now));
     DISPATCHER.with(|own| own.get().into_iter().for_each(|executor| executor.add_work(held)));
+}
+
+/// Identifies a method within the process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct MethodKey {
+    pub(super) service: usize,
+    pub(super) method: usize,
 }
 
 /// Calls that are expected to need about the same work. The timeout tells a long poll from a quick call of the same method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Class {
-    service: usize,
-    method: usize,
+    method: MethodKey,
     magnitude: u32,
 }
 
 impl Class {
-    fn of(Called { service, method }: Called, timeout: Duration) -> Self {
-        Self {
-            service: std::ptr::from_ref(service).addr(),
-            // All methods that the service does not declare share a class, so that callers cannot add classes.
-            method: service.methods.len().min(method.0 as usize),
-            magnitude: magnitude(timeout),
-        }
+    fn of(method: MethodKey, timeout: Duration) -> Self {
+        Self { method, magnitude: magnitude(timeout) }
     }
 }
 
@@ -235,7 +242,7 @@ impl Executor {
     /// the call would wait for.
     pub(super) fn admit(
         &self,
-        called: Called,
+        method: MethodKey,
         (read, timeout): (Instant, Duration),
         behind: Duration,
         now: Instant,
@@ -244,7 +251,7 @@ impl Executor {
         let overload = self.overload(state, timeout, now);
         let threads = overload.map_or(self.threads, |overload| overload.threads);
         let waited = now - read;
-        let backlog = state.backlog(Class::of(called, timeout.saturating_sub(waited))).div_f64(threads);
+        let backlog = state.backlog(Class::of(method, timeout.saturating_sub(waited))).div_f64(threads);
         let waiting = behind.saturating_add(backlog);
         let is_refused = |overload: Overload| {
             overload.max_backlog.is_some_and(|max| backlog > max.min(timeout.mul_f64(BACKLOG)))
@@ -262,10 +269,10 @@ impl Executor {
     }
 
     /// Adds a call to the backlog, unless it has no deadline.
-    pub(super) fn book(self: Arc<Self>, called: Called, deadline: Deadline) -> Option<Booking> {
-        let (deadline, now) = (deadline.instant()?, Instant::now());
+    pub(super) fn book(self: Arc<Self>, method: MethodKey, deadline: Option<Instant>) -> Option<Booking> {
+        let (deadline, now) = (deadline?, Instant::now());
         let (timeout, mut state) = (deadline - now, self.state.lock());
-        let (class, begun) = (Class::of(called, timeout), state.mark(now));
+        let (class, begun) = (Class::of(method, timeout), state.mark(now));
         state.classes.entry(class).or_default().running += 1;
         // This is how a dispatcher learns of an overload that another thread has found.
         self.overload(&mut state, timeout, now);
@@ -278,8 +285,8 @@ impl Executor {
     /// A client of HTTP/2 queues the calls that exceed its connection's limit, and they arrive with their whole timeout. Their
     /// deadlines then seem far away when they miss them. So it also proves overload if callers keep abandoning a fifth of their
     /// calls in a long backlog. Halving that backlog makes room on the connection, which empties the client's queue.
-    pub(super) fn abandoned(&self, called: Called, begun: Instant, timeout: Duration) {
-        let (state, class, now) = (&mut *self.state.lock(), Class::of(called, timeout), Instant::now());
+    pub(super) fn abandoned(&self, method: MethodKey, begun: Instant, timeout: Duration) {
+        let (state, class, now) = (&mut *self.state.lock(), Class::of(method, timeout), Instant::now());
         if state.classes.get(&class).is_none_or(|work| work.running < MANY) {
             return;
         }
