@@ -27,9 +27,11 @@ impl<T: Send + Sync> PerProcess<T> {
             if let Some((_, value)) = unsafe { known.as_ref() }.filter(|(process, _)| process.is_this()) {
                 return value;
             }
-            // If two threads get here at once, one value is leaked unused.
             let made = Box::into_raw(Box::new((Process::this(), (self.make)())));
-            let _ = self.value.compare_exchange(known, made, Ordering::Release, Ordering::Relaxed);
+            if self.value.compare_exchange(known, made, Ordering::Release, Ordering::Relaxed).is_err() {
+                // SAFETY: it comes from a box and was not published, so no other thread knows it.
+                drop(unsafe { Box::from_raw(made) });
+            }
         }
     }
 }
