@@ -138,7 +138,7 @@ pub enum BadFrame {
 #[non_exhaustive]
 pub enum EncodeError {
     /// Meta, message and attachment together are above the limit.
-    #[error("{size} bytes are above the sender's limit of {limit}: raise its max_message")]
+    #[error("{size} bytes are above the sender's limit of {limit}: raise its max_message or Limits::max_body_size")]
     BodyTooLarge {
         /// Bytes of the frame after its header.
         size: u64,
