@@ -11,8 +11,8 @@ for target in $targets; do
     # New inputs go to a scratch corpus: what is kept is chosen by hand.
     scratch=target/fuzz/$target
     mkdir -p "$scratch"
-    "target/asan/debug/$target" "$scratch" "fuzz/corpus/$target" -max_total_time="$1" -timeout=60 -artifact_prefix="$scratch-" \
-        2>"$scratch.log" || { cat "$scratch.log"; exit 1; }
+    "target/asan/debug/$target" "$scratch" "fuzz/corpus/$target" -max_total_time="$1" -timeout=60 ${CI:+-seed=1} \
+        -artifact_prefix="$scratch-" 2>"$scratch.log" || { cat "$scratch.log"; exit 1; }
     printf '%s: ' "$target"
     grep 'DONE *cov: [1-9]' "$scratch.log"
 done

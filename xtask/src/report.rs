@@ -17,6 +17,6 @@ pub(crate) fn table(header: &[&str], rows: &[Vec<String>], right: &[usize]) {
         println!("{}", text.trim_end());
     };
     line(&header.iter().map(|h| (*h).to_owned()).collect::<Vec<_>>());
-    println!("{}", "-".repeat(widths.iter().sum::<usize>() + 2 * (columns - 1)));
+    println!("{}", "-".repeat((widths.iter().sum::<usize>() + 2 * (columns - 1)).min(80)));
     rows.iter().for_each(|row| line(row));
 }
