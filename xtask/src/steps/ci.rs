@@ -32,7 +32,10 @@ pub(super) const STEPS: &[Step] = &[
         name: "wheels",
         about: "processes with other versions of UCX, which this step downloads",
         needs: &[UCX, PIP],
-        lines: &["sh xtask/scripts/wheels.sh", "cargo test --workspace --test two_process -- --ignored versions/"],
+        lines: &[
+            "sh xtask/scripts/wheels.sh",
+            "cargo test --workspace --test two_process -- --test-threads=$((2*$(nproc))) --ignored versions/",
+        ],
         ..STEP
     },
     Step {
@@ -41,7 +44,7 @@ pub(super) const STEPS: &[Step] = &[
         needs: &[UCX, PIP, IPROUTE, NFTABLES, NAMESPACES],
         lines: &[
             "sh xtask/scripts/wheels.sh",
-            "cargo test --workspace --test two_process -- --ignored netns/",
+            "cargo test --workspace --test two_process -- --test-threads=$((2*$(nproc))) --ignored netns/",
             "cargo test --workspace --test doctor -- --ignored",
         ],
         ..STEP
