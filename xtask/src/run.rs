@@ -53,7 +53,7 @@ fn one(line: &str, mode: &mut Mode<'_>) -> Result<(), Fault> {
     let status = child.wait().map_err(failed)?;
     match status.code() {
         Some(0) => filters.check().map_err(|error| Fault::Failed(format!("{error}: {line}"))),
-        Some(code) if code == NOT_CHECKED.into() => Err(Fault::NotRun(format!("`{line}` says why"))),
+        Some(code) if code == i32::from(NOT_CHECKED) => Err(Fault::NotRun(format!("`{line}` says why"))),
         _ => Err(Fault::Failed(format!("{}{line} ({status})", filters.failures()))),
     }
 }

@@ -1,4 +1,4 @@
-//! Scenarios for `xtask/scripts/loom.sh`, which explores all their interleavings. Without loom, they run many times with real
+//! Scenarios for `cargo xtask test loom`, which explores all their interleavings. Without loom, they run many times with real
 //! threads.
 
 use super::primitive::{Arc, AtomicBool, AtomicU64, Condvar, Mutex, Ordering, model, thread};

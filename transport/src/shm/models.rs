@@ -1,4 +1,4 @@
-//! Scenarios for `xtask/scripts/loom.sh`, which explores all their interleavings. Without loom they run many times over with real threads.
+//! Scenarios for `cargo xtask test loom`, which explores all their interleavings. Without loom they run many times over with real threads.
 
 use std::{cell::Cell, mem::MaybeUninit};
 
