@@ -52,3 +52,11 @@ pub use service::Registry;
 pub use service::Service;
 pub use status::{Code, Origin, Status};
 pub use streaming::Streaming;
+
+/// `tests/api` lists hidden items too, but rustdoc leaves out the auto traits of a type whose own definition is hidden.
+#[cfg(test)]
+const _: () = {
+    const fn has_auto_traits<T: Send + Sync + Unpin>() {}
+    has_auto_traits::<Registry>();
+    has_auto_traits::<streaming::ServedStream>();
+};
