@@ -30,10 +30,11 @@ impl Rng {
 /// would spend more time on these numbers than on all that the tests check.
 pub(crate) fn random_bytes(seed: u64, len: usize) -> Bytes {
     const PIECE: usize = 4096;
+    // The test peers of the releases check what they receive against the same table, so it must not change.
     static TABLE: LazyLock<Vec<u8>> = LazyLock::new(|| {
         let mut rng = Rng::new(0);
         let mut table = Vec::new();
-        (0..(256 << 10) / 8).for_each(|_| table.extend_from_slice(&rng.next().to_le_bytes()));
+        (0..(1 << 20) / 8).for_each(|_| table.extend_from_slice(&rng.next().to_le_bytes()));
         table
     });
     let mut rng = Rng::new(seed);

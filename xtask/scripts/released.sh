@@ -5,7 +5,7 @@ cd "$(dirname "$0")/../.."
 root=$PWD
 
 # Other crates are built once, for all releases and for today, wherever their versions and features agree. That is why
-# the build below names `--workspace`, as the step `test` does.
+# the build below names `--workspace`, and has today's profile.
 export CARGO_BUILD_BUILD_DIR="$root/target"
 
 for release in ec01c64 3d846d6; do
@@ -27,6 +27,7 @@ for release in ec01c64 3d846d6; do
 
     RUSTC_WORKSPACE_WRAPPER=$wrapper CARGO_TARGET_DIR=$source/out CARGO_INCREMENTAL=0 \
         cargo build --locked --workspace --test two_process --bin ucrpc --example program \
+        --config 'profile.dev.package."*".debug=false' --config 'profile.dev.build-override.debug="line-tables-only"' \
         --message-format=json-render-diagnostics >built.json
     mkdir -p "$bin"
     ln -f "$(sed -n 's/.*"executable":"\([^"]*\/two_process-[^"]*\)".*/\1/p' built.json)" "$bin/two_process"
