@@ -28,8 +28,9 @@ pub const EVERYWHERE: &[Case] = cases![pools_and_streams_reach_all_servers];
 fn a_replica_that_hangs_or_fails_loses_its_calls_and_gets_them_back(bed: &Bed) {
     let check = |balance, hangs| {
         let [a, b] = replicas(bed);
-        // Failures are rated against the latency of answers, which the delays of a busy machine must not multiply.
-        [&a, &b].iter().for_each(|server| server.mood.millis.store(10, SeqCst));
+        // An error is rated against the latency of answers, which the delays of a busy machine must not multiply. A timeout
+        // is rated by its length, which must be a hundred times that latency.
+        [&a, &b].iter().for_each(|server| server.mood.millis.store(if hangs { 0 } else { 10 }, SeqCst));
         let channel = open(bed, Channel::builder(a.to_string()).address(b.to_string()).balance(balance));
         let start = Instant::now();
         eventually("there is a median", || call(&channel).blocking().is_ok() && start.elapsed() > 300 * MS);
