@@ -132,10 +132,8 @@ fn write_packages(source: &Source) -> PathBuf {
             String::new(),
         ),
     };
-    if *source == Source::Path {
-        write_names(&folder.join("names"));
-        members.push("names".to_owned());
-    }
+    write_names(&folder.join("names"), &dependencies);
+    members.push("names".to_owned());
     write(
         &folder.join("Cargo.toml"),
         &format!("[workspace]\nresolver = \"2\"\nmembers = {members:?}\n\n[profile.dev]\ndebug = false\n{patches}"),
@@ -162,15 +160,8 @@ fn write_packages(source: &Source) -> PathBuf {
 }
 
 /// Files that import each other, with names that Rust does not allow, and with examples in their comments.
-fn write_names(package: &Path) {
-    let ucrpc = root().display().to_string();
-    write(
-        &package.join("Cargo.toml"),
-        &format!(
-            "[package]\nname = \"names\"\nedition = \"2024\"\n\n[dependencies]\nucrpc.path = \"{ucrpc}\"\n\n\
-             [build-dependencies]\nucrpc-build.path = \"{ucrpc}/codegen\"\n"
-        ),
-    );
+fn write_names(package: &Path, dependencies: &str) {
+    write(&package.join("Cargo.toml"), &format!("[package]\nname = \"names\"\nedition = \"2024\"\n\n{dependencies}"));
     let protos = [
         ("common.proto", "package common; message Money { int64 cents = 1; }"),
         ("none.proto", "message Colour { string name = 1; }"),

@@ -8,5 +8,7 @@ check() {
 check ''
 check ucrpc/tls,ucrpc-http/grpc,ucrpc-net/axum
 check ucrpc/tower,ucrpc-http/json,ucrpc-net/tonic
+echo "features: the bindings under the name of their folder"
+cargo clippy --quiet --manifest-path ucx-sys/Cargo.toml -- -D warnings
 echo "features: the tool as the demo builds it"
 cargo clippy --quiet -p ucrpc-cli --no-default-features -- -D warnings

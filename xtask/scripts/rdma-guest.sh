@@ -59,7 +59,9 @@ rpc_part='payloads_attachments_and_metadata_come_back messages_of_every_size_arr
 short_contract='frames_come_back_unchanged large_bodies_go_by_rdma_read small_bodies_go_by_send
     the_application_can_decide_about_bodies_later an_abort_ends_every_frame_once only_the_same_tls_session_leaves_tcp'
 short_rpc='payloads_attachments_and_metadata_come_back messages_of_every_size_arrive dropping_a_call_drops_its_handler messages_go_both_ways'
-if [ -n "${UCRPC_RDMA_SHORT:-}" ]; then part=$short_contract rpc_part=$short_rpc; fi
+# It runs only the contract over UD too, because the layers above it cannot tell RC from UD.
+also_ud=yes
+if [ -n "${UCRPC_RDMA_SHORT:-}" ]; then part=$short_contract rpc_part=$short_rpc also_ud=''; fi
 
 [ -z "${UCRPC_RDMA_CASES:-}" ] || part=$UCRPC_RDMA_CASES rpc_part=$UCRPC_RDMA_CASES
 
@@ -109,7 +111,7 @@ for suite in $suites; do
             suite "${part:+part of }the contract over $backend" cases contract "$backend" $part
         done ;;
     rpc)
-        for backend in ${UCRPC_RDMA_BACKENDS:-ucx-rc ucx-ud}; do
+        for backend in ${UCRPC_RDMA_BACKENDS:-ucx-rc ${also_ud:+ucx-ud}}; do
             # shellcheck disable=SC2086
             suite "${rpc_part:+part of }rpc over $backend" cases rpc "$backend" $rpc_part
         done ;;
@@ -117,7 +119,7 @@ for suite in $suites; do
         suite "registration with the system's ucx" registration
         for library in ${UCRPC_RDMA_UCX:-}; do suite "registration with $library" registration "$library"; done ;;
     tonic)
-        for tls in rc ud; do
+        for tls in rc ${also_ud:+ud}; do
             suite "tonic over $tls" env UCX_TLS=$tls UCX_NET_DEVICES=rxe0:1 "$folder/tonic" --exact with_tonic::over_the_lanes_of_ucx_tls --ignored
         done ;;
     bytes)

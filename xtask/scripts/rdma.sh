@@ -5,7 +5,7 @@
 # UCRPC_RDMA_UCX="/opt/a/lib /opt/b/lib": registration runs with these builds of UCX next to the system's. The default is 1.16 and 1.22 of conda-forge,
 #   which micromamba installs below ~/.cache/ucrpc, and none in the short form.
 # UCRPC_RDMA_LIMIT=SECONDS: for all that runs in one guest.
-# UCRPC_RDMA_SHORT=1, as in `cargo xtask test --ci`: a few cases of each suite over rc and ud, and the check of the checks.
+# UCRPC_RDMA_SHORT=1, as in `cargo xtask test --ci`: a few cases of each suite, and the check of the checks.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 share=$(mktemp -d)

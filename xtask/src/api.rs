@@ -71,9 +71,9 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode, String> {
 fn describe() -> Result<std::path::PathBuf, String> {
     let target = root().join("target/api");
     let mut command = Command::new("cargo");
-    command.args(["doc", "--quiet", "--no-deps", "--lib"]);
+    // With the packages of the step `docs`, the dependencies have its features, and need not be checked again.
+    command.args(["doc", "--quiet", "--no-deps", "--lib", "--workspace"]);
     for (_, package, folder) in LIBRARIES {
-        command.args(["--package", package]);
         let path = root().join(folder).join("Cargo.toml");
         let manifest = fs::read_to_string(&path).map_err(|e| format!("{}: {e}", path.display()))?;
         let features = features(&manifest).map(|feature| format!("{package}/{feature}"));

@@ -14,7 +14,8 @@ pub(super) const STEPS: &[Step] = &[
         lines: &[
             // This also builds the examples, which a test runs.
             "cargo test --workspace --no-run",
-            "UCRPC_BACKENDS=-tcp,-shm,-ucx-posix cargo test --workspace --test '*' --no-fail-fast",
+            // The step `msrv` builds the programs outside the workspace.
+            "UCRPC_BACKENDS=-tcp,-shm,-ucx-posix cargo test --workspace --tests --no-fail-fast -- --skip=the_programs_",
         ],
         long: &["UCRPC_LONG=1 cargo test --workspace --no-fail-fast"],
         ..STEP
@@ -45,6 +46,11 @@ pub(super) const STEPS: &[Step] = &[
         lines: &[
             "sh xtask/scripts/wheels.sh",
             "cargo test --workspace --test two_process -- --test-threads=$((2*$(nproc))) --ignored netns/",
+            "cargo test --workspace --test doctor -- --ignored",
+        ],
+        long: &[
+            "sh xtask/scripts/wheels.sh",
+            "UCRPC_LONG=1 cargo test --workspace --test two_process -- --ignored netns/",
             "cargo test --workspace --test doctor -- --ignored",
         ],
         ..STEP
