@@ -9,6 +9,12 @@ check ''
 check ucrpc/tls,ucrpc-http/grpc,ucrpc-net/axum
 check ucrpc/tower,ucrpc-http/json,ucrpc-net/tonic
 echo "features: the bindings under the name of their folder"
-cargo clippy --quiet --manifest-path ucx-sys/Cargo.toml -- -D warnings
+user=$(mktemp -d)
+trap 'rm -rf "$user"' EXIT
+cargo init --quiet --lib --vcs none --name user "$user"
+echo "ucx-sys.path = \"$PWD/ucx-sys\"" >>"$user/Cargo.toml"
+echo 'pub use ucx_sys::load;' >"$user/src/lib.rs"
+cp Cargo.lock "$user"
+cargo check --quiet --offline --manifest-path "$user/Cargo.toml"
 echo "features: the tool as the demo builds it"
 cargo clippy --quiet -p ucrpc-cli --no-default-features -- -D warnings

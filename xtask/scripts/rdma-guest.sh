@@ -120,7 +120,7 @@ for suite in $suites; do
         for library in ${UCRPC_RDMA_UCX:-}; do suite "registration with $library" registration "$library"; done ;;
     tonic)
         for tls in rc ${also_ud:+ud}; do
-            suite "tonic over $tls" env UCX_TLS=$tls UCX_NET_DEVICES=rxe0:1 "$folder/tonic" --exact with_tonic::over_the_lanes_of_ucx_tls --ignored
+            suite "tonic over $tls" env UCX_TLS="$tls" UCX_NET_DEVICES=rxe0:1 "$folder/tonic" --exact with_tonic::over_the_lanes_of_ucx_tls --ignored
         done ;;
     bytes)
         # Each run starts UCX anew. With its usual number of buffers, that outlasts a handshake on a busy host.
