@@ -15,10 +15,9 @@ fi
 
 mkdir "$dir/debs"
 cd "$dir/debs"
-# The packages that apt would install, without those that the system has.
+# UCX, and those of its dependencies that the system lacks.
 packages=$(apt-get --simulate --no-install-recommends install libucx0 ucx-utils | sed -n 's/^Inst \([^ ]*\) .*/\1/p')
-test -n "$packages"
-# shellcheck disable=SC2086 # one word for each package
-apt-get -q download $packages
+# shellcheck disable=SC2046,SC2086 # one word for each package
+apt-get -q download $(printf '%s\n' libucx0 ucx-utils $packages | sort -u)
 for package in ./*.deb; do dpkg -x "$package" .; done
 link "$(dirname "$(find "$PWD" -name libucp.so.0)")" "$PWD/usr/bin"
