@@ -151,7 +151,7 @@ impl<'a> Method<'a> {
     /// Adds a call that has to wait to the backlog of this dispatcher. A handler on tokio has its booking there.
     pub(super) fn book(self, deadline: Deadline) -> Option<Booking> {
         let handlers = &self.server.handlers;
-        if handlers.away { None } else { handlers.executor().book(self.called().key(), deadline.instant()) }
+        if handlers.is_on_tokio() { None } else { handlers.executor().book(self.called().key(), deadline.instant()) }
     }
 
     #[inline(always)]
@@ -258,7 +258,7 @@ impl Admitted<'_> {
     #[inline(always)]
     pub(crate) fn is_direct(&self) -> bool {
         let Method { server, service, .. } = self.method;
-        !(Observed::is_wanted(server, &**service) || traced::is_on() || server.handlers.away)
+        !(Observed::is_wanted(server, &**service) || traced::is_on() || server.handlers.is_on_tokio())
     }
 
     /// Starts such a call, whose request has only a message. Its context and its result are large, and this way neither is moved.

@@ -18,9 +18,7 @@ use crate::{Code, Status};
 #[derive(Debug, Default)]
 pub(crate) struct Handlers {
     runtime: Option<Handle>,
-    /// They run on the runtime's own threads, not on the connection's dispatcher.
-    pub(super) away: bool,
-    /// The load of those threads.
+    /// The load of the runtime's threads, if handlers run there and not on the connection's dispatcher.
     executor: Option<Arc<Executor>>,
 }
 
@@ -28,7 +26,13 @@ impl Handlers {
     /// Handlers that run on the threads of `runtime`.
     pub(super) fn on(runtime: Handle) -> Self {
         let executor = Some(Executor::new(runtime.metrics().num_workers()));
-        Self { runtime: Some(runtime), away: true, executor }
+        Self { runtime: Some(runtime), executor }
+    }
+
+    /// Returns true if handlers run on the runtime's own threads.
+    #[inline]
+    pub(super) fn is_on_tokio(&self) -> bool {
+        self.executor.is_some()
     }
 
     /// Lets handlers use the runtime that this thread is in.
@@ -57,7 +61,9 @@ impl Handlers {
         inherited: Inherited,
     ) -> ReplyFuture {
         match &self.runtime {
-            Some(runtime) if self.away => super::on_tokio::spawn(runtime, future, server.clone(), called, inherited),
+            Some(runtime) if self.is_on_tokio() => {
+                super::on_tokio::spawn(runtime, future, server.clone(), called, inherited)
+            }
             _ => future,
         }
     }
