@@ -28,6 +28,18 @@ const BUSY: f64 = 0.5;
 /// With so many calls of a class running, their connection may be at its limit. HTTP/2 allows 256.
 const MANY: u32 = 128;
 
+/// The number of abandoned calls from which a share is computed. With fewer, a few impatient callers could prove overload.
+const ENOUGH_ABANDONED: u64 = 32;
+
+/// Abandoned calls prove overload if at most so many calls finish for each of them, that is, if they are a fifth of all.
+const FINISHED_PER_ABANDONED: u64 = 4;
+
+/// Calls that are so many times cheaper than those in the backlog are not refused, because that would free almost no time.
+const CHEAPER: f64 = 8.0;
+
+/// The average cost of a class forgets half of its samples at this number, so that it follows cheap handlers too.
+const MAX_SAMPLES: u32 = 4096;
+
 /// The longest tick of the clock that measures polls.
 const TICK: Duration = Duration::from_millis(10);
 
@@ -138,7 +150,8 @@ impl Work {
             worked = worked.min((8 * self.cost()).max(2 * TICK));
         }
         (self.samples, self.sampled) = (self.samples + 1, self.sampled + worked);
-        if self.samples % 2 == 0 && (self.samples >= 4096 || (self.samples >= FEW && self.sampled.as_secs() > 0)) {
+        if self.samples % 2 == 0 && (self.samples >= MAX_SAMPLES || (self.samples >= FEW && self.sampled.as_secs() > 0))
+        {
             (self.samples, self.sampled) = (self.samples / 2, self.sampled / 2);
         }
     }
@@ -210,7 +223,7 @@ impl State {
         let left: Duration = others().map(Work::left).sum();
         let weighted: f64 = others().map(|work| work.left().as_secs_f64() * work.cost().as_secs_f64()).sum();
         let cost = self.classes.get(&class).map_or(0.0, |work| work.cost().as_secs_f64());
-        if 8.0 * cost * left.as_secs_f64() > weighted { left } else { Duration::ZERO }
+        if CHEAPER * cost * left.as_secs_f64() > weighted { left } else { Duration::ZERO }
     }
 }
 
@@ -294,12 +307,14 @@ impl Executor {
         let record = &mut state.classes.entry(class).or_default().abandoned;
         let abandoned = record.get_or_insert(Abandoned { since: mark, calls: 0, finished: 0 });
         abandoned.calls += u64::from(begun > abandoned.since.at && now - begun > backlog.div_f64(8.0 * self.threads));
-        let Some(Abandoned { since, calls, finished }) = record.take_if(|abandoned| abandoned.calls >= 32) else {
+        let Some(Abandoned { since, calls, finished }) =
+            record.take_if(|abandoned| abandoned.calls >= ENOUGH_ABANDONED)
+        else {
             return;
         };
         let threads = state.busy_threads(since, now);
         let waiting = backlog.div_f64(threads.max(self.threads));
-        if 4 * calls >= finished && threads >= BUSY * self.threads && waiting > (now - begun) / 2 {
+        if FINISHED_PER_ABANDONED * calls >= finished && threads >= BUSY * self.threads && waiting > (now - begun) / 2 {
             let proved = Overload::after_miss(mark, timeout, Duration::MAX, threads.max(self.threads));
             self.missed(state, proved.map(|overload| Overload { max_backlog: Some(waiting / 2), ..overload }));
         }
