@@ -15,7 +15,7 @@ use crate::wait::{comes_to_rest, finish};
 
 pub type Case = (&'static str, fn(&Bed));
 
-/// Whether cases run over a backend.
+/// Selects the backends over which a group of cases runs.
 pub type RunsOver = fn(&Backend) -> bool;
 
 /// A table of cases. Each has the name of its function.

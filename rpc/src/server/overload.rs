@@ -71,7 +71,7 @@ pub(crate) fn busy_since(then: Instant) -> Option<Duration> {
     BUSY_AT.get().filter(|at| *at > then).map(|at| at - then)
 }
 
-/// Whether handlers have kept this thread for half of a call's time.
+/// Returns true if handlers have occupied this thread for half of a call's time.
 #[inline]
 fn has_queued(read: Instant, timeout: Duration) -> bool {
     busy_since(read).is_some_and(|busy| busy > timeout.saturating_sub(busy))
@@ -231,7 +231,7 @@ impl State {
 #[derive(Debug)]
 pub(super) struct Executor {
     threads: f64,
-    /// Whether there is an [`Overload::max_backlog`], so that polls need no lock.
+    /// True while [`Overload::max_backlog`] is set. Polls read this copy, so they need no lock.
     limits_backlog: AtomicBool,
     state: Mutex<State>,
 }

@@ -63,8 +63,8 @@ impl Peer {
     }
 }
 
-/// Whether `uid` stands for a single user. Two users that are unknown here look alike, and like `nobody`. But outside of
-/// user namespaces, the map of users is one range of all numbers, and none is unknown.
+/// Returns true if `uid` identifies a single user. Inside a user namespace, the kernel reports every unmapped user as `nobody`.
+/// Outside of one, all users are mapped, so that number is unambiguous too.
 pub(super) fn is_one_user(uid: u32, uid_map: impl FnOnce() -> String) -> bool {
     uid != UNKNOWN_USER || uid_map().split_whitespace().eq(["0", "0", "4294967295"])
 }
