@@ -157,7 +157,7 @@ fn compare(limits: Limits, operations: Vec<Operation>) -> Result<(), TestCaseErr
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: if cfg!(miri) { 8 } else if std::env::var_os("UCRPC_LONG").is_some() { 2000 } else { 300 },
+        cases: if cfg!(miri) { 8 } else { crate::tests::scaled(300, 2000) },
         failure_persistence: None,
         ..ProptestConfig::default()
     })]

@@ -10,6 +10,7 @@ mod lost;
 mod scenarios;
 mod wireup;
 
+use crate::tests::scaled;
 use std::{
     collections::HashMap,
     io::{BufRead, BufReader, Read, Write},
@@ -111,11 +112,6 @@ fn collect(mut from: impl Read + Send + 'static) -> JoinHandle<String> {
         from.read_to_end(&mut text).expect("a pipe");
         String::from_utf8_lossy(&text).into_owned()
     })
-}
-
-/// Returns `long` if `UCRPC_LONG` is set, as `cargo xtask test --all` does, and otherwise `usual`.
-fn scaled<T>(usual: T, long: T) -> T {
-    if std::env::var_os("UCRPC_LONG").is_some() { long } else { usual }
 }
 
 /// Makes a test of each scenario. `long` names a transport for long runs only: `sysv` is `posix` with other segments.

@@ -270,7 +270,7 @@ fn two_connections_lose_nothing_and_always_end() {
     config.keepalive = Some(Keepalive { interval, deadline });
     let only = std::env::var("UCRPC_SEED").ok().map(|seed| seed.parse().expect("UCRPC_SEED is a number"));
     let (start, mut ends) = (Instant::now(), Vec::new());
-    let seeds = if std::env::var_os("UCRPC_LONG").is_some() { 100_000 } else { 10_000 };
+    let seeds = crate::tests::scaled(10_000, 100_000);
     for seed in only.map_or(0..seeds, |seed| seed..seed + 1) {
         let mut world = World::new(seed, start, &mut config);
         let run = std::panic::AssertUnwindSafe(|| {
