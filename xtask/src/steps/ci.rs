@@ -37,6 +37,10 @@ pub(super) const STEPS: &[Step] = &[
             "sh xtask/scripts/wheels.sh",
             "cargo test --workspace --test two_process -- --test-threads=$((2*$(nproc))) --ignored versions/",
         ],
+        long: &[
+            "sh xtask/scripts/wheels.sh",
+            "UCRPC_LONG=1 cargo test --workspace --test two_process -- --ignored versions/",
+        ],
         ..STEP
     },
     Step {
