@@ -27,7 +27,7 @@ pub use heading::Heading;
 pub use inherit::{Inherited, Trace};
 use lazy_box::{LazyBox, StaticDefault};
 pub use metadata::{Metadata, MetadataError};
-pub(crate) use options::{Aim, Among};
+pub(crate) use options::{Among, RoutingHint};
 pub use options::{CallOptions, RareOptions};
 pub(crate) use peer::Identity;
 pub use peer::Peer;

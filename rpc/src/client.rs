@@ -1,27 +1,18 @@
 //! The client: channels that carry calls to one or more servers.
 
 mod attempts;
+pub(crate) mod balance;
 mod builder;
 mod call;
 mod connection;
 mod credentials;
-mod fleet;
-mod group;
-mod health;
 mod inner;
-mod keeper;
-mod lane;
-mod news;
 mod observers;
 mod open_stream;
-mod parallel;
-mod pick;
 mod plain;
 mod receive_buffers;
-mod report;
 mod retry;
 mod small_call;
-mod steer;
 mod streaming_call;
 mod table;
 mod unsent;
@@ -34,19 +25,17 @@ use bytes::Bytes;
 use ucrpc_transport::ConnectionInfo;
 
 use self::attempts::Opens;
+pub use self::balance::{CombinedCall, Group, Parallel, Part, ServerHealth, ServerState};
+use self::balance::{Source, source};
 pub use self::builder::ChannelBuilder;
 pub use self::call::{Call, CallFuture, RawCall, RawCaller};
-pub use self::group::Group;
-pub use self::health::{ServerHealth, ServerState};
 use self::inner::ChannelInner;
 pub use self::inner::ChannelStats;
 pub use self::open_stream::OpenStream;
-pub use self::parallel::{CombinedCall, Parallel, Part};
 pub use self::retry::{Backoff, BudgetConfig, RetryOn, RetryPolicy};
 pub use self::small_call::ChannelCall;
 pub use self::streaming_call::StreamingCall;
 use crate::cluster::Resolver;
-use crate::cluster::names::{self, Source};
 use crate::place::IntoAddress;
 use crate::streaming::StreamConfig;
 use crate::{Deadline, Status};
@@ -90,7 +79,7 @@ impl Channel {
     /// An empty or broken list never replaces a good one. The crate `ucrpc-names` adds etcd, Consul and Nacos.
     #[doc(alias("naming_service", "load_balancing", "service_discovery"))]
     pub fn cluster(name: impl AsRef<str>) -> ChannelBuilder {
-        ChannelBuilder::of_cluster(names::source(name.as_ref()))
+        ChannelBuilder::of_cluster(source(name.as_ref()))
     }
 
     /// As [`Self::cluster`], with the servers that `resolver` finds.

@@ -54,12 +54,12 @@ pub struct RareOptions {
     pub hedge_after: Option<Duration>,
     /// Attempts in total, instead of the channel's number.
     pub max_attempts: Option<u32>,
-    pub(crate) aim: Aim,
+    pub(crate) routing: RoutingHint,
 }
 
 /// Which servers of a cluster may take a call.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Aim {
+pub(crate) struct RoutingHint {
     pub(crate) among: Among,
     /// The call's place on a ring.
     pub(crate) code: Option<u32>,
@@ -80,7 +80,7 @@ pub(crate) enum Among {
 impl CallOptions {
     /// Sets the call's place on a ring: see [`crate::client::Call::request_code`].
     pub fn set_request_code(&mut self, code: u32) {
-        self.aim.code = Some(code);
+        self.routing.code = Some(code);
     }
 
     /// Returns true if none of the rarer options was ever set.
@@ -160,7 +160,7 @@ impl StaticDefault for RareOptions {
             receive_into: None,
             hedge_after: None,
             max_attempts: None,
-            aim: Aim { among: Among::All, code: None },
+            routing: RoutingHint { among: Among::All, code: None },
         };
         &UNSET
     }

@@ -13,16 +13,14 @@ use ucrpc_transport::{Error, ErrorKind, SendError};
 
 use self::attempt::Attempt;
 pub(super) use self::waiting::UnsentCall;
+use super::balance::{EndpointSet, Outcome, Picked, Search, outcome_of};
 use super::connection::Conn;
-use super::fleet::Fleet;
 use super::observers::Observers;
-use super::pick::{Picked, Search};
 use super::table::{Answer, Entered, Polled, Refused};
 use super::unsent::Pick;
 use super::{Channel, RawCall};
 use crate::alarm::Alarm;
 use crate::call::{CallOptions, CallStats, Decoded, MethodName, RawResponse};
-use crate::cluster::balance::Outcome;
 use crate::codec::{AttemptMeta, CompressType, encode_attempt};
 use crate::protocol::prpc::{Opener, StreamCore, frame};
 use crate::streaming::StreamConfig;
@@ -172,7 +170,7 @@ impl CallState {
     /// because it would keep that connection from the calls that are polled.
     pub(super) fn is_sent_by_others(&self) -> bool {
         let is_cheap = || self.options.compress == CompressType::None || self.message.len() <= COMPRESSED_BY_OTHERS;
-        self.is_new && self.channel.inner.lanes.line.is_none() && is_cheap()
+        self.is_new && self.channel.inner.subchannels.wait_queue.is_none() && is_cheap()
     }
 
     /// Sends the request of such a call. False if it still waits for a connection.
@@ -342,8 +340,8 @@ impl CallState {
     /// goes on waiting, because it may not be repeated.
     fn leave_paused_server(&mut self) -> bool {
         let ([Some(attempt), None] | [None, Some(attempt)]) = &self.live else { return false };
-        let has_other = |fleet: &Fleet| fleet.has_running_server(&self.options.aim);
-        if !attempt.conn().sender.is_peer_paused() || !self.channel.inner.fleet.as_ref().is_some_and(has_other) {
+        let has_other = |endpoints: &EndpointSet| endpoints.has_running_server(&self.options.routing);
+        if !attempt.conn().sender.is_peer_paused() || !self.channel.inner.endpoints.as_ref().is_some_and(has_other) {
             return false;
         }
         let (conn, id) = (attempt.picked.conn.clone(), attempt.id);
@@ -473,7 +471,7 @@ impl CallState {
         }
         let text = match (&self.failure, (self.stats.attempts == 0).then(|| inner.while_opening())) {
             (Some(failure), _) => format!("no answer within {waited}; before: {failure}"),
-            (None, Some(opening)) if opening.is_empty() && inner.lanes.line.is_some() => format!(
+            (None, Some(opening)) if opening.is_empty() && inner.subchannels.wait_queue.is_some() => format!(
                 "no connection within {waited}: with `ConnectionType::Pooled`, a call needs a free one, and must be polled to get it"
             ),
             (None, Some(opening)) => format!("no connection within {waited}{opening}"),
@@ -520,7 +518,7 @@ impl CallState {
 
     fn leave_line(&mut self) {
         if std::mem::take(&mut self.in_line) {
-            self.channel.inner.leave_line(self.number);
+            self.channel.inner.stop_waiting(self.number);
         }
     }
 }
@@ -531,16 +529,5 @@ impl Drop for CallState {
         self.drop_stream();
         let Self { observers, stats, started, .. } = self;
         observers.dropped(|| CallStats { latency: started.elapsed(), ..std::mem::take(stats) });
-    }
-}
-
-/// What an attempt's error says about its server. `is_response` is false if the server sent nothing.
-pub(super) fn outcome_of(status: &Status, is_response: bool) -> Outcome {
-    match status.code() {
-        _ if !is_response => Outcome::Failed,
-        // The server may notice the deadline first. That is not an answer in time either.
-        Code::ERPCTIMEDOUT | Code::EINTERNAL | Code::ERESPONSE => Outcome::Failed,
-        _ if status.is_refusal() => Outcome::Refused,
-        _ => Outcome::Answered,
     }
 }

@@ -7,17 +7,13 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use ucrpc_transport::{Address, ConnectionConfig, Error, ErrorKind, Tls};
 
+use super::balance::{DiscoveryTask, EndpointSet, Policy, Source, Subchannels, WaitQueue};
 use super::credentials::Credentials;
-use super::fleet::Fleet;
 use super::inner::{Counters, Paused};
-use super::keeper::Keeper;
-use super::pick::{Lanes, Line};
 use super::retry::Budget;
 use super::{Backoff, BudgetConfig, Channel, ChannelInner, ConnectionType, RetryPolicy};
 use crate::Deadline;
 use crate::Status;
-use crate::cluster::names::Source;
-use crate::cluster::policy::Policy;
 use crate::cluster::{Balance, Endpoint, ResolveError, lock};
 use crate::codec::MAX_MESSAGE_SIZE;
 use crate::layer::ClientInterceptor;
@@ -285,16 +281,16 @@ impl ChannelBuilder {
         if each == 0 {
             return Err(Error::new(ErrorKind::Invalid, "a channel needs at least one connection"));
         }
-        let line = is_pooled.then(Arc::<Line>::default);
-        let (lanes, fleet) = match self.addresses.as_slice() {
-            [only] => (Lanes::new(&Endpoint::new(only.clone()), each, line, None), None),
-            _ => (Lanes::none(line), Some(Fleet::new(self.policy.balance))),
+        let line = is_pooled.then(Arc::<WaitQueue>::default);
+        let (subchannels, endpoints) = match self.addresses.as_slice() {
+            [only] => (Subchannels::new(&Endpoint::new(only.clone()), each, line, None), None),
+            _ => (Subchannels::none(line), Some(EndpointSet::new(self.policy.balance))),
         };
         let limits = self.limits.with_room_for(self.max_message);
         let inner = ChannelInner {
             place,
-            lanes,
-            fleet,
+            subchannels,
+            endpoints,
             unsent: Default::default(),
             connection: prpc::connection_config(&self.transport, &limits).for_calls(),
             limits,
@@ -320,8 +316,8 @@ impl ChannelBuilder {
             strays: Arc::default(),
         };
         let inner = Arc::new(inner);
-        if let Some(fleet) = &inner.fleet {
-            Keeper::start(&inner, fleet, source, self.policy, each);
+        if let Some(endpoints) = &inner.endpoints {
+            DiscoveryTask::start(&inner, endpoints, source, self.policy, each);
         }
         Ok(Channel { inner })
     }

@@ -6,11 +6,9 @@ use std::time::{Duration, Instant};
 
 use ucrpc_transport::{Connection, ConnectionConfig};
 
+use super::balance::{EndpointSet, Subchannel, Subchannels};
 use super::connection::{Conn, Strays};
 use super::credentials::Credentials;
-use super::fleet::Fleet;
-use super::lane::Lane;
-use super::pick::Lanes;
 use super::receive_buffers::ReceiveBuffers;
 use super::retry::{Backoff, Budget, RetryPolicy};
 use super::unsent::Unsent;
@@ -63,8 +61,8 @@ pub(super) struct Paused {
 pub(super) struct ChannelInner {
     pub(super) place: Place,
     /// The connections of a channel to one address. A cluster has only its line here.
-    pub(super) lanes: Lanes,
-    pub(super) fleet: Option<Fleet>,
+    pub(super) subchannels: Subchannels,
+    pub(super) endpoints: Option<EndpointSet>,
     pub(super) unsent: Unsent,
     pub(super) connection: ConnectionConfig,
     pub(super) limits: Limits,
@@ -96,12 +94,12 @@ pub(super) struct ChannelInner {
 impl ChannelInner {
     pub(super) fn new_conn(
         &self,
-        lane: &Arc<Lane>,
+        subchannel: &Arc<Subchannel>,
         connection: &Connection,
         receive_buffers: Arc<ReceiveBuffers>,
     ) -> Arc<Conn> {
         Conn::new(
-            lane,
+            subchannel,
             connection,
             self.limits,
             self.max_message,
@@ -112,11 +110,15 @@ impl ChannelInner {
     }
 
     /// The configuration of a new connection, and the buffers for the attachments that arrive on it.
-    pub(super) fn new_config(&self, lane: &Lane, tcp_first: bool) -> (ConnectionConfig, Arc<ReceiveBuffers>) {
+    pub(super) fn new_config(
+        &self,
+        subchannel: &Subchannel,
+        tcp_first: bool,
+    ) -> (ConnectionConfig, Arc<ReceiveBuffers>) {
         let receive_buffers = ReceiveBuffers::new(self.limits, self.connection.planner.clone());
         let mut config = self.connection.clone().tcp_first(tcp_first);
         config.planner = Some(receive_buffers.clone());
-        if let Some(host) = &lane.endpoint.host {
+        if let Some(host) = &subchannel.endpoint.host {
             // A name service has replaced the name in the address.
             config.tls = config.tls.map(|tls| if tls.expected().is_some() { tls } else { tls.expect(&**host) });
         }
@@ -157,19 +159,20 @@ impl ChannelInner {
 
     /// The open connections to all servers.
     pub(super) fn conns(&self) -> Vec<Arc<Conn>> {
-        self.of_lanes(Lane::open)
+        self.of_subchannels(Subchannel::open)
     }
 
     /// Ends the text of a timeout with what a connection is waiting for, if one is opening.
     #[cold]
     pub(super) fn while_opening(&self) -> String {
-        self.of_lanes(Lane::opening_step).first().map(|step| format!(", while {step}")).unwrap_or_default()
+        self.of_subchannels(Subchannel::opening_step).first().map(|step| format!(", while {step}")).unwrap_or_default()
     }
 
-    fn of_lanes<T>(&self, get: impl Fn(&Lane) -> Option<T>) -> Vec<T> {
-        let table = self.fleet.as_ref().map(Fleet::table);
-        let of_cluster = table.iter().flat_map(|table| &table.whole.listed).flat_map(|seat| &seat.member.lanes.all);
-        self.lanes.all.iter().chain(of_cluster).filter_map(|lane| get(lane)).collect()
+    fn of_subchannels<T>(&self, get: impl Fn(&Subchannel) -> Option<T>) -> Vec<T> {
+        let table = self.endpoints.as_ref().map(EndpointSet::snapshot);
+        let of_cluster =
+            table.iter().flat_map(|table| &table.whole.listed).flat_map(|endpoint| &endpoint.shared.subchannels.all);
+        self.subchannels.all.iter().chain(of_cluster).filter_map(|subchannel| get(subchannel)).collect()
     }
 
     pub(super) fn count_connect(&self, success: bool) {
@@ -180,6 +183,6 @@ impl ChannelInner {
 
 impl Drop for ChannelInner {
     fn drop(&mut self) {
-        self.lanes.close();
+        self.subchannels.close();
     }
 }

@@ -11,12 +11,11 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::attempts::{CallState, Opens, UnsentCall};
+use super::balance::{Outcome, Picked};
 use super::connection::Conn;
-use super::pick::Picked;
 use super::table::Entered;
 use super::{Channel, RawCall};
 use crate::call::{CallOptions, CallStats, MethodName, RawResponse};
-use crate::cluster::balance::Outcome;
 use crate::protocol::prpc::{StreamCore, frame};
 use crate::wire::{Limits, MessageBuf, Number, PlainMeta, Segments};
 use crate::{Code, Deadline, Status};

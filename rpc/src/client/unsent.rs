@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use ucrpc_transport::lock::Mutex;
 
-use super::pick::Picked;
+use super::balance::Picked;
 use crate::call::CallOptions;
 
 /// Picks an open connection for a call with these options. The flag says that the call opens a stream.

@@ -4,7 +4,7 @@
 
 #![allow(unreachable_pub, reason = "a test program has no public interface")]
 
-#[path = "../../../rpc/src/cluster/balance.rs"]
+#[path = "../../../rpc/src/client/balance/choice.rs"]
 #[allow(dead_code, reason = "reports are not simulated")]
 mod balance;
 mod client;

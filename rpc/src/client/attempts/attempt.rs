@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use ucrpc_transport::RecvBuf;
 
+use crate::client::balance::{Outcome, Picked};
 use crate::client::connection::Conn;
-use crate::client::pick::Picked;
-use crate::cluster::balance::Outcome;
 
 /// One attempt, on one connection.
 pub(super) struct Attempt {

@@ -47,8 +47,8 @@ impl UnsentCall {
         if shared.send(&|for_stream, options| inner.pick_first(for_stream, options)) {
             inner.unsent.remove(number);
         }
-        if let [only] = inner.lanes.all.as_slice() {
-            // With several lanes or servers, picking has done that.
+        if let [only] = inner.subchannels.all.as_slice() {
+            // With several subchannels or servers, picking has done that.
             only.warm_up(inner, for_stream);
         }
         Self { shared, channel, number }

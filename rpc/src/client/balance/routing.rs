@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use super::Call;
 use crate::call::Among;
+use crate::client::Call;
 use crate::cluster::Hash;
 
 impl<C, Req, Resp> Call<C, Req, Resp> {
     /// Says whether the handler may run twice. The default is `true` for methods with an `idempotency_level` in their
     /// `.proto` file.
     ///
-    /// With `true`, the call is repeated after a broken connection, and [hedged](super::ChannelBuilder::hedge). With `false`,
+    /// With `true`, the call is repeated after a broken connection, and [hedged](crate::client::ChannelBuilder::hedge). With `false`,
     /// it is repeated only if its handler certainly did not run, whatever else is set. So is every call that opens a stream.
     #[doc(alias = "idempotent")]
     pub fn repeatable(mut self, may_run_twice: bool) -> Self {
@@ -27,7 +27,7 @@ impl<C, Req, Resp> Call<C, Req, Resp> {
     }
 
     /// Limits the attempts, including the first. With 1 there is neither a retry nor a hedge. Default: as the channel's
-    /// [`RetryPolicy`](super::RetryPolicy).
+    /// [`RetryPolicy`](crate::client::RetryPolicy).
     #[doc(alias = "set_max_retry")]
     pub fn max_attempts(mut self, attempts: u32) -> Self {
         self.options.max_attempts = Some(attempts);
@@ -50,7 +50,7 @@ impl<C, Req, Resp> Call<C, Req, Resp> {
 
     /// Sends the call to a server with the tag `index/of`. A channel to one address ignores it.
     pub fn partition(mut self, index: u32, of: u32) -> Self {
-        self.options.aim.among = Among::Partition { index, of };
+        self.options.routing.among = Among::Partition { index, of };
         self
     }
 }

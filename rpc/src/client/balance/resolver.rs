@@ -5,7 +5,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use super::endpoint::{Endpoint, ResolveError};
-use super::lock;
+use crate::cluster::lock;
 
 /// Finds the servers of a name. A dispatcher of the channel polls it, so it must not block: see [`watch`].
 #[doc(alias = "NamingService")]

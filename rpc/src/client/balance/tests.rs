@@ -5,10 +5,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::dns::Names;
+use super::file;
 use super::names::{Name, parse};
 use super::policy::Policy;
 use super::ring::{Ring, name_of};
-use super::*;
+use crate::cluster::*;
 
 fn servers(count: usize) -> Vec<Endpoint> {
     (0..count).map(|n| format!("tcp://10.0.{}.{}:{}", n / 250, n % 250 + 1, 8000 + n % 3).parse().unwrap()).collect()

@@ -11,7 +11,7 @@ use std::thread::LocalKey;
 
 use slab::Slab;
 
-use super::lock;
+use crate::cluster::lock;
 
 /// What a thread has read, by the place of each [`Published`].
 pub(crate) type Seen<T> = RefCell<Vec<(u64, Weak<T>)>>;

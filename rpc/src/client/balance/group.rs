@@ -6,17 +6,17 @@ use std::time::Instant;
 
 use fastrand::Rng;
 
-use super::attempts::outcome_of;
+use super::choice::{Candidate, Choice, Load, Outcome, TICK};
+use super::health::outcome_of;
 use super::parallel::{CombinedCall, Original};
-use super::{Channel, RawCall, RawCaller, park_on};
 use crate::call::RawResponse;
-use crate::cluster::balance::{Candidate, Choice, Load, Outcome, TICK};
+use crate::client::{Channel, RawCall, RawCaller, park_on};
 use crate::{Code, Origin, Status};
 
 /// Sends each call over the better of two channels, which may have different name services, credentials and other settings.
 /// Generated clients take it instead of a channel.
 ///
-/// A call goes on to another channel if its handler certainly did not run. One that [may run twice](super::Call::repeatable)
+/// A call goes on to another channel if its handler certainly did not run. One that [may run twice](crate::client::Call::repeatable)
 /// also does after a broken connection. The timeout of the first channel covers all of that.
 #[derive(Debug, Clone)]
 #[doc(alias = "SelectiveChannel")]

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use ucrpc_transport::{Address, ConnectionInfo, Transport};
 
-use crate::cluster::balance::Outcome;
+use super::choice::Outcome;
+use crate::{Code, Status};
 
 /// The state of a connection to a server. Only open ones get calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,7 +26,7 @@ pub enum ServerState {
 }
 
 impl ServerState {
-    pub(super) fn wants_connection(self) -> bool {
+    pub(crate) fn wants_connection(self) -> bool {
         matches!(self, Self::Idle | Self::Leaving)
     }
 }
@@ -43,7 +44,7 @@ impl std::fmt::Display for ServerState {
 }
 
 /// Why a server is near, if it is. Plain TCP to this host is not, because a proxy may listen there.
-pub(super) fn nearness(address: &Address, open: Option<&ConnectionInfo>) -> Option<&'static str> {
+pub(crate) fn nearness(address: &Address, open: Option<&ConnectionInfo>) -> Option<&'static str> {
     const THIS_HOST: &str = "an address of this host";
     let Some(info) = open else {
         let is_here = address.host_port().is_none_or(|at| at.literal().is_some_and(|at| at.ip().is_loopback()));
@@ -96,7 +97,7 @@ pub struct ServerHealth {
 /// Failures and latency, as attempts update them. If two answers come at the same moment, one may not count. Exact
 /// numbers would cost each call an atomic addition.
 #[derive(Debug, Default)]
-pub(super) struct Health {
+pub(crate) struct Health {
     failures: AtomicU32,
     /// Nanoseconds; 0 before the first answer.
     latency: AtomicU64,
@@ -104,7 +105,7 @@ pub(super) struct Health {
 
 impl Health {
     #[inline]
-    pub(super) fn note(&self, outcome: Outcome, nanos: u64) {
+    pub(crate) fn note(&self, outcome: Outcome, nanos: u64) {
         match outcome {
             Outcome::Cancelled | Outcome::Refused => {}
             Outcome::Failed => _ = self.failures.fetch_add(1, Ordering::Relaxed),
@@ -123,8 +124,19 @@ impl Health {
     }
 
     /// The failures in a row, and how long answers take.
-    pub(super) fn read(&self) -> (u32, Option<Duration>) {
+    pub(crate) fn read(&self) -> (u32, Option<Duration>) {
         let latency = self.latency.load(Ordering::Relaxed);
         (self.failures.load(Ordering::Relaxed), (latency > 0).then(|| Duration::from_nanos(latency)))
+    }
+}
+
+/// What an attempt's error says about its server. `is_response` is false if the server sent nothing.
+pub(crate) fn outcome_of(status: &Status, is_response: bool) -> Outcome {
+    match status.code() {
+        _ if !is_response => Outcome::Failed,
+        // The server may notice the deadline first. That is not an answer in time either.
+        Code::ERPCTIMEDOUT | Code::EINTERNAL | Code::ERESPONSE => Outcome::Failed,
+        _ if status.is_refusal() => Outcome::Refused,
+        _ => Outcome::Answered,
     }
 }

@@ -3,31 +3,41 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::Channel;
-use super::fleet::Seat;
+use super::choice::Outcome;
+use super::endpoint_set::EndpointSnapshot;
 use super::health::{ServerHealth, ServerState, nearness};
-use super::lane::Lane;
+use super::subchannel::Subchannel;
 use crate::call::CallOptions;
+use crate::client::Channel;
 use crate::cluster::ResolveError;
-use crate::cluster::balance::Outcome;
 
 impl Channel {
     /// The health of the servers. There is one entry for each connection that the channel may open.
     pub fn health(&self) -> Vec<ServerHealth> {
-        let Some(fleet) = &self.inner.fleet else {
+        let Some(endpoints) = &self.inner.endpoints else {
             let counters = &self.inner.counters;
             let attempts = [&counters.calls, &counters.retries, &counters.hedges];
             let calls = attempts.iter().map(|counter| counter.load(Ordering::Relaxed)).sum();
-            return self.inner.lanes.all.iter().map(|lane| ServerHealth { calls, ..describe(lane, None) }).collect();
+            return self
+                .inner
+                .subchannels
+                .all
+                .iter()
+                .map(|subchannel| ServerHealth { calls, ..describe(subchannel, None) })
+                .collect();
         };
-        let table = fleet.table();
-        let seats = table.whole.listed.iter().chain(&table.leaving);
-        seats.flat_map(|seat| seat.member.lanes.all.iter().map(|lane| describe(lane, Some(seat)))).collect()
+        let snapshot = endpoints.snapshot();
+        let listed = snapshot.whole.listed.iter().chain(&snapshot.leaving);
+        listed
+            .flat_map(|endpoint| {
+                endpoint.shared.subchannels.all.iter().map(|subchannel| describe(subchannel, Some(endpoint)))
+            })
+            .collect()
     }
 
     /// Why the latest look for servers gave no list that the channel could take. `None` after a good one.
     pub fn resolve_error(&self) -> Option<ResolveError> {
-        self.inner.fleet.as_ref()?.table().refusal.clone()
+        self.inner.endpoints.as_ref()?.snapshot().refusal.clone()
     }
 
     /// Chooses a server so many times, and reports an answer from it without sending anything. This is for counting what
@@ -44,21 +54,21 @@ impl Channel {
     }
 }
 
-fn describe(lane: &Lane, seat: Option<&Seat>) -> ServerHealth {
-    let (look, (failures, latency)) = (lane.look(), lane.health.read());
-    let info = look.conn.as_ref().and_then(|conn| conn.sender.info());
-    let near = seat.map_or_else(|| nearness(&lane.endpoint.address, info), |seat| seat.near);
-    let load = seat.map(|seat| &seat.member.load);
+fn describe(subchannel: &Subchannel, endpoint: Option<&EndpointSnapshot>) -> ServerHealth {
+    let (now, (failures, latency)) = (subchannel.snapshot(), subchannel.health.read());
+    let info = now.conn.as_ref().and_then(|conn| conn.sender.info());
+    let near = endpoint.map_or_else(|| nearness(&subchannel.endpoint.address, info), |endpoint| endpoint.near);
+    let load = endpoint.map(|endpoint| &endpoint.shared.load);
     let mut why = Vec::new();
-    match (look.state, &look.cause) {
+    match (now.state, &now.cause) {
         (ServerState::Open, _) => {}
         (_, Some(cause)) => why.push(cause.to_string()),
         (ServerState::Idle, _) => why.push("no call has needed it yet".to_owned()),
-        (ServerState::Leaving, _) if look.is_closed => why.push("the list has dropped it".to_owned()),
+        (ServerState::Leaving, _) if now.is_closed => why.push("the list has dropped it".to_owned()),
         (ServerState::Leaving, _) => why.push("its connection takes no more calls".to_owned()),
         _ => {}
     }
-    if look.conn.as_ref().is_some_and(|conn| conn.sender.is_peer_paused()) {
+    if now.conn.as_ref().is_some_and(|conn| conn.sender.is_peer_paused()) {
         why.push("paused or busy: its host answers, and its process does not".to_owned());
     }
     if load.is_some_and(|load| load.is_outlier()) {
@@ -66,18 +76,18 @@ fn describe(lane: &Lane, seat: Option<&Seat>) -> ServerHealth {
     }
     why.extend(near.map(|near| format!("near: {near}")));
     why.extend(info.and_then(|info| info.fallback_reason.as_ref()).map(|reason| format!("on tcp: {reason}")));
-    let waiting = || look.conn.as_ref().map_or(0, |conn| conn.calls().waiting() as u64);
+    let waiting = || now.conn.as_ref().map_or(0, |conn| conn.calls().waiting() as u64);
     ServerHealth {
-        address: lane.endpoint.address.clone(),
-        is_open: look.conn.is_some(),
+        address: subchannel.endpoint.address.clone(),
+        is_open: now.conn.is_some(),
         failures,
         latency,
         rating: load.and_then(|load| load.rating()),
-        tag: lane.endpoint.tag.clone(),
-        weight: seat.map_or(1, |seat| seat.weight),
-        state: look.state,
-        since: look.since,
-        transport: look.conn.as_ref().map(|conn| conn.transport),
+        tag: subchannel.endpoint.tag.clone(),
+        weight: endpoint.map_or(1, |endpoint| endpoint.weight),
+        state: now.state,
+        since: now.since,
+        transport: now.conn.as_ref().map(|conn| conn.transport),
         is_near: near.is_some(),
         calls: load.map_or(0, |load| load.begun()),
         in_flight: load.map_or_else(waiting, |load| load.in_flight().into()),

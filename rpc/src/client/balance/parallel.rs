@@ -8,10 +8,10 @@ use std::time::Instant;
 use bytes::Bytes;
 use prost::Message;
 
-use super::fleet::Table;
-use super::lane::Found;
-use super::{Call, Channel, ChannelCall, RawCall, RawCaller};
+use super::endpoint_set::{Snapshot, without_server};
+use super::subchannel::Found;
 use crate::call::{Among, CallOptions, MethodName, RawResponse, Response};
+use crate::client::{Call, Channel, ChannelCall, RawCall, RawCaller};
 use crate::cluster::{Endpoint, lock};
 use crate::codec::decode_response_message;
 use crate::wire::{MessageBuf, Segments};
@@ -79,7 +79,7 @@ impl RawCaller for Part {
     type Future = ChannelCall;
 
     fn call(&self, mut call: RawCall) -> ChannelCall {
-        call.options.aim.among = self.among;
+        call.options.routing.among = self.among;
         self.channel.call(call)
     }
 
@@ -122,18 +122,19 @@ impl Parallel {
     async fn parts_until(&self, deadline: Deadline) -> Result<Vec<Part>, Status> {
         let inner = &self.channel.inner;
         let incomplete = Status::new(Code::ENODATA, "the list has no servers for all of the tags 0/M to M-1/M");
-        let Some(fleet) = &inner.fleet else {
-            let only = self.part(Among::All, inner.lanes.all.first().map(|lane| lane.endpoint.clone()));
+        let Some(endpoints) = &inner.endpoints else {
+            let only =
+                self.part(Among::All, inner.subchannels.all.first().map(|subchannel| subchannel.endpoint.clone()));
             return if self.is_partitioned { Err(incomplete) } else { Ok(vec![only]) };
         };
         let poll = |waiter, cx: &Context<'_>| {
-            let table = fleet.watch(waiter, cx);
-            let parts = self.parts_of(&table);
-            let why = if table.whole.listed.is_empty() { table.whole.down.as_ref() } else { Some(&incomplete) };
+            let snapshot = endpoints.watch(waiter, cx);
+            let parts = self.parts_of(&snapshot);
+            let why = if snapshot.whole.listed.is_empty() { snapshot.whole.down.as_ref() } else { Some(&incomplete) };
             // Until a set of partitions is open, nobody knows which one works.
-            let is_open = !self.is_partitioned || table.schemes.iter().any(|(_, weight)| *weight > 0);
-            match inner.without_server(why) {
-                _ if !is_open && table.whole.listed.iter().any(|seat| seat.is_due) => Poll::Pending,
+            let is_open = !self.is_partitioned || snapshot.schemes.iter().any(|(_, weight)| *weight > 0);
+            match without_server(inner, why) {
+                _ if !is_open && snapshot.whole.listed.iter().any(|endpoint| endpoint.is_due) => Poll::Pending,
                 _ if !parts.is_empty() => Poll::Ready(Ok(parts)),
                 Found::Down(status) => Poll::Ready(Err(status)),
                 _ => Poll::Pending,
@@ -146,19 +147,21 @@ impl Parallel {
         Part { channel: self.channel.clone(), among, server }
     }
 
-    fn parts_of(&self, table: &Table) -> Vec<Part> {
+    fn parts_of(&self, snapshot: &Snapshot) -> Vec<Part> {
         if !self.is_partitioned {
-            let seats = table.whole.listed.iter();
-            let each = seats.map(|seat| (seat.id, Endpoint { weight: seat.weight, ..seat.member.endpoint.clone() }));
+            let listed = snapshot.whole.listed.iter();
+            let each = listed.map(|endpoint| {
+                (endpoint.id, Endpoint { weight: endpoint.weight, ..endpoint.shared.endpoint.clone() })
+            });
             return each.map(|(id, server)| self.part(Among::Server(id), Some(server))).collect();
         }
-        let total: u64 = table.schemes.iter().map(|(_, weight)| weight).sum();
+        let total: u64 = snapshot.schemes.iter().map(|(_, weight)| weight).sum();
         let (drawn, mut sum) = (fastrand::u64(..total.max(1)), 0);
-        let scheme = table.schemes.iter().find(|(_, weight)| {
+        let scheme = snapshot.schemes.iter().find(|(_, weight)| {
             sum += weight;
             drawn < sum
         });
-        let of = scheme.or(table.schemes.first()).map_or(0, |(of, _)| *of);
+        let of = scheme.or(snapshot.schemes.first()).map_or(0, |(of, _)| *of);
         (0..of).map(|index| self.part(Among::Partition { index, of }, None)).collect()
     }
 

@@ -1,0 +1,360 @@
+//! Keeps a cluster up to date: takes new lists, opens connections, and makes the snapshot that calls read.
+//!
+//! It is one task on the channel's home dispatcher. It opens nothing before the first call, and has no timer while there are
+//! no calls.
+
+use std::collections::{BTreeMap, HashMap};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use fastrand::Rng;
+use rustc_hash::FxHashMap;
+
+use super::choice::{Candidate, Choice, Load, TICK};
+use super::endpoint_set::{EndpointSet, EndpointSnapshot, SharedEndpoint, Snapshot, View};
+use super::events::{DiscoveryEvents, Membership};
+use super::health::{ServerState, nearness};
+use super::names::Source;
+use super::policy::Policy;
+use super::ring::{Ring, name_of};
+use super::subchannel::GONE;
+use super::subchannels::Subchannels;
+use crate::alarm::Alarm;
+use crate::client::inner::ChannelInner;
+use crate::cluster::{Balance, Endpoint, ResolveError, Resolver, lock};
+use crate::{Code, Status};
+
+/// The least time between two snapshots.
+const SNAPSHOT_INTERVAL: Duration = Duration::from_millis(1);
+
+/// Connections that are being opened at once.
+const MAX_OPENING: usize = 32;
+
+/// A connection that takes longer to open holds up neither other connections nor calls that can go elsewhere.
+const OPENING_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The discovery task ticks for this long after the last call. By then, all latencies count as old.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The pause after a server has said that it stops. It may still accept a connection, and would close that under a call.
+const RECONNECT_DELAY: Duration = Duration::from_millis(200);
+
+/// The least time between two hints to the resolver.
+const HINT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// What only the discovery task knows of a server.
+struct TrackedEndpoint {
+    endpoint: EndpointSnapshot,
+    /// The user's function calls it near.
+    is_chosen: bool,
+    transport: &'static str,
+    /// When the discovery task last began to connect.
+    dialled: Option<Instant>,
+    /// When its last connection ended in order.
+    left: Option<Instant>,
+    /// Connections in a row that ended soon after that. The next one waits, as after failures to connect.
+    short_lives: u32,
+}
+
+pub(crate) struct DiscoveryTask {
+    inner: Weak<ChannelInner>,
+    events: Arc<DiscoveryEvents>,
+    policy: Policy,
+    resolver: Option<Box<dyn Resolver>>,
+    /// Subchannels of each server.
+    each: usize,
+    /// The list in force. `None` before the first.
+    list: Option<Vec<Endpoint>>,
+    refusal: Option<ResolveError>,
+    servers: Vec<TrackedEndpoint>,
+    leaving: Vec<EndpointSnapshot>,
+    last_id: u32,
+    /// The servers are others than in the last snapshot.
+    is_relisted: bool,
+    /// The next tick makes a snapshot, because time alone changes the state of a server.
+    is_unsettled: bool,
+    wants_hint: bool,
+    next_snapshot: Instant,
+    next_hint: Instant,
+    ticked: Instant,
+    awake_until: Instant,
+    alarm: Alarm,
+    rng: Rng,
+}
+
+impl DiscoveryTask {
+    /// Makes the first snapshot, and goes on as a task.
+    pub(crate) fn start(
+        inner: &Arc<ChannelInner>,
+        endpoints: &EndpointSet,
+        source: Source,
+        policy: Policy,
+        each: usize,
+    ) {
+        let now = Instant::now();
+        let mut task = Self {
+            inner: Arc::downgrade(inner),
+            events: endpoints.events.clone(),
+            policy,
+            resolver: None,
+            each,
+            list: None,
+            refusal: None,
+            servers: Vec::new(),
+            leaving: Vec::new(),
+            last_id: 0,
+            is_relisted: false,
+            is_unsettled: false,
+            wants_hint: false,
+            next_snapshot: now,
+            next_hint: now,
+            ticked: now,
+            awake_until: now,
+            alarm: Alarm::default(),
+            rng: Rng::new(),
+        };
+        match source {
+            Source::Fixed(list) => task.relist(inner, list),
+            Source::Changing(resolver) => task.resolver = Some(resolver),
+        }
+        task.renew(inner, endpoints, now);
+        inner.place.home().spawn_task(move || std::future::poll_fn(move |cx| task.poll(cx)));
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        *lock(&self.events.waker) = Some(cx.waker().clone());
+        let Some(inner) = self.inner.upgrade() else { return Poll::Ready(()) };
+        let Some(endpoints) = &inner.endpoints else { return Poll::Ready(()) };
+        let now = Instant::now();
+        if self.events.used.load(Ordering::Relaxed) {
+            if now >= self.awake_until {
+                self.events.changed.store(true, Ordering::Relaxed);
+            }
+            self.awake_until = now + IDLE_TIMEOUT;
+        }
+        let ticks = u32::try_from((now - self.ticked).as_nanos() / TICK.as_nanos()).unwrap_or(u32::MAX);
+        if ticks > 0 {
+            self.ticked += TICK * ticks;
+            self.events.used.store(false, Ordering::Relaxed);
+            self.events.changed.fetch_or(self.is_unsettled, Ordering::Relaxed);
+            endpoints.snapshot().whole.open.upkeep(ticks);
+        }
+        if now >= self.next_snapshot {
+            let has_answer = self.ask_resolver(&inner, now, cx);
+            if self.events.changed.swap(false, Ordering::AcqRel) || has_answer {
+                self.renew(&inner, endpoints, now);
+                // Snapshots of many servers take at most a fifth of the dispatcher's time.
+                self.next_snapshot = now + (now.elapsed() * 5).clamp(SNAPSHOT_INTERVAL, TICK);
+            }
+        }
+        let tick = (now < self.awake_until || self.is_unsettled).then(|| self.ticked + TICK);
+        let at = if now < self.next_snapshot { Some(self.next_snapshot) } else { tick };
+        if self.alarm.poll(inner.place.home(), at, cx).is_ready() {
+            cx.waker().wake_by_ref();
+        }
+        Poll::Pending
+    }
+
+    /// Takes the resolver's next answer. Returns whether there was one.
+    fn ask_resolver(&mut self, inner: &ChannelInner, now: Instant, cx: &mut Context<'_>) -> bool {
+        let Some(resolver) = &mut self.resolver else { return false };
+        let answer = catch_unwind(AssertUnwindSafe(|| {
+            if now >= self.next_hint && std::mem::take(&mut self.wants_hint) {
+                self.next_hint = now + HINT_INTERVAL;
+                resolver.hint();
+            }
+            resolver.poll_next(cx)
+        }));
+        let list = match answer {
+            Ok(Poll::Pending) => return false,
+            Ok(Poll::Ready(list)) => list.and_then(|list| self.policy.admit(list)),
+            Err(_) => {
+                self.resolver = None;
+                Err(ResolveError::new("the resolver has panicked"))
+            }
+        };
+        let before = std::mem::replace(&mut self.refusal, list.as_ref().err().cloned());
+        match list {
+            Ok(list) => self.relist(inner, list),
+            Err(error) => {
+                inner.counters.lists_refused.fetch_add(1, Ordering::Relaxed);
+                if before != self.refusal {
+                    log!(warn, %error, servers = self.servers.len(), "no new list: the channel keeps its servers");
+                }
+            }
+        }
+        true
+    }
+
+    /// Puts a list in force. Servers that stay keep their connections and latencies.
+    fn relist(&mut self, inner: &ChannelInner, list: Vec<Endpoint>) {
+        if self.list.as_ref() == Some(&list) {
+            return;
+        }
+        let key = |entry: &Endpoint| (entry.address.clone(), entry.tag.clone());
+        let mut before: HashMap<_, _> =
+            self.servers.drain(..).map(|at| (key(&at.endpoint.shared.endpoint), at)).collect();
+        for entry in &list {
+            let mut tracked = before.remove(&key(entry)).unwrap_or_else(|| self.track(inner, entry));
+            tracked.endpoint.weight = entry.weight;
+            self.servers.push(tracked);
+        }
+        log!(debug, servers = list.len(), left = before.len(), "a channel has a new list");
+        for TrackedEndpoint { endpoint, .. } in before.into_values() {
+            endpoint.shared.subchannels.close();
+            self.leaving.push(EndpointSnapshot { only: None, ..endpoint });
+        }
+        inner.counters.lists.fetch_add(1, Ordering::Relaxed);
+        (self.list, self.is_relisted) = (Some(list), true);
+    }
+
+    fn track(&mut self, inner: &ChannelInner, entry: &Endpoint) -> TrackedEndpoint {
+        let load = Arc::<Load>::default();
+        let membership = Membership { load: load.clone(), events: self.events.clone() };
+        let subchannels = Subchannels::new(entry, self.each, inner.subchannels.wait_queue.clone(), Some(&membership));
+        let shared =
+            Arc::new(SharedEndpoint { endpoint: entry.clone(), partition: entry.partition(), subchannels, load });
+        let is_near = || self.policy.near.as_ref().is_some_and(|is_near| is_near(entry));
+        let is_chosen = catch_unwind(AssertUnwindSafe(is_near)).unwrap_or(false);
+        self.last_id = self.last_id.wrapping_add(1);
+        let state = ServerState::Idle;
+        let endpoint = EndpointSnapshot {
+            id: self.last_id,
+            shared,
+            only: None,
+            state,
+            is_due: true,
+            is_paused: false,
+            weight: 1,
+            near: None,
+        };
+        TrackedEndpoint { endpoint, is_chosen, transport: "", dialled: None, left: None, short_lives: 0 }
+    }
+
+    /// Looks at all servers, connects to those that need it, and publishes a snapshot.
+    fn renew(&mut self, inner: &Arc<ChannelInner>, endpoints: &EndpointSet, now: Instant) {
+        self.leaving.retain(|endpoint| endpoint.shared.load.in_flight() > 0);
+        self.is_unsettled = !self.leaving.is_empty();
+        self.refresh(now);
+        if now < self.awake_until {
+            self.connect(inner, now);
+        }
+        let before = endpoints.snapshot();
+        let listed: Vec<_> = self.servers.iter().map(|tracked| tracked.endpoint.clone()).collect();
+        let mut parts = BTreeMap::<_, Vec<_>>::new();
+        for (endpoint, (index, of)) in listed.iter().filter_map(|endpoint| Some((endpoint, endpoint.shared.partition?)))
+        {
+            parts.entry((of, index)).or_default().push(endpoint.clone());
+        }
+        let parts =
+            parts.into_iter().map(|(part, listed)| (part, self.view(listed, before.parts.get(&part)))).collect();
+        let ids = listed.iter().map(|endpoint| endpoint.id).zip(0..);
+        let snapshot = Snapshot {
+            places: if self.is_relisted { Arc::new(FxHashMap::from_iter(ids)) } else { before.places.clone() },
+            whole: self.view(listed, Some(&before.whole)),
+            schemes: schemes(&parts),
+            parts,
+            leaving: self.leaving.clone(),
+            refusal: self.refusal.clone(),
+        };
+        self.is_relisted = false;
+        snapshot.whole.open.upkeep(0);
+        inner.counters.tables.fetch_add(1, Ordering::Relaxed);
+        endpoints.publish(snapshot);
+        inner.unsent.send(&|for_stream, options| inner.pick_first(for_stream, options));
+    }
+
+    fn refresh(&mut self, now: Instant) {
+        for TrackedEndpoint { endpoint, is_chosen, transport, left, .. } in &mut self.servers {
+            let SharedEndpoint { subchannels, load, endpoint: entry, .. } = &*endpoint.shared;
+            let Some(best) = subchannels.best() else { continue };
+            self.wants_hint |= best.state != endpoint.state
+                && (endpoint.state == ServerState::Open || best.state == ServerState::Down);
+            let was_paused = std::mem::replace(&mut endpoint.is_paused, subchannels.is_paused());
+            self.wants_hint |= endpoint.is_paused && !was_paused;
+            let has_closed = best.cause.as_ref().is_none_or(|cause| cause.code() == Code::ECLOSE);
+            if endpoint.state == ServerState::Open && best.state.wants_connection() && has_closed {
+                *left = Some(now);
+            }
+            let current = best.conn.as_ref().map_or("", |conn| conn.transport);
+            if std::mem::replace(transport, current) != current || (was_paused && !endpoint.is_paused) {
+                load.forget();
+            }
+            endpoint.near = match self.policy.near {
+                Some(_) => is_chosen.then_some("the channel's `near` says so"),
+                None => nearness(&entry.address, best.conn.as_ref().and_then(|conn| conn.sender.info())),
+            };
+            let is_opening = best.state == ServerState::Connecting && now < best.since + OPENING_TIMEOUT;
+            self.is_unsettled |= is_opening;
+            (endpoint.state, endpoint.is_due) = (best.state, is_opening || best.state.wants_connection());
+            endpoint.only = best.conn.filter(|_| self.each == 1 && subchannels.wait_queue.is_none());
+        }
+    }
+
+    /// Connects to near servers first, and to the others in random order.
+    fn connect(&mut self, inner: &Arc<ChannelInner>, now: Instant) {
+        let listed = || self.servers.iter().map(|tracked| &tracked.endpoint);
+        let opening = listed().filter(|endpoint| endpoint.is_due && endpoint.state == ServerState::Connecting).count();
+        let any_open = listed().any(|endpoint| endpoint.state == ServerState::Open);
+        let mut idle = Vec::new();
+        for tracked in self.servers.iter_mut().filter(|tracked| tracked.endpoint.state.wants_connection()) {
+            self.is_unsettled = true;
+            // Calls wait while no server is open, so the pause stays short then.
+            let pause = inner.backoff.delay(if any_open { tracked.short_lives } else { 1 });
+            let flaps = tracked.short_lives > 0 && tracked.dialled.is_some_and(|at| now - at < pause);
+            tracked.endpoint.is_due =
+                !flaps && (!any_open || tracked.left.is_none_or(|at| now - at >= RECONNECT_DELAY));
+            if tracked.endpoint.is_due {
+                idle.push(tracked);
+            }
+        }
+        self.rng.shuffle(&mut idle);
+        idle.sort_by_key(|tracked| tracked.endpoint.near.is_none());
+        for tracked in idle.into_iter().take(MAX_OPENING.saturating_sub(opening)) {
+            let long = inner.backoff.max.saturating_add(OPENING_TIMEOUT);
+            let was_short = tracked.dialled.replace(now).is_some_and(|at| now - at < long);
+            tracked.short_lives = if was_short { tracked.short_lives.saturating_add(1) } else { 0 };
+            tracked.endpoint.shared.subchannels.all[0].warm_up(inner, false);
+        }
+    }
+
+    fn view(&mut self, listed: Vec<EndpointSnapshot>, before: Option<&View>) -> View {
+        let mut ring = before.map(|view| view.ring.clone()).unwrap_or_default();
+        if let (Balance::Ring(hash), true) = (self.policy.balance, self.is_relisted) {
+            let names = listed.iter().map(|endpoint| name_of(&endpoint.shared.endpoint.address)).collect();
+            ring = Arc::new(Ring::with(&ring, names, hash, self.policy.ring_points));
+        }
+        let down = match (listed.first(), &self.refusal) {
+            (Some(_), _) if listed.iter().any(|endpoint| endpoint.state != ServerState::Down) => None,
+            (Some(endpoint), _) => endpoint.shared.subchannels.best().and_then(|best| best.cause),
+            (None, Some(error)) => Some(Status::new(Code::ENODATA, format!("no server is known: {error}"))),
+            (None, None) => self.list.as_ref().map(|_| Status::new(Code::ENODATA, "the list has no server")),
+        };
+        let open = listed.iter().filter(|endpoint| endpoint.state == ServerState::Open);
+        let any_runs = open.clone().any(|endpoint| !endpoint.is_paused);
+        let open = open.filter(|endpoint| !(endpoint.is_paused && any_runs));
+        let open = open.map(|at| Candidate::new(at.clone(), at.shared.load.clone(), at.weight, at.near.is_some()));
+        View { open: Choice::new(open.collect(), &mut self.rng), listed, ring, down }
+    }
+}
+
+/// See [`Snapshot::schemes`].
+fn schemes(parts: &BTreeMap<(u32, u32), View>) -> Vec<(u32, u64)> {
+    let weights: Vec<_> = parts.iter().map(|((of, _), view)| (*of, view.open.weight())).collect();
+    let complete = weights.chunk_by(|a, b| a.0 == b.0).filter(|parts| parts.len() == parts[0].0 as usize);
+    complete.filter_map(|parts| parts.iter().min().copied()).collect()
+}
+
+impl Drop for DiscoveryTask {
+    /// The channel is gone, or its dispatcher.
+    fn drop(&mut self) {
+        self.servers.iter().for_each(|tracked| tracked.endpoint.shared.subchannels.close());
+        let inner = self.inner.upgrade();
+        if let Some(endpoints) = inner.as_ref().and_then(|inner| inner.endpoints.as_ref()) {
+            endpoints.publish(Snapshot::empty(Some(Status::new(Code::ECLOSE, GONE))));
+        }
+    }
+}

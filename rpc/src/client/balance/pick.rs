@@ -1,0 +1,151 @@
+//! Picks a connection for each attempt. In a cluster, the [endpoint set](super::endpoint_set) first chooses the server. Each server learns
+//! how its attempts ended.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll};
+use std::time::Instant;
+
+use super::endpoint_set::without_server;
+use super::subchannel::{Found, Picked};
+use super::subchannels::Search;
+use crate::alarm::Alarm;
+use crate::call::CallOptions;
+use crate::client::inner::ChannelInner;
+use crate::{Code, Deadline, Status, nested};
+
+impl ChannelInner {
+    /// Picks an open connection for the first attempt of a call.
+    #[inline(always)]
+    pub(in crate::client) fn pick_first(self: &Arc<Self>, for_stream: bool, options: &CallOptions) -> Option<Picked> {
+        match (self.subchannels.all.as_slice(), &self.subchannels.wait_queue, &self.endpoints) {
+            ([only], None, _) => only.pick(for_stream),
+            (_, None, Some(endpoints)) => endpoints.pick_first(self, for_stream, &options.routing),
+            // Only new calls advance the turn. If hedges did too, each call would start with the same connection.
+            (_, None, None) => self.subchannels.pick_next(self, &mut Search::new(for_stream)),
+            (_, Some(_), _) => self.pick_another(&mut Search::new(for_stream), options),
+        }
+    }
+
+    /// Picks an open connection that no other call waits for. It is not where the call's last attempt went, and if possible
+    /// not where an earlier one did.
+    pub(in crate::client) fn pick_another(
+        self: &Arc<Self>,
+        search: &mut Search,
+        options: &CallOptions,
+    ) -> Option<Picked> {
+        if self.subchannels.wait_queue.as_ref().is_some_and(|wait_queue| !wait_queue.is_empty()) {
+            return None;
+        }
+        let pick = |search: &mut Search| match &self.endpoints {
+            Some(endpoints) => endpoints.pick(self, search, &options.routing),
+            None => self.subchannels.pick_open(self, search),
+        };
+        pick(search).or_else(|| search.keep_last().then(|| pick(search))?)
+    }
+
+    /// Picks a connection, and waits until there is one. Prefers open connections that the call has not tried. An error
+    /// says why a server cannot be reached.
+    ///
+    /// `call` is the call's number. A call that gives up while it waits has to [leave the queue](Self::stop_waiting).
+    pub(in crate::client) fn poll_pick(
+        self: &Arc<Self>,
+        call: u64,
+        search: &mut Search,
+        options: &CallOptions,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Picked, Status>> {
+        if self.subchannels.wait_queue.as_ref().is_some_and(|wait_queue| !wait_queue.join(call, cx.waker())) {
+            return Poll::Pending;
+        }
+        let found = match &self.endpoints {
+            Some(endpoints) => endpoints.find(self, &endpoints.watch(call, cx), search, &options.routing, cx),
+            None => self.subchannels.find(self, search, cx),
+        };
+        let result = match found {
+            Found::Open(picked) => Ok(picked),
+            Found::Down(status) => Err(status),
+            Found::Taken => return Poll::Pending,
+            Found::Opening => {
+                self.subchannels.wait_queue.iter().for_each(|wait_queue| wait_queue.leave(call));
+                return Poll::Pending;
+            }
+        };
+        self.stop_waiting(call);
+        Poll::Ready(result)
+    }
+
+    /// Ready when any connection is open, or none can be opened.
+    pub(in crate::client) fn poll_open(
+        self: &Arc<Self>,
+        waiter: u64,
+        for_stream: bool,
+        cx: &Context<'_>,
+    ) -> Poll<Result<(), Status>> {
+        let snapshot = self.endpoints.as_ref().map(|endpoints| endpoints.watch(waiter, cx));
+        let servers = snapshot.iter().flat_map(|snapshot| snapshot.whole.open.all());
+        let mut last = without_server(self, snapshot.as_ref().and_then(|snapshot| snapshot.whole.down.as_ref()));
+        for subchannel in
+            self.subchannels.all.iter().chain(servers.flat_map(|open| &open.server.shared.subchannels.all))
+        {
+            match subchannel.find(self, for_stream, cx) {
+                Found::Open(_) | Found::Taken => return Poll::Ready(Ok(())),
+                _ if snapshot.is_some() => {}
+                Found::Opening => return Poll::Pending,
+                down => last = down,
+            }
+        }
+        if let Found::Down(status) = last { Poll::Ready(Err(status)) } else { Poll::Pending }
+    }
+
+    /// Waits until `poll` is ready, at most until the deadline, or else for the channel's timeout. `poll` gets a number to
+    /// wait under.
+    pub(in crate::client) async fn wait<T>(
+        &self,
+        deadline: Deadline,
+        mut poll: impl FnMut(u64, &Context<'_>) -> Poll<Result<T, Status>>,
+    ) -> Result<T, Status> {
+        struct Waiter<'a>(&'a ChannelInner, u64);
+        impl Drop for Waiter<'_> {
+            fn drop(&mut self) {
+                self.0.stop_waiting(self.1);
+            }
+        }
+        let waiter = Waiter(self, self.next_waiter());
+        let (until, mut alarm) = (self.limit(deadline, Instant::now()).instant(), Alarm::default());
+        let late = |()| Err(Status::new(Code::ERPCTIMEDOUT, format!("no connection in time{}", self.while_opening())));
+        std::future::poll_fn(|cx| match poll(waiter.1, cx) {
+            Poll::Pending if nested::parks_thread(cx) && self.place.home().is_current() => {
+                Poll::Ready(Err(nested::deadlock()))
+            }
+            Poll::Pending => alarm.poll(self.place.home(), until, cx).map(late),
+            ready => ready,
+        })
+        .await
+    }
+
+    /// A call's own deadline, or else the end of the channel's timeout.
+    #[inline]
+    pub(in crate::client) fn limit(&self, deadline: Deadline, started: Instant) -> Deadline {
+        match (deadline.instant(), self.timeout) {
+            (None, Some(timeout)) => Deadline::after(started, timeout),
+            _ => deadline,
+        }
+    }
+
+    /// A number for one that may have to wait for a connection. The lowest is served first.
+    pub(in crate::client) fn next_waiter(&self) -> u64 {
+        self.subchannels.waiters.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// A call no longer waits for a connection.
+    pub(in crate::client) fn stop_waiting(&self, call: u64) {
+        self.subchannels.wait_queue.iter().for_each(|wait_queue| wait_queue.leave(call));
+        self.endpoints.iter().for_each(|endpoints| endpoints.stop_waiting(call));
+    }
+
+    /// Whether another subchannel may reach the server after one has failed to. A cluster has asked all its servers by then.
+    pub(in crate::client) fn any_up(&self) -> bool {
+        self.subchannels.all.iter().any(|subchannel| !subchannel.is_down())
+    }
+}

@@ -1,0 +1,155 @@
+//! The subchannels to one server, and how a call searches among them.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::task::Context;
+
+use super::endpoint::Endpoint;
+use super::events::Membership;
+use super::subchannel::{Connector, Found, Picked, Subchannel, SubchannelSnapshot};
+use super::wait_queue::WaitQueue;
+
+/// How many servers a call remembers as tried.
+const TRIED: usize = 8;
+
+/// What a call looks for.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Search {
+    /// A connection that no faster one will replace, because a stream may stay for long.
+    pub(crate) for_stream: bool,
+    tries: u16,
+    /// The last servers that the call has tried, so that it prefers others. With only one server, these are its subchannels.
+    tried: [u32; TRIED],
+}
+
+impl Search {
+    pub(crate) fn new(for_stream: bool) -> Self {
+        Self { for_stream, tries: 0, tried: [0; TRIED] }
+    }
+
+    /// The same search, before anything was tried.
+    pub(crate) fn anew(&self) -> Self {
+        Self::new(self.for_stream)
+    }
+
+    pub(crate) fn is_new(&self) -> bool {
+        self.tries == 0
+    }
+
+    pub(crate) fn add(&mut self, id: u32) {
+        self.tried[usize::from(self.tries) % TRIED] = id;
+        self.tries = self.tries.wrapping_add(1);
+    }
+
+    pub(crate) fn has_tried(&self, id: u32) -> bool {
+        self.tried[..usize::from(self.tries).min(TRIED)].contains(&id)
+    }
+
+    /// Forgets all tries but the last. Returns whether there were others.
+    pub(crate) fn keep_last(&mut self) -> bool {
+        let has_others = self.tries > 1;
+        if has_others {
+            (self.tried[0], self.tries) = (self.tried[usize::from(self.tries - 1) % TRIED], 1);
+        }
+        has_others
+    }
+}
+
+/// The subchannels to one server, and whose turn it is.
+pub(crate) struct Subchannels {
+    pub(crate) all: Vec<Arc<Subchannel>>,
+    turn: AtomicUsize,
+    pub(crate) waiters: AtomicU64,
+    /// `None` if calls share connections.
+    pub(crate) wait_queue: Option<Arc<WaitQueue>>,
+}
+
+impl Subchannels {
+    pub(crate) fn new(
+        to: &Endpoint,
+        count: usize,
+        wait_queue: Option<Arc<WaitQueue>>,
+        membership: Option<&Membership>,
+    ) -> Self {
+        let subchannel = |number| Subchannel::new(to.clone(), number, wait_queue.clone(), membership.cloned());
+        Self { all: (0..).take(count).map(subchannel).collect(), ..Self::none(wait_queue) }
+    }
+
+    pub(crate) fn none(wait_queue: Option<Arc<WaitQueue>>) -> Self {
+        Self { all: Vec::new(), turn: AtomicUsize::new(0), waiters: AtomicU64::new(0), wait_queue }
+    }
+
+    pub(crate) fn close(&self) {
+        self.all.iter().for_each(|subchannel| subchannel.close());
+    }
+
+    /// The subchannel that says most about the server: the first in the order of the states.
+    pub(crate) fn best(&self) -> Option<SubchannelSnapshot> {
+        self.all.iter().map(|subchannel| subchannel.snapshot()).min_by_key(|snapshot| snapshot.state as u8)
+    }
+
+    #[inline(never)]
+    pub(crate) fn any_open(&self) -> bool {
+        self.all.iter().any(|subchannel| subchannel.open().is_some())
+    }
+
+    /// Returns true if the server has stopped answering on a connection that stays open.
+    pub(crate) fn is_paused(&self) -> bool {
+        self.all.iter().filter_map(|subchannel| subchannel.open()).any(|conn| conn.sender.is_peer_paused())
+    }
+
+    /// Whether a call can have a connection, perhaps after opening it.
+    #[inline(never)]
+    pub(crate) fn any_free(&self) -> bool {
+        self.wait_queue.is_none() || self.all.iter().any(|subchannel| !subchannel.is_taken() && !subchannel.is_down())
+    }
+
+    /// All subchannels, starting with the one whose turn it is. Shared connections take turns. A pool prefers its first
+    /// connections, so that it opens no more than needed.
+    fn in_turn(&self) -> impl Iterator<Item = &Arc<Subchannel>> {
+        let first = if self.wait_queue.is_some() { 0 } else { self.turn.load(Ordering::Relaxed) % self.all.len() };
+        self.all[first..].iter().chain(&self.all[..first])
+    }
+
+    /// Picks the open connection whose turn it is.
+    #[inline(never)]
+    pub(crate) fn pick_next(&self, inner: &dyn Connector, search: &mut Search) -> Option<Picked> {
+        self.turn.fetch_add(1, Ordering::Relaxed);
+        self.pick_open(inner, search)
+    }
+
+    pub(crate) fn pick_open(&self, inner: &dyn Connector, search: &mut Search) -> Option<Picked> {
+        for subchannel in self.in_turn().filter(|subchannel| !search.has_tried(subchannel.number)) {
+            if let Some(picked) = subchannel.pick(search.for_stream) {
+                search.add(subchannel.number);
+                return Some(picked);
+            }
+            if self.wait_queue.is_none() {
+                // Open it for later calls.
+                subchannel.warm_up(inner, search.for_stream);
+            }
+        }
+        None
+    }
+
+    /// Asks all subchannels for a connection. Those that reach the server come first, and among them those that the call has not
+    /// tried.
+    pub(crate) fn find(&self, inner: &dyn Connector, search: &mut Search, cx: &Context<'_>) -> Found {
+        if let Some(picked) = self.pick_open(inner, search) {
+            return Found::Open(picked);
+        }
+        let mut order: Vec<_> = self.in_turn().collect();
+        order.sort_by_cached_key(|subchannel| (subchannel.is_down(), search.has_tried(subchannel.number)));
+        for subchannel in order {
+            match subchannel.find(inner, search.for_stream, cx) {
+                Found::Taken => {}
+                Found::Opening => return Found::Opening,
+                found => {
+                    search.add(subchannel.number);
+                    return found;
+                }
+            }
+        }
+        Found::Taken
+    }
+}
