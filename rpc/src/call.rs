@@ -17,6 +17,7 @@ mod metadata;
 mod options;
 mod peer;
 mod response;
+pub(crate) mod shutdown;
 mod streams;
 mod trace_parent;
 
@@ -33,13 +34,13 @@ pub(crate) use peer::Identity;
 pub use peer::Peer;
 pub(crate) use response::Decoded;
 pub use response::{CallStats, RawResponse, Response};
+use shutdown::Stopping;
 pub(crate) use streams::{Accepted, Opening, StreamHost};
 pub(crate) use trace_parent::TraceContext;
 pub use trace_parent::TraceParent;
 
 use crate::Status;
 use crate::codec::{ChecksumType, CompressType};
-use crate::server::Stopping;
 use crate::streaming::Piped;
 use crate::wire::{RequestMeta, RpcMeta, Segments, StreamSettings, UserFields};
 

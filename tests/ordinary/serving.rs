@@ -2,6 +2,7 @@
 
 mod limits;
 mod overload;
+mod spans;
 mod stopping;
 mod streams;
 
@@ -9,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use ucrpc::{Channel, Server, ServerBuilder};
 
-use self::{limits::*, overload::*, stopping::*, streams::*};
+use self::{limits::*, overload::*, spans::*, stopping::*, streams::*};
 use crate::case::{Case, Over, SHM, TCP, TRANSPORTS, UCX, cases, echo_client::EchoClient, echo_server};
 
 pub const CASES: &[Case] = cases![
@@ -34,6 +35,8 @@ pub const CASES: &[Case] = cases![
     a_dropped_server_frees_its_addresses_at_once: &[TCP, SHM],
     a_stopped_server_drops_its_services: TRANSPORTS,
     the_longest_durations_mean_no_limit: &[TCP, SHM],
+    at_info_only_traced_calls_have_a_span: &[TCP],
+    at_debug_all_calls_have_a_span: &[TCP],
 ];
 
 /// A timeout that even a very busy machine does not reach.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use ucrpc_transport::{Certificate, ConnectionInfo, Observer, Sender, Transport};
 
-use crate::server::{Life, Stopping};
+use super::shutdown::{Life, Stopping};
 
 /// What [`ServerBuilder::authenticate`](crate::server::ServerBuilder::authenticate) found out about a client.
 pub(crate) type Identity = Arc<dyn Any + Send + Sync>;

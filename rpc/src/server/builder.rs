@@ -305,6 +305,15 @@ impl ServerBuilder {
         self
     }
 
+    /// Opens the `tracing` span of every handler at the level `info`, so that its log lines name the call. Default: off. The span
+    /// is then at `info` only for a call that carries a trace, and otherwise at `debug`. Its target is `ucrpc::call`.
+    ///
+    /// A subscriber formats a span even if the handler logs nothing, and that costs more than a small call.
+    pub fn info_spans(mut self, on: bool) -> Self {
+        self.inner.info_spans = on;
+        self
+    }
+
     /// Serves all addresses and protocols over TLS, and refuses clients without it. [`Peer::certificate`] tells handlers who
     /// calls. Clients on this host still move to shared memory. RDMA needs [`Tls::trust_rdma`].
     pub fn tls(mut self, tls: Tls) -> Self {

@@ -185,7 +185,7 @@ impl Ending {
     #[inline(always)]
     fn finish(self, server: &ServerInner, result: &mut Result<Reply, Status>, handler_ran: bool) {
         if let (Ok(reply), Some(observed)) = (&mut *result, &self.observed) {
-            observed.reply(reply);
+            observed.reply(server, reply);
         }
         match result {
             Ok(Reply { result: Err(status), .. }) | Err(status) => {
@@ -205,8 +205,8 @@ impl Ending {
         if let (Some(latencies), Some(begun)) = (&server.latencies, self.begun) {
             latencies.record(self.called, begun.elapsed(), result.err().map(Status::code));
         }
-        if let Some(mut observed) = self.observed {
-            observed.end(result);
+        if let Some(observed) = self.observed {
+            observed.end(server, result);
         }
     }
 }
@@ -236,7 +236,8 @@ impl Admitted<'_> {
         cx: &mut Context<'_>,
     ) -> Started {
         let (Method { server, service, id, .. }, mut ending) = (self.method, self.ending(read));
-        if let Some((observed, passed)) = Observed::begin(server, &**service, &mut context) {
+        if Observed::is_wanted(server, &**service) {
+            let (observed, passed) = Observed::begin(server, service, &mut context);
             ending.observed = Some(observed);
             if let Err(status) = passed {
                 drop(self);
@@ -247,7 +248,14 @@ impl Admitted<'_> {
         }
         let (inherited, mut ended) = (context.inherited(), None);
         let called = ending.called;
-        let call = || server.handlers.place(traced::call(&**service, id, context, message), server, called, inherited);
+        let call = || {
+            server.handlers.place(
+                traced::call(&**service, id, context, message, server.info_spans),
+                server,
+                called,
+                inherited,
+            )
+        };
         match self.run(&mut ended, (ending, booking), || inherited, call, cx) {
             Some(running) => Started::Running(running),
             None => Started::Ended(ended.expect("a call runs or has ended")),
@@ -258,7 +266,7 @@ impl Admitted<'_> {
     #[inline(always)]
     pub(crate) fn is_direct(&self) -> bool {
         let Method { server, service, .. } = self.method;
-        !(Observed::is_wanted(server, &**service) || traced::is_on() || server.handlers.is_on_tokio())
+        !(Observed::is_wanted(server, &**service) || traced::is_on(server.info_spans) || server.handlers.is_on_tokio())
     }
 
     /// Starts such a call, whose request has only a message. Its context and its result are large, and this way neither is moved.
@@ -397,6 +405,9 @@ impl Running {
 impl Drop for Running {
     fn drop(&mut self) {
         self.free();
+        if let Some(observed) = self.ending.take().and_then(|ending| ending.observed) {
+            observed.end(&self.server, Err(&Status::cancelled("the server dropped the call")));
+        }
     }
 }
 

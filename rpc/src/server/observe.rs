@@ -4,90 +4,73 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::{ServerInner, runtime};
+use crate::Status;
 use crate::call::{CallContext, Extensions, MethodName, Peer, Reply};
-use crate::layer::{EndedCall, ServerInterceptor};
 use crate::service::Service;
-use crate::{Code, Status};
+use crate::{EndedCall, ServerInterceptor};
 
-/// A call that interceptors have seen begin.
+/// A call that interceptors have seen begin. Its owner must call [`Self::end`].
 pub(super) struct Observed {
-    server: Arc<ServerInner>,
-    /// Those that have seen it begin, in this order.
-    interceptors: Vec<Arc<dyn ServerInterceptor>>,
+    /// How many have seen it begin: first the server's, and then those of the service.
+    seen: usize,
+    /// `None` if the service has no interceptors.
+    service: Option<Arc<dyn Service>>,
     begun: Instant,
     method: MethodName,
     peer: Arc<Peer>,
     extensions: Extensions,
-    over: bool,
 }
 
 impl Observed {
-    /// Shows a new call to the interceptors, until one refuses it. `None` if there are no interceptors.
-    #[inline]
-    pub(super) fn begin(
-        server: &Arc<ServerInner>,
-        service: &dyn Service,
-        context: &mut CallContext,
-    ) -> Option<(Box<Self>, Result<(), Status>)> {
-        Self::is_wanted(server, service).then(|| Self::show(server, service, context))
-    }
-
     #[inline]
     pub(super) fn is_wanted(server: &ServerInner, service: &dyn Service) -> bool {
         !server.interceptors.is_empty() || !service.interceptors().is_empty()
     }
 
-    fn show(
-        server: &Arc<ServerInner>,
-        service: &dyn Service,
+    /// Shows a new call to the interceptors, until one refuses it.
+    pub(super) fn begin(
+        server: &ServerInner,
+        service: &Arc<dyn Service>,
         context: &mut CallContext,
     ) -> (Box<Self>, Result<(), Status>) {
-        let begun = Instant::now();
-        let (mut interceptors, mut passed) = (Vec::new(), Ok(()));
-        for interceptor in server.interceptors.iter().chain(service.interceptors()) {
-            interceptors.push(interceptor.clone());
-            passed = runtime::guard(server, || interceptor.request(context)).and_then(|passed| passed);
-            if passed.is_err() {
-                break;
-            }
-        }
-        let observed = Self {
-            server: server.clone(),
-            interceptors,
+        let (begun, own, mut seen) = (Instant::now(), service.interceptors(), 0);
+        let passed = server.interceptors.iter().chain(own).try_for_each(|interceptor| {
+            seen += 1;
+            runtime::guard(server, || interceptor.request(context))?
+        });
+        let observed = Box::new(Self {
+            seen,
+            service: (!own.is_empty()).then(|| service.clone()),
             begun,
             method: context.method().clone(),
             peer: context.shared_peer(),
             extensions: context.extensions().clone(),
-            over: false,
-        };
-        (Box::new(observed), passed)
+        });
+        (observed, passed)
     }
 
-    pub(super) fn reply(&self, reply: &mut Reply) {
-        for interceptor in self.interceptors.iter().rev() {
-            if let Err(status) = runtime::guard(&self.server, || interceptor.reply(reply)) {
+    /// Those that have seen the call begin, the last one first.
+    fn unwind<'a>(&'a self, server: &'a ServerInner) -> impl Iterator<Item = &'a Arc<dyn ServerInterceptor>> {
+        let (outer, own) =
+            (&server.interceptors, self.service.as_ref().map_or(&[][..], |service| service.interceptors()));
+        (0..self.seen).rev().filter_map(move |at| outer.get(at).or_else(|| own.get(at - outer.len())))
+    }
+
+    pub(super) fn reply(&self, server: &ServerInner, reply: &mut Reply) {
+        for interceptor in self.unwind(server) {
+            if let Err(status) = runtime::guard(server, || interceptor.reply(reply)) {
                 reply.result = Err(status);
             }
         }
     }
 
     /// Shows the end of the call to the interceptors.
-    pub(super) fn end(&mut self, result: Result<(), &Status>) {
-        self.over = true;
-        let latency = self.begun.elapsed();
-        let Self { method, peer, extensions, .. } = &*self;
-        for interceptor in self.interceptors.iter().rev() {
-            let call = EndedCall { method, peer, extensions, result, latency };
+    pub(super) fn end(&self, server: &ServerInner, result: Result<(), &Status>) {
+        let Self { method, peer, extensions, begun, .. } = self;
+        let call = EndedCall { method, peer, extensions, result, latency: begun.elapsed() };
+        for interceptor in self.unwind(server) {
             // A panic is logged. The call has its result already.
-            let _ = runtime::guard(&self.server, || interceptor.end(&call));
-        }
-    }
-}
-
-impl Drop for Observed {
-    fn drop(&mut self) {
-        if !self.over {
-            self.end(Err(&Status::new(Code::ECANCELED, "the server dropped the call")));
+            let _ = runtime::guard(server, || interceptor.end(&call));
         }
     }
 }

@@ -12,9 +12,9 @@ use super::latency::Latencies;
 use super::limits::Admission;
 use super::notices::Notices;
 use super::runtime::Handlers;
-use super::shutdown::Life;
 use super::stats::{Counters, ServerStats};
 use crate::Status;
+use crate::call::shutdown::Life;
 use crate::codec::MAX_MESSAGE_SIZE;
 use crate::layer::ServerInterceptor;
 use crate::protocol::Protocol;
@@ -37,6 +37,8 @@ pub(crate) struct ServerInner {
     pub(crate) interceptors: Vec<Arc<dyn ServerInterceptor>>,
     pub(crate) authenticator: Option<Arc<Authenticator>>,
     pub(super) naming: Option<Box<Naming>>,
+    /// Calls without a trace have their span at `info` too.
+    pub(super) info_spans: bool,
     pub(super) history: History,
     pub(super) tls: Option<Tls>,
     pub(crate) counters: Counters,
@@ -66,6 +68,7 @@ impl ServerInner {
             authenticator: None,
             tls: None,
             naming: None,
+            info_spans: false,
             history: History::new(&[]),
             counters: Counters::default(),
             latencies: None,

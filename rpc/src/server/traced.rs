@@ -14,25 +14,37 @@ use crate::service::{MethodId, ReplyFuture, Service};
 /// The most characters of a caller's text in a span. Each log line of the handler repeats them.
 const MAX_TEXT: usize = 128;
 
-/// Returns false if no subscriber takes spans of calls.
-#[inline(always)]
-pub(super) fn is_on() -> bool {
-    Level::INFO <= LevelFilter::current()
+/// Returns false if no subscriber takes the spans of calls without a trace.
+#[inline]
+pub(super) fn is_on(info_spans: bool) -> bool {
+    LevelFilter::current() >= if info_spans { Level::INFO } else { Level::DEBUG }
 }
 
-/// [`Service::call`]. Without a subscriber and without a trace, it adds two comparisons.
+/// [`Service::call`]. Without a span and without a trace, it adds two comparisons.
 #[inline]
-pub(super) fn call(service: &dyn Service, id: MethodId, context: CallContext, message: Bytes) -> ReplyFuture {
-    if is_on() || context.trace().is_some() {
-        return call_in_scope(service, id, context, message);
+pub(super) fn call(
+    service: &dyn Service,
+    id: MethodId,
+    context: CallContext,
+    message: Bytes,
+    info_spans: bool,
+) -> ReplyFuture {
+    if is_on(info_spans) || context.trace().is_some() {
+        return call_in_scope(service, id, context, message, info_spans);
     }
     service.call(id, context, message)
 }
 
 #[inline(never)]
-fn call_in_scope(service: &dyn Service, id: MethodId, context: CallContext, message: Bytes) -> ReplyFuture {
+fn call_in_scope(
+    service: &dyn Service,
+    id: MethodId,
+    context: CallContext,
+    message: Bytes,
+    info_spans: bool,
+) -> ReplyFuture {
     let mut scope = Scope { span: Span::none(), trace: TraceContext::of(context.metadata()) };
-    attempt(|| scope.span = span_of(&context));
+    attempt(|| scope.span = span_of(&context, info_spans || context.trace().is_some()));
     if scope.span.is_disabled() && scope.trace.is_none() {
         return service.call(id, context, message);
     }
@@ -44,20 +56,27 @@ fn call_in_scope(service: &dyn Service, id: MethodId, context: CallContext, mess
 }
 
 /// The names of the fields are OpenTelemetry's, where it has some.
-fn span_of(context: &CallContext) -> Span {
+fn span_of(context: &CallContext, is_info: bool) -> Span {
     let name = context.method();
-    tracing::info_span!(
-        target: "ucrpc::call",
-        parent: None,
-        "call",
-        rpc.system.name = %context.protocol(),
-        rpc.method = %format_args!("{}/{}", escaped(&name.service), escaped(&name.method)),
-        request_id = context.request_id().map(short),
-        log_id = context.log_id(),
-        trace_id = context.trace_parent().map(|parent| tracing::field::display(format!("{:032x}", parent.trace_id))),
-        rpc.status_code = Empty,
-        "error.type" = Empty,
-    )
+    // The level of a span must be a constant.
+    macro_rules! span_at {
+        ($level:expr) => {
+            tracing::span!(
+                target: "ucrpc::call",
+                parent: None,
+                $level,
+                "call",
+                rpc.system.name = %context.protocol(),
+                rpc.method = %format_args!("{}/{}", escaped(&name.service), escaped(&name.method)),
+                request_id = context.request_id().map(short),
+                log_id = context.log_id(),
+                trace_id = context.trace_parent().map(|parent| display(format!("{:032x}", parent.trace_id))),
+                rpc.status_code = Empty,
+                "error.type" = Empty,
+            )
+        };
+    }
+    if is_info { span_at!(Level::INFO) } else { span_at!(Level::DEBUG) }
 }
 
 /// Escaping takes 150 instructions for each character, and names seldom need it.

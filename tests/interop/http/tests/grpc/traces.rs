@@ -44,7 +44,8 @@ async fn a_handlers_log_lines_name_its_call() {
     let log = tempfile::NamedTempFile::new().unwrap();
     let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(log.reopen().unwrap());
     subscriber.with_span_events(tracing_subscriber::fmt::format::FmtSpan::CLOSE).with_thread_names(true).init();
-    let (_server, address) = start(builder().on(Dispatcher::spawn(DispatcherConfig::default().name("spans")).unwrap()));
+    let on = Dispatcher::spawn(DispatcherConfig::default().name("spans")).unwrap();
+    let (_server, address) = start(builder().info_spans(true).on(on));
     let (grpc, brpc) = (EchoServiceClient::new(channel(address)), EchoServiceClient::connect(address).await.unwrap());
     grpc.ask(text("log")).request_id("r1").metadata("traceparent", PARENT).await.unwrap();
     brpc.ask(text("log")).request_id("r2\nforged").await.unwrap();

@@ -31,11 +31,11 @@ struct Task {
 
 /// An open connection.
 #[derive(Clone)]
-pub(super) struct Client {
-    pub(super) connection: Observer,
+pub(crate) struct Client {
+    pub(crate) connection: Observer,
     /// How many connections the server had before.
-    pub(super) number: u64,
-    pub(super) name: Option<Arc<str>>,
+    pub(crate) number: u64,
+    pub(crate) name: Option<Arc<str>>,
 }
 
 /// The connections and listeners of a server.
@@ -59,7 +59,7 @@ pub(crate) struct Life {
     phase: AtomicU8,
     tasks: Mutex<Tasks>,
     /// Wakes those who watch whether the server is ready.
-    pub(super) readiness: Notify,
+    pub(crate) readiness: Notify,
 }
 
 impl Life {
@@ -94,26 +94,26 @@ impl Life {
     }
 
     /// The number of open connections and listeners.
-    pub(super) fn tasks(&self) -> u64 {
+    pub(crate) fn tasks(&self) -> u64 {
         self.lock().running.len() as u64
     }
 
     /// How many clients got TCP although they had asked for something faster, by reason.
-    pub(super) fn fallbacks(&self) -> Vec<(&'static str, u64)> {
+    pub(crate) fn fallbacks(&self) -> Vec<(&'static str, u64)> {
         self.lock().fallbacks.iter().map(|(reason, count)| (*reason, *count)).collect()
     }
 
     /// The open connections.
-    pub(super) fn observers(&self) -> Vec<Observer> {
+    pub(crate) fn observers(&self) -> Vec<Observer> {
         self.clients().into_iter().map(|client| client.connection).collect()
     }
 
-    pub(super) fn clients(&self) -> Vec<Client> {
+    pub(crate) fn clients(&self) -> Vec<Client> {
         self.lock().running.iter().filter_map(|(_, task)| task.client.clone()).collect()
     }
 
     /// Names the client of the connection with this [id](Observer::id).
-    pub(super) fn name_client(&self, connection: usize, name: Arc<str>) {
+    pub(crate) fn name_client(&self, connection: usize, name: Arc<str>) {
         let Tasks { keys, running, .. } = &mut *self.lock();
         if let Some(client) = keys.get(&connection).and_then(|key| running[*key].client.as_mut()) {
             client.name = Some(name);
