@@ -2,13 +2,16 @@
 
 use std::borrow::Cow;
 use std::sync::Arc;
+use std::thread::LocalKey;
 use std::time::Instant;
 
-use bytes::Bytes;
-use ucrpc_transport::RecvBuf;
+use bytes::{Bytes, BytesMut};
+use ucrpc_transport::{RecvBuf, queue::spare::Spares};
 
 mod attachment;
 mod deadline;
+pub(crate) mod decode;
+pub(crate) mod encode;
 mod extensions;
 mod heading;
 mod inherit;
@@ -18,11 +21,13 @@ mod options;
 mod peer;
 mod response;
 pub(crate) mod shutdown;
-mod streams;
 mod trace_parent;
 
+pub(crate) use crate::streams::{Accepted, Opening, StreamHost};
 pub(crate) use attachment::Attachment;
 pub use deadline::Deadline;
+pub(crate) use decode::{bad_request, check_request, decode_parts};
+pub(crate) use encode::{AttemptMeta, encode_attempt, encode_error, encode_signal, encode_success};
 pub use extensions::Extensions;
 pub use heading::Heading;
 pub use inherit::{Inherited, Trace};
@@ -35,14 +40,13 @@ pub use peer::Peer;
 pub(crate) use response::Decoded;
 pub use response::{CallStats, RawResponse, Response};
 use shutdown::Stopping;
-pub(crate) use streams::{Accepted, Opening, StreamHost};
 pub(crate) use trace_parent::TraceContext;
 pub use trace_parent::TraceParent;
 
 use crate::Status;
 use crate::codec::{ChecksumType, CompressType};
 use crate::streaming::Piped;
-use crate::wire::{RequestMeta, RpcMeta, Segments, StreamSettings, UserFields};
+use crate::wire::{Meta, RequestMeta, RpcMeta, Segments, StreamSettings};
 
 /// The name of a method on the wire.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -95,7 +99,7 @@ pub struct CallContext {
     deadline: Deadline,
     /// `None` if no server carries the call.
     peer: Option<Arc<Peer>>,
-    extras: LazyBox<ContextParts>,
+    pub(crate) extras: LazyBox<ContextParts>,
 }
 
 /// The parts of a [`CallContext`] that most calls leave empty. They take no memory until one is set.
@@ -103,15 +107,17 @@ pub struct CallContext {
 #[non_exhaustive]
 pub struct ContextParts {
     metadata: Metadata,
+    /// The memory of its texts, which later calls use again.
+    texts: Option<BytesMut>,
     attachment: Attachment,
     log_id: Option<i64>,
     trace: Option<Trace>,
     request_id: Option<Arc<str>>,
     authentication_data: Option<Bytes>,
-    stream: Option<StreamSettings>,
-    streams: Option<StreamHost>,
+    pub(crate) stream: Option<StreamSettings>,
+    pub(crate) streams: Option<StreamHost>,
     /// The streams and the name of another protocol than brpc's.
-    piped: Option<Box<Piped>>,
+    pub(crate) piped: Option<Box<Piped>>,
     protocol: Option<&'static str>,
     extensions: Extensions,
     /// What travels with the response. It is not sent if the call fails.
@@ -133,10 +139,31 @@ impl std::ops::DerefMut for CallContext {
     }
 }
 
+/// The most bytes of metadata whose memory is kept for another call.
+const SPARE_TEXTS: usize = 2 << 10;
+
+impl ContextParts {
+    /// Copies what a handler may ask for out of the meta of its request.
+    fn copy_options(&mut self, meta: &RpcMeta<'_>, request: &RequestMeta<'_>) {
+        if !meta.user_fields.is_empty() {
+            let texts = self.texts.get_or_insert_default();
+            if self.metadata.copy_from(meta.user_fields, texts) > SPARE_TEXTS {
+                self.texts = None;
+            }
+        }
+        self.trace = Trace::from_wire(request).or_else(|| trace_parent::brpc_ids(&self.metadata));
+        self.log_id = request.log_id;
+        self.request_id = request.request_id.map(|id| String::from_utf8_lossy(id).into());
+        self.authentication_data = meta.authentication_data.map(Bytes::copy_from_slice);
+        self.stream.clone_from(&meta.stream_settings);
+    }
+}
+
 impl StaticDefault for ContextParts {
     fn static_default() -> &'static Self {
         static UNSET: ContextParts = ContextParts {
             metadata: Metadata::new(),
+            texts: None,
             attachment: Attachment::Here(Bytes::new()),
             log_id: None,
             trace: None,
@@ -157,6 +184,15 @@ impl StaticDefault for ContextParts {
             },
         };
         &UNSET
+    }
+
+    fn spares() -> &'static LocalKey<Spares<Self>> {
+        thread_local!(static SPARES: Spares<ContextParts> = const { Spares::new() });
+        &SPARES
+    }
+
+    fn reset(&mut self) {
+        *self = Self { metadata: self.metadata.take_memory(), texts: self.texts.take(), ..Self::default() };
     }
 }
 
@@ -242,23 +278,27 @@ impl CallContext {
         attachment: Attachment,
         received: Instant,
     ) -> Self {
-        let metadata = Metadata::from(meta.user_fields);
-        let parts = ContextParts {
-            trace: Trace::from_wire(request).or_else(|| trace_parent::brpc_ids(&metadata)),
-            metadata,
-            attachment,
-            log_id: request.log_id,
-            request_id: request.request_id.map(|id| String::from_utf8_lossy(id).into()),
-            authentication_data: meta.authentication_data.map(Bytes::copy_from_slice),
-            stream: meta.stream_settings.clone(),
-            streams: None,
-            piped: None,
-            protocol: None,
-            extensions: Extensions::new(),
-            response: ResponseParts::default(),
-        };
-        let deadline = Deadline::from_wire(request.timeout_ms, received);
-        Self { method, deadline, peer: None, extras: LazyBox::new(parts) }
+        let mut context = Self { deadline: Deadline::from_wire(request.timeout_ms, received), ..Self::new(method) };
+        context.copy_options(meta, request);
+        context.set_request_attachment(attachment);
+        context
+    }
+
+    /// The context of a request that a server has received. That of a bare one takes no memory.
+    #[inline]
+    pub(crate) fn received(method: MethodName, meta: &Meta<'_>, deadline: Deadline, peer: Arc<Peer>) -> Self {
+        let mut extras = LazyBox::<ContextParts>::default();
+        if let Some(request) = meta.request.as_ref().filter(|_| !meta.is_bare()) {
+            extras.copy_options(meta, request);
+        }
+        Self { method, deadline, peer: Some(peer), extras }
+    }
+
+    #[inline]
+    pub(crate) fn set_request_attachment(&mut self, attachment: Attachment) {
+        if !matches!(&attachment, Attachment::Here(bytes) if bytes.is_empty()) {
+            self.attachment = attachment;
+        }
     }
 
     /// The method that was called.
@@ -417,7 +457,7 @@ impl CallContext {
     /// Returns true if the response has a message and nothing else.
     #[inline]
     pub(crate) fn has_plain_response(&self) -> bool {
-        self.extras.is_unset() || self.response.is_plain()
+        self.extras.is_unset() || self.response.is_bare()
     }
 
     /// Takes the response's attachment.
@@ -443,13 +483,10 @@ pub struct Reply {
 
 impl ResponseParts {
     /// Whether the response has a message and nothing else.
-    pub(crate) fn is_plain(&self) -> bool {
+    #[inline]
+    pub(crate) fn is_bare(&self) -> bool {
         let Self { attachment, metadata, compress, checksum, checksum_attachment: _, stream } = self;
         let whole = *compress == CompressType::None && *checksum == ChecksumType::None;
         whole && attachment.is_empty() && metadata.is_empty() && stream.is_none()
-    }
-
-    pub(crate) fn user_fields(&self) -> UserFields<'_> {
-        self.metadata.as_user_fields()
     }
 }

@@ -14,6 +14,7 @@
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![forbid(unsafe_code)]
+#![allow(dead_code, unused_imports, reason = "the client and the server have not moved to the new codec yet")]
 
 #[macro_use(log)]
 extern crate ucrpc_transport;
@@ -34,6 +35,7 @@ pub mod service;
 mod setters;
 mod status;
 pub mod streaming;
+mod streams;
 pub mod testing;
 pub mod wire;
 

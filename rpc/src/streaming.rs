@@ -36,7 +36,7 @@ pub use self::piped::{Outflow, Streamed};
 pub use self::serve::ServedStream;
 use self::time_slice::TimeSlice;
 use crate::alarm::Alarm;
-use crate::protocol::prpc::{Owner, StreamCore, StreamEnd, UnsentBytes};
+use crate::streams::{Owner, StreamCore, StreamEnd, UnsentBytes};
 use crate::wire::{MessageBuf, Segments};
 use crate::{Code, Status, nested};
 

@@ -26,10 +26,13 @@
 //
 // The schemas are in `rpc/proto/`.
 
+mod encoded;
 mod error;
 mod frame;
 mod grants;
 mod head;
+mod header;
+mod limits;
 mod meta;
 mod pb;
 mod plain;
@@ -37,60 +40,28 @@ mod segments;
 #[doc(hidden)]
 pub mod stream;
 mod strm;
+mod user_fields;
 
+pub(crate) use encoded::{Encoded, MESSAGE_AS_BODY, body, frame};
 #[doc(hidden)]
 pub use error::{BadFrame, EncodeError, MetaError, WireError};
+pub(crate) use frame::{Found, Refused, locate, outline, parse_here};
 #[doc(hidden)]
-pub use frame::{FRAME_HEADER_LEN, Layout, PRPC_MAGIC, PrpcHead, STRM_MAGIC, Step, StrmHead, parse};
-pub(crate) use frame::{Found, Refused, parse_here};
+pub use frame::{Layout, PrpcHead, Step, StrmHead, parse};
 pub(crate) use grants::{GRANT, Grants};
 #[doc(hidden)]
 pub use head::Head;
 pub use head::MessageBuf;
 #[doc(hidden)]
-pub use meta::{RequestMeta, ResponseMeta, RpcMeta, Signal, UserFields};
-pub(crate) use plain::{Names, Number, PlainMeta, PlainRequest, lone_message, plain_request, plain_response};
+pub use header::{FRAME_HEADER_LEN, PRPC_MAGIC, STRM_MAGIC};
+pub use limits::Limits;
+pub(crate) use meta::Meta;
+#[doc(hidden)]
+pub use meta::{RequestMeta, ResponseMeta, RpcMeta, Signal};
+pub(crate) use plain::{Names, Number, PlainMeta, PlainRequest, plain_request, plain_response};
 pub use segments::Segments;
 pub use strm::StreamSettings;
 #[doc(hidden)]
 pub use strm::{StreamFrameKind, StreamFrameMeta};
-
-/// Limits for what a peer sends. The decoder checks each one before it allocates memory.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Limits {
-    /// Bytes of a frame after its 12-byte header. Default 64 MiB, as brpc's `max_body_size`. A channel or server whose
-    /// `max_message` is larger raises the default.
-    pub max_body_size: u32,
-    /// Bytes of a frame's meta: names, metadata, authentication data, error text. Default 64 KiB.
-    pub max_meta_size: u32,
-    /// Entries of custom metadata in a frame. Default 128.
-    pub max_user_fields: usize,
-    /// Extra stream ids in a call that opens streams. Default 64.
-    pub max_extra_streams: usize,
-}
-
-impl Limits {
-    /// The default limits.
-    pub const DEFAULT: Self =
-        Self { max_body_size: 64 << 20, max_meta_size: 64 << 10, max_user_fields: 128, max_extra_streams: 64 };
-}
-
-impl Limits {
-    /// These limits, with frames that have room for messages of `max_message` bytes. If [`Self::max_body_size`] is not the
-    /// default, the user has set it, and it stays.
-    pub(crate) fn with_room_for(mut self, max_message: usize) -> Self {
-        let usual = Self::DEFAULT.max_body_size;
-        if self.max_body_size == usual && max_message > usual as usize {
-            let frame = max_message.saturating_add(self.max_meta_size as usize);
-            self.max_body_size = u32::try_from(frame).unwrap_or(u32::MAX);
-        }
-        self
-    }
-}
-
-impl Default for Limits {
-    fn default() -> Self {
-        Self::DEFAULT
-    }
-}
+#[doc(hidden)]
+pub use user_fields::UserFields;

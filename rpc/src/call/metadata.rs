@@ -1,6 +1,6 @@
 //! Custom metadata: brpc's `user_fields`.
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use crate::wire::UserFields;
 
@@ -21,6 +21,9 @@ pub struct MetadataError {
     /// Bytes of key and value.
     pub len: usize,
 }
+
+/// The most entries whose memory is kept for another call.
+const SPARE_ENTRIES: usize = 8;
 
 impl Metadata {
     /// The longest entry: key and value, in bytes.
@@ -92,6 +95,17 @@ impl Metadata {
         UserFields::from(self.0.as_slice())
     }
 
+    /// Adds the entries of a meta: see [`UserFields::copy_into`].
+    pub(super) fn copy_from(&mut self, fields: UserFields<'_>, texts: &mut BytesMut) -> usize {
+        fields.copy_into(&mut self.0, texts)
+    }
+
+    /// Drops the entries, and returns empty metadata that has their memory, unless that is large.
+    pub(super) fn take_memory(&mut self) -> Self {
+        self.0.clear();
+        if self.0.capacity() <= SPARE_ENTRIES { std::mem::take(self) } else { Self::new() }
+    }
+
     /// Bytes of all keys and values.
     #[inline]
     pub fn bytes(&self) -> usize {
@@ -102,19 +116,10 @@ impl Metadata {
 #[doc(hidden)]
 impl From<UserFields<'_>> for Metadata {
     fn from(fields: UserFields<'_>) -> Self {
-        if fields.is_empty() {
-            return Self::new();
+        let mut metadata = Self::new();
+        if !fields.is_empty() {
+            metadata.copy_from(fields, &mut BytesMut::new());
         }
-        // One allocation for all texts. They are copied so that a handler which keeps them does not keep the whole
-        // frame.
-        let mut texts = bytes::BytesMut::with_capacity(fields.iter().map(|(k, v)| k.len() + v.len()).sum());
-        let mut entries = Vec::with_capacity(fields.len());
-        for (key, value) in fields.iter() {
-            texts.extend_from_slice(key);
-            let key = texts.split().freeze();
-            texts.extend_from_slice(value);
-            entries.push((key, texts.split().freeze()));
-        }
-        Self(entries)
+        metadata
     }
 }

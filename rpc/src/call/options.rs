@@ -2,9 +2,10 @@
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
+use std::thread::LocalKey;
 use std::time::{Duration, Instant};
 
-use ucrpc_transport::RecvBuf;
+use ucrpc_transport::{RecvBuf, queue::spare::Spares};
 
 use super::lazy_box::{LazyBox, StaticDefault};
 use super::{Deadline, Metadata, Trace};
@@ -163,5 +164,14 @@ impl StaticDefault for RareOptions {
             routing: RoutingHint { among: Among::All, code: None },
         };
         &UNSET
+    }
+
+    fn spares() -> &'static LocalKey<Spares<Self>> {
+        thread_local!(static SPARES: Spares<RareOptions> = const { Spares::new() });
+        &SPARES
+    }
+
+    fn reset(&mut self) {
+        *self = Self { metadata: self.metadata.take_memory(), ..Self::default() };
     }
 }

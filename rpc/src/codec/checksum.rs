@@ -46,7 +46,7 @@ pub fn crc32c_value<'a>(pieces: impl IntoIterator<Item = &'a [u8]>) -> [u8; 4] {
 }
 
 /// Whether the checksum in `meta` is right.
-pub(super) fn verify(meta: &RpcMeta<'_>, message: &[u8], attachment: &[u8]) -> Result<(), &'static str> {
+pub(crate) fn verify_checksum(meta: &RpcMeta<'_>, message: &[u8], attachment: &[u8]) -> Result<(), &'static str> {
     match ChecksumType::from_wire(meta.checksum_type) {
         Some(ChecksumType::None) => Ok(()),
         Some(ChecksumType::Crc32c) => {

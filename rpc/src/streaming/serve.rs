@@ -22,7 +22,7 @@ use super::{Piped, StreamReader, StreamWriter, Streaming, Unsent};
 use crate::Status;
 use crate::call::{CallContext, Opening, ResponseParts};
 use crate::codec::decode_request_message;
-use crate::protocol::prpc::Owner;
+use crate::streams::Owner;
 use crate::wire::MessageBuf;
 
 /// The stream of a call whose method is declared with `stream`.

@@ -1,15 +1,8 @@
 //! Finds the parts of a frame: the 12-byte header, and what follows.
 
-use super::{BadFrame, Limits, RpcMeta, StreamFrameMeta, WireError};
-
-/// Bytes of a frame before its meta: magic, body size, meta size.
-pub const FRAME_HEADER_LEN: usize = 12;
-
-/// The first bytes of a call's frame.
-pub const PRPC_MAGIC: [u8; 4] = *b"PRPC";
-
-/// The first bytes of a stream's frame.
-pub const STRM_MAGIC: [u8; 4] = *b"STRM";
+use super::header::{FRAME_HEADER_LEN, Header};
+use super::meta::{Meta, RpcMeta, attachment_size};
+use super::{BadFrame, Limits, StreamFrameMeta, WireError};
 
 /// The lengths of a frame's parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,64 +82,41 @@ pub struct StrmHead {
 /// connection.
 #[inline]
 pub fn parse<'a>(bytes: &'a [u8], limits: &Limits) -> Result<Step<'a>, WireError> {
-    if let Some(error) = sizes(bytes)?.and_then(|sizes| sizes.exceed(limits)) {
+    if let Some(error) = Header::decode(bytes)?.and_then(|header| header.exceed(limits)) {
         return Err(error);
     }
-    let mut meta = RpcMeta::default();
-    Ok(match parse_here(bytes, limits, &mut meta)? {
+    let mut meta = Meta::default();
+    Ok(match locate(bytes, limits, &mut meta)? {
         Found::NeedMore(need) => Step::NeedMore(need),
-        Found::Prpc(layout) => Step::Prpc(PrpcHead { layout, meta }),
+        Found::Prpc(layout) => Step::Prpc(PrpcHead { layout, meta: meta.into_checked()? }),
         Found::Strm(strm) => Step::Strm(strm),
-        Found::Reject { frame_len, error } => Step::Reject { meta, frame_len, error },
+        Found::Reject { frame_len, error } => Step::Reject { meta: meta.into_checked()?, frame_len, error },
         Found::Refused(refused) => return Err(refused.error),
     })
 }
 
-/// The sizes in a frame's header.
-#[derive(Clone, Copy)]
-struct Sizes {
-    /// The frame belongs to a call, and not to a stream.
-    is_prpc: bool,
-    body: u32,
-    meta: u32,
+pub(crate) fn parse_here<'a>(bytes: &'a [u8], limits: &Limits, meta: &mut RpcMeta<'a>) -> Result<Found, WireError> {
+    let mut unchecked = Meta::default();
+    let found = locate(bytes, limits, &mut unchecked)?;
+    match (unchecked.into_checked(), Header::decode(bytes)?) {
+        (Err(error), Some(header)) => {
+            let mut unchecked = Meta::default();
+            let found = refuse(bytes, header, limits, &mut unchecked, error.into());
+            *meta = unchecked.into_checked()?;
+            return found;
+        }
+        (checked, _) => *meta = checked?,
+    }
+    Ok(found)
 }
 
-/// Reads the header. `None` if it is not complete.
-#[inline]
-fn sizes(bytes: &[u8]) -> Result<Option<Sizes>, WireError> {
-    let known = bytes.len().min(4);
-    let is_prpc = bytes[..known] == PRPC_MAGIC[..known];
-    if !is_prpc && bytes[..known] != STRM_MAGIC[..known] {
-        let mut found = [0; 4];
-        found[..known].copy_from_slice(&bytes[..known]);
-        return Err(WireError::Magic { found });
-    }
-    let Some(&[_, _, _, _, b0, b1, b2, b3, m0, m1, m2, m3]) = bytes.first_chunk::<FRAME_HEADER_LEN>() else {
-        return Ok(None);
-    };
-    let (body, meta) = (u32::from_be_bytes([b0, b1, b2, b3]), u32::from_be_bytes([m0, m1, m2, m3]));
-    Ok(Some(Sizes { is_prpc, body, meta }))
-}
-
-impl Sizes {
-    /// Which limit the frame exceeds.
-    #[inline]
-    fn exceed(self, limits: &Limits) -> Option<WireError> {
-        if self.body > limits.max_body_size {
-            return Some(WireError::BodyTooLarge { size: self.body, limit: limits.max_body_size });
-        }
-        if self.meta > self.body {
-            return Some(WireError::MetaExceedsBody { meta: self.meta, body: self.body });
-        }
-        if self.meta > limits.max_meta_size {
-            return Some(WireError::MetaTooLarge { size: self.meta, limit: limits.max_meta_size });
-        }
-        None
-    }
-
-    fn frame_len(self) -> u64 {
-        FRAME_HEADER_LEN as u64 + u64::from(self.body)
-    }
+/// The layout of the call's frame that `bytes` begin with, for cutting it out of a byte stream. The other fields of the meta are
+/// left to the frame's reader. `None` if [`locate`] has to say what it is.
+pub(crate) fn outline(bytes: &[u8], limits: &Limits) -> Option<Layout> {
+    let header = Header::decode(bytes).ok()?.filter(|header| header.is_prpc && header.exceed(limits).is_none())?;
+    let meta = bytes.get(FRAME_HEADER_LEN..FRAME_HEADER_LEN + header.meta as usize)?;
+    let body_len = u32::try_from(attachment_size(meta)?).ok()?;
+    Some(Layout { meta_len: header.meta, message_len: (header.body - header.meta).checked_sub(body_len)?, body_len })
 }
 
 /// A [`Step`] without the call's meta.
@@ -155,7 +125,7 @@ pub(crate) enum Found {
     Prpc(Layout),
     Strm(StrmHead),
     Reject { frame_len: u64, error: BadFrame },
-    Refused(Refused),
+    Refused(Box<Refused>),
 }
 
 /// A frame that exceeds a limit, or whose meta is invalid. Its end is known, so only its call or stream fails.
@@ -175,23 +145,23 @@ pub(crate) struct Refused {
 /// # Errors
 ///
 /// If the next frame cannot be found, or a stream's frame does not say which stream has lost it.
-#[inline]
-pub(crate) fn parse_here<'a>(bytes: &'a [u8], limits: &Limits, meta: &mut RpcMeta<'a>) -> Result<Found, WireError> {
-    let Some(sizes) = sizes(bytes)? else { return Ok(Found::NeedMore(FRAME_HEADER_LEN)) };
-    if let Some(error) = sizes.exceed(limits) {
-        return refuse(bytes, sizes, limits, meta, error);
+#[inline(always)]
+pub(crate) fn locate<'a>(bytes: &'a [u8], limits: &Limits, meta: &mut Meta<'a>) -> Result<Found, WireError> {
+    let Some(header) = Header::decode(bytes)? else { return Ok(Found::NeedMore(FRAME_HEADER_LEN)) };
+    if let Some(error) = header.exceed(limits) {
+        return refuse(bytes, header, limits, meta, error);
     }
-    let Some(meta_bytes) = bytes.get(FRAME_HEADER_LEN..FRAME_HEADER_LEN + sizes.meta as usize) else {
-        return Ok(Found::NeedMore(FRAME_HEADER_LEN + sizes.meta as usize));
+    let Some(meta_bytes) = bytes.get(FRAME_HEADER_LEN..FRAME_HEADER_LEN + header.meta as usize) else {
+        return Ok(Found::NeedMore(FRAME_HEADER_LEN + header.meta as usize));
     };
-    let payload = sizes.body - sizes.meta;
-    if sizes.is_prpc {
-        return match meta.decode_here(meta_bytes, limits) {
-            Ok(()) => Ok(lay_out(meta.attachment_size, sizes.meta, payload)),
-            Err(error) => refuse(bytes, sizes, limits, meta, error.into()),
+    let payload = header.body - header.meta;
+    if header.is_prpc {
+        return match meta.decode(meta_bytes, limits) {
+            Ok(()) => Ok(lay_out(meta.attachment_size, header.meta, payload)),
+            Err(error) => refuse(bytes, header, limits, meta, error.into()),
         };
     }
-    let layout = Layout { meta_len: sizes.meta, message_len: 0, body_len: payload };
+    let layout = Layout { meta_len: header.meta, message_len: 0, body_len: payload };
     Ok(Found::Strm(StrmHead { layout, meta: StreamFrameMeta::decode(meta_bytes)? }))
 }
 
@@ -199,20 +169,20 @@ pub(crate) fn parse_here<'a>(bytes: &'a [u8], limits: &Limits, meta: &mut RpcMet
 #[cold]
 fn refuse<'a>(
     bytes: &'a [u8],
-    sizes: Sizes,
+    header: Header,
     limits: &Limits,
-    meta: &mut RpcMeta<'a>,
+    meta: &mut Meta<'a>,
     error: WireError,
 ) -> Result<Found, WireError> {
-    if sizes.meta > sizes.body {
-        return Err(WireError::MetaExceedsBody { meta: sizes.meta, body: sizes.body });
+    if header.meta > header.body {
+        return Err(WireError::MetaExceedsBody { meta: header.meta, body: header.body });
     }
     // The ids are at the beginning of the meta.
-    let head_len = FRAME_HEADER_LEN + sizes.meta.min(limits.max_meta_size) as usize;
+    let head_len = FRAME_HEADER_LEN + header.meta.min(limits.max_meta_size) as usize;
     let Some(meta_bytes) = bytes.get(FRAME_HEADER_LEN..head_len) else { return Ok(Found::NeedMore(head_len)) };
-    let stream = if sizes.is_prpc { None } else { Some(StreamFrameMeta::decode(meta_bytes)?) };
-    *meta = if sizes.is_prpc { RpcMeta::salvage(meta_bytes, limits) } else { RpcMeta::default() };
-    Ok(Found::Refused(Refused { frame_len: sizes.frame_len(), head_len, stream, error }))
+    let stream = if header.is_prpc { None } else { Some(StreamFrameMeta::decode(meta_bytes)?) };
+    *meta = if header.is_prpc { RpcMeta::salvage(meta_bytes, limits).into() } else { Meta::default() };
+    Ok(Found::Refused(Box::new(Refused { frame_len: header.frame_len(), head_len, stream, error })))
 }
 
 #[inline]

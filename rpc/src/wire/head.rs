@@ -7,12 +7,13 @@ use prost::Message;
 use ucrpc_transport::gather::{FEW, Gather, LARGE, Memory};
 use ucrpc_transport::{queue::spare::Spares, small};
 
-use super::pb::{Back, Sink as _, padding, write_padding};
+use super::header::Header;
+use super::pb::{Back, padding, write_padding};
 use super::{EncodeError, FRAME_HEADER_LEN, Limits, PRPC_MAGIC, PlainMeta, RpcMeta, Segments, plain};
 
-/// Room for the header and the meta of a response, or of a request without its names. It is enough for ids, sizes and a
-/// checksum, but not for metadata.
-const HEADROOM: usize = 88;
+/// Space for the header and the meta of a response, or of a request without its names. It is enough for ids, a trace, a checksum
+/// and about 200 bytes of metadata. A longer meta moves the message.
+const HEADROOM: usize = 320;
 
 /// A spare buffer keeps room for this many pieces, which is enough for a message with one large field.
 const SPARE_PIECES: usize = 4;
@@ -65,6 +66,37 @@ impl Head {
     pub(crate) fn into_pieces(self) -> impl Iterator<Item = Bytes> {
         std::iter::once(self.bytes).chain(self.rest.into_iter().flat_map(|rest| rest.into_vec()))
     }
+}
+
+/// The sizes in the header that [`MessageBuf::place`] has written.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Placed {
+    meta_len: u32,
+    body_len: u32,
+}
+
+impl Placed {
+    fn message_at(self) -> usize {
+        FRAME_HEADER_LEN + self.meta_len as usize
+    }
+
+    /// Bytes of the whole frame.
+    pub(crate) fn len(self) -> usize {
+        FRAME_HEADER_LEN + self.body_len as usize
+    }
+}
+
+/// Pads the meta of a large frame, as far as `free` and `limits` allow. Returns what is still free.
+#[inline(never)]
+fn pad<'a>(free: &'a mut [u8], meta_len: usize, payload: usize, limits: &Limits) -> &'a mut [u8] {
+    let len = padding(FRAME_HEADER_LEN + meta_len);
+    let allowed = (limits.max_body_size as usize - payload).min(limits.max_meta_size as usize);
+    if meta_len + len > allowed || free.len() < FRAME_HEADER_LEN + len {
+        return free;
+    }
+    let (free, padding) = free.split_at_mut(free.len() - len);
+    write_padding(padding);
+    free
 }
 
 #[inline]
@@ -199,31 +231,77 @@ impl MessageBuf {
         attachment_len: usize,
         limits: &Limits,
     ) -> Result<Head, EncodeError> {
-        self.head(meta, attachment_len, limits)
+        let placed = self.place(&mut meta.clone(), attachment_len, limits)?;
+        Ok(self.head(placed))
     }
 
-    /// Does the same, and keeps the message for another attempt.
-    pub(crate) fn head(&mut self, meta: &RpcMeta<'_>, attached: usize, limits: &Limits) -> Result<Head, EncodeError> {
+    /// Writes header and meta before the message, which is moved if they need more space. Sets `meta.attachment_size`.
+    pub(crate) fn place(
+        &mut self,
+        meta: &mut RpcMeta<'_>,
+        attached: usize,
+        limits: &Limits,
+    ) -> Result<Placed, EncodeError> {
         // `attachment_size` is an int32 on the wire.
-        let attachment_size =
-            i32::try_from(attached).map_err(|_| EncodeError::AttachmentTooLarge { size: attached as u64 })?;
+        let size = i32::try_from(attached).map_err(|_| EncodeError::AttachmentTooLarge { size: attached as u64 })?;
+        meta.attachment_size = size.into();
         if attached > 0 && !self.parts().rest.is_empty() {
             // The receiver takes the message out of the head and the attachment out of the body, so a message in both would
             // be copied there.
             self.out();
         }
-        let parts = self.parts();
-        let mut room = Back::new(&mut parts.buf[..parts.start]);
-        meta.write_with(&mut room, attachment_size.into());
-        let meta_len = room.len();
-        let size = parts.check(meta_len, attached, limits)?;
-        if parts.start >= FRAME_HEADER_LEN + meta_len {
-            return Ok(parts.finish(meta_len, size, limits));
+        loop {
+            match self.try_place(meta, limits) {
+                Some(placed) => return Ok(placed),
+                None => self.widen(meta, limits)?,
+            }
         }
+    }
+
+    /// Does the same if the meta has enough space, and the frame is within `limits`.
+    #[inline(always)]
+    pub(crate) fn try_place(&mut self, meta: &RpcMeta<'_>, limits: &Limits) -> Option<Placed> {
+        let parts = self.parts();
+        let (start, payload) = (parts.start, parts.len() + meta.attachment_size as usize);
+        let mut back = Back::new(&mut parts.buf[..start]);
+        meta.write(&mut back);
+        let mut free = back.into_free();
+        let meta_len = start - free.len();
+        if meta_len > limits.max_meta_size as usize || meta_len + payload > limits.max_body_size as usize {
+            return None;
+        }
+        if meta_len + payload >= LARGE {
+            free = pad(free, meta_len, payload, limits);
+        }
+        let meta_len = start - free.len();
+        let header = Header { is_prpc: true, body: (meta_len + payload) as u32, meta: meta_len as u32 };
+        free.last_chunk_mut::<FRAME_HEADER_LEN>()?.copy_from_slice(header.encode().as_flattened());
+        Some(Placed { meta_len: header.meta, body_len: header.body })
+    }
+
+    /// Makes space for `meta`, unless the frame would exceed `limits`.
+    #[cold]
+    fn widen(&mut self, meta: &RpcMeta<'_>, limits: &Limits) -> Result<(), EncodeError> {
+        let (meta_len, parts) = (meta.encoded_len(), self.parts());
+        parts.check(meta_len, meta.attachment_size as usize, limits)?;
         let mut wider = Self::copy_from_slice(parts.first(), meta_len);
         wider.parts().rest = mem::take(&mut parts.rest);
         *self = wider;
-        self.head(meta, attached, limits)
+        Ok(())
+    }
+
+    /// Header, meta and message, if they are all of the frame, and few enough to be copied to the transport.
+    #[inline]
+    pub(crate) fn small(&mut self, placed: Placed) -> Option<&[u8]> {
+        let parts = self.parts();
+        let at = parts.start - placed.message_at();
+        let is_small = placed.len() <= small::FRAME && parts.rest.is_empty();
+        parts.buf.get(at..at + placed.len()).filter(|frame| is_small && at + frame.len() <= parts.end)
+    }
+
+    /// Header, meta and message. The message stays here too, for another attempt.
+    pub(crate) fn head(&mut self, placed: Placed) -> Head {
+        self.parts().share(placed.message_at())
     }
 
     /// Does the same with the shortcut of `plain.rs`. `None` if the meta finds no room, or the frame exceeds `limits`.
@@ -298,10 +376,12 @@ impl Parts {
         mem::replace(&mut self.buf, Memory::Own(BytesMut::new()))
     }
 
+    #[inline]
     fn first(&self) -> &[u8] {
         &self.buf[self.start..self.end.min(self.buf.len())]
     }
 
+    #[inline]
     fn len(&self) -> usize {
         self.first().len() + self.rest.iter().map(Bytes::len).sum::<usize>()
     }

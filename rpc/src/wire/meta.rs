@@ -1,10 +1,9 @@
 //! `RpcMeta`, the description at the beginning of each `PRPC` frame.
 
-use std::fmt;
+use std::ops::Deref;
 
-use bytes::Bytes;
-
-use super::pb::{Count, Reader, Seen, Sink, signed};
+use super::pb::{Count, Field, LEN, PADDING_FIELD, Reader, Seen, Sink, VARINT, signed, tag};
+use super::user_fields::{UserFields, decode_entry};
 use super::{Limits, MetaError, StreamSettings};
 
 /// The meta of a `PRPC` frame: a request's or a response's.
@@ -132,52 +131,9 @@ impl<'a> RpcMeta<'a> {
     ///
     /// If the bytes are not a valid `RpcMeta` within `limits`. Unknown fields are ignored.
     pub fn decode(bytes: &'a [u8], limits: &Limits) -> Result<Self, MetaError> {
-        let mut meta = Self::default();
-        meta.decode_here(bytes, limits)?;
-        Ok(meta)
-    }
-
-    /// Does the same as [`Self::decode`], but in place: moving a meta costs time on the hot path. `self` must be the
-    /// default one.
-    #[inline]
-    pub(super) fn decode_here(&mut self, bytes: &'a [u8], limits: &Limits) -> Result<(), MetaError> {
-        let meta = self;
-        let mut seen = Seen::default();
-        let mut user_fields = 0;
-        let mut reader = Reader::new(bytes);
-        while let Some(field) = reader.field()? {
-            if field.number != 9 && field.number <= 13 {
-                seen.once(field)?;
-            }
-            match field.number {
-                1 => meta.request = Some(RequestMeta::decode(reader.slice(field)?)?),
-                2 => meta.response = Some(ResponseMeta::decode(reader.slice(field)?)?),
-                3 => meta.compress_type = reader.number(field)? as i32,
-                4 => meta.correlation_id = reader.number(field)? as i64,
-                5 => meta.attachment_size = reader.number(field)? as i64,
-                // `chunk_info`, which nobody uses.
-                6 => drop(reader.slice(field)?),
-                7 => meta.authentication_data = Some(reader.slice(field)?),
-                8 => meta.stream_settings = Some(StreamSettings::decode(reader.slice(field)?, limits)?),
-                9 => {
-                    user_fields += 1;
-                    if user_fields > limits.max_user_fields {
-                        return Err(MetaError::TooManyUserFields { limit: limits.max_user_fields });
-                    }
-                    decode_entry(reader.slice(field)?)?;
-                }
-                10 => meta.content_type = reader.number(field)? as i32,
-                11 => meta.checksum_type = reader.number(field)? as i32,
-                12 => meta.checksum_value = reader.slice(field)?,
-                13 => meta.checksum_with_attachment = reader.number(field)? != 0,
-                SIGNAL_FIELD => meta.signal = Signal::from_wire(reader.number(field)? as i32),
-                _ => reader.skip(field)?,
-            }
-        }
-        if user_fields > 0 {
-            meta.user_fields = UserFields(Repr::Wire { meta: bytes, count: user_fields });
-        }
-        Ok(())
+        let mut meta = Meta::default();
+        meta.decode(bytes, limits)?;
+        meta.into_checked()
     }
 
     /// Reads whose frame it is from a meta that is invalid, or of which only the beginning is there. The rest stays at its
@@ -207,18 +163,14 @@ impl<'a> RpcMeta<'a> {
 
     /// Bytes of the encoded meta.
     pub fn encoded_len(&self) -> usize {
-        self.encoded_len_with(self.attachment_size)
-    }
-
-    /// As [`Self::encoded_len`], with `attachment_size` in place of the field.
-    pub(super) fn encoded_len_with(&self, attachment_size: i64) -> usize {
         let mut count = Count::default();
-        self.write_with(&mut count, attachment_size);
+        self.write(&mut count);
         count.0
     }
 
-    /// Writes the meta, last field first, with `attachment_size` in place of the field.
-    pub(super) fn write_with(&self, sink: &mut impl Sink, attachment_size: i64) {
+    /// Writes the meta, last field first. It is inlined, so that a caller pays nothing for fields that it never sets.
+    #[inline(always)]
+    pub(super) fn write(&self, sink: &mut impl Sink) {
         put_number(sink, SIGNAL_FIELD, self.signal.to_wire());
         put_number(sink, 13, self.checksum_with_attachment);
         if !self.checksum_value.is_empty() {
@@ -228,62 +180,236 @@ impl<'a> RpcMeta<'a> {
         put_number(sink, 10, self.content_type);
         self.user_fields.write(sink);
         if let Some(settings) = &self.stream_settings {
-            sink.message(8, |sink| settings.write(sink));
+            let end = sink.len();
+            settings.write(sink);
+            sink.enclose(8, end);
         }
         if let Some(data) = self.authentication_data {
             sink.bytes(7, data);
         }
-        put_number(sink, 5, attachment_size);
+        put_number(sink, 5, self.attachment_size);
         sink.number(4, signed(self.correlation_id));
         put_number(sink, 3, self.compress_type);
         if let Some(response) = &self.response {
-            sink.message(2, |sink| response.write(sink));
+            let end = sink.len();
+            response.write(sink);
+            sink.enclose(2, end);
         }
         if let Some(request) = &self.request {
-            sink.message(1, |sink| request.write(sink));
+            let end = sink.len();
+            request.write(sink);
+            sink.enclose(1, end);
         }
     }
 }
 
-impl<'a> RequestMeta<'a> {
-    fn decode(bytes: &'a [u8]) -> Result<Self, MetaError> {
-        let mut meta = Self::default();
-        let mut seen = Seen::default();
-        let mut reader = Reader::new(bytes);
-        while let Some(field) = reader.field()? {
-            if field.number <= 8 {
-                seen.once(field)?;
+/// A received [`RpcMeta`] whose names have not been checked for UTF-8. That check costs as much as all other decoding, and a
+/// server that finds the names among those of its methods does not need it.
+#[derive(Debug, Default)]
+pub(crate) struct Meta<'a> {
+    /// The names in its `request` are empty.
+    fields: RpcMeta<'a>,
+    service: &'a [u8],
+    method: &'a [u8],
+    has_options: bool,
+}
+
+impl<'a> Deref for Meta<'a> {
+    type Target = RpcMeta<'a>;
+
+    #[inline]
+    fn deref(&self) -> &RpcMeta<'a> {
+        &self.fields
+    }
+}
+
+impl<'a> From<RpcMeta<'a>> for Meta<'a> {
+    fn from(fields: RpcMeta<'a>) -> Self {
+        Self { fields, has_options: true, ..Self::default() }
+    }
+}
+
+impl<'a> Meta<'a> {
+    /// Returns true if the meta has nothing but names, a timeout, an id, the code of success and the size of an attachment.
+    #[inline]
+    pub(crate) fn is_bare(&self) -> bool {
+        !self.has_options
+    }
+
+    /// The names of the service and the method.
+    #[inline]
+    pub(crate) fn names(&self) -> (&'a [u8], &'a [u8]) {
+        (self.service, self.method)
+    }
+
+    /// The same as text.
+    pub(crate) fn text_names(&self) -> Result<(&'a str, &'a str), MetaError> {
+        let text = |bytes, field| std::str::from_utf8(bytes).map_err(|_| MetaError::NotUtf8 { field });
+        Ok((text(self.service, 1)?, text(self.method, 2)?))
+    }
+
+    /// The meta with its names.
+    pub(super) fn into_checked(mut self) -> Result<RpcMeta<'a>, MetaError> {
+        let names = self.text_names()?;
+        if let Some(request) = &mut self.fields.request {
+            (request.service_name, request.method_name) = names;
+        }
+        Ok(self.fields)
+    }
+
+    /// Decodes `bytes` into `self`, which must be the default one. It works in place because a meta is too large to move.
+    #[inline(always)]
+    pub(super) fn decode(&mut self, bytes: &'a [u8], limits: &Limits) -> Result<(), MetaError> {
+        const REQUEST: u64 = tag(1, LEN);
+        const RESPONSE: u64 = tag(2, LEN);
+        const CORRELATION_ID: u64 = tag(4, VARINT);
+        const SUCCESS: &[u8] = &[tag(1, VARINT) as u8, 0];
+
+        let (mut reader, mut seen) = (Reader::new(bytes), Seen::default());
+        while !reader.is_empty() {
+            let from_tag = reader.rest();
+            match reader.varint()? {
+                REQUEST => {
+                    seen.once(1)?;
+                    self.decode_request(reader.bytes()?)?;
+                }
+                RESPONSE => {
+                    seen.once(2)?;
+                    match reader.bytes()? {
+                        SUCCESS => self.fields.response = Some(ResponseMeta::default()),
+                        bytes => (self.fields.response, self.has_options) = (Some(ResponseMeta::decode(bytes)?), true),
+                    }
+                }
+                CORRELATION_ID => {
+                    seen.once(4)?;
+                    self.fields.correlation_id = reader.varint()? as i64;
+                }
+                _ => (reader, seen) = self.decode_option(Reader::new(from_tag), seen, limits)?,
             }
-            match field.number {
-                1 => meta.service_name = reader.text(field)?,
-                2 => meta.method_name = reader.text(field)?,
-                3 => meta.log_id = Some(reader.number(field)? as i64),
-                4 => meta.trace_id = Some(reader.number(field)? as i64),
-                5 => meta.span_id = Some(reader.number(field)? as i64),
-                6 => meta.parent_span_id = Some(reader.number(field)? as i64),
-                7 => meta.request_id = Some(reader.slice(field)?),
-                8 => meta.timeout_ms = Some(reader.number(field)? as i32),
-                _ => reader.skip(field)?,
+        }
+        Ok(())
+    }
+
+    /// Decodes one of the fields that most frames lack. It takes the state by value, which keeps that of its caller in registers.
+    #[inline(never)]
+    fn decode_option(
+        &mut self,
+        mut reader: Reader<'a>,
+        mut seen: Seen,
+        limits: &Limits,
+    ) -> Result<(Reader<'a>, Seen), MetaError> {
+        let (meta, from_tag) = (&mut self.fields, reader.rest());
+        let field = Field::of(reader.varint()?)?;
+        if field.number != 9 && field.number <= 13 {
+            seen.once(field.number)?;
+        }
+        self.has_options |= field.number != 5 && field.number != PADDING_FIELD;
+        match field.number {
+            1 | 2 => field.expect(LEN)?,
+            3 => meta.compress_type = reader.number(field)? as i32,
+            4 => field.expect(VARINT)?,
+            5 => meta.attachment_size = reader.number(field)? as i64,
+            // `chunk_info`, which nobody uses.
+            6 => drop(reader.slice(field)?),
+            7 => meta.authentication_data = Some(reader.slice(field)?),
+            8 => meta.stream_settings = Some(StreamSettings::decode(reader.slice(field)?, limits)?),
+            9 => {
+                meta.user_fields.count_entry(from_tag, limits)?;
+                decode_entry(reader.slice(field)?)?;
+            }
+            10 => meta.content_type = reader.number(field)? as i32,
+            11 => meta.checksum_type = reader.number(field)? as i32,
+            12 => meta.checksum_value = reader.slice(field)?,
+            13 => meta.checksum_with_attachment = reader.number(field)? != 0,
+            SIGNAL_FIELD => meta.signal = Signal::from_wire(reader.number(field)? as i32),
+            _ => reader.skip(field)?,
+        }
+        Ok((reader, seen))
+    }
+
+    #[inline(always)]
+    fn decode_request(&mut self, bytes: &'a [u8]) -> Result<(), MetaError> {
+        const SERVICE: u64 = tag(1, LEN);
+        const METHOD: u64 = tag(2, LEN);
+        const TIMEOUT: u64 = tag(8, VARINT);
+
+        let request = self.fields.request.insert(RequestMeta::default());
+        let (mut reader, mut seen) = (Reader::new(bytes), Seen::default());
+        while !reader.is_empty() {
+            match reader.varint()? {
+                SERVICE => {
+                    seen.once(1)?;
+                    self.service = reader.bytes()?;
+                }
+                METHOD => {
+                    seen.once(2)?;
+                    self.method = reader.bytes()?;
+                }
+                TIMEOUT => {
+                    seen.once(8)?;
+                    request.timeout_ms = Some(reader.varint()? as i32);
+                }
+                tag => {
+                    self.has_options = true;
+                    (reader, seen) = request.decode_option(tag, reader, seen)?;
+                }
             }
         }
         seen.require(1, "service_name")?;
-        seen.require(2, "method_name")?;
-        Ok(meta)
+        seen.require(2, "method_name")
+    }
+}
+
+/// Finds the size of the attachment without decoding the other fields. `None` if it is certain that the meta is invalid.
+pub(super) fn attachment_size(meta: &[u8]) -> Option<i64> {
+    let mut reader = Reader::new(meta);
+    while let Some(field) = reader.field().ok()? {
+        match field.wire_type {
+            _ if field.number == 5 => return reader.number(field).ok().map(|size| size as i64),
+            VARINT => drop(reader.varint().ok()?),
+            LEN => drop(reader.bytes().ok()?),
+            _ => reader.skip(field).ok()?,
+        }
+    }
+    Some(0)
+}
+
+impl<'a> RequestMeta<'a> {
+    /// As [`Meta::decode_option`].
+    #[inline(never)]
+    fn decode_option(
+        &mut self,
+        tag: u64,
+        mut reader: Reader<'a>,
+        mut seen: Seen,
+    ) -> Result<(Reader<'a>, Seen), MetaError> {
+        let field = Field::of(tag)?;
+        if field.number <= 8 {
+            seen.once(field.number)?;
+        }
+        match field.number {
+            1 | 2 => field.expect(LEN)?,
+            3 => self.log_id = Some(reader.number(field)? as i64),
+            4 => self.trace_id = Some(reader.number(field)? as i64),
+            5 => self.span_id = Some(reader.number(field)? as i64),
+            6 => self.parent_span_id = Some(reader.number(field)? as i64),
+            7 => self.request_id = Some(reader.slice(field)?),
+            8 => field.expect(VARINT)?,
+            _ => reader.skip(field)?,
+        }
+        Ok((reader, seen))
     }
 
-    pub(super) fn write(&self, sink: &mut impl Sink) {
-        if let Some(timeout) = self.timeout_ms {
-            sink.number(8, signed(timeout));
-        }
+    #[inline(always)]
+    fn write(&self, sink: &mut impl Sink) {
+        put_optional(sink, 8, self.timeout_ms.map(i64::from));
         if let Some(id) = self.request_id {
             sink.bytes(7, id);
         }
-        let ids = [(6, self.parent_span_id), (5, self.span_id), (4, self.trace_id), (3, self.log_id)];
-        for (field, id) in ids {
-            if let Some(id) = id {
-                sink.number(field, signed(id));
-            }
-        }
+        put_optional(sink, 6, self.parent_span_id);
+        put_optional(sink, 5, self.span_id);
+        put_optional(sink, 4, self.trace_id);
+        put_optional(sink, 3, self.log_id);
         sink.bytes(2, self.method_name.as_bytes());
         sink.bytes(1, self.service_name.as_bytes());
     }
@@ -296,7 +422,7 @@ impl<'a> ResponseMeta<'a> {
         let mut reader = Reader::new(bytes);
         while let Some(field) = reader.field()? {
             if field.number <= 2 {
-                seen.once(field)?;
+                seen.once(field.number)?;
             }
             match field.number {
                 1 => meta.error_code = reader.number(field)? as i32,
@@ -308,6 +434,7 @@ impl<'a> ResponseMeta<'a> {
         Ok(meta)
     }
 
+    #[inline(always)]
     fn write(&self, sink: &mut impl Sink) {
         put_number(sink, HANDLER_RAN_FIELD, self.handler_ran);
         if !self.error_text.is_empty() {
@@ -317,125 +444,15 @@ impl<'a> ResponseMeta<'a> {
     }
 }
 
+/// Writes a number unless it is 0.
+#[inline(always)]
 fn put_number(sink: &mut impl Sink, field: u32, value: impl Into<i64>) {
-    let value = signed(value);
-    if value != 0 {
-        sink.number(field, value);
-    }
+    put_optional(sink, field, Some(value.into()).filter(|value| *value != 0));
 }
 
-fn decode_entry(bytes: &[u8]) -> Result<(&[u8], &[u8]), MetaError> {
-    let (mut key, mut value): (&[u8], &[u8]) = (&[], &[]);
-    let mut seen = Seen::default();
-    let mut reader = Reader::new(bytes);
-    while let Some(field) = reader.field()? {
-        if field.number <= 2 {
-            seen.once(field)?;
-        }
-        match field.number {
-            1 => key = reader.slice(field)?,
-            2 => value = reader.slice(field)?,
-            _ => reader.skip(field)?,
-        }
-    }
-    Ok((key, value))
-}
-
-fn write_entry(sink: &mut impl Sink, key: &[u8], value: &[u8]) {
-    sink.message(9, |sink| {
-        sink.bytes(2, value);
-        sink.bytes(1, key);
-    });
-}
-
-/// The custom metadata of a frame: pairs of key and value, in the order of the wire.
-///
-/// brpc declares both as `string`, but its C++ programs can send any bytes. If a key occurs twice, the last value
-/// counts.
-#[derive(Clone, Copy, Default)]
-pub struct UserFields<'a>(Repr<'a>);
-
-#[derive(Clone, Copy, Default)]
-enum Repr<'a> {
-    #[default]
-    Empty,
-    /// A valid meta with `count` entries. Iterating decodes them again.
-    Wire {
-        meta: &'a [u8],
-        count: usize,
-    },
-    Pairs(&'a [(Bytes, Bytes)]),
-}
-
-impl<'a> UserFields<'a> {
-    /// The number of entries.
-    pub fn len(&self) -> usize {
-        match self.0 {
-            Repr::Empty => 0,
-            Repr::Wire { count, .. } => count,
-            Repr::Pairs(pairs) => pairs.len(),
-        }
-    }
-
-    /// Whether there are none.
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
-    /// The entries, keys first.
-    pub fn iter(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
-        let (mut reader, pairs) = match self.0 {
-            Repr::Empty => (Reader::new(&[]), [].as_slice()),
-            Repr::Wire { meta, .. } => (Reader::new(meta), [].as_slice()),
-            Repr::Pairs(pairs) => (Reader::new(&[]), pairs),
-        };
-        let on_wire = std::iter::from_fn(move || {
-            // The meta is valid, so none of these errors can happen.
-            while let Some(field) = reader.field().ok()? {
-                if field.number == 9 {
-                    return decode_entry(reader.slice(field).ok()?).ok();
-                }
-                reader.skip(field).ok()?;
-            }
-            None
-        });
-        on_wire.chain(pairs.iter().map(|(key, value)| (key.as_ref(), value.as_ref())))
+#[inline(always)]
+fn put_optional(sink: &mut impl Sink, field: u32, value: Option<i64>) {
+    if let Some(value) = value {
+        sink.number(field, signed(value));
     }
 }
-
-impl UserFields<'_> {
-    /// Writes the entries, last one first.
-    fn write(&self, sink: &mut impl Sink) {
-        match self.0 {
-            Repr::Empty => {}
-            Repr::Pairs(pairs) => pairs.iter().rev().for_each(|(key, value)| write_entry(sink, key, value)),
-            Repr::Wire { .. } => {
-                // Only a frame that is passed on has these.
-                let entries: Vec<_> = self.iter().collect();
-                entries.into_iter().rev().for_each(|(key, value)| write_entry(sink, key, value));
-            }
-        }
-    }
-}
-
-impl<'a> From<&'a [(Bytes, Bytes)]> for UserFields<'a> {
-    fn from(pairs: &'a [(Bytes, Bytes)]) -> Self {
-        Self(Repr::Pairs(pairs))
-    }
-}
-
-impl fmt::Debug for UserFields<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_map()
-            .entries(self.iter().map(|(k, v)| (String::from_utf8_lossy(k), String::from_utf8_lossy(v))))
-            .finish()
-    }
-}
-
-impl PartialEq for UserFields<'_> {
-    fn eq(&self, other: &Self) -> bool {
-        self.iter().eq(other.iter())
-    }
-}
-
-impl Eq for UserFields<'_> {}

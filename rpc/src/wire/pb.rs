@@ -1,6 +1,8 @@
 //! The parts of the protobuf encoding that the metas need. Reads from the beginning of a slice, and writes from the
 //! end.
 
+use std::mem;
+
 use super::MetaError;
 
 pub(super) const VARINT: u8 = 0;
@@ -15,7 +17,8 @@ const FIXED32: u8 = 5;
 /// transport's `shm/copy.rs`.
 pub(super) const APART: usize = 64;
 
-/// The tag of a `bytes` field without a meaning, number 2046. Every decoder skips it.
+/// The number of a `bytes` field without a meaning, and its tag. Every decoder skips it.
+pub(super) const PADDING_FIELD: u32 = 2046;
 const PADDING: [u8; 2] = [0xf2, 0x7f];
 
 /// How many bytes [`write_padding`] should add to a header and meta of `len` bytes before much data.
@@ -67,55 +70,36 @@ impl<'a> Reader<'a> {
     }
 
     /// The next field, or `None` at the end of the message.
-    pub(super) fn field(&mut self) -> Result<Option<Field>, MetaError> {
-        if self.rest.is_empty() {
-            return Ok(None);
-        }
-        let tag = self.varint()?;
-        let wire_type = (tag & 7) as u8;
-        match u32::try_from(tag >> 3) {
-            Ok(number) if (1..1 << 29).contains(&number) && wire_type <= FIXED32 => {
-                Ok(Some(Field { number, wire_type }))
-            }
-            _ => Err(MetaError::Tag { tag }),
-        }
-    }
-
     #[inline]
+    pub(super) fn field(&mut self) -> Result<Option<Field>, MetaError> {
+        if self.rest.is_empty() { Ok(None) } else { Field::of(self.varint()?).map(Some) }
+    }
+
+    #[inline(always)]
     pub(super) fn varint(&mut self) -> Result<u64, MetaError> {
-        match self.rest {
-            [byte, rest @ ..] if *byte < 0x80 => {
+        let (value, len) = match *self.rest {
+            [byte @ ..0x80, ref rest @ ..] => {
                 self.rest = rest;
-                Ok(u64::from(*byte))
+                return Ok(byte.into());
             }
-            _ => self.long_varint(),
-        }
+            _ => long_varint(self.rest),
+        };
+        let error = if self.rest.len() < MAX_VARINT_LEN { MetaError::Truncated } else { MetaError::Varint };
+        self.rest = self.rest.get(len..).ok_or(error)?;
+        Ok(value)
     }
 
-    fn long_varint(&mut self) -> Result<u64, MetaError> {
-        let mut value = 0_u64;
-        for (at, &byte) in self.rest.iter().take(MAX_VARINT_LEN).enumerate() {
-            if at == MAX_VARINT_LEN - 1 && byte > 1 {
-                return Err(MetaError::Varint);
-            }
-            value |= u64::from(byte & 0x7f) << (7 * at);
-            if byte < 0x80 {
-                self.rest = &self.rest[at + 1..];
-                return Ok(value);
-            }
-        }
-        Err(if self.rest.len() < MAX_VARINT_LEN { MetaError::Truncated } else { MetaError::Varint })
-    }
-
+    #[inline(always)]
     pub(super) fn bytes(&mut self) -> Result<&'a [u8], MetaError> {
-        let len = self.varint()?;
-        match usize::try_from(len).ok().and_then(|len| self.rest.split_at_checked(len)) {
-            Some((bytes, rest)) => {
-                self.rest = rest;
-                Ok(bytes)
-            }
-            None => Err(MetaError::Truncated),
-        }
+        let len = usize::try_from(self.varint()?).unwrap_or(usize::MAX);
+        let bytes;
+        (bytes, self.rest) = self.rest.split_at_checked(len).ok_or(MetaError::Truncated)?;
+        Ok(bytes)
+    }
+
+    /// The bytes that have not been read.
+    pub(super) fn rest(&self) -> &'a [u8] {
+        self.rest
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -123,20 +107,17 @@ impl<'a> Reader<'a> {
     }
 
     /// The value of `field` as a number.
+    #[inline]
     pub(super) fn number(&mut self, field: Field) -> Result<u64, MetaError> {
         field.expect(VARINT)?;
         self.varint()
     }
 
     /// The value of `field` as bytes.
+    #[inline]
     pub(super) fn slice(&mut self, field: Field) -> Result<&'a [u8], MetaError> {
         field.expect(LEN)?;
         self.bytes()
-    }
-
-    /// The value of `field` as text.
-    pub(super) fn text(&mut self, field: Field) -> Result<&'a str, MetaError> {
-        std::str::from_utf8(self.slice(field)?).map_err(|_| MetaError::NotUtf8 { field: field.number })
     }
 
     /// Skips the value of an unknown field.
@@ -174,7 +155,36 @@ impl<'a> Reader<'a> {
     }
 }
 
+/// The value and the length of the varint that `bytes` begin with. The length of an invalid one is `usize::MAX`, so that the
+/// result fits into two registers.
+fn long_varint(bytes: &[u8]) -> (u64, usize) {
+    let mut value = 0_u64;
+    for at in 0..MAX_VARINT_LEN {
+        let Some(&byte) = bytes.get(at).filter(|byte| at < MAX_VARINT_LEN - 1 || **byte <= 1) else { break };
+        value |= u64::from(byte & 0x7f) << (7 * at);
+        if byte < 0x80 {
+            return (value, at + 1);
+        }
+    }
+    (0, usize::MAX)
+}
+
+/// The number that precedes the value of a field.
+pub(super) const fn tag(number: u32, wire_type: u8) -> u64 {
+    (number as u64) << 3 | wire_type as u64
+}
+
 impl Field {
+    /// The inverse of [`tag`].
+    #[inline]
+    pub(super) fn of(tag: u64) -> Result<Self, MetaError> {
+        let wire_type = (tag & 7) as u8;
+        match u32::try_from(tag >> 3) {
+            Ok(number) if (1..1 << 29).contains(&number) && wire_type <= FIXED32 => Ok(Self { number, wire_type }),
+            _ => Err(MetaError::Tag { tag }),
+        }
+    }
+
     pub(super) fn expect(self, wire_type: u8) -> Result<(), MetaError> {
         if self.wire_type == wire_type {
             Ok(())
@@ -185,14 +195,16 @@ impl Field {
 }
 
 /// Records the fields that have occurred, to find duplicates. It has room for numbers up to 31.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Seen(u32);
 
 impl Seen {
-    pub(super) fn once(&mut self, field: Field) -> Result<(), MetaError> {
-        let bit = 1_u32.checked_shl(field.number).unwrap_or(0);
+    /// Records the field `number`, and fails if it has occurred before.
+    #[inline]
+    pub(super) fn once(&mut self, number: u32) -> Result<(), MetaError> {
+        let bit = 1_u32.checked_shl(number).unwrap_or(0);
         if self.0 & bit != 0 {
-            return Err(MetaError::Duplicate { field: field.number });
+            return Err(MetaError::Duplicate { field: number });
         }
         self.0 |= bit;
         Ok(())
@@ -209,31 +221,27 @@ impl Seen {
 pub(super) trait Sink {
     fn put(&mut self, bytes: &[u8]);
 
-    fn varint(&mut self, value: u64);
+    /// Takes a tag, and the varint that follows it.
+    fn tagged(&mut self, tag: u64, value: u64);
 
     /// Bytes so far.
     fn len(&self) -> usize;
 
+    #[inline(always)]
     fn number(&mut self, field: u32, value: u64) {
-        self.varint(value);
-        self.varint(u64::from(field << 3 | u32::from(VARINT)));
+        self.tagged(tag(field, VARINT), value);
     }
 
+    #[inline(always)]
     fn bytes(&mut self, field: u32, value: &[u8]) {
         self.put(value);
-        self.len_prefix(field, value.len());
+        self.tagged(tag(field, LEN), value.len() as u64);
     }
 
-    /// A message inside the message.
-    fn message(&mut self, field: u32, write: impl FnOnce(&mut Self)) {
-        let before = self.len();
-        write(self);
-        self.len_prefix(field, self.len() - before);
-    }
-
-    fn len_prefix(&mut self, field: u32, len: usize) {
-        self.varint(len as u64);
-        self.varint(u64::from(field << 3 | u32::from(LEN)));
+    /// Makes a nested message of everything that was written since the length was `from`.
+    #[inline(always)]
+    fn enclose(&mut self, field: u32, from: usize) {
+        self.tagged(tag(field, LEN), (self.len() - from) as u64);
     }
 }
 
@@ -244,7 +252,7 @@ pub(super) struct Count(pub(super) usize);
 /// The length of a varint. Each byte has seven bits of the value.
 #[inline]
 fn varint_len(value: u64) -> usize {
-    (u64::BITS - (value | 1).leading_zeros()).div_ceil(7) as usize
+    ((value | 1).ilog2() * 37 / 256 + 1) as usize
 }
 
 impl Sink for Count {
@@ -252,8 +260,8 @@ impl Sink for Count {
         self.0 += bytes.len();
     }
 
-    fn varint(&mut self, value: u64) {
-        self.0 += varint_len(value);
+    fn tagged(&mut self, tag: u64, value: u64) {
+        self.0 += varint_len(tag) + varint_len(value);
     }
 
     fn len(&self) -> usize {
@@ -261,58 +269,111 @@ impl Sink for Count {
     }
 }
 
-/// Fills a slice from its end towards its beginning. If the slice is full, it only counts the bytes.
+/// Fills a slice from its end towards its beginning. After one write that does not fit, no other one does.
 #[derive(Debug)]
 pub(super) struct Back<'a> {
-    room: &'a mut [u8],
-    len: usize,
+    free: &'a mut [u8],
+    capacity: usize,
 }
 
 impl<'a> Back<'a> {
-    pub(super) fn new(room: &'a mut [u8]) -> Self {
-        Self { room, len: 0 }
+    #[inline]
+    pub(super) fn new(free: &'a mut [u8]) -> Self {
+        Self { capacity: free.len(), free }
     }
 
-    /// Takes the next `len` bytes towards the beginning, if there are enough.
+    /// The part of the slice before what was written. It is empty if a write did not fit.
     #[inline]
-    fn take(&mut self, len: usize) -> Option<&mut [u8]> {
-        let end = self.room.len().checked_sub(self.len);
-        self.len += len;
-        self.room.get_mut(..end?)?.split_at_mut_checked(end?.checked_sub(len)?).map(|(_, taken)| taken)
+    pub(super) fn into_free(self) -> &'a mut [u8] {
+        self.free
     }
 }
 
 impl Sink for Back<'_> {
-    #[inline]
+    #[inline(always)]
     fn put(&mut self, bytes: &[u8]) {
-        if let Some(room) = self.take(bytes.len()) {
-            room.copy_from_slice(bytes);
+        let free = mem::take(&mut self.free);
+        if let Some(at) = free.len().checked_sub(bytes.len()) {
+            free[at..].copy_from_slice(bytes);
+            self.free = &mut free[..at];
+        }
+    }
+
+    #[inline(always)]
+    fn tagged(&mut self, tag: u64, value: u64) {
+        if (tag | value) < 0x80 {
+            self.put(&[tag as u8, value as u8]);
+        } else {
+            self.free = put_long(mem::take(&mut self.free), tag, value);
         }
     }
 
     #[inline]
-    fn varint(&mut self, mut value: u64) {
-        if value < 0x80 {
-            if let Some([byte]) = self.take(1) {
-                *byte = value as u8;
-            }
-            return;
-        }
-        if let Some([rest @ .., last]) = self.take(varint_len(value)) {
-            for byte in rest {
-                *byte = value as u8 | 0x80;
-                value >>= 7;
-            }
-            *last = value as u8;
-        }
-    }
-
     fn len(&self) -> usize {
-        self.len
+        self.capacity - self.free.len()
     }
+}
+
+/// Writes a tag and a varint to the end of `free`, and returns the rest. It may overwrite some bytes of the rest.
+fn put_long(free: &mut [u8], tag: u64, value: u64) -> &mut [u8] {
+    /// The bits of a varint that say that another byte follows.
+    const MORE: u64 = 0x8080_8080_8080_8080;
+    /// The lower 14 bits of each half of a word, and the lower 7 bits of each quarter.
+    const QUARTERS: u64 = 0x0000_3fff_0000_3fff;
+    const EIGHTHS: u64 = 0x007f_007f_007f_007f;
+
+    let Some(word) = free.last_chunk_mut().filter(|_| tag < 0x80 && value >> 49 == 0) else {
+        return put_varint(put_varint(free, value), tag);
+    };
+    // Ids and timeouts fit into one word with their tag. Each seven bits go to a byte of their own, without a loop.
+    let len = 1 + varint_len(value);
+    let halves = value & 0x0fff_ffff | (value >> 28) << 32;
+    let quarters = halves + 3 * (halves & !QUARTERS);
+    let bytes = quarters + (quarters & !EIGHTHS);
+    *word = ((bytes << 8 | (tag ^ 0x80)) << (64 - 8 * len) ^ MORE >> 8).to_le_bytes();
+    let left = free.len() - len;
+    &mut free[..left]
+}
+
+fn put_varint(free: &mut [u8], mut value: u64) -> &mut [u8] {
+    let Some(at) = free.len().checked_sub(varint_len(value)) else { return &mut [] };
+    for byte in &mut free[at..] {
+        *byte = if value < 0x80 { value as u8 } else { value as u8 | 0x80 };
+        value >>= 7;
+    }
+    &mut free[..at]
 }
 
 /// Converts a signed number for a varint: negative ones are sign-extended to 64 bits.
 pub(super) fn signed(value: impl Into<i64>) -> u64 {
     value.into() as u64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_of_every_length_are_written_as_prost_writes_them() {
+        let mut random = fastrand::Rng::with_seed(1);
+        for (bit, field) in (0..64).flat_map(|bit| [(bit, 4), (bit, 2047)]) {
+            for value in [(1 << bit) - 1, 1 << bit, random.u64(..) >> bit] {
+                let mut wanted = Vec::new();
+                prost::encoding::uint64::encode(field, &value, &mut wanted);
+                for capacity in 0..16 {
+                    let mut buffer = vec![0xaa; capacity];
+                    let mut back = Back::new(&mut buffer);
+                    back.number(field, value);
+                    let free = back.into_free().len();
+                    assert_eq!(free, capacity.saturating_sub(wanted.len()));
+                    assert!(capacity < wanted.len() || buffer[free..] == wanted, "{value:#x}");
+                }
+                let mut count = Count::default();
+                count.number(field, value);
+                assert_eq!(count.len(), wanted.len());
+                let mut reader = Reader::new(&wanted);
+                assert_eq!((reader.varint(), reader.varint()), (Ok(tag(field, VARINT)), Ok(value)));
+            }
+        }
+    }
 }

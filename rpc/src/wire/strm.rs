@@ -32,7 +32,7 @@ impl StreamSettings {
         let limit = limits.max_extra_streams;
         while let Some(field) = reader.field()? {
             if field.number <= 3 {
-                seen.once(field)?;
+                seen.once(field.number)?;
             }
             match field.number {
                 1 => settings.stream_id = reader.number(field)? as i64,
@@ -166,7 +166,7 @@ impl StreamFrameMeta {
         let mut reader = Reader::new(bytes);
         while let Some(field) = reader.field()? {
             if field.number <= 5 {
-                seen.once(field)?;
+                seen.once(field.number)?;
             }
             match field.number {
                 1 => meta.stream_id = reader.number(field)? as i64,
@@ -219,7 +219,9 @@ impl StreamFrameMeta {
 
     fn write(&self, sink: &mut impl Sink) {
         if let Some(consumed) = self.consumed_size {
-            sink.message(5, |sink| sink.number(1, signed(consumed)));
+            let end = sink.len();
+            sink.number(1, signed(consumed));
+            sink.enclose(5, end);
         }
         if let Some(more) = self.has_continuation {
             sink.number(4, more.into());
@@ -238,7 +240,7 @@ fn decode_feedback(bytes: &[u8]) -> Result<i64, MetaError> {
     let mut reader = Reader::new(bytes);
     while let Some(field) = reader.field()? {
         if field.number == 1 {
-            seen.once(field)?;
+            seen.once(field.number)?;
             consumed = reader.number(field)? as i64;
         } else {
             reader.skip(field)?;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
-use super::{StreamCore, StreamState, Streams};
+use super::core::{StreamCore, StreamState, Streams};
 use crate::wire::Segments;
 
 /// What the streams of one connection may have taken from their producers and not sent, bytes. Beyond that, a producer is

@@ -9,12 +9,11 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use ucrpc_transport::{Dispatcher, Frame};
 
-use super::{Owner, StreamCore, StreamEnd, StreamState};
-use crate::call::Decoded;
-use crate::codec::encode_error;
-use crate::protocol::prpc::parts::{body, decode_frame};
+use super::core::{Owner, StreamCore, StreamEnd, StreamState};
+use super::parts::decode_frame;
+use crate::call::{Decoded, encode_error};
 use crate::wire::stream::response_frame;
-use crate::wire::{Segments, Signal};
+use crate::wire::{Segments, Signal, body};
 use crate::{Code, Status};
 
 /// How long a client that is brpc's has to read the response that opens a stream, before an empty stream closes.

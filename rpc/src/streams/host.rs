@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use ucrpc_transport::Sender;
 
-use super::{CallContext, ResponseParts};
-use crate::codec::encode_success;
-use crate::protocol::prpc::{Offered, Opener, Owner, StreamCore, Streams};
+use super::calls::Offered;
+use super::core::{Opener, Owner, StreamCore, Streams};
+use crate::call::{CallContext, ResponseParts, encode_success};
 use crate::streaming::{ByteStream, Piped, StreamConfig};
 use crate::wire::stream::INVALID_STREAM_ID;
 use crate::wire::{MessageBuf, Signal, StreamSettings};
@@ -64,13 +64,12 @@ impl Opening {
     pub(crate) fn respond(
         self,
         stream: &Arc<Owner>,
-        message: MessageBuf,
+        mut message: MessageBuf,
         mut response: ResponseParts,
     ) -> Result<(), Status> {
         response.stream = self.settings;
-        let head = encode_success(message, &response, self.correlation_id, self.signal, &stream.0.table.limits)?;
-        let frame = head.into_pieces().chain(response.attachment.into_vec()).collect();
-        stream.0.respond(self.offered.client, frame)?;
+        let frame = encode_success(&mut message, &response, self.correlation_id, self.signal, &stream.0.table.limits)?;
+        stream.0.respond(self.offered.client, frame.into_segments())?;
         let _ = self.offered.opened.set(stream.clone());
         self.accepted.into_iter().for_each(Accepted::open);
         Ok(())

@@ -1,9 +1,11 @@
 //! From frames to calls and responses.
 
 use bytes::Bytes;
+use prost::Message;
+use ucrpc_transport::keep::Fields;
 
-use super::{CompressType, checksum};
-use crate::call::{CallStats, Decoded, Metadata, RawResponse};
+use super::{CallStats, Decoded, Metadata, RawResponse};
+use crate::codec::{CompressType, verify_checksum};
 use crate::wire::RpcMeta;
 use crate::{Code, Status};
 
@@ -69,6 +71,34 @@ fn check(meta: &RpcMeta<'_>, message: &[u8], attachment: &[u8]) -> Result<Compre
     }
     let compress = CompressType::from_wire(meta.compress_type)
         .ok_or_else(|| format!("compress type {} is not supported", meta.compress_type))?;
-    checksum::verify(meta, message, attachment)?;
+    verify_checksum(meta, message, attachment)?;
     Ok(compress)
+}
+
+/// Decodes a request's message.
+///
+/// # Errors
+///
+/// [`Code::EREQUEST`] if the bytes are not a valid `M`.
+#[inline(always)]
+pub fn decode_request_message<M: Message + Default>(message: Bytes) -> Result<M, Status> {
+    let mut decoded = M::default();
+    decoded
+        .merge(Fields::from(message))
+        .map_err(|error| Status::new(Code::EREQUEST, format!("cannot parse request: {error}")))?;
+    Ok(decoded)
+}
+
+/// Decodes a response's message.
+///
+/// # Errors
+///
+/// [`Code::ERESPONSE`] if the bytes are not a valid `M`.
+#[inline]
+pub fn decode_response_message<M: Message + Default>(message: Bytes) -> Result<M, Status> {
+    let mut decoded = M::default();
+    decoded
+        .merge(Fields::from(message))
+        .map_err(|error| Status::new(Code::ERESPONSE, format!("cannot parse response: {error}")))?;
+    Ok(decoded)
 }

@@ -1,0 +1,24 @@
+//! What the client and the server share on a connection of brpc's protocol: cutting and decoding its frames, sending them in
+//! order, and its streams. This layer imports neither of them.
+
+mod calls;
+mod core;
+mod flow;
+mod framer;
+mod host;
+mod outbox;
+mod parts;
+mod reading;
+mod received;
+
+pub(crate) use self::calls::Offered;
+pub(crate) use self::core::{Opener, OpeningEnd, Owner, StreamCore, StreamEnd, Streams, disown};
+pub(crate) use self::flow::UnsentBytes;
+pub use self::framer::PrpcFramer;
+pub(crate) use self::host::{Accepted, Opening, StreamHost};
+pub(crate) use self::outbox::Outbox;
+pub(crate) use self::parts::{
+    Incoming, PROBE_ID, connection_config, decode_frame, decode_head, range, split_payload, too_large, transport_name,
+};
+pub(crate) use self::reading::Backpressure;
+pub(crate) use crate::wire::{body, frame};

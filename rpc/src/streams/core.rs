@@ -1,0 +1,545 @@
+//! The state that a stream's halves share with its connection, and the streams of a connection.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, MutexGuard, OnceLock};
+use std::task::{Context, Poll, Waker, ready};
+
+use bytes::Bytes;
+use ucrpc_transport::{Frame, Sender, lock::Mutex};
+
+use super::outbox::Outbox;
+use super::reading::Reading;
+use super::received::{Budget, Received};
+use crate::call::encode_error;
+use crate::wire::stream::{Stream, StreamConfig, StreamError, StreamEvent, WriteError};
+use crate::wire::{GRANT, Grants, Limits, Segments, Signal, StreamFrameKind, StreamFrameMeta, StreamSettings, body};
+use crate::{Code, Status};
+
+/// How a stream ended.
+#[derive(Debug, Clone)]
+pub(crate) enum StreamEnd {
+    /// Closed by either side.
+    Closed,
+    /// The peer said how: see [`StreamFrameKind::End`](crate::wire::StreamFrameKind::End).
+    Said(Bytes),
+    /// Broken by a reset, a lost connection, or a peer that broke the rules.
+    Broken(Status),
+}
+
+pub(crate) struct StreamState {
+    pub(crate) wire: Stream,
+    /// This is the server's side.
+    serves: bool,
+    /// The most data that one frame can carry to this peer.
+    pub(super) room: usize,
+    /// Nothing may be written yet: the server has not sent the response, or the client has not received it.
+    pub(super) gated: bool,
+    pub(super) received: Received,
+    pub(super) grants: Grants,
+    pub(super) outbox: Outbox,
+    /// A task sends what waits in the outbox.
+    draining: bool,
+    /// On the client: the call that opens the stream.
+    call: i64,
+    /// On the client: there are no more requests.
+    pub(crate) finished: bool,
+    /// Why a message was lost: a client's request could not be sent, or unread messages were dropped. Whatever the peer says
+    /// at its end, the stream has failed.
+    pub(super) lost: Option<Status>,
+    /// On the server: how the requests ended. The server may still write.
+    pub(crate) requests_end: Option<StreamEnd>,
+    pub(crate) end: Option<StreamEnd>,
+    pub(crate) reader: Option<Waker>,
+    pub(crate) writer: Option<Waker>,
+}
+
+/// Who opens a stream.
+#[derive(Clone, Copy)]
+pub(crate) enum Opener<'a> {
+    /// This client, with the call that has this id.
+    Call(i64),
+    /// The peer, whose settings these are.
+    Peer(&'a StreamSettings),
+}
+
+/// What a frame says about the call that opens a stream.
+pub(crate) enum OpeningEnd {
+    /// The whole `PRPC` frame of its response.
+    Response(Arc<StreamCore>, Bytes),
+    /// The response of the call with this id cannot be taken.
+    Failed(i64, Status),
+    /// This side has dropped the stream with this id, perhaps before it knew whom to tell. The peer needs this reset.
+    Dropped(i64, StreamFrameMeta),
+}
+
+/// A stream.
+pub(crate) struct StreamCore {
+    state: Mutex<StreamState>,
+    pub(crate) table: Arc<Streams>,
+    pub(super) id: i64,
+}
+
+/// Breaks a stream when its last owner is dropped, unless it has ended. So the peer does not mistake the messages so far
+/// for all of them.
+pub(crate) struct Owner(pub(crate) Arc<StreamCore>);
+
+impl Drop for Owner {
+    fn drop(&mut self) {
+        self.0.reset();
+    }
+}
+
+impl StreamCore {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, StreamState> {
+        self.state.lock()
+    }
+
+    pub(crate) fn id(&self) -> i64 {
+        self.id
+    }
+
+    /// On the client: the id of the call that opens the stream.
+    pub(crate) fn call(&self) -> i64 {
+        self.lock().call
+    }
+
+    /// The settings for the peer.
+    pub(crate) fn settings(&self) -> StreamSettings {
+        self.lock().wire.settings(true)
+    }
+
+    /// On the client: the response has arrived. Without settings the server did not accept the stream.
+    pub(crate) fn connect(&self, settings: Option<&StreamSettings>) {
+        let mut state = self.lock();
+        match settings {
+            Some(settings) => {
+                state.wire.connect(settings);
+                state.gated = false;
+            }
+            None => {
+                state.wire.close();
+                state.end = Some(StreamEnd::Broken(Status::new(Code::ECLOSE, "the server did not accept the stream")));
+            }
+        }
+        wake(state);
+        if settings.is_none() {
+            self.table.remove(self.id);
+        }
+    }
+
+    /// On the server: the response has been sent. If the stream was closed meanwhile, the peer is told now.
+    pub(crate) fn open_gate(self: &Arc<Self>) {
+        let mut state = self.lock();
+        state.gated = false;
+        self.grant(&mut state);
+        self.flush_or_drain(&mut state);
+        wake(state);
+    }
+
+    pub(crate) fn is_gated(&self) -> bool {
+        self.lock().gated
+    }
+
+    /// Ends the stream without telling the peer.
+    pub(crate) fn fail(&self, status: Status) {
+        let mut state = self.lock();
+        state.wire.close();
+        state.outbox.clear();
+        state.end.get_or_insert(StreamEnd::Broken(status));
+        wake(state);
+        self.table.remove(self.id);
+    }
+
+    /// Closes the stream in both directions, and tells the peer.
+    pub(crate) fn close(self: &Arc<Self>) {
+        let mut state = self.lock();
+        let farewell = state.wire.close();
+        self.finish(state, farewell, StreamEnd::Closed);
+    }
+
+    /// Breaks the stream, and tells the peer.
+    pub(crate) fn reset(self: &Arc<Self>) {
+        let mut state = self.lock();
+        if state.end.is_some() {
+            return;
+        }
+        let farewell = state.wire.reset();
+        self.finish(state, farewell, StreamEnd::Broken(Status::new(Code::ECONNRESET, "the stream was reset")));
+    }
+
+    /// Breaks the stream because of `status`, and tells the peer why if it understands that.
+    pub(super) fn break_off(self: &Arc<Self>, mut state: MutexGuard<'_, StreamState>, status: Status) {
+        if let Some(meta) = state.wire.last_frame().filter(|_| !state.gated) {
+            let why = encode_error(&status, 0, Signal::None, &self.table.limits).bytes;
+            if let Ok(head) = meta.encode_head(why.len(), &self.table.limits) {
+                state.outbox.push(Frame::new(head, why));
+            }
+        }
+        let reset = state.wire.reset();
+        self.finish(state, reset, StreamEnd::Broken(status));
+    }
+
+    pub(super) fn finish(
+        self: &Arc<Self>,
+        mut state: MutexGuard<'_, StreamState>,
+        farewell: Option<StreamFrameMeta>,
+        end: StreamEnd,
+    ) {
+        if let Some(meta) = farewell {
+            self.tell(&mut state, &meta);
+        }
+        state.end.get_or_insert(end);
+        wake(state);
+        self.table.remove(self.id);
+    }
+
+    /// Sends a frame without data, after the frames that wait.
+    pub(crate) fn tell(self: &Arc<Self>, state: &mut StreamState, meta: &StreamFrameMeta) {
+        // A frame of a few bytes is within every limit.
+        let Ok(head) = meta.encode_head(0, &Limits::DEFAULT) else { return };
+        if state.gated {
+            // The frame has to wait for the response, which a caller would drop if the stream had ended before. It is
+            // enough to keep the last frame. Only a peer that guessed the stream's id can cause others this early.
+            state.outbox.clear();
+        }
+        state.outbox.push(Frame::from(head));
+        if !state.gated {
+            self.flush_or_drain(state);
+        }
+    }
+
+    /// Sends what waits. If there is no room, a task goes on with it, so that readers and closed streams need not wait.
+    pub(super) fn flush_or_drain(self: &Arc<Self>, state: &mut StreamState) {
+        let flushed = state.outbox.flush();
+        if flushed.is_err() {
+            // The connection has ended: no frame of a stream is larger than it allows.
+            state.outbox.clear();
+        }
+        if matches!(flushed, Ok(false)) && !std::mem::replace(&mut state.draining, true) {
+            let stream = self.clone();
+            let drain = std::future::poll_fn(move |cx| {
+                let mut state = stream.lock();
+                let _ = ready!(state.poll_flush(cx));
+                state.draining = false;
+                Poll::Ready(())
+            });
+            state.outbox.dispatcher().spawn_task(move || drain);
+        }
+    }
+
+    /// Breaks the stream because a frame of it cannot be taken.
+    fn refuse(
+        self: &Arc<Self>,
+        state: MutexGuard<'_, StreamState>,
+        opening: bool,
+        status: Status,
+    ) -> Option<OpeningEnd> {
+        let failed = opening.then(|| OpeningEnd::Failed(state.call, status.clone()));
+        self.break_off(state, status);
+        failed
+    }
+
+    fn on_frame(self: &Arc<Self>, meta: &StreamFrameMeta, mut data: Bytes) -> Option<OpeningEnd> {
+        let mut state = self.lock();
+        if state.wire.is_closed() && state.gated && !state.serves {
+            return meta.unknown_stream_reply().map(|reset| OpeningEnd::Dropped(self.id, reset));
+        }
+        // A server keeps the data of its client's end frame like a message. On a client, it is the call's response.
+        let is_kept = meta.kind == StreamFrameKind::Data || (meta.kind == StreamFrameKind::End && state.serves);
+        if is_kept && !state.wire.is_opening() {
+            let StreamState { received, wire, outbox, .. } = &mut *state;
+            received.join(self, wire.config(), || outbox.dispatcher());
+            data = received.count(data);
+        }
+        let shortage = state.received.shortage();
+        let end = self.handle_frame(state, meta, data);
+        shortage.inspect(|budget| budget.make_room());
+        end
+    }
+
+    fn handle_frame(
+        self: &Arc<Self>,
+        mut state: MutexGuard<'_, StreamState>,
+        meta: &StreamFrameMeta,
+        data: Bytes,
+    ) -> Option<OpeningEnd> {
+        let opening = state.wire.is_opening();
+        let event = match state.wire.handle_frame(meta, data) {
+            Ok(event) => event,
+            Err(error) => {
+                let status = match error {
+                    StreamError::MessageTooLong { limit } => state.too_long(limit),
+                    StreamError::TooFarAhead { .. } => {
+                        let remedy = "give the writer a smaller window, or raise the reader's max_unconsumed";
+                        Status::new(Code::EREQUEST, format!("{error}: {remedy}"))
+                    }
+                    error => Status::new(Code::EREQUEST, error.to_string()),
+                };
+                return self.refuse(state, opening, status);
+            }
+        };
+        match event {
+            StreamEvent::None if meta.kind == GRANT => {
+                state.grants.note_grant(meta);
+                wake(state);
+            }
+            StreamEvent::None => {}
+            StreamEvent::Response(bytes) => return Some(OpeningEnd::Response(self.clone(), bytes)),
+            StreamEvent::Message(message) => {
+                state.received.push(message);
+                self.grant(&mut state);
+                let reader = state.reader.take();
+                drop(state);
+                reader.into_iter().for_each(Waker::wake);
+            }
+            StreamEvent::Writable => {
+                let writer = state.writer.take();
+                drop(state);
+                writer.into_iter().for_each(Waker::wake);
+            }
+            StreamEvent::End(last) if state.serves => {
+                state.requests_end.get_or_insert(StreamEnd::Said(last));
+                wake(state);
+            }
+            StreamEvent::Closed | StreamEvent::Reset | StreamEvent::End(_) => {
+                let end = match event {
+                    StreamEvent::Closed => StreamEnd::Closed,
+                    StreamEvent::End(last) => StreamEnd::Said(last),
+                    _ => StreamEnd::Broken(self.reset_by_peer(&state)),
+                };
+                state.end.get_or_insert(end);
+                wake(state);
+                self.table.remove(self.id);
+            }
+        }
+        None
+    }
+}
+
+fn wake(mut state: MutexGuard<'_, StreamState>) {
+    let wakers = [state.reader.take(), state.writer.take()];
+    drop(state);
+    wakers.into_iter().flatten().for_each(Waker::wake);
+}
+
+impl StreamState {
+    pub(super) fn side(&self) -> &'static str {
+        if self.serves { "server" } else { "client" }
+    }
+
+    pub(super) fn too_long(&self, limit: usize) -> Status {
+        let side = self.side();
+        let text = format!("a message on the stream is longer than the {side}'s max_message of {limit} bytes");
+        Status::new(Code::EMSGSIZE, text)
+    }
+
+    pub(super) fn ended(&self) -> Option<Status> {
+        self.end.as_ref().map(|end| match end {
+            StreamEnd::Closed | StreamEnd::Said(_) => Status::new(Code::ECLOSE, "the stream is closed"),
+            StreamEnd::Broken(status) => status.clone(),
+        })
+    }
+
+    /// Ready when the peer writes no more. Otherwise, the next message wakes the task.
+    pub(crate) fn poll_end(&mut self, cx: &Context<'_>) -> Poll<StreamEnd> {
+        if let Some(end) = self.requests_end.as_ref().or(self.end.as_ref()) {
+            let lost = self.lost.clone().map(StreamEnd::Broken);
+            return Poll::Ready(lost.unwrap_or_else(|| end.clone()));
+        }
+        self.reader = Some(cx.waker().clone());
+        Poll::Pending
+    }
+
+    /// Sends earlier frames, and then the message, if there is one. The message stays where it is until the window has
+    /// room for it. With `more`, others follow at once, and frames may wait for them.
+    pub(crate) fn poll_write(
+        &mut self,
+        message: &mut Option<Segments>,
+        more: bool,
+        limits: &Limits,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(), Status>> {
+        if let Some(status) = self.ended() {
+            return Poll::Ready(Err(status));
+        }
+        if self.gated {
+            return if message.is_some() { Poll::Pending } else { Poll::Ready(Ok(())) };
+        }
+        if !more {
+            ready!(self.poll_flush(cx))?;
+        }
+        let Some(next) = message.take() else { return Poll::Ready(Ok(())) };
+        let len = next.len();
+        let written = if self.grants.may_write() { self.wire.write(next) } else { Err(WriteError::Full(next)) };
+        let frames = match written {
+            Ok(frames) => frames,
+            Err(WriteError::Full(next) | WriteError::NotConnected(next)) => {
+                *message = Some(next);
+                // The peer makes room only for what it has received.
+                ready!(self.poll_flush(cx))?;
+                return Poll::Pending;
+            }
+            Err(WriteError::TooLong(_)) => {
+                let status = self.too_long(self.wire.config().max_message);
+                return Poll::Ready(Err(Status::new(status.code(), format!("{}: it has {len}", status.message()))));
+            }
+            Err(error) => return Poll::Ready(Err(Status::new(Code::ECLOSE, error.to_string()))),
+        };
+        self.grants.note_written();
+        for (meta, data) in frames {
+            let head = meta.encode_head(data.len(), limits);
+            let head = head.map_err(|error| Status::new(Code::EMSGSIZE, error.to_string()))?;
+            self.outbox.push(Frame::new(head, body(data)));
+        }
+        if more { Poll::Ready(Ok(())) } else { self.poll_flush(cx) }
+    }
+
+    pub(super) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        self.outbox.poll_flush(cx).map_err(|error| {
+            // The rest of a broken message is useless.
+            self.outbox.clear();
+            ucrpc_transport::Error::from(error).into()
+        })
+    }
+}
+
+/// Tells the sender of a frame that its stream does not exist here. Best effort: we do not wait for a peer that floods
+/// dead streams.
+pub(crate) fn disown(sender: &Sender, meta: &StreamFrameMeta) {
+    let head = meta.unknown_stream_reply().and_then(|reply| reply.encode_head(0, &Limits::DEFAULT).ok());
+    if let Some(head) = head {
+        let _ = sender.try_send(Frame::from(head));
+    }
+}
+
+/// The streams of one connection.
+pub(crate) struct Streams {
+    open: Mutex<HashMap<i64, Arc<StreamCore>>>,
+    next_id: AtomicI64,
+    pub(crate) limits: Limits,
+    max: usize,
+    when_empty: OnceLock<Waker>,
+    /// Frames for streams that do not exist.
+    stray: AtomicU64,
+    /// The sum of the writers' [`UnsentBytes`].
+    pub(super) unsent: AtomicUsize,
+    /// That of the connection's dispatcher, from the first message on.
+    pub(super) budget: OnceLock<Arc<Budget>>,
+    pub(super) reading: Arc<Reading>,
+}
+
+impl Streams {
+    /// An empty table for at most `max` streams.
+    pub(crate) fn new(limits: Limits, max: usize) -> Arc<Self> {
+        let (open, next_id, stray) = (Mutex::default(), AtomicI64::new(1), AtomicU64::new(0));
+        let (when_empty, unsent, budget, reading) = Default::default();
+        Arc::new(Self { open, next_id, limits, max, when_empty, stray, unsent, budget, reading })
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<i64, Arc<StreamCore>>> {
+        self.open.lock()
+    }
+
+    fn remove(&self, id: i64) {
+        let (gone, empty) = {
+            let mut open = self.lock();
+            (open.remove(&id), open.is_empty())
+        };
+        drop(gone);
+        if empty {
+            if let Some(waker) = self.when_empty.get() {
+                waker.wake_by_ref();
+            }
+        }
+    }
+
+    /// Wakes `waker` whenever the last stream ends. Only the first call has an effect.
+    pub(crate) fn when_empty(&self, waker: &Waker) {
+        self.when_empty.get_or_init(|| waker.clone());
+    }
+
+    pub(crate) fn get(&self, id: i64) -> Option<Arc<StreamCore>> {
+        self.lock().get(&id).cloned()
+    }
+
+    /// Adds a stream.
+    pub(crate) fn open(
+        self: &Arc<Self>,
+        sender: &Sender,
+        mut config: StreamConfig,
+        opener: Opener<'_>,
+    ) -> Result<Arc<StreamCore>, Status> {
+        let mut open = self.lock();
+        if open.len() >= self.max {
+            let side = if matches!(opener, Opener::Call(_)) { "client" } else { "server" };
+            let text = format!("more than {} streams on a connection: raise the {side}'s max_streams", self.max);
+            return Err(Status::new(Code::ELIMIT, text));
+        }
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed);
+        let outbox = Outbox::new(sender.clone());
+        let room = outbox.room(&self.limits);
+        config.max_segment = config.max_segment.min(room);
+        let (wire, serves, call) = match opener {
+            Opener::Call(call) => (Stream::client(id, config), false, call),
+            Opener::Peer(peer) => (Stream::server(id, peer, config), true, 0),
+        };
+        let state = StreamState {
+            wire,
+            serves,
+            room,
+            gated: true,
+            received: Received::default(),
+            grants: Grants::default(),
+            outbox,
+            draining: false,
+            call,
+            finished: false,
+            lost: None,
+            requests_end: None,
+            end: None,
+            reader: None,
+            writer: None,
+        };
+        let stream = Arc::new(StreamCore { state: Mutex::new(state), table: self.clone(), id });
+        open.insert(id, stream.clone());
+        Ok(stream)
+    }
+
+    /// Handles a frame.
+    pub(crate) fn on_frame(&self, sender: &Sender, meta: &StreamFrameMeta, data: Bytes) -> Option<OpeningEnd> {
+        let Some(stream) = self.get(meta.stream_id) else {
+            self.stray.fetch_add(1, Ordering::Relaxed);
+            return meta.unknown_stream_reply().map(|reset| OpeningEnd::Dropped(meta.stream_id, reset));
+        };
+        let end = stream.on_frame(meta, data);
+        if matches!(end, Some(OpeningEnd::Failed(..))) {
+            disown(sender, meta);
+        }
+        end
+    }
+
+    /// Breaks the stream of a frame that cannot be taken.
+    pub(crate) fn refuse(&self, sender: &Sender, meta: &StreamFrameMeta, status: Status) -> Option<OpeningEnd> {
+        let stream = self.get(meta.stream_id);
+        let opening = stream.as_ref().is_none_or(|stream| stream.lock().wire.is_opening());
+        if opening {
+            disown(sender, meta);
+        }
+        let stream = stream?;
+        stream.refuse(stream.lock(), opening, status)
+    }
+
+    /// Ends all streams when the connection ends.
+    pub(crate) fn end(&self, status: &Status) {
+        let all: Vec<_> = self.lock().values().cloned().collect();
+        for stream in all {
+            stream.fail(status.clone());
+        }
+    }
+
+    /// The number of open streams.
+    pub(crate) fn len(&self) -> usize {
+        self.lock().len()
+    }
+}

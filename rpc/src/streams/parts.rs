@@ -1,0 +1,174 @@
+//! Translates between the transport and this protocol: frames, configuration, errors.
+
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes, BytesMut};
+use ucrpc_transport::{ConnectionConfig, Dispatcher, Purpose, Transport, keep};
+
+use super::framer::PrpcFramer;
+use crate::call::{Decoded, decode_parts};
+use crate::wire::{
+    BadFrame, FRAME_HEADER_LEN, Found, Layout, Limits, Meta, MetaError, Refused, StrmHead, WireError, locate,
+};
+use crate::{Code, Status};
+
+/// The id of the call with which a client asks whether a server speaks this protocol. It takes the first frame for the answer.
+pub(crate) const PROBE_ID: i64 = 1;
+
+/// A received frame. A call's meta is returned separately.
+pub(crate) enum Incoming {
+    /// A request, a response or a signal.
+    Call(Layout),
+    Stream(StrmHead),
+    /// A call's frame that contradicts itself. It is answered, and the connection stays open.
+    Reject(BadFrame),
+    /// The same for a frame that exceeds a limit, has an invalid meta, or another length than it says. The transport skips
+    /// most of a frame that is too large.
+    Refused(Box<Refused>),
+}
+
+/// Finds the parts of a frame that has `body_len` bytes after `head`, and decodes a call's meta into `meta`, which must be the
+/// default one. The peer's transport may have cut the frame anywhere after the meta.
+#[inline(always)]
+pub(crate) fn decode_head<'a>(
+    head: &'a [u8],
+    body_len: usize,
+    limits: &Limits,
+    meta: &mut Meta<'a>,
+) -> Result<Incoming, WireError> {
+    let actual = (head.len() + body_len) as u64;
+    let (claimed, stream) = match locate(head, limits, meta)? {
+        Found::Prpc(layout) if layout.frame_len() == actual => return Ok(Incoming::Call(layout)),
+        Found::Strm(strm) if strm.layout.frame_len() == actual => return Ok(Incoming::Stream(strm)),
+        Found::Prpc(layout) => (layout.frame_len(), None),
+        Found::Strm(strm) => (strm.layout.frame_len(), Some(strm.meta)),
+        Found::NeedMore(need) => return Err(WireError::Length { claimed: need as u64, actual }),
+        Found::Reject { error, .. } => return Ok(Incoming::Reject(error)),
+        Found::Refused(refused) => return Ok(Incoming::Refused(refused)),
+    };
+    let error = WireError::Length { claimed, actual };
+    Ok(Incoming::Refused(Box::new(Refused { frame_len: claimed, head_len: head.len(), stream, error })))
+}
+
+/// Returns the message and the attachment of a frame whose `layout` is from [`decode_head`]. The data of a stream's frame takes
+/// the place of the attachment.
+#[inline(always)]
+pub(crate) fn split_payload(mut head: Bytes, body: Bytes, layout: Layout) -> (Bytes, Bytes) {
+    if layout.body_len == 0 && body.is_empty() {
+        head.advance(layout.message_at());
+        return (head, body);
+    }
+    split_in_two(head, body, layout)
+}
+
+#[inline(never)]
+fn split_in_two(mut head: Bytes, body: Bytes, layout: Layout) -> (Bytes, Bytes) {
+    let (message_at, body_at, len) = (layout.message_at(), layout.head_len(), head.len() + body.len());
+    if head.len() == body_at && message_at < body_at {
+        // Each has memory of its own.
+        head.advance(message_at);
+        return (keep::part(head, body_at), body);
+    }
+    if head.len() == message_at && (layout.body_len == 0 || layout.message_len == 0) {
+        return if layout.body_len == 0 { (body, Bytes::new()) } else { (Bytes::new(), body) };
+    }
+    // The application may keep one of them, and both may lie in the same memory.
+    let part = |from, to| keep::part(range(&head, &body, from, to), len);
+    (part(message_at, body_at), part(body_at, len))
+}
+
+/// The bytes from `from` to `to` of head and body together. They are copied only if they are in both.
+#[inline]
+pub(crate) fn range(head: &Bytes, body: &Bytes, from: usize, to: usize) -> Bytes {
+    let cut = head.len();
+    if from == to {
+        Bytes::new()
+    } else if to <= cut {
+        head.slice(from..to)
+    } else if from >= cut {
+        body.slice(from - cut..to - cut)
+    } else {
+        let mut joined = BytesMut::with_capacity(to - from);
+        joined.extend_from_slice(&head[from..]);
+        joined.extend_from_slice(&body[..to - cut]);
+        joined.freeze()
+    }
+}
+
+impl Refused {
+    /// Why `side` cannot take this request or response, and which setting would allow it.
+    #[cold]
+    pub(crate) fn to_status(&self, code: Code, what: &str, side: &str) -> Status {
+        let text = match &self.error {
+            WireError::BodyTooLarge { size, limit } => return too_large(what, (*size).into(), side, (*limit).into()),
+            WireError::MetaTooLarge { size, limit } => {
+                format!("the {what} has {size} bytes of metadata and names, and the {side}'s max_meta_size is {limit}")
+            }
+            WireError::Length { claimed, actual } if claimed > actual => {
+                return not_received(what, *claimed, claimed - actual, side);
+            }
+            WireError::Meta(MetaError::TooManyUserFields { limit }) => {
+                format!("the {what} has more entries of metadata than the {side}'s max_user_fields of {limit}")
+            }
+            WireError::Meta(error) => format!("the meta of the {what} is invalid: {error}"),
+            error => error.to_string(),
+        };
+        Status::new(code, text)
+    }
+}
+
+/// The status of a request or response whose `body` the transport has skipped, on the dispatcher that runs on this thread.
+fn not_received(what: &str, size: u64, body: u64, side: &str) -> Status {
+    let quota = Dispatcher::current().map_or(0, |dispatcher| dispatcher.pool().quota(Purpose::Receive));
+    if body > quota {
+        let text = format!("the {what} has {size} bytes, which are above the {side}'s receive_quota");
+        return Status::new(Code::EMSGSIZE, text);
+    }
+    let text = format!(
+        "no memory for the {what} of {size} bytes: unread data of other connections fills the {side}'s receive_quota of {quota}"
+    );
+    Status::new(Code::ELIMIT, text)
+}
+
+/// The status of a request or response that is above a limit for whole frames.
+#[cold]
+pub(crate) fn too_large(what: &str, size: u64, side: &str, limit: u64) -> Status {
+    let text = format!("the {what} has {size} bytes, and the {side} allows {limit}: raise the {side}'s max_message");
+    Status::new(Code::EMSGSIZE, text)
+}
+
+/// Decodes the frame of a response.
+pub(crate) fn decode_frame(head: &Bytes, body: Bytes, limits: &Limits, max_message: usize) -> Result<Decoded, Status> {
+    let bad = |error: String| Status::new(Code::ERESPONSE, error);
+    let mut meta = Meta::default();
+    match decode_head(head, body.len(), limits, &mut meta).map_err(|error| bad(error.to_string()))? {
+        Incoming::Call(layout) => {
+            let (message, attachment) = split_payload(head.clone(), body, layout);
+            decode_parts(&meta, message, attachment, max_message)
+        }
+        Incoming::Reject(error) => Err(bad(error.to_string())),
+        Incoming::Refused(refused) => Err(refused.to_status(Code::ERESPONSE, "response", "client")),
+        Incoming::Stream(_) => Err(bad("a stream's frame came instead of a response".to_owned())),
+    }
+}
+
+/// Sets the transport's limits and framing for this protocol. The transport uses the framer for `tcp://` and `unix://`,
+/// and for accepted connections whose clients speak brpc's protocol.
+pub(crate) fn connection_config(base: &ConnectionConfig, limits: &Limits) -> ConnectionConfig {
+    let frame = FRAME_HEADER_LEN as u64 + u64::from(limits.max_body_size);
+    let mut config = base.clone().max_message(frame).max_head(u32::try_from(frame).unwrap_or(u32::MAX));
+    config.framers = vec![Arc::new(PrpcFramer::new(*limits))];
+    config
+}
+
+/// The transport's name, without UCX's lanes.
+pub(crate) fn transport_name(transport: Option<&Transport>) -> &'static str {
+    match transport {
+        Some(Transport::Ucx(_)) => "ucx",
+        Some(Transport::Tcp) => "tcp",
+        Some(Transport::Unix) => "unix",
+        Some(Transport::SharedMemory) => "shared memory",
+        Some(Transport::Mem) => "mem",
+        Some(_) | None => "",
+    }
+}

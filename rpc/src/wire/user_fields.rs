@@ -1,0 +1,178 @@
+//! The entries of custom metadata in a meta.
+
+use std::fmt;
+
+use bytes::{Bytes, BytesMut};
+
+use super::pb::{Field, LEN, Reader, Seen, Sink, tag};
+use super::{Limits, MetaError};
+
+/// The number of the entries' field in the meta.
+const FIELD: u32 = 9;
+
+/// Returns the key and the value.
+#[inline]
+pub(super) fn decode_entry(bytes: &[u8]) -> Result<(&[u8], &[u8]), MetaError> {
+    const KEY: u64 = tag(1, LEN);
+    const VALUE: u64 = tag(2, LEN);
+
+    let (mut key, mut value): (&[u8], &[u8]) = (&[], &[]);
+    let (mut reader, mut seen) = (Reader::new(bytes), Seen::default());
+    while !reader.is_empty() {
+        match reader.varint()? {
+            KEY => key = seen.once(1).and_then(|()| reader.bytes())?,
+            VALUE => value = seen.once(2).and_then(|()| reader.bytes())?,
+            tag => reader = skip_in_entry(tag, reader, seen)?,
+        }
+    }
+    Ok((key, value))
+}
+
+#[cold]
+fn skip_in_entry(tag: u64, mut reader: Reader<'_>, mut seen: Seen) -> Result<Reader<'_>, MetaError> {
+    let field = Field::of(tag)?;
+    if field.number <= 2 {
+        seen.once(field.number)?;
+        field.expect(LEN)?;
+    }
+    reader.skip(field).map(|()| reader)
+}
+
+/// The next entry of a valid meta.
+#[inline]
+fn next_entry<'a>(reader: &mut Reader<'a>) -> Option<(&'a [u8], &'a [u8])> {
+    loop {
+        let field = reader.field().ok()??;
+        if field.number == FIELD {
+            return decode_entry(reader.bytes().ok()?).ok();
+        }
+        reader.skip(field).ok()?;
+    }
+}
+
+#[inline(always)]
+fn write_entry(sink: &mut impl Sink, key: &[u8], value: &[u8]) {
+    let end = sink.len();
+    sink.bytes(2, value);
+    sink.bytes(1, key);
+    sink.enclose(FIELD, end);
+}
+
+/// The custom metadata of a frame: pairs of key and value, in the order of the wire.
+///
+/// brpc declares both as `string`, but its C++ programs can send any bytes. If a key occurs twice, the last value
+/// counts.
+#[derive(Clone, Copy, Default)]
+pub struct UserFields<'a>(Repr<'a>);
+
+#[derive(Clone, Copy, Default)]
+enum Repr<'a> {
+    #[default]
+    Empty,
+    /// A valid meta from the first of its `count` entries on.
+    Wire {
+        meta: &'a [u8],
+        count: usize,
+    },
+    Pairs(&'a [(Bytes, Bytes)]),
+}
+
+impl<'a> UserFields<'a> {
+    /// The number of entries.
+    pub fn len(&self) -> usize {
+        match self.0 {
+            Repr::Empty => 0,
+            Repr::Wire { count, .. } => count,
+            Repr::Pairs(pairs) => pairs.len(),
+        }
+    }
+
+    /// Whether there are none.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// The entries, keys first.
+    pub fn iter(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+        let (mut reader, pairs) = match self.0 {
+            Repr::Empty => (Reader::new(&[]), [].as_slice()),
+            Repr::Wire { meta, .. } => (Reader::new(meta), [].as_slice()),
+            Repr::Pairs(pairs) => (Reader::new(&[]), pairs),
+        };
+        let on_wire = std::iter::from_fn(move || next_entry(&mut reader));
+        on_wire.chain(pairs.iter().map(|(key, value)| (key.as_ref(), value.as_ref())))
+    }
+
+    /// Counts an entry of a meta that is being decoded. `from_tag` is the meta from that entry on.
+    #[inline]
+    pub(super) fn count_entry(&mut self, from_tag: &'a [u8], limits: &Limits) -> Result<(), MetaError> {
+        match &mut self.0 {
+            Repr::Wire { count, .. } => *count += 1,
+            other => *other = Repr::Wire { meta: from_tag, count: 1 },
+        }
+        let limit = limits.max_user_fields;
+        if self.len() > limit { Err(MetaError::TooManyUserFields { limit }) } else { Ok(()) }
+    }
+
+    /// Appends the entries to `entries`. Those of a frame are copied into `texts` at once, so that whoever keeps one does not
+    /// keep the frame. That allocates nothing if `texts` has enough memory, and nobody has kept an earlier entry.
+    /// Returns how many bytes were copied.
+    pub(crate) fn copy_into(&self, entries: &mut Vec<(Bytes, Bytes)>, texts: &mut BytesMut) -> usize {
+        match self.0 {
+            Repr::Empty => {}
+            Repr::Pairs(pairs) => entries.extend_from_slice(pairs),
+            Repr::Wire { meta, count } => {
+                texts.extend_from_slice(meta);
+                let copy = texts.split().freeze();
+                let mut reader = Reader::new(&copy);
+                entries.reserve(count);
+                while let Some((key, value)) = next_entry(&mut reader) {
+                    entries.push((copy.slice_ref(key), copy.slice_ref(value)));
+                }
+                return meta.len();
+            }
+        }
+        0
+    }
+
+    /// Writes the entries, last one first.
+    #[inline(always)]
+    pub(super) fn write(&self, sink: &mut impl Sink) {
+        match self.0 {
+            Repr::Empty => {}
+            Repr::Pairs(pairs) => {
+                for (key, value) in pairs.iter().rev() {
+                    write_entry(sink, key, value);
+                }
+            }
+            // Only a frame that is passed on has these.
+            Repr::Wire { .. } => {
+                for (key, value) in self.iter().collect::<Vec<_>>().into_iter().rev() {
+                    write_entry(sink, key, value);
+                }
+            }
+        }
+    }
+}
+
+impl<'a> From<&'a [(Bytes, Bytes)]> for UserFields<'a> {
+    fn from(pairs: &'a [(Bytes, Bytes)]) -> Self {
+        Self(Repr::Pairs(pairs))
+    }
+}
+
+impl fmt::Debug for UserFields<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_map()
+            .entries(self.iter().map(|(k, v)| (String::from_utf8_lossy(k), String::from_utf8_lossy(v))))
+            .finish()
+    }
+}
+
+impl PartialEq for UserFields<'_> {
+    fn eq(&self, other: &Self) -> bool {
+        self.iter().eq(other.iter())
+    }
+}
+
+impl Eq for UserFields<'_> {}
