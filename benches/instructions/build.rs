@@ -1,5 +1,5 @@
 //! Generates the service that is called.
 
 fn main() -> std::io::Result<()> {
-    ucrpc_build::compile_protos(&["../../examples/proto/echo.proto"], &["../../examples/proto"])
+    ucrpc_build::compile_protos(&["program.proto"], &["."])
 }

@@ -1,133 +1,167 @@
-//! Counts the instructions of a small call, client and server together, with valgrind. They are the same on a busy machine.
+//! Counts the instructions of a call in [the program that users write](program), client and server together, with valgrind.
 //!
-//! Fails if a case takes more than [`TOLERANCE`] above its number in [`CASES`]. Lower the number when a change saves
-//! instructions, and say in the commit why one has to grow.
+//! Without arguments it counts all [`ROWS`], and fails if one is more than [`TOLERANCE`] above its number. Lower the number
+//! when a change saves instructions, and say in the commit why one has to grow. Arguments name rows, which need not be in
+//! the table: `cargo run --release -p instructions -- usual/tcp/64/64`. Each row leaves a profile next to this executable,
+//! for `callgrind_annotate`.
+//!
+//! The cost of a call depends on how many calls each thread finds when it wakes up. To make that the same on a busy machine,
+//! all threads run on one CPU under `SCHED_FIFO`, where a thread runs until it sleeps. That needs root or `ulimit -r 1`.
+
+mod program;
 
 use std::{
-    cell::Cell,
-    env,
+    env, fs,
     process::{Command, ExitCode},
-    rc::Rc,
-    time::Duration,
 };
 
-use bytes::Bytes;
-use ucrpc::{
-    CallContext, Channel, DispatcherConfig, LocalDispatcher, Server, Status, WaitPolicy,
-    transport::{Dispatcher, spawn_local},
-};
+use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
+use ucrpc::{Bytes, WaitPolicy, raw::Place};
 
-mod proto {
-    #![allow(missing_docs, unreachable_pub, reason = "generated")]
-    ucrpc::include_proto!("ucrpc.example");
-}
-use proto::{
-    EchoRequest, EchoResponse,
-    echo_client::EchoClient,
-    echo_server::{Echo, EchoServer},
-};
+use crate::program::{Caller, Shape};
 
-/// The transport, how many calls are in flight, and the instructions of each.
-const CASES: [(&str, usize, u64); 4] = [("tcp", 64, 4_430), ("tcp", 1, 6_320), ("shm", 64, 4_570), ("shm", 1, 6_120)];
+/// `SHAPE/TRANSPORT/CALLS IN FLIGHT/BYTES`, and the instructions of a call. `ucx` is UCX's posix lane.
+const ROWS: [(&str, u64); 16] = [
+    ("bare/tcp/64/64", 6_380),
+    ("bare/shm/64/64", 6_690),
+    ("bare/ucx/64/64", 10_690),
+    ("bare/tcp/1/64", 11_430),
+    ("bare/shm/1/64", 14_990),
+    ("bare/ucx/1/64", 24_100),
+    ("usual/tcp/64/64", 29_720),
+    ("usual/shm/64/64", 30_360),
+    ("usual/ucx/64/64", 34_000),
+    ("usual/tcp/1/64", 35_370),
+    ("usual/shm/1/64", 39_400),
+    ("usual/ucx/1/64", 48_870),
+    ("waiting/tcp/64/64", 12_400),
+    ("stream/tcp/64/64", 23_070),
+    ("bare/tcp/64/4096", 13_980),
+    ("attachment/tcp/64/4096", 23_650),
+];
 
-/// How much a case may grow, per cent. Small changes of the compiler and of libc stay below it.
+/// How much a row may grow, per cent. Small changes of the compiler and of libc stay below it.
 const TOLERANCE: u64 = 3;
 
-/// Two runs of so many calls. What the start costs cancels out.
-const CALLS: [usize; 2] = [1000, 5000];
+/// How many calls are counted. Half as many come first, to fill the caches and pools.
+const CALLS: usize = 2048;
+
+/// The argument with which this program runs itself under valgrind.
+const RUN: &str = "--run";
 
 fn main() -> ExitCode {
     let args: Vec<String> = env::args().skip(1).collect();
-    if let [transport, in_flight, calls] = &args[..] {
-        let number = |text: &String| text.parse().expect("a number");
-        run(transport, number(in_flight), number(calls));
-        return ExitCode::SUCCESS;
+    let mut rows: Vec<&str> = args.iter().map(String::as_str).collect();
+    match rows[..] {
+        [RUN, row] => run(row),
+        [] => rows.extend(ROWS.map(|(row, _)| row)),
+        _ => {}
     }
-    let mut grown = 0;
-    println!("instructions of a call of 64 bytes, client and server together\n");
-    for (transport, in_flight, known) in CASES {
-        let [few, many] = CALLS.map(|calls| count(transport, in_flight, calls));
-        let each = (many - few) / (CALLS[1] - CALLS[0]) as u64;
-        let is_more = each * 100 > known * (100 + TOLERANCE);
-        grown += u32::from(is_more);
-        let verdict = match is_more {
-            true => "  GROWN",
-            false if each * 100 < known * (100 - TOLERANCE) => "  less: lower the number in benches/instructions",
-            false => "",
+    let is_fifo = Command::new("chrt").args(["--fifo", "1", "true"]).output().is_ok_and(|chrt| chrt.status.success());
+    if !is_fifo {
+        println!("`chrt --fifo 1` fails, so the counts depend on scheduling and are not checked: run this as root\n");
+    }
+    println!("instructions of a call, client and server together\n\nshape/transport/in flight/bytes");
+    let mut has_grown = false;
+    for row in rows {
+        let counted = count(row, is_fifo);
+        let verdict = match ROWS.iter().find(|(name, _)| *name == row) {
+            Some((_, known)) if counted * 100 > known * (100 + TOLERANCE) => {
+                has_grown = true;
+                format!(" of {known:>6}  GROWN")
+            }
+            Some((_, known)) if counted * 100 < known * (100 - TOLERANCE) => {
+                format!(" of {known:>6}  less: lower the number in benches/instructions")
+            }
+            Some((_, known)) => format!(" of {known:>6}"),
+            None => String::new(),
         };
-        println!("{transport}, {in_flight:>2} in flight: {each:>6} of {known}{verdict}");
+        println!("{row:<24} {counted:>6}{verdict}");
     }
-    if grown > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS }
+    println!("\nthe profiles, of {CALLS} calls each, are {}.*.callgrind", this_program());
+    if has_grown || !is_fifo { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
-/// Runs this program under valgrind, and returns how many instructions it took.
-fn count(transport: &str, in_flight: usize, calls: usize) -> u64 {
-    let this = env::current_exe().expect("this program's path");
-    let output = Command::new("valgrind")
-        .args(["--tool=callgrind", "--callgrind-out-file=/dev/null"])
-        .arg(this)
-        .args([transport, &in_flight.to_string(), &calls.to_string()])
-        .output()
-        .unwrap_or_else(|error| panic!("valgrind does not run: {error}; apt-get install valgrind"));
-    let log = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{log}");
-    let collected = log.lines().find_map(|line| line.split_once("Collected : ")).map(|(_, number)| number.trim());
-    collected.and_then(|number| number.parse().ok()).unwrap_or_else(|| panic!("valgrind has counted nothing:\n{log}"))
+fn this_program() -> String {
+    env::current_exe().expect("this program has a path").display().to_string()
 }
 
-struct Service;
-
-impl Echo for Service {
-    async fn echo(&self, _: &mut CallContext, request: EchoRequest) -> Result<EchoResponse, Status> {
-        Ok(EchoResponse { payload: request.payload })
+/// Runs a row under valgrind, and returns the instructions of one call.
+fn count(row: &str, is_fifo: bool) -> u64 {
+    let profile = format!("{}.{}.callgrind", this_program(), row.replace('/', "-"));
+    let mut command = Command::new(if is_fifo { "chrt" } else { "valgrind" });
+    if is_fifo {
+        command.args(["--fifo", "1", "valgrind"]);
     }
+    command.args(["--quiet", "--vgdb=no", "--tool=callgrind", "--dump-before=instructions::mark"]);
+    command.arg(format!("--callgrind-out-file={profile}")).args([&this_program(), RUN, row]);
+    // Callgrind counts each byte of a `rep movsb` as an instruction.
+    command.env("GLIBC_TUNABLES", "glibc.cpu.x86_rep_movsb_threshold=0x10000000");
+    // A sender spins while UCX's queue is full, and by default that holds fewer messages than are in flight.
+    command.env("UCX_TLS", "posix").env("UCX_POSIX_FIFO_SIZE", "256");
+    let status = command.status().unwrap_or_else(|error| panic!("valgrind does not run: {error}"));
+    assert!(status.success(), "{row} has failed");
+    // The first dump has the start and the warm-up, and the second what happened between the marks.
+    let dumps = [1, 2].map(|number| format!("{profile}.{number}"));
+    let text = fs::read_to_string(&dumps[1]).expect("callgrind has seen both marks");
+    dumps.iter().try_for_each(fs::remove_file).expect("the dumps can be removed");
+    // A call that began before the mark has the count 0, and `callgrind_annotate` would charge its cost to the caller.
+    fs::write(&profile, text.replace("\ncalls=0 ", "\ncalls=1 ")).expect("the profile can be written");
+    let total = text.lines().rev().find_map(|line| line.strip_prefix("totals: ")?.parse::<u64>().ok());
+    total.expect("the profile has a total") / CALLS as u64
 }
 
-/// Makes `calls` calls. Client and server run on this thread.
-fn run(transport: &str, in_flight: usize, calls: usize) {
-    let address = match transport {
-        "shm" => format!("shm://{}/ucrpc-count-{}.sock", env::temp_dir().display(), std::process::id()),
-        _ => format!("{transport}://127.0.0.1:0"),
+/// Callgrind writes a profile, and starts a new one, whenever this is called.
+#[inline(never)]
+fn mark() {
+    std::hint::black_box("mark");
+}
+
+/// Makes the calls of a row, and ends the process.
+fn run(row: &str) -> ! {
+    let [shape, transport, in_flight, size] = row.split('/').collect::<Vec<_>>()[..] else {
+        panic!("{row} is not SHAPE/TRANSPORT/CALLS IN FLIGHT/BYTES, such as {}", ROWS[0].0)
     };
-    let dispatcher =
-        LocalDispatcher::new(DispatcherConfig::default().wait(WaitPolicy::Busy).ucx(false)).expect("a dispatcher");
-    let on = dispatcher.handle();
-    dispatcher.block_on(async {
-        let server = Server::builder().service(EchoServer::new(Service)).on(&on).listen(&address).start();
-        let server = server.expect("a server");
-        let channel = Channel::builder(server.address()).on(&on).timeout(Duration::from_secs(60)).connect().await;
-        let client = EchoClient::new(channel.expect("a channel"));
-        let payload = Bytes::from(vec![7; 64]);
-        call(&client, &payload).await;
-        if in_flight == 1 {
-            for _ in 0..calls {
-                call(&client, &payload).await;
-            }
-        } else {
-            call_together(&on, &client, &payload, in_flight, calls).await;
+    let shape: Shape = shape.parse().expect("a shape");
+    let [in_flight, size] = [in_flight, size].map(|number| number.parse::<usize>().expect("a number"));
+    assert!((CALLS / 2).is_multiple_of(in_flight), "the calls in flight must divide {}", CALLS / 2);
+
+    // With one CPU, each runtime has one worker, and each of the default sets has one dispatcher.
+    let mut cpu = CpuSet::new();
+    cpu.set(sched_getcpu());
+    sched_setaffinity(None, &cpu).expect("this thread may stay on its CPU");
+    for set in [Place::process(), Place::channels()] {
+        // Spinning would count time, and not work.
+        set.expect("the dispatchers start").any().set_wait_policy(WaitPolicy::Event);
+    }
+    shape.start_logging();
+    let [of_server, of_client] = [(); 2].map(|()| tokio::runtime::Runtime::new().expect("a runtime"));
+    let server = of_server.block_on(async { program::serve(shape, transport) });
+    of_client.block_on(async {
+        let caller = Caller::connect(shape, transport, &server.address().to_string(), None).await;
+        let (mut callers, payload) = (vec![caller; in_flight], Bytes::from(vec![7; size]));
+        for calls in [CALLS / 2, CALLS] {
+            callers = call(callers, &payload, calls / in_flight).await;
+            mark();
         }
-    });
+        std::process::exit(0)
+    })
 }
 
-async fn call_together(on: &Dispatcher, client: &EchoClient, payload: &Bytes, in_flight: usize, calls: usize) {
-    let (left, running) = (Rc::new(Cell::new(calls)), Rc::new(Cell::new(in_flight)));
-    for _ in 0..in_flight {
-        let (client, payload, left, running) = (client.clone(), payload.clone(), left.clone(), running.clone());
-        let caller = async move {
-            while left.get() > 0 {
-                left.set(left.get() - 1);
-                call(&client, &payload).await;
+/// Lets each caller make `calls` calls, in a task of its own.
+async fn call(callers: Vec<Caller>, payload: &Bytes, calls: usize) -> Vec<Caller> {
+    let spawn = |mut caller: Caller| {
+        let payload = payload.clone();
+        tokio::spawn(async move {
+            for _ in 0..calls {
+                assert_eq!(caller.echo(payload.clone()).await.expect("the call succeeds"), payload.len());
             }
-            running.set(running.get() - 1);
-        };
-        spawn_local(caller).expect("a dispatcher runs here");
+            caller
+        })
+    };
+    let mut finished = Vec::new();
+    for task in callers.into_iter().map(spawn).collect::<Vec<_>>() {
+        finished.push(task.await.expect("the caller does not panic"));
     }
-    while running.get() > 0 {
-        on.sleep_until(std::time::Instant::now() + Duration::from_millis(1)).await;
-    }
-}
-
-async fn call(client: &EchoClient, payload: &Bytes) {
-    let request = EchoRequest { payload: payload.clone(), ..EchoRequest::default() };
-    assert_eq!(client.echo(request).await.expect("a response").payload.len(), payload.len());
+    finished
 }

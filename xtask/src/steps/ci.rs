@@ -193,8 +193,8 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "instructions",
-        about: "a small call and the choice of a server stay within their numbers of instructions",
-        needs: &[VALGRIND],
+        about: "a call in the program that users write and the choice of a server stay within their numbers of instructions",
+        needs: &[VALGRIND, UCX, ROOT],
         builds: &["cargo build --release -p instructions --bins --examples"],
         lines: &[
             "cargo run --release -p instructions",

@@ -1,0 +1,197 @@
+//! The program that users write: an echo server and its callers, on tokio and with the default settings.
+//!
+//! This package counts its instructions, and `benches/peers` includes this file to time it next to other libraries.
+
+use std::{
+    str::FromStr,
+    sync::atomic::{AtomicU64, Ordering},
+    time::{Duration, Instant},
+};
+
+use tokio::sync::{Mutex, mpsc, oneshot};
+use ucrpc::{
+    Bytes, CallContext, Channel, ClientInterceptor, Dispatcher, Server, ServerInterceptor, Status, Streaming,
+    raw::{client::RawCall, streaming::StreamSender},
+};
+
+mod proto {
+    #![allow(missing_docs, unreachable_pub, reason = "generated")]
+    ucrpc::include_proto!("ucrpc.program");
+}
+use proto::{
+    Payload,
+    echo_client::EchoClient,
+    echo_server::{Echo, EchoServer},
+};
+
+/// Long enough for a busy machine and valgrind.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Which features the program uses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Shape {
+    /// None, as in the README.
+    Bare,
+    /// A `fmt` subscriber at `info`, a timeout, two metadata entries, an interceptor on each side, the status pages, and a
+    /// tokio `Mutex` in the handler.
+    Usual,
+    /// The handler waits for the answer of a tokio task.
+    Waiting,
+    /// The payload travels as an attachment.
+    Attachment,
+    /// Each caller has a stream in both directions. It sends a message, and awaits the echo.
+    Stream,
+}
+
+impl FromStr for Shape {
+    type Err = String;
+
+    fn from_str(name: &str) -> Result<Self, String> {
+        match name {
+            "bare" => Ok(Self::Bare),
+            "usual" => Ok(Self::Usual),
+            "waiting" => Ok(Self::Waiting),
+            "attachment" => Ok(Self::Attachment),
+            "stream" => Ok(Self::Stream),
+            _ => Err(format!("{name} is none of bare, usual, waiting, attachment and stream")),
+        }
+    }
+}
+
+impl Shape {
+    /// Installs the subscriber, if this shape has one. Call it once in each process.
+    pub(crate) fn start_logging(self) {
+        if self == Self::Usual {
+            tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+        }
+    }
+}
+
+/// The least that an interceptor does.
+#[derive(Default)]
+struct CountCalls(AtomicU64);
+
+impl ServerInterceptor for CountCalls {
+    fn request(&self, _: &mut CallContext) -> Result<(), Status> {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+impl ClientInterceptor for CountCalls {
+    fn request(&self, _: &mut RawCall) -> Result<(), Status> {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+struct Service {
+    shape: Shape,
+    calls: Mutex<u64>,
+    task: mpsc::UnboundedSender<oneshot::Sender<()>>,
+}
+
+impl Echo for Service {
+    async fn echo(&self, cx: &mut CallContext, request: Payload) -> Result<Payload, Status> {
+        match self.shape {
+            Shape::Bare | Shape::Stream => {}
+            Shape::Usual => {
+                cx.metadata().get("tenant").ok_or_else(|| Status::not_found("the call names no tenant"))?;
+                *self.calls.lock().await += 1;
+            }
+            Shape::Waiting => {
+                let (answer, answered) = oneshot::channel();
+                self.task.send(answer).expect("the task runs");
+                answered.await.expect("the task answers");
+            }
+            Shape::Attachment => {
+                let attachment = cx.take_attachment();
+                cx.set_attachment(attachment);
+            }
+        }
+        Ok(request)
+    }
+
+    async fn chat(&self, _: &mut CallContext, requests: Streaming<Payload>) -> Result<Streaming<Payload>, Status> {
+        Ok(requests)
+    }
+}
+
+/// Starts a server on the loopback interface, for the transport `tcp`, `shm` or `ucx`. It needs a tokio runtime.
+pub(crate) fn serve(shape: Shape, transport: &str) -> Server {
+    let (task, mut questions) = mpsc::unbounded_channel::<oneshot::Sender<()>>();
+    tokio::spawn(async move {
+        while let Some(question) = questions.recv().await {
+            _ = question.send(());
+        }
+    });
+    // Programs get shared memory by default, from `auto://`.
+    let scheme = if transport == "shm" { "auto" } else { transport };
+    let service = EchoServer::new(Service { shape, calls: Mutex::new(0), task });
+    let mut server = Server::builder().service(service).listen(format!("{scheme}://127.0.0.1:0"));
+    if shape == Shape::Usual {
+        server = server.interceptor(CountCalls::default()).protocol(ucrpc_http::Http::new()).measure_latency(true);
+    }
+    server.start().expect("the server starts")
+}
+
+/// Makes one call at a time. Its clones share its channel.
+pub(crate) struct Caller {
+    shape: Shape,
+    client: EchoClient,
+    stream: Option<(StreamSender<Payload>, Streaming<Payload>)>,
+}
+
+impl Clone for Caller {
+    fn clone(&self) -> Self {
+        Self { shape: self.shape, client: self.client.clone(), stream: None }
+    }
+}
+
+impl Caller {
+    /// Connects on the dispatcher `on` or on the default ones, and makes sure that calls use the transport to be measured.
+    pub(crate) async fn connect(shape: Shape, transport: &str, address: &str, on: Option<&Dispatcher>) -> Self {
+        let mut channel = Channel::builder(address).timeout(TIMEOUT);
+        if let Some(on) = on {
+            channel = channel.on(on);
+        }
+        if shape == Shape::Usual {
+            channel = channel.interceptor(CountCalls::default());
+        }
+        let channel = channel.connect().await.expect("the channel connects");
+        let expected = if transport == "shm" { "shared memory" } else { transport };
+        let start = Instant::now();
+        while !channel.transports().iter().any(|name| name.starts_with(expected)) {
+            assert!(start.elapsed() < TIMEOUT, "the channel uses {:?}, and not {expected}", channel.transports());
+            _ = EchoClient::new(channel.clone()).echo(Payload::default()).await;
+        }
+        Self { shape, client: EchoClient::new(channel), stream: None }
+    }
+
+    /// Sends the payload, and returns the length of its echo.
+    pub(crate) async fn echo(&mut self, payload: Bytes) -> Result<usize, Status> {
+        let request = |bytes| Payload { bytes };
+        Ok(match self.shape {
+            Shape::Bare | Shape::Waiting => self.client.echo(request(payload)).await?.bytes.len(),
+            Shape::Usual => {
+                let call = self.client.echo(request(payload)).timeout(TIMEOUT / 2);
+                call.metadata("tenant", "acme-prod").metadata("request-id", "0123456789abcdef").await?.bytes.len()
+            }
+            Shape::Attachment => {
+                let message = request(payload.slice(..payload.len().min(64)));
+                self.client.echo(message).attachment(payload).await?.attachment().len()
+            }
+            Shape::Stream => {
+                let (requests, responses) = match &mut self.stream {
+                    Some(stream) => stream,
+                    unopened => {
+                        let (sender, requests) = Streaming::channel(16);
+                        unopened.insert((sender, self.client.chat(requests).await?))
+                    }
+                };
+                requests.send(request(payload)).await?;
+                responses.next().await.expect("the stream is open")?.bytes.len()
+            }
+        })
+    }
+}
