@@ -9,7 +9,7 @@ use std::{
 };
 
 use futures_util::StreamExt;
-use tokio::{runtime, task::LocalSet};
+use tokio::{runtime, sync::Notify, task::LocalSet};
 use ucrpc::transport::{
     Address, Connection, ConnectionConfig, Dispatcher, DispatcherConfig, ErrorKind, Frame, ListenConfig, Listener,
     LocalDispatcher, Transport, spawn_local,
@@ -382,22 +382,34 @@ fn handlers_use_the_runtime_in_which_the_server_was_started() {
     });
 }
 
+/// Says when its handler runs. The handler begins its work only when the server is stopping.
+struct OutlastsTheStop(Arc<Notify>);
+
+impl echo_server::Echo for OutlastsTheStop {
+    async fn echo(&self, context: &mut CallContext, request: EchoRequest) -> Result<EchoResponse, Status> {
+        self.0.notify_one();
+        context.stopping().await;
+        UsesTokio.echo(context, request).await
+    }
+}
+
 #[test]
 fn a_server_serves_until_a_future_is_ready_and_lets_its_calls_end() {
     let runtime = runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(async {
-        let service = echo_server::EchoServer::new(UsesTokio);
+        let runs = Arc::new(Notify::new());
+        let service = echo_server::EchoServer::new(OutlastsTheStop(runs.clone()));
         let (stop, stopping) = tokio::sync::oneshot::channel::<()>();
         let serving = Server::builder().service(service).listen("mem://serve-until").serve_until(stopping);
         let serving = tokio::spawn(serving);
         let client =
             EchoClient::new(Channel::builder("mem://serve-until").wait_for_ready(true).connect().await.unwrap());
         let call = tokio::spawn(client.echo(EchoRequest::default()).into_future());
-        tokio::time::sleep(Duration::from_millis(5)).await;
+        tokio::time::timeout(Duration::from_secs(30), runs.notified()).await.expect("the call reaches its handler");
         assert!(!serving.is_finished());
         stop.send(()).unwrap();
         serving.await.unwrap().unwrap();
-        assert!(call.await.unwrap().is_ok(), "the server waited for it");
+        call.await.unwrap().expect("the server waited for it");
         assert!(Server::builder().listen("nonsense://x").serve_until(async {}).await.is_err());
     });
 }
