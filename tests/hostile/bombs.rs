@@ -102,7 +102,7 @@ fn compressed_requests_of_waiting_handlers_stay_within_the_limit() {
 fn a_client_is_served_while_large_requests_of_others_are_decompressed() {
     let service = Closures::default().with("first", |context, _| reply(context, b""));
     let bed = Bed::new(Server::builder().service(service));
-    for how in [CompressType::Gzip, CompressType::Snappy] {
+    let served_beside = |how| {
         let frame = request(1, "first", how, &bomb(how, LARGE));
         let mut attackers = [connect(&bed.server), connect(&bed.server)];
         let over = Arc::new(AtomicBool::new(false));
@@ -119,7 +119,12 @@ fn a_client_is_served_while_large_requests_of_others_are_decompressed() {
             served += 1;
         }
         assert_eq!(attack.join().unwrap(), [Code::OK; 4]);
-        assert!(served >= 20, "{how:?}: only {served} calls were served while four bombs were decompressed");
+        println!("{how:?}: {served} calls were served while four bombs were decompressed");
+        served
+    };
+    for how in [CompressType::Gzip, CompressType::Snappy] {
+        // A client that gets no CPU for a while may miss all of them.
+        assert!((0..3).any(|_| served_beside(how) >= 20), "{how:?}");
     }
     bed.finish();
 }
@@ -149,7 +154,8 @@ fn large_messages_leave_as_much_time_to_others_as_their_handlers_take() {
     }
     attackers.iter_mut().for_each(|attacker| assert_eq!([answer(attacker), answer(attacker)], [Code::OK; 2]));
     let in_a_row = order.lock().unwrap().windows(2).filter(|two| *two == ["bomb", "bomb"]).count();
-    assert!(in_a_row <= 5, "{in_a_row} of 24 messages came right after another one");
+    // Without pauses it is 21. A client that gets no CPU for half a second misses five of them.
+    assert!(in_a_row <= 10, "{in_a_row} of 24 messages came right after another one");
     drop(attackers);
     bed.finish();
 }

@@ -200,9 +200,10 @@ fn an_unfinished_frame_without_progress_ends_its_connection() {
         assert!(is_closed(&mut half) && is_closed(&mut silent), "{scheme}, {wire:?}");
         dripping.join().unwrap();
         assert!(start.elapsed() >= Duration::from_millis(300), "{scheme}, {wire:?}");
-        let stats = bed.dispatcher.stats();
-        assert_eq!((stats.unfinished_frames, stats.failed), (3, 3), "{scheme}, {wire:?}");
-        assert_eq!(bed.dispatcher.pool().stats().receive_in_use, 0, "{scheme}, {wire:?}");
+        crate::wait::eventually(&format!("all three are counted and freed: {scheme}, {wire:?}"), || {
+            let stats = bed.dispatcher.stats();
+            (stats.unfinished_frames, stats.failed, bed.dispatcher.pool().stats().receive_in_use) == (3, 3, 0)
+        });
     }
 }
 
@@ -251,9 +252,13 @@ fn unfinished_heads_stay_within_the_quota_and_let_large_bodies_in() {
         let write = |liar: &mut UnixStream| {
             liar.set_write_timeout(Some(Duration::from_millis(500))).unwrap();
             let mut written = 0;
-            while let Ok(more @ 1..) = liar.write(&head[written..]) {
-                written += more;
-            }
+            // A write also times out while the server gets no CPU.
+            crate::wait::eventually("the server takes its share", || {
+                while let Ok(more @ 1..) = liar.write(&head[written..]) {
+                    written += more;
+                }
+                bed.dispatcher.pool().stats().receive_in_use >= 16 << 20
+            });
             written
         };
         let writing: Vec<_> = liars.iter_mut().map(|liar| scope.spawn(move || write(liar))).collect();

@@ -346,7 +346,7 @@ fn attachments_arrive_in_the_callers_own_memory(bed: &Bed) {
     }
     let late = client.echo(EchoRequest { sleep_ms: 60_000, ..EchoRequest::default() });
     let late = late.receive_into(RecvBuf::Bytes(BytesMut::zeroed(9))).timeout(Duration::from_millis(20)).blocking();
-    assert_eq!(late.unwrap_err().code(), Code::ERPCTIMEDOUT);
+    assert!(crate::ending::is_late(late.as_ref().unwrap_err()), "{late:?}");
     let start = Instant::now();
     eventually("nothing is left", || client.caller().stats().in_flight == 0);
     assert!(start.elapsed() < Duration::from_secs(5));

@@ -120,9 +120,11 @@ impl Bed {
     pub fn fixed_address(&self) -> Address {
         let address = self.address();
         let Some(_) = address.host_port() else { return address };
-        // A port that was free a moment ago, on an address that only this process uses.
+        // Only this process uses this host, and Linux gives ports below 32768 to nobody who asks for any port.
         let host = format!("127.77.{}.{}", std::process::id() / 250 % 250 + 1, std::process::id() % 250 + 1);
-        let port = std::net::TcpListener::bind((host.as_str(), 0)).and_then(|l| l.local_addr()).expect("a port").port();
+        let ports = std::iter::repeat_with(|| 20_000 + self.next.fetch_add(1, Ordering::Relaxed) as u16);
+        let port = ports.take(1000).find(|port| std::net::TcpListener::bind((host.as_str(), *port)).is_ok());
+        let port = port.expect("a free port");
         format!("{}://{host}:{port}", address.scheme()).parse().expect("address")
     }
 

@@ -16,6 +16,9 @@ ucrpc::include_proto!("ucrpc.example");
 pub use self::echo_client::EchoClient;
 pub use self::echo_server::EchoServer;
 
+/// As `sleep_ms`, this makes the handler wait for [`Seen::gate`] instead of a time.
+pub const UNTIL_OPEN: u32 = u32::MAX;
+
 /// Where a handler ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Way {
@@ -34,6 +37,8 @@ pub struct Seen {
     pub ended: AtomicU64,
     /// Dropped before their end.
     pub dropped: AtomicU64,
+    /// Handlers of requests that sleep for [`UNTIL_OPEN`] wait until the test sets this.
+    pub gate: tokio::sync::watch::Sender<bool>,
 }
 
 impl Seen {
@@ -80,7 +85,9 @@ impl echo_server::Echo for Service {
             Way::Local => yield_once().await,
             Way::Tokio => tokio::task::yield_now().await,
         }
-        if request.sleep_ms > 0 {
+        if request.sleep_ms == UNTIL_OPEN {
+            self.seen.gate.subscribe().wait_for(|is_open| *is_open).await.unwrap();
+        } else if request.sleep_ms > 0 {
             let duration = Duration::from_millis(request.sleep_ms.into());
             match Dispatcher::current() {
                 Some(dispatcher) => dispatcher.sleep_until(Instant::now() + duration).await,

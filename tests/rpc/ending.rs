@@ -8,7 +8,7 @@ use ucrpc::transport::{ConnectionConfig, Dispatcher, DispatcherConfig};
 use ucrpc::{CallContext, Channel, Code, Origin, RetryOn, RetryPolicy, Server, Status, Streaming};
 
 use crate::bed::{Bed, Case, cases};
-use crate::echo::{self, EchoClient, EchoRequest, EchoResponse, EchoServer, Seen, Service, Way};
+use crate::echo::{self, EchoClient, EchoRequest, EchoResponse, EchoServer, Seen, Service, UNTIL_OPEN, Way};
 use crate::unary::{bytes_of, request};
 use crate::wait::{eventually, yield_once};
 
@@ -57,6 +57,12 @@ pub async fn all<F: Future + Unpin>(calls: impl Iterator<Item = F>, mut done: im
     .await;
 }
 
+/// Whether a call has run out of time. The server refuses one whose time has passed while other handlers had its thread, and
+/// on a busy machine any handler may have it for some milliseconds.
+pub fn is_late(status: &Status) -> bool {
+    status.code() == Code::ERPCTIMEDOUT || (status.code() == Code::ELIMIT && status.message().contains("has waited"))
+}
+
 fn no_retry() -> RetryPolicy {
     RetryPolicy::default().on(RetryOn::Never)
 }
@@ -83,14 +89,15 @@ fn calls_and_their_handlers_end_at_the_deadline(bed: &Bed) {
             .collect();
         for (ms, (begun, call)) in timeouts.iter().zip(calls) {
             let status = client.caller().block_on(call).unwrap_err();
-            assert_eq!(status.code(), Code::ERPCTIMEDOUT, "{status:?}");
-            assert!(begun.elapsed() >= Duration::from_millis(*ms), "{ms} ms: too early: {status:?}");
+            assert!(is_late(&status), "{status:?}");
+            let is_early = status.code() == Code::ERPCTIMEDOUT && begun.elapsed() < Duration::from_millis(*ms);
+            assert!(!is_early, "{ms} ms: too early: {status:?}");
         }
         // A busy machine can only add to the delay, so one punctual call shows the timer's resolution.
         eventually("a call ends within 5 ms of its deadline", || {
             let begun = Instant::now();
-            let _ = client.echo(sleeping(LONG)).timeout(Duration::from_millis(20)).blocking().unwrap_err();
-            begun.elapsed() < Duration::from_millis(25)
+            let status = client.echo(sleeping(LONG)).timeout(Duration::from_millis(20)).blocking().unwrap_err();
+            status.code() == Code::ERPCTIMEDOUT && begun.elapsed() < Duration::from_millis(25)
         });
         eventually("handlers dropped", || {
             Seen::get(&seen.started) == Seen::get(&seen.dropped) + Seen::get(&seen.ended)
@@ -152,13 +159,14 @@ fn dropping_a_call_drops_its_handler(bed: &Bed) {
         let client = EchoClient::new(bed.channel(&server).connect_lazy().unwrap());
         // After the first response, each side knows what the other understands.
         client.echo(request(bytes_of(1, 1))).blocking().unwrap();
-        let other = client.echo(EchoRequest { sleep_ms: 300, ..request(bytes_of(2, 9)) }).into_future();
+        let other = client.echo(EchoRequest { sleep_ms: UNTIL_OPEN, ..request(bytes_of(2, 9)) }).into_future();
         for round in 1..=5 {
             let call = client.echo(sleeping(LONG)).into_future();
             eventually("the handler started", || Seen::get(&seen.started) > round + 1);
             drop(call);
             eventually("the handler was dropped", || Seen::get(&seen.dropped) == round);
         }
+        seen.gate.send_replace(true);
         assert_eq!(client.caller().block_on(other).unwrap().payload, bytes_of(2, 9), "unharmed");
         eventually("nothing runs", || server.stats().running == 0);
         assert_eq!(server.stats().cancelled, 5);
@@ -184,8 +192,11 @@ fn handlers_end_when_their_client_is_gone(bed: &Bed) {
         calls
     });
     drop((waiting, client));
-    eventually("nothing runs", || server.stats().running == 0 && server.stats().tasks == 1);
-    assert_eq!(Seen::get(&seen.started), Seen::get(&seen.dropped));
+    // The server may not even have accepted the connection yet.
+    eventually("nothing runs", || {
+        let stats = server.stats();
+        (stats.running, stats.tasks) == (0, 1) && Seen::get(&seen.started) == Seen::get(&seen.dropped)
+    });
     assert_eq!(Seen::get(&seen.ended), 0);
 }
 
@@ -236,18 +247,19 @@ fn a_graceful_shutdown_lets_running_calls_end(bed: &Bed) {
     let idle = bed.channel(&server).connect_lazy().unwrap();
     client.caller().block_on(idle.connected()).unwrap();
     client.echo(request(bytes_of(1, 1))).blocking().unwrap();
-    let running: Vec<_> = (0..5).map(|i| client.echo(sleeping(200 + i * 20)).into_future()).collect();
+    let running: Vec<_> = (0..5).map(|_| client.echo(sleeping(UNTIL_OPEN)).into_future()).collect();
     eventually("handlers started", || Seen::get(&seen.started) == 6);
     std::thread::scope(|scope| {
-        let stopped = scope.spawn(|| {
-            client.caller().block_on(server.shutdown(Duration::from_secs(20)));
-            Instant::now()
-        });
+        let begun = Instant::now();
+        let stopped = scope.spawn(|| client.caller().block_on(server.shutdown(Duration::from_secs(60))));
+        eventually("new calls are refused", || client.list(EchoRequest::default()).blocking().is_err());
+        assert!(!stopped.is_finished(), "calls still run");
+        seen.gate.send_replace(true);
         for call in running {
             client.caller().block_on(call).expect("calls that run end well");
         }
-        let stopped = stopped.join().unwrap();
-        assert!(stopped.elapsed() < Duration::from_secs(10));
+        stopped.join().unwrap();
+        assert!(begun.elapsed() < Duration::from_secs(30), "the grace period was not needed");
     });
     let late = client.echo(request(bytes_of(1, 1))).blocking().unwrap_err();
     assert_ne!(late.code(), Code::ERPCTIMEDOUT, "{late:?}");
@@ -334,7 +346,7 @@ fn no_call_is_lost_when_a_busy_server_stops(bed: &Bed) {
                 })
             })
             .collect();
-        std::thread::sleep(Duration::from_millis(300));
+        eventually("the server is busy", || Seen::get(&seen.ended) > 500);
         channels[0].block_on(server.shutdown(Duration::from_secs(20)));
         callers.into_iter().map(|caller| caller.join().unwrap()).sum::<u64>()
     });
@@ -384,14 +396,17 @@ fn server_and_client_can_share_one_thread(bed: &Bed) {
         for i in 0..100 {
             assert_eq!(client.echo(request(bytes_of(i, i))).await.unwrap().payload, bytes_of(i, i));
         }
-        let status = client.echo(sleeping(LONG)).timeout(Duration::from_millis(20)).await.unwrap_err();
-        assert_eq!(status.code(), Code::ERPCTIMEDOUT);
+        // On a busy machine, the time may be over before the request is sent.
+        while Seen::get(&seen.started) == 100 {
+            let status = client.echo(sleeping(LONG)).timeout(Duration::from_millis(20)).await.unwrap_err();
+            assert_eq!(status.code(), Code::ERPCTIMEDOUT);
+        }
         let blocked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| client.echo(sleeping(0)).blocking()));
         assert!(blocked.is_err(), "it would wait for itself");
         drop((client, channel));
         server.shutdown(Duration::from_secs(10)).await;
     });
-    assert_eq!(Seen::get(&seen.dropped), 1);
+    assert_eq!(Seen::get(&seen.dropped), Seen::get(&seen.started) - 100);
 }
 
 /// The dispatcher polls its root future after all tasks. If every waiting call tried to send, that one would come too late

@@ -196,7 +196,7 @@ fn frames_above_a_limit_are_skipped(bed: &Bed) {
         let answers = [(); 3].map(|()| answer(&mut stream).unwrap());
         assert_eq!(answers, [(id, Code::EMSGSIZE), (id + 1, Code::EREQUEST), (id + 2, Code::OK)], "cut at {pause_at}");
     }
-    assert_eq!(bed.server.pool().stats().receive_in_use, 0, "nothing of them was kept");
+    eventually("nothing of them is kept", || bed.server.pool().stats().receive_in_use == 0);
 }
 
 /// Invalid bytes close only their own connection, at once.

@@ -273,14 +273,18 @@ fn hedges_stay_within_the_budget_of_retries(bed: &Bed) {
     let channel = builder.budget(budget).hedge_after(Duration::from_millis(1)).connect_lazy().unwrap();
     let client = EchoClient::new(channel.clone());
     while channel.transports().len() < 2 {
-        client.echo(request(bytes_of(1, 1))).blocking().unwrap();
+        client.echo(request(bytes_of(1, 1))).repeatable(false).blocking().unwrap();
     }
-    // A hedge of one of the first calls may have been queued until the second connection opened.
-    std::thread::sleep(Duration::from_millis(100));
-    eventually("the first hedges have ended", || server.stats().running == 0);
     let before = (channel.stats(), Seen::get(&seen.started));
-    let slow = EchoRequest { sleep_ms: 500, ..EchoRequest::default() };
-    channel.block_on(all((0..100).map(|_| client.echo(slow.clone()).into_future()), |_, result| drop(result.unwrap())));
+    let slow = EchoRequest { sleep_ms: echo::UNTIL_OPEN, ..EchoRequest::default() };
+    let calls = (0..100).map(|_| client.echo(slow.clone()).into_future());
+    std::thread::scope(|scope| {
+        scope.spawn(|| channel.block_on(all(calls, |_, result| drop(result.unwrap()))));
+        eventually("each call has asked for a hedge", || {
+            channel.stats().hedges + channel.stats().budget_refused >= 100
+        });
+        seen.gate.send_replace(true);
+    });
     let stats = channel.stats();
     let hedges = stats.hedges - before.0.hedges;
     assert!((1..=14).contains(&hedges) && stats.budget_refused > before.0.budget_refused, "{stats:?}");
@@ -424,8 +428,12 @@ fn every_end_of_a_call_returns_its_connection_and_counts_for_its_server(bed: &Be
     let usual = health().latency.unwrap();
     assert!(health().is_open && !usual.is_zero());
     for failures in 1..=2 {
-        let status = client.echo(slow()).timeout(Duration::from_millis(20)).blocking().unwrap_err();
-        assert_eq!((status.code(), health().failures), (Code::ERPCTIMEDOUT, failures));
+        // A call whose time is over before it is sent does not count.
+        eventually("the timeout counts once", || {
+            let status = client.echo(slow()).timeout(Duration::from_millis(20)).blocking().unwrap_err();
+            assert_eq!(status.code(), Code::ERPCTIMEDOUT);
+            health().failures == failures
+        });
     }
     drop(client.echo(slow()).into_future());
     assert_eq!(health().failures, 2, "a caller that gives up says nothing about the server");

@@ -132,7 +132,7 @@ fn interceptors_see_each_call_begin_and_end_once(bed: &Bed) {
         drop(dropped);
         eventually("nothing runs", || server.stats().running == 0);
         let stopped = call(6, asked(60_000, 0)).into_future();
-        eventually("it runs", || server.stats().running == 1);
+        eventually("it runs", || Seen::get(&seen.started) > started + 1);
         client.caller().block_on(server.shutdown(Duration::ZERO));
         client.caller().block_on(stopped).unwrap_err();
         let mut ends: Vec<_> = std::mem::take(&mut *ends.lock().unwrap()).into_iter().collect();

@@ -362,6 +362,7 @@ fn streams_count_as_running_calls(bed: &Bed) {
 fn a_stream_breaks_when_its_server_stops(bed: &Bed) {
     let scene = scene(bed, |server| server);
     let entries = scene.list("waits");
+    eventually("the entry is made", || scene.made.load(SeqCst) == 1);
     let (server, channel) = (&scene.server, &scene.channel);
     let (count, status) = std::thread::scope(|scope| {
         scope.spawn(|| channel.block_on(server.shutdown(Duration::from_millis(50))));

@@ -99,13 +99,14 @@ fn run(bed: &Bed, cut: bool) {
     let counts = ends.all();
     assert_eq!(counts.iter().sum::<u64>(), made, "each call ended once: {ends:?}");
     assert!(counts[..4].iter().all(|count| *count > 0), "every fault happened: {ends:?}");
-    eventually("nothing runs", || server.stats().running == 0);
+    // The request of a call that was dropped may still be on its way.
+    eventually("nothing runs", || {
+        server.stats().running == 0 && Seen::get(&seen.started) == Seen::get(&seen.ended) + Seen::get(&seen.dropped)
+    });
     for channel in &channels {
         assert_eq!(channel.stats().in_flight, 0);
     }
-    let stats = server.stats();
     let ran = Seen::get(&seen.started) - started;
-    assert_eq!(Seen::get(&seen.started), Seen::get(&seen.ended) + Seen::get(&seen.dropped), "{stats:?}");
     assert!(ran >= counts[0] + counts[1] && ran <= made, "{ran} handlers for {ends:?}");
     match &proxy {
         Some(proxy) => assert!(proxy.cuts() > 10 && counts[4] > 0, "{} cuts, {ends:?}", proxy.cuts()),
@@ -197,9 +198,7 @@ fn run_batch(channel: &Channel, seed: u64, ends: &Ends, cut: bool) {
         }
         let (counter, right) = match channel.block_on(call) {
             Ok(response) => (&ends.good, fate > 3 && response.payload == payload),
-            Err(status) if fate == 2 && status.code() == Code::ERPCTIMEDOUT => (&ends.timed_out, true),
-            // Half of its few milliseconds may pass while other handlers run.
-            Err(status) if fate == 2 && status.message().contains("has waited") => (&ends.timed_out, true),
+            Err(status) if fate == 2 && crate::ending::is_late(&status) => (&ends.timed_out, true),
             Err(status) if fate == 0 && status.code() == Code::from_wire(4242) => (&ends.failed, true),
             Err(status) if fate == 1 && status.code() == Code::EINTERNAL => (&ends.failed, true),
             Err(status) if cut && broken.contains(&status.code()) => (&ends.lost, true),

@@ -204,11 +204,11 @@ fn half_a_minute_after_a_fallback_ucx_is_tried_again(bed: &Bed) {
     let hold_up = |_: &str| {
         if let Some(dispatcher) = &*HELD_UP.lock().unwrap() {
             let (began, begun) = std::sync::mpsc::channel();
-            dispatcher.spawn_task(|| async move { began.send(()).map(|()| std::thread::sleep(700 * MS)).unwrap() });
+            dispatcher.spawn_task(|| async move { began.send(()).map(|()| std::thread::sleep(1200 * MS)).unwrap() });
             begun.recv().unwrap();
         }
     };
-    let config = ConnectionConfig::default().prove_timeout(350 * MS).connect_timeout(30 * SECOND);
+    let config = ConnectionConfig::default().prove_timeout(850 * MS).connect_timeout(30 * SECOND);
     let channel = lazy(bed, Channel::builder(proxy(host, hold_up)).transport(config));
     channel.block_on(channel.connected()).unwrap();
     assert!(channel.health()[0].why.starts_with("on tcp: ucx did not answer"), "{:?}", channel.health());

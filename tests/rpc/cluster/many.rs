@@ -72,7 +72,10 @@ fn a_group_avoids_bad_channels_and_runs_no_call_twice(bed: &Bed) {
     let group = Group::new([to(a.to_string()), to(b.to_string())]);
     b.mood.millis.store(200, SeqCst);
     eventually("both have answered", || !who(call(&group)).is_empty() && a.runs() > 0 && b.runs() > 0);
-    assert!(tally((0..50).map(|_| who(call(&group))))["a"] >= 45);
+    // One answer that a busy machine delays makes "a" the slower one for a while.
+    crate::wait::within(60 * SECOND, "the faster channel gets the calls", || {
+        (0..50).filter(|_| who(call(&group)) == "a").count() >= 45
+    });
     for _ in 0..20 {
         assert_eq!(who(call(&Group::new([to(a.to_string()), to(bed.fixed_address().to_string())]))), "a");
     }

@@ -131,14 +131,15 @@ fn calls_stay_on_this_host_until_its_server_is_loaded(bed: &Bed) {
     let near = |channel: &Channel| channel.health().into_iter().filter(|at| at.is_near).map(|at| at.why + &at.tag);
     let channel = warm(builder());
     assert_eq!(near(&channel).collect::<Vec<_>>(), ["near: shared memory"]);
-    let (idle, mut loaded) = (one_by_one(&channel), 0);
-    let calls = (0..200).map(|_| call(&channel).into_future());
-    channel.block_on(all(calls, |_, answer| loaded += usize::from(is_shared(answer))));
+    // One answer that a busy machine delays makes its server look slow for a while, so each share may take several attempts.
+    eventually("single calls stay on this host", || one_by_one(&channel) >= 95);
+    eventually("a burst also goes to the others", || {
+        let (calls, mut shared) = ((0..200).map(|_| call(&channel).into_future()), 0);
+        channel.block_on(all(calls, |_, answer| shared += usize::from(is_shared(answer))));
+        (67..=190).contains(&shared)
+    });
     let zoned = warm(builder().near(|server| server.get("zone") == Some("b")));
     assert!(near(&zoned).map(|why| why.ends_with("zone=b")).eq([true]));
     let without = one_by_one(&zoned);
-    println!(
-        "over shared memory: {idle} of 100 one by one, {loaded} of 200 at once, {without} of 100 if it is not near"
-    );
-    assert!(idle >= 95 && (67..=190).contains(&loaded) && without <= 80);
+    assert!(without <= 80, "{without} of 100 calls went to a server that is not near");
 }

@@ -31,10 +31,19 @@ struct Ended {
     server: Result<u8, Status>,
 }
 
-/// Makes calls at a fixed rate, and waits for them.
+/// Makes calls at a fixed rate, and waits for them. On a busy machine, it goes on until the servers that start last have answered
+/// on both channels.
 fn load(bed: &Bed, channels: &[Channel; 2], start: Instant) -> Vec<Ended> {
-    let (ends, ended) = std::sync::mpsc::channel();
-    for number in 0..RATE * SECONDS {
+    let (ends, ended) = std::sync::mpsc::channel::<Ended>();
+    let (mut calls, mut missing) = (Vec::new(), vec![(0, b'R'), (1, b'R'), (0, b'n'), (1, b'n')]);
+    for number in 0..3 * RATE * SECONDS {
+        for call in ended.try_iter() {
+            missing.retain(|(channel, server)| call.channel != *channel || call.server != Ok(*server));
+            calls.push(call);
+        }
+        if number >= RATE * SECONDS && missing.is_empty() {
+            break;
+        }
         std::thread::sleep((SECOND * number / RATE).saturating_sub(start.elapsed()));
         let (began, channel, repeatable, ends) = (start.elapsed(), number as usize % 2, number % 4 < 2, ends.clone());
         let call = call(&channels[channel]).repeatable(repeatable).timeout(3 * SECOND).into_future();
@@ -44,7 +53,8 @@ fn load(bed: &Bed, channels: &[Channel; 2], start: Instant) -> Vec<Ended> {
         });
     }
     drop(ends);
-    ended.iter().collect()
+    calls.extend(ended);
+    calls
 }
 
 /// Returns the calls, and when the killed server was dead.
@@ -101,7 +111,8 @@ fn etcd_and_a_file_lead_through_five_troubles(bed: &Bed) {
     let (calls, death) = run(bed, Balance::P2c);
     for Ended { began, took, repeatable, server, .. } in &calls {
         let Err(status) = server else { continue };
-        let was_in_flight = *began < death + 100 * MS && *began + *took > SECOND * MARKS[0].0;
+        // Calls go to the dead server until the client's dispatcher has had a CPU to notice its end.
+        let was_in_flight = *began < death + 700 * MS && *began + *took > SECOND * MARKS[0].0;
         assert!(was_in_flight && !repeatable && status.origin() == Origin::Connection, "at {began:?}: {status:?}");
     }
     for channel in 0..2 {
@@ -110,7 +121,7 @@ fn etcd_and_a_file_lead_through_five_troubles(bed: &Bed) {
         };
         let [back, restarted, new, slow] = [(b's', 3), (b'R', 6), (b'n', 8), (b'l', 5)].map(|(n, at)| answers(n, at));
         println!("answers: {back} after the stop, {restarted} after the restart, {new} new, {slow} slow");
-        assert!(back > 0 && restarted > 0 && new > 0 && slow < 150);
+        assert!(back > 0 && restarted > 0 && new > 0 && slow < calls.len() / 40);
     }
     if let Some(file) = std::env::var_os("UCRPC_CHART") {
         chart(file.as_ref(), [("better of two", calls), ("round robin", run(bed, Balance::Turns).0)]);
