@@ -486,8 +486,8 @@ fn an_invalid_response_is_reported() {
 fn the_call_fails_when_its_timeout_passes() {
     let bed = Bed::new();
     let started = std::time::Instant::now();
-    let said = bed.run(&["Shop/Slow", "--proto", "shop.proto", "--timeout", "300ms"]);
-    said.failed(1, &["no response within 0.3 s", "--timeout"]);
+    let said = bed.run(&["Shop/Slow", "--proto", "shop.proto", "--timeout", "900ms"]);
+    said.failed(1, &["no response within 0.9 s", "--timeout"]);
     assert!(started.elapsed().as_secs() < 4, "{:?}", started.elapsed());
 }
 

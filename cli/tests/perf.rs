@@ -2,12 +2,15 @@
 
 #[path = "../../tests/util/certs.rs"]
 mod certs;
+#[path = "../../tests/util/ports.rs"]
+mod ports;
 mod util;
 
 use std::{process::Stdio, time::Duration};
 
 use rustix::process::Signal;
-use util::{Server, finish, json, lines, number, run, run_with, stderr, stdout, ucrpc};
+use serde_json::Value;
+use util::{Relay, Server, finish, json, lines, number, run, run_with, stderr, stdout, ucrpc};
 
 const FIELDS: &[&str] = &[
     "size",
@@ -34,11 +37,27 @@ fn client<'a>(address: &'a str, more: &[&'a str]) -> Vec<&'a str> {
     [&["perf", "client", "--addr", address, "--warmup", "0.05", "--seconds", "0.2"], more].concat()
 }
 
+/// Measures, and checks that each point has more than `least` messages. If a busy machine has taken most of the short time,
+/// it measures again for longer.
+fn measure(address: &str, more: &[&str], env: &[(&str, &str)], least: f64) -> Vec<Value> {
+    let is_enough =
+        |points: &[Value]| points.iter().all(|point| number(point, "count") > least && number(point, "seconds") < 0.4);
+    let points = json(&run_with(&client(address, &[more, &["--json"]].concat()), env));
+    if is_enough(&points) {
+        return points;
+    }
+    let points = json(&run_with(
+        &[&["perf", "client", "--addr", address, "--warmup", "0.05", "--seconds", "2", "--json"], more].concat(),
+        env,
+    ));
+    assert!(points.iter().all(|point| number(point, "count") > least), "{points:?}");
+    points
+}
+
 #[test]
 fn json_has_a_line_for_each_size_and_its_figures_agree() {
     let server = Server::start("tcp://127.0.0.1:0");
-    let points =
-        json(&run(&client(&server.address, &["--size", "64,4k,64k", "--depth", "4", "--conns", "2", "--json"])));
+    let points = measure(&server.address, &["--size", "64,4k,64k", "--depth", "4", "--conns", "2"], &[], 50.0);
     assert_eq!(points.iter().map(|point| number(point, "size") as u64).collect::<Vec<_>>(), [64, 4096, 65_536]);
     for point in &points {
         for field in FIELDS {
@@ -48,7 +67,7 @@ fn json_has_a_line_for_each_size_and_its_figures_agree() {
         assert_eq!(point["transport"], "tcp");
         assert!(point["fallback_reason"].is_null() && point["error_texts"] == serde_json::json!({}));
         let count = number(point, "count");
-        assert!(count > 10.0, "{point}");
+
         let per_second = count / number(point, "seconds");
         assert!((number(point, "calls_s") / per_second - 1.0).abs() < 0.01, "{point}");
         let mb_s = per_second * number(point, "size") / 1e6;
@@ -68,12 +87,12 @@ fn every_mode_measures_small_and_large_messages() {
     let address = server.over("tcp");
     for mode in ["echo", "attachment", "oneway", "stream", "pingpong", "send"] {
         for depth in ["1", "8"] {
-            let more = ["--mode", mode, "--depth", depth, "--size", "64,256k", "--json"];
-            let points = json(&run(&client(&address, &more)));
+            let more = ["--mode", mode, "--depth", depth, "--size", "64,256k"];
+            let points = measure(&address, &more, &[], 3.0);
             assert_eq!(points.len(), 2);
             for point in &points {
                 assert_eq!(point["mode"], mode);
-                assert!(number(point, "count") > 3.0 && number(point, "mb_s") > 0.0, "{point}");
+                assert!(number(point, "mb_s") > 0.0, "{point}");
                 // Messages without an answer are not timed one by one.
                 assert_eq!(point["p50_us"].is_null(), mode == "send", "{point}");
             }
@@ -96,9 +115,8 @@ fn several_threads_serve_a_unix_socket() {
 fn an_auto_address_uses_shared_memory_on_this_host() {
     let server = Server::start("auto://127.0.0.1:0");
     for mode in ["echo", "attachment", "stream", "pingpong", "send"] {
-        for point in json(&run(&client(&server.address, &["--mode", mode, "--size", "64,256k", "--json"]))) {
+        for point in measure(&server.address, &["--mode", mode, "--size", "64,256k"], &[], 3.0) {
             assert_eq!(point["transport"], "shared memory", "{point}");
-            assert!(number(&point, "count") > 3.0, "{point}");
         }
     }
 }
@@ -165,18 +183,16 @@ fn every_mode_runs_over_ucx() {
     let env = [("UCX_TLS", "posix")];
     let server = Server::start_with(&["--listen", "ucx://127.0.0.1:0"], &env);
     for mode in ["echo", "attachment", "stream", "pingpong", "send"] {
-        let points = json(&run_with(&client(&server.address, &["--mode", mode, "--size", "64,256k", "--json"]), &env));
+        let points = measure(&server.address, &["--mode", mode, "--size", "64,256k"], &env, 3.0);
         for point in &points {
             assert_eq!(point["transport"], "ucx (posix)", "{point}");
-            assert!(number(point, "count") > 3.0, "{point}");
         }
     }
 }
 
 #[test]
 fn a_refused_connection_and_a_port_in_use_come_with_a_hint() {
-    // A port that was free a moment ago.
-    let port = std::net::TcpListener::bind("127.0.0.1:0").and_then(|l| l.local_addr()).expect("a port").port();
+    let port = ports::free_port();
     let output = run(&["perf", "client", "--addr", &format!("tcp://127.0.0.1:{port}")]);
     assert_eq!(output.status.code(), Some(3));
     let said = stderr(&output);
@@ -214,9 +230,10 @@ fn wrong_arguments_are_refused() {
 fn the_death_of_the_server_ends_the_measurement_without_figures() {
     for mode in ["echo", "stream", "pingpong", "send"] {
         let server = Server::start("tcp://127.0.0.1:0");
-        let args = ["perf", "client", "--addr", &server.address, "--mode", mode, "--seconds", "60", "--json"];
+        let args =
+            ["perf", "client", "--addr", &server.address, "--warmup", "0", "--mode", mode, "--seconds", "60", "--json"];
         let child = ucrpc(&args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts");
-        std::thread::sleep(Duration::from_millis(900));
+        server.wait_until_busy();
         server.signal(Signal::KILL);
         let start = std::time::Instant::now();
         let output = finish(child);
@@ -228,12 +245,13 @@ fn the_death_of_the_server_ends_the_measurement_without_figures() {
 }
 
 /// Measures while the server stops for 400 ms.
-fn with_a_stall(more: &[&str]) -> serde_json::Value {
+fn with_a_stall(more: &[&str]) -> Value {
     let server = Server::start("tcp://127.0.0.1:0");
-    let args = ["perf", "client", "--addr", &server.address, "--seconds", "2", "--warmup", "0", "--json"];
+    let relay = Relay::to(&server);
+    let args = ["perf", "client", "--addr", &relay.address, "--seconds", "2", "--warmup", "0", "--json"];
     let child =
         ucrpc(&[&args, more].concat()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts");
-    std::thread::sleep(Duration::from_millis(900));
+    relay.wait_for_requests();
     server.signal(Signal::STOP);
     std::thread::sleep(Duration::from_millis(400));
     server.signal(Signal::CONT);
@@ -258,12 +276,12 @@ fn with_a_rate_a_stall_of_the_server_shows_in_the_percentiles() {
 #[test]
 fn a_rate_that_is_too_high_for_the_server_is_reported() {
     let server = Server::start("tcp://127.0.0.1:0");
-    // One call at a time is far too slow for this. Late calls may be made for 0.3 s after the end.
-    let more = ["--rate", "10M", "--seconds", "0.3", "--timeout", "0.3", "--json"];
+    // One call at a time is far too slow for this. Late calls may be made for a second after the end.
+    let more = ["--rate", "10M", "--seconds", "0.3", "--timeout", "1", "--json"];
     let args = [&["perf", "client", "--addr", &server.address, "--warmup", "0"], &more[..]].concat();
     let output = run(&args);
     assert_eq!(output.status.code(), Some(6), "{}", stderr(&output));
-    let point: serde_json::Value = serde_json::from_str(stdout(&output).trim()).expect("a line of JSON");
+    let point: Value = serde_json::from_str(stdout(&output).trim()).expect("a line of JSON");
     assert!(number(&point, "unsent") > 0.0, "{point}");
     assert!(stderr(&output).contains("too slow for this rate"), "{}", stderr(&output));
 }

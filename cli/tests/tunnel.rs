@@ -1,5 +1,7 @@
 //! `ucrpc tunnel` between programs that know nothing of it.
 
+#[path = "../../tests/util/ports.rs"]
+mod ports;
 mod util;
 
 use std::{
@@ -11,6 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use ports::free_port;
 use util::{finish, ucrpc};
 
 /// Ends its process when it is dropped.
@@ -114,7 +117,7 @@ fn programs_notice_the_death_of_a_tunnel() {
 
 #[test]
 fn a_missing_server_is_reported() {
-    let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let free = free_port();
     let (_near, port) = tunnel("tcp://127.0.0.1:0", &format!("tcp://127.0.0.1:{free}"));
     assert_eq!(connect(port).read(&mut [0]).unwrap_err().kind(), ErrorKind::ConnectionReset);
     let output = finish(
@@ -138,10 +141,6 @@ fn output(program: &str, args: &[&str]) -> String {
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("text");
     assert!(output.status.success(), "{program} {args:?}: {}{}", text(output.stdout), text(output.stderr));
     text(output.stdout)
-}
-
-fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
 /// Waits until somebody listens.

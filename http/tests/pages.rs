@@ -1,6 +1,8 @@
 //! What clients see on the port of a server, next to its calls.
 
 mod operator;
+#[path = "../../tests/util/ports.rs"]
+mod ports;
 mod tls;
 mod util;
 
@@ -307,7 +309,7 @@ fn prometheus_scrapes_the_server() {
         socket_address(&server)
     );
     std::fs::write(dir.path().join("prometheus.yml"), config).unwrap();
-    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = ports::free_port();
     let mut prometheus = Command::new("prometheus");
     prometheus.current_dir(&dir).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     prometheus.args(["--config.file=prometheus.yml", "--storage.tsdb.path=data"]);

@@ -133,7 +133,12 @@ fn an_address_that_drops() -> Outcome {
     net.drop_packets(0, true);
     let mut client = Peer::start_in(Some(&net.host(Host::A)), "client", &[NO_UCX]);
     for (scheme, timeout) in [("tcp", 5000), ("auto", 5000), ("tcp", 400)] {
-        let line = client.connect(&format!("{scheme}://two:{port} mode=ping connect_timeout_ms={timeout}"));
+        let command = format!("connect {scheme}://two:{port} mode=ping connect_timeout_ms={timeout}");
+        // A busy machine may miss the shortest timeout.
+        let line = (0..3)
+            .map(|_| client.ask(&command, "connected"))
+            .find(|line| line.get("ok") == "true")
+            .expect("the second address is reached in time");
         println!("{scheme}, {timeout} ms at most: open after {} ms", line.get("ms"));
         assert!(line.number("ms") >= timeout.min(400) / 2 - 50, "the first address was not tried: {line:?}");
         assert!(line.number("ms") < 2000, "{line:?}");

@@ -67,8 +67,12 @@ fn crowd(name: &str, scheme: &str, env: Env<'static>, over: &str) -> Outcome {
         let now = [&mut server, &mut client].map(|peer| (held(peer), peer.stat("rss_kb")));
         println!("{name}: the {half} {} took {} ms; server and client hold {now:?}", clients() / 2, crowd.get("ms"));
         let Some(before) = before.replace(now) else { continue };
-        for ((held, kb), (held_before, kb_before)) in now.into_iter().zip(before) {
-            assert_eq!(held, held_before, "descriptors or shared memory stay behind");
+        let peers = [&mut server, &mut client].into_iter().zip(now).zip(before);
+        for ((peer, (held_now, kb)), (held_before, kb_before)) in peers {
+            let is_no_more = |(descriptors, shared)| descriptors <= held_before.0 && shared <= held_before.1;
+            crate::wait::eventually("no descriptors or shared memory stay behind", || {
+                is_no_more(held_now) || is_no_more(held(peer))
+            });
             assert!(kb <= kb_before + GROWTH, "memory grows from {kb_before} to {kb} KiB");
         }
     }

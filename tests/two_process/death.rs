@@ -88,7 +88,8 @@ impl Pair {
                 let number = NUMBER.fetch_add(1, Ordering::Relaxed);
                 format!("{scheme}:///tmp/ucrpc-death-{}-{number}.sock", std::process::id())
             }
-            scheme => format!("{scheme}://127.0.0.1:0"),
+            // A server that replaces a dead one listens on the same port.
+            scheme => format!("{scheme}://127.0.0.1:{}", crate::ports::free_port()),
         };
         let mut server = Peer::start("server", backend.env);
         let address = server.listen(&format!("{address} mode={mode} {PATIENT}"));

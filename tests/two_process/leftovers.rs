@@ -29,17 +29,23 @@ fn kill_many(victim: Victim) -> Outcome {
     for kill in 0..kills {
         let since = pair.kill(victim);
         pair.check_survivor(victim, "kill -9", since);
-        let left = holdings(pair.survivor(victim));
-        let expected = *first.get_or_insert(left);
         // The application may drop its last frames a moment after the connection.
         let deadline = Instant::now() + *SOON;
-        while holdings(pair.survivor(victim)) != expected {
-            assert!(Instant::now() < deadline, "{left:?} after {} deaths, {expected:?} after the first", kill + 1);
+        loop {
+            let (descriptors, mapped) = holdings(pair.survivor(victim));
+            if mapped == 0 && descriptors <= *first.get_or_insert(descriptors) {
+                break;
+            }
+            assert!(
+                Instant::now() < deadline,
+                "{mapped} mappings and {descriptors} descriptors after {} deaths, {first:?} after the first",
+                kill + 1
+            );
             std::thread::sleep(Duration::from_millis(10));
         }
         pair.revive(victim);
     }
-    assert_eq!(first.map(|(_, mapped)| mapped), Some(0), "memory of the dead is still mapped");
+
     pair.finish();
     Ok(())
 }

@@ -36,6 +36,8 @@ mod needs;
 mod negotiation;
 mod netns;
 mod peer;
+#[path = "../util/ports.rs"]
+mod ports;
 mod process;
 #[path = "../util/raw.rs"]
 mod raw;

@@ -97,6 +97,9 @@ impl Path {
     /// An address that is free.
     fn address(&self) -> String {
         static NEXT: AtomicU32 = AtomicU32::new(0);
+        if self.listen.ends_with("://127.0.0.1") {
+            return format!("{}:{}", self.listen, crate::ports::free_port());
+        }
         if !self.listen.ends_with("://") {
             return format!("{}:0", self.listen);
         }

@@ -3,9 +3,13 @@
 #![allow(dead_code, reason = "each test file uses a part of it")]
 
 use std::{
-    io::{BufRead, BufReader, Read},
+    io::{BufRead, BufReader, Read, Write},
     net::{TcpListener, TcpStream},
     process::{Child, Command, Output, Stdio},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -24,6 +28,59 @@ pub(crate) fn ucrpc_at(path: &str, args: &[&str]) -> Command {
     command
 }
 
+/// Passes connections on to a `tcp://` server, and shows when its clients are sending.
+pub(crate) struct Relay {
+    pub(crate) address: String,
+    /// The bytes from clients.
+    sent: Arc<AtomicUsize>,
+}
+
+impl Relay {
+    pub(crate) fn to(server: &Server) -> Self {
+        let server = server.address.strip_prefix("tcp://").expect("a tcp:// address").to_owned();
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let (address, sent) =
+            (format!("tcp://{}", listener.local_addr().expect("an address")), Arc::<AtomicUsize>::default());
+        let counted = sent.clone();
+        std::thread::spawn(move || {
+            for client in listener.incoming().flatten() {
+                // The test may have killed the server.
+                if let Ok(behind) = TcpStream::connect(&server) {
+                    join(client, behind, &counted);
+                }
+            }
+        });
+        Self { address, sent }
+    }
+
+    /// Waits until clients have sent some dozens of requests more, which is far more than a client sends before it measures.
+    pub(crate) fn wait_for_requests(&self) {
+        let (enough, begun) = (self.sent.load(Ordering::Relaxed) + 5000, Instant::now());
+        while self.sent.load(Ordering::Relaxed) < enough {
+            assert!(begun.elapsed() < Duration::from_secs(60), "no client sends requests");
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+}
+
+/// Copies in both directions, and counts the bytes from the client.
+fn join(client: TcpStream, server: TcpStream, sent: &Arc<AtomicUsize>) {
+    for (from, to, count) in [(&client, &server, sent.clone()), (&server, &client, Arc::default())] {
+        let [mut from, mut to] = [from, to].map(|socket| socket.try_clone().expect("a socket"));
+        let _ = to.set_nodelay(true);
+        std::thread::spawn(move || {
+            let mut bytes = [0; 65_536];
+            while let Ok(len @ 1..) = from.read(&mut bytes) {
+                if to.write_all(&bytes[..len]).is_err() {
+                    break;
+                }
+                count.fetch_add(len, Ordering::Relaxed);
+            }
+            let _ = to.shutdown(std::net::Shutdown::Both);
+        });
+    }
+}
+
 /// Makes a `tcp://` server look like one of brpc, which closes a connection that begins with anything but a call. Returns
 /// host and port.
 pub(crate) fn as_brpc(server: &str) -> String {
@@ -39,15 +96,7 @@ pub(crate) fn as_brpc(server: &str) -> String {
             if first != *b"PRPC" {
                 continue;
             }
-            let behind = TcpStream::connect(&server).expect("the server runs");
-            for (mut from, mut to) in [(client.try_clone(), behind.try_clone()), (Ok(behind), Ok(client))]
-                .map(|(from, to)| (from.expect("a socket"), to.expect("a socket")))
-            {
-                std::thread::spawn(move || {
-                    let _ = std::io::copy(&mut from, &mut to);
-                    let _ = to.shutdown(std::net::Shutdown::Write);
-                });
-            }
+            join(client, TcpStream::connect(&server).expect("the server runs"), &Arc::default());
         }
     });
     address
@@ -140,6 +189,21 @@ impl Server {
     /// The server's address with another scheme.
     pub(crate) fn over(&self, scheme: &str) -> String {
         format!("{scheme}://{}", self.address.split_once("://").expect("an address").1)
+    }
+
+    /// Waits until it has used another 0.2 s of CPU time, which is far more than it needs to accept a client.
+    pub(crate) fn wait_until_busy(&self) {
+        let ticks = || {
+            let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.child.id())).expect("it runs");
+            // The fields utime and stime, in hundredths of a second.
+            let times = stat.rsplit_once(") ").expect("a name").1.split(' ').skip(11).take(2);
+            times.map(|time| time.parse::<u64>().expect("a number")).sum::<u64>()
+        };
+        let (enough, begun) = (ticks() + 20, Instant::now());
+        while ticks() < enough {
+            assert!(begun.elapsed() < Duration::from_secs(50), "the server stays idle");
+            std::thread::sleep(Duration::from_millis(10));
+        }
     }
 
     pub(crate) fn signal(&self, signal: Signal) {

@@ -32,8 +32,9 @@ fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-fn channel(server: &Server, scheme: &str) -> Channel {
-    let channel = Channel::builder(format!("{scheme}://{}", socket_address(server)).as_str()).connect_lazy().unwrap();
+fn channel(server: &Server, scheme: &str, on: &Dispatcher) -> Channel {
+    let channel =
+        Channel::builder(format!("{scheme}://{}", socket_address(server)).as_str()).on(on).connect_lazy().unwrap();
     channel.block_on(channel.connected()).unwrap();
     channel
 }
@@ -63,18 +64,22 @@ fn a_fast_call_behind_a_slow_one_shows_as_waiting_and_the_dispatcher_as_busy() {
             (Dispatcher::spawn(DispatcherConfig::default().wait(wait)).unwrap(), Arc::new(Mutex::new(())));
         let server = Server::builder().service(Echo(lock.clone())).listen("auto://127.0.0.1:0").on(&dispatcher);
         let server = server.protocol(Http::new()).measure_latency(true).start().unwrap();
-        let (monitor, slow, fast) = (server.monitor(), channel(&server, "tcp"), channel(&server, scheme));
+        let calling = Dispatcher::spawn(DispatcherConfig::default()).unwrap();
+        let [slow, fast] = ["tcp", scheme].map(|scheme| channel(&server, scheme, &calling));
+        let monitor = server.monitor();
         say(&fast, "hello").unwrap();
         thread::scope(|scope| {
             let blocking = lock.lock().unwrap();
             scope.spawn(|| say(&slow, "slow").unwrap());
             eventually("the handler runs", || server.stats().running == 1);
             let before = monitor.activity().busy[0];
-            scope.spawn(|| say(&fast, "fast").unwrap());
-            eventually("the call is under way", || fast.stats().in_flight == 1);
+            let call = saying(&fast, "fast").into_future();
+            // After two turns, the client's dispatcher has sent it.
+            (0..2).for_each(|_| fast.block_on(calling.sleep_until(Instant::now() + Duration::from_millis(1))));
             thread::sleep(BLOCKED);
             assert!(monitor.activity().busy[0] - before >= BLOCKED, "also before the handler returns");
             drop(blocking);
+            fast.block_on(call).unwrap();
         });
         let waits = monitor.activity().waits;
         assert!(waits.count() == 3 && waits.quantile(1.0) >= BLOCKED, "{scheme}, {wait:?}: {:?}", waits.quantile(1.0));
@@ -88,6 +93,7 @@ fn a_fast_call_behind_a_slow_one_shows_as_waiting_and_the_dispatcher_as_busy() {
         }
         assert!(get(&server, "/status").contains(&format!("{} us (all)", waits.quantile(1.0).as_micros())));
         dispatcher.shutdown();
+        calling.shutdown();
     }
 }
 

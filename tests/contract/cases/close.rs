@@ -123,6 +123,7 @@ fn close_nobody_reads(bed: &Bed) {
     for i in 0..20 {
         client.try_send(numbered(0, i, 8, 1000)).unwrap();
     }
+    crate::tools::eventually("the window is full", || server.stats().frames_received == 4);
     let started = Instant::now();
     let end = block_for(Duration::from_secs(10), client.close()).expect("the deadline ends it");
     assert_eq!(end.unwrap_err().kind(), ErrorKind::TimedOut);

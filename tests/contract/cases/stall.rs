@@ -44,16 +44,20 @@ fn becomes(what: &str, connection: &Connection, wanted: Option<Stall>) {
     println!("{what}: {wanted:?} after {:?}", start.elapsed());
 }
 
-/// Sends until the queue has been full for a while.
-fn fill(client: &Connection, body: usize) -> u32 {
-    let (mut sent, mut full_since) = (0, None);
+/// Keeps the queue full until the sender reports this stall. Returns how many frames it has sent.
+fn fill(client: &Connection, body: usize, wanted: Stall) -> u32 {
+    let (mut sent, start) = (0, Instant::now());
     loop {
         match client.try_send(numbered(0, sent, 8, body)) {
-            Ok(()) => (sent, full_since) = (sent + 1, None),
+            Ok(()) => sent += 1,
+            Err(SendError::Full(_)) if client.stalled() == Some(wanted) => return sent,
             Err(SendError::Full(_)) => {
-                if full_since.get_or_insert_with(Instant::now).elapsed() > Duration::from_millis(200) {
-                    return sent;
-                }
+                assert!(
+                    start.elapsed() < Duration::from_secs(60),
+                    "{:?} instead of {wanted:?}, {:?}",
+                    client.stalled(),
+                    client.stats()
+                );
                 thread::sleep(Duration::from_millis(1));
             }
             Err(other) => panic!("{other:?}"),
@@ -66,9 +70,9 @@ fn stalled_application(bed: &Bed) {
     let config = watched().recv_window_frames(20).send_queue_frames(20);
     let (client, mut server) = bed.pair(&config);
     assert_eq!((client.stalled(), server.stalled()), (None, None));
-    let sent = fill(&client, 1000);
+    let sent = fill(&client, 1000, Stall::PeerApplication);
     becomes("the receiving side", &server, Some(Stall::Application));
-    becomes("the sending side", &client, Some(Stall::PeerApplication));
+
     for i in 0..sent {
         assert_eq!(check_numbered(server.blocking_recv().unwrap()), (0, i));
     }
@@ -113,10 +117,7 @@ fn stalled_path(bed: &Bed) {
         }
         (client.join().expect("no panic").expect("connects"), server)
     });
-    let body = 100_000;
-    let sent = fill(&client, body);
-    let wanted = Stall::Path;
-    becomes("the sending side", &client, Some(wanted));
+    let sent = fill(&client, 100_000, Stall::Path);
     local.block_on(async {
         for i in 0..sent {
             assert_eq!(check_numbered(server.recv().await.unwrap()), (0, i));

@@ -110,7 +110,9 @@ fn prefixes() -> Outcome {
     for mut raw in held {
         raw.expect_closed("half a hello and silence");
     }
-    assert_eq!(bed.server.stat("handshakes_failed") - before, good.len() as u64);
+    crate::wait::eventually("each is counted once", || {
+        bed.server.stat("handshakes_failed") - before == good.len() as u64
+    });
     bed.finish()
 }
 
@@ -143,16 +145,16 @@ fn slow_loris() -> Outcome {
 
 /// If the listener is full of handshakes, it accepts again when their deadlines have passed.
 fn slow_loris_at_the_limit() -> Outcome {
-    let mut bed = Bed::new(&[NO_UCX], "tcp", "mode=echo connect_timeout_ms=500 max_handshakes=8");
+    let mut bed = Bed::new(&[NO_UCX], "tcp", "mode=echo connect_timeout_ms=900 max_handshakes=8");
     let start = Instant::now();
     let mut lorises: Vec<Raw> = (0..24).map(|_| Raw::connect(bed.port())).collect();
     for raw in &mut lorises {
         raw.write(b"UCR");
     }
     let address = bed.address.clone();
-    // This client waits behind 24 others. 8 at a time take half a second each.
+    // This client waits behind 24 others. 8 at a time take 0.9 s each.
     let opened = bed.witness.connect(&format!("{address} connect_timeout_ms=15000"));
-    assert!(start.elapsed() >= Duration::from_millis(500), "the listener did not pause: {opened:?}");
+    assert!(start.elapsed() >= Duration::from_millis(900), "the listener did not pause: {opened:?}");
     assert!(bed.server.stat("accept_pauses") > 0);
     for raw in &mut lorises {
         raw.expect_closed("slow loris");

@@ -146,7 +146,7 @@ fn proofs(env: Env<'static>) -> Outcome {
         }
         expect_closed(&mut side.stream, what);
         if !opens {
-            assert_eq!(bed.server.stat("handshakes_failed"), failed + 1, "{what}");
+            crate::wait::eventually(what, || bed.server.stat("handshakes_failed") == failed + 1);
             assert!(!bed.server.has_said("accepted"), "{what} opened a connection");
         }
         bed.check_witness();
