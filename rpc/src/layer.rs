@@ -4,4 +4,5 @@ mod interceptor;
 #[cfg(feature = "tower")]
 pub mod tower;
 
-pub use self::interceptor::{ClientInterceptor, EndedCall, Intercepted, ServerInterceptor};
+pub use self::interceptor::{EndedCall, Intercepted, ServerInterceptor};
+pub use crate::client::interceptor::ClientInterceptor;

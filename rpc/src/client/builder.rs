@@ -7,22 +7,56 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use ucrpc_transport::{Address, ConnectionConfig, Error, ErrorKind, Tls};
 
-use super::balance::{DiscoveryTask, EndpointSet, Policy, Source, Subchannels, WaitQueue};
+use super::balance::{DiscoveryTask, EndpointSet, Policy, Source, Subchannels, WaitQueue, source};
+use super::channel::{Channel, ConnectionType};
 use super::credentials::Credentials;
-use super::inner::{Counters, Paused};
-use super::retry::Budget;
-use super::{Backoff, BudgetConfig, Channel, ChannelInner, ConnectionType, RetryPolicy};
+use super::inner::{ChannelInner, Counters, Paused};
+use super::interceptor::{ClientInterceptor, Interceptors};
+use super::retry::{Backoff, Budget, BudgetConfig, RetryPolicy};
 use crate::Deadline;
 use crate::Status;
-use crate::cluster::{Balance, Endpoint, ResolveError, lock};
+use crate::cluster::{Balance, Endpoint, ResolveError, Resolver, lock};
 use crate::codec::MAX_MESSAGE_SIZE;
-use crate::layer::ClientInterceptor;
 use crate::place::{IntoAddress, Place};
 use crate::protocol::prpc;
 use crate::streaming::StreamConfig;
 use crate::testing::PausedClock;
 use crate::wire::Limits;
-use crate::wire::Number;
+
+impl Channel {
+    /// Configures a channel to `address`, given as text or as an [`Address`](ucrpc_transport::Address).
+    pub fn builder(address: impl IntoAddress) -> ChannelBuilder {
+        ChannelBuilder::new().address(address)
+    }
+
+    /// Configures a channel to the servers of a name. Each call goes to the [better of two](crate::cluster::Balance::P2c).
+    ///
+    /// | name | servers |
+    /// |---|---|
+    /// | `list://a:8000,b:8000 w=2` | these [entries](crate::cluster::Endpoint) |
+    /// | `dns://host:8000`, `dlist://a:8000,b:8000` | each address of the hosts, looked up every 5 s and when servers fail |
+    /// | `file:///etc/servers` | one entry on each line, read again when the file changes |
+    ///
+    /// An empty or broken list never replaces a good one. The crate `ucrpc-names` adds etcd, Consul and Nacos.
+    #[doc(alias("naming_service", "load_balancing", "service_discovery"))]
+    pub fn cluster(name: impl AsRef<str>) -> ChannelBuilder {
+        ChannelBuilder::of_cluster(source(name.as_ref()))
+    }
+
+    /// As [`Self::cluster`], with the servers that `resolver` finds.
+    pub fn with_resolver(resolver: impl Resolver) -> ChannelBuilder {
+        ChannelBuilder::of_cluster(Ok(Source::Changing(Box::new(resolver))))
+    }
+
+    /// Connects to `address`, with the default settings.
+    ///
+    /// # Errors
+    ///
+    /// As [`ChannelBuilder::connect`].
+    pub async fn connect(address: impl IntoAddress) -> Result<Self, Status> {
+        Self::builder(address).connect().await
+    }
+}
 
 /// Configures a channel: its servers, credentials, retries and hedges.
 ///
@@ -51,11 +85,11 @@ pub struct ChannelBuilder {
     hedge: Option<Duration>,
     hedge_unmarked: Option<Duration>,
     credentials: Option<Bytes>,
-    interceptors: Vec<Arc<dyn ClientInterceptor>>,
+    interceptors: Interceptors,
 }
 
 impl ChannelBuilder {
-    pub(super) fn new() -> Self {
+    fn new() -> Self {
         Self {
             addresses: Vec::new(),
             cluster: Mutex::new(None),
@@ -78,11 +112,11 @@ impl ChannelBuilder {
             hedge: None,
             hedge_unmarked: None,
             credentials: None,
-            interceptors: Vec::new(),
+            interceptors: Interceptors::default(),
         }
     }
 
-    pub(super) fn of_cluster(source: Result<Source, ResolveError>) -> Self {
+    fn of_cluster(source: Result<Source, ResolveError>) -> Self {
         let failed = source.as_ref().err().map(invalid);
         Self { cluster: Mutex::new(source.ok()), failed, ..Self::new() }.balance(Balance::P2c)
     }
@@ -259,7 +293,7 @@ impl ChannelBuilder {
 
     /// Adds an interceptor.
     pub fn interceptor(mut self, interceptor: impl ClientInterceptor) -> Self {
-        self.interceptors.push(Arc::new(interceptor));
+        self.interceptors.push(interceptor);
         self
     }
 
@@ -298,11 +332,10 @@ impl ChannelBuilder {
             max_streams: self.max_streams,
             streaming: self.streaming,
             timeout: self.timeout,
-            usual_timeout: self.timeout.and_then(|timeout| {
+            timeout_ms: self.timeout.and_then(|timeout| {
                 let now = Instant::now();
-                Some((timeout, Number::timeout(Some(Deadline::after(now, timeout).to_wire(now).ok()??))))
+                Deadline::after(now, timeout).to_wire(now).ok()?
             }),
-            allows_plain: self.interceptors.is_empty() && self.paused.is_none(),
             paused: self.paused.map(|clock| Paused { clock, has_timeout: self.has_timeout }),
             wait_for_ready: self.wait_for_ready,
             backoff: self.backoff,

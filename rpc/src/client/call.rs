@@ -49,7 +49,7 @@ pub trait RawCaller: Clone + Send + Sync + 'static {
         self.call(call)
     }
 
-    /// Polls for a response that has only a message, which saves moving a whole [`RawResponse`]. After `None`, poll the call.
+    /// Always returns `None`, which means that the call itself must be polled. It exists for programs that already use it.
     #[doc(hidden)]
     fn poll_plain(_call: &mut Self::Future, _cx: &Context<'_>) -> Poll<Option<(Bytes, CallStats)>> {
         Poll::Ready(None)
@@ -58,7 +58,7 @@ pub trait RawCaller: Clone + Send + Sync + 'static {
     /// Runs a future to its end on this thread. By default this parks the thread between polls. An implementation with
     /// its own event loop may run that instead.
     fn block_on<F: Future>(&self, future: F) -> F::Output {
-        super::park_on(future)
+        ucrpc_transport::park_on(future)
     }
 }
 
@@ -274,19 +274,6 @@ impl<C: RawCaller, Resp: Message + Default> Future for CallFuture<C, Resp> {
 
     #[inline]
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        if let State::Running(future) = &mut self.state {
-            if let Some((message, stats)) = std::task::ready!(C::poll_plain(future, cx)) {
-                let message = decode_response_message(message)?;
-                return Poll::Ready(Ok(Response { message, raw: RawResponse { stats, ..RawResponse::default() } }));
-            }
-        }
-        self.poll_other(cx)
-    }
-}
-
-impl<C: RawCaller, Resp: Message + Default> CallFuture<C, Resp> {
-    #[inline(never)]
-    fn poll_other(&mut self, cx: &mut Context<'_>) -> Poll<Result<Response<Resp>, Status>> {
         let result = match &mut self.state {
             State::Running(future) => std::task::ready!(Pin::new(future).poll(cx)),
             State::Refused(status) => Err(status.take().unwrap_or(Code::EINTERNAL.into())),

@@ -9,15 +9,15 @@ use ucrpc_transport::{Connection, ConnectionConfig};
 use super::balance::{EndpointSet, Subchannel, Subchannels};
 use super::connection::{Conn, Strays};
 use super::credentials::Credentials;
+use super::interceptor::Interceptors;
 use super::receive_buffers::ReceiveBuffers;
 use super::retry::{Backoff, Budget, RetryPolicy};
 use super::unsent::Unsent;
 use crate::call::{CallOptions, Deadline, Inherited};
-use crate::layer::ClientInterceptor;
 use crate::place::Place;
 use crate::streaming::StreamConfig;
 use crate::testing::{PausedClock, PausedTimer};
-use crate::wire::{Limits, Number};
+use crate::wire::Limits;
 
 ucrpc_transport::counters! {
     /// Counters of a channel.
@@ -72,7 +72,7 @@ pub(super) struct ChannelInner {
     pub(super) streaming: StreamConfig,
     pub(super) timeout: Option<Duration>,
     /// That timeout as it goes on the wire, unless it is zero or endless.
-    pub(super) usual_timeout: Option<(Duration, Number)>,
+    pub(super) timeout_ms: Option<i32>,
     /// The clock that timers follow in a test, besides the real one.
     pub(super) paused: Option<Paused>,
     pub(super) wait_for_ready: bool,
@@ -83,9 +83,7 @@ pub(super) struct ChannelInner {
     /// When to hedge calls that do not say whether they may.
     pub(super) hedge_unmarked: Option<Duration>,
     pub(super) credentials: Credentials,
-    pub(super) interceptors: Vec<Arc<dyn ClientInterceptor>>,
-    /// Neither interceptors nor a paused clock need the full state of each call.
-    pub(super) allows_plain: bool,
+    pub(super) interceptors: Interceptors,
     pub(super) budget: Budget,
     pub(super) counters: Counters,
     pub(super) strays: Arc<Strays>,
@@ -128,15 +126,13 @@ impl ChannelInner {
     /// How long the first request of a call may take before another is sent.
     #[inline]
     pub(super) fn hedge_for(&self, options: &CallOptions) -> Option<Duration> {
-        let after = options.hedge_after.filter(|_| options.repeatable != Some(false)).or(self.usual_hedge(options));
+        let after = match options.repeatable {
+            Some(true) => options.hedge_after.or(self.hedge),
+            Some(false) => None,
+            None => options.hedge_after.or(self.hedge_unmarked),
+        };
         // A longer time would overflow the clock.
         after.filter(|after| after.as_secs() < u32::MAX.into() && options.max_attempts.is_none_or(|most| most > 1))
-    }
-
-    /// The same for a call that does not choose that time.
-    #[inline]
-    pub(super) fn usual_hedge(&self, options: &CallOptions) -> Option<Duration> {
-        options.repeatable.map_or(self.hedge_unmarked, |may| self.hedge.filter(|_| may))
     }
 
     /// A timer on the paused clock of a test. Elsewhere it never fires.

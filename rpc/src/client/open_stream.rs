@@ -5,7 +5,10 @@ use std::task::{Context, Poll, ready};
 
 use prost::Message;
 
-use super::{Call, Channel, ChannelCall};
+use super::attempts::Opens;
+use super::call::{Call, RawCall};
+use super::channel::Channel;
+use super::channel_call::ChannelCall;
 use crate::call::{RawResponse, Response};
 use crate::codec::decode_response_message;
 use crate::streaming::{ByteStream, StreamConfig};
@@ -20,8 +23,15 @@ pub struct OpenStream {
 }
 
 impl OpenStream {
-    pub(super) fn new(call: ChannelCall) -> Self {
-        Self { call }
+    pub(super) fn start(channel: Channel, call: RawCall, opens: Opens) -> Self {
+        Self { call: ChannelCall::start(channel.inner, call, Some(&opens)) }
+    }
+}
+
+impl Channel {
+    /// Makes a raw call that opens a stream.
+    pub fn open_raw(&self, call: RawCall, config: StreamConfig) -> OpenStream {
+        OpenStream::start(self.clone(), call, Opens { config, is_upload: false })
     }
 }
 

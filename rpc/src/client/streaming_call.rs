@@ -10,7 +10,9 @@ use futures_core::Stream;
 use prost::Message;
 
 use super::attempts::Opens;
-use super::{Call, Channel, ChannelCall, OpenStream};
+use super::call::Call;
+use super::channel::Channel;
+use super::open_stream::OpenStream;
 use crate::call::{RawResponse, Response};
 use crate::codec::decode_response_message;
 use crate::protocol::prpc::{StreamCore, StreamEnd};
@@ -141,7 +143,7 @@ impl Opening {
         let started = call.options.started.unwrap_or_else(Instant::now);
         let paused = channel.inner.paused_deadline(call.options.deadline, started).unwrap_or_default();
         let opens = Opens { config: channel.inner.streaming, is_upload };
-        Ok((request, Self { call: OpenStream::new(ChannelCall::open(channel, call, opens)), deadline, paused }))
+        Ok((request, Self { call: OpenStream::start(channel, call, opens), deadline, paused }))
     }
 
     async fn wait(self) -> Result<(RawResponse, Replies, StreamWriter), Status> {

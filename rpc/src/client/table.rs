@@ -4,7 +4,7 @@
 //! first: its response, its caller giving up, or the end of the connection.
 
 use std::collections::BTreeMap;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Waker};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -22,10 +22,7 @@ const MAX_CALLS: usize = 1 << PLACE_BITS;
 
 /// The answer to an attempt.
 #[derive(Debug)]
-#[repr(u8)]
 pub(super) enum Answer {
-    /// A message and nothing else.
-    Plain(Bytes),
     /// Decoded by the reader.
     Decoded(Result<Decoded, Status>),
     /// A head and a body, compressed or with a checksum. The caller decodes them on its own thread.
@@ -78,6 +75,7 @@ pub(super) struct CallTable {
 }
 
 /// An attempt that has entered the table.
+#[derive(Clone, Copy)]
 pub(super) struct Entered {
     pub(super) id: i64,
     /// Attempts without an answer, including this one.
@@ -185,27 +183,8 @@ impl CallTable {
         Some((slot.waker.take(), &mut slot.answer))
     }
 
-    /// Takes out a plain answer with the bytes of its frame, or registers the caller. `None` if [`Self::poll`] has other news.
-    #[inline(always)]
-    pub(super) fn poll_plain(&mut self, id: i64, has_deadline: bool, cx: &Context<'_>) -> Poll<Option<(Bytes, u64)>> {
-        let slot = &mut self.slots[Self::place(id)];
-        match &mut slot.answer {
-            None if slot.wake_at.is_some() == has_deadline => {
-                register(&mut slot.waker, cx);
-                Poll::Pending
-            }
-            Some(Answer::Plain(message)) => {
-                self.free.push(Self::place(std::mem::take(&mut slot.id)) as u32);
-                let message = std::mem::take(message);
-                // What is left owns nothing.
-                std::mem::forget(slot.answer.take());
-                Poll::Ready(Some((message, slot.bytes)))
-            }
-            _ => Poll::Ready(None),
-        }
-    }
-
     /// Takes out an attempt's answer, or registers its caller, to be woken at `wake_at` at the latest.
+    #[inline(always)]
     pub(super) fn poll(&mut self, id: i64, wake_at: Option<Instant>, cx: &Context<'_>) -> Polled {
         let slot = &mut self.slots[Self::place(id)];
         if let Some(answer) = slot.answer.take() {

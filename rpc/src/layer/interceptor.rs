@@ -1,4 +1,4 @@
-//! Interceptors: hooks around each call, on the server and in the client.
+//! Interceptors: hooks around each call of a server.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,8 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::Status;
-use crate::call::{CallContext, Extensions, MethodName, Peer, RawResponse, Reply};
-use crate::client::RawCall;
+use crate::call::{CallContext, Extensions, MethodName, Peer, Reply};
 use crate::service::{MethodId, ReplyFuture, Service, ServiceDescriptor};
 
 /// Runs around each call of a server or a service: for logs, metrics, authorization.
@@ -95,29 +94,5 @@ impl<S: Service> Service for Intercepted<S> {
 impl<S: std::fmt::Debug> std::fmt::Debug for Intercepted<S> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_tuple("Intercepted").field(&self.service).finish()
-    }
-}
-
-/// Runs around each call of a channel: for credentials, metadata, metrics.
-///
-/// For each call, [`request`](Self::request) and [`response`](Self::response) run exactly once, unless another
-/// interceptor has refused the call before.
-///
-/// An interceptor runs on the caller's thread, so it must not block.
-pub trait ClientInterceptor: Send + Sync + 'static {
-    /// Runs before the call starts, in the order in which the interceptors were added. An error ends the call.
-    ///
-    /// # Errors
-    ///
-    /// The call ends with this error.
-    fn request(&self, call: &mut RawCall) -> Result<(), Status> {
-        let _ = call;
-        Ok(())
-    }
-
-    /// Runs once after the call and all its retries, in reverse order. If the caller drops the call, the result is
-    /// [`ECANCELED`](crate::Code::ECANCELED).
-    fn response(&self, result: &mut Result<RawResponse, Status>) {
-        let _ = result;
     }
 }

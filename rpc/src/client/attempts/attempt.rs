@@ -48,6 +48,7 @@ impl Attempt {
     }
 
     /// Takes back the caller's buffer, if no attachment arrived.
+    #[inline]
     pub(super) fn reclaim(&mut self) -> Option<RecvBuf> {
         if std::mem::take(&mut self.lands) { self.conn().receive_buffers.take(self.id) } else { None }
     }

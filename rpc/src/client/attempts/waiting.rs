@@ -7,15 +7,14 @@ use std::task::{Context, Poll, Waker};
 
 use ucrpc_transport::lock::Mutex;
 
-use super::CallState;
-use crate::Status;
-use crate::call::{Decoded, MethodName};
-use crate::client::Channel;
+use super::state::CallState;
+use crate::call::MethodName;
+use crate::client::inner::ChannelInner;
 use crate::client::unsent::{Pick, Waiting};
 
 struct Shared {
-    /// `None` after the call has ended or was dropped.
-    state: Option<Box<CallState>>,
+    /// `None` after the caller has taken it back, or has dropped the call.
+    state: Option<CallState>,
     caller: Option<Waker>,
 }
 
@@ -33,15 +32,17 @@ impl Waiting for Mutex<Shared> {
 /// The caller's side of the call. Dropping it cancels the call.
 pub(in crate::client) struct UnsentCall {
     shared: Arc<Mutex<Shared>>,
-    channel: Channel,
+    channel: Arc<ChannelInner>,
     number: u64,
 }
 
 impl UnsentCall {
     /// Adds a call to its channel's queue, and starts to connect.
-    pub(in crate::client) fn new(state: Box<CallState>) -> Self {
-        let (channel, number, for_stream) = (state.channel.clone(), state.number, state.opens.is_some());
-        let (inner, shared) = (&channel.inner, Arc::new(Mutex::new(Shared { state: Some(state), caller: None })));
+    #[cold]
+    pub(in crate::client) fn new(mut state: CallState) -> Self {
+        let (channel, extended) = (state.channel.clone(), state.extended());
+        let (number, for_stream) = (extended.number, extended.opens.is_some());
+        let (inner, shared) = (&channel, Arc::new(Mutex::new(Shared { state: Some(state), caller: None })));
         inner.unsent.add(number, shared.clone());
         // A connection may have opened since the call has looked.
         if shared.send(&|for_stream, options| inner.pick_first(for_stream, options)) {
@@ -54,25 +55,25 @@ impl UnsentCall {
         Self { shared, channel, number }
     }
 
-    /// Returns the state with the result, so that the interceptors see the end without a lock that a dispatcher may wait for.
-    pub(in crate::client) fn poll(&self, cx: &mut Context<'_>) -> Poll<(Box<CallState>, Result<Decoded, Status>)> {
+    /// Returns the state when the call no longer waits for its first connection. So the caller waits for the answer, and runs
+    /// the interceptors, without a lock that a dispatcher may wait for.
+    pub(in crate::client) fn poll(&self, cx: &mut Context<'_>) -> Poll<CallState> {
         let mut shared = self.shared.lock();
         let _before = shared.caller.replace(cx.waker().clone());
-        let polled = shared.state.as_mut().map_or(Poll::Pending, |state| state.poll_result(cx));
-        let state = shared.state.take_if(|_| polled.is_ready());
+        let state = shared.state.take_if(|state| state.poll_begin(cx).is_ready());
         drop(shared);
-        state.map_or(Poll::Pending, |state| polled.map(|result| (state, result)))
+        state.map_or(Poll::Pending, Poll::Ready)
     }
 
     pub(in crate::client) fn method(&self) -> Option<MethodName> {
-        self.shared.lock().state.as_ref().map(|state| state.method.clone())
+        self.shared.lock().state.as_ref().map(|state| state.method().clone())
     }
 }
 
 impl Drop for UnsentCall {
     fn drop(&mut self) {
         let state = self.shared.lock().state.take();
-        self.channel.inner.unsent.remove(self.number);
+        self.channel.unsent.remove(self.number);
         drop(state);
     }
 }

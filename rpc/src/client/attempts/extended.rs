@@ -1,0 +1,98 @@
+//! The state that a call needs only if it waits for a connection, is retried or hedged, or opens a stream.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::attempt::Attempt;
+use crate::alarm::Alarm;
+use crate::client::balance::Search;
+use crate::client::connection::Conn;
+use crate::protocol::prpc::{Opener, StreamCore};
+use crate::streaming::StreamConfig;
+use crate::testing::PausedTimer;
+use crate::wire::StreamSettings;
+use crate::{Deadline, Status};
+
+/// The stream that a call opens.
+#[derive(Clone, Copy)]
+pub(in crate::client) struct Opens {
+    pub(in crate::client) config: StreamConfig,
+    /// Only the client streams. The caller then sees nothing of the stream's opening, which comes with the handler's first
+    /// read. So the channel's timeout ends when the handler runs.
+    pub(in crate::client) is_upload: bool,
+}
+
+pub(super) struct Extended {
+    /// The call's place among those that wait for a connection.
+    pub(super) number: u64,
+    /// The call has neither had a connection nor failed to get one.
+    pub(super) is_new: bool,
+    /// It waits for a connection, and may be in the channel's wait queue.
+    pub(super) is_queued: bool,
+    pub(super) search: Search,
+    /// When to stop waiting for the response. The deadline in the options of a stream may be later, and covers all of it.
+    pub(super) deadline: Deadline,
+    pub(super) opens: Option<Opens>,
+    pub(super) stream: Option<Arc<StreamCore>>,
+    /// The attempt that runs beside the call's first one.
+    pub(super) hedge: Option<Attempt>,
+    /// How long the first request may take before another is sent. `None` after that.
+    pub(super) hedge_after: Option<Duration>,
+    pub(super) hedge_at: Option<Instant>,
+    pub(super) retry_at: Option<Instant>,
+    /// Wakes the call while it has no attempt. Attempts use the alarm of their connection.
+    pub(super) alarm: Alarm,
+    /// `deadline` and `retry_at` on the paused clock of a test.
+    pub(super) paused_deadline: PausedTimer,
+    pub(super) paused_retry: PausedTimer,
+    /// The connection's timer has woken the call, so it is time to read the clock.
+    pub(super) is_due: bool,
+    /// Why the call has ended, if its caller was not polling it then.
+    pub(super) ended: Option<Status>,
+    /// Why the last attempt failed.
+    pub(super) failure: Option<Status>,
+}
+
+impl Extended {
+    pub(super) fn new(number: u64, search: Search, deadline: Deadline) -> Box<Self> {
+        Box::new(Self {
+            number,
+            is_new: false,
+            is_queued: false,
+            search,
+            deadline,
+            opens: None,
+            stream: None,
+            hedge: None,
+            hedge_after: None,
+            hedge_at: None,
+            retry_at: None,
+            alarm: Alarm::default(),
+            paused_deadline: PausedTimer::default(),
+            paused_retry: PausedTimer::default(),
+            is_due: false,
+            ended: None,
+            failure: None,
+        })
+    }
+
+    /// When the call has to be woken if no answer comes before.
+    pub(super) fn wake_at(&self) -> Option<Instant> {
+        self.deadline.instant().into_iter().chain(self.hedge_at).min()
+    }
+
+    /// Opens this side's half of the call's stream, if it has one, on the connection of an attempt.
+    pub(super) fn open_stream(&mut self, conn: &Conn, id: i64) -> Result<Option<StreamSettings>, Status> {
+        let Some(opens) = self.opens else { return Ok(None) };
+        let stream = conn.streams.open(&conn.sender, opens.config, Opener::Call(id))?;
+        self.reset_stream();
+        Ok(Some(self.stream.insert(stream).settings()))
+    }
+
+    /// Ends a stream that the caller will not get. If the server has accepted it already, it is told.
+    pub(super) fn reset_stream(&mut self) {
+        if let Some(stream) = self.stream.take() {
+            stream.reset();
+        }
+    }
+}

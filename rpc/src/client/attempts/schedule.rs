@@ -1,0 +1,313 @@
+//! Decides when a call starts an attempt, and when it gives up: it waits for a connection, retries, hedges, and times out.
+
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll, ready};
+use std::time::Instant;
+
+use ucrpc_transport::{Error, ErrorKind};
+
+use super::attempt::Attempt;
+use super::extended::Opens;
+use super::state::{CallState, Timing};
+use crate::alarm::Alarm;
+use crate::call::Decoded;
+use crate::client::balance::{EndpointSet, Outcome, Search};
+use crate::client::connection::NotSent;
+use crate::client::unsent::Pick;
+use crate::codec::CompressType;
+use crate::{Code, Deadline, Status, nested};
+
+/// The longest message that a dispatcher compresses for a call that has waited for its connection.
+const COMPRESSED_BY_OTHERS: usize = 64 << 10;
+
+impl CallState {
+    /// Prepares a new call that is hedged, opens a stream, or follows a paused clock. `own` is the caller's deadline.
+    pub(super) fn plan(&mut self, own: Deadline, opens: Option<&Opens>) {
+        let channel = &self.channel;
+        let deadline = channel.limit(own, self.started);
+        let paused = channel.paused_deadline(own, self.started).or_else(|| channel.paused_timeout());
+        let hedge_after = channel.hedge_for(&self.call.options).filter(|_| opens.is_none());
+        let extended = self.extended();
+        (extended.deadline, extended.paused_deadline) = (deadline, paused.unwrap_or_default());
+        (extended.opens, extended.search) = (opens.copied(), Search::new(opens.is_some()));
+        extended.hedge_after = hedge_after;
+    }
+
+    fn timing(&self, now: Instant) -> Timing {
+        Timing { now, waited: now - self.started, timeout_ms: None }
+    }
+
+    /// The attempts in flight.
+    fn attempts(&self) -> impl Iterator<Item = &Attempt> {
+        self.attempt.iter().chain(self.extended.iter().flat_map(|extended| &extended.hedge))
+    }
+
+    /// Returns true if the call has found no connection, and is left to [the one that opens](crate::client::unsent). A call of a
+    /// pool is not, because it would keep that connection from the calls that are polled.
+    #[inline]
+    pub(in crate::client) fn is_sent_by_others(&self) -> bool {
+        let call = &self.call;
+        let is_cheap = || call.options.compress == CompressType::None || call.message.len() <= COMPRESSED_BY_OTHERS;
+        self.extended.as_ref().is_some_and(|extended| extended.is_new)
+            && self.channel.subchannels.wait_queue.is_none()
+            && is_cheap()
+    }
+
+    /// Sends the request of such a call. False if it still waits for a connection.
+    pub(super) fn begin_late(&mut self, pick: Pick<'_>) -> bool {
+        let (now, extended) = (Instant::now(), self.extended());
+        if extended.is_new && !extended.deadline.is_expired(now) {
+            let Some(picked) = pick(extended.search.for_stream, &self.call.options) else { return false };
+            self.leave_queue();
+            self.send_first(picked, self.timing(now));
+        }
+        true
+    }
+
+    /// Looks for a connection for such a call. Ready when the call no longer waits for its first one.
+    pub(super) fn poll_begin(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.extended().is_new {
+            let started = match self.poll_start(cx) {
+                Poll::Ready(started) => started,
+                Poll::Pending => Err(ready!(self.poll_interrupted(cx))),
+            };
+            started.unwrap_or_else(|status| self.end_early(status));
+        }
+        Poll::Ready(())
+    }
+
+    /// Polls a call that has more to do than to wait for the answer to its only attempt.
+    pub(super) fn poll_extended(&mut self, cx: &mut Context<'_>) -> Poll<Result<Decoded, Status>> {
+        if let Some(status) = self.extended().ended.take() {
+            return Poll::Ready(Err(status));
+        }
+        loop {
+            if let Poll::Ready(result) = self.poll_attempts(cx) {
+                return Poll::Ready(result);
+            }
+            let progress = if self.attempt.is_some() && !self.leave_paused_server() {
+                self.poll_timers()?
+            } else {
+                self.poll_start(cx)?
+            };
+            if progress.is_pending() {
+                return self.poll_interrupted(cx).map(Err);
+            }
+        }
+    }
+
+    /// Polls the attempt and its hedge. If only one of them remains, it is `self.attempt` afterwards.
+    fn poll_attempts(&mut self, cx: &Context<'_>) -> Poll<Result<Decoded, Status>> {
+        for _ in 0..2 {
+            if let Poll::Ready(result) = self.poll_attempt(cx) {
+                return Poll::Ready(result);
+            }
+            let Some(extended) = self.extended.as_mut().filter(|extended| extended.hedge.is_some()) else { break };
+            std::mem::swap(&mut self.attempt, &mut extended.hedge);
+        }
+        Poll::Pending
+    }
+
+    /// Ready if a call that is about to wait must fail instead: it would block its own dispatcher, or a paused clock has
+    /// reached its deadline.
+    fn poll_interrupted(&mut self, cx: &mut Context<'_>) -> Poll<Status> {
+        if nested::parks_thread(cx) && self.needs_this_thread() {
+            return Poll::Ready(nested::deadlock());
+        }
+        let is_late = self.extended().paused_deadline.fires(cx);
+        is_late.then(|| self.at_deadline().err()).flatten().map_or(Poll::Pending, Poll::Ready)
+    }
+
+    /// Returns true if this thread runs the dispatcher that has the call's timer.
+    fn needs_this_thread(&self) -> bool {
+        if self.attempt.is_none() {
+            return self.channel.place.home().is_current();
+        }
+        self.attempts().all(|attempt| attempt.conn().dispatcher.is_current())
+    }
+
+    /// Starts an attempt as soon as the backoff is over and there is a connection.
+    fn poll_start(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        let now = Instant::now();
+        if self.extended().deadline.is_expired(now) {
+            return Poll::Ready(Err(self.timed_out()));
+        }
+        let (channel, Some(extended)) = (&self.channel, &mut self.extended) else { unreachable!("allocated above") };
+        if let Some(at) = extended.retry_at {
+            if at > now && !extended.paused_retry.fires(cx) {
+                let at = extended.deadline.min(Deadline::at(at)).instant();
+                ready!(extended.alarm.poll(channel.place.home(), at, cx));
+            }
+            extended.retry_at = None;
+        }
+        let found = channel.poll_pick(extended.number, &mut extended.search, &self.call.options, cx);
+        extended.is_queued = found.is_pending();
+        let Poll::Ready(found) = found else {
+            ready!(extended.alarm.poll(channel.place.home(), extended.deadline.instant(), cx));
+            return Poll::Ready(Err(self.timed_out()));
+        };
+        (extended.is_new, extended.alarm) = (false, Alarm::default());
+        Poll::Ready(match found {
+            Ok(picked) => self.send(picked, self.timing(Instant::now())).or_else(|why| self.after_not_sent(why)),
+            // Fail now, unless another server can be reached.
+            Err(status) if channel.any_up() => self.retry(status, true),
+            Err(status) => Err(status),
+        })
+    }
+
+    /// Prepares a retry of an attempt that was not sent, or returns the error that ends the call.
+    #[cold]
+    pub(super) fn after_not_sent(&mut self, why: NotSent) -> Result<(), Status> {
+        match why {
+            NotSent::Connection(status) => self.retry(status, true),
+            NotSent::Request(status) => Err(status),
+        }
+    }
+
+    /// The same for an attempt that has failed. `not_started` says that its handler certainly did not run.
+    pub(super) fn after_failure(&mut self, status: Status, not_started: bool) -> Result<(), Status> {
+        if self.attempts().next().is_none() {
+            return self.retry(status, not_started);
+        }
+        // The other attempt may still be answered.
+        if !self.channel.retry.on.may_improve(&status) {
+            return Err(status);
+        }
+        self.extended().failure = Some(status);
+        Ok(())
+    }
+
+    /// The last attempt has failed. Prepares a retry, or returns the error that ends the call.
+    fn retry(&mut self, status: Status, not_started: bool) -> Result<(), Status> {
+        let (channel, options, stats) = (&self.channel, &self.call.options, &mut self.stats);
+        // Retries after attempts that were never sent count too.
+        let has_more =
+            stats.attempts.max(stats.retries + 1) < options.max_attempts.unwrap_or(channel.retry.max_attempts);
+        if !has_more || !channel.retry.on.repeats(&status, not_started, options.repeatable) {
+            return Err(status);
+        }
+        if !not_started && self.extended.as_ref().is_some_and(|extended| extended.opens.is_some()) {
+            return Err(status);
+        }
+        if !channel.budget.spend_on_retry(&status, stats.retries) {
+            channel.counters.budget_refused.fetch_add(1, Ordering::Relaxed);
+            return Err(status);
+        }
+        channel.counters.retries.fetch_add(1, Ordering::Relaxed);
+        stats.retries += 1;
+        let delay = channel.retry.backoff.delay(stats.retries);
+        let (paused, extended) = (channel.paused_timer(delay), self.extended());
+        (extended.retry_at, extended.paused_retry) = (Some(Instant::now() + delay), paused);
+        extended.failure = Some(status);
+        Ok(())
+    }
+
+    /// Prepares a retry, as after a lost connection, if the server is paused and another one is not. Returns false if the call
+    /// goes on waiting, because it may not be repeated.
+    fn leave_paused_server(&mut self) -> bool {
+        let Some(attempt) = self.attempt.as_ref().filter(|_| self.attempts().count() == 1) else { return false };
+        let has_other = |endpoints: &EndpointSet| endpoints.has_running_server(&self.call.options.routing);
+        if !attempt.conn().sender.is_peer_paused() || !self.channel.endpoints.as_ref().is_some_and(has_other) {
+            return false;
+        }
+        let (conn, id) = (attempt.picked.conn.clone(), attempt.id);
+        // The request leaves the wait queue first, so that it cannot be sent after it was found unsent.
+        let unsent = conn.calls().take_unsent(id);
+        let status = Error::new(ErrorKind::TimedOut, "the server is paused or busy").into();
+        if self.retry(status, unsent.is_some()).is_err() {
+            if let Some(request) = unsent {
+                conn.send_later(id, request);
+            }
+            return false;
+        }
+        if let Some(mut attempt) = self.attempt.take() {
+            self.keep_buffer_of(&mut attempt);
+            attempt.ended(Outcome::Failed, self.started.elapsed());
+        }
+        true
+    }
+
+    /// Ends the call at its deadline, and starts a hedge when it is time. Ready if one of these happened.
+    fn poll_timers(&mut self) -> Poll<Result<(), Status>> {
+        let extended = self.extended();
+        // Read the clock only if the timer has woken the call.
+        if !std::mem::take(&mut extended.is_due) {
+            return Poll::Pending;
+        }
+        let now = Instant::now();
+        if extended.deadline.is_expired(now) {
+            return Poll::Ready(self.at_deadline());
+        }
+        if extended.hedge_at.take_if(|at| *at <= now).is_none() {
+            return Poll::Pending;
+        }
+        self.hedge(now);
+        Poll::Ready(Ok(()))
+    }
+
+    fn hedge(&mut self, now: Instant) {
+        let is_unsent = self.attempts().all(Attempt::is_unsent);
+        let (channel, Some(extended)) = (&self.channel, &mut self.extended) else { return };
+        if is_unsent {
+            // Backpressure still holds the request back.
+            extended.hedge_at = extended.hedge_after.map(|after| now + after);
+            return;
+        }
+        extended.hedge_after = None;
+        // Without another open connection there is no hedge. One is being opened for the next time.
+        let Some(picked) = channel.pick_another(&mut extended.search, &self.call.options) else { return };
+        if !channel.budget.spend() {
+            channel.counters.budget_refused.fetch_add(1, Ordering::Relaxed);
+        } else if self.send(picked, self.timing(now)).is_ok() && self.extended().hedge.is_some() {
+            self.channel.counters.hedges.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Ends the call, unless it is an upload that may go on without a deadline.
+    fn at_deadline(&mut self) -> Result<(), Status> {
+        let is_upload = self.extended().opens.is_some_and(|opens| opens.is_upload);
+        let runs = |attempt: &Attempt| attempt.conn().calls().is_running(attempt.id);
+        if is_upload && self.call.options.deadline == Deadline::NEVER && self.attempts().any(runs) {
+            self.extended().deadline = Deadline::NEVER;
+            return Ok(());
+        }
+        Err(self.timed_out())
+    }
+
+    fn timed_out(&mut self) -> Status {
+        self.end_attempts(Outcome::Failed);
+        let (deadline, failure) = (self.extended().deadline, self.extended().failure.take());
+        let channel = &self.channel;
+        // The text has the timeout itself: a paused process notices it later, and a paused clock in no time.
+        let waited = deadline.remaining(self.started).unwrap_or_else(|| self.started.elapsed());
+        let mut waited = format!("{} ms", waited.as_micros().div_ceil(1000));
+        if deadline == channel.limit(Deadline::NEVER, self.started) {
+            waited += " (`ChannelBuilder::timeout`)";
+        }
+        let text = match (failure, (self.stats.attempts == 0).then(|| channel.while_opening())) {
+            (Some(failure), _) => format!("no answer within {waited}; before: {failure}"),
+            (None, Some(opening)) if opening.is_empty() && channel.subchannels.wait_queue.is_some() => format!(
+                "no connection within {waited}: with `ConnectionType::Pooled`, a call needs a free one, and must be polled to get it"
+            ),
+            (None, Some(opening)) => format!("no connection within {waited}{opening}"),
+            (None, None) => format!("no answer within {waited}"),
+        };
+        Status::new(Code::ERPCTIMEDOUT, text)
+    }
+
+    /// Gives up the attempts in flight.
+    pub(super) fn end_attempts(&mut self, outcome: Outcome) {
+        let hedge = self.extended.as_mut().and_then(|extended| extended.hedge.take());
+        for mut attempt in self.attempt.take().into_iter().chain(hedge) {
+            attempt.ended(outcome, self.started.elapsed());
+        }
+    }
+
+    /// Stops waiting for a connection.
+    pub(super) fn leave_queue(&mut self) {
+        if let Some(extended) = self.extended.as_mut().filter(|extended| extended.is_queued) {
+            extended.is_queued = false;
+            self.channel.stop_waiting(extended.number);
+        }
+    }
+}

@@ -1,0 +1,306 @@
+//! What every call does, whatever its options: it passes the interceptors, sends an attempt, takes the answer, and ends.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+
+use super::attempt::Attempt;
+use super::extended::{Extended, Opens};
+use crate::call::{CallStats, Decoded, MethodName, RawResponse};
+use crate::client::balance::{Outcome, Picked, Search, outcome_of};
+use crate::client::call::RawCall;
+use crate::client::connection::{Conn, Encoded, NotSent};
+use crate::client::inner::ChannelInner;
+use crate::client::interceptor::Seen;
+use crate::client::table::{Answer, Entered, Polled, Refused};
+use crate::codec::{AttemptMeta, encode_attempt};
+use crate::protocol::prpc::{StreamCore, frame};
+use crate::wire::{Number, PlainMeta};
+use crate::{Code, Status, nested};
+
+/// A call in progress. Dropping it cancels the call.
+pub(in crate::client) struct CallState {
+    pub(super) channel: Arc<ChannelInner>,
+    pub(super) call: RawCall,
+    pub(super) started: Instant,
+    pub(super) attempt: Option<Attempt>,
+    pub(super) stats: CallStats,
+    interceptors: Seen,
+    /// Where the first attempt went, so that another one can avoid it.
+    first_pick: Option<u32>,
+    pub(super) extended: Option<Box<Extended>>,
+}
+
+/// When an attempt starts.
+#[derive(Clone, Copy)]
+pub(super) struct Timing {
+    pub(super) now: Instant,
+    /// From the start of the call to `now`.
+    pub(super) waited: Duration,
+    /// The time that is left, as it goes on the wire, if that is known without computing it.
+    pub(super) timeout_ms: Option<i32>,
+}
+
+impl CallState {
+    /// Makes the state of a call. Go on with [`Self::begin`].
+    #[inline]
+    pub(in crate::client) fn new(channel: Arc<ChannelInner>, call: RawCall) -> Self {
+        Self {
+            started: call.options.started.unwrap_or_else(Instant::now),
+            channel,
+            call,
+            attempt: None,
+            stats: CallStats::default(),
+            interceptors: Seen::default(),
+            first_pick: None,
+            extended: None,
+        }
+    }
+
+    pub(in crate::client) fn method(&self) -> &MethodName {
+        &self.call.method
+    }
+
+    /// Runs the interceptors, settles the deadline, and sends the request if a connection is open.
+    pub(in crate::client) fn begin(&mut self, opens: Option<&Opens>) {
+        let channel = &self.channel;
+        channel.budget.earn();
+        channel.counters.calls.fetch_add(1, Ordering::Relaxed);
+        let passed;
+        (self.interceptors, passed) = channel.interceptors.begin(&mut self.call);
+        if let Err(status) = passed {
+            return self.end_early(status);
+        }
+        let options = &mut self.call.options;
+        if options.stream.is_some() && opens.is_none() {
+            let text = "open streams with `open_stream`: a channel numbers them itself";
+            return self.end_early(Status::new(Code::EINVAL, text));
+        }
+        let own = options.deadline;
+        if opens.is_none() {
+            options.deadline = channel.limit(own, self.started);
+        }
+        let timeout_ms = channel.timeout_ms.filter(|_| own.instant().is_none() && opens.is_none());
+        if opens.is_some() || channel.paused.is_some() || channel.hedge_for(options).is_some() {
+            self.plan(own, opens);
+        }
+        match self.channel.pick_first(opens.is_some(), &self.call.options) {
+            Some(picked) => self.send_first(picked, Timing { now: self.started, waited: Duration::ZERO, timeout_ms }),
+            None => self.extended().is_new = true,
+        }
+    }
+
+    /// Ends a call that nobody is polling.
+    #[cold]
+    pub(super) fn end_early(&mut self, status: Status) {
+        let extended = self.extended();
+        (extended.is_new, extended.ended) = (false, Some(status));
+    }
+
+    /// The extended state, which the first use allocates.
+    #[cold]
+    pub(super) fn extended(&mut self) -> &mut Extended {
+        self.extended.get_or_insert_with(|| {
+            let mut search = Search::new(false);
+            self.first_pick.into_iter().for_each(|tried| search.add(tried));
+            Extended::new(self.channel.next_waiter(), search, self.call.options.deadline)
+        })
+    }
+
+    #[inline]
+    pub(super) fn send_first(&mut self, picked: Picked, timing: Timing) {
+        match &mut self.extended {
+            Some(extended) => extended.search.add(picked.tried),
+            None => self.first_pick = Some(picked.tried),
+        }
+        if let Err(status) = self.send(picked, timing).or_else(|why| self.after_not_sent(why)) {
+            self.end_early(status);
+        }
+    }
+
+    /// Starts an attempt, unless the connection has just ended: then the call picks another one.
+    pub(super) fn send(&mut self, picked: Picked, timing: Timing) -> Result<(), NotSent> {
+        if let Some(extended) = &mut self.extended {
+            extended.is_new = false;
+            // Connecting does not count: another request would not help.
+            extended.hedge_at = extended.hedge_after.map(|after| timing.now + after);
+        }
+        let entered = match picked.conn.enter(self.wake_at()) {
+            Ok(entered) => entered,
+            Err(Refused::Ended) => return Ok(()),
+            Err(Refused::Full(status)) => return Err(NotSent::Connection(status)),
+        };
+        let mut attempt = Attempt::new(picked, entered.id, timing.waited);
+        if let Some(buf) = self.call.options.take_receive_into() {
+            attempt.lands = true;
+            attempt.conn().receive_buffers.put(entered.id, buf);
+        }
+        if let Err(why) = self.transmit(attempt.conn(), entered, timing) {
+            self.keep_buffer_of(&mut attempt);
+            attempt.abandon();
+            if matches!(why, NotSent::Connection(_)) {
+                attempt.ended(Outcome::Failed, timing.waited);
+            }
+            return Err(why);
+        }
+        match &mut self.extended {
+            Some(extended) if self.attempt.is_some() => extended.hedge = Some(attempt),
+            _ => self.attempt = Some(attempt),
+        }
+        Ok(())
+    }
+
+    /// Encodes the request of an attempt, and hands it to the connection.
+    #[inline]
+    fn transmit(&mut self, conn: &Conn, entered: Entered, timing: Timing) -> Result<(), NotSent> {
+        let (RawCall { method, message, options }, limits) = (&mut self.call, &self.channel.limits);
+        if let Some(extended) = &mut self.extended {
+            if let Some(settings) = extended.open_stream(conn, entered.id).map_err(NotSent::Request)? {
+                options.stream = Some(settings);
+            }
+        }
+        let timeout_ms = match timing.timeout_ms {
+            None => options.deadline.to_wire(timing.now).map_err(|late| NotSent::Request(late.into()))?,
+            known => known,
+        };
+        let request = Some((&*method.service, &*method.method, Number::timeout(timeout_ms)));
+        let meta = PlainMeta { correlation_id: entered.id, request };
+        let small = if conn.is_settled() && options.is_plain() { message.small_frame(meta, limits) } else { None };
+        let request = if let Some(small) = small {
+            Encoded::Small(small)
+        } else {
+            // The first requests of a connection carry the credentials.
+            let credentials = if conn.is_settled() { None } else { self.channel.credentials.get() };
+            let authentication_data = credentials.as_deref();
+            let meta = AttemptMeta { correlation_id: entered.id, authentication_data, signal: conn.signal() };
+            let head = encode_attempt(method, message, options, meta, timing.now, limits).map_err(NotSent::Request)?;
+            Encoded::Frame(frame(head, options.attachment.clone()))
+        };
+        self.stats.attempts += 1;
+        self.stats.bytes_sent += request.len();
+        conn.send_request(entered, request)
+    }
+
+    /// Takes back the buffer for the response's attachment, so that the next attempt can use it.
+    pub(super) fn keep_buffer_of(&mut self, attempt: &mut Attempt) {
+        if let Some(buf) = attempt.reclaim() {
+            self.call.options.receive_into = Some(buf);
+        }
+    }
+
+    /// When the call has to be woken if no answer comes before.
+    #[inline]
+    fn wake_at(&self) -> Option<Instant> {
+        self.extended.as_deref().map_or(self.call.options.deadline.instant(), Extended::wake_at)
+    }
+
+    /// Ready with the result of the call, which the interceptors have seen.
+    #[inline]
+    pub(in crate::client) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<RawResponse, Status>> {
+        let polled = if self.extended.is_none() { self.poll_attempt(cx) } else { Poll::Pending };
+        let result = match polled {
+            Poll::Ready(result) => result,
+            Poll::Pending if self.only_waits(cx) => return Poll::Pending,
+            Poll::Pending => ready!(self.poll_extended(cx)),
+        };
+        Poll::Ready(self.finish(result))
+    }
+
+    /// Returns true if the call has nothing to do until its connection wakes it.
+    #[inline]
+    fn only_waits(&self, cx: &Context<'_>) -> bool {
+        let (Some(attempt), None) = (&self.attempt, &self.extended) else { return false };
+        let conn = attempt.conn();
+        !(conn.sender.is_peer_paused() || nested::parks_thread(cx) && conn.dispatcher.is_current())
+    }
+
+    /// Looks for the answer of `self.attempt`. Ready if that answer ends the call.
+    #[inline(always)]
+    pub(super) fn poll_attempt(&mut self, cx: &Context<'_>) -> Poll<Result<Decoded, Status>> {
+        let Some(attempt) = &self.attempt else { return Poll::Pending };
+        match attempt.conn().poll_answer(attempt.id, self.wake_at(), cx) {
+            Polled::Answer(Answer::Decoded(Ok(response)), bytes) => {
+                self.end_attempt(Outcome::Answered, bytes);
+                return Poll::Ready(Ok(response));
+            }
+            Polled::Answer(answer, bytes) => return self.decode(answer, bytes),
+            Polled::Due => self.extended().is_due = true,
+            Polled::Pending { .. } => {}
+        }
+        Poll::Pending
+    }
+
+    /// Handles an answer that is an error, or that the connection's reader has left to the caller to decode.
+    #[cold]
+    fn decode(&mut self, answer: Answer, bytes: u64) -> Poll<Result<Decoded, Status>> {
+        let Some(attempt) = &mut self.attempt else { return Poll::Pending };
+        // The transport says "refused" if a connection ended before anything had arrived.
+        let is_unheard =
+            matches!(&answer, Answer::Lost(why) if attempt.was_unsent() || why.code() == Code::ECONNREFUSED);
+        let result = attempt.conn().decode(answer);
+        let outcome = result.as_ref().err().map_or(Outcome::Answered, |why| outcome_of(why, bytes > 0));
+        if let Some(buf) = attempt.reclaim() {
+            self.call.options.receive_into = Some(buf);
+        }
+        self.end_attempt(outcome, bytes);
+        let Err(status) = result else { return Poll::Ready(result) };
+        self.after_failure(status, is_unheard || outcome == Outcome::Refused)?;
+        Poll::Pending
+    }
+
+    /// Ends `self.attempt`, whose answer of so many bytes has left the table.
+    #[inline]
+    fn end_attempt(&mut self, outcome: Outcome, bytes: u64) {
+        let Some(attempt) = &mut self.attempt else { return };
+        attempt.over = true;
+        // A successful call ends here, so `finish` need not read the clock.
+        self.stats.latency = self.started.elapsed();
+        self.stats.bytes_received += bytes;
+        self.stats.transport = attempt.conn().transport;
+        attempt.ended(outcome, self.stats.latency);
+        self.attempt = None;
+    }
+
+    /// Cancels the remaining attempts, adds the statistics, and shows the result to the interceptors.
+    #[inline]
+    fn finish(&mut self, result: Result<Decoded, Status>) -> Result<RawResponse, Status> {
+        self.cancel();
+        let mut result = match result {
+            Ok(decoded) => Ok(decoded.with_stats(self.stats.clone())),
+            Err(status) => Err(self.count_failure(status)),
+        };
+        self.channel.interceptors.end(&mut self.interceptors, &mut result);
+        result
+    }
+
+    #[cold]
+    fn count_failure(&self, status: Status) -> Status {
+        self.channel.counters.failed.fetch_add(1, Ordering::Relaxed);
+        status.with_stats(CallStats { latency: self.started.elapsed(), ..self.stats })
+    }
+
+    /// Takes the stream that a successful call has opened. A stream that stays here is reset.
+    #[inline]
+    pub(in crate::client) fn take_stream(&mut self) -> Option<Arc<StreamCore>> {
+        self.extended.as_mut()?.stream.take()
+    }
+
+    #[inline]
+    fn cancel(&mut self) {
+        if self.attempt.is_some() || self.extended.is_some() {
+            self.end_attempts(Outcome::Cancelled);
+            self.leave_queue();
+        }
+    }
+}
+
+impl Drop for CallState {
+    #[inline]
+    fn drop(&mut self) {
+        self.cancel();
+        self.extended.iter_mut().for_each(|extended| extended.reset_stream());
+        let stats = || CallStats { latency: self.started.elapsed(), ..self.stats };
+        self.channel.interceptors.dropped(&mut self.interceptors, stats);
+    }
+}

@@ -1,0 +1,117 @@
+//! The handle through which a program calls its servers.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use ucrpc_transport::{ConnectionInfo, park_on};
+
+use super::call::{RawCall, RawCaller};
+use super::channel_call::ChannelCall;
+use super::inner::{ChannelInner, ChannelStats};
+use crate::{Deadline, Status};
+
+/// How a channel uses connections.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ConnectionType {
+    /// All calls share this many connections to each address. Default: one.
+    Shared(usize),
+    /// Each call has a connection to itself, with at most this many to each address. Calls wait for one in the order
+    /// in which they came. A waiting call that nobody polls holds up those behind it.
+    Pooled(usize),
+}
+
+/// Carries calls to a server, or to several replicas of it. Clones share the connections, and any thread may use them.
+///
+/// Calls may be awaited on any executor. On the channel's own dispatcher (in
+/// [`ucrpc_transport::LocalDispatcher::block_on`], local tasks and handlers) a call involves no other thread. The
+/// connections close after the last clone and the last call are dropped.
+#[derive(Clone)]
+pub struct Channel {
+    pub(super) inner: Arc<ChannelInner>,
+}
+
+impl Channel {
+    /// Waits until a connection is open that uses the fastest transport of both sides, within the channel's timeout.
+    ///
+    /// # Errors
+    ///
+    /// The reason why none could be opened.
+    pub async fn connected(&self) -> Result<(), Status> {
+        self.open(true).await
+    }
+
+    /// Waits until a connection is open. With `for_stream`, it is one that no faster one will replace.
+    pub(super) async fn open(&self, for_stream: bool) -> Result<(), Status> {
+        self.inner.wait(Deadline::NEVER, |waiter, cx| self.inner.poll_open(waiter, for_stream, cx)).await
+    }
+
+    /// Replaces the credentials of this channel and its clones, for example before a token expires.
+    ///
+    /// A server checks credentials once for each connection. So later calls use new connections, while running calls and
+    /// open streams end on the old ones. Nothing happens if the credentials are the same as before.
+    pub fn set_credentials(&self, credentials: impl Into<Bytes>) {
+        let new = credentials.into();
+        let old = self.inner.credentials.lock().replace(new.clone());
+        if old != Some(new) {
+            self.inner.conns().iter().for_each(|conn| conn.retire());
+        }
+    }
+
+    /// The channel's counters.
+    pub fn stats(&self) -> ChannelStats {
+        let inner = &self.inner;
+        ChannelStats {
+            in_flight: inner.conns().iter().map(|conn| conn.calls().waiting() as u64).sum(),
+            stray_responses: inner.strays.responses.load(Ordering::Relaxed),
+            stray_frames: inner.strays.frames.load(Ordering::Relaxed),
+            ..inner.counters.snapshot()
+        }
+    }
+
+    /// Describes each open connection: its transport, and why it does not use UCX.
+    pub fn connection_infos(&self) -> Vec<ConnectionInfo> {
+        self.inner.conns().iter().filter_map(|conn| conn.sender.info().cloned()).collect()
+    }
+
+    /// The transports of the open connections, named as in an address.
+    pub fn transports(&self) -> Vec<&'static str> {
+        self.inner.conns().iter().map(|conn| conn.transport).collect()
+    }
+}
+
+impl RawCaller for Channel {
+    type Future = ChannelCall;
+
+    #[inline]
+    fn call(&self, call: RawCall) -> ChannelCall {
+        self.clone().into_call(call)
+    }
+
+    #[inline]
+    fn into_call(self, call: RawCall) -> ChannelCall {
+        ChannelCall::start(self.inner, call, None)
+    }
+
+    /// Runs a future to its end, and parks this thread between polls.
+    ///
+    /// # Panics
+    ///
+    /// On a thread that runs one of the channel's dispatchers, because it would wait for itself.
+    fn block_on<F: Future>(&self, future: F) -> F::Output {
+        assert!(
+            !self.inner.place.is_current(),
+            "a blocking call on the dispatcher's own thread would wait for itself: use .await"
+        );
+        park_on(future)
+    }
+}
+
+impl fmt::Debug for Channel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let addresses: Vec<_> = self.health().iter().map(|server| server.address.to_string()).collect();
+        f.debug_struct("Channel").field("addresses", &addresses).finish_non_exhaustive()
+    }
+}
