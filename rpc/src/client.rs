@@ -12,6 +12,7 @@ mod inner;
 pub(crate) mod interceptor;
 mod open_stream;
 mod plain;
+mod reader;
 mod receive_buffers;
 mod retry;
 mod streaming_call;

@@ -18,8 +18,8 @@ use crate::Status;
 use crate::cluster::{Balance, Endpoint, ResolveError, Resolver, lock};
 use crate::codec::MAX_MESSAGE_SIZE;
 use crate::place::{IntoAddress, Place};
-use crate::protocol::prpc;
 use crate::streaming::StreamConfig;
+use crate::streams::connection_config;
 use crate::testing::PausedClock;
 use crate::wire::Limits;
 
@@ -326,7 +326,7 @@ impl ChannelBuilder {
             subchannels,
             endpoints,
             unsent: Default::default(),
-            connection: prpc::connection_config(&self.transport, &limits).for_calls(),
+            connection: connection_config(&self.transport, &limits).for_calls(),
             limits,
             max_message: self.max_message,
             max_streams: self.max_streams,

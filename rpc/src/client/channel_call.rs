@@ -8,7 +8,7 @@ use super::attempts::{CallState, Opens, UnsentCall};
 use super::call::RawCall;
 use super::inner::ChannelInner;
 use crate::call::RawResponse;
-use crate::protocol::prpc::StreamCore;
+use crate::streams::StreamCore;
 use crate::{Code, Status};
 
 /// A call of a [`Channel`](crate::Channel) in progress. Dropping it cancels the call, also on the server.

@@ -6,17 +6,16 @@
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use ucrpc_transport::{Connection, Error, ErrorKind, Frame};
+use ucrpc_transport::{Connection, Error, ErrorKind};
 
 use crate::alarm::Alarm;
-use crate::call::{CallOptions, MethodName};
-use crate::codec::{AttemptMeta, encode_request};
-use crate::protocol::prpc::{PROBE_ID, take_apart};
-use crate::wire::{Limits, MessageBuf, RpcMeta, Signal};
+use crate::call::{AttemptMeta, CallOptions, MethodName, encode_attempt};
+use crate::streams::{PROBE_ID, decode_head};
+use crate::wire::{Limits, MessageBuf, Meta, Signal};
 use crate::{Code, Status};
 
 /// How long a server may take to answer the question.
-const PATIENCE: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Waits until a connection without ucrpc's handshake is open, and asks the server for a method that nobody has. Returns
 /// whether the server is ucrpc after all: it may have been starting when it closed the first connection. `None` if it does
@@ -31,25 +30,25 @@ pub(super) async fn ask(
     let method = MethodName::from_static("ucrpc.Nobody", "Nothing");
     let meta = AttemptMeta { correlation_id: PROBE_ID, authentication_data: credentials, signal: Signal::Hello };
     let now = Instant::now();
-    let message = MessageBuf::with_capacity(0, method.len());
-    let question = encode_request(&method, message, &CallOptions::default(), meta, now, limits).ok()?;
-    connection.send(Frame::from(question.bytes)).await.ok()?;
+    let (mut message, options) = (MessageBuf::with_capacity(0, method.len()), CallOptions::default());
+    let question = encode_attempt(&method, &mut message, &options, meta, None, limits).ok()?.into_frame();
+    connection.send(question).await.ok()?;
     let (mut alarm, dispatcher) = (Alarm::default(), connection.dispatcher());
     let answer = std::future::poll_fn(|cx| match connection.poll_recv(cx) {
         Poll::Ready(answer) => Poll::Ready(Some(answer)),
-        Poll::Pending => alarm.poll(&dispatcher, Some(now + PATIENCE), cx).map(|()| None),
+        Poll::Pending => alarm.poll(&dispatcher, Some(now + PROBE_TIMEOUT), cx).map(|()| None),
     });
     let Some(answer) = answer.await else {
         let text = format!(
-            "the peer closed the socket during the handshake, and has not answered in brpc's protocol within {PATIENCE:?}: \
+            "the peer closed the socket during the handshake, and has not answered in brpc's protocol within {PROBE_TIMEOUT:?}: \
              if it is a busy server of brpc, use tcp://"
         );
         return Some(Err(Error::new(ErrorKind::Reset, text).into()));
     };
     let answer = answer.ok()?;
 
-    let mut meta = RpcMeta::default();
-    take_apart(&answer.head, answer.body.into_bytes()?, limits, &mut meta).ok()?;
+    let mut meta = Meta::default();
+    decode_head(&answer.head, answer.body.into_bytes()?.len(), limits, &mut meta).ok()?;
     let refusal = meta.response?;
     if refusal.error_code == Code::ERPCAUTH.to_wire() {
         return Status::from_wire(refusal.error_code, refusal.error_text).map(Err);

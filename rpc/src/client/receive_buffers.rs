@@ -53,10 +53,16 @@ impl ReceiveBuffers {
     }
 
     /// Copies a short attachment, which came inside a head, into its caller's buffer.
+    #[inline]
     pub(super) fn copy_in(&self, id: i64, attachment: Bytes) -> Bytes {
-        if self.count.load(Ordering::Acquire) == 0 || attachment.is_empty() {
-            return attachment;
+        if attachment.is_empty() || self.count.load(Ordering::Acquire) == 0 {
+            attachment
+        } else {
+            self.copy(id, attachment)
         }
+    }
+
+    fn copy(&self, id: i64, attachment: Bytes) -> Bytes {
         match self.take_if(id, |buf| buf.len() >= attachment.len()) {
             Some(mut buf) => {
                 buf.truncate(attachment.len());

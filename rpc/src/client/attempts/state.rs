@@ -7,16 +7,14 @@ use std::time::{Duration, Instant};
 
 use super::attempt::Attempt;
 use super::extended::{Extended, Opens};
-use crate::call::{CallStats, Decoded, MethodName, RawResponse};
+use crate::call::{AttemptMeta, CallStats, Decoded, MethodName, RawResponse, encode_attempt};
 use crate::client::balance::{Outcome, Picked, Search, outcome_of};
 use crate::client::call::RawCall;
-use crate::client::connection::{Conn, Encoded, NotSent};
+use crate::client::connection::{Conn, NotSent};
 use crate::client::inner::ChannelInner;
 use crate::client::interceptor::Seen;
 use crate::client::table::{Answer, Entered, Polled, Refused};
-use crate::codec::{AttemptMeta, encode_attempt};
-use crate::protocol::prpc::{StreamCore, frame};
-use crate::wire::{Number, PlainMeta};
+use crate::streams::StreamCore;
 use crate::{Code, Status, nested};
 
 /// A call in progress. Dropping it cancels the call.
@@ -164,21 +162,16 @@ impl CallState {
             None => options.deadline.to_wire(timing.now).map_err(|late| NotSent::Request(late.into()))?,
             known => known,
         };
-        let request = Some((&*method.service, &*method.method, Number::timeout(timeout_ms)));
-        let meta = PlainMeta { correlation_id: entered.id, request };
-        let small = if conn.is_settled() && options.is_plain() { message.small_frame(meta, limits) } else { None };
-        let request = if let Some(small) = small {
-            Encoded::Small(small)
-        } else {
-            // The first requests of a connection carry the credentials.
-            let credentials = if conn.is_settled() { None } else { self.channel.credentials.get() };
-            let authentication_data = credentials.as_deref();
-            let meta = AttemptMeta { correlation_id: entered.id, authentication_data, signal: conn.signal() };
-            let head = encode_attempt(method, message, options, meta, timing.now, limits).map_err(NotSent::Request)?;
-            Encoded::Frame(frame(head, options.attachment.clone()))
+        // The first requests of a connection carry the credentials.
+        let credentials = if conn.is_settled() { None } else { self.channel.credentials.get() };
+        let meta = AttemptMeta {
+            correlation_id: entered.id,
+            authentication_data: credentials.as_deref(),
+            signal: conn.signal(),
         };
+        let request = encode_attempt(method, message, options, meta, timeout_ms, limits).map_err(NotSent::Request)?;
         self.stats.attempts += 1;
-        self.stats.bytes_sent += request.len();
+        self.stats.bytes_sent += request.len() as u64;
         conn.send_request(entered, request)
     }
 

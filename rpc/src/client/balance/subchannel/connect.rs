@@ -14,9 +14,10 @@ use ucrpc_transport::{Address, Connection, Dispatcher, ErrorKind, FallbackReason
 use super::{Connector, Phase, Picked, Subchannel};
 use crate::Status;
 use crate::alarm::Alarm;
-use crate::client::connection::{Conn, Reader};
+use crate::client::connection::Conn;
 use crate::client::inner::ChannelInner;
 use crate::client::plain;
+use crate::client::reader::Reader;
 use crate::client::receive_buffers::ReceiveBuffers;
 use crate::client::retry::Backoff;
 

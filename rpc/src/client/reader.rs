@@ -1,0 +1,278 @@
+//! Reads the frames of a channel's connection, completes its attempts, and runs their timer.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll, Waker};
+use std::time::Instant;
+
+use bytes::Bytes;
+use ucrpc_transport::{Connection, Frame, Frames, Protocol};
+
+use super::balance::GONE;
+use super::connection::Conn;
+use super::table::Answer;
+use crate::alarm::Alarm;
+use crate::call::{Decoded, Metadata, decode_parts};
+use crate::streams::{Backpressure, Incoming, OpeningEnd, StreamCore, decode_head, split_payload};
+use crate::wire::{Layout, Meta, Signal, StreamFrameKind, StreamFrameMeta};
+use crate::{Code, Status};
+
+/// Frames read in one turn. Then other tasks of the dispatcher get their turn, and the requests so far go out, so that
+/// the server can work on them while this side reads on.
+const FRAMES_PER_TURN: usize = 32;
+
+/// Reads a connection until it ends.
+pub(super) struct Reader {
+    conn: Arc<Conn>,
+    frames: Frames,
+    alarm: Alarm,
+    closing: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    backpressure: Backpressure,
+    /// True if the server was paused at the last poll.
+    is_paused: bool,
+    /// Why it has stopped reading.
+    end: Option<Status>,
+}
+
+impl Protocol for Reader {
+    fn read(&mut self, cx: &mut Context<'_>) {
+        if self.end.is_some() || self.backpressure.poll(cx).is_pending() {
+            return;
+        }
+        for _ in 0..FRAMES_PER_TURN {
+            let handled = if let Some(head) = self.frames.pop_head() {
+                self.on_frame(head, Bytes::new())
+            } else if let Some(Frame { head, body, .. }) = (self.frames.left() > 0).then(|| self.frames.pop()).flatten()
+            {
+                let body = body.into_bytes().ok_or_else(|| bad_response("the body of a frame was not fetched"));
+                body.and_then(|body| self.on_frame(head, body))
+            } else {
+                // The last answer may have come.
+                if self.conn.retired.load(Ordering::Acquire) {
+                    cx.waker().wake_by_ref();
+                }
+                return;
+            };
+            if let Err(status) = handled {
+                self.conn.sender.abort();
+                self.end = Some(status);
+                return cx.waker().wake_by_ref();
+            }
+            if self.backpressure.poll(cx).is_pending() {
+                return;
+            }
+        }
+        self.frames.later();
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.conn.reader.get().is_none() {
+            self.conn.reader.get_or_init(|| cx.waker().clone());
+            self.conn.streams.when_empty(cx.waker());
+        }
+        if self.frames.left() > 0 {
+            self.read(cx);
+        }
+        self.end = self.end.take().or_else(|| self.frames.end().map(Status::from));
+        if self.end.is_some() {
+            return Poll::Ready(());
+        }
+        if self.conn.sender.is_peer_paused() != self.is_paused {
+            self.on_pause();
+        }
+        let (armed, has_line) = {
+            let calls = self.conn.calls();
+            (calls.armed(), calls.has_line())
+        };
+        if has_line {
+            self.conn.send_line(cx);
+        }
+        if self.alarm.poll(&self.conn.dispatcher, armed, cx).is_ready() {
+            let due = self.conn.calls().expire(Instant::now());
+            due.into_iter().for_each(Waker::wake);
+            // The next turn handles further deadlines, or sets the alarm.
+            cx.waker().wake_by_ref();
+        }
+        if self.conn.retired.load(Ordering::Acquire) {
+            return self.poll_retired(cx);
+        }
+        Poll::Pending
+    }
+}
+
+/// Ends the calls of a connection whose dispatcher stops before the reader has started. Nothing else would time them out.
+struct Unread(Option<Arc<Conn>>);
+
+impl Drop for Unread {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|conn| conn.end(Status::new(Code::ECLOSE, GONE)));
+    }
+}
+
+impl Reader {
+    pub(super) fn spawn(conn: Arc<Conn>, connection: Connection) {
+        let mut unread = Unread(Some(conn.clone()));
+        connection.dispatcher().spawn_task(move || {
+            unread.0 = None;
+            drop(unread);
+            connection.split().1.serve(|frames| Self {
+                conn,
+                frames,
+                alarm: Alarm::default(),
+                closing: None,
+                backpressure: Backpressure::default(),
+                is_paused: false,
+                end: None,
+            })
+        });
+    }
+
+    /// Handles a frame. An error closes the connection.
+    fn on_frame(&mut self, head: Bytes, body: Bytes) -> Result<(), Status> {
+        let (conn, len) = (&*self.conn, (head.len() + body.len()) as u64);
+        let mut meta = Meta::default();
+        let incoming = decode_head(&head, body.len(), &conn.limits, &mut meta).map_err(bad_response)?;
+        let (id, is_success) =
+            (meta.correlation_id, meta.is_bare() && meta.request.is_none() && meta.response.is_some());
+        match incoming {
+            Incoming::Call(layout)
+                if is_success && layout.message_len as usize <= conn.max_message && conn.is_settled() =>
+            {
+                drop(meta);
+                let (message, attachment) = split_payload(head, body, layout);
+                let attachment = conn.receive_buffers.copy_in(id, attachment);
+                conn.complete(
+                    id,
+                    Answer::Decoded(Ok(Decoded { message, attachment, metadata: Metadata::new(), stream: None })),
+                    len,
+                );
+            }
+            Incoming::Call(layout) => conn.on_call_frame(&meta, &head, body, layout),
+            Incoming::Stream(strm) => {
+                drop(meta);
+                let (_, data) = split_payload(head, body, strm.layout);
+                conn.on_opening_end(conn.streams.on_frame(&conn.sender, &strm.meta, data), len);
+                self.backpressure.check(&conn.streams, &conn.dispatcher);
+            }
+            Incoming::Refused(refused) => {
+                let status = refused.to_status(Code::ERESPONSE, "response", "client");
+                match &refused.stream {
+                    Some(stream) => conn.on_opening_end(conn.streams.refuse(&conn.sender, stream, status), len),
+                    None => conn.complete(id, Answer::Decoded(Err(status)), len),
+                }
+            }
+            Incoming::Reject(error) => conn.complete(id, Answer::Decoded(Err(bad_response(error))), len),
+        }
+        Ok(())
+    }
+
+    /// The server has paused, or goes on. A cluster avoids it meanwhile, and its calls may move to other servers.
+    #[cold]
+    fn on_pause(&mut self) {
+        self.is_paused = !self.is_paused;
+        self.conn.subchannel.notify_discovery();
+        if self.is_paused && self.conn.subchannel.membership.is_some() {
+            let wakers = self.conn.calls().take_wakers();
+            wakers.into_iter().for_each(Waker::wake);
+        }
+    }
+
+    fn poll_retired(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.closing.is_none() && self.conn.streams.len() == 0 && self.conn.calls().end_if_idle() {
+            let sender = self.conn.sender.clone();
+            self.closing = Some(Box::pin(async move { drop(sender.close().await) }));
+        }
+        match &mut self.closing {
+            Some(closing) => closing.as_mut().poll(cx).map(|()| self.end = Some(Code::ECLOSE.into())),
+            None => Poll::Pending,
+        }
+    }
+}
+
+impl Drop for Reader {
+    /// Ends the calls, whatever ended the reader. It may have been the end of its dispatcher.
+    fn drop(&mut self) {
+        let status = self.conn.sender.error().map_or(Code::ECLOSE.into(), Status::from);
+        self.conn.end(status);
+        if let Some(status) = self.end.take() {
+            log!(debug, %status, address = %self.conn.subchannel.endpoint.address, "a connection ended");
+            self.conn.subchannel.lost(&self.conn, status);
+        }
+    }
+}
+
+impl Conn {
+    /// Handles a signal, or a response that is an error or has more than a message and an attachment.
+    #[inline(never)]
+    fn on_call_frame(&self, meta: &Meta<'_>, head: &Bytes, body: Bytes, layout: Layout) {
+        let (id, len) = (meta.correlation_id, layout.frame_len());
+        self.note(meta);
+        if meta.request.is_some() {
+            self.strays.frames.fetch_add(1, Ordering::Relaxed);
+            return;
+        }
+        if meta.response.is_none() && meta.signal != Signal::None {
+            match meta.signal {
+                Signal::GoAway => self.retired.store(true, Ordering::Release),
+                Signal::Hello => self.calls().set_running(id),
+                _ => {}
+            }
+            return;
+        }
+        let answer = if meta.compress_type == 0 && meta.checksum_type == 0 {
+            let (message, attachment) = split_payload(head.clone(), body, layout);
+            Answer::Decoded(decode_parts(meta, message, self.receive_buffers.copy_in(id, attachment), self.max_message))
+        } else if body.len() == layout.body_len as usize {
+            Answer::Packed(head.clone(), self.receive_buffers.copy_in(id, body))
+        } else {
+            Answer::Packed(head.clone(), body)
+        };
+        self.complete(id, answer, len);
+    }
+
+    fn on_opening_end(&self, end: Option<OpeningEnd>, len: u64) {
+        match end {
+            Some(OpeningEnd::Response(stream, response)) => self.on_stream_response(&stream, response),
+            Some(OpeningEnd::Failed(call, status)) => self.complete(call, Answer::Decoded(Err(status)), len),
+            Some(OpeningEnd::Dropped(stream, reset)) => self.send_reset(stream, &reset),
+            None => {}
+        }
+    }
+
+    /// Handles the response to a call that opened a stream. It came in the stream's first frame.
+    fn on_stream_response(&self, stream: &Arc<StreamCore>, response: Bytes) {
+        let len = response.len() as u64;
+        let mut meta = Meta::default();
+        let status = match decode_head(&response, 0, &self.limits, &mut meta) {
+            Ok(Incoming::Call(_)) => {
+                self.note(&meta);
+                let failed = meta.response.is_some_and(|response| response.error_code != 0);
+                // This must happen before the next frame, which may be the stream's first message.
+                let accepted = meta.stream_settings.as_ref().filter(|_| !failed);
+                stream.connect(accepted);
+                let is_dropped = stream.lock().wire.is_closed();
+                if let Some(settings) = accepted.filter(|_| is_dropped) {
+                    // Its caller has dropped it just now, perhaps before it knew whom to tell.
+                    self.send_reset(stream.id(), &StreamFrameMeta::new(StreamFrameKind::Rst, settings.stream_id, None));
+                }
+                let id = meta.correlation_id;
+                return self.complete(id, Answer::Packed(response.clone(), Bytes::new()), len);
+            }
+            Ok(Incoming::Refused(refused)) => refused.to_status(Code::ERESPONSE, "response", "client"),
+            _ => Status::new(Code::ERESPONSE, "the stream's first frame is not a response"),
+        };
+        self.strays.frames.fetch_add(1, Ordering::Relaxed);
+        if let Some(settings) = &meta.stream_settings {
+            // So that the reset reaches the server.
+            stream.connect(Some(settings));
+        }
+        stream.reset();
+        self.complete(stream.call(), Answer::Decoded(Err(status)), len);
+    }
+}
+
+#[cold]
+fn bad_response(error: impl ToString) -> Status {
+    Status::new(Code::ERESPONSE, error.to_string())
+}
