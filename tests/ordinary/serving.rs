@@ -5,12 +5,13 @@ mod overload;
 mod spans;
 mod stopping;
 mod streams;
+mod waiting;
 
 use std::time::{Duration, Instant};
 
 use ucrpc::{Channel, Server, ServerBuilder};
 
-use self::{limits::*, overload::*, spans::*, stopping::*, streams::*};
+use self::{limits::*, overload::*, spans::*, stopping::*, streams::*, waiting::*};
 use crate::case::{Case, Over, SHM, TCP, TRANSPORTS, UCX, cases, echo_client::EchoClient, echo_server};
 
 pub const CASES: &[Case] = cases![
@@ -37,6 +38,9 @@ pub const CASES: &[Case] = cases![
     the_longest_durations_mean_no_limit: &[TCP, SHM],
     at_info_only_traced_calls_have_a_span: &[TCP],
     at_debug_all_calls_have_a_span: &[TCP],
+    tasks_of_waiting_handlers_are_reused_and_end_when_idle: &[TCP],
+    a_reused_task_keeps_the_deadline_of_each_call: &[TCP],
+    a_cancellation_ends_only_its_own_call: &[TCP],
 ];
 
 /// A timeout that even a very busy machine does not reach.

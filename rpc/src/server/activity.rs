@@ -3,22 +3,20 @@
 //! Calls only count. A task in the background copies the counters now and then, and readers subtract an older copy.
 
 use std::collections::{HashMap, VecDeque};
-use std::future::poll_fn;
-use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use ucrpc_transport::{Dispatcher, Observer, lock::Mutex};
 
-use super::latency::{ErrorCounts, subtract};
-use super::{Histogram, MethodLatency, Monitor};
+use super::histogram::Histogram;
+use super::latency::{ErrorCounts, Latencies, MethodLatency, subtract};
+use crate::call::shutdown::Life;
 
 /// What "recent" means.
 const WINDOW: Duration = Duration::from_secs(10);
 
 /// How often the counters are copied.
-const STEP: Duration = Duration::from_secs(2);
+pub(super) const STEP: Duration = Duration::from_secs(2);
 
 /// What a server has done in a span of time. Without [`measure_latency`](super::ServerBuilder::measure_latency), it has only the
 /// time and the clients.
@@ -27,7 +25,7 @@ const STEP: Duration = Duration::from_secs(2);
 pub struct Activity {
     /// How long the span is. It ends now.
     pub time: Duration,
-    /// How long each of the [dispatchers](Monitor::dispatchers) was [busy](Dispatcher::busy_time), for this server or others.
+    /// How long each of the [dispatchers](super::Monitor::dispatchers) was [busy](Dispatcher::busy_time), for this server or others.
     pub busy: Vec<Duration>,
     /// How long requests waited for their dispatcher: from its last look before the one that found a request, to the start of the
     /// handler. It lacks the time in the network, and behind a full receive window.
@@ -122,33 +120,12 @@ impl History {
         Self { started: Instant::now(), busy_before, samples: Mutex::default() }
     }
 
-    fn add(&self, activity: Activity) {
-        let (now, sample) = (activity.time, Arc::new(Sample::of(activity)));
-        let mut samples = self.samples.lock();
-        samples.push_back(sample);
-        while samples.get(1).is_some_and(|next| next.activity.time + WINDOW <= now) {
-            samples.pop_front();
-        }
-    }
-
-    /// Leaves what has happened since the newest copy that is old enough.
-    fn recent(&self, mut activity: Activity) -> Activity {
-        let is_old = |sample: &&Arc<Sample>| sample.activity.time + WINDOW <= activity.time;
-        let earlier = self.samples.lock().iter().rfind(is_old).cloned();
-        if let Some(earlier) = earlier {
-            activity.subtract(&earlier);
-        }
-        activity
-    }
-}
-
-impl Monitor {
     /// What the server has done since its start.
-    pub fn activity(&self) -> Activity {
-        let History { started, busy_before, .. } = &self.server.history;
-        let busy = self.dispatchers().iter().filter_map(Dispatcher::busy_time).zip(busy_before);
+    pub(super) fn total(&self, dispatchers: &[Dispatcher], life: &Life, latencies: Option<&Latencies>) -> Activity {
+        let History { started, busy_before, .. } = self;
+        let busy = dispatchers.iter().filter_map(Dispatcher::busy_time).zip(busy_before);
         let busy = busy.map(|(now, before)| now.saturating_sub(*before)).collect();
-        let clients = self.server.life.clients().into_iter().map(|client| {
+        let clients = life.clients().into_iter().map(|client| {
             let stats = client.connection.stats();
             ClientActivity {
                 connection: client.connection,
@@ -160,7 +137,7 @@ impl Monitor {
             }
         });
         let mut all = Activity { time: started.elapsed(), busy, clients: clients.collect(), ..Activity::default() };
-        if let Some(latencies) = &self.server.latencies {
+        if let Some(latencies) = latencies {
             all.waits = latencies.waits.snapshot();
             all.methods = latencies.used();
             all.refused = latencies.refused.snapshot();
@@ -168,31 +145,23 @@ impl Monitor {
         all
     }
 
-    /// What the server has done in the last 10 to 12 s. It is all since the start if the server is younger, or if it neither
-    /// measures latency nor has pages.
-    pub fn recent_activity(&self) -> Activity {
-        self.server.history.recent(self.activity())
+    pub(super) fn add(&self, activity: Activity) {
+        let (now, sample) = (activity.time, Arc::new(Sample::of(activity)));
+        let mut samples = self.samples.lock();
+        samples.push_back(sample);
+        while samples.get(1).is_some_and(|next| next.activity.time + WINDOW <= now) {
+            samples.pop_front();
+        }
     }
 
-    /// Copies the counters until the server begins to stop.
-    pub(super) async fn keep_history(self, on: Dispatcher) {
-        let mut stopping = self.stopping();
-        let mut copying = pin!(async {
-            loop {
-                let due = Instant::now() + STEP;
-                on.sleep_until(due).await;
-                if Instant::now() < due {
-                    // The dispatcher stops, and no timer waits any more.
-                    return;
-                }
-                self.server.history.add(self.activity());
-            }
-        });
-        poll_fn(|cx| match Pin::new(&mut stopping).poll(cx) {
-            Poll::Pending => copying.as_mut().poll(cx),
-            ready => ready,
-        })
-        .await;
+    /// Leaves what has happened since the newest copy that is old enough.
+    pub(super) fn recent(&self, mut activity: Activity) -> Activity {
+        let is_old = |sample: &&Arc<Sample>| sample.activity.time + WINDOW <= activity.time;
+        let earlier = self.samples.lock().iter().rfind(is_old).cloned();
+        if let Some(earlier) = earlier {
+            activity.subtract(&earlier);
+        }
+        activity
     }
 }
 

@@ -9,16 +9,20 @@ use bytes::Bytes;
 use ucrpc_transport::{Address, ConnectionConfig, ErrorKind, ListenConfig, Tls, framing::Framer};
 
 use super::activity::History;
+use super::handle::Server;
+use super::handlers::Handlers;
 use super::identify::refused;
 use super::latency::Latencies;
-use super::{Server, ServerInner, watchdog};
+use super::protocol::{Protocol, Protocols};
+use super::prpc::OnDemand;
+use super::shared::ServerInner;
+use super::watchdog;
 use crate::call::{Identity, Peer};
 use crate::layer::ServerInterceptor;
 use crate::place::{IntoAddress, Place};
-use crate::protocol::Protocol;
-use crate::protocol::prpc::{self, OnDemand};
 use crate::service::{MethodId, RegisterError, ServiceDescriptor};
 use crate::streaming::StreamConfig;
+use crate::streams::connection_config;
 use crate::wire::Limits;
 use crate::{Service, Status};
 
@@ -37,7 +41,8 @@ pub struct ServerBuilder {
     descriptors: Vec<&'static ServiceDescriptor>,
     place: Option<Place>,
     listen: ListenConfig,
-    /// Those of other protocols.
+    protocols: Protocols,
+    /// Those of the other protocols.
     framers: Vec<Arc<dyn Framer>>,
     grace: Duration,
     measure_latency: bool,
@@ -58,8 +63,15 @@ pub enum ServeError {
     NoSuchMethod(String),
 }
 
+impl Server {
+    /// A server without services or addresses.
+    pub fn builder() -> ServerBuilder {
+        ServerBuilder::new()
+    }
+}
+
 impl ServerBuilder {
-    pub(super) fn new() -> Self {
+    fn new() -> Self {
         let (inner, listen) = (ServerInner::new(), ListenConfig::default());
         Self {
             inner,
@@ -68,6 +80,7 @@ impl ServerBuilder {
             descriptors: Vec::new(),
             place: None,
             listen,
+            protocols: Vec::new(),
             framers: Vec::new(),
             grace: GRACE,
             measure_latency: false,
@@ -125,7 +138,7 @@ impl ServerBuilder {
     /// Without this, handlers run on the dispatcher, and may use the tokio runtime in which the server was started:
     /// timers, sockets, `spawn` and `spawn_blocking`.
     pub fn handlers_on(mut self, runtime: tokio::runtime::Handle) -> Self {
-        self.inner.handlers = super::runtime::Handlers::on(runtime);
+        self.inner.handlers = Handlers::on(runtime);
         self
     }
 
@@ -278,7 +291,7 @@ impl ServerBuilder {
     pub fn protocol(mut self, protocol: impl Protocol) -> Self {
         let protocol: Arc<dyn Protocol> = Arc::new(protocol);
         for framer in protocol.framers() {
-            self.inner.protocols.push((framer.name(), protocol.clone()));
+            self.protocols.push((framer.name(), protocol.clone()));
             self.framers.push(framer);
         }
         self
@@ -356,8 +369,7 @@ impl ServerBuilder {
         self.inner.limits = self.inner.limits.with_room_for(self.inner.max_message);
         self.inner.tls = self.inner.tls.or(self.listen.connection.tls.take());
         let inner = Arc::new(self.inner);
-        let mut connection: ConnectionConfig =
-            prpc::connection_config(&self.listen.connection, &inner.limits).for_calls();
+        let mut connection: ConnectionConfig = connection_config(&self.listen.connection, &inner.limits).for_calls();
         connection.framers.extend(self.framers);
         if !inner.on_demand.is_empty() {
             connection.planner = Some(Arc::new(OnDemand::new(&inner, connection.planner.take())));
@@ -373,7 +385,7 @@ impl ServerBuilder {
         }
         crate::nested::prepare();
         watchdog::include(&place, self.descriptors);
-        let server = Server::accept_on(listeners, inner, place);
+        let server = Server::accept_on(listeners, &self.protocols, inner, place);
         if let Some(background) = background {
             let (monitor, on) = (server.own_monitor(), background.clone());
             background.spawn_task(move || monitor.keep_history(on));

@@ -11,16 +11,20 @@ use bytes::Bytes;
 use ucrpc_transport::{Dispatcher, Sender};
 
 use super::called::Called;
-use super::overload::Booking;
+use super::dispatch::{KnownMethod, Started};
+use super::monitor::Monitor;
+use super::running::CallSlot;
+use super::shared::ServerInner;
+use super::stats::count;
 use super::turns::Turn;
-use super::{KnownMethod, Monitor, Pause, Running, ServerInner, ServerPhase, Started, Unread, count};
+use super::unpack;
+use super::unread::Unread;
+use crate::Status;
 use crate::alarm::Alarm;
 use crate::call::{CallContext, Deadline, Heading, Peer, Reply};
 use crate::codec::CompressType;
-use crate::protocol::prpc::unpack;
 use crate::service::{MethodDescriptor, Service};
 use crate::streaming::{Outflow, Piped, Streaming};
-use crate::{Code, Status};
 
 /// Makes the calls that one connection of a [`Protocol`](crate::Protocol) carries. Clones are cheap.
 ///
@@ -65,7 +69,7 @@ impl Calls {
     ///
     /// # Errors
     ///
-    /// Why the authenticator has refused the caller, or [`Code::ERPCTIMEDOUT`].
+    /// Why the authenticator has refused the caller, or [`ERPCTIMEDOUT`](crate::Code::ERPCTIMEDOUT).
     pub async fn authenticate(&self, heading: &Heading) -> Result<Arc<Peer>, Status> {
         let Client { server, peer, dispatcher, .. } = &*self.0;
         let mut peer = peer.clone();
@@ -80,7 +84,8 @@ impl Calls {
     ///
     /// # Errors
     ///
-    /// As [`Self::authenticate`]; [`Code::ENOSERVICE`], [`Code::ENOMETHOD`]; [`Code::ELOGOFF`] if the server is stopping.
+    /// As [`Self::authenticate`]; [`ENOSERVICE`](crate::Code::ENOSERVICE), [`ENOMETHOD`](crate::Code::ENOMETHOD);
+    /// [`ELOGOFF`](crate::Code::ELOGOFF) if the server is stopping.
     pub async fn accept(&self, service: &str, method: &str, heading: Heading) -> Result<NewCall, Status> {
         let peer = self.authenticate(&heading).await?;
         let found = self.0.server.resolve(service, method)?;
@@ -93,7 +98,7 @@ impl Calls {
     ///
     /// # Errors
     ///
-    /// The step's, or [`Code::ERPCTIMEDOUT`] if it has to wait beyond the deadline.
+    /// The step's, or [`ERPCTIMEDOUT`](crate::Code::ERPCTIMEDOUT) if it has to wait beyond the deadline.
     pub async fn within<T>(
         &self,
         deadline: Deadline,
@@ -121,7 +126,7 @@ impl Calls {
     ///
     /// # Errors
     ///
-    /// [`Code::ELIMIT`] if there is not that much left.
+    /// [`ELIMIT`](crate::Code::ELIMIT) if there is not that much left.
     pub fn hold_request(&self, bytes: usize) -> Result<HeldBytes, Status> {
         let server = &self.0.server;
         let held = HeldBytes { calls: self.clone(), bytes: server.admission.take_bytes(bytes), is_response: false };
@@ -136,8 +141,8 @@ impl Calls {
     ///
     /// # Errors
     ///
-    /// [`Code::ELIMIT`] if the client has left too much unread and has stopped reading, or all clients together have
-    /// reached the limit.
+    /// [`ELIMIT`](crate::Code::ELIMIT) if the client has left too much unread and has stopped reading, or all
+    /// clients together have reached the limit.
     pub fn hold_response(&self, bytes: usize) -> Result<HeldBytes, Status> {
         self.0.unread.check(bytes)?;
         self.0.unread.add(bytes);
@@ -214,47 +219,35 @@ impl NewCall {
         if is_packed {
             message = Box::pin(calls.within(context.deadline(), calls.decompress(how, message))).await?;
         }
-        let server = &calls.0.server;
+        let Client { server, dispatcher, unread, .. } = &*calls.0;
         let is_paced = is_packed && message.len() > unpack::AT_ONCE;
-        let (method, deadline) = (method.of(server), context.deadline());
-        let begun = deadline.instant().map(|deadline| (Instant::now(), deadline));
-        if let Some((now, deadline)) = begun {
-            // Calls wait for their turn only after this, where they count as backlog.
-            method.in_time(now, || Some(deadline - now), |_| Duration::ZERO)?;
-        }
-        let mut first = Some((method.admit(message.len())?, context, message));
-        let unanswered = begun.map(|(now, deadline)| (method.called(), now, deadline - now));
-        let mut waiting = Waiting { client: &calls.0, call: None, deadline, alarm: Alarm::default(), unanswered };
-        let (mut pause, mut turn, mut booking) = (Pause::default(), Turn::default(), None::<Booking>);
+        let (method, deadline, now) = (method.of(server), context.deadline(), Instant::now());
+        // Calls wait for their turn only after this, where they count as backlog.
+        let mut queued = Some((method.admit(now, deadline, message.len(), |_| Duration::ZERO)?, context, message));
+        let (mut slot, mut turn) = (CallSlot::default(), Turn::default());
+        let mut unanswered = Unanswered { server, called: method.called(), admitted: now, deadline };
         let result = poll_fn(|cx| {
             let _runtime = server.handlers.enter();
             let step = |cx: &mut Context<'_>| {
-                std::task::ready!(pause.poll(&calls.0.unread, cx));
-                let Some((admitted, context, message)) = first.take() else { return waiting.poll(cx) };
-                if let Some(late) = booking.as_ref().filter(|booking| booking.is_too_late()) {
-                    return Poll::Ready(Err(method.overloaded(
-                        late.age(Instant::now()),
-                        Duration::ZERO,
-                        late.timeout(),
-                    )));
-                }
-                let start = || admitted.start(context, message, None, booking.take(), cx);
+                std::task::ready!(slot.poll_capacity(unread, cx));
+                let Some((call, context, message)) = queued.take() else { return slot.poll_handler(cx) };
+                let start = || call.start(context, message, cx);
                 match if is_paced { unpack::serve(start) } else { start() } {
                     Started::Ended(result) => return Poll::Ready(result),
-                    Started::Running(call) => waiting.call = Some(call),
+                    Started::Running(call) => slot.put(call),
                 }
                 Poll::Pending
             };
             if let Poll::Ready(Poll::Ready(result)) = turn.poll(cx, step) {
                 return Poll::Ready(result);
             }
-            if first.is_some() && booking.is_none() {
-                booking = method.book(deadline);
+            if let Some((call, ..)) = &mut queued {
+                call.queue(deadline);
             }
-            waiting.poll_deadline(cx).map(Err)
+            slot.poll_deadline(deadline, dispatcher, cx).map(|()| Err(slot.expire(server)))
         })
         .await;
-        waiting.unanswered = None;
+        unanswered.deadline = Deadline::NEVER;
         result
     }
 }
@@ -265,50 +258,19 @@ impl fmt::Debug for NewCall {
     }
 }
 
-/// A handler that did not end at its first poll.
-struct Waiting<'a> {
-    client: &'a Client,
-    /// `None` before and after that.
-    call: Option<Running>,
-    /// The caller's. A call that runs has its own, which interceptors may have changed.
+/// Tells the overload check if a call is dropped before its deadline.
+struct Unanswered<'a> {
+    server: &'a ServerInner,
+    called: Called,
+    admitted: Instant,
+    /// None once the call has its result.
     deadline: Deadline,
-    alarm: Alarm,
-    /// The method, the time of admission and the timeout, until a call with a deadline has its result.
-    unanswered: Option<(Called, Instant, Duration)>,
 }
 
-impl Waiting<'_> {
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Reply, Status>> {
-        let polled = self.call.as_mut().map_or(Poll::Pending, |call| call.poll(cx));
-        if polled.is_ready() {
-            self.call = None;
-        }
-        polled
-    }
-
-    fn poll_deadline(&mut self, cx: &mut Context<'_>) -> Poll<Status> {
-        let deadline = self.call.as_ref().map_or(self.deadline.instant(), Running::deadline);
-        std::task::ready!(self.alarm.poll(&self.client.dispatcher, deadline, cx));
-        let status = Status::deadline_exceeded("the deadline passed before the handler ended");
-        let status = status.after_handler(self.call.is_some());
-        count(&self.client.server.counters.expired);
-        self.call.take().into_iter().for_each(|call| call.end(&status));
-        Poll::Ready(status)
-    }
-}
-
-impl Drop for Waiting<'_> {
+impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
-        if let Some((called, begun, timeout)) = self.unanswered {
-            self.client.server.handlers.executor().abandoned(called.key(), begun, timeout);
+        if let Some(timeout) = self.deadline.remaining(self.admitted) {
+            self.server.handlers.executor().abandoned(self.called.key(), self.admitted, timeout);
         }
-        let (Some(call), server) = (self.call.take(), &self.client.server) else { return };
-        // Dropping a handler may need the runtime.
-        let _runtime = server.handlers.enter();
-        count(&server.counters.cancelled);
-        call.end(&match server.life.phase() {
-            ServerPhase::Stopped => Status::new(Code::ELOGOFF, "the server stopped before the call ended"),
-            _ => Status::cancelled("the caller gave up"),
-        });
     }
 }

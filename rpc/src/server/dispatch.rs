@@ -1,40 +1,48 @@
 //! Serves a call, independent of the protocol that carries it.
 //!
-//! A protocol takes four steps:
+//! Every protocol takes the same steps:
 //!
 //! 1. [`ServerInner::resolve`] finds the method. Then the protocol reads the message.
-//! 2. [`Method::in_time`] checks for overload. [`Method::admit`] checks the limits, and takes a place for the call.
+//! 2. [`Method::admit`] checks for overload and the limits, and takes a place for the call.
 //! 3. [`Admitted::start`] runs the interceptors, and polls the handler once.
-//! 4. If the handler has to wait, [`Running`] is the rest of the call.
-//!
-//! Dropping the call at any step ends it and frees its place. [`Running::end`] also says why.
+//! 4. If the handler has to wait, a [`CallSlot`](super::running::CallSlot) holds it until the call ends.
 
-use std::error::Error;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use super::called::Called;
+use super::hold::Hold;
 use super::limits::{MethodLimit, Taken};
-use super::notices::{Called, Hold, report_cause};
 use super::observe::Observed;
-use super::overload::{self, Booking};
-use super::{ServerInner, ServerPhase, count};
-use super::{runtime, traced};
-use crate::call::{CallContext, Deadline, Inherited, MethodName, Reply};
-use crate::service::{MethodId, ReplyFuture, Service, ServiceDescriptor};
+use super::overload::{self, Booking, OVERLOADED};
+use super::running::{CallResult, Ending, Running};
+use super::shared::ServerInner;
+use super::stats::count;
+use super::{on_tokio, runtime, traced};
+use crate::call::shutdown::ServerPhase;
+use crate::call::{CallContext, Deadline, MethodName, Reply};
+use crate::service::{MethodId, Service, ServiceDescriptor};
 use crate::{Code, Status};
 
-const OVERLOADED: &str = "the server is overloaded, so send less, add servers or raise the call's timeout";
-
 impl ServerInner {
+    /// Refuses a new call if the server is stopping.
+    #[inline]
+    pub(super) fn check_running(&self) -> Result<(), Status> {
+        if self.life.phase() == ServerPhase::Running { Ok(()) } else { Err(self.stopping()) }
+    }
+
+    #[cold]
+    fn stopping(&self) -> Status {
+        count(&self.counters.too_late);
+        self.refusal(Status::new(Code::ELOGOFF, "the server is stopping"))
+    }
+
     /// Finds the method of a new call. Refuses the call if the server is stopping.
     pub(crate) fn resolve(self: &Arc<Self>, service: &str, method: &str) -> Result<Method<'_>, Status> {
-        if self.life.phase() != ServerPhase::Running {
-            count(&self.counters.too_late);
-            return Err(self.refusal(Status::new(Code::ELOGOFF, "the server is stopping")));
-        }
+        self.check_running()?;
         // A service may look up methods with its own code, which may panic.
         let found = runtime::guard(self, || self.registry.resolve(service, method)).and_then(|found| found);
         let (service, id) = found.map_err(|status| self.refusal(status))?;
@@ -45,13 +53,6 @@ impl ServerInner {
     pub(crate) fn is_on_demand(&self, service: &str, method: &str) -> bool {
         let found = runtime::guard(self, || self.registry.resolve(service, method)).and_then(|found| found);
         found.is_ok_and(|(service, id)| self.on_demand.contains(&(service.descriptor().name, id)))
-    }
-
-    /// Counts a handler that is dropped because it [cannot end in time](Booking::is_too_late).
-    #[cold]
-    pub(super) fn too_late(&self) -> Status {
-        count(&self.counters.expired);
-        Status::deadline_exceeded(format!("{OVERLOADED}: the handler could not have ended before the deadline"))
     }
 }
 
@@ -64,13 +65,13 @@ pub(crate) struct KnownMethod {
 
 impl KnownMethod {
     /// The name of a method that its service declares.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn name(&self) -> MethodName {
         MethodName::from_static(self.descriptor.name, self.descriptor.methods[self.id.0 as usize].name)
     }
 
     /// The method, even if the server is stopping by now.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn of<'a>(&'a self, server: &'a Arc<ServerInner>) -> Method<'a> {
         Method { server, service: &self.service, descriptor: self.descriptor, id: self.id }
     }
@@ -87,7 +88,7 @@ pub(crate) struct Method<'a> {
 
 impl<'a> Method<'a> {
     /// The method's name. Only for methods that the service does not declare, this copies the caller's names.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn name(&self, service: &str, method: &str) -> MethodName {
         let descriptor = self.descriptor;
         match descriptor.methods.get(self.id.0 as usize) {
@@ -114,300 +115,151 @@ impl<'a> Method<'a> {
         !on_demand.is_empty() && on_demand.contains(&(self.descriptor.name, self.id))
     }
 
-    /// Refuses a call that would wait for other handlers for too long. `read` is when its timeout began. `behind` gets how long
-    /// the call has waited, and says how much work waits behind it in its connection.
-    #[inline(always)]
-    pub(crate) fn in_time(
+    /// Admits a call of any protocol, or says why not: the server is overloaded, or a limit is reached.
+    ///
+    /// `read` is when the call's timeout began, and `bytes` the size of its request. `behind` gets how long the call has waited,
+    /// and says how much work waits behind it in its connection.
+    #[inline]
+    pub(super) fn admit(
         self,
         read: Instant,
-        timeout: impl FnOnce() -> Option<Duration>,
+        deadline: Deadline,
+        bytes: usize,
         behind: impl FnOnce(Duration) -> Duration,
-    ) -> Result<(), Status> {
-        match overload::needs_check(read).then(timeout).flatten() {
-            Some(timeout) if overload::may_be_late(read, timeout) => self.judge(read, timeout, behind),
-            _ => Ok(()),
+    ) -> Result<Admitted<'a>, Status> {
+        if overload::needs_check(read) {
+            self.check_overload(read, deadline, behind)?;
+        }
+        match self.server.admission.enter(self.descriptor.name, self.id, bytes) {
+            Ok(taken) => Ok(Admitted { method: self, taken, read, booking: None }),
+            Err(status) => Err(self.refused(status)),
         }
     }
 
     #[cold]
-    #[inline(never)]
-    fn judge(self, read: Instant, timeout: Duration, behind: impl FnOnce(Duration) -> Duration) -> Result<(), Status> {
+    fn check_overload(
+        self,
+        read: Instant,
+        deadline: Deadline,
+        behind: impl FnOnce(Duration) -> Duration,
+    ) -> Result<(), Status> {
+        let Some(timeout) = deadline.remaining(read).filter(|timeout| overload::may_be_late(read, *timeout)) else {
+            return Ok(());
+        };
         let now = Instant::now();
         let admitted =
             self.server.handlers.executor().admit(self.called().key(), (read, timeout), behind(now - read), now);
         admitted.map_err(|backlog| self.overloaded(now - read, backlog, timeout))
     }
 
-    /// Refuses a call whose handler has not started.
-    #[cold]
-    pub(super) fn overloaded(self, waited: Duration, backlog: Duration, timeout: Duration) -> Status {
-        count(&self.server.counters.limited);
+    fn overloaded(self, waited: Duration, backlog: Duration, timeout: Duration) -> Status {
         let [waited, backlog, timeout] = [waited, backlog, timeout].map(|time| time.as_millis());
         let more = if backlog > 0 { format!(", and {backlog} ms of work are ahead of it") } else { String::new() };
         let text = format!("{OVERLOADED}: the call has waited for {waited} of its {timeout} ms{more}");
-        self.server.refusal(Status::new(Code::ELIMIT, text))
+        self.refused(Status::new(Code::ELIMIT, text))
     }
 
-    /// Adds a call that has to wait to the backlog of this dispatcher. A handler on tokio has its booking there.
-    pub(super) fn book(self, deadline: Deadline) -> Option<Booking> {
-        let handlers = &self.server.handlers;
-        if handlers.is_on_tokio() { None } else { handlers.executor().book(self.called().key(), deadline.instant()) }
+    #[cold]
+    fn refused(self, status: Status) -> Status {
+        count(&self.server.counters.limited);
+        self.server.refusal(status)
     }
 
-    #[inline(always)]
+    #[inline]
     pub(super) fn called(self) -> Called {
         Called { service: self.descriptor, method: self.id }
     }
-
-    /// Takes a place for a call whose request has `bytes`. The error says which limit is reached.
-    #[inline(always)]
-    pub(crate) fn admit(self, bytes: usize) -> Result<Admitted<'a>, Status> {
-        match self.server.admission.enter(self.descriptor.name, self.id, bytes) {
-            Ok(taken) => Ok(Admitted { method: self, taken }),
-            Err(status) => {
-                count(&self.server.counters.limited);
-                Err(self.server.refusal(status))
-            }
-        }
-    }
 }
 
-/// What has to happen at the end of a call.
-struct Ending {
-    called: Called,
-    observed: Option<Box<Observed>>,
-    /// `None` unless latencies are measured.
-    begun: Option<Instant>,
-}
-
-impl Ending {
-    /// Runs the interceptors on the result of a call. `handler_ran` says whether its handler had started.
-    #[inline(always)]
-    fn finish(self, server: &ServerInner, result: &mut Result<Reply, Status>, handler_ran: bool) {
-        if let (Ok(reply), Some(observed)) = (&mut *result, &self.observed) {
-            observed.reply(server, reply);
-        }
-        match result {
-            Ok(Reply { result: Err(status), .. }) | Err(status) => {
-                status.set_after_handler(handler_ran);
-                self.tell(server, Err(status));
-            }
-            Ok(_) => self.tell(server, Ok(())),
-        }
-    }
-
-    /// Tells the log and the interceptors how the call has ended.
-    #[inline(always)]
-    fn tell(self, server: &ServerInner, result: Result<(), &Status>) {
-        if let Some((status, cause)) = result.err().and_then(|status| Some((status, status.source()?))) {
-            report_cause(server, self.called, status, cause);
-        }
-        if let (Some(latencies), Some(begun)) = (&server.latencies, self.begun) {
-            latencies.record(self.called, begun.elapsed(), result.err().map(Status::code));
-        }
-        if let Some(observed) = self.observed {
-            observed.end(server, result);
-        }
-    }
-}
-
-/// A call that has a place among those that run.
-pub(crate) struct Admitted<'a> {
+/// A call that has a place among those that run. Dropping it frees the place.
+pub(super) struct Admitted<'a> {
     method: Method<'a>,
     taken: Taken<&'a Arc<MethodLimit>>,
+    read: Instant,
+    /// Only a call that has waited for its start has one yet. The box keeps the others small.
+    booking: Option<Box<Booking>>,
 }
 
 /// A call after the first poll of its handler.
-pub(crate) enum Started {
-    /// The call has ended. An error means that the handler panicked, and there is no reply.
-    Ended(Result<Reply, Status>),
+pub(super) enum Started {
+    Ended(CallResult),
     Running(Running),
 }
 
 impl Admitted<'_> {
+    /// Adds a call that has to wait for its start to the backlog.
+    pub(super) fn queue(&mut self, deadline: Deadline) {
+        if self.booking.is_none() {
+            self.booking = self.book(deadline).map(Box::new);
+        }
+    }
+
+    /// A handler on tokio has its booking there.
+    fn book(&self, deadline: Deadline) -> Option<Booking> {
+        let (handlers, method) = (&self.method.server.handlers, self.method.called().key());
+        let deadline = deadline.instant().filter(|_| handlers.on_tokio().is_none())?;
+        handlers.executor().book(method, self.read, Some(deadline))
+    }
+
     /// Runs the interceptors, and the handler until it ends or has to wait.
-    /// `read` says since when the request has waited in its connection, and a call that has waited since then has a `booking`.
-    pub(crate) fn start(
-        self,
-        mut context: CallContext,
-        message: Bytes,
-        read: Option<Instant>,
-        booking: Option<Booking>,
-        cx: &mut Context<'_>,
-    ) -> Started {
-        let (Method { server, service, id, .. }, mut ending) = (self.method, self.ending(read));
+    #[inline]
+    pub(super) fn start(mut self, mut context: CallContext, message: Bytes, cx: &mut Context<'_>) -> Started {
+        let (Method { server, service, id, .. }, called, read) = (self.method, self.method.called(), self.read);
+        if let Some(late) = self.booking.as_ref().filter(|booking| booking.is_too_late()) {
+            return Started::Ended(Err(self.method.overloaded(read.elapsed(), Duration::ZERO, late.timeout())));
+        }
+        let begun = server.latencies.as_ref().map(|latencies| latencies.begin(read));
+        let mut ending = Ending { called, observed: None, begun };
         if Observed::is_wanted(server, &**service) {
             let (observed, passed) = Observed::begin(server, service, &mut context);
             ending.observed = Some(observed);
             if let Err(status) = passed {
-                drop(self);
-                let mut result = Ok(Reply { result: Err(status), context });
-                ending.finish(server, &mut result, false);
-                return Started::Ended(result);
+                return self.end(ending, Ok(Reply { result: Err(status), context }), false);
             }
         }
-        let (inherited, mut ended) = (context.inherited(), None);
-        let called = ending.called;
-        let call = || {
-            server.handlers.place(
-                traced::call(&**service, id, context, message, server.info_spans),
-                server,
-                called,
-                inherited,
-            )
-        };
-        match self.run(&mut ended, (ending, booking), || inherited, call, cx) {
-            Some(running) => Started::Running(running),
-            None => Started::Ended(ended.expect("a call runs or has ended")),
-        }
-    }
-
-    /// Returns true if nothing stands between a request and its handler: no interceptor, no span, no other thread.
-    #[inline(always)]
-    pub(crate) fn is_direct(&self) -> bool {
-        let Method { server, service, .. } = self.method;
-        !(Observed::is_wanted(server, &**service) || traced::is_on(server.info_spans) || server.handlers.is_on_tokio())
-    }
-
-    /// Starts such a call, whose request has only a message. Its context and its result are large, and this way neither is moved.
-    #[inline(always)]
-    pub(crate) fn start_direct(
-        self,
-        ended: &mut Option<Result<Reply, Status>>,
-        (read, deadline): (Instant, Deadline),
-        context: impl FnOnce() -> CallContext,
-        message: Bytes,
-        cx: &mut Context<'_>,
-    ) -> Option<Running> {
-        let (Method { service, id, .. }, ending) = (self.method, self.ending(Some(read)));
-        self.run(
-            ended,
-            (ending, None),
-            move || Inherited { deadline, ..Inherited::NONE },
-            move || service.call(id, context(), message),
-            cx,
-        )
-    }
-
-    #[inline(always)]
-    fn ending(&self, read: Option<Instant>) -> Ending {
-        let begun = self.method.server.latencies.as_ref().map(|latencies| latencies.begin(read));
-        Ending { called: self.method.called(), observed: None, begun }
-    }
-
-    /// Polls the handler that `call` makes, and leaves its result in `ended`.
-    #[inline(always)]
-    fn run(
-        self,
-        ended: &mut Option<Result<Reply, Status>>,
-        (ending, booking): (Ending, Option<Booking>),
-        inherited: impl Fn() -> Inherited,
-        call: impl FnOnce() -> ReplyFuture,
-        cx: &mut Context<'_>,
-    ) -> Option<Running> {
-        let (server, called) = (self.method.server, ending.called);
         count(&server.counters.started);
-        let hold = Hold::begin();
-        let mut handler = None;
+        let (inherited, mut handler, hold) = (context.inherited(), None, Hold::begin());
         let polled = runtime::guard_handler(server, called, || {
-            inherited().enter(|| {
-                if let Poll::Ready(reply) = handler.insert(call()).as_mut().poll(cx) {
-                    // It was `None`. An assignment would move the reply once more, around a call of the destructor.
-                    std::mem::forget(ended.replace(Ok(reply)));
+            inherited.enter(|| {
+                let mut future = traced::call(&**service, id, context, message, server.info_spans);
+                if let Some(runtime) = server.handlers.on_tokio() {
+                    future = on_tokio::spawn(runtime, future, server.clone(), called, inherited, read);
                 }
+                handler.insert(future).as_mut().poll(cx)
             })
         });
-        hold.end(server, called);
-        if let Err(status) = polled {
-            *ended = Some(Err(status));
-        }
-        let Some(result) = ended else {
-            let (taken, inherited) = (self.taken.to_owned(), inherited());
-            let mut booking = booking.or_else(|| self.method.book(inherited.deadline));
-            booking.iter_mut().for_each(|booking| booking.polled(hold.elapsed(), false));
-            // From now on `Running` has the place, and frees it.
-            std::mem::forget(self);
-            return Some(Running { server: server.clone(), handler, inherited, taken, booking, ending: Some(ending) });
+        let time = hold.end(server, called);
+        let result = match polled {
+            Ok(Poll::Ready(reply)) => Ok(reply),
+            Err(status) => Err(status),
+            Ok(Poll::Pending) => {
+                let mut booking = self.booking.take().map(|booking| *booking).or_else(|| self.book(inherited.deadline));
+                booking.iter_mut().for_each(|booking| booking.polled(time, false));
+                let (server, taken, handler) = (server.clone(), self.taken.to_owned(), handler.expect("it was polled"));
+                // From now on `Running` has the place.
+                std::mem::forget(self);
+                return Started::Running(Running { server, handler, inherited, taken, booking, ending });
+            }
         };
-        if let Some(mut booking) = booking {
-            booking.polled(hold.elapsed(), true);
-        }
-        if let Some(future) = handler {
-            runtime::discard(server, future);
-        }
+        self.booking.iter_mut().for_each(|booking| booking.polled(time, true));
+        handler.into_iter().for_each(|handler| runtime::discard(server, handler));
+        self.end(ending, result, true)
+    }
+
+    #[inline]
+    fn end(self, ending: Ending, mut result: CallResult, handler_ran: bool) -> Started {
+        let server = self.method.server;
         // Free the place before the caller learns of the end, so that its next call finds it.
         drop(self);
-        ending.finish(server, result, true);
-        None
+        ending.finish(server, &mut result, handler_ran);
+        Started::Ended(result)
     }
 }
 
 impl Drop for Admitted<'_> {
+    #[inline]
     fn drop(&mut self) {
         self.method.server.admission.leave(&self.taken);
-    }
-}
-
-/// A call whose handler has to wait.
-pub(crate) struct Running {
-    server: Arc<ServerInner>,
-    /// `None` after the end.
-    handler: Option<ReplyFuture>,
-    inherited: Inherited,
-    taken: Taken<Arc<MethodLimit>>,
-    booking: Option<Booking>,
-    /// `None` after the end.
-    ending: Option<Ending>,
-}
-
-impl Running {
-    /// When the caller stops waiting. The protocol has to end the call then.
-    pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.inherited.deadline.instant()
-    }
-
-    /// Polls the handler. An error means that there is no reply: the handler panicked, or could not have ended in time.
-    pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Reply, Status>> {
-        let (Some(future), Some(ending)) = (&mut self.handler, &self.ending) else { return Poll::Pending };
-        let mut result = if self.booking.as_ref().is_some_and(Booking::is_too_late) {
-            Err(self.server.too_late())
-        } else {
-            let hold = Hold::begin();
-            let polled = runtime::poll(&self.server, ending.called, future, self.inherited, cx);
-            hold.end(&self.server, ending.called);
-            self.booking.iter_mut().for_each(|booking| booking.polled(hold.elapsed(), polled.is_ready()));
-            std::task::ready!(polled)
-        };
-        self.free();
-        let Some(ending) = self.ending.take() else { return Poll::Pending };
-        ending.finish(&self.server, &mut result, true);
-        Poll::Ready(result)
-    }
-
-    /// Drops the handler because of `status`.
-    pub(crate) fn end(mut self, status: &Status) {
-        self.free();
-        if let Some(ending) = self.ending.take() {
-            ending.tell(&self.server, Err(status));
-        }
-    }
-
-    /// Drops the handler and frees the call's place.
-    fn free(&mut self) {
-        if let Some(future) = self.handler.take() {
-            runtime::discard(&self.server, future);
-            self.server.admission.leave(&self.taken);
-            self.booking = None;
-        }
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        self.free();
-        if let Some(observed) = self.ending.take().and_then(|ending| ending.observed) {
-            observed.end(&self.server, Err(&Status::cancelled("the server dropped the call")));
-        }
     }
 }
 
@@ -416,7 +268,8 @@ mod tests {
     use std::task::Waker;
 
     use super::*;
-    use crate::service::{MethodDescriptor, ServiceDescriptor};
+    use crate::server::running::CallSlot;
+    use crate::service::{MethodDescriptor, ReplyFuture};
     use crate::wire::MessageBuf;
 
     /// A service whose methods answer, wait forever, and panic.
@@ -447,7 +300,8 @@ mod tests {
         let method = server.resolve("Three", name)?;
         let context = CallContext::new(method.name("Three", name));
         let message = Bytes::from_static(b"hello");
-        Ok(method.admit(message.len())?.start(context, message, None, None, &mut Context::from_waker(Waker::noop())))
+        let call = method.admit(Instant::now(), Deadline::NEVER, message.len(), |_| Duration::ZERO)?;
+        Ok(call.start(context, message, &mut Context::from_waker(Waker::noop())))
     }
 
     #[test]
@@ -461,8 +315,10 @@ mod tests {
         assert_eq!(&reply.result.unwrap().freeze()[..], b"hello");
         assert!(matches!(start(&server, "Panic"), Ok(Started::Ended(Err(status))) if status.code() == Code::EINTERNAL));
         assert_eq!(refused("Nothing"), Some(Code::ENOMETHOD));
-        let Ok(Started::Running(mut waiting)) = start(&server, "Wait") else { panic!("the handler waits") };
-        assert!(waiting.poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        let Ok(Started::Running(call)) = start(&server, "Wait") else { panic!("the handler waits") };
+        let mut waiting = CallSlot::default();
+        waiting.put(call);
+        assert!(waiting.poll_handler(&mut Context::from_waker(Waker::noop())).is_pending());
         assert_eq!((refused("Echo"), server.stats().running), (Some(Code::ELIMIT), 1));
         drop(waiting);
         assert_eq!((refused("Echo"), server.stats().running), (None, 0));

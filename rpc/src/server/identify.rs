@@ -8,19 +8,14 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use ucrpc_transport::Dispatcher;
 
-use super::{ServerInner, runtime};
+use super::runtime;
+use super::shared::{ServerInner, Verdict};
 use crate::alarm::Alarm;
 use crate::call::{Identity, Peer};
 use crate::{Code, Status};
 
 /// How long an authenticator may wait. A connection is not read meanwhile, so nothing else would end it.
 const PATIENCE: Duration = Duration::from_secs(10);
-
-type Verdict = Pin<Box<dyn Future<Output = Result<Identity, Status>> + Send>>;
-
-pub(crate) type Authenticator = dyn Fn(Bytes, Peer) -> Verdict + Send + Sync;
-
-pub(super) type Naming = dyn Fn(&Identity) -> Option<String> + Send + Sync;
 
 /// The longest name of a client, in characters. It may come from the client's credentials.
 const NAME: usize = 128;

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use rustc_hash::FxHashMap;
 use ucrpc_transport::lock::Mutex;
 
+use super::called::Called;
 use super::histogram::{Histogram, Recorder};
-use super::notices::Called;
 use crate::Code;
 use crate::service::{MethodId, Registry};
 
@@ -85,10 +85,10 @@ impl Latencies {
     }
 
     /// Records how long a call has waited for its dispatcher, and returns the time. It may have been `read` many turns ago.
-    pub(super) fn begin(&self, read: Option<Instant>) -> Instant {
+    pub(super) fn begin(&self, read: Instant) -> Instant {
         let now = Instant::now();
         if let Some(arrived) = ucrpc_transport::arrived_after() {
-            self.waits.record(now.saturating_duration_since(read.map_or(arrived, |read| read.min(arrived))));
+            self.waits.record(now.saturating_duration_since(read.min(arrived)));
         }
         now
     }

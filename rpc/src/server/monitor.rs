@@ -1,12 +1,20 @@
 //! What a server does, for monitoring.
 
 use std::fmt;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::task::Poll;
+use std::time::Instant;
 
 use ucrpc_transport::{Dispatcher, Observer, Tls, TlsStats};
 
-use super::{MethodLatency, ServerInner, ServerPhase, ServerStats, Stopping};
+use super::activity::{Activity, STEP};
+use super::latency::MethodLatency;
+use super::shared::ServerInner;
+use super::stats::ServerStats;
 use crate::Service;
+use crate::call::shutdown::{ServerPhase, Stopping};
 use crate::place::Place;
 
 /// A view of a running server, for metrics and other protocols on its ports. It does not keep the server running,
@@ -86,6 +94,38 @@ impl Monitor {
     /// A future that is ready when the server begins to stop.
     pub fn stopping(&self) -> Stopping {
         Stopping::new(Some(self.server.life.clone()))
+    }
+
+    /// What the server has done since its start.
+    pub fn activity(&self) -> Activity {
+        self.server.history.total(self.dispatchers(), &self.server.life, self.server.latencies.as_ref())
+    }
+
+    /// What the server has done in the last 10 to 12 s. It is all since the start if the server is younger, or if it neither
+    /// measures latency nor has pages.
+    pub fn recent_activity(&self) -> Activity {
+        self.server.history.recent(self.activity())
+    }
+
+    /// Copies the counters until the server begins to stop.
+    pub(super) async fn keep_history(self, on: Dispatcher) {
+        let mut stopping = self.stopping();
+        let mut copying = pin!(async {
+            loop {
+                let due = Instant::now() + STEP;
+                on.sleep_until(due).await;
+                if Instant::now() < due {
+                    // The dispatcher stops, and no timer waits any more.
+                    return;
+                }
+                self.server.history.add(self.activity());
+            }
+        });
+        poll_fn(|cx| match Pin::new(&mut stopping).poll(cx) {
+            Poll::Pending => copying.as_mut().poll(cx),
+            ready => ready,
+        })
+        .await;
     }
 }
 

@@ -1,19 +1,12 @@
 //! Warnings about handlers, for each method at most once in a second.
 
-use std::cell::Cell;
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use rustix::time::{ClockId, Timespec, clock_gettime};
 use ucrpc_transport::lock::Mutex;
 
-pub(super) use super::called::Called;
-use super::{ServerInner, count, overload};
-use crate::Status;
+use super::called::Called;
 use crate::service::MethodId;
-
-/// How long a handler may hold its dispatcher without a warning.
-const HOLD: Duration = Duration::from_millis(10);
 
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -26,7 +19,7 @@ pub(super) struct Notices(Mutex<HashMap<(&'static str, MethodId), Last>>);
 
 impl Notices {
     /// Whether to warn now. If so, returns how many warnings were left out.
-    fn due(&self, called: Called) -> Option<u64> {
+    pub(super) fn due(&self, called: Called) -> Option<u64> {
         let now = Instant::now();
         let mut all = self.0.lock();
         let key = (called.service.name, called.method);
@@ -37,98 +30,5 @@ impl Notices {
             }
             _ => all.insert(key, (now, 0)).map_or(Some(0), |(_, left_out)| Some(left_out)),
         }
-    }
-}
-
-/// Measures how long a handler holds its dispatcher.
-#[derive(Clone, Copy)]
-pub(super) struct Hold(Timespec);
-
-impl Hold {
-    #[inline]
-    pub(super) fn begin() -> Self {
-        Self(coarse_now())
-    }
-
-    #[inline]
-    pub(super) fn end(self, server: &ServerInner, called: Called) {
-        let now = coarse_now();
-        if now != self.0 {
-            self.ticked(now, server, called);
-        }
-    }
-
-    /// The time so far, in whole ticks. Over many polls, their sum is right even if each is much shorter than a tick.
-    #[inline]
-    pub(super) fn elapsed(self) -> Duration {
-        let now = coarse_now();
-        if now == self.0 { Duration::ZERO } else { Duration::try_from(now - self.0).unwrap_or_default() }
-    }
-
-    #[cold]
-    fn ticked(self, now: Timespec, server: &ServerInner, called: Called) {
-        let held = Duration::try_from(now - self.0).unwrap_or_default();
-        overload::note_slow_poll(held);
-        ucrpc_transport::took_long();
-        if held > HOLD {
-            report(server, called, held);
-        }
-    }
-}
-
-/// Reads a clock that is exact to a tick of the kernel, at most 10 ms. It is read twice for each call, and takes a
-/// quarter of the time that `Instant::now` takes.
-#[inline]
-fn coarse_now() -> Timespec {
-    clock_gettime(ClockId::MonotonicCoarse)
-}
-
-#[cold]
-fn report(server: &ServerInner, called: Called, held: Duration) {
-    count(&server.counters.slow);
-    let without_cpu = waited_for_cpu();
-    if let Some(left_out) = server.slow_handlers.due(called) {
-        log!(warn, method = %called, ms = held.as_millis(), left_out, "{}", verdict(held, without_cpu));
-    }
-}
-
-/// Blames the handler only if the thread's waits for a CPU cannot explain the time.
-fn verdict(held: Duration, without_cpu: Option<Duration>) -> &'static str {
-    if without_cpu.is_some_and(|waited| held.saturating_sub(waited) > HOLD) {
-        "a handler held its dispatcher, and all other calls waited: use spawn_blocking, or `handlers_on`"
-    } else {
-        "all other calls waited: either the machine had no free CPU, or a handler held its dispatcher"
-    }
-}
-
-/// How long this thread has waited for a CPU since it last asked. Asking before each handler would cost too much.
-fn waited_for_cpu() -> Option<Duration> {
-    thread_local!(static BEFORE: Cell<u64> = const { Cell::new(0) });
-    let nanos: u64 = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?.split(' ').nth(1)?.parse().ok()?;
-    Some(Duration::from_nanos(nanos.saturating_sub(BEFORE.replace(nanos))))
-}
-
-/// Logs the cause of a handler's error, which the caller does not get.
-#[cold]
-pub(super) fn report_cause(
-    server: &ServerInner,
-    called: Called,
-    status: &Status,
-    cause: &(dyn std::error::Error + 'static),
-) {
-    if let Some(left_out) = server.failed_handlers.due(called) {
-        log!(warn, method = %called, %status, cause, left_out, "a handler failed");
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_handler_is_not_blamed_for_a_busy_machine() {
-        let ms = Duration::from_millis;
-        let blamed = |waited: Option<u64>| verdict(ms(40), waited.map(ms)).starts_with("a handler");
-        assert_eq!([Some(2), Some(35), Some(900), None].map(blamed), [true, false, false, false]);
     }
 }

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::{ServerInner, runtime};
+use super::runtime;
+use super::shared::ServerInner;
 use crate::Status;
 use crate::call::{CallContext, Extensions, MethodName, Peer, Reply};
 use crate::service::Service;

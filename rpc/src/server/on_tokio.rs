@@ -3,13 +3,15 @@
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Instant;
 
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-use super::ServerInner;
-use super::notices::{Called, Hold};
+use super::called::Called;
+use super::hold::Hold;
 use super::overload::{Booking, Executor};
+use super::shared::ServerInner;
 use crate::call::{CallContext, Inherited, Reply};
 use crate::service::ReplyFuture;
 use crate::{Code, Status};
@@ -21,9 +23,10 @@ pub(super) fn spawn(
     server: Arc<ServerInner>,
     called: Called,
     inherited: Inherited,
+    read: Instant,
 ) -> ReplyFuture {
     let executor = server.handlers.executor();
-    let booking = executor.clone().book(called.key(), inherited.deadline.instant());
+    let booking = executor.clone().book(called.key(), read, inherited.deadline.instant());
     Box::pin(Remote(runtime.spawn(Task { handler, inherited, booking, executor, server })))
 }
 

@@ -11,12 +11,14 @@
 //! runtime delays even the wake-ups.
 
 use std::cell::{Cell, OnceCell};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use rustc_hash::FxHashMap;
 use ucrpc_transport::lock::Mutex;
+
+pub(super) const OVERLOADED: &str = "the server is overloaded, so send less, add servers or raise the call's timeout";
 
 /// The longest backlog of an overloaded executor, as a share of a new call's timeout. A call may take twice as long as the
 /// backlog that it finds, because tokio does not poll tasks in the order in which they became ready.
@@ -86,14 +88,14 @@ pub(super) fn note_slow_poll(held: Duration) {
 }
 
 /// Identifies a method within the process.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct MethodKey {
     pub(super) service: usize,
     pub(super) method: usize,
 }
 
 /// Calls that are expected to need about the same work. The timeout tells a long poll from a quick call of the same method.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 struct Class {
     method: MethodKey,
     magnitude: u32,
@@ -113,6 +115,8 @@ fn magnitude(timeout: Duration) -> u32 {
 /// The time that calls of a class spend in polls.
 #[derive(Debug, Default)]
 struct Work {
+    /// That of the class.
+    magnitude: u32,
     running: u32,
     /// What the running calls have had so far.
     done: Duration,
@@ -196,13 +200,24 @@ impl Overload {
 
 #[derive(Debug, Default)]
 struct State {
-    classes: BTreeMap<Class, Work>,
+    /// A class keeps its index, so a booking needs only one lookup.
+    classes: Vec<Work>,
+    /// A peer can only choose among a few magnitudes for each method, so a fast hash is safe.
+    indices: FxHashMap<Class, usize>,
     /// The time of all polls so far.
     worked: Duration,
     overload: Option<Overload>,
 }
 
 impl State {
+    /// The index of a class, which is added if it is new.
+    fn index(&mut self, class: Class) -> usize {
+        *self.indices.entry(class).or_insert_with(|| {
+            self.classes.push(Work { magnitude: class.magnitude, ..Work::default() });
+            self.classes.len() - 1
+        })
+    }
+
     fn mark(&self, at: Instant) -> Mark {
         Mark { at, worked: self.worked }
     }
@@ -214,15 +229,15 @@ impl State {
 
     /// The classes that delay calls of this magnitude. Work with a much longer timeout may be spread over all that time.
     fn competing(&self, magnitude: u32) -> impl Iterator<Item = &Work> {
-        self.classes.iter().filter(move |(class, _)| class.magnitude <= magnitude + 1).map(|(_, work)| work)
+        self.classes.iter().filter(move |work| work.magnitude <= magnitude + 1)
     }
 
     /// The work that a call of this class waits for. It is zero for a class that is so cheap that refusing it would not help.
-    fn backlog(&self, class: Class) -> Duration {
-        let others = || self.competing(class.magnitude);
+    fn backlog(&self, class: usize) -> Duration {
+        let others = || self.competing(self.classes[class].magnitude);
         let left: Duration = others().map(Work::left).sum();
         let weighted: f64 = others().map(|work| work.left().as_secs_f64() * work.cost().as_secs_f64()).sum();
-        let cost = self.classes.get(&class).map_or(0.0, |work| work.cost().as_secs_f64());
+        let cost = self.classes[class].cost().as_secs_f64();
         if CHEAPER * cost * left.as_secs_f64() > weighted { left } else { Duration::ZERO }
     }
 }
@@ -264,7 +279,8 @@ impl Executor {
         let overload = self.overload(state, timeout, now);
         let threads = overload.map_or(self.threads, |overload| overload.threads);
         let waited = now - read;
-        let backlog = state.backlog(Class::of(method, timeout.saturating_sub(waited))).div_f64(threads);
+        let class = state.index(Class::of(method, timeout.saturating_sub(waited)));
+        let backlog = state.backlog(class).div_f64(threads);
         let waiting = behind.saturating_add(backlog);
         let is_refused = |overload: Overload| {
             overload.max_backlog.is_some_and(|max| backlog > max.min(timeout.mul_f64(BACKLOG)))
@@ -281,14 +297,22 @@ impl Executor {
         Err(backlog)
     }
 
-    /// Adds a call to the backlog, unless it has no deadline.
-    pub(super) fn book(self: Arc<Self>, method: MethodKey, deadline: Option<Instant>) -> Option<Booking> {
-        let (deadline, now) = (deadline?, Instant::now());
+    /// Adds a call to the backlog, unless it has no deadline. `read` is when its timeout began.
+    pub(super) fn book(
+        self: Arc<Self>,
+        method: MethodKey,
+        read: Instant,
+        deadline: Option<Instant>,
+    ) -> Option<Booking> {
+        // This saves reading the clock. If handlers have delayed the call, it lacks at most a tick.
+        let (deadline, now) = (deadline?, BUSY_AT.get().map_or(read, |busy| busy.max(read)));
         let (timeout, mut state) = (deadline - now, self.state.lock());
-        let (class, begun) = (Class::of(method, timeout), state.mark(now));
-        state.classes.entry(class).or_default().running += 1;
-        // This is how a dispatcher learns of an overload that another thread has found.
-        self.overload(&mut state, timeout, now);
+        let (class, begun) = (state.index(Class::of(method, timeout)), state.mark(now));
+        state.classes[class].running += 1;
+        if state.overload.is_some() {
+            // This is how a dispatcher learns of an overload that another thread has found.
+            self.overload(&mut state, timeout, Instant::now());
+        }
         drop(state);
         Some(Booking { executor: self, class, begun, timeout, worked: Duration::ZERO, is_finished: false })
     }
@@ -299,12 +323,13 @@ impl Executor {
     /// deadlines then seem far away when they miss them. So it also proves overload if callers keep abandoning a fifth of their
     /// calls in a long backlog. Halving that backlog makes room on the connection, which empties the client's queue.
     pub(super) fn abandoned(&self, method: MethodKey, begun: Instant, timeout: Duration) {
-        let (state, class, now) = (&mut *self.state.lock(), Class::of(method, timeout), Instant::now());
-        if state.classes.get(&class).is_none_or(|work| work.running < MANY) {
+        let (state, now) = (&mut *self.state.lock(), Instant::now());
+        let class = state.index(Class::of(method, timeout));
+        if state.classes[class].running < MANY {
             return;
         }
         let (mark, backlog) = (state.mark(now), state.backlog(class));
-        let record = &mut state.classes.entry(class).or_default().abandoned;
+        let record = &mut state.classes[class].abandoned;
         let abandoned = record.get_or_insert(Abandoned { since: mark, calls: 0, finished: 0 });
         abandoned.calls += u64::from(begun > abandoned.since.at && now - begun > backlog.div_f64(8.0 * self.threads));
         let Some(Abandoned { since, calls, finished }) =
@@ -358,7 +383,8 @@ impl Executor {
 #[derive(Debug)]
 pub(crate) struct Booking {
     executor: Arc<Executor>,
-    class: Class,
+    /// An index into [`State::classes`].
+    class: usize,
     begun: Mark,
     /// The time that the call had left then.
     timeout: Duration,
@@ -373,7 +399,7 @@ impl Booking {
         self.is_finished = is_finished;
         if !time.is_zero() {
             self.worked += time;
-            self.executor.state.lock().classes.entry(self.class).or_default().done += time;
+            self.executor.state.lock().classes[self.class].done += time;
         }
     }
 
@@ -387,7 +413,7 @@ impl Booking {
     #[cold]
     fn lacks_time(&self, now: Instant) -> bool {
         let state = &mut *self.executor.state.lock();
-        let cost = state.classes.get(&self.class).map_or(Duration::ZERO, Work::cost);
+        let cost = state.classes[self.class].cost();
         // The caller's deadline is earlier than ours: the request may have waited for other handlers before it was read, and
         // the response may do so before it is sent.
         let transit = (3 * cost + 2 * TICK).min(self.timeout / 6);
@@ -397,7 +423,7 @@ impl Booking {
             && !state.backlog(self.class).is_zero()
     }
 
-    pub(super) fn age(&self, now: Instant) -> Duration {
+    fn age(&self, now: Instant) -> Duration {
         now - self.begun.at
     }
 
@@ -408,22 +434,27 @@ impl Booking {
 
 impl Drop for Booking {
     fn drop(&mut self) {
-        let (executor, now) = (&*self.executor, Instant::now());
+        let executor = &*self.executor;
         let state = &mut *executor.state.lock();
-        let work = state.classes.entry(self.class).or_default();
+        let work = &mut state.classes[self.class];
         (work.running, work.done) = (work.running - 1, work.done - self.worked);
         work.abandoned.iter_mut().for_each(|abandoned| abandoned.finished += u64::from(self.is_finished));
         if self.is_finished || (!self.worked.is_zero() && self.worked > work.cost()) {
             work.sample(self.worked);
         }
         if let Some(overload) = state.overload.filter(|overload| overload.max_backlog.is_some()) {
-            let is_refusing = overload.last_refusal.is_some_and(|at| now - at < overload.period / 4);
+            let is_refusing = overload.last_refusal.is_some_and(|at| at.elapsed() < overload.period / 4);
             let is_done = |work: &Work| work.running == 0 || work.cost().is_zero();
             if !is_refusing && state.competing(magnitude(overload.period)).all(is_done) {
                 // It was a burst, and the next one may fit.
                 executor.set(state, Some(Overload { max_backlog: None, ..overload }));
             }
         }
+        // A miss counts after 3/4 of the timeout, and if handlers were `BUSY`. So most calls need not read the clock.
+        if state.worked == self.begun.worked || state.worked - self.begun.worked < self.timeout / 4 {
+            return;
+        }
+        let now = Instant::now();
         // A caller that times out cancels its call, a little before the deadline on this side.
         if self.age(now) < if self.is_finished { self.timeout } else { self.timeout - self.timeout / 4 } {
             return;

@@ -1,26 +1,34 @@
 //! The state of a server that its connections and calls share.
 
 use std::collections::HashSet;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use bytes::Bytes;
 use ucrpc_transport::Tls;
 
 use super::activity::History;
-use super::identify::{Authenticator, Naming};
+use super::handlers::Handlers;
 use super::latency::Latencies;
 use super::limits::Admission;
 use super::notices::Notices;
-use super::runtime::Handlers;
-use super::stats::{Counters, ServerStats};
+use super::overload::OVERLOADED;
+use super::stats::{Counters, ServerStats, count};
 use crate::Status;
 use crate::call::shutdown::Life;
+use crate::call::{Identity, Peer};
 use crate::codec::MAX_MESSAGE_SIZE;
 use crate::layer::ServerInterceptor;
-use crate::protocol::Protocol;
 use crate::service::{MethodId, Registry};
 use crate::streaming::StreamConfig;
 use crate::wire::Limits;
+
+pub(super) type Verdict = Pin<Box<dyn Future<Output = Result<Identity, Status>> + Send>>;
+
+pub(super) type Authenticator = dyn Fn(Bytes, Peer) -> Verdict + Send + Sync;
+
+pub(super) type Naming = dyn Fn(&Identity) -> Option<String> + Send + Sync;
 
 /// The state that all connections of a server share.
 pub(crate) struct ServerInner {
@@ -44,8 +52,6 @@ pub(crate) struct ServerInner {
     pub(crate) counters: Counters,
     /// `None` unless they are measured.
     pub(super) latencies: Option<Latencies>,
-    /// The other protocols, by the names of their framers.
-    pub(super) protocols: Vec<(&'static str, Arc<dyn Protocol>)>,
     pub(super) ready: AtomicBool,
     pub(super) slow_handlers: Notices,
     pub(super) failed_handlers: Notices,
@@ -72,7 +78,6 @@ impl ServerInner {
             history: History::new(&[]),
             counters: Counters::default(),
             latencies: None,
-            protocols: Vec::new(),
             ready: AtomicBool::new(true),
             slow_handlers: Notices::default(),
             failed_handlers: Notices::default(),
@@ -87,6 +92,13 @@ impl ServerInner {
             latencies.refused.record(status.code());
         }
         status
+    }
+
+    /// Counts a handler that is dropped because it [cannot end in time](super::overload::Booking::is_too_late).
+    #[cold]
+    pub(super) fn too_late(&self) -> Status {
+        count(&self.counters.expired);
+        Status::deadline_exceeded(format!("{OVERLOADED}: the handler could not have ended before the deadline"))
     }
 
     pub(crate) fn stats(&self) -> ServerStats {

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
-use super::notices::Hold;
+use super::hold::Hold;
 
 thread_local! {
     /// It exists for as long as its [`Serving`] task.

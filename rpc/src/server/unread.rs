@@ -14,7 +14,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use ucrpc_transport::{Dispatcher, lock::Mutex};
 
-use super::{ServerInner, count};
+use super::shared::ServerInner;
+use super::stats::count;
 use crate::{Code, Status};
 
 /// A client that has read no response for this long is not waited for.

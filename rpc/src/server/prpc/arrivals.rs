@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use ucrpc_transport::{Dispatcher, Frame, Frames, Purpose};
 
-use crate::Status;
-use crate::server::Method;
+use crate::server::dispatch::{Admitted, Method};
+use crate::{Deadline, Status};
 
 /// How much a busy session takes out of the receive window, bytes: as much again as the default window. All sessions of a
 /// dispatcher together take at most a quarter of its receive quota.
@@ -40,7 +40,7 @@ pub(super) struct Arrivals {
     /// Frames that come before those in the receive window.
     ahead: VecDeque<Frame>,
     ahead_cost: u64,
-    /// Calls refused because of overload.
+    /// Calls that were not admitted. They took almost no time.
     refused: Cell<u64>,
 }
 
@@ -107,18 +107,17 @@ impl Arrivals {
         self.handled(frames) - self.refused.get()
     }
 
-    /// Refuses the call that was taken last if it has waited behind other handlers for too long.
-    #[inline(always)]
-    pub(super) fn in_time(
+    /// Asks the server to admit the call that was taken last.
+    #[inline]
+    pub(super) fn admit<'a>(
         &self,
         frames: &Frames,
-        method: Method<'_>,
-        read: Instant,
-        timeout_ms: Option<i32>,
-    ) -> Result<(), Status> {
-        let timeout = || timeout_ms.filter(|ms| *ms > 0).map(|ms| Duration::from_millis(ms as u64));
-        let checked = method.in_time(read, timeout, |waited| self.behind(frames, waited));
-        checked.inspect_err(|_| self.refused.set(self.refused.get() + 1))
+        method: Method<'a>,
+        (read, deadline): (Instant, Deadline),
+        bytes: usize,
+    ) -> Result<Admitted<'a>, Status> {
+        let admitted = method.admit(read, deadline, bytes, |waited| self.behind(frames, waited));
+        admitted.inspect_err(|_| self.refused.set(self.refused.get() + 1))
     }
 
     /// How long the frames that wait will take, if the one that was taken last has `waited` for those before it.

@@ -15,8 +15,10 @@ use tokio::sync::Notify;
 use ucrpc_transport::Dispatcher;
 use ucrpc_transport::lock::Mutex;
 
-use crate::codec::{CompressType, DecompressError, bad_request};
-use crate::server::{ServerInner, count};
+use super::shared::ServerInner;
+use super::stats::count;
+use crate::call::bad_request;
+use crate::codec::{CompressType, DecompressError};
 use crate::{Code, Status};
 
 /// A message up to this length, before and after decompression, is decompressed by the dispatcher. That is quicker than

@@ -10,8 +10,10 @@ use ucrpc_transport::{Dispatcher, Frame, Frames};
 
 use crate::Status;
 use crate::call::Peer;
-use crate::server::{Identifying, ServerInner};
-use crate::wire::{RpcMeta, parse_here};
+use crate::server::identify::Identifying;
+use crate::server::shared::ServerInner;
+use crate::streams::decode_head;
+use crate::wire::Meta;
 
 /// A session has this until its client is let in. It starts no call meanwhile.
 #[derive(Default)]
@@ -63,8 +65,8 @@ impl Gate {
 
 /// The credentials in a frame, which may be empty. `None` if it is no request.
 fn credentials(server: &ServerInner, frame: &Frame) -> Option<Bytes> {
-    let mut meta = RpcMeta::default();
-    parse_here(&frame.head, &server.limits, &mut meta).ok()?;
+    let mut meta = Meta::default();
+    decode_head(&frame.head, frame.body.len() as usize, &server.limits, &mut meta).ok()?;
     // A copy, because an identity that keeps them must not keep the buffer of the request.
     meta.request.map(|_| Bytes::copy_from_slice(meta.authentication_data.unwrap_or_default()))
 }

@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 
 use ucrpc_transport::{Announcement, Planner, RecvPlan};
 
-use crate::server::ServerInner;
+use crate::server::shared::ServerInner;
 use crate::wire::{Step, parse};
 
 /// Plans the attachments of methods that receive them on demand.

@@ -1,3 +1,0 @@
-//! The former path of the framer.
-
-pub use crate::streams::PrpcFramer;

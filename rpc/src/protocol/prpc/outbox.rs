@@ -1,3 +1,0 @@
-//! The former path of the outbox.
-
-pub(crate) use crate::streams::Outbox;

@@ -1,3 +1,0 @@
-//! The former path of the streams.
-
-pub(crate) use crate::streams::*;

@@ -1,0 +1,190 @@
+//! The handle of a running server, and the tasks that accept its connections.
+
+use std::fmt;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::Poll;
+use std::time::{Duration, Instant};
+
+use ucrpc_transport::{Address, ConnectionInfo, Listener, lock::Mutex};
+
+use super::monitor::Monitor;
+use super::protocol::{self, Protocols};
+use super::prpc;
+use super::shared::ServerInner;
+use super::stats::ServerStats;
+use crate::alarm::Alarm;
+use crate::call::shutdown::{ServerPhase, Ticket};
+use crate::place::Place;
+
+/// A listener that both its task and the server can close.
+type Listening = Mutex<Option<Listener>>;
+
+/// A running server. Dropping it stops it immediately, without a grace period, and its addresses can be bound again at once
+/// (those of `ucx+cm://` a moment later). To know that its services are dropped with it, call [`Self::shutdown`] first.
+#[must_use = "dropping a server stops it"]
+pub struct Server {
+    pub(super) inner: Arc<ServerInner>,
+    addresses: Vec<Address>,
+    place: Place,
+    listeners: Vec<Arc<Listening>>,
+    /// Each monitor that the application has holds a clone.
+    lent: Arc<()>,
+}
+
+impl Server {
+    /// Begins to serve the connections of `listeners`.
+    pub(super) fn accept_on(
+        listeners: Vec<Listener>,
+        protocols: &Protocols,
+        inner: Arc<ServerInner>,
+        place: Place,
+    ) -> Self {
+        let addresses = listeners.iter().map(|listener| listener.local_address().clone()).collect();
+        let listeners = listeners.into_iter().map(|listener| Arc::new(Mutex::new(Some(listener)))).collect();
+        let server = Self { inner, addresses, place, listeners, lent: Arc::default() };
+        for listener in &server.listeners {
+            let (ticket, monitor, listener) = (server.inner.life.enroll(), server.own_monitor(), listener.clone());
+            let protocols = protocols.clone();
+            server.place.home().spawn_task(move || accept(monitor, protocols, ticket, listener));
+        }
+        server
+    }
+
+    /// The addresses that clients can use, in the order of [`listen`](super::ServerBuilder::listen). Port 0 is replaced by
+    /// the port that the system chose.
+    pub fn addresses(&self) -> &[Address] {
+        &self.addresses
+    }
+
+    /// The first address.
+    pub fn address(&self) -> &Address {
+        &self.addresses[0]
+    }
+
+    /// The server's counters.
+    pub fn stats(&self) -> ServerStats {
+        self.inner.stats()
+    }
+
+    /// Describes each open connection: its transport, and why it does not use UCX.
+    pub fn connection_infos(&self) -> Vec<ConnectionInfo> {
+        self.inner.life.observers().iter().filter_map(|connection| connection.info().cloned()).collect()
+    }
+
+    /// A view for metrics, which does not keep the server running.
+    pub fn monitor(&self) -> Monitor {
+        Monitor { _lent: Some(self.lent.clone()), ..self.own_monitor() }
+    }
+
+    /// A monitor for a task that ends with the server.
+    pub(super) fn own_monitor(&self) -> Monitor {
+        Monitor { server: self.inner.clone(), place: self.place.clone(), _lent: None }
+    }
+
+    /// Says to health checks whether clients should use this server. It serves all calls either way. Before a
+    /// [`shutdown`](Self::shutdown), set it to `false` and wait until load balancers have noticed.
+    pub fn set_ready(&self, ready: bool) {
+        self.inner.ready.store(ready, Ordering::Relaxed);
+        self.inner.life.readiness.notify_waiters();
+    }
+
+    /// Stops gracefully. The server accepts no more connections, tells ucrpc's clients to go elsewhere, and refuses new
+    /// calls with [`ELOGOFF`](crate::Code::ELOGOFF). Running calls and open streams may end within `grace`. After that
+    /// the server drops them, and their callers get [`ELOGOFF`](crate::Code::ELOGOFF). The future is ready when all
+    /// connections are closed and all handlers are gone. Dropping the server then drops its services, unless the
+    /// application has a [`Monitor`], or a handler blocks its thread for more than a second.
+    ///
+    /// With [`Duration::MAX`], calls and streams have all the time that they need.
+    ///
+    /// # Cancel safety
+    ///
+    /// Once it was polled, the server takes no new calls. If the future is dropped, running calls are not stopped.
+    pub async fn shutdown(&self, grace: Duration) {
+        self.inner.life.advance(ServerPhase::Draining);
+        let (mut alarm, until) = (Alarm::default(), Instant::now().checked_add(grace));
+        let mut stopping = false;
+        poll_fn(|cx| {
+            if !stopping && alarm.poll(self.place.home(), until, cx).is_ready() {
+                stopping = true;
+                self.inner.life.advance(ServerPhase::Stopped);
+            }
+            self.inner.life.poll_empty(cx)
+        })
+        .await;
+        self.inner.life.advance(ServerPhase::Stopped);
+        self.released().await;
+    }
+
+    /// Waits until only the application refers to the server's state. Tasks on several threads drop their references just
+    /// after the last connection has closed. Nothing announces that, and a handler that blocks may never do it. So this
+    /// looks at growing intervals, and gives up after 1.6 s.
+    async fn released(&self) {
+        for pause in (0..14).map(|doublings| Duration::from_micros(100 << doublings)) {
+            if Arc::strong_count(&self.inner) <= Arc::strong_count(&self.lent) {
+                return;
+            }
+            self.place.home().sleep_until(Instant::now() + pause).await;
+        }
+    }
+
+    /// Waits until the server has stopped.
+    pub async fn stopped(&self) {
+        poll_fn(|cx| self.inner.life.poll_empty(cx)).await;
+    }
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        self.inner.life.advance(ServerPhase::Stopped);
+        self.listeners.iter().for_each(|listener| close(listener));
+    }
+}
+
+impl fmt::Debug for Server {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Server").field("addresses", &self.addresses).field("stats", &self.stats()).finish()
+    }
+}
+
+/// Frees the listener's address. It keeps the lock meanwhile, so that a second caller also returns only when that is done.
+fn close(listener: &Listening) {
+    *listener.lock() = None;
+}
+
+/// Accepts connections until the server stops or the listener ends. Runs on the listener's dispatcher.
+async fn accept(monitor: Monitor, protocols: Protocols, mut ticket: Ticket, listening: Arc<Listening>) {
+    let server = &monitor.server;
+    std::future::poll_fn(|cx| {
+        ticket.note(cx);
+        loop {
+            let mut listener = listening.lock();
+            let Some(listener) = listener.as_mut().filter(|_| server.life.phase() == ServerPhase::Running) else {
+                return Poll::Ready(());
+            };
+            match listener.poll_accept(cx) {
+                Poll::Pending => return Poll::Pending,
+                Poll::Ready(Err(error)) => {
+                    log!(error, %error, address = %listener.local_address(), "the listener ended");
+                    return Poll::Ready(());
+                }
+                Poll::Ready(Ok(connection)) => {
+                    let (ticket, server, place) = (server.life.enroll(), server.clone(), connection.dispatcher());
+                    let framing = connection.info().and_then(|info| info.framing);
+                    match protocols.iter().find(|(name, _)| Some(*name) == framing) {
+                        None => place.spawn_task(move || prpc::serve(server, ticket, connection)),
+                        Some((_, other)) => {
+                            let (other, monitor) = (other.clone(), monitor.clone());
+                            place.spawn_task(move || protocol::serve(other, ticket, connection, monitor));
+                        }
+                    }
+                }
+            }
+        }
+    })
+    .await;
+    // A shutdown waits for the ticket, and the protocols are the application's values.
+    drop(protocols);
+    close(&listening);
+}

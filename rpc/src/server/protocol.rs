@@ -1,0 +1,44 @@
+//! The protocols that a server speaks next to brpc's.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::Poll;
+
+use ucrpc_transport::{Connection, framing::Framer};
+
+use super::monitor::Monitor;
+use crate::call::shutdown::{ServerPhase, Ticket};
+
+/// Protocols by the names of their framers.
+pub(super) type Protocols = Vec<(&'static str, Arc<dyn Protocol>)>;
+
+/// Another protocol on a server's ports: see [`ServerBuilder::protocol`](crate::server::ServerBuilder::protocol). The
+/// first bytes that a client sends decide which protocol serves it.
+pub trait Protocol: Send + Sync + 'static {
+    /// Recognises the protocol, and finds the ends of its frames. Its name identifies the protocol.
+    fn framer(&self) -> Arc<dyn Framer>;
+
+    /// All framers of a protocol that has several forms, such as HTTP/1 and HTTP/2. Default: [`Self::framer`] alone.
+    /// [`ConnectionInfo::framing`](ucrpc_transport::ConnectionInfo::framing) names the one that has recognised a client.
+    fn framers(&self) -> Vec<Arc<dyn Framer>> {
+        vec![self.framer()]
+    }
+
+    /// Serves a connection, as a local task of its dispatcher. The future should end soon after
+    /// [`Monitor::stopping`] is ready. At the end of the grace period, the server drops it. [`Monitor::calls`] lets it
+    /// call services.
+    fn serve(&self, connection: Connection, server: Monitor) -> Pin<Box<dyn Future<Output = ()>>>;
+}
+
+/// Serves a connection of another protocol until it ends or the server has stopped.
+pub(crate) async fn serve(protocol: Arc<dyn Protocol>, mut ticket: Ticket, connection: Connection, server: Monitor) {
+    ticket.observe(&connection.sender());
+    let life = server.server.life.clone();
+    let mut serving = protocol.serve(connection, server);
+    poll_fn(|cx| {
+        ticket.note(cx);
+        if life.phase() == ServerPhase::Stopped { Poll::Ready(()) } else { serving.as_mut().poll(cx) }
+    })
+    .await;
+}

@@ -1,0 +1,13 @@
+//! Serves brpc's protocol on a connection.
+
+mod arrivals;
+mod brpc_codes;
+mod gate;
+mod methods;
+mod on_demand;
+mod replies;
+mod session;
+mod tasks;
+
+pub(super) use self::on_demand::OnDemand;
+pub(super) use self::session::serve;
