@@ -219,7 +219,7 @@ impl StreamWriter {
     fn poll_write(&mut self, more: bool, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
         let stream = &self.owner.0;
         let mut state = stream.lock();
-        let written = state.poll_write(&mut self.pending, more, &stream.table.limits, cx);
+        let written = state.poll_write(&mut self.pending, more, stream, cx);
         if written.is_pending() {
             state.writer = Some(cx.waker().clone());
             drop(state);

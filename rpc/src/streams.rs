@@ -1,6 +1,7 @@
 //! What the client and the server share on a connection of brpc's protocol: cutting and decoding its frames, sending them in
 //! order, and its streams. This layer imports neither of them.
 
+mod backpressure;
 mod calls;
 mod core;
 mod flow;
@@ -11,6 +12,7 @@ mod parts;
 mod reading;
 mod received;
 
+pub(crate) use self::backpressure::Backpressure;
 pub(crate) use self::calls::Offered;
 pub(crate) use self::core::{Opener, OpeningEnd, Owner, StreamCore, StreamEnd, Streams, disown};
 pub(crate) use self::flow::UnsentBytes;
@@ -20,5 +22,4 @@ pub(crate) use self::outbox::Outbox;
 pub(crate) use self::parts::{
     Incoming, PROBE_ID, connection_config, decode_frame, decode_head, range, split_payload, too_large, transport_name,
 };
-pub(crate) use self::reading::Backpressure;
 pub(crate) use crate::wire::{body, frame};

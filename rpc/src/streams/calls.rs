@@ -85,7 +85,7 @@ impl StreamCore {
         if !message.is_empty() {
             let mut cx = Context::from_waker(Waker::noop());
             // There is room: this is the only message.
-            let written = self.lock().poll_write(&mut Some(message.into()), true, &self.table.limits, &mut cx);
+            let written = self.lock().poll_write(&mut Some(message.into()), true, self, &mut cx);
             if !matches!(written, Poll::Ready(Ok(()))) {
                 return self.reset();
             }
@@ -151,7 +151,7 @@ impl StreamCore {
     }
 
     pub(crate) fn dispatcher(&self) -> Dispatcher {
-        self.lock().outbox.dispatcher()
+        self.lock().dispatcher.clone()
     }
 
     /// Sends an end frame after the frames that wait. False if the peer cannot be told, or the stream has ended.

@@ -1,20 +1,24 @@
 //! The state that a stream's halves share with its connection, and the streams of a connection.
 
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, MutexGuard, OnceLock};
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
-use ucrpc_transport::{Frame, Sender, lock::Mutex};
+use rustc_hash::FxHashMap;
+use ucrpc_transport::{Dispatcher, Frame, Sender, lock::Mutex};
 
 use super::outbox::Outbox;
 use super::reading::Reading;
 use super::received::{Budget, Received};
 use crate::call::encode_error;
-use crate::wire::stream::{Stream, StreamConfig, StreamError, StreamEvent, WriteError};
-use crate::wire::{GRANT, Grants, Limits, Segments, Signal, StreamFrameKind, StreamFrameMeta, StreamSettings, body};
+use crate::wire::stream::{Stream, StreamConfig, StreamError, StreamEvent, WINDOW, WriteError};
+use crate::wire::{GRANT, Grants, Limits, Segments, Signal, StreamFrameKind, StreamFrameMeta, StreamSettings};
 use crate::{Code, Status};
+
+/// With this many streams on a connection, other threads leave writing to the dispatcher's next turn. With fewer, writing
+/// immediately is quicker.
+const DEFER_FROM: usize = 5;
 
 /// How a stream ended.
 #[derive(Debug, Clone)]
@@ -38,6 +42,7 @@ pub(crate) struct StreamState {
     pub(super) received: Received,
     pub(super) grants: Grants,
     pub(super) outbox: Outbox,
+    pub(super) dispatcher: Dispatcher,
     /// A task sends what waits in the outbox.
     draining: bool,
     /// On the client: the call that opens the stream.
@@ -209,8 +214,18 @@ impl StreamCore {
         }
     }
 
+    /// Returns true if other streams of the connection are likely to send soon, so that their frames can share a write.
+    fn others_follow(&self, state: &StreamState) -> bool {
+        if state.dispatcher.is_current() {
+            return ucrpc_transport::more_tasks();
+        }
+        // One busy stream among idle ones must not wait for the dispatcher.
+        self.table.len() >= DEFER_FROM && self.table.last_sender.swap(self.id, Ordering::Relaxed) != self.id
+    }
+
     /// Sends what waits. If there is no room, a task goes on with it, so that readers and closed streams need not wait.
     pub(super) fn flush_or_drain(self: &Arc<Self>, state: &mut StreamState) {
+        state.outbox.expect_more(self.others_follow(state));
         let flushed = state.outbox.flush();
         if flushed.is_err() {
             // The connection has ended: no frame of a stream is larger than it allows.
@@ -224,7 +239,7 @@ impl StreamCore {
                 state.draining = false;
                 Poll::Ready(())
             });
-            state.outbox.dispatcher().spawn_task(move || drain);
+            state.dispatcher.spawn_task(move || drain);
         }
     }
 
@@ -248,8 +263,8 @@ impl StreamCore {
         // A server keeps the data of its client's end frame like a message. On a client, it is the call's response.
         let is_kept = meta.kind == StreamFrameKind::Data || (meta.kind == StreamFrameKind::End && state.serves);
         if is_kept && !state.wire.is_opening() {
-            let StreamState { received, wire, outbox, .. } = &mut *state;
-            received.join(self, wire.config(), || outbox.dispatcher());
+            let StreamState { received, wire, dispatcher, .. } = &mut *state;
+            received.join(self, wire.config(), dispatcher);
             data = received.count(data);
         }
         let shortage = state.received.shortage();
@@ -284,10 +299,14 @@ impl StreamCore {
                 state.grants.note_grant(meta);
                 wake(state);
             }
+            StreamEvent::None if meta.kind == WINDOW => state.wire.note_window(meta),
             StreamEvent::None => {}
             StreamEvent::Response(bytes) => return Some(OpeningEnd::Response(self.clone(), bytes)),
             StreamEvent::Message(message) => {
                 state.received.push(message);
+                if let Some(feedback) = state.wire.poll_postponed_feedback() {
+                    self.tell(&mut state, &feedback);
+                }
                 self.grant(&mut state);
                 let reader = state.reader.take();
                 drop(state);
@@ -357,7 +376,7 @@ impl StreamState {
         &mut self,
         message: &mut Option<Segments>,
         more: bool,
-        limits: &Limits,
+        stream: &StreamCore,
         cx: &mut Context<'_>,
     ) -> Poll<Result<(), Status>> {
         if let Some(status) = self.ended() {
@@ -386,12 +405,17 @@ impl StreamState {
             }
             Err(error) => return Poll::Ready(Err(Status::new(Code::ECLOSE, error.to_string()))),
         };
+        // The window is announced before the second message, because a stream with only one gains nothing from it.
+        let window = if self.grants.written() == 1 { self.wire.window_frame() } else { None };
+        if let Some(Ok(head)) = window.map(|meta| meta.encode_head(0, &Limits::DEFAULT)) {
+            self.outbox.push(Frame::from(head));
+        }
         self.grants.note_written();
         for (meta, data) in frames {
-            let head = meta.encode_head(data.len(), limits);
-            let head = head.map_err(|error| Status::new(Code::EMSGSIZE, error.to_string()))?;
-            self.outbox.push(Frame::new(head, body(data)));
+            let frame = meta.encode_frame(data, &stream.table.limits);
+            self.outbox.push(frame.map_err(|error| Status::new(Code::EMSGSIZE, error.to_string()))?);
         }
+        self.outbox.expect_more(stream.others_follow(self));
         if more { Poll::Ready(Ok(())) } else { self.poll_flush(cx) }
     }
 
@@ -415,7 +439,11 @@ pub(crate) fn disown(sender: &Sender, meta: &StreamFrameMeta) {
 
 /// The streams of one connection.
 pub(crate) struct Streams {
-    open: Mutex<HashMap<i64, Arc<StreamCore>>>,
+    open: Mutex<FxHashMap<i64, Arc<StreamCore>>>,
+    /// The length of `open`, for those that do not need its lock.
+    len: AtomicUsize,
+    /// The stream that has sent the last frame.
+    last_sender: AtomicI64,
     next_id: AtomicI64,
     pub(crate) limits: Limits,
     max: usize,
@@ -433,18 +461,20 @@ impl Streams {
     /// An empty table for at most `max` streams.
     pub(crate) fn new(limits: Limits, max: usize) -> Arc<Self> {
         let (open, next_id, stray) = (Mutex::default(), AtomicI64::new(1), AtomicU64::new(0));
-        let (when_empty, unsent, budget, reading) = Default::default();
-        Arc::new(Self { open, next_id, limits, max, when_empty, stray, unsent, budget, reading })
+        let (len, last_sender, when_empty, unsent, budget, reading) = Default::default();
+        Arc::new(Self { open, len, last_sender, next_id, limits, max, when_empty, stray, unsent, budget, reading })
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<i64, Arc<StreamCore>>> {
+    fn lock(&self) -> MutexGuard<'_, FxHashMap<i64, Arc<StreamCore>>> {
         self.open.lock()
     }
 
     fn remove(&self, id: i64) {
         let (gone, empty) = {
             let mut open = self.lock();
-            (open.remove(&id), open.is_empty())
+            let gone = open.remove(&id);
+            self.len.store(open.len(), Ordering::Release);
+            (gone, open.is_empty())
         };
         drop(gone);
         if empty {
@@ -492,6 +522,7 @@ impl Streams {
             received: Received::default(),
             grants: Grants::default(),
             outbox,
+            dispatcher: sender.dispatcher(),
             draining: false,
             call,
             finished: false,
@@ -503,6 +534,7 @@ impl Streams {
         };
         let stream = Arc::new(StreamCore { state: Mutex::new(state), table: self.clone(), id });
         open.insert(id, stream.clone());
+        self.len.store(open.len(), Ordering::Release);
         Ok(stream)
     }
 
@@ -540,6 +572,6 @@ impl Streams {
 
     /// The number of open streams.
     pub(crate) fn len(&self) -> usize {
-        self.lock().len()
+        self.len.load(Ordering::Acquire)
     }
 }

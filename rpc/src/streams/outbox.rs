@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::task::{Context, Poll, ready};
 
-use ucrpc_transport::{Dispatcher, Frame, SendError, Sender};
+use ucrpc_transport::{Frame, SendError, Sender};
 
 use crate::wire::Limits;
 
@@ -18,12 +18,14 @@ pub(crate) struct Outbox {
     waiting: VecDeque<Frame>,
     /// Bytes of the frames that wait, from when the transport had no room until all are sent.
     stuck: usize,
+    /// Other frames of the connection follow those that wait.
+    expects_more: bool,
 }
 
 impl Outbox {
     /// An empty outbox. It allocates nothing.
     pub(crate) fn new(sender: Sender) -> Self {
-        Self { sender, waiting: VecDeque::new(), stuck: 0 }
+        Self { sender, waiting: VecDeque::new(), stuck: 0, expects_more: false }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -36,9 +38,9 @@ impl Outbox {
         self.stuck
     }
 
-    /// The dispatcher of the connection.
-    pub(crate) fn dispatcher(&self) -> Dispatcher {
-        self.sender.dispatcher()
+    /// Says whether other frames of the connection follow the next flush, so that the dispatcher writes them together.
+    pub(crate) fn expect_more(&mut self, more: bool) {
+        self.expects_more = more;
     }
 
     /// The longest frame that the peer accepts, bytes.
@@ -88,7 +90,7 @@ impl Outbox {
     /// Sends frames while there is room. True if none is left.
     #[inline]
     pub(crate) fn flush(&mut self) -> Result<bool, SendError> {
-        let more = self.waiting.len() > 1;
+        let more = self.expects_more || self.waiting.len() > 1;
         while let Some(frame) = self.waiting.pop_front() {
             let stuck = self.stuck;
             if stuck > 0 {

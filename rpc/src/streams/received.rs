@@ -2,21 +2,20 @@
 //!
 //! A writer may fill its window without asking, so the windows of many streams can exceed any memory. Together they may hold as
 //! much as the dispatcher's receive quota. They are counted apart from the frames in the transport, so that unread streams
-//! cannot keep calls from being read. At the limit, connections [wait for their readers](super::reading). If the one with the most
+//! cannot keep calls from being read. At the limit, connections [wait for their readers](super::backpressure). If the one with the most
 //! unread messages has no reader to wait for, it loses its fullest streams.
 
-use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use slab::Slab;
 use ucrpc_transport::{Dispatcher, Purpose, lock::Mutex};
 
-use super::StreamCore;
+use super::core::{StreamCore, StreamEnd};
 use super::reading::Reading;
 use crate::wire::Segments;
 use crate::wire::stream::StreamConfig;
@@ -43,20 +42,19 @@ pub(super) struct Budget {
 }
 
 impl Budget {
-    /// The budget of the dispatcher that runs on this thread.
+    /// The budget of a dispatcher. Several threads may read its connections.
     fn of(dispatcher: &Dispatcher) -> Arc<Self> {
-        thread_local!(static BUDGETS: RefCell<Vec<(u64, Weak<Budget>)>> = const { RefCell::new(Vec::new()) });
-        BUDGETS.with_borrow_mut(|all| {
-            all.retain(|(_, budget)| budget.strong_count() > 0);
-            let known = all.iter().filter(|(id, _)| *id == dispatcher.id()).find_map(|(_, budget)| budget.upgrade());
-            known.unwrap_or_else(|| {
-                let quota = dispatcher.pool().quota(Purpose::Receive);
-                let (limit, used) = (AtomicU64::new(quota), AtomicU64::new(0));
-                let budget =
-                    Arc::new(Self { quota, limit, used, streams: Mutex::default(), spared_until: Mutex::default() });
-                all.push((dispatcher.id(), Arc::downgrade(&budget)));
-                budget
-            })
+        static BUDGETS: std::sync::Mutex<Vec<(u64, Weak<Budget>)>> = std::sync::Mutex::new(Vec::new());
+        let mut all = BUDGETS.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|(_, budget)| budget.strong_count() > 0);
+        let known = all.iter().filter(|(id, _)| *id == dispatcher.id()).find_map(|(_, budget)| budget.upgrade());
+        known.unwrap_or_else(|| {
+            let quota = dispatcher.pool().quota(Purpose::Receive);
+            let (limit, used) = (AtomicU64::new(quota), AtomicU64::new(0));
+            let budget =
+                Arc::new(Self { quota, limit, used, streams: Mutex::default(), spared_until: Mutex::default() });
+            all.push((dispatcher.id(), Arc::downgrade(&budget)));
+            budget
         })
     }
 
@@ -118,7 +116,7 @@ impl StreamCore {
         if state.end.is_none() {
             self.break_off(state, status);
         } else {
-            state.end = Some(super::StreamEnd::Broken(status));
+            state.end = Some(StreamEnd::Broken(status));
         }
     }
 }
@@ -144,10 +142,10 @@ struct Share {
 }
 
 impl Received {
-    /// Makes the stream's messages count. Call this on the thread of its dispatcher.
-    pub(super) fn join(&mut self, stream: &Arc<StreamCore>, config: &StreamConfig, on: impl FnOnce() -> Dispatcher) {
+    /// Makes the stream's messages count.
+    pub(super) fn join(&mut self, stream: &Arc<StreamCore>, config: &StreamConfig, on: &Dispatcher) {
         self.share.get_or_insert_with(|| {
-            let budget = stream.table.budget.get_or_init(|| Budget::of(&on())).clone();
+            let budget = stream.table.budget.get_or_init(|| Budget::of(on)).clone();
             if config.max_message > StreamConfig::default().max_message {
                 // Whoever allows such messages needs no second setting for one of them.
                 budget.limit.fetch_max(config.max_unconsumed, Ordering::Relaxed);

@@ -35,6 +35,11 @@ impl Grants {
         self.written += 1;
     }
 
+    /// How many messages this side has written.
+    pub(crate) fn written(&self) -> u64 {
+        self.written
+    }
+
     /// Takes a grant of the peer.
     pub(crate) fn note_grant(&mut self, meta: &StreamFrameMeta) {
         self.allowed = self.allowed.max(meta.consumed_size.and_then(|allowed| u64::try_from(allowed).ok()));

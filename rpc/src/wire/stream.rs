@@ -10,8 +10,9 @@
 //!
 //! **The window.** A writer may write while `written - consumed < window`. These are bytes of messages, without the
 //! frames around them. `consumed` is what the reader has reported in feedback frames. So the last message may exceed
-//! the window, as in brpc. The reader does not know the writer's window. It reports after each
-//! [`StreamConfig::feedback_step`] bytes, and when it has consumed everything that has arrived.
+//! the window, as in brpc. The reader reports after each [`StreamConfig::feedback_step`] bytes, and when it has consumed
+//! everything that has arrived. If the writer has announced its window, the reader postpones the latter report until the
+//! writer may need it. Otherwise each message of an interactive stream would cost a second frame.
 //!
 //! **Closing** ends both directions. Messages that have arrived by then are still delivered. If both sides are ucrpc,
 //! they can end one direction alone, and say whether its messages are complete: see [`StreamFrameKind::End`].
@@ -23,6 +24,9 @@ use super::{Segments, StreamFrameKind, StreamFrameMeta, StreamSettings};
 
 /// The id that a server sends if it does not accept a stream.
 pub const INVALID_STREAM_ID: i64 = -1;
+
+/// The kind of the frame whose `consumed_size` is the window of its sender. A peer that does not know the kind ignores it.
+pub(crate) const WINDOW: StreamFrameKind = StreamFrameKind::Other(125);
 
 /// Limits of a stream, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -158,6 +162,8 @@ struct Peer {
     need_feedback: bool,
     reads: bool,
     ends: bool,
+    /// Its window, or 0 if it has not announced that.
+    window: u64,
 }
 
 /// One side of a stream.
@@ -176,6 +182,8 @@ pub struct Stream {
     received: u64,
     consumed: u64,
     reported: u64,
+    /// The reader had caught up, and has postponed its report.
+    owes_feedback: bool,
     partial: Segments,
     partial_len: usize,
 }
@@ -197,6 +205,7 @@ impl Stream {
             received: 0,
             consumed: 0,
             reported: 0,
+            owes_feedback: false,
             partial: Segments::new(),
             partial_len: 0,
         }
@@ -234,6 +243,7 @@ impl Stream {
                 need_feedback: peer.need_feedback,
                 reads: peer.writable,
                 ends: peer.ends,
+                window: 0,
             });
         }
     }
@@ -396,10 +406,37 @@ impl Stream {
         if unreported == 0 || !(idle || unreported >= self.config.feedback_step) {
             return None;
         }
-        self.reported = self.consumed;
+        self.owes_feedback = true;
+        if unreported >= self.config.feedback_step { Some(self.feedback(peer)) } else { self.poll_postponed_feedback() }
+    }
+
+    /// The postponed feedback, once the writer has used half of its window. Call this after each message that arrives, so that the
+    /// writer gets its whole window even if the application has stopped reading.
+    pub(crate) fn poll_postponed_feedback(&mut self) -> Option<StreamFrameMeta> {
+        let peer = self.peer.filter(|peer| self.owes_feedback && self.received - self.reported >= peer.window / 2)?;
+        Some(self.feedback(peer))
+    }
+
+    /// The frame that announces this side's window, if there is one and the peer is ucrpc.
+    pub(crate) fn window_frame(&self) -> Option<StreamFrameMeta> {
+        let peer = self.peer.filter(|peer| peer.ends && self.config.window > 0)?;
+        let consumed_size = Some(i64::try_from(self.config.window).unwrap_or(i64::MAX));
+        // It does not name its sender's stream, so a peer whose stream has ended does not answer with a reset.
+        Some(StreamFrameMeta { consumed_size, ..StreamFrameMeta::new(WINDOW, peer.id, None) })
+    }
+
+    /// Takes the peer's [`Self::window_frame`]. A false one delays only the peer's own messages.
+    pub(crate) fn note_window(&mut self, meta: &StreamFrameMeta) {
+        if let Some(peer) = &mut self.peer {
+            peer.window = meta.consumed_size.and_then(|window| u64::try_from(window).ok()).unwrap_or(0);
+        }
+    }
+
+    fn feedback(&mut self, peer: Peer) -> StreamFrameMeta {
+        (self.reported, self.owes_feedback) = (self.consumed, false);
         let mut meta = StreamFrameMeta::new(StreamFrameKind::Feedback, peer.id, Some(self.id));
         meta.consumed_size = i64::try_from(self.consumed).ok();
-        Some(meta)
+        meta
     }
 
     /// The frame that says that this side will write no more. `None` if the peer does not understand it.
@@ -457,5 +494,84 @@ pub fn response_frame(client: i64, server: Option<i64>) -> StreamFrameMeta {
     StreamFrameMeta {
         has_continuation: Some(false),
         ..StreamFrameMeta::new(StreamFrameKind::Data, client, Some(source))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A writer and its reader, and the feedback frames between them.
+    struct Pair {
+        writer: Stream,
+        reader: Stream,
+        reports: usize,
+    }
+
+    impl Pair {
+        fn new(window: u64) -> Self {
+            let mut writer = Stream::client(1, StreamConfig { window, ..StreamConfig::default() });
+            let mut reader = Stream::server(2, &writer.settings(true), StreamConfig::default());
+            writer.connect(&reader.settings(true));
+            reader.note_window(&writer.window_frame().unwrap());
+            Self { writer, reader, reports: 0 }
+        }
+
+        fn report(&mut self, report: Option<StreamFrameMeta>) {
+            self.reports += report.iter().map(|report| self.writer.handle_frame(report, Bytes::new()).unwrap()).count();
+        }
+
+        /// Returns false if the window is full.
+        fn write(&mut self, len: usize) -> bool {
+            let Ok(frames) = self.writer.write(vec![7; len].into()) else { return false };
+            for (meta, data) in frames {
+                self.reader.handle_frame(&meta, data.into_bytes()).unwrap();
+            }
+            let report = self.reader.poll_postponed_feedback();
+            self.report(report);
+            true
+        }
+
+        fn exchange(&mut self, len: usize) {
+            assert!(self.write(len), "the writer waits for a reader that has caught up");
+            self.reader.consume(len);
+            let report = self.reader.poll_feedback();
+            self.report(report);
+        }
+    }
+
+    #[test]
+    fn a_reader_that_has_caught_up_never_holds_back_a_writer() {
+        let mut random = fastrand::Rng::with_seed(1);
+        for window in (1..=130).chain([1023, 4096, 16 << 10]) {
+            let mut pair = Pair::new(window);
+            for _ in 0..20 {
+                (0..random.usize(1..20)).for_each(|_| pair.exchange(random.usize(..=window as usize / 3 + 2)));
+                // The whole window is there while the application does not read.
+                let len = window.div_ceil(64) as usize;
+                let written = (0..).take_while(|_| pair.write(len)).count();
+                assert_eq!(written, (window as usize).div_ceil(len), "a window of {window}");
+                pair.reader.consume(written * len);
+                let report = pair.reader.poll_feedback();
+                pair.report(report);
+            }
+        }
+    }
+
+    #[test]
+    fn an_interactive_stream_reports_twice_for_each_window() {
+        let mut pair = Pair::new(16 << 10);
+        (0..1024).for_each(|_| pair.exchange(64));
+        assert!((8..=9).contains(&pair.reports), "{}", pair.reports);
+    }
+
+    #[test]
+    fn an_invalid_window_brings_a_report_for_each_message() {
+        for consumed_size in [None, Some(-1), Some(0)] {
+            let mut pair = Pair::new(1);
+            pair.reader.note_window(&StreamFrameMeta { consumed_size, ..StreamFrameMeta::new(WINDOW, 2, None) });
+            (0..10).for_each(|_| pair.exchange(1));
+            assert_eq!(pair.reports, 10);
+        }
     }
 }

@@ -1,10 +1,18 @@
 //! The metas of brpc's streaming protocol.
 
-use bytes::{BufMut, Bytes, BytesMut};
-use ucrpc_transport::gather::LARGE;
+use bytes::Bytes;
+use ucrpc_transport::{Frame, gather::LARGE, small};
 
-use super::pb::{Back, Count, LEN, Reader, Seen, Sink, padding, signed, write_padding};
-use super::{EncodeError, FRAME_HEADER_LEN, Limits, MetaError, STRM_MAGIC};
+use super::header::{FRAME_HEADER_LEN, Header};
+use super::pb::{APART, Back, Count, LEN, Reader, Seen, Sink, padding, signed, write_padding};
+use super::{EncodeError, Limits, MetaError, Segments, body};
+
+/// Bytes of the header and the longest meta of a stream's frame, which has 48, or of a padded one.
+const LONGEST_HEAD: usize = APART;
+const _: () = assert!(LONGEST_HEAD >= FRAME_HEADER_LEN + 48);
+
+/// The most data that is copied into the head of its frame, bytes.
+const SHORT_DATA: usize = 1 << 10;
 
 /// What each side says about a stream: the client in the request that opens it, and the server in the response.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -194,27 +202,39 @@ impl StreamFrameMeta {
     ///
     /// If the frame would be longer than `limits` allow.
     pub fn encode_head(&self, data_len: usize, limits: &Limits) -> Result<Bytes, EncodeError> {
-        let mut meta_len = self.encoded_len();
-        let mut size = meta_len as u64 + data_len as u64;
-        let limit = u64::from(limits.max_body_size);
+        self.encode_with(data_len, &[], limits)
+    }
+
+    /// Encodes a frame for the transport. Short data is copied behind the meta, which costs less than a body.
+    pub(crate) fn encode_frame(&self, data: Segments, limits: &Limits) -> Result<Frame, EncodeError> {
+        match data.pieces() {
+            [short] if short.len() <= SHORT_DATA => self.encode_with(short.len(), short, limits).map(Frame::from),
+            _ => Ok(Frame::new(self.encode_head(data.len(), limits)?, body(data))),
+        }
+    }
+
+    /// Encodes header and meta for `data_len` bytes of data, and appends `data`.
+    fn encode_with(&self, data_len: usize, data: &[u8], limits: &Limits) -> Result<Bytes, EncodeError> {
+        let mut head = [0; LONGEST_HEAD];
+        let mut back = Back::new(&mut head);
+        self.write(&mut back);
+        let mut meta_len = back.len();
+        let (size, limit) = (meta_len as u64 + data_len as u64, u64::from(limits.max_body_size));
         if size > limit {
             return Err(EncodeError::BodyTooLarge { size, limit });
         }
-        let padding = if data_len < LARGE { 0 } else { padding(FRAME_HEADER_LEN + meta_len) };
-        if size + padding as u64 <= limit {
+        let padding = padding(FRAME_HEADER_LEN + meta_len);
+        if data_len >= LARGE && size + padding as u64 <= limit {
             meta_len += padding;
-            size += padding as u64;
+            write_padding(&mut head[LONGEST_HEAD - meta_len..][..padding]);
         }
-        let mut head = BytesMut::zeroed(FRAME_HEADER_LEN + meta_len);
-        let mut header = &mut head[..FRAME_HEADER_LEN];
-        header.put_slice(&STRM_MAGIC);
-        header.put_u32(size as u32);
-        header.put_u32(meta_len as u32);
-        let mut meta = Back::new(&mut head[FRAME_HEADER_LEN..]);
-        self.write(&mut meta);
-        let unused = meta_len - meta.len();
-        write_padding(&mut head[FRAME_HEADER_LEN..FRAME_HEADER_LEN + unused]);
-        Ok(head.freeze())
+        let header = Header { is_prpc: false, body: (meta_len + data_len) as u32, meta: meta_len as u32 };
+        let head = &mut head[LONGEST_HEAD - meta_len - FRAME_HEADER_LEN..];
+        head[..FRAME_HEADER_LEN].copy_from_slice(header.encode().as_flattened());
+        let mut frame = small::buffer(head.len() + data.len());
+        frame.extend_from_slice(head);
+        frame.extend_from_slice(data);
+        Ok(frame.freeze())
     }
 
     fn write(&self, sink: &mut impl Sink) {
