@@ -8,10 +8,10 @@ use ucrpc_transport::queue::spare::Spares;
 /// Has the default value until somebody writes to it. Only then does it take memory: that of an earlier box which this
 /// thread has dropped, if there is one.
 #[derive(Debug, Default)]
-pub(crate) struct LazyBox<T: StaticDefault>(Option<Box<T>>);
+pub(super) struct LazyBox<T: StaticDefault>(Option<Box<T>>);
 
 /// A type that [`LazyBox`] can hold.
-pub(crate) trait StaticDefault: Default + 'static {
+pub(super) trait StaticDefault: Default + 'static {
     /// The default value.
     fn static_default() -> &'static Self;
 
@@ -23,18 +23,18 @@ pub(crate) trait StaticDefault: Default + 'static {
 }
 
 impl<T: StaticDefault> LazyBox<T> {
-    pub(crate) fn new(value: T) -> Self {
+    pub(super) fn new(value: T) -> Self {
         Self(Some(Box::new(value)))
     }
 
     /// The values, if any may have been set.
     #[inline]
-    pub(crate) fn set(&mut self) -> Option<&mut T> {
+    pub(super) fn set(&mut self) -> Option<&mut T> {
         self.0.as_deref_mut()
     }
 
     #[inline]
-    pub(crate) fn is_unset(&self) -> bool {
+    pub(super) fn is_unset(&self) -> bool {
         self.0.is_none()
     }
 }

@@ -1,11 +1,40 @@
-//! What a caller gets.
+//! What a handler sends with its message, and what a caller gets.
 
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::Metadata;
-use crate::wire::StreamSettings;
+use crate::codec::{ChecksumType, CompressType};
+use crate::wire::{Segments, StreamSettings};
+
+/// Everything that a response carries except the message.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct ResponseParts {
+    /// Bytes that travel next to the message, without copies.
+    pub attachment: Segments,
+    /// Custom metadata.
+    pub metadata: Metadata,
+    /// How the message is compressed.
+    pub compress: CompressType,
+    /// How message and attachment are protected against corruption.
+    pub checksum: ChecksumType,
+    /// Whether the checksum also covers the attachment.
+    pub checksum_attachment: bool,
+    /// This side's settings of the stream that the call opens, if the handler has accepted it.
+    pub stream: Option<StreamSettings>,
+}
+
+impl ResponseParts {
+    /// Whether the response has a message and nothing else.
+    #[inline]
+    pub(crate) fn is_bare(&self) -> bool {
+        let Self { attachment, metadata, compress, checksum, checksum_attachment: _, stream } = self;
+        let whole = *compress == CompressType::None && *checksum == ChecksumType::None;
+        whole && attachment.is_empty() && metadata.is_empty() && stream.is_none()
+    }
+}
 
 /// The response to a raw call. Its message is not decoded.
 #[derive(Debug, Clone, Default)]

@@ -5,7 +5,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use super::{CallContext, CallOptions, Metadata, Trace};
+use super::{CallOptions, Metadata, Trace};
 
 const STATE: &str = "tracestate";
 
@@ -59,7 +59,7 @@ impl TraceParent {
         })
     }
 
-    fn find(metadata: &Metadata) -> Option<Self> {
+    pub(super) fn find(metadata: &Metadata) -> Option<Self> {
         Self::parse(metadata.get(Self::KEY)?)
     }
 }
@@ -79,13 +79,6 @@ impl From<TraceParent> for Trace {
 /// brpc's ids for a call that has only W3C's.
 pub(super) fn brpc_ids(metadata: &Metadata) -> Option<Trace> {
     TraceParent::find(metadata).map(Trace::from)
-}
-
-impl CallContext {
-    /// The trace that this call is part of, in W3C's form: the caller's `traceparent`, or else brpc's ids.
-    pub fn trace_parent(&self) -> Option<TraceParent> {
-        TraceParent::find(&self.metadata).or_else(|| TraceParent::from_brpc(self.trace?))
-    }
 }
 
 /// What nested calls inherit in addition to [`Inherited`](super::Inherited). Only traced calls pay for it.

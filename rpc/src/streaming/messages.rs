@@ -10,9 +10,9 @@ use futures_core::Stream;
 use tokio::sync::mpsc;
 use ucrpc_transport::Dispatcher;
 
-use super::TimeSlice;
+use super::time_slice::TimeSlice;
 use crate::call::RawResponse;
-use crate::server::Stopping;
+use crate::call::shutdown::Stopping;
 use crate::{CallContext, Code, Status};
 
 type Items<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;

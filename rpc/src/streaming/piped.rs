@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 
 use super::Streaming;
 use crate::Status;
-use crate::call::ResponseParts;
+use crate::call::{CallContext, ResponseParts};
 use crate::wire::MessageBuf;
 
 /// What a handler that returns a stream sends before its call ends.
@@ -67,6 +67,16 @@ impl Piped {
             let Some(batch) = poll_fn(|cx| Pin::new(&mut batches).poll_next(cx)).await else { return Ok(()) };
             room.send(Streamed::Messages(batch?));
         }
+    }
+}
+
+impl CallContext {
+    pub(crate) fn set_piped(&mut self, piped: Piped) {
+        self.set_carrier(Some(piped));
+    }
+
+    pub(super) fn take_piped(&mut self) -> Option<Piped> {
+        self.carrier::<Option<Piped>>()?.take()
     }
 }
 

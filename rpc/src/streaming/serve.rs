@@ -18,11 +18,11 @@ use futures_core::Stream;
 use prost::Message;
 use ucrpc_transport::lock::Mutex;
 
-use super::{Piped, StreamReader, StreamWriter, Streaming, Unsent};
+use super::{ByteStream, Piped, StreamReader, StreamWriter, Streaming, Unsent};
 use crate::Status;
-use crate::call::{CallContext, Opening, ResponseParts};
+use crate::call::{CallContext, ResponseParts};
 use crate::codec::decode_request_message;
-use crate::streams::Owner;
+use crate::streams::{Opening, Owner};
 use crate::wire::MessageBuf;
 
 /// The stream of a call whose method is declared with `stream`.
@@ -68,7 +68,7 @@ impl ServedStream {
             return Ok(Self(Carrier::Piped(piped)));
         }
         let (stream, opening) = context.accept_and_go_on()?;
-        let (reader, writer) = stream.split();
+        let (reader, writer) = ByteStream::new(stream).split();
         let message = || MessageBuf::encode(&Out::default(), 0);
         let response = Arc::new(FirstResponse { opening: Mutex::new(Some(opening)), message });
         Ok(Self(Carrier::Brpc(BrpcStream { reader: Some(reader), writer, response })))

@@ -7,8 +7,7 @@ use ucrpc_transport::Sender;
 use super::calls::Offered;
 use super::core::{Opener, Owner, StreamCore, Streams};
 use crate::call::{CallContext, ResponseParts, encode_success};
-use crate::streaming::{ByteStream, Piped, StreamConfig};
-use crate::wire::stream::INVALID_STREAM_ID;
+use crate::wire::stream::{INVALID_STREAM_ID, StreamConfig};
 use crate::wire::{MessageBuf, Signal, StreamSettings};
 use crate::{Code, Status};
 
@@ -23,12 +22,6 @@ pub(crate) struct StreamHost {
     /// For a response that is sent before the call ends.
     pub(crate) signal: Signal,
     pub(crate) accepted: Vec<Accepted>,
-}
-
-impl std::fmt::Debug for StreamHost {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("StreamHost").field("accepted", &self.accepted.len()).finish_non_exhaustive()
-    }
 }
 
 /// A stream that a handler accepted, until the response has been sent. If there never is a response, because the
@@ -78,33 +71,23 @@ impl Opening {
 
 impl CallContext {
     pub(crate) fn set_stream_host(&mut self, host: StreamHost) {
-        self.streams = Some(host);
-    }
-
-    pub(crate) fn set_piped(&mut self, piped: Piped) {
-        self.piped = Some(Box::new(piped));
-    }
-
-    pub(crate) fn take_piped(&mut self) -> Option<Piped> {
-        self.extras.set()?.piped.take().map(|piped| *piped)
+        self.set_carrier(host);
     }
 
     /// Takes the streams that the handler accepted. The caller opens them, or drops them to end them.
     pub(crate) fn take_accepted(&mut self) -> Vec<Accepted> {
-        let host = self.extras.set().and_then(|parts| parts.streams.as_mut());
-        host.map(|host| std::mem::take(&mut host.accepted)).unwrap_or_default()
+        self.carrier::<StreamHost>().map(|host| std::mem::take(&mut host.accepted)).unwrap_or_default()
     }
 
     /// Accepts the first stream that the call offers, or all.
     ///
     /// brpc's client reads one id for each stream that it asked for, and does not check how many there are. So the
     /// response has the invalid id for each stream that is not accepted.
-    pub(crate) fn accept_streams(&mut self, config: StreamConfig, all: bool) -> Result<Vec<ByteStream>, Status> {
+    pub(crate) fn accept_offered(&mut self, config: StreamConfig, all: bool) -> Result<Vec<Arc<StreamCore>>, Status> {
         let none = || Status::new(Code::EREQUEST, "the call offers no stream, or it was accepted before");
-        let parts = &mut *self.extras;
-        let host = parts.streams.as_mut().filter(|host| host.accepted.is_empty()).ok_or_else(none)?;
-        let offered = parts.stream.as_ref().ok_or_else(none)?;
-        let mut peer = StreamSettings { extra_stream_ids: Vec::new(), ..offered.clone() };
+        let offered = self.stream().cloned().ok_or_else(none)?;
+        let host = self.carrier::<StreamHost>().filter(|host| host.accepted.is_empty()).ok_or_else(none)?;
+        let mut peer = StreamSettings { extra_stream_ids: Vec::new(), ..offered };
         let first = Accepted(host.streams.open(&host.sender, config, Opener::Peer(&peer))?);
         let mut settings = first.0.settings();
         let mut accepted = vec![first];
@@ -118,21 +101,21 @@ impl CallContext {
             settings.extra_stream_ids.push(stream.0.id());
             accepted.push(stream);
         }
-        parts.response.stream = Some(settings);
-        let streams = accepted.iter().map(|stream| ByteStream::new(stream.0.clone())).collect();
+        let streams = accepted.iter().map(|stream| stream.0.clone()).collect();
         host.accepted = accepted;
+        self.response.stream = Some(settings);
         Ok(streams)
     }
 
     /// Accepts the first stream that the call offers, for a call that goes on after its response.
-    pub(crate) fn accept_and_go_on(&mut self) -> Result<(ByteStream, Opening), Status> {
+    pub(crate) fn accept_and_go_on(&mut self) -> Result<(Arc<StreamCore>, Opening), Status> {
         let none = || Status::new(Code::EREQUEST, "this method needs a stream, and the call offers none");
         self.stream().ok_or_else(none)?;
-        let config = self.streams.as_ref().ok_or_else(none)?.streaming;
-        let stream = self.accept_streams(config, false)?.pop().ok_or_else(none)?;
+        let config = self.carrier::<StreamHost>().ok_or_else(none)?.streaming;
+        let stream = self.accept_offered(config, false)?.pop().ok_or_else(none)?;
         let accepted = self.take_accepted();
         let settings = self.response.stream.take();
-        let host = self.streams.as_ref().ok_or_else(none)?;
+        let host = self.carrier::<StreamHost>().ok_or_else(none)?;
         let (offered, correlation_id, signal) = (host.offered.clone(), host.correlation_id, host.signal);
         Ok((stream, Opening { accepted, settings, offered, correlation_id, signal }))
     }

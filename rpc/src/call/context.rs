@@ -1,0 +1,444 @@
+//! The call that a handler serves.
+
+use std::any::Any;
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::thread::LocalKey;
+use std::time::Instant;
+
+use bytes::{Bytes, BytesMut};
+use ucrpc_transport::{RecvBuf, queue::spare::Spares};
+
+use super::lazy_box::{LazyBox, StaticDefault};
+use super::shutdown::Stopping;
+use super::{
+    Attachment, Deadline, Extensions, Heading, Inherited, Metadata, MethodName, Peer, ResponseParts, Trace,
+    TraceParent, trace_parent,
+};
+use crate::Status;
+use crate::codec::{ChecksumType, CompressType};
+use crate::wire::{Meta, RequestMeta, RpcMeta, Segments, StreamSettings};
+
+/// The call that a handler serves: what the client sent with the message, and what the handler wants to send with its
+/// response.
+#[derive(Debug)]
+pub struct CallContext {
+    method: MethodName,
+    deadline: Deadline,
+    /// `None` if no server carries the call.
+    peer: Option<Arc<Peer>>,
+    extras: LazyBox<ContextParts>,
+}
+
+/// The parts of a [`CallContext`] that most calls leave empty. They take no memory until one is set.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct ContextParts {
+    metadata: Metadata,
+    /// The memory of its texts, which later calls use again.
+    texts: Option<BytesMut>,
+    attachment: Attachment,
+    log_id: Option<i64>,
+    trace: Option<Trace>,
+    request_id: Option<Arc<str>>,
+    authentication_data: Option<Bytes>,
+    stream: Option<StreamSettings>,
+    /// What carries the call's streams. Its type belongs to a layer above, and depends on the protocol.
+    carrier: Option<Box<dyn Any + Send + Sync>>,
+    /// The name of another protocol than brpc's.
+    protocol: Option<&'static str>,
+    extensions: Extensions,
+    /// What travels with the response. It is not sent if the call fails.
+    pub response: ResponseParts,
+}
+
+impl std::ops::Deref for CallContext {
+    type Target = ContextParts;
+
+    #[inline]
+    fn deref(&self) -> &ContextParts {
+        &self.extras
+    }
+}
+
+impl std::ops::DerefMut for CallContext {
+    fn deref_mut(&mut self) -> &mut ContextParts {
+        &mut self.extras
+    }
+}
+
+/// The most bytes of metadata whose memory is kept for another call.
+const SPARE_TEXTS: usize = 2 << 10;
+
+impl ContextParts {
+    /// Copies what a handler may ask for out of the meta of its request.
+    fn copy_options(&mut self, meta: &RpcMeta<'_>, request: &RequestMeta<'_>) {
+        if !meta.user_fields.is_empty() {
+            let texts = self.texts.get_or_insert_default();
+            if self.metadata.copy_from(meta.user_fields, texts) > SPARE_TEXTS {
+                self.texts = None;
+            }
+        }
+        self.trace = Trace::from_wire(request).or_else(|| trace_parent::brpc_ids(&self.metadata));
+        self.log_id = request.log_id;
+        self.request_id = request.request_id.map(|id| String::from_utf8_lossy(id).into());
+        self.authentication_data = meta.authentication_data.map(Bytes::copy_from_slice);
+        self.stream.clone_from(&meta.stream_settings);
+    }
+}
+
+impl StaticDefault for ContextParts {
+    fn static_default() -> &'static Self {
+        static UNSET: ContextParts = ContextParts {
+            metadata: Metadata::new(),
+            texts: None,
+            attachment: Attachment::Here(Bytes::new()),
+            log_id: None,
+            trace: None,
+            request_id: None,
+            authentication_data: None,
+            stream: None,
+            carrier: None,
+            protocol: None,
+            extensions: Extensions::new(),
+            response: ResponseParts {
+                attachment: Segments::new(),
+                metadata: Metadata::new(),
+                compress: CompressType::None,
+                checksum: ChecksumType::None,
+                checksum_attachment: false,
+                stream: None,
+            },
+        };
+        &UNSET
+    }
+
+    fn spares() -> &'static LocalKey<Spares<Self>> {
+        thread_local!(static SPARES: Spares<ContextParts> = const { Spares::new() });
+        &SPARES
+    }
+
+    fn reset(&mut self) {
+        *self = Self { metadata: self.metadata.take_memory(), texts: self.texts.take(), ..Self::default() };
+    }
+}
+
+/// A context for tests: see [`CallContext::new`].
+impl Default for CallContext {
+    fn default() -> Self {
+        Self::new(MethodName::from_static("", ""))
+    }
+}
+
+impl CallContext {
+    /// A context with nothing but the method's name, and without a deadline. For calls within a process, and for tests of
+    /// handlers:
+    ///
+    /// ```
+    /// # use ucrpc_rpc::CallContext;
+    /// let cx = CallContext::default().with_metadata("user", "ada").with_attachment("a block").with_identity(7_u32);
+    /// assert_eq!(cx.metadata().get("user"), Some("ada"));
+    /// assert_eq!(cx.peer().identity(), Some(&7_u32));
+    /// ```
+    #[inline]
+    pub fn new(method: MethodName) -> Self {
+        Self { method, deadline: Deadline::NEVER, peer: None, extras: LazyBox::default() }
+    }
+
+    /// The context of a request that has only a message.
+    #[inline(always)]
+    pub(crate) fn plain(method: MethodName, deadline: Deadline, peer: Arc<Peer>) -> Self {
+        Self { method, deadline, peer: Some(peer), extras: LazyBox::default() }
+    }
+
+    /// Drops the context. That of most calls owns only its peer, and then needs no call of a destructor.
+    #[inline(always)]
+    pub(crate) fn end(mut self) {
+        if matches!(self.method, MethodName { service: Cow::Borrowed(_), method: Cow::Borrowed(_) })
+            && self.extras.is_unset()
+        {
+            self.peer = None;
+            std::mem::forget(self);
+        }
+    }
+
+    /// Adds metadata, as a caller would.
+    ///
+    /// # Panics
+    ///
+    /// If the entry is longer than [`Metadata::MAX_ENTRY`].
+    pub fn with_metadata(mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
+        self.metadata.insert(key, value).expect("an entry that fits");
+        self
+    }
+
+    /// Adds the request's attachment.
+    pub fn with_attachment(mut self, attachment: impl Into<Bytes>) -> Self {
+        self.attachment = Attachment::Here(attachment.into());
+        self
+    }
+
+    /// Adds the caller's identity, as [`authenticate`](crate::server::ServerBuilder::authenticate) would.
+    pub fn with_identity(mut self, identity: impl Send + Sync + 'static) -> Self {
+        self.peer = Some(Arc::new(Peer::known(Arc::new(identity))));
+        self
+    }
+
+    /// The context of a request that arrived at `received`, with its attachment. This copies metadata, request id and
+    /// authentication data out of the meta.
+    #[doc(hidden)]
+    pub fn from_request(
+        method: MethodName,
+        meta: &RpcMeta<'_>,
+        request: &RequestMeta<'_>,
+        attachment: Bytes,
+        received: Instant,
+    ) -> Self {
+        Self::arrived(method, meta, request, Attachment::Here(attachment), received)
+    }
+
+    /// Does the same as [`Self::from_request`] for a request whose attachment may still be at the client.
+    pub(crate) fn arrived(
+        method: MethodName,
+        meta: &RpcMeta<'_>,
+        request: &RequestMeta<'_>,
+        attachment: Attachment,
+        received: Instant,
+    ) -> Self {
+        let mut context = Self { deadline: Deadline::from_wire(request.timeout_ms, received), ..Self::new(method) };
+        context.copy_options(meta, request);
+        context.set_request_attachment(attachment);
+        context
+    }
+
+    /// The context of a request that a server has received. That of a bare one takes no memory.
+    #[inline]
+    pub(crate) fn received(method: MethodName, meta: &Meta<'_>, deadline: Deadline, peer: Arc<Peer>) -> Self {
+        let mut extras = LazyBox::<ContextParts>::default();
+        if let Some(request) = meta.request.as_ref().filter(|_| !meta.is_bare()) {
+            extras.copy_options(meta, request);
+        }
+        Self { method, deadline, peer: Some(peer), extras }
+    }
+
+    #[inline]
+    pub(crate) fn set_request_attachment(&mut self, attachment: Attachment) {
+        if !matches!(&attachment, Attachment::Here(bytes) if bytes.is_empty()) {
+            self.attachment = attachment;
+        }
+    }
+
+    pub(crate) fn headed(method: MethodName, heading: Heading) -> Self {
+        let Heading { protocol, credentials, deadline, metadata, log_id, trace, request_id } = heading;
+        let parts = ContextParts {
+            protocol: Some(protocol),
+            trace: trace.or_else(|| trace_parent::brpc_ids(&metadata)),
+            metadata,
+            log_id,
+            request_id,
+            authentication_data: credentials,
+            ..ContextParts::default()
+        };
+        Self { method, deadline, peer: None, extras: LazyBox::new(parts) }
+    }
+
+    /// The protocol that has carried the call: `brpc`, which ucrpc's channels speak, or `grpc` or `http`. Only `brpc`
+    /// has attachments.
+    pub fn protocol(&self) -> &'static str {
+        self.protocol.unwrap_or("brpc")
+    }
+
+    /// The method that was called.
+    pub fn method(&self) -> &MethodName {
+        &self.method
+    }
+
+    /// When the caller stops waiting.
+    pub fn deadline(&self) -> Deadline {
+        self.deadline
+    }
+
+    /// The caller's metadata.
+    pub fn metadata(&self) -> &Metadata {
+        &self.metadata
+    }
+
+    /// The length of the request's attachment, in bytes.
+    pub fn attachment_len(&self) -> usize {
+        self.attachment.len()
+    }
+
+    /// The request's attachment.
+    ///
+    /// # Panics
+    ///
+    /// If the method receives its attachments
+    /// [on demand](crate::server::ServerBuilder::attachments_on_demand), and there is one.
+    pub fn attachment(&self) -> &Bytes {
+        self.attachment.get()
+    }
+
+    /// Takes the request's attachment and leaves an empty one.
+    ///
+    /// # Panics
+    ///
+    /// As [`Self::attachment`].
+    #[inline]
+    pub fn take_attachment(&mut self) -> Bytes {
+        self.extras.set().map_or_else(Bytes::new, |parts| parts.attachment.take())
+    }
+
+    /// Receives the request's attachment into `buffer`, and returns the buffer, shortened to the attachment.
+    ///
+    /// Usually the attachment has arrived before the handler starts, and is copied. To save that, name the method in
+    /// [`attachments_on_demand`](crate::server::ServerBuilder::attachments_on_demand). A large attachment then stays at
+    /// the client until the handler calls this, and comes straight into the buffer: over RDMA by rendezvous, else read
+    /// from the socket.
+    ///
+    /// ```
+    /// # use ucrpc_rpc::{CallContext, Status};
+    /// # use ucrpc_transport::AlignedBuf;
+    /// # async fn put(cx: &mut CallContext) -> Result<(), Status> {
+    /// let block = cx.receive_attachment(AlignedBuf::new(cx.attachment_len(), 4096)).await?;
+    /// tokio::fs::write("/var/lib/store/block", block).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// [`Code::EMSGSIZE`](crate::Code::EMSGSIZE) if the buffer is too short. The attachment can still be received then.
+    /// Otherwise the error that ended the connection.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the attachment is lost. The buffer is freed when nothing writes to it any more.
+    pub async fn receive_attachment(&mut self, buffer: impl Into<RecvBuf>) -> Result<RecvBuf, Status> {
+        self.attachment.receive(buffer.into()).await
+    }
+
+    /// The number by which the caller finds this call in logs.
+    pub fn log_id(&self) -> Option<i64> {
+        self.log_id
+    }
+
+    /// The trace that this call is part of. [`Self::trace_parent`] has it in W3C's form.
+    #[inline]
+    pub fn trace(&self) -> Option<Trace> {
+        self.trace
+    }
+
+    /// The trace that this call is part of, in W3C's form: the caller's `traceparent`, or else brpc's ids.
+    pub fn trace_parent(&self) -> Option<TraceParent> {
+        TraceParent::find(&self.metadata).or_else(|| TraceParent::from_brpc(self.trace?))
+    }
+
+    /// The caller's name for the request.
+    pub fn request_id(&self) -> Option<&str> {
+        self.request_id.as_deref()
+    }
+
+    /// The client's credentials. In brpc's protocol, only the first request of a connection carries them.
+    pub fn authentication_data(&self) -> Option<&Bytes> {
+        self.authentication_data.as_ref()
+    }
+
+    /// The caller's settings of the stream that this call opens, if any.
+    pub fn stream(&self) -> Option<&StreamSettings> {
+        self.stream.as_ref()
+    }
+
+    /// A future that is ready when the server begins to stop. The server then waits for its running calls and open
+    /// streams, at most for the grace period. Calls that would last longer should end now, for example those that watch
+    /// something.
+    ///
+    /// The future may outlive the call, and may be polled on any thread. If the call did not come through a server, it
+    /// is never ready.
+    ///
+    /// ```
+    /// # async fn watch(cx: &ucrpc_rpc::CallContext, next_change: impl Future<Output = u64>) -> Option<u64> {
+    /// tokio::select! {
+    ///     change = next_change => Some(change),
+    ///     () = cx.stopping() => None,
+    /// }
+    /// # }
+    /// ```
+    pub fn stopping(&self) -> Stopping {
+        self.peer().stopping()
+    }
+
+    /// The client that made the call: its identity, its address, and the transport.
+    pub fn peer(&self) -> &Peer {
+        self.peer.as_deref().unwrap_or(Peer::NONE)
+    }
+
+    pub(crate) fn shared_peer(&self) -> Arc<Peer> {
+        self.peer.clone().unwrap_or_else(|| Arc::new(Peer::NONE.clone()))
+    }
+
+    /// What interceptors have left for the handler.
+    pub fn extensions(&self) -> &Extensions {
+        &self.extensions
+    }
+
+    /// The same values, so that interceptors can add to them.
+    pub fn extensions_mut(&mut self) -> &mut Extensions {
+        &mut self.extensions
+    }
+
+    #[inline]
+    pub(crate) fn set_peer(&mut self, peer: Arc<Peer>) {
+        self.peer = Some(peer);
+    }
+
+    pub(crate) fn set_carrier(&mut self, carrier: impl Any + Send + Sync) {
+        self.carrier = Some(Box::new(carrier));
+    }
+
+    /// What carries the call's streams, if it has this type.
+    #[inline]
+    pub(crate) fn carrier<T: Any>(&mut self) -> Option<&mut T> {
+        self.extras.set()?.carrier.as_mut()?.downcast_mut()
+    }
+
+    /// Shortens the deadline. A deadline later than the caller's changes nothing.
+    #[inline]
+    pub fn limit_deadline(&mut self, deadline: Deadline) {
+        self.deadline = self.deadline.min(deadline);
+    }
+
+    /// Puts an attachment into the response.
+    #[inline]
+    pub fn set_attachment(&mut self, attachment: impl Into<Segments>) {
+        let attachment = attachment.into();
+        if !(attachment.is_empty() && self.extras.is_unset()) {
+            self.response.attachment = attachment;
+        }
+    }
+
+    /// Returns true if the response has a message and nothing else.
+    #[inline]
+    pub(crate) fn has_plain_response(&self) -> bool {
+        self.extras.is_unset() || self.response.is_bare()
+    }
+
+    /// Takes the response's attachment.
+    pub(crate) fn take_response_attachment(&mut self) -> Segments {
+        self.extras.set().map_or_else(Segments::new, |parts| std::mem::take(&mut parts.response.attachment))
+    }
+
+    /// What the calls that the handler makes inherit from this one.
+    #[inline]
+    pub fn inherited(&self) -> Inherited {
+        Inherited { deadline: self.deadline, log_id: self.log_id, trace: self.trace }
+    }
+}
+
+/// What a handler returns: the serialized message or an error, and the context with the other parts of the response.
+#[derive(Debug)]
+pub struct Reply {
+    /// The message, not compressed.
+    pub result: Result<crate::wire::MessageBuf, Status>,
+    /// The call's context.
+    pub context: CallContext,
+}

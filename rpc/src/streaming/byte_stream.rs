@@ -1,0 +1,347 @@
+//! Streams of bytes, and their halves.
+
+use std::fmt;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Instant;
+
+use bytes::Bytes;
+use futures_core::Stream;
+use futures_sink::Sink;
+use prost::Message;
+
+use super::messages::Streaming;
+use super::time_slice::TimeSlice;
+use crate::alarm::Alarm;
+use crate::streams::{Owner, StreamCore, StreamEnd, UnsentBytes};
+use crate::wire::stream::StreamConfig;
+use crate::wire::{MessageBuf, Segments};
+use crate::{CallContext, Code, Status, nested};
+
+/// Messages that are written together. After them, other tasks of the dispatcher get their turn.
+const BURST: usize = 32;
+
+/// The reading half of a stream: messages as bytes.
+///
+/// It ends (`None`) when the peer closed the stream, and with an error when the stream broke.
+pub struct StreamReader {
+    pub(super) owner: Arc<Owner>,
+    over: bool,
+    /// When the caller stops waiting.
+    deadline: Option<Instant>,
+    alarm: Alarm,
+    slice: TimeSlice,
+}
+
+impl StreamReader {
+    /// The next message. `None` after the peer closed the stream.
+    ///
+    /// # Errors
+    ///
+    /// Why the stream broke, or the status with which the server's method failed. This comes once, after all messages
+    /// that had arrived.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future loses no message.
+    pub async fn next(&mut self) -> Option<Result<Bytes, Status>> {
+        std::future::poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
+    }
+
+    /// Breaks the stream if it has not ended by then.
+    pub(crate) fn until(mut self, deadline: Option<Instant>) -> Self {
+        self.deadline = deadline;
+        self
+    }
+
+    pub(crate) fn stream(&self) -> &Arc<StreamCore> {
+        &self.owner.0
+    }
+
+    /// Ready when the peer writes no more.
+    pub(crate) fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<StreamEnd> {
+        let ended = self.owner.0.lock().poll_end(cx);
+        self.or_deadline(ended, cx)
+    }
+
+    fn or_deadline(&mut self, ended: Poll<StreamEnd>, cx: &mut Context<'_>) -> Poll<StreamEnd> {
+        if ended.is_ready() { ended } else { self.poll_deadline(cx).map(StreamEnd::Broken) }
+    }
+
+    fn poll_deadline(&mut self, cx: &mut Context<'_>) -> Poll<Status> {
+        if nested::parks_thread(cx) && self.owner.0.dispatcher().is_current() {
+            return Poll::Ready(nested::deadlock());
+        }
+        if self.deadline.is_none() {
+            return Poll::Pending;
+        }
+        ready!(self.alarm.poll(&self.owner.0.dispatcher(), self.deadline, cx));
+        self.owner.0.reset();
+        Poll::Ready(Status::new(Code::ERPCTIMEDOUT, "the stream did not end before the deadline"))
+    }
+}
+
+impl Stream for StreamReader {
+    type Item = Result<Bytes, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.over {
+            return Poll::Ready(None);
+        }
+        ready!(self.slice.poll(cx));
+        let owner = self.owner.clone();
+        let mut state = owner.0.lock();
+        if let Some(message) = owner.0.take_message(&mut state) {
+            drop(state);
+            return Poll::Ready(Some(Ok(message.into_bytes())));
+        }
+        // Under the same lock, or a message could come in between and wake nobody.
+        let ended = state.poll_end(cx);
+        drop(state);
+        let ended = self.slice.after(ended);
+        let end = ready!(self.or_deadline(ended, cx));
+        self.over = true;
+        Poll::Ready(match end {
+            StreamEnd::Closed => None,
+            StreamEnd::Said(last) => owner.0.decode_end(last).err().map(Err),
+            StreamEnd::Broken(status) => Some(Err(status)),
+        })
+    }
+}
+
+/// The writing half of a stream: messages as bytes.
+///
+/// A write is complete when the window and the transport have room for the message. On a server, nothing can be written
+/// before the handler has returned, because the response goes first. So write in a separate task
+/// ([`ucrpc_transport::spawn_local`], or the runtime that handlers run on), not in the handler.
+pub struct StreamWriter {
+    pub(super) owner: Arc<Owner>,
+    /// A message that has not entered the window yet.
+    pending: Option<Segments>,
+    slice: TimeSlice,
+}
+
+impl StreamWriter {
+    /// Sends a message. Waits until window and transport have room for it.
+    ///
+    /// # Errors
+    ///
+    /// [`Code::ECLOSE`](crate::Code::ECLOSE) if the stream was closed, [`Code::EMSGSIZE`](crate::Code::EMSGSIZE) for a
+    /// message above [`StreamConfig::max_message`], or why the stream broke.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped before it is ready, the message is sent as a whole or not at all.
+    pub async fn send(&mut self, message: impl Into<Segments>) -> Result<(), Status> {
+        std::future::poll_fn(|cx| Pin::new(&mut *self).poll_ready(cx)).await?;
+        self.pending = Some(message.into());
+        std::future::poll_fn(|cx| self.poll_write(false, cx)).await
+    }
+
+    /// Sends messages until they end, and waits until the transport has them.
+    pub(crate) async fn send_all<T: Message>(&mut self, mut messages: Streaming<T>) -> Result<(), Unsent> {
+        let mut unsent = UnsentBytes::new(self.stream());
+        std::future::poll_fn(|cx| {
+            let sent = self.poll_burst(&mut messages, cx);
+            unsent.update(self.stream(), self.pending.as_ref().map_or(0, Segments::len));
+            sent
+        })
+        .await
+    }
+
+    /// Sends the messages that are ready, at most a burst of them. Ready after the last one.
+    fn poll_burst<T: Message>(
+        &mut self,
+        messages: &mut Streaming<T>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(), Unsent>> {
+        for _ in 0..BURST {
+            if self.pending.is_none() {
+                ready!(self.stream().poll_demand(cx));
+                match Pin::new(&mut *messages).poll_next(cx) {
+                    Poll::Ready(Some(Ok(message))) => self.pending = Some(MessageBuf::encode(&message, 0).segments()),
+                    Poll::Ready(Some(Err(status))) => return Poll::Ready(Err(Unsent::Failed(status))),
+                    Poll::Ready(None) => return self.poll_write(false, cx).map_err(|status| self.unsent(status)),
+                    Poll::Pending => {
+                        ready!(self.poll_write(false, cx)).map_err(|status| self.unsent(status))?;
+                        // The producer is dropped as soon as nobody reads what it makes.
+                        return self.stream().poll_over(false, cx).map(|status| Err(Unsent::Unwanted(status)));
+                    }
+                }
+            }
+            ready!(self.poll_write(true, cx)).map_err(|status| self.unsent(status))?;
+        }
+        ready!(self.poll_write(false, cx)).map_err(|status| self.unsent(status))?;
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    }
+
+    /// Why a write has failed. Only the end of the stream means that the peer wants no more.
+    fn unsent(&self, status: Status) -> Unsent {
+        if self.stream().lock().end.is_some() { Unsent::Unwanted(status) } else { Unsent::Lost(status) }
+    }
+
+    pub(crate) fn stream(&self) -> &Arc<StreamCore> {
+        &self.owner.0
+    }
+
+    /// Closes the stream in both directions. Messages sent before still arrive.
+    pub fn close(self) {
+        self.owner.0.close();
+    }
+
+    /// Sends what waits. Ready when the transport has all of it, or could have it if there were not `more` to come.
+    fn poll_write(&mut self, more: bool, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        let stream = &self.owner.0;
+        let mut state = stream.lock();
+        let written = state.poll_write(&mut self.pending, more, stream, cx);
+        if written.is_pending() {
+            state.writer = Some(cx.waker().clone());
+            drop(state);
+            if nested::parks_thread(cx) && stream.dispatcher().is_current() {
+                return Poll::Ready(Err(nested::deadlock()));
+            }
+        }
+        written
+    }
+}
+
+impl Sink<Bytes> for StreamWriter {
+    type Error = Status;
+
+    fn poll_ready(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        ready!(self.slice.poll(cx));
+        let written = self.poll_write(false, cx);
+        self.slice.after(written)
+    }
+
+    fn start_send(mut self: Pin<&mut Self>, message: Bytes) -> Result<(), Status> {
+        self.pending = Some(message.into());
+        Ok(())
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        self.poll_write(false, cx)
+    }
+
+    fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        ready!(self.poll_write(false, cx))?;
+        self.owner.0.close();
+        Poll::Ready(Ok(()))
+    }
+}
+
+/// Why [`StreamWriter::send_all`] has stopped.
+pub(crate) enum Unsent {
+    /// The producer of the messages failed.
+    Failed(Status),
+    /// A message could not be sent.
+    Lost(Status),
+    /// The stream ended before.
+    Unwanted(Status),
+}
+
+impl Unsent {
+    pub(super) fn into_status(self) -> Status {
+        match self {
+            Self::Failed(status) | Self::Lost(status) | Self::Unwanted(status) => status,
+        }
+    }
+}
+
+/// Both halves of a stream of bytes.
+pub struct ByteStream {
+    reader: StreamReader,
+    writer: StreamWriter,
+}
+
+impl ByteStream {
+    pub(crate) fn new(stream: Arc<StreamCore>) -> Self {
+        let owner = Arc::new(Owner(stream));
+        let (alarm, slice) = Default::default();
+        let reader = StreamReader { owner: owner.clone(), over: false, deadline: None, alarm, slice };
+        Self { reader, writer: StreamWriter { owner, pending: None, slice: TimeSlice::default() } }
+    }
+
+    /// The next message: see [`StreamReader::next`].
+    ///
+    /// # Errors
+    ///
+    /// As [`StreamReader::next`].
+    pub async fn next(&mut self) -> Option<Result<Bytes, Status>> {
+        self.reader.next().await
+    }
+
+    /// Sends a message: see [`StreamWriter::send`].
+    ///
+    /// # Errors
+    ///
+    /// As [`StreamWriter::send`].
+    pub async fn send(&mut self, message: impl Into<Segments>) -> Result<(), Status> {
+        self.writer.send(message).await
+    }
+
+    /// Splits the stream into its halves. It ends when one of them closes it, and breaks when both are dropped.
+    pub fn split(self) -> (StreamReader, StreamWriter) {
+        (self.reader, self.writer)
+    }
+
+    /// Closes the stream in both directions. Messages sent before still arrive.
+    pub fn close(self) {
+        self.writer.close();
+    }
+}
+
+impl CallContext {
+    /// Accepts the first stream that the call offers, or all.
+    pub(crate) fn accept_streams(&mut self, config: StreamConfig, all: bool) -> Result<Vec<ByteStream>, Status> {
+        Ok(self.accept_offered(config, all)?.into_iter().map(ByteStream::new).collect())
+    }
+}
+
+impl Stream for ByteStream {
+    type Item = Result<Bytes, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        Pin::new(&mut self.reader).poll_next(cx)
+    }
+}
+
+impl Sink<Bytes> for ByteStream {
+    type Error = Status;
+
+    fn poll_ready(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        Pin::new(&mut self.writer).poll_ready(cx)
+    }
+
+    fn start_send(mut self: Pin<&mut Self>, message: Bytes) -> Result<(), Status> {
+        Pin::new(&mut self.writer).start_send(message)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        Pin::new(&mut self.writer).poll_flush(cx)
+    }
+
+    fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        Pin::new(&mut self.writer).poll_close(cx)
+    }
+}
+
+impl fmt::Debug for ByteStream {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ByteStream({})", self.reader.owner.0.id())
+    }
+}
+
+impl fmt::Debug for StreamReader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "StreamReader({})", self.owner.0.id())
+    }
+}
+
+impl fmt::Debug for StreamWriter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "StreamWriter({})", self.owner.0.id())
+    }
+}
