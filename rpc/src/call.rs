@@ -17,7 +17,6 @@ mod response;
 pub(crate) mod shutdown;
 mod trace_parent;
 
-pub(crate) use crate::streams::{Accepted, StreamHost};
 pub(crate) use attachment::Attachment;
 pub use context::{CallContext, ContextParts, Reply};
 pub use deadline::Deadline;

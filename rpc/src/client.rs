@@ -15,6 +15,7 @@ mod plain;
 mod reader;
 mod receive_buffers;
 mod retry;
+pub(crate) mod stream_caller;
 mod streaming_call;
 mod table;
 mod unsent;

@@ -16,21 +16,7 @@ pub use compress::{CompressError, DecompressError};
 pub use crate::call::decode::{decode_request, decode_request_message, decode_response, decode_response_message};
 #[doc(hidden)]
 pub use crate::call::encode::{AttemptMeta, encode_request, encode_response, encode_response_with};
-pub(crate) use crate::call::{bad_request, check_request, decode_parts, encode_error, encode_signal};
 
 /// The default limit for a decompressed message: 64 MiB, the same as for a whole frame.
 #[doc(hidden)]
 pub const MAX_MESSAGE_SIZE: usize = 64 << 20;
-
-pub(crate) fn encode_attempt(
-    method: &crate::call::MethodName,
-    message: &mut crate::wire::MessageBuf,
-    options: &crate::call::CallOptions,
-    attempt: AttemptMeta<'_>,
-    now: std::time::Instant,
-    limits: &crate::wire::Limits,
-) -> Result<crate::wire::Head, crate::Status> {
-    let timeout_ms = options.deadline.to_wire(now)?;
-    crate::call::encode_attempt(method, message, options, attempt, timeout_ms, limits)
-        .map(crate::wire::Encoded::into_head)
-}

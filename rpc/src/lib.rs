@@ -14,7 +14,6 @@
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![forbid(unsafe_code)]
-#![allow(dead_code, unused_imports, reason = "the client and the server have not moved to the new codec yet")]
 
 #[macro_use(log)]
 extern crate ucrpc_transport;
@@ -29,7 +28,6 @@ pub mod generated;
 mod layer;
 mod nested;
 mod place;
-mod protocol;
 pub mod server;
 pub mod service;
 mod setters;
@@ -45,15 +43,15 @@ pub use client::{Channel, ConnectionType};
 pub use layer::tower;
 pub use layer::{ClientInterceptor, EndedCall, Intercepted, ServerInterceptor};
 pub use place::{IntoAddress, Place};
-pub use protocol::Protocol;
-#[doc(hidden)]
-pub use protocol::prpc::PrpcFramer;
 pub use server::Server;
+pub use server::protocol::Protocol;
 #[doc(hidden)]
 pub use service::Registry;
 pub use service::Service;
 pub use status::{Code, Origin, Status};
 pub use streaming::Streaming;
+#[doc(hidden)]
+pub use streams::PrpcFramer;
 
 /// `tests/api` lists hidden items too, but rustdoc leaves out the auto traits of a type whose own definition is hidden.
 #[cfg(test)]

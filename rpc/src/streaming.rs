@@ -12,7 +12,6 @@
 //! halves without closing the stream, its peer gets an error instead of the end.
 
 mod byte_stream;
-mod caller;
 mod messages;
 mod piped;
 mod serve;
@@ -20,11 +19,11 @@ mod time_slice;
 
 pub(crate) use self::byte_stream::Unsent;
 pub use self::byte_stream::{ByteStream, StreamReader, StreamWriter};
-pub use self::caller::{RawRequests, StreamCaller};
 pub use self::messages::{StreamSender, Streaming};
-pub(crate) use self::piped::Piped;
+pub(crate) use self::piped::{Batches, Piped};
 pub use self::piped::{Outflow, Streamed};
 #[doc(hidden)]
 pub use self::serve::ServedStream;
+pub use crate::client::stream_caller::{RawRequests, StreamCaller};
 #[doc(inline)]
 pub use crate::wire::stream::StreamConfig;

@@ -20,6 +20,6 @@ pub use self::framer::PrpcFramer;
 pub(crate) use self::host::{Accepted, Opening, StreamHost};
 pub(crate) use self::outbox::Outbox;
 pub(crate) use self::parts::{
-    Incoming, PROBE_ID, connection_config, decode_frame, decode_head, range, split_payload, too_large, transport_name,
+    Incoming, PROBE_ID, connection_config, decode_frame, decode_head, split_payload, too_large, transport_name,
 };
 pub(crate) use crate::wire::{body, frame};

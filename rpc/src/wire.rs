@@ -15,11 +15,13 @@
 // Header, meta and message are the *head*: small, contiguous, read first. The attachment of a `PRPC` frame and the
 // data of a `STRM` frame are the *body*: they may be large and travel apart from the head, without a copy.
 //
-// - `parse()` looks at the first bytes of a frame and says where its parts are, as soon as its meta has arrived.
+// - `locate()` and `parse()` look at the first bytes of a frame and say where its parts are, as soon as its meta has arrived.
 // - `RpcMeta` and `StreamFrameMeta` are the metas. `RpcMeta` borrows: decoding it allocates nothing for a call
 //   without extra stream ids. The decoder is written by hand, not by prost. So duplicate fields, sizes out of range
 //   and long lists are errors *before* they take memory, and names and metadata are not copied. The tests compare it
 //   with prost's.
+// - There is one encoder and one decoder for all metas. Each passes over a meta once, and a field that is absent costs at
+//   most one test.
 // - `MessageBuf` is a message with room in front, where the meta and the header are written last: the head becomes
 //   contiguous without moving the message.
 // - `stream` has the rules of a stream: windows, feedback, segmentation, closing.
@@ -35,17 +37,16 @@ mod header;
 mod limits;
 mod meta;
 mod pb;
-mod plain;
 mod segments;
 #[doc(hidden)]
 pub mod stream;
 mod strm;
 mod user_fields;
 
-pub(crate) use encoded::{Encoded, MESSAGE_AS_BODY, body, frame};
+pub(crate) use encoded::{Encoded, MESSAGE_AS_BODY, frame};
 #[doc(hidden)]
 pub use error::{BadFrame, EncodeError, MetaError, WireError};
-pub(crate) use frame::{Found, Refused, locate, outline, parse_here};
+pub(crate) use frame::{Found, Refused, locate, outline};
 #[doc(hidden)]
 pub use frame::{Layout, PrpcHead, Step, StrmHead, parse};
 pub(crate) use grants::{GRANT, Grants};
@@ -58,8 +59,8 @@ pub use limits::Limits;
 pub(crate) use meta::Meta;
 #[doc(hidden)]
 pub use meta::{RequestMeta, ResponseMeta, RpcMeta, Signal};
-pub(crate) use plain::{Names, Number, PlainMeta, PlainRequest, plain_request, plain_response};
 pub use segments::Segments;
+pub(crate) use segments::body;
 pub use strm::StreamSettings;
 #[doc(hidden)]
 pub use strm::{StreamFrameKind, StreamFrameMeta};

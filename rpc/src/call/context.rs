@@ -1,7 +1,6 @@
 //! The call that a handler serves.
 
 use std::any::Any;
-use std::borrow::Cow;
 use std::sync::Arc;
 use std::thread::LocalKey;
 use std::time::Instant;
@@ -145,23 +144,6 @@ impl CallContext {
         Self { method, deadline: Deadline::NEVER, peer: None, extras: LazyBox::default() }
     }
 
-    /// The context of a request that has only a message.
-    #[inline(always)]
-    pub(crate) fn plain(method: MethodName, deadline: Deadline, peer: Arc<Peer>) -> Self {
-        Self { method, deadline, peer: Some(peer), extras: LazyBox::default() }
-    }
-
-    /// Drops the context. That of most calls owns only its peer, and then needs no call of a destructor.
-    #[inline(always)]
-    pub(crate) fn end(mut self) {
-        if matches!(self.method, MethodName { service: Cow::Borrowed(_), method: Cow::Borrowed(_) })
-            && self.extras.is_unset()
-        {
-            self.peer = None;
-            std::mem::forget(self);
-        }
-    }
-
     /// Adds metadata, as a caller would.
     ///
     /// # Panics
@@ -194,20 +176,9 @@ impl CallContext {
         attachment: Bytes,
         received: Instant,
     ) -> Self {
-        Self::arrived(method, meta, request, Attachment::Here(attachment), received)
-    }
-
-    /// Does the same as [`Self::from_request`] for a request whose attachment may still be at the client.
-    pub(crate) fn arrived(
-        method: MethodName,
-        meta: &RpcMeta<'_>,
-        request: &RequestMeta<'_>,
-        attachment: Attachment,
-        received: Instant,
-    ) -> Self {
         let mut context = Self { deadline: Deadline::from_wire(request.timeout_ms, received), ..Self::new(method) };
         context.copy_options(meta, request);
-        context.set_request_attachment(attachment);
+        context.set_request_attachment(Attachment::Here(attachment));
         context
     }
 
@@ -414,12 +385,6 @@ impl CallContext {
         if !(attachment.is_empty() && self.extras.is_unset()) {
             self.response.attachment = attachment;
         }
-    }
-
-    /// Returns true if the response has a message and nothing else.
-    #[inline]
-    pub(crate) fn has_plain_response(&self) -> bool {
-        self.extras.is_unset() || self.response.is_bare()
     }
 
     /// Takes the response's attachment.

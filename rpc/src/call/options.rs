@@ -90,12 +90,6 @@ impl CallOptions {
         self.extras.is_unset()
     }
 
-    /// Whether the request has nothing but its names, its message and perhaps a deadline.
-    #[inline]
-    pub(crate) fn is_plain(&self) -> bool {
-        self.extras.is_unset() || self.extras.is_plain()
-    }
-
     /// The same options for another call, without the memory for the response's attachment.
     pub(crate) fn copy(&self) -> Self {
         let mut copy = Self { deadline: self.deadline, repeatable: self.repeatable, ..Self::default() };
@@ -130,19 +124,6 @@ impl Deref for CallOptions {
 impl DerefMut for CallOptions {
     fn deref_mut(&mut self) -> &mut RareOptions {
         &mut self.extras
-    }
-}
-
-impl RareOptions {
-    fn is_plain(&self) -> bool {
-        self.attachment.is_empty()
-            && self.metadata.is_empty()
-            && self.compress == CompressType::None
-            && self.checksum == ChecksumType::None
-            && self.log_id.is_none()
-            && self.trace.is_none()
-            && self.request_id.is_none()
-            && self.stream.is_none()
     }
 }
 

@@ -81,7 +81,7 @@ impl CallContext {
 }
 
 /// Serializes the messages that are ready, so that they can share a write. No message waits for another.
-pub(super) struct Batches<T> {
+pub(crate) struct Batches<T> {
     messages: Streaming<T>,
     /// An error that comes after the batch before it.
     failed: Option<Status>,
@@ -92,7 +92,7 @@ impl<T> Batches<T> {
     const MESSAGES: usize = 256;
     const BYTES: usize = 32 << 10;
 
-    pub(super) fn new(messages: Streaming<T>) -> Self {
+    pub(crate) fn new(messages: Streaming<T>) -> Self {
         Self { messages, failed: None }
     }
 }

@@ -264,7 +264,7 @@ impl StreamCore {
         let is_kept = meta.kind == StreamFrameKind::Data || (meta.kind == StreamFrameKind::End && state.serves);
         if is_kept && !state.wire.is_opening() {
             let StreamState { received, wire, dispatcher, .. } = &mut *state;
-            received.join(self, wire.config(), dispatcher);
+            received.join(self, wire.config(), || self.table.budget.get_or_init(|| Budget::of(dispatcher)).clone());
             data = received.count(data);
         }
         let shortage = state.received.shortage();

@@ -4,8 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
-use super::core::{StreamCore, StreamState, Streams};
+use super::core::{StreamCore, StreamEnd, StreamState, Streams};
+use super::reading::Reading;
+use super::received::Holder;
 use crate::wire::Segments;
+use crate::{Code, Status};
 
 /// What the streams of one connection may have taken from their producers and not sent, bytes. Beyond that, a producer is
 /// asked only when its message can leave at once.
@@ -44,6 +47,34 @@ impl StreamCore {
             return Poll::Ready(());
         }
         if state.wire.has_room() && state.grants.may_write() { state.outbox.poll_room(cx) } else { Poll::Pending }
+    }
+}
+
+impl Holder for StreamCore {
+    fn cost(&self) -> u64 {
+        self.lock().received.cost
+    }
+
+    fn reading(&self) -> &Arc<Reading> {
+        &self.table.reading
+    }
+
+    fn drop_unread(self: Arc<Self>, quota: u64) {
+        let mut state = self.lock();
+        let (side, cost) = (state.side(), state.received.cost);
+        let text = format!(
+            "the {side} has no room for the unread messages of its streams, and this one had {cost} bytes: \
+             read them sooner, use fewer streams, or raise the {side}'s receive_quota of {quota}"
+        );
+        let status = Status::new(Code::ELIMIT, text);
+        state.received.clear();
+        state.requests_end = None;
+        state.lost = Some(status.clone());
+        if state.end.is_none() {
+            self.break_off(state, status);
+        } else {
+            state.end = Some(StreamEnd::Broken(status));
+        }
     }
 }
 

@@ -79,7 +79,7 @@ fn split_in_two(mut head: Bytes, body: Bytes, layout: Layout) -> (Bytes, Bytes) 
 
 /// The bytes from `from` to `to` of head and body together. They are copied only if they are in both.
 #[inline]
-pub(crate) fn range(head: &Bytes, body: &Bytes, from: usize, to: usize) -> Bytes {
+fn range(head: &Bytes, body: &Bytes, from: usize, to: usize) -> Bytes {
     let cut = head.len();
     if from == to {
         Bytes::new()

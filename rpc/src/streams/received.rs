@@ -15,11 +15,9 @@ use bytes::Bytes;
 use slab::Slab;
 use ucrpc_transport::{Dispatcher, Purpose, lock::Mutex};
 
-use super::core::{StreamCore, StreamEnd};
 use super::reading::Reading;
 use crate::wire::Segments;
 use crate::wire::stream::StreamConfig;
-use crate::{Code, Status};
 
 /// What a frame costs in addition to its data, bytes.
 const FRAME_COST: u64 = 96;
@@ -30,6 +28,18 @@ const SHORT: usize = 4 << 10;
 /// For this long, the search for the fullest connection is not repeated after it has found one that is being read.
 const SPARED: Duration = Duration::from_millis(100);
 
+/// A stream, as its budget sees it.
+pub(super) trait Holder: Send + Sync {
+    /// What its unread messages cost.
+    fn cost(&self) -> u64;
+
+    /// Shared by the streams of one connection.
+    fn reading(&self) -> &Arc<Reading>;
+
+    /// Drops the messages that wait, and breaks the stream.
+    fn drop_unread(self: Arc<Self>, quota: u64);
+}
+
 /// The unread messages of all streams of one dispatcher.
 pub(super) struct Budget {
     quota: u64,
@@ -37,13 +47,13 @@ pub(super) struct Budget {
     limit: AtomicU64,
     used: AtomicU64,
     /// Streams that have ended are here too, for as long as their messages can be read.
-    streams: Mutex<Slab<Weak<StreamCore>>>,
+    streams: Mutex<Slab<Weak<dyn Holder>>>,
     spared_until: Mutex<Option<Instant>>,
 }
 
 impl Budget {
     /// The budget of a dispatcher. Several threads may read its connections.
-    fn of(dispatcher: &Dispatcher) -> Arc<Self> {
+    pub(super) fn of(dispatcher: &Dispatcher) -> Arc<Self> {
         static BUDGETS: std::sync::Mutex<Vec<(u64, Weak<Budget>)>> = std::sync::Mutex::new(Vec::new());
         let mut all = BUDGETS.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|(_, budget)| budget.strong_count() > 0);
@@ -79,11 +89,11 @@ impl Budget {
         let all: Vec<_> = self.streams.lock().iter().filter_map(|(_, stream)| stream.upgrade()).collect();
         let mut connections = HashMap::<_, Vec<_>>::new();
         for stream in &all {
-            connections.entry(Arc::as_ptr(&stream.table)).or_default().push((stream.lock().received.cost, stream));
+            connections.entry(Arc::as_ptr(stream.reading())).or_default().push((stream.cost(), stream));
         }
         let fullest = connections.into_values().max_by_key(|streams| streams.iter().map(|(cost, _)| cost).sum::<u64>());
         let mut streams = fullest.unwrap_or_default();
-        if can_wait && streams.first().is_some_and(|(_, stream)| stream.table.reading.is_draining(now)) {
+        if can_wait && streams.first().is_some_and(|(_, stream)| stream.reading().is_draining(now)) {
             *self.spared_until.lock() = Some(now + SPARED);
             return;
         }
@@ -95,28 +105,7 @@ impl Budget {
                 break;
             }
             wanted = wanted.saturating_sub(cost);
-            stream.drop_unread(self.quota);
-        }
-    }
-}
-
-impl StreamCore {
-    /// Drops the messages that wait, and breaks the stream.
-    fn drop_unread(self: &Arc<Self>, quota: u64) {
-        let mut state = self.lock();
-        let (side, cost) = (state.side(), state.received.cost);
-        let text = format!(
-            "the {side} has no room for the unread messages of its streams, and this one had {cost} bytes: \
-             read them sooner, use fewer streams, or raise the {side}'s receive_quota of {quota}"
-        );
-        let status = Status::new(Code::ELIMIT, text);
-        state.received.clear();
-        state.requests_end = None;
-        state.lost = Some(status.clone());
-        if state.end.is_none() {
-            self.break_off(state, status);
-        } else {
-            state.end = Some(StreamEnd::Broken(status));
+            stream.clone().drop_unread(self.quota);
         }
     }
 }
@@ -129,7 +118,7 @@ pub(super) struct Received {
     /// The cost of the frames after the last whole message.
     arriving: u64,
     /// The cost of both.
-    cost: u64,
+    pub(super) cost: u64,
     /// From the first frame on.
     share: Option<Share>,
 }
@@ -143,15 +132,20 @@ struct Share {
 
 impl Received {
     /// Makes the stream's messages count.
-    pub(super) fn join(&mut self, stream: &Arc<StreamCore>, config: &StreamConfig, on: &Dispatcher) {
+    pub(super) fn join(
+        &mut self,
+        stream: &Arc<impl Holder + 'static>,
+        config: &StreamConfig,
+        budget: impl FnOnce() -> Arc<Budget>,
+    ) {
         self.share.get_or_insert_with(|| {
-            let budget = stream.table.budget.get_or_init(|| Budget::of(on)).clone();
+            let budget = budget();
             if config.max_message > StreamConfig::default().max_message {
                 // Whoever allows such messages needs no second setting for one of them.
                 budget.limit.fetch_max(config.max_unconsumed, Ordering::Relaxed);
             }
-            let key = budget.streams.lock().insert(Arc::downgrade(stream));
-            Share { budget, key, reading: stream.table.reading.clone() }
+            let key = budget.streams.lock().insert(Arc::downgrade(stream) as Weak<dyn Holder>);
+            Share { budget, key, reading: stream.reading().clone() }
         });
     }
 

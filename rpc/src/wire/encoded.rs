@@ -1,9 +1,9 @@
 //! A frame between its encoder and the transport.
 
-use ucrpc_transport::{Body, Frame, Sender};
+use ucrpc_transport::{Frame, Sender};
 
 use super::head::{Head, MessageBuf, Placed};
-use super::segments::Segments;
+use super::segments::{Segments, body};
 
 /// A message without an attachment is the body of its frame if it has at least this many bytes. The transport then reads it
 /// directly into a buffer of its own, or fetches it by rendezvous.
@@ -66,12 +66,4 @@ pub(crate) fn frame(head: Head, attachment: Segments) -> Frame {
         return Frame::from(bytes);
     }
     Frame::new(bytes, body(attachment))
-}
-
-pub(crate) fn body(segments: Segments) -> Body {
-    match segments.pieces().len() {
-        0 => Body::Empty,
-        1 => Body::from(segments.into_bytes()),
-        _ => Body::Segments(segments.into_vec()),
-    }
 }

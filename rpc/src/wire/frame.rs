@@ -95,21 +95,6 @@ pub fn parse<'a>(bytes: &'a [u8], limits: &Limits) -> Result<Step<'a>, WireError
     })
 }
 
-pub(crate) fn parse_here<'a>(bytes: &'a [u8], limits: &Limits, meta: &mut RpcMeta<'a>) -> Result<Found, WireError> {
-    let mut unchecked = Meta::default();
-    let found = locate(bytes, limits, &mut unchecked)?;
-    match (unchecked.into_checked(), Header::decode(bytes)?) {
-        (Err(error), Some(header)) => {
-            let mut unchecked = Meta::default();
-            let found = refuse(bytes, header, limits, &mut unchecked, error.into());
-            *meta = unchecked.into_checked()?;
-            return found;
-        }
-        (checked, _) => *meta = checked?,
-    }
-    Ok(found)
-}
-
 /// The layout of the call's frame that `bytes` begin with, for cutting it out of a byte stream. The other fields of the meta are
 /// left to the frame's reader. `None` if [`locate`] has to say what it is.
 pub(crate) fn outline(bytes: &[u8], limits: &Limits) -> Option<Layout> {

@@ -9,7 +9,7 @@ use ucrpc_transport::{queue::spare::Spares, small};
 
 use super::header::Header;
 use super::pb::{Back, padding, write_padding};
-use super::{EncodeError, FRAME_HEADER_LEN, Limits, PRPC_MAGIC, PlainMeta, RpcMeta, Segments, plain};
+use super::{EncodeError, FRAME_HEADER_LEN, Limits, RpcMeta, Segments};
 
 /// Space for the header and the meta of a response, or of a request without its names. It is enough for ids, a trace, a checksum
 /// and about 200 bytes of metadata. A longer meta moves the message.
@@ -97,11 +97,6 @@ fn pad<'a>(free: &'a mut [u8], meta_len: usize, payload: usize, limits: &Limits)
     let (free, padding) = free.split_at_mut(free.len() - len);
     write_padding(padding);
     free
-}
-
-#[inline]
-fn header(size: u32, meta_len: u32) -> [[u8; 4]; 3] {
-    [PRPC_MAGIC, size.to_be_bytes(), meta_len.to_be_bytes()]
 }
 
 impl MessageBuf {
@@ -303,28 +298,6 @@ impl MessageBuf {
     pub(crate) fn head(&mut self, placed: Placed) -> Head {
         self.parts().share(placed.message_at())
     }
-
-    /// Does the same with the shortcut of `plain.rs`. `None` if the meta finds no room, or the frame exceeds `limits`.
-    pub(crate) fn plain_head(&mut self, meta: PlainMeta<'_>, limits: &Limits) -> Option<Head> {
-        let parts = self.parts();
-        let room = parts.buf.get_mut(FRAME_HEADER_LEN..parts.start)?;
-        let meta_len = room.len() - meta.write(room)?.len();
-        Some(parts.finish(meta_len, parts.check(meta_len, 0, limits).ok()?, limits))
-    }
-
-    /// The same in place, if the frame is short enough to be copied to its wire.
-    #[inline(always)]
-    pub(crate) fn small_frame(&mut self, meta: PlainMeta<'_>, limits: &Limits) -> Option<&[u8]> {
-        let Parts { buf: Memory::Own(buf), start, end: end @ ..=small::FRAME, rest } = self.parts() else {
-            return None;
-        };
-        let (start, end) = (*start, *end);
-        let buf = buf.get_mut(..end).filter(|_| rest.is_empty())?;
-        let room = meta.write(buf.get_mut(..start)?)?;
-        let (meta_len, size) = ((start - room.len()) as u32, (end - room.len()) as u32);
-        let at = plain::put(room, header(size, meta_len).as_flattened())?.len();
-        buf.get(at..).filter(|_| meta_len <= limits.max_meta_size && size <= limits.max_body_size)
-    }
 }
 
 impl Drop for MessageBuf {
@@ -386,26 +359,13 @@ impl Parts {
         self.first().len() + self.rest.iter().map(Bytes::len).sum::<usize>()
     }
 
-    /// Returns the size of the frame without its header, if it is within `limits`.
-    fn check(&self, meta_len: usize, attached: usize, limits: &Limits) -> Result<u32, EncodeError> {
+    /// Fails if the frame would exceed `limits`.
+    fn check(&self, meta_len: usize, attached: usize, limits: &Limits) -> Result<(), EncodeError> {
         if meta_len > limits.max_meta_size as usize {
             return Err(EncodeError::MetaTooLarge { size: meta_len as u64, limit: limits.max_meta_size.into() });
         }
         let (size, limit) = ((meta_len + self.len() + attached) as u64, limits.max_body_size.into());
-        if size > limit { Err(EncodeError::BodyTooLarge { size, limit }) } else { Ok(size as u32) }
-    }
-
-    /// Writes the header in front of the complete meta. That of a large frame is padded, if there is room.
-    fn finish(&mut self, mut meta_len: usize, mut size: u32, limits: &Limits) -> Head {
-        let (len, end) = (padding(FRAME_HEADER_LEN + meta_len), self.start - meta_len);
-        let spare = (limits.max_body_size - size).min(limits.max_meta_size - meta_len as u32);
-        if size as usize >= LARGE && len <= spare as usize && end >= FRAME_HEADER_LEN + len {
-            write_padding(&mut self.buf[end - len..end]);
-            (meta_len, size) = (meta_len + len, size + len as u32);
-        }
-        let at = self.start - meta_len - FRAME_HEADER_LEN;
-        self.buf[at..][..FRAME_HEADER_LEN].copy_from_slice(header(size, meta_len as u32).as_flattened());
-        self.share(self.start - at)
+        if size > limit { Err(EncodeError::BodyTooLarge { size, limit }) } else { Ok(()) }
     }
 
     /// The message with `message_at` bytes in front. A small first piece is copied, and a large one is shared from now on.

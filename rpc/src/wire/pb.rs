@@ -36,15 +36,6 @@ pub(super) fn write_padding(room: &mut [u8]) {
     }
 }
 
-/// The fields of a meta behind its padding.
-#[inline]
-pub(super) fn skip_padding(meta: &[u8]) -> Option<&[u8]> {
-    match meta.strip_prefix(&PADDING) {
-        Some([len @ ..0x80, rest @ ..]) => rest.get(usize::from(*len)..),
-        _ => Some(meta),
-    }
-}
-
 /// How deeply groups may be nested in an unknown field. protobuf's own decoders allow 100 levels.
 const MAX_GROUP_DEPTH: usize = 32;
 

@@ -1,7 +1,7 @@
 //! A payload in one or more pieces.
 
 use bytes::{Bytes, BytesMut};
-use ucrpc_transport::RecvBuf;
+use ucrpc_transport::{Body, RecvBuf};
 
 /// An attachment or a stream's message, as one or more buffers. They are sent without copying.
 ///
@@ -111,6 +111,15 @@ impl Segments {
         }
         *self = back;
         front
+    }
+}
+
+/// The pieces as the body of a frame.
+pub(crate) fn body(segments: Segments) -> Body {
+    match segments.pieces().len() {
+        0 => Body::Empty,
+        1 => Body::from(segments.into_bytes()),
+        _ => Body::Segments(segments.into_vec()),
     }
 }
 

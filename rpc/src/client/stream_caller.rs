@@ -3,12 +3,11 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::Streaming;
-use super::piped::Batches;
+use super::{Call, RawCall, RawCaller, StreamingCall};
 use crate::Status;
 use crate::call::{RawResponse, Response};
-use crate::client::{Call, RawCall, RawCaller, StreamingCall};
 use crate::codec::decode_response_message;
+use crate::streaming::{Batches, Streaming};
 use crate::wire::MessageBuf;
 
 /// Serialized requests. Those that were ready at the same time come together.
