@@ -23,8 +23,14 @@ const LONG_FUNCTIONS: &[(&str, &str, usize, &str)] =
     &[("sys/src/settings.rs", "defaults", 100, "a table with one row for each setting, and why")];
 
 /// Where `unsafe` may stand.
-const UNSAFE_ROOMS: &[&str] =
-    &["sys/", "transport/src/ucx", "transport/src/queue", "transport/src/shm", "transport/src/memory"];
+const UNSAFE_ROOMS: &[&str] = &[
+    "sys/",
+    "transport/src/ucx",
+    "transport/src/queue",
+    "transport/src/shm",
+    "transport/src/memory",
+    "transport/src/driver/lend.rs",
+];
 /// Single tests and examples that need it elsewhere.
 const UNSAFE_TESTS: &[(&str, &str)] = &[
     ("examples/weights.rs", "maps a file, which another process could change"),
@@ -203,7 +209,7 @@ fn unsafe_stays_in_its_rooms_and_says_why() {
         }
     }
     fail(
-        "unsafe code is in ucx_sys and the transport's ucx, queue, shm and memory, and each block names its invariant",
+        "unsafe code is in ucx_sys and the transport's ucx, queue, shm, memory and driver/lend.rs, and each block names its invariant",
         &found,
     );
 }

@@ -104,6 +104,9 @@ pub struct DispatcherConfig {
     /// How many connections and handshakes may exist at once. Default: 65 536. At the limit, a new one replaces a
     /// client that has sent nothing for a second, or is refused if there is none.
     pub max_connections: usize,
+    /// Lets callers that wait for an answer run the loop on their own threads. For the default dispatchers of channels.
+    #[doc(hidden)]
+    pub lends: bool,
 }
 
 impl Default for DispatcherConfig {
@@ -123,6 +126,7 @@ impl Default for DispatcherConfig {
             turn_frames: 256,
             detector: Duration::from_millis(100),
             max_connections: 65_536,
+            lends: false,
         }
     }
 }

@@ -1,15 +1,17 @@
 //! Connections as the application holds them: handles that push to lock-free queues and wake the dispatcher.
 //!
-//! Usually only the dispatcher touches sockets and UCX. There are two exceptions. A future that is polled on the
-//! dispatcher's own thread acts on its connections directly (see `driver::current`), and any thread may write to an
-//! idle TCP connection.
+//! Usually only the dispatcher touches sockets and UCX. There are three exceptions. A future that is polled on the
+//! dispatcher's own thread acts on its connections directly (see `driver::current`), any thread may write to an idle TCP
+//! connection, and the callers of a channel may borrow the loop (see `driver::borrow`).
 
 pub(crate) mod connecting;
 mod observer;
+mod portable;
 mod receiver;
 
 pub use connecting::Connecting;
 pub use observer::Observer;
+pub use portable::Portable;
 pub use receiver::{Frames, Receiver, Recv};
 
 use std::{
@@ -22,7 +24,10 @@ use std::{
 
 use crate::{
     Body, Error, ErrorKind, FallbackReason, Frame, Result, SendError,
-    driver::current,
+    driver::{
+        borrow::{self, Waiting},
+        current,
+    },
     event::pipe::ReadyPipe,
     outcome::{Sent, completion},
     queue::PushError,
@@ -164,12 +169,30 @@ impl Sender {
         self.push(Outgoing { frame: frame.into(), done: None }, true)
     }
 
-    /// Copies a small frame without a body straight to the wire. This works on the dispatcher's own thread, while nothing
-    /// waits to be sent. If it returns false, send a [`Frame`]. `more` says that others follow in this turn.
+    /// Copies a small frame without a body straight to the wire. This works on the dispatcher's own thread or through a
+    /// borrowed loop, while nothing waits to be sent. If it returns false, send a [`Frame`]. `more` says that others follow in this turn.
     #[doc(hidden)]
     #[inline]
     pub fn send_small(&self, head: &[u8], more: bool) -> bool {
         current::send_small(self.shared(), head, more)
+    }
+
+    /// Says that this thread is about to send a request and to wait for its answer with [`Self::poll_loop`]. Borrows the
+    /// dispatcher's loop, if that is possible and has paid so far.
+    #[doc(hidden)]
+    #[inline]
+    pub fn expect_answer(&self) {
+        borrow::expect_answer(&self.shared().dispatcher);
+    }
+
+    /// Runs the dispatcher's loop, if it is this caller's turn. Call it before each poll for the answer, with no lock held.
+    ///
+    /// `is_pending` says whether the answer is still missing. It should remove the caller's waker, which is of no use while the
+    /// caller runs. If a caller waits without this function, its answer may be 2 ms late.
+    #[doc(hidden)]
+    #[inline]
+    pub fn poll_loop(&self, waiting: &mut Waiting, cx: &Context<'_>, is_pending: &dyn Fn() -> bool) {
+        waiting.poll(self.shared(), cx, is_pending);
     }
 
     /// The dispatcher that the connection belongs to.

@@ -48,10 +48,10 @@ impl Dispatcher {
     pub fn spawn(config: DispatcherConfig) -> Result<Self> {
         let (tell, hear) = std::sync::mpsc::sync_channel(1);
         let thread = std::thread::Builder::new().name(config.name.clone()).stack_size(config.stack_size);
-        let body = move || match Runner::new(config) {
-            Ok(runner) => {
+        let body = move || match Runner::new(config).and_then(|runner| Ok((runner.lender()?, runner))) {
+            Ok((lender, runner)) => {
                 let _ = tell.send(Ok(Self { shared: runner.shared().clone() }));
-                runner.run();
+                runner.run(lender);
             }
             Err(error) => {
                 let _ = tell.send(Err(error));

@@ -1,11 +1,12 @@
 //! The driver runs a dispatcher. It connects sockets, UCX, the protocol and the queues; it is the only module that
 //! knows all of them.
 //!
-//! Everything here belongs to one thread. The application's handles reach it through lock-free queues and the waker, or
+//! Everything here belongs to one thread at a time. The application's handles reach it through lock-free queues and the waker, or
 //! directly through [`current::send_at_once`] if they are used on that thread.
 
 mod accept;
 mod backoff;
+pub(crate) mod borrow;
 mod close;
 mod conn;
 mod core;
@@ -16,6 +17,8 @@ mod events;
 mod evict;
 mod exit;
 mod fallback;
+#[allow(unsafe_code, reason = "the loop changes threads")]
+mod lend;
 pub(crate) mod pace;
 mod rings;
 pub(crate) mod run;

@@ -2,5 +2,6 @@
 
 pub(crate) mod pipe;
 pub(crate) mod poller;
+pub(crate) mod standby;
 pub(crate) mod table;
 pub(crate) mod timer;

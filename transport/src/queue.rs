@@ -42,6 +42,7 @@
 
 mod exit;
 mod fork;
+pub(crate) mod handover;
 mod list;
 mod mpsc;
 pub(crate) mod primitive;

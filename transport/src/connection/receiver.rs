@@ -180,7 +180,7 @@ impl Receiver {
 #[doc(hidden)]
 #[expect(missing_debug_implementations, reason = "only for ucrpc's own crates")]
 pub struct Frames {
-    inbox: Rc<Inbox>,
+    pub(super) inbox: Rc<Inbox>,
     receiver: Receiver,
 }
 

@@ -103,15 +103,9 @@ impl Tasks {
         _ = TURN_BEGAN.try_with(|began| began.set(None));
         let (share, arrived) = (pace::resume(), with_ready(|ready| ready.arrived.len()));
         for _ in 0..arrived.min(TASKS_PER_TURN) {
-            let Some(inbox) = with_ready(|ready| ready.arrived.pop_front()) else { break };
-            inbox.is_woken.set(false);
-            let mut borrowed = inbox.protocol.borrow_mut();
-            let Some(protocol) = &mut *borrowed else { continue };
-            let read = || protocol.read(&mut Context::from_waker(&inbox.waker.borrow()));
-            if guard(&dispatcher.counters, "a protocol", read).is_none() {
-                inbox.shared.want_close(Phase::Aborted);
+            if !Self::read_next(dispatcher) {
+                break;
             }
-            drop(borrowed);
             if Core::end_step(core) {
                 Self::postpone(this, core, dispatcher, share);
                 return true;
@@ -122,6 +116,20 @@ impl Tasks {
             Self::poll(this, core, dispatcher);
         }
         has_tasks || arrived > 0
+    }
+
+    /// Lets the next protocol with frames read. Returns false if there is none.
+    #[inline(always)]
+    pub(super) fn read_next(dispatcher: &dispatcher::Shared) -> bool {
+        let Some(inbox) = with_ready(|ready| ready.arrived.pop_front()) else { return false };
+        inbox.is_woken.set(false);
+        if let Some(protocol) = &mut *inbox.protocol.borrow_mut() {
+            let read = || protocol.read(&mut Context::from_waker(&inbox.waker.borrow()));
+            if guard(&dispatcher.counters, "a protocol", read).is_none() {
+                inbox.shared.want_close(Phase::Aborted);
+            }
+        }
+        true
     }
 
     /// Tells the protocols that get no time in this turn, so that they know how long their frames have waited. The tasks still

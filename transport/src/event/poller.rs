@@ -4,12 +4,12 @@
 use std::{
     collections::VecDeque,
     io,
-    os::fd::{AsRawFd, RawFd},
-    sync::Arc,
+    os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd},
     time::Duration,
 };
 
 use mio::{Interest, Token, unix::SourceFd};
+use rustix::event::{EventfdFlags, eventfd};
 
 /// How many events to take from the system at once. Others wait for the next call.
 const EVENTS: usize = 1024;
@@ -45,6 +45,22 @@ pub(crate) struct Edge {
     pub(crate) closed: bool,
 }
 
+/// Ends the sleep of a poller from any thread. It is an event descriptor that nobody reads, so each write is an edge. Unlike
+/// mio's waker, it can be in two epoll sets.
+pub(crate) struct Waker(OwnedFd);
+
+impl Waker {
+    pub(crate) fn wake(&self) -> io::Result<()> {
+        Ok(rustix::io::write(&self.0, &1u64.to_ne_bytes()).map(drop)?)
+    }
+}
+
+impl AsFd for Waker {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
+    }
+}
+
 /// The poller of one dispatcher.
 pub(crate) struct Poller {
     poll: mio::Poll,
@@ -55,10 +71,12 @@ pub(crate) struct Poller {
 
 impl Poller {
     /// Makes a poller, and a waker with which other threads can end its sleep.
-    pub(crate) fn new() -> io::Result<(Self, Arc<mio::Waker>)> {
-        let poll = mio::Poll::new()?;
-        let waker = mio::Waker::new(poll.registry(), Key::WAKER.token())?;
-        Ok((Self { poll, events: mio::Events::with_capacity(EVENTS), edges: VecDeque::new() }, Arc::new(waker)))
+    pub(crate) fn new() -> io::Result<(Self, Waker)> {
+        let poller =
+            Self { poll: mio::Poll::new()?, events: mio::Events::with_capacity(EVENTS), edges: VecDeque::new() };
+        let waker = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
+        poller.add_readable(&waker, Key::WAKER)?;
+        Ok((poller, Waker(waker)))
     }
 
     /// Watches a descriptor for reading and writing, edge-triggered. The caller must keep it open until it is removed.
@@ -76,9 +94,8 @@ impl Poller {
     }
 
     /// Duplicates the poller's descriptor, so that another poller can watch it. It is readable when edges are waiting.
-    pub(crate) fn duplicate(&self) -> io::Result<std::os::fd::OwnedFd> {
-        use std::os::fd::AsFd;
-        self.poll.registry().as_fd().try_clone_to_owned()
+    pub(crate) fn duplicate(&self) -> io::Result<OwnedFd> {
+        self.as_fd().try_clone_to_owned()
     }
 
     /// Stops watching a descriptor.
@@ -111,6 +128,12 @@ impl Poller {
     #[inline]
     pub(crate) fn next(&mut self) -> Option<Edge> {
         self.edges.pop_front()
+    }
+}
+
+impl AsFd for Poller {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.poll.registry().as_fd()
     }
 }
 

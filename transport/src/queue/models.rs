@@ -5,6 +5,8 @@ use super::primitive::{Arc, AtomicBool, AtomicU64, Condvar, Mutex, Ordering, mod
 use super::{Announce, Limits, PushError, Receiver, RingReceiver, RingSender, Sender, WakeState, bounded, ready_ring};
 use std::sync::atomic::AtomicUsize;
 
+mod handover;
+
 const ROOMY: Limits = Limits { messages: 8, bytes: 1024 };
 
 /// A value that counts how often it is dropped. The counter is the standard library's, so loom does not explore it.

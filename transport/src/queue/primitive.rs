@@ -7,13 +7,15 @@
 #[cfg(loom)]
 mod imp {
     #[cfg(test)]
-    pub(crate) use loom::sync::{Condvar, Mutex};
+    pub(crate) use loom::sync::Condvar;
     #[cfg(test)]
     pub(crate) use loom::thread;
 
     pub(crate) use loom::cell::UnsafeCell;
-    pub(crate) use loom::sync::Arc;
     pub(crate) use loom::sync::atomic::{AtomicBool, AtomicPtr, AtomicU8, AtomicU64, Ordering, fence};
+    pub(crate) use loom::sync::{Arc, Mutex, MutexGuard};
+
+    pub(crate) const SPINS_FOR_LOCK: u32 = 1;
 
     pub(crate) fn relax(_attempt: &mut u32) {
         loom::thread::yield_now();
@@ -32,12 +34,15 @@ mod imp {
 #[cfg(not(loom))]
 mod imp {
     #[cfg(test)]
-    pub(crate) use std::sync::{Condvar, Mutex};
+    pub(crate) use std::sync::Condvar;
     #[cfg(test)]
     pub(crate) use std::thread;
 
-    pub(crate) use std::sync::Arc;
     pub(crate) use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU8, AtomicU64, Ordering, fence};
+    pub(crate) use std::sync::{Arc, Mutex, MutexGuard};
+
+    /// How often to try a lock that is held for about as long as a system call takes.
+    pub(crate) const SPINS_FOR_LOCK: u32 = 64;
 
     /// The standard cell with loom's closure interface, which shows loom the beginning and end of each access.
     #[derive(Debug)]

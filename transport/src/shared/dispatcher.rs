@@ -1,8 +1,9 @@
 //! The state that a dispatcher shares with its handles.
 
 use std::{
+    any::Any,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering},
     },
     thread::JoinHandle,
@@ -15,7 +16,7 @@ use crossbeam_queue::SegQueue;
 use crate::{
     Error, ErrorKind, Pool,
     config::{DispatcherConfig, WaitPolicy},
-    event::poller::Key,
+    event::poller::{Key, Waker},
     lock::Mutex,
     queue::{Process, RingSender, WakeState},
     shared::{
@@ -34,7 +35,11 @@ pub(crate) struct Shared {
     pub(crate) id: u64,
     pub(crate) config: DispatcherConfig,
     pub(crate) wake: WakeState,
-    waker: Arc<mio::Waker>,
+    pub(crate) waker: Waker,
+    /// The driver's state for lending the loop to callers, if it does that.
+    pub(crate) lender: OnceLock<Box<dyn Any + Send + Sync>>,
+    /// How many connections get only input that a caller waits for.
+    pub(crate) quiet_connections: AtomicUsize,
     pub(crate) commands: SegQueue<Command>,
     pub(crate) woken_tasks: SegQueue<Woken>,
     ring: RingSender<u64>,
@@ -65,11 +70,13 @@ pub(crate) fn encode(policy: WaitPolicy) -> u64 {
 }
 
 impl Shared {
-    pub(crate) fn new(config: DispatcherConfig, waker: Arc<mio::Waker>, ring: RingSender<u64>) -> Arc<Self> {
+    pub(crate) fn new(config: DispatcherConfig, waker: Waker, ring: RingSender<u64>) -> Arc<Self> {
         Arc::new(Self {
             id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
             wake: WakeState::new(),
             waker,
+            lender: OnceLock::new(),
+            quiet_connections: AtomicUsize::new(0),
             commands: SegQueue::new(),
             woken_tasks: SegQueue::new(),
             ring,
@@ -134,9 +141,14 @@ impl Shared {
     #[inline]
     pub(crate) fn nudge(&self) {
         if self.wake.notify() {
-            if let Err(error) = self.waker.wake() {
-                log!(error, dispatcher = self.id, %error, "cannot wake the dispatcher");
-            }
+            self.wake_thread();
+        }
+    }
+
+    /// Ends the thread's current or next sleep.
+    pub(crate) fn wake_thread(&self) {
+        if let Err(error) = self.waker.wake() {
+            log!(error, dispatcher = self.id, %error, "cannot wake the dispatcher");
         }
     }
 

@@ -42,6 +42,8 @@ pub(crate) struct Inbox {
     pub(crate) is_woken: Cell<bool>,
     /// The id of the dispatcher, if the reader is a protocol.
     pub(crate) called_by: Cell<Option<u64>>,
+    /// The protocol is [`Portable`](crate::Portable).
+    pub(crate) is_portable: Cell<bool>,
     pub(crate) protocol: RefCell<Option<Box<dyn Protocol>>>,
 }
 
@@ -61,6 +63,7 @@ impl Inbox {
             waker,
             is_woken: false.into(),
             called_by: None.into(),
+            is_portable: false.into(),
             protocol: None.into(),
         })
     }
@@ -85,7 +88,8 @@ impl Inbox {
         if self.is_woken.replace(true) {
             return;
         }
-        if self.called_by.get().is_some_and(tasks::is_current) {
+        let may_call = |id| tasks::is_current(id) || (self.is_portable.get() && tasks::is_current(tasks::borrowed(id)));
+        if self.called_by.get().is_some_and(may_call) {
             return tasks::with_ready(
                 #[inline(always)]
                 |ready| ready.arrived.push_back(self.clone()),

@@ -85,6 +85,11 @@ pub(crate) fn set_current(id: u64) {
     CURRENT_ID.set(id);
 }
 
+/// The id that marks a thread while it runs the borrowed loop of dispatcher `id`. To all other code, that is a foreign thread.
+pub(crate) const fn borrowed(id: u64) -> u64 {
+    !id
+}
+
 /// A task that must be polled.
 pub(crate) struct Woken(pub(crate) Arc<TaskWaker>);
 

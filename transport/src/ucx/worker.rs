@@ -144,18 +144,24 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
-    /// Makes a worker in the process's context for `lanes`.
+    #[cfg(test)]
+    pub(crate) fn new(lanes: Lanes) -> Result<Self, Error> {
+        Self::for_threads(lanes, false)
+    }
+
+    /// Makes a worker in the process's context for `lanes`. If it `moves`, any thread may own it, one after the other. Every
+    /// build of UCX supports that mode, and takes no lock for it.
     ///
     /// # Errors
     /// [`ErrorKind::NoUcx`] if UCX is not available, [`ErrorKind::Limit`] if the process may not lock the worker's
     /// memory, or an error that UCX reports (file descriptors, shared memory).
-    pub(crate) fn new(lanes: Lanes) -> Result<Self, Error> {
+    pub(crate) fn for_threads(lanes: Lanes, moves: bool) -> Result<Self, Error> {
         let context = Context::get(lanes).map_err(|reason| Error::new(ErrorKind::NoUcx, reason.to_string()))?;
         let (ucx, locked) = (context.ucx, context.registry().map_or(Ok(None), Registry::reserve_worker)?);
         // SAFETY: integers and pointers: zero is valid.
         let mut params: sys::ucp_worker_params_t = unsafe { mem::zeroed() };
         params.field_mask = u64::from(sys::UCP_WORKER_PARAM_FIELD_THREAD_MODE);
-        params.thread_mode = sys::UCS_THREAD_MODE_SINGLE;
+        params.thread_mode = if moves { sys::UCS_THREAD_MODE_SERIALIZED } else { sys::UCS_THREAD_MODE_SINGLE };
         let mut handle = ptr::null_mut();
         // SAFETY: a live context, valid parameters, a place to write to.
         let status = unsafe { ucx.ucp_worker_create(context.handle, &params, &mut handle) };

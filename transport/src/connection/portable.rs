@@ -1,0 +1,69 @@
+//! Protocols that may read on whichever thread runs their dispatcher's loop.
+
+use std::{
+    sync::atomic::Ordering::Relaxed,
+    task::{Context, Poll},
+};
+
+use super::receiver::{Frames, Receiver, Serving};
+use crate::shared::inbox::Protocol;
+
+/// A [`Protocol`] that a caller may run while it has borrowed the loop: see [`Receiver::serve_portable`].
+#[doc(hidden)]
+pub trait Portable: Send + 'static {
+    /// As [`Protocol::read`], but on any thread.
+    fn read(&mut self, frames: &mut Frames, cx: &mut Context<'_>);
+
+    /// As [`Protocol::poll`], always on the dispatcher's thread.
+    fn poll(&mut self, frames: &mut Frames, cx: &mut Context<'_>) -> Poll<()>;
+
+    /// Returns true if input is urgent only while a caller waits for it. It is asked after each of the other two.
+    fn is_quiet(&self) -> bool;
+}
+
+impl Receiver {
+    /// As [`Self::serve`].
+    #[doc(hidden)]
+    pub fn serve_portable(self, protocol: impl Portable) -> Serving {
+        self.serve(|frames| {
+            frames.inbox.is_portable.set(true);
+            Adapter { protocol, frames, is_counted: false }
+        })
+    }
+}
+
+struct Adapter<P> {
+    protocol: P,
+    frames: Frames,
+    /// The connection counts as quiet.
+    is_counted: bool,
+}
+
+impl<P> Adapter<P> {
+    #[inline]
+    fn count(&mut self, is_quiet: bool) {
+        if std::mem::replace(&mut self.is_counted, is_quiet) != is_quiet {
+            let count = &self.frames.inbox.shared.dispatcher.quiet_connections;
+            _ = if is_quiet { count.fetch_add(1, Relaxed) } else { count.fetch_sub(1, Relaxed) };
+        }
+    }
+}
+
+impl<P: Portable> Protocol for Adapter<P> {
+    fn read(&mut self, cx: &mut Context<'_>) {
+        self.protocol.read(&mut self.frames, cx);
+        self.count(self.protocol.is_quiet());
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let polled = self.protocol.poll(&mut self.frames, cx);
+        self.count(self.protocol.is_quiet());
+        polled
+    }
+}
+
+impl<P> Drop for Adapter<P> {
+    fn drop(&mut self) {
+        self.count(false);
+    }
+}

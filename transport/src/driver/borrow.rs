@@ -1,0 +1,129 @@
+//! When a caller borrows its dispatcher's loop, so that its answer need not cross threads.
+//!
+//! A caller that spun at once would keep the other futures of its thread from sending their requests. So it yields first, and
+//! one leader runs the loop for all. Only if nobody else has called meanwhile do the thread's next calls spin at once, for one
+//! [`TIME_SLICE`].
+
+use std::{
+    cell::Cell,
+    fmt,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    task::Context,
+    time::Instant,
+};
+
+use crate::{
+    WaitPolicy,
+    driver::{
+        core::Core,
+        lend::{Expected, Lent, TIME_SLICE},
+    },
+    queue::handover::{Handover, Outcome, Waiter},
+    shared::{connection, dispatcher, tasks::is_current},
+};
+
+thread_local! {
+    /// How many callers have begun to wait on this thread since it last ran a loop as the leader.
+    static BEGUN: Cell<u32> = const { Cell::new(0) };
+    /// Until then, callers on this thread run the loop without yielding first.
+    static ALONE_UNTIL: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+#[inline]
+fn handover(dispatcher: &dispatcher::Shared) -> Option<&Arc<Handover<Box<Lent>>>> {
+    dispatcher.lender.get()?.downcast_ref()
+}
+
+/// A thread runs one loop at a time, and a forked child must not use its parent's sockets.
+#[inline]
+fn may_run(dispatcher: &dispatcher::Shared) -> bool {
+    is_current(0) && !dispatcher.is_left_behind()
+}
+
+/// See [`crate::Sender::expect_answer`].
+#[inline]
+pub(crate) fn expect_answer(dispatcher: &dispatcher::Shared) {
+    let Some(handover) = handover(dispatcher).filter(|handover| !handover.is_borrowed()) else { return };
+    let signals = handover.signals();
+    // Callers that race here only shift the end of the pause.
+    let pause = signals.pause.load(Relaxed);
+    if pause > 0 {
+        signals.pause.store(pause - 1, Relaxed);
+    }
+    let wants = pause == 0 && may_run(dispatcher) && matches!(dispatcher.wait_policy(), WaitPolicy::Adaptive { .. });
+    if signals.is_wanted.load(Relaxed) != wants {
+        signals.is_wanted.store(wants, Relaxed);
+    }
+    if wants {
+        handover.borrow();
+    }
+}
+
+/// Lets `act` write to a wire of a borrowed loop, and tells it whether to leave the frame for the next turn.
+#[inline]
+pub(super) fn send<R>(dispatcher: &dispatcher::Shared, act: impl FnOnce(&mut Core, bool) -> Option<R>) -> Option<R> {
+    let handover = handover(dispatcher).filter(|handover| handover.is_borrowed() && may_run(dispatcher))?;
+    handover.visit(|lent, has_leader| lent.send(has_leader, act))?
+}
+
+/// One caller's wait for an answer: see [`Sender::poll_loop`](crate::Sender::poll_loop). Drop it when the wait is over.
+#[doc(hidden)]
+#[derive(Default)]
+pub struct Waiting(Option<Waiter<Box<Lent>>>);
+
+impl Waiting {
+    #[inline]
+    pub(crate) fn poll(&mut self, on: &connection::Shared, cx: &Context<'_>, is_pending: &dyn Fn() -> bool) {
+        match &self.0 {
+            Some(waiter) if waiter.is_leader() => lead(waiter, on, cx, is_pending),
+            Some(_) => {}
+            None => self.0 = handover(&on.dispatcher).and_then(|handover| begin(handover, on, cx, is_pending)),
+        }
+    }
+}
+
+/// Returns `None` if the answer has come.
+fn begin(
+    handover: &Arc<Handover<Box<Lent>>>,
+    on: &connection::Shared,
+    cx: &Context<'_>,
+    is_pending: &dyn Fn() -> bool,
+) -> Option<Waiter<Box<Lent>>> {
+    if on.dispatcher.is_left_behind() {
+        return None;
+    }
+    if !is_current(0) {
+        return Some(handover.enter(None));
+    }
+    if let Some(until) = ALONE_UNTIL.get().filter(|_| handover.is_borrowed() && handover.waiters() == 0) {
+        let expected = Expected { now: Instant::now(), only: on.key(), is_pending };
+        if expected.now < until && handover.drive_alone(|lent| lent.run(handover, expected)) == Some(Outcome::Done) {
+            return None;
+        }
+    }
+    ALONE_UNTIL.set(None);
+    if handover.is_borrowed() {
+        BEGUN.set(BEGUN.get().saturating_add(1));
+    }
+    Some(handover.enter(Some(cx.waker())))
+}
+
+fn lead(waiter: &Waiter<Box<Lent>>, on: &connection::Shared, cx: &Context<'_>, is_pending: &dyn Fn() -> bool) {
+    let (handover, now) = (waiter.handover(), Instant::now());
+    let is_only = handover.waiters() == 1;
+    if BEGUN.take() == 1 && is_only {
+        ALONE_UNTIL.set(Some(now + TIME_SLICE));
+    }
+    // The future may have moved to a thread that runs another loop.
+    let expected = Expected { now, only: on.key().filter(|_| is_only), is_pending };
+    let run = |lent: &mut Box<Lent>| {
+        if may_run(&on.dispatcher) { lent.run(handover, expected) } else { Outcome::NeedsThread }
+    };
+    waiter.lead(cx.waker(), run);
+}
+
+impl fmt::Debug for Waiting {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Waiting").finish_non_exhaustive()
+    }
+}

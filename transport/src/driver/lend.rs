@@ -1,0 +1,308 @@
+//! A dispatcher that lends its loop while its thread sleeps, and what a caller may do with that loop.
+//!
+//! A caller runs the transports and the [portable](crate::Portable) protocols. Tasks, commands and all other protocols stay with
+//! the thread. `queue/handover.rs` decides who has the loop, and `borrow.rs` when a caller asks for it.
+
+use std::{
+    cell::RefCell,
+    io,
+    pin::pin,
+    rc::Rc,
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
+    },
+    task::{Context, Waker},
+    time::{Duration, Instant},
+};
+
+use crate::{
+    WaitPolicy,
+    driver::{core::Core, spin::Spin, tasks::Tasks},
+    event::{
+        poller::Key,
+        standby::{Standby, Woken},
+    },
+    queue::handover::{self, Handover, Loop, Outcome},
+    shared::{
+        dispatcher,
+        tasks::{self, ReadyTasks, with_ready},
+    },
+};
+
+/// The thread takes its loop back between one and two of these after the last caller has run it.
+const LEASE: Duration = Duration::from_millis(1);
+
+/// How long a caller that has work goes on before the other tasks of its thread get their turn.
+pub(super) const TIME_SLICE: Duration = Duration::from_micros(25);
+
+/// How many calls leave the loop to its thread after an executor has failed to run a leader within the lease.
+const PAUSE_AFTER_STALL: u32 = 1024;
+
+/// How many more turns a caller runs for work that is left when it has its answer.
+const LAST_TURNS: usize = 4;
+
+/// How many batches of frames the protocols read after one turn.
+const READS_PER_TURN: usize = 8;
+
+/// The part of a lending dispatcher that any thread may use.
+pub(super) struct Signals {
+    dispatcher: Weak<dispatcher::Shared>,
+    /// A caller has asked for the loop, so the thread does not spin with it.
+    pub(super) is_wanted: AtomicBool,
+    /// How many of the next calls do not ask.
+    pub(super) pause: AtomicU32,
+}
+
+impl handover::Signals for Signals {
+    fn recall(&self) {
+        self.dispatcher.upgrade().inspect(|dispatcher| dispatcher.wake_thread());
+    }
+
+    /// On a worker of tokio, this waits until the worker is idle, and wakes no other worker. Elsewhere it wakes at once.
+    fn defer(&self, waker: &Waker) {
+        _ = pin!(tokio::task::yield_now()).poll(&mut Context::from_waker(waker));
+    }
+}
+
+/// The thread's side.
+pub(crate) struct Lender {
+    handover: Arc<Handover<Box<Lent>>>,
+    standby: Arc<Standby>,
+    /// `None` while the thread sleeps.
+    lent: Option<Box<Lent>>,
+}
+
+impl Lender {
+    pub(super) fn new(core: &Rc<RefCell<Core>>) -> io::Result<Self> {
+        let io = &core.borrow().io;
+        let standby = Arc::new(Standby::new(&io.poller, &io.shared.waker)?);
+        let dispatcher = Arc::downgrade(&io.shared);
+        let handover = Handover::new(Signals { dispatcher, is_wanted: false.into(), pause: 0.into() });
+        _ = io.shared.lender.set(Box::new(handover.clone()));
+        let lent = Lent {
+            core: core.clone(),
+            shared: io.shared.clone(),
+            standby: standby.clone(),
+            ready: ReadyTasks::NONE,
+            spin: Spin::default(),
+            lease_ends: io.now,
+            is_watched: true,
+            was_borrowed: false,
+        };
+        Ok(Self { handover, standby, lent: Some(Box::new(lent)) })
+    }
+
+    pub(super) fn is_wanted(&self) -> bool {
+        self.handover.signals().is_wanted.load(Relaxed)
+    }
+
+    /// Does what [`Core::sleep`] does, and lets callers use the loop meanwhile.
+    pub(super) fn sleep(&mut self, core: &RefCell<Core>, woken: &dyn Fn() -> bool) {
+        let Some(asleep) = core.borrow_mut().fall_asleep(woken) else { return };
+        let mut lent = self.lent.take().expect("the thread has the loop while it is awake");
+        lent.watch(true);
+        self.handover.lend(lent);
+        let woken = self.standby.sleep(asleep.timeout);
+        let (lent, has_no_leader) = self.handover.take_back().expect("callers leave the loop in its place");
+        let (lent, signals) = (self.lent.insert(lent), self.handover.signals());
+        if woken == Woken::ByTimer {
+            signals.is_wanted.store(false, Relaxed);
+            if has_no_leader {
+                signals.pause.store(PAUSE_AFTER_STALL, Relaxed);
+            }
+        }
+        with_ready(|ready| ready.arrived.append(&mut lent.ready.arrived));
+        // The detector judges only a sleep that nobody has interrupted. After a caller, the lease leads to such a sleep.
+        let was_borrowed = std::mem::take(&mut lent.was_borrowed);
+        core.borrow_mut().wake_up_elsewhere(&asleep, woken == Woken::ByTimeout && !was_borrowed);
+    }
+}
+
+/// A loop whose thread sleeps.
+pub(super) struct Lent {
+    core: Rc<RefCell<Core>>,
+    shared: Arc<dispatcher::Shared>,
+    standby: Arc<Standby>,
+    /// The portable protocols that have frames. It never has tasks.
+    ready: ReadyTasks,
+    spin: Spin,
+    lease_ends: Instant,
+    /// The poller's edges wake the thread.
+    is_watched: bool,
+    was_borrowed: bool,
+}
+
+// SAFETY: other threads reach this value only between `lend` and `take_back` in `Lender::sleep`, one at a time under the
+// handover's lock. In between, the dispatcher's thread runs nothing but `Standby::sleep`, so every `Rc` and `RefCell` of the loop
+// has one user at a time, and the lock orders these uses. The UCX workers of a lending dispatcher are in the serialized mode.
+// The application's values that are not `Send` are in tasks and in protocols. A caller cannot reach the tasks. It calls only
+// protocols that are `Portable`, and so `Send` (`Inbox::wake`). It drops none, because a protocol's task does that.
+unsafe impl Send for Lent {}
+
+/// What a caller expects of the loop.
+#[derive(Clone, Copy)]
+pub(super) struct Expected<'a> {
+    pub(super) now: Instant,
+    /// The caller's connection, unless other callers wait too.
+    pub(super) only: Option<Key>,
+    pub(super) is_pending: &'a dyn Fn() -> bool,
+}
+
+impl Lent {
+    fn watch(&mut self, is_on: bool) {
+        if std::mem::replace(&mut self.is_watched, is_on) != is_on {
+            self.standby.watch(&self.core.borrow().io.poller, is_on);
+        }
+    }
+
+    /// Sets the timer at most once in each [`LEASE`].
+    #[inline]
+    fn renew(&mut self, now: Instant) {
+        if self.lease_ends < now + LEASE {
+            self.lease_ends = now + 2 * LEASE;
+            self.standby.wake_after(2 * LEASE);
+        }
+    }
+
+    /// Lets `act` write to a wire. `has_leader` says that a caller will run the loop soon, and so send what is left.
+    #[inline]
+    pub(super) fn send<R>(&mut self, has_leader: bool, act: impl FnOnce(&mut Core, bool) -> R) -> R {
+        let core = &mut *self.core.borrow_mut();
+        let result = act(core, has_leader);
+        if !has_leader && core.has_queued_work() {
+            self.shared.nudge();
+        }
+        result
+    }
+
+    /// Runs the loop until a caller has an answer, or spinning is over.
+    #[inline]
+    pub(super) fn run(&mut self, handover: &Handover<Box<Self>>, expected: Expected<'_>) -> Outcome {
+        let WaitPolicy::Adaptive { spin: budget } = self.shared.wait_policy() else { return Outcome::NeedsThread };
+        self.renew(expected.now);
+        self.shared.wake.wake_up();
+        let Self { core, shared, ready, spin, .. } = self;
+        let _marked = Marked::new(shared, ready);
+        let has_sent = {
+            let core = &mut *core.borrow_mut();
+            core.io.now = expected.now;
+            core.expect_input(expected.only);
+            !core.io.staged.is_empty()
+        };
+        let mut is_pending = (expected.is_pending)();
+        let outcome = loop {
+            let (worked, has_read) = turn(core, shared);
+            is_pending = is_pending && (!has_read || (expected.is_pending)());
+            if needs_thread(shared) || handover.is_reclaimed() {
+                break Outcome::NeedsThread;
+            }
+            if spin.idle > 0 && (worked || has_read) {
+                shared.counters.spin_hits.add(1);
+                spin.found_work();
+                spin.end();
+            }
+            if !is_pending {
+                break Outcome::Done;
+            }
+            // The leaders of other dispatchers may have requests to send, too.
+            if has_read || (has_sent && expected.only.is_none()) {
+                break Outcome::Yield;
+            }
+            let io = &mut core.borrow_mut().io;
+            if worked || !io.hot.is_empty() {
+                io.now = Instant::now();
+            }
+            if !worked {
+                spin.idle += 1;
+                if io.peer_needs_core || spin.is_over(io.now, budget) {
+                    handover.signals().pause.store(spin.take_pause(), Relaxed);
+                    break Outcome::Idle;
+                }
+                std::hint::spin_loop();
+            } else if io.now > expected.now + TIME_SLICE {
+                break Outcome::Yield;
+            }
+        };
+        spin.end();
+        if outcome == Outcome::Done {
+            for _ in (0..LAST_TURNS).take_while(|_| core.borrow().has_queued_work()) {
+                turn(core, shared);
+            }
+        }
+        outcome
+    }
+}
+
+/// Runs one turn without tasks. Returns whether the transports had work, and whether a protocol has read.
+#[inline]
+fn turn(core: &RefCell<Core>, shared: &dispatcher::Shared) -> (bool, bool) {
+    let worked = core.borrow_mut().turn();
+    let has_read = (0..READS_PER_TURN).take_while(|_| Tasks::read_next(shared)).count() > 0;
+    shared.counters.turns.add(1);
+    shared.counters.turns_with_work.add(u64::from(worked | has_read));
+    (worked, has_read)
+}
+
+#[inline]
+fn needs_thread(shared: &dispatcher::Shared) -> bool {
+    !shared.commands.is_empty() || !shared.woken_tasks.is_empty() || shared.is_stopped()
+}
+
+impl Loop for Box<Lent> {
+    type Signals = Signals;
+
+    fn borrow(&mut self) {
+        self.was_borrowed = true;
+        self.renew(Instant::now());
+        self.watch(false);
+    }
+
+    fn give_back(&mut self) -> bool {
+        self.shared.wake.wake_up();
+        // The thread's timeout does not know the timers that were set meanwhile.
+        self.renew(Instant::now());
+        let woken = || !self.ready.is_empty() || self.shared.is_stopped();
+        let mut core = self.core.borrow_mut();
+        core.io.set_sleeps_at_once(true);
+        let is_armed = core.fall_asleep(&woken).is_some();
+        drop(core);
+        if is_armed {
+            self.watch(true);
+        }
+        is_armed
+    }
+
+    #[inline]
+    fn rest(&mut self, follows: bool) -> bool {
+        self.shared.wake.begin_arming();
+        let is_finished = follows || (self.ready.is_empty() && !self.core.borrow().has_queued_work());
+        is_finished && !needs_thread(&self.shared) && self.shared.wake.commit_sleep()
+    }
+
+    #[inline]
+    fn has_other_users(&self) -> bool {
+        let core = self.core.borrow();
+        core.conns.len() > self.shared.quiet_connections.load(Relaxed) || core.listeners.len() > 0
+    }
+}
+
+/// Marks this thread as the one that runs a borrowed loop, and gives it the loop's list of protocols.
+struct Marked<'a>(&'a mut ReadyTasks);
+
+impl<'a> Marked<'a> {
+    #[inline]
+    fn new(shared: &dispatcher::Shared, own: &'a mut ReadyTasks) -> Self {
+        tasks::set_current(tasks::borrowed(shared.id));
+        with_ready(|ready| std::mem::swap(&mut ready.arrived, &mut own.arrived));
+        Self(own)
+    }
+}
+
+impl Drop for Marked<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        with_ready(|ready| std::mem::swap(&mut ready.arrived, &mut self.0.arrived));
+        tasks::set_current(0);
+    }
+}

@@ -1,0 +1,322 @@
+//! Passes an event loop between its thread and the callers that wait for its input: the leader/followers pattern, with the
+//! thread as a backup.
+//!
+//! The thread [lends](Handover::lend) the loop whenever it sleeps. A caller may then [borrow](Handover::borrow) it, after which
+//! input no longer wakes the thread. While the loop is borrowed, one of these holds for every caller that waits:
+//!
+//! - a caller runs the loop, and looks for other waiters when it leaves;
+//! - a *pass* is scheduled. It runs when the executor has polled its other tasks, so that their requests leave together. It
+//!   makes the newest waiter the leader, since that one usually waits longest. If there is none, it returns the loop;
+//! - the thread has been [recalled](Signals::recall).
+//!
+//! An executor may be blocked or dropped before it runs the pass or the leader. So the loop also has a lease, at whose end the
+//! thread [takes it back](Handover::take_back). The models in `models/handover.rs` show that nothing else relies on the lease.
+
+use std::{
+    sync::{Arc, PoisonError},
+    task::{Wake, Waker},
+};
+
+use super::primitive::{AtomicBool, AtomicU64, Mutex, MutexGuard, Ordering::*, SPINS_FOR_LOCK, fence};
+
+/// An event loop, as a caller sees it.
+pub(crate) trait Loop: Send + 'static {
+    type Signals: Signals;
+
+    /// Keeps input from waking the thread, and starts the lease.
+    fn borrow(&mut self);
+
+    /// Arms the sources of input, and lets them wake the thread. Returns false if there is work.
+    fn give_back(&mut self) -> bool;
+
+    /// Leaves the sources unarmed. Returns false if there is work that cannot wait, for the next leader if one `follows`.
+    fn rest(&mut self, follows: bool) -> bool;
+
+    /// Returns true if input may come that is urgent although no caller waits for it.
+    fn has_other_users(&self) -> bool;
+}
+
+/// What works without access to the loop.
+pub(crate) trait Signals: Send + Sync {
+    /// Wakes the loop's thread.
+    fn recall(&self);
+
+    /// Wakes `waker` after the other tasks of this thread have run.
+    fn defer(&self, waker: &Waker);
+}
+
+/// Why a caller has stopped running the loop.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    /// Its own input has come.
+    Done,
+    /// Other tasks should run first.
+    Yield,
+    /// Spinning does not pay.
+    Idle,
+    /// There is work that only the thread may do.
+    NeedsThread,
+}
+
+/// An event loop that callers may borrow.
+pub(crate) struct Handover<L: Loop> {
+    /// `None` while the thread runs the loop.
+    lent: Mutex<Option<L>>,
+    signals: L::Signals,
+    /// Input does not wake the thread. Changes only under the lock of `lent`.
+    is_borrowed: AtomicBool,
+    /// A caller holds that lock for longer than one send.
+    is_driven: AtomicBool,
+    /// The thread waits for that lock.
+    is_reclaimed: AtomicBool,
+    /// A pass is scheduled, or its leader has not finished.
+    is_scheduled: AtomicBool,
+    waiters: AtomicU64,
+    candidates: Mutex<Candidates>,
+    /// The id of the waiter that runs the loop next, or 0. Is set only under the lock of `candidates`.
+    leader: AtomicU64,
+}
+
+#[derive(Default)]
+struct Candidates {
+    last_id: u64,
+    newest: Option<(u64, Waker)>,
+}
+
+impl<L: Loop> Handover<L> {
+    pub(crate) fn new(signals: L::Signals) -> Arc<Self> {
+        Arc::new(Self {
+            lent: Mutex::new(None),
+            signals,
+            is_borrowed: AtomicBool::new(false),
+            is_driven: AtomicBool::new(false),
+            is_reclaimed: AtomicBool::new(false),
+            is_scheduled: AtomicBool::new(false),
+            waiters: AtomicU64::new(0),
+            candidates: Mutex::new(Candidates::default()),
+            leader: AtomicU64::new(0),
+        })
+    }
+
+    pub(crate) fn signals(&self) -> &L::Signals {
+        &self.signals
+    }
+
+    /// The thread has armed the loop, and is about to sleep.
+    pub(crate) fn lend(&self, lent: L) {
+        *lock(&self.lent) = Some(lent);
+    }
+
+    /// The thread has woken up. Also returns whether the loop was waiting for a leader.
+    pub(crate) fn take_back(&self) -> Option<(L, bool)> {
+        self.is_reclaimed.store(true, Relaxed);
+        let mut lent = lock(&self.lent);
+        self.is_reclaimed.store(false, Relaxed);
+        self.is_driven.store(false, Relaxed);
+        let was_scheduled = self.is_borrowed.swap(false, AcqRel) & self.is_scheduled.swap(false, AcqRel);
+        Some((lent.take()?, was_scheduled))
+    }
+
+    #[inline]
+    pub(crate) fn is_borrowed(&self) -> bool {
+        self.is_borrowed.load(Relaxed)
+    }
+
+    /// Returns true if the thread waits for the caller that runs the loop.
+    #[inline]
+    pub(crate) fn is_reclaimed(&self) -> bool {
+        self.is_reclaimed.load(Relaxed)
+    }
+
+    #[inline]
+    pub(crate) fn waiters(&self) -> u64 {
+        self.waiters.load(Relaxed)
+    }
+
+    /// Borrows the loop if its thread sleeps. The caller must drive it or [`enter`](Self::enter) next: until then, only the lease
+    /// covers the other waiters.
+    pub(crate) fn borrow(&self) {
+        let Some(mut guard) = self.try_enter() else { return };
+        if let Some(lent) = guard.as_mut().filter(|_| !self.is_borrowed()) {
+            lent.borrow();
+            self.is_borrowed.swap(true, AcqRel);
+            // Pairs with the fence in `enter`: a new waiter sees that the loop is borrowed, or this caller will count it.
+            fence(SeqCst);
+        }
+    }
+
+    /// Gives `act` a borrowed loop for a moment, and tells it whether a leader will run the loop soon.
+    #[inline]
+    pub(crate) fn visit<R>(&self, act: impl FnOnce(&mut L, bool) -> R) -> Option<R> {
+        let mut guard = self.try_enter()?;
+        let lent = guard.as_mut().filter(|_| self.is_borrowed())?;
+        Some(act(lent, self.is_scheduled.load(Relaxed)))
+    }
+
+    /// Waits for a caller that only sends, and for nobody else.
+    #[inline]
+    fn try_enter(&self) -> Option<MutexGuard<'_, Option<L>>> {
+        for _ in 0..SPINS_FOR_LOCK {
+            if self.is_reclaimed() || self.is_driven.load(Relaxed) {
+                break;
+            }
+            match self.lent.try_lock() {
+                Ok(guard) => return Some(guard),
+                Err(_) => std::hint::spin_loop(),
+            }
+        }
+        None
+    }
+
+    /// Counts a caller that begins to wait. With a `waker`, it may become the leader.
+    pub(crate) fn enter(self: &Arc<Self>, waker: Option<&Waker>) -> Waiter<L> {
+        self.waiters.fetch_add(1, Relaxed);
+        fence(SeqCst);
+        let mut id = 0;
+        if self.is_borrowed() {
+            if let Some(waker) = waker {
+                let candidates = &mut *lock(&self.candidates);
+                candidates.last_id += 1;
+                id = candidates.last_id;
+                candidates.newest = Some((id, waker.clone()));
+            }
+            if id != 0 {
+                self.schedule();
+            } else if !self.is_scheduled.load(Relaxed) {
+                self.signals.recall();
+            }
+        }
+        Waiter { handover: self.clone(), id }
+    }
+
+    fn schedule(self: &Arc<Self>) {
+        if !self.is_scheduled.load(Relaxed) && !self.is_scheduled.swap(true, AcqRel) {
+            self.signals.defer(&Waker::from(self.clone()));
+        }
+    }
+
+    /// Ends a pass. Whoever has relied on it is among the waiters that this thread sees afterwards.
+    fn unschedule(&self) {
+        self.is_scheduled.swap(false, AcqRel);
+        fence(SeqCst);
+    }
+
+    /// Runs the loop for a caller that is not counted as a waiter. `None` if the loop is not available. After any outcome but
+    /// [`Outcome::Done`], the caller must [`enter`](Self::enter).
+    #[inline]
+    pub(crate) fn drive_alone(self: &Arc<Self>, run: impl FnOnce(&mut L) -> Outcome) -> Option<Outcome> {
+        self.drive(0, run)
+    }
+
+    /// `own` is 1 for the leader, which is counted as a waiter, and otherwise 0.
+    #[inline]
+    fn drive(self: &Arc<Self>, own: u64, run: impl FnOnce(&mut L) -> Outcome) -> Option<Outcome> {
+        let mut guard = self.try_enter()?;
+        let lent = guard.as_mut().filter(|_| self.is_borrowed())?;
+        self.is_driven.store(true, Relaxed);
+        let outcome = run(lent);
+        if own > 0 {
+            self.unschedule();
+        }
+        let has_others = self.waiters() > own;
+        let is_settled = match outcome {
+            Outcome::Done if !has_others && lent.has_other_users() => self.give_back(lent),
+            Outcome::Done => lent.rest(has_others),
+            Outcome::Yield => lent.rest(true),
+            Outcome::Idle => self.give_back(lent),
+            Outcome::NeedsThread => false,
+        };
+        self.is_driven.store(false, Relaxed);
+        drop(guard);
+        if !is_settled {
+            self.signals.recall();
+        } else if outcome == Outcome::Done && has_others {
+            self.schedule();
+        }
+        Some(outcome)
+    }
+
+    fn give_back(&self, lent: &mut L) -> bool {
+        lent.give_back() && self.is_borrowed.swap(false, AcqRel)
+    }
+
+    /// Makes the newest waiter the leader, or returns the loop to its thread.
+    fn pass(&self) {
+        let mut candidates = lock(&self.candidates);
+        if let Some((id, waker)) = candidates.newest.take() {
+            self.leader.store(id, Release);
+            drop(candidates);
+            return waker.wake();
+        }
+        drop(candidates);
+        self.unschedule();
+        if self.is_borrowed() && self.visit(|lent, _| self.give_back(lent)) != Some(true) {
+            self.signals.recall();
+        }
+    }
+}
+
+impl<L: Loop> Wake for Handover<L> {
+    fn wake(self: Arc<Self>) {
+        self.pass();
+    }
+}
+
+/// A caller that waits for input.
+pub(crate) struct Waiter<L: Loop> {
+    handover: Arc<Handover<L>>,
+    /// 0 if it cannot lead.
+    id: u64,
+}
+
+impl<L: Loop> Waiter<L> {
+    #[inline]
+    pub(crate) fn is_leader(&self) -> bool {
+        self.id != 0 && self.handover.leader.load(Acquire) == self.id
+    }
+
+    pub(crate) fn handover(&self) -> &Arc<Handover<L>> {
+        &self.handover
+    }
+
+    /// Runs the loop as the leader. `waker` is woken if this waiter has to do so again.
+    pub(crate) fn lead(&self, waker: &Waker, run: impl FnOnce(&mut L) -> Outcome) {
+        let handover = &self.handover;
+        _ = handover.leader.compare_exchange(self.id, 0, Relaxed, Relaxed);
+        match handover.drive(1, run) {
+            Some(Outcome::Yield) => {
+                lock(&handover.candidates).newest.get_or_insert_with(|| (self.id, waker.clone()));
+                handover.schedule();
+            }
+            Some(_) => {}
+            None => {
+                handover.unschedule();
+                if handover.is_borrowed() {
+                    handover.signals.recall();
+                }
+            }
+        }
+    }
+}
+
+impl<L: Loop> Drop for Waiter<L> {
+    fn drop(&mut self) {
+        let handover = &self.handover;
+        handover.waiters.fetch_sub(1, Relaxed);
+        if self.id == 0 {
+            return;
+        }
+        let mut candidates = lock(&handover.candidates);
+        let own = candidates.newest.take_if(|(id, _)| *id == self.id);
+        let was_leader = self.is_leader();
+        drop((candidates, own));
+        if was_leader {
+            handover.signals.defer(&Waker::from(handover.clone()));
+        }
+    }
+}
+
+/// What these locks guard is consistent whenever foreign code runs.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
