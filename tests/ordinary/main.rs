@@ -7,6 +7,7 @@
 
 #![allow(unreachable_pub, reason = "a test program has no public interface")]
 
+mod callers;
 mod calls;
 mod case;
 #[path = "../util/child.rs"]
@@ -22,7 +23,8 @@ use libtest_mimic::{Arguments, Trial};
 
 use self::case::{Case, TRANSPORTS, VERBS};
 
-const CASES: &[&[Case]] = &[calls::CASES, handlers::CASES, memory::CASES, registration::CASES, serving::CASES];
+const CASES: &[&[Case]] =
+    &[callers::CASES, calls::CASES, handlers::CASES, memory::CASES, registration::CASES, serving::CASES];
 
 fn main() -> ExitCode {
     let cases = || CASES.iter().copied().flatten();

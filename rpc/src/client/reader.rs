@@ -7,7 +7,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
 use bytes::Bytes;
-use ucrpc_transport::{Connection, Frame, Frames, Protocol};
+use ucrpc_transport::{Connection, Frame, Frames, Portable};
 
 use super::balance::GONE;
 use super::connection::Conn;
@@ -25,7 +25,6 @@ const FRAMES_PER_TURN: usize = 32;
 /// Reads a connection until it ends.
 pub(super) struct Reader {
     conn: Arc<Conn>,
-    frames: Frames,
     alarm: Alarm,
     closing: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     backpressure: Backpressure,
@@ -35,16 +34,15 @@ pub(super) struct Reader {
     end: Option<Status>,
 }
 
-impl Protocol for Reader {
-    fn read(&mut self, cx: &mut Context<'_>) {
+impl Portable for Reader {
+    fn read(&mut self, frames: &mut Frames, cx: &mut Context<'_>) {
         if self.end.is_some() || self.backpressure.poll(cx).is_pending() {
             return;
         }
         for _ in 0..FRAMES_PER_TURN {
-            let handled = if let Some(head) = self.frames.pop_head() {
+            let handled = if let Some(head) = frames.pop_head() {
                 self.on_frame(head, Bytes::new())
-            } else if let Some(Frame { head, body, .. }) = (self.frames.left() > 0).then(|| self.frames.pop()).flatten()
-            {
+            } else if let Some(Frame { head, body, .. }) = (frames.left() > 0).then(|| frames.pop()).flatten() {
                 let body = body.into_bytes().ok_or_else(|| bad_response("the body of a frame was not fetched"));
                 body.and_then(|body| self.on_frame(head, body))
             } else {
@@ -63,18 +61,22 @@ impl Protocol for Reader {
                 return;
             }
         }
-        self.frames.later();
+        frames.later();
     }
 
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    fn is_quiet(&self) -> bool {
+        self.conn.streams.len() == 0
+    }
+
+    fn poll(&mut self, frames: &mut Frames, cx: &mut Context<'_>) -> Poll<()> {
         if self.conn.reader.get().is_none() {
             self.conn.reader.get_or_init(|| cx.waker().clone());
             self.conn.streams.when_empty(cx.waker());
         }
-        if self.frames.left() > 0 {
-            self.read(cx);
+        if frames.left() > 0 {
+            self.read(frames, cx);
         }
-        self.end = self.end.take().or_else(|| self.frames.end().map(Status::from));
+        self.end = self.end.take().or_else(|| frames.end().map(Status::from));
         if self.end.is_some() {
             return Poll::Ready(());
         }
@@ -116,9 +118,8 @@ impl Reader {
         connection.dispatcher().spawn_task(move || {
             unread.0 = None;
             drop(unread);
-            connection.split().1.serve(|frames| Self {
+            connection.split().1.serve_portable(Self {
                 conn,
-                frames,
                 alarm: Alarm::default(),
                 closing: None,
                 backpressure: Backpressure::default(),

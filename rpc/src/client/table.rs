@@ -183,6 +183,14 @@ impl CallTable {
         Some((slot.waker.take(), &mut slot.answer))
     }
 
+    /// Returns true if an attempt has no answer yet. Its caller is running, and so need not be woken.
+    #[inline]
+    pub(super) fn is_awaited_in_place(&mut self, id: i64) -> bool {
+        let slot = &mut self.slots[Self::place(id)];
+        slot.waker = None;
+        slot.is_waiting()
+    }
+
     /// Takes out an attempt's answer, or registers its caller, to be woken at `wake_at` at the latest.
     #[inline(always)]
     pub(super) fn poll(&mut self, id: i64, wake_at: Option<Instant>, cx: &Context<'_>) -> Polled {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ucrpc_transport::RecvBuf;
+use ucrpc_transport::{RecvBuf, Waiting};
 
 use crate::client::balance::{Outcome, Picked};
 use crate::client::connection::Conn;
@@ -11,6 +11,7 @@ use crate::client::connection::Conn;
 pub(super) struct Attempt {
     pub(super) picked: Picked,
     pub(super) id: i64,
+    pub(super) waiting: Waiting,
     /// From the start of the call to the start of this attempt.
     waited: Duration,
     /// The caller's buffer waits for the attachment.
@@ -30,7 +31,7 @@ impl Drop for Attempt {
 
 impl Attempt {
     pub(super) fn new(picked: Picked, id: i64, waited: Duration) -> Self {
-        Self { picked, id, waited, lands: false, over: false }
+        Self { picked, id, waiting: Waiting::default(), waited, lands: false, over: false }
     }
 
     pub(super) fn conn(&self) -> &Conn {

@@ -211,8 +211,9 @@ impl CallState {
     /// Looks for the answer of `self.attempt`. Ready if that answer ends the call.
     #[inline(always)]
     pub(super) fn poll_attempt(&mut self, cx: &Context<'_>) -> Poll<Result<Decoded, Status>> {
-        let Some(attempt) = &self.attempt else { return Poll::Pending };
-        match attempt.conn().poll_answer(attempt.id, self.wake_at(), cx) {
+        let wake_at = self.wake_at();
+        let Some(attempt) = &mut self.attempt else { return Poll::Pending };
+        match attempt.picked.conn.poll_answer(attempt.id, &mut attempt.waiting, wake_at, cx) {
             Polled::Answer(Answer::Decoded(Ok(response)), bytes) => {
                 self.end_attempt(Outcome::Answered, bytes);
                 return Poll::Ready(Ok(response));

@@ -7,6 +7,7 @@ mod generated;
 mod grpc;
 mod json;
 mod names;
+mod runtimes;
 mod tls;
 
 use std::time::{Duration, Instant};

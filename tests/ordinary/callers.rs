@@ -1,0 +1,181 @@
+//! Callers that run their dispatcher's loop while they wait.
+
+use std::{
+    cell::RefCell,
+    collections::HashSet,
+    rc::Rc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    task::{Context, Wake},
+    thread,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use tokio::{runtime::Builder, sync::oneshot};
+use ucrpc::{CallContext, Channel, ChannelBuilder, Dispatcher, Server, Status, raw::Place};
+
+use crate::case::{
+    Case, EchoRequest, EchoResponse, Over, SHM, TCP, TRANSPORTS, UCX, VERBS, cases,
+    echo_client::EchoClient,
+    echo_server::{Echo, EchoServer},
+};
+
+pub const CASES: &[Case] = cases! {
+    a_waiting_task_reads_the_answers: TRANSPORTS,
+    callers_of_all_kinds_get_their_own_answers: &[TCP, SHM, UCX, VERBS],
+    a_local_task_stays_on_the_dispatchers_thread: &[TCP],
+    a_dispatcher_stops_while_callers_have_its_loop: TRANSPORTS,
+};
+
+const LONG: Duration = Duration::from_secs(100);
+
+struct Echoes;
+
+impl Echo for Echoes {
+    async fn echo(&self, _: &mut CallContext, request: EchoRequest) -> Result<EchoResponse, Status> {
+        Ok(EchoResponse { payload: request.payload })
+    }
+}
+
+fn serve(over: &Over) -> Server {
+    Server::builder().service(EchoServer::new(Echoes)).listen(over.listen).start().unwrap()
+}
+
+async fn connect(over: &Over, channel: ChannelBuilder) -> EchoClient {
+    let client = EchoClient::new(channel.timeout(LONG).connect().await.unwrap());
+    while client.echo(request(0)).await.unwrap().stats().transport != over.transport {}
+    client
+}
+
+/// Each request differs. A few are large enough for the rendezvous.
+fn request(number: u64) -> EchoRequest {
+    let words = [(1009, 40_000), (53, 500)].iter().find(|(each, _)| number % each == 1).map_or(8, |(_, words)| *words);
+    let payload: Bytes = (0..words).flat_map(|word: u64| (number << 20 | word).to_le_bytes()).collect();
+    EchoRequest { payload, ..EchoRequest::default() }
+}
+
+async fn call(client: &EchoClient, number: u64) -> Result<(), Status> {
+    let request = request(number);
+    assert!(client.echo(request.clone()).await?.payload[..] == request.payload[..], "call {number} got another answer");
+    Ok(())
+}
+
+/// The default dispatchers of channels.
+fn dispatchers() -> Vec<Dispatcher> {
+    let place = Place::channels().unwrap();
+    let mut all: Vec<_> = (0..200).map(|_| place.any().clone()).collect();
+    all.sort_by_key(Dispatcher::id);
+    all.dedup_by_key(|dispatcher| dispatcher.id());
+    all
+}
+
+/// A busy machine makes callers leave the loop to its thread for most of the time, so this only waits until one has not.
+async fn a_waiting_task_reads_the_answers(over: &'static Over) {
+    struct ByCaller(AtomicBool);
+    impl Wake for ByCaller {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_or(thread::current().name().is_some_and(|name| name.starts_with("tokio")), Relaxed);
+        }
+    }
+    let server = serve(over);
+    let address = server.address();
+    for channel in [Channel::builder(address), Channel::cluster(format!("list://{address}"))] {
+        let client = connect(over, channel).await;
+        let task = async move {
+            let (by_caller, begun) = (Arc::new(ByCaller(false.into())), Instant::now());
+            while !by_caller.0.load(Relaxed) {
+                assert!(begun.elapsed() < LONG, "only the dispatcher's thread reads answers");
+                // The second call is the newest, so only its answer wakes the first one.
+                let mut first = Box::pin(client.echo(request(2)).metadata("tenant", "a").into_future());
+                let mut second = Box::pin(client.echo(request(3)).metadata("tenant", "a").into_future());
+                by_caller.0.store(false, Relaxed);
+                _ = first.as_mut().poll(&mut Context::from_waker(&by_caller.clone().into()));
+                second.as_mut().await.unwrap();
+            }
+        };
+        tokio::spawn(task).await.unwrap();
+    }
+}
+
+/// With `UCRPC_LONG`, this is the soak of the borrowed loop.
+async fn callers_of_all_kinds_get_their_own_answers(over: &'static Over) {
+    let seconds = if std::env::var_os("UCRPC_LONG").is_some() { 60 } else { 2 };
+    let (server, end) = (serve(over), Instant::now() + Duration::from_secs(seconds));
+    let clients = join_all([(); 3].map(|()| connect(over, Channel::builder(server.address())))).await;
+    // Callers come and go, so that each kind is sometimes alone.
+    let caller = move |client: EchoClient, seed: u64| async move {
+        let mut random = fastrand::Rng::with_seed(seed);
+        while Instant::now() < end {
+            let first = random.u64(..1 << 40);
+            match random.u8(..4) {
+                0 => join_all((first..first + 40).map(|n| call(&client, n))).await.into_iter().for_each(Result::unwrap),
+                1 => drop(futures_util::poll!(Box::pin(call(&client, first)))),
+                2 => tokio::time::sleep(Duration::from_millis(random.u64(..40))).await,
+                _ => {
+                    for number in first..first + 50 {
+                        call(&client, number).await.unwrap();
+                    }
+                }
+            }
+        }
+    };
+    let (one, other) = (clients[0].clone(), clients[1].clone());
+    let threads = [
+        thread::spawn(move || Builder::new_current_thread().enable_time().build().unwrap().block_on(caller(one, 10))),
+        thread::spawn(move || {
+            for number in (0..).take_while(|_| Instant::now() < end) {
+                assert!(other.echo(request(number)).blocking().unwrap().payload == request(number).payload);
+                thread::sleep(Duration::from_millis(if number % 50 == 0 { 20 } else { 0 }));
+            }
+        }),
+    ];
+    let tasks: Vec<_> = (0..4).map(|seed| tokio::spawn(caller(clients[seed % 3].clone(), seed as u64))).collect();
+    caller(clients[2].clone(), 11).await;
+    join_all(tasks).await.into_iter().for_each(Result::unwrap);
+    threads.into_iter().for_each(|thread| thread.join().unwrap());
+    for stats in dispatchers().iter().map(Dispatcher::stats) {
+        assert_eq!((stats.wake_detector_hits, stats.panics), (0, 0));
+    }
+}
+
+async fn a_local_task_stays_on_the_dispatchers_thread(over: &'static Over) {
+    let server = serve(over);
+    let client = connect(over, Channel::builder(server.address())).await;
+    for dispatcher in dispatchers() {
+        let (tell, mut hear) = oneshot::channel();
+        dispatcher.clone().spawn_task(move || async move {
+            let threads = Rc::new(RefCell::new(HashSet::new()));
+            for _ in 0..100 {
+                threads.borrow_mut().insert(thread::current().id());
+                dispatcher.sleep_until(Instant::now() + Duration::from_micros(500)).await;
+            }
+            _ = tell.send(threads.borrow().len());
+        });
+        while hear.is_empty() {
+            call(&client, 0).await.unwrap();
+        }
+        assert_eq!(hear.try_recv(), Ok(1));
+    }
+}
+
+async fn a_dispatcher_stops_while_callers_have_its_loop(over: &'static Over) {
+    let server = serve(over);
+    let client = connect(over, Channel::builder(server.address())).await;
+    let (tell, hear) = oneshot::channel();
+    let caller = tokio::spawn(async move {
+        let mut tell = Some(tell);
+        for number in 0.. {
+            call(&client, number).await?;
+            tell.take_if(|_| number == 500).map(|tell| tell.send(()));
+        }
+        Ok::<_, Status>(())
+    });
+    hear.await.unwrap();
+    dispatchers().iter().for_each(Dispatcher::shutdown);
+    tokio::time::timeout(LONG / 2, caller).await.expect("the call ends before its deadline").unwrap().unwrap_err();
+    assert!(dispatchers().iter().all(|dispatcher| dispatcher.stats().connections == 0));
+}
