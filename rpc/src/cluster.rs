@@ -2,13 +2,7 @@
 //!
 //! [`Channel::cluster`](crate::Channel::cluster) makes such a channel from a name. `docs/cluster.md` is the manual.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 pub use crate::client::balance::{
     Balance, Endpoint, Feed, Group, Hash, MAX_LIST, MAX_SERVERS, Parallel, Part, ResolveError, Resolver, ServerHealth,
     ServerState, feed, parse_list, usable, watch,
 };
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

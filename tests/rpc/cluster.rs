@@ -2,6 +2,7 @@
 
 mod choice;
 mod etcd;
+mod failover;
 mod lists;
 mod many;
 mod processes;
@@ -28,6 +29,7 @@ use crate::wait::eventually;
 const TABLE: &[(&[&[Case]], RunsOver)] = &[
     (&[choice::ON_UCX], |at| at.name == "auto-ucx"),
     (&[choice::CASES, lists::CASES, many::CASES, services::CASES, etcd::CASES, troubles::CASES], |at| at.name == "tcp"),
+    (&[failover::CASES], |at| at.name == "tcp"),
     (&[choice::EVERYWHERE, processes::EVERYWHERE], |_| true),
     (&[processes::BETWEEN], |at| at.name != "mem"),
     (&[processes::ON_SHARED_MEMORY], |at| at.name == "auto-shm"),

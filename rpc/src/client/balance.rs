@@ -16,7 +16,6 @@ mod names;
 mod parallel;
 mod pick;
 mod policy;
-mod published;
 mod report;
 mod resolver;
 mod ring;

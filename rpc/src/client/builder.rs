@@ -1,10 +1,11 @@
 //! Configuring a channel.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use ucrpc_transport::lock::Mutex;
 use ucrpc_transport::{Address, ConnectionConfig, Error, ErrorKind, Tls};
 
 use super::balance::{DiscoveryTask, EndpointSet, Policy, Source, Subchannels, WaitQueue, source};
@@ -15,7 +16,7 @@ use super::interceptor::{ClientInterceptor, Interceptors};
 use super::retry::{Backoff, Budget, BudgetConfig, RetryPolicy};
 use crate::Deadline;
 use crate::Status;
-use crate::cluster::{Balance, Endpoint, ResolveError, Resolver, lock};
+use crate::cluster::{Balance, Endpoint, ResolveError, Resolver};
 use crate::codec::MAX_MESSAGE_SIZE;
 use crate::place::{IntoAddress, Place};
 use crate::streaming::StreamConfig;
@@ -359,7 +360,7 @@ impl ChannelBuilder {
         self.policy.check()?;
         let admit = |list| self.policy.admit(list).map(Source::Fixed).map_err(invalid);
         let added: Vec<_> = self.addresses.iter().cloned().map(Endpoint::new).collect();
-        match lock(&self.cluster).take() {
+        match self.cluster.lock().take() {
             Some(_) if !added.is_empty() => Err(invalid("a cluster's name gives all its servers: leave out `address`")),
             Some(Source::Fixed(list)) => admit(list),
             Some(changing) => Ok(changing),

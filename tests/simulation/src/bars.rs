@@ -101,8 +101,81 @@ fn a_server_that_fails_at_once_attracts_no_calls() {
     bar("fails, at random: lost", lost(Random, 1, 2, 0.375), ..=30.0);
 }
 
+/// How a server breaks, the timeout of calls, and whether it is broken from the start.
+type Fault = (&'static str, fn(&mut Server), Ns, bool);
+
+const FAULTS: [Fault; 4] = [
+    ("fail", |s| s.fails = 1.0, S, false),
+    ("lack the service", |s| (s.fails, s.error) = (1.0, Some(Outcome::Unavailable)), S, true),
+    ("hang", |s| s.silent = true, 500 * MS, false),
+    ("hang, with a long timeout", |s| s.silent = true, 5 * S, false),
+];
+
+/// With 1,000 calls a second, `bad` of the servers break for 8 s, and then the first one recovers. Returns the % of the calls
+/// that are lost after two seconds, and the seconds until the first server has 0.7 of its share.
+fn outage(rule: Rule, bad: usize, servers: usize, (_, breaks, timeout, at_start): Fault) -> (f64, f64) {
+    let mut w = World::new(rule, 1e3, 1, vec![Server::new(4, MS); servers], 50 * US, seed());
+    let (from, to) = if at_start { (0, 8 * S) } else { (S, 9 * S) };
+    w.config.timeout = timeout;
+    w.at(from, move |w| w.servers[..bad].iter_mut().for_each(breaks));
+    w.at(to, |w| w.start(0));
+    w.run(to + 11 * S);
+    let is_back = |t: &Ns| w.share(to + t * S..to + (t + 1) * S, 0..1) > 70.0 / (servers - bad + 1) as f64;
+    (w.lost(from + 2 * S..to), (0..11).find(is_back).map_or(f64::INFINITY, |t| t as f64 + 1.0))
+}
+
 #[test]
-fn that_also_holds_where_calls_take_seconds() {
+fn one_healthy_server_is_enough_and_others_come_back() {
+    for (rule, name, sizes) in [(P2c, "better of two", 2..=9), (Turns, "in turn", 4..=4), (Random, "at random", 4..=4)]
+    {
+        for fault in FAULTS {
+            let cases = sizes.clone().flat_map(|servers| (1..servers).map(move |bad| (bad, servers)));
+            let all: Vec<_> = cases.map(|(bad, servers)| outage(rule, bad, servers, fault)).collect();
+            let (what, worst) = (fault.0, |of: fn(&(f64, f64)) -> f64| all.iter().map(of).fold(0.0, f64::max));
+            bar(&format!("k of n {what}, {name}: most % lost"), worst(|case| case.0), ..=2.0);
+            bar(&format!("k of n {what}, {name}: most seconds until one is back"), worst(|case| case.1), ..=10.0);
+        }
+    }
+}
+
+#[test]
+fn a_failing_server_is_passed_over_however_slow_the_other_is() {
+    for rule in [Turns, Random] {
+        let mut w = World::new(rule, 1e3, 1, vec![Server::new(100, 50 * US); 2], 50 * US, seed());
+        w.at(S, |w| (w.servers[0].fails, w.servers[1].slow) = (1.0, 600.0));
+        w.run(9 * S);
+        bar("one of two fails, the other is slow: % lost", w.lost(3 * S..8 * S), ..=0.5);
+    }
+}
+
+#[test]
+fn quick_errors_of_a_handler_neither_attract_nor_repel_calls() {
+    let mut w = fleet(P2c, 1, 5, 5 * MS, 0.01);
+    w.at(10 * S, |w| (w.servers[0].fails, w.servers[0].error) = (1.0, Some(Outcome::Rejected)));
+    w.run(100 * S);
+    bar("rejects: % of calls", w.share(10 * S..100 * S, 0..1), 12.0..=28.0);
+}
+
+#[test]
+fn only_failures_of_several_keys_eject_a_server_from_a_ring() {
+    let mut client = client::Client::new(2, 0, fastrand::Rng::with_seed(seed()));
+    client.pick(Turns, 0, &[]);
+    let ejects = |outcome, took, key| {
+        let load = &client.links[0].load;
+        let is_timed = load.begin();
+        (0..took / (100 * MS)).for_each(|_| client.table.upkeep(1));
+        load.end(is_timed, outcome, took, key);
+        load.is_ejected()
+    };
+    assert!(!ejects(Outcome::Answered, 2 * S, 1) && !ejects(Outcome::Answered, MS, 1));
+    assert!(!(0..100).any(|_| ejects(Outcome::Failed, MS, 1) || ejects(Outcome::Failed, S, 1)));
+    assert!(ejects(Outcome::Failed, S, 2), "it hangs");
+    assert!(!ejects(Outcome::Answered, MS, 3));
+    assert_eq!((1..100).find(|key| ejects(Outcome::Unavailable, MS, *key)), Some(10));
+}
+
+#[test]
+fn a_failing_server_attracts_no_calls_that_take_seconds() {
     let mut w = fleet(P2c, 1, 10, 3 * S, 0.5);
     w.servers[0].fails = 1.0;
     w.run(1000 * S);
@@ -135,25 +208,31 @@ fn one_call_that_hangs_neither_hides_a_server_nor_is_forgotten() {
     let mut client = client::Client::new(2, 0, fastrand::Rng::with_seed(seed()));
     client.pick(Turns, 0, &[]);
     let load = &client.links[0].load;
-    client.links.iter().for_each(|link| link.load.end(link.load.begin(), Outcome::Answered, 4 * MS));
+    client.links.iter().for_each(|link| link.load.end(link.load.begin(), Outcome::Answered, 4 * MS, 0));
     let is_timed = load.begin();
     (0..10).for_each(|_| client.table.upkeep(1));
-    load.end(is_timed, Outcome::Failed, S);
+    load.end(is_timed, Outcome::Failed, S, 0);
     assert!(load.is_outlier());
     let _never_ends = load.begin();
     client.table.upkeep(10);
-    (0..100).for_each(|_| load.end(load.begin(), Outcome::Answered, 4 * MS));
+    (0..100).for_each(|_| load.end(load.begin(), Outcome::Answered, 4 * MS, 0));
     assert!(!load.is_outlier());
 }
 
 #[test]
 fn bad_requests_put_no_server_out() {
-    let mut w = fleet(P2c, 1, 10, MS, 0.5);
-    w.config.bad = 0.5;
-    w.run(15 * S);
-    bar("bad requests: least part", (0..10).map(|s| w.share(S..15 * S, s..s + 1) / 10.0).fold(9.0, f64::min), 0.95..);
-    let highest = w.clients[0].links.iter().filter_map(|link| link.load.rating()).max().unwrap();
-    bar("bad requests: highest latency, seconds", highest.as_secs_f64(), ..=5.0);
+    for bad in [0.5, 0.8] {
+        let mut w = fleet(P2c, 1, 10, MS, 0.5);
+        w.config.bad = bad;
+        w.run(15 * S);
+        bar(
+            "bad requests: least part",
+            (0..10).map(|s| w.share(S..15 * S, s..s + 1) / 10.0).fold(9.0, f64::min),
+            0.95..,
+        );
+        let highest = w.clients[0].links.iter().filter_map(|link| link.load.rating()).max().unwrap();
+        bar("bad requests: highest latency, seconds", highest.as_secs_f64(), ..=5.0);
+    }
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! A channel without connections: the real rule, and what a channel's keeper does around it.
+//! A channel without connections: the real rule, and what its discovery task does around it.
 
 use std::sync::Arc;
 

@@ -27,6 +27,12 @@ impl World {
         self.calls.iter().filter(|c| c.took.is_some() && !c.ok).count() as f64
     }
 
+    /// The percentage of the calls that began between two times, and have not succeeded.
+    pub fn lost(&self, times: Range<Ns>) -> f64 {
+        let these = self.calls.iter().filter(|c| times.contains(&c.at));
+        100.0 * these.clone().filter(|c| !c.ok).count() as f64 / these.count() as f64
+    }
+
     /// Seconds until some servers get 0.7 of their part again.
     pub fn back(&self, from: Ns, servers: Range<usize>) -> f64 {
         let fair = 70.0 * servers.len() as f64 / self.servers.len() as f64;

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use fastrand::Rng;
@@ -32,6 +32,19 @@ const LEAST_OUTLIER: f32 = 1e7;
 /// because a failing server must be able to stay an outlier for some seconds.
 const LONGEST_FAILURE: f32 = 1e9;
 
+/// So many failures or refusals in a row eject a server. It then gets one call at a time, with pauses, until it answers.
+const EJECT_AFTER: u32 = 10;
+
+/// Failures lead there only while some server has had none in so many attempts. Otherwise the requests are probably at fault,
+/// and ejecting servers would overload the rest.
+const HEALTHY_AFTER: u64 = 20;
+
+/// The ticks before each call to an ejected server. The last one bounds how long a server is unused after it has recovered.
+const PROBE_PAUSES: [u32; 5] = [1, 1, 4, 16, 50];
+
+/// The failures that a server counts as having if it hangs. Each call to it costs a timeout, so it skips the short pauses.
+const HANGS: u32 = EJECT_AFTER + 3;
+
 /// After so many draws of servers that cannot take the call, all servers are looked at.
 const DRAWS: usize = 8;
 
@@ -41,8 +54,12 @@ const FLIGHT_BITS: u32 = 24;
 /// How an attempt ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    /// The server answered, perhaps with an error of its handler.
+    /// The call succeeded.
     Answered,
+    /// The handler's error is about the request, and says nothing about the server.
+    Rejected,
+    /// The server answered that it is unavailable, or lacks the method.
+    Unavailable,
     /// There was no answer in time, the connection ended, or the server has a defect.
     Failed,
     /// The server did not start the call, because it is stopping or has too much to do.
@@ -82,10 +99,21 @@ pub(crate) struct Load {
     /// The last timed answer, and the median of that over all servers. Failures raise neither.
     answer: Nanos,
     median_answer: Nanos,
+    /// Failures and refusals since the last answer.
+    failures: AtomicU32,
+    /// On a ring, the key of the last of them.
+    failed_key: AtomicU32,
+    /// From this many finished attempts on, the server counts as healthy.
+    healthy_from: AtomicU64,
+    /// No server is healthy.
+    all_fail: AtomicBool,
+    /// The open streams, which `attempts` counts as in flight.
+    streams: AtomicU32,
     /// Ticks since the last answer.
     quiet: AtomicU32,
     /// One attempt at a time is timed. If all were, one pause would count once for each call that waited in it.
-    /// These are the ticks that the timed one has left, or 0 if there is none.
+    /// These are the ticks that the timed one has left, or 0 if there is none. An ejected server gets no call until
+    /// this is 0, so it also holds the pause before the next one.
     timing: AtomicU32,
 }
 
@@ -101,42 +129,78 @@ impl Load {
         is_timed
     }
 
-    /// An attempt has ended after so many nanoseconds.
+    /// An attempt has ended after so many nanoseconds. `key` identifies its key on a ring, and is 0 elsewhere.
     #[inline(always)]
-    pub(crate) fn end(&self, is_timed: bool, outcome: Outcome, nanos: u64) {
+    pub(crate) fn end(&self, is_timed: bool, outcome: Outcome, nanos: u64, key: u16) {
         self.attempts.fetch_sub(1, Relaxed);
         if is_timed {
             self.timing.store(0, Relaxed);
         }
         let took = (nanos as i64 | 1) as f32;
-        match outcome {
-            Outcome::Answered if is_timed => {
-                self.answer.set(took);
-                self.learn(took);
-            }
-            Outcome::Answered => self.quiet.store(0, Relaxed),
-            _ => self.end_badly(outcome, took),
+        if outcome != Outcome::Answered {
+            return self.end_badly(is_timed, outcome, took, key);
+        }
+        if self.failures.load(Relaxed) != 0 {
+            self.clear_failures();
+        }
+        if is_timed {
+            self.answer.set(took);
+            self.learn(took);
+        } else {
+            self.quiet.store(0, Relaxed);
         }
     }
 
     #[cold]
-    fn end_badly(&self, outcome: Outcome, took: f32) {
-        let (latency, median) = (self.latency.get(), self.median.get());
+    fn end_badly(&self, is_timed: bool, outcome: Outcome, took: f32, key: u16) {
+        let (latency, median, failures) = (self.latency.get(), self.median.get(), self.failures.load(Relaxed));
         let longest = LONGEST_FAILURE.max(10.0 * OUTLIER * self.median_answer.get());
-        let times = |factor: f32| took.max(factor * latency.max(median)).min(longest);
-        match outcome {
-            Outcome::Failed => {
-                let quiet = self.quiet.load(Relaxed);
-                self.learn(times(FAILURE));
-                // A server that has answered nothing meanwhile hangs. An average would sink as fast as its timeouts raise it.
-                if quiet > 1 && (quiet as f32 + 1.0) * TICK.as_nanos() as f32 >= took {
-                    self.latency.set(self.latency.get().max(took.min(longest)));
-                }
+        if let Outcome::Rejected | Outcome::Cancelled = outcome {
+            // An answer would have taken even longer.
+            let counts = if outcome == Outcome::Rejected { is_timed } else { failures < EJECT_AFTER };
+            if counts && median > 0.0 && took > self.expected() {
+                self.learn(took.min(longest));
             }
-            Outcome::Refused => self.learn(times(REFUSAL)),
-            // The answer would have taken even longer.
-            _ if median > 0.0 && took > self.expected() => self.learn(took.min(longest)),
-            _ => {}
+            if outcome == Outcome::Rejected {
+                self.clear_failures();
+            }
+            return;
+        }
+        // The failures of one key count once, because the fault may lie with the key.
+        let is_same_key = self.failed_key.swap(key.into(), Relaxed) == key.into() && key != 0 && failures > 0;
+        let ticks = took / TICK.as_nanos() as f32;
+        let was_silent = ticks >= 1.0 && self.quiet.load(Relaxed) as f32 >= (ticks - 1.0).max(2.0);
+        let hangs = was_silent && self.is_late(took) && (key == 0 || failures > 0 && !is_same_key);
+        self.healthy_from.store(self.finished() + HEALTHY_AFTER, Relaxed);
+        let counts = !is_same_key && (failures == 0 || !self.all_fail.load(Relaxed));
+        let failures_now = failures.saturating_add(counts.into()).max(if hangs { HANGS } else { 0 });
+        if failures_now < EJECT_AFTER {
+            self.failures.store(failures_now, Relaxed);
+            let (factor, usual) = (if outcome == Outcome::Refused { REFUSAL } else { FAILURE }, latency.max(median));
+            if usual > 0.0 {
+                self.learn(took.max(factor * usual).min(longest).max(latency));
+            }
+        } else if failures < EJECT_AFTER || is_timed {
+            self.eject(failures_now);
+        }
+    }
+
+    /// Whether so many nanoseconds are far more than answers take.
+    fn is_late(&self, took: f32) -> bool {
+        self.median_answer.get() > 0.0 && took > FAILURE * self.median_answer.get()
+    }
+
+    /// The latency is dropped, so that a majority of failing servers does not become the median.
+    fn eject(&self, failures: u32) {
+        self.failures.store(failures, Relaxed);
+        self.timing.store(PROBE_PAUSES[((failures - EJECT_AFTER) as usize).min(PROBE_PAUSES.len() - 1)], Relaxed);
+        self.latency.set(0.0);
+    }
+
+    #[cold]
+    fn clear_failures(&self) {
+        if self.failures.swap(0, Relaxed) >= EJECT_AFTER {
+            self.timing.store(0, Relaxed);
         }
     }
 
@@ -151,6 +215,17 @@ impl Load {
     /// The server has a new connection, and counts with the median until it answers.
     pub(crate) fn forget(&self) {
         self.latency.set(0.0);
+        self.clear_failures();
+    }
+
+    /// The server has so many open streams.
+    pub(crate) fn set_streams(&self, streams: usize) {
+        let before = self.streams.swap(streams as u32, Relaxed);
+        self.attempts.fetch_add((streams as u64).wrapping_sub(before.into()), Relaxed);
+    }
+
+    pub(crate) fn streams(&self) -> u32 {
+        self.streams.load(Relaxed)
     }
 
     /// The latency, or else the median. Until there is a median, it is the same for all servers.
@@ -165,11 +240,18 @@ impl Load {
 
     /// The latency with failures counted in, if there is one.
     pub(crate) fn rating(&self) -> Option<Duration> {
-        Some(Duration::from_nanos(self.latency.get() as u64)).filter(|rating| !rating.is_zero())
+        let nanos = if self.failures.load(Relaxed) < EJECT_AFTER { self.latency.get() } else { LONGEST_FAILURE };
+        Some(Duration::from_nanos(nanos as u64)).filter(|rating| !rating.is_zero())
     }
 
-    #[inline]
+    /// The attempts that wait for their answer.
     pub(crate) fn in_flight(&self) -> u32 {
+        self.active().saturating_sub(self.streams())
+    }
+
+    /// Those, and the open streams.
+    #[inline]
+    fn active(&self) -> u32 {
         (self.attempts.load(Relaxed) & ((1 << FLIGHT_BITS) - 1)) as u32
     }
 
@@ -177,11 +259,22 @@ impl Load {
         self.attempts.load(Relaxed) >> FLIGHT_BITS
     }
 
-    /// Whether the server is far slower than the median. That is never true of more than half of the servers.
+    fn finished(&self) -> u64 {
+        self.begun().saturating_sub(self.in_flight().into())
+    }
+
+    /// Whether the server keeps failing, and it is not time to try it again.
+    #[inline]
+    pub(crate) fn is_ejected(&self) -> bool {
+        self.failures.load(Relaxed) >= EJECT_AFTER && self.timing.load(Relaxed) > 0
+    }
+
+    /// Whether the server is ejected, or far slower than the median.
     #[inline]
     pub(crate) fn is_outlier(&self) -> bool {
-        let (latency, median) = (self.latency.get(), self.median.get());
-        latency > LEAST_OUTLIER && latency > OUTLIER * median && median > 0.0
+        let latency = self.latency.get();
+        self.is_ejected()
+            || latency > LEAST_OUTLIER && (f32::MIN_POSITIVE..latency / OUTLIER).contains(&self.median.get())
     }
 }
 
@@ -221,7 +314,7 @@ impl<T> Candidate<T> {
 
     #[inline(always)]
     fn cost(&self, latency: f32) -> f32 {
-        latency * (self.load.in_flight() as f32 * self.unit + 1.0)
+        latency * (self.load.active() as f32 * self.unit + 1.0)
     }
 }
 
@@ -250,6 +343,8 @@ fn columns<T>(all: &[Candidate<T>], belongs: impl Fn(&Candidate<T>) -> bool) -> 
     }
     columns
 }
+
+type Fits<'a, T> = &'a dyn Fn(&Candidate<T>) -> bool;
 
 /// Servers to choose from. Each way to choose takes `is_free`, which says whether a server can take the call.
 #[derive(Debug)]
@@ -329,16 +424,18 @@ impl<T> Choice<T> {
         Some(second.map_or_else(|| self.or_another(first, random, &|_| true), |second| first.or_cheaper(second)))
     }
 
-    /// The better of two servers that are free.
+    /// The better of two servers that are free. It is an outlier only if no other is free.
     pub(crate) fn better_of_two(&self, rng: &mut Rng, is_free: impl Fn(&T) -> bool) -> Option<&Candidate<T>> {
-        let better = self.better_of_any_two(rng.u64(..)).filter(|better| is_free(&better.server));
-        better.or_else(|| Some(self.or_another(self.draw(rng, |first| is_free(&first.server))?, rng.u64(..), &is_free)))
+        let is_good = |drawn: &Candidate<T>| !drawn.load.is_outlier() && is_free(&drawn.server);
+        let better = self.better_of_any_two(rng.u64(..)).filter(|better| is_good(better));
+        let mut among = |fits: Fits<'_, T>| Some(self.or_another(self.draw(rng, fits)?, rng.u64(..), fits));
+        better.or_else(|| among(&is_good)).or_else(|| among(&|drawn| is_free(&drawn.server)))
     }
 
     /// The better of `first` and another server.
     #[cold]
-    fn or_another<'a>(&'a self, first: &'a Candidate<T>, seed: u64, is_free: &impl Fn(&T) -> bool) -> &'a Candidate<T> {
-        let fits = |second: &Candidate<T>| !std::ptr::eq(second, first) && is_free(&second.server);
+    fn or_another<'a>(&'a self, first: &'a Candidate<T>, seed: u64, fits: Fits<'_, T>) -> &'a Candidate<T> {
+        let fits = |second: &Candidate<T>| !std::ptr::eq(second, first) && fits(second);
         let second = if self.all.len() > 1 { self.draw(&mut Rng::with_seed(seed), fits) } else { None };
         second.map_or(first, |second| first.or_cheaper(second))
     }
@@ -355,14 +452,29 @@ impl<T> Choice<T> {
         if !next.load.is_outlier() && is_free(&next.server) { Some(next) } else { self.by_weight(rng, is_free) }
     }
 
+    /// Ejects servers that leave several calls unanswered for a second, without waiting for their timeouts. This comes before
+    /// each [`Self::upkeep`], except on a ring, where slow calls must not move keys.
+    pub(crate) fn eject_silent(&self, ticks: u32) {
+        for Candidate { load, .. } in &self.all {
+            let expires = (1..=ticks).contains(&load.timing.load(Relaxed)) && load.failures.load(Relaxed) < EJECT_AFTER;
+            let is_silent = load.in_flight() > 1 && load.quiet.load(Relaxed) >= HALF_LIFE / 2;
+            if expires && is_silent && load.is_late((TICK * HALF_LIFE).as_nanos() as f32) {
+                load.eject(HANGS);
+            }
+        }
+    }
+
     /// Finds the median latency, and moves servers without answers towards it, so that they are tried again. `ticks` have
     /// passed since the last time.
     pub(crate) fn upkeep(&self, ticks: u32) {
         let loads = || self.all.iter().map(|candidate| &candidate.load);
-        let median_answer = median(loads().map(|load| load.answer.get()));
-        let median = median(loads().map(|load| load.latency.get()));
+        // Of two servers, the slower one decides how much a failure may count, and can be an outlier itself.
+        let median_answer = median(loads().map(|load| load.answer.get()), true);
+        let median = median(loads().map(|load| load.latency.get()), false);
+        let all_fail = loads().all(|load| load.finished() < load.healthy_from.load(Relaxed));
         let stays = 0.5_f32.powf(ticks as f32 / HALF_LIFE as f32);
         for load in loads() {
+            load.all_fail.store(all_fail, Relaxed);
             load.median.set(median);
             load.median_answer.set(median_answer);
             let (latency, quiet) = (load.latency.get(), load.quiet.load(Relaxed));
@@ -376,8 +488,9 @@ impl<T> Choice<T> {
     }
 }
 
-/// The median of the times that are known, or 0. Of two it is the lower one, so that one of two servers can be an outlier.
-fn median(times: impl Iterator<Item = f32>) -> f32 {
+/// The median of the times that are known, or 0. Of two in the middle, it is the upper or the lower one.
+fn median(times: impl Iterator<Item = f32>, is_upper: bool) -> f32 {
     let mut known: Vec<f32> = times.filter(|time| *time > 0.0).collect();
-    known.len().checked_sub(1).map_or(0.0, |last| *known.select_nth_unstable_by(last / 2, f32::total_cmp).1)
+    let middle = known.len().checked_sub(1).map(|last| (last + usize::from(is_upper)) / 2);
+    middle.map_or(0.0, |middle| *known.select_nth_unstable_by(middle, f32::total_cmp).1)
 }

@@ -3,7 +3,7 @@
 //! It is one task on the channel's home dispatcher. It opens nothing before the first call, and has no timer while there are
 //! no calls.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
@@ -23,8 +23,9 @@ use super::ring::{Ring, name_of};
 use super::subchannel::GONE;
 use super::subchannels::Subchannels;
 use crate::alarm::Alarm;
+use crate::call::Among;
 use crate::client::inner::ChannelInner;
-use crate::cluster::{Balance, Endpoint, ResolveError, Resolver, lock};
+use crate::cluster::{Balance, Endpoint, ResolveError, Resolver};
 use crate::{Code, Status};
 
 /// The least time between two snapshots.
@@ -45,14 +46,18 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(200);
 /// The least time between two hints to the resolver.
 const HINT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What only the discovery task knows of a server.
+/// A server, with what only the discovery task knows of it.
 struct TrackedEndpoint {
-    endpoint: EndpointSnapshot,
+    server: EndpointSnapshot,
+    /// It is down, paused or slow to connect, so a subset needs another one.
+    is_gone: bool,
     /// The user's function calls it near.
     is_chosen: bool,
     transport: &'static str,
     /// When the discovery task last began to connect.
     dialled: Option<Instant>,
+    /// When it last cut short the pause after a failure to connect.
+    retried: Option<Instant>,
     /// When its last connection ended in order.
     left: Option<Instant>,
     /// Connections in a row that ended soon after that. The next one waits, as after failures to connect.
@@ -87,17 +92,11 @@ pub(crate) struct DiscoveryTask {
 
 impl DiscoveryTask {
     /// Makes the first snapshot, and goes on as a task.
-    pub(crate) fn start(
-        inner: &Arc<ChannelInner>,
-        endpoints: &EndpointSet,
-        source: Source,
-        policy: Policy,
-        each: usize,
-    ) {
+    pub(crate) fn start(inner: &Arc<ChannelInner>, set: &EndpointSet, source: Source, policy: Policy, each: usize) {
         let now = Instant::now();
         let mut task = Self {
             inner: Arc::downgrade(inner),
-            events: endpoints.events.clone(),
+            events: set.events.clone(),
             policy,
             resolver: None,
             each,
@@ -120,12 +119,12 @@ impl DiscoveryTask {
             Source::Fixed(list) => task.relist(inner, list),
             Source::Changing(resolver) => task.resolver = Some(resolver),
         }
-        task.renew(inner, endpoints, now);
+        task.renew(inner, set, now);
         inner.place.home().spawn_task(move || std::future::poll_fn(move |cx| task.poll(cx)));
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        *lock(&self.events.waker) = Some(cx.waker().clone());
+        *self.events.waker.lock() = Some(cx.waker().clone());
         let Some(inner) = self.inner.upgrade() else { return Poll::Ready(()) };
         let Some(endpoints) = &inner.endpoints else { return Poll::Ready(()) };
         let now = Instant::now();
@@ -140,7 +139,7 @@ impl DiscoveryTask {
             self.ticked += TICK * ticks;
             self.events.used.store(false, Ordering::Relaxed);
             self.events.changed.fetch_or(self.is_unsettled, Ordering::Relaxed);
-            endpoints.snapshot().whole.open.upkeep(ticks);
+            upkeep(endpoints, ticks);
         }
         if now >= self.next_snapshot {
             let has_answer = self.ask_resolver(&inner, now, cx);
@@ -189,69 +188,74 @@ impl DiscoveryTask {
         true
     }
 
-    /// Puts a list in force. Servers that stay keep their connections and latencies.
+    /// Puts a list in force.
     fn relist(&mut self, inner: &ChannelInner, list: Vec<Endpoint>) {
-        if self.list.as_ref() == Some(&list) {
-            return;
+        if self.list.as_ref() != Some(&list) {
+            log!(debug, servers = list.len(), "a channel has a new list");
+            inner.counters.lists.fetch_add(1, Ordering::Relaxed);
+            self.list = Some(list);
+            self.select(inner);
         }
+    }
+
+    /// Chooses the servers to use of the list. Those that stay keep their connections and latencies.
+    fn select(&mut self, inner: &ChannelInner) {
         let key = |entry: &Endpoint| (entry.address.clone(), entry.tag.clone());
-        let mut before: HashMap<_, _> =
-            self.servers.drain(..).map(|at| (key(&at.endpoint.shared.endpoint), at)).collect();
-        for entry in &list {
-            let mut tracked = before.remove(&key(entry)).unwrap_or_else(|| self.track(inner, entry));
-            tracked.endpoint.weight = entry.weight;
+        let mut before: HashMap<_, _> = self.servers.drain(..).map(|at| (key(&at.server.shared.entry), at)).collect();
+        let is_gone = |entry: &Endpoint| before.get(&key(entry)).is_some_and(|tracked| tracked.is_gone);
+        for entry in self.policy.select(self.list.as_deref().unwrap_or_default(), is_gone) {
+            let mut tracked = before.remove(&key(&entry)).unwrap_or_else(|| self.track(inner, &entry));
+            tracked.server.weight = entry.weight;
             self.servers.push(tracked);
         }
-        log!(debug, servers = list.len(), left = before.len(), "a channel has a new list");
-        for TrackedEndpoint { endpoint, .. } in before.into_values() {
-            endpoint.shared.subchannels.close();
-            self.leaving.push(EndpointSnapshot { only: None, ..endpoint });
+        for TrackedEndpoint { server, .. } in before.into_values() {
+            server.subchannels().close();
+            self.leaving.push(EndpointSnapshot { only: None, ..server });
         }
-        inner.counters.lists.fetch_add(1, Ordering::Relaxed);
-        (self.list, self.is_relisted) = (Some(list), true);
+        self.is_relisted = true;
     }
 
     fn track(&mut self, inner: &ChannelInner, entry: &Endpoint) -> TrackedEndpoint {
         let load = Arc::<Load>::default();
         let membership = Membership { load: load.clone(), events: self.events.clone() };
         let subchannels = Subchannels::new(entry, self.each, inner.subchannels.wait_queue.clone(), Some(&membership));
-        let shared =
-            Arc::new(SharedEndpoint { endpoint: entry.clone(), partition: entry.partition(), subchannels, load });
+        let shared = Arc::new(SharedEndpoint { entry: entry.clone(), partition: entry.partition(), subchannels, load });
         let is_near = || self.policy.near.as_ref().is_some_and(|is_near| is_near(entry));
         let is_chosen = catch_unwind(AssertUnwindSafe(is_near)).unwrap_or(false);
         self.last_id = self.last_id.wrapping_add(1);
-        let state = ServerState::Idle;
-        let endpoint = EndpointSnapshot {
-            id: self.last_id,
-            shared,
-            only: None,
-            state,
-            is_due: true,
-            is_paused: false,
-            weight: 1,
-            near: None,
-        };
-        TrackedEndpoint { endpoint, is_chosen, transport: "", dialled: None, left: None, short_lives: 0 }
+        let (server, dialled, retried) = (EndpointSnapshot::new(self.last_id, shared), None, None);
+        TrackedEndpoint {
+            server,
+            is_gone: false,
+            is_chosen,
+            transport: "",
+            dialled,
+            retried,
+            left: None,
+            short_lives: 0,
+        }
     }
 
     /// Looks at all servers, connects to those that need it, and publishes a snapshot.
     fn renew(&mut self, inner: &Arc<ChannelInner>, endpoints: &EndpointSet, now: Instant) {
-        self.leaving.retain(|endpoint| endpoint.shared.load.in_flight() > 0);
-        self.is_unsettled = !self.leaving.is_empty();
-        self.refresh(now);
+        self.is_unsettled = false;
+        if self.refresh(now) && self.policy.subset.is_some() {
+            self.select(inner);
+        }
+        self.leaving.retain(|server| server.shared.load.in_flight() > 0);
+        self.is_unsettled |= !self.leaving.is_empty();
+        let before = endpoints.snapshot();
+        self.retry_others(&before, now);
         if now < self.awake_until {
             self.connect(inner, now);
         }
-        let before = endpoints.snapshot();
-        let listed: Vec<_> = self.servers.iter().map(|tracked| tracked.endpoint.clone()).collect();
+        let listed: Vec<_> = self.servers.iter().map(|tracked| tracked.server.clone()).collect();
         let mut parts = BTreeMap::<_, Vec<_>>::new();
-        for (endpoint, (index, of)) in listed.iter().filter_map(|endpoint| Some((endpoint, endpoint.shared.partition?)))
-        {
-            parts.entry((of, index)).or_default().push(endpoint.clone());
+        for (server, (index, of)) in listed.iter().filter_map(|server| Some((server, server.shared.partition?))) {
+            parts.entry((of, index)).or_default().push(server.clone());
         }
-        let parts =
-            parts.into_iter().map(|(part, listed)| (part, self.view(listed, before.parts.get(&part)))).collect();
-        let ids = listed.iter().map(|endpoint| endpoint.id).zip(0..);
+        let parts = parts.into_iter().map(|(part, all)| (part, self.view(all, before.parts.get(&part)))).collect();
+        let ids = listed.iter().map(|server| server.id).zip(0..);
         let snapshot = Snapshot {
             places: if self.is_relisted { Arc::new(FxHashMap::from_iter(ids)) } else { before.places.clone() },
             whole: self.view(listed, Some(&before.whole)),
@@ -267,78 +271,110 @@ impl DiscoveryTask {
         inner.unsent.send(&|for_stream, options| inner.pick_first(for_stream, options));
     }
 
-    fn refresh(&mut self, now: Instant) {
-        for TrackedEndpoint { endpoint, is_chosen, transport, left, .. } in &mut self.servers {
-            let SharedEndpoint { subchannels, load, endpoint: entry, .. } = &*endpoint.shared;
+    /// Reads the state of each server. Returns whether one is gone or has returned.
+    fn refresh(&mut self, now: Instant) -> bool {
+        let mut has_changed = false;
+        for TrackedEndpoint { server, is_gone, is_chosen, transport, retried, left, .. } in &mut self.servers {
+            let SharedEndpoint { subchannels, load, entry, .. } = &*server.shared;
             let Some(best) = subchannels.best() else { continue };
-            self.wants_hint |= best.state != endpoint.state
-                && (endpoint.state == ServerState::Open || best.state == ServerState::Down);
-            let was_paused = std::mem::replace(&mut endpoint.is_paused, subchannels.is_paused());
-            self.wants_hint |= endpoint.is_paused && !was_paused;
+            self.wants_hint |= best.state != server.state && (server.is_open() || best.state == ServerState::Down);
+            let was_paused = std::mem::replace(&mut server.is_paused, subchannels.is_paused());
+            self.wants_hint |= server.is_paused && !was_paused;
             let has_closed = best.cause.as_ref().is_none_or(|cause| cause.code() == Code::ECLOSE);
-            if endpoint.state == ServerState::Open && best.state.wants_connection() && has_closed {
+            if server.is_open() && best.state.wants_connection() && has_closed {
                 *left = Some(now);
             }
             let current = best.conn.as_ref().map_or("", |conn| conn.transport);
-            if std::mem::replace(transport, current) != current || (was_paused && !endpoint.is_paused) {
+            if std::mem::replace(transport, current) != current || (was_paused && !server.is_paused) {
                 load.forget();
             }
-            endpoint.near = match self.policy.near {
+            server.near = match self.policy.near {
                 Some(_) => is_chosen.then_some("the channel's `near` says so"),
                 None => nearness(&entry.address, best.conn.as_ref().and_then(|conn| conn.sender.info())),
             };
-            let is_opening = best.state == ServerState::Connecting && now < best.since + OPENING_TIMEOUT;
+            let began = (best.state == ServerState::Connecting).then_some(best.since);
+            let is_opening =
+                began.or(retried.filter(|_| best.is_retrying)).is_some_and(|at| now < at + OPENING_TIMEOUT);
             self.is_unsettled |= is_opening;
-            (endpoint.state, endpoint.is_due) = (best.state, is_opening || best.state.wants_connection());
-            endpoint.only = best.conn.filter(|_| self.each == 1 && subchannels.wait_queue.is_none());
+            (server.state, server.is_due) = (best.state, is_opening || best.state.wants_connection());
+            server.only = best.conn.filter(|_| self.each == 1 && subchannels.wait_queue.is_none());
+            let is_gone_now = if server.is_open() { server.is_paused } else { *is_gone || !server.is_due };
+            has_changed |= std::mem::replace(is_gone, is_gone_now) != is_gone_now;
+        }
+        has_changed
+    }
+
+    /// When the last open server goes, of all or of a partition, those that were down may be back. Calls wait for one more
+    /// attempt to connect, instead of failing with the result of an old one.
+    fn retry_others(&mut self, before: &Snapshot, now: Instant) {
+        let open = self.servers.iter().filter(|tracked| tracked.server.is_open());
+        let open: HashSet<_> = open.map(|tracked| tracked.server.shared.partition).collect();
+        let had_open = |among| before.view(among).is_some_and(|view| !view.open.all().is_empty());
+        for TrackedEndpoint { server, retried, .. } in &mut self.servers {
+            let has_lost = |(index, of)| !open.contains(&Some((index, of))) && had_open(Among::Partition { index, of });
+            let is_needed = open.is_empty() && had_open(Among::All) || server.shared.partition.is_some_and(has_lost);
+            if is_needed && server.subchannels().all.iter().filter(|one| one.retry_now()).count() > 0 {
+                (*retried, server.is_due, self.is_unsettled) = (Some(now), true, true);
+            }
         }
     }
 
     /// Connects to near servers first, and to the others in random order.
     fn connect(&mut self, inner: &Arc<ChannelInner>, now: Instant) {
-        let listed = || self.servers.iter().map(|tracked| &tracked.endpoint);
-        let opening = listed().filter(|endpoint| endpoint.is_due && endpoint.state == ServerState::Connecting).count();
-        let any_open = listed().any(|endpoint| endpoint.state == ServerState::Open);
+        let listed = || self.servers.iter().map(|tracked| &tracked.server);
+        let opening = listed().filter(|server| server.is_due && server.state == ServerState::Connecting).count();
+        let any_open = listed().any(EndpointSnapshot::is_open);
         let mut idle = Vec::new();
-        for tracked in self.servers.iter_mut().filter(|tracked| tracked.endpoint.state.wants_connection()) {
+        for tracked in self.servers.iter_mut().filter(|tracked| tracked.server.state.wants_connection()) {
             self.is_unsettled = true;
             // Calls wait while no server is open, so the pause stays short then.
             let pause = inner.backoff.delay(if any_open { tracked.short_lives } else { 1 });
             let flaps = tracked.short_lives > 0 && tracked.dialled.is_some_and(|at| now - at < pause);
-            tracked.endpoint.is_due =
-                !flaps && (!any_open || tracked.left.is_none_or(|at| now - at >= RECONNECT_DELAY));
-            if tracked.endpoint.is_due {
+            tracked.server.is_due = !flaps && (!any_open || tracked.left.is_none_or(|at| now - at >= RECONNECT_DELAY));
+            if tracked.server.is_due {
                 idle.push(tracked);
             }
         }
         self.rng.shuffle(&mut idle);
-        idle.sort_by_key(|tracked| tracked.endpoint.near.is_none());
+        idle.sort_by_key(|tracked| tracked.server.near.is_none());
         for tracked in idle.into_iter().take(MAX_OPENING.saturating_sub(opening)) {
             let long = inner.backoff.max.saturating_add(OPENING_TIMEOUT);
             let was_short = tracked.dialled.replace(now).is_some_and(|at| now - at < long);
             tracked.short_lives = if was_short { tracked.short_lives.saturating_add(1) } else { 0 };
-            tracked.endpoint.shared.subchannels.all[0].warm_up(inner, false);
+            tracked.server.subchannels().all[0].warm_up(inner, false);
         }
     }
 
     fn view(&mut self, listed: Vec<EndpointSnapshot>, before: Option<&View>) -> View {
         let mut ring = before.map(|view| view.ring.clone()).unwrap_or_default();
         if let (Balance::Ring(hash), true) = (self.policy.balance, self.is_relisted) {
-            let names = listed.iter().map(|endpoint| name_of(&endpoint.shared.endpoint.address)).collect();
+            let names = listed.iter().map(|server| name_of(&server.shared.entry.address)).collect();
             ring = Arc::new(Ring::with(&ring, names, hash, self.policy.ring_points));
         }
         let down = match (listed.first(), &self.refusal) {
-            (Some(_), _) if listed.iter().any(|endpoint| endpoint.state != ServerState::Down) => None,
-            (Some(endpoint), _) => endpoint.shared.subchannels.best().and_then(|best| best.cause),
+            (Some(_), _) if listed.iter().any(|server| server.is_due || server.state != ServerState::Down) => None,
+            (Some(server), _) => server.subchannels().best().and_then(|best| best.cause),
             (None, Some(error)) => Some(Status::new(Code::ENODATA, format!("no server is known: {error}"))),
             (None, None) => self.list.as_ref().map(|_| Status::new(Code::ENODATA, "the list has no server")),
         };
-        let open = listed.iter().filter(|endpoint| endpoint.state == ServerState::Open);
-        let any_runs = open.clone().any(|endpoint| !endpoint.is_paused);
-        let open = open.filter(|endpoint| !(endpoint.is_paused && any_runs));
+        let open = listed.iter().filter(|server| server.is_open());
+        let any_runs = open.clone().any(|server| !server.is_paused);
+        let open = open.filter(|server| !(server.is_paused && any_runs));
         let open = open.map(|at| Candidate::new(at.clone(), at.shared.load.clone(), at.weight, at.near.is_some()));
         View { open: Choice::new(open.collect(), &mut self.rng), listed, ring, down }
     }
+}
+
+/// Updates the load of the open servers after so many ticks.
+fn upkeep(endpoints: &EndpointSet, ticks: u32) {
+    let open = &endpoints.snapshot().whole.open;
+    for Candidate { server, load, .. } in open.all().iter().filter(|open| open.load.streams() > 0) {
+        load.set_streams(server.subchannels().streams());
+    }
+    if !matches!(endpoints.balance, Balance::Ring(_)) {
+        open.eject_silent(ticks);
+    }
+    open.upkeep(ticks);
 }
 
 /// See [`Snapshot::schemes`].
@@ -351,7 +387,7 @@ fn schemes(parts: &BTreeMap<(u32, u32), View>) -> Vec<(u32, u64)> {
 impl Drop for DiscoveryTask {
     /// The channel is gone, or its dispatcher.
     fn drop(&mut self) {
-        self.servers.iter().for_each(|tracked| tracked.endpoint.shared.subchannels.close());
+        self.servers.iter().for_each(|tracked| tracked.server.subchannels().close());
         let inner = self.inner.upgrade();
         if let Some(endpoints) = inner.as_ref().and_then(|inner| inner.endpoints.as_ref()) {
             endpoints.publish(Snapshot::empty(Some(Status::new(Code::ECLOSE, GONE))));

@@ -1,9 +1,8 @@
 //! The servers of a cluster as calls see them: a snapshot that never changes, and that the [discovery task](super::discovery) replaces.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
-use std::task::{Context, Waker};
+use std::sync::{Arc, PoisonError, RwLock};
+use std::task::Context;
 
 use fastrand::Rng;
 use rustc_hash::FxHashMap;
@@ -13,20 +12,17 @@ use super::endpoint::{Endpoint, ResolveError};
 use super::events::DiscoveryEvents;
 use super::health::ServerState;
 use super::policy::Balance;
-use super::published::{Published, Seen};
 use super::ring::Ring;
 use super::subchannel::{Connector, Found, Picked};
 use super::subchannels::{Search, Subchannels};
+use super::wait_queue::WaitQueue;
 use crate::call::{Among, RoutingHint};
 use crate::client::connection::Conn;
-use crate::cluster::lock;
 use crate::{Code, Status};
-
-thread_local!(static TABLES: Seen<Snapshot> = const { RefCell::new(Vec::new()) });
 
 /// A server, for as long as the list has it.
 pub(crate) struct SharedEndpoint {
-    pub(crate) endpoint: Endpoint,
+    pub(crate) entry: Endpoint,
     pub(crate) partition: Option<(u32, u32)>,
     pub(crate) subchannels: Subchannels,
     pub(crate) load: Arc<Load>,
@@ -47,6 +43,20 @@ pub(crate) struct EndpointSnapshot {
     pub(crate) weight: u32,
     /// Why it is near.
     pub(crate) near: Option<&'static str>,
+}
+
+impl EndpointSnapshot {
+    pub(crate) fn new(id: u32, shared: Arc<SharedEndpoint>) -> Self {
+        Self { id, shared, only: None, state: ServerState::Idle, is_due: true, is_paused: false, weight: 1, near: None }
+    }
+
+    pub(crate) fn is_open(&self) -> bool {
+        self.state == ServerState::Open
+    }
+
+    pub(crate) fn subchannels(&self) -> &Subchannels {
+        &self.shared.subchannels
+    }
 }
 
 /// All servers, or those of a partition.
@@ -86,7 +96,7 @@ impl Snapshot {
         }
     }
 
-    fn view(&self, among: Among) -> Option<&View> {
+    pub(crate) fn view(&self, among: Among) -> Option<&View> {
         match among {
             Among::Partition { index, of } if !self.whole.listed.is_empty() => self.parts.get(&(of, index)),
             _ => Some(&self.whole),
@@ -99,71 +109,57 @@ impl Snapshot {
 }
 
 pub(crate) struct EndpointSet {
-    snapshot: Published<Snapshot>,
-    balance: Balance,
+    /// Held only to read or swap the pointer, or to draw two servers. `arc-swap` takes more instructions.
+    snapshot: RwLock<Arc<Snapshot>>,
+    pub(crate) balance: Balance,
     pub(crate) events: Arc<DiscoveryEvents>,
-    /// Who waits for the next snapshot, by the number of the call.
-    waiters: Mutex<BTreeMap<u64, Waker>>,
+    /// The calls that wait for the next snapshot.
+    pub(crate) waiters: WaitQueue,
 }
 
 impl EndpointSet {
     pub(crate) fn new(balance: Balance) -> Self {
-        Self {
-            snapshot: Published::new(Snapshot::empty(None)),
-            balance,
-            events: Arc::default(),
-            waiters: Mutex::default(),
-        }
+        let snapshot = RwLock::new(Arc::new(Snapshot::empty(None)));
+        Self { snapshot, balance, events: Arc::default(), waiters: WaitQueue::default() }
     }
 
-    #[inline(always)]
     pub(crate) fn snapshot(&self) -> Arc<Snapshot> {
-        self.snapshot.get(&TABLES)
+        self.snapshot.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     pub(crate) fn publish(&self, snapshot: Snapshot) {
-        self.snapshot.replace(snapshot);
-        let waiters = std::mem::take(&mut *lock(&self.waiters));
-        waiters.into_values().for_each(Waker::wake);
+        let snapshot = Arc::new(snapshot);
+        let _before = std::mem::replace(&mut *self.snapshot.write().unwrap_or_else(PoisonError::into_inner), snapshot);
+        self.waiters.wake_all();
     }
 
-    /// The snapshot. The next one wakes the call, unless it [stops waiting](Self::stop_waiting).
+    /// The snapshot. The next one wakes the call, unless it leaves [`Self::waiters`].
     pub(crate) fn watch(&self, call: u64, cx: &Context<'_>) -> Arc<Snapshot> {
         self.events.notify_call();
-        // Dropped outside the lock, because a waker may be the last owner of a task.
-        let before = lock(&self.waiters).insert(call, cx.waker().clone());
-        drop(before);
+        self.waiters.join(call, cx.waker());
         self.snapshot()
-    }
-
-    pub(crate) fn stop_waiting(&self, call: u64) {
-        let waker = lock(&self.waiters).remove(&call);
-        drop(waker);
     }
 
     /// Whether a server that was open can take a call now.
     #[inline]
-    fn is_free(&self, endpoint: &EndpointSnapshot) -> bool {
-        let is_open =
-            endpoint.only.as_ref().map_or_else(|| endpoint.shared.subchannels.any_open(), |conn| conn.takes_calls());
+    fn is_free(&self, server: &EndpointSnapshot) -> bool {
+        let is_open = server.only.as_ref().map_or_else(|| server.subchannels().any_open(), |conn| conn.takes_calls());
         if !is_open {
             self.events.notify_change();
         }
-        is_open && (endpoint.only.is_some() || endpoint.shared.subchannels.any_free())
+        is_open && (server.only.is_some() || server.subchannels().any_free())
     }
 
     /// Returns true if a call can go to a server that is open and not paused.
     #[cold]
     pub(crate) fn has_running_server(&self, routing: &RoutingHint) -> bool {
-        let runs = |endpoint: &EndpointSnapshot| {
-            endpoint.state == ServerState::Open && !endpoint.shared.subchannels.is_paused()
-        };
+        let runs = |server: &EndpointSnapshot| server.is_open() && !server.subchannels().is_paused();
         !matches!(routing.among, Among::Server(_))
             && self.snapshot().view(routing.among).is_some_and(|view| view.listed.iter().any(runs))
     }
 
     /// Picks an open connection for the first attempt of a call.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn pick_first(&self, inner: &dyn Connector, for_stream: bool, routing: &RoutingHint) -> Option<Picked> {
         let is_usual = matches!((self.balance, routing.among), (Balance::P2c, Among::All)) && !for_stream;
         match if is_usual { self.pick_usual() } else { None } {
@@ -176,10 +172,12 @@ impl EndpointSet {
     #[inline(never)]
     fn pick_usual(&self) -> Option<Picked> {
         self.events.notify_call();
-        let snapshot = self.snapshot();
+        let snapshot = self.snapshot.read().ok()?;
         let better = snapshot.whole.open.better_of_any_two(fastrand::u64(..))?;
-        let conn = better.server.only.as_ref().filter(|conn| conn.takes_calls())?.clone();
-        Some(Picked { conn, tried: better.server.id, is_timed: Some(better.load.begin()) })
+        let conn = better.server.only.as_ref().filter(|conn| conn.takes_calls() && !better.load.is_outlier())?;
+        let mut picked = Picked::new(conn, better.server.id);
+        picked.is_timed = Some(better.load.begin());
+        Some(picked)
     }
 
     /// Picks an open connection to a server that the call has not tried.
@@ -187,34 +185,64 @@ impl EndpointSet {
     pub(crate) fn pick(&self, inner: &dyn Connector, search: &mut Search, routing: &RoutingHint) -> Option<Picked> {
         self.events.notify_call();
         let snapshot = self.snapshot();
-        let endpoint = match routing.among {
+        let server = match routing.among {
             Among::Server(id) => snapshot.endpoint(id).filter(|_| !search.has_tried(id)),
-            among => self.choose(snapshot.view(among)?, search, routing.code),
+            among => self.choose(inner, snapshot.view(among)?, search, routing.code),
         };
-        take(endpoint.filter(|endpoint| endpoint.state == ServerState::Open && self.is_free(endpoint))?, inner, search)
+        let server = server.filter(|server| server.is_open() && self.is_free(server))?;
+        let picked = match &server.only {
+            Some(conn) if !search.for_stream => Picked::new(conn, server.id),
+            _ => server.subchannels().pick_next(inner, &mut search.anew())?,
+        };
+        Some(self.begin(picked, server, search, routing))
+    }
+
+    /// Counts an attempt as in flight at its server.
+    fn begin(&self, mut picked: Picked, server: &EndpointSnapshot, search: &mut Search, hint: &RoutingHint) -> Picked {
+        search.add(server.id);
+        (picked.tried, picked.is_timed) = (server.id, Some(server.shared.load.begin()));
+        picked.is_addressed = matches!(hint.among, Among::Server(_));
+        if let (Balance::Ring(_), Some(code)) = (self.balance, hint.code) {
+            picked.key = (code % u32::from(u16::MAX)) as u16 + 1;
+        }
+        if search.for_stream {
+            // The discovery task lowers the number when streams end.
+            server.shared.load.set_streams(server.subchannels().streams() + 1);
+        }
+        picked
     }
 
     /// Chooses a server that the call has not tried. On a ring, the call may have to wait for it.
-    fn choose<'a>(&self, view: &'a View, search: &Search, code: Option<u32>) -> Option<&'a EndpointSnapshot> {
-        let (is_free, rng) =
-            (|endpoint: &EndpointSnapshot| !search.has_tried(endpoint.id) && self.is_free(endpoint), &mut Rng::new());
-        let chosen = match self.balance {
-            Balance::P2c => view.open.better_of_two(rng, is_free),
-            // Only new calls advance the turn. If hedges did too, each call would start with the same server.
-            Balance::Turns if search.is_new() => view.open.in_turn(rng, is_free),
-            Balance::Turns | Balance::Random => view.open.by_weight(rng, is_free),
-            Balance::Ring(_) => {
-                let code = code.filter(|_| !view.open.all().is_empty())?;
-                let fits = |endpoint: &&EndpointSnapshot| {
-                    !search.has_tried(endpoint.id) && (endpoint.is_due || endpoint.state == ServerState::Open)
-                };
-                let along = || view.ring.from(code).map(|place| &view.listed[place]).filter(fits);
-                let running = || along().filter(|endpoint| !endpoint.is_paused);
-                let usual = running().find(|endpoint| !endpoint.shared.load.is_outlier());
-                return usual.or_else(|| running().next()).or_else(|| along().next());
+    fn choose<'a>(
+        &self,
+        inner: &dyn Connector,
+        view: &'a View,
+        search: &Search,
+        code: Option<u32>,
+    ) -> Option<&'a EndpointSnapshot> {
+        let is_untried = |server: &EndpointSnapshot| !search.has_tried(server.id);
+        if let Balance::Ring(_) = self.balance {
+            let code = code.filter(|_| !view.open.all().is_empty())?;
+            let fits = |server: &&EndpointSnapshot| is_untried(server) && (server.is_due || server.is_open());
+            let along = || view.ring.from(code).map(|place| &view.listed[place]).filter(fits);
+            let running = || along().filter(|server| !server.is_paused);
+            let usual = running().find(|server| !server.shared.load.is_ejected());
+            return usual.or_else(|| running().next()).or_else(|| along().next());
+        }
+        let choose = |needs_capacity: bool| {
+            let is_full = |all: &Subchannels| all.streams() / all.all.len() >= inner.max_streams();
+            let is_free = |server: &EndpointSnapshot| {
+                is_untried(server) && self.is_free(server) && !(needs_capacity && is_full(server.subchannels()))
+            };
+            match self.balance {
+                Balance::P2c => view.open.better_of_two(&mut Rng::new(), is_free),
+                // Only new calls advance the turn. If hedges did too, each call would start with the same server.
+                Balance::Turns if search.is_new() => view.open.in_turn(&mut Rng::new(), is_free),
+                _ => view.open.by_weight(&mut Rng::new(), is_free),
             }
         };
-        chosen.map(|chosen| &chosen.server)
+        // If all servers have their most streams, opening another one fails with the reason.
+        choose(search.for_stream).or_else(|| search.for_stream.then(|| choose(false))?).map(|chosen| &chosen.server)
     }
 
     /// A connection for one more attempt, or why there is none. Servers that the call has not tried come first.
@@ -226,42 +254,33 @@ impl EndpointSet {
         routing: &RoutingHint,
         cx: &Context<'_>,
     ) -> Found {
-        let ask = |endpoint: &EndpointSnapshot, search: &mut Search| match endpoint.shared.subchannels.find(
-            inner,
-            &mut search.anew(),
-            cx,
-        ) {
-            Found::Open(picked) => Found::Open(count(picked, endpoint, search)),
-            other => other,
+        let ask = |server: &EndpointSnapshot, search: &mut Search| {
+            let found = server.subchannels().find(inner, &mut search.anew(), cx);
+            if let Found::Open(open) = found { Found::Open(self.begin(open, server, search, routing)) } else { found }
         };
         if let Among::Server(id) = routing.among {
             let gone = || Found::Down(Status::new(Code::ENODATA, "the server has left the list"));
-            return snapshot.endpoint(id).map_or_else(gone, |endpoint| ask(endpoint, search));
+            return snapshot.endpoint(id).map_or_else(gone, |server| ask(server, search));
         }
         if matches!(self.balance, Balance::Ring(_)) && routing.code.is_none() {
             return Found::Down(Status::new(Code::EINVAL, "a call over a ring needs a `key` or a `request_code`"));
         }
         let Some(view) = snapshot.view(routing.among) else {
-            return without_server(
-                inner,
-                Some(&Status::new(Code::ENODATA, "the list has no server of this partition")),
-            );
+            let missing = Status::new(Code::ENODATA, "the list has no server of this partition");
+            return without_server(inner, Some(&missing));
         };
         if view.open.all().is_empty() {
             return without_server(inner, view.down.as_ref());
         }
-        let is_coming = |endpoint: &EndpointSnapshot| endpoint.is_due && !search.has_tried(endpoint.id);
-        let endpoint = match self.choose(view, search, routing.code) {
+        let is_coming = |server: &EndpointSnapshot| server.is_due && !search.has_tried(server.id);
+        let server = match self.choose(inner, view, search, routing.code) {
             None if search.is_new() => None,
             None if view.listed.iter().any(is_coming) => return Found::Opening,
-            None => self.choose(view, &search.anew(), routing.code),
+            None => self.choose(inner, view, &search.anew(), routing.code),
             untried => untried,
         };
         // If the snapshot is out of date, the next one wakes the call.
-        match endpoint
-            .filter(|endpoint| endpoint.is_due || self.is_free(endpoint))
-            .map(|endpoint| ask(endpoint, search))
-        {
+        match server.filter(|server| server.is_due || self.is_free(server)).map(|server| ask(server, search)) {
             None | Some(Found::Down(_)) => Found::Taken,
             Some(found) => found,
         }
@@ -272,20 +291,6 @@ impl EndpointSet {
 pub(crate) fn without_server(inner: &dyn Connector, down: Option<&Status>) -> Found {
     let ends_call = |status: &&Status| !inner.waits_for_ready() || status.code() == Code::ECLOSE;
     down.filter(ends_call).cloned().map_or(Found::Opening, Found::Down)
-}
-
-fn take(endpoint: &EndpointSnapshot, inner: &dyn Connector, search: &mut Search) -> Option<Picked> {
-    let picked = match &endpoint.only {
-        Some(conn) if !search.for_stream => Picked { conn: conn.clone(), tried: endpoint.id, is_timed: None },
-        _ => endpoint.shared.subchannels.pick_next(inner, &mut search.anew())?,
-    };
-    Some(count(picked, endpoint, search))
-}
-
-fn count(mut picked: Picked, endpoint: &EndpointSnapshot, search: &mut Search) -> Picked {
-    search.add(endpoint.id);
-    (picked.tried, picked.is_timed) = (endpoint.id, Some(endpoint.shared.load.begin()));
-    picked
 }
 
 impl Drop for EndpointSet {

@@ -1,8 +1,10 @@
 //! How calls and connections tell the discovery task of a cluster that it has work.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::task::Waker;
+
+use ucrpc_transport::lock::Mutex;
 
 use super::choice::Load;
 
@@ -35,7 +37,7 @@ impl DiscoveryEvents {
     /// The discovery task sets its waker before it reads the flags. So the lock lets it see them, or lets this see the waker.
     #[cold]
     pub(crate) fn wake(&self) {
-        let task = crate::cluster::lock(&self.waker).take();
+        let task = self.waker.lock().take();
         task.into_iter().for_each(Waker::wake);
     }
 }

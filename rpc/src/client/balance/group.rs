@@ -1,7 +1,9 @@
 //! Chooses among whole channels, by the rule by which a channel chooses among servers.
 
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Poll;
 use std::time::Instant;
 
 use fastrand::Rng;
@@ -11,7 +13,7 @@ use super::health::outcome_of;
 use super::parallel::{CombinedCall, Original};
 use crate::call::RawResponse;
 use crate::client::{Channel, RawCall, RawCaller, park_on};
-use crate::{Code, Origin, Status};
+use crate::{Code, Deadline, Origin, Status};
 
 /// Sends each call over the better of two channels, which may have different name services, credentials and other settings.
 /// Generated clients take it instead of a channel.
@@ -40,7 +42,7 @@ struct Counted<'a> {
 
 impl Drop for Counted<'_> {
     fn drop(&mut self) {
-        self.load.end(self.is_timed, self.outcome, self.started.elapsed().as_nanos() as u64);
+        self.load.end(self.is_timed, self.outcome, self.started.elapsed().as_nanos() as u64, 0);
     }
 }
 
@@ -63,17 +65,21 @@ impl Group {
         let mut started = Instant::now();
         let current = ((started - *created).as_nanos() / TICK.as_nanos()) as u64;
         if let ticks @ 1.. = current.saturating_sub(tick.fetch_max(current, Ordering::Relaxed)) {
-            choice.upkeep(ticks.try_into().unwrap_or(u32::MAX));
+            let ticks = ticks.try_into().unwrap_or(u32::MAX);
+            choice.eject_silent(ticks);
+            choice.upkeep(ticks);
         }
         let (mut tried, mut failure) = (Vec::new(), Status::new(Code::ENODATA, "the group has no channel"));
         while let Some(better) = choice.better_of_two(&mut Rng::new(), |(id, _)| !tried.contains(id)) {
-            let Candidate { server: (id, channel), load, .. } = better;
-            original.options.deadline = channel.inner.limit(original.options.deadline, started);
+            original.options.deadline = better.server.1.inner.limit(original.options.deadline, started);
+            let Candidate { server: (id, channel), load, .. } =
+                self.ready(better, &tried, original.options.deadline).await;
             let mut call = original.copy();
             if let Some(buf) = original.options.take_receive_into() {
                 call.options.receive_into = Some(buf);
             }
-            let mut counted = Counted { load, is_timed: load.begin(), started, outcome: Outcome::Cancelled };
+            let mut counted =
+                Counted { load, is_timed: load.begin(), started: Instant::now(), outcome: Outcome::Cancelled };
             let result = channel.call(call).await;
             counted.outcome = result.as_ref().err().map_or(Outcome::Answered, judge);
             drop(counted);
@@ -90,7 +96,31 @@ impl Group {
         }
         Err(failure)
     }
+
+    /// The better channel if it has a connection, and otherwise an untried one that has. If none has, it is the first to
+    /// connect or to fail.
+    async fn ready<'a>(&'a self, better: &'a Member, tried: &[usize], deadline: Deadline) -> &'a Member {
+        let choice = &self.0.choice;
+        let is_ready = |(id, channel): &(usize, Channel)| !tried.contains(id) && channel.inner.is_ready();
+        if tried.len() + 1 == choice.all().len() || is_ready(&better.server) {
+            return better;
+        }
+        if let Some(other) = choice.better_of_two(&mut Rng::new(), is_ready) {
+            return other;
+        }
+        let open = async |member: &'a Member| {
+            let inner = &member.server.1.inner;
+            let _ = inner.wait(deadline, |waiter, cx| inner.poll_open(waiter, false, cx)).await;
+            member
+        };
+        let untried = choice.all().iter().filter(|member| !tried.contains(&member.server.0));
+        let mut opening: Vec<_> = untried.map(|member| Box::pin(open(member))).collect();
+        poll_fn(|cx| opening.iter_mut().map(|one| one.as_mut().poll(cx)).find(Poll::is_ready).unwrap_or(Poll::Pending))
+            .await
+    }
 }
+
+type Member = Candidate<(usize, Channel)>;
 
 fn is_unreachable(status: &Status) -> bool {
     matches!((status.origin(), status.code()), (Origin::Connection, _) | (Origin::Local, Code::ENODATA | Code::ECLOSE))
@@ -99,7 +129,7 @@ fn is_unreachable(status: &Status) -> bool {
 fn judge(status: &Status) -> Outcome {
     match outcome_of(status, !is_unreachable(status)) {
         // A mistake of the caller says nothing about the servers.
-        Outcome::Answered if status.origin() == Origin::Local => Outcome::Cancelled,
+        Outcome::Rejected if status.origin() == Origin::Local => Outcome::Cancelled,
         outcome => outcome,
     }
 }

@@ -109,7 +109,7 @@ impl Health {
         match outcome {
             Outcome::Cancelled | Outcome::Refused => {}
             Outcome::Failed => _ = self.failures.fetch_add(1, Ordering::Relaxed),
-            Outcome::Answered => {
+            Outcome::Answered | Outcome::Rejected | Outcome::Unavailable => {
                 if self.failures.load(Ordering::Relaxed) != 0 {
                     self.failures.store(0, Ordering::Relaxed);
                 }
@@ -135,8 +135,11 @@ pub(crate) fn outcome_of(status: &Status, is_response: bool) -> Outcome {
     match status.code() {
         _ if !is_response => Outcome::Failed,
         // The server may notice the deadline first. That is not an answer in time either.
-        Code::ERPCTIMEDOUT | Code::EINTERNAL | Code::ERESPONSE => Outcome::Failed,
+        Code::ERPCTIMEDOUT | Code::ERESPONSE => Outcome::Failed,
+        // With that entry, it stands for a code of gRPC that we lack, such as `Aborted`.
+        Code::EINTERNAL if status.metadata().get("grpc-status").is_none() => Outcome::Failed,
+        Code::EAGAIN | Code::ENOSERVICE | Code::ENOMETHOD => Outcome::Unavailable,
         _ if status.is_refusal() => Outcome::Refused,
-        _ => Outcome::Answered,
+        _ => Outcome::Rejected,
     }
 }

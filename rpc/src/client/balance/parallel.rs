@@ -1,18 +1,20 @@
 //! One call to many servers at once: to all of them, or to one of each partition.
 
+use std::collections::{BTreeMap, HashSet};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Instant;
 
 use bytes::Bytes;
 use prost::Message;
+use ucrpc_transport::lock::Mutex;
 
 use super::endpoint_set::{Snapshot, without_server};
 use super::subchannel::Found;
 use crate::call::{Among, CallOptions, MethodName, RawResponse, Response};
 use crate::client::{Call, Channel, ChannelCall, RawCall, RawCaller};
-use crate::cluster::{Endpoint, lock};
+use crate::cluster::{Endpoint, MAX_SERVERS};
 use crate::codec::decode_response_message;
 use crate::wire::{MessageBuf, Segments};
 use crate::{Code, Deadline, Status};
@@ -103,7 +105,8 @@ type Results = Vec<Result<RawResponse, Status>>;
 
 impl Parallel {
     /// A merged call fails with [`Code::ETOOMANYFAILS`] as soon as so many parts have failed, or all. The others are
-    /// cancelled then. Default: 1, so that no response lacks a part unasked.
+    /// cancelled then. Default: 1, so that no response lacks a part unasked. A partition without a server in the list counts
+    /// as a part that has failed.
     #[must_use]
     pub fn fail_limit(mut self, parts: usize) -> Self {
         self.fail_limit = parts.max(1);
@@ -114,7 +117,7 @@ impl Parallel {
     ///
     /// # Errors
     ///
-    /// [`Code::ENODATA`] if there is no server, or no complete set of partitions.
+    /// [`Code::ENODATA`] if there is no server, or if the list lacks [too many](Self::fail_limit) partitions.
     pub async fn parts(&self) -> Result<Vec<Part>, Status> {
         self.parts_until(Deadline::NEVER).await
     }
@@ -123,8 +126,7 @@ impl Parallel {
         let inner = &self.channel.inner;
         let incomplete = Status::new(Code::ENODATA, "the list has no servers for all of the tags 0/M to M-1/M");
         let Some(endpoints) = &inner.endpoints else {
-            let only =
-                self.part(Among::All, inner.subchannels.all.first().map(|subchannel| subchannel.endpoint.clone()));
+            let only = self.part(Among::All, inner.subchannels.all.first().map(|first| first.endpoint.clone()));
             return if self.is_partitioned { Err(incomplete) } else { Ok(vec![only]) };
         };
         let poll = |waiter, cx: &Context<'_>| {
@@ -150,9 +152,7 @@ impl Parallel {
     fn parts_of(&self, snapshot: &Snapshot) -> Vec<Part> {
         if !self.is_partitioned {
             let listed = snapshot.whole.listed.iter();
-            let each = listed.map(|endpoint| {
-                (endpoint.id, Endpoint { weight: endpoint.weight, ..endpoint.shared.endpoint.clone() })
-            });
+            let each = listed.map(|at| (at.id, Endpoint { weight: at.weight, ..at.shared.entry.clone() }));
             return each.map(|(id, server)| self.part(Among::Server(id), Some(server))).collect();
         }
         let total: u64 = snapshot.schemes.iter().map(|(_, weight)| weight).sum();
@@ -161,14 +161,28 @@ impl Parallel {
             sum += weight;
             drawn < sum
         });
-        let of = scheme.or(snapshot.schemes.first()).map_or(0, |(of, _)| *of);
+        let of = scheme.or(snapshot.schemes.first()).map(|(of, _)| *of);
+        let of = of.or_else(|| self.nearly_complete(snapshot)).unwrap_or(0);
         (0..of).map(|index| self.part(Among::Partition { index, of }, None)).collect()
+    }
+
+    /// The number of partitions of which the list lacks the fewest, if a call can succeed without those.
+    fn nearly_complete(&self, snapshot: &Snapshot) -> Option<u32> {
+        let mut missing = BTreeMap::new();
+        snapshot.parts.keys().for_each(|(of, _)| *missing.entry(*of).or_insert(*of as usize) -= 1);
+        let (of, missing) = missing.into_iter().min_by_key(|(_, missing)| *missing)?;
+        (missing < self.fail_limit.min(MAX_SERVERS)).then_some(of)
     }
 
     async fn run(&self, call: RawCall, fail_limit: Option<usize>) -> Result<(Vec<Part>, Results), Status> {
         let mut original = Original::new(call);
         original.options.deadline = self.channel.inner.limit(original.options.deadline, Instant::now());
-        let parts = self.parts_until(original.options.deadline).await?;
+        let mut parts = self.parts_until(original.options.deadline).await?;
+        if original.options.repeatable == Some(false) {
+            // The list may have one address under several tags.
+            let mut called = HashSet::new();
+            parts.retain(|part| part.server().is_none_or(|server| called.insert(server.address.clone())));
+        }
         let calls = parts.iter().map(|part| part.call(original.copy())).collect();
         let results = join(calls, fail_limit.map(|limit| limit.min(parts.len()))).await?;
         Ok((parts, results))
@@ -231,7 +245,7 @@ struct Bell {
 
 impl Wake for Bell {
     fn wake(self: Arc<Self>) {
-        let mut rung = lock(&self.rung);
+        let mut rung = self.rung.lock();
         rung.0.push(self.call);
         let task = rung.1.take();
         drop(rung);
@@ -246,7 +260,7 @@ async fn join(calls: Vec<ChannelCall>, fail_limit: Option<usize>) -> Result<Resu
     let mut running: Vec<_> = calls.into_iter().zip(bells).map(Some).collect();
     let (mut results, mut ended, mut failed) = (vec![None; all], 0, 0);
     std::future::poll_fn(|cx| {
-        let (woken, _) = std::mem::replace(&mut *lock(&rung), (Vec::new(), Some(cx.waker().clone())));
+        let (woken, _) = std::mem::replace(&mut *rung.lock(), (Vec::new(), Some(cx.waker().clone())));
         for at in woken {
             let Some((call, bell)) = &mut running[at] else { continue };
             let Poll::Ready(result) = Pin::new(call).poll(&mut Context::from_waker(bell)) else { continue };

@@ -17,7 +17,7 @@ use crate::{Code, Deadline, Status, nested};
 impl ChannelInner {
     /// Picks an open connection for the first attempt of a call.
     #[inline(always)]
-    pub(in crate::client) fn pick_first(self: &Arc<Self>, for_stream: bool, options: &CallOptions) -> Option<Picked> {
+    pub(crate) fn pick_first(self: &Arc<Self>, for_stream: bool, options: &CallOptions) -> Option<Picked> {
         match (self.subchannels.all.as_slice(), &self.subchannels.wait_queue, &self.endpoints) {
             ([only], None, _) => only.pick(for_stream),
             (_, None, Some(endpoints)) => endpoints.pick_first(self, for_stream, &options.routing),
@@ -29,11 +29,7 @@ impl ChannelInner {
 
     /// Picks an open connection that no other call waits for. It is not where the call's last attempt went, and if possible
     /// not where an earlier one did.
-    pub(in crate::client) fn pick_another(
-        self: &Arc<Self>,
-        search: &mut Search,
-        options: &CallOptions,
-    ) -> Option<Picked> {
+    pub(crate) fn pick_another(self: &Arc<Self>, search: &mut Search, options: &CallOptions) -> Option<Picked> {
         if self.subchannels.wait_queue.as_ref().is_some_and(|wait_queue| !wait_queue.is_empty()) {
             return None;
         }
@@ -48,7 +44,7 @@ impl ChannelInner {
     /// says why a server cannot be reached.
     ///
     /// `call` is the call's number. A call that gives up while it waits has to [leave the queue](Self::stop_waiting).
-    pub(in crate::client) fn poll_pick(
+    pub(crate) fn poll_pick(
         self: &Arc<Self>,
         call: u64,
         search: &mut Search,
@@ -76,7 +72,7 @@ impl ChannelInner {
     }
 
     /// Ready when any connection is open, or none can be opened.
-    pub(in crate::client) fn poll_open(
+    pub(crate) fn poll_open(
         self: &Arc<Self>,
         waiter: u64,
         for_stream: bool,
@@ -85,9 +81,7 @@ impl ChannelInner {
         let snapshot = self.endpoints.as_ref().map(|endpoints| endpoints.watch(waiter, cx));
         let servers = snapshot.iter().flat_map(|snapshot| snapshot.whole.open.all());
         let mut last = without_server(self, snapshot.as_ref().and_then(|snapshot| snapshot.whole.down.as_ref()));
-        for subchannel in
-            self.subchannels.all.iter().chain(servers.flat_map(|open| &open.server.shared.subchannels.all))
-        {
+        for subchannel in self.subchannels.all.iter().chain(servers.flat_map(|open| &open.server.subchannels().all)) {
             match subchannel.find(self, for_stream, cx) {
                 Found::Open(_) | Found::Taken => return Poll::Ready(Ok(())),
                 _ if snapshot.is_some() => {}
@@ -98,9 +92,20 @@ impl ChannelInner {
         if let Found::Down(status) = last { Poll::Ready(Err(status)) } else { Poll::Pending }
     }
 
+    /// Whether a connection is open. Otherwise it starts to connect.
+    pub(crate) fn is_ready(self: &Arc<Self>) -> bool {
+        let Some(endpoints) = &self.endpoints else {
+            let is_open = self.subchannels.any_open();
+            self.subchannels.all.first().filter(|_| !is_open).inspect(|first| first.warm_up(self, false));
+            return is_open;
+        };
+        endpoints.events.notify_call();
+        !endpoints.snapshot().whole.open.all().is_empty()
+    }
+
     /// Waits until `poll` is ready, at most until the deadline, or else for the channel's timeout. `poll` gets a number to
     /// wait under.
-    pub(in crate::client) async fn wait<T>(
+    pub(crate) async fn wait<T>(
         &self,
         deadline: Deadline,
         mut poll: impl FnMut(u64, &Context<'_>) -> Poll<Result<T, Status>>,
@@ -126,7 +131,7 @@ impl ChannelInner {
 
     /// A call's own deadline, or else the end of the channel's timeout.
     #[inline]
-    pub(in crate::client) fn limit(&self, deadline: Deadline, started: Instant) -> Deadline {
+    pub(crate) fn limit(&self, deadline: Deadline, started: Instant) -> Deadline {
         match (deadline.instant(), self.timeout) {
             (None, Some(timeout)) => Deadline::after(started, timeout),
             _ => deadline,
@@ -134,18 +139,18 @@ impl ChannelInner {
     }
 
     /// A number for one that may have to wait for a connection. The lowest is served first.
-    pub(in crate::client) fn next_waiter(&self) -> u64 {
+    pub(crate) fn next_waiter(&self) -> u64 {
         self.subchannels.waiters.fetch_add(1, Ordering::Relaxed)
     }
 
     /// A call no longer waits for a connection.
-    pub(in crate::client) fn stop_waiting(&self, call: u64) {
+    pub(crate) fn stop_waiting(&self, call: u64) {
         self.subchannels.wait_queue.iter().for_each(|wait_queue| wait_queue.leave(call));
-        self.endpoints.iter().for_each(|endpoints| endpoints.stop_waiting(call));
+        self.endpoints.iter().for_each(|endpoints| _ = endpoints.waiters.remove(call));
     }
 
     /// Whether another subchannel may reach the server after one has failed to. A cluster has asked all its servers by then.
-    pub(in crate::client) fn any_up(&self) -> bool {
+    pub(crate) fn any_up(&self) -> bool {
         self.subchannels.all.iter().any(|subchannel| !subchannel.is_down())
     }
 }

@@ -10,8 +10,8 @@ use super::ring::{Hash, name_of};
 
 /// How a channel chooses the server for a call. It also parses from brpc's names: `"c_md5".parse()`.
 ///
-/// All but [`Self::P2c`] pass over a server whose latency is above 10 ms and 100 times the median. Failures raise the
-/// latency.
+/// All pass over a server that keeps failing. All but [`Self::Ring`] also pass over one whose latency is above 10 ms and 100
+/// times the median.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 #[doc(alias = "LoadBalancer")]
@@ -86,7 +86,7 @@ impl Policy {
         Err(Error::new(ErrorKind::Invalid, mistake))
     }
 
-    /// The servers to use of a new list, sorted and each once.
+    /// The servers of a new list, each once. They are sorted, or in the order in which a subset takes them.
     pub(crate) fn admit(&self, mut list: Vec<Endpoint>) -> Result<Vec<Endpoint>, ResolveError> {
         if list.len() > MAX_SERVERS {
             return Err(ResolveError::too_many());
@@ -95,23 +95,34 @@ impl Policy {
         if list.is_empty() && !self.allow_empty {
             return Err(ResolveError::new("the list has no server"));
         }
-        list.sort_by_cached_key(|at| (at.partition(), at.address.to_string(), at.tag.clone(), at.weight));
+        sort(&mut list);
         list.dedup_by(|a, b| a.address == b.address && a.tag == b.tag);
-        let Some(size) = self.subset else { return Ok(list) };
-        Ok(list.chunk_by(|a, b| a.partition() == b.partition()).flat_map(|part| self.subset_of(part, size)).collect())
+        for part in list.chunk_by_mut(|a, b| a.partition() == b.partition()).filter(|_| self.subset.is_some()) {
+            let (seed, start) = match self.client {
+                // The slices of a common shuffle begin at even distances, so servers differ by one client at most.
+                Some((index, of)) => (0, (u64::from(index) * part.len() as u64 / u64::from(of)) as usize),
+                None => (self.seed, 0),
+            };
+            part.sort_by_cached_key(|at| murmur3(name_of(&at.address).as_bytes(), seed));
+            part.rotate_left(start);
+        }
+        Ok(list)
     }
 
-    fn subset_of(&self, all: &[Endpoint], size: usize) -> Vec<Endpoint> {
-        let (seed, start) = match self.client {
-            // The slices of a common shuffle begin at even distances, so servers differ by one client at most.
-            Some((index, of)) => (0, (u64::from(index) * all.len() as u64 / u64::from(of)) as usize),
-            None => (self.seed, 0),
-        };
-        let mut order: Vec<usize> = (0..all.len()).collect();
-        order.sort_by_cached_key(|at| murmur3(name_of(&all[*at].address).as_bytes(), seed));
-        order.rotate_left(start);
-        order.truncate(size);
-        order.sort_unstable();
-        order.into_iter().map(|at| all[at].clone()).collect()
+    /// The servers to use of an admitted list. A subset keeps those that are gone, to notice their return, and takes one more
+    /// for each.
+    pub(crate) fn select(&self, list: &[Endpoint], is_gone: impl Fn(&Endpoint) -> bool) -> Vec<Endpoint> {
+        let Some(size) = self.subset else { return list.to_vec() };
+        let mut chosen = Vec::new();
+        for part in list.chunk_by(|a, b| a.partition() == b.partition()) {
+            let last = (0..part.len()).filter(|at| !is_gone(&part[*at])).nth(size - 1);
+            chosen.extend_from_slice(last.map_or(part, |last| &part[..=last]));
+        }
+        sort(&mut chosen);
+        chosen
     }
+}
+
+fn sort(list: &mut [Endpoint]) {
+    list.sort_by_cached_key(|at| (at.partition(), at.address.to_string(), at.tag.clone(), at.weight));
 }

@@ -9,7 +9,7 @@ use super::health::{ServerHealth, ServerState, nearness};
 use super::subchannel::Subchannel;
 use crate::call::CallOptions;
 use crate::client::Channel;
-use crate::cluster::ResolveError;
+use crate::cluster::{Balance, ResolveError};
 
 impl Channel {
     /// The health of the servers. There is one entry for each connection that the channel may open.
@@ -18,21 +18,12 @@ impl Channel {
             let counters = &self.inner.counters;
             let attempts = [&counters.calls, &counters.retries, &counters.hedges];
             let calls = attempts.iter().map(|counter| counter.load(Ordering::Relaxed)).sum();
-            return self
-                .inner
-                .subchannels
-                .all
-                .iter()
-                .map(|subchannel| ServerHealth { calls, ..describe(subchannel, None) })
-                .collect();
+            let all = self.inner.subchannels.all.iter();
+            return all.map(|subchannel| ServerHealth { calls, ..describe(subchannel, None, false) }).collect();
         };
-        let snapshot = endpoints.snapshot();
+        let (snapshot, is_ring) = (endpoints.snapshot(), matches!(endpoints.balance, Balance::Ring(_)));
         let listed = snapshot.whole.listed.iter().chain(&snapshot.leaving);
-        listed
-            .flat_map(|endpoint| {
-                endpoint.shared.subchannels.all.iter().map(|subchannel| describe(subchannel, Some(endpoint)))
-            })
-            .collect()
+        listed.flat_map(|at| at.subchannels().all.iter().map(|one| describe(one, Some(at), is_ring))).collect()
     }
 
     /// Why the latest look for servers gave no list that the channel could take. `None` after a good one.
@@ -54,7 +45,7 @@ impl Channel {
     }
 }
 
-fn describe(subchannel: &Subchannel, endpoint: Option<&EndpointSnapshot>) -> ServerHealth {
+fn describe(subchannel: &Subchannel, endpoint: Option<&EndpointSnapshot>, is_ring: bool) -> ServerHealth {
     let (now, (failures, latency)) = (subchannel.snapshot(), subchannel.health.read());
     let info = now.conn.as_ref().and_then(|conn| conn.sender.info());
     let near = endpoint.map_or_else(|| nearness(&subchannel.endpoint.address, info), |endpoint| endpoint.near);
@@ -71,7 +62,7 @@ fn describe(subchannel: &Subchannel, endpoint: Option<&EndpointSnapshot>) -> Ser
     if now.conn.as_ref().is_some_and(|conn| conn.sender.is_peer_paused()) {
         why.push("paused or busy: its host answers, and its process does not".to_owned());
     }
-    if load.is_some_and(|load| load.is_outlier()) {
+    if load.is_some_and(|load| if is_ring { load.is_ejected() } else { load.is_outlier() }) {
         why.push("passed over: it fails, or is far slower than the others".to_owned());
     }
     why.extend(near.map(|near| format!("near: {near}")));

@@ -1,11 +1,12 @@
 //! How a channel learns of its servers: the trait, and a resolver that runs blocking code on a thread.
 
-use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::sync::{Arc, Condvar, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use ucrpc_transport::lock::Mutex;
+
 use super::endpoint::{Endpoint, ResolveError};
-use crate::cluster::lock;
 
 /// Finds the servers of a name. A dispatcher of the channel polls it, so it must not block: see [`watch`].
 #[doc(alias = "NamingService")]
@@ -35,7 +36,7 @@ pub struct Feed(Arc<(Mutex<Mail>, Condvar)>);
 impl Feed {
     /// Hands over the whole set of servers, or says why there is none. It replaces a list that the channel has not taken yet.
     pub fn send(&self, list: Result<Vec<Endpoint>, ResolveError>) {
-        let mut mail = lock(&self.0.0);
+        let mut mail = self.0.0.lock();
         match list {
             Ok(list) if !list.is_empty() => (mail.list, mail.doubtful) = (Some(list), None),
             doubtful => mail.doubtful = Some(doubtful),
@@ -47,7 +48,7 @@ impl Feed {
 
     /// Blocks for this time, or until servers fail. Returns false as soon as the channel is gone.
     pub fn wait(&self, time: Duration) -> bool {
-        let waited = self.0.1.wait_timeout_while(lock(&self.0.0), time, |mail| !mail.is_hinted && !mail.is_closed);
+        let waited = self.0.1.wait_timeout_while(self.0.0.lock(), time, |mail| !mail.is_hinted && !mail.is_closed);
         let (mut mail, _) = waited.unwrap_or_else(PoisonError::into_inner);
         mail.is_hinted = false;
         !mail.is_closed
@@ -55,7 +56,7 @@ impl Feed {
 
     /// Whether the channel is gone.
     pub fn is_closed(&self) -> bool {
-        lock(&self.0.0).is_closed
+        self.0.0.lock().is_closed
     }
 }
 
@@ -63,21 +64,21 @@ struct Fed(Feed);
 
 impl Resolver for Fed {
     fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Vec<Endpoint>, ResolveError>> {
-        let mut mail = lock(&self.0.0.0);
+        let mut mail = self.0.0.0.lock();
         mail.waker = Some(cx.waker().clone());
         mail.list.take().map(Ok).or_else(|| mail.doubtful.take()).map_or(Poll::Pending, Poll::Ready)
     }
 
     fn hint(&mut self) {
         let (mail, changed) = &*self.0.0;
-        lock(mail).is_hinted = true;
+        mail.lock().is_hinted = true;
         changed.notify_all();
     }
 }
 
 impl Drop for Fed {
     fn drop(&mut self) {
-        lock(&self.0.0.0).is_closed = true;
+        self.0.0.0.lock().is_closed = true;
         self.hint();
     }
 }

@@ -28,6 +28,9 @@ pub(crate) trait Connector {
 
     /// Whether calls wait for a server that cannot be reached.
     fn waits_for_ready(&self) -> bool;
+
+    /// The most streams on one connection.
+    fn max_streams(&self) -> usize;
 }
 
 enum Phase {
@@ -64,8 +67,8 @@ struct State {
     loss: Option<Status>,
     /// A faster connection will replace the open one.
     is_temporary: bool,
-    /// A stream waits for the faster connection.
-    upgrade_now: bool,
+    /// The task skips its pause, because a stream waits for the faster connection or a cluster has no other server.
+    connect_now: bool,
     /// One call has the connection to itself.
     taken: bool,
     waiters: Waiters,
@@ -119,6 +122,8 @@ pub(crate) struct SubchannelSnapshot {
     /// Why there is no connection.
     pub(crate) cause: Option<Status>,
     pub(crate) is_closed: bool,
+    /// It is down, and has been told to [try again](Subchannel::retry_now).
+    pub(crate) is_retrying: bool,
 }
 
 /// What a subchannel has for a call right now.
@@ -144,7 +149,7 @@ impl Subchannel {
             since: Instant::now(),
             loss: None,
             is_temporary: false,
-            upgrade_now: false,
+            connect_now: false,
             taken: false,
             waiters: Waiters::default(),
             task: None,
@@ -181,7 +186,7 @@ impl Subchannel {
         if state.taken {
             return None;
         }
-        let picked = Picked { conn: state.usable(for_stream)?.clone(), tried: self.number, is_timed: None };
+        let picked = Picked::new(state.usable(for_stream)?, self.number);
         state.taken = self.wait_queue.is_some();
         Some(picked)
     }
@@ -210,7 +215,8 @@ impl Subchannel {
             Phase::Open(_) | Phase::Closed => (ServerState::Leaving, None),
             Phase::Down(status) => (ServerState::Down, Some(status.clone())),
         };
-        SubchannelSnapshot { state, since: subchannel.since, conn, cause, is_closed }
+        let is_retrying = state == ServerState::Down && subchannel.connect_now;
+        SubchannelSnapshot { state, since: subchannel.since, conn, cause, is_closed, is_retrying }
     }
 
     pub(crate) fn is_taken(&self) -> bool {
@@ -252,7 +258,7 @@ impl Subchannel {
                 Phase::Down(status) if !inner.waits_for_ready() => return Found::Down(status.clone()),
                 Phase::Closed => return Found::Down(Status::new(Code::ECLOSE, GONE)),
                 Phase::Open(_) if state.usable(false).is_some() => {
-                    state.upgrade_now = true;
+                    state.connect_now = true;
                     false
                 }
                 Phase::Idle | Phase::Open(_) => true,
@@ -262,7 +268,7 @@ impl Subchannel {
                 state.enter(Phase::Connecting);
             }
             state.waiters.add(cx.waker());
-            (start, if state.upgrade_now { state.task.take() } else { None })
+            (start, if state.connect_now { state.task.take() } else { None })
         };
         if start {
             inner.connect(self, for_stream);
@@ -288,8 +294,9 @@ impl Subchannel {
             drop(state);
             return false;
         }
-        (state.is_temporary, state.upgrade_now) = (is_temporary, false);
-        let is_same = matches!((&state.phase, &phase), (Phase::Down(old), Phase::Down(new)) if old == new);
+        state.is_temporary = is_temporary;
+        let is_same = !std::mem::take(&mut state.connect_now)
+            && matches!((&state.phase, &phase), (Phase::Down(old), Phase::Down(new)) if old == new);
         let (before, waiters, task) = (state.enter(phase), std::mem::take(&mut state.waiters), state.task.take());
         drop(state);
         if let Phase::Open(conn) = before {
@@ -310,7 +317,7 @@ impl Subchannel {
             if !state.has(conn) {
                 return false;
             }
-            (state.is_temporary, state.upgrade_now) = (false, false);
+            (state.is_temporary, state.connect_now) = (false, false);
             std::mem::take(&mut state.waiters)
         };
         waiters.wake();
@@ -320,6 +327,16 @@ impl Subchannel {
     /// The channel is gone, or its list has dropped the server.
     pub(crate) fn close(&self) {
         self.set(Phase::Closed);
+    }
+
+    /// Ends the pause before the next attempt to connect, if the server could not be reached. Returns whether that is so.
+    pub(crate) fn retry_now(&self) -> bool {
+        let mut state = self.lock();
+        let is_down = matches!(state.phase, Phase::Down(_));
+        state.connect_now |= is_down;
+        drop(state);
+        self.wake_task();
+        is_down
     }
 
     pub(crate) fn wake_task(&self) {
@@ -343,16 +360,27 @@ pub(crate) struct Picked {
     pub(crate) tried: u32,
     /// In a cluster, until the outcome is reported: whether this is the server's attempt that is timed.
     pub(crate) is_timed: Option<bool>,
+    /// On a ring, some bits of the call's key, and never 0.
+    pub(crate) key: u16,
+    /// The caller has chosen the server, and may just be asking whether it has a method.
+    pub(crate) is_addressed: bool,
 }
 
 impl Picked {
+    #[inline]
+    pub(crate) fn new(conn: &Arc<Conn>, tried: u32) -> Self {
+        Self { conn: conn.clone(), tried, is_timed: None, key: 0, is_addressed: false }
+    }
+
     /// Tells the server's records how the attempt ended, and how long it took.
     #[inline(always)]
     pub(crate) fn report(&mut self, outcome: Outcome, took: Duration) {
         let (subchannel, nanos) = (&*self.conn.subchannel, took.as_nanos() as u64);
         subchannel.health.note(outcome, nanos);
         if let (Some(is_timed), Some(membership)) = (self.is_timed.take(), &subchannel.membership) {
-            membership.load.end(is_timed, outcome, nanos);
+            let outcome =
+                if outcome == Outcome::Unavailable && self.is_addressed { Outcome::Rejected } else { outcome };
+            membership.load.end(is_timed, outcome, nanos, self.key);
         }
     }
 

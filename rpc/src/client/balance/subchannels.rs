@@ -93,6 +93,10 @@ impl Subchannels {
         self.all.iter().any(|subchannel| subchannel.open().is_some())
     }
 
+    pub(crate) fn streams(&self) -> usize {
+        self.all.iter().filter_map(|subchannel| subchannel.open()).map(|conn| conn.streams.len()).sum()
+    }
+
     /// Returns true if the server has stopped answering on a connection that stays open.
     pub(crate) fn is_paused(&self) -> bool {
         self.all.iter().filter_map(|subchannel| subchannel.open()).any(|conn| conn.sender.is_peer_paused())

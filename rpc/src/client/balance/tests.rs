@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::dns::Names;
-use super::file;
 use super::names::{Name, parse};
 use super::policy::Policy;
 use super::ring::{Ring, name_of};
+use super::{Outcome, file, outcome_of};
 use crate::cluster::*;
 
 fn servers(count: usize) -> Vec<Endpoint> {
@@ -86,17 +86,25 @@ fn names_are_read_as_brpc_and_grpc_write_them() {
 fn subsets_are_even_and_stable_and_cover_all_partitions() {
     let (all, mut policy) = (servers(100), Policy::new(Balance::P2c));
     policy.subset = Some(7);
-    let before = policy.admit(all.clone()).unwrap();
-    let after = policy.admit(all.iter().filter(|server| **server != before[0]).cloned().collect()).unwrap();
+    let subset = |policy: &Policy, list| policy.select(&policy.admit(list).unwrap(), |_| false);
+    let before = subset(&policy, all.clone());
+    let after = subset(&policy, all.iter().filter(|server| **server != before[0]).cloned().collect());
     assert!(after.len() == 7 && before[1..].iter().all(|server| after.contains(server)));
     let tagged = (0..100).map(|n| format!("a:{} {}/4", n + 1, n % 4).parse().unwrap());
-    assert_eq!(policy.admit(tagged.collect()).unwrap().len(), 28);
+    assert_eq!(subset(&policy, tagged.collect()).len(), 28);
     let mut chosen = Vec::new();
     for client in 0..37 {
         policy.client = Some((client, 37));
-        chosen.extend(policy.admit(all.clone()).unwrap());
+        chosen.extend(subset(&policy, all.clone()));
     }
     assert!(all.iter().all(|server| (2..=3).contains(&chosen.iter().filter(|one| *one == server).count())));
+}
+
+#[test]
+fn a_code_of_grpc_that_travels_as_internal_is_no_failure() {
+    let internal = crate::Status::internal("");
+    assert_eq!(outcome_of(&internal, true), Outcome::Failed);
+    assert_eq!(outcome_of(&internal.with_metadata("grpc-status", "10"), true), Outcome::Rejected);
 }
 
 fn addresses(hosts: std::ops::Range<u8>) -> io::Result<Vec<SocketAddr>> {

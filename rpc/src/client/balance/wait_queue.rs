@@ -1,11 +1,11 @@
-//! The queue of calls that wait for a pooled connection.
+//! The queue of calls that wait for a pooled connection, or for the next snapshot of a cluster.
 
 use std::collections::BTreeMap;
 use std::task::Waker;
 
 use ucrpc_transport::lock::Mutex;
 
-/// Calls that wait for a pooled connection, in the order of their numbers.
+/// Waiting calls, in the order of their numbers.
 #[derive(Default)]
 pub(crate) struct WaitQueue(Mutex<BTreeMap<u64, Waker>>);
 
@@ -25,11 +25,22 @@ impl WaitQueue {
         is_first
     }
 
+    /// Returns whether the call was in the queue.
+    pub(crate) fn remove(&self, call: u64) -> bool {
+        let waker = self.0.lock().remove(&call);
+        waker.is_some()
+    }
+
+    /// Gives the call's turn to the next one.
     pub(crate) fn leave(&self, call: u64) {
-        let gone = self.0.lock().remove(&call);
-        if gone.is_some() {
+        if self.remove(call) {
             self.wake_first();
         }
+    }
+
+    pub(crate) fn wake_all(&self) {
+        let all = std::mem::take(&mut *self.0.lock());
+        all.into_values().for_each(Waker::wake);
     }
 
     /// Wakes the first in the queue: a connection may be free.

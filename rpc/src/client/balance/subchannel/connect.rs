@@ -44,6 +44,10 @@ impl Connector for Arc<ChannelInner> {
     fn waits_for_ready(&self) -> bool {
         self.wait_for_ready
     }
+
+    fn max_streams(&self) -> usize {
+        self.max_streams
+    }
 }
 
 impl Subchannel {
@@ -53,7 +57,7 @@ impl Subchannel {
         // `set_credentials` does not see the connection yet.
         let credentials = inner.credentials.get();
         let is_stale = || inner.credentials.get() != credentials;
-        let picked = || Picked { conn: conn.clone(), tried: self.number, is_timed: None };
+        let picked = || Picked::new(conn, self.number);
         let state = loop {
             // In a cluster, the discovery task chooses their servers.
             if before.is_some() || self.membership.is_some() {
@@ -139,6 +143,9 @@ impl Task {
             if !self.pause(&dispatcher, at, temporary.as_ref()).await {
                 break;
             }
+            if temporary.is_none() && self.subchannel.lock().connect_now {
+                failures = 0;
+            }
             let Some(inner) = self.inner.upgrade() else { break };
             let config = inner.new_config(&self.subchannel, temporary.is_none());
             receive_buffers = config.1;
@@ -183,7 +190,7 @@ impl Task {
         Err(error.into())
     }
 
-    /// Waits until `at` and the first answer on `temporary`, or until a stream needs a faster connection. False if the channel or
+    /// Waits until `at` and the first answer on `temporary`, or until a connection is needed now. False if the channel or
     /// that connection is gone.
     async fn pause(&self, dispatcher: &Dispatcher, at: Instant, temporary: Option<&Arc<Conn>>) -> bool {
         let mut alarm = Alarm::default();
@@ -193,7 +200,7 @@ impl Task {
                 if matches!(state.phase, Phase::Closed) || temporary.is_some_and(|conn| !state.has(conn)) {
                     return Poll::Ready(false);
                 }
-                if state.upgrade_now {
+                if state.connect_now {
                     return Poll::Ready(true);
                 }
                 state.task = Some(cx.waker().clone());
