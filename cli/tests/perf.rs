@@ -66,12 +66,11 @@ fn json_has_a_line_for_each_size_and_its_figures_agree() {
         assert_eq!((number(point, "depth"), number(point, "conns"), number(point, "errors")), (4.0, 2.0, 0.0));
         assert_eq!(point["transport"], "tcp");
         assert!(point["fallback_reason"].is_null() && point["error_texts"] == serde_json::json!({}));
-        let count = number(point, "count");
-
-        let per_second = count / number(point, "seconds");
+        let per_second = number(point, "count") / number(point, "seconds");
         assert!((number(point, "calls_s") / per_second - 1.0).abs() < 0.01, "{point}");
         let mb_s = per_second * number(point, "size") / 1e6;
-        assert!((number(point, "mb_s") / mb_s - 1.0).abs() < 0.01, "{point}");
+        // It is rounded to three decimals, which matters on a busy machine.
+        assert!((number(point, "mb_s") - mb_s).abs() < 0.01 * mb_s + 0.0005, "{point}");
         let ordered = ["p50_us", "p90_us", "p99_us", "p999_us", "max_us"].map(|field| number(point, field));
         assert!(ordered.is_sorted(), "{point}");
         assert!(number(point, "cpu_s") > 0.0 && number(point, "server_cpu_s") > 0.0, "{point}");
