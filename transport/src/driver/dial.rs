@@ -80,9 +80,13 @@ mod tests {
         assert!(error.to_string().contains("did not answer the hello"), "{error}");
 
         // This one seems to have answered as soon as the hello was sent. Starting UCX may take it longer.
-        let connecting = on.connect(&*address, config);
+        let mut connecting = Box::pin(on.connect(&*address, config.clone()));
         let error = local.block_on(async {
             std::future::poll_fn(|cx| {
+                // On a busy machine, the time for an answer may be over before this task runs again.
+                if connecting.as_mut().poll(cx).is_ready() {
+                    connecting.set(on.connect(&*address, config.clone()));
+                }
                 let mut core = core.borrow_mut();
                 let keys = core.conns.keys();
                 let greets = |key: &crate::event::poller::Key| {
