@@ -11,7 +11,7 @@ use bytes::Bytes;
 use ucrpc_transport::{Dispatcher, Sender};
 
 use super::called::Called;
-use super::dispatch::{KnownMethod, Started};
+use super::dispatch::KnownMethod;
 use super::monitor::Monitor;
 use super::running::CallSlot;
 use super::shared::ServerInner;
@@ -229,16 +229,23 @@ impl NewCall {
         let result = poll_fn(|cx| {
             let _runtime = server.handlers.enter();
             let step = |cx: &mut Context<'_>| {
-                std::task::ready!(slot.poll_capacity(unread, cx));
-                let Some((call, context, message)) = queued.take() else { return slot.poll_handler(cx) };
-                let start = || call.start(context, message, cx);
-                match if is_paced { unpack::serve(start) } else { start() } {
-                    Started::Ended(result) => return Poll::Ready(result),
-                    Started::Running(call) => slot.put(call),
+                let mut ended = None;
+                if slot.poll_capacity(unread, cx).is_pending() {
+                    return None;
                 }
-                Poll::Pending
+                if let Some((call, context, message)) = queued.take() {
+                    let start = || call.start(context, message, &mut ended, cx).map(|call| slot.put(call));
+                    if is_paced {
+                        unpack::serve(start)
+                    } else {
+                        start()
+                    };
+                } else {
+                    slot.poll_handler(&mut ended, cx);
+                }
+                ended
             };
-            if let Poll::Ready(Poll::Ready(result)) = turn.poll(cx, step) {
+            if let Poll::Ready(Some(result)) = turn.poll(cx, step) {
                 return Poll::Ready(result);
             }
             if let Some((call, ..)) = &mut queued {

@@ -8,7 +8,7 @@
 //! 4. If the handler has to wait, a [`CallSlot`](super::running::CallSlot) holds it until the call ends.
 
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::Context;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -18,7 +18,7 @@ use super::hold::Hold;
 use super::limits::{MethodLimit, Taken};
 use super::observe::Observed;
 use super::overload::{self, Booking, OVERLOADED};
-use super::running::{CallResult, Ending, Running};
+use super::running::{CallResult, Ending, Running, poll_into};
 use super::shared::ServerInner;
 use super::stats::count;
 use super::{on_tokio, runtime, traced};
@@ -119,7 +119,7 @@ impl<'a> Method<'a> {
     ///
     /// `read` is when the call's timeout began, and `bytes` the size of its request. `behind` gets how long the call has waited,
     /// and says how much work waits behind it in its connection.
-    #[inline]
+    #[inline(always)]
     pub(super) fn admit(
         self,
         read: Instant,
@@ -180,12 +180,6 @@ pub(super) struct Admitted<'a> {
     booking: Option<Box<Booking>>,
 }
 
-/// A call after the first poll of its handler.
-pub(super) enum Started {
-    Ended(CallResult),
-    Running(Running),
-}
-
 impl Admitted<'_> {
     /// Adds a call that has to wait for its start to the backlog.
     pub(super) fn queue(&mut self, deadline: Deadline) {
@@ -201,58 +195,64 @@ impl Admitted<'_> {
         handlers.executor().book(method, self.read, Some(deadline))
     }
 
-    /// Runs the interceptors, and the handler until it ends or has to wait.
-    #[inline]
-    pub(super) fn start(mut self, mut context: CallContext, message: Bytes, cx: &mut Context<'_>) -> Started {
+    /// Runs the interceptors, and the handler until it ends or has to wait. In the first case `ended` gets the result.
+    #[inline(always)]
+    pub(super) fn start(
+        mut self,
+        context: CallContext,
+        message: Bytes,
+        ended: &mut Option<CallResult>,
+        cx: &mut Context<'_>,
+    ) -> Option<Running> {
         let (Method { server, service, id, .. }, called, read) = (self.method, self.method.called(), self.read);
         if let Some(late) = self.booking.as_ref().filter(|booking| booking.is_too_late()) {
-            return Started::Ended(Err(self.method.overloaded(read.elapsed(), Duration::ZERO, late.timeout())));
+            *ended = Some(Err(self.method.overloaded(read.elapsed(), Duration::ZERO, late.timeout())));
+            return None;
         }
         let begun = server.latencies.as_ref().map(|latencies| latencies.begin(read));
-        let mut ending = Ending { called, observed: None, begun };
+        // The closure below only borrows the request. Owning it would cost several moves.
+        let (mut ending, mut request) = (Ending { called, observed: None, begun }, Some((context, message)));
+        let (context, _) = request.as_mut()?;
         if Observed::is_wanted(server, &**service) {
-            let (observed, passed) = Observed::begin(server, service, &mut context);
+            ending.begun.get_or_insert_with(Instant::now);
+            let (observed, passed) = Observed::begin(server, service, context);
             ending.observed = Some(observed);
             if let Err(status) = passed {
-                return self.end(ending, Ok(Reply { result: Err(status), context }), false);
+                drop(self);
+                ending.finish(server, ended.insert(Ok(Reply { result: Err(status), context: request?.0 })), false);
+                return None;
             }
         }
         count(&server.counters.started);
         let (inherited, mut handler, hold) = (context.inherited(), None, Hold::begin());
-        let polled = runtime::guard_handler(server, called, || {
-            inherited.enter(|| {
-                let mut future = traced::call(&**service, id, context, message, server.info_spans);
-                if let Some(runtime) = server.handlers.on_tokio() {
-                    future = on_tokio::spawn(runtime, future, server.clone(), called, inherited, read);
-                }
-                handler.insert(future).as_mut().poll(cx)
-            })
-        });
-        let time = hold.end(server, called);
-        let result = match polled {
-            Ok(Poll::Ready(reply)) => Ok(reply),
-            Err(status) => Err(status),
-            Ok(Poll::Pending) => {
-                let mut booking = self.booking.take().map(|booking| *booking).or_else(|| self.book(inherited.deadline));
-                booking.iter_mut().for_each(|booking| booking.polled(time, false));
-                let (server, taken, handler) = (server.clone(), self.taken.to_owned(), handler.expect("it was polled"));
-                // From now on `Running` has the place.
-                std::mem::forget(self);
-                return Started::Running(Running { server, handler, inherited, taken, booking, ending });
+        let call = || {
+            let Some((context, message)) = request.take() else { return };
+            let mut future = traced::call(&**service, id, context, message, server.info_spans);
+            if let Some(runtime) = server.handlers.on_tokio() {
+                future = on_tokio::spawn(runtime, future, server.clone(), called, inherited, read);
             }
+            poll_into(handler.insert(future), ended, cx);
+        };
+        if let Err(status) = runtime::guard_handler(server, called, || inherited.enter(call)) {
+            *ended = Some(Err(status));
+        }
+        let time = hold.end(server, called);
+        let Some(result) = ended else {
+            let mut booking = self.booking.take().map(|booking| *booking).or_else(|| self.book(inherited.deadline));
+            booking.iter_mut().for_each(|booking| booking.polled(time, false));
+            let (server, taken) = (server.clone(), self.taken.to_owned());
+            // From now on `Running` has the place.
+            std::mem::forget(self);
+            return Some(Running { server, handler, inherited, taken, booking, ending });
         };
         self.booking.iter_mut().for_each(|booking| booking.polled(time, true));
-        handler.into_iter().for_each(|handler| runtime::discard(server, handler));
-        self.end(ending, result, true)
-    }
-
-    #[inline]
-    fn end(self, ending: Ending, mut result: CallResult, handler_ran: bool) -> Started {
-        let server = self.method.server;
+        if let Some(handler) = handler {
+            runtime::discard(server, handler);
+        }
         // Free the place before the caller learns of the end, so that its next call finds it.
         drop(self);
-        ending.finish(server, &mut result, handler_ran);
-        Started::Ended(result)
+        ending.finish(server, result, true);
+        None
     }
 }
 
@@ -296,12 +296,14 @@ mod tests {
         }
     }
 
-    fn start(server: &Arc<ServerInner>, name: &str) -> Result<Started, Status> {
+    fn start(server: &Arc<ServerInner>, name: &str) -> Result<(Option<CallResult>, Option<Running>), Status> {
         let method = server.resolve("Three", name)?;
         let context = CallContext::new(method.name("Three", name));
         let message = Bytes::from_static(b"hello");
         let call = method.admit(Instant::now(), Deadline::NEVER, message.len(), |_| Duration::ZERO)?;
-        Ok(call.start(context, message, &mut Context::from_waker(Waker::noop())))
+        let mut ended = None;
+        let running = call.start(context, message, &mut ended, &mut Context::from_waker(Waker::noop()));
+        Ok((ended, running))
     }
 
     #[test]
@@ -311,14 +313,16 @@ mod tests {
         server.admission.max_calls = 1;
         let server = Arc::new(server);
         let refused = |name| start(&server, name).err().map(|status| status.code());
-        let Ok(Started::Ended(Ok(reply))) = start(&server, "Echo") else { panic!("the handler answers at once") };
+        let Ok((Some(Ok(reply)), None)) = start(&server, "Echo") else { panic!("the handler answers at once") };
         assert_eq!(&reply.result.unwrap().freeze()[..], b"hello");
-        assert!(matches!(start(&server, "Panic"), Ok(Started::Ended(Err(status))) if status.code() == Code::EINTERNAL));
+        assert!(matches!(start(&server, "Panic"), Ok((Some(Err(status)), None)) if status.code() == Code::EINTERNAL));
         assert_eq!(refused("Nothing"), Some(Code::ENOMETHOD));
-        let Ok(Started::Running(call)) = start(&server, "Wait") else { panic!("the handler waits") };
+        let Ok((None, Some(call))) = start(&server, "Wait") else { panic!("the handler waits") };
         let mut waiting = CallSlot::default();
         waiting.put(call);
-        assert!(waiting.poll_handler(&mut Context::from_waker(Waker::noop())).is_pending());
+        let mut ended = None;
+        waiting.poll_handler(&mut ended, &mut Context::from_waker(Waker::noop()));
+        assert!(ended.is_none());
         assert_eq!((refused("Echo"), server.stats().running), (Some(Code::ELIMIT), 1));
         drop(waiting);
         assert_eq!((refused("Echo"), server.stats().running), (None, 0));

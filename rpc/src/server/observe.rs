@@ -1,7 +1,7 @@
 //! The interceptors around a call. Each sees the call begin and end exactly once, however it ends.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::Duration;
 
 use super::runtime;
 use super::shared::ServerInner;
@@ -16,7 +16,6 @@ pub(super) struct Observed {
     seen: usize,
     /// `None` if the service has no interceptors.
     service: Option<Arc<dyn Service>>,
-    begun: Instant,
     method: MethodName,
     peer: Arc<Peer>,
     extensions: Extensions,
@@ -34,7 +33,7 @@ impl Observed {
         service: &Arc<dyn Service>,
         context: &mut CallContext,
     ) -> (Box<Self>, Result<(), Status>) {
-        let (begun, own, mut seen) = (Instant::now(), service.interceptors(), 0);
+        let (own, mut seen) = (service.interceptors(), 0);
         let passed = server.interceptors.iter().chain(own).try_for_each(|interceptor| {
             seen += 1;
             runtime::guard(server, || interceptor.request(context))?
@@ -42,7 +41,6 @@ impl Observed {
         let observed = Box::new(Self {
             seen,
             service: (!own.is_empty()).then(|| service.clone()),
-            begun,
             method: context.method().clone(),
             peer: context.shared_peer(),
             extensions: context.extensions().clone(),
@@ -66,9 +64,9 @@ impl Observed {
     }
 
     /// Shows the end of the call to the interceptors.
-    pub(super) fn end(&self, server: &ServerInner, result: Result<(), &Status>) {
-        let Self { method, peer, extensions, begun, .. } = self;
-        let call = EndedCall { method, peer, extensions, result, latency: begun.elapsed() };
+    pub(super) fn end(&self, server: &ServerInner, result: Result<(), &Status>, latency: Duration) {
+        let Self { method, peer, extensions, .. } = self;
+        let call = EndedCall { method, peer, extensions, result, latency };
         for interceptor in self.unwind(server) {
             // A panic is logged. The call has its result already.
             let _ = runtime::guard(server, || interceptor.end(&call));

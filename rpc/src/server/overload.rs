@@ -109,7 +109,8 @@ impl Class {
 
 /// One step is a factor of four.
 fn magnitude(timeout: Duration) -> u32 {
-    timeout.as_millis().max(1).ilog2() / 2
+    let millis = timeout.as_secs().saturating_mul(1000).saturating_add(timeout.subsec_millis().into());
+    millis.max(1).ilog2() / 2
 }
 
 /// The time that calls of a class spend in polls.
@@ -394,13 +395,18 @@ pub(crate) struct Booking {
 
 impl Booking {
     /// Counts a poll of the handler.
-    #[inline]
+    #[inline(always)]
     pub(super) fn polled(&mut self, time: Duration, is_finished: bool) {
         self.is_finished = is_finished;
         if !time.is_zero() {
-            self.worked += time;
-            self.executor.state.lock().classes[self.class].done += time;
+            self.add_work(time);
         }
+    }
+
+    #[cold]
+    fn add_work(&mut self, time: Duration) {
+        self.worked += time;
+        self.executor.state.lock().classes[self.class].done += time;
     }
 
     /// Returns true if the executor is overloaded, most of the call's work is still to do, and its answer would come too late.

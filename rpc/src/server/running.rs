@@ -29,14 +29,14 @@ pub(super) type CallResult = Result<Reply, Status>;
 pub(super) struct Ending {
     pub(super) called: Called,
     pub(super) observed: Option<Box<Observed>>,
-    /// `None` unless latencies are measured.
+    /// `None` unless latencies are measured, or interceptors see the call.
     pub(super) begun: Option<Instant>,
 }
 
 impl Ending {
     /// Runs the interceptors on the result of a call. `handler_ran` says whether its handler had started.
-    #[inline]
-    pub(super) fn finish(self, server: &ServerInner, result: &mut CallResult, handler_ran: bool) {
+    #[inline(always)]
+    pub(super) fn finish(&self, server: &ServerInner, result: &mut CallResult, handler_ran: bool) {
         if let (Ok(reply), Some(observed)) = (&mut *result, &self.observed) {
             observed.reply(server, reply);
         }
@@ -45,25 +45,36 @@ impl Ending {
                 status.set_after_handler(handler_ran);
                 self.report(server, Err(status));
             }
-            Ok(_) if self.begun.is_none() && self.observed.is_none() => {}
+            Ok(_) if self.begun.is_none() => {}
             Ok(_) => self.report(server, Ok(())),
         }
     }
 
     /// Tells the log, the metrics and the interceptors how the call has ended.
-    fn report(self, server: &ServerInner, result: Result<(), &Status>) {
+    fn report(&self, server: &ServerInner, result: Result<(), &Status>) {
         if let Some((status, cause)) = result.err().and_then(|status| Some((status, status.source()?))) {
             // The caller does not get the cause.
             if let Some(left_out) = server.failed_handlers.due(self.called) {
                 log!(warn, method = %self.called, %status, cause, left_out, "a handler failed");
             }
         }
-        if let (Some(latencies), Some(begun)) = (&server.latencies, self.begun) {
-            latencies.record(self.called, begun.elapsed(), result.err().map(Status::code));
+        let Some(latency) = self.begun.map(|begun| begun.elapsed()) else { return };
+        if let Some(latencies) = &server.latencies {
+            latencies.record(self.called, latency, result.err().map(Status::code));
         }
-        if let Some(observed) = self.observed {
-            observed.end(server, result);
+        if let Some(observed) = &self.observed {
+            observed.end(server, result, latency);
         }
+    }
+}
+
+/// Polls a handler, and leaves its reply in `ended`, which must be empty. A reply is large, and returning it through all callers
+/// would move it many times.
+#[inline(always)]
+pub(super) fn poll_into(handler: &mut ReplyFuture, ended: &mut Option<CallResult>, cx: &mut Context<'_>) {
+    if let Poll::Ready(reply) = handler.as_mut().poll(cx) {
+        // An assignment would move the reply once more, around a call of the destructor.
+        std::mem::forget(ended.replace(Ok(reply)));
     }
 }
 
@@ -71,7 +82,8 @@ impl Ending {
 #[must_use]
 pub(super) struct Running {
     pub(super) server: Arc<ServerInner>,
-    pub(super) handler: ReplyFuture,
+    /// `None` after the end.
+    pub(super) handler: Option<ReplyFuture>,
     pub(super) inherited: Inherited,
     pub(super) taken: Taken<Arc<MethodLimit>>,
     pub(super) booking: Option<Booking>,
@@ -79,26 +91,31 @@ pub(super) struct Running {
 }
 
 impl Running {
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<CallResult> {
-        let Self { server, handler, inherited, booking, ending, .. } = self;
+    #[inline(always)]
+    fn poll(&mut self, ended: &mut Option<CallResult>, cx: &mut Context<'_>) {
+        let Self { server, handler: Some(handler), inherited, booking, ending, .. } = self else { return };
         if booking.as_ref().is_some_and(Booking::is_too_late) {
-            return Poll::Ready(Err(server.too_late()));
+            *ended = Some(Err(server.too_late()));
+            return;
         }
         let hold = Hold::begin();
-        let polled = runtime::guard_handler(server, ending.called, || inherited.enter(|| handler.as_mut().poll(cx)));
+        let poll = || inherited.enter(|| poll_into(handler, ended, cx));
+        if let Err(status) = runtime::guard_handler(server, ending.called, poll) {
+            *ended = Some(Err(status));
+        }
         let time = hold.end(server, ending.called);
         if let Some(booking) = booking {
-            booking.polled(time, !matches!(polled, Ok(Poll::Pending)));
+            booking.polled(time, ended.is_some());
         }
-        polled?.map(Ok)
     }
 
     /// Drops the handler and frees the call's place, before anybody learns of its end.
-    #[inline]
-    fn free(self) -> (Arc<ServerInner>, Ending) {
-        runtime::discard(&self.server, self.handler);
-        self.server.admission.leave(&self.taken);
-        (self.server, self.ending)
+    #[inline(always)]
+    fn free(&mut self) {
+        if let Some(handler) = self.handler.take() {
+            runtime::discard(&self.server, handler);
+            self.server.admission.leave(&self.taken);
+        }
     }
 }
 
@@ -147,16 +164,16 @@ impl CallSlot {
         self.pause.poll(unread, cx)
     }
 
-    /// Polls the handler. The slot is empty after a result, and an empty slot is never ready.
+    /// Polls the handler, if there is one. If the call ends, `ended` gets its result, and the slot is empty.
     #[inline]
-    pub(super) fn poll_handler(&mut self, cx: &mut Context<'_>) -> Poll<CallResult> {
-        let mut polled = self.call.as_mut().map_or(Poll::Pending, |call| call.poll(cx));
-        if let Poll::Ready(result) = &mut polled {
-            if let Some((server, ending)) = self.call.take().map(Running::free) {
-                ending.finish(&server, result, true);
-            }
+    pub(super) fn poll_handler(&mut self, ended: &mut Option<CallResult>, cx: &mut Context<'_>) {
+        let Some(call) = &mut self.call else { return };
+        call.poll(ended, cx);
+        if let Some(result) = ended {
+            call.free();
+            call.ending.finish(&call.server, result, true);
+            self.call = None;
         }
-        polled
     }
 
     /// Ready at the deadline of the call, which interceptors may have changed. In an empty slot, `otherwise` applies.
@@ -186,11 +203,13 @@ impl CallSlot {
     fn abort(&mut self, status: &Status) {
         // A paused call that is not polled any more would keep the wake-up of the next one.
         self.pause = Pause::default();
-        let Some(call) = self.call.take() else { return };
+        let Some(mut call) = self.call.take() else { return };
         // Dropping a handler may need the runtime. For example, some pools return connections in a new task.
         let server = call.server.clone();
         let _runtime = server.handlers.enter();
-        call.free().1.report(&server, Err(status));
+        call.free();
+        call.ending.report(&server, Err(status));
+        drop(call);
     }
 }
 

@@ -108,7 +108,7 @@ impl Arrivals {
     }
 
     /// Asks the server to admit the call that was taken last.
-    #[inline]
+    #[inline(always)]
     pub(super) fn admit<'a>(
         &self,
         frames: &Frames,

@@ -26,6 +26,7 @@ pub(super) struct ReplyTo {
 
 impl ReplyTo {
     /// The open stream of a caller that is brpc, and does not know how a call goes on after its response.
+    #[inline]
     fn plain_stream(&self) -> Option<&Arc<StreamCore>> {
         let opened = self.stream.as_ref()?.opened.get()?;
         Some(&opened.0).filter(|stream| !stream.tells_end())

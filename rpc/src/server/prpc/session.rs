@@ -1,12 +1,13 @@
 //! A connection of a server. Its session reads requests and starts handlers, on the dispatcher.
 
+use std::cell::Cell;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use ucrpc_transport::{Body, Connection, Frame, Frames, Protocol, Sender};
 
 use super::arrivals::Arrivals;
@@ -61,7 +62,7 @@ pub(super) struct Session {
     /// Waits until it is the turn of the next large message.
     rest: Option<Closing>,
     /// Bytes decompressed in this turn, counted before and after decompression.
-    unpacked: usize,
+    unpacked: Cell<usize>,
 }
 
 /// A call whose message another thread decompresses.
@@ -71,6 +72,12 @@ struct Parked {
     message: Unpacking,
     to: ReplyTo,
     at: Instant,
+}
+
+/// The message of a request.
+enum Message {
+    Ready(Bytes),
+    Unpacking(Unpacking),
 }
 
 /// Serves a connection until it ends. Runs on the connection's dispatcher.
@@ -94,7 +101,7 @@ pub(crate) fn serve(server: Arc<ServerInner>, ticket: Ticket, connection: Connec
         closing: None,
         parked: None,
         rest: None,
-        unpacked: 0,
+        unpacked: Cell::new(0),
         methods: MethodCache::default(),
         server,
         sender,
@@ -123,7 +130,7 @@ impl Protocol for Session {
             return;
         }
         replies.collect();
-        self.unpacked = 0;
+        self.unpacked.set(0);
         let (now, mut count) = (ucrpc_transport::turn_began(), 0);
         while self.read_one(now, cx) {
             count += 1;
@@ -131,7 +138,7 @@ impl Protocol for Session {
             if is_long {
                 self.frames.read_soon();
             }
-            if is_long || count == FRAMES_PER_TURN || self.unpacked >= unpack::AT_ONCE {
+            if is_long || count == FRAMES_PER_TURN || self.unpacked.get() >= unpack::AT_ONCE {
                 self.arrivals.note(&self.frames, now);
                 if is_long && self.gate.is_none() {
                     self.arrivals.read_ahead(&mut self.frames, &self.tasks.dispatcher, now);
@@ -182,7 +189,8 @@ impl Session {
         }
         let Some(head) = self.frames.pop_head() else { return self.frames.left() > 0 && self.read_any(now, cx) };
         let at = self.arrivals.of_last(&self.frames, now);
-        self.on_frame(head.into(), at, cx)
+        self.on_frame(head, None, at, cx);
+        !self.is_broken
     }
 
     /// Does the same in the less usual cases.
@@ -195,24 +203,53 @@ impl Session {
             None => self.arrivals.pop(&mut self.frames, now),
             Some(gate) => gate.next(&self.server, &mut self.frames, &mut self.peer, &self.tasks.dispatcher, cx),
         };
-        next.is_some_and(|(frame, at)| self.on_frame(frame, at, cx))
+        let Some((Frame { head, mut body }, at)) = next else { return false };
+        self.on_frame(head, (!matches!(body, Body::Empty)).then_some(&mut body), at, cx);
+        !self.is_broken
     }
 
-    /// Returns false if the frame is invalid, which closes the connection.
+    /// Handles a frame. A request is refused, started, or parked until its message is decompressed.
     #[inline(never)]
-    fn on_frame(&mut self, Frame { head, body }: Frame, at: Instant, cx: &mut Context<'_>) -> bool {
-        let mut meta = Meta::default();
-        match decode_head(&head, body.len() as usize, &self.server.limits, &mut meta) {
-            Ok(Incoming::Call(layout)) if meta.request.is_some() => {
-                if self.greet(&meta) {
-                    if let Err(status) = self.on_request(&meta, payload(&head, body, layout), at, cx) {
-                        self.tasks.replies.refuse(reply_to(&meta), &status);
-                    }
-                }
-            }
-            other => self.on_other(other, &meta, &head, body),
+    fn on_frame(&mut self, mut head: Bytes, body: Option<&mut Body>, at: Instant, cx: &mut Context<'_>) {
+        let (mut meta, body_len) = (Meta::default(), body.as_ref().map_or(0, |body| body.len() as usize));
+        let layout = match decode_head(&head, body_len, &self.server.limits, &mut meta) {
+            Ok(Incoming::Call(layout)) if meta.request.is_some() => layout,
+            other => return self.on_other(other, &meta, &head, take(body)),
+        };
+        if !self.greet(&meta) {
+            return;
         }
-        !self.is_broken
+        let (server, replies, to) = (&self.server, &self.tasks.replies, reply_to(&meta));
+        let (method, name) = match self.methods.get(meta.names()) {
+            Some(known) => match server.check_running() {
+                Ok(()) => (known.of(server), known.name()),
+                Err(status) => return replies.refuse(to, &status),
+            },
+            None => match self.methods.resolve(server, &meta) {
+                Ok(found) => found,
+                Err(status) => return replies.refuse(to, &status),
+            },
+        };
+        let deadline = Deadline::from_wire(meta.request.as_ref().and_then(|request| request.timeout_ms), at);
+        let mut context = CallContext::received(name, &meta, deadline, self.peer.clone());
+        if let Some(offered) = &to.stream {
+            context.set_stream_host(self.stream_host(offered, to.correlation_id));
+        }
+        let message = if body.is_none() && layout.body_len == 0 && !self.needs_check(&meta, layout) {
+            drop(meta);
+            head.advance(layout.message_at());
+            head
+        } else {
+            match self.read_payload((&meta, layout), (&head, take(body)), method, &mut context, at, cx) {
+                Ok(Message::Ready(message)) => message,
+                Ok(Message::Unpacking(message)) => {
+                    self.parked = Some(Box::new(Parked { method: method.keep(), context, message, to, at }));
+                    return;
+                }
+                Err(status) => return replies.refuse(to, &status),
+            }
+        };
+        self.start(method, context, message, to, at, cx);
     }
 
     /// Handles a frame that is no valid request.
@@ -298,48 +335,57 @@ impl Session {
         }
     }
 
-    /// Starts a call, or parks it until its message is decompressed. The error is the answer to a call that is refused.
+    /// Returns false if a request's message goes to its handler as it is.
     #[inline]
-    fn on_request(
-        &mut self,
-        meta: &Meta<'_>,
-        (mut message, attachment): (Bytes, Attachment),
+    fn needs_check(&self, meta: &Meta<'_>, layout: Layout) -> bool {
+        meta.compress_type | meta.checksum_type | meta.content_type != 0
+            || layout.message_len as usize > self.server.max_message
+    }
+
+    /// Puts a request's attachment into its context, and verifies and decompresses its message.
+    #[inline(never)]
+    fn read_payload(
+        &self,
+        (meta, layout): (&Meta<'_>, Layout),
+        (head, body): (&Bytes, Body),
+        method: Method<'_>,
+        context: &mut CallContext,
         at: Instant,
-        cx: &mut Context<'_>,
-    ) -> Result<(), Status> {
-        let server = &self.server;
-        let (method, name) = match self.methods.get(meta.names()) {
-            Some(known) => {
-                server.check_running()?;
-                (known.of(server), known.name())
-            }
-            None => {
-                let (service, name) = meta.text_names().map_err(|error| invalid_names(server, &error))?;
-                let method = server.resolve(service, name)?;
-                self.methods.insert(meta.names(), method);
-                (method, method.name(service, name))
+        cx: &Context<'_>,
+    ) -> Result<Message, Status> {
+        let (message, attachment) = match body {
+            // `OnDemand` has looked at the head, and left the attachment at the client.
+            Body::Pending(body) => (head.slice(layout.message_at().min(head.len())..), Attachment::AtClient(body)),
+            body => {
+                let (message, attachment) = split_payload(head.clone(), body.into_bytes().unwrap_or_default(), layout);
+                (message, Attachment::Here(attachment))
             }
         };
-        let deadline = Deadline::from_wire(meta.request.as_ref().and_then(|request| request.timeout_ms), at);
-        let mut unpacking = None;
-        if meta.compress_type | meta.checksum_type | meta.content_type != 0 || message.len() > server.max_message {
-            // Reading such a message costs much, so ask first whether the server takes calls at all.
-            self.arrivals.admit(&self.frames, method, (at, deadline), 0)?;
-            let how = check_request(meta, &message, attachment.arrived())?;
-            unpacking = decompress(server, how, &mut message, &mut self.unpacked, cx)?;
-        }
-        let (mut context, to) = (CallContext::received(name, meta, deadline, self.peer.clone()), reply_to(meta));
-        if attachment.len() > 0 {
-            context.set_request_attachment(if method.is_on_demand() { attachment.on_demand() } else { attachment });
-        }
-        if let Some(offered) = &to.stream {
-            context.set_stream_host(self.stream_host(offered, to.correlation_id));
-        }
-        match unpacking {
-            None => self.start(method, (context, message), to, at, cx),
-            Some(message) => self.parked = Some(Box::new(Parked { method: method.keep(), context, message, to, at })),
-        }
-        Ok(())
+        let message = if self.needs_check(meta, layout) {
+            // This can cost much, so ask first whether the server takes calls at all.
+            self.arrivals.admit(&self.frames, method, (at, context.deadline()), 0)?;
+            self.decompress(check_request(meta, &message, attachment.arrived())?, message, cx)?
+        } else {
+            Message::Ready(message)
+        };
+        context.set_request_attachment(if method.is_on_demand() { attachment.on_demand() } else { attachment });
+        Ok(message)
+    }
+
+    /// Decompresses a message, or hands it to another thread if that would take long.
+    fn decompress(&self, how: CompressType, message: Bytes, cx: &Context<'_>) -> Result<Message, Status> {
+        let (max, add_work) =
+            (self.server.max_message, |bytes: &Bytes| self.unpacked.set(self.unpacked.get() + bytes.len()));
+        let result = if how == CompressType::None {
+            how.decompress(message, max)
+        } else {
+            add_work(&message);
+            let Some(result) = unpack::at_once(how, &message, max) else {
+                return Ok(Message::Unpacking(Unpacking::start(&self.server, how, message, cx.waker())));
+            };
+            result.inspect(add_work)
+        };
+        result.map(Message::Ready).map_err(|error| bad_request(&error))
     }
 
     fn stream_host(&self, offered: &Arc<Offered>, correlation_id: i64) -> StreamHost {
@@ -355,16 +401,19 @@ impl Session {
     }
 
     /// Runs a call's handler until it ends or has to wait, if the server admits the call.
-    #[inline]
-    fn start(&self, method: Method<'_>, request: (CallContext, Bytes), to: ReplyTo, at: Instant, cx: &Context<'_>) {
-        let (context, message) = &request;
-        match self.arrivals.admit(
-            &self.frames,
-            method,
-            (at, context.deadline()),
-            message.len() + context.attachment_len(),
-        ) {
-            Ok(call) => self.tasks.start(call, request, to, self.frames.left() > 0, cx.waker()),
+    #[inline(always)]
+    fn start(
+        &self,
+        method: Method<'_>,
+        context: CallContext,
+        message: Bytes,
+        to: ReplyTo,
+        at: Instant,
+        cx: &Context<'_>,
+    ) {
+        let bytes = message.len() + context.attachment_len();
+        match self.arrivals.admit(&self.frames, method, (at, context.deadline()), bytes) {
+            Ok(call) => self.tasks.start(call, context, message, to, self.frames.left() > 0, cx.waker()),
             Err(status) => self.tasks.replies.refuse(to, &status),
         }
     }
@@ -385,7 +434,7 @@ impl Session {
             return true;
         };
         match result.and_then(|unpacked| self.server.check_running().map(|()| unpacked.into_message())) {
-            Ok(message) => unpack::serve(|| self.start(method.of(&self.server), (context, message), to, at, cx)),
+            Ok(message) => unpack::serve(|| self.start(method.of(&self.server), context, message, to, at, cx)),
             Err(status) => self.tasks.replies.refuse(to, &status),
         }
         true
@@ -434,46 +483,8 @@ impl Session {
     }
 }
 
-/// The message and the attachment of a request.
-#[inline]
-fn payload(head: &Bytes, body: Body, layout: Layout) -> (Bytes, Attachment) {
-    let body = match body {
-        Body::Empty => Bytes::new(),
-        // `OnDemand` has looked at the head, and left the attachment at the client.
-        Body::Pending(body) => return (head.slice(layout.message_at().min(head.len())..), Attachment::AtClient(body)),
-        body => body.into_bytes().unwrap_or_default(),
-    };
-    let (message, attachment) = split_payload(head.clone(), body, layout);
-    (message, Attachment::Here(attachment))
-}
-
-/// Decompresses a message in place and adds its bytes to `work`, or hands it to another thread if that would take long.
-#[inline(never)]
-fn decompress(
-    server: &Arc<ServerInner>,
-    how: CompressType,
-    message: &mut Bytes,
-    work: &mut usize,
-    cx: &Context<'_>,
-) -> Result<Option<Unpacking>, Status> {
-    let (packed, max) = (std::mem::take(message), server.max_message);
-    if how == CompressType::None {
-        *message = how.decompress(packed, max).map_err(|error| bad_request(&error))?;
-        return Ok(None);
-    }
-    *work += packed.len();
-    let Some(result) = unpack::at_once(how, &packed, max) else {
-        return Ok(Some(Unpacking::start(server, how, packed, cx.waker())));
-    };
-    *message = result.map_err(|error| bad_request(&error))?;
-    *work += message.len();
-    Ok(None)
-}
-
-#[cold]
-fn invalid_names(server: &ServerInner, error: &dyn std::fmt::Display) -> Status {
-    count(&server.counters.bad_frames);
-    Status::new(Code::EREQUEST, format!("the meta of the request is invalid: {error}"))
+fn take(body: Option<&mut Body>) -> Body {
+    body.map_or(Body::Empty, |body| std::mem::replace(body, Body::Empty))
 }
 
 #[inline]

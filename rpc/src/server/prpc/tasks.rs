@@ -16,7 +16,7 @@ use ucrpc_transport::{Dispatcher, more_tasks, spawn_local, turn_began};
 use super::replies::{Replies, ReplyTo};
 use crate::call::shutdown::ServerPhase;
 use crate::call::{CallContext, Deadline};
-use crate::server::dispatch::{Admitted, Started};
+use crate::server::dispatch::Admitted;
 use crate::server::running::{CallSlot, Cancel, Running};
 
 /// A task without a call ends after this time, so that an idle connection keeps no memory for its last burst.
@@ -122,38 +122,40 @@ impl CallTasks {
     }
 
     /// Runs a call's handler, and answers if it ends at once. `more` says that other answers follow in this turn.
-    #[inline]
+    #[inline(always)]
     pub(super) fn start(
         self: &Rc<Self>,
         call: Admitted<'_>,
-        (context, message): (CallContext, Bytes),
+        context: CallContext,
+        message: Bytes,
         to: ReplyTo,
         more: bool,
         session: &Waker,
     ) {
-        let mut started = {
-            let table = self.table.borrow();
-            let waker = table.idle.back().and_then(|task| task.waker.get()).unwrap_or(session);
-            call.start(context, message, &mut Context::from_waker(waker))
-        };
-        match started {
-            Started::Ended(ref mut result) => self.replies.answer(to, result, more),
-            Started::Running(call) => self.keep(call, to),
+        let (table, mut ended) = (self.table.borrow(), None);
+        let waker = table.idle.back().and_then(|task| task.waker.get()).unwrap_or(session);
+        let running = call.start(context, message, &mut ended, &mut Context::from_waker(waker));
+        drop(table);
+        if let Some(call) = running {
+            self.keep(call, to);
+        } else if let Some(result) = &mut ended {
+            self.replies.answer(to, result, more);
         }
     }
 
     /// Gives a call to the last idle task, or to a new one.
     fn keep(self: &Rc<Self>, call: Running, to: ReplyTo) {
         self.replies.say_running(&to);
-        let table = &mut *self.table.borrow_mut();
+        let (table, deadline) = (&mut *self.table.borrow_mut(), call.inherited.deadline);
         let task = table.idle.pop_back().unwrap_or_else(|| self.spawn());
         let slot = &mut *task.slot.borrow_mut();
         slot.put(call);
-        *task.state.borrow_mut() = State::Busy { key: table.busy.insert(to.correlation_id, task.clone()), to };
-        if let Some(waker) = task.waker.get() {
-            if slot.poll_deadline(Deadline::NEVER, &self.dispatcher, &mut Context::from_waker(waker)).is_ready() {
-                waker.wake_by_ref();
-            }
+        let busy = State::Busy { key: table.busy.insert(to.correlation_id, task.clone()), to };
+        // An idle task runs again when its time is over, and a new one at once. Only an earlier deadline needs the timer now.
+        let (State::Idle { until }, Some(waker)) = (task.state.replace(busy), task.waker.get()) else { return };
+        let cx = &mut Context::from_waker(waker);
+        if deadline.is_expired(until) && slot.poll_deadline(deadline, &self.dispatcher, cx).is_ready() {
+            waker.wake_by_ref();
         }
     }
 
@@ -172,13 +174,15 @@ impl CallTasks {
         if let State::Busy { to, .. } = state {
             // Streams have backpressure of their own.
             let unread = self.replies.unread.get().filter(|_| to.stream.is_none());
-            let is_paused = unread.is_some_and(|unread| slot.poll_capacity(unread, cx).is_pending());
-            let mut polled = if is_paused { Poll::Pending } else { slot.poll_handler(cx) };
-            if polled.is_pending() {
-                ready!(slot.poll_deadline(Deadline::NEVER, &self.dispatcher, cx));
-                polled = Poll::Ready(Err(slot.expire(&self.replies.server)));
+            let mut ended = None;
+            if unread.is_none_or(|unread| slot.poll_capacity(unread, cx).is_ready()) {
+                slot.poll_handler(&mut ended, cx);
             }
-            if let (Poll::Ready(result), Some(to)) = (&mut polled, self.release(state)) {
+            if ended.is_none() {
+                ready!(slot.poll_deadline(Deadline::NEVER, &self.dispatcher, cx));
+                ended = Some(Err(slot.expire(&self.replies.server)));
+            }
+            if let (Some(result), Some(to)) = (&mut ended, self.release(state)) {
                 self.replies.answer(to, result, more_tasks());
             }
         }
