@@ -21,7 +21,7 @@ use crate::{
     driver::{core::Core, spin::Spin, tasks::Tasks},
     event::{
         poller::Key,
-        standby::{Standby, Woken},
+        standby::{Standby, WakeReason},
     },
     queue::handover::{self, Handover, Loop, Outcome},
     shared::{
@@ -106,7 +106,7 @@ impl Lender {
         let woken = self.standby.sleep(asleep.timeout);
         let (lent, has_no_leader) = self.handover.take_back().expect("callers leave the loop in its place");
         let (lent, signals) = (self.lent.insert(lent), self.handover.signals());
-        if woken == Woken::ByTimer {
+        if woken == WakeReason::Timer {
             signals.is_wanted.store(false, Relaxed);
             if has_no_leader {
                 signals.pause.store(PAUSE_AFTER_STALL, Relaxed);
@@ -115,7 +115,7 @@ impl Lender {
         with_ready(|ready| ready.arrived.append(&mut lent.ready.arrived));
         // The detector judges only a sleep that nobody has interrupted. After a caller, the lease leads to such a sleep.
         let was_borrowed = std::mem::take(&mut lent.was_borrowed);
-        core.borrow_mut().wake_up_elsewhere(&asleep, woken == Woken::ByTimeout && !was_borrowed);
+        core.borrow_mut().wake_up_elsewhere(&asleep, woken == WakeReason::Timeout && !was_borrowed);
     }
 }
 

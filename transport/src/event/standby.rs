@@ -18,12 +18,12 @@ const TIMER: u64 = 1;
 
 /// What has ended a sleep.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Woken {
+pub(crate) enum WakeReason {
     /// The poller, the waker, or a signal.
-    ByInput,
+    Input,
     /// Only the timer.
-    ByTimer,
-    ByTimeout,
+    Timer,
+    Timeout,
 }
 
 pub(crate) struct Standby {
@@ -59,12 +59,12 @@ impl Standby {
         }
     }
 
-    pub(crate) fn sleep(&self, timeout: Duration) -> Woken {
+    pub(crate) fn sleep(&self, timeout: Duration) -> WakeReason {
         let mut events = [Event { flags: EventFlags::empty(), data: EventData::new_u64(INPUT) }; 3];
         match epoll::wait(&self.set, &mut events, Timespec::try_from(timeout).ok().as_ref()) {
-            Ok(0) => Woken::ByTimeout,
-            Ok(1) if { events[0].data }.u64() == TIMER => Woken::ByTimer,
-            _ => Woken::ByInput,
+            Ok(0) => WakeReason::Timeout,
+            Ok(1) if { events[0].data }.u64() == TIMER => WakeReason::Timer,
+            _ => WakeReason::Input,
         }
     }
 }
