@@ -46,7 +46,7 @@ mod user_fields;
 pub(crate) use encoded::{Encoded, MESSAGE_AS_BODY, frame};
 #[doc(hidden)]
 pub use error::{BadFrame, EncodeError, MetaError, WireError};
-pub(crate) use frame::{Found, Refused, locate, outline};
+pub(crate) use frame::{Found, Refused, decode_call, locate, outline};
 #[doc(hidden)]
 pub use frame::{Layout, PrpcHead, Step, StrmHead, parse};
 pub(crate) use grants::{GRANT, Grants};

@@ -48,15 +48,26 @@ pub(crate) fn encode_attempt<'a>(
     timeout_ms: Option<i32>,
     limits: &Limits,
 ) -> Result<Encoded<'a>, Status> {
-    if options.is_bare() && attempt.authentication_data.is_none() && attempt.signal == Signal::None {
-        // The compiler reduces the encoder to these few fields.
-        let request = Some(request_meta(method, timeout_ms));
-        let meta = RpcMeta { request, correlation_id: attempt.correlation_id, ..RpcMeta::default() };
+    let is_usual =
+        options.is_bare() || (!options.has_rare_fields() && options.metadata.len() <= limits.max_user_fields);
+    if is_usual && attempt.authentication_data.is_none() && attempt.signal == Signal::None {
+        let RareOptions { metadata, attachment, .. } = &**options;
+        let meta = RpcMeta {
+            request: Some(request_meta(method, timeout_ms)),
+            ..usual_meta(attempt.correlation_id, metadata, attachment)
+        };
         if let Some(placed) = message.try_place(&meta, limits) {
-            return Ok(Encoded { message, compressed: None, attachment: &NO_ATTACHMENT, placed });
+            return Ok(Encoded { message, compressed: None, attachment, placed });
         }
     }
     encode_with_options(method, message, options, attempt, timeout_ms, limits)
+}
+
+/// The fields that most frames get by with. The compiler reduces the encoder to them.
+#[inline(always)]
+fn usual_meta<'a>(correlation_id: i64, metadata: &'a Metadata, attachment: &Segments) -> RpcMeta<'a> {
+    let (user_fields, attachment_size) = (metadata.as_user_fields(), attachment.len() as i64);
+    RpcMeta { correlation_id, user_fields, attachment_size, ..RpcMeta::default() }
 }
 
 #[inline]
@@ -124,11 +135,13 @@ pub(crate) fn encode_success<'a>(
     signal: Signal,
     limits: &Limits,
 ) -> Result<Encoded<'a>, Status> {
-    if parts.is_bare() && signal == Signal::None {
-        // The compiler reduces the encoder to these few fields.
-        let meta = RpcMeta { response: Some(ResponseMeta::default()), correlation_id, ..RpcMeta::default() };
+    let ResponseParts { attachment, metadata, compress, checksum, checksum_attachment: _, stream } = parts;
+    let is_usual = *compress == CompressType::None && *checksum == ChecksumType::None && stream.is_none();
+    if is_usual && signal == Signal::None && metadata.len() <= limits.max_user_fields {
+        let meta =
+            RpcMeta { response: Some(ResponseMeta::default()), ..usual_meta(correlation_id, metadata, attachment) };
         if let Some(placed) = message.try_place(&meta, limits) {
-            return Ok(Encoded { message, compressed: None, attachment: &NO_ATTACHMENT, placed });
+            return Ok(Encoded { message, compressed: None, attachment, placed });
         }
     }
     encode_with_parts(message, parts, correlation_id, signal, limits)
@@ -153,8 +166,6 @@ fn encode_with_parts<'a>(
     let ResponseParts { ref attachment, compress, checksum, checksum_attachment, .. } = *parts;
     Payload { message, attachment, compress, checksum, checksum_attachment }.encode(&mut meta, limits)
 }
-
-static NO_ATTACHMENT: Segments = Segments::new();
 
 /// What follows the meta of a request or a response, and how it is sent.
 struct Payload<'a> {

@@ -91,6 +91,7 @@ impl Metadata {
 
     /// The entries as they go into a meta.
     #[doc(hidden)]
+    #[inline]
     pub fn as_user_fields(&self) -> UserFields<'_> {
         UserFields::from(self.0.as_slice())
     }

@@ -26,16 +26,6 @@ pub struct ResponseParts {
     pub stream: Option<StreamSettings>,
 }
 
-impl ResponseParts {
-    /// Whether the response has a message and nothing else.
-    #[inline]
-    pub(crate) fn is_bare(&self) -> bool {
-        let Self { attachment, metadata, compress, checksum, checksum_attachment: _, stream } = self;
-        let whole = *compress == CompressType::None && *checksum == ChecksumType::None;
-        whole && attachment.is_empty() && metadata.is_empty() && stream.is_none()
-    }
-}
-
 /// The response to a raw call. Its message is not decoded.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]

@@ -90,9 +90,8 @@ impl Stream for StreamReader {
             return Poll::Ready(None);
         }
         ready!(self.slice.poll(cx));
-        let owner = self.owner.clone();
-        let mut state = owner.0.lock();
-        if let Some(message) = owner.0.take_message(&mut state) {
+        let mut state = self.owner.0.lock();
+        if let Some(message) = self.owner.0.take_message(&mut state) {
             drop(state);
             return Poll::Ready(Some(Ok(message.into_bytes())));
         }
@@ -104,7 +103,7 @@ impl Stream for StreamReader {
         self.over = true;
         Poll::Ready(match end {
             StreamEnd::Closed => None,
-            StreamEnd::Said(last) => owner.0.decode_end(last).err().map(Err),
+            StreamEnd::Said(last) => self.owner.0.decode_end(last).err().map(Err),
             StreamEnd::Broken(status) => Some(Err(status)),
         })
     }

@@ -3,17 +3,21 @@
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
-use ucrpc_transport::{ConnectionConfig, Dispatcher, Purpose, Transport, keep};
+use ucrpc_transport::{ConnectionConfig, Dispatcher, Purpose, Transport, keep, small};
 
 use super::framer::PrpcFramer;
 use crate::call::{Decoded, decode_parts};
 use crate::wire::{
-    BadFrame, FRAME_HEADER_LEN, Found, Layout, Limits, Meta, MetaError, Refused, StrmHead, WireError, locate,
+    BadFrame, FRAME_HEADER_LEN, Found, Layout, Limits, Meta, MetaError, Refused, StrmHead, WireError, decode_call,
+    locate,
 };
 use crate::{Code, Status};
 
 /// The id of the call with which a client asks whether a server speaks this protocol. It takes the first frame for the answer.
 pub(crate) const PROBE_ID: i64 = 1;
+
+/// The longest message that is copied without an allocation when it is taken from beside its attachment, bytes.
+const SHORT_MESSAGE: u32 = 2 << 10;
 
 /// A received frame. A call's meta is returned separately.
 pub(crate) enum Incoming {
@@ -36,6 +40,21 @@ pub(crate) fn decode_head<'a>(
     limits: &Limits,
     meta: &mut Meta<'a>,
 ) -> Result<Incoming, WireError> {
+    match decode_call(head, body_len, limits, meta) {
+        Some(layout) => Ok(Incoming::Call(layout)),
+        None => decode_other(head, body_len, limits, meta),
+    }
+}
+
+/// Does the same for the frame of a stream, and finds out what is wrong with an invalid one.
+#[inline(never)]
+fn decode_other<'a>(
+    head: &'a [u8],
+    body_len: usize,
+    limits: &Limits,
+    meta: &mut Meta<'a>,
+) -> Result<Incoming, WireError> {
+    *meta = Meta::default();
     let actual = (head.len() + body_len) as u64;
     let (claimed, stream) = match locate(head, limits, meta)? {
         Found::Prpc(layout) if layout.frame_len() == actual => return Ok(Incoming::Call(layout)),
@@ -64,10 +83,13 @@ pub(crate) fn split_payload(mut head: Bytes, body: Bytes, layout: Layout) -> (By
 #[inline(never)]
 fn split_in_two(mut head: Bytes, body: Bytes, layout: Layout) -> (Bytes, Bytes) {
     let (message_at, body_at, len) = (layout.message_at(), layout.head_len(), head.len() + body.len());
-    if head.len() == body_at && message_at < body_at {
-        // Each has memory of its own.
-        head.advance(message_at);
-        return (keep::part(head, body_at), body);
+    if body.is_empty() && layout.message_len == 0 {
+        head.advance(body_at);
+        return (body, head);
+    }
+    if head.len() == body_at && (1..=SHORT_MESSAGE).contains(&layout.message_len) {
+        // Whoever keeps the message must not keep the attachment, which may lie in the same memory.
+        return (small::copy(&head[message_at..]), keep::part(body, len));
     }
     if head.len() == message_at && (layout.body_len == 0 || layout.message_len == 0) {
         return if layout.body_len == 0 { (body, Bytes::new()) } else { (Bytes::new(), body) };

@@ -16,6 +16,13 @@ pub struct Layout {
 }
 
 impl Layout {
+    /// That of a call's frame whose meta lies within its body. `None` if the attachment does not.
+    #[inline]
+    fn of(header: Header, attachment_size: i64) -> Option<Self> {
+        let body_len = u32::try_from(attachment_size).ok()?;
+        Some(Self { meta_len: header.meta, message_len: (header.body - header.meta).checked_sub(body_len)?, body_len })
+    }
+
     /// Where the message starts, in bytes from the frame's start.
     pub fn message_at(&self) -> usize {
         FRAME_HEADER_LEN + self.meta_len as usize
@@ -95,13 +102,30 @@ pub fn parse<'a>(bytes: &'a [u8], limits: &Limits) -> Result<Step<'a>, WireError
     })
 }
 
+/// Decodes the meta of a valid frame of a call, which has `body_len` bytes after `head`, into `meta`, which must be the default one.
+/// `None` if [`locate`] has to say what it is.
+#[inline(always)]
+pub(crate) fn decode_call<'a>(head: &'a [u8], body_len: usize, limits: &Limits, meta: &mut Meta<'a>) -> Option<Layout> {
+    let (header, bytes) = call_meta(head, limits)?;
+    if header.frame_len() != (head.len() + body_len) as u64 {
+        return None;
+    }
+    meta.decode(bytes, limits).ok()?;
+    Layout::of(header, meta.attachment_size)
+}
+
+/// The header and the meta of a call's frame within `limits`, if `bytes` begin with them.
+#[inline(always)]
+fn call_meta<'a>(bytes: &'a [u8], limits: &Limits) -> Option<(Header, &'a [u8])> {
+    let header = Header::of_call(bytes.first_chunk()?).filter(|header| header.exceed(limits).is_none())?;
+    Some((header, bytes[FRAME_HEADER_LEN..].get(..header.meta as usize)?))
+}
+
 /// The layout of the call's frame that `bytes` begin with, for cutting it out of a byte stream. The other fields of the meta are
 /// left to the frame's reader. `None` if [`locate`] has to say what it is.
 pub(crate) fn outline(bytes: &[u8], limits: &Limits) -> Option<Layout> {
-    let header = Header::decode(bytes).ok()?.filter(|header| header.is_prpc && header.exceed(limits).is_none())?;
-    let meta = bytes.get(FRAME_HEADER_LEN..FRAME_HEADER_LEN + header.meta as usize)?;
-    let body_len = u32::try_from(attachment_size(meta)?).ok()?;
-    Some(Layout { meta_len: header.meta, message_len: (header.body - header.meta).checked_sub(body_len)?, body_len })
+    let (header, meta) = call_meta(bytes, limits)?;
+    Layout::of(header, attachment_size(meta)?)
 }
 
 /// A [`Step`] without the call's meta.
@@ -130,7 +154,6 @@ pub(crate) struct Refused {
 /// # Errors
 ///
 /// If the next frame cannot be found, or a stream's frame does not say which stream has lost it.
-#[inline(always)]
 pub(crate) fn locate<'a>(bytes: &'a [u8], limits: &Limits, meta: &mut Meta<'a>) -> Result<Found, WireError> {
     let Some(header) = Header::decode(bytes)? else { return Ok(Found::NeedMore(FRAME_HEADER_LEN)) };
     if let Some(error) = header.exceed(limits) {
@@ -142,7 +165,7 @@ pub(crate) fn locate<'a>(bytes: &'a [u8], limits: &Limits, meta: &mut Meta<'a>) 
     let payload = header.body - header.meta;
     if header.is_prpc {
         return match meta.decode(meta_bytes, limits) {
-            Ok(()) => Ok(lay_out(meta.attachment_size, header.meta, payload)),
+            Ok(()) => Ok(lay_out(header, meta.attachment_size)),
             Err(error) => refuse(bytes, header, limits, meta, error.into()),
         };
     }
@@ -170,15 +193,11 @@ fn refuse<'a>(
     Ok(Found::Refused(Box::new(Refused { frame_len: header.frame_len(), head_len, stream, error })))
 }
 
-#[inline]
-fn lay_out(attachment_size: i64, meta_len: u32, payload: u32) -> Found {
-    let error = match u32::try_from(attachment_size) {
-        Ok(body_len) if body_len <= payload => {
-            return Found::Prpc(Layout { meta_len, message_len: payload - body_len, body_len });
-        }
-        _ if attachment_size < 0 => BadFrame::NegativeAttachment(attachment_size),
-        _ => BadFrame::AttachmentExceedsPayload { attachment: attachment_size, payload },
+fn lay_out(header: Header, attachment: i64) -> Found {
+    let error = match Layout::of(header, attachment) {
+        Some(layout) => return Found::Prpc(layout),
+        None if attachment < 0 => BadFrame::NegativeAttachment(attachment),
+        None => BadFrame::AttachmentExceedsPayload { attachment, payload: header.body - header.meta },
     };
-    let frame_len = FRAME_HEADER_LEN as u64 + u64::from(meta_len) + u64::from(payload);
-    Found::Reject { frame_len, error }
+    Found::Reject { frame_len: header.frame_len(), error }
 }

@@ -211,7 +211,10 @@ impl MessageBuf {
 
     /// The pieces of the message, without the room in front.
     pub(crate) fn segments(&mut self) -> Segments {
-        self.parts().share(0).into_pieces().collect()
+        match self.parts().share(0) {
+            Head { bytes, rest: None, .. } => bytes.into(),
+            head => head.into_pieces().collect(),
+        }
     }
 
     /// Writes header and meta before the message. Uses `attachment_len`, and ignores `meta.attachment_size`.
@@ -253,10 +256,13 @@ impl MessageBuf {
         }
     }
 
-    /// Does the same if the meta has enough space, and the frame is within `limits`.
+    /// Does the same with the `attachment_size` of `meta`, if the message need not be moved and the frame is within `limits`.
     #[inline(always)]
     pub(crate) fn try_place(&mut self, meta: &RpcMeta<'_>, limits: &Limits) -> Option<Placed> {
         let parts = self.parts();
+        if meta.attachment_size > i32::MAX.into() || (meta.attachment_size > 0 && !parts.rest.is_empty()) {
+            return None;
+        }
         let (start, payload) = (parts.start, parts.len() + meta.attachment_size as usize);
         let mut back = Back::new(&mut parts.buf[..start]);
         meta.write(&mut back);
@@ -371,10 +377,12 @@ impl Parts {
     /// The message with `message_at` bytes in front. A small first piece is copied, and a large one is shared from now on.
     fn share(&mut self, message_at: usize) -> Head {
         let (at, end) = (self.start - message_at, self.end.min(self.buf.len()));
-        // With room for the first piece, which a frame's body begins with.
-        let mut rest = Vec::with_capacity(if self.rest.is_empty() { 0 } else { self.rest.len() + 1 });
-        rest.extend_from_slice(&self.rest);
-        let rest = (!rest.is_empty()).then(|| Box::new(rest.into()));
+        let rest = (!self.rest.is_empty()).then(|| {
+            // With space for the first piece, which a frame's body begins with.
+            let mut rest = Vec::with_capacity(self.rest.len() + 1);
+            rest.extend_from_slice(&self.rest);
+            Box::new(rest.into())
+        });
         if end <= small::FRAME {
             return Head { bytes: small::copy(&self.buf[at..end]), message_at, rest };
         }

@@ -26,15 +26,24 @@ impl Header {
     /// Reads the header that `bytes` begin with. `None` if it is not complete.
     #[inline]
     pub(super) fn decode(bytes: &[u8]) -> Result<Option<Self>, WireError> {
-        let Some(&[a, b, c, d, b0, b1, b2, b3, m0, m1, m2, m3]) = bytes.first_chunk() else {
+        let Some(header @ &[a, b, c, d, ..]) = bytes.first_chunk::<FRAME_HEADER_LEN>() else {
             return check_partial_magic(bytes).map(|()| None);
         };
-        let (body, meta) = (u32::from_be_bytes([b0, b1, b2, b3]), u32::from_be_bytes([m0, m1, m2, m3]));
-        let found = [a, b, c, d];
-        if found != PRPC_MAGIC && found != STRM_MAGIC {
-            return Err(WireError::Magic { found });
+        match [a, b, c, d] {
+            found @ (PRPC_MAGIC | STRM_MAGIC) => Ok(Some(Self::with_sizes(found == PRPC_MAGIC, header))),
+            found => Err(WireError::Magic { found }),
         }
-        Ok(Some(Self { is_prpc: found == PRPC_MAGIC, body, meta }))
+    }
+
+    /// Reads the header if it is that of a call.
+    #[inline]
+    pub(super) fn of_call(header: &[u8; FRAME_HEADER_LEN]) -> Option<Self> {
+        header.starts_with(&PRPC_MAGIC).then(|| Self::with_sizes(true, header))
+    }
+
+    #[inline]
+    fn with_sizes(is_prpc: bool, &[_, _, _, _, b0, b1, b2, b3, m0, m1, m2, m3]: &[u8; FRAME_HEADER_LEN]) -> Self {
+        Self { is_prpc, body: u32::from_be_bytes([b0, b1, b2, b3]), meta: u32::from_be_bytes([m0, m1, m2, m3]) }
     }
 
     #[inline]

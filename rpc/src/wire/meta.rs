@@ -2,8 +2,8 @@
 
 use std::ops::Deref;
 
-use super::pb::{Count, Field, LEN, PADDING_FIELD, Reader, Seen, Sink, VARINT, signed, tag};
-use super::user_fields::{UserFields, decode_entry};
+use super::pb::{Count, LEN, PADDING_FIELD, Reader, Seen, Sink, VARINT, signed};
+use super::user_fields::UserFields;
 use super::{Limits, MetaError, StreamSettings};
 
 /// The meta of a `PRPC` frame: a request's or a response's.
@@ -230,7 +230,7 @@ impl<'a> From<RpcMeta<'a>> for Meta<'a> {
 }
 
 impl<'a> Meta<'a> {
-    /// Returns true if the meta has nothing but names, a timeout, an id, the code of success and the size of an attachment.
+    /// If this is true, the meta has nothing but names, a timeout, an id, the code of success and the size of an attachment.
     #[inline]
     pub(crate) fn is_bare(&self) -> bool {
         !self.has_options
@@ -260,99 +260,97 @@ impl<'a> Meta<'a> {
     /// Decodes `bytes` into `self`, which must be the default one. It works in place because a meta is too large to move.
     #[inline(always)]
     pub(super) fn decode(&mut self, bytes: &'a [u8], limits: &Limits) -> Result<(), MetaError> {
-        const REQUEST: u64 = tag(1, LEN);
-        const RESPONSE: u64 = tag(2, LEN);
-        const CORRELATION_ID: u64 = tag(4, VARINT);
-        const SUCCESS: &[u8] = &[tag(1, VARINT) as u8, 0];
-
         let (mut reader, mut seen) = (Reader::new(bytes), Seen::default());
-        while !reader.is_empty() {
-            let from_tag = reader.rest();
-            match reader.varint()? {
-                REQUEST => {
-                    seen.once(1)?;
-                    self.decode_request(reader.bytes()?)?;
-                }
-                RESPONSE => {
-                    seen.once(2)?;
-                    match reader.bytes()? {
-                        SUCCESS => self.fields.response = Some(ResponseMeta::default()),
-                        bytes => (self.fields.response, self.has_options) = (Some(ResponseMeta::decode(bytes)?), true),
-                    }
-                }
-                CORRELATION_ID => {
-                    seen.once(4)?;
-                    self.fields.correlation_id = reader.varint()? as i64;
-                }
-                _ => (reader, seen) = self.decode_option(Reader::new(from_tag), seen, limits)?,
+        if let Some(request) = reader.take_bytes(1, &mut seen) {
+            self.decode_request(request)?;
+        } else if let Some(response) = reader.take_bytes(2, &mut seen) {
+            self.decode_response(response)?;
+        }
+        self.fields.correlation_id = reader.take_number(4, &mut seen).unwrap_or(0) as i64;
+        if reader.is_empty() { Ok(()) } else { self.decode_rest(reader, seen, limits) }
+    }
+
+    #[inline(never)]
+    fn decode_rest(&mut self, mut reader: Reader<'a>, mut seen: Seen, limits: &Limits) -> Result<(), MetaError> {
+        self.fields.attachment_size = reader.take_number(5, &mut seen).unwrap_or(0) as i64;
+        loop {
+            let (meta, from_tag) = (&mut self.fields, reader.rest());
+            if let Some(entry) = reader.take_bytes(9, &mut Seen::default()) {
+                self.has_options = true;
+                meta.user_fields.add_entry(entry, from_tag, limits)?;
+                continue;
             }
+            let Some(field) = reader.field()? else { return Ok(()) };
+            if field.number != 9 && field.number <= 13 {
+                seen.once(field.number)?;
+            }
+            self.has_options |= !matches!(field.number, 1 | 2 | 4 | 5 | PADDING_FIELD);
+            match field.number {
+                1 => self.decode_request(reader.slice(field)?)?,
+                2 => self.decode_response(reader.slice(field)?)?,
+                3 => meta.compress_type = reader.number(field)? as i32,
+                4 => meta.correlation_id = reader.number(field)? as i64,
+                5 => meta.attachment_size = reader.number(field)? as i64,
+                // `chunk_info`, which nobody uses.
+                6 => drop(reader.slice(field)?),
+                7 => meta.authentication_data = Some(reader.slice(field)?),
+                8 => meta.stream_settings = Some(StreamSettings::decode(reader.slice(field)?, limits)?),
+                9 => meta.user_fields.add_entry(reader.slice(field)?, from_tag, limits)?,
+                10 => meta.content_type = reader.number(field)? as i32,
+                11 => meta.checksum_type = reader.number(field)? as i32,
+                12 => meta.checksum_value = reader.slice(field)?,
+                13 => meta.checksum_with_attachment = reader.number(field)? != 0,
+                SIGNAL_FIELD => meta.signal = Signal::from_wire(reader.number(field)? as i32),
+                _ => reader.skip(field)?,
+            }
+        }
+    }
+
+    #[inline(always)]
+    fn decode_response(&mut self, bytes: &'a [u8]) -> Result<(), MetaError> {
+        /// `error_code: 0`.
+        const SUCCESS: [u8; 2] = [0x08, 0];
+
+        if bytes == SUCCESS {
+            self.fields.response = Some(ResponseMeta::default());
+        } else {
+            (self.fields.response, self.has_options) = (Some(ResponseMeta::decode(bytes)?), true);
         }
         Ok(())
     }
 
-    /// Decodes one of the fields that most frames lack. It takes the state by value, which keeps that of its caller in registers.
-    #[inline(never)]
-    fn decode_option(
-        &mut self,
-        mut reader: Reader<'a>,
-        mut seen: Seen,
-        limits: &Limits,
-    ) -> Result<(Reader<'a>, Seen), MetaError> {
-        let (meta, from_tag) = (&mut self.fields, reader.rest());
-        let field = Field::of(reader.varint()?)?;
-        if field.number != 9 && field.number <= 13 {
-            seen.once(field.number)?;
-        }
-        self.has_options |= field.number != 5 && field.number != PADDING_FIELD;
-        match field.number {
-            1 | 2 => field.expect(LEN)?,
-            3 => meta.compress_type = reader.number(field)? as i32,
-            4 => field.expect(VARINT)?,
-            5 => meta.attachment_size = reader.number(field)? as i64,
-            // `chunk_info`, which nobody uses.
-            6 => drop(reader.slice(field)?),
-            7 => meta.authentication_data = Some(reader.slice(field)?),
-            8 => meta.stream_settings = Some(StreamSettings::decode(reader.slice(field)?, limits)?),
-            9 => {
-                meta.user_fields.count_entry(from_tag, limits)?;
-                decode_entry(reader.slice(field)?)?;
-            }
-            10 => meta.content_type = reader.number(field)? as i32,
-            11 => meta.checksum_type = reader.number(field)? as i32,
-            12 => meta.checksum_value = reader.slice(field)?,
-            13 => meta.checksum_with_attachment = reader.number(field)? != 0,
-            SIGNAL_FIELD => meta.signal = Signal::from_wire(reader.number(field)? as i32),
-            _ => reader.skip(field)?,
-        }
-        Ok((reader, seen))
-    }
-
     #[inline(always)]
     fn decode_request(&mut self, bytes: &'a [u8]) -> Result<(), MetaError> {
-        const SERVICE: u64 = tag(1, LEN);
-        const METHOD: u64 = tag(2, LEN);
-        const TIMEOUT: u64 = tag(8, VARINT);
-
-        let request = self.fields.request.insert(RequestMeta::default());
         let (mut reader, mut seen) = (Reader::new(bytes), Seen::default());
-        while !reader.is_empty() {
-            match reader.varint()? {
-                SERVICE => {
-                    seen.once(1)?;
-                    self.service = reader.bytes()?;
-                }
-                METHOD => {
-                    seen.once(2)?;
-                    self.method = reader.bytes()?;
-                }
-                TIMEOUT => {
-                    seen.once(8)?;
-                    request.timeout_ms = Some(reader.varint()? as i32);
-                }
-                tag => {
-                    self.has_options = true;
-                    (reader, seen) = request.decode_option(tag, reader, seen)?;
-                }
+        let (service, method) = (reader.take_bytes(1, &mut seen), reader.take_bytes(2, &mut seen));
+        let timeout_ms = reader.take_number(8, &mut seen).map(|ms| ms as i32);
+        (self.service, self.method) = (service.unwrap_or_default(), method.unwrap_or_default());
+        self.fields.request = Some(RequestMeta { timeout_ms, ..RequestMeta::default() });
+        if reader.is_empty() && service.is_some() && method.is_some() {
+            Ok(())
+        } else {
+            self.decode_request_rest(reader, seen)
+        }
+    }
+
+    #[inline(never)]
+    fn decode_request_rest(&mut self, mut reader: Reader<'a>, mut seen: Seen) -> Result<(), MetaError> {
+        self.has_options = true;
+        let request = self.fields.request.get_or_insert_default();
+        while let Some(field) = reader.field()? {
+            if field.number <= 8 {
+                seen.once(field.number)?;
+            }
+            match field.number {
+                1 => self.service = reader.slice(field)?,
+                2 => self.method = reader.slice(field)?,
+                3 => request.log_id = Some(reader.number(field)? as i64),
+                4 => request.trace_id = Some(reader.number(field)? as i64),
+                5 => request.span_id = Some(reader.number(field)? as i64),
+                6 => request.parent_span_id = Some(reader.number(field)? as i64),
+                7 => request.request_id = Some(reader.slice(field)?),
+                8 => request.timeout_ms = Some(reader.number(field)? as i32),
+                _ => reader.skip(field)?,
             }
         }
         seen.require(1, "service_name")?;
@@ -362,7 +360,11 @@ impl<'a> Meta<'a> {
 
 /// Finds the size of the attachment without decoding the other fields. `None` if it is certain that the meta is invalid.
 pub(super) fn attachment_size(meta: &[u8]) -> Option<i64> {
-    let mut reader = Reader::new(meta);
+    let (mut reader, seen) = (Reader::new(meta), &mut Seen::default());
+    let _ = (reader.take_bytes(1, seen), reader.take_bytes(2, seen), reader.take_number(4, seen));
+    if let Some(size) = reader.take_number(5, seen) {
+        return Some(size as i64);
+    }
     while let Some(field) = reader.field().ok()? {
         match field.wire_type {
             _ if field.number == 5 => return reader.number(field).ok().map(|size| size as i64),
@@ -374,32 +376,7 @@ pub(super) fn attachment_size(meta: &[u8]) -> Option<i64> {
     Some(0)
 }
 
-impl<'a> RequestMeta<'a> {
-    /// As [`Meta::decode_option`].
-    #[inline(never)]
-    fn decode_option(
-        &mut self,
-        tag: u64,
-        mut reader: Reader<'a>,
-        mut seen: Seen,
-    ) -> Result<(Reader<'a>, Seen), MetaError> {
-        let field = Field::of(tag)?;
-        if field.number <= 8 {
-            seen.once(field.number)?;
-        }
-        match field.number {
-            1 | 2 => field.expect(LEN)?,
-            3 => self.log_id = Some(reader.number(field)? as i64),
-            4 => self.trace_id = Some(reader.number(field)? as i64),
-            5 => self.span_id = Some(reader.number(field)? as i64),
-            6 => self.parent_span_id = Some(reader.number(field)? as i64),
-            7 => self.request_id = Some(reader.slice(field)?),
-            8 => field.expect(VARINT)?,
-            _ => reader.skip(field)?,
-        }
-        Ok((reader, seen))
-    }
-
+impl RequestMeta<'_> {
     #[inline(always)]
     fn write(&self, sink: &mut impl Sink) {
         put_optional(sink, 8, self.timeout_ms.map(i64::from));

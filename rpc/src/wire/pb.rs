@@ -63,29 +63,64 @@ impl<'a> Reader<'a> {
     /// The next field, or `None` at the end of the message.
     #[inline]
     pub(super) fn field(&mut self) -> Result<Option<Field>, MetaError> {
-        if self.rest.is_empty() { Ok(None) } else { Field::of(self.varint()?).map(Some) }
+        if self.rest.is_empty() {
+            return Ok(None);
+        }
+        let tag = self.varint()?;
+        let wire_type = (tag & 7) as u8;
+        match u32::try_from(tag >> 3) {
+            Ok(number) if (1..1 << 29).contains(&number) && wire_type <= FIXED32 => {
+                Ok(Some(Field { number, wire_type }))
+            }
+            _ => Err(MetaError::Tag { tag }),
+        }
     }
 
-    #[inline(always)]
+    #[inline]
     pub(super) fn varint(&mut self) -> Result<u64, MetaError> {
-        let (value, len) = match *self.rest {
-            [byte @ ..0x80, ref rest @ ..] => {
-                self.rest = rest;
-                return Ok(byte.into());
-            }
-            _ => long_varint(self.rest),
-        };
-        let error = if self.rest.len() < MAX_VARINT_LEN { MetaError::Truncated } else { MetaError::Varint };
-        self.rest = self.rest.get(len..).ok_or(error)?;
+        let error = || if self.rest.len() < MAX_VARINT_LEN { MetaError::Truncated } else { MetaError::Varint };
+        let value;
+        (value, self.rest) = split_varint(self.rest).ok_or_else(error)?;
         Ok(value)
     }
 
-    #[inline(always)]
+    #[inline]
     pub(super) fn bytes(&mut self) -> Result<&'a [u8], MetaError> {
         let len = usize::try_from(self.varint()?).unwrap_or(usize::MAX);
         let bytes;
         (bytes, self.rest) = self.rest.split_at_checked(len).ok_or(MetaError::Truncated)?;
         Ok(bytes)
+    }
+
+    /// Reads the next field if it is the number `field`, which is below 16, and valid.
+    ///
+    /// Encoders write fields in the order of their numbers. So a decoder first takes the usual ones in that order, which costs one
+    /// comparison for each, and leaves the rest and all errors to a loop over [`Self::field`].
+    #[inline(always)]
+    pub(super) fn take_number(&mut self, field: u32, seen: &mut Seen) -> Option<u64> {
+        let value;
+        (value, self.rest) = split_varint(self.after_tag(field, VARINT)?)?;
+        seen.0 |= 1 << field;
+        Some(value)
+    }
+
+    /// Does the same for bytes.
+    #[inline(always)]
+    pub(super) fn take_bytes(&mut self, field: u32, seen: &mut Seen) -> Option<&'a [u8]> {
+        let (len, rest) = match *self.after_tag(field, LEN)? {
+            [low @ ..0x80, ref rest @ ..] => (usize::from(low), rest),
+            [low, high @ ..0x80, ref rest @ ..] => (usize::from(low & 0x7f) | usize::from(high) << 7, rest),
+            _ => return None,
+        };
+        let bytes;
+        (bytes, self.rest) = rest.split_at_checked(len)?;
+        seen.0 |= 1 << field;
+        Some(bytes)
+    }
+
+    #[inline(always)]
+    fn after_tag(&self, field: u32, wire_type: u8) -> Option<&'a [u8]> {
+        self.rest.split_first().filter(|(first, _)| u64::from(**first) == tag(field, wire_type)).map(|(_, rest)| rest)
     }
 
     /// The bytes that have not been read.
@@ -146,36 +181,26 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// The value and the length of the varint that `bytes` begin with. The length of an invalid one is `usize::MAX`, so that the
-/// result fits into two registers.
-fn long_varint(bytes: &[u8]) -> (u64, usize) {
+/// Returns the varint that `bytes` begin with, and the rest.
+#[inline(always)]
+fn split_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let mut value = 0_u64;
     for at in 0..MAX_VARINT_LEN {
-        let Some(&byte) = bytes.get(at).filter(|byte| at < MAX_VARINT_LEN - 1 || **byte <= 1) else { break };
+        let byte = *bytes.get(at).filter(|byte| at < MAX_VARINT_LEN - 1 || **byte <= 1)?;
         value |= u64::from(byte & 0x7f) << (7 * at);
         if byte < 0x80 {
-            return (value, at + 1);
+            return Some((value, &bytes[at + 1..]));
         }
     }
-    (0, usize::MAX)
+    None
 }
 
 /// The number that precedes the value of a field.
-pub(super) const fn tag(number: u32, wire_type: u8) -> u64 {
+const fn tag(number: u32, wire_type: u8) -> u64 {
     (number as u64) << 3 | wire_type as u64
 }
 
 impl Field {
-    /// The inverse of [`tag`].
-    #[inline]
-    pub(super) fn of(tag: u64) -> Result<Self, MetaError> {
-        let wire_type = (tag & 7) as u8;
-        match u32::try_from(tag >> 3) {
-            Ok(number) if (1..1 << 29).contains(&number) && wire_type <= FIXED32 => Ok(Self { number, wire_type }),
-            _ => Err(MetaError::Tag { tag }),
-        }
-    }
-
     pub(super) fn expect(self, wire_type: u8) -> Result<(), MetaError> {
         if self.wire_type == wire_type {
             Ok(())

@@ -24,8 +24,13 @@ impl Segments {
     }
 
     /// Bytes in all pieces.
+    #[inline]
     pub fn len(&self) -> usize {
-        self.pieces().iter().map(Bytes::len).sum()
+        match &self.0 {
+            Repr::Empty => 0,
+            Repr::One(bytes) => bytes.len(),
+            Repr::Many(pieces) => pieces.iter().map(Bytes::len).sum(),
+        }
     }
 
     /// Whether there are no bytes.
@@ -126,9 +131,7 @@ pub(crate) fn body(segments: Segments) -> Body {
 impl From<Bytes> for Segments {
     #[inline]
     fn from(bytes: Bytes) -> Self {
-        let mut segments = Self::new();
-        segments.push(bytes);
-        segments
+        Self(if bytes.is_empty() { Repr::Empty } else { Repr::One(bytes) })
     }
 }
 

@@ -329,12 +329,16 @@ impl Stream {
                 return Err(StreamError::TooFarAhead { limit: self.config.max_unconsumed });
             }
         }
-        self.partial.push(data);
-        if more {
-            return Ok(StreamEvent::None);
-        }
+        let message = if !more && self.partial_len == data.len() {
+            data.into()
+        } else {
+            self.partial.push(data);
+            if more {
+                return Ok(StreamEvent::None);
+            }
+            std::mem::take(&mut self.partial)
+        };
         self.partial_len = 0;
-        let message = std::mem::take(&mut self.partial);
         Ok(if is_response { StreamEvent::Response(message.into_bytes()) } else { StreamEvent::Message(message) })
     }
 
@@ -477,6 +481,7 @@ pub struct DataFrames {
 impl Iterator for DataFrames {
     type Item = (StreamFrameMeta, Segments);
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         let mut rest = self.rest.take()?;
         let more = rest.len() > self.max_segment;

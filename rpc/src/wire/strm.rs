@@ -169,9 +169,14 @@ impl StreamFrameMeta {
     ///
     /// If the bytes are not a valid `StreamFrameMeta`. Unknown fields are ignored.
     pub fn decode(bytes: &[u8]) -> Result<Self, MetaError> {
-        let mut meta = Self::new(StreamFrameKind::Other(0), 0, None);
-        let mut seen = Seen::default();
-        let mut reader = Reader::new(bytes);
+        let (mut reader, mut seen) = (Reader::new(bytes), Seen::default());
+        let mut meta = Self {
+            stream_id: reader.take_number(1, &mut seen).unwrap_or(0) as i64,
+            source_stream_id: reader.take_number(2, &mut seen).map(|id| id as i64),
+            kind: StreamFrameKind::from_wire(reader.take_number(3, &mut seen).unwrap_or(0) as i32),
+            has_continuation: reader.take_number(4, &mut seen).map(|more| more != 0),
+            consumed_size: None,
+        };
         while let Some(field) = reader.field()? {
             if field.number <= 5 {
                 seen.once(field.number)?;

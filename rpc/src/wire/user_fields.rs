@@ -4,47 +4,49 @@ use std::fmt;
 
 use bytes::{Bytes, BytesMut};
 
-use super::pb::{Field, LEN, Reader, Seen, Sink, tag};
+use super::pb::{Reader, Seen, Sink};
 use super::{Limits, MetaError};
 
 /// The number of the entries' field in the meta.
 const FIELD: u32 = 9;
 
-/// Returns the key and the value.
-#[inline]
-pub(super) fn decode_entry(bytes: &[u8]) -> Result<(&[u8], &[u8]), MetaError> {
-    const KEY: u64 = tag(1, LEN);
-    const VALUE: u64 = tag(2, LEN);
+/// A key and its value.
+type Entry<'a> = (&'a [u8], &'a [u8]);
 
-    let (mut key, mut value): (&[u8], &[u8]) = (&[], &[]);
+#[inline(always)]
+fn decode_entry(bytes: &[u8]) -> Result<Entry<'_>, MetaError> {
     let (mut reader, mut seen) = (Reader::new(bytes), Seen::default());
-    while !reader.is_empty() {
-        match reader.varint()? {
-            KEY => key = seen.once(1).and_then(|()| reader.bytes())?,
-            VALUE => value = seen.once(2).and_then(|()| reader.bytes())?,
-            tag => reader = skip_in_entry(tag, reader, seen)?,
-        }
-    }
-    Ok((key, value))
+    let (key, value) = (reader.take_bytes(1, &mut seen), reader.take_bytes(2, &mut seen));
+    let entry = (key.unwrap_or_default(), value.unwrap_or_default());
+    if reader.is_empty() { Ok(entry) } else { decode_entry_rest(entry, reader, seen) }
 }
 
 #[cold]
-fn skip_in_entry(tag: u64, mut reader: Reader<'_>, mut seen: Seen) -> Result<Reader<'_>, MetaError> {
-    let field = Field::of(tag)?;
-    if field.number <= 2 {
-        seen.once(field.number)?;
-        field.expect(LEN)?;
+fn decode_entry_rest<'a>(mut entry: Entry<'a>, mut reader: Reader<'a>, mut seen: Seen) -> Result<Entry<'a>, MetaError> {
+    while let Some(field) = reader.field()? {
+        if field.number <= 2 {
+            seen.once(field.number)?;
+        }
+        match field.number {
+            1 => entry.0 = reader.slice(field)?,
+            2 => entry.1 = reader.slice(field)?,
+            _ => reader.skip(field)?,
+        }
     }
-    reader.skip(field).map(|()| reader)
+    Ok(entry)
 }
 
 /// The next entry of a valid meta.
-#[inline]
-fn next_entry<'a>(reader: &mut Reader<'a>) -> Option<(&'a [u8], &'a [u8])> {
+#[inline(always)]
+fn next_entry<'a>(reader: &mut Reader<'a>) -> Option<Entry<'a>> {
+    decode_entry(reader.take_bytes(FIELD, &mut Seen::default()).or_else(|| find_entry(reader))?).ok()
+}
+
+fn find_entry<'a>(reader: &mut Reader<'a>) -> Option<&'a [u8]> {
     loop {
         let field = reader.field().ok()??;
         if field.number == FIELD {
-            return decode_entry(reader.bytes().ok()?).ok();
+            return reader.bytes().ok();
         }
         reader.skip(field).ok()?;
     }
@@ -79,6 +81,7 @@ enum Repr<'a> {
 
 impl<'a> UserFields<'a> {
     /// The number of entries.
+    #[inline]
     pub fn len(&self) -> usize {
         match self.0 {
             Repr::Empty => 0,
@@ -103,15 +106,15 @@ impl<'a> UserFields<'a> {
         on_wire.chain(pairs.iter().map(|(key, value)| (key.as_ref(), value.as_ref())))
     }
 
-    /// Counts an entry of a meta that is being decoded. `from_tag` is the meta from that entry on.
-    #[inline]
-    pub(super) fn count_entry(&mut self, from_tag: &'a [u8], limits: &Limits) -> Result<(), MetaError> {
+    /// Checks and counts an entry of a meta that is being decoded. `from_tag` is the meta from that entry on.
+    #[inline(always)]
+    pub(super) fn add_entry(&mut self, entry: &[u8], from_tag: &'a [u8], limits: &Limits) -> Result<(), MetaError> {
         match &mut self.0 {
             Repr::Wire { count, .. } => *count += 1,
             other => *other = Repr::Wire { meta: from_tag, count: 1 },
         }
         let limit = limits.max_user_fields;
-        if self.len() > limit { Err(MetaError::TooManyUserFields { limit }) } else { Ok(()) }
+        if self.len() > limit { Err(MetaError::TooManyUserFields { limit }) } else { decode_entry(entry).map(drop) }
     }
 
     /// Appends the entries to `entries`. Those of a frame are copied into `texts` at once, so that whoever keeps one does not
@@ -126,7 +129,8 @@ impl<'a> UserFields<'a> {
                 let copy = texts.split().freeze();
                 let mut reader = Reader::new(&copy);
                 entries.reserve(count);
-                while let Some((key, value)) = next_entry(&mut reader) {
+                for _ in 0..count {
+                    let Some((key, value)) = next_entry(&mut reader) else { break };
                     entries.push((copy.slice_ref(key), copy.slice_ref(value)));
                 }
                 return meta.len();
@@ -156,6 +160,7 @@ impl<'a> UserFields<'a> {
 }
 
 impl<'a> From<&'a [(Bytes, Bytes)]> for UserFields<'a> {
+    #[inline]
     fn from(pairs: &'a [(Bytes, Bytes)]) -> Self {
         Self(Repr::Pairs(pairs))
     }
