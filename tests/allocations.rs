@@ -36,9 +36,13 @@ fn a_small_call_allocates_nothing() {
     let client = EchoClient::new(channel);
     let calls = || {
         local.block_on(async {
-            for _ in 0..CALLS {
+            for call in 0..CALLS {
                 let payload = Bytes::from_static(b"hello");
-                client.echo(EchoRequest { payload, ..EchoRequest::default() }).await.unwrap();
+                let mut echo = client.echo(EchoRequest { payload, ..EchoRequest::default() });
+                if call % 2 == 0 {
+                    echo = echo.metadata("tenant", "acme").metadata("token", &[b't'; 200][..]);
+                }
+                echo.await.unwrap();
             }
         });
     };

@@ -39,6 +39,7 @@ mod unary;
 #[path = "../util/wait.rs"]
 mod wait;
 mod whole;
+mod windows;
 
 use std::process::ExitCode;
 
@@ -90,6 +91,7 @@ const EVERYWHERE: &[&[Case]] = &[
     ending::CASES,
     streaming::CASES,
     streams::CASES,
+    windows::CASES,
     resilience::CASES,
     stress::CASES,
     whole::CASES,
