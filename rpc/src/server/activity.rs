@@ -122,7 +122,7 @@ impl History {
 
     /// What the server has done since its start.
     pub(super) fn total(&self, dispatchers: &[Dispatcher], life: &Life, latencies: Option<&Latencies>) -> Activity {
-        let History { started, busy_before, .. } = self;
+        let Self { started, busy_before, .. } = self;
         let busy = dispatchers.iter().filter_map(Dispatcher::busy_time).zip(busy_before);
         let busy = busy.map(|(now, before)| now.saturating_sub(*before)).collect();
         let clients = life.clients().into_iter().map(|client| {

@@ -270,7 +270,7 @@ struct Unanswered<'a> {
     server: &'a ServerInner,
     called: Called,
     admitted: Instant,
-    /// None once the call has its result.
+    /// [`Deadline::NEVER`] once the call has its result.
     deadline: Deadline,
 }
 
