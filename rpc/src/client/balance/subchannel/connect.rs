@@ -36,7 +36,7 @@ impl Connector for Arc<ChannelInner> {
         let (config, receive_buffers) = self.new_config(subchannel, !for_stream);
         let connection = self.place.connect(&subchannel.endpoint.address, config).into_connection();
         let dispatcher = connection.dispatcher();
-        let task = Task { subchannel: subchannel.clone(), inner: Arc::downgrade(self), over: false };
+        let task = Task { subchannel: subchannel.clone(), inner: Self::downgrade(self), over: false };
         dispatcher.spawn_task(move || task.run(connection, receive_buffers));
         subchannel.notify_discovery();
     }
