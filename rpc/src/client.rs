@@ -26,6 +26,8 @@ pub use self::call::{Call, CallFuture, RawCall, RawCaller};
 pub use self::channel::{Channel, ConnectionType};
 pub use self::channel_call::ChannelCall;
 pub use self::inner::ChannelStats;
+#[doc(hidden)]
+pub use self::interceptor::{Interceptors, Seen};
 pub use self::open_stream::OpenStream;
 pub use self::retry::{Backoff, BudgetConfig, RetryOn, RetryPolicy};
 pub use self::streaming_call::StreamingCall;

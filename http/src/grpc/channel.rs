@@ -18,9 +18,9 @@ use futures_util::{
     stream::unfold,
 };
 use ucrpc_rpc::{
-    ClientInterceptor, Deadline, IntoAddress, Place, Status, Streaming,
+    Deadline, IntoAddress, Place, Status, Streaming,
     call::{CallStats, RawResponse},
-    client::{RawCall, RawCaller, StreamingCall},
+    client::{Interceptors, RawCall, RawCaller, Seen, StreamingCall},
     streaming::{RawRequests, StreamCaller},
 };
 use ucrpc_transport::lock::Mutex;
@@ -43,7 +43,7 @@ struct Inner {
     timeout: Option<Duration>,
     max_message: usize,
     credentials: Mutex<Option<Bytes>>,
-    interceptors: Vec<Box<dyn ClientInterceptor>>,
+    interceptors: Interceptors,
 }
 
 impl GrpcChannel {
@@ -68,10 +68,7 @@ impl GrpcChannel {
 
     /// The caller's deadline, or else the channel's.
     fn or_timeout(&self, deadline: Deadline) -> Deadline {
-        match (deadline.instant(), self.0.timeout) {
-            (None, Some(timeout)) => Deadline::after(Instant::now(), timeout),
-            _ => deadline,
-        }
+        deadline.or_timeout(Instant::now(), self.0.timeout)
     }
 
     async fn within<T>(&self, deadline: Deadline, work: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
@@ -158,36 +155,33 @@ impl fmt::Debug for GrpcChannel {
 /// Measures a call, and shows its end to the interceptors that have seen it begin.
 struct Watch {
     channel: GrpcChannel,
-    seen: usize,
+    seen: Seen,
     begun: Instant,
     stats: CallStats,
 }
 
 impl Watch {
     fn begin(channel: &GrpcChannel, call: &mut RawCall) -> (Self, Result<(), Status>) {
-        let mut watch = Self { channel: channel.clone(), seen: 0, begun: Instant::now(), stats: CallStats::default() };
-        watch.stats.transport = channel.0.link.address.scheme();
-        let passed = channel.0.interceptors.iter().try_for_each(|interceptor| {
-            watch.seen += 1;
-            interceptor.request(call)
-        });
-        (watch, passed)
+        let (begun, mut stats) = (Instant::now(), CallStats::default());
+        stats.transport = channel.0.link.address.scheme();
+        let (seen, passed) = channel.0.interceptors.begin(call);
+        (Self { channel: channel.clone(), seen, begun, stats }, passed)
     }
 
     fn end(&mut self, result: Result<RawResponse, Status>) -> Result<RawResponse, Status> {
         self.stats.latency = self.begun.elapsed();
         let mut result = result.map_err(|status| status.with_stats(self.stats.clone()));
         result.iter_mut().for_each(|response| response.stats = self.stats.clone());
-        let seen = &self.channel.0.interceptors[..std::mem::take(&mut self.seen)];
-        seen.iter().rev().for_each(|interceptor| interceptor.response(&mut result));
+        self.channel.0.interceptors.end(&mut self.seen, &mut result);
         result
     }
 }
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        if self.seen > 0 {
-            let _ = self.end(Err(Status::cancelled("the caller dropped the call")));
-        }
+        self.channel.0.interceptors.dropped(&mut self.seen, || {
+            self.stats.latency = self.begun.elapsed();
+            self.stats.clone()
+        });
     }
 }

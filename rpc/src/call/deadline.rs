@@ -64,6 +64,14 @@ impl Deadline {
         self.0.is_some_and(|at| at <= now)
     }
 
+    /// This deadline, or if there is none, the end of a channel's `timeout` for a call that has `started`.
+    #[doc(hidden)]
+    #[must_use]
+    #[inline]
+    pub fn or_timeout(self, started: Instant, timeout: Option<Duration>) -> Self {
+        Self(self.0.or_else(|| started.checked_add(timeout?)))
+    }
+
     /// The earlier of two.
     #[must_use]
     #[inline]

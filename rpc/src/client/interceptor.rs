@@ -30,23 +30,36 @@ pub trait ClientInterceptor: Send + Sync + 'static {
     }
 }
 
-/// The interceptors of a channel, in the order in which they were added.
+/// The interceptors of a channel, in the order in which they were added. The channel for gRPC has them too.
 #[derive(Default)]
-pub(super) struct Interceptors(Vec<Box<dyn ClientInterceptor>>);
+pub struct Interceptors(Vec<Box<dyn ClientInterceptor>>);
 
 /// How many interceptors have seen a call begin, and not yet its end.
 #[derive(Debug, Default)]
-pub(super) struct Seen(usize);
+pub struct Seen(usize);
+
+impl Seen {
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.0 == 0
+    }
+}
+
+impl std::fmt::Debug for Interceptors {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Interceptors").field("len", &self.0.len()).finish()
+    }
+}
 
 impl Interceptors {
     /// Adds an interceptor after the others.
-    pub(super) fn push(&mut self, interceptor: impl ClientInterceptor) {
+    pub fn push(&mut self, interceptor: impl ClientInterceptor) {
         self.0.push(Box::new(interceptor));
     }
 
     /// Shows a new call to the interceptors, until one refuses it.
     #[inline]
-    pub(super) fn begin(&self, call: &mut RawCall) -> (Seen, Result<(), Status>) {
+    pub fn begin(&self, call: &mut RawCall) -> (Seen, Result<(), Status>) {
         for (index, interceptor) in self.0.iter().enumerate() {
             if let Err(status) = interceptor.request(call) {
                 return (Seen(index + 1), Err(status));
@@ -57,14 +70,14 @@ impl Interceptors {
 
     /// Shows the end of the call. The interceptors may change its result.
     #[inline]
-    pub(super) fn end(&self, seen: &mut Seen, result: &mut Result<RawResponse, Status>) {
+    pub fn end(&self, seen: &mut Seen, result: &mut Result<RawResponse, Status>) {
         self.0[..std::mem::take(&mut seen.0)].iter().rev().for_each(|interceptor| interceptor.response(result));
     }
 
     /// Tells the interceptors that the caller has dropped the call, unless they have seen its end.
     #[inline]
-    pub(super) fn dropped(&self, seen: &mut Seen, stats: impl FnOnce() -> CallStats) {
-        if seen.0 > 0 {
+    pub fn dropped(&self, seen: &mut Seen, stats: impl FnOnce() -> CallStats) {
+        if !seen.is_empty() {
             self.cancel(seen, stats());
         }
     }

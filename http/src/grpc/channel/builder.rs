@@ -3,7 +3,7 @@
 use std::{fmt, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use ucrpc_rpc::{ClientInterceptor, Deadline, Place, Status, codec::MAX_MESSAGE_SIZE};
+use ucrpc_rpc::{ClientInterceptor, Deadline, Place, Status, client::Interceptors, codec::MAX_MESSAGE_SIZE};
 use ucrpc_transport::{Address, ConnectionConfig, Tls};
 
 use super::{GrpcChannel, Inner, Link};
@@ -17,7 +17,7 @@ pub struct GrpcChannelBuilder {
     timeout: Option<Duration>,
     max_message: usize,
     credentials: Option<Bytes>,
-    interceptors: Vec<Box<dyn ClientInterceptor>>,
+    interceptors: Interceptors,
 }
 
 impl GrpcChannelBuilder {
@@ -29,7 +29,7 @@ impl GrpcChannelBuilder {
             timeout: Some(Duration::from_secs(5)),
             max_message: MAX_MESSAGE_SIZE,
             credentials: None,
-            interceptors: Vec::new(),
+            interceptors: Interceptors::default(),
         }
     }
 
@@ -73,7 +73,7 @@ impl GrpcChannelBuilder {
 
     /// Adds an interceptor.
     pub fn interceptor(mut self, interceptor: impl ClientInterceptor) -> Self {
-        self.interceptors.push(Box::new(interceptor));
+        self.interceptors.push(interceptor);
         self
     }
 

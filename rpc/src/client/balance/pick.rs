@@ -132,10 +132,7 @@ impl ChannelInner {
     /// A call's own deadline, or else the end of the channel's timeout.
     #[inline]
     pub(crate) fn limit(&self, deadline: Deadline, started: Instant) -> Deadline {
-        match (deadline.instant(), self.timeout) {
-            (None, Some(timeout)) => Deadline::after(started, timeout),
-            _ => deadline,
-        }
+        deadline.or_timeout(started, self.timeout)
     }
 
     /// A number for one that may have to wait for a connection. The lowest is served first.
