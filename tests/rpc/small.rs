@@ -17,6 +17,7 @@ use crate::wait::yield_once;
 pub const CASES: &[Case] = cases![
     small_calls_time_out_and_are_cancelled,
     a_small_call_is_repeated_with_its_message,
+    a_call_that_is_polled_after_its_end_is_not_sent_again,
     small_and_large_calls_fill_the_wire_and_keep_their_order,
     a_call_whose_time_has_run_out_gets_no_handler,
 ];
@@ -90,6 +91,19 @@ fn a_small_call_is_repeated_with_its_message(bed: &Bed) {
         for len in [0, 3000, 12_000, 300_000] {
             let response = client.echo(request(bytes_of(len, len))).await.unwrap();
             assert_eq!((&response.payload, response.stats().attempts), (&bytes_of(len, len), 3));
+        }
+    });
+}
+
+fn a_call_that_is_polled_after_its_end_is_not_sent_again(bed: &Bed) {
+    let server = counting(|number, _| if number % 2 == 0 { Ok(()) } else { Err(Status::internal("odd")) });
+    here(bed, server, RetryOn::Never, async |_, client| {
+        let plain = || client.echo(EchoRequest::default());
+        let with_options = || plain().metadata("key", "value").hedge_after(Duration::from_secs(600));
+        for (call, succeeds) in [(plain(), false), (plain(), true), (with_options(), false), (with_options(), true)] {
+            let mut call = call.into_future();
+            assert_eq!((&mut call).await.is_ok(), succeeds);
+            assert_eq!(call.await.unwrap_err().code(), Code::EINVAL);
         }
     });
 }

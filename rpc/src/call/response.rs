@@ -58,6 +58,7 @@ impl Decoded {
         Self { message, attachment: Bytes::new(), metadata: Metadata::new(), stream: None }
     }
 
+    #[inline]
     pub(crate) fn with_stats(self, stats: CallStats) -> RawResponse {
         let Self { message, attachment, metadata, stream } = self;
         RawResponse { message, attachment, metadata, stream: stream.map(|stream| *stream), stats }

@@ -274,14 +274,18 @@ impl<C: RawCaller, Resp: Message + Default> Future for CallFuture<C, Resp> {
 
     #[inline]
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let result = match &mut self.state {
-            State::Running(future) => std::task::ready!(Pin::new(future).poll(cx)),
-            State::Refused(status) => Err(status.take().unwrap_or(Code::EINTERNAL.into())),
+        let mut polled = match &mut self.state {
+            State::Running(future) => Pin::new(future).poll(cx),
+            State::Refused(status) => return Poll::Ready(Err(status.take().unwrap_or(Code::EINTERNAL.into()))),
         };
-        Poll::Ready(result.and_then(|mut raw| {
-            let message = decode_response_message(std::mem::take(&mut raw.message))?;
-            Ok(Response { message, raw })
-        }))
+        // The response is large, so it stays where it is until its message is decoded.
+        let message = match &mut polled {
+            Poll::Ready(Ok(raw)) => decode_response_message(std::mem::take(&mut raw.message))?,
+            Poll::Ready(Err(status)) => return Poll::Ready(Err(status.clone())),
+            Poll::Pending => return Poll::Pending,
+        };
+        let Poll::Ready(Ok(raw)) = polled else { unreachable!("the others have returned") };
+        Poll::Ready(Ok(Response { message, raw }))
     }
 }
 

@@ -3,80 +3,88 @@
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Instant;
+
+use ucrpc_transport::queue::spare::Spares;
 
 use super::attempts::{CallState, Opens, UnsentCall};
 use super::call::RawCall;
 use super::inner::ChannelInner;
+use crate::Status;
 use crate::call::RawResponse;
 use crate::streams::StreamCore;
-use crate::{Code, Status};
+
+thread_local! {
+    /// The empty boxes of ended calls. A future is moved several times, and taking a box costs less than moving the state.
+    static SPARE: Spares<Option<CallState>> = const { Spares::new() };
+}
 
 /// A call of a [`Channel`](crate::Channel) in progress. Dropping it cancels the call, also on the server.
 #[must_use = "dropping it cancels the call"]
-pub struct ChannelCall(State);
-
-#[allow(clippy::large_enum_variant, reason = "nearly all calls are running, and a box would cost each an allocation")]
-enum State {
-    Running(CallState),
-    Unsent(UnsentCall),
-    /// With the stream that the call has opened.
-    Ended(Option<Arc<StreamCore>>),
+pub struct ChannelCall {
+    /// The box is empty while `unsent` has the state. Only the destructor takes the box.
+    state: Option<Box<Option<CallState>>>,
+    unsent: Option<Box<UnsentCall>>,
 }
 
 impl ChannelCall {
     #[inline]
     pub(super) fn start(channel: Arc<ChannelInner>, call: RawCall, opens: Option<&Opens>) -> Self {
-        let mut state = CallState::new(channel, call);
+        let started = call.options.started.unwrap_or_else(Instant::now);
+        let mut boxed = SPARE.try_with(Spares::take).ok().flatten().unwrap_or_default();
+        let state = boxed.get_or_insert_with(|| CallState::new(channel, call, started));
         state.begin(opens);
-        Self(if state.is_sent_by_others() { State::Unsent(UnsentCall::new(state)) } else { State::Running(state) })
+        let unsent = if state.is_sent_by_others() { boxed.take().map(UnsentCall::new) } else { None };
+        Self { state: Some(boxed), unsent }
+    }
+
+    #[inline]
+    fn state(&mut self) -> Option<&mut CallState> {
+        self.state.as_deref_mut()?.as_mut()
     }
 
     /// Takes the stream that was opened, after the call has succeeded.
     pub(super) fn take_stream(&mut self) -> Option<Arc<StreamCore>> {
-        if let State::Ended(stream) = &mut self.0 { stream.take() } else { None }
+        self.state()?.take_stream()
     }
 
-    /// Ready when a call that is not running has become so.
+    /// Takes the state back when the call no longer waits for its first connection.
     #[cold]
-    fn poll_running(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
-        let State::Unsent(call) = &self.0 else {
-            return Poll::Ready(Err(Status::new(Code::EINVAL, "the call was polled after its end")));
-        };
-        self.0 = State::Running(ready!(call.poll(cx)));
-        Poll::Ready(Ok(()))
+    fn poll_unsent(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let (Some(state), Some(unsent)) = (&mut self.state, &self.unsent) else { unreachable!("one has the state") };
+        **state = Some(ready!(unsent.poll(cx)));
+        self.unsent = None;
+        Poll::Ready(())
     }
 }
 
 impl Future for ChannelCall {
     type Output = Result<RawResponse, Status>;
 
-    #[inline]
+    #[inline(always)]
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let state = loop {
-            match &mut self.0 {
-                State::Running(state) => break state,
-                _ => ready!(self.poll_running(cx))?,
+        loop {
+            match self.state() {
+                Some(state) => return state.poll(cx),
+                None => ready!(self.poll_unsent(cx)),
             }
-        };
-        let result = ready!(state.poll(cx));
-        self.0 = State::Ended(if result.is_ok() { state.take_stream() } else { None });
-        Poll::Ready(result)
+        }
     }
 }
 
-/// The state cancels the call when it is dropped. This is here because the released API has it.
 impl Drop for ChannelCall {
-    #[inline]
-    fn drop(&mut self) {}
+    fn drop(&mut self) {
+        if let Some(mut boxed) = self.state.take() {
+            *boxed = None;
+            let _ = SPARE.try_with(|spare| spare.leave(boxed));
+        }
+    }
 }
 
 impl std::fmt::Debug for ChannelCall {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let method = match &self.0 {
-            State::Running(call) => Some(call.method().clone()),
-            State::Unsent(call) => call.method(),
-            State::Ended(_) => None,
-        };
+        let running = self.state.as_deref().and_then(Option::as_ref).map(|state| state.method().clone());
+        let method = running.or_else(|| self.unsent.as_ref()?.method());
         f.debug_struct("ChannelCall").field("method", &method).finish_non_exhaustive()
     }
 }

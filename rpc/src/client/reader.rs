@@ -7,7 +7,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
 use bytes::Bytes;
-use ucrpc_transport::{Connection, Frame, Frames, Portable};
+use ucrpc_transport::{Connection, Frames, Portable};
 
 use super::balance::GONE;
 use super::connection::Conn;
@@ -40,11 +40,10 @@ impl Portable for Reader {
             return;
         }
         for _ in 0..FRAMES_PER_TURN {
-            let handled = if let Some(head) = frames.pop_head() {
-                self.on_frame(head, Bytes::new())
-            } else if let Some(Frame { head, body, .. }) = (frames.left() > 0).then(|| frames.pop()).flatten() {
-                let body = body.into_bytes().ok_or_else(|| bad_response("the body of a frame was not fetched"));
-                body.and_then(|body| self.on_frame(head, body))
+            let (head, body) = if let Some(head) = frames.pop_head() {
+                (head, Some(Bytes::new()))
+            } else if let Some(frame) = (frames.left() > 0).then(|| frames.pop()).flatten() {
+                (frame.head, frame.body.into_bytes())
             } else {
                 // The last answer may have come.
                 if self.conn.retired.load(Ordering::Acquire) {
@@ -52,7 +51,8 @@ impl Portable for Reader {
                 }
                 return;
             };
-            if let Err(status) = handled {
+            let body = body.ok_or_else(|| bad_response("the body of a frame was not fetched"));
+            if let Err(status) = body.and_then(|body| self.on_frame(head, body)) {
                 self.conn.sender.abort();
                 self.end = Some(status);
                 return cx.waker().wake_by_ref();
@@ -130,6 +130,7 @@ impl Reader {
     }
 
     /// Handles a frame. An error closes the connection.
+    #[inline]
     fn on_frame(&mut self, head: Bytes, body: Bytes) -> Result<(), Status> {
         let (conn, len) = (&*self.conn, (head.len() + body.len()) as u64);
         let mut meta = Meta::default();

@@ -38,7 +38,11 @@ impl Encoded<'_> {
         self.compressed.as_mut().unwrap_or(self.message).head(self.placed)
     }
 
-    pub(crate) fn into_frame(self) -> Frame {
+    pub(crate) fn into_frame(mut self) -> Frame {
+        let message = self.compressed.as_mut().unwrap_or(self.message);
+        if let Some(frame) = message.small(self.placed) {
+            return Frame::from(ucrpc_transport::small::copy(frame));
+        }
         let attachment = self.attachment.clone();
         frame(self.into_head(), attachment)
     }

@@ -11,7 +11,7 @@ use super::extended::Opens;
 use super::state::{CallState, Timing};
 use crate::alarm::Alarm;
 use crate::call::Decoded;
-use crate::client::balance::{EndpointSet, Outcome, Search};
+use crate::client::balance::{EndpointSet, Outcome, Picked, Search};
 use crate::client::connection::NotSent;
 use crate::client::unsent::Pick;
 use crate::codec::CompressType;
@@ -33,8 +33,9 @@ impl CallState {
         extended.hedge_after = hedge_after;
     }
 
-    fn timing(&self, now: Instant) -> Timing {
-        Timing { now, waited: now - self.started, timeout_ms: None }
+    /// Starts an attempt later than the call itself.
+    fn send_at(&mut self, picked: Picked, now: Instant) -> Result<(), NotSent> {
+        self.send(picked, Timing { now, waited: now - self.started, timeout_ms: None })
     }
 
     /// The attempts in flight.
@@ -59,7 +60,9 @@ impl CallState {
         if extended.is_new && !extended.deadline.is_expired(now) {
             let Some(picked) = pick(extended.search.for_stream, &self.call.options) else { return false };
             self.leave_queue();
-            self.send_first(picked, self.timing(now));
+            self.extended().search.add(picked.tried);
+            let sent = self.send_at(picked, now).or_else(|why| self.after_not_sent(why));
+            sent.unwrap_or_else(|status| self.end_early(status));
         }
         true
     }
@@ -82,7 +85,7 @@ impl CallState {
             return Poll::Ready(Err(status));
         }
         loop {
-            if let Poll::Ready(result) = self.poll_attempts(cx) {
+            if let Some(result) = self.poll_attempts(cx) {
                 return Poll::Ready(result);
             }
             let progress = if self.attempt.is_some() && !self.leave_paused_server() {
@@ -97,15 +100,15 @@ impl CallState {
     }
 
     /// Polls the attempt and its hedge. If only one of them remains, it is `self.attempt` afterwards.
-    fn poll_attempts(&mut self, cx: &Context<'_>) -> Poll<Result<Decoded, Status>> {
+    fn poll_attempts(&mut self, cx: &Context<'_>) -> Option<Result<Decoded, Status>> {
         for _ in 0..2 {
-            if let Poll::Ready(result) = self.poll_attempt(cx) {
-                return Poll::Ready(result);
+            if let Some(result) = self.poll_attempt(cx).and_then(|answer| self.on_answer(answer)) {
+                return Some(result);
             }
             let Some(extended) = self.extended.as_mut().filter(|extended| extended.hedge.is_some()) else { break };
             std::mem::swap(&mut self.attempt, &mut extended.hedge);
         }
-        Poll::Pending
+        None
     }
 
     /// Ready if a call that is about to wait must fail instead: it would block its own dispatcher, or a paused clock has
@@ -148,7 +151,7 @@ impl CallState {
         };
         (extended.is_new, extended.alarm) = (false, Alarm::default());
         Poll::Ready(match found {
-            Ok(picked) => self.send(picked, self.timing(Instant::now())).or_else(|why| self.after_not_sent(why)),
+            Ok(picked) => self.send_at(picked, Instant::now()).or_else(|why| self.after_not_sent(why)),
             // Fail now, unless another server can be reached.
             Err(status) if channel.any_up() => self.retry(status, true),
             Err(status) => Err(status),
@@ -258,7 +261,7 @@ impl CallState {
         let Some(picked) = channel.pick_another(&mut extended.search, &self.call.options) else { return };
         if !channel.budget.spend() {
             channel.counters.budget_refused.fetch_add(1, Ordering::Relaxed);
-        } else if self.send(picked, self.timing(now)).is_ok() && self.extended().hedge.is_some() {
+        } else if self.send_at(picked, now).is_ok() && self.extended().hedge.is_some() {
             self.channel.counters.hedges.fetch_add(1, Ordering::Relaxed);
         }
     }

@@ -27,6 +27,7 @@ pub(in crate::client) struct CallState {
     interceptors: Seen,
     /// Where the first attempt went, so that another one can avoid it.
     first_pick: Option<u32>,
+    is_finished: bool,
     pub(super) extended: Option<Box<Extended>>,
 }
 
@@ -43,15 +44,16 @@ pub(super) struct Timing {
 impl CallState {
     /// Makes the state of a call. Go on with [`Self::begin`].
     #[inline]
-    pub(in crate::client) fn new(channel: Arc<ChannelInner>, call: RawCall) -> Self {
+    pub(in crate::client) fn new(channel: Arc<ChannelInner>, call: RawCall, started: Instant) -> Self {
         Self {
-            started: call.options.started.unwrap_or_else(Instant::now),
+            started,
             channel,
             call,
             attempt: None,
             stats: CallStats::default(),
             interceptors: Seen::default(),
             first_pick: None,
+            is_finished: false,
             extended: None,
         }
     }
@@ -83,9 +85,16 @@ impl CallState {
         if opens.is_some() || channel.paused.is_some() || channel.hedge_for(options).is_some() {
             self.plan(own, opens);
         }
-        match self.channel.pick_first(opens.is_some(), &self.call.options) {
-            Some(picked) => self.send_first(picked, Timing { now: self.started, waited: Duration::ZERO, timeout_ms }),
-            None => self.extended().is_new = true,
+        let Some(picked) = self.channel.pick_first(opens.is_some(), &self.call.options) else {
+            self.extended().is_new = true;
+            return;
+        };
+        match &mut self.extended {
+            Some(extended) => extended.search.add(picked.tried),
+            None => self.first_pick = Some(picked.tried),
+        }
+        if let Err(why) = self.send(picked, Timing { now: self.started, waited: Duration::ZERO, timeout_ms }) {
+            self.after_not_sent(why).unwrap_or_else(|status| self.end_early(status));
         }
     }
 
@@ -106,18 +115,8 @@ impl CallState {
         })
     }
 
-    #[inline]
-    pub(super) fn send_first(&mut self, picked: Picked, timing: Timing) {
-        match &mut self.extended {
-            Some(extended) => extended.search.add(picked.tried),
-            None => self.first_pick = Some(picked.tried),
-        }
-        if let Err(status) = self.send(picked, timing).or_else(|why| self.after_not_sent(why)) {
-            self.end_early(status);
-        }
-    }
-
     /// Starts an attempt, unless the connection has just ended: then the call picks another one.
+    #[inline(always)]
     pub(super) fn send(&mut self, picked: Picked, timing: Timing) -> Result<(), NotSent> {
         if let Some(extended) = &mut self.extended {
             extended.is_new = false;
@@ -150,7 +149,7 @@ impl CallState {
     }
 
     /// Encodes the request of an attempt, and hands it to the connection.
-    #[inline]
+    #[inline(always)]
     fn transmit(&mut self, conn: &Conn, entered: Entered, timing: Timing) -> Result<(), NotSent> {
         let (RawCall { method, message, options }, limits) = (&mut self.call, &self.channel.limits);
         if let Some(extended) = &mut self.extended {
@@ -189,15 +188,46 @@ impl CallState {
     }
 
     /// Ready with the result of the call, which the interceptors have seen.
-    #[inline]
+    ///
+    /// A response is large. The compiler builds it in the caller's place only if nothing that may panic happens in between.
+    #[inline(always)]
     pub(in crate::client) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<RawResponse, Status>> {
-        let polled = if self.extended.is_none() { self.poll_attempt(cx) } else { Poll::Pending };
-        let result = match polled {
-            Poll::Ready(result) => result,
-            Poll::Pending if self.only_waits(cx) => return Poll::Pending,
-            Poll::Pending => ready!(self.poll_extended(cx)),
+        if self.extended.is_some() {
+            return self.poll_to_end(None, cx);
+        }
+        match self.poll_attempt(cx) {
+            Some((Answer::Decoded(Ok(response)), bytes)) => {
+                self.end_attempt(Outcome::Answered, bytes);
+                Poll::Ready(self.succeed(response))
+            }
+            None if self.only_waits(cx) => Poll::Pending,
+            answer => self.poll_to_end(answer, cx),
+        }
+    }
+
+    /// Goes on with a call that has more to do than to take a successful `answer` to its only attempt.
+    #[inline(never)]
+    fn poll_to_end(
+        &mut self,
+        answer: Option<(Answer, u64)>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<RawResponse, Status>> {
+        if self.is_finished {
+            return Poll::Ready(Err(Status::new(Code::EINVAL, "the call was polled after its end")));
+        }
+        let result = match answer.and_then(|answer| self.on_answer(answer)) {
+            Some(result) => result,
+            None => ready!(self.poll_extended(cx)),
         };
-        Poll::Ready(self.finish(result))
+        self.cancel();
+        let result = match result {
+            Ok(response) => self.succeed(response),
+            Err(status) => self.fail(status),
+        };
+        if result.is_err() {
+            self.reset_stream();
+        }
+        Poll::Ready(result)
     }
 
     /// Returns true if the call has nothing to do until its connection wakes it.
@@ -208,27 +238,21 @@ impl CallState {
         !(conn.sender.is_peer_paused() || nested::parks_thread(cx) && conn.dispatcher.is_current())
     }
 
-    /// Looks for the answer of `self.attempt`. Ready if that answer ends the call.
+    /// Takes the answer of `self.attempt` with the bytes of its frame, or has the connection wake the caller.
     #[inline(always)]
-    pub(super) fn poll_attempt(&mut self, cx: &Context<'_>) -> Poll<Result<Decoded, Status>> {
-        let wake_at = self.wake_at();
-        let Some(attempt) = &mut self.attempt else { return Poll::Pending };
+    pub(super) fn poll_attempt(&mut self, cx: &Context<'_>) -> Option<(Answer, u64)> {
+        let (wake_at, attempt) = (self.wake_at(), self.attempt.as_mut()?);
         match attempt.picked.conn.poll_answer(attempt.id, &mut attempt.waiting, wake_at, cx) {
-            Polled::Answer(Answer::Decoded(Ok(response)), bytes) => {
-                self.end_attempt(Outcome::Answered, bytes);
-                return Poll::Ready(Ok(response));
-            }
-            Polled::Answer(answer, bytes) => return self.decode(answer, bytes),
+            Polled::Answer(answer, bytes) => return Some((answer, bytes)),
             Polled::Due => self.extended().is_due = true,
             Polled::Pending { .. } => {}
         }
-        Poll::Pending
+        None
     }
 
-    /// Handles an answer that is an error, or that the connection's reader has left to the caller to decode.
-    #[cold]
-    fn decode(&mut self, answer: Answer, bytes: u64) -> Poll<Result<Decoded, Status>> {
-        let Some(attempt) = &mut self.attempt else { return Poll::Pending };
+    /// Ends `self.attempt` with its answer. Returns the result of the call, unless another attempt may bring a better one.
+    pub(super) fn on_answer(&mut self, (answer, bytes): (Answer, u64)) -> Option<Result<Decoded, Status>> {
+        let attempt = self.attempt.as_mut()?;
         // The transport says "refused" if a connection ended before anything had arrived.
         let is_unheard =
             matches!(&answer, Answer::Lost(why) if attempt.was_unsent() || why.code() == Code::ECONNREFUSED);
@@ -238,9 +262,8 @@ impl CallState {
             self.call.options.receive_into = Some(buf);
         }
         self.end_attempt(outcome, bytes);
-        let Err(status) = result else { return Poll::Ready(result) };
-        self.after_failure(status, is_unheard || outcome == Outcome::Refused)?;
-        Poll::Pending
+        let Err(status) = result else { return Some(result) };
+        self.after_failure(status, is_unheard || outcome == Outcome::Refused).err().map(Err)
     }
 
     /// Ends `self.attempt`, whose answer of so many bytes has left the table.
@@ -248,7 +271,7 @@ impl CallState {
     fn end_attempt(&mut self, outcome: Outcome, bytes: u64) {
         let Some(attempt) = &mut self.attempt else { return };
         attempt.over = true;
-        // A successful call ends here, so `finish` need not read the clock.
+        // A successful call ends here, so `succeed` need not read the clock.
         self.stats.latency = self.started.elapsed();
         self.stats.bytes_received += bytes;
         self.stats.transport = attempt.conn().transport;
@@ -256,26 +279,31 @@ impl CallState {
         self.attempt = None;
     }
 
-    /// Cancels the remaining attempts, adds the statistics, and shows the result to the interceptors.
-    #[inline]
-    fn finish(&mut self, result: Result<Decoded, Status>) -> Result<RawResponse, Status> {
-        self.cancel();
-        let mut result = match result {
-            Ok(decoded) => Ok(decoded.with_stats(self.stats.clone())),
-            Err(status) => Err(self.count_failure(status)),
-        };
+    #[inline(always)]
+    fn succeed(&mut self, response: Decoded) -> Result<RawResponse, Status> {
+        self.is_finished = true;
+        let response = response.with_stats(self.stats.clone());
+        if self.interceptors.is_empty() { Ok(response) } else { self.intercept(Ok(response)) }
+    }
+
+    fn fail(&mut self, status: Status) -> Result<RawResponse, Status> {
+        self.is_finished = true;
+        self.channel.counters.failed.fetch_add(1, Ordering::Relaxed);
+        self.intercept(Err(status.with_stats(CallStats { latency: self.started.elapsed(), ..self.stats })))
+    }
+
+    #[inline(never)]
+    fn intercept(&mut self, mut result: Result<RawResponse, Status>) -> Result<RawResponse, Status> {
         self.channel.interceptors.end(&mut self.interceptors, &mut result);
         result
     }
 
-    #[cold]
-    fn count_failure(&self, status: Status) -> Status {
-        self.channel.counters.failed.fetch_add(1, Ordering::Relaxed);
-        status.with_stats(CallStats { latency: self.started.elapsed(), ..self.stats })
+    #[inline]
+    fn reset_stream(&mut self) {
+        self.extended.iter_mut().for_each(|extended| extended.reset_stream());
     }
 
-    /// Takes the stream that a successful call has opened. A stream that stays here is reset.
-    #[inline]
+    /// Takes the stream that a successful call has opened. One that is not taken is reset when the call is dropped.
     pub(in crate::client) fn take_stream(&mut self) -> Option<Arc<StreamCore>> {
         self.extended.as_mut()?.stream.take()
     }
@@ -293,7 +321,7 @@ impl Drop for CallState {
     #[inline]
     fn drop(&mut self) {
         self.cancel();
-        self.extended.iter_mut().for_each(|extended| extended.reset_stream());
+        self.reset_stream();
         let stats = || CallStats { latency: self.started.elapsed(), ..self.stats };
         self.channel.interceptors.dropped(&mut self.interceptors, stats);
     }

@@ -39,7 +39,7 @@ pub(in crate::client) struct UnsentCall {
 impl UnsentCall {
     /// Adds a call to its channel's queue, and starts to connect.
     #[cold]
-    pub(in crate::client) fn new(mut state: CallState) -> Self {
+    pub(in crate::client) fn new(mut state: CallState) -> Box<Self> {
         let (channel, extended) = (state.channel.clone(), state.extended());
         let (number, for_stream) = (extended.number, extended.opens.is_some());
         let (inner, shared) = (&channel, Arc::new(Mutex::new(Shared { state: Some(state), caller: None })));
@@ -52,7 +52,7 @@ impl UnsentCall {
             // With several subchannels or servers, picking has done that.
             only.warm_up(inner, for_stream);
         }
-        Self { shared, channel, number }
+        Box::new(Self { shared, channel, number })
     }
 
     /// Returns the state when the call no longer waits for its first connection. So the caller waits for the answer, and runs
