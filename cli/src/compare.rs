@@ -92,10 +92,10 @@ pub(crate) fn run(args: &Compare) -> Done {
             .hint(format!("this machine has {}", names.join(", "))));
     }
     let mut rounds = Rounds::start(candidates, &args.size, setup);
-    let head = report::Head::new(Machine::look(setup.cpus, raised), &setup, rounds.ucx_version());
+    let head = report::Head::new(Machine::look(setup.cpus, raised), &setup, rounds.results.ucx.clone());
     head.print(args.json)?;
     rounds.measure();
-    let results = rounds.finish();
+    let results = rounds.results;
     if args.json {
         report::json(&results)?;
     } else {
@@ -108,7 +108,7 @@ pub(crate) fn run(args: &Compare) -> Done {
         .candidates
         .iter()
         .filter(|candidate| candidate.is_broken)
-        .map(|candidate| candidate.name.as_str())
+        .map(|candidate| candidate.of.name.as_str())
         .collect();
     if failed.is_empty() {
         return Ok(());

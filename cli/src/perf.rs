@@ -12,13 +12,14 @@ mod server;
 mod service;
 mod session;
 mod streams;
+mod tasks;
 mod wire;
 
 pub(crate) use self::{
     client::{Client, run as client},
     open::{OpenLoop, check_rate},
     options::{Mode, Wait, address, dispatcher, size},
-    point::{About, Point, json, judge},
+    point::{Point, json, judge},
     schedule::Schedule,
     server::{Server, run as server},
     session::{Load, Side, describe},

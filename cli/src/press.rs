@@ -6,6 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use measure::Usage;
 use serde::Serialize;
 use ucrpc::{
     Address, Channel, Metadata, Status,
@@ -21,7 +22,7 @@ use crate::{
     exit::{Exit, Failure},
     out::{self, Progress},
     peer::Caller,
-    perf::{self, About, OpenLoop, Point, Schedule, Side, json},
+    perf::{self, OpenLoop, Point, Schedule, Side, json},
     process::{self, Interrupt},
     units,
 };
@@ -124,11 +125,11 @@ pub(crate) fn run(args: &Press) -> Done {
             let schedule = Schedule::ramp(args.rate, args.ramp);
             open.run(schedule, Progress::over(args.ramp, "ramp"), call.clone()).await?;
         }
-        let cpu = process::cpu_time();
+        let before = Usage::own();
         let schedule = Schedule::fixed(args.rate, args.seconds);
         let tally = open.run(schedule, Progress::over(args.seconds, &name), call).await?;
-        let about = About { mode: None, size, depth, conns, rate: Some(args.rate), transport, fallback_reason };
-        let point = Point::new(about, tally, (process::cpu_time() - cpu, None));
+        let point = Point::new(size, tally, Usage::own().since(before), None);
+        let point = Point { depth, conns, rate: Some(args.rate), transport, fallback_reason, ..point };
         if args.json {
             out::line(&json(&Summary { method: &name, point: &point })?)?;
         } else {

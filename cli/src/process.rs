@@ -1,34 +1,21 @@
 //! What the operating system knows about this process, and what it can be asked for.
 
 use std::{
-    fs, io,
+    io,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    time::Duration,
 };
 
-use rustix::{
-    process::{Resource, Rlimit, getrlimit, setrlimit},
-    time::{ClockId, clock_gettime},
-};
+use measure::memory_kib;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use signal_hook::{consts::SIGINT, flag};
-
-/// The CPU time that all threads of this process have used.
-pub(crate) fn cpu_time() -> Duration {
-    let time = clock_gettime(ClockId::ProcessCPUTime);
-    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
-}
 
 /// Resident memory of this process, bytes. 0 if the kernel does not say.
 pub(crate) fn resident() -> u64 {
     // `smaps_rollup` is exact. The counter in `status` can be wrong by 64 pages per thread.
-    let kib = |path: &str, field: &str| -> Option<u64> {
-        let text = fs::read_to_string(path).ok()?;
-        text.lines().find_map(|line| line.strip_prefix(field))?.trim().trim_end_matches(" kB").parse().ok()
-    };
-    let found = kib("/proc/self/smaps_rollup", "Rss:").or_else(|| kib("/proc/self/status", "VmRSS:"));
+    let found = memory_kib("self", "smaps_rollup", "Rss:").or_else(|| memory_kib("self", "status", "VmRSS:"));
     found.unwrap_or(0) * 1024
 }
 

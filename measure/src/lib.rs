@@ -1,7 +1,7 @@
-//! What `ucrpc perf compare` and the benchmarks share.
+//! The measuring engine of `ucrpc perf`, `ucrpc press` and the benchmarks.
 //!
-//! Both measure in pairs of child processes, each pinned to its own CPU ([`Worker`]), and compare ucrpc with a baseline that is
-//! measured in the same moment: bare sockets ([`Sockets`]) or UCX's own benchmark ([`Perftest`]).
+//! It counts and times calls ([`Tally`]), reads what they cost ([`Usage`]), and runs server and client as child processes
+//! ([`Worker`]). Its baselines are bare sockets ([`Sockets`]) and UCX's own benchmark ([`Perftest`]).
 
 #![forbid(unsafe_code)]
 
@@ -11,6 +11,7 @@ mod perftest;
 pub mod plot;
 mod sockets;
 mod timing;
+mod usage;
 mod worker;
 
 use std::collections::BTreeMap;
@@ -20,7 +21,8 @@ pub use self::{
     machine::{COMMIT, Machine, cpu_model},
     perftest::Perftest,
     sockets::{Sockets, Task, run_socket},
-    timing::{RoundTrips, median},
+    timing::{RoundTrips, Tally, median},
+    usage::{Usage, memory_kib},
     worker::{Worker, end_with_stdin, this_program},
 };
 

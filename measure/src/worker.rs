@@ -72,6 +72,11 @@ impl Worker {
         Ok(Self { child, stdin, lines, last_words })
     }
 
+    /// The number of the process.
+    pub fn id(&self) -> u32 {
+        self.child.id()
+    }
+
     /// Waits for the next line of a child that needs `time` for it.
     ///
     /// # Errors

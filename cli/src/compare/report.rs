@@ -93,7 +93,7 @@ pub(super) fn table(results: &Results) -> Done {
     let mut rows = Vec::new();
     for candidate in &results.candidates {
         if candidate.samples.is_empty() {
-            let mut row = vec![candidate.name.clone(), "not measured".to_owned()];
+            let mut row = vec![candidate.of.name.clone(), "not measured".to_owned()];
             row.resize(head.len(), "-".to_owned());
             rows.push(row);
         }
@@ -103,7 +103,10 @@ pub(super) fn table(results: &Results) -> Done {
     out::line(out::table(&head, &rows, 2).trim_end())?;
     out::line("")?;
     for candidate in results.candidates.iter().filter(|candidate| !candidate.samples.is_empty()) {
-        out::line(&format!("{}: runs over {}; baseline: {}", candidate.name, candidate.transport, candidate.baseline))?;
+        out::line(&format!(
+            "{}: runs over {}; baseline: {}",
+            candidate.of.name, candidate.transport, candidate.baseline
+        ))?;
     }
     for note in notes(results) {
         out::line(&format!("note: {note}"))?;
@@ -118,7 +121,7 @@ fn row(candidate: &CandidateResult, size: usize) -> Vec<String> {
     let ratio = |values: &[f64]| median(values).map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.2}"));
     let (ping, rpc, send, rate) = (of(Figure::PingPong), of(Figure::Rpc), of(Figure::OneWay), of(Figure::RpcRate));
     vec![
-        candidate.name.clone(),
+        candidate.of.name.clone(),
         size_name(size),
         cell(&ping.ours),
         cell(&ping.baseline),
@@ -179,7 +182,7 @@ fn line(candidate: &CandidateResult, size: usize) -> Line<'_> {
     let calls = median(&rate.ours);
     Line {
         kind: "point",
-        name: &candidate.name,
+        name: &candidate.of.name,
         transport: &candidate.transport,
         baseline: &candidate.baseline,
         size,
@@ -224,7 +227,9 @@ pub(super) fn draw(file: &Path, head: &Head, results: &Results) -> Done {
     for (colour, candidate) in results.candidates.iter().enumerate() {
         let baseline = if candidate.baseline.starts_with("ucx_perftest") { "ucx_perftest" } else { "bare socket" };
         for (panel, figure) in [(&mut latency, Figure::PingPong), (&mut throughput, Figure::OneWay)] {
-            for (dashed, name) in [(false, candidate.name.clone()), (true, format!("{}: {baseline}", candidate.name))] {
+            for (dashed, name) in
+                [(false, candidate.of.name.clone()), (true, format!("{}: {baseline}", candidate.of.name))]
+            {
                 let points = by_size(candidate, figure, dashed);
                 if !points.is_empty() {
                     panel.series.push(Series { name, colour, dashed, points });

@@ -1,6 +1,9 @@
 //! The rounds: which processes run, and what they measure in turn.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use measure::{Perftest, Sockets, Task, Worker, size_name, this_program};
 use ucrpc::transport::ucx_report;
@@ -70,7 +73,7 @@ pub(super) struct Samples {
 
 /// The results of one transport.
 pub(super) struct CandidateResult {
-    pub(super) name: String,
+    pub(super) of: Candidate,
     /// What its connections say they run over.
     pub(super) transport: String,
     pub(super) baseline: String,
@@ -81,14 +84,47 @@ pub(super) struct CandidateResult {
     pub(super) is_broken: bool,
 }
 
+impl CandidateResult {
+    fn broke(&mut self, why: &str) {
+        self.is_broken = true;
+        self.notes.push(format!("{}: {why}", self.of.name));
+    }
+}
+
 /// All results.
 pub(super) struct Results {
     pub(super) sizes: Vec<usize>,
     pub(super) candidates: Vec<CandidateResult>,
     pub(super) notes: Vec<String>,
+    /// The UCX that the clients loaded.
+    pub(super) ucx: Option<String>,
 }
 
 impl Results {
+    /// Adds a transport, and starts its processes.
+    fn add(&mut self, of: Candidate, has_perftest: bool, setup: &Setup) -> Option<Pair> {
+        let env: Vec<String> = of.env.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        let baseline = match of.baseline {
+            Baseline::Perftest if !has_perftest => "none".to_owned(),
+            Baseline::Perftest => format!("ucx_perftest -e ucp_am_lat and ucp_am_bw, {}", env.join(" ")),
+            Baseline::Tcp => "a bare TCP socket".to_owned(),
+            Baseline::Unix => "a bare Unix socket".to_owned(),
+        };
+        let started = Pair::start(&of, setup);
+        // Missing UCX is not a failure. We ask only after an error, because loading UCX changes the environment that later
+        // children inherit.
+        let is_broken = started.is_err() && (!of.listen.starts_with("ucx") || ucx_report().library.is_ok());
+        let (transport, ucx) =
+            started.as_ref().map(|pair| (pair.transport.clone(), pair.ucx.clone())).unwrap_or_default();
+        self.ucx = self.ucx.take().or(ucx);
+        let pair = started.and_then(|pair| pair.checked(&of));
+        let notes =
+            pair.as_ref().err().map(|error| format!("{}: not measured: {error}", of.name)).into_iter().collect();
+        of.caveat.iter().filter(|_| pair.is_ok()).for_each(|caveat| self.note_once(caveat.clone()));
+        self.candidates.push(CandidateResult { of, transport, baseline, samples: BTreeMap::new(), notes, is_broken });
+        pair.ok()
+    }
+
     /// The sizes at which a transport was measured.
     pub(super) fn sizes_of(&self, candidate: &CandidateResult) -> impl Iterator<Item = usize> {
         self.sizes.iter().copied().filter(|size| candidate.samples.contains_key(&(*size, Figure::PingPong)))
@@ -112,21 +148,42 @@ struct Pair {
     ucx: Option<String>,
 }
 
+impl Pair {
+    fn start(candidate: &Candidate, setup: &Setup) -> Result<Self, String> {
+        let start = |args: &[&str], cpu: usize| {
+            let mut command = this_program(args);
+            command.args(["--child", "--wait", "event", "--pin", &cpu.to_string()]);
+            Worker::start(command.envs(candidate.env.iter().map(|(name, value)| (name, value))))
+        };
+        let mut server = start(&["perf", "server", "--listen", &candidate.listen], setup.cpus.server)?;
+        let line = server.line(Duration::ZERO)?;
+        let address = line.strip_prefix("listening ").ok_or_else(|| format!("the server printed {line:?}"))?;
+        let mut client = start(&["perf", "client", "--addr", address], setup.cpus.client)?;
+        let (transport, fallback_reason, ucx) = client.answer(Duration::ZERO)?;
+        Ok(Self { client, _server: server, transport, fallback_reason, ucx })
+    }
+
+    /// The figures of another transport must not appear under the candidate's name.
+    fn checked(self, candidate: &Candidate) -> Result<Self, String> {
+        candidate.mismatch(&self.transport, self.fallback_reason.as_deref()).map_or(Ok(self), Err)
+    }
+}
+
 /// A comparison in progress.
 pub(super) struct Rounds {
     setup: Setup,
-    candidates: Vec<(Candidate, Option<Pair>)>,
-    results: Results,
+    /// The processes of each of the results' candidates, unless they have failed.
+    pairs: Vec<Option<Pair>>,
     sockets: BTreeMap<&'static str, Sockets>,
     perftest: Option<Perftest>,
-    ucx_version: Option<String>,
+    pub(super) results: Results,
 }
 
 impl Rounds {
     /// Starts all processes.
     pub(super) fn start(candidates: Vec<Candidate>, sizes: &[usize], setup: Setup) -> Self {
         let perftest = Perftest::find();
-        let mut results = Results { sizes: sizes.to_vec(), candidates: Vec::new(), notes: Vec::new() };
+        let mut results = Results { sizes: sizes.to_vec(), candidates: Vec::new(), notes: Vec::new(), ucx: None };
         if perftest.is_none() && candidates.iter().any(|candidate| candidate.baseline == Baseline::Perftest) {
             let note = "UCX has no baseline because ucx_perftest is not installed (Debian: apt-get install ucx-utils)";
             results.note_once(note.to_owned());
@@ -135,23 +192,16 @@ impl Rounds {
             let note = "both sides share one CPU and sleep, so each round trip includes two switches between processes";
             results.note_once(note.to_owned());
         }
-        let (sockets, ucx_version) = (BTreeMap::new(), None);
-        let mut rounds = Self { setup, candidates: Vec::new(), results, sockets, perftest, ucx_version };
-        rounds.start_sockets(&candidates);
-        for candidate in candidates {
-            rounds.start_way(candidate);
-        }
+        let pairs =
+            candidates.into_iter().map(|candidate| results.add(candidate, perftest.is_some(), &setup)).collect();
+        let mut rounds = Self { setup, pairs, sockets: BTreeMap::new(), perftest, results };
+        rounds.start_sockets();
         rounds
     }
 
-    /// The UCX that the clients loaded.
-    pub(super) fn ucx_version(&self) -> Option<String> {
-        self.ucx_version.clone()
-    }
-
-    fn start_sockets(&mut self, candidates: &[Candidate]) {
-        let mut families: Vec<&str> = candidates.iter().filter_map(|candidate| candidate.baseline.family()).collect();
-        families.dedup();
+    fn start_sockets(&mut self) {
+        self.sockets.clear();
+        let families: BTreeSet<_> = self.results.candidates.iter().filter_map(|it| it.of.baseline.family()).collect();
         for family in families {
             match Sockets::start(&["perf", "baseline"], family, self.setup.cpus) {
                 Ok(pair) => drop(self.sockets.insert(family, pair)),
@@ -160,101 +210,30 @@ impl Rounds {
         }
     }
 
-    fn start_way(&mut self, candidate: Candidate) {
-        let baseline = match candidate.baseline {
-            Baseline::Perftest if self.perftest.is_none() => "none".to_owned(),
-            Baseline::Perftest => {
-                let env: Vec<String> = candidate.env.iter().map(|(name, value)| format!("{name}={value}")).collect();
-                format!("ucx_perftest -e ucp_am_lat and ucp_am_bw, {}", env.join(" "))
-            }
-            Baseline::Tcp => "a bare TCP socket".to_owned(),
-            Baseline::Unix => "a bare Unix socket".to_owned(),
-        };
-        let mut result = CandidateResult {
-            name: candidate.name.clone(),
-            transport: String::new(),
-            baseline,
-            samples: BTreeMap::new(),
-            notes: Vec::new(),
-            is_broken: false,
-        };
-        let mut pair = None;
-        match self.connect(&candidate) {
-            Ok(connected) => {
-                self.ucx_version = self.ucx_version.take().or_else(|| connected.ucx.clone());
-                result.transport.clone_from(&connected.transport);
-                // The figures of another transport must not appear under this name.
-                match candidate.mismatch(&connected.transport, connected.fallback_reason.as_deref()) {
-                    Some(text) => result.notes.push(format!("{}: not measured: {text}", candidate.name)),
-                    None => {
-                        candidate.caveat.iter().for_each(|caveat| self.results.note_once(caveat.clone()));
-                        pair = Some(connected);
-                    }
-                }
-            }
-            Err(error) => {
-                // Missing UCX is not a failure. We ask only after an error, because loading UCX changes the environment
-                // that later children inherit.
-                result.is_broken = !candidate.listen.starts_with("ucx") || ucx_report().library.is_ok();
-                result.notes.push(format!("{}: not measured: {error}", candidate.name));
-            }
-        }
-        self.results.candidates.push(result);
-        self.candidates.push((candidate, pair));
-    }
-
-    fn connect(&self, candidate: &Candidate) -> Result<Pair, String> {
-        let start = |args: &[&str], cpu: usize| {
-            let mut command = this_program(args);
-            command.args(["--child", "--wait", "event", "--pin", &cpu.to_string()]);
-            Worker::start(command.envs(candidate.env.iter().map(|(name, value)| (name, value))))
-        };
-        let mut server = start(&["perf", "server", "--listen", &candidate.listen], self.setup.cpus.server)?;
-        let line = server.line(Duration::ZERO)?;
-        let address = line.strip_prefix("listening ").ok_or_else(|| format!("the server printed {line:?}"))?;
-        let mut client = start(&["perf", "client", "--addr", address], self.setup.cpus.client)?;
-        let (transport, fallback_reason, ucx) = client.answer(Duration::ZERO)?;
-        Ok(Pair { client, _server: server, transport, fallback_reason, ucx })
-    }
-
     /// Replaces all processes. Where the memory of a process lies affects its speed for as long as it lives. Only new processes
     /// average this out.
     fn restart(&mut self) {
-        self.sockets.clear();
-        let candidates: Vec<Candidate> = self.candidates.iter().map(|(candidate, _)| candidate.clone()).collect();
-        self.start_sockets(&candidates);
-        for (at, candidate) in candidates.iter().enumerate() {
-            if self.candidates[at].1.take().is_none() {
-                continue;
-            }
-            let connected = self.connect(candidate).and_then(|pair| {
-                candidate.mismatch(&pair.transport, pair.fallback_reason.as_deref()).map_or(Ok(pair), Err)
-            });
-            match connected {
-                Ok(pair) => self.candidates[at].1 = Some(pair),
-                Err(error) => self.broke(at, &format!("not measured to the end: {error}")),
+        self.start_sockets();
+        for (pair, result) in self.pairs.iter_mut().zip(&mut self.results.candidates) {
+            if pair.take().is_some() {
+                let started = Pair::start(&result.of, &self.setup).and_then(|pair| pair.checked(&result.of));
+                *pair = started.map_err(|error| result.broke(&format!("not measured to the end: {error}"))).ok();
             }
         }
-    }
-
-    fn broke(&mut self, at: usize, why: &str) {
-        let result = &mut self.results.candidates[at];
-        result.is_broken = true;
-        result.notes.push(format!("{}: {why}", result.name));
     }
 
     /// Measures all rounds.
     pub(super) fn measure(&mut self) {
         let count = self.setup.rounds;
-        let progress = Progress::steps((count * self.results.sizes.len() * self.candidates.len()) as u64, "");
+        let progress = Progress::steps((count * self.results.sizes.len() * self.pairs.len()) as u64, "");
         for round in 0..count {
             if round > 0 {
                 progress.say(format!("round {} of {count}: starting processes", round + 1));
                 self.restart();
             }
             for size in self.results.sizes.clone() {
-                for at in 0..self.candidates.len() {
-                    let name = &self.candidates[at].0.name;
+                for at in 0..self.pairs.len() {
+                    let name = &self.results.candidates[at].of.name;
                     progress.step(format!("round {} of {count}: {name}, {}", round + 1, size_name(size)));
                     self.measure_way(at, size, round % 2 == 0);
                 }
@@ -265,7 +244,7 @@ impl Rounds {
     fn measure_way(&mut self, at: usize, size: usize, ours_first: bool) {
         for figure in Figure::ALL {
             match figure {
-                Figure::PingPong | Figure::OneWay if self.candidates[at].0.baseline == Baseline::Perftest => {
+                Figure::PingPong | Figure::OneWay if self.results.candidates[at].of.baseline == Baseline::Perftest => {
                     self.around_perftest(at, size, figure);
                 }
                 Figure::PingPong | Figure::OneWay => self.take_turns(at, size, figure, ours_first),
@@ -290,7 +269,7 @@ impl Rounds {
     fn take_turns(&mut self, at: usize, size: usize, figure: Figure, ours_first: bool) {
         let slice = self.setup.slice / 2;
         for turn in 0..TURNS {
-            if self.candidates[at].1.is_none() {
+            if self.pairs[at].is_none() {
                 return;
             }
             let before = if ours_first == (turn % 2 == 0) { self.ours(at, size, figure, slice) } else { None };
@@ -320,24 +299,24 @@ impl Rounds {
     }
 
     fn ours(&mut self, at: usize, size: usize, figure: Figure, slice: Duration) -> Option<f64> {
-        let client = &mut self.candidates[at].1.as_mut()?.client;
+        let client = &mut self.pairs[at].as_mut()?.client;
         match client.ask::<Point>(&(figure.load(size, slice), self.setup.wait), slice * 2) {
             Ok(point) if point.errors > 0 => {
                 let texts: Vec<&str> = point.error_texts.keys().map(String::as_str).collect();
-                self.broke(at, &format!("{} calls failed: {}", point.errors, texts.join("; ")));
+                self.results.candidates[at].broke(&format!("{} calls failed: {}", point.errors, texts.join("; ")));
                 None
             }
             Ok(point) => figure.of(&point),
             Err(error) => {
-                self.candidates[at].1 = None;
-                self.broke(at, &format!("ended during {figure:?} of {}: {error}", size_name(size)));
+                self.pairs[at] = None;
+                self.results.candidates[at].broke(&format!("ended during {figure:?} of {}: {error}", size_name(size)));
                 None
             }
         }
     }
 
     fn baseline(&mut self, at: usize, size: usize, one_way: bool, time: Duration) -> Option<f64> {
-        let candidate = &self.candidates[at].0;
+        let candidate = &self.results.candidates[at].of;
         let measured = match candidate.baseline.family() {
             None => self.perftest.as_mut()?.measure(&candidate.env, one_way, size, time, self.setup.cpus),
             Some(family) => {
@@ -357,10 +336,5 @@ impl Rounds {
                 None
             }
         }
-    }
-
-    /// Ends all processes.
-    pub(super) fn finish(self) -> Results {
-        self.results
     }
 }

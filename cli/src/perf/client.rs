@@ -109,7 +109,7 @@ pub(crate) fn run(args: &Client) -> Done {
             return obey(&handle, session).await;
         }
         if let Some(count) = args.idle {
-            return idle::run(&handle, &session, &address, count, args).await;
+            return idle::run(&session, count, args.seconds, args.json).await;
         }
         let points = measure_all(args, &mut session, &interrupt).await?;
         session.close().await?;
@@ -132,20 +132,14 @@ async fn measure_all(args: &Client, session: &mut Session, interrupt: &Interrupt
             rate: args.rate,
         };
         let point = session.measure(&load).await?;
-        let first = points.is_empty();
-        if args.json {
-            out::line(&json(&point)?)?;
-        } else if args.csv {
-            if first {
-                out::line(&Point::csv_head())?;
-            }
-            out::line(&point.csv())?;
-        } else {
-            if first {
-                out::line(&Point::row_head())?;
-            }
-            out::line(&point.row())?;
+        if points.is_empty() && !args.json {
+            out::line(&if args.csv { Point::CSV_HEAD.to_owned() } else { Point::row_head() })?;
         }
+        out::line(&match (args.json, args.csv) {
+            (true, _) => json(&point)?,
+            (_, true) => point.csv(),
+            _ => point.row(),
+        })?;
         points.push(point);
         if interrupt.came() {
             break;
@@ -183,19 +177,4 @@ async fn obey(dispatcher: &Dispatcher, mut session: Session) -> Done {
         out::line(&json(&point)?)?;
     }
     session.close().await
-}
-
-impl Client {
-    /// How long idle connections are held.
-    pub(super) fn hold(&self) -> Duration {
-        self.seconds
-    }
-
-    pub(super) fn side(&self) -> &Side {
-        &self.side
-    }
-
-    pub(super) fn is_json(&self) -> bool {
-        self.json
-    }
 }

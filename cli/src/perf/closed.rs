@@ -6,30 +6,26 @@ use std::{
 };
 
 use bytes::Bytes;
-use tokio::sync::mpsc;
-use ucrpc::{Code, Status, transport::spawn_local};
+use ucrpc::{Code, Status};
 
 use super::{
     Mode,
     run::Run,
     service::{Payload, PerfClient},
+    tasks::yield_now,
 };
 use crate::exit::Failure;
 
 /// Makes the calls of one mode on one channel.
 #[derive(Clone)]
 pub(crate) struct Caller {
-    client: PerfClient,
-    mode: Mode,
-    payload: Bytes,
-    timeout: Duration,
+    pub(crate) client: PerfClient,
+    pub(crate) mode: Mode,
+    pub(crate) payload: Bytes,
+    pub(crate) timeout: Duration,
 }
 
 impl Caller {
-    pub(crate) fn new(client: PerfClient, mode: Mode, payload: Bytes, timeout: Duration) -> Self {
-        Self { client, mode, payload, timeout }
-    }
-
     /// Makes one call. A response of another length is an error.
     pub(crate) async fn call(&self) -> Result<(), Status> {
         let message = || Payload { payload: self.payload.clone() };
@@ -49,46 +45,25 @@ impl Caller {
         }
         Err(Status::new(Code::ERESPONSE, format!("sent {sent} bytes and got {back} back")))
     }
-}
 
-/// Keeps `depth` calls in flight on each caller until the run is over.
-pub(crate) async fn drive(run: &Rc<Run>, callers: &[Caller], depth: usize) -> Result<(), Failure> {
-    if let ([caller], 1) = (callers, depth) {
-        one_by_one(run, caller).await;
-        return Ok(());
-    }
-    let (tell, mut hear) = mpsc::unbounded_channel::<()>();
-    for caller in callers {
-        for _ in 0..depth {
-            let (run, caller, tell) = (run.clone(), caller.clone(), tell.clone());
-            spawn_local(async move {
-                one_by_one(&run, &caller).await;
-                drop(tell);
-            })?;
-        }
-    }
-    drop(tell);
-    // Nobody sends anything. This ends when the last task drops its sender.
-    while hear.recv().await.is_some() {}
-    Ok(())
-}
-
-async fn one_by_one(run: &Run, caller: &Caller) {
-    let mut start = Instant::now();
-    loop {
-        let result = caller.call().await;
-        let now = Instant::now();
-        let goes_on = match result {
-            Ok(()) => run.done(start, now),
-            Err(status) => {
-                // If the server refuses at once, let other tasks run before the next call.
-                super::run::yield_now().await;
-                run.failed(&status, start, now)
+    /// Makes one call after the other until the run is over.
+    pub(crate) async fn drive(self, run: Rc<Run>) -> Result<(), Failure> {
+        let mut start = Instant::now();
+        loop {
+            let result = self.call().await;
+            let now = Instant::now();
+            let goes_on = match result {
+                Ok(()) => run.done(start, now),
+                Err(status) => {
+                    // If the server refuses at once, let other tasks run before the next call.
+                    yield_now().await;
+                    run.failed(&status, start, now)
+                }
+            };
+            if !goes_on {
+                return Ok(());
             }
-        };
-        if !goes_on {
-            return;
+            start = now;
         }
-        start = now;
     }
 }

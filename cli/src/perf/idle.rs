@@ -6,12 +6,12 @@ use std::{
 };
 
 use serde::Serialize;
-use tokio::sync::mpsc;
-use ucrpc::{Address, Channel, Dispatcher, transport::spawn_local};
+use ucrpc::{Channel, Dispatcher};
 
 use super::{
-    Client, json,
+    json,
     session::{Session, connect},
+    tasks::all,
 };
 use crate::{
     Done,
@@ -49,26 +49,21 @@ struct Idle {
 }
 
 /// Opens `count` connections, holds them, and reports.
-pub(super) async fn run(
-    dispatcher: &Dispatcher,
-    session: &Session,
-    address: &Address,
-    count: u32,
-    args: &Client,
-) -> Done {
+pub(super) async fn run(session: &Session, count: u32, hold: Duration, is_json: bool) -> Done {
+    let dispatcher = &session.dispatcher;
     let files = process::raise_files();
     if files < u64::from(count) * 2 + 64 {
         let text = format!("{count} connections need more than the {files} files that this process may open");
         return Err(Failure::usage(text).hint("raise ulimit -n, here and for the server"));
     }
-    let first = open(dispatcher, address, FIRST, args.side().timeout, &session.tls).await?;
+    let first = open(session, FIRST).await?;
     settle(dispatcher).await;
     let before = (process::resident(), session.stats(None).await?);
     let start = Instant::now();
-    let channels = open(dispatcher, address, count, args.side().timeout, &session.tls).await?;
+    let channels = open(session, count).await?;
     let connect_s = start.elapsed().as_secs_f64();
     settle(dispatcher).await;
-    dispatcher.sleep_until(Instant::now() + args.hold()).await;
+    dispatcher.sleep_until(Instant::now() + hold).await;
     let after = (process::resident(), session.stats(None).await?);
     let per_conn = |before: u64, after: u64| (after as f64 - before as f64) / 1024.0 / f64::from(count);
     let open = channels.iter().filter(|channel| !channel.transports().is_empty()).count() as u64;
@@ -78,7 +73,7 @@ pub(super) async fn run(
         transport,
         fallback_reason,
         connect_s,
-        held_s: args.hold().as_secs_f64(),
+        held_s: hold.as_secs_f64(),
         open,
         rss_before: before.0,
         rss_after: after.0,
@@ -89,7 +84,7 @@ pub(super) async fn run(
         errors: u64::from(count) - open,
     };
     drop(first);
-    if args.is_json() {
+    if is_json {
         out::line(&json(&idle)?)?;
     } else {
         let (mine, theirs) = (units::number(idle.rss_per_conn_kib), units::number(idle.server_rss_per_conn_kib));
@@ -107,30 +102,18 @@ async fn settle(dispatcher: &Dispatcher) {
     dispatcher.sleep_until(Instant::now() + Duration::from_millis(300)).await;
 }
 
-async fn open(
-    dispatcher: &Dispatcher,
-    address: &Address,
-    count: u32,
-    timeout: Duration,
-    tls: &Option<ucrpc::transport::Tls>,
-) -> Result<Vec<Channel>, Failure> {
-    let progress = Progress::steps(count.into(), "connections");
-    let (tell, mut hear) = mpsc::unbounded_channel();
-    let room = Rc::new(tokio::sync::Semaphore::new(OPENING));
-    for _ in 0..count {
-        let (tell, room) = (tell.clone(), room.clone());
-        let (dispatcher, address, tls) = (dispatcher.clone(), address.clone(), tls.clone());
-        spawn_local(async move {
-            let _permit = room.acquire().await;
-            let _ = tell.send(connect(&dispatcher, &address, timeout, None, tls).await);
-        })?;
-    }
-    drop(tell);
-    let mut channels = Vec::with_capacity(count as usize);
-    while let Some(channel) = hear.recv().await {
-        let opened = channels.len();
-        channels.push(channel.map_err(|f| f.while_doing(format!("connection {} of {count}", opened + 1)))?);
-        progress.step("connections".to_owned());
-    }
-    Ok(channels)
+async fn open(session: &Session, count: u32) -> Result<Vec<Channel>, Failure> {
+    let progress = Rc::new(Progress::steps(count.into(), "connections"));
+    let permits = Rc::new(tokio::sync::Semaphore::new(OPENING));
+    let open = |number| {
+        let (progress, permits, timeout) = (progress.clone(), permits.clone(), session.timeout);
+        let (dispatcher, address, tls) = (session.dispatcher.clone(), session.address.clone(), session.tls.clone());
+        async move {
+            let _permit = permits.acquire().await;
+            let channel = connect(&dispatcher, &address, timeout, None, tls).await;
+            progress.step("connections".to_owned());
+            channel.map_err(|failure| failure.while_doing(format!("connection {number} of {count}")))
+        }
+    };
+    all((1..=count).map(open)).await
 }

@@ -9,13 +9,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use hdrhistogram::Histogram;
+use measure::Tally;
 use ucrpc::{Dispatcher, Status, transport::spawn_local};
 
-use super::{
-    run::{Run, Tally, yield_now},
-    schedule::Schedule,
-};
+use super::{run::Run, schedule::Schedule, tasks::yield_now};
 use crate::{exit::Failure, out::Progress, process::Interrupt, units};
 
 /// Timers may fire this much late. The loop spins for the rest of the time.
@@ -154,9 +151,9 @@ where
     shared.in_flight.set(shared.in_flight.get() - 1);
 }
 
-fn live(recent: &Histogram<u64>, rate: f64) -> String {
-    let us = |percentile| units::number(recent.value_at_percentile(percentile) as f64 / 1e3);
-    let (done, due) = (units::rate_name(recent.len() as f64), units::rate_name(rate));
+fn live(recent: &Tally, rate: f64) -> String {
+    let us = |percentile| units::number(recent.percentile(percentile).unwrap_or_default());
+    let (done, due) = (units::rate_name(recent.count as f64), units::rate_name(rate));
     format!("{done} of {due} calls/s, p50 {} us, p99 {} us, p99.9 {} us", us(50.0), us(99.0), us(99.9))
 }
 

@@ -1,10 +1,11 @@
 //! The result of one measurement, as JSON, as CSV and as a row of a table.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
+use measure::{Tally, Usage};
 use serde::{Deserialize, Serialize};
 
-use super::{Mode, run::Tally};
+use super::Mode;
 use crate::{
     Done,
     exit::{Exit, Failure},
@@ -12,7 +13,7 @@ use crate::{
 };
 
 /// One measurement. Times are in microseconds, CPU time in seconds. What was not measured is `null`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Point {
     /// `null` for `press`.
     pub(crate) mode: Option<Mode>,
@@ -45,95 +46,58 @@ pub(crate) struct Point {
     pub(crate) server_cpu_s: Option<f64>,
     pub(crate) cpu_s_per_100k: f64,
     pub(crate) server_cpu_s_per_100k: Option<f64>,
+    /// Context switches of all threads of both processes, if the server reports its own.
+    pub(crate) switches_per_call: Option<f64>,
     /// What the connections run over.
     pub(crate) transport: String,
     /// Why they do not run over UCX.
     pub(crate) fallback_reason: Option<String>,
 }
 
-/// What a point describes.
-#[derive(Debug, Clone)]
-pub(crate) struct About {
-    pub(crate) mode: Option<Mode>,
-    pub(crate) size: usize,
-    pub(crate) depth: usize,
-    pub(crate) conns: usize,
-    pub(crate) rate: Option<f64>,
-    pub(crate) transport: String,
-    pub(crate) fallback_reason: Option<String>,
-}
-
 impl Point {
-    /// Calculates the figures. `cpu` is the CPU time of this side and of the server.
-    pub(crate) fn new(about: About, tally: Tally, cpu: (Duration, Option<Duration>)) -> Self {
-        let seconds = tally.elapsed.as_secs_f64();
-        let per_second = |n: f64| if seconds > 0.0 { n / seconds } else { 0.0 };
-        let per_100k = |cpu: f64| if tally.count > 0 { cpu * 1e5 / tally.count as f64 } else { 0.0 };
+    /// The first line of CSV.
+    pub(crate) const CSV_HEAD: &str = "mode,size,depth,conns,rate,seconds,count,errors,unsent,calls_s,mb_s,p50_us,p90_us,p99_us,\
+        p999_us,max_us,cpu_s,server_cpu_s,cpu_s_per_100k,server_cpu_s_per_100k,transport,fallback_reason";
+
+    /// Calculates the figures from what this process and the server have used. The caller fills in what was measured.
+    pub(crate) fn new(size: usize, tally: Tally, own: Usage, server: Option<Usage>) -> Self {
         let percentile = |p| tally.percentile(p).map(|us| round(us, 3));
-        let (cpu_s, server_cpu_s) = (cpu.0.as_secs_f64(), cpu.1.map(|cpu| cpu.as_secs_f64()));
+        let calls = tally.count as f64;
+        let switches = server.filter(|server| server.switches > 0 && calls > 0.0).map(|it| it.switches + own.switches);
         Self {
-            mode: about.mode,
-            size: about.size,
-            depth: about.depth,
-            conns: about.conns,
-            rate: about.rate,
-            seconds: round(seconds, 6),
+            size,
+            seconds: round(tally.elapsed.as_secs_f64(), 6),
             count: tally.count,
-            errors: tally.errors,
+            errors: tally.errors.values().sum(),
             unsent: tally.unsent,
-            calls_s: round(per_second(tally.count as f64), 1),
-            mb_s: round(per_second(tally.count as f64 * about.size as f64) / 1e6, 3),
+            calls_s: round(tally.rate(), 1),
+            mb_s: round(tally.rate() * size as f64 / 1e6, 3),
             p50_us: percentile(50.0),
             p90_us: percentile(90.0),
             p99_us: percentile(99.0),
             p999_us: percentile(99.9),
-            max_us: tally.max().map(|us| round(us, 3)),
-            cpu_s: round(cpu_s, 6),
-            server_cpu_s: server_cpu_s.map(|cpu| round(cpu, 6)),
-            cpu_s_per_100k: round(per_100k(cpu_s), 4),
-            server_cpu_s_per_100k: server_cpu_s.map(|cpu| round(per_100k(cpu), 4)),
-            transport: about.transport,
-            fallback_reason: about.fallback_reason,
-            error_texts: tally.error_texts,
+            max_us: percentile(100.0),
+            cpu_s: round(own.cpu.as_secs_f64(), 6),
+            server_cpu_s: server.map(|server| round(server.cpu.as_secs_f64(), 6)),
+            cpu_s_per_100k: round(own.cpu_per_100k(calls), 4),
+            server_cpu_s_per_100k: server.map(|server| round(server.cpu_per_100k(calls), 4)),
+            switches_per_call: switches.map(|switches| round(switches as f64 / calls, 4)),
+            error_texts: tally.errors,
+            ..Self::default()
         }
-    }
-
-    /// The first line of CSV.
-    pub(crate) fn csv_head() -> String {
-        "mode,size,depth,conns,rate,seconds,count,errors,unsent,calls_s,mb_s,p50_us,p90_us,p99_us,p999_us,max_us,cpu_s,\
-         server_cpu_s,cpu_s_per_100k,server_cpu_s_per_100k,transport,fallback_reason"
-            .to_owned()
     }
 
     /// A line of CSV.
     pub(crate) fn csv(&self) -> String {
-        let maybe = |value: Option<f64>| value.map(|v| v.to_string()).unwrap_or_default();
-        let quoted = |text: &str| format!("\"{}\"", text.replace('"', "\"\""));
-        [
-            self.mode.map(Mode::name).unwrap_or_default().to_owned(),
-            self.size.to_string(),
-            self.depth.to_string(),
-            self.conns.to_string(),
-            maybe(self.rate),
-            self.seconds.to_string(),
-            self.count.to_string(),
-            self.errors.to_string(),
-            self.unsent.to_string(),
-            self.calls_s.to_string(),
-            self.mb_s.to_string(),
-            maybe(self.p50_us),
-            maybe(self.p90_us),
-            maybe(self.p99_us),
-            maybe(self.p999_us),
-            maybe(self.max_us),
-            self.cpu_s.to_string(),
-            maybe(self.server_cpu_s),
-            self.cpu_s_per_100k.to_string(),
-            maybe(self.server_cpu_s_per_100k),
-            quoted(&self.transport),
-            quoted(self.fallback_reason.as_deref().unwrap_or_default()),
-        ]
-        .join(",")
+        let fields = serde_json::to_value(self).unwrap_or_default();
+        let cell = |name| {
+            let text = fields[name].as_str().unwrap_or_default();
+            match name {
+                "transport" | "fallback_reason" => format!("\"{}\"", text.replace('"', "\"\"")),
+                _ => fields[name].as_f64().map_or_else(|| text.to_owned(), |number| number.to_string()),
+            }
+        };
+        Self::CSV_HEAD.split(',').map(cell).collect::<Vec<_>>().join(",")
     }
 
     /// The table's head.

@@ -2,68 +2,20 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::{BTreeMap, VecDeque},
+    collections::VecDeque,
     rc::Rc,
-    task::Poll,
     time::{Duration, Instant},
 };
 
-use hdrhistogram::Histogram;
+use measure::Tally;
 use tokio::sync::Semaphore;
 use ucrpc::{Code, Status};
 
+use super::tasks::yield_now;
 use crate::{
     exit::{Exit, Failure},
     out::Progress,
 };
-
-/// The longest latency that is told apart from longer ones, nanoseconds: an hour.
-const LONGEST: u64 = 3_600_000_000_000;
-/// How many different error texts are kept.
-const ERROR_TEXTS: usize = 16;
-
-/// What a measurement found.
-#[derive(Debug, Default)]
-pub(crate) struct Tally {
-    /// In nanoseconds. `None` if single messages are not timed.
-    pub(crate) latencies: Option<Histogram<u64>>,
-    /// Calls or messages that succeeded.
-    pub(crate) count: u64,
-    /// Calls that failed.
-    pub(crate) errors: u64,
-    /// Calls at a fixed rate that were due but never made.
-    pub(crate) unsent: u64,
-    /// How often each error occurred.
-    pub(crate) error_texts: BTreeMap<String, u64>,
-    /// From the start to the last response.
-    pub(crate) elapsed: Duration,
-}
-
-impl Tally {
-    /// A percentile of the latencies, microseconds.
-    pub(crate) fn percentile(&self, percentile: f64) -> Option<f64> {
-        let latencies = self.latencies.as_ref().filter(|latencies| !latencies.is_empty())?;
-        Some(latencies.value_at_percentile(percentile) as f64 / 1e3)
-    }
-
-    /// The longest latency, microseconds.
-    pub(crate) fn max(&self) -> Option<f64> {
-        let latencies = self.latencies.as_ref().filter(|latencies| !latencies.is_empty())?;
-        Some(latencies.max() as f64 / 1e3)
-    }
-
-    fn record(&mut self, latency: Duration) {
-        if let Some(latencies) = &mut self.latencies {
-            latencies.saturating_record(latency.as_nanos() as u64);
-        }
-    }
-
-    fn error(&mut self, text: String) {
-        self.errors += 1;
-        let is_known = self.error_texts.contains_key(&text) || self.error_texts.len() < ERROR_TEXTS;
-        *self.error_texts.entry(if is_known { text } else { "other errors".to_owned() }).or_default() += 1;
-    }
-}
 
 /// A measurement in progress. The local tasks that make the calls share it.
 pub(crate) struct Run {
@@ -71,7 +23,7 @@ pub(crate) struct Run {
     end: Instant,
     tally: RefCell<Tally>,
     /// Latencies since [`Self::take_recent`].
-    recent: Option<RefCell<Histogram<u64>>>,
+    recent: Option<RefCell<Tally>>,
     broken: RefCell<Option<Failure>>,
     is_broken: Cell<bool>,
     progress: RefCell<Progress>,
@@ -86,15 +38,15 @@ impl Run {
 
     /// As [`Self::begin`], but also collects for [`Self::take_recent`].
     pub(crate) fn begin_live(time: Duration, progress: Progress) -> Rc<Self> {
-        Rc::new(Self::new(time, progress, Some(RefCell::new(histogram()))))
+        Rc::new(Self::new(time, progress, Some(RefCell::default())))
     }
 
-    fn new(time: Duration, progress: Progress, recent: Option<RefCell<Histogram<u64>>>) -> Self {
+    fn new(time: Duration, progress: Progress, recent: Option<RefCell<Tally>>) -> Self {
         let start = Instant::now();
         Self {
             start,
             end: start + time,
-            tally: RefCell::new(Tally { latencies: Some(histogram()), ..Tally::default() }),
+            tally: RefCell::default(),
             recent,
             broken: RefCell::new(None),
             is_broken: Cell::new(false),
@@ -178,10 +130,12 @@ impl Run {
     fn time(&self, start: Instant, now: Instant) {
         let mut tally = self.tally.borrow_mut();
         let latency = now.saturating_duration_since(start);
-        tally.record(latency);
+        tally.time(latency);
         tally.elapsed = now - self.start;
         if let Some(recent) = &self.recent {
-            recent.borrow_mut().saturating_record(latency.as_nanos() as u64);
+            let mut recent = recent.borrow_mut();
+            recent.time(latency);
+            recent.count += 1;
         }
         if now >= self.next_tick.get() {
             self.next_tick.set(now + Duration::from_millis(50));
@@ -190,8 +144,8 @@ impl Run {
     }
 
     /// The latencies since the last call of this method.
-    pub(crate) fn take_recent(&self) -> Option<Histogram<u64>> {
-        Some(std::mem::replace(&mut *self.recent.as_ref()?.borrow_mut(), histogram()))
+    pub(crate) fn take_recent(&self) -> Option<Tally> {
+        self.recent.as_ref().map(RefCell::take)
     }
 
     /// Shows a text next to the progress bar.
@@ -206,10 +160,6 @@ impl Run {
             None => Ok(self.tally.take()),
         }
     }
-}
-
-fn histogram() -> Histogram<u64> {
-    Histogram::new_with_bounds(1, LONGEST, 3).expect("the bounds are valid")
 }
 
 /// Messages that come back in the order in which they were sent, with a limit on how many are in flight.
@@ -252,31 +202,5 @@ impl Flight {
             run.done(start, Instant::now());
         }
         self.room.add_permits(1);
-    }
-}
-
-/// Lets the dispatcher do its other work.
-pub(crate) async fn yield_now() {
-    let mut yielded = false;
-    std::future::poll_fn(|cx| {
-        if std::mem::replace(&mut yielded, true) {
-            return Poll::Ready(());
-        }
-        cx.waker().wake_by_ref();
-        Poll::Pending
-    })
-    .await;
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn errors_are_counted_by_text_and_the_number_of_texts_is_limited() {
-        let mut tally = Tally::default();
-        (0..100).for_each(|i| tally.error(format!("error {i}")));
-        tally.error("error 3".to_owned());
-        assert_eq!((tally.errors, tally.error_texts["error 3"], tally.error_texts["other errors"]), (101, 2, 84));
     }
 }

@@ -2,7 +2,8 @@
 
 use ucrpc::{
     Address, Dispatcher, DispatcherConfig, Dispatchers,
-    transport::{ConnectionConfig, ListenConfig, Listener, Placement},
+    raw::Place,
+    transport::{ConnectionConfig, Error, ListenConfig, Listener, Placement},
 };
 
 use super::{
@@ -60,55 +61,31 @@ pub(crate) fn run(args: &Server) -> Done {
         measure::end_with_stdin();
     }
     let listen = ListenConfig::default().connection(ConnectionConfig::default().tls(args.tls.server()?));
+    let raw_address = args.raw_listen.clone().map_or_else(|| raw_address(&args.listen, 0), Ok)?;
+    let start = |on: Place, dispatchers: Vec<Dispatcher>, raw: Result<Listener, Error>| -> Result<_, Failure> {
+        let raw = raw.map_err(|error| cannot_listen(&raw_address, &error))?;
+        let raw_port = raw.local_address().host_port().map_or(0, |host_port| host_port.port);
+        dispatchers[0].spawn_task(move || wire::serve(raw));
+        let service = PerfServer::new(Service { dispatchers, raw_port, obeys: args.child });
+        let server = ucrpc::Server::builder().transport(listen.clone()).service(service).on(on);
+        let server = server.listen(args.listen.clone()).start().map_err(|error| cannot_listen(&args.listen, &error))?;
+        out::line(&format!("listening {}", server.address()))?;
+        Ok(server)
+    };
     if args.threads > 1 {
         let config = DispatcherConfig::default().wait(args.wait.policy()).pin(args.pin);
         let set = Dispatchers::spawn(args.threads.into(), &config, Placement::RoundRobin)?;
-        let raw_address = raw_listen(args)?;
-        let raw = set.listen(&raw_address, listen.clone()).map_err(|e| cannot_listen(&raw_address, &e))?;
-        let service = service(args, set.all().to_vec(), &raw);
-        let server = ucrpc::Server::builder()
-            .transport(listen)
-            .service(service)
-            .on(set.clone())
-            .listen(args.listen.clone())
-            .start();
-        let server = server.map_err(|error| cannot_listen(&args.listen, &error))?;
-        set.all()[0].spawn_task(move || wire::serve(raw));
-        announce(server.address())?;
+        let _server = start(set.clone().into(), set.all().to_vec(), set.listen(&raw_address, listen.clone()))?;
         loop {
             std::thread::park();
         }
     }
     let local = dispatcher(args.wait, args.pin)?;
     local.block_on(async {
-        let handle: Dispatcher = local.handle().clone();
-        let raw_address = raw_listen(args)?;
-        let raw = handle.listen(&raw_address, listen.clone()).map_err(|e| cannot_listen(&raw_address, &e))?;
-        let service = service(args, vec![handle.clone()], &raw);
-        let server =
-            ucrpc::Server::builder().transport(listen).service(service).on(&handle).listen(args.listen.clone()).start();
-        let server = server.map_err(|error| cannot_listen(&args.listen, &error))?;
-        ucrpc::transport::spawn_local(wire::serve(raw))?;
-        announce(server.address())?;
-        server.stopped().await;
+        let on = local.handle();
+        start((&on).into(), vec![on.clone()], on.listen(&raw_address, listen.clone()))?.stopped().await;
         Ok(())
     })
-}
-
-fn service(args: &Server, dispatchers: Vec<Dispatcher>, raw: &Listener) -> PerfServer<Service> {
-    let raw_port = raw.local_address().host_port().map_or(0, |host_port| host_port.port);
-    PerfServer::new(Service { dispatchers, raw_port, obeys: args.child })
-}
-
-fn raw_listen(args: &Server) -> Result<Address, Failure> {
-    match &args.raw_listen {
-        Some(address) => Ok(address.clone()),
-        None => raw_address(&args.listen, 0),
-    }
-}
-
-fn announce(address: &Address) -> Done {
-    Ok(out::line(&format!("listening {address}"))?)
 }
 
 fn cannot_listen(address: &Address, error: &dyn std::error::Error) -> Failure {

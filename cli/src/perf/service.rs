@@ -1,5 +1,6 @@
 //! The service that `perf server` serves. `proto/perf.proto` describes it.
 
+use measure::Usage;
 use ucrpc::{
     CallContext, Dispatcher, Status,
     raw::{service::StreamOffer, streaming::StreamConfig},
@@ -26,12 +27,6 @@ pub(crate) struct Service {
     pub(crate) raw_port: u16,
     /// Whether clients may change how this process waits.
     pub(crate) obeys: bool,
-}
-
-impl Service {
-    fn connections(&self) -> u64 {
-        self.dispatchers.iter().map(|dispatcher| dispatcher.stats().connections).sum()
-    }
 }
 
 impl Perf for Service {
@@ -65,10 +60,12 @@ impl Perf for Service {
         if let Some(wait) = wait.filter(|_| self.obeys) {
             self.dispatchers.iter().for_each(|dispatcher| dispatcher.set_wait_policy(wait.policy()));
         }
+        let usage = Usage::own();
         Ok(StatsReply {
-            cpu_ns: process::cpu_time().as_nanos() as u64,
+            cpu_ns: usage.cpu.as_nanos() as u64,
+            context_switches: usage.switches,
             rss_bytes: process::resident(),
-            connections: self.connections(),
+            connections: self.dispatchers.iter().map(|dispatcher| dispatcher.stats().connections).sum(),
             raw_port: self.raw_port.into(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
         })

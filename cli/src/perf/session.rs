@@ -1,33 +1,36 @@
 //! The client's side: channels to a server, and the measurements made on them.
 
 use std::{
-    path::PathBuf,
+    ffi::OsString,
+    mem::take,
+    path::Path,
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
+use measure::{Tally, Usage};
 use serde::{Deserialize, Serialize};
-use tokio::sync::mpsc;
 use ucrpc::{
     Address, Channel, Code, Dispatcher, LocalDispatcher,
     transport::Tls,
-    transport::{ConnectionInfo, HostPort, spawn_local},
+    transport::{ConnectionInfo, HostPort},
 };
 
 use super::{
     Mode, OpenLoop, Schedule, Wait,
-    closed::{self, Caller},
-    point::{About, Point},
-    run::{Run, Tally},
+    closed::Caller,
+    point::Point,
+    run::Run,
     service::{PerfClient, StatsReply, StatsRequest},
     streams::Echoes,
-    wire::{self, FILL, Wire},
+    tasks::all,
+    wire::{FILL, Wire},
 };
 use crate::{
     exit::{Exit, Failure},
     out::Progress,
     peer,
-    process::{self, Interrupt},
+    process::Interrupt,
     tls::TlsArgs,
     units,
 };
@@ -91,9 +94,9 @@ pub(crate) struct Load {
 
 /// Open channels to a `perf server`.
 pub(crate) struct Session {
-    dispatcher: Dispatcher,
-    address: Address,
-    timeout: Duration,
+    pub(super) dispatcher: Dispatcher,
+    pub(super) address: Address,
+    pub(super) timeout: Duration,
     interrupt: Interrupt,
     channels: Vec<Channel>,
     pub(super) tls: Option<Tls>,
@@ -128,10 +131,6 @@ impl Session {
         Ok(session)
     }
 
-    fn client(&self) -> PerfClient {
-        PerfClient::new(self.channels[0].clone())
-    }
-
     /// See [`describe`].
     pub(crate) fn transport(&self) -> (String, Option<String>) {
         describe(&self.channels)
@@ -140,7 +139,7 @@ impl Session {
     /// Asks the server for its CPU time and memory. A server that `perf compare` started also changes how it waits.
     pub(crate) async fn stats(&self, wait: Option<Wait>) -> Result<StatsReply, Failure> {
         let request = StatsRequest { wait: wait.map(Wait::name).unwrap_or_default().to_owned() };
-        let reply = self.client().stats(request).timeout(self.timeout).await;
+        let reply = PerfClient::new(self.channels[0].clone()).stats(request).timeout(self.timeout).await;
         let reply = reply.map_err(|status| match status.code() {
             Code::ENOSERVICE | Code::ENOMETHOD => {
                 let text = format!("{} is not a `ucrpc perf server`: {status}", self.address);
@@ -158,21 +157,18 @@ impl Session {
             let progress = Progress::over(load.warmup, &format!("{what}, warm-up"));
             self.run(load, load.warmup, progress).await?;
         }
-        let before = (process::cpu_time(), self.stats(None).await?);
+        let before = (Usage::own(), self.server_usage().await?);
         let tally = self.run(load, load.time, Progress::over(load.time, &what)).await?;
-        let cpu = process::cpu_time() - before.0;
-        let server = self.stats(None).await?.cpu_ns.saturating_sub(before.1.cpu_ns);
+        let (own, server) = (Usage::own().since(before.0), self.server_usage().await?.since(before.1));
         let (transport, fallback_reason) = self.used_by(load.mode);
-        let about = About {
-            mode: Some(load.mode),
-            size: load.size,
-            depth: load.depth,
-            conns: self.channels.len(),
-            rate: load.rate,
-            transport,
-            fallback_reason,
-        };
-        Ok(Point::new(about, tally, (cpu, Some(Duration::from_nanos(server)))))
+        let Load { mode, size, depth, rate, .. } = *load;
+        let point = Point::new(size, tally, own, Some(server));
+        Ok(Point { mode: Some(mode), depth, conns: self.channels.len(), rate, transport, fallback_reason, ..point })
+    }
+
+    async fn server_usage(&self) -> Result<Usage, Failure> {
+        let stats = self.stats(None).await?;
+        Ok(Usage { cpu: Duration::from_nanos(stats.cpu_ns), switches: stats.context_switches })
     }
 
     /// As [`Self::transport`], for the connections that this mode uses.
@@ -191,35 +187,26 @@ impl Session {
         let payload = Bytes::from(vec![FILL; load.size]);
         let depth = load.depth;
         match load.mode {
-            Mode::Send => self.send(&payload, time).await,
+            Mode::Send => {
+                self.open_wires(true).await?;
+                let (start, mut tally) = (Instant::now(), Tally::default());
+                let sent = all(take(&mut self.sends).into_iter().map(|wire| wire.send(payload.clone(), time))).await?;
+                (tally.count, tally.elapsed) = (sent.iter().map(|(_, count)| count).sum(), start.elapsed());
+                self.sends = sent.into_iter().map(|(wire, _)| wire).collect();
+                Ok(tally)
+            }
             Mode::Pingpong => {
                 self.open_wires(false).await?;
-                let run = Run::begin(time, progress);
-                let (shared, wires) = (run.clone(), std::mem::take(&mut self.pingpongs));
-                self.pingpongs = each(wires, move |mut wire| {
-                    let (run, payload) = (shared.clone(), payload.clone());
-                    async move {
-                        let result = wire.pingpong(&run, &payload, depth).await;
-                        (wire, result)
-                    }
-                })
-                .await?;
+                let (run, wires) = (Run::begin(time, progress), take(&mut self.pingpongs).into_iter());
+                self.pingpongs = all(wires.map(|wire| wire.pingpong(run.clone(), payload.clone(), depth))).await?;
                 run.finish()
             }
             Mode::Stream => {
                 for channel in &self.channels[self.echoes.len()..] {
                     self.echoes.push(Echoes::open(&PerfClient::new(channel.clone())).await?);
                 }
-                let run = Run::begin(time, progress);
-                let (shared, echoes) = (run.clone(), std::mem::take(&mut self.echoes));
-                self.echoes = each(echoes, move |mut echoes| {
-                    let (run, payload) = (shared.clone(), payload.clone());
-                    async move {
-                        let result = echoes.drive(&run, &payload, depth).await;
-                        (echoes, result)
-                    }
-                })
-                .await?;
+                let (run, streams) = (Run::begin(time, progress), take(&mut self.echoes).into_iter());
+                self.echoes = all(streams.map(|stream| stream.drive(run.clone(), payload.clone(), depth))).await?;
                 run.finish()
             }
             Mode::Echo | Mode::Attachment | Mode::Oneway => self.call(load, &payload, time, progress).await,
@@ -227,12 +214,14 @@ impl Session {
     }
 
     async fn call(&self, load: &Load, payload: &Bytes, time: Duration, progress: Progress) -> Result<Tally, Failure> {
-        let caller =
-            |channel: &Channel| Caller::new(PerfClient::new(channel.clone()), load.mode, payload.clone(), self.timeout);
-        let callers: Vec<Caller> = self.channels.iter().map(caller).collect();
+        let (mode, timeout) = (load.mode, self.timeout);
+        let clients = self.channels.iter().cloned().map(PerfClient::new);
+        let callers: Vec<_> =
+            clients.map(|client| Caller { client, mode, payload: payload.clone(), timeout }).collect();
         let Some(rate) = load.rate else {
             let run = Run::begin(time, progress);
-            closed::drive(&run, &callers, load.depth).await?;
+            let callers = callers.into_iter().flat_map(|caller| std::iter::repeat_n(caller, load.depth));
+            all(callers.map(|caller| caller.drive(run.clone()))).await?;
             return run.finish();
         };
         let open = OpenLoop {
@@ -246,29 +235,6 @@ impl Session {
             async move { caller.call().await }
         };
         open.run(Schedule::fixed(rate, time), progress, call).await
-    }
-
-    async fn send(&mut self, payload: &Bytes, time: Duration) -> Result<Tally, Failure> {
-        self.open_wires(true).await?;
-        let (tell, mut hear) = mpsc::unbounded_channel();
-        let payload = payload.clone();
-        let wires = std::mem::take(&mut self.sends);
-        let start = Instant::now();
-        self.sends = each(wires, move |mut wire| {
-            let (tell, payload) = (tell.clone(), payload.clone());
-            async move {
-                let result = wire.send(&payload, time).await;
-                let result = result.map(|(sent, _)| tell.send(sent).unwrap_or(()));
-                (wire, result)
-            }
-        })
-        .await?;
-        let elapsed = start.elapsed();
-        let mut sent = 0;
-        while let Some(more) = hear.recv().await {
-            sent += more;
-        }
-        Ok(wire::one_way(sent, elapsed))
     }
 
     async fn open_wires(&mut self, one_way: bool) -> Result<(), Failure> {
@@ -290,37 +256,6 @@ impl Session {
         }
         Ok(())
     }
-}
-
-/// Runs `work` on all things at the same time, and returns the things.
-async fn each<T, F, Fut>(things: Vec<T>, work: F) -> Result<Vec<T>, Failure>
-where
-    T: 'static,
-    F: Fn(T) -> Fut,
-    Fut: Future<Output = (T, Result<(), Failure>)> + 'static,
-{
-    let (tell, mut hear) = mpsc::unbounded_channel();
-    let count = things.len();
-    let mut back = Vec::with_capacity(count);
-    if count == 1 {
-        // Without a task of its own, each message takes one step less.
-        for thing in things {
-            let (thing, result) = work(thing).await;
-            result?;
-            back.push(thing);
-        }
-        return Ok(back);
-    }
-    for thing in things {
-        let (future, tell) = (work(thing), tell.clone());
-        spawn_local(async move { drop(tell.send(future.await)) })?;
-    }
-    while back.len() < count {
-        let Some((thing, result)) = hear.recv().await else { break };
-        result?;
-        back.push(thing);
-    }
-    Ok(back)
 }
 
 /// Opens a channel.
@@ -354,21 +289,14 @@ pub(crate) fn describe(channels: &[Channel]) -> (String, Option<String>) {
 /// Where the same server accepts connections below RPC.
 pub(crate) fn raw_address(address: &Address, port: u16) -> Result<Address, Failure> {
     let at = |host_port: &HostPort| HostPort { host: host_port.host.clone(), port };
+    let beside = |path: &Path| [path.as_os_str(), ".raw".as_ref()].into_iter().collect::<OsString>().into();
     match address {
         Address::Auto(host_port) => Ok(Address::Auto(at(host_port))),
         Address::Ucx(host_port) => Ok(Address::Ucx(at(host_port))),
         Address::Tcp(host_port) => Ok(Address::Tcp(at(host_port))),
         Address::UcxCm(host_port) => Ok(Address::UcxCm(at(host_port))),
-        Address::Unix(path) => {
-            let mut raw = path.clone().into_os_string();
-            raw.push(".raw");
-            Ok(Address::Unix(PathBuf::from(raw)))
-        }
-        Address::Shm(path) => {
-            let mut raw = path.clone().into_os_string();
-            raw.push(".raw");
-            Ok(Address::Shm(PathBuf::from(raw)))
-        }
+        Address::Unix(path) => Ok(Address::Unix(beside(path))),
+        Address::Shm(path) => Ok(Address::Shm(beside(path))),
         _ => Err(Failure::usage(format!("{address} cannot reach another process"))
             .hint("use tcp://, ucx://, auto://, unix:// or shm://")),
     }

@@ -17,7 +17,7 @@ use crate::exit::{Exit, Failure};
 /// A stream to a server that sends each message back.
 pub(crate) struct Echoes {
     reader: StreamReader,
-    writer: Option<StreamWriter>,
+    writer: StreamWriter,
 }
 
 impl Echoes {
@@ -25,14 +25,14 @@ impl Echoes {
         let opened = client.chat(Payload::default()).open_stream(StreamConfig::default()).await;
         let (_, stream) = opened.map_err(|status| Failure::from(status).while_doing("opening a stream"))?;
         let (reader, writer) = stream.split();
-        Ok(Self { reader, writer: Some(writer) })
+        Ok(Self { reader, writer })
     }
 
     /// Sends messages until the run is over, at most `depth` at a time.
-    pub(crate) async fn drive(&mut self, run: &Rc<Run>, payload: &Bytes, depth: usize) -> Result<(), Failure> {
+    pub(crate) async fn drive(self, run: Rc<Run>, payload: Bytes, depth: usize) -> Result<Self, Failure> {
         let flight = Rc::new(Flight::new(depth));
-        let Some(mut writer) = self.writer.take() else { return Ok(()) };
-        let (writer_flight, writer_run, payload) = (flight.clone(), run.clone(), payload.clone());
+        let Self { mut reader, mut writer } = self;
+        let (writer_flight, writer_run) = (flight.clone(), run.clone());
         let (give_back, mut given_back) = tokio::sync::mpsc::unbounded_channel();
         spawn_local(async move {
             let mut result = Ok(());
@@ -45,18 +45,16 @@ impl Echoes {
             let _ = give_back.send((writer, result));
         })?;
         while flight.is_in_progress().await {
-            match self.reader.next().await {
-                Some(Ok(_)) => flight.land(run),
+            match reader.next().await {
+                Some(Ok(_)) => flight.land(&run),
                 Some(Err(status)) => {
                     return Err(Failure::new(Exit::Lost, format!("the stream broke: {status}")));
                 }
                 None => return Err(Failure::new(Exit::Lost, "the server closed the stream")),
             }
         }
-        if let Some((writer, result)) = given_back.recv().await {
-            self.writer = Some(writer);
-            result?;
-        }
-        Ok(())
+        let (writer, result) =
+            given_back.recv().await.ok_or(Failure::new(Exit::Failed, "the writing task has ended"))?;
+        Ok(result.map(|()| Self { reader, writer })?)
     }
 }

@@ -13,7 +13,7 @@ use ucrpc::transport::{
     Body, Connection, ConnectionConfig, Dispatcher, ErrorKind, Frame, Listener, Result, spawn_local,
 };
 
-use super::run::{Flight, Run, Tally};
+use super::run::{Flight, Run};
 use crate::exit::Failure;
 
 /// Up to this size, all bytes are in the frame's head. Larger frames have them in the body. RPC does the same.
@@ -79,22 +79,22 @@ impl Wire {
     }
 
     /// Sends frames there and back until the run is over, `depth` at a time.
-    pub(crate) async fn pingpong(&mut self, run: &Rc<Run>, payload: &Bytes, depth: usize) -> Result<(), Failure> {
+    pub(crate) async fn pingpong(mut self, run: Rc<Run>, payload: Bytes, depth: usize) -> Result<Self, Failure> {
         if depth == 1 {
             let mut start = Instant::now();
             loop {
-                self.connection.send(frame(payload)).await?;
+                self.connection.send(frame(&payload)).await?;
                 let back = self.connection.recv().await?;
                 debug_assert_eq!(back.len(), payload.len() as u64);
                 let now = Instant::now();
                 if !run.done(start, now) {
-                    return Ok(());
+                    return Ok(self);
                 }
                 start = now;
             }
         }
         let flight = Rc::new(Flight::new(depth));
-        let (sender, payload) = (self.connection.sender(), payload.clone());
+        let sender = self.connection.sender();
         let (writer_flight, writer_run) = (flight.clone(), run.clone());
         spawn_local(async move {
             while writer_flight.launch(&writer_run).await {
@@ -106,20 +106,20 @@ impl Wire {
         })?;
         while flight.is_in_progress().await {
             self.connection.recv().await?;
-            flight.land(run);
+            flight.land(&run);
         }
-        Ok(())
+        Ok(self)
     }
 
-    /// Sends frames one way for `time`. Returns their number, and how long the server took to receive them all.
-    pub(crate) async fn send(&mut self, payload: &Bytes, time: Duration) -> Result<(u64, Duration), Failure> {
+    /// Sends frames one way for `time`. Returns their number when the server has received them all.
+    pub(crate) async fn send(mut self, payload: Bytes, time: Duration) -> Result<(Self, u64), Failure> {
         // Reading the clock takes as long as sending a small frame.
         let every = if payload.len() <= HEAD { 64 } else { 1 };
         let start = Instant::now();
         let mut sent = 0;
         loop {
             for _ in 0..every {
-                self.connection.send(frame(payload)).await?;
+                self.connection.send(frame(&payload)).await?;
             }
             sent += every;
             if start.elapsed() >= time {
@@ -128,7 +128,7 @@ impl Wire {
         }
         self.connection.send(Bytes::from_static(END)).await?;
         self.connection.recv().await?;
-        Ok((sent, start.elapsed()))
+        Ok((self, sent))
     }
 
     /// Closes it. It is not an error if the server was faster.
@@ -142,9 +142,4 @@ impl Wire {
 
 fn frame(payload: &Bytes) -> Frame {
     if payload.len() <= HEAD { payload.clone().into() } else { Frame::new("", Body::Bytes(payload.clone())) }
-}
-
-/// A [`Tally`] without latencies.
-pub(crate) fn one_way(sent: u64, time: Duration) -> Tally {
-    Tally { count: sent, elapsed: time, ..Tally::default() }
 }
