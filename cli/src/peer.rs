@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ucrpc::{
-    Address, Channel, Code, Metadata, Status,
+    Address, Channel, Code, Dispatcher, DispatcherConfig, Metadata, Status,
     raw::{
         call::{CallOptions, MethodName},
         client::{ChannelBuilder, RawCall, RawCaller, RetryOn, RetryPolicy},
         wire::MessageBuf,
     },
-    transport::{ConnectionConfig, Tls},
+    transport::{ConnectionConfig, ErrorKind, Tls},
 };
 
 use crate::exit::{Exit, Failure};
@@ -83,14 +83,22 @@ pub(crate) fn channel(address: &Address, credentials: Option<Bytes>, tls: Option
 /// handshake. `None` if the server is not brpc's.
 pub(crate) async fn brpc_at(address: &Address, tls: Option<Tls>) -> Option<Address> {
     let tcp = Address::Tcp(address.host_port()?.clone());
-    let channel = channel(&tcp, None, tls).timeout(PATIENCE).connect_lazy().ok()?;
+    let channel = channel(&tcp, None, tls.clone()).timeout(PATIENCE).connect_lazy().ok()?;
     // Only a server that speaks the protocol can refuse this.
     let method = MethodName::new("ucrpc.cli.Nobody", "Nothing");
     let options = CallOptions::default();
     let refusal =
         channel.call(RawCall { method, message: MessageBuf::copy_from_slice(&[], 0), options }).await.err()?;
     let codes = [Code::ENOSERVICE, Code::ENOMETHOD, Code::ERPCAUTH, Code::ELIMIT, Code::ELOGOFF];
-    codes.contains(&refusal.code()).then_some(tcp)
+    (codes.contains(&refusal.code()) && rejects_handshakes(&tcp, tls).await).then_some(tcp)
+}
+
+/// Whether the server closes a connection that begins with ucrpc's handshake. A server of ucrpc speaks brpc's protocol too,
+/// and it also closes a handshake that waits too long for UCX. This one does not start UCX.
+async fn rejects_handshakes(tcp: &Address, tls: Option<Tls>) -> bool {
+    let Ok(dispatcher) = Dispatcher::spawn(DispatcherConfig::default().ucx(false)) else { return false };
+    let opened = dispatcher.connect(tcp, ConnectionConfig::default().tls(tls).connect_timeout(PATIENCE)).await;
+    opened.is_err_and(|error| matches!(error.kind(), ErrorKind::Reset | ErrorKind::PeerClosed | ErrorKind::Protocol))
 }
 
 /// Waits until the channel is connected. `explain` turns a failure into a message, unless `ucx://` leads to a server of brpc.

@@ -28,6 +28,7 @@ const FIELDS: &[&str] = &[
     "server_cpu_s",
     "cpu_s_per_100k",
     "server_cpu_s_per_100k",
+    "switches_per_call",
     "errors",
     "unsent",
     "seconds",
@@ -307,6 +308,15 @@ fn a_server_that_closes_the_connection_is_not_measured() {
     let output = run(&["perf", "client", "--addr", &address, "--timeout", "2"]);
     assert!(matches!(output.status.code(), Some(3 | 4)), "{}: {}", output.status, stderr(&output));
     thread.join().expect("it ends");
+}
+
+#[test]
+fn a_server_of_ucrpc_that_closes_a_handshake_is_not_taken_for_brpc() {
+    let server = Server::start("auto://127.0.0.1:0");
+    let address = format!("ucx://{}", util::close_handshakes(&server.over("tcp"), 1));
+    let output = run_with(&["perf", "client", "--addr", &address], &[("UCX_TLS", "tcp")]);
+    let said = stderr(&output);
+    assert!(said.contains(&format!("cannot connect to {address}")) && !said.contains("brpc"), "{said}");
 }
 
 #[test]

@@ -84,6 +84,11 @@ fn join(client: TcpStream, server: TcpStream, sent: &Arc<AtomicUsize>) {
 /// Makes a `tcp://` server look like one of brpc, which closes a connection that begins with anything but a call. Returns
 /// host and port.
 pub(crate) fn as_brpc(server: &str) -> String {
+    close_handshakes(server, usize::MAX)
+}
+
+/// Forwards connections to a `tcp://` server, but closes the first `count` that do not begin with a call. Returns host and port.
+pub(crate) fn close_handshakes(server: &str, mut count: usize) -> String {
     let server = server.strip_prefix("tcp://").expect("a tcp:// address").to_owned();
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("an address").to_string();
@@ -93,7 +98,8 @@ pub(crate) fn as_brpc(server: &str) -> String {
             while client.peek(&mut first).is_ok_and(|read| (1..4).contains(&read)) {
                 std::thread::sleep(Duration::from_millis(1));
             }
-            if first != *b"PRPC" {
+            if first != *b"PRPC" && count > 0 {
+                count -= 1;
                 continue;
             }
             join(client, TcpStream::connect(&server).expect("the server runs"), &Arc::default());
