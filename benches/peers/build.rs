@@ -1,7 +1,9 @@
-//! Generates the code of tonic, volo and capnp, without their compilers.
+//! Generates the code of ucrpc, tonic, volo and capnp, without their compilers.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo::rerun-if-changed=proto");
+    ucrpc_build::compile_protos(&["../instructions/program.proto"], &["../instructions"])?;
+
     let files = protox::compile(["proto/peers.proto"], ["proto"])?;
     let mut config = tonic_prost_build::Config::new();
     // Payloads are not copied out of the frame. ucrpc's side does the same.

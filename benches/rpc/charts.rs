@@ -8,35 +8,47 @@ use measure::{
     rate_name,
 };
 
-use crate::{SIZES, peers, report::Row, same_host, small};
+use crate::{
+    report::Row,
+    rows::{SIZES, same_host},
+};
 
-/// Draws `calls.svg` and `same-host.svg`.
+/// Draws `calls.svg` and `same-host.svg`, each if its rows were measured.
 pub(crate) fn write(folder: &Path, rows: &[Row], machine: &Machine) -> io::Result<()> {
     std::fs::create_dir_all(folder)?;
     let Machine { cpu, cores, kernel, commit, .. } = machine;
     let machine = format!("{cpu}, {cores} cores, Linux {kernel}; ucrpc {commit}");
     let row = |name: String| rows.iter().find(|row| row.name == name);
 
-    let bars = |title: &str, case: &str, label| {
-        let mut bars = Vec::new();
-        for way in ["shared memory", "TCP"] {
-            for (name, value) in row(small(case, way)).into_iter().flat_map(Row::medians) {
-                match name {
-                    "ucrpc" => bars.push((format!("ucrpc, {way}"), value)),
-                    name if peers::OVER_TCP.contains(&name) => bars.push((name.to_owned(), value)),
-                    _ => {}
+    // Each other library appears once, on the runtime that is better for it.
+    let bars = |title: &str, load: &str, label, better: fn(f64, f64) -> f64| {
+        let mut bars: Vec<(String, f64)> = Vec::new();
+        for transport in ["shared memory", "TCP"] {
+            for (side, value) in
+                row(format!("defaults: README, {load}, {transport}")).into_iter().flat_map(Row::medians)
+            {
+                match side.split_once(',') {
+                    None if side == "ucrpc" => bars.push((format!("ucrpc, {transport}"), value)),
+                    None => {}
+                    Some((library, _)) => match bars.last_mut().filter(|(name, _)| name == library) {
+                        Some((_, known)) => *known = better(*known, value),
+                        None => bars.push((library.to_owned(), value)),
+                    },
                 }
             }
         }
         Bars { title: title.to_owned(), bars, label }
     };
-    let rate = bars("Calls per second, 64 at a time, a core each", crate::MANY, rate_name);
-    let latency = bars("Round trip in us, one at a time, on one core", crate::ONE, number);
-    draw_bars(&folder.join("calls.svg"), "Calls of 64 bytes on one host", &machine, &[rate, latency])?;
+    let rate = bars("Calls per second, 64 at a time", "64 at a time", rate_name, f64::max);
+    let latency = bars("Round trip in us, one at a time", "one at a time", number, f64::min);
+    if !rate.bars.is_empty() && !latency.bars.is_empty() {
+        let title = "Calls of 64 bytes on one host, with default settings";
+        draw_bars(&folder.join("calls.svg"), title, &machine, &[rate, latency])?;
+    }
 
     let mut panel = Panel::new("Round trip, one at a time, a core each, polling", "us");
     for size in SIZES {
-        for (name, value) in row(same_host(size)).into_iter().flat_map(Row::medians).filter(|it| it.0 != "the goal") {
+        for (name, value) in row(same_host(size)).into_iter().flat_map(Row::medians) {
             let known = panel.series.iter().position(|series| series.name == name);
             let at = known.unwrap_or_else(|| {
                 let colour = panel.series.len();
@@ -45,6 +57,9 @@ pub(crate) fn write(folder: &Path, rows: &[Row], machine: &Machine) -> io::Resul
             });
             panel.series[at].points.push((size as f64, value));
         }
+    }
+    if panel.series.is_empty() {
+        return Ok(());
     }
     draw(&folder.join("same-host.svg"), "Between two processes of one host", &machine, &[panel])
 }

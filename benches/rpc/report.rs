@@ -1,43 +1,11 @@
-//! Rows of the report: ucrpc's figure, those that it is compared with, and whether the ratios meet their goals.
+//! Measures rows round by round, and prints each figure with its ratio and its goal.
 
 use measure::{Figures, median, number, rate_name};
 
-use crate::util::Options;
+use crate::{run::Run, util::Options};
 
 /// A figure and its unit. More is better for a `rate`, and less for everything else.
 pub(crate) type Figure = (&'static str, &'static str);
-
-type Run = Box<dyn Fn() -> Result<Figures, String>>;
-
-/// Something that is measured in every round.
-struct Side {
-    name: String,
-    run: Run,
-    /// What ucrpc's figure divided by this one should be, at least or at most.
-    goal: Option<f64>,
-    /// The figure of each round, unless it failed.
-    rounds: Vec<Option<f64>>,
-    failed: Option<String>,
-}
-
-impl Side {
-    fn new(name: &str, run: impl Fn() -> Result<Figures, String> + 'static, goal: Option<f64>) -> Self {
-        Self { name: name.to_owned(), run: Box::new(run), goal, rounds: Vec::new(), failed: None }
-    }
-
-    fn measure(&mut self, figure: &str) {
-        let measured = (self.run)();
-        // A rate of 0 means that the time was too short for a single call.
-        let figure_of = |all: Figures| all.get(figure).copied().filter(|value| *value > 0.0);
-        let found = measured.and_then(|all| figure_of(all).ok_or("nothing was counted in this time".to_owned()));
-        self.rounds.push(found.as_ref().ok().copied());
-        self.failed = found.err().or(self.failed.take());
-    }
-
-    fn median(&self) -> Option<f64> {
-        median(&self.rounds.iter().flatten().copied().collect::<Vec<_>>())
-    }
-}
 
 /// ucrpc in one case, and what it is compared with.
 pub(crate) struct Row {
@@ -47,84 +15,112 @@ pub(crate) struct Row {
     sides: Vec<Side>,
 }
 
+struct Side {
+    name: String,
+    run: Run,
+    /// For the first side, a limit on its figure. For the others, a limit on the first one's figure divided by theirs.
+    goal: Option<f64>,
+    rounds: Vec<Result<Figures, String>>,
+}
+
+impl Side {
+    /// The figure of each round, unless the round failed or its time was too short for a single call.
+    fn each(&self, figure: &str) -> impl Iterator<Item = Option<f64>> {
+        let counted = |all: &&Figures| all.get("rate") != Some(&0.0);
+        self.rounds.iter().map(move |round| round.as_ref().ok().filter(counted)?.get(figure).copied())
+    }
+
+    fn median(&self, figure: &str) -> Option<f64> {
+        median(&self.each(figure).flatten().collect::<Vec<_>>())
+    }
+}
+
 impl Row {
-    pub(crate) fn new(
-        name: impl Into<String>,
-        figure: Figure,
-        ours: impl Fn() -> Result<Figures, String> + 'static,
-    ) -> Self {
-        Self { name: name.into(), figure, sides: vec![Side::new("ucrpc", ours, None)] }
+    pub(crate) fn new(name: impl Into<String>, figure: Figure, ours: Run) -> Self {
+        Self { name: name.into(), figure, sides: Vec::new() }.with("ucrpc", None, ours)
     }
 
     /// Compares with something else that runs in the same round.
-    pub(crate) fn with(
-        mut self,
-        name: &str,
-        goal: impl Into<Option<f64>>,
-        run: impl Fn() -> Result<Figures, String> + 'static,
-    ) -> Self {
-        self.sides.push(Side::new(name, run, goal.into()));
+    pub(crate) fn with(mut self, name: &str, goal: impl Into<Option<f64>>, run: Run) -> Self {
+        self.sides.push(Side { name: name.to_owned(), run, goal: goal.into(), rounds: Vec::new() });
         self
     }
 
-    /// Compares with a fixed figure, which is to be reached.
-    pub(crate) fn goal(self, value: f64) -> Self {
-        let name = self.figure.0;
-        self.with("the goal", 1.0, move || Ok(Figures::from([(name.to_owned(), value)])))
+    /// Sets a limit on ucrpc's own figure.
+    pub(crate) fn goal(mut self, value: impl Into<Option<f64>>) -> Self {
+        self.sides[0].goal = value.into();
+        self
+    }
+
+    pub(crate) fn runs(&self) -> impl Iterator<Item = &Run> {
+        self.sides.iter().map(|side| &side.run)
     }
 
     /// The names and medians of what was measured, ucrpc first.
     pub(crate) fn medians(&self) -> impl Iterator<Item = (&str, f64)> {
-        self.sides.iter().filter_map(|side| Some((side.name.as_str(), side.median()?)))
+        self.sides.iter().filter_map(|side| Some((side.name.as_str(), side.median(self.figure.0)?)))
     }
 
     fn print(&self) {
-        let (ours, unit) = (&self.sides[0], self.figure.1);
-        let more = self.figure.0 == "rate";
-        let name = if more { rate_name } else { number };
-        let figure = |side: &Side| side.median().map_or("not measured".to_owned(), |it| format!("{}{unit}", name(it)));
-        let mut start = format!("| {} | {} |", self.name, figure(ours));
-        for other in &self.sides[1..] {
-            let both = ours.rounds.iter().zip(&other.rounds);
-            let ratios: Vec<f64> = both.filter_map(|(ours, other)| Some((*ours)? / (*other)?)).collect();
-            let (least, most) = ratios.iter().fold((f64::MAX, 0.0_f64), |(a, b), it| (a.min(*it), b.max(*it)));
-            let ratio = median(&ratios);
-            let range = ratio.map_or(String::new(), |it| format!("{it:.2} [{least:.2}..{most:.2}]"));
-            let goal = other.goal.map_or(String::new(), |it| format!("{} {it:.2}", if more { ">=" } else { "<=" }));
-            let verdict = match other.goal.zip(ratio) {
-                None => "",
-                Some((goal, ratio)) if (ratio >= goal) == more || ratio == goal => "MET",
-                Some(_) => "MISSED",
+        let ((figure, unit), ours) = (self.figure, &self.sides[0]);
+        let (name, sign): (fn(f64) -> String, _) = if figure == "rate" { (rate_name, ">=") } else { (number, "<=") };
+        for (at, side) in self.sides.iter().enumerate() {
+            let value = side.median(figure).map_or("not measured".to_owned(), |it| format!("{}{unit}", name(it)));
+            // The CPU times are seconds for 100,000 calls.
+            let cpu = side.median("client").zip(side.median("server")).map(|(client, server)| (client + server) * 10.0);
+            let more = [side.median("p50_us"), side.median("p99_us"), cpu, side.median("switches")];
+            let more = more.map(|value| value.map(number).unwrap_or_default()).join(" | ");
+            let both = ours.each(figure).zip(side.each(figure));
+            let mut ratios: Vec<f64> = both.filter_map(|(ours, other)| Some(ours? / other?)).collect();
+            ratios.sort_by(f64::total_cmp);
+            let (case, judged, ratio) = match median(&ratios) {
+                _ if at == 0 => (self.name.as_str(), ours.median(figure), String::new()),
+                Some(it) => ("", Some(it), format!("{it:.2} [{:.2}..{:.2}]", ratios[0], ratios[ratios.len() - 1])),
+                None => ("", None, String::new()),
             };
-            println!("{start} {} | {} | {range} | {goal} | {verdict} |", other.name, figure(other));
-            "| | |".clone_into(&mut start);
+            let goal = side.goal.map_or(String::new(), |goal| {
+                let is_met = judged.is_some_and(|it| if figure == "rate" { it >= goal } else { it <= goal });
+                let verdict = if is_met { "MET" } else { "MISSED" };
+                format!("{sign} {} {verdict}", if goal < 1e4 { number(goal) } else { rate_name(goal) })
+            });
+            println!("| {case} | {} | {value} | {more} | {ratio} | {goal} |", side.name);
         }
     }
 }
 
-/// Measures all rows round by round, and prints them as a table in Markdown.
+/// Measures all rows, and prints them as a table in Markdown. A run that several rows have is measured once in a round.
 pub(crate) fn run(rows: &mut [Row], options: &Options) {
     for round in 0..options.rounds {
+        eprintln!("round {} of {}", round + 1, options.rounds);
+        let mut measured: Vec<(Run, Result<Figures, String>)> = Vec::new();
         for row in rows.iter_mut() {
+            let mut sides: Vec<_> = row.sides.iter_mut().collect();
             // Alternates who goes first, so that nobody always runs on the warmer machine.
-            let figure = row.figure.0;
-            if round % 2 == 0 {
-                row.sides.iter_mut().for_each(|side| side.measure(figure));
-            } else {
-                row.sides.iter_mut().rev().for_each(|side| side.measure(figure));
+            if round % 2 == 1 {
+                sides.reverse();
+            }
+            for side in sides {
+                let known = measured.iter().find(|(run, _)| *run == side.run).map(|(_, result)| result.clone());
+                let result = known.unwrap_or_else(|| side.run.measure(options.time));
+                measured.push((side.run.clone(), result.clone()));
+                side.rounds.push(result);
             }
         }
     }
     println!(
-        "\nMedians of all rounds. The ratio is that of ucrpc to the other side in one round, [smallest..largest].\n"
+        "\nMedians of all rounds. The ratio is that of ucrpc to the other side in one round, [smallest..largest]."
     );
-    println!("| case | ucrpc | compared with | | ratio | goal | |\n|---|---:|---|---:|---|---|---|");
+    println!("CPU time and context switches are those of both processes, for one call.\n");
+    println!("| case | side | figure | p50 us | p99 us | CPU us | switches | ratio | goal |");
+    println!("|---|---|---:|---:|---:|---:|---:|---|---|");
     rows.iter().for_each(Row::print);
     println!();
     for (row, side) in rows.iter().flat_map(|row| row.sides.iter().map(move |side| (row, side))) {
-        if let Some(error) = &side.failed {
-            let missing = side.rounds.iter().filter(|round| round.is_none()).count();
-            println!("not measured in {missing} of {} rounds: {}, {}: {error}", side.rounds.len(), row.name, side.name);
+        let missing = side.each(row.figure.0).filter(Option::is_none).count();
+        if missing > 0 {
+            let error = side.rounds.iter().find_map(|round| round.as_ref().err());
+            let error = error.map_or("nothing was counted in this time", String::as_str);
+            println!("not measured in {missing} of {} rounds: {}, {}: {error}", options.rounds, row.name, side.name);
         }
     }
 }

@@ -124,7 +124,7 @@ fn run(row: &str) -> ! {
     };
     let shape: Shape = shape.parse().expect("a shape");
     let [in_flight, size] = [in_flight, size].map(|number| number.parse::<usize>().expect("a number"));
-    assert!((CALLS / 2).is_multiple_of(in_flight), "the calls in flight must divide {}", CALLS / 2);
+    assert_eq!(CALLS / 2 % in_flight, 0, "the calls in flight must divide {}", CALLS / 2);
 
     // With one CPU, each runtime has one worker, and each of the default sets has one dispatcher.
     let mut cpu = CpuSet::new();
@@ -134,9 +134,11 @@ fn run(row: &str) -> ! {
         // Spinning would count time, and not work.
         set.expect("the dispatchers start").any().set_wait_policy(WaitPolicy::Event);
     }
-    shape.start_logging();
+    if shape == Shape::Usual {
+        tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+    }
     let [of_server, of_client] = [(); 2].map(|()| tokio::runtime::Runtime::new().expect("a runtime"));
-    let server = of_server.block_on(async { program::serve(shape, transport) });
+    let server = of_server.block_on(async { program::serve(shape, transport, None) });
     of_client.block_on(async {
         let caller = Caller::connect(shape, transport, &server.address().to_string(), None).await;
         let (mut callers, payload) = (vec![caller; in_flight], Bytes::from(vec![7; size]));

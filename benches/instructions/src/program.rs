@@ -10,7 +10,8 @@ use std::{
 
 use tokio::sync::{Mutex, mpsc, oneshot};
 use ucrpc::{
-    Bytes, CallContext, Channel, ClientInterceptor, Dispatcher, Server, ServerInterceptor, Status, Streaming,
+    Bytes, CallContext, Channel, ClientInterceptor, Dispatcher, Server, ServerInterceptor, SharedBuf, Status,
+    Streaming,
     raw::{client::RawCall, streaming::StreamSender},
 };
 
@@ -27,6 +28,8 @@ use proto::{
 /// Long enough for a busy machine and valgrind.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+const BLOCK: usize = 1 << 20;
+
 /// Which features the program uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Shape {
@@ -41,6 +44,10 @@ pub(crate) enum Shape {
     Attachment,
     /// Each caller has a stream in both directions. It sends a message, and awaits the echo.
     Stream,
+    /// The server measures the latency of each call.
+    Measured,
+    /// The response has an attachment of [`BLOCK`] bytes from a `SharedBuf`, as a cache of blocks would have it.
+    Block,
 }
 
 impl FromStr for Shape {
@@ -53,16 +60,9 @@ impl FromStr for Shape {
             "waiting" => Ok(Self::Waiting),
             "attachment" => Ok(Self::Attachment),
             "stream" => Ok(Self::Stream),
-            _ => Err(format!("{name} is none of bare, usual, waiting, attachment and stream")),
-        }
-    }
-}
-
-impl Shape {
-    /// Installs the subscriber, if this shape has one. Call it once in each process.
-    pub(crate) fn start_logging(self) {
-        if self == Self::Usual {
-            tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+            "measured" => Ok(Self::Measured),
+            "block" => Ok(Self::Block),
+            _ => Err(format!("{name} is none of bare, usual, waiting, attachment, stream, measured and block")),
         }
     }
 }
@@ -89,12 +89,14 @@ struct Service {
     shape: Shape,
     calls: Mutex<u64>,
     task: mpsc::UnboundedSender<oneshot::Sender<()>>,
+    block: Bytes,
 }
 
 impl Echo for Service {
     async fn echo(&self, cx: &mut CallContext, request: Payload) -> Result<Payload, Status> {
         match self.shape {
-            Shape::Bare | Shape::Stream => {}
+            Shape::Bare | Shape::Stream | Shape::Measured => {}
+            Shape::Block => cx.set_attachment(self.block.clone()),
             Shape::Usual => {
                 cx.metadata().get("tenant").ok_or_else(|| Status::not_found("the call names no tenant"))?;
                 *self.calls.lock().await += 1;
@@ -117,22 +119,29 @@ impl Echo for Service {
     }
 }
 
-/// Starts a server on the loopback interface, for the transport `tcp`, `shm` or `ucx`. It needs a tokio runtime.
-pub(crate) fn serve(shape: Shape, transport: &str) -> Server {
+/// Starts a server on the loopback interface, on the dispatcher `on` or on the default ones.
+///
+/// The transport is `tcp`, `ucx`, `auto`, or `shm`, which is `auto` once it has changed to shared memory.
+pub(crate) fn serve(shape: Shape, transport: &str, on: Option<&Dispatcher>) -> Server {
     let (task, mut questions) = mpsc::unbounded_channel::<oneshot::Sender<()>>();
-    tokio::spawn(async move {
-        while let Some(question) = questions.recv().await {
-            _ = question.send(());
-        }
-    });
-    // Programs get shared memory by default, from `auto://`.
-    let scheme = if transport == "shm" { "auto" } else { transport };
-    let service = EchoServer::new(Service { shape, calls: Mutex::new(0), task });
-    let mut server = Server::builder().service(service).listen(format!("{scheme}://127.0.0.1:0"));
-    if shape == Shape::Usual {
-        server = server.interceptor(CountCalls::default()).protocol(ucrpc_http::Http::new()).measure_latency(true);
+    if shape == Shape::Waiting {
+        tokio::spawn(async move {
+            while let Some(question) = questions.recv().await {
+                _ = question.send(());
+            }
+        });
     }
-    server.start().expect("the server starts")
+    let block = (shape == Shape::Block).then(|| SharedBuf::new(BLOCK).and_then(SharedBuf::freeze).expect("memory"));
+    let service = EchoServer::new(Service { shape, calls: Mutex::new(0), task, block: block.unwrap_or_default() });
+    let scheme = if transport == "shm" { "auto" } else { transport };
+    let mut server = Server::builder().service(service).listen(format!("{scheme}://127.0.0.1:0"));
+    if let Some(on) = on {
+        server = server.on(on);
+    }
+    if shape == Shape::Usual {
+        server = server.interceptor(CountCalls::default()).protocol(ucrpc_http::Http::new());
+    }
+    server.measure_latency(matches!(shape, Shape::Usual | Shape::Measured)).start().expect("the server starts")
 }
 
 /// Makes one call at a time. Its clones share its channel.
@@ -161,7 +170,7 @@ impl Caller {
         let channel = channel.connect().await.expect("the channel connects");
         let expected = if transport == "shm" { "shared memory" } else { transport };
         let start = Instant::now();
-        while !channel.transports().iter().any(|name| name.starts_with(expected)) {
+        while transport != "auto" && !channel.transports().iter().any(|name| name.starts_with(expected)) {
             assert!(start.elapsed() < TIMEOUT, "the channel uses {:?}, and not {expected}", channel.transports());
             _ = EchoClient::new(channel.clone()).echo(Payload::default()).await;
         }
@@ -172,7 +181,12 @@ impl Caller {
     pub(crate) async fn echo(&mut self, payload: Bytes) -> Result<usize, Status> {
         let request = |bytes| Payload { bytes };
         Ok(match self.shape {
-            Shape::Bare | Shape::Waiting => self.client.echo(request(payload)).await?.bytes.len(),
+            Shape::Bare | Shape::Waiting | Shape::Measured => self.client.echo(request(payload)).await?.bytes.len(),
+            Shape::Block => {
+                let response = self.client.echo(request(payload)).await?;
+                assert_eq!(response.attachment().len(), BLOCK);
+                response.bytes.len()
+            }
             Shape::Usual => {
                 let call = self.client.echo(request(payload)).timeout(TIMEOUT / 2);
                 call.metadata("tenant", "acme-prod").metadata("request-id", "0123456789abcdef").await?.bytes.len()

@@ -50,7 +50,7 @@ pub(crate) async fn connect(address: &str) -> Client {
     client
 }
 
-impl super::Echo for Client {
+impl crate::echo::Echo for Client {
     async fn echo(&mut self, payload: bytes::Bytes) -> usize {
         let mut request = self.0.echo_request();
         request.get().set_payload(&payload);

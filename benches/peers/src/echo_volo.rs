@@ -2,8 +2,10 @@
 
 use std::net::SocketAddr;
 
-use pilota::Bytes;
+use pilota::{Bytes, FastStr};
 use volo::net::incoming::DefaultIncoming;
+
+use crate::echo::{REQUEST_ID, TENANT, TIMEOUT, count_call};
 
 mod generated {
     #![allow(warnings, clippy::all)]
@@ -18,6 +20,11 @@ impl Echo for Service {
     async fn echo(&self, payload: Bytes) -> Result<Bytes, volo_thrift::ServerError> {
         Ok(payload)
     }
+
+    async fn usual(&self, payload: Bytes, tenant: FastStr, _: FastStr) -> Result<Bytes, volo_thrift::ServerError> {
+        count_call(&tenant).await;
+        Ok(payload)
+    }
 }
 
 pub(crate) async fn serve() {
@@ -27,15 +34,27 @@ pub(crate) async fn serve() {
 }
 
 #[derive(Clone)]
-pub(crate) struct Client(EchoClient);
-
-pub(crate) async fn connect(address: &str) -> Client {
-    let address: SocketAddr = address.parse().expect("an address");
-    Client(EchoClientBuilder::new("echo").address(address).build())
+pub(crate) struct Client {
+    client: EchoClient,
+    is_usual: bool,
 }
 
-impl super::Echo for Client {
+pub(crate) async fn connect(address: &str, is_usual: bool) -> Client {
+    let address: SocketAddr = address.parse().expect("an address");
+    let mut client = EchoClientBuilder::new("echo").address(address);
+    if is_usual {
+        client = client.rpc_timeout(Some(TIMEOUT));
+    }
+    Client { client: client.build(), is_usual }
+}
+
+impl crate::echo::Echo for Client {
     async fn echo(&mut self, payload: Bytes) -> usize {
-        self.0.echo(payload).await.expect("a response").len()
+        let response = if self.is_usual {
+            self.client.usual(payload, FastStr::from_static_str(TENANT), FastStr::from_static_str(REQUEST_ID)).await
+        } else {
+            self.client.echo(payload).await
+        };
+        response.expect("a response").len()
     }
 }
