@@ -26,4 +26,5 @@ mod sleep;
 mod spin;
 pub(crate) mod tasks;
 pub(crate) mod tokio;
+mod waits;
 mod workers;

@@ -18,7 +18,11 @@ use std::{
 
 use crate::{
     WaitPolicy,
-    driver::{core::Core, spin::Spin, tasks::Tasks},
+    driver::{
+        core::Core,
+        tasks::Tasks,
+        waits::{Next, Waits},
+    },
     event::{
         poller::Key,
         standby::{Standby, WakeReason},
@@ -35,9 +39,6 @@ const LEASE: Duration = Duration::from_millis(1);
 
 /// How long a caller that has work goes on before the other tasks of its thread get their turn.
 pub(super) const TIME_SLICE: Duration = Duration::from_micros(25);
-
-/// How many calls leave the loop to its thread after an executor has failed to run a leader within the lease.
-const PAUSE_AFTER_STALL: u32 = 1024;
 
 /// How many more turns a caller runs for work that is left when it has its answer.
 const LAST_TURNS: usize = 4;
@@ -85,7 +86,7 @@ impl Lender {
             shared: io.shared.clone(),
             standby: standby.clone(),
             ready: ReadyTasks::NONE,
-            spin: Spin::default(),
+            waits: Waits::default(),
             lease_ends: io.now,
             is_watched: true,
             was_borrowed: false,
@@ -109,7 +110,7 @@ impl Lender {
         if woken == WakeReason::Timer {
             signals.is_wanted.store(false, Relaxed);
             if has_no_leader {
-                signals.pause.store(PAUSE_AFTER_STALL, Relaxed);
+                signals.pause.store(lent.waits.pause(), Relaxed);
             }
         }
         with_ready(|ready| ready.arrived.append(&mut lent.ready.arrived));
@@ -126,7 +127,7 @@ pub(super) struct Lent {
     standby: Arc<Standby>,
     /// The portable protocols that have frames. It never has tasks.
     ready: ReadyTasks,
-    spin: Spin,
+    waits: Waits,
     lease_ends: Instant,
     /// The poller's edges wake the thread.
     is_watched: bool,
@@ -182,7 +183,7 @@ impl Lent {
         let WaitPolicy::Adaptive { spin: budget } = self.shared.wait_policy() else { return Outcome::NeedsThread };
         self.renew(expected.now);
         self.shared.wake.wake_up();
-        let Self { core, shared, ready, spin, .. } = self;
+        let Self { core, shared, ready, waits, .. } = self;
         let _marked = Marked::new(shared, ready);
         let has_sent = {
             let core = &mut *core.borrow_mut();
@@ -197,35 +198,39 @@ impl Lent {
             if needs_thread(shared) || handover.is_reclaimed() {
                 break Outcome::NeedsThread;
             }
-            if spin.idle > 0 && (worked || has_read) {
+            if (worked || has_read) && waits.found_work() {
                 shared.counters.spin_hits.add(1);
-                spin.found_work();
-                spin.end();
             }
             if !is_pending {
                 break Outcome::Done;
             }
-            // The leaders of other dispatchers may have requests to send, too.
-            if has_read || (has_sent && expected.only.is_none()) {
+            // The leaders of other dispatchers may have requests to send, or answers to read.
+            let is_shared = expected.only.is_none();
+            if has_read || (has_sent && is_shared) {
                 break Outcome::Yield;
             }
-            let io = &mut core.borrow_mut().io;
-            if worked || !io.hot.is_empty() {
-                io.now = Instant::now();
-            }
+            let (io, now) = (&mut core.borrow_mut().io, Instant::now());
+            io.now = now;
             if !worked {
-                spin.idle += 1;
-                if io.peer_needs_core || spin.is_over(io.now, budget) {
-                    handover.signals().pause.store(spin.take_pause(), Relaxed);
+                let pause = match waits.idle(now, budget, is_shared || io.peer_needs_core) {
+                    Next::Spin => None,
+                    Next::YieldCore => {
+                        std::thread::yield_now();
+                        waits.yielded(now.elapsed())
+                    }
+                    Next::GiveBack(pause) => Some(pause),
+                };
+                if let Some(pause) = pause {
+                    handover.signals().pause.store(pause, Relaxed);
                     break Outcome::Idle;
                 }
-                std::hint::spin_loop();
-            } else if io.now > expected.now + TIME_SLICE {
+            }
+            if (is_shared && !worked) || (worked && now > expected.now + TIME_SLICE) {
                 break Outcome::Yield;
             }
         };
-        spin.end();
         if outcome == Outcome::Done {
+            waits.reset();
             for _ in (0..LAST_TURNS).take_while(|_| core.borrow().has_queued_work()) {
                 turn(core, shared);
             }
@@ -254,6 +259,7 @@ impl Loop for Box<Lent> {
 
     fn borrow(&mut self) {
         self.was_borrowed = true;
+        self.waits.reset();
         self.renew(Instant::now());
         self.watch(false);
     }

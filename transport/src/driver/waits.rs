@@ -1,0 +1,128 @@
+//! How a caller with a borrowed loop waits, and when callers leave the loop to its thread instead.
+//!
+//! Unlike a dispatcher's thread (`spin.rs`), a caller cannot sleep without making its answer cross threads. So it offers its core to
+//! other threads while it spins, since one of them may be the server. That is expensive only if a thread keeps the core.
+
+use std::time::{Duration, Instant};
+
+/// A lone caller spins for this long before it first offers its core. Most answers over shared memory are there by then.
+const YIELD_AFTER: Duration = Duration::from_micros(5);
+
+/// A yield that takes longer has run another thread.
+const SWITCHED: Duration = Duration::from_micros(3);
+
+/// A yield that takes longer has cost more than many calls can save.
+const STALLED: Duration = Duration::from_millis(1);
+
+/// After this many waits in a row that spun for nothing, callers pause.
+const MISSES: u32 = 4;
+
+/// How many calls a pause lasts. It grows fourfold each time, until [`HITS`] waits between two pauses have paid.
+const PAUSE: std::ops::RangeInclusive<u32> = 64..=16_384;
+const HITS: u32 = 64;
+
+/// What a caller does after a turn without work.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Next {
+    Spin,
+    YieldCore,
+    /// Returns the loop, and so many calls will not borrow it.
+    GiveBack(u32),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Waits {
+    /// When the loop last had work, while a caller waits.
+    idle_since: Option<Instant>,
+    /// The last yield has run another thread.
+    shares_core: bool,
+    misses: u32,
+    hits: u32,
+    last_pause: u32,
+}
+
+impl Waits {
+    /// Ends the current wait without judging it.
+    #[inline]
+    pub(super) fn reset(&mut self) {
+        self.idle_since = None;
+    }
+
+    /// Notes a turn with work. Returns true if it has ended a wait.
+    #[inline]
+    pub(super) fn found_work(&mut self) -> bool {
+        let has_waited = self.idle_since.take().is_some();
+        if has_waited {
+            (self.misses, self.hits) = (0, self.hits.saturating_add(1));
+        }
+        has_waited
+    }
+
+    /// Notes a turn without work. `is_crowded` says that other threads are likely to need this core.
+    #[inline]
+    pub(super) fn idle(&mut self, now: Instant, budget: Duration, is_crowded: bool) -> Next {
+        let waited = now.saturating_duration_since(*self.idle_since.get_or_insert(now));
+        if waited >= budget {
+            self.reset();
+            self.misses += 1;
+            Next::GiveBack(if self.misses >= MISSES { self.pause() } else { 0 })
+        } else if is_crowded || self.shares_core || waited >= YIELD_AFTER {
+            Next::YieldCore
+        } else {
+            Next::Spin
+        }
+    }
+
+    /// Notes how long a yield took. Returns the length of a pause, if one begins.
+    pub(super) fn yielded(&mut self, took: Duration) -> Option<u32> {
+        self.shares_core = took > SWITCHED;
+        (took > STALLED).then(|| self.pause())
+    }
+
+    /// Begins a pause, and returns its length. A single miss begins the next one.
+    pub(super) fn pause(&mut self) -> u32 {
+        let longer = if std::mem::take(&mut self.hits) < HITS { self.last_pause * 4 } else { 0 };
+        (self.misses, self.last_pause) = (MISSES - 1, longer.clamp(*PAUSE.start(), *PAUSE.end()));
+        self.last_pause
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BUDGET: Duration = Duration::from_micros(50);
+
+    fn miss(waits: &mut Waits) -> Next {
+        let start = Instant::now();
+        waits.idle(start, BUDGET, false);
+        waits.idle(start + BUDGET, BUDGET, false)
+    }
+
+    #[test]
+    fn a_slow_server_makes_spinning_rare_until_it_is_quick_again() {
+        let mut waits = Waits::default();
+        let pauses = [0, 0, 0, 64, 256, 1024, 4096, 16_384, 16_384].map(Next::GiveBack);
+        assert_eq!(pauses.map(|_| miss(&mut waits)), pauses);
+        for _ in 0..HITS {
+            waits.idle(Instant::now(), BUDGET, false);
+            assert!(waits.found_work() && !waits.found_work());
+        }
+        assert_eq!([(); 4].map(|()| miss(&mut waits)), pauses[..4]);
+    }
+
+    #[test]
+    fn a_caller_yields_at_once_while_that_runs_another_thread_and_pauses_if_it_keeps_the_core() {
+        let (mut waits, start) = (Waits::default(), Instant::now());
+        assert_eq!(
+            [start, start + YIELD_AFTER].map(|now| waits.idle(now, BUDGET, false)),
+            [Next::Spin, Next::YieldCore]
+        );
+        for (took, next) in [(SWITCHED * 2, Next::YieldCore), (Duration::ZERO, Next::Spin)] {
+            assert_eq!(waits.yielded(took), None);
+            waits.found_work();
+            assert_eq!(waits.idle(start, BUDGET, false), next);
+        }
+        assert_eq!([(); 2].map(|()| waits.yielded(STALLED * 3)), [Some(64), Some(256)]);
+    }
+}
