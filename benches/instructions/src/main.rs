@@ -22,22 +22,22 @@ use crate::program::{Caller, Shape};
 
 /// `SHAPE/TRANSPORT/CALLS IN FLIGHT/BYTES`, and the instructions of a call. `ucx` is UCX's posix lane.
 const ROWS: [(&str, u64); 16] = [
-    ("bare/tcp/64/64", 6_380),
-    ("bare/shm/64/64", 6_690),
-    ("bare/ucx/64/64", 10_690),
-    ("bare/tcp/1/64", 11_430),
-    ("bare/shm/1/64", 14_990),
-    ("bare/ucx/1/64", 24_100),
-    ("usual/tcp/64/64", 29_720),
-    ("usual/shm/64/64", 30_360),
-    ("usual/ucx/64/64", 34_000),
-    ("usual/tcp/1/64", 35_370),
-    ("usual/shm/1/64", 39_400),
-    ("usual/ucx/1/64", 48_870),
-    ("waiting/tcp/64/64", 12_400),
-    ("stream/tcp/64/64", 23_070),
-    ("bare/tcp/64/4096", 13_980),
-    ("attachment/tcp/64/4096", 23_650),
+    ("bare/tcp/64/64", 8_170),
+    ("bare/shm/64/64", 8_470),
+    ("bare/ucx/64/64", 12_510),
+    ("bare/tcp/1/64", 13_620),
+    ("bare/shm/1/64", 17_390),
+    ("bare/ucx/1/64", 26_700),
+    ("usual/tcp/64/64", 12_270),
+    ("usual/shm/64/64", 12_610),
+    ("usual/ucx/64/64", 16_570),
+    ("usual/tcp/1/64", 18_530),
+    ("usual/shm/1/64", 22_070),
+    ("usual/ucx/1/64", 32_250),
+    ("waiting/tcp/64/64", 10_950),
+    ("stream/tcp/64/64", 12_900),
+    ("bare/tcp/64/4096", 14_010),
+    ("attachment/tcp/64/4096", 17_280),
 ];
 
 /// How much a row may grow, per cent. Small changes of the compiler and of libc stay below it.
