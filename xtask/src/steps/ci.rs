@@ -184,7 +184,7 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "loom",
-        about: "all interleavings of the queues, the rings of shared memory and the sleep protocol",
+        about: "all interleavings of the queues, the rings of shared memory, the sleep protocol and the hand-over",
         builds: &[
             "CARGO_TARGET_DIR=target/loom RUSTFLAGS='--cfg loom' cargo test -p ucrpc-transport --lib --release -- \
              queue::models:: shm::models::",
