@@ -20,7 +20,7 @@ struct Mirror;
 
 impl echo::echo_server::Echo for Mirror {
     async fn echo(&self, context: &mut CallContext, request: EchoRequest) -> Result<EchoResponse, Status> {
-        let window = str::from_utf8(&request.payload).unwrap().parse().unwrap();
+        let window = std::str::from_utf8(&request.payload).unwrap().parse().unwrap();
         let mut stream = StreamOffer::from_context(context)?.accept(context, StreamConfig::default().window(window))?;
         spawn_local(async move {
             while let Some(Ok(message)) = stream.next().await {

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, process::Command};
 const PLAIN: &str = "anyhow atomic-waker bitflags block-buffer bytes cfg-if cmov const-oid cpufeatures crc32c \
     crossbeam-queue crossbeam-utils crypto-common ctutils digest either errno fastrand flate2 \
     futures-core futures-sink getrandom hmac hybrid-array itertools libc libloading linux-raw-sys \
-    log lz4_flex memchr mio once_cell pin-project-lite proc-macro2 prost prost-derive prost-types \
+    log lz4_flex md-5 memchr mio once_cell pin-project-lite proc-macro2 prost prost-derive prost-types \
     quote rustc-hash rustix sha2 slab snap socket2 syn thiserror thiserror-impl tokio tracing \
     tracing-attributes tracing-core typenum ucrpc ucrpc-rpc ucrpc-transport ucrpc-ucx-sys \
     unicode-ident zlib-rs";
