@@ -317,12 +317,12 @@ fn proof_goes_astray() -> Outcome {
     };
     let relay = Relay::start(port, relay::honest, stale);
     let mut client = Peer::start("client", &[TCP]);
-    let opened = client.connect(&format!("auto://{} prove_timeout_ms=1200", relay.address()));
+    let opened = client.connect(&format!("auto://{} prove_timeout_ms=500", relay.address()));
     assert_eq!((opened.get("transport"), opened.get("reason")), ("tcp", "ProofTimedOut"), "{opened:?}");
     let accepted = server.expect("accepted");
     assert_eq!((accepted.get("transport"), accepted.get("reason")), ("tcp", "ProofTimedOut"), "{accepted:?}");
     println!("client: {}; server: {}", opened.get("text"), accepted.get("text"));
-    assert!((1200..4000).contains(&opened.number("ms")), "{opened:?}");
+    assert!((500..4000).contains(&opened.number("ms")), "{opened:?}");
     crate::wait::eventually("the proof was seen and dropped", || server.stat("stale_messages") > 0);
     client.say(&format!("abort {}", opened.get("id")));
     client.expect("ended");

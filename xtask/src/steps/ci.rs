@@ -102,8 +102,10 @@ pub(super) const STEPS: &[Step] = &[
     Step {
         name: "cluster",
         about: "channels follow a real etcd while servers die, hang and return, and try UCX again after a fallback",
-        needs: &[UCX, ETCD],
-        lines: &["cargo test --workspace --test rpc -- --ignored cluster/"],
+        needs: &[PIP, ETCD],
+        // A handshake that is given up over UCX's tcp lane can trip an assertion of Debian's UCX (docs/rdma.md).
+        lines: &["UCRPC_UCX_LIBRARY=$(sh xtask/scripts/wheels.sh)/1.22/libucx/lib/libucp.so.0 \
+                  cargo test --workspace --test rpc -- --ignored cluster/"],
         ..STEP
     },
     Step {
