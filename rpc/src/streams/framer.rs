@@ -50,7 +50,11 @@ impl Framer for PrpcFramer {
 impl PrpcFramer {
     #[inline(never)]
     fn cut_long(&self, bytes: &[u8]) -> Cut {
-        outline(bytes, &self.limits).map_or_else(|| self.cut_other(bytes), cut_at_body)
+        // An outline does not validate the meta. That must happen before a long head is read.
+        let longest_head = FRAME_HEADER_LEN + self.limits.max_meta_size as usize;
+        let layout =
+            outline(bytes, &self.limits).filter(|layout| layout.body_len == 0 || layout.head_len() <= longest_head);
+        layout.map_or_else(|| self.cut_other(bytes), cut_at_body)
     }
 
     /// Cuts a frame of a stream, or one that is incomplete or invalid. Its reader answers those that it cannot take.
