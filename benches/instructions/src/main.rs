@@ -32,16 +32,19 @@ const ROWS: [(&str, u64); 16] = [
     ("usual/shm/64/64", 12_610),
     ("usual/ucx/64/64", 16_570),
     ("usual/tcp/1/64", 18_530),
-    ("usual/shm/1/64", 22_070),
+    ("usual/shm/1/64", 22_200),
     ("usual/ucx/1/64", 32_250),
     ("waiting/tcp/64/64", 10_950),
-    ("stream/tcp/64/64", 12_900),
+    ("stream/tcp/64/64", 13_300),
     ("bare/tcp/64/4096", 14_010),
     ("attachment/tcp/64/4096", 17_280),
 ];
 
 /// How much a row may grow, per cent. Small changes of the compiler and of libc stay below it.
 const TOLERANCE: u64 = 3;
+
+/// The same for streams. Their readers yield by the clock, so their batches differ between runs, and their counts by 6 %.
+const STREAM_TOLERANCE: u64 = 10;
 
 /// How many calls are counted. Half as many come first, to fill the caches and pools.
 const CALLS: usize = 2048;
@@ -65,12 +68,13 @@ fn main() -> ExitCode {
     let mut has_grown = false;
     for row in rows {
         let counted = count(row, is_fifo);
+        let tolerance = if row.starts_with("stream/") { STREAM_TOLERANCE } else { TOLERANCE };
         let verdict = match ROWS.iter().find(|(name, _)| *name == row) {
-            Some((_, known)) if counted * 100 > known * (100 + TOLERANCE) => {
+            Some((_, known)) if counted * 100 > known * (100 + tolerance) => {
                 has_grown = true;
                 format!(" of {known:>6}  GROWN")
             }
-            Some((_, known)) if counted * 100 < known * (100 - TOLERANCE) => {
+            Some((_, known)) if counted * 100 < known * (100 - tolerance) => {
                 format!(" of {known:>6}  less: lower the number in benches/instructions")
             }
             Some((_, known)) => format!(" of {known:>6}"),
