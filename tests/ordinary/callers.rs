@@ -16,13 +16,14 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::{runtime::Builder, sync::oneshot};
-use ucrpc::{CallContext, Channel, ChannelBuilder, Dispatcher, Server, Status, raw::Place};
+use ucrpc::{CallContext, Channel, ChannelBuilder, Dispatcher, Server, Status, raw::Place, transport::ListenConfig};
 
 use crate::case::{
     Case, EchoRequest, EchoResponse, Over, SHM, TCP, TRANSPORTS, UCX, VERBS, cases,
     echo_client::EchoClient,
     echo_server::{Echo, EchoServer},
 };
+use crate::registration::bed::{far, patient};
 
 pub const CASES: &[Case] = cases! {
     a_waiting_task_reads_the_answers: TRANSPORTS,
@@ -41,13 +42,22 @@ impl Echo for Echoes {
     }
 }
 
+/// In the guest, the server stands for another host, and the handshakes are slow.
 fn serve(over: &Over) -> Server {
-    Server::builder().service(EchoServer::new(Echoes)).listen(over.listen).start().unwrap()
+    let mut server = Server::builder().service(EchoServer::new(Echoes)).listen(over.listen);
+    if over.name == VERBS.name {
+        server = server.on(far()).transport(ListenConfig::default().connection(patient()));
+    }
+    server.start().unwrap()
 }
 
 async fn connect(over: &Over, channel: ChannelBuilder) -> EchoClient {
-    let client = EchoClient::new(channel.timeout(LONG).connect().await.unwrap());
-    while client.echo(request(0)).await.unwrap().stats().transport != over.transport {}
+    let channel = if over.name == VERBS.name { channel.transport(patient()) } else { channel };
+    let (client, begun) = (EchoClient::new(channel.timeout(LONG).connect().await.unwrap()), Instant::now());
+    while client.echo(request(0)).await.unwrap().stats().transport != over.transport {
+        assert!(begun.elapsed() < LONG, "{:?}", client.caller().health());
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
     client
 }
 
@@ -104,8 +114,9 @@ async fn a_waiting_task_reads_the_answers(over: &'static Over) {
 /// With `UCRPC_LONG`, this is the soak of the borrowed loop.
 async fn callers_of_all_kinds_get_their_own_answers(over: &'static Over) {
     let seconds = if std::env::var_os("UCRPC_LONG").is_some() { 60 } else { 2 };
-    let (server, end) = (serve(over), Instant::now() + Duration::from_secs(seconds));
+    let server = serve(over);
     let clients = join_all([(); 3].map(|()| connect(over, Channel::builder(server.address())))).await;
+    let end = Instant::now() + Duration::from_secs(seconds);
     // Callers come and go, so that each kind is sometimes alone.
     let caller = move |client: EchoClient, seed: u64| async move {
         let mut random = fastrand::Rng::with_seed(seed);

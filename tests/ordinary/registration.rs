@@ -2,7 +2,7 @@
 //!
 //! The cases over verbs run in a guest, one at a time and without `CAP_IPC_LOCK`: see `registration` in `xtask/scripts/rdma-guest.sh`.
 
-mod bed;
+pub mod bed;
 
 use std::time::{Duration, Instant};
 

@@ -68,7 +68,7 @@ pub fn far() -> Dispatcher {
     Dispatcher::spawn(config()).expect("a dispatcher")
 }
 
-fn patient() -> ConnectionConfig {
+pub fn patient() -> ConnectionConfig {
     let mut config = ConnectionConfig::default();
     (config.connect_timeout, config.prove_timeout) = (PATIENCE, PATIENCE / 2);
     (config.keepalive, config.frame_timeout) = (None, PATIENCE);
