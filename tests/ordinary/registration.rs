@@ -194,7 +194,13 @@ async fn the_registration_cache_stays_within_the_limit(over: &'static Over) {
         assert!(Instant::now() < deadline, "memory that is no longer sent makes no room");
     }
     assert!(pinned() < before + 18 * MIB, "{} bytes are pinned, {before} at first", pinned());
-    server.connect_over_ucx(&far()).await.echo_intact(&reused).await;
+    // The last slices leave the cache only when they are stale. Until then, a new worker may find no room, and TCP is used.
+    let on = far();
+    while let Some(reason) = server.connect(&on).await.fallback_reason() {
+        assert!(Instant::now() < deadline, "{reason}");
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+    server.connect_over_ucx(&on).await.echo_intact(&reused).await;
 }
 
 async fn a_server_keeps_far_more_than_it_may_lock(over: &'static Over) {
