@@ -93,8 +93,8 @@ pub(crate) async fn brpc_at(address: &Address, tls: Option<Tls>) -> Option<Addre
     (codes.contains(&refusal.code()) && rejects_handshakes(&tcp, tls).await).then_some(tcp)
 }
 
-/// Whether the server closes a connection that begins with ucrpc's handshake. A server of ucrpc speaks brpc's protocol too,
-/// and it also closes a handshake that waits too long for UCX. This one does not start UCX.
+/// Returns true if the server closes a connection that begins with ucrpc's handshake. The probe does not start UCX, because a
+/// server of ucrpc also closes a handshake that waits too long for it.
 async fn rejects_handshakes(tcp: &Address, tls: Option<Tls>) -> bool {
     let Ok(dispatcher) = Dispatcher::spawn(DispatcherConfig::default().ucx(false)) else { return false };
     let opened = dispatcher.connect(tcp, ConnectionConfig::default().tls(tls).connect_timeout(PATIENCE)).await;

@@ -63,7 +63,7 @@ pub(crate) fn encode_attempt<'a>(
     encode_with_options(method, message, options, attempt, timeout_ms, limits)
 }
 
-/// The fields that most frames get by with. The compiler reduces the encoder to them.
+/// Builds a meta with only the common fields, so that the compiler can omit the code for all others.
 #[inline(always)]
 fn usual_meta<'a>(correlation_id: i64, metadata: &'a Metadata, attachment: &Segments) -> RpcMeta<'a> {
     let (user_fields, attachment_size) = (metadata.as_user_fields(), attachment.len() as i64);

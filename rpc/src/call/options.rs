@@ -39,7 +39,7 @@ pub struct RareOptions {
     pub compress: CompressType,
     /// How message and attachment are protected against corruption.
     pub checksum: ChecksumType,
-    /// Whether the checksum also covers the attachment.
+    /// If true, the checksum also covers the attachment.
     pub checksum_attachment: bool,
     /// A number to find this call in logs.
     pub log_id: Option<i64>,

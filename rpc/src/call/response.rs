@@ -20,7 +20,7 @@ pub struct ResponseParts {
     pub compress: CompressType,
     /// How message and attachment are protected against corruption.
     pub checksum: ChecksumType,
-    /// Whether the checksum also covers the attachment.
+    /// If true, the checksum also covers the attachment.
     pub checksum_attachment: bool,
     /// This side's settings of the stream that the call opens, if the handler has accepted it.
     pub stream: Option<StreamSettings>,

@@ -34,7 +34,7 @@ pub(super) struct Extended {
     pub(super) deadline: Deadline,
     pub(super) opens: Option<Opens>,
     pub(super) stream: Option<Arc<StreamCore>>,
-    /// The attempt that runs beside the call's first one.
+    /// A second attempt, sent while the first is still in flight.
     pub(super) hedge: Option<Attempt>,
     /// How long the first request may take before another is sent. `None` after that.
     pub(super) hedge_after: Option<Duration>,

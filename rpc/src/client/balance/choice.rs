@@ -185,7 +185,7 @@ impl Load {
         }
     }
 
-    /// Whether so many nanoseconds are far more than answers take.
+    /// Returns true if `took`, in nanoseconds, is far above the median latency.
     fn is_late(&self, took: f32) -> bool {
         self.median_answer.get() > 0.0 && took > FAILURE * self.median_answer.get()
     }
@@ -263,13 +263,13 @@ impl Load {
         self.begun().saturating_sub(self.in_flight().into())
     }
 
-    /// Whether the server keeps failing, and it is not time to try it again.
+    /// Returns true if the server keeps failing and its next probe is not due yet.
     #[inline]
     pub(crate) fn is_ejected(&self) -> bool {
         self.failures.load(Relaxed) >= EJECT_AFTER && self.timing.load(Relaxed) > 0
     }
 
-    /// Whether the server is ejected, or far slower than the median.
+    /// Returns true if the server is ejected, or far slower than the median.
     #[inline]
     pub(crate) fn is_outlier(&self) -> bool {
         let latency = self.latency.get();

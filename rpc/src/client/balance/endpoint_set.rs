@@ -140,7 +140,7 @@ impl EndpointSet {
         self.snapshot()
     }
 
-    /// Whether a server that was open can take a call now.
+    /// Returns true if a server that the snapshot lists as connected can take a call now.
     #[inline]
     fn is_free(&self, server: &EndpointSnapshot) -> bool {
         let is_open = server.only.as_ref().map_or_else(|| server.subchannels().any_open(), |conn| conn.takes_calls());

@@ -92,7 +92,7 @@ impl ChannelInner {
         if let Found::Down(status) = last { Poll::Ready(Err(status)) } else { Poll::Pending }
     }
 
-    /// Whether a connection is open. Otherwise it starts to connect.
+    /// Returns true if a connection is open. If none is, this starts to connect.
     pub(crate) fn is_ready(self: &Arc<Self>) -> bool {
         let Some(endpoints) = &self.endpoints else {
             let is_open = self.subchannels.any_open();
