@@ -31,7 +31,7 @@ mod watchdog;
 
 pub use self::activity::{Activity, ClientActivity};
 pub use self::builder::{ServeError, ServerBuilder};
-pub use self::calls::{Calls, HeldBytes, NewCall};
+pub use self::calls::{Calls, Delivery, HeldBytes, NewCall};
 pub use self::handle::Server;
 pub use self::histogram::Histogram;
 pub use self::latency::{ErrorCounts, MethodLatency};

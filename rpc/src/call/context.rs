@@ -200,7 +200,7 @@ impl CallContext {
     }
 
     pub(crate) fn headed(method: MethodName, heading: Heading) -> Self {
-        let Heading { protocol, credentials, deadline, metadata, log_id, trace, request_id } = heading;
+        let Heading { protocol, credentials, deadline, metadata, log_id, trace, request_id, is_under_way: _ } = heading;
         let parts = ContextParts {
             protocol: Some(protocol),
             trace: trace.or_else(|| trace_parent::brpc_ids(&metadata)),
@@ -211,6 +211,11 @@ impl CallContext {
             ..ContextParts::default()
         };
         Self { method, deadline, peer: None, extras: LazyBox::new(parts) }
+    }
+
+    /// Returns true if the call has come through [`Calls`](crate::server::Calls).
+    pub(crate) fn has_heading(&self) -> bool {
+        self.protocol.is_some()
     }
 
     /// The protocol that has carried the call: `brpc`, which ucrpc's channels speak, or `grpc` or `http`. Only `brpc`

@@ -24,6 +24,9 @@ pub struct Heading {
     pub trace: Option<Trace>,
     /// The caller's name for the request.
     pub request_id: Option<Arc<str>>,
+    /// Set this if the client may have sent the call before it could learn that the server is stopping. The server then
+    /// accepts it during its grace period, too.
+    pub is_under_way: bool,
 }
 
 /// Shows no credentials.

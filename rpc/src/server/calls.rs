@@ -19,12 +19,12 @@ use super::stats::count;
 use super::turns::Turn;
 use super::unpack;
 use super::unread::Unread;
-use crate::Status;
 use crate::alarm::Alarm;
 use crate::call::{CallContext, Deadline, Heading, Peer, Reply};
 use crate::codec::CompressType;
 use crate::service::{MethodDescriptor, Service};
 use crate::streaming::{Outflow, Piped, Streaming};
+use crate::{Code, Status};
 
 /// Makes the calls that one connection of a [`Protocol`](crate::Protocol) carries. Clones are cheap.
 ///
@@ -65,16 +65,28 @@ impl Calls {
         self.0.server.max_message
     }
 
+    /// The server's [`max_running_bytes`](super::ServerBuilder::max_running_bytes).
+    pub fn max_running_bytes(&self) -> u64 {
+        self.0.server.admission.max_bytes
+    }
+
+    /// Counts a call that the protocol ends before [`NewCall::run`], for example because its message is too long, and
+    /// returns the status. The errors of [`Self::authenticate`], [`Self::accept`] and [`NewCall::run`] are counted already.
+    pub fn refuse(&self, status: Status) -> Status {
+        self.0.server.refusal(status)
+    }
+
     /// Asks the server's authenticator who makes a call. It is asked for each call, because a proxy mixes clients.
     ///
     /// # Errors
     ///
-    /// Why the authenticator has refused the caller, or [`ERPCTIMEDOUT`](crate::Code::ERPCTIMEDOUT).
+    /// Why the authenticator has refused the caller, or [`ERPCTIMEDOUT`](Code::ERPCTIMEDOUT).
     pub async fn authenticate(&self, heading: &Heading) -> Result<Arc<Peer>, Status> {
         let Client { server, peer, dispatcher, .. } = &*self.0;
         let mut peer = peer.clone();
         if let Some(asking) = server.identify(heading.credentials.clone().unwrap_or_default(), &peer, dispatcher) {
-            let identity = self.within(heading.deadline, asking).await?;
+            let verdict = self.within(heading.deadline, async { Ok(asking.await) }).await;
+            let identity = verdict.map_err(|late| self.refuse(late))??;
             Arc::make_mut(&mut peer).set_identity(identity);
         }
         Ok(peer)
@@ -84,11 +96,12 @@ impl Calls {
     ///
     /// # Errors
     ///
-    /// As [`Self::authenticate`]; [`ENOSERVICE`](crate::Code::ENOSERVICE), [`ENOMETHOD`](crate::Code::ENOMETHOD);
-    /// [`ELOGOFF`](crate::Code::ELOGOFF) if the server is stopping.
+    /// As [`Self::authenticate`]; [`ENOSERVICE`](Code::ENOSERVICE), [`ENOMETHOD`](Code::ENOMETHOD);
+    /// [`ELOGOFF`](Code::ELOGOFF) if the server is stopping, unless the call [is under way](Heading::is_under_way).
     pub async fn accept(&self, service: &str, method: &str, heading: Heading) -> Result<NewCall, Status> {
         let peer = self.authenticate(&heading).await?;
-        let found = self.0.server.resolve(service, method)?;
+        let server = &self.0.server;
+        let found = if heading.is_under_way { server.find(service, method) } else { server.resolve(service, method) }?;
         let mut context = CallContext::headed(found.name(service, method), heading);
         context.set_peer(peer);
         Ok(NewCall { calls: self.clone(), method: found.keep(), context })
@@ -98,7 +111,7 @@ impl Calls {
     ///
     /// # Errors
     ///
-    /// The step's, or [`ERPCTIMEDOUT`](crate::Code::ERPCTIMEDOUT) if it has to wait beyond the deadline.
+    /// The step's, or [`ERPCTIMEDOUT`](Code::ERPCTIMEDOUT) if it has to wait beyond the deadline.
     pub async fn within<T>(
         &self,
         deadline: Deadline,
@@ -126,7 +139,7 @@ impl Calls {
     ///
     /// # Errors
     ///
-    /// [`ELIMIT`](crate::Code::ELIMIT) if there is not that much left.
+    /// [`ELIMIT`](Code::ELIMIT) if there is not that much left.
     pub fn hold_request(&self, bytes: usize) -> Result<HeldBytes, Status> {
         let server = &self.0.server;
         let held = HeldBytes { calls: self.clone(), bytes: server.admission.take_bytes(bytes), is_response: false };
@@ -141,7 +154,7 @@ impl Calls {
     ///
     /// # Errors
     ///
-    /// [`ELIMIT`](crate::Code::ELIMIT) if the client has left too much unread and has stopped reading, or all
+    /// [`ELIMIT`](Code::ELIMIT) if the client has left too much unread and has stopped reading, or all
     /// clients together have reached the limit.
     pub fn hold_response(&self, bytes: usize) -> Result<HeldBytes, Status> {
         self.0.unread.check(bytes)?;
@@ -213,18 +226,28 @@ impl NewCall {
     /// # Cancel safety
     ///
     /// Dropping the future cancels the call.
-    pub async fn run(self, mut message: Bytes, how: CompressType) -> Result<Reply, Status> {
+    pub async fn run(self, message: Bytes, how: CompressType) -> Result<Reply, Status> {
+        self.run_to_deliver(message, how).await.map(|(reply, _)| reply)
+    }
+
+    /// As [`Self::run`], for a protocol that may fail to send the reply. The call is counted when its [`Delivery`] ends.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::run`].
+    pub async fn run_to_deliver(self, mut message: Bytes, how: CompressType) -> Result<(Reply, Delivery), Status> {
         let Self { calls, method, context } = self;
         let is_packed = how != CompressType::None;
         if is_packed {
-            message = Box::pin(calls.within(context.deadline(), calls.decompress(how, message))).await?;
+            let unpacked = Box::pin(calls.within(context.deadline(), calls.decompress(how, message))).await;
+            message = unpacked.map_err(|status| calls.refuse(status))?;
         }
         let Client { server, dispatcher, unread, .. } = &*calls.0;
         let is_paced = is_packed && message.len() > unpack::AT_ONCE;
         let (method, deadline, now) = (method.of(server), context.deadline(), Instant::now());
         // Calls wait for their turn only after this, where they count as backlog.
         let mut queued = Some((method.admit(now, deadline, message.len(), |_| Duration::ZERO)?, context, message));
-        let (mut slot, mut turn) = (CallSlot::default(), Turn::default());
+        let (mut slot, mut turn, mut begun) = (CallSlot::default(), Turn::default(), None);
         let mut unanswered = Unanswered { server, called: method.called(), admitted: now, deadline };
         let result = poll_fn(|cx| {
             let _runtime = server.handlers.enter();
@@ -234,6 +257,7 @@ impl NewCall {
                     return None;
                 }
                 if let Some((call, context, message)) = queued.take() {
+                    begun = server.latencies.as_ref().map(|_| Instant::now());
                     let start = || call.start(context, message, &mut ended, cx).map(|call| slot.put(call));
                     if is_paced {
                         unpack::serve(start)
@@ -251,11 +275,56 @@ impl NewCall {
             if let Some((call, ..)) = &mut queued {
                 call.queue(deadline);
             }
-            slot.poll_deadline(deadline, dispatcher, cx).map(|()| Err(slot.expire(server)))
+            let late = slot.poll_deadline(deadline, dispatcher, cx).map(|()| slot.expire(server));
+            late.map(|late| Err(if queued.is_some() { server.refusal(late) } else { late }))
         })
         .await;
         unanswered.deadline = Deadline::NEVER;
+        let reply = result?;
+        let begun = begun.filter(|_| reply.result.is_ok() && reply.context.has_heading());
+        let success =
+            begun.map(|begun| Success { server: server.clone(), called: method.called(), took: begun.elapsed() });
+        Ok((reply, Delivery { success, error: None }))
+    }
+}
+
+/// Keeps a call whose handler has succeeded out of the metrics until its protocol knows whether it can send the response.
+/// Dropping it counts the call as a success. For a reply with an error, it does nothing.
+pub struct Delivery {
+    /// `None` if there is nothing to count.
+    success: Option<Success>,
+    error: Option<Code>,
+}
+
+struct Success {
+    server: Arc<ServerInner>,
+    called: Called,
+    took: Duration,
+}
+
+impl Delivery {
+    /// Counts the call with this result, and returns the result.
+    ///
+    /// # Errors
+    ///
+    /// That of `result`.
+    pub fn end<T>(mut self, result: Result<T, Status>) -> Result<T, Status> {
+        self.error = result.as_ref().err().map(Status::code);
         result
+    }
+}
+
+impl Drop for Delivery {
+    fn drop(&mut self) {
+        if let Some(Success { server, called, took }) = &self.success {
+            server.latencies.iter().for_each(|latencies| latencies.record(*called, *took, self.error));
+        }
+    }
+}
+
+impl fmt::Debug for Delivery {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Delivery").finish_non_exhaustive()
     }
 }
 

@@ -43,6 +43,12 @@ impl ServerInner {
     /// Finds the method of a new call. Refuses the call if the server is stopping.
     pub(crate) fn resolve(self: &Arc<Self>, service: &str, method: &str) -> Result<Method<'_>, Status> {
         self.check_running()?;
+        self.find(service, method)
+    }
+
+    /// Finds the method of a call, even if the server is stopping.
+    #[inline]
+    pub(super) fn find(self: &Arc<Self>, service: &str, method: &str) -> Result<Method<'_>, Status> {
         // A service may look up methods with its own code, which may panic.
         let found = runtime::guard(self, || self.registry.resolve(service, method)).and_then(|found| found);
         let (service, id) = found.map_err(|status| self.refusal(status))?;

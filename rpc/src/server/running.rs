@@ -43,15 +43,16 @@ impl Ending {
         match result {
             Ok(Reply { result: Err(status), .. }) | Err(status) => {
                 status.set_after_handler(handler_ran);
-                self.report(server, Err(status));
+                self.report(server, Err(status), true);
             }
             Ok(_) if self.begun.is_none() => {}
-            Ok(_) => self.report(server, Ok(())),
+            // Other protocols count a success with its `Delivery`.
+            Ok(reply) => self.report(server, Ok(()), !reply.context.has_heading()),
         }
     }
 
     /// Tells the log, the metrics and the interceptors how the call has ended.
-    fn report(&self, server: &ServerInner, result: Result<(), &Status>) {
+    fn report(&self, server: &ServerInner, result: Result<(), &Status>, is_counted: bool) {
         if let Some((status, cause)) = result.err().and_then(|status| Some((status, status.source()?))) {
             // The caller does not get the cause.
             if let Some(left_out) = server.failed_handlers.due(self.called) {
@@ -59,7 +60,7 @@ impl Ending {
             }
         }
         let Some(latency) = self.begun.map(|begun| begun.elapsed()) else { return };
-        if let Some(latencies) = &server.latencies {
+        if let Some(latencies) = server.latencies.as_ref().filter(|_| is_counted) {
             latencies.record(self.called, latency, result.err().map(Status::code));
         }
         if let Some(observed) = &self.observed {
@@ -208,7 +209,7 @@ impl CallSlot {
         let server = call.server.clone();
         let _runtime = server.handlers.enter();
         call.free();
-        call.ending.report(&server, Err(status));
+        call.ending.report(&server, Err(status), true);
         drop(call);
     }
 }
