@@ -141,6 +141,12 @@ pub trait IntoAddress {
     ///
     /// If it cannot be parsed.
     fn into_address(self) -> Result<Address>;
+
+    /// The address as the program wrote it, for channels that know further schemes.
+    #[doc(hidden)]
+    fn address_text(&self) -> Option<&str> {
+        None
+    }
 }
 
 impl IntoAddress for Address {
@@ -159,17 +165,29 @@ impl IntoAddress for &str {
     fn into_address(self) -> Result<Address> {
         self.parse::<Address>()?.with_override()
     }
+
+    fn address_text(&self) -> Option<&str> {
+        Some(self)
+    }
 }
 
 impl IntoAddress for &String {
     fn into_address(self) -> Result<Address> {
         self.as_str().into_address()
     }
+
+    fn address_text(&self) -> Option<&str> {
+        Some(self.as_str())
+    }
 }
 
 impl IntoAddress for String {
     fn into_address(self) -> Result<Address> {
         self.as_str().into_address()
+    }
+
+    fn address_text(&self) -> Option<&str> {
+        Some(self.as_str())
     }
 }
 
