@@ -19,6 +19,8 @@ mod time_slice;
 
 pub(crate) use self::byte_stream::Unsent;
 pub use self::byte_stream::{ByteStream, StreamReader, StreamWriter};
+#[doc(hidden)]
+pub use self::messages::LateMetadata;
 pub use self::messages::{StreamSender, Streaming};
 pub(crate) use self::piped::{Batches, Piped};
 pub use self::piped::{Outflow, Streamed};

@@ -77,6 +77,7 @@ fn decoded<T: Message + Default + 'static>(
 ) -> StreamingCall<Streaming<T>> {
     Box::pin(async move {
         let (response, messages) = started?.await?;
-        Ok(Streaming::decode(messages, decode_response_message).with_response(response))
+        let late = messages.late_metadata();
+        Ok(Streaming::decode(messages, decode_response_message).with_response(response).with_late_metadata(late))
     })
 }

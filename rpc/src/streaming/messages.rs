@@ -11,8 +11,8 @@ use tokio::sync::mpsc;
 use ucrpc_transport::Dispatcher;
 
 use super::time_slice::TimeSlice;
-use crate::call::RawResponse;
 use crate::call::shutdown::Stopping;
+use crate::call::{Metadata, RawResponse};
 use crate::{CallContext, Code, Status};
 
 type Items<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -40,7 +40,19 @@ pub struct Streaming<T> {
     /// `None` after the end.
     items: Option<Items<T>>,
     response: Option<Box<RawResponse>>,
+    late: Option<Arc<LateMetadata>>,
     slice: TimeSlice,
+}
+
+/// Where a channel for gRPC leaves the metadata that arrives after a stream has opened.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct LateMetadata {
+    /// What the server sends before its messages.
+    pub headers: OnceLock<Metadata>,
+    /// What it sends with its status.
+    pub trailers: OnceLock<Metadata>,
 }
 
 impl<T> Streaming<T> {
@@ -51,7 +63,7 @@ impl<T> Streaming<T> {
     ///
     /// The stream is polled where the handler ran, and must not block.
     pub fn new(messages: impl Stream<Item = Result<T, Status>> + Send + 'static) -> Self {
-        Self { items: Some(Box::pin(messages)), response: None, slice: TimeSlice::default() }
+        Self { items: Some(Box::pin(messages)), response: None, late: None, slice: TimeSlice::default() }
     }
 
     /// Passes on what an iterator yields, up to its end or its first error. The iterator must not block.
@@ -105,6 +117,18 @@ impl<T> Streaming<T> {
         self
     }
 
+    /// Names the source of [`Self::headers`] and [`Self::trailers`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_late_metadata(mut self, late: Option<Arc<LateMetadata>>) -> Self {
+        self.late = late;
+        self
+    }
+
+    pub(crate) fn late_metadata(&self) -> Option<Arc<LateMetadata>> {
+        self.late.clone()
+    }
+
     /// The next message. `None` when the messages are complete.
     ///
     /// # Errors
@@ -138,6 +162,18 @@ impl<T> Streaming<T> {
     /// On a client: the response that opened the stream, with its metadata, attachment and statistics.
     pub fn response(&self) -> Option<&RawResponse> {
         self.response.as_deref()
+    }
+
+    /// On a client: the metadata that the server has sent before its messages. In a gRPC call in which both sides stream,
+    /// it may be `None` until the first message has been read.
+    pub fn headers(&self) -> Option<&Metadata> {
+        self.late.as_ref().map_or(self.response().map(|response| &response.metadata), |late| late.headers.get())
+    }
+
+    /// On a client of gRPC: the metadata that the server has sent with its status, once the stream has been read to its end.
+    /// brpc's protocol has no trailers.
+    pub fn trailers(&self) -> Option<&Metadata> {
+        self.late.as_ref()?.trailers.get()
     }
 }
 
