@@ -1,9 +1,9 @@
-//! The decoders of frame headers, stream prefixes and control payloads must not panic. Everything that they accept can
+//! The decoders of frame headers, stream prefixes, batches and control payloads must not panic. Everything that they accept can
 //! be encoded again.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use ucrpc_transport::proto::{control, header};
+use ucrpc_transport::proto::{batch, control, header};
 
 fuzz_target!(|bytes: &[u8]| {
     if let Ok((read, used)) = header::decode(bytes) {
@@ -20,6 +20,13 @@ fuzz_target!(|bytes: &[u8]| {
     {
         assert_eq!(header::encode_prefix(header_len, payload_len), *prefix);
     }
+    let mut records = Vec::new();
+    let unpacked = batch::unpack(&bytes.to_vec().into(), |frame, head| {
+        records.extend([head, frame.len() - head].into_iter().flat_map(|len| (len as u16).to_le_bytes()));
+        records.extend_from_slice(&frame);
+        Ok(())
+    });
+    assert!(bytes.starts_with(&records) && unpacked.is_ok() == (records.len() == bytes.len()));
     if let Ok(id) = control::decode_ping(bytes) {
         assert_eq!(control::encode_ping(id), bytes);
     }

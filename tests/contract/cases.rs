@@ -1,5 +1,6 @@
 //! The contract, case by case; one file per theme.
 
+mod batches;
 mod bytes;
 mod cancel;
 mod close;
@@ -28,6 +29,8 @@ pub enum On {
     Streams,
     /// All backends except `mem`.
     Sockets,
+    /// UCX over any lane.
+    Ucx,
     /// UCX over RDMA devices.
     Verbs,
     /// Those that begin on TCP and move to shared memory or UCX.
@@ -62,6 +65,7 @@ pub fn all() -> impl Iterator<Item = &'static Case> {
     let themes = [
         sizes::CASES,
         order::CASES,
+        batches::CASES,
         flow::CASES,
         planner::CASES,
         close::CASES,

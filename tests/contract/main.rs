@@ -57,6 +57,7 @@ fn is_for(backend: &Backend, case: &Case) -> bool {
         On::All => true,
         On::Streams => backend.is_stream(),
         On::Sockets => backend.has_socket(),
+        On::Ucx => backend.is_ucx(),
         On::Verbs => backend.is_verbs(),
         On::Upgrades => backend.is_ucx() || backend.name == "auto-shm",
     };

@@ -19,6 +19,9 @@ mod certs;
 mod child;
 mod cluster;
 mod codes;
+#[path = "../util/counters.rs"]
+#[expect(dead_code, reason = "this suite only counts sends")]
+mod counters;
 mod echo;
 mod ending;
 mod hostile;
@@ -78,6 +81,7 @@ const TABLE: &[(&[&[Case]], RunsOver)] = &[
     // A proxy can cut these. UCX's own traffic does not pass through it, so `two_process` cuts its links.
     (&[stress::ON_SOCKETS, whole::ON_SOCKETS], |at| ["tcp", "unix"].contains(&at.transport)),
     (&[resilience::ON_AUTO], |at| at.transports().len() > 1),
+    (&[small::OVER_UCX], |at| at.name.starts_with("ucx-")),
     (&[limits::OVER_CM], |at| at.name == "ucx-tcp"),
 ];
 

@@ -10,6 +10,7 @@ use ucrpc::{
 };
 
 use crate::bed::{Bed, Case, cases};
+use crate::counters::Counters;
 use crate::echo::{EchoClient, EchoRequest, EchoResponse, EchoServer, Seen, Service, Way, echo_server::Echo};
 use crate::unary::{bytes_of, request};
 use crate::wait::yield_once;
@@ -21,6 +22,8 @@ pub const CASES: &[Case] = cases![
     small_and_large_calls_fill_the_wire_and_keep_their_order,
     a_call_whose_time_has_run_out_gets_no_handler,
 ];
+
+pub const OVER_UCX: &[Case] = cases![small_calls_share_sends];
 
 /// Runs server and client on this thread.
 fn here(bed: &Bed, server: ServerBuilder, on: RetryOn, test: impl AsyncFnOnce(&Server, &EchoClient)) {
@@ -142,5 +145,36 @@ fn a_call_whose_time_has_run_out_gets_no_handler(bed: &Bed) {
         }
         assert_eq!((server.stats().started, server.stats().limited), (16, 2));
         client.echo(sleeping(0)).timeout(Duration::from_millis(800)).await.expect("it has not waited");
+    });
+}
+
+/// Over verbs, the device counts the sends of both sides. Elsewhere the server counts its own, which are half of them.
+fn small_calls_share_sends(bed: &Bed) {
+    const IN_FLIGHT: u64 = 32;
+    const ROUNDS: u64 = 16;
+    here(bed, counting(|_, _| Ok(())), RetryOn::Never, async |server, client| {
+        let sends = || match std::env::var_os("UCRPC_TEST_RDMA") {
+            Some(_) => Counters::now().sends,
+            None => 2 * server.monitor().connections()[0].stats().ucx_messages_sent,
+        };
+        let (before, (done, mut finished)) = (sends(), tokio::sync::mpsc::channel::<()>(1));
+        for _ in 0..IN_FLIGHT {
+            let (client, done) = (client.clone(), done.clone());
+            let calls = async move {
+                for _ in 0..ROUNDS {
+                    let request = EchoRequest { payload: vec![7; 64].into(), ..EchoRequest::default() };
+                    assert_eq!(client.echo(request).await.unwrap().payload.len(), 64);
+                }
+                done.send(()).await.unwrap();
+            };
+            ucrpc::transport::spawn_local(calls).unwrap();
+        }
+        drop(done);
+        for _ in 0..IN_FLIGHT {
+            finished.recv().await.expect("every caller finishes");
+        }
+        let (sends, calls) = (sends() - before, IN_FLIGHT * ROUNDS);
+        println!("{sends} sends for {calls} calls");
+        assert!((1..=calls / 4).contains(&sends), "{sends} sends for {calls} calls");
     });
 }

@@ -43,7 +43,7 @@ const UNSAFE_TESTS: &[(&str, &str)] = &[
 /// What each room of the transport may name of the others. All may use `lock`.
 const ROOMS: &[(&str, &[&str])] = &[
     ("queue", &["memory::spare"]),
-    ("proto", &["frame", "error", "config", "key"]),
+    ("proto", &["frame", "error", "config", "key", "small"]),
     ("event", &["queue"]),
     ("ucx", &["event", "frame", "error", "config", "memory", "small"]),
     ("tcp", &["event", "frame", "error", "config", "framing", "memory", "plan", "proto::header", "small", "tls"]),

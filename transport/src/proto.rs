@@ -8,6 +8,7 @@
 //! | module | job |
 //! |---|---|
 //! | [`header`] | the header of every native frame, and the prefix that delimits frames on a byte stream |
+//! | [`batch`] | several small frames in one active message |
 //! | [`control`] | the payloads of control frames |
 //! | [`curve`] | the header of Curve's UCX messages (`ucx+cm://`) |
 //! | [`hello`] | the negotiation messages |
@@ -20,6 +21,7 @@
 //! | [`lifecycle`] | closing without losing what was sent |
 
 pub mod auth;
+pub mod batch;
 pub(crate) mod connection;
 pub mod control;
 pub mod credit;

@@ -190,6 +190,8 @@ counters! {
         frames_received,
         /// Bytes of heads and bodies received.
         bytes_received,
+        /// Active messages sent over UCX, control frames included. Small frames share one.
+        ucx_messages_sent,
         /// Frames sent by rendezvous.
         rendezvous_sent,
         /// Frames received by rendezvous.

@@ -11,12 +11,16 @@ use crate::{
     event::poller::Key,
     link::{
         Link,
-        io::{Source, Timer, WorkerSlot},
-        ucx::{incoming::Held, workers::UcxOp},
+        core::ConnCore,
+        io::{Io, Source, Timer, WorkerSlot},
+        ucx::{UcxLink, incoming::Held, workers::UcxOp},
     },
     open::NO_TOKEN,
     outcome::Completion,
-    proto::header::{self, FrameHeader, Kind},
+    proto::{
+        batch,
+        header::{self, FrameHeader, Kind},
+    },
     shared::panics::guard,
     ucx::{EndpointId, Event, WorkerId},
 };
@@ -79,16 +83,40 @@ impl Core {
             let Some(key) = self.io.owner_of(from) else { return self.stale("no such connection") };
             self.guarded(key, |core| core.on_cm_message(key, bytes, data));
         } else if let Ok((header, inline)) = header::decode_with_head(bytes) {
-            let key = Key { index: header.conn, generation: header.generation };
-            self.guarded(key, |core| core.on_ucx_message(worker, key, &header, inline, data));
+            let is_whole = header.kind == Kind::Data && matches!(data, Held::Here(_));
+            self.on_ucx_message(worker, &header, is_whole, |link, core, io| {
+                link.on_message(core, io, (&header, inline), data)
+            });
+        } else if let Some(first) = batch::decode_header(bytes) {
+            self.on_ucx_message(worker, &first, true, |link, core, io| link.on_batch(core, io, &first, data));
         } else if !bytes.is_empty() {
             // An empty one comes from the peer's UCX, which announces an endpoint that the peer has given up.
             self.stale("an undecodable header");
         }
     }
 
+    /// Lets the link of a message `take` it. `is_whole` says that it has nothing but whole data frames.
     #[inline]
-    fn on_ucx_message(&mut self, worker: WorkerId, key: Key, header: &FrameHeader, inline: &[u8], data: Held) {
+    fn on_ucx_message(
+        &mut self,
+        worker: WorkerId,
+        header: &FrameHeader,
+        is_whole: bool,
+        take: impl FnOnce(&mut UcxLink, &mut ConnCore, &mut Io) -> Result<()>,
+    ) {
+        let key = Key { index: header.conn, generation: header.generation };
+        self.guarded(key, |core| core.pass_to_link(worker, key, header, is_whole, take));
+    }
+
+    #[inline]
+    fn pass_to_link(
+        &mut self,
+        worker: WorkerId,
+        key: Key,
+        header: &FrameHeader,
+        is_whole: bool,
+        take: impl FnOnce(&mut UcxLink, &mut ConnCore, &mut Io) -> Result<()>,
+    ) {
         // A connection that is not open yet gets a PROVE or PROVED, or data that overtook the peer's READY.
         if let Some(conn) = self.conns.get(key).filter(|conn| conn.state.is_opening()) {
             if conn.worker().is_some_and(|of| of != worker) {
@@ -106,8 +134,7 @@ impl Core {
         if self.io.in_doubt && link.over_memory {
             self.io.heard_over_memory(link.ep);
         }
-        let is_whole = header.kind == Kind::Data && matches!(data, Held::Here(_));
-        let result = link.on_message(core, &mut self.io, (header, inline), data);
+        let result = take(link, core, &mut self.io);
         if matches!(header.kind, Kind::Data | Kind::Head) {
             core.wake_reader();
         }

@@ -3,6 +3,7 @@
 
 pub(crate) mod incoming;
 pub(crate) mod pairing;
+mod small;
 pub(crate) mod workers;
 
 use std::{collections::VecDeque, sync::Arc};
@@ -10,7 +11,7 @@ use std::{collections::VecDeque, sync::Arc};
 use bytes::{Buf, Bytes, BytesMut};
 
 use crate::{
-    Body, Error, ErrorKind, RecvBuf, Result,
+    Body, Error, ErrorKind, Frame, RecvBuf, Result,
     event::poller::{Edge, Key},
     link::{
         Backend,
@@ -19,6 +20,7 @@ use crate::{
         io::Io,
         receive,
         ucx::incoming::{Headless, Held, Waiting},
+        ucx::small::Batch,
         ucx::workers::{Broken, UcxOp},
     },
     memory::Purpose,
@@ -72,14 +74,15 @@ pub(crate) struct Path {
     max_fetches: u32,
     /// Whether messages arrive through the worker's shared-memory receive queue.
     over_memory: bool,
+    batch: Batch,
 }
 
 impl Path {
-    pub(crate) fn new(lanes: &str, rendezvous_from: u64) -> Self {
+    pub(crate) fn new(lanes: &str, rendezvous_from: u64, peer_reads_batches: bool) -> Self {
         let has = |names: &[&str]| names.iter().any(|name| lanes.contains(name));
         let over_memory = ucx::over_memory(lanes);
         let max_fetches = if over_memory || has(&["cma", "knem"]) { 4 } else { u32::MAX };
-        Self { rendezvous_from, max_fetches, over_memory }
+        Self { rendezvous_from, max_fetches, over_memory, batch: Batch::new(peer_reads_batches, over_memory) }
     }
 }
 
@@ -97,6 +100,7 @@ pub(crate) struct UcxLink {
     /// The handshake may have read what the socket had, including its end. No edge will report that.
     unread: bool,
     pub(crate) numbering: Numbering,
+    batch: Batch,
     pub(crate) inflight: u32,
     pub(crate) fetches: u32,
     pub(crate) max_fetches: u32,
@@ -120,7 +124,7 @@ impl UcxLink {
         source: Key,
         inbox: BytesMut,
         numbering: Numbering,
-        Path { rendezvous_from, max_fetches, over_memory }: Path,
+        Path { rendezvous_from, max_fetches, over_memory, batch }: Path,
     ) -> Self {
         Self {
             ep,
@@ -131,6 +135,7 @@ impl UcxLink {
             over_memory,
             unread: true,
             numbering,
+            batch,
             inflight: 0,
             fetches: 0,
             max_fetches,
@@ -204,7 +209,20 @@ impl UcxLink {
     ) -> Result<()> {
         let mut bytes = [0; MAX_HEADER];
         let len = header.encode(&mut bytes);
-        let send = |worker: &mut Worker, token| worker.send_copy(self.ep, &bytes[..len], parts, token);
+        self.copy_message(core, io, &bytes[..len], parts, done)
+    }
+
+    #[inline]
+    fn copy_message(
+        &mut self,
+        core: &ConnCore,
+        io: &mut Io,
+        header: &[u8],
+        parts: [&[u8]; 2],
+        done: Option<Completion>,
+    ) -> Result<()> {
+        core.shared.counters.ucx_messages_sent.add(1);
+        let send = |worker: &mut Worker, token| worker.send_copy(self.ep, header, parts, token);
         start_send(core, io, self.ep, done, send).map(|token| self.inflight += u32::from(token.is_some()))
     }
 
@@ -225,6 +243,7 @@ impl UcxLink {
         if mode == Mode::Rendezvous {
             core.shared.counters.rendezvous_sent.add(1);
         }
+        core.shared.counters.ucx_messages_sent.add(1);
         let bytes = &bytes[..len + head.len()];
         let send = |worker: &mut Worker, token| worker.send_owned(self.ep, bytes, payload, mode, token);
         start_send(core, io, self.ep, done, send).map(|token| self.inflight += u32::from(token.is_some()))
@@ -243,6 +262,11 @@ impl Outlet for UcxLink {
     #[inline]
     fn put(&mut self, core: &mut ConnCore, io: &mut Io, out: Outgoing, len: u64) -> Result<()> {
         let Outgoing { frame, done } = out;
+        // A tracked frame goes alone, because its completion is that of its message.
+        if done.is_none() && self.batch.takes(len as usize) {
+            return self.collect(core, io, &frame.head, &frame.body.into_bytes().unwrap_or_default());
+        }
+        self.flush(core, io)?;
         let body_len = frame.body.len();
         let mut header = self.numbering.proto.header((body_len > 0).then_some(frame.head.len()), core.credit_due());
         if len <= SMALL {
@@ -275,21 +299,36 @@ impl Outlet for UcxLink {
 }
 
 impl Backend for UcxLink {
-    fn send_now(&mut self, core: &mut ConnCore, io: &mut Io, out: &mut Option<Outgoing>, _: bool) -> Result<()> {
-        send_first(self, core, io, out)
+    fn send_now(&mut self, core: &mut ConnCore, io: &mut Io, out: &mut Option<Outgoing>, more: bool) -> Result<()> {
+        let Some(Outgoing { frame: Frame { head, body: body @ (Body::Empty | Body::Bytes(_)) }, done: None }) = out
+        else {
+            return send_first(self, core, io, out).and_then(|()| self.flush(core, io));
+        };
+        let parts = [&head[..], if let Body::Bytes(body) = body { body } else { &[][..] }];
+        let len = (parts[0].len() + parts[1].len()) as u64;
+        if len > SMALL {
+            return send_first(self, core, io, out);
+        }
+        if self.has_room()? && self.numbering.admit(&core.shared, len) {
+            let more = self.batch.is_burst(io) || more;
+            let sent = self.send_copy(core, io, parts, more);
+            *out = None;
+            return sent;
+        }
+        Ok(())
     }
 
-    fn send_small(&mut self, core: &mut ConnCore, io: &mut Io, head: &[u8], _: bool) -> Result<bool> {
+    fn send_small(&mut self, core: &mut ConnCore, io: &mut Io, head: &[u8], more: bool) -> Result<bool> {
         if !self.has_room()? || !self.numbering.admit(&core.shared, head.len() as u64) {
             return Ok(false);
         }
-        let header = self.numbering.proto.header(None, core.credit_due());
-        self.copy(core, io, &header, [head, &[]], None).map(|()| true)
+        self.send_copy(core, io, [head, &[]], more).map(|()| true)
     }
 
     fn pump(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
         self.retry_quota(core, io)?;
-        send_queued(self, core, io)
+        send_queued(self, core, io)?;
+        self.flush(core, io)
     }
 
     fn control(&mut self, core: &mut ConnCore, io: &mut Io, header: FrameHeader, payload: &[u8]) -> Result<()> {
@@ -300,7 +339,8 @@ impl Backend for UcxLink {
     }
 
     fn all_sent(&self) -> Option<u32> {
-        (self.inflight == 0 && !self.numbering.is_stalled()).then(|| self.numbering.proto.count())
+        let is_idle = self.inflight == 0 && self.batch.is_empty() && !self.numbering.is_stalled();
+        is_idle.then(|| self.numbering.proto.count())
     }
 
     fn waits_for_credit(&self) -> bool {

@@ -14,6 +14,7 @@ use crate::{
     },
     open::{NO_TOKEN, Opened, Opening, Role, Stage, Step, terms::Terms},
     proto::{
+        batch,
         header::{FrameHeader, Kind, MAX_HEADER},
         hello::{Fallback, Message, Ready, Response, UcxInfo},
         negotiate::{self, Policy},
@@ -141,7 +142,8 @@ impl Opening {
         let from = core.config.rendezvous_from.unwrap_or_else(|| ucx::rendezvous_from(&lanes));
         let (peer, here) = stream.addresses();
         let inbox = std::mem::take(&mut self.inbox);
-        let mut link = UcxLink::new(ep, stream, source, inbox, numbering, ucx::Path::new(&lanes, from));
+        let path = ucx::Path::new(&lanes, from, terms.supported_features & batch::FEATURE != 0);
+        let mut link = UcxLink::new(ep, stream, source, inbox, numbering, path);
         link.ready_due = ready_due;
         let info = ConnectionInfo {
             transport: Transport::Ucx(lanes),

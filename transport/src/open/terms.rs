@@ -25,6 +25,7 @@ pub(crate) struct Terms {
     pub(crate) max_message: u64,
     pub(crate) max_head: u32,
     pub(crate) keepalive_ms: u32,
+    pub(crate) supported_features: u64,
 }
 
 impl Terms {
@@ -36,16 +37,16 @@ impl Terms {
 impl From<&ClientHello> for Terms {
     fn from(hello: &ClientHello) -> Self {
         let key = Key { index: hello.conn, generation: hello.generation };
-        let ClientHello { credit, max_message, max_head, keepalive_ms, .. } = *hello;
-        Self { key, credit, max_message, max_head, keepalive_ms }
+        let ClientHello { credit, max_message, max_head, keepalive_ms, supported_features, .. } = *hello;
+        Self { key, credit, max_message, max_head, keepalive_ms, supported_features }
     }
 }
 
 impl From<&Accept> for Terms {
     fn from(accept: &Accept) -> Self {
         let key = Key { index: accept.conn, generation: accept.generation };
-        let Accept { credit, max_message, max_head, keepalive_ms, .. } = *accept;
-        Self { key, credit, max_message, max_head, keepalive_ms }
+        let Accept { credit, max_message, max_head, keepalive_ms, supported_features, .. } = *accept;
+        Self { key, credit, max_message, max_head, keepalive_ms, supported_features }
     }
 }
 

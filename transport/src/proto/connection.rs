@@ -156,8 +156,14 @@ impl Connection {
         Err(Error::new(ErrorKind::Protocol, format!("frame number {seq} is out of order")))
     }
 
-    /// Takes a frame from a wire where they can, or `None` in place of a refused one. Returns the next frame to deliver.
-    /// [`Self::next_frame`] has those behind it.
+    /// Returns true if this frame may be delivered now, on any wire. Otherwise it belongs to [`Self::on_frame`].
+    #[inline]
+    pub(crate) fn accept_in_order(&mut self, seq: u32) -> bool {
+        self.order.accept_in_order(seq)
+    }
+
+    /// Takes a frame from a wire where frames can overtake each other, or `None` in place of a refused one. Returns the next
+    /// frame to deliver. [`Self::next_frame`] has those behind it.
     #[inline]
     pub(crate) fn on_frame(&mut self, seq: u32, frame: Option<Frame>) -> Result<Option<Frame>> {
         if frame.is_some() && self.order.accept_in_order(seq) {

@@ -13,7 +13,10 @@ use crate::{
         ucx::{UcxLink, start_fetch},
     },
     memory::keep,
-    proto::header::{FrameHeader, HeadPlace, Kind},
+    proto::{
+        batch,
+        header::{FrameHeader, HeadPlace, Kind},
+    },
     ucx::Rendezvous,
 };
 
@@ -55,22 +58,18 @@ impl UcxLink {
         (header, inline): (&FrameHeader, &[u8]),
         data: Held,
     ) -> Result<()> {
-        if let Some(credit) = header.credit {
-            core.make_ready(io);
-            self.numbering.proto.give(credit)?;
-        }
+        self.take_credit(core, io, header)?;
         if matches!(data, Held::Rendezvous(_)) {
             core.shared.counters.rendezvous_received.add(1);
         }
         let (connection, seq, len) = (core.key, header.seq, data.len() as usize);
         match (header.kind, data) {
-            (Kind::Data, Held::Here(mut payload)) if header.place == HeadPlace::InPayload => {
+            (Kind::Data, Held::Here(payload)) if header.place == HeadPlace::InPayload => {
                 let head_len = header.head_len.map_or(len, |n| n as usize);
                 if head_len > len {
                     return Err(Error::new(ErrorKind::Protocol, "the head is longer than its message"));
                 }
-                receive::admit_parts(core, head_len, (len - head_len) as u64)?;
-                self.on_body(core, io, seq, payload.split_to(head_len), Held::Here(payload))
+                self.on_whole(core, io, seq, payload, head_len)
             }
             (Kind::Data, Held::Rendezvous(rndv)) if header.head_len.is_none() => {
                 receive::admit_parts(core, len, 0)?;
@@ -91,6 +90,37 @@ impl UcxLink {
             (Kind::Prove | Kind::Proved, _) => Ok(()),
             (kind, Held::Here(payload)) => receive::control(core, io, self, (kind, seq), &payload),
         }
+    }
+
+    /// Handles a batch, whose first frame has the header `first`.
+    #[inline(never)]
+    pub(crate) fn on_batch(&mut self, core: &mut ConnCore, io: &mut Io, first: &FrameHeader, data: Held) -> Result<()> {
+        let Held::Here(payload) = data else { return Err(Error::new(ErrorKind::Protocol, "a batch by rendezvous")) };
+        self.take_credit(core, io, first)?;
+        let mut next = first.seq;
+        batch::unpack(&payload, |frame, head| {
+            let seq = next;
+            next = seq.wrapping_add(1);
+            self.on_whole(core, io, seq, frame, head)
+        })
+    }
+
+    #[inline]
+    fn take_credit(&mut self, core: &mut ConnCore, io: &mut Io, header: &FrameHeader) -> Result<()> {
+        let Some(credit) = header.credit else { return Ok(()) };
+        core.make_ready(io);
+        self.numbering.proto.give(credit)
+    }
+
+    /// Handles a frame whose head and body have arrived in one piece.
+    #[inline(always)]
+    fn on_whole(&mut self, core: &mut ConnCore, io: &mut Io, seq: u32, mut frame: Bytes, head: usize) -> Result<()> {
+        receive::admit_parts(core, head, (frame.len() - head) as u64)?;
+        if head == frame.len() && core.proto.accept_in_order(seq) {
+            core.hand_over_head(frame);
+            return Ok(());
+        }
+        self.on_body(core, io, seq, frame.split_to(head), Held::Here(frame))
     }
 
     /// Handles a body whose head is `inline`, or in a message of its own.
