@@ -6,6 +6,7 @@ mod failover;
 mod lists;
 mod many;
 mod processes;
+mod restarts;
 mod services;
 mod troubles;
 
@@ -31,6 +32,9 @@ const TABLE: &[(&[&[Case]], RunsOver)] = &[
     (&[choice::CASES, lists::CASES, many::CASES, services::CASES, etcd::CASES, troubles::CASES], |at| at.name == "tcp"),
     (&[failover::CASES], |at| at.name == "tcp"),
     (&[choice::EVERYWHERE, processes::EVERYWHERE], |_| true),
+    (&[restarts::ROLLING], |at| ["tcp", "auto-shm"].contains(&at.name)),
+    (&[restarts::PLAIN], |at| ["tcp", "unix"].contains(&at.name)),
+    (&[restarts::ON_TCP], |at| at.name == "tcp"),
     (&[processes::BETWEEN], |at| at.name != "mem"),
     (&[processes::ON_SHARED_MEMORY], |at| at.name == "auto-shm"),
     (&[services::WITH_CONSUL], |at| at.name == "tcp" && std::env::var_os("UCRPC_CONSUL").is_some()),

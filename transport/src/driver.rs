@@ -13,6 +13,7 @@ mod core;
 pub(crate) mod current;
 pub(crate) mod curve;
 pub(crate) mod dial;
+mod drain;
 mod events;
 mod evict;
 mod exit;

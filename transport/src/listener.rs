@@ -120,6 +120,14 @@ impl Listener {
         let _ = self.shared.background.set(dispatcher.shared.clone());
     }
 
+    /// Refuses new clients, and frees the address a moment later. [`Self::accept`] still returns the clients that have
+    /// connected and sent something, and then fails with [`ErrorKind::Closed`]. Silent clients are closed, and handshakes
+    /// have two seconds to finish. Other processes that share the socket get no new clients either.
+    #[doc(hidden)]
+    pub fn drain(&self) {
+        self.shared.drain();
+    }
+
     /// Waits for the next connection, and returns it when it is open.
     ///
     /// # Errors
@@ -175,6 +183,8 @@ impl Drop for Listener {
             let _ = port.close();
         }
         home.command(Command::Unlisten { listener: self.shared.clone() });
+        // The sockets are gone by then, so this only ends the openings.
+        self.shared.drain();
     }
 }
 

@@ -45,6 +45,7 @@ use rustix::{
     io::{Errno, retry_on_intr},
     net::{RecvFlags, SendAncillaryBuffer, SendFlags},
 };
+use socket2::{SockFilter, SockRef};
 
 use crate::{
     error::{Error, Result},
@@ -92,6 +93,21 @@ impl Stream {
         let flags = RecvFlags::PEEK | RecvFlags::DONTWAIT;
         let seen = retry_on_intr(|| rustix::net::recv(self, &mut [0_u8], flags));
         !matches!(seen, Err(Errno::AGAIN))
+    }
+
+    /// Closes both directions, unless there is something to read. Returns true if it did. TCP acknowledges no byte that arrives
+    /// meanwhile or later, so a peer that was just sending can tell that nobody has read it.
+    pub(crate) fn close_if_silent(&self) -> bool {
+        const DROP_ALL: SockFilter = SockFilter::new((libc::BPF_RET | libc::BPF_K) as u16, 0, 0, 0);
+        let socket = SockRef::from(self);
+        // Without the filter, a request could arrive between the next two calls. TCP repeats what it drops.
+        let _ = socket.attach_filter(&[DROP_ALL]);
+        let is_silent = !self.has_data();
+        if is_silent {
+            let _ = self.shutdown(Shutdown::Both);
+        }
+        let _ = socket.detach_filter();
+        is_silent
     }
 
     /// The descriptor of a Unix socket. It keeps its number, so a poller goes on watching it.

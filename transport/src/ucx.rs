@@ -48,7 +48,7 @@ pub(crate) use ids::{EndpointId, WorkerId};
 pub(crate) use lanes::possible;
 pub(crate) use lent::Rendezvous;
 pub(crate) use op::{Mode, Payload, Sent};
-pub(crate) use sockets::{nothing_arrived, unanswered};
+pub(crate) use sockets::{bytes_sent, nothing_arrived, unanswered};
 pub(crate) use worker::{Armed, OnlyClosing, Worker, parked_workers};
 
 /// Largest AM header to send or accept, bytes. UCX's own limit depends on the lanes (8.1 KiB here). UCX does not check

@@ -153,18 +153,24 @@ fn close(listener: &Listening) {
     *listener.lock() = None;
 }
 
-/// Accepts connections until the server stops or the listener ends. Runs on the listener's dispatcher.
+/// Accepts connections until the listener ends or the server has stopped. Runs on the listener's dispatcher.
+///
+/// A server that drains still serves the clients that have connected, so that their requests get an answer.
 async fn accept(monitor: Monitor, protocols: Protocols, mut ticket: Ticket, listening: Arc<Listening>) {
     let server = &monitor.server;
     std::future::poll_fn(|cx| {
         ticket.note(cx);
         loop {
-            let mut listener = listening.lock();
-            let Some(listener) = listener.as_mut().filter(|_| server.life.phase() == ServerPhase::Running) else {
+            let (mut listener, phase) = (listening.lock(), server.life.phase());
+            let Some(listener) = listener.as_mut().filter(|_| phase < ServerPhase::Stopped) else {
                 return Poll::Ready(());
             };
+            if phase == ServerPhase::Draining {
+                listener.drain();
+            }
             match listener.poll_accept(cx) {
                 Poll::Pending => return Poll::Pending,
+                Poll::Ready(Err(_)) if phase == ServerPhase::Draining => return Poll::Ready(()),
                 Poll::Ready(Err(error)) => {
                     log!(error, %error, address = %listener.local_address(), "the listener ended");
                     return Poll::Ready(());

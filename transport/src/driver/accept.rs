@@ -36,6 +36,10 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// How often the log says that it does.
 const WARN_EVERY: Duration = Duration::from_secs(10);
 
+/// How long a TCP socket stays open after it has begun to refuse new clients. Those whose TCP handshake is under way count as
+/// connected and may be sending already, so this has to cover a round trip.
+const LAST_CLIENTS: Duration = Duration::from_millis(20);
+
 /// How many connections to accept per turn.
 const ACCEPTS_PER_TURN: usize = 64;
 
@@ -49,11 +53,13 @@ pub(crate) struct Listening {
     exhausted: Option<Instant>,
     /// When the log last said so.
     warned: Option<Instant>,
+    /// When the listener drains, the socket is closed as soon as its queue is empty after this time.
+    closes_at: Option<Instant>,
 }
 
 impl Listening {
     pub(crate) fn new(shared: Arc<ListenerShared>, socket: ListenSocket) -> Self {
-        Self { shared, socket, source: None, timer: None, exhausted: None, warned: None }
+        Self { shared, socket, source: None, timer: None, exhausted: None, warned: None, closes_at: None }
     }
 
     pub(crate) fn shared(&self) -> &Arc<ListenerShared> {
@@ -103,7 +109,38 @@ impl Core {
         }
     }
 
+    /// Begins to close the sockets and openings that this dispatcher has of a listener that drains.
+    pub(crate) fn drain(&mut self, shared: &Arc<ListenerShared>) {
+        for key in self.listener_keys(shared) {
+            let Some(listening) = self.listeners.get_mut(key) else { continue };
+            if let ListenSocket::Stream(listener) | ListenSocket::Shm(listener) = &listening.socket {
+                listener.refuse_new();
+                let pause = listener.local_addr().map_or(Duration::ZERO, |_| LAST_CLIENTS);
+                listening.closes_at = Some(if pause.is_zero() { self.io.now } else { Instant::now() + pause });
+                self.accept(key);
+            } else {
+                self.close_drained(key, shared);
+            }
+        }
+        self.hurry_openings(shared);
+    }
+
+    fn close_drained(&mut self, key: Key, shared: &Arc<ListenerShared>) {
+        self.close_socket(key);
+        if self.listener_keys(shared).next().is_none() {
+            shared.one_less_pending();
+        }
+    }
+
     pub(crate) fn end_listener(&mut self, key: Key, error: Error) {
+        let Some(listening) = self.listeners.get(key) else { return };
+        // Without its Unix socket, a listener goes on over TCP.
+        let ended = (!matches!(listening.socket, ListenSocket::Shm(_))).then(|| listening.shared.clone());
+        self.close_socket(key);
+        ended.into_iter().for_each(|shared| shared.close(error.clone()));
+    }
+
+    fn close_socket(&mut self, key: Key) {
         let Some(listening) = self.listeners.remove(key) else { return };
         if let Some(source) = listening.source {
             self.io.sources.remove(source);
@@ -112,9 +149,7 @@ impl Core {
             self.io.timers.cancel(timer);
         }
         match listening.socket {
-            ListenSocket::Stream(listener) => self.io.poller.remove(&listener),
-            // Without it, the listener goes on over TCP.
-            ListenSocket::Shm(listener) => return self.io.poller.remove(&listener),
+            ListenSocket::Stream(listener) | ListenSocket::Shm(listener) => self.io.poller.remove(&listener),
             ListenSocket::Cm(listener) => {
                 if let Some(engine) = self.io.engine(listener.worker()) {
                     engine.worker.close_listener(listener);
@@ -122,7 +157,6 @@ impl Core {
             }
             ListenSocket::Mem => {}
         }
-        listening.shared.close(error);
         self.count_listeners();
     }
 
@@ -155,7 +189,7 @@ impl Core {
             }
             let mut one = 1;
             let end = listener.accept(&mut one, &mut |stream| {
-                shared.handshakes.fetch_add(1, Ordering::AcqRel);
+                shared.handshake_begins();
                 streams.push(stream);
             });
             budget -= 1;
@@ -166,9 +200,11 @@ impl Core {
         };
         let since = listening.exhausted.unwrap_or(self.io.now);
         listening.exhausted = matches!(end, Ok(AcceptEnd::Exhausted(_))).then_some(since);
+        let left = listening.closes_at.map(|at| at.saturating_duration_since(self.io.now));
         match end {
-            Ok(AcceptEnd::Drained) => {}
             Ok(AcceptEnd::Budget) => self.accept_later(key, Duration::ZERO),
+            Ok(_) if left == Some(Duration::ZERO) => self.close_drained(key, &shared),
+            Ok(AcceptEnd::Drained) => left.into_iter().for_each(|left| self.accept_later(key, left)),
             Ok(AcceptEnd::Exhausted(error)) => {
                 if listening.warned.is_none_or(|at| self.io.now >= at + WARN_EVERY) {
                     listening.warned = Some(self.io.now);

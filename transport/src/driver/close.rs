@@ -154,7 +154,7 @@ impl Core {
     pub(crate) fn end(&mut self, key: Key, error: Error) {
         let Some(conn) = self.conns.get_mut(key) else { return };
         if conn.core.shared.end().is_none() || conn.core.proto.leaves_at().is_none() {
-            let (counters, opening) = (&self.io.shared.counters, conn.state.is_opening());
+            let (counters, opening, error) = (&self.io.shared.counters, conn.state.is_opening(), conn.explain(error));
             // The client of a server that shares memory leaves the TCP connection when that works.
             counters.handshakes_failed.add(u64::from(opening && error.kind() != ErrorKind::PeerClosed));
             if !error.kind().is_orderly() {
@@ -185,9 +185,10 @@ impl Core {
             self.io.sources.remove(source);
         }
         if let Some((handle, listener)) = conn.core.accepted.take() {
-            if is_handshake {
-                listener.handshake_over();
+            if !is_handshake {
+                listener.unpark();
             }
+            listener.handshake_over();
             drop(handle);
         }
         conn.core.queue.close();
@@ -200,7 +201,7 @@ impl Core {
         let Some(conn) = self.conns.get_mut(key) else { return };
         conn.core.timer = None;
         if conn.state.is_opening() {
-            if !self.park(key) {
+            if !self.dismiss(key) && !self.park(key) {
                 self.opening_step(key, |opening, core, io| opening.on_timeout(core, io));
             }
             return;

@@ -1,6 +1,6 @@
 //! A connection in its dispatcher's table, opening or open.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::{
     Error,
@@ -8,6 +8,12 @@ use crate::{
     open::Opening,
     ucx::{EndpointId, WorkerId},
 };
+
+/// When a listener drains, a client that has just connected has this long to send its first bytes.
+const FIRST_BYTES: Duration = Duration::from_millis(100);
+
+/// When a listener drains, handshakes have this long to finish. A stalled one must not hold up a server's shutdown.
+const LAST_HANDSHAKES: Duration = Duration::from_secs(2);
 
 /// What handles a connection's events: its handshake, and then its wire.
 pub(crate) enum State {
@@ -85,10 +91,27 @@ impl Conn {
         Some(self.core.proto.mutual_end().unwrap_or_else(|| link.lost(&self.core)))
     }
 
+    /// Replaces the error of a failed write, if the peer had closed the connection before it received anything.
+    pub(crate) fn explain(&self, error: Error) -> Error {
+        match self.state.link() {
+            Some(Link::Tcp(link)) if error.os_error() == Some(libc::EPIPE) && !self.core.is_accepted => {
+                link.unheard(&self.core).unwrap_or(error)
+            }
+            _ => error,
+        }
+    }
+
+    /// When an opening has to end, because its listener drains.
+    pub(crate) fn dismissed_at(&self) -> Option<Instant> {
+        let (State::Opening(opening), Some((_, listener))) = (&self.state, &self.core.accepted) else { return None };
+        let last = listener.drains_since()? + LAST_HANDSHAKES;
+        Some(if opening.is_silent() { last.min(self.core.last_frame + FIRST_BYTES) } else { last })
+    }
+
     /// When the connection next needs attention.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         match &self.state {
-            State::Opening(opening) => Some(opening.next_deadline()),
+            State::Opening(opening) => self.dismissed_at().into_iter().chain([opening.next_deadline()]).min(),
             State::Open(link) => self.core.proto.leaves_at().or_else(|| {
                 let times = [
                     self.core.proto.next_deadline(link.is_paused()),

@@ -97,7 +97,7 @@ impl Core {
             return false;
         }
         self.io.handshakes -= 1;
-        listener.handshake_over();
+        listener.park();
         true
     }
 

@@ -56,6 +56,8 @@ pub(crate) struct TcpLink {
     in_line: bool,
     /// For protocols without heartbeat.
     pub(crate) answers: Answers,
+    /// The bytes of a client's TLS handshake, which precede the first frame.
+    pub(crate) handshake_len: u64,
 }
 
 /// What the frames of a read leave for later.
@@ -96,7 +98,21 @@ impl TcpLink {
             unread: true,
             in_line: false,
             answers: Answers::default(),
+            handshake_len: 0,
         }
+    }
+
+    /// The error for a foreign protocol's peer that has closed the connection before anything of ours arrived. It has read
+    /// nothing of ours, so callers can safely try another server.
+    pub(crate) fn unheard(&self, core: &ConnCore) -> Option<Error> {
+        let (half, counters) = (self.half.lock(), &core.shared.counters);
+        let has_sent = counters.frames_sent.get() > 0 || !core.queue.is_empty();
+        let is_unheard = match &*self.stream {
+            Stream::Unix(_) => !core.is_accepted && counters.bytes_sent.get() == half.writer.pending(),
+            stream => !half.was_reset && crate::ucx::nothing_arrived(stream, self.handshake_len),
+        };
+        (!self.native && has_sent && is_unheard)
+            .then(|| Error::new(ErrorKind::Refused, "the peer closed the connection before it received anything"))
     }
 
     /// Reads until the socket is empty or the turn's budget is spent. Returns whether any data arrived.
@@ -325,13 +341,7 @@ impl Backend for TcpLink {
         if self.native {
             return lost();
         }
-        // If the peer closed before anything of ours arrived, it has read nothing of ours, and callers can safely try
-        // another server.
-        let has_sent = core.shared.counters.frames_sent.get() > 0 || !core.queue.is_empty();
-        if has_sent && crate::ucx::nothing_arrived(&*self.stream) {
-            return Error::new(ErrorKind::Refused, "the peer closed the connection before it received anything");
-        }
-        Error::new(ErrorKind::PeerClosed, "the peer closed the connection")
+        self.unheard(core).unwrap_or_else(|| Error::new(ErrorKind::PeerClosed, "the peer closed the connection"))
     }
 
     fn has_goodbye(&self) -> bool {

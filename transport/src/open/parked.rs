@@ -8,10 +8,14 @@ use crate::{
 };
 
 impl Opening {
+    /// Returns true for an accepted client that has sent nothing so far, except a TLS handshake.
+    pub(crate) fn is_silent(&self) -> bool {
+        self.role == Role::Accept && matches!(self.stage, Stage::Greeting) && self.inbox.is_empty()
+    }
+
     /// Parks the client if it has sent nothing so far. Returns whether it did so.
     pub(crate) fn park(&mut self, core: &ConnCore, io: &Io) -> bool {
-        let silent = self.role == Role::Accept && matches!(self.stage, Stage::Greeting) && self.inbox.is_empty();
-        if !silent || self.is_parked {
+        if !self.is_silent() || self.is_parked {
             return false;
         }
         (self.is_parked, self.deadline) = (true, io.after(Duration::MAX));
@@ -28,7 +32,7 @@ impl Opening {
         io.handshakes += 1;
         io.accepting.push_back(core.key);
         if let Some((_, listener)) = &core.accepted {
-            listener.handshake_begins();
+            listener.unpark();
         }
     }
 }

@@ -67,6 +67,9 @@ impl Opening {
         let mut link = TcpLink::new(stream, source, reader, numbering, window);
         if !native && link.stream.is_tcp() {
             link.answers = Answers::new(core.config.keepalive, core.last_frame);
+            if link.stream.tls().is_some() && !core.is_accepted {
+                link.handshake_len = crate::ucx::bytes_sent(&*link.stream);
+            }
         }
         core.report_within(link.window);
         let _ = core.shared.direct.set(link.half.clone());

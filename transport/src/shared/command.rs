@@ -31,6 +31,8 @@ pub(crate) enum Command {
     ListenCm { ask: Box<CmListen>, reply: SyncSender<Result<Arc<ListenerShared>>> },
     /// Stop listening.
     Unlisten { listener: Arc<ListenerShared> },
+    /// Take no new clients, and finish with those that have connected.
+    Drain { listener: Arc<ListenerShared> },
     /// Accept again, since the listener has room.
     ResumeAccept { listener: Arc<ListenerShared> },
     /// Close some of this dispatcher's handshakes, because the listener is full of them.
@@ -68,6 +70,7 @@ impl Command {
             // Dropping the reply reports the error.
             Self::ListenCm { .. }
             | Self::Unlisten { .. }
+            | Self::Drain { .. }
             | Self::ResumeAccept { .. }
             | Self::MakeWay { .. }
             | Self::GiveWay { .. }

@@ -10,6 +10,7 @@ use std::{
         atomic::{AtomicBool, AtomicUsize, Ordering, fence},
     },
     task::Waker,
+    time::Instant,
 };
 
 use atomic_waker::AtomicWaker;
@@ -79,6 +80,9 @@ pub(crate) struct ListenerShared {
     /// How many connections `accepted` holds.
     waiting: AtomicUsize,
     pub(crate) handshakes: AtomicUsize,
+    /// Clients that are in their handshake or parked, and one more for the sockets until a drain has closed them.
+    pending: AtomicUsize,
+    drains_since: OnceLock<Instant>,
     /// Whether accepting has stopped for lack of room. Whoever makes room must then tell the dispatcher.
     pub(crate) paused: AtomicBool,
     acceptor: AtomicWaker,
@@ -106,6 +110,8 @@ impl ListenerShared {
             accepted: SegQueue::new(),
             waiting: AtomicUsize::new(0),
             handshakes: AtomicUsize::new(0),
+            pending: AtomicUsize::new(1),
+            drains_since: OnceLock::new(),
             paused: AtomicBool::new(false),
             acceptor: AtomicWaker::new(),
             end: OnceLock::new(),
@@ -143,14 +149,32 @@ impl ListenerShared {
 
     /// Takes a connection that has opened.
     pub(crate) fn take(self: &Arc<Self>) -> Result<Option<AppHalf>> {
+        // A drain sets this after it has handed out the last connection.
+        let end = self.end.get();
         if let Some(connection) = self.accepted.pop() {
             self.waiting.fetch_sub(1, Ordering::AcqRel);
             self.made_room();
             return Ok(Some(connection));
         }
-        match self.end.get() {
-            Some(error) => Err(error.clone()),
-            None => Ok(None),
+        end.cloned().map_or(Ok(None), Err)
+    }
+
+    /// Tells all dispatchers that the listener takes no new clients.
+    pub(crate) fn drain(self: &Arc<Self>) {
+        if self.drains_since.set(Instant::now()).is_ok() {
+            self.places.iter().for_each(|place| place.command(Command::Drain { listener: self.clone() }));
+        }
+    }
+
+    pub(crate) fn drains_since(&self) -> Option<Instant> {
+        self.drains_since.get().copied()
+    }
+
+    /// Ends a listener that drains, if it waited for nothing else.
+    pub(crate) fn one_less_pending(&self) {
+        if self.pending.fetch_sub(1, Ordering::AcqRel) == 1 {
+            let _ = self.end.set(Error::new(ErrorKind::Closed, "the listener has been drained"));
+            guard(&self.home().counters, "a waker", || self.acceptor.wake());
         }
     }
 
@@ -172,8 +196,10 @@ impl ListenerShared {
         guard(&self.home().counters, "a waker", || self.acceptor.wake());
     }
 
+    /// A listener that drains is never full: it takes the rest of the kernel's queue, which `backlog` limits.
     pub(crate) fn is_full(&self) -> bool {
-        self.waiting.load(Ordering::Acquire) >= self.config.accept_queue.max(1) || self.is_full_of_handshakes()
+        let is_waiting = self.waiting.load(Ordering::Acquire) >= self.config.accept_queue.max(1);
+        (is_waiting || self.is_full_of_handshakes()) && self.drains_since().is_none()
     }
 
     /// Whether the listener is full because of handshakes.
@@ -204,19 +230,35 @@ impl ListenerShared {
         }
         let (ours, theirs) = Stream::pair()?;
         self.handshake_begins();
+        // In this order, a drain either waits for this client or is seen here.
+        if self.drains_since().is_some() {
+            self.handshake_over();
+            return Err(Error::new(ErrorKind::Refused, format!("nobody listens on {}", self.address)));
+        }
         let (place, placed) = self.place();
         place.command(Command::Adopt { listener: self.clone(), stream: theirs, ahead: Bytes::new(), placed });
         Ok(ours)
     }
 
     pub(crate) fn handshake_begins(&self) {
-        self.handshakes.fetch_add(1, Ordering::AcqRel);
+        self.pending.fetch_add(1, Ordering::AcqRel);
+        self.unpark();
     }
 
     /// Counts a handshake that has ended, whether it succeeded or not.
     pub(crate) fn handshake_over(self: &Arc<Self>) {
+        self.park();
+        self.one_less_pending();
+    }
+
+    /// Takes a silent client out of the number that `max_handshakes` limits.
+    pub(crate) fn park(self: &Arc<Self>) {
         self.handshakes.fetch_sub(1, Ordering::AcqRel);
         self.made_room();
+    }
+
+    pub(crate) fn unpark(&self) {
+        self.handshakes.fetch_add(1, Ordering::AcqRel);
     }
 
     pub(crate) fn policy(&self) -> Policy {

@@ -124,12 +124,14 @@ pub(crate) struct SendHalf {
     controls: (u64, u64),
     /// The connection has ended. Frames put here would neither be sent nor complete.
     closed: bool,
+    /// A caller's write has taken the error of a reset from the socket, which now looks as if the peer had closed it in order.
+    pub(crate) was_reset: bool,
 }
 
 impl SendHalf {
     pub(crate) fn new(numbering: Numbering, stream: Arc<Stream>, native: bool) -> Self {
         let (writer, waiting) = Default::default();
-        Self { numbering, writer, stream, native, waiting, controls: (0, 0), closed: false }
+        Self { numbering, writer, stream, native, waiting, controls: (0, 0), closed: false, was_reset: false }
     }
 
     /// Puts a data frame into the writer.
@@ -212,7 +214,8 @@ pub(crate) fn by_caller(shared: &connection::Shared, outgoing: &mut Option<Outgo
     shared.counters.written_by_caller.add(1);
     half.push(outgoing, None);
     // What is left goes when the socket becomes writable. The dispatcher finds an error again.
-    if half.flush().is_err() {
+    if let Err(error) = half.flush() {
+        half.was_reset |= error.os_error() != Some(libc::EPIPE);
         drop(half);
         shared.announce();
     }

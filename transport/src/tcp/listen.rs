@@ -3,7 +3,8 @@
 use std::{
     cell::Cell,
     fmt, fs, io,
-    net::SocketAddr,
+    net::{Shutdown, SocketAddr},
+    num::NonZeroU32,
     os::fd::{AsRawFd, OwnedFd, RawFd},
     os::unix::fs::{FileTypeExt, MetadataExt},
     path::{Path, PathBuf},
@@ -105,6 +106,17 @@ impl Listener {
             // If this fails, clients do without shared memory.
             let _ = SockRef::from(&*port.socket()).listen(host.backlog);
         }
+    }
+
+    /// Lets the kernel refuse new clients, while those that have connected stay in the queue. Closing the socket would reset
+    /// them. If this fails, as it may before Linux 5.7, clients can connect until the socket is closed.
+    pub(crate) fn refuse_new(&self) {
+        // No interface has this index, so no new SYN matches the socket. Handshakes that are under way keep their interface.
+        const NOWHERE: Option<NonZeroU32> = NonZeroU32::new(i32::MAX as u32);
+        let _ = match &self.socket {
+            ListenSocket::Tcp(port) => SockRef::from(&*port.socket()).bind_device_by_index_v4(NOWHERE),
+            ListenSocket::Unix(port, _) => SockRef::from(&*port.socket()).shutdown(Shutdown::Read),
+        };
     }
 
     /// Listens on a TCP address. `[::]` also accepts IPv4 clients, unless `only_v6` is set. At most `backlog` clients

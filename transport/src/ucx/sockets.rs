@@ -59,12 +59,18 @@ impl Worker {
     }
 }
 
-/// Whether a TCP peer has acknowledged no byte at all. Ask this after reading the end of its stream: unlike a reset,
-/// that acknowledges everything before it. The function is in this module because it needs `unsafe`.
+/// Returns true if a TCP peer has acknowledged no byte after the first `known`. Ask this after the end of its stream has arrived:
+/// unlike a reset, that acknowledges everything before it. The function is in this module because it needs `unsafe`.
 #[cold]
-pub(crate) fn nothing_arrived(socket: &impl AsRawFd) -> bool {
+pub(crate) fn nothing_arrived(socket: &impl AsRawFd, known: u64) -> bool {
     // `tcpi_bytes_acked` also counts the connection's first packet as one byte.
-    tcp_info(socket).is_some_and(|info| info[15] <= 1)
+    tcp_info(socket).is_some_and(|info| info[15] <= known + 1)
+}
+
+/// How many bytes a TCP socket has sent, each counted once. Before Linux 4.19, this is 0.
+pub(crate) fn bytes_sent(socket: &impl AsRawFd) -> u64 {
+    // `tcpi_bytes_sent` and `tcpi_bytes_retrans`.
+    tcp_info(socket).map_or(0, |info| info[25].saturating_sub(info[26]))
 }
 
 /// How long ago a TCP peer acknowledged anything, if it has not acknowledged the last packet yet. A peer that does not read
@@ -78,14 +84,14 @@ pub(crate) fn unanswered(socket: &impl AsRawFd) -> Option<Duration> {
     (probes > 0 || unacked > 0 && heard > said).then(|| Duration::from_millis(heard.into()))
 }
 
-/// `struct tcp_info` up to `tcpi_bytes_acked`.
-fn tcp_info(socket: &impl AsRawFd) -> Option<[u64; 16]> {
-    let mut info = [0_u64; 16];
+/// `struct tcp_info`, at least up to `tcpi_bytes_acked`. Later fields that the kernel lacks are 0.
+fn tcp_info(socket: &impl AsRawFd) -> Option<[u64; 27]> {
+    let mut info = [0_u64; 27];
     let mut len = size_of_val(&info) as libc::socklen_t;
     let (level, option) = (libc::IPPROTO_TCP, libc::TCP_INFO);
     // SAFETY: the kernel writes at most `len` bytes, and says how many.
     let result = unsafe { libc::getsockopt(socket.as_raw_fd(), level, option, info.as_mut_ptr().cast(), &mut len) };
-    (result == 0 && len as usize == size_of_val(&info)).then_some(info)
+    (result == 0 && len as usize >= size_of_val(&info[..16])).then_some(info)
 }
 
 /// The descriptors that an epoll set contains. Empty if it is not an epoll set.

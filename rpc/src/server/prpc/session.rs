@@ -55,6 +55,8 @@ pub(super) struct Session {
     backpressure: Backpressure,
     /// `None` once the client is let in.
     gate: Option<Box<Gate>>,
+    /// No frame has arrived completely, so the client may still turn out to be ucrpc.
+    is_new: bool,
     told: bool,
     /// The client has sent an invalid frame.
     is_broken: bool,
@@ -97,6 +99,7 @@ pub(crate) fn serve(server: Arc<ServerInner>, ticket: Ticket, connection: Connec
         arrivals: Arrivals::default(),
         backpressure: Backpressure::default(),
         gate: server.authenticator.is_some().then(Box::default),
+        is_new: !is_native,
         told: false,
         closing: None,
         parked: None,
@@ -149,7 +152,7 @@ impl Protocol for Session {
         }
         // If something still waits, this also makes sure that the session is woken when there is room.
         let _ = replies.poll_flush(cx);
-        if self.is_broken || (count > 0 && (self.told || self.closing.is_some())) {
+        if self.is_broken || (count > 0 && (std::mem::take(&mut self.is_new) || self.told || self.closing.is_some())) {
             cx.waker().wake_by_ref();
         }
     }
@@ -444,6 +447,10 @@ impl Session {
     fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let phase = self.server.life.phase();
         let is_ucrpc = self.tasks.replies.is_ucrpc.get();
+        if self.is_new && phase == ServerPhase::Draining && self.closing.is_none() {
+            // The connection has opened with the first bytes of a request, which must get its answer.
+            return Poll::Pending;
+        }
         if phase >= ServerPhase::Draining && !std::mem::replace(&mut self.told, true) && is_ucrpc {
             self.tasks.replies.push(Frame::from(encode_signal(Signal::GoAway, 0)));
         }
