@@ -1,6 +1,5 @@
 //! `ucrpc call`: makes one call, with its request as JSON or as bytes.
 
-mod json;
 mod schema;
 mod serialized;
 

@@ -256,6 +256,7 @@ fn no_value_is_changed_on_the_way() {
         assert_eq!(said["price"].to_string().parse::<f64>(), price.parse::<f64>());
         assert_eq!(said["count"], "18446744073709551615");
     }
+    assert_eq!(echo(r#"{"name": "a", "count": 9007199254740993.0}"#).out()["count"], "9007199254740993");
     // 5 s less 1 ns.
     let said = echo(r#"{"name": "a", "took": {"seconds": 5, "nanos": -1}}"#).out();
     assert_eq!(said["took"], "4.999999999s");

@@ -1,4 +1,4 @@
-//! The parsers of gRPC, its headers and JSON must not panic, and must read what they write.
+//! The parsers of gRPC and its headers must not panic, and must read what they write.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| {

@@ -1,4 +1,5 @@
 //! What the fuzz targets check.
 
+pub mod json;
 pub mod names;
 pub mod rpc;

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use hyper::{HeaderMap, header::HeaderName};
-use prost_reflect::DescriptorPool;
 use ucrpc_rpc::{Code, Metadata, call::TraceParent, codec::CompressType};
 use ucrpc_transport::framing::{Cut, Framer};
 
@@ -10,7 +9,6 @@ use crate::{
     call::{arriving::Arriving, headers},
     grpc::{messages::Cutter, status},
     http2::Http2,
-    json::convert::{Mapping, from_json, to_json},
 };
 
 /// Gives the bytes to each parser, and returns how many have found something in them.
@@ -24,10 +22,7 @@ pub fn check(bytes: &[u8]) -> usize {
     for piece in [1, 3, 7] {
         assert_eq!(messages(bytes, piece), whole, "it does not matter how the bytes arrive");
     }
-    [whole.first().is_some_and(Result::is_ok), check_headers(bytes), check_json(bytes)]
-        .into_iter()
-        .map(usize::from)
-        .sum()
+    [whole.first().is_some_and(Result::is_ok), check_headers(bytes)].into_iter().map(usize::from).sum()
 }
 
 fn messages(bytes: &[u8], piece: usize) -> Vec<Result<(Bytes, CompressType), Code>> {
@@ -65,15 +60,6 @@ fn check_headers(bytes: &[u8]) -> bool {
     assert_eq!(headers::read_metadata(&sent, &mut again), Ok(()));
     assert_eq!(again, heading.metadata);
     !again.is_empty()
-}
-
-fn check_json(bytes: &[u8]) -> bool {
-    let schema = DescriptorPool::global().get_message_by_name("google.protobuf.FileDescriptorProto").expect("built in");
-    let Ok(message) = from_json(bytes, &schema, Mapping::Brpc) else { return false };
-    if let Ok(json) = to_json(message.clone(), &schema, Mapping::Protobuf) {
-        assert_eq!(from_json(&json, &schema, Mapping::Protobuf).as_ref(), Ok(&message));
-    }
-    !message.is_empty()
 }
 
 #[cfg(test)]

@@ -2,9 +2,9 @@
 //!
 //! All of this runs on the background dispatcher. Only the authenticator and the handler run on one that serves calls.
 
-pub(crate) mod convert;
+mod convert;
 
-use std::{collections::HashMap, pin::pin, sync::Arc};
+use std::{pin::pin, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -13,19 +13,18 @@ use hyper::{
     header::{self, HeaderValue},
     http::request::Parts,
 };
-use prost_reflect::{DescriptorPool, MethodDescriptor};
+use ucrpc_json::Dialect;
 use ucrpc_rpc::{
     Code, Status,
     call::Reply,
     codec::CompressType,
-    server::{Calls, NewCall},
+    server::{Calls, Monitor},
 };
-use ucrpc_transport::lock::Mutex;
 
-use self::convert::Mapping;
+use self::convert::Schemas;
 use crate::call::{self, arriving::Arriving, codes, headers};
 
-/// A response may have this many times the bytes of a request. Health checks wait while it is converted.
+/// A response may have this many times the bytes of a request.
 const RESPONSE_FACTOR: usize = 16;
 
 /// The settings for calls with JSON.
@@ -34,8 +33,7 @@ pub(crate) struct Json {
     pub(crate) is_on: bool,
     pub(crate) max: usize,
     pub(crate) origins: Vec<String>,
-    /// The schemas of the services that were called so far.
-    schemas: Arc<Mutex<HashMap<&'static str, Result<DescriptorPool, String>>>>,
+    schemas: Arc<Schemas>,
 }
 
 impl Default for Json {
@@ -78,6 +76,12 @@ fn response(content_type: &'static str, body: Bytes) -> Response<Bytes> {
 }
 
 impl Json {
+    /// Reads the schemas of the server's services, if that has not happened yet.
+    pub(crate) fn prepared(&self, server: &Monitor) -> &Self {
+        self.schemas.load(server);
+        self
+    }
+
     pub(crate) async fn answer<B>(&self, request: Request<B>, calls: &Calls) -> Response<Bytes>
     where
         B: Stream<Item = Result<Bytes, Status>>,
@@ -114,7 +118,7 @@ impl Json {
     where
         B: Stream<Item = Result<Bytes, Status>>,
     {
-        let (content_type, mapping) = format(&head.headers)?;
+        let (content_type, dialect) = format(&head.headers)?;
         let heading = headers::heading("http", &head.headers)?;
         let (deadline, uri, accepting) = (heading.deadline, head.uri.clone(), calls.clone());
         let call = call::on(calls.dispatcher(), async move {
@@ -125,13 +129,14 @@ impl Json {
         if call.descriptor().is_some_and(|method| method.client_streaming || method.server_streaming) {
             return Err(not_implemented("this method has a stream: call it over gRPC".to_owned()));
         }
-        let json = mapping.map(|mapping| self.schema(&call).map(|schema| (mapping, schema))).transpose()?;
+        let json =
+            dialect.map(|dialect| self.schemas.converter(&call, dialect)).transpose().map_err(not_implemented)?;
         let most = (calls.max_message(), "max_message");
         let limit = if json.is_some() { most.min((self.max, "max_json")) } else { most };
         let mut arriving = Arriving::at(calls);
         let mut message = calls.within(deadline, read(&head.headers, body, &mut arriving, limit)).await?;
-        if let Some((mapping, schema)) = &json {
-            message = convert::from_json(&message, &schema.input(), *mapping)?;
+        if let Some(json) = &json {
+            message = json.request(message).await?.message.into();
             check_length("request", message.len(), most)?;
         }
         let running = call::on(calls.dispatcher(), async move {
@@ -143,27 +148,13 @@ impl Json {
         let (message, parts) = running.await?;
         call::refuse_attachment(&parts)?;
         let mut body = message.freeze();
-        if let Some((mapping, schema)) = &json {
+        if let Some(json) = &json {
             check_length("response", body.len(), (self.max.saturating_mul(RESPONSE_FACTOR), "max_json"))?;
-            body = convert::to_json(body, &schema.output(), *mapping)?;
+            body = json.response(body).await?;
         }
         let mut response = response(content_type, body);
         headers::write_metadata(&parts.metadata, response.headers_mut()).map_err(Status::internal)?;
         Ok(response)
-    }
-
-    fn schema(&self, call: &NewCall) -> Result<MethodDescriptor, Failure> {
-        let name = call.service().descriptor().name;
-        let missing =
-            || not_implemented(format!("JSON needs the schema of {name}: use descriptors(true) in its build.rs"));
-        let (set, method) = call.service().file_descriptor_set().zip(call.descriptor()).ok_or_else(missing)?;
-        let mut schemas = self.schemas.lock();
-        let pool =
-            schemas.entry(name).or_insert_with(|| DescriptorPool::decode(set).map_err(|error| error.to_string()));
-        let pool =
-            pool.as_ref().map_err(|error| not_implemented(format!("cannot read the schema of {name}: {error}")))?;
-        let service = pool.get_service_by_name(name).ok_or_else(missing)?;
-        service.methods().find(|one| one.name() == method.name).ok_or_else(missing)
     }
 }
 
@@ -183,7 +174,7 @@ fn preflight(request: &HeaderMap) -> Response<Bytes> {
 }
 
 /// The type of the response, and how both bodies map to messages. `None` means that they are protobuf.
-fn format(headers: &HeaderMap) -> Result<(&'static str, Option<Mapping>), Failure> {
+fn format(headers: &HeaderMap) -> Result<(&'static str, Option<Dialect>), Failure> {
     let unsupported = |text| Err(Failure(StatusCode::UNSUPPORTED_MEDIA_TYPE, Status::new(Code::EREQUEST, text)));
     if headers.get(header::CONTENT_ENCODING).is_some_and(|encoding| encoding != "identity") {
         return unsupported("send the body without a content-encoding");
@@ -192,10 +183,10 @@ fn format(headers: &HeaderMap) -> Result<(&'static str, Option<Mapping>), Failur
     match &*kind.unwrap_or_default().trim().to_ascii_lowercase() {
         "application/proto" => Ok(("application/proto", None)),
         "application/x-protobuf" => Ok(("application/x-protobuf", None)),
-        "application/proto-json" => Ok(("application/proto-json", Some(Mapping::Protobuf))),
+        "application/proto-json" => Ok(("application/proto-json", Some(Dialect::Protobuf))),
         kind if kind.starts_with("application/grpc") => unsupported("gRPC needs HTTP/2 and messages of protobuf"),
         // `curl -d` calls its body a form.
-        _ => Ok(("application/json", Some(Mapping::Brpc))),
+        _ => Ok(("application/json", Some(Dialect::Brpc))),
     }
 }
 

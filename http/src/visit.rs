@@ -48,7 +48,7 @@ impl Visit {
     #[cfg(feature = "json")]
     pub(crate) fn json_for<B>(&self, request: &Request<B>) -> Option<&crate::json::Json> {
         let (service, _) = crate::call::names(request.uri().path())?;
-        (self.json.is_on && service != "vars").then_some(&self.json)
+        (self.json.is_on && service != "vars").then(|| self.json.prepared(&self.server))
     }
 
     pub(crate) async fn page(&self, request: Request<()>) -> Response<Full<Bytes>> {

@@ -2,14 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use prost::Message;
-use prost_reflect::{
-    DescriptorPool, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions, ServiceDescriptor,
-};
-use serde::Deserialize;
-use serde_json::{Deserializer, Serializer, de::StrRead, ser::PrettyFormatter};
+use prost_reflect::{DescriptorPool, MessageDescriptor, MethodDescriptor, ServiceDescriptor};
+use ucrpc_json::{Dialect, Layout};
 
-use super::{json, serialized::Serialized};
+use super::serialized::Serialized;
 use crate::exit::{Exit, Failure};
 
 /// A method.
@@ -46,63 +42,35 @@ impl Method {
 
     /// Converts a request from JSON.
     pub(super) fn request(&self, json: &str) -> Result<Serialized, Failure> {
-        let mut deserializer = Deserializer::from_str(json);
-        let message = self.next_request(&mut deserializer)?;
-        deserializer.end().map_err(|error| self.wrong(&error))?;
-        Ok(message)
+        let parsed = ucrpc_json::read(json.as_bytes(), &self.descriptor.input(), &[], Dialect::Tool);
+        let parsed = parsed.map_err(|error| self.wrong(&error))?;
+        if let Some(warning) = parsed.warning {
+            eprintln!("warning: {warning}");
+        }
+        Ok(Serialized(parsed.message.into()))
     }
 
     /// Converts the requests of a stream: JSON values one after the other.
     pub(super) fn requests(&self, json: &str) -> Result<Vec<Serialized>, Failure> {
-        let mut deserializer = Deserializer::from_str(json);
-        let mut requests = Vec::new();
-        while deserializer.end().is_err() {
-            requests.push(self.next_request(&mut deserializer)?);
-        }
-        Ok(requests)
+        ucrpc_json::values(json).map(|value| self.request(value.map_err(|error| self.wrong(&error))?)).collect()
     }
 
-    fn next_request(&self, deserializer: &mut Deserializer<StrRead<'_>>) -> Result<Serialized, Failure> {
-        let json::Unique(json) = json::Unique::deserialize(deserializer).map_err(|error| self.wrong(&error))?;
-        match json::read(json, &self.descriptor.input()) {
-            Ok(message) => Ok(Serialized(message.encode_to_vec().into())),
-            Err(json::Wrong { text, message }) => Err(self.wrong(&text).hint(fields(&message))),
-        }
-    }
-
-    fn wrong(&self, error: &dyn std::fmt::Display) -> Failure {
+    fn wrong(&self, error: &ucrpc_json::Error) -> Failure {
         let input = self.descriptor.input();
-        Failure::usage(format!("the JSON is not a valid {}: {error}", input.full_name())).hint(fields(&input))
+        let text = format!("the JSON is not a valid {}: {error}", input.full_name());
+        Failure::usage(text).hint(fields(error.message().unwrap_or(&input)))
     }
 
     /// Converts a response to JSON: one line for each message of a stream, else indented.
     pub(super) fn response(&self, message: &[u8]) -> Result<String, Failure> {
         let output = self.descriptor.output();
-        let name = output.full_name().to_owned();
-        let mut message = DynamicMessage::decode(output, message).map_err(|error| {
-            Failure::new(Exit::Failed, format!("the response is not a valid {name}: {error}"))
+        let layout = if self.descriptor.is_server_streaming() { Layout::Line } else { Layout::Indented };
+        let json = ucrpc_json::write(message, &output, &[], (Dialect::Tool, layout)).map_err(|error| {
+            Failure::new(Exit::Failed, format!("the response is not a valid {}: {error}", output.full_name()))
                 .hint("check that the server uses the same .proto file; --raw prints the bytes")
         })?;
-        json::mend_durations(&mut message);
-        let mut json = Vec::new();
-        let is_line = self.descriptor.is_server_streaming();
-        let done = if is_line {
-            message.serialize_with_options(&mut Serializer::new(&mut json), &options())
-        } else {
-            let pretty = PrettyFormatter::with_indent(b"  ");
-            message.serialize_with_options(&mut Serializer::with_formatter(&mut json, pretty), &options())
-        };
-        Ok(match done {
-            Ok(()) => String::from_utf8_lossy(&json).into_owned(),
-            Err(_) if is_line => json::plain(&message).to_string(),
-            Err(_) => format!("{:#}", json::plain(&message)),
-        })
+        Ok(String::from_utf8_lossy(&json).into_owned())
     }
-}
-
-/// How responses are printed.
-pub(super) fn options() -> SerializeOptions {
-    SerializeOptions::new().skip_default_fields(false)
 }
 
 /// Lists a message's fields.

@@ -1,136 +1,109 @@
-//! Between JSON and serialized messages.
+//! Finds the schemas of a call, and converts its messages without holding up health checks.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, OnceLock},
+};
 
 use bytes::Bytes;
-use prost_reflect::{
-    Cardinality, DeserializeOptions, DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, SerializeOptions,
-    prost::Message,
+use prost_reflect::{DescriptorPool, MethodDescriptor};
+use tokio::sync::oneshot;
+use ucrpc_json::{Dialect, Layout, Parsed};
+use ucrpc_rpc::{
+    Code, Service, Status,
+    server::{Monitor, NewCall},
 };
-use serde_json::{Map, Value};
-use ucrpc_rpc::{Code, Status};
+use ucrpc_transport::lock::Mutex;
 
-/// How deep objects and arrays may be nested.
-const MAX_DEPTH: usize = 60;
-/// The most characters of the reason why JSON is refused. It may quote the request.
-const MAX_REASON: usize = 300;
+/// A message up to this length is converted in place, in about a millisecond.
+const IN_PLACE: usize = 32 << 10;
 
-/// The messages of this file stand for any JSON, so their keys are no fields.
-const ANY_JSON: &str = "google/protobuf/struct.proto";
-
-#[derive(Clone, Copy, PartialEq)]
-pub(crate) enum Mapping {
-    /// Names as in the `.proto` file, and 64-bit integers as numbers. Unknown fields are ignored.
-    Brpc,
-    /// Names in camel case, and 64-bit integers as strings. Unknown fields are refused.
-    Protobuf,
+/// What the conversions of one server share.
+#[derive(Default)]
+pub(super) struct Schemas {
+    by_service: Mutex<HashMap<&'static str, Result<DescriptorPool, String>>>,
+    /// An `Any` may have a type from the schema of any service.
+    all: OnceLock<Vec<DescriptorPool>>,
+    /// Long messages are converted one at a time, which bounds the threads and the memory that they take.
+    turn: Arc<tokio::sync::Mutex<()>>,
 }
 
-pub(crate) fn from_json(text: &[u8], schema: &MessageDescriptor, mapping: Mapping) -> Result<Bytes, Status> {
-    parse(text, schema, mapping).map_err(|reason| {
-        let reason: String = reason.chars().filter(|letter| !letter.is_control()).take(MAX_REASON).collect();
-        Status::new(Code::EREQUEST, format!("the body is not JSON for {}: {reason}", schema.full_name()))
-    })
-}
-
-fn parse(text: &[u8], schema: &MessageDescriptor, mapping: Mapping) -> Result<Bytes, String> {
-    let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
-    if text.trim_ascii().is_empty() {
-        return prepare(&mut Map::new().into(), schema).map(|()| Bytes::new());
+impl Schemas {
+    pub(super) fn load(&self, server: &Monitor) {
+        self.all.get_or_init(|| server.services().filter_map(|service| self.pool(service).ok()).collect());
     }
-    let mut json: Value = serde_json::from_slice(text).map_err(|error| error.to_string())?;
-    if depth(&json) > MAX_DEPTH {
-        return Err(format!("it is nested more than {MAX_DEPTH} deep"));
-    }
-    prepare(&mut json, schema)?;
-    let options = DeserializeOptions::new().deny_unknown_fields(mapping == Mapping::Protobuf);
-    let message = DynamicMessage::deserialize_with_options(schema.clone(), json, &options);
-    Ok(message.map_err(|error| error.to_string())?.encode_to_vec().into())
-}
 
-/// The parser's own limit of 128 bounds the recursion.
-fn depth(json: &Value) -> usize {
-    match json {
-        Value::Array(items) => 1 + items.iter().map(depth).max().unwrap_or(0),
-        Value::Object(fields) => 1 + fields.values().map(depth).max().unwrap_or(0),
-        _ => 0,
+    fn pool(&self, service: &dyn Service) -> Result<DescriptorPool, String> {
+        let name = service.descriptor().name;
+        let set = service.file_descriptor_set().ok_or_else(|| missing(name))?;
+        let decode =
+            || DescriptorPool::decode(set).map_err(|error| format!("cannot read the schema of {name}: {error}"));
+        self.by_service.lock().entry(name).or_insert_with(decode).clone()
+    }
+
+    /// The error says why the method has no schema.
+    pub(super) fn converter(self: &Arc<Self>, call: &NewCall, dialect: Dialect) -> Result<Converter, String> {
+        let name = call.service().descriptor().name;
+        let found = self.pool(call.service())?.get_service_by_name(name).zip(call.descriptor());
+        let method = found.and_then(|(service, method)| service.methods().find(|one| one.name() == method.name));
+        Ok(Converter { method: method.ok_or_else(|| missing(name))?, dialect, schemas: self.clone() })
     }
 }
 
-/// Rewrites brpc's forms of maps, and refuses what prost-reflect would lose without a word.
-fn prepare(json: &mut Value, schema: &MessageDescriptor) -> Result<(), String> {
-    let Some(fields) = json.as_object_mut().filter(|_| schema.parent_file().name() != ANY_JSON) else { return Ok(()) };
-    for field in schema.fields().filter(|field| field.cardinality() == Cardinality::Required) {
-        if [field.name(), field.json_name()].iter().all(|name| fields.get(*name).is_none_or(Value::is_null)) {
-            return Err(format!("the required field {} is missing", field.name()));
+fn missing(service: &str) -> String {
+    format!("JSON needs the schema of {service}: use descriptors(true) in its build.rs")
+}
+
+/// Converts the messages of one method.
+#[derive(Clone)]
+pub(super) struct Converter {
+    method: MethodDescriptor,
+    dialect: Dialect,
+    schemas: Arc<Schemas>,
+}
+
+impl Converter {
+    pub(super) async fn request(&self, json: Bytes) -> Result<Parsed, Status> {
+        self.run(json, |this, json| {
+            let schema = this.method.input();
+            ucrpc_json::read(json, &schema, this.others(), this.dialect).map_err(|error| {
+                Status::new(Code::EREQUEST, format!("the body is not JSON for {}: {error}", schema.full_name()))
+            })
+        })
+        .await
+    }
+
+    pub(super) async fn response(&self, message: Bytes) -> Result<Bytes, Status> {
+        self.run(message, |this, message| {
+            let json = ucrpc_json::write(message, &this.method.output(), this.others(), (this.dialect, Layout::Line));
+            let failed = |error| Status::new(Code::ERESPONSE, format!("the response has no form in JSON: {error}"));
+            json.map(Bytes::from).map_err(failed)
+        })
+        .await
+    }
+
+    fn others(&self) -> &[DescriptorPool] {
+        self.schemas.all.get().map_or(&[], Vec::as_slice)
+    }
+
+    /// A long message gets a thread, which inherits the low priority of the one that starts it.
+    async fn run<T: Send + 'static>(
+        &self,
+        bytes: Bytes,
+        work: fn(&Self, &[u8]) -> Result<T, Status>,
+    ) -> Result<T, Status> {
+        if bytes.len() <= IN_PLACE {
+            return work(self, &bytes);
         }
+        let (turn, (give, take)) = (self.schemas.turn.clone().lock_owned().await, oneshot::channel());
+        let (this, lent) = (self.clone(), bytes.clone());
+        let thread = std::thread::Builder::new().name("ucrpc-json".to_owned()).spawn(move || {
+            let _ = give.send(work(&this, &lent));
+            drop(turn);
+        });
+        if thread.is_err() {
+            return work(self, &bytes);
+        }
+        take.await.unwrap_or_else(|_| Err(Status::internal("the conversion of JSON has panicked")))
     }
-    for (key, value) in fields {
-        if let Some(field) = schema.get_field_by_name(key).or_else(|| schema.get_field_by_json_name(key)) {
-            prepare_field(value, &field).map_err(|reason| format!("{key}: {reason}"))?;
-        }
-    }
-    Ok(())
-}
-
-fn prepare_field(json: &mut Value, field: &FieldDescriptor) -> Result<(), String> {
-    let kind = field.kind();
-    match (&mut *json, &kind) {
-        (Value::Array(entries), _) if field.is_map() => {
-            let entries = entries.iter_mut().map(key_and_value).collect::<Option<Map<_, _>>>();
-            *json = entries.ok_or("each entry of a map needs a key and a value")?.into();
-        }
-        (Value::Object(entries), Kind::Message(entry)) if field.is_list() && is_entry(entry) => {
-            let entry = |(key, value): (String, _)| Value::from_iter([("key", Value::from(key)), ("value", value)]);
-            *json = std::mem::take(entries).into_iter().map(entry).collect();
-        }
-        _ => {}
-    }
-    match (json, &kind) {
-        (Value::Object(entries), Kind::Message(entry)) if field.is_map() => {
-            entries.values_mut().try_for_each(|value| prepare_value(value, &entry.map_entry_value_field().kind()))
-        }
-        (Value::Array(items), _) if field.is_list() => items.iter_mut().try_for_each(|item| prepare_value(item, &kind)),
-        (json, _) => prepare_value(json, &kind),
-    }
-}
-
-fn prepare_value(json: &mut Value, kind: &Kind) -> Result<(), String> {
-    // Above this, the parser may have rounded a number that it could not read as an integer.
-    const EXACT: f64 = (1_u64 << 53) as f64;
-    match (kind, json) {
-        (Kind::Message(schema), json) => prepare(json, schema),
-        (Kind::Enum(schema), Value::String(name)) if schema.get_value_by_name(name).is_none() => {
-            Err(format!("{} has no value {name:?}", schema.full_name()))
-        }
-        (Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 | Kind::Uint64 | Kind::Fixed64, Value::Number(number))
-            if number.is_f64() && number.as_f64().is_some_and(|number| number.abs() >= EXACT) =>
-        {
-            Err("the number is not an exact integer of 64 bits".to_owned())
-        }
-        _ => Ok(()),
-    }
-}
-
-fn key_and_value(entry: &mut Value) -> Option<(String, Value)> {
-    let key = match entry.get_mut("key")?.take() {
-        Value::String(key) => key,
-        key @ (Value::Number(_) | Value::Bool(_)) => key.to_string(),
-        _ => return None,
-    };
-    Some((key, entry.get_mut("value")?.take()))
-}
-
-/// Whether brpc takes a list of such messages for a map.
-fn is_entry(schema: &MessageDescriptor) -> bool {
-    let has_key = schema.get_field(1).is_some_and(|key| key.name() == "key" && key.kind() == Kind::String);
-    has_key && schema.get_field(2).is_some_and(|value| value.name() == "value") && schema.fields().len() == 2
-}
-
-pub(crate) fn to_json(message: Bytes, schema: &MessageDescriptor, mapping: Mapping) -> Result<Bytes, Status> {
-    let failed = |reason: String| Status::new(Code::ERESPONSE, format!("the response has no form in JSON: {reason}"));
-    let message = DynamicMessage::decode(schema.clone(), message).map_err(|error| failed(error.to_string()))?;
-    let is_brpc = mapping == Mapping::Brpc;
-    let options = SerializeOptions::new().use_proto_field_name(is_brpc).stringify_64_bit_integers(!is_brpc);
-    let mut out = serde_json::Serializer::new(Vec::new());
-    message.serialize_with_options(&mut out, &options).map_err(|error| failed(error.to_string()))?;
-    Ok(out.into_inner().into())
 }

@@ -96,7 +96,7 @@ pub(super) const STEPS: &[Step] = &[
         name: "grpc",
         about: "gRPC with Python's grpcio, and JSON with curl",
         needs: &[CURL, GRPCIO],
-        lines: &["cargo test --workspace --test grpc -- --ignored"],
+        lines: &["cargo test --workspace --test grpc --test convert -- --ignored"],
         ..STEP
     },
     Step {

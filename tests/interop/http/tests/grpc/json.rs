@@ -81,7 +81,7 @@ fn errors_have_a_status_a_code_and_a_reason() {
         (ECHO, "<b>", 400, "nosniff"),
         (KEEP, "{} {}", 400, "line 1 column 4"),
         (KEEP, r#"{"big_number":18446744073709551616}"#, 400, "big_number: "),
-        (KEEP, r#"{"inner":{"colour":"PINK"}}"#, 400, "inner: colour: "),
+        (KEEP, r#"{"inner":{"colour":"PINK"}}"#, 400, "inner.colour: "),
         (KEEP, &deep, 400, "60 deep"),
         (ASK, r#"{"message":"attach"}"#, 500, "attachment"),
         ("/EchoService/Nothing", "{}", 404, "not found"),

@@ -1,0 +1,88 @@
+//! Errors, and the place in a message to which they refer.
+
+use std::fmt;
+
+use prost_reflect::MessageDescriptor;
+
+/// The most characters of a key or value that an error quotes.
+const QUOTED: usize = 60;
+/// The most steps of a path that an error names.
+const STEPS: usize = 8;
+
+/// Why a message cannot be converted. The text names the field, and has no control characters.
+#[derive(Debug)]
+pub struct Error {
+    text: String,
+    pub(crate) message: Option<MessageDescriptor>,
+    /// The message is valid protobuf, but protobuf's mapping has no JSON for it.
+    pub(crate) has_no_form: bool,
+}
+
+impl Error {
+    pub(crate) fn new(text: impl fmt::Display) -> Self {
+        Self { text: text.to_string().replace(char::is_control, " "), message: None, has_no_form: false }
+    }
+
+    /// The type of the innermost object in which the JSON is wrong.
+    pub fn message(&self) -> Option<&MessageDescriptor> {
+        self.message.as_ref()
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+impl std::error::Error for Error {}
+
+#[derive(Clone, Copy)]
+pub(crate) enum Step<'a> {
+    Field(&'a str),
+    Index(usize),
+    Key(&'a str),
+}
+
+/// A path such as `items[1].count`. It lives on the stack, and becomes text only for an error.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Place<'a> {
+    last: Option<(&'a Self, Step<'a>)>,
+    pub(crate) depth: usize,
+}
+
+impl<'a> Place<'a> {
+    pub(crate) fn then(&'a self, step: Step<'a>) -> Self {
+        Self { last: Some((self, step)), depth: self.depth + 1 }
+    }
+
+    pub(crate) fn error(&self, reason: impl fmt::Display) -> Error {
+        if self.last.is_none() { Error::new(reason) } else { Error::new(format_args!("{self}: {reason}")) }
+    }
+
+    pub(crate) fn no_form(&self, reason: impl fmt::Display) -> Error {
+        Error { has_no_form: true, ..self.error(reason) }
+    }
+}
+
+impl fmt::Display for Place<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let steps: Vec<_> = std::iter::successors(self.last, |(parent, _)| parent.last).take(STEPS).collect();
+        if self.depth > STEPS {
+            f.write_str("...")?;
+        }
+        steps.iter().rev().enumerate().try_for_each(|(at, (_, step))| match step {
+            Step::Field(name) => write!(f, "{}{}", if at == 0 { "" } else { "." }, short(name)),
+            Step::Index(index) => write!(f, "[{index}]"),
+            Step::Key(key) => write!(f, "[{:?}]", short(key)),
+        })
+    }
+}
+
+/// The beginning of a text that the sender has chosen.
+pub(crate) fn short(text: &str) -> String {
+    match text.char_indices().nth(QUOTED) {
+        Some((end, _)) => format!("{}...", &text[..end]),
+        None => text.to_owned(),
+    }
+}

@@ -1,0 +1,245 @@
+//! The converter against protobuf's JSON mapping, prost-reflect's converter and Python's `json_format`.
+
+#[allow(unreachable_pub, reason = "the fuzz target uses it from another crate")]
+#[path = "../../fuzz/src/json.rs"]
+mod checks;
+mod random;
+
+use std::process::Command;
+
+use checks::ALL;
+use fastrand::Rng;
+use prost::Message;
+use prost_reflect::{DescriptorPool, DynamicMessage, SerializeOptions};
+use serde_json::Value;
+use ucrpc_json::{Dialect, Dialect::*, Layout, read, write};
+
+fn to_json(message: &[u8], dialect: Dialect) -> Result<String, String> {
+    let json = write(message, &ALL, &[], (dialect, Layout::Line));
+    json.map(|json| String::from_utf8(json).unwrap()).map_err(|error| error.to_string())
+}
+
+fn from_json(json: &str, dialect: Dialect) -> Result<Vec<u8>, String> {
+    read(json.as_bytes(), &ALL, &[], dialect).map(|parsed| parsed.message).map_err(|error| error.to_string())
+}
+
+fn echo(json: &str, dialect: Dialect) -> Result<String, String> {
+    to_json(&from_json(json, dialect)?, Protobuf)
+}
+
+/// JSON that the mapping allows, and its canonical form if that is another.
+const ALLOWED: &[(&str, &str)] = &[
+    (r#"{"i32":-2147483648,"i64":"-9223372036854775808","u32":4294967295,"u64":"18446744073709551615"}"#, ""),
+    (r#"{"s32":-2147483648,"s64":"9223372036854775807","f32":1,"f64":"2","sf32":-3,"sf64":"-4"}"#, ""),
+    (r#"{"i32":"7","i64":1e18,"u32":1.0,"u64":1.5e1}"#, r#"{"i32":7,"i64":"1000000000000000000","u32":1,"u64":"15"}"#),
+    (r#"{"single":0.1,"ratio":0.30000000000000004}"#, ""),
+    (r#"{"single":"NaN","ratio":"-Infinity","boxedRatio":"Infinity"}"#, ""),
+    (r#"{"ratio":-0.0}"#, ""),
+    (r#"{"ratio":"1.5"}"#, r#"{"ratio":1.5}"#),
+    (r#"{"long_name":"\ud83e\udd80\n","renamed":"b"}"#, "{\"longName\":\"\u{1f980}\\n\",\"other\":\"b\"}"),
+    (r#"{"data":"-_8"}"#, r#"{"data":"+/8="}"#),
+    (r#"{"data":"AAEC\r\nAwQF\r\n"}"#, r#"{"data":"AAECAwQF"}"#),
+    (r#"{"colour":1,"colours":["RED",-1,9,"1"]}"#, r#"{"colour":"BLUE","colours":["RED","DARK",9,"BLUE"]}"#),
+    (r#"{"i32":0,"longName":"","inner":null,"items":[],"byName":{},"names":null}"#, "{}"),
+    (r#"{"maybe":0,"left":0,"right":null}"#, r#"{"maybe":0,"left":0}"#),
+    (r#"{"byName":{"":{}},"byNumber":{"-1":"RED"},"byFlag":{"false":"","true":"AA=="},"byId":{"0":0.0}}"#, ""),
+    (r#"{"any":{}}"#, ""),
+    (r#"{"any":{"i32":1,"@type":"x/kinds.All"}}"#, r#"{"any":{"@type":"x/kinds.All","i32":1}}"#),
+    (r#"{"any":{"@type":"x/google.protobuf.Duration","value":"1.500s"}}"#, ""),
+    (r#"{"at":"1972-01-01T11:00:20.021+01:00"}"#, r#"{"at":"1972-01-01T10:00:20.021Z"}"#),
+    (r#"{"took":"-0.000000001s","mask":"user.displayName,photo"}"#, ""),
+    (r#"{"object":{"a":[1.5,null,{"b":true}],"c":""},"value":null,"values":[null,[]]}"#, ""),
+    (r#"{"boxed":"0","boxedData":"","nothing":{}}"#, ""),
+    (r#"{"old":{"id":0,"count":7,"part":[{"label":"a"},{}],"[kinds.size]":"LARGE"}}"#, ""),
+];
+
+/// JSON that the mapping forbids, and our error.
+const FORBIDDEN: &[(&str, &str)] = &[
+    (r#"{"items":[{"i32":1},{"i32":"x"}]}"#, r#"items[1].i32: "x" is not an integer"#),
+    (r#"{"i32":1.5}"#, "i32: 1.5 is not an integer"),
+    (r#"{"i32":""}"#, r#"i32: "" is not an integer"#),
+    (r#"{"i32":2147483648}"#, "i32: 2147483648 does not fit into 32 bits with a sign"),
+    (r#"{"u64":-1}"#, "u64: -1 does not fit into 64 bits without a sign"),
+    (r#"{"i64":1e99}"#, "i64: 1e99 does not fit into 64 bits with a sign"),
+    (r#"{"single":1e39}"#, "single: 1e39 is too large"),
+    (r#"{"flag":"true"}"#, r#"flag: "true" is not true or false"#),
+    (r#"{"long_name":1}"#, "long_name: 1 is not a string"),
+    (r#"{"longName":"\ud800"}"#, r#"longName: "\ud800" is not Unicode"#),
+    (r#"{"data":"A"}"#, r#"data: "A" is not base64"#),
+    (r#"{"byName":{"a":{"colour":"PINK"}}}"#, r#"byName["a"].colour: kinds.Colour has no value "PINK""#),
+    (r#"{"byNumber":{"x":1}}"#, r#"byNumber["x"]: "x" is not an integer"#),
+    (r#"{"names":"a"}"#, r#"names: "a" is not a list"#),
+    (r#"{"names":["a",null]}"#, "names[1]: null is not a string"),
+    (r#"{"inner":1}"#, "inner: 1 is not an object"),
+    (r#"{"inner":{"nam":1}}"#, "there is no field inner.nam in kinds.All"),
+    (r#"{"left":1,"right":{}}"#, "right: left is set, too, and both are in the oneof choice"),
+    (r#"{"any":{"i32":1}}"#, "any: an Any needs the key @type"),
+    (r#"{"any":{"@type":"x/far.Away"}}"#, "any: no schema has the type far.Away"),
+    (r#"{"any":{"@type":"x/kinds.All","colour":"PINK"}}"#, r#"any.colour: kinds.Colour has no value "PINK""#),
+    (r#"{"at":"2020-01-02"}"#, r#"at: "2020-01-02" is not a Timestamp: "#),
+    (r#"{"took":"1"}"#, r#"took: "1" is not a Duration: "#),
+    (r#"{"object":[]}"#, "object: [] is not an object"),
+    (r#"{"i32":1,}"#, "key must be a string at line 1 column 10"),
+];
+
+#[test]
+fn what_the_mapping_allows_is_read_and_written_in_its_canonical_form() {
+    // Debian's Python refuses these, although the mapping or brpc allows them.
+    let more = [
+        (r#"{"i32":"1e2","i64":9007199254740993.0}"#, r#"{"i32":100,"i64":"9007199254740993"}"#),
+        (r#"{"i32":0e99999999999,"u32":"+07","u64":100e-2}"#, r#"{"u32":7,"u64":"1"}"#),
+        (r#"{"single":3.4028235e+38}"#, ""),
+        (r#"{"values":null}"#, "{}"),
+        (r#"{"byNumber":[{"key":2,"value":1}]}"#, r#"{"byNumber":{"2":"BLUE"}}"#),
+        (r#"{"old":{"id":1,"pairs":{"a":1}}}"#, r#"{"old":{"id":1,"pairs":[{"key":"a","value":1}]}}"#),
+        ("\u{feff} {}\r\n", "{}"),
+    ];
+    for (json, canonical) in ALLOWED.iter().chain(&more) {
+        for dialect in [Brpc, Protobuf, Tool] {
+            assert_eq!(echo(json, dialect).as_deref(), Ok(*if canonical.is_empty() { json } else { canonical }));
+        }
+    }
+}
+
+#[test]
+fn errors_name_the_field() {
+    let deep = r#"{"inner":"#.repeat(60) + "{}" + &"}".repeat(60);
+    let more = [
+        (r#"{"i64":9007199254740993.5}"#, "i64: 9007199254740993.5 is not an integer"),
+        (r#"{"items":[{"old":{}}]}"#, "the required field items[0].old.id is missing"),
+        (&*deep, "...inner.inner.inner.inner.inner.inner.inner.inner: it is nested more than 60 deep"),
+    ];
+    for (json, expected) in FORBIDDEN.iter().chain(&more) {
+        let error = from_json(json, Protobuf).expect_err(json);
+        assert!(error.starts_with(expected), "{json}: {error}");
+    }
+    assert!(from_json(&deep[9..deep.len() - 1], Protobuf).is_ok() && from_json(&deep, Tool).is_ok());
+    assert!(from_json(&format!(r#"{{"value":{}{}}}"#, "[".repeat(9999), "]".repeat(9999)), Tool).is_err());
+}
+
+#[test]
+fn faults_that_a_server_tolerates_are_warnings() {
+    for (json, meaning, warning) in [
+        (r#"{"i32":1,"i32":2}"#, r#"{"i32":2}"#, "i32 is given twice"),
+        (r#"{"longName":"a","long_name":"b"}"#, r#"{"longName":"b"}"#, "long_name is given twice"),
+        (r#"{"i32":1.00000000000000000001}"#, r#"{"i32":1}"#, "i32: 1.00000000000000000001 is not an integer"),
+        (r#"{"any":{"@type":"/kinds.All","colour":"X"}}"#, r#"{"any":{"@type":"/kinds.All"}}"#, "any.colour: kinds"),
+        (r#"{"any":{"@type":"/kinds.Old"}}"#, r#"{"any":{"@type":"/kinds.Old"}}"#, "the required field any.id"),
+        (r#"{"old":{"id":1,"[kinds.size]":"X"}}"#, r#"{"old":{"id":1}}"#, "old.[kinds.size]: kinds.Old.Size has no"),
+    ] {
+        let parsed = read(json.as_bytes(), &ALL, &[], Brpc).unwrap();
+        assert_eq!(to_json(&parsed.message, Protobuf).unwrap(), meaning);
+        assert!(parsed.warning.unwrap().to_string().starts_with(warning), "{json}");
+    }
+    assert_eq!(from_json(r#"{"i32":1,"i32":2}"#, Tool).unwrap_err(), "i32 is given twice");
+    assert!(read(br#"{"unknown":1}"#, &ALL, &[], Brpc).unwrap().warning.is_none());
+}
+
+#[test]
+fn an_any_may_have_a_type_of_another_schema() {
+    let json = br#"{"any":{"@type":"x/google.protobuf.SourceContext","fileName":"a"}}"#;
+    let others = [DescriptorPool::global()];
+    let message = read(json, &ALL, &others, Protobuf).unwrap().message;
+    assert_eq!(write(&message, &ALL, &others, (Protobuf, Layout::Line)).unwrap(), json);
+    assert!(to_json(&message, Protobuf).unwrap_err().starts_with("any: no schema has the type"));
+    let plain = r#""any":{"typeUrl":"x/google.protobuf.SourceContext","value":"CgFh"}"#;
+    assert!(to_json(&message, Tool).unwrap().contains(plain));
+}
+
+#[test]
+fn a_message_that_contains_itself_too_often_is_refused() {
+    let wrap = |inner: Vec<u8>, _| [&b"\x8a\x01"[..], &prost_length(inner.len()), &inner].concat();
+    assert!(to_json(&(0..100).fold(Vec::new(), wrap), Tool).is_ok());
+    assert!(to_json(&(0..2000).fold(Vec::new(), wrap), Tool).unwrap_err().ends_with(" deep"));
+}
+
+fn prost_length(len: usize) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    prost::encode_length_delimiter(len, &mut bytes).unwrap();
+    bytes
+}
+
+/// prost-reflect is what the release 3d846d6 converts with.
+#[test]
+fn random_messages_convert_as_in_prost_reflect() {
+    let mut rng = Rng::with_seed(1);
+    for _ in 0..200 {
+        // Two messages in a row are one, in which the second overrides and extends the first.
+        let bytes = [(); 2].map(|()| random::message(&ALL, &mut rng, 3).encode_to_vec()).concat();
+        let message = DynamicMessage::decode(ALL.clone(), &*bytes).unwrap();
+        for dialect in [Brpc, Protobuf, Tool] {
+            let options = SerializeOptions::new().use_proto_field_name(dialect == Brpc);
+            let options = options.stringify_64_bit_integers(dialect != Brpc).skip_default_fields(dialect != Tool);
+            let mut theirs = serde_json::Serializer::new(Vec::new());
+            message.serialize_with_options(&mut theirs, &options).unwrap();
+            let theirs = String::from_utf8(theirs.into_inner()).unwrap();
+            let ours = to_json(&bytes, dialect).unwrap();
+            assert_eq!(ours.parse::<Value>().unwrap(), theirs.parse::<Value>().unwrap());
+            assert_eq!(to_json(&from_json(&theirs, dialect).unwrap(), dialect).unwrap(), ours);
+        }
+    }
+}
+
+#[test]
+fn indented_json_looks_as_usual() {
+    let message = from_json(r#"{"inner":{},"object":{"a":[],"b":[true,{"c":"["}]}}"#, Protobuf).unwrap();
+    let json = String::from_utf8(write(&message, &ALL, &[], (Protobuf, Layout::Indented)).unwrap()).unwrap();
+    assert_eq!(json, format!("{:#}", json.parse::<Value>().unwrap()));
+}
+
+#[test]
+fn the_corpus_is_read_as_its_names_say_and_no_change_of_it_breaks_the_converter() {
+    let folder = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../fuzz/corpus/json")).unwrap();
+    for file in folder.map(Result::unwrap) {
+        let (name, bytes) = (file.file_name().into_string().unwrap(), std::fs::read(file.path()).unwrap());
+        // The fuzzer's own files have no such name.
+        let Some((verdict, _)) = name.split_once('-') else { continue };
+        assert_eq!(checks::check(&bytes), verdict == "ok", "{name}");
+        let mut rng = Rng::with_seed(2);
+        for _ in 0..1000 {
+            let mut changed = bytes.clone();
+            for _ in 0..rng.usize(1..3) {
+                changed[rng.usize(..bytes.len())] =
+                    if rng.bool() { rng.u8(..) } else { bytes[rng.usize(..bytes.len())] };
+            }
+            checks::check(&changed);
+            // The releases accept what prost-reflect accepts.
+            let Ok(json) = serde_json::from_slice::<Value>(&changed) else { continue };
+            if let (Ok(_), Err(error)) =
+                (DynamicMessage::deserialize(ALL.clone(), json), read(&changed, &ALL, &[], Protobuf))
+            {
+                assert!(error.to_string().contains("required"), "{}: {error}", changed.escape_ascii());
+            }
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs python3-protobuf"]
+fn python_reads_and_writes_the_same() {
+    let mut rng = Rng::with_seed(3);
+    let random = (0..300).map(|_| to_json(&random::message(&ALL, &mut rng, 3).encode_to_vec(), Protobuf).unwrap());
+    let lines: Vec<_> = ALLOWED.iter().chain(FORBIDDEN).map(|(json, _)| (*json).to_owned()).chain(random).collect();
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("schema"), ALL.parent_pool().encode_to_vec()).unwrap();
+    std::fs::write(folder.path().join("lines"), lines.join("\n")).unwrap();
+    let program = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/json_format.py");
+    let mut python = Command::new("/usr/bin/python3");
+    let output = python.args(["-BI", program, "schema", "lines"]).current_dir(&folder).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let answers = String::from_utf8(output.stdout).unwrap();
+    assert_eq!(answers.lines().count(), lines.len());
+    let mut differences = Vec::new();
+    for (json, answer) in lines.iter().zip(answers.lines()) {
+        let ours = echo(json, Protobuf);
+        let is_same = match answer.split_once(' ').unwrap() {
+            ("refused", _) => ours.is_err(),
+            (hex, written) => {
+                let bytes = (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap());
+                ours == to_json(&bytes.collect::<Vec<_>>(), Protobuf) && ours == echo(written, Protobuf)
+            }
+        };
+        differences.extend((!is_same).then(|| format!("{json}\n  Python: {answer}\n  ours: {ours:?}")));
+    }
+    assert!(differences.is_empty(), "{}", differences.join("\n"));
+}
