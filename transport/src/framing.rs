@@ -58,6 +58,12 @@ pub trait Framer: Send + Sync + 'static {
         u64::MAX
     }
 
+    /// If this returns true, the end of the peer's stream arrives as an empty frame, and the connection stays open for sending
+    /// until the application closes it. By default, that end closes the connection.
+    fn allows_half_close(&self) -> bool {
+        false
+    }
+
     /// The protocol's name in a TLS handshake (ALPN), such as `h2`. A listener offers those of all its framers, and a client
     /// that of its first. Default: none.
     fn alpn(&self) -> Option<&'static str> {

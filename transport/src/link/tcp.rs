@@ -56,6 +56,8 @@ pub(crate) struct TcpLink {
     in_line: bool,
     /// For protocols without heartbeat.
     pub(crate) answers: Answers,
+    /// `Some` if the framer allows a half-close. It is true once the application has been told of one.
+    pub(crate) half_close: Option<bool>,
     /// The bytes of a client's TLS handshake, which precede the first frame.
     pub(crate) handshake_len: u64,
 }
@@ -98,6 +100,7 @@ impl TcpLink {
             unread: true,
             in_line: false,
             answers: Answers::default(),
+            half_close: None,
             handshake_len: 0,
         }
     }
@@ -212,6 +215,14 @@ impl TcpLink {
                     self.starved = 0;
                 }
                 receive::retry_again(core, io, self.starved);
+            }
+            ReadEnd::Eof { mid_frame: false } if self.half_close.is_some() && core.proto.leaves_at().is_none() => {
+                // Ending our own stream causes another edge, and the read after that ends the connection.
+                self.unread = false;
+                if self.half_close.replace(true) == Some(false) {
+                    core.hand_over_head(Bytes::new());
+                    core.on_frames(io);
+                }
             }
             ReadEnd::Eof { mid_frame } => {
                 core.proto.on_wire_closed();

@@ -62,9 +62,11 @@ impl Opening {
         let numbering = Numbering::new(peer, terms.map(|t| t.credit));
         let limits = ReadLimits { max_head: core.config.max_head, max_message: core.config.max_message };
         let window = framer.as_ref().map(|framer| framer.window());
+        let half_close = framer.as_ref().is_some_and(|framer| framer.allows_half_close()).then_some(false);
         let mut reader = Reader::new(framer.map_or(Mode::Native, Mode::Foreign), limits, &self.inbox);
         reader.expects_end = self.eof || self.peer_closed;
         let mut link = TcpLink::new(stream, source, reader, numbering, window);
+        link.half_close = half_close;
         if !native && link.stream.is_tcp() {
             link.answers = Answers::new(core.config.keepalive, core.last_frame);
             if link.stream.tls().is_some() && !core.is_accepted {
