@@ -8,14 +8,24 @@ use ucrpc_transport::lock::Mutex;
 
 use super::called::Called;
 use super::histogram::{Histogram, Recorder};
-use crate::Code;
 use crate::service::{MethodId, Registry};
+use crate::{Code, Status};
 
 /// From this many codes on, a method's further ones are told apart only if they have a name. A handler may pass on any number.
 const CODES: usize = 32;
 
 /// Calls by their error code. `None` stands for the codes without a name that came after 32 others.
+///
+/// An `EINTERNAL` that stands for another of gRPC's codes, such as `Aborted`, has the number 2,001,000 plus that code.
 pub type ErrorCounts = BTreeMap<Option<Code>, u64>;
+
+/// The key of an error in [`ErrorCounts`].
+#[cold]
+pub(super) fn counted_code(status: &Status) -> Code {
+    let kept = status.metadata().get("grpc-status").filter(|_| status.code() == Code::EINTERNAL);
+    let other = kept.and_then(|number| number.parse().ok()).filter(|number| matches!(number, 1..=12 | 14..=16));
+    other.map_or(status.code(), |number: i32| Code::from_wire(Code::EINTERNAL.to_wire() * 1000 + number))
+}
 
 #[derive(Default)]
 pub(super) struct Errors(Mutex<ErrorCounts>);

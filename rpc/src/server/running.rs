@@ -61,7 +61,7 @@ impl Ending {
         }
         let Some(latency) = self.begun.map(|begun| begun.elapsed()) else { return };
         if let Some(latencies) = server.latencies.as_ref().filter(|_| is_counted) {
-            latencies.record(self.called, latency, result.err().map(Status::code));
+            latencies.record(self.called, latency, result.err().map(super::latency::counted_code));
         }
         if let Some(observed) = &self.observed {
             observed.end(server, result, latency);

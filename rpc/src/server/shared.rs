@@ -89,7 +89,7 @@ impl ServerInner {
     #[cold]
     pub(super) fn refusal(&self, status: Status) -> Status {
         if let Some(latencies) = &self.latencies {
-            latencies.refused.record(status.code());
+            latencies.refused.record(super::latency::counted_code(&status));
         }
         status
     }
