@@ -16,7 +16,7 @@ groups:
           summary: "{{ $labels.instance }}: requests wait for their dispatcher. Look for handlers that block."
       - alert: UcrpcCallsFail
         expr: >
-          sum without (code) (rate(ucrpc_server_calls_total{code!~"OK|ENOENT|EEXIST|EINVAL|ECANCELED"}[5m]))
+          sum without (code) (rate(ucrpc_server_calls_total{code!~"OK|ENOENT|EEXIST|EINVAL|ECANCELED|ABORTED|FAILED_PRECONDITION|OUT_OF_RANGE"}[5m]))
           / sum without (code) (rate(ucrpc_server_calls_total[5m])) > 0.05
         for: 5m
         labels: {severity: critical}

@@ -9,11 +9,7 @@ use std::pin::pin;
 use bytes::Bytes;
 use futures_util::future::{Either, select};
 use tokio::sync::oneshot;
-use ucrpc_rpc::{
-    Status,
-    call::ResponseParts,
-    server::{Calls, HeldBytes},
-};
+use ucrpc_rpc::{Status, call::ResponseParts, server::Calls};
 use ucrpc_transport::Dispatcher;
 
 /// Messages up to this length do not count towards the server's limits while they travel. The number of streams limits them.
@@ -46,16 +42,21 @@ pub(crate) async fn on<T: Send + 'static>(
 
 /// Makes a response of `len` bytes count as unread until its `last` piece is dropped.
 pub(crate) fn counted(calls: &Calls, last: Bytes, len: usize) -> Result<Bytes, Status> {
-    struct Unread {
+    Ok(if len <= SHORT { last } else { keeping(last, calls.hold_response(len)?) })
+}
+
+/// Keeps a value until the bytes are dropped.
+pub(crate) fn keeping(bytes: Bytes, kept: impl Send + 'static) -> Bytes {
+    struct Keeper<T> {
         bytes: Bytes,
-        _held: HeldBytes,
+        _kept: T,
     }
-    impl AsRef<[u8]> for Unread {
+    impl<T> AsRef<[u8]> for Keeper<T> {
         fn as_ref(&self) -> &[u8] {
             &self.bytes
         }
     }
-    Ok(if len <= SHORT { last } else { Bytes::from_owner(Unread { bytes: last, _held: calls.hold_response(len)? }) })
+    Bytes::from_owner(Keeper { bytes, _kept: kept })
 }
 
 /// Fails a call whose response would lose its attachment.

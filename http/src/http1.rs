@@ -1,14 +1,20 @@
 //! An HTTP/1 connection. It lives on the background dispatcher.
 
+#[cfg(feature = "json")]
+mod call;
+
 use std::{
     cell::Cell,
     convert::Infallible,
     pin::{Pin, pin},
+    sync::Arc,
     task::Poll,
     time::{Duration, Instant},
 };
 
-use hyper::{Request, body::Incoming, header, server::conn::http1, service::service_fn};
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::{Request, Response, body::Incoming, header, server::conn::http1, service::service_fn};
 use ucrpc_transport::{
     Connection,
     framing::{Cut, Detect, Framer},
@@ -16,56 +22,93 @@ use ucrpc_transport::{
 
 use crate::{
     HEADERS, LAST_ANSWER,
-    io::{Io, Timers},
+    connections::{Connections, Phase, Place},
+    io::Io,
     visit::Visit,
 };
 
-/// How long a client may take to send the headers of a request. This also ends idle connections.
+/// How long a client may take to send the headers of a request, from their first byte.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-pub(crate) async fn serve(connection: Connection, visit: &Visit) {
-    let dispatcher = connection.dispatcher();
-    let mut builder = http1::Builder::new();
-    builder.timer(Timers(dispatcher.clone())).header_read_timeout(PATIENCE).max_buf_size(HEADERS);
-    let is_calling = &Cell::new(false);
-    let answer = |request: Request<Incoming>| async move {
-        #[cfg(feature = "json")]
-        if let Some(json) = visit.json_for(&request) {
-            is_calling.set(true);
-            let response = Box::pin(json.answer(request.map(pieces), &visit.calls)).await;
-            is_calling.set(false);
-            return Ok(response.map(http_body_util::Full::new));
-        }
-        let closes = is_from_brpc(&request);
-        let mut response = visit.page(request.map(drop)).await;
-        if closes {
+/// What the requests of a connection tell the loop that ends it.
+struct Session<'a> {
+    visit: &'a Visit,
+    place: Place,
+    has_asked: Cell<bool>,
+    has_called: Cell<bool>,
+    /// The next response is the last one.
+    is_leaving: Cell<bool>,
+}
+
+impl Session<'_> {
+    async fn answer(&self, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
+        self.has_asked.set(true);
+        let (mut response, closes) = self.route(request).await;
+        if closes || self.is_leaving.get() {
             response.headers_mut().insert(header::CONNECTION, header::HeaderValue::from_static("close"));
         }
-        Ok::<_, Infallible>(response)
-    };
-    let mut serving = pin!(builder.serve_connection(Io::new(connection), service_fn(answer)));
-    let (mut stopping, mut late) = (Some(visit.server.stopping()), None);
-    std::future::poll_fn(|cx| {
-        if stopping.take_if(|stopping| Pin::new(stopping).poll(cx).is_ready()).is_some() {
-            serving.as_mut().graceful_shutdown();
+        Ok(response)
+    }
+
+    /// Also returns true if the client needs the connection to end.
+    async fn route(&self, request: Request<Incoming>) -> (Response<Full<Bytes>>, bool) {
+        #[cfg(feature = "json")]
+        if let Some(json) = self.visit.json_for(&request) {
+            self.has_called.set(true);
+            return (Box::pin(call::answer(request, json, &self.visit.calls, &self.place)).await.map(Full::new), false);
         }
+        self.place.begin(Phase::Idle);
+        let closes = is_from_brpc(&request);
+        (self.visit.page(request.map(drop)).await, closes)
+    }
+}
+
+pub(crate) async fn serve(connection: Connection, visit: &Visit, all: &Arc<Connections>, most: usize) {
+    let (dispatcher, (place, evicted)) = (connection.dispatcher(), all.enter(connection.sender(), most));
+    let session = Session { visit, place, has_asked: false.into(), has_called: false.into(), is_leaving: false.into() };
+    let (io, mut builder) = (Io::new(connection), http1::Builder::new());
+    builder.timer(io.timers()).header_read_timeout(PATIENCE).max_buf_size(HEADERS);
+    let input = io.input();
+    let mut serving = pin!(builder.serve_connection(io, service_fn(|request| session.answer(request))));
+    let (mut stopping, mut evicted) = (Some(visit.server.stopping()), Some(evicted));
+    let (mut late, mut is_closing) = (None, false);
+    std::future::poll_fn(|cx| {
+        stopping.take_if(|stopping| Pin::new(stopping).poll(cx).is_ready());
+        evicted.take_if(|evicted| Pin::new(evicted).poll(cx).is_ready());
+        session.is_leaving.set(stopping.is_none() || evicted.is_none());
         // An error concerns only this client, which has gone or is too slow.
         if serving.as_mut().poll(cx).is_ready() {
             return Poll::Ready(());
         }
-        // A call has the server's whole grace period.
-        if stopping.is_some() || is_calling.get() {
+        if !session.is_leaving.get() && !input.has_ended() {
             return Poll::Pending;
         }
-        Pin::new(late.get_or_insert_with(|| dispatcher.sleep_until(Instant::now() + LAST_ANSWER))).poll(cx)
+        // A request may be under way if it is the first one, or if a caller cannot know yet that the server stops.
+        let expects_more = !session.has_asked.get() || (session.has_called.get() && evicted.is_some());
+        if (!expects_more || input.has_ended()) && !std::mem::replace(&mut is_closing, true) {
+            serving.as_mut().graceful_shutdown();
+            cx.waker().wake_by_ref();
+        }
+        let phase = session.place.phase();
+        let Some(until) = last_moment(phase, input.has_ended()) else {
+            late = None;
+            return Poll::Pending;
+        };
+        late.take_if(|(planned_in, _)| *planned_in != phase);
+        Pin::new(&mut late.get_or_insert_with(|| (phase, dispatcher.sleep_until(until))).1).poll(cx)
     })
     .await;
 }
 
-#[cfg(feature = "json")]
-fn pieces(body: Incoming) -> impl futures_util::Stream<Item = Result<bytes::Bytes, ucrpc_rpc::Status>> {
-    use {futures_util::TryStreamExt, http_body_util::BodyExt};
-    body.into_data_stream().map_err(|error| ucrpc_rpc::Status::new(ucrpc_rpc::Code::EREQUEST, error.to_string()))
+/// Until when a connection that must end may stay in a phase. `None` leaves that to the server's grace period.
+fn last_moment(phase: Option<(Phase, Instant)>, has_input_ended: bool) -> Option<Instant> {
+    match phase {
+        // The client has gone, or has only closed its sending half, as `nc` does. TCP does not tell which.
+        Some((Phase::Running, since)) if has_input_ended => Some(since + LAST_ANSWER),
+        Some((Phase::Receiving, since)) if has_input_ended => Some(since + PATIENCE / 2),
+        Some((Phase::Receiving | Phase::Running | Phase::Answering, _)) => None,
+        Some((Phase::Idle, _)) | None => Some(Instant::now() + LAST_ANSWER),
+    }
 }
 
 /// brpc takes the connection for calls next if it stays open. But the protocol of a connection does not change here.
@@ -98,6 +141,10 @@ impl Framer for Http1 {
     fn cut(&self, bytes: &[u8]) -> Cut {
         // The server's limits for calls apply to these pieces, too.
         Cut::Frame { head: bytes.len().min(1024), body: 0 }
+    }
+
+    fn allows_half_close(&self) -> bool {
+        true
     }
 
     fn window(&self) -> u64 {

@@ -4,7 +4,13 @@
 
 mod convert;
 
-use std::{pin::pin, sync::Arc};
+use std::{
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -15,14 +21,17 @@ use hyper::{
 };
 use ucrpc_json::Dialect;
 use ucrpc_rpc::{
-    Code, Status,
-    call::Reply,
+    Code, Deadline, Status,
+    call::{Reply, ResponseParts},
     codec::CompressType,
-    server::{Calls, Monitor},
+    server::{Calls, Monitor, NewCall},
 };
 
-use self::convert::Schemas;
-use crate::call::{self, arriving::Arriving, codes, headers};
+use self::convert::{Converter, Schemas};
+use crate::{
+    call::{self, arriving::Arriving, codes, headers},
+    outcomes,
+};
 
 /// A response may have this many times the bytes of a request.
 const RESPONSE_FACTOR: usize = 16;
@@ -34,27 +43,45 @@ pub(crate) struct Json {
     pub(crate) max: usize,
     pub(crate) origins: Vec<String>,
     schemas: Arc<Schemas>,
+    /// Only the first tolerated fault is logged as a warning, because callers choose how many there are.
+    has_warned: Arc<AtomicBool>,
 }
 
 impl Default for Json {
     fn default() -> Self {
-        Self { is_on: false, max: 1 << 20, origins: Vec::new(), schemas: Arc::default() }
+        Self { is_on: false, max: 1 << 20, origins: Vec::new(), schemas: Arc::default(), has_warned: Arc::default() }
     }
 }
 
 /// Why a request fails.
 struct Failure(StatusCode, Status);
 
+/// gRPC's name and HTTP status for an error such as `Aborted`, which has no code of its own.
+fn grpc_outcome(status: &Status) -> Option<(&'static str, u16)> {
+    let number = status.metadata().get("grpc-status").filter(|_| status.code() == Code::EINTERNAL)?;
+    outcomes::of_grpc(number.parse().ok()?)
+}
+
 impl From<Status> for Failure {
     fn from(status: Status) -> Self {
-        Self(StatusCode::from_u16(codes::row(status.code()).1).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), status)
+        let http = grpc_outcome(&status).map_or(codes::row(status.code()).1, |(_, http)| http);
+        Self(StatusCode::from_u16(http).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), status)
     }
 }
 
 impl Failure {
+    /// Counts a call that ends here, before its handler.
+    fn counted(self, calls: &Calls) -> Self {
+        Self(self.0, calls.refuse(self.1))
+    }
+
     fn into_response(self) -> Response<Bytes> {
         let Self(http, status) = self;
-        let mut response = response("text/plain; charset=utf-8", format!("{status}\n").into());
+        let text = match grpc_outcome(&status) {
+            Some((name, _)) => format!("{}: {}\n", outcomes::in_words(name), status.message()),
+            None => format!("{status}\n"),
+        };
+        let mut response = response("text/plain; charset=utf-8", text.into());
         *response.status_mut() = http;
         let headers = response.headers_mut();
         match http {
@@ -87,28 +114,47 @@ impl Json {
         B: Stream<Item = Result<Bytes, Status>>,
     {
         let (head, body) = request.into_parts();
-        let origin = head.headers.get(header::ORIGIN);
-        // Comparing it with `Host` would not do: after DNS rebinding they are equal.
-        if origin.is_some_and(|origin| !self.origins.iter().any(|allowed| allowed == origin)) {
-            let text = "a web page may call this server only if Http::allow_origin names its origin";
-            return Failure::from(Status::permission_denied(text)).into_response();
-        }
+        let has_origin = head.headers.contains_key(header::ORIGIN);
         let result = match head.method {
+            _ if has_origin && self.allowed_origin(&head.headers).is_none() => {
+                let text = "a web page may call this server only if Http::allow_origin names its origin";
+                Err(Failure::from(Status::permission_denied(text)).counted(calls))
+            }
             Method::POST => self.call(&head, body, calls).await,
-            Method::OPTIONS if origin.is_some() => Ok(preflight(&head.headers)),
+            Method::OPTIONS if has_origin => Ok(preflight(&head.headers)),
             // Any web page can make a browser send a GET without an `Origin`.
             _ => Err(Failure(StatusCode::METHOD_NOT_ALLOWED, Status::new(Code::EREQUEST, "use POST to call a method"))),
         };
-        let mut response = result.unwrap_or_else(Failure::into_response);
-        let body = std::mem::take(response.body_mut());
-        match call::counted(calls, body.clone(), body.len()) {
-            Ok(body) => *response.body_mut() = body,
-            Err(status) => response = Failure::from(status).into_response(),
-        }
-        if let Some(origin) = origin {
+        self.finish(&head.headers, result, calls)
+    }
+
+    /// Refuses a call without reading it.
+    pub(crate) fn turn_away(&self, request: &HeaderMap, status: Status, calls: &Calls) -> Response<Bytes> {
+        self.finish(request, Err(Failure::from(status).counted(calls)), calls)
+    }
+
+    fn allowed_origin<'a>(&self, request: &'a HeaderMap) -> Option<&'a HeaderValue> {
+        // Comparing it with `Host` would not do: after DNS rebinding they are equal.
+        request.get(header::ORIGIN).filter(|origin| self.origins.iter().any(|allowed| allowed == *origin))
+    }
+
+    fn finish(&self, request: &HeaderMap, result: Result<Response<Bytes>, Failure>, calls: &Calls) -> Response<Bytes> {
+        let mut response = result.unwrap_or_else(|failure| {
+            let (head, text) = failure.into_response().into_parts();
+            match call::counted(calls, text.clone(), text.len()) {
+                Ok(text) => Response::from_parts(head, text),
+                Err(status) => Failure::from(status).into_response(),
+            }
+        });
+        if let Some(origin) = self.allowed_origin(request) {
             let headers = response.headers_mut();
+            // With credentials, browsers do not take `*` for all names.
+            let names = std::iter::once("*").chain(headers.keys().map(|name| name.as_str())).collect::<Vec<_>>();
+            if let Ok(names) = HeaderValue::try_from(names.join(", ")) {
+                headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, names);
+            }
             headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin.clone());
-            headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static("*"));
+            headers.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
             headers.append(header::VARY, HeaderValue::from_static("origin"));
         }
         response
@@ -118,43 +164,121 @@ impl Json {
     where
         B: Stream<Item = Result<Bytes, Status>>,
     {
-        let (content_type, dialect) = format(&head.headers)?;
-        let heading = headers::heading("http", &head.headers)?;
+        let format = format(&head.headers).map_err(|failure| failure.counted(calls))?;
+        let mut heading = headers::heading("http", &head.headers).map_err(|status| calls.refuse(status))?;
+        // A connection takes no more requests once its client can know that the server stops.
+        heading.is_under_way = true;
         let (deadline, uri, accepting) = (heading.deadline, head.uri.clone(), calls.clone());
         let call = call::on(calls.dispatcher(), async move {
             let (service, method) = call::names(uri.path()).unwrap_or_default();
             accepting.accept(service, method, heading).await
         });
-        let call = call.await?;
-        if call.descriptor().is_some_and(|method| method.client_streaming || method.server_streaming) {
-            return Err(not_implemented("this method has a stream: call it over gRPC".to_owned()));
-        }
-        let json =
-            dialect.map(|dialect| self.schemas.converter(&call, dialect)).transpose().map_err(not_implemented)?;
-        let most = (calls.max_message(), "max_message");
-        let limit = if json.is_some() { most.min((self.max, "max_json")) } else { most };
-        let mut arriving = Arriving::at(calls);
-        let mut message = calls.within(deadline, read(&head.headers, body, &mut arriving, limit)).await?;
-        if let Some(json) = &json {
-            message = json.request(message).await?.message.into();
-            check_length("request", message.len(), most)?;
-        }
+        let (call, mut arriving) = (call.await?, Arriving::at(calls));
+        let converter = self.converter(&call, format).map_err(|failure| failure.counted(calls))?;
+        let mut exchange = Exchange { json: self, calls, head, format, converter, warning: None };
+        let message = exchange.request(body, &mut arriving, deadline).await.map_err(|status| calls.refuse(status))?;
         let running = call::on(calls.dispatcher(), async move {
             // From now on the message counts with its call.
             arriving.release();
-            let Reply { result, mut context } = call.run(message, CompressType::None).await?;
-            Ok((result?, std::mem::take(&mut context.response)))
+            let (Reply { result, mut context }, delivery) = call.run_to_deliver(message, CompressType::None).await?;
+            Ok((result?, std::mem::take(&mut context.response), delivery))
         });
-        let (message, parts) = running.await?;
-        call::refuse_attachment(&parts)?;
-        let mut body = message.freeze();
-        if let Some(json) = &json {
-            check_length("response", body.len(), (self.max.saturating_mul(RESPONSE_FACTOR), "max_json"))?;
-            body = json.response(body).await?;
+        let (message, parts, delivery) = running.await?;
+        Ok(delivery.end(exchange.response(message.freeze(), &parts).await)?)
+    }
+
+    fn converter(&self, call: &NewCall, format: Format) -> Result<Option<Converter>, Failure> {
+        if call.descriptor().is_some_and(|method| method.client_streaming || method.server_streaming) {
+            return Err(not_implemented("this method has a stream: call it over gRPC".to_owned()));
         }
-        let mut response = response(content_type, body);
+        match format {
+            Format::Binary(_) => Ok(None),
+            Format::Json(dialect) => self.schemas.converter(call, dialect).map(Some).map_err(not_implemented),
+            Format::Either => Ok(self.schemas.converter(call, Dialect::Brpc).ok()),
+        }
+    }
+}
+
+/// The two bodies of a call.
+struct Exchange<'a> {
+    json: &'a Json,
+    calls: &'a Calls,
+    head: &'a Parts,
+    format: Format,
+    /// `None` if the bodies are protobuf.
+    converter: Option<Converter>,
+    /// A fault of the request that does not fail it.
+    warning: Option<String>,
+}
+
+impl Exchange<'_> {
+    async fn request<B>(&mut self, body: B, arriving: &mut Arriving, deadline: Deadline) -> Result<Bytes, Status>
+    where
+        B: Stream<Item = Result<Bytes, Status>>,
+    {
+        let most = (self.calls.max_message(), "max_message");
+        let limit = if matches!(self.format, Format::Json(_)) { most.min((self.json.max, "max_json")) } else { most };
+        let body = self.calls.within(deadline, read(&self.head.headers, body, arriving, limit)).await?;
+        if self.head.uri.query().is_some_and(|query| !query.is_empty()) {
+            self.warning = Some("the query is ignored: fields belong in the body".to_owned());
+        }
+        let is_either = self.format == Format::Either;
+        self.converter
+            .take_if(|_| is_either && (body.len() > self.json.max || !may_be_json(&body, &self.head.headers)));
+        let Some(converter) = &self.converter else { return Ok(body) };
+        let parsed = match converter.request(body.clone()).await {
+            Err(_) if is_either => {
+                self.converter = None;
+                return Ok(body);
+            }
+            parsed => parsed?,
+        };
+        let mislabelled =
+            is_either.then(|| "the body was read as JSON, although its type is application/protobuf".into());
+        self.warning = parsed.warning.map(|warning| warning.to_string()).or(mislabelled).or(self.warning.take());
+        check_length("request", parsed.message.len(), most)?;
+        Ok(parsed.message.into())
+    }
+
+    async fn response(self, mut body: Bytes, parts: &ResponseParts) -> Result<Response<Bytes>, Status> {
+        call::refuse_attachment(parts)?;
+        let len = body.len();
+        if let Some(converter) = &self.converter {
+            check_length("response", len, (self.json.max.saturating_mul(RESPONSE_FACTOR), "max_json"))?;
+            // The message counts while it waits for its turn.
+            body = converter.response(call::counted(self.calls, body, len)?).await?;
+        }
+        let content_type = match self.format {
+            Format::Binary(content_type) => content_type,
+            Format::Either if self.converter.is_none() => EITHER,
+            Format::Json(Dialect::Protobuf) => "application/proto-json",
+            _ => "application/json",
+        };
+        let mut response = response(content_type, call::counted(self.calls, body.clone(), body.len())?);
         headers::write_metadata(&parts.metadata, response.headers_mut()).map_err(Status::internal)?;
+        self.warn(response.headers_mut());
         Ok(response)
+    }
+
+    /// Tells the caller in the way of Kubernetes' API server, and the log.
+    fn warn(&self, headers: &mut HeaderMap) {
+        let (Some(fault), path) = (&self.warning, self.head.uri.path()) else { return };
+        if self.json.has_warned.swap(true, Ordering::Relaxed) {
+            ucrpc_transport::log!(debug, path, fault, "a call with JSON has a fault that is tolerated");
+        } else {
+            ucrpc_transport::log!(
+                warn,
+                path,
+                fault,
+                "a call with JSON has a fault that is tolerated; more are at debug"
+            );
+        }
+        let plain: String =
+            fault.chars().take(300).map(|c| if c.is_ascii_graphic() || c == ' ' { c } else { '?' }).collect();
+        let quoted = plain.replace('\\', "\\\\").replace('"', "\\\"");
+        if let Ok(value) = HeaderValue::try_from(format!("299 - \"{quoted}\"")) {
+            headers.append(header::WARNING, value);
+        }
     }
 }
 
@@ -173,20 +297,40 @@ fn preflight(request: &HeaderMap) -> Response<Bytes> {
     response
 }
 
-/// The type of the response, and how both bodies map to messages. `None` means that they are protobuf.
-fn format(headers: &HeaderMap) -> Result<(&'static str, Option<Dialect>), Failure> {
+/// Released servers read this type as JSON, so a body that is JSON keeps that meaning.
+const EITHER: &str = "application/protobuf";
+
+/// How both bodies of a call are encoded.
+#[derive(Clone, Copy, PartialEq)]
+enum Format {
+    /// It is protobuf, under this content type.
+    Binary(&'static str),
+    Json(Dialect),
+    /// The content type is [`EITHER`].
+    Either,
+}
+
+/// An empty body is valid in both encodings, so `Accept` decides. Blanks are valid protobuf: two of them set field 4 to 32.
+fn may_be_json(body: &[u8], headers: &HeaderMap) -> bool {
+    let wants_binary =
+        || headers.get(header::ACCEPT).is_some_and(|accept| accept.as_bytes().starts_with(EITHER.as_bytes()));
+    if body.is_empty() { !wants_binary() } else { !body.trim_ascii().is_empty() }
+}
+
+fn format(headers: &HeaderMap) -> Result<Format, Failure> {
     let unsupported = |text| Err(Failure(StatusCode::UNSUPPORTED_MEDIA_TYPE, Status::new(Code::EREQUEST, text)));
     if headers.get(header::CONTENT_ENCODING).is_some_and(|encoding| encoding != "identity") {
         return unsupported("send the body without a content-encoding");
     }
     let kind = headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok()?.split(';').next());
     match &*kind.unwrap_or_default().trim().to_ascii_lowercase() {
-        "application/proto" => Ok(("application/proto", None)),
-        "application/x-protobuf" => Ok(("application/x-protobuf", None)),
-        "application/proto-json" => Ok(("application/proto-json", Some(Dialect::Protobuf))),
+        "application/proto" => Ok(Format::Binary("application/proto")),
+        "application/x-protobuf" => Ok(Format::Binary("application/x-protobuf")),
+        EITHER => Ok(Format::Either),
+        "application/proto-json" => Ok(Format::Json(Dialect::Protobuf)),
         kind if kind.starts_with("application/grpc") => unsupported("gRPC needs HTTP/2 and messages of protobuf"),
         // `curl -d` calls its body a form.
-        _ => Ok(("application/json", Some(Dialect::Brpc))),
+        _ => Ok(Format::Json(Dialect::Brpc)),
     }
 }
 

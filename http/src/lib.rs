@@ -32,12 +32,13 @@
 //! # Calls
 //!
 //! With the cargo features `grpc` and `json`, `Http::new().grpc(true).json(true)` lets programs in other languages and
-//! `curl` call the server's services. `GrpcChannel` calls gRPC servers. `docs/grpc.md` in the repository is their manual.
+//! `curl` call the server's services. `GrpcChannel` calls gRPC servers. `docs/grpc.md` and `docs/json.md` in the repository
+//! are their manual.
 //!
 //! # Limits
 //!
 //! Slow or hostile clients must not disturb calls. A request's headers may have 16 KiB, and take 10 s. A client may take
-//! 10 s to receive 64 KiB. Beyond [`Http::max_connections`], a new connection ends the oldest one. HTTP needs no tokio
+//! 10 s to receive 64 KiB. [`Http::max_connections`] limits the connections. HTTP needs no tokio
 //! runtime. All but gRPC runs on a dispatcher of its own, which gives way to those that serve calls.
 
 #![cfg_attr(docsrs, feature(doc_cfg))]
@@ -58,6 +59,7 @@ mod io;
 #[cfg(feature = "json")]
 mod json;
 mod metrics;
+mod outcomes;
 mod pages;
 mod table;
 mod visit;
@@ -123,7 +125,8 @@ impl Http {
         Self::default()
     }
 
-    /// Limits the open HTTP/1 connections. Default: 1024. Each takes at most 150 KB, and usually 20 KB.
+    /// Limits the open HTTP/1 connections. Default: 1024. Each takes at most 150 KB, and usually 20 KB. Beyond the limit, a
+    /// new connection closes the one that has been idle longest. If all have a call, a new call gets 503.
     #[must_use]
     pub fn max_connections(mut self, max: usize) -> Self {
         self.max_connections = max.max(1);
@@ -176,8 +179,7 @@ impl Http {
         self
     }
 
-    /// Limits a request in JSON, in bytes. The message of its response may have 16 times as many. Default: 1 MiB. Pages
-    /// and health checks over HTTP wait while a message is converted.
+    /// Limits a request in JSON, in bytes. The message of its response may have 16 times as many. Default: 1 MiB.
     #[must_use]
     pub fn max_json(mut self, bytes: usize) -> Self {
         self.json.max = bytes;
@@ -217,10 +219,7 @@ impl Protocol for Http {
         if connection.info().is_some_and(|info| info.framing == Some(http2::NAME)) {
             return Box::pin(http2::serve(connection, Arc::new(visit)));
         }
-        let place = self.connections.enter(connection.sender(), self.max_connections);
-        Box::pin(async move {
-            http1::serve(connection, &visit).await;
-            drop(place);
-        })
+        let (all, most) = (self.connections.clone(), self.max_connections);
+        Box::pin(async move { http1::serve(connection, &visit, &all, most).await })
     }
 }

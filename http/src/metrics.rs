@@ -96,7 +96,7 @@ fn and(labels: &Labels, name: &'static str, value: String) -> Labels {
 /// A key of [`ErrorCounts`](ucrpc_rpc::server::ErrorCounts) as text.
 pub(crate) fn code_name(code: Option<Code>) -> String {
     let Some(code) = code else { return "_OTHER".to_owned() };
-    code.name().map_or_else(|| code.to_wire().to_string(), str::to_owned)
+    code.name().or(crate::outcomes::grpc_name(code)).map_or_else(|| code.to_wire().to_string(), str::to_owned)
 }
 
 /// A counter of a statistics structure, by its field's name.

@@ -47,6 +47,7 @@ pub(crate) struct Visitor {
     /// The server's port, or 0 on a Unix socket.
     port: u16,
     has_pages: bool,
+    pub(crate) has_json: bool,
     latest: Arc<Latest>,
     channels: Channels,
 }
@@ -58,7 +59,7 @@ impl Visitor {
             _ => info.peer.is_some_and(|peer| peer.ip().to_canonical().is_loopback()),
         });
         let port = info.and_then(|info| info.local).map_or(0, |local| local.port());
-        Self { is_local, port, has_pages, latest, channels }
+        Self { is_local, port, has_pages, has_json: false, latest, channels }
     }
 
     /// Whether the client is on this host. A web page could make a browser send its request here, but then `Host` is the
@@ -81,10 +82,13 @@ fn is_loopback(host: &str) -> bool {
 }
 
 pub(crate) fn answer<B>(request: &Request<B>, visitor: &Visitor, server: &Monitor) -> Response<Full<Bytes>> {
-    if request.method() != Method::GET && request.method() != Method::HEAD {
-        return page(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Use GET.\n");
+    let (method, path) = (request.method(), request.uri().path());
+    // haproxy asks with OPTIONS by default.
+    let is_check = method == Method::OPTIONS && matches!(path, "/" | "/health" | "/readyz" | "/livez");
+    if method != Method::GET && method != Method::HEAD && !is_check {
+        return wrong_method(path, visitor.has_json);
     }
-    let path = request.uri().path();
+    let path = if is_check && path == "/" { "/health" } else { path };
     match path {
         "/health" | "/readyz" if !server.is_ready() => {
             return page(StatusCode::SERVICE_UNAVAILABLE, TEXT, "not ready\n");
@@ -117,6 +121,20 @@ pub(crate) fn answer<B>(request: &Request<B>, visitor: &Visitor, server: &Monito
     let mut response = page(StatusCode::OK, HTML, shown.html(path, &LINKS, &this_process()));
     let policy = header::HeaderValue::from_static("default-src 'none'; style-src 'unsafe-inline'");
     response.headers_mut().insert(header::CONTENT_SECURITY_POLICY, policy);
+    response
+}
+
+/// Whoever posts to a path that is no page probably wants to make a call.
+fn wrong_method(path: &str, has_json: bool) -> Response<Full<Bytes>> {
+    let text = if path == "/" || path.starts_with("/vars/") || INDEX.iter().any(|(page, _)| *page == path) {
+        "Use GET.\n"
+    } else if has_json {
+        "To call a method, use POST /package.Service/Method, with one slash between the names and none after them.\n"
+    } else {
+        "This server takes no calls with JSON. It needs Http::json(true), and the feature json of ucrpc-http.\n"
+    };
+    let mut response = page(StatusCode::METHOD_NOT_ALLOWED, TEXT, text);
+    response.headers_mut().insert(header::ALLOW, header::HeaderValue::from_static("GET, HEAD"));
     response
 }
 

@@ -31,8 +31,14 @@ pub(crate) struct Visit {
 
 impl Visit {
     pub(crate) fn new(http: &Http, connection: &Connection, server: Monitor) -> Self {
+        #[cfg_attr(not(feature = "json"), allow(unused_mut))]
+        let mut visitor = Visitor::new(connection.info(), http.has_pages, http.latest.clone(), http.channels.clone());
+        #[cfg(feature = "json")]
+        {
+            visitor.has_json = http.json.is_on;
+        }
         Self {
-            visitor: Visitor::new(connection.info(), http.has_pages, http.latest.clone(), http.channels.clone()),
+            visitor,
             alive: http.alive.clone(),
             #[cfg(any(feature = "grpc", feature = "json"))]
             calls: server.calls(&connection.sender()),

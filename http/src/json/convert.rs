@@ -98,8 +98,9 @@ impl Converter {
         let (turn, (give, take)) = (self.schemas.turn.clone().lock_owned().await, oneshot::channel());
         let (this, lent) = (self.clone(), bytes.clone());
         let thread = std::thread::Builder::new().name("ucrpc-json".to_owned()).spawn(move || {
-            let _ = give.send(work(&this, &lent));
-            drop(turn);
+            let result = work(&this, &lent);
+            drop((lent, turn));
+            let _ = give.send(result);
         });
         if thread.is_err() {
             return work(self, &bytes);

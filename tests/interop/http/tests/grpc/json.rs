@@ -124,7 +124,7 @@ async fn calls_need_credentials_and_pages_keep_their_rules() {
     check(at, "/vars/*started*", &[], 200, "started");
     check(at, "/status", &["-H", "Host: other.test"], 403, "this host");
     let (_server, at) = start(Server::builder().protocol(Http::new().grpc(true)));
-    check(at, ECHO, &["-d", HELLO], 405, "GET");
+    check(at, ECHO, &["-d", HELLO], 405, "Http::json(true)");
 }
 
 #[tokio::test]

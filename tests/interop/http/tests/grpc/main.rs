@@ -4,6 +4,7 @@
 mod certs;
 mod channel;
 mod grpcio;
+mod http1;
 mod json;
 mod limits;
 mod tls;

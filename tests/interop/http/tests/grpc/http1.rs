@@ -1,0 +1,234 @@
+//! Calls with JSON on plain sockets: the limits of HTTP/1, what is counted, and what is tolerated.
+
+use std::{
+    io::{BufRead, BufReader, Read, Write},
+    net::{Shutdown, TcpStream},
+};
+
+use crate::*;
+
+struct Client(BufReader<TcpStream>);
+
+#[derive(Debug)]
+struct Answer {
+    status: u16,
+    head: String,
+    body: String,
+}
+
+impl Client {
+    fn new(address: SocketAddr) -> Self {
+        let socket = TcpStream::connect(address).unwrap();
+        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        Self(BufReader::new(socket))
+    }
+
+    fn write(&mut self, text: &str) -> &mut Self {
+        self.0.get_mut().write_all(text.as_bytes()).unwrap();
+        self
+    }
+
+    /// Further headers may follow the first line.
+    fn send(&mut self, line: &str, body: &str) -> &mut Self {
+        let (line, headers) = line.split_at(line.find('\r').unwrap_or(line.len()));
+        self.write(&format!(
+            "{line} HTTP/1.1{headers}\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}",
+            body.len()
+        ))
+    }
+
+    fn head(&mut self) -> String {
+        let mut head = String::new();
+        while !head.ends_with("\r\n\r\n") {
+            assert_ne!(self.0.read_line(&mut head).unwrap(), 0, "the connection has ended after {head:?}");
+        }
+        head
+    }
+
+    fn answer(&mut self) -> Answer {
+        let head = self.head();
+        let len = head.lines().find_map(|line| line.strip_prefix("content-length: "));
+        let mut body = vec![0; len.map_or(0, |len| len.parse().unwrap())];
+        self.0.read_exact(&mut body).unwrap();
+        Answer { status: head[9..12].parse().unwrap(), head, body: String::from_utf8(body).unwrap() }
+    }
+
+    fn ends(&mut self) {
+        assert_eq!(self.0.read(&mut [0]).unwrap(), 0);
+    }
+}
+
+fn ask(address: SocketAddr, line: &str, body: &str) -> Answer {
+    Client::new(address).send(line, body).answer()
+}
+
+fn serve(http: Http) -> (Server, SocketAddr) {
+    let server = Server::builder().service(MirrorServer::new(Mirror::default()));
+    let server = server.service(EchoServiceServer::new(Mirror::default())).measure_latency(true);
+    start(server.protocol(http.grpc(true).json(true).allow_origin("https://ui.test")))
+}
+
+const ECHO: &str = "POST /Mirror/Echo";
+const UNTIL_ONE_HANGS: &str = r#"{"until_hanging":1}"#;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_connections_end_no_running_call() {
+    let (server, at) = serve(Http::new().max_connections(3));
+    let mut running = vec![Client::new(at), Client::new(at)];
+    running.iter_mut().for_each(|client| _ = client.send(ECHO, UNTIL_ONE_HANGS));
+    until(|| server.stats().running == 2).await;
+    let mut idle = Client::new(at);
+    assert_eq!(idle.send("GET /health", "").answer().status, 200);
+    // It takes the place of the idle one, although that is the youngest.
+    running.push(Client::new(at));
+    running[2].send(ECHO, UNTIL_ONE_HANGS);
+    idle.ends();
+    until(|| server.stats().running == 3).await;
+
+    let mut surplus: Vec<_> = (0..50).map(|_| Client::new(at)).collect();
+    surplus.iter_mut().for_each(|client| _ = client.send(ECHO, "{}"));
+    for answer in surplus.iter_mut().map(Client::answer) {
+        assert!(answer.status == 503 && answer.body.contains("max_connections"), "{answer:?}");
+    }
+    assert_eq!(ask(at, "GET /health", "").status, 200);
+    assert!(ask(at, "GET /metrics", "").body.contains("ucrpc_server_refused_total{code=\"ELIMIT\"} 50\n"));
+
+    let _hanging = tokio::spawn(async move { ucrpc_http_interop::tonic_client(at).echo(hang()).await });
+    running.iter_mut().for_each(|client| assert_eq!(client.answer().status, 200));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_response_keeps_its_place_until_it_has_left() {
+    let (server, at) = serve(Http::new().max_connections(1));
+    // This is more than the buffers of two sockets hold.
+    let (mut slow, bytes) = (Client::new(at), prost::Message::encode_to_vec(&sized(30 << 20)));
+    let head = format!("{ECHO} HTTP/1.1\r\nContent-Type: application/proto\r\nContent-Length: {}\r\n\r\n", bytes.len());
+    slow.write(&head).0.get_mut().write_all(&bytes).unwrap();
+    let head = slow.head();
+    assert!(head.starts_with("HTTP/1.1 200"), "{head}");
+    assert_eq!(ask(at, ECHO, "{}").status, 503);
+    let stopping = tokio::spawn(async move { server.shutdown(PATIENCE).await });
+    // This is longer than a page may take when the server stops.
+    tokio::time::sleep(Duration::from_millis(1500)).await;
+    let mut returned = vec![0; bytes.len()];
+    slow.0.read_exact(&mut returned).unwrap();
+    assert!(returned == bytes);
+    drop(slow);
+    soon(stopping).await.unwrap();
+}
+
+/// Each of these takes 10 s, so they share a test.
+#[tokio::test(flavor = "multi_thread")]
+async fn stalled_requests_give_way_and_idle_connections_stay() {
+    let [(_full, small), (_server, at)] = [1, 10].map(|most| serve(Http::new().max_connections(most)));
+    let (mut idle, mut unfinished, mut upload) = (Client::new(at), Client::new(at), Client::new(small));
+    upload.write(&format!("{ECHO} HTTP/1.1\r\nContent-Length: 2\r\nExpect: 100-continue\r\n\r\n"));
+    assert_eq!(upload.answer().status, 100);
+    assert_eq!(ask(small, ECHO, "{}").status, 503);
+    assert_eq!(idle.send(ECHO, "{}").answer().status, 200);
+    unfinished.write("GET /health HTTP/1.1\r\nHost").ends();
+    assert_eq!(idle.send(ECHO, "{}").answer().status, 200);
+    assert_eq!(ask(small, ECHO, "{}").status, 200);
+    assert_eq!(upload.answer().status, 503);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_call_that_crosses_the_stop_is_served() {
+    let (server, at) = serve(Http::new());
+    let (mut client, monitor) = (Client::new(at), server.monitor());
+    assert_eq!(client.send(ECHO, "{}").answer().status, 200);
+    let stopping = tokio::spawn(async move { server.shutdown(PATIENCE).await });
+    monitor.stopping().await;
+    let answer = client.send(ECHO, "{}").answer();
+    assert!(answer.status == 200 && answer.head.contains("connection: close"), "{answer:?}");
+    drop((client, monitor));
+    soon(stopping).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_may_close_its_sending_half() {
+    let (server, at) = serve(Http::new());
+    for (line, body) in [("GET /health", ""), ("GET /metrics", ""), (ECHO, "{}")] {
+        let mut client = Client::new(at);
+        client.send(line, body).0.get_ref().shutdown(Shutdown::Write).unwrap();
+        assert_eq!(client.answer().status, 200, "{line}");
+        client.ends();
+    }
+    let dispatcher = server.monitor().background().unwrap();
+    until(|| server.monitor().connections().is_empty()).await;
+    assert_eq!(dispatcher.stats().wake_detector_hits, 0);
+}
+
+#[test]
+fn each_failed_call_is_counted_once() {
+    let (_server, at) = serve(Http::new().max_json(100));
+    for (line, body, status) in [
+        (ECHO, "{x", 400),
+        (ECHO, &*" ".repeat(200), 413),
+        ("POST /Mirror/Echo\r\nOrigin: https://other.test", "{}", 403),
+        ("POST /Mirror/Echo\r\nContent-Encoding: gzip", "{}", 415),
+        ("POST /Mirror/Echo\r\ngrpc-timeout: soon", "{}", 400),
+        ("POST /Mirror/Repeat", "{}", 501),
+        ("POST /EchoService/Nothing", "{}", 404),
+        ("POST /EchoService/Ask", r#"{"message":"attach"}"#, 500),
+        (&format!("POST /EchoService/Ask\r\nlong: {}", "x".repeat(2000)), r#"{"message":"metadata long"}"#, 413),
+        (ECHO, r#"{"fail":9}"#, 400),
+        (ECHO, r#"{"fail":10}"#, 409),
+        (ECHO, r#"{"fail":11}"#, 400),
+        (ECHO, r#"{"fail":13}"#, 500),
+        (ECHO, r#"{"fail":15}"#, 500),
+    ] {
+        assert_eq!(ask(at, line, body).status, status, "{line} {body}");
+    }
+    let metrics = ask(at, "GET /metrics", "").body;
+    let counts = metrics.lines().filter(|line| line.starts_with("ucrpc_") && !line.ends_with(" 0"));
+    let counts = counts.filter_map(|line| Some(line.split_once("code=\"")?.1.replace("\"}", "")));
+    let expected = "EMSGSIZE 1, EINTERNAL 1, EINTERNAL 1, FAILED_PRECONDITION 1, ABORTED 1, OUT_OF_RANGE 1, DATA_LOSS 1, \
+                    EPERM 1, EMSGSIZE 1, ENOMETHOD 2, EREQUEST 3";
+    assert_eq!(counts.collect::<Vec<_>>().join(", "), expected);
+    let aborted = ask(at, ECHO, r#"{"fail":10,"payload":"bG9zdA=="}"#);
+    assert!(aborted.body == "aborted: lost\n" && aborted.head.contains("x-bd-error-code: 2001"), "{aborted:?}");
+    assert!(
+        ask(at, "GET /status", "").body.lines().any(|line| line.starts_with("ABORTED ") && line.contains("| aborted "))
+    );
+}
+
+#[test]
+fn doubtful_requests_work_and_get_a_warning() {
+    let (_server, at) = serve(Http::new());
+    let typed = "POST /Mirror/Echo\r\nContent-Type: application/protobuf";
+    for (line, body, returned, header) in [
+        (ECHO, r#"{"count":1,"count":2}"#, r#"{"count":2}"#, "warning: 299 - \"count is given twice\""),
+        ("POST /Mirror/Echo?count=1", "", "{}", "warning: 299 - \"the query is ignored"),
+        (typed, r#"{"count":1}"#, r#"{"count":1}"#, "warning: 299 - \"the body was read as JSON"),
+        (typed, "", "{}", "content-type: application/json"),
+        (&format!("{typed}\r\nAccept: application/protobuf"), "", "", "content-type: application/protobuf"),
+        (typed, "\x10\x07", "\x10\x07", "content-type: application/protobuf"),
+        (typed, "\n\t         ", "\n\t         ", "content-type: application/protobuf"),
+        ("POST /Mirror/Echo\r\nOrigin: https://ui.test", "", "{}", "access-control-allow-credentials: true"),
+        ("POST /Mirror/Echo\r\nOrigin: https://ui.test\r\necho: a", "", "{}", "x-content-type-options, echo\r"),
+    ] {
+        let answer = ask(at, line, body);
+        assert!(answer.status == 200 && answer.body == returned && answer.head.contains(header), "{line} {answer:?}");
+    }
+    assert!(!ask(at, ECHO, "{}").head.contains("warning"));
+    for path in ["/interop.Mirror/Echo/", "/interop.Mirror.Echo"] {
+        let answer = ask(at, &format!("POST {path}"), "{}");
+        assert!(answer.status == 405 && answer.body.contains("POST /package.Service/Method"), "{answer:?}");
+    }
+    // This one is converted on another thread.
+    let long = format!(r#"{{"payload":"{}"}}"#, "AAAA".repeat(50_000));
+    assert!(ask(at, ECHO, &long).body == long);
+}
+
+#[test]
+fn haproxy_may_check_the_health_with_options() {
+    let (server, at) = serve(Http::new());
+    for (is_ready, status) in [(true, 200), (false, 503)] {
+        server.set_ready(is_ready);
+        for path in ["/health", "/"] {
+            assert_eq!(Client::new(at).write(&format!("OPTIONS {path} HTTP/1.0\r\n\r\n")).answer().status, status);
+        }
+    }
+    assert_eq!(ask(at, "OPTIONS /status", "").status, 405);
+}
