@@ -62,6 +62,7 @@ mod metrics;
 mod outcomes;
 mod pages;
 mod table;
+mod units;
 mod visit;
 
 use std::{future::Future, pin::Pin, sync::Arc, time::Duration};

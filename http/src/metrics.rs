@@ -280,7 +280,7 @@ pub(crate) fn vars(server: &Monitor, patterns: &str) -> Page {
         }
     }
     let columns = &[Column::Text("name"), Column::Number("value"), Column::Text("meaning")];
-    Page { summary: Vec::new(), tables: vec![Table { layout: Layout::Lines(" : "), columns, rows }] }
+    Page { tables: vec![Table { layout: Layout::Lines(" : "), columns, rows }], ..Page::default() }
 }
 
 /// Whether a name matches a pattern, in which `*` stands for any text.

@@ -14,7 +14,7 @@ use ucrpc_transport::{ConnectionInfo, Transport, UcxReport, ucx_report_so_far};
 
 use crate::{
     metrics::{self, Latest, Names},
-    table::{Column, Layout, Page, Table},
+    table::{Column, Layout, Page, Table, View},
 };
 
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -103,11 +103,12 @@ pub(crate) fn answer<B>(request: &Request<B>, visitor: &Visitor, server: &Monito
     if !visitor.has_pages || !visitor.is_near(request.headers()) {
         return page(StatusCode::FORBIDDEN, TEXT, NOT_NEAR);
     }
+    let view = if wants_html(request.headers()) { View::Html } else { View::Text };
     let shown = match path {
         "/" => index(),
-        "/connections" => connections::page(server),
-        "/status" => status::page(server),
-        "/servers" => servers::page(&visitor.channels),
+        "/connections" => connections::page(server, view),
+        "/status" => status::page(server, view),
+        "/servers" => servers::page(&visitor.channels, view),
         "/ucx" => ucx(server, ucx_report_so_far()),
         "/vars" => metrics::vars(server, "*"),
         _ => match path.strip_prefix("/vars/") {
@@ -115,7 +116,7 @@ pub(crate) fn answer<B>(request: &Request<B>, visitor: &Visitor, server: &Monito
             None => return page(StatusCode::NOT_FOUND, TEXT, "There is no such page.\n"),
         },
     };
-    if !wants_html(request.headers()) {
+    if view == View::Text {
         return page(StatusCode::OK, TEXT, shown.text());
     }
     let mut response = page(StatusCode::OK, HTML, shown.html(path, &LINKS, &this_process()));
@@ -167,7 +168,7 @@ fn page(status: StatusCode, content_type: &'static str, text: impl Into<Bytes>) 
 fn index() -> Page {
     let columns = &[Column::Link("page"), Column::Text("shows")];
     let rows = INDEX.iter().map(|(path, shows)| vec![(*path).to_owned(), (*shows).to_owned()]).collect();
-    Page { summary: Vec::new(), tables: vec![Table { layout: Layout::Lines(" : "), columns, rows }] }
+    Page { tables: vec![Table { layout: Layout::Lines(" : "), columns, rows }], ..Page::default() }
 }
 
 /// What UCX is and uses in this process, and how many clients did not get it.
@@ -217,7 +218,7 @@ fn ucx(server: &Monitor, report: Option<UcxReport>) -> Page {
             .map(|(reason, count)| vec![reason.to_owned(), count.to_string()])
             .collect(),
     });
-    Page { summary, tables }
+    Page { summary, tables, ..Page::default() }
 }
 
 #[cfg(test)]

@@ -1,11 +1,36 @@
 //! Pages of tables, as text for `curl` and as HTML for browsers.
 
-use std::fmt::Write;
+use std::{fmt::Write, time::Duration};
+
+use crate::units;
+
+/// Who reads a page. Scripts read the text, so its tables keep their columns, names and units.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum View {
+    Text,
+    Html,
+}
+
+impl View {
+    pub(crate) fn time(self, time: Duration) -> String {
+        if self == Self::Html { units::time(time) } else { format!("{} us", time.as_micros()) }
+    }
+
+    pub(crate) fn count(self, count: u64) -> String {
+        if self == Self::Html { units::count(count) } else { count.to_string() }
+    }
+}
 
 /// A column's name, and how HTML shows its cells.
 #[derive(Clone, Copy)]
 pub(crate) enum Column {
     Text(&'static str),
+    /// Cells are never wrapped.
+    Word(&'static str),
+    /// Cells have one short line, and what does not fit shows under the pointer.
+    Remark(&'static str),
+    /// A cell that is not empty says what is wrong, and marks its row.
+    Trouble(&'static str),
     /// Aligned to the right.
     Number(&'static str),
     /// Cells are paths on this server.
@@ -33,20 +58,24 @@ pub(crate) struct Table {
 pub(crate) struct Page {
     /// The answer to the reader's first question, above the tables.
     pub(crate) summary: Vec<String>,
+    /// Each line says something that needs attention.
+    pub(crate) troubles: Vec<String>,
     pub(crate) tables: Vec<Table>,
 }
 
 impl Column {
     fn name(self) -> &'static str {
         match self {
-            Self::Text(name) | Self::Number(name) | Self::Link(name) => name,
+            Self::Text(name) | Self::Word(name) | Self::Remark(name) => name,
+            Self::Trouble(name) | Self::Number(name) | Self::Link(name) => name,
         }
     }
 }
 
 impl Page {
     pub(crate) fn text(&self) -> String {
-        let summary = self.summary.iter().map(|line| format!("{line}\n")).collect();
+        let troubles = self.troubles.iter().map(|line| format!("trouble: {line}\n"));
+        let summary = self.summary.iter().map(|line| format!("{line}\n")).chain(troubles).collect();
         let parts = std::iter::once(summary).chain(self.tables.iter().map(Table::text));
         parts.filter(|part| !part.is_empty()).collect::<Vec<_>>().join("\n")
     }
@@ -69,6 +98,9 @@ impl Page {
             let _ = write!(html, "<a href=\"{link}\"{current}>{link}</a> ");
         }
         let _ = writeln!(html, "</nav>\n<h1>{server}</h1>");
+        for line in &self.troubles {
+            let _ = writeln!(html, "<p class=\"trouble\">{}</p>", escape(line));
+        }
         for line in &self.summary {
             let _ = writeln!(html, "<p>{}</p>", escape(line));
         }
@@ -105,8 +137,13 @@ impl Table {
     /// because it would make each cell longer.
     fn style(&self, number: usize, css: &mut String) {
         for (at, column) in self.columns.iter().enumerate() {
+            let look = match column {
+                _ if self.rows.iter().all(|row| row[at].is_empty()) => "display: none",
+                Column::Number(_) => "--align: right; white-space: nowrap",
+                Column::Word(_) | Column::Trouble(_) => "white-space: nowrap",
+                _ => "",
+            };
             let (at, name) = (at + 1, column.name());
-            let look = if matches!(column, Column::Number(_)) { "--align: right; white-space: nowrap" } else { "" };
             let _ = writeln!(css, "#t{number} tr > :nth-child({at}) {{ --name: \"{name}\"; {look} }}");
         }
     }
@@ -122,11 +159,14 @@ impl Table {
         }
         *html += "</tr></thead>\n<tbody>\n";
         for row in &self.rows {
-            *html += "<tr>";
+            let is_trouble = |(column, cell): (_, &String)| matches!(column, &Column::Trouble(_)) && !cell.is_empty();
+            *html += if self.columns.iter().zip(row).any(is_trouble) { "<tr class=\"trouble\">" } else { "<tr>" };
             for (column, cell) in self.columns.iter().zip(row) {
                 let cell = escape(cell);
                 let _ = match column {
                     Column::Link(_) => write!(html, "<td><a href=\"{cell}\">{cell}</a></td>"),
+                    Column::Remark(_) => write!(html, "<td class=\"remark\" title=\"{cell}\">{cell}</td>"),
+                    Column::Trouble(_) if !cell.is_empty() => write!(html, "<td><strong>{cell}</strong></td>"),
                     _ => write!(html, "<td>{cell}</td>"),
                 };
             }
@@ -134,20 +174,6 @@ impl Table {
         }
         *html += "</tbody>\n</table>\n";
     }
-}
-
-/// A number of bytes that people can compare at a glance.
-pub(crate) fn size(bytes: u64) -> String {
-    match bytes {
-        0..10_000 => format!("{bytes} B"),
-        10_000..10_000_000 => format!("{} kB", bytes / 1000),
-        _ => format!("{} MB", bytes / 1_000_000),
-    }
-}
-
-/// How often something happens in a second.
-pub(crate) fn rate(rate: f64) -> String {
-    if rate > 0.0 && rate < 10.0 { format!("{rate:.1}") } else { format!("{rate:.0}") }
 }
 
 fn aligned(names: Vec<&str>, rows: &[Vec<String>]) -> String {
@@ -191,7 +217,11 @@ mod tests {
     fn page(layout: Layout) -> Page {
         let columns = &[Column::Text("peer"), Column::Number("sent"), Column::Text("why")];
         let rows = [["a", "10", ""], ["<b>|", "9", "\"x\" & 'y'"]].map(|row| row.map(str::to_owned).to_vec()).to_vec();
-        Page { summary: vec!["2 <peers>".to_owned()], tables: vec![Table { layout, columns, rows }] }
+        Page {
+            summary: vec!["2 <peers>".to_owned()],
+            troubles: Vec::new(),
+            tables: vec![Table { layout, columns, rows }],
+        }
     }
 
     #[test]
@@ -226,7 +256,8 @@ mod tests {
         let evil = "</style></title><script>alert(1)</script>\"onload='x'";
         let mut page = page(Layout::Columns);
         page.summary[0] = evil.to_owned();
-        page.tables[0].columns = &[Column::Link("peer"), Column::Number("sent"), Column::Text("why")];
+        page.troubles.push(evil.to_owned());
+        page.tables[0].columns = &[Column::Link("peer"), Column::Trouble("state"), Column::Remark("why")];
         page.tables[0].rows = vec![vec![evil.to_owned(); 3]];
         let html = page.html(evil, &["/"], evil);
         assert!(!html.contains("<script") && !html.contains("\"onload") && !html.contains("'x'"), "{html}");

@@ -1,11 +1,14 @@
 //! `/connections`: who the clients are, how much they send, and over what.
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use ucrpc_rpc::server::{Activity, ClientActivity, Monitor};
 use ucrpc_transport::{ConnectionInfo, FallbackReason, PeerProcess, TlsInfo, Transport};
 
-use crate::table::{Column, Layout, Page, Table, rate, size};
+use crate::{
+    table::{Column, Layout, Page, Table, View},
+    units::{rate, size},
+};
 
 /// The most connections that the page lists.
 const ROWS: usize = 1024;
@@ -13,35 +16,65 @@ const ROWS: usize = 1024;
 /// For the order of the rows, a frame is as much work as this many bytes.
 const FRAME: u64 = 4096;
 
-pub(super) fn page(server: &Monitor) -> Page {
+const TEXT: &[Column] = &[
+    Column::Text("remote"),
+    Column::Text("protocol"),
+    Column::Text("transport"),
+    Column::Text("why not faster"),
+    Column::Text("stalled"),
+    Column::Number("received"),
+    Column::Number("sent"),
+    Column::Number("queued"),
+    Column::Number("ping us"),
+    Column::Number("frames in/s"),
+    Column::Number("in/s"),
+    Column::Number("out/s"),
+    Column::Text("client"),
+    Column::Text("tls"),
+];
+
+const HTML: &[Column] = &[
+    Column::Trouble("trouble"),
+    Column::Text("client"),
+    Column::Word("remote"),
+    Column::Word("protocol"),
+    Column::Text("transport"),
+    Column::Number("frames/s"),
+    Column::Number("in/s"),
+    Column::Number("out/s"),
+    Column::Number("received"),
+    Column::Number("sent"),
+    Column::Number("queued"),
+    Column::Number("ping"),
+    Column::Text("tls"),
+    Column::Remark("remark"),
+];
+
+const FOREIGN: &str = "the client uses tcp:// or is not ucrpc";
+
+pub(super) fn page(server: &Monitor, view: View) -> Page {
     let mut recent = server.recent_activity();
-    recent
-        .clients
-        .sort_by_key(|client| Reverse(client.frames_received * FRAME + client.bytes_received + client.bytes_sent));
-    let columns = &[
-        Column::Text("remote"),
-        Column::Text("protocol"),
-        Column::Text("transport"),
-        Column::Text("why not faster"),
-        Column::Text("stalled"),
-        Column::Number("received"),
-        Column::Number("sent"),
-        Column::Number("queued"),
-        Column::Number("ping us"),
-        Column::Number("frames in/s"),
-        Column::Number("in/s"),
-        Column::Number("out/s"),
-        Column::Text("client"),
-        Column::Text("tls"),
-    ];
+    let is_stalled = |client: &ClientActivity| client.connection.stalled().is_some();
+    recent.clients.sort_by_cached_key(|client| {
+        let work = client.frames_received * FRAME + client.bytes_received + client.bytes_sent;
+        Reverse((view == View::Html && is_stalled(client), work))
+    });
     let users = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
+    let row = if view == View::Html { html_row } else { row };
     let rows = recent.clients.iter().filter_map(|client| row(client, &recent, &users)).take(ROWS).collect();
     let infos = recent.clients.iter().filter_map(|client| client.connection.info());
-    let mut summary = summary(infos.map(|info| (&info.transport, &info.fallback_reason, info.framing)));
+    let mut summary = summary(infos.clone().map(|info| (&info.transport, &info.fallback_reason, info.framing)));
+    let foreign = infos.filter(|info| info.framing != Some("http") && why_not_faster(info) == FOREIGN).count();
+    if view == View::Html && foreign > 0 {
+        summary.push(format!("{foreign} cannot use rdma or shared memory: {FOREIGN}"));
+    }
     if recent.clients.len() > ROWS {
         summary.push(format!("only the {ROWS} busiest are listed, and {} are left out", recent.clients.len() - ROWS));
     }
-    Page { summary, tables: vec![Table { layout: Layout::Columns, columns, rows }] }
+    let stalled = recent.clients.iter().filter(|client| is_stalled(client)).count();
+    let troubles = (stalled > 0).then(|| format!("{stalled} stalled: data waits, and nothing moves"));
+    let table = Table { layout: Layout::Columns, columns: if view == View::Html { HTML } else { TEXT }, rows };
+    Page { summary, troubles: troubles.into_iter().collect(), tables: vec![table] }
 }
 
 /// Says how many connections use RDMA, what the others use, and why clients that wanted more got TCP.
@@ -70,8 +103,7 @@ fn row(client: &ClientActivity, recent: &Activity, users: &str) -> Option<Vec<St
     let connection = &client.connection;
     let (info, stats) = (connection.info()?, connection.stats());
     Some(vec![
-        // Shared memory and Unix sockets have no address.
-        info.peer.map_or_else(|| "this host".to_owned(), |peer| peer.to_string()),
+        remote(info),
         info.framing.unwrap_or("ucrpc").to_owned(),
         info.transport.to_string(),
         why_not_faster(info),
@@ -86,6 +118,40 @@ fn row(client: &ClientActivity, recent: &Activity, users: &str) -> Option<Vec<St
         who(client.name.as_deref(), info.process, users),
         info.tls.as_deref().map(tls).unwrap_or_default(),
     ])
+}
+
+fn html_row(client: &ClientActivity, recent: &Activity, users: &str) -> Option<Vec<String>> {
+    let connection = &client.connection;
+    let (info, stats, stall) = (connection.info()?, connection.stats(), connection.stalled());
+    let protocol = match info.framing {
+        Some("h2") => "gRPC, HTTP/2",
+        Some("http") => "HTTP/1",
+        Some("baidu_std") => "brpc",
+        other => other.unwrap_or("ucrpc"),
+    };
+    // The summary has the usual reason once.
+    let why = Some(why_not_faster(info)).filter(|why| why != FOREIGN);
+    Some(vec![
+        if stall.is_some() { "stalled" } else { "" }.to_owned(),
+        who(client.name.as_deref(), info.process, users),
+        remote(info),
+        protocol.to_owned(),
+        info.transport.to_string(),
+        rate(recent.rate(client.frames_received)),
+        size(recent.rate(client.bytes_received) as u64),
+        size(recent.rate(client.bytes_sent) as u64),
+        size(stats.bytes_received),
+        size(stats.bytes_sent),
+        connection.queued().0.to_string(),
+        if stats.ping_us > 0 { View::Html.time(Duration::from_micros(stats.ping_us)) } else { String::new() },
+        info.tls.as_deref().map(tls).unwrap_or_default(),
+        stall.map(|stall| stall.to_string()).or(why).unwrap_or_default(),
+    ])
+}
+
+/// Shared memory and Unix sockets have no address.
+fn remote(info: &ConnectionInfo) -> String {
+    info.peer.map_or_else(|| "this host".to_owned(), |peer| peer.to_string())
 }
 
 /// What is known of a client: `tenant a, backup[812], user root`. `users` is the text of `/etc/passwd`.
@@ -116,9 +182,7 @@ fn printable(text: &impl ToString) -> String {
 fn why_not_faster(info: &ConnectionInfo) -> String {
     match (&info.fallback_reason, &info.transport) {
         (Some(reason), _) => printable(reason),
-        (None, Transport::Tcp | Transport::Unix) if info.framing.is_some() => {
-            "the client uses tcp:// or is not ucrpc".to_owned()
-        }
+        (None, Transport::Tcp | Transport::Unix) if info.framing.is_some() => FOREIGN.to_owned(),
         (None, _) if info.faster_possible => "the client's first calls: a faster connection follows".to_owned(),
         (None, Transport::Tcp | Transport::Unix) => "one side's address allows nothing else".to_owned(),
         _ => String::new(),

@@ -2,33 +2,82 @@
 
 use std::{cmp::Reverse, time::Duration};
 
-use ucrpc_rpc::server::{Activity, ErrorCounts, MethodLatency, Monitor};
+use ucrpc_rpc::{
+    Code,
+    server::{Activity, ErrorCounts, MethodLatency, Monitor},
+};
 
 use crate::{
     metrics::{LONGEST, Process, RESIDENT, code_name},
-    table::{Column, Layout, Page, Table, rate, size},
+    outcomes,
+    table::{Column, Layout, Page, Table, View},
+    units::{self, percent, rate, size},
 };
 
 /// From this share of its time on, requests queue up for a dispatcher.
 const OVERLOADED: f64 = 0.9;
 
-pub(super) fn page(server: &Monitor) -> Page {
+/// From this share of errors on, a method is in trouble. `monitoring/alerts.yml` has the same share and the same answers.
+const FAILING: f64 = 0.05;
+/// These errors are ordinary answers of a healthy method, unless it has given nothing else in `ALWAYS` calls.
+const ANSWERS: [&str; 7] =
+    ["ENOENT", "EEXIST", "EINVAL", "ECANCELED", "ABORTED", "FAILED_PRECONDITION", "OUT_OF_RANGE"];
+const ALWAYS: u64 = 10;
+
+/// The most failing methods that get a line above the tables.
+const LINES: usize = 5;
+
+pub(super) fn page(server: &Monitor, view: View) -> Page {
     let (total, recent) = (server.activity(), server.recent_activity());
-    let tables =
-        vec![methods(&total, &recent), errors(&total, &recent), dispatchers(server, &recent), facts(server, &total)];
-    Page { summary: summary(&recent), tables }
+    let tables = vec![
+        methods(&total, &recent, view),
+        errors(&total, &recent, view),
+        dispatchers(server, &recent, view),
+        facts(server, &total, view),
+    ];
+    Page { summary: summary(&recent), troubles: troubles(server, &total, &recent), tables }
 }
 
 fn share(busy: Duration, recent: &Activity) -> f64 {
     (busy.as_secs_f64() / recent.time.as_secs_f64()).min(1.0)
 }
 
-fn percent(share: f64) -> String {
-    format!("{:.0} %", share * 100.0)
+fn time(time: Duration, view: View) -> String {
+    if time == Duration::MAX { format!("> {}", view.time(LONGEST)) } else { view.time(time) }
 }
 
-fn us(time: Duration) -> String {
-    if time == Duration::MAX { format!("> {} us", LONGEST.as_micros()) } else { format!("{} us", time.as_micros()) }
+/// The share of a method's calls that fail, and their most frequent error, if the method is in trouble.
+fn failing(all: &MethodLatency, recent: &Activity) -> Option<(f64, String)> {
+    // A method that has never succeeded stays in trouble when its callers pause.
+    let calls = recent.method(all.service, all.method).or((all.succeeded == 0).then_some(all))?;
+    let never_works = all.succeeded == 0 && all.failed >= ALWAYS;
+    let faults = calls.errors.iter().filter(|(code, _)| never_works || !ANSWERS.contains(&&*code_name(**code)));
+    let share = faults.clone().map(|(_, count)| count).sum::<u64>() as f64 / calls.count() as f64;
+    let (code, _) = faults.max_by_key(|(_, count)| **count)?;
+    (share > FAILING).then(|| (share.min(1.0), code_name(*code)))
+}
+
+fn troubles(server: &Monitor, total: &Activity, recent: &Activity) -> Vec<String> {
+    let mut lines = Vec::new();
+    if !server.is_ready() {
+        lines.push("not ready: the health check tells clients to stay away".to_owned());
+    }
+    if recent.busy.iter().any(|busy| share(*busy, recent) >= OVERLOADED) {
+        let advice = "callers wait longer than the latencies below say. /connections lists the busiest clients first";
+        lines.push(format!("overloaded: {advice}"));
+    }
+    let refused = recent.refused.values().sum::<u64>() as f64;
+    let refused = refused / (refused + recent.methods.iter().map(MethodLatency::count).sum::<u64>() as f64);
+    if let Some((code, _)) = recent.refused.iter().max_by_key(|(_, count)| **count).filter(|_| refused > FAILING) {
+        lines.push(format!("{} of the calls are refused, mostly with {}", percent(refused), code_name(*code)));
+    }
+    let mut methods: Vec<_> = total.methods.iter().filter_map(|all| Some((all, failing(all, recent)?))).collect();
+    methods.sort_by(|(_, (one, _)), (_, (other, _))| other.total_cmp(one));
+    lines.extend(methods.iter().take(LINES).map(|(all, (share, code))| {
+        format!("{} of the calls of {}/{} fail, mostly with {code}", percent(*share), all.service, all.method)
+    }));
+    lines.extend((methods.len() > LINES).then(|| format!("{} more methods fail", methods.len() - LINES)));
+    lines
 }
 
 fn summary(recent: &Activity) -> Vec<String> {
@@ -47,50 +96,76 @@ fn summary(recent: &Activity) -> Vec<String> {
         percent(busiest),
     );
     if recent.waits.count() > 0 {
-        let [half, most, all] = [0.5, 0.99, 1.0].map(|part| us(recent.waits.quantile(part)));
+        let [half, most, all] = [0.5, 0.99, 1.0].map(|part| time(recent.waits.quantile(part), View::Html));
         line += &format!("; requests waited for their dispatcher up to {half} (p50), {most} (p99), {all} (all)");
     }
-    let advice =
-        "overloaded: callers wait longer than the latencies below say. /connections lists the busiest clients first";
-    std::iter::once(line).chain((busiest >= OVERLOADED).then(|| advice.to_owned())).collect()
+    vec![line]
 }
 
-/// As in brpc, `count` and `error` are all since the start, and the rest is recent.
-fn methods(total: &Activity, recent: &Activity) -> Table {
+/// These are brpc's names. As there, `count` and `error` are all since the start, and the rest is recent.
+const METHODS_AS_TEXT: &[Column] = &[
+    Column::Text("method"),
+    Column::Number("count"),
+    Column::Number("error"),
+    Column::Number("latency_50"),
+    Column::Number("latency_90"),
+    Column::Number("latency_99"),
+    Column::Number("latency_999"),
+    Column::Number("latency_9999"),
+    Column::Number("max_latency"),
+    Column::Number("qps"),
+    Column::Number("eps"),
+    Column::Number("time_spent"),
+];
+
+const METHODS_AS_HTML: &[Column] = &[
+    Column::Trouble("trouble"),
+    Column::Text("method"),
+    Column::Number("calls in all"),
+    Column::Number("failed in all"),
+    Column::Number("median"),
+    Column::Number("p90"),
+    Column::Number("p99"),
+    Column::Number("p99.9"),
+    Column::Number("p99.99"),
+    Column::Number("longest"),
+    Column::Number("calls/s"),
+    Column::Number("failed/s"),
+    Column::Number("time spent"),
+];
+
+fn methods(total: &Activity, recent: &Activity, view: View) -> Table {
+    let is_html = view == View::Html;
     let mut methods: Vec<_> = total.methods.iter().map(|all| (all, recent.method(all.service, all.method))).collect();
-    methods.sort_by_key(|(all, now)| Reverse((now.map(|now| now.total), all.total)));
+    methods.sort_by_cached_key(|(all, now)| {
+        Reverse((is_html && failing(all, recent).is_some(), now.map(|now| now.total), all.total))
+    });
     let row = |(all, now): (&MethodLatency, Option<&MethodLatency>)| {
-        let mut row = vec![format!("{}/{}", all.service, all.method), all.count().to_string(), all.failed.to_string()];
-        let quantile = |part| now.map(|now| us(now.quantile(part))).unwrap_or_default();
+        let trouble = || failing(all, recent).map(|(share, _)| format!("{} fail", percent(share))).unwrap_or_default();
+        let mut row = Vec::from_iter(is_html.then(trouble));
+        row.extend([format!("{}/{}", all.service, all.method), view.count(all.count()), view.count(all.failed)]);
+        let quantile = |part| now.map(|now| time(now.quantile(part), view)).unwrap_or_default();
         row.extend([0.5, 0.9, 0.99, 0.999, 0.9999, 1.0].map(quantile));
         row.extend(now.map_or([0, 0], |now| [now.count(), now.failed]).map(|count| rate(recent.rate(count))));
-        row.push(format!("{} ms", now.map_or(0, |now| now.total.as_millis())));
+        let spent = now.map_or(Duration::ZERO, |now| now.total);
+        row.push(if is_html { units::time(spent) } else { format!("{} ms", spent.as_millis()) });
         row
     };
-    let columns = &[
-        Column::Text("method"),
-        Column::Number("count"),
-        Column::Number("error"),
-        Column::Number("latency_50"),
-        Column::Number("latency_90"),
-        Column::Number("latency_99"),
-        Column::Number("latency_999"),
-        Column::Number("latency_9999"),
-        Column::Number("max_latency"),
-        Column::Number("qps"),
-        Column::Number("eps"),
-        Column::Number("time_spent"),
-    ];
+    let columns = if is_html { METHODS_AS_HTML } else { METHODS_AS_TEXT };
     Table { layout: Layout::Blocks, columns, rows: methods.into_iter().map(row).collect() }
 }
 
-fn errors(total: &Activity, recent: &Activity) -> Table {
+fn meaning(code: Code) -> Option<String> {
+    code.name().map(|_| code.to_string()).or_else(|| outcomes::grpc_name(code).map(outcomes::in_words))
+}
+
+fn errors(total: &Activity, recent: &Activity, view: View) -> Table {
     let mut rows = Vec::new();
     let mut add = |of: &str, all: &ErrorCounts, now: Option<&ErrorCounts>| {
         for (code, count) in all {
             let now = now.and_then(|now| now.get(code)).copied().unwrap_or_default();
-            let meaning = code.filter(|code| code.name().is_some()).map(|code| code.to_string()).unwrap_or_default();
-            let row = vec![code_name(*code), meaning, of.to_owned(), now.to_string(), count.to_string()];
+            let meaning = code.and_then(meaning).unwrap_or_default();
+            let row = vec![code_name(*code), meaning, of.to_owned(), view.count(now), view.count(*count)];
             rows.push((Reverse((now, *count)), row));
         }
     };
@@ -110,15 +185,23 @@ fn errors(total: &Activity, recent: &Activity) -> Table {
     Table { layout: Layout::Columns, columns, rows: rows.into_iter().map(|(_, row)| row).collect() }
 }
 
-fn dispatchers(server: &Monitor, recent: &Activity) -> Table {
+fn dispatchers(server: &Monitor, recent: &Activity, view: View) -> Table {
+    let first = usize::from(view == View::Text);
     let rows = server.dispatchers().iter().zip(&recent.busy).map(|(dispatcher, busy)| {
-        vec![dispatcher.name().to_owned(), percent(share(*busy, recent)), dispatcher.stats().connections.to_string()]
+        let (share, connections) = (share(*busy, recent), dispatcher.stats().connections);
+        let trouble = if share >= OVERLOADED { "overloaded" } else { "" };
+        vec![trouble.to_owned(), dispatcher.name().to_owned(), percent(share), view.count(connections)].split_off(first)
     });
-    let columns = &[Column::Text("dispatcher"), Column::Number("busy"), Column::Number("connections")];
-    Table { layout: Layout::Columns, columns, rows: rows.collect() }
+    let columns = &[
+        Column::Trouble("trouble"),
+        Column::Text("dispatcher"),
+        Column::Number("busy"),
+        Column::Number("connections"),
+    ];
+    Table { layout: Layout::Columns, columns: &columns[first..], rows: rows.collect() }
 }
 
-fn facts(server: &Monitor, total: &Activity) -> Table {
+fn facts(server: &Monitor, total: &Activity, view: View) -> Table {
     let fact = |name: &str, value: String, help: &str| vec![name.to_owned(), value, help.trim().to_owned()];
     let up = total.time.as_secs();
     let up = format!("{} d {:02}:{:02}:{:02}", up / 86_400, up / 3600 % 24, up / 60 % 60, up % 60);
@@ -132,7 +215,9 @@ fn facts(server: &Monitor, total: &Activity) -> Table {
         let descriptors = format!("{} of {}", process.open_fds, process.max_fds);
         rows.push(fact("descriptors", descriptors, "Open descriptors of the process, and their limit."));
     }
-    rows.extend(server.stats().named().map(|(name, help, value)| fact(name, value.to_string(), help)));
+    rows.extend(server.stats().named().map(|(name, help, value)| {
+        fact(name, if view == View::Html && name.ends_with("bytes") { size(value) } else { view.count(value) }, help)
+    }));
     let columns = &[Column::Text("name"), Column::Number("value"), Column::Text("meaning")];
     Table { layout: Layout::Lines(": "), columns, rows }
 }

@@ -15,7 +15,7 @@ use ucrpc_rpc::{
 };
 use ucrpc_transport::{Dispatcher, DispatcherConfig, WaitPolicy};
 
-use crate::util::{Echo, builder, get, say, saying, socket_address, start};
+use crate::util::{Echo, ask, builder, get, say, saying, socket_address, start};
 
 const ALERTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/monitoring/alerts.yml");
 
@@ -91,7 +91,8 @@ fn a_fast_call_behind_a_slow_one_shows_as_waiting_and_the_dispatcher_as_busy() {
         for name in ["ucrpc_server_call_wait_seconds_sum", "ucrpc_dispatcher_busy_seconds_total{dispatcher=\"0\"}"] {
             assert!(value(&metrics, name) >= BLOCKED.as_secs_f64(), "{name}");
         }
-        assert!(get(&server, "/status").contains(&format!("{} us (all)", waits.quantile(1.0).as_micros())));
+        let status = get(&server, "/status");
+        assert!(status.contains(" ms (all)") || status.contains(" s (all)"), "{status}");
         dispatcher.shutdown();
         calling.shutdown();
     }
@@ -145,6 +146,57 @@ fn errors_have_codes_and_latencies_are_recent() {
     shows(["EINVAL | invalid argument | demo.Echo/Say | 1 | 1", "count: 2 error: 1 latency_50: "]);
     eventually("the calls are not recent any more", || server.monitor().recent_activity().methods.is_empty());
     shows(["EINVAL | invalid argument | demo.Echo/Say | 0 | 1", "count: 2 error: 1 qps: 0 "]);
+}
+
+fn html(server: &Server, path: &str) -> String {
+    ask(server, &format!("GET {path} HTTP/1.0\r\nHost: localhost\r\nAccept: text/html\r\n\r\n"))
+}
+
+#[test]
+fn a_method_that_always_fails_stands_out() {
+    let server = start();
+    let channel = Channel::builder(server.address()).connect_lazy().unwrap();
+    say(&channel, "").unwrap_err();
+    assert!(!html(&server, "/status").contains("Say fail"), "one invalid argument is an ordinary answer");
+    (0..9).for_each(|_| drop(say(&channel, "").unwrap_err()));
+    let (page, line) = (html(&server, "/status"), "100 % of the calls of demo.Echo/Say fail, mostly with EINVAL");
+    assert!(page.contains(&format!("<p class=\"trouble\">{line}</p>")), "{page}");
+    assert!(
+        page.contains("<tr class=\"trouble\"><td><strong>100 % fail</strong></td><td>demo.Echo/Say</td>"),
+        "{page}"
+    );
+    assert!(page.contains("<th>p99.99</th>") && !page.contains("latency_9999"), "{page}");
+    assert!(get(&server, "/status").contains(&format!("\ntrouble: {line}\n")));
+    say(&channel, "hello").unwrap();
+    server.set_ready(false);
+    let page = html(&server, "/status");
+    assert!(!page.contains("Say fail") && page.contains("<p class=\"trouble\">not ready"), "{page}");
+}
+
+#[test]
+fn a_server_that_is_down_stands_out_and_its_reason_is_given_once() {
+    let (backend, port) = (start(), crate::ports::free_port());
+    let name = format!("list://{},tcp://127.0.0.1:{port}", backend.address());
+    let channel = Channel::cluster(name).connect_lazy().unwrap();
+    let server = builder().protocol(Http::new().channel("store", &channel)).start().unwrap();
+    let mut page = String::new();
+    eventually("the page shows it", || {
+        let _ = say(&channel, "hello");
+        page = html(&server, "/servers");
+        page.contains("<p class=\"trouble\">store: 1 of 2 servers down</p>")
+    });
+    assert!(page.contains("<tbody>\n<tr class=\"trouble\"><td><strong>down</strong></td>"), "{page}");
+    assert_eq!(page.matches("refused").count(), 1, "{page}");
+}
+
+#[test]
+fn clients_on_plain_tcp_share_one_explanation() {
+    let (server, calling) = (start(), Dispatcher::spawn(DispatcherConfig::default()).unwrap());
+    let clients = [(); 3].map(|()| channel(&server, "tcp", &calling));
+    clients.iter().for_each(|client| drop(say(client, "hello").unwrap()));
+    let page = html(&server, "/connections");
+    assert_eq!(page.matches("the client uses tcp://").count(), 1, "{page}");
+    assert!(page.contains("<p>3 cannot use rdma") && page.contains("<th>client</th><th>remote</th>"), "{page}");
 }
 
 #[test]

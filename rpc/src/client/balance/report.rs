@@ -53,7 +53,7 @@ fn describe(subchannel: &Subchannel, endpoint: Option<&EndpointSnapshot>, is_rin
     let mut why = Vec::new();
     match (now.state, &now.cause) {
         (ServerState::Open, _) => {}
-        (_, Some(cause)) => why.push(cause.to_string()),
+        (_, Some(cause)) => why.push(without_repeats(&cause.to_string())),
         (ServerState::Idle, _) => why.push("no call has needed it yet".to_owned()),
         (ServerState::Leaving, _) if now.is_closed => why.push("the list has dropped it".to_owned()),
         (ServerState::Leaving, _) => why.push("its connection takes no more calls".to_owned()),
@@ -84,4 +84,12 @@ fn describe(subchannel: &Subchannel, endpoint: Option<&EndpointSnapshot>, is_rin
         in_flight: load.map_or_else(waiting, |load| load.in_flight().into()),
         why: why.join("; "),
     }
+}
+
+/// Each layer begins an error with its own name for the same cause. This keeps the last one, which is the system's.
+fn without_repeats(mut text: &str) -> String {
+    while let Some((_, rest)) = text.split_once(": ").filter(|(kind, rest)| rest.to_lowercase().contains(kind)) {
+        text = rest;
+    }
+    text.to_owned()
 }
