@@ -108,3 +108,32 @@ impl Converter {
         take.await.unwrap_or_else(|_| Err(Status::internal("the conversion of JSON has panicked")))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use prost_reflect::prost_types::{FileDescriptorProto, MethodDescriptorProto, ServiceDescriptorProto};
+
+    use super::*;
+
+    #[test]
+    fn only_a_long_message_leaves_the_thread_of_the_health_checks() {
+        let (name, empty) = (Some("a".to_owned()), Some(".google.protobuf.Empty".to_owned()));
+        let method = MethodDescriptorProto {
+            name: name.clone(),
+            input_type: empty.clone(),
+            output_type: empty,
+            ..Default::default()
+        };
+        let service = vec![ServiceDescriptorProto { name: name.clone(), method: vec![method], options: None }];
+        let (mut pool, dependency) = (DescriptorPool::global(), vec!["google/protobuf/empty.proto".to_owned()]);
+        pool.add_file_descriptor_proto(FileDescriptorProto { name, dependency, service, ..Default::default() })
+            .unwrap();
+        let method = pool.services().next().unwrap().methods().next().unwrap();
+        let converter = Converter { method, dialect: Dialect::Brpc, schemas: Arc::default() };
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        for (len, is_here) in [(IN_PLACE, true), (IN_PLACE + 1, false), (IN_PLACE + 1, false)] {
+            let thread = runtime.block_on(converter.run(vec![0; len].into(), |_, _| Ok(std::thread::current().id())));
+            assert_eq!(thread.unwrap() == std::thread::current().id(), is_here);
+        }
+    }
+}

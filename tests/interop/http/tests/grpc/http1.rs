@@ -222,6 +222,17 @@ fn doubtful_requests_work_and_get_a_warning() {
 }
 
 #[test]
+fn an_any_may_have_a_type_of_another_service() {
+    let json = r#"{"any":{"@type":"type.googleapis.com/interop.Note","count":3}}"#;
+    let (_server, at) = serve(Http::new());
+    assert_eq!(ask(at, "POST /EchoService/Keep", json).body, json);
+    let alone = Server::builder().service(EchoServiceServer::new(Mirror::default()));
+    let (_server, at) = start(alone.protocol(Http::new().json(true)));
+    let answer = ask(at, "POST /EchoService/Keep", json);
+    assert!(answer.status == 400 && answer.body.contains("any: no schema has the type interop.Note"), "{answer:?}");
+}
+
+#[test]
 fn haproxy_may_check_the_health_with_options() {
     let (server, at) = serve(Http::new());
     for (is_ready, status) in [(true, 200), (false, 503)] {

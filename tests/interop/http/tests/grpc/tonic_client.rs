@@ -150,7 +150,7 @@ async fn reflection_finds_files_without_their_comments() {
         let Ok(Found::FileDescriptorResponse(found)) = reflect(address, question).await else { panic!("no files") };
         let files = found.file_descriptor_proto.iter().map(|file| FileDescriptorProto::decode(&file[..]).unwrap());
         let names: Vec<_> = files.filter(|file| file.source_code_info.is_none()).flat_map(|file| file.name).collect();
-        assert_eq!(names, ["example.proto", "google/protobuf/timestamp.proto"]);
+        assert_eq!(names, ["example.proto", "google/protobuf/timestamp.proto", "google/protobuf/any.proto"]);
     }
     let found = reflect(address, Question::AllExtensionNumbersOfType(record())).await;
     assert!(matches!(found, Ok(Found::AllExtensionNumbersResponse(all)) if all.extension_number == [100]));
