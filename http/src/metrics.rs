@@ -24,10 +24,11 @@ use crate::table::{Column, Layout, Page, Table};
 pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// The values that go up and down. All others count.
-const GAUGES: [&str; 12] = [
+const GAUGES: [&str; 13] = [
     "connections",
     "handshakes",
     "listeners",
+    "pinned_bytes",
     "running",
     "running_bytes",
     "sources",
@@ -184,6 +185,9 @@ fn dispatchers(server: &Monitor, all: &mut Vec<Family>) {
     let (receive, send) = (pools().map(|pool| pool.receive_in_use).sum(), pools().map(|pool| pool.send_in_use).sum());
     let lent = [("receive", receive), ("send", send)].map(|(to, bytes)| (vec![("purpose", to.to_owned())], bytes));
     all.push(family("pool_bytes", "Buffers for large messages that are in use.", "gauge").with(lent));
+    for (name, help, value) in ucrpc_transport::MemoryStats::now().named() {
+        all.push(field("memory", name, help).with([(Labels::new(), value)]));
+    }
 }
 
 fn load(activity: &Activity, all: &mut Vec<Family>) {

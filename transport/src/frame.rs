@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 
 use crate::{
     error::{Error, ErrorKind},
-    memory::{AlignedBuf, Pool, PoolBuf},
+    memory::{AlignedBuf, Pool, PoolBuf, RegionBuf},
 };
 
 /// One message: a small head and a body that may be large.
@@ -95,6 +95,8 @@ pub enum RecvBuf {
     Aligned(AlignedBuf),
     /// Ordinary memory that the application provides.
     Bytes(BytesMut),
+    /// A range of a [`crate::MemoryRegion`], which is registered with the device once.
+    Region(RegionBuf),
 }
 
 impl RecvBuf {
@@ -117,6 +119,7 @@ impl RecvBuf {
             Self::Pool(buf) => buf,
             Self::Aligned(buf) => buf,
             Self::Bytes(buf) => buf,
+            Self::Region(buf) => buf,
         }
     }
 
@@ -126,6 +129,7 @@ impl RecvBuf {
             Self::Pool(buf) => buf,
             Self::Aligned(buf) => buf,
             Self::Bytes(buf) => buf,
+            Self::Region(buf) => buf,
         }
     }
 
@@ -135,6 +139,7 @@ impl RecvBuf {
             Self::Pool(buf) => buf.truncate(len),
             Self::Aligned(buf) => buf.truncate(len),
             Self::Bytes(buf) => buf.truncate(len),
+            Self::Region(buf) => buf.truncate(len),
         }
     }
 
@@ -160,6 +165,7 @@ impl RecvBuf {
             Self::Pool(buf) => buf.freeze(),
             Self::Aligned(buf) => Bytes::from_owner(buf),
             Self::Bytes(buf) => buf.freeze(),
+            Self::Region(buf) => buf.freeze(),
         }
     }
 }
@@ -187,6 +193,12 @@ impl From<PoolBuf> for RecvBuf {
 impl From<AlignedBuf> for RecvBuf {
     fn from(buf: AlignedBuf) -> Self {
         Self::Aligned(buf)
+    }
+}
+
+impl From<RegionBuf> for RecvBuf {
+    fn from(buf: RegionBuf) -> Self {
+        Self::Region(buf)
     }
 }
 

@@ -18,12 +18,18 @@
 //! - `quota` counts what peers make us hold. Data leaves the quota when the application takes it.
 //! - `pool` is the public face of these.
 //!
+//! `application` is memory that the application registers once. `adopted` makes it a region, and has it registered.
+//!
 //! [`keep`] copies data that would otherwise pin more than its own size. `budget` counts the mappings of shared memory,
-//! and `locked` the memory that RDMA devices pin.
+//! `locked` the memory that RDMA devices pin, and `counters` the registrations and the copies.
 
+pub(crate) mod adopted;
 mod aligned;
+mod application;
 pub(crate) mod budget;
 mod cache;
+mod counters;
+mod free;
 pub mod gather;
 pub mod keep;
 pub(crate) mod locked;
@@ -39,11 +45,14 @@ pub mod spare;
 mod tests;
 
 pub use aligned::AlignedBuf;
+pub use application::{MemoryRegion, RegionBuf};
 pub use cache::SizeClass;
+pub use counters::MemoryStats;
+pub(crate) use counters::counters;
 pub use pool::{Pool, PoolBuf, PoolConfig};
 pub use quota::{PoolStats, Purpose, QuotaExceeded};
 pub(crate) use region::Handle;
-pub(crate) use registration::{Registrar, is_pooled, unpin_oldest};
+pub(crate) use registration::{Registrar, unpin_oldest};
 
 /// The unit of pool memory and the alignment of pool buffers, bytes. `O_DIRECT` and DMA engines need it.
 pub(crate) const PAGE: usize = 4096;

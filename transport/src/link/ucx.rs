@@ -462,6 +462,7 @@ pub(crate) fn gather(io: &Io, body: Body) -> Result<Payload> {
         Body::Buf(buf) => Ok(Payload::Bytes(buf.freeze())),
         Body::Segments(mut segments) if segments.len() == 1 => Ok(Payload::Bytes(segments.pop().unwrap_or_default())),
         Body::Segments(segments) => {
+            crate::memory::counters().list_copies.add_shared(1);
             let total = segments.iter().map(Bytes::len).sum();
             let Ok(mut buf) = io.shared.pool.get(total, Purpose::Send) else {
                 // Above the quota, the copy is made outside the pool. The segments were in memory as well.

@@ -1,4 +1,4 @@
-//! Memory for messages that are being encoded. Large parts of a message are not copied into it.
+//! Memory for messages that are being encoded. Large parts of a message are not copied into it. [`scatter`] goes the other way.
 
 use std::{
     mem,
@@ -8,7 +8,10 @@ use std::{
 use bytes::{Buf, BufMut, Bytes, BytesMut, buf::UninitSlice};
 
 pub use super::LARGE;
-use super::pool::{Pool, PoolBuf};
+use super::{
+    counters::counters,
+    pool::{Pool, PoolBuf},
+};
 
 /// Bytes in a message before a large part, or between two of them, are mostly just a few numbers. They get this much room
 /// first.
@@ -194,6 +197,16 @@ unsafe impl BufMut for Gather {
             self.put_slice(from.chunk());
             from.advance(len);
         }
+    }
+}
+
+/// Fills the buffers of a list with `bytes`, one after the other, until either ends.
+pub fn scatter<'a>(mut bytes: &[u8], list: impl Iterator<Item = &'a mut [u8]>) {
+    counters().list_copies.add_shared(1);
+    for buf in list {
+        let (piece, rest) = bytes.split_at(buf.len().min(bytes.len()));
+        buf[..piece.len()].copy_from_slice(piece);
+        bytes = rest;
     }
 }
 

@@ -47,8 +47,14 @@ pub fn part(part: Bytes, whole: usize) -> Bytes {
 
 #[inline(never)]
 fn part_of_large(part: Bytes, whole: usize) -> Bytes {
-    let fraction = if part.len() < LARGE { 2 } else { SHARED_FRACTION };
-    if part.len() >= whole / fraction { part } else { aligned(copy(&part)) }
+    if is_shared(part.len(), whole) { part } else { aligned(copy(&part)) }
+}
+
+/// Returns true if [`part`] does not copy `len` bytes of a frame of `whole`.
+#[inline]
+#[must_use]
+pub fn is_shared(len: usize, whole: usize) -> bool {
+    whole <= PAGE || len >= whole / if len < LARGE { 2 } else { SHARED_FRACTION }
 }
 
 /// A message that is being decoded. Its `bytes` fields share its memory where [`part`] says so.

@@ -11,7 +11,7 @@ use std::{
 use bytes::Bytes;
 
 use super::{
-    LARGE, MESSAGE_AT,
+    LARGE, MESSAGE_AT, adopted,
     cache::{Cache, Class, SizeClass, default_classes},
     per_process::PerProcess,
     quota::{Arriving, Charge, PoolStats, Purpose, Quota, QuotaExceeded},
@@ -178,14 +178,20 @@ impl Pool {
 
     /// Sets the device registration for this pool's memory. Only the first call has an effect.
     pub(crate) fn set_registrar(&self, registrar: Arc<dyn Registrar>) {
+        adopted::on_registrar(&registrar);
         let _ = self.0.registrar.set(registrar);
+    }
+
+    /// A pool that belongs to no dispatcher uses the registrar of the process.
+    fn registrar(&self) -> Option<&dyn Registrar> {
+        self.0.registrar.get().or(adopted::first_registrar()).map(|registrar| &**registrar)
     }
 
     /// The device registration of `bytes`, if they were frozen from a buffer of any pool and its region is registered. A
     /// transfer must hold the value until its end.
     pub(crate) fn registration_of(&self, bytes: &[u8]) -> Option<Handle> {
-        let region = Region::of(bytes)?;
-        registration::handle(&region, &**self.0.registrar.get()?, Use::of_kept(bytes, &region))
+        let region = Region::of(bytes).filter(|region| region.adoption.is_none())?;
+        registration::handle(&region, self.registrar()?, Use::of_kept(bytes, &region))
     }
 }
 
@@ -280,7 +286,7 @@ impl PoolBuf {
 
     /// The device registration of this buffer's region. `None` if no device needs one, or the region cannot be pinned.
     pub(crate) fn registration(&self) -> Option<&(dyn Any + Send + Sync)> {
-        let find = || registration::handle(self.0.run().region(), &**self.0.pool.0.registrar.get()?, Use::Buffer);
+        let find = || registration::handle(self.0.run().region(), self.0.pool.registrar()?, Use::Buffer);
         self.0.handle.get_or_init(find).as_deref()
     }
 }

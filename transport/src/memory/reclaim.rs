@@ -1,10 +1,13 @@
-//! The thread that returns unused memory to the system. It runs only while the process has regions.
+//! The thread that returns unused memory to the system, and registers adopted regions. It runs only while the pools have regions,
+//! or while it has jobs.
 //!
-//! Returning pages takes milliseconds, for which a dispatcher's connections would wait.
+//! Returning pages and pinning them takes milliseconds, for which a dispatcher's connections would wait.
 
 use std::{
+    collections::VecDeque,
     sync::{Arc, Once, Weak},
-    time::Duration,
+    thread::{self, Thread},
+    time::{Duration, Instant},
 };
 
 use super::{
@@ -12,7 +15,7 @@ use super::{
     per_process::PerProcess,
     region, registration,
 };
-use crate::lock::Mutex;
+use crate::lock::{Mutex, MutexGuard};
 
 /// A cached buffer is freed after one to two of these without use.
 const TICK: Duration = Duration::from_secs(2);
@@ -20,7 +23,8 @@ const TICK: Duration = Duration::from_secs(2);
 #[derive(Default)]
 struct State {
     caches: Vec<Weak<Cache>>,
-    is_running: bool,
+    jobs: VecDeque<Box<dyn FnOnce() + Send>>,
+    running: Option<Thread>,
 }
 
 static STATE: PerProcess<Mutex<State>> = PerProcess::new(Mutex::default);
@@ -41,9 +45,23 @@ pub(super) fn watch(cache: &Arc<Cache>) {
 /// call tries again.
 pub(super) fn start() {
     let mut state = STATE.get().lock();
-    if !state.is_running {
-        state.is_running = std::thread::Builder::new().name("ucrpc-memory".into()).spawn(run).is_ok();
+    if state.running.is_none() {
+        let spawned = thread::Builder::new().name("ucrpc-memory".into()).spawn(run);
+        state.running = spawned.ok().map(|handle| handle.thread().clone());
     }
+}
+
+/// Has the thread run `job` after the earlier ones, unless the process exits first.
+pub(super) fn submit(job: impl FnOnce() + Send + 'static) {
+    STATE.get().lock().jobs.push_back(Box::new(job));
+    start();
+    STATE.get().lock().running.iter().for_each(Thread::unpark);
+}
+
+/// Waits for the thread's current work, and keeps it from further work. The guard holds true if the process is exiting, and
+/// nobody may call UCX any more.
+pub(super) fn pause() -> MutexGuard<'static, bool> {
+    HAS_EXITED.get().lock()
 }
 
 fn run() {
@@ -53,24 +71,33 @@ fn run() {
     }
     // SAFETY: `on_exit` is a function of this library that does not panic.
     AT_EXIT.call_once(|| _ = unsafe { libc::atexit(on_exit) });
-    let mut heap = HeapTrim::default();
+    let (mut heap, mut next_tick) = (HeapTrim::default(), Instant::now() + TICK);
+    heap.observe(region::usage().1);
     loop {
-        heap.observe(region::usage().1);
         let mut state = STATE.get().lock();
-        // Whoever maps a region after this check finds the flag cleared.
-        if region::usage().0 == 0 && !heap.is_due() {
-            state.is_running = false;
+        let job = state.jobs.pop_front();
+        // Whoever maps a region or submits a job after this check finds that no thread runs.
+        if job.is_none() && region::usage().0 == 0 && !heap.is_due() {
+            state.running = None;
             return;
         }
-        let caches = state.caches.clone();
         drop(state);
-        std::thread::sleep(TICK);
-        let has_exited = HAS_EXITED.get().lock();
+        if job.is_none() {
+            thread::park_timeout(next_tick.saturating_duration_since(Instant::now()));
+        }
+        let has_exited = pause();
         if *has_exited {
             return;
         }
-        caches.iter().filter_map(Weak::upgrade).for_each(|cache| cache.trim());
-        registration::tick();
+        job.into_iter().for_each(|job| job());
+        if Instant::now() >= next_tick {
+            let caches = STATE.get().lock().caches.clone();
+            caches.iter().filter_map(Weak::upgrade).for_each(|cache| cache.trim());
+            registration::tick();
+            drop(has_exited);
+            heap.observe(region::usage().1);
+            next_tick = Instant::now() + TICK;
+        }
     }
 }
 

@@ -3,18 +3,22 @@
 //! A few large regions need few mappings and few registrations, however many buffers the application keeps. A free run has no
 //! pages, unless its region is registered: the device would go on using the old ones.
 //!
+//! Memory that others own can be adopted as a region, so that transfers find its registration in the same way. It has no runs.
+//!
 //! Pages are unmapped and discarded through the C library (rustix's `use-libc`), where UCX watches for that.
 
 use std::{
     any::Any,
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
+    ops::Range,
     ptr::{self, NonNull},
     sync::Arc,
+    time::Instant,
 };
 
 use rustix::mm::{Advice, MapFlags, ProtFlags};
 
-use super::{PAGE, per_process::PerProcess};
+use super::{PAGE, free::FreeRanges, per_process::PerProcess};
 use crate::{lock::Mutex, queue::Process};
 
 /// Bytes of a region. One registration then serves hundreds of buffers, and several fit into a small memlock limit.
@@ -41,13 +45,38 @@ pub(super) struct Pinning {
     pub(super) is_for_kept: bool,
 }
 
-/// One mapping. Its last page is never lent, so that free runs of two regions never touch.
+/// The registrations of an adopted region.
+#[derive(Default)]
+pub(super) struct Adoption {
+    /// One for each UCX context that has asked.
+    pub(super) attempts: Vec<Attempt>,
+    /// The owner is about to free the memory.
+    pub(super) has_ended: bool,
+}
+
+/// The last attempt to register an adopted region with one registrar.
+pub(super) struct Attempt {
+    pub(super) registrar: usize,
+    pub(super) at: Instant,
+    /// `None` while the attempt is under way, and after its failure.
+    pub(super) handle: Option<Handle>,
+}
+
+impl Adoption {
+    pub(super) fn attempt_of(&mut self, registrar: usize) -> Option<&mut Attempt> {
+        self.attempts.iter_mut().find(|attempt| attempt.registrar == registrar)
+    }
+}
+
+/// One mapping, or adopted memory. The last page of a mapping is never lent, so that free runs of two regions never touch.
 pub(super) struct Region {
     base: NonNull<u8>,
     /// Bytes without the last page.
     len: usize,
     process: Process,
     pub(super) pinning: Mutex<Pinning>,
+    /// An adopted region has this, and does not use `pinning`.
+    pub(super) adoption: Option<Mutex<Adoption>>,
 }
 
 // SAFETY: a mapping belongs to the process, not to a thread. Its bytes are reached only through runs, which do not overlap.
@@ -56,34 +85,63 @@ unsafe impl Send for Region {}
 unsafe impl Sync for Region {}
 
 impl Region {
-    fn map(len: usize) -> Option<Self> {
+    pub(super) fn map(len: usize) -> Option<Self> {
         let (access, mapped) = (ProtFlags::READ | ProtFlags::WRITE, len.checked_add(system_page())?);
         // SAFETY: the kernel chooses an address that is free.
         let base = unsafe { rustix::mm::mmap_anonymous(ptr::null_mut(), mapped, access, MapFlags::PRIVATE) }.ok()?;
-        Some(Self { base: NonNull::new(base.cast())?, len, process: Process::this(), pinning: Mutex::default() })
+        Some(Self::at(NonNull::new(base.cast())?, len, None))
+    }
+
+    fn at(base: NonNull<u8>, len: usize, adoption: Option<Mutex<Adoption>>) -> Self {
+        Self { base, len, process: Process::this(), pinning: Mutex::default(), adoption }
+    }
+
+    /// Makes `memory` a region until [`disown`](Self::disown) is called. Returns `None` if it is empty, or lies in a region.
+    pub(super) fn adopt(memory: NonNull<[u8]>) -> Option<Arc<Self>> {
+        let (start, mut arena) = (memory.addr().get(), ARENA.get().lock());
+        if memory.is_empty() || arena.region_of(start..start + 1).is_some() {
+            return None;
+        }
+        let region = Arc::new(Self::at(memory.cast(), memory.len(), Some(Mutex::default())));
+        arena.regions.insert(start, region.clone());
+        Some(region)
+    }
+
+    /// Forgets the address of an adopted region.
+    pub(super) fn disown(&self) {
+        ARENA.get().lock().regions.remove(&self.address());
+    }
+
+    pub(super) fn all() -> Vec<Arc<Self>> {
+        ARENA.get().lock().regions.values().cloned().collect()
     }
 
     /// The region that contains all of `bytes`.
     pub(super) fn of(bytes: &[u8]) -> Option<Arc<Self>> {
-        let (start, arena) = (bytes.as_ptr().addr(), ARENA.get().lock());
-        let (_, region) = arena.regions.range(..=start).next_back()?;
-        (start + bytes.len() <= region.address() + region.len).then(|| region.clone())
+        let start = bytes.as_ptr().addr();
+        ARENA.get().lock().region_of(start..start + bytes.len()).cloned()
     }
 
     /// A region in which nothing is lent or cached. Only its registration keeps such a region mapped.
     pub(super) fn find_empty() -> Option<Arc<Self>> {
         let arena = ARENA.get().lock();
-        let mut long = arena.by_length.range((SHARED_UP_TO + 1, 0)..).rev().take(EMPTY_AMONG);
-        long.find_map(|(len, address)| arena.regions.get(address).filter(|region| region.len == *len).cloned())
+        let mut long = arena.free.at_least(SHARED_UP_TO + 1).rev().take(EMPTY_AMONG);
+        long.find_map(|free| arena.regions.get(&free.start).filter(|region| region.len == free.len()).cloned())
     }
 
     fn address(&self) -> usize {
         self.base.addr().get()
     }
 
-    /// All memory of the region, with its last page.
+    /// Returns true if this process has inherited the region from the one that it was forked from.
+    #[inline]
+    pub(super) fn is_inherited(&self) -> bool {
+        !self.process.is_this()
+    }
+
+    /// All memory of the region, with the last page of a mapping.
     pub(super) fn memory(&self) -> NonNull<[u8]> {
-        NonNull::slice_from_raw_parts(self.base, self.len + system_page())
+        NonNull::slice_from_raw_parts(self.base, self.len + if self.adoption.is_some() { 0 } else { system_page() })
     }
 
     /// Takes the free runs of a region that has just lost its registration. Dropping them returns their pages.
@@ -92,14 +150,12 @@ impl Region {
         // SAFETY: the last page belongs to no run.
         unsafe { self.discard(self.len, system_page()) };
         let mut arena = ARENA.get().lock();
-        let inside = arena.free.range(self.address()..self.address() + self.len);
-        let runs: Vec<_> = inside.map(|(start, len)| self.run(*start, *len)).collect();
-        runs.iter().for_each(|run| arena.remove_free(run.address(), run.len));
-        runs
+        let inside: Vec<_> = arena.free.within(self.address()..self.address() + self.len).collect();
+        inside.into_iter().filter(|free| arena.free.take(free)).map(|free| self.run(free)).collect()
     }
 
-    fn run(self: &Arc<Self>, address: usize, len: usize) -> Run {
-        Run { region: self.clone(), at: address - self.address(), len }
+    fn run(self: &Arc<Self>, addresses: Range<usize>) -> Run {
+        Run { region: self.clone(), at: addresses.start - self.address(), len: addresses.len() }
     }
 
     /// Returns the whole pages of the system among `len` bytes from `at` on. They read as zeroes afterwards.
@@ -121,6 +177,9 @@ impl Region {
 
 impl Drop for Region {
     fn drop(&mut self) {
+        if self.adoption.is_some() {
+            return;
+        }
         // SAFETY: the mapping of `map`. Every run and the list of registered regions hold a reference, so nobody uses it.
         let unmapped = unsafe { rustix::mm::munmap(self.base.as_ptr().cast(), self.memory().len()) };
         debug_assert!(unmapped.is_ok());
@@ -149,7 +208,7 @@ impl Run {
         let region = Arc::new(Region::map(size)?);
         let mut arena = ARENA.get().lock();
         if len < size {
-            arena.add_free(region.address() + len, size - len);
+            arena.free.give(region.address() + len..region.address() + size);
         }
         arena.regions.insert(region.address(), region.clone());
         arena.mapped += size;
@@ -167,7 +226,7 @@ impl Run {
     /// Returns true if this process has inherited the run from the one that it was forked from.
     #[inline]
     pub(super) fn is_inherited(&self) -> bool {
-        !self.region.process.is_this()
+        self.region.is_inherited()
     }
 
     #[inline]
@@ -196,18 +255,19 @@ impl Drop for Run {
             unsafe { self.region.discard(self.at, self.len) };
         }
         let mut arena = ARENA.get().lock();
-        if arena.merge_free(self.address(), self.len) == self.region.len && !is_pinned {
-            arena.remove_free(self.region.address(), self.region.len);
+        let free = arena.free.give(self.address()..self.address() + self.len);
+        if free.len() == self.region.len && !is_pinned {
+            arena.free.take(&free);
             arena.regions.remove(&self.region.address());
             arena.mapped -= self.region.len;
         }
     }
 }
 
-/// Bytes of all regions, and of all runs.
+/// Bytes of all regions that are not adopted, and of all runs.
 pub(super) fn usage() -> (usize, usize) {
     let arena = ARENA.get().lock();
-    (arena.mapped, arena.mapped - arena.free_bytes)
+    (arena.mapped, arena.mapped - arena.free.bytes())
 }
 
 /// The regions of the process, and their free runs. Each operation takes logarithmic time.
@@ -215,50 +275,22 @@ pub(super) fn usage() -> (usize, usize) {
 struct Arena {
     /// By address.
     regions: BTreeMap<usize, Arc<Region>>,
-    /// Address and length of each free run, and the same the other way round. No two of them touch.
-    free: BTreeMap<usize, usize>,
-    by_length: BTreeSet<(usize, usize)>,
+    /// The addresses of the free runs.
+    free: FreeRanges,
     mapped: usize,
-    free_bytes: usize,
 }
 
 impl Arena {
+    fn region_of(&self, addresses: Range<usize>) -> Option<&Arc<Region>> {
+        let (_, region) = self.regions.range(..=addresses.start).next_back()?;
+        (addresses.end <= region.address() + region.len).then_some(region)
+    }
+
     /// Cuts a run from the shortest free one that is long enough.
     fn take(&mut self, len: usize) -> Option<Run> {
-        let &(found, address) = self.by_length.range((len, 0)..).next()?;
-        self.remove_free(address, found);
-        if len < found {
-            self.add_free(address + len, found - len);
-        }
-        let (_, region) = self.regions.range(..=address).next_back().expect("a free run lies in a region");
-        Some(region.run(address, len))
-    }
-
-    /// Adds a free run and joins it with its neighbours. Returns the length of the result.
-    fn merge_free(&mut self, mut address: usize, mut len: usize) -> usize {
-        if let Some(&after) = self.free.get(&(address + len)) {
-            self.remove_free(address + len, after);
-            len += after;
-        }
-        if let Some((&start, &before)) =
-            self.free.range(..address).next_back().filter(|(at, len)| *at + *len == address)
-        {
-            self.remove_free(start, before);
-            (address, len) = (start, len + before);
-        }
-        self.add_free(address, len);
-        len
-    }
-
-    fn add_free(&mut self, address: usize, len: usize) {
-        self.free.insert(address, len);
-        self.by_length.insert((len, address));
-        self.free_bytes += len;
-    }
-
-    fn remove_free(&mut self, address: usize, len: usize) {
-        self.free.remove(&address);
-        self.by_length.remove(&(len, address));
-        self.free_bytes -= len;
+        let start = self.free.at_least(len).next()?.start;
+        let addresses = start..start + len;
+        self.free.take(&addresses);
+        Some(self.region_of(addresses.clone()).expect("a free run lies in a region").run(addresses))
     }
 }

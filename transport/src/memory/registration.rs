@@ -38,6 +38,9 @@ pub(crate) trait Registrar: Send + Sync {
     /// Registers `memory`, which must not move until the returned value is dropped. Returns `None` if no device needs
     /// registration, or if the memory cannot be pinned.
     fn register(&self, memory: NonNull<[u8]>) -> Option<Box<dyn Any + Send + Sync>>;
+
+    /// A number that differs between registrars which cannot use each other's registrations.
+    fn id(&self) -> usize;
 }
 
 /// Why a transfer needs a region.
@@ -56,11 +59,6 @@ impl Use {
     pub(super) fn of_kept(bytes: &[u8], region: &Region) -> Self {
         if bytes.len() > region.memory().len() / 2 { Self::MostOfKept } else { Self::PartOfKept }
     }
-}
-
-/// Returns true if `bytes` are in a region. Such memory is registered with its region, or not at all.
-pub(crate) fn is_pooled(bytes: &[u8]) -> bool {
-    Region::of(bytes).is_some()
 }
 
 /// The region's registration, which is made if necessary. The transfer must hold it until its end.
@@ -88,7 +86,7 @@ pub(super) fn handle(region: &Arc<Region>, registrar: &dyn Registrar, purpose: U
             return Some(handle);
         }
         drop(pinning);
-        if !unpin_first(|other| is_new || other.is_for_kept || is_idle(other, QUIET_TICKS, now)) {
+        if !displace(is_new) {
             return None;
         }
         pinning = region.pinning.lock();
@@ -96,6 +94,12 @@ pub(super) fn handle(region: &Arc<Region>, registrar: &dyn Registrar, purpose: U
             return pinning.handle.clone();
         }
     }
+}
+
+/// Unpins one region for another, which `is_new` if this is the first attempt to register it. Returns `false` if none gives way.
+pub(super) fn displace(is_new: bool) -> bool {
+    let now = TICKS.load(Ordering::Relaxed);
+    unpin_first(|other| is_new || other.is_for_kept || is_idle(other, QUIET_TICKS, now))
 }
 
 /// Unpins about `bytes` of empty regions, which returns them to the system. They were too short for the run that a new region was
@@ -149,7 +153,12 @@ fn visit(is_due: impl FnOnce(&Pinning) -> bool) -> bool {
 fn unpin(region: Arc<Region>, is_due: impl FnOnce(&Pinning) -> bool) -> bool {
     let mut pinning = region.pinning.lock();
     // Clones are made only under the lock. `get_mut` also orders the end of the last transfer before what follows.
-    if !is_due(&pinning) || pinning.handle.as_mut().and_then(Arc::get_mut).is_none() {
+    let is_in_flight = pinning.handle.as_mut().and_then(Arc::get_mut).is_none();
+    if is_in_flight {
+        // A region is idle only from the end of its last transfer on, however long that takes.
+        pinning.asked = Some(TICKS.load(Ordering::Relaxed));
+    }
+    if is_in_flight || !is_due(&pinning) {
         drop(pinning);
         REGISTERED.get().lock().push_back(region);
         return false;

@@ -176,10 +176,10 @@ fn buffers_of_many_threads_never_overlap_and_all_regions_go_back() {
 }
 
 /// A device that may pin two regions.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Device {
     pinned: Arc<AtomicUsize>,
-    registrations: AtomicUsize,
+    registrations: Arc<AtomicUsize>,
 }
 
 struct Pinned(Arc<AtomicUsize>);
@@ -195,6 +195,10 @@ impl Registrar for Device {
         self.pinned.fetch_update(SeqCst, SeqCst, |pinned| (pinned < 2).then_some(pinned + 1)).ok()?;
         self.registrations.fetch_add(1, SeqCst);
         Some(Box::new(Pinned(self.pinned.clone())))
+    }
+
+    fn id(&self) -> usize {
+        Arc::as_ptr(&self.pinned).addr()
     }
 }
 
@@ -312,4 +316,176 @@ fn a_part_shares_its_frame_only_if_it_is_much_of_it() {
         let field = keep::Fields::from(frame.clone()).copy_to_bytes(len);
         assert_eq!((field.as_ptr() == frame.as_ptr(), field), (shares, frame.slice(..len)), "{len} of {whole}");
     }
+}
+
+fn wait_until(is_done: impl Fn() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while !is_done() {
+        assert!(Instant::now() < deadline);
+        std::thread::sleep(Duration::from_millis(2));
+    }
+}
+
+/// Checks that its device has no registration left when it is dropped.
+struct Owner(Vec<u8>, Device, Arc<AtomicUsize>);
+
+impl AsMut<[u8]> for Owner {
+    fn as_mut(&mut self) -> &mut [u8] {
+        &mut self.0
+    }
+}
+
+impl Drop for Owner {
+    fn drop(&mut self) {
+        assert_eq!(self.1.pinned.load(SeqCst), 0, "the memory is freed while it is registered");
+        self.2.fetch_add(1, SeqCst);
+    }
+}
+
+#[test]
+fn an_adopted_region_is_registered_once_for_each_device_until_its_last_slice_is_dropped() {
+    if !is_alone("an_adopted_region_is_registered_once_for_each_device_until_its_last_slice_is_dropped") {
+        return;
+    }
+    let (first, second, drops) = (Device::default(), Device::default(), Arc::<AtomicUsize>::default());
+    let region = MemoryRegion::from_owner(Owner(vec![7; 100_000], first.clone(), drops.clone()));
+    let slice = region.try_take(5..90_000).unwrap().freeze().slice(9..);
+    assert!(!region.is_registered());
+    let pool = without_classes(u64::MAX);
+    pool.set_registrar(Arc::new(first.clone()));
+    wait_until(|| region.is_registered());
+    drop(region);
+    let is_registered = |by: &Device| matches!(adopted::find(&slice, by.clone()), adopted::Found::Registered(_));
+    assert!(is_registered(&first) && !is_registered(&second), "a transfer does not wait");
+    wait_until(|| is_registered(&second));
+    (0..=registration::IDLE_TICKS).for_each(|_| registration::tick());
+    assert!(!unpin_oldest() && is_registered(&first) && pool.registration_of(&slice).is_none());
+    assert_eq!([&first, &second].map(|device| device.registrations.load(SeqCst)), [1, 1]);
+    assert_eq!(drops.load(SeqCst), 0);
+    drop(slice);
+    assert_eq!((drops.load(SeqCst), second.pinned.load(SeqCst), region::Region::all().len()), (1, 0, 0));
+
+    // A region may be dropped at any moment of its registration.
+    for round in 0..300 {
+        let region = MemoryRegion::from_owner(Owner(vec![0; 9], first.clone(), drops.clone()));
+        (0..round % 30).for_each(|_| std::thread::yield_now());
+        drop(region);
+        assert_eq!(drops.load(SeqCst), round + 2);
+    }
+}
+
+#[test]
+fn adopted_regions_displace_those_of_the_pool_and_a_failure_is_not_repeated_at_once() {
+    if !is_alone("adopted_regions_displace_those_of_the_pool_and_a_failure_is_not_repeated_at_once") {
+        return;
+    }
+    let (pool, device) = (without_classes(u64::MAX), Device::default());
+    pool.set_registrar(Arc::new(device.clone()));
+    let receive = || Some(pool.get(REGION, Purpose::Receive).unwrap()).filter(|buf| buf.registration().is_some());
+    let _kept = [receive().unwrap().freeze(), receive().unwrap().freeze()];
+    let [first, second, third] = [(); 3].map(|()| MemoryRegion::new(PAGE).unwrap());
+    let finish_jobs = || {
+        let (done, is_done) = std::sync::mpsc::channel();
+        reclaim::submit(move || done.send(()).unwrap());
+        is_done.recv().unwrap();
+    };
+    finish_jobs();
+    assert_eq!([&first, &second, &third].map(MemoryRegion::is_registered), [true, true, false]);
+    assert!(receive().is_none());
+    drop(first);
+    let bytes = third.try_alloc(9).unwrap();
+    assert!(matches!(adopted::find(&bytes, device.clone()), adopted::Found::Unregistered));
+    finish_jobs();
+    assert!(!third.is_registered());
+    let all = region::Region::of(&bytes).unwrap();
+    if let Some(earlier) = Instant::now().checked_sub(adopted::RETRY) {
+        all.adoption.as_ref().unwrap().lock().attempts[0].at = earlier;
+    }
+    wait_until(|| matches!(adopted::find(&bytes, device.clone()), adopted::Found::Registered(_)));
+}
+
+/// The oracle knows of each byte whether it is lent.
+#[test]
+fn buffers_of_a_region_never_overlap_and_every_free_range_can_be_taken() {
+    const SIZE: usize = 20 * PAGE + 100;
+    for seed in 0..10 {
+        let (region, mut random) = (MemoryRegion::new(SIZE).unwrap(), fastrand::Rng::with_seed(seed));
+        let (mut lent, mut live) = (vec![false; SIZE], Vec::<(RegionBuf, std::ops::Range<usize>)>::new());
+        for _ in 0..500 {
+            if live.len() > random.usize(..12) {
+                lent[live.swap_remove(random.usize(..live.len())).1].fill(false);
+            }
+            let len = random.usize(1..3 * PAGE);
+            let is_free = |at: usize| lent.get(at..at + len).is_some_and(|bytes| !bytes.contains(&true));
+            let (buf, fits, end) = if random.bool() {
+                let at = random.usize(..=SIZE - len);
+                (
+                    region.try_take(at..at + len).inspect(|buf| assert_eq!(region.offset_of(buf), Some(at))),
+                    is_free(at),
+                    1,
+                )
+            } else {
+                let buf = region.try_alloc(len).inspect(|buf| assert_eq!(buf.as_ptr().addr() % PAGE, 0));
+                (buf, (0..SIZE).step_by(PAGE).any(is_free), PAGE)
+            };
+            assert_eq!(buf.is_ok(), fits, "seed {seed}");
+            let Ok(buf) = buf else { continue };
+            let at = region.offset_of(&buf).unwrap();
+            assert!(is_free(at) && buf.len() == len, "seed {seed}");
+            let spare = (at + len..(at + len).next_multiple_of(end).min(SIZE)).take_while(|at| !lent[*at]).count();
+            lent[at..at + len + spare].fill(true);
+            live.push((buf, at..at + len + spare));
+        }
+        drop(live);
+        assert_eq!(region.try_alloc(SIZE).unwrap().len(), SIZE);
+    }
+}
+
+#[test]
+fn a_region_refuses_what_it_can_never_lend() {
+    use crate::ErrorKind::{Invalid, Limit, System};
+    let region = MemoryRegion::from_owner([7; 100]);
+    let _all = region.try_alloc(1).unwrap();
+    let ranges = [(0, 101), (9, 8), (usize::MAX, usize::MAX), (99, 100)];
+    assert_eq!(
+        ranges.map(|(start, end)| region.try_take(start..end).unwrap_err().kind()),
+        [Invalid, Invalid, Invalid, Limit]
+    );
+    assert_eq!([usize::MAX, 101, 100].map(|len| region.try_alloc(len).unwrap_err().kind()), [Invalid, Invalid, Limit]);
+    assert!(region.try_take(100..100).unwrap().is_empty() && region.try_alloc(0).unwrap().is_empty());
+    assert_eq!(region.offset_of(&[7; 100]), None);
+    assert_eq!([1 << 62, usize::MAX].map(|len| MemoryRegion::new(len).unwrap_err().kind()), [System; 2]);
+    assert!(MemoryRegion::new(0).unwrap().try_take(0..0).unwrap().is_empty());
+}
+
+#[test]
+fn waiters_get_returned_memory_in_order_and_a_dropped_one_keeps_nothing() {
+    use std::task::{Context, Poll, Waker};
+    let (region, mut cx) = (MemoryRegion::new(2 * PAGE).unwrap(), Context::from_waker(Waker::noop()));
+    let [first, second] = [(); 2].map(|()| region.try_alloc(PAGE).unwrap());
+    let mut waiters = [2 * PAGE, 1, 2, 3, 4].map(|len| Some(Box::pin(region.alloc(len))));
+    assert!(waiters.iter_mut().flatten().all(|waiter| waiter.as_mut().poll(&mut cx).is_pending()));
+    waiters[1] = None;
+    drop(first);
+    // It is dropped after it has got the page.
+    waiters[2] = None;
+    let Poll::Ready(Ok(third)) = waiters[3].take().unwrap().as_mut().poll(&mut cx) else { panic!("it is next") };
+    assert!(waiters.iter_mut().flatten().all(|waiter| waiter.as_mut().poll(&mut cx).is_pending()));
+    waiters[4] = None;
+    drop((second, third));
+    assert_eq!(crate::park_on(waiters[0].take().unwrap()).unwrap().len(), 2 * PAGE);
+
+    std::thread::scope(|scope| {
+        for mark in 1..5 {
+            let region = &region;
+            scope.spawn(move || {
+                for _ in 0..200 {
+                    let mut buf = crate::park_on(region.take(mark..100)).unwrap();
+                    buf.fill(mark as u8);
+                    std::thread::yield_now();
+                    assert!(buf.iter().all(|byte| *byte == mark as u8));
+                }
+            });
+        }
+    });
 }

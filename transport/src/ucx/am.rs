@@ -22,7 +22,7 @@ use super::{
 use crate::{
     error::{Error, ErrorKind},
     frame::RecvBuf,
-    memory::Purpose,
+    memory::{self, Purpose},
 };
 
 impl Worker {
@@ -93,6 +93,7 @@ impl Worker {
                 registry.access(bytes, self.pool.as_ref().and_then(|pool| pool.registration_of(bytes)))
             }
         };
+        count_copy(&access);
         // After one copy into registered memory, the peer's device reads it. UCX's fragments cost a copy on each side.
         let copy = || {
             let mut buf = self.pool.as_ref()?.get(payload.as_slice().len(), Purpose::Send).ok()?;
@@ -195,6 +196,7 @@ impl Worker {
             RecvBuf::Pool(buf) => registry.access_buffer(buf),
             _ => registry.access(&buf[..len], None),
         });
+        count_copy(&access);
         let memory = &raw mut buf.as_mut_slice()[..len];
         let op = core.ops.borrow_mut().take(self.core_ptr());
         // SAFETY: nobody else has a pointer to a free operation.
@@ -252,6 +254,12 @@ impl Worker {
                 Event::SendDone { token, result: status::check(core.ucx, "sending", status) }
             }
         }
+    }
+}
+
+fn count_copy(access: &Access) {
+    if access.is_copying() {
+        memory::counters().fallback_copies.add_shared(1);
     }
 }
 

@@ -20,6 +20,7 @@ use crate::{
     lock::Mutex,
     memory::{
         self, Handle, PoolBuf, Registrar,
+        adopted::{self, Found},
         locked::{self, Budget, Charge, Use},
     },
 };
@@ -31,7 +32,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 pub(super) enum Access {
     /// As it likes, because it will not register the memory.
     Plain,
-    /// By the registration of a pool's region. A pool buffer keeps it alive, but one that was frozen does not.
+    /// By the registration of a region. A pool buffer keeps it alive, and for other memory the operation does.
     Region { memh: sys::ucp_mem_h, _frozen: Option<Handle> },
     /// By a registration for this operation.
     Registered(Registration),
@@ -113,10 +114,10 @@ impl Registry {
 
     /// Decides how UCX gets at any other memory. `region` is the registration of its region, if it is frozen pool memory.
     pub(super) fn access(&'static self, bytes: &[u8], region: Option<Handle>) -> Access {
-        match region {
-            Some(region) => self.in_region(bytes, &*region, Some(region.clone())),
-            None if memory::is_pooled(bytes) => Access::Copying(self.copying),
-            None => self.alone(bytes),
+        match region.map_or_else(|| adopted::find(bytes, self), Found::Registered) {
+            Found::Registered(region) => self.in_region(bytes, &*region, Some(region.clone())),
+            Found::Unregistered => Access::Copying(self.copying),
+            Found::Outside => self.alone(bytes),
         }
     }
 
@@ -158,7 +159,7 @@ impl Registry {
         params.length = memory.len();
         params.memory_type = sys::UCS_MEMORY_TYPE_HOST;
         let mut memh = ptr::null_mut();
-        // SAFETY: the memory stays in place until the registration is dropped: a pool promises that to its `Registrar`, and
+        // SAFETY: the memory stays in place until the registration is dropped: the owner of a region promises that, and
         // an operation drops its access before its buffer.
         let status = unsafe { self.ucx.ucp_mem_map(self.context, &params, &mut memh) };
         if let Err(error) = status::check(self.ucx, "registering memory", status) {
@@ -168,6 +169,9 @@ impl Registry {
             self.state.lock().refused = Some(now);
             return None;
         }
+        let counters = memory::counters();
+        let counter = if purpose == Use::Region { &counters.registrations } else { &counters.single_registrations };
+        counter.add_shared(1);
         Some(Registration { registry: self, memh, region: (purpose == Use::Region).then_some(range), _charge: charge })
     }
 
@@ -202,13 +206,17 @@ impl Registrar for &'static Registry {
     fn register(&self, memory: NonNull<[u8]>) -> Option<Box<dyn Any + Send + Sync>> {
         Some(Box::new(self.map(memory, Use::Region)?))
     }
+
+    fn id(&self) -> usize {
+        ptr::from_ref::<Registry>(self).addr()
+    }
 }
 
 /// Memory that is registered with UCX.
 pub(super) struct Registration {
     registry: &'static Registry,
     pub(super) memh: sys::ucp_mem_h,
-    /// The addresses, if this is a pool's region. UCX's cache must not keep it pinned when its charge has ended.
+    /// The addresses, if this is a region. UCX's cache must not keep it pinned when its charge has ended.
     region: Option<Range<usize>>,
     _charge: Option<Arc<Charge>>,
 }

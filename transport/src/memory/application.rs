@@ -1,0 +1,336 @@
+//! Memory that the application registers once, and the buffers that it cuts from it.
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    future::poll_fn,
+    ops::{Deref, DerefMut, Range},
+    ptr::NonNull,
+    sync::Arc,
+    task::Poll,
+};
+
+use bytes::Bytes;
+
+use super::{PAGE, adopted::Adopted, free::FreeRanges, region::Region};
+use crate::{Error, ErrorKind, Result, lock::Mutex, outcome::Completion};
+
+/// Memory that is registered with the RDMA devices once, however many transfers use it.
+///
+/// A region lends out [`RegionBuf`]s, which never overlap. Receive into one, or fill it, [`freeze`](RegionBuf::freeze) it and
+/// send the `Bytes`, or any slice of them. Over RDMA, the device then reads or writes the region directly. On the other
+/// transports, and in a process without RDMA, a region is ordinary memory.
+///
+/// ```
+/// use ucrpc_transport::MemoryRegion;
+///
+/// let region = MemoryRegion::new(1 << 20)?;
+/// let mut block = region.try_take(4096..8192)?;
+/// block.fill(7);
+/// let attachment = block.freeze();
+/// assert!(region.try_take(0..5000).is_err(), "a part of it is lent");
+/// drop(attachment);
+/// assert_eq!(region.try_take(0..5000)?[4096], 7);
+/// # Ok::<(), ucrpc_transport::Error>(())
+/// ```
+///
+/// A range returns to the region when its buffer, or the last `Bytes` made from it, is dropped. A transfer owns its buffer until
+/// it has completed or its connection has ended, even if its call was dropped or has expired. So a late transfer never touches
+/// a range that you have back. [`take`](Self::take) and [`alloc`](Self::alloc) wait for that.
+///
+/// A background thread registers the region as soon as the process uses RDMA, which pins all of its pages. Until then, or if
+/// that fails, transfers are copied. Clones share the same memory, and any thread may use them. Whoever drops the last clone or
+/// buffer deregisters and frees the memory, and waits for a registration that is under way.
+#[derive(Clone)]
+pub struct MemoryRegion(Arc<Inner>);
+
+struct Inner {
+    /// It comes before the owner, because the registration must end first.
+    adopted: Adopted,
+    memory: NonNull<[u8]>,
+    state: Mutex<State>,
+    _owner: Owner,
+}
+
+// SAFETY: the owner is `Send`, and is only ever dropped. The bytes are reached only through buffers, which do not overlap.
+unsafe impl Send for Inner {}
+// SAFETY: as above.
+unsafe impl Sync for Inner {}
+
+/// A leaked box. Moving a real one would invalidate pointers into it.
+struct Owner(NonNull<dyn Send>);
+
+impl Drop for Owner {
+    fn drop(&mut self) {
+        // SAFETY: it was leaked from a box, and every buffer keeps the region alive, so nobody borrows from it any more.
+        drop(unsafe { Box::from_raw(self.0.as_ptr()) });
+    }
+}
+
+/// The owner of a region that was allocated.
+struct Anonymous {
+    mapping: Region,
+    len: usize,
+}
+
+impl AsMut<[u8]> for Anonymous {
+    fn as_mut(&mut self) -> &mut [u8] {
+        // SAFETY: the kernel has initialised the mapping, which has at least `len` bytes and belongs to this value alone.
+        unsafe { std::slice::from_raw_parts_mut(self.mapping.memory().as_ptr().cast(), self.len) }
+    }
+}
+
+#[derive(Default)]
+struct State {
+    /// Offsets in the region.
+    free: FreeRanges,
+    /// By the order of their arrival.
+    waiters: BTreeMap<u64, (Want, Completion<RegionBuf>)>,
+    arrivals: u64,
+}
+
+#[derive(Clone)]
+enum Want {
+    Range(Range<usize>),
+    Length(usize),
+}
+
+/// A range that has left the free ones. Its buffer has the first `len` bytes.
+struct Cut {
+    range: Range<usize>,
+    len: usize,
+}
+
+impl Want {
+    fn cut(&self, free: &mut FreeRanges) -> Option<Cut> {
+        let (range, len) = match *self {
+            Self::Range(ref range) => (range.clone(), range.len()),
+            Self::Length(0) => (0..0, 0),
+            Self::Length(len) => {
+                // The rest of the last page goes with the buffer. No other one could begin there.
+                let fit = |free: Range<usize>| {
+                    let start = free.start.next_multiple_of(PAGE);
+                    (start + len <= free.end).then(|| start..(start + len).next_multiple_of(PAGE).min(free.end))
+                };
+                (free.at_least(len).find_map(fit)?, len)
+            }
+        };
+        (len == 0 || free.take(&range)).then_some(Cut { range, len })
+    }
+}
+
+impl MemoryRegion {
+    /// Allocates a region of `len` zeros, which begins on a page.
+    ///
+    /// # Errors
+    /// [`ErrorKind::System`] if there is not so much memory.
+    pub fn new(len: usize) -> Result<Self> {
+        let missing = || Error::new(ErrorKind::System, format!("no memory for a region of {len} bytes"));
+        Ok(Self::from_owner(Anonymous { mapping: Region::map(len).ok_or_else(missing)?, len }))
+    }
+
+    /// Makes a region of the memory of `owner`, for example a mapped file or huge pages. `as_mut` is called once.
+    ///
+    /// The memory must be writable, because UCX registers all memory for writing. So map a file that you only send as a private,
+    /// writable copy.
+    pub fn from_owner(owner: impl AsMut<[u8]> + Send + 'static) -> Self {
+        let mut leaked = NonNull::from(Box::leak(Box::new(owner)));
+        let owner = Owner(leaked);
+        // SAFETY: this is the only use of the owner until it is dropped, so it stays borrowed for that long.
+        let memory = NonNull::from(unsafe { leaked.as_mut() }.as_mut());
+        let mut state = State::default();
+        state.free.give(0..memory.len());
+        // SAFETY: `Inner` drops this value before the owner.
+        let adopted = unsafe { Adopted::new(memory) };
+        Self(Arc::new(Inner { adopted, memory, state: state.into(), _owner: owner }))
+    }
+
+    /// The size of the region, bytes.
+    pub fn size(&self) -> usize {
+        self.0.memory.len()
+    }
+
+    /// Returns true if the region has been registered with the RDMA devices. That never happens in a process without RDMA.
+    pub fn is_registered(&self) -> bool {
+        self.0.adopted.is_registered()
+    }
+
+    /// Where in the region `bytes` begin. Returns `None` unless all of them lie in it.
+    pub fn offset_of(&self, bytes: &[u8]) -> Option<usize> {
+        let offset = bytes.as_ptr().addr().checked_sub(self.0.memory.addr().get())?;
+        (offset + bytes.len() <= self.size()).then_some(offset)
+    }
+
+    /// Lends this range of the region, with the content that it had last. Waits until no part of it is lent.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Invalid`] if the range is not inside the region.
+    ///
+    /// # Cancel safety
+    /// Dropping the future takes nothing from the region.
+    pub async fn take(&self, range: Range<usize>) -> Result<RegionBuf> {
+        self.wait_for(Want::Range(range)).await
+    }
+
+    /// Like [`take`](Self::take), but does not wait.
+    ///
+    /// # Errors
+    /// Also [`ErrorKind::Limit`] if a part of the range is lent.
+    pub fn try_take(&self, range: Range<usize>) -> Result<RegionBuf> {
+        self.try_lend(&Want::Range(range))
+    }
+
+    /// Lends any `len` bytes whose offset is a multiple of 4 KiB, with the content that they had last. Waits until there is
+    /// room. Memory that returns goes to the oldest request that fits, so a short one may overtake a long one.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Invalid`] if the whole region is shorter.
+    ///
+    /// # Cancel safety
+    /// Dropping the future takes nothing from the region.
+    pub async fn alloc(&self, len: usize) -> Result<RegionBuf> {
+        self.wait_for(Want::Length(len)).await
+    }
+
+    /// Like [`alloc`](Self::alloc), but does not wait.
+    ///
+    /// # Errors
+    /// Also [`ErrorKind::Limit`] if there is no room now.
+    pub fn try_alloc(&self, len: usize) -> Result<RegionBuf> {
+        self.try_lend(&Want::Length(len))
+    }
+
+    fn check(&self, want: &Want) -> Result<()> {
+        let size = self.size();
+        let text = match want {
+            Want::Range(range) if range.start > range.end || range.end > size => {
+                format!("the range {range:?} is not inside a region of {size} bytes")
+            }
+            Want::Length(len) if *len > size => format!("{len} bytes do not fit into a region of {size}"),
+            _ => return Ok(()),
+        };
+        Err(Error::new(ErrorKind::Invalid, text))
+    }
+
+    fn try_lend(&self, want: &Want) -> Result<RegionBuf> {
+        self.check(want)?;
+        let cut = want.cut(&mut self.0.state.lock().free);
+        let busy = || Error::new(ErrorKind::Limit, "this memory of the region is lent: wait with take() or alloc()");
+        cut.map(|cut| RegionBuf { region: self.clone(), cut }).ok_or_else(busy)
+    }
+
+    async fn wait_for(&self, want: Want) -> Result<RegionBuf> {
+        self.check(&want)?;
+        let (outcome, _waiting) = {
+            let mut state = self.0.state.lock();
+            if let Some(cut) = want.cut(&mut state.free) {
+                return Ok(RegionBuf { region: self.clone(), cut });
+            }
+            let ((done, outcome), arrival) = (Completion::new("nobody waits for the buffer"), state.arrivals);
+            state.arrivals += 1;
+            state.waiters.insert(arrival, (want, done));
+            (outcome, Waiting { region: self, arrival })
+        };
+        poll_fn(|cx| {
+            outcome.waker.register(cx.waker());
+            outcome.result.lock().take().map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
+    }
+
+    /// Takes a range back, and lends its memory to those who wait for it.
+    fn give_back(&self, range: Range<usize>) {
+        let mut state = self.0.state.lock();
+        let State { free, waiters, .. } = &mut *state;
+        free.give(range);
+        let mut cuts = Vec::new();
+        for (arrival, (want, _)) in &*waiters {
+            cuts.extend(want.cut(free).map(|cut| (*arrival, cut)));
+            if free.bytes() == 0 {
+                break;
+            }
+        }
+        let served: Vec<_> = cuts.into_iter().filter_map(|(at, cut)| Some((waiters.remove(&at)?.1, cut))).collect();
+        // Waking a task may drop it, and the buffers that it has.
+        drop(state);
+        served.into_iter().for_each(|(done, cut)| done.complete(Ok(RegionBuf { region: self.clone(), cut })));
+    }
+}
+
+impl fmt::Debug for MemoryRegion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "MemoryRegion({} bytes)", self.size())
+    }
+}
+
+/// Removes a waiter whose future is dropped.
+struct Waiting<'a> {
+    region: &'a MemoryRegion,
+    arrival: u64,
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        // The waiter is dropped after the lock has been released.
+        let _waiter = self.region.0.state.lock().waiters.remove(&self.arrival);
+    }
+}
+
+/// A range of a [`MemoryRegion`] that nobody else has. It returns to the region when it, or the last `Bytes` made from it, is dropped.
+pub struct RegionBuf {
+    region: MemoryRegion,
+    cut: Cut,
+}
+
+impl RegionBuf {
+    /// Shortens the buffer to `len` bytes. Does nothing if it is shorter already. The whole range stays lent.
+    pub fn truncate(&mut self, len: usize) {
+        self.cut.len = self.cut.len.min(len);
+    }
+
+    /// Makes the buffer an immutable, shared `Bytes`, without copying. It and its slices use the region's registration.
+    pub fn freeze(self) -> Bytes {
+        Bytes::from_owner(self)
+    }
+
+    fn memory(&self) -> *mut [u8] {
+        let start = self.region.0.memory.as_ptr().cast::<u8>().wrapping_add(self.cut.range.start);
+        std::ptr::slice_from_raw_parts_mut(start, self.cut.len)
+    }
+}
+
+impl Drop for RegionBuf {
+    fn drop(&mut self) {
+        if !self.cut.range.is_empty() {
+            self.region.give_back(self.cut.range.clone());
+        }
+    }
+}
+
+impl Deref for RegionBuf {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        // SAFETY: the range is inside the region, which this buffer keeps alive, and no other buffer has any of it.
+        unsafe { &*self.memory() }
+    }
+}
+
+impl DerefMut for RegionBuf {
+    fn deref_mut(&mut self) -> &mut [u8] {
+        // SAFETY: as in `deref`, and `self` is borrowed by `&mut`.
+        unsafe { &mut *self.memory() }
+    }
+}
+
+impl AsRef<[u8]> for RegionBuf {
+    fn as_ref(&self) -> &[u8] {
+        self
+    }
+}
+
+impl fmt::Debug for RegionBuf {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "RegionBuf({} bytes at {})", self.cut.len, self.cut.range.start)
+    }
+}

@@ -1,0 +1,74 @@
+//! The free parts of some memory. The pool's arena and the application's regions cut their buffers from them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
+
+/// Ranges of which no two touch. Each change takes logarithmic time.
+#[derive(Default)]
+pub(super) struct FreeRanges {
+    /// Start and length of each range, and the same the other way round.
+    by_start: BTreeMap<usize, usize>,
+    by_length: BTreeSet<(usize, usize)>,
+    bytes: usize,
+}
+
+impl FreeRanges {
+    /// The sum of all lengths.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The ranges of at least `len` bytes, shortest first.
+    pub(super) fn at_least(&self, len: usize) -> impl DoubleEndedIterator<Item = Range<usize>> {
+        self.by_length.range((len, 0)..).map(|(len, start)| *start..start + len)
+    }
+
+    /// The ranges that begin within `bounds`.
+    pub(super) fn within(&self, bounds: Range<usize>) -> impl Iterator<Item = Range<usize>> {
+        self.by_start.range(bounds).map(|(start, len)| *start..start + len)
+    }
+
+    /// Removes `range`, which is not empty. Returns `false`, and changes nothing, unless all of it is free.
+    pub(super) fn take(&mut self, range: &Range<usize>) -> bool {
+        let Some(free) = self.last_from(range.start).filter(|free| range.end <= free.end) else { return false };
+        self.remove(&free);
+        self.insert(free.start..range.start);
+        self.insert(range.end..free.end);
+        true
+    }
+
+    /// Adds `range`, of which nothing is free, and joins it with its neighbours. Returns the result.
+    pub(super) fn give(&mut self, mut range: Range<usize>) -> Range<usize> {
+        if let Some(after) = self.last_from(range.end).filter(|free| free.start == range.end) {
+            self.remove(&after);
+            range.end = after.end;
+        }
+        if let Some(before) = self.last_from(range.start).filter(|free| free.end == range.start) {
+            self.remove(&before);
+            range.start = before.start;
+        }
+        self.insert(range.clone());
+        range
+    }
+
+    /// The last range that begins at `at` or before.
+    fn last_from(&self, at: usize) -> Option<Range<usize>> {
+        self.by_start.range(..=at).next_back().map(|(start, len)| *start..start + len)
+    }
+
+    fn insert(&mut self, range: Range<usize>) {
+        if !range.is_empty() {
+            self.by_start.insert(range.start, range.len());
+            self.by_length.insert((range.len(), range.start));
+            self.bytes += range.len();
+        }
+    }
+
+    fn remove(&mut self, range: &Range<usize>) {
+        self.by_start.remove(&range.start);
+        self.by_length.remove(&(range.len(), range.start));
+        self.bytes -= range.len();
+    }
+}
