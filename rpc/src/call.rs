@@ -17,7 +17,7 @@ mod response;
 pub(crate) mod shutdown;
 mod trace_parent;
 
-pub(crate) use attachment::Attachment;
+pub(crate) use attachment::{Attachment, BufferList};
 pub use context::{CallContext, ContextParts, Reply};
 pub use deadline::Deadline;
 pub(crate) use decode::{bad_request, check_request, decode_parts};

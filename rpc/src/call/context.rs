@@ -293,6 +293,16 @@ impl CallContext {
         self.attachment.receive(buffer.into()).await
     }
 
+    /// Like [`receive_attachment`](Self::receive_attachment), for a list of buffers that are filled one after the other. That
+    /// takes one copy, however many there are. Returns all buffers, each shortened to the bytes that it got.
+    ///
+    /// # Errors
+    ///
+    /// As for `receive_attachment`. The buffers must be long enough together.
+    pub async fn receive_attachment_list(&mut self, buffers: Vec<impl Into<RecvBuf>>) -> Result<Vec<RecvBuf>, Status> {
+        self.attachment.receive_list(super::BufferList::new(buffers)).await
+    }
+
     /// The number by which the caller finds this call in logs.
     pub fn log_id(&self) -> Option<i64> {
         self.log_id

@@ -5,9 +5,37 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, MutexGuard};
 
 use bytes::Bytes;
-use ucrpc_transport::{Announcement, Planner, RecvBuf, RecvPlan, lock::Mutex};
+use prost::Message;
+use ucrpc_transport::{Announcement, Planner, RecvBuf, RecvPlan, keep, lock::Mutex};
 
+use super::call::{Call, RawCaller};
+use crate::Status;
+use crate::call::{BufferList, Response};
 use crate::wire::{Limits, Step, parse};
+
+impl<C: RawCaller, Req: Message, Resp: Message + Default> Call<C, Req, Resp> {
+    /// Makes the call, and receives the response's attachment into a list of buffers, which are filled one after the other.
+    /// That takes one copy, however many there are.
+    ///
+    /// Returns the response without its attachment, and all buffers, each shortened to the bytes that it got.
+    ///
+    /// # Errors
+    ///
+    /// Those of the call, and [`Code::EMSGSIZE`](crate::Code::EMSGSIZE) if the attachment is longer than all buffers together.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future cancels the call. The buffers are freed when nothing writes to them any more, as after an error.
+    pub async fn receive_into_list(
+        self,
+        buffers: Vec<impl Into<RecvBuf>>,
+    ) -> Result<(Response<Resp>, Vec<RecvBuf>), Status> {
+        let list = BufferList::new(buffers);
+        let mut response = self.await?;
+        let attachment = std::mem::take(&mut response.raw.attachment);
+        Ok((response, list.cut_to(attachment.len())?.fill(&attachment)))
+    }
+}
 
 /// The buffers that wait for attachments on one connection, by correlation id.
 ///
@@ -77,6 +105,11 @@ impl ReceiveBuffers {
         let Ok(Step::Prpc(prpc)) = parse(announced.head, &self.limits) else { return None };
         // Here the body is the message, which never goes into a caller's buffer.
         if prpc.meta.response.is_none() || u64::from(prpc.layout.body_len) != announced.body_len {
+            return None;
+        }
+        // A small part of its frame would be copied out of the buffer again. `copy_in` puts it there after that.
+        let len = prpc.layout.body_len as usize;
+        if !keep::is_shared(len, announced.head.len() + len) {
             return None;
         }
         self.take_if(prpc.meta.correlation_id, |buf| buf.len() as u64 >= announced.body_len)
