@@ -3,15 +3,16 @@
 //! ```text
 //! weights serve auto://0.0.0.0:7200 model.safetensors    # where the file is
 //! weights load node1:7200 model.safetensors              # on each other machine
+//! weights patch node1:7200 model.safetensors 0..4096 65536..69632    # only these bytes, for example an adapter's tensors
 //! ```
 //!
-//! The server maps the file read-only and sends slices of the mapping, so it starts at once and needs no memory of its own
-//! for the weights. Each piece arrives directly in a page-aligned buffer, as `O_DIRECT` and accelerators want it.
+//! Each side has one `MemoryRegion`, which is registered for RDMA once. The server's region is the mapped file, so it starts at
+//! once and sends slices of the mapping. Registering it gives the server a pinned copy of the file; without RDMA, it needs no memory
+//! of its own. Each piece arrives directly in a page-aligned buffer, as `O_DIRECT` and accelerators want it.
 //!
 //! Do not write to the file or truncate it while it is served. To replace it, rename a new file over it.
 
 use std::{
-    collections::VecDeque,
     error::Error,
     fs::File,
     os::unix::fs::FileExt,
@@ -21,16 +22,16 @@ use std::{
 };
 
 use bytes::Bytes;
-use memmap2::Mmap;
-use tokio::task::{JoinHandle, spawn_blocking};
-use ucrpc::{CallContext, Server, Status, transport::AlignedBuf};
+use memmap2::MmapOptions;
+use tokio::task::{JoinSet, spawn_blocking};
+use ucrpc::{CallContext, MemoryRegion, Server, Status};
 
 #[allow(unreachable_pub, reason = "generated code is public")]
 mod api {
     ucrpc::include_proto!("weights");
 }
 use api::{
-    DescribeRequest, Model, Range, ReadReply,
+    DescribeRequest, Model, Range, Ranges, ReadReply,
     weights_client::WeightsClient,
     weights_server::{self, WeightsServer},
 };
@@ -39,21 +40,32 @@ type Failure = Box<dyn Error + Send + Sync>;
 
 /// Bytes in one call.
 const PIECE: u64 = 8 << 20;
-/// Calls at the same time.
+/// The client has memory for so many pieces.
 const AHEAD: usize = 4;
 
 struct Weights(Bytes);
+
+impl Weights {
+    fn slice(&self, &Range { start, end }: &Range) -> Result<Bytes, Status> {
+        if start > end || end > self.0.len() as u64 {
+            return Err(Status::invalid_argument("the model is shorter"));
+        }
+        Ok(self.0.slice(start as usize..end as usize))
+    }
+}
 
 impl weights_server::Weights for Weights {
     async fn describe(&self, _: &mut CallContext, _: DescribeRequest) -> Result<Model, Status> {
         Ok(Model { size: self.0.len() as u64 })
     }
 
-    async fn read(&self, cx: &mut CallContext, Range { start, end }: Range) -> Result<ReadReply, Status> {
-        if start > end || end > self.0.len() as u64 {
-            return Err(Status::invalid_argument("the model is shorter"));
-        }
-        cx.set_attachment(self.0.slice(start as usize..end as usize));
+    async fn read(&self, cx: &mut CallContext, range: Range) -> Result<ReadReply, Status> {
+        cx.set_attachment(self.slice(&range)?);
+        Ok(ReadReply {})
+    }
+
+    async fn read_list(&self, cx: &mut CallContext, Ranges { ranges }: Ranges) -> Result<ReadReply, Status> {
+        cx.set_attachment(ranges.iter().map(|range| self.slice(range)).collect::<Result<Vec<_>, _>>()?);
         Ok(ReadReply {})
     }
 }
@@ -77,45 +89,71 @@ async fn main() -> Result<(), Failure> {
             }
             load(address, Arc::new(File::create(file)?)).await
         }
-        _ => Err("usage: weights serve ADDRESS FILE | weights load ADDRESS FILE".into()),
+        ["patch", address, file, ranges @ ..] => {
+            let ranges =
+                ranges.iter().map(|text| range(text).ok_or("a range is START..END")).collect::<Result<_, _>>()?;
+            patch(address, File::options().write(true).open(file)?, ranges).await
+        }
+        _ => Err("usage: weights serve|load ADDRESS FILE, or weights patch ADDRESS FILE START..END...".into()),
     }
 }
 
 /// The file's content. The mapping lasts until the last slice of it is dropped.
-fn map(path: &str) -> std::io::Result<Bytes> {
+fn map(path: &str) -> Result<Bytes, Failure> {
     let file = File::open(path)?;
     // SAFETY: this is sound only while no process changes the file, which this program cannot enforce and leaves to its
     // user. A write would change bytes that Rust takes for immutable, and clients would get a mix of old and new. After a
     // truncation, reading a page behind the new end kills the process with SIGBUS. Renaming and deleting are harmless.
-    let mapping = unsafe { Mmap::map(&file)? };
-    Ok(Bytes::from_owner(mapping))
+    let mapping = unsafe { MmapOptions::new().no_reserve_swap().map_copy(&file)? };
+    // The mapping is private and writable, because UCX cannot register read-only memory.
+    let region = MemoryRegion::from_owner(mapping);
+    Ok(region.try_take(0..region.size())?.freeze())
+}
+
+fn range(text: &str) -> Option<Range> {
+    let (start, end) = text.split_once("..")?;
+    Some(Range { start: start.parse().ok()?, end: end.parse().ok()? }).filter(|range| range.start <= range.end)
 }
 
 async fn load(address: &str, file: Arc<File>) -> Result<(), Failure> {
     let started = Instant::now();
+    let memory = MemoryRegion::new(AHEAD * PIECE as usize)?;
     let server = WeightsClient::connect(address).await?;
     let model = server.describe(DescribeRequest {}).await?;
-    let mut under_way: VecDeque<JoinHandle<Result<&str, Failure>>> = VecDeque::new();
+    // The first calls to an `auto://` address use TCP, so the last piece tells which transport did the work.
+    let mut transport = model.stats().transport;
+    let mut under_way = JoinSet::<Result<&str, Failure>>::new();
     for start in (0..model.size).step_by(PIECE as usize) {
-        if under_way.len() == AHEAD {
-            under_way.pop_front().expect("it is full").await??;
-        }
         let range = Range { start, end: model.size.min(start + PIECE) };
+        // This waits until an earlier piece has been written, and its buffer dropped.
+        let buffer = memory.alloc((range.end - range.start) as usize).await?;
+        while let Some(piece) = under_way.try_join_next() {
+            transport = piece??;
+        }
         let (server, file) = (server.clone(), file.clone());
-        under_way.push_back(tokio::spawn(async move {
-            let buffer = AlignedBuf::new((range.end - range.start) as usize, 4096);
+        under_way.spawn(async move {
             let piece = server.read(range).receive_into(buffer).await?;
             let transport = piece.stats().transport;
             spawn_blocking(move || file.write_all_at(piece.attachment(), start)).await??;
             Ok(transport)
-        }));
+        });
     }
-    // The first calls to an `auto://` address use TCP, so the last piece tells which transport did the work.
-    let mut transport = model.stats().transport;
-    for piece in under_way {
-        transport = piece.await??;
+    while let Some(piece) = under_way.join_next().await {
+        transport = piece??;
     }
     let rate = model.size as f64 / started.elapsed().as_secs_f64() / 1e6;
     println!("{} bytes over {transport}, {rate:.0} MB/s", model.size);
     Ok(())
+}
+
+/// Fetches many short ranges with one call, each into a buffer of its own. Their whole pages must fit into the client's memory.
+async fn patch(address: &str, file: File, ranges: Vec<Range>) -> Result<(), Failure> {
+    let memory = MemoryRegion::new(AHEAD * PIECE as usize)?;
+    let buffers = ranges.iter().map(|range| memory.try_alloc((range.end - range.start) as usize));
+    let buffers = buffers.collect::<Result<Vec<_>, _>>().map_err(|_| "the ranges are too long: load the whole file")?;
+    let server = WeightsClient::connect(address).await?;
+    let (_, pieces) = server.read_list(Ranges { ranges: ranges.clone() }).receive_into_list(buffers).await?;
+    println!("{} ranges", pieces.len());
+    let write = move || ranges.iter().zip(pieces).try_for_each(|(range, piece)| file.write_all_at(&piece, range.start));
+    Ok(spawn_blocking(write).await??)
 }

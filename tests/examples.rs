@@ -277,7 +277,7 @@ fn weights_arrive_complete_even_through_the_gateway() {
     let outside = format!("unix://{}", path("outside.sock"));
     let server = Running::start(example("weights").args(["serve", &inside, &path("model")]), "listening");
     let mappings = std::fs::read_to_string(format!("/proc/{}/maps", server.child.id())).expect("it runs");
-    assert!(mappings.lines().any(|line| line.contains(" r--") && line.ends_with("/model")), "{mappings}");
+    assert!(mappings.lines().any(|line| line.contains(" rw-p") && line.ends_with("/model")), "{mappings}");
     let _gateway = Running::start(example("gateway").args([&outside, &inside]), "listening");
     for address in [&inside, &outside] {
         let said = text(&example("weights").args(["load", address, &path("copy")]).output().expect("it starts"));
@@ -285,6 +285,14 @@ fn weights_arrive_complete_even_through_the_gateway() {
         assert!(std::fs::read(path("copy")).expect("a file") == model, "the copy differs");
         std::fs::remove_file(path("copy")).expect("a file");
     }
+    std::fs::write(path("copy"), [0; 9000]).expect("a file");
+    text(
+        &example("weights")
+            .args(["patch", &outside, &path("copy"), "5000..9000", "0..100"])
+            .output()
+            .expect("it starts"),
+    );
+    assert!(std::fs::read(path("copy")).expect("a file") == [&model[..100], &[0; 4900], &model[5000..9000]].concat());
     // A load into the file that is served does not change the server's mapping.
     text(&example("weights").args(["load", &inside, &path("model")]).output().expect("it starts"));
     assert!(std::fs::read(path("model")).expect("a file") == model, "the model has changed");
