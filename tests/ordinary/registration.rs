@@ -1,8 +1,11 @@
-//! Memory that UCX cannot register, and limits on locked memory.
+//! Regions and lists, memory that UCX cannot register, and limits on locked memory.
 //!
 //! The cases over verbs run in a guest, one at a time and without `CAP_IPC_LOCK`: see `registration` in `xtask/scripts/rdma-guest.sh`.
 
 pub mod bed;
+mod depot;
+mod late;
+mod regions;
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +13,10 @@ use futures_util::future::join_all;
 use ucrpc::{AlignedBuf, Bytes, Channel, Dispatcher, DispatcherConfig, Server, SharedBuf, raw::wire::Segments};
 
 use self::bed::{Client, Far, MIB, Store, ask, device_sends, far, limit_locked_memory, pattern, pinned, server};
-use crate::case::{Case, EchoRequest, Over, UCX, VERBS, cases, echo_client::EchoClient, echo_server::EchoServer};
+use self::{depot::depot, late::*, regions::*};
+use crate::case::{
+    Case, EchoRequest, Over, SHM, TCP, UCX, VERBS, cases, echo_client::EchoClient, echo_server::EchoServer,
+};
 
 pub const CASES: &[Case] = cases![
     every_kind_of_memory_can_be_sent: &[UCX, VERBS],
@@ -24,6 +30,15 @@ pub const CASES: &[Case] = cases![
     a_limit_of_84_mib_fails_no_call: &[VERBS],
     a_limit_of_256_mib_allows_rdma: &[VERBS],
     a_limit_of_1024_mib_allows_rdma: &[VERBS],
+    two_regions_exchange_attachments_without_a_copy: &[TCP, SHM, UCX, VERBS],
+    regions_are_registered_once_for_every_size: &[VERBS],
+    pool_memory_is_registered_once_for_every_size: &[VERBS],
+    a_list_of_10_000_pieces_is_copied_once_on_each_side: &[TCP, SHM, UCX, VERBS],
+    lists_take_attachments_of_every_length: &[TCP, SHM, UCX],
+    a_short_attachment_of_a_long_response_arrives_in_its_range: &[TCP, SHM, UCX],
+    a_region_that_cannot_be_registered_is_copied: &[VERBS],
+    a_late_transfer_never_touches_a_range_that_is_back: &[TCP, SHM, UCX, VERBS],
+    depot: &[],
     server: &[],
 ];
 
@@ -41,14 +56,14 @@ fn mapped(content: &[u8]) -> Bytes {
 }
 
 /// Memory that only the device finds fault with: it is read-only from its second half on.
-fn refused(content: &[u8]) -> Bytes {
+fn refused(content: &[u8]) -> memmap2::MmapMut {
     let mut memory = memmap2::MmapMut::map_anon(content.len()).expect("memory");
     memory.copy_from_slice(content);
     let half = &mut memory[(content.len() / 2).next_multiple_of(rustix::param::page_size())..];
     // SAFETY: the pages belong to this mapping, and nothing writes to it any more.
     unsafe { rustix::mm::mprotect(half.as_mut_ptr().cast(), half.len(), rustix::mm::MprotectFlags::READ) }
         .expect("its pages");
-    Bytes::from_owner(memory)
+    memory
 }
 
 fn shared(content: &[u8]) -> Bytes {
@@ -114,7 +129,7 @@ async fn every_kind_of_memory_can_be_sent(over: &'static Over) {
     let server = Far::start(over, None, 1);
     let client = server.connect_over_ucx(&far()).await;
     send_every_kind(&client).await;
-    let refused = refused(&pattern(MIB, 11));
+    let refused = Bytes::from_owner(refused(&pattern(MIB, 11)));
     for sent in [refused.clone(), refused.slice(MIB / 2 - 6000..MIB / 2 + 6000)] {
         client.echo_intact(&sent).await;
     }

@@ -19,10 +19,10 @@ use crate::case::{
 pub const MIB: usize = 1 << 20;
 
 /// An emulated guest on a busy host is very slow.
-const PATIENCE: Duration = Duration::from_secs(120);
+pub const PATIENCE: Duration = Duration::from_secs(120);
 
 /// A field of a process's status.
-fn status(process: u32, name: &str) -> String {
+pub fn status(process: u32, name: &str) -> String {
     let text = std::fs::read_to_string(format!("/proc/{process}/status")).expect("procfs");
     text.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()).expect("the field").to_owned()
 }

@@ -1,0 +1,102 @@
+//! Calls that are given up while their attachments are in transit. Each range is reused as soon as its region has it back.
+
+use std::time::Duration;
+
+use rustix::process::Signal;
+use ucrpc::{Code, MemoryRegion};
+
+use super::{
+    bed::{ask, pattern},
+    depot::{Depot, MARK, Receives, is_marked, late_len, wait_until},
+};
+use crate::case::{Over, SHM, VERBS};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum End {
+    Dropped,
+    Expired,
+}
+
+pub async fn a_late_transfer_never_touches_a_range_that_is_back(over: &'static Over) {
+    let region = MemoryRegion::new(late_len(over)).expect("memory");
+    let depot = Depot::start(over, 0, Receives::AtOnce).await;
+    if over.name == VERBS.name {
+        wait_until("the registration", || region.is_registered()).await;
+    }
+    for end in [End::Dropped, End::Expired] {
+        give_up_sending(&depot, &region, end).await;
+        // A stopped server holds up neither a device nor the copy out of shared memory. Elsewhere, some round must interrupt it.
+        let must_interrupt = ![VERBS.name, SHM.name].contains(&over.name);
+        let mut round = 1;
+        while !give_up_receiving(&depot, &region, end, round).await && must_interrupt {
+            assert!(round < 15, "no call was {end:?} while its response arrived");
+            round += 1;
+        }
+    }
+    // The server may skip a request whose cancellation has arrived, too.
+    for round in 1.. {
+        let [intact, changed] = depot.resume_for(depot.numbers("compared")).await[..] else { panic!("2 numbers") };
+        assert_eq!(changed, 0, "a late transfer has read a range that was back");
+        if intact > 0 {
+            break;
+        }
+        assert!(round < 15, "no late attachment has reached its handler");
+        give_up_sending(&depot, &region, End::Dropped).await;
+    }
+
+    // Now the handler gives up.
+    let depot = Depot::start(over, region.size(), Receives::OnDemand).await;
+    depot.echo(ask("abandon")).attachment(pattern(region.size(), 6)).await.expect("a call");
+    depot.echo(ask("region")).await.expect("a call behind the attachment");
+    assert_eq!(depot.numbers("marked").await, [1], "the attachment has arrived in a range that was back");
+}
+
+/// Marks the whole region as soon as it is back, before the server goes on if possible. Returns true if it was not back by then.
+async fn reuse(depot: &Depot, region: &MemoryRegion) -> bool {
+    let early = region.try_take(0..region.size()).ok();
+    let was_lent = early.is_none();
+    let mut buf = match early {
+        Some(buf) => buf,
+        None => depot.resume_for(region.take(0..region.size())).await.expect("inside"),
+    };
+    buf.fill(MARK);
+    // Frames arrive in order, so whatever was late has arrived before this answer.
+    depot.resume_for(depot.numbers("compared")).await;
+    assert!(is_marked(&buf), "a late transfer has written to the range");
+    was_lent
+}
+
+/// The server is stopped before the request arrives, and compares the attachment afterwards.
+async fn give_up_sending(depot: &Depot, region: &MemoryRegion, end: End) {
+    let mut sent = region.take(0..region.size()).await.expect("inside");
+    sent.copy_from_slice(&pattern(region.size(), 1));
+    depot.signal(Signal::STOP);
+    wait_until("the server to stop", || depot.is_stopped()).await;
+    let call = depot.echo(ask("compare")).attachment(sent.freeze());
+    match end {
+        End::Dropped => drop(call.into_future()),
+        End::Expired => {
+            let status = call.timeout(Duration::from_millis(100)).await.expect_err("the server is stopped");
+            assert_eq!(status.code(), Code::ERPCTIMEDOUT);
+        }
+    }
+    println!("a request was {end:?}, and its range was still lent: {}", reuse(depot, region).await);
+}
+
+/// The server stops itself when it has begun to respond. Returns true if the response was arriving when the call ended.
+async fn give_up_receiving(depot: &Depot, region: &MemoryRegion, end: End, round: u32) -> bool {
+    let call = depot.echo(ask("stop")).receive_into(region.take(0..region.size()).await.expect("inside"));
+    // The times only make it likely that the response has begun to arrive.
+    match end {
+        End::Dropped => {
+            let call = call.into_future();
+            wait_until("the server to stop", || depot.is_stopped()).await;
+            tokio::time::sleep(Duration::from_millis(10) * round * round).await;
+            drop(call);
+        }
+        End::Expired => drop(call.timeout(Duration::from_millis(200) * round).await),
+    }
+    let was_lent = reuse(depot, region).await;
+    println!("a response was {end:?}, and its range was still lent: {was_lent}");
+    was_lent
+}
