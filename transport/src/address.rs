@@ -144,8 +144,17 @@ impl Address {
     }
 }
 
+/// The text for an error. It may be the name of a cluster, with a password before an `@` or a token after a `?`.
+fn quoted(text: &str) -> String {
+    if text.contains(['@', '?']) {
+        "(not shown, because it may have a password)".to_owned()
+    } else {
+        format!("{text:?}")
+    }
+}
+
 fn host_port(text: &str) -> Result<HostPort, Error> {
-    let bad = |why: &str| Error::new(ErrorKind::Invalid, format!("{why} in address {text:?}: write host:port"));
+    let bad = |why: &str| Error::new(ErrorKind::Invalid, format!("{why} in address {}: write host:port", quoted(text)));
     if text.contains(',') {
         return Err(bad("several servers"));
     }
@@ -200,7 +209,11 @@ impl FromStr for Address {
             "mem" => Ok(Self::Mem(rest.to_owned())),
             _ => Err(Error::new(
                 ErrorKind::Invalid,
-                format!("unknown scheme {scheme:?} in {text:?}: use auto, ucx, tcp, ucx+cm, unix, shm or mem"),
+                format!(
+                    "unknown scheme {} in {}: use auto, ucx, tcp, ucx+cm, unix, shm or mem",
+                    quoted(scheme),
+                    quoted(text)
+                ),
             )),
         }
     }
