@@ -1,6 +1,7 @@
 //! TLS as applications see it. These types exist in every build, so that no other code depends on the feature `tls`. Only
 //! `tcp/tls` does: it makes a [`Tls`], and implements the two traits here with rustls.
 
+mod blocking;
 mod info;
 
 use std::{
