@@ -8,7 +8,7 @@ use bytes::Bytes;
 use ucrpc_transport::lock::Mutex;
 use ucrpc_transport::{Address, ConnectionConfig, Error, ErrorKind, Tls};
 
-use super::balance::{DiscoveryTask, EndpointSet, Policy, Source, Subchannels, WaitQueue, source};
+use super::balance::{DiscoveryTask, EndpointSet, Policy, Source, Subchannels, WaitQueue, needs_tls, source};
 use super::channel::{Channel, ConnectionType};
 use super::credentials::Credentials;
 use super::inner::{ChannelInner, Counters, Paused};
@@ -38,10 +38,11 @@ impl Channel {
     /// | `dns://host:8000`, `dlist://a:8000,b:8000` | each address of the hosts, looked up every 5 s and when servers fail |
     /// | `file:///etc/servers` | one entry on each line, read again when the file changes |
     ///
-    /// An empty or broken list never replaces a good one. The crate `ucrpc-names` adds etcd, Consul and Nacos.
+    /// An empty or broken list never replaces a good one. Channels to one name share its watch. The crate `ucrpc-names`
+    /// adds etcd, Consul and Nacos. `docs/name-services.md` is the manual.
     #[doc(alias("naming_service", "load_balancing", "service_discovery"))]
     pub fn cluster(name: impl AsRef<str>) -> ChannelBuilder {
-        ChannelBuilder::of_cluster(source(name.as_ref()))
+        ChannelBuilder { needs_tls: needs_tls(name.as_ref()), ..ChannelBuilder::of_cluster(source(name.as_ref())) }
     }
 
     /// As [`Self::cluster`], with the servers that `resolver` finds.
@@ -67,6 +68,8 @@ pub struct ChannelBuilder {
     addresses: Vec<Address>,
     /// The lock makes the builder `Sync`, which a resolver need not be.
     cluster: Mutex<Option<Source>>,
+    /// The name of the cluster begins with `https://`.
+    needs_tls: bool,
     policy: Policy,
     failed: Option<Error>,
     place: Option<Place>,
@@ -94,6 +97,7 @@ impl ChannelBuilder {
         Self {
             addresses: Vec::new(),
             cluster: Mutex::new(None),
+            needs_tls: false,
             policy: Policy::new(Balance::Turns),
             failed: None,
             place: None,
@@ -358,6 +362,9 @@ impl ChannelBuilder {
 
     fn source(&self) -> Result<Source, Error> {
         self.policy.check()?;
+        if self.needs_tls && self.transport.tls.is_none() {
+            return Err(invalid("a cluster at https:// needs TLS: call `tls`, or write dns://"));
+        }
         let admit = |list| self.policy.admit(list).map(Source::Fixed).map_err(invalid);
         let added: Vec<_> = self.addresses.iter().cloned().map(Endpoint::new).collect();
         match self.cluster.lock().take() {

@@ -140,6 +140,9 @@ impl DiscoveryTask {
             self.events.used.store(false, Ordering::Relaxed);
             self.events.changed.fetch_or(self.is_unsettled, Ordering::Relaxed);
             upkeep(endpoints, ticks);
+            // Calls fail, so the list may be out of date, even if no server changes its state.
+            self.wants_hint |=
+                now < self.awake_until && endpoints.snapshot().whole.down.is_some() && !self.servers.is_empty();
         }
         if now >= self.next_snapshot {
             let has_answer = self.ask_resolver(&inner, now, cx);
@@ -189,13 +192,25 @@ impl DiscoveryTask {
     }
 
     /// Puts a list in force.
-    fn relist(&mut self, inner: &ChannelInner, list: Vec<Endpoint>) {
+    fn relist(&mut self, inner: &ChannelInner, mut list: Vec<Endpoint>) {
+        self.drop_absent(&mut list);
         if self.list.as_ref() != Some(&list) {
             log!(debug, servers = list.len(), "a channel has a new list");
             inner.counters.lists.fetch_add(1, Ordering::Relaxed);
             self.list = Some(list);
             self.select(inner);
         }
+    }
+
+    /// Removes the addresses that DNS has lost, unless they have an open connection. Returns whether there were any.
+    fn drop_absent(&self, list: &mut Vec<Endpoint>) -> bool {
+        let before = list.len();
+        if list.iter().any(|entry| entry.is_absent) {
+            let open = self.servers.iter().filter(|tracked| tracked.server.is_open());
+            let open: HashSet<_> = open.map(|tracked| &tracked.server.shared.entry.address).collect();
+            list.retain(|entry| !entry.is_absent || open.contains(&entry.address));
+        }
+        list.len() < before
     }
 
     /// Chooses the servers to use of the list. Those that stay keep their connections and latencies.
@@ -239,7 +254,11 @@ impl DiscoveryTask {
     /// Looks at all servers, connects to those that need it, and publishes a snapshot.
     fn renew(&mut self, inner: &Arc<ChannelInner>, endpoints: &EndpointSet, now: Instant) {
         self.is_unsettled = false;
-        if self.refresh(now) && self.policy.subset.is_some() {
+        let needs_spares = self.refresh(now) && self.policy.subset.is_some();
+        let mut list = self.list.take();
+        let has_shrunk = list.as_mut().is_some_and(|list| self.drop_absent(list));
+        self.list = list;
+        if needs_spares || has_shrunk {
             self.select(inner);
         }
         self.leaving.retain(|server| server.shared.load.in_flight() > 0);

@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::dns::Names;
+use super::dns::{Names, Network};
 use super::names::{Name, parse};
 use super::policy::Policy;
 use super::ring::{Ring, name_of};
@@ -80,6 +80,14 @@ fn names_are_read_as_brpc_and_grpc_write_them() {
     assert_eq!(parse(" DLIST://tcp://a:1 5, "), hosts("tcp://a:1 5"));
     assert_eq!((parse("http://a/path"), parse("http://[::1]")), (hosts("a:80"), hosts("[::1]:80")));
     assert_eq!(parse("tcp://a:1"), parse("list://tcp://a:1"));
+    assert_eq!(
+        [parse("dns:a:1"), parse("https://a"), parse("redis://a:1")],
+        [hosts("a:1"), hosts("a:443"), hosts("a:1")]
+    );
+    assert_eq!(parse("dns:8000 zone:2"), parse("list://dns:8000 zone:2"), "a host may have this name");
+    assert_eq!(parse("ipv4:10.0.0.1:1,10.0.0.2:1"), parse("list://10.0.0.1:1,10.0.0.2:1"));
+    assert_eq!(parse("ipv6:[::1]:1"), parse("[::1]:1"));
+    assert!(parse("dns://10.0.0.53/a:1").unwrap_err().to_string().contains("system's name servers"));
 }
 
 #[test]
@@ -111,34 +119,104 @@ fn addresses(hosts: std::ops::Range<u8>) -> io::Result<Vec<SocketAddr>> {
     Ok(hosts.map(|host| ([10, 0, 0, host], 1).into()).collect())
 }
 
+/// A name server, and the addresses that accept connections.
+struct Stage<F>(F, Vec<SocketAddr>);
+
+impl<F: FnMut() -> io::Result<Vec<SocketAddr>>> Network for Stage<F> {
+    fn look_up(&mut self, _: &ucrpc_transport::HostPort) -> io::Result<Vec<SocketAddr>> {
+        self.0()
+    }
+
+    fn accepts(&mut self, at: SocketAddr) -> bool {
+        self.1.contains(&at)
+    }
+}
+
 #[test]
-fn an_address_leaves_after_twelve_answers_without_it() {
-    let mut names = Names::new(vec!["ucx://store:1 5".parse().unwrap()]);
-    let first = names.look(|_| Ok(vec!["[::1]:1".parse().unwrap(), "10.0.0.0:1".parse().unwrap()])).0;
-    assert_eq!(first, [Endpoint { host: Some("store".into()), .."ucx://10.0.0.0:1 5".parse().unwrap() }]);
+fn the_list_is_the_latest_answer_and_only_a_negative_one_makes_addresses_absent() {
+    let mut names = Names::new(vec!["store:1".parse().unwrap()]);
     let mut look = |answer: fn() -> _| {
-        let (list, failure) = names.look(|_| answer());
-        (list.len(), failure.is_some())
+        let (list, failure) = names.look(false, &mut Stage(answer, Vec::new()));
+        (list.len(), list.iter().filter(|entry| entry.is_absent).count(), failure.is_some())
     };
-    assert_eq!(look(|| addresses(0..10)), (10, false));
-    (0..20).for_each(|_| assert_eq!([look(|| addresses(0..10)).1, look(|| addresses(10..20)).0 != 20], [false; 2]));
-    (0..20).for_each(|_| assert_eq!([look(|| addresses(0..0)), look(|| Err(io::Error::other("no")))], [(20, true); 2]));
-    assert_eq!((1..).find(|_| look(|| addresses(0..10)).0 == 10), Some(12));
+    assert_eq!([look(|| addresses(0..10)), look(|| addresses(8..11))], [(10, 0, false), (3, 0, false)]);
+    assert_eq!(look(|| Err(io::Error::other("no answer"))), (3, 0, true));
+    assert_eq!([look(|| addresses(0..0)), look(|| Err(io::Error::other("no answer")))], [(3, 3, true); 2]);
+    assert_eq!(look(|| addresses(8..10)), (2, 0, false));
+}
+
+#[test]
+fn ipv6_is_used_only_while_ipv4_does_not_work() {
+    let mut names = Names::new(vec!["ucx://store:1 5".parse().unwrap()]);
+    let [v4, v6]: [SocketAddr; 2] = ["10.0.0.0:1", "[::1]:1"].map(|at| at.parse().unwrap());
+    for (has_trouble, listening, expected) in [
+        (false, vec![], v4),
+        (false, vec![v6], v4),
+        (true, vec![v6], v6),
+        (false, vec![v6], v6),
+        (false, vec![v4, v6], v4),
+    ] {
+        let entry = Endpoint { host: Some("store".into()), ..format!("ucx://{expected} 5").parse().unwrap() };
+        assert_eq!(names.look(has_trouble, &mut Stage(|| Ok(vec![v6, v4]), listening)).0, [entry]);
+    }
+}
+
+fn next(resolver: &mut impl Resolver) -> Result<Vec<Endpoint>, ResolveError> {
+    crate::client::park_on(std::future::poll_fn(|cx| resolver.poll_next(cx)))
+}
+
+fn is_silent(resolver: &mut impl Resolver) -> bool {
+    resolver.poll_next(&mut std::task::Context::from_waker(std::task::Waker::noop())).is_pending()
 }
 
 #[test]
 fn a_silent_name_server_blocks_only_its_thread() {
     let (answers, asked) = std::sync::mpsc::channel();
     let names = Names::new(vec!["store:1".parse().unwrap()]);
-    let mut resolver = watch(move |feed| names.follow(feed, |_| asked.recv().map_err(io::Error::other)?));
+    let ask = move || asked.recv().map_err(io::Error::other)?;
+    let mut resolver = watch(move |feed| names.follow(feed, &mut Stage(ask, Vec::new())));
     for hosts in 1..=2 {
         std::thread::sleep(Duration::from_millis(20));
-        assert!(resolver.poll_next(&mut std::task::Context::from_waker(std::task::Waker::noop())).is_pending());
+        assert!(is_silent(&mut resolver));
         answers.send(addresses(0..hosts)).unwrap();
-        let list = crate::client::park_on(std::future::poll_fn(|cx| resolver.poll_next(cx)));
-        assert_eq!(list.unwrap().len(), usize::from(hosts));
+        assert_eq!(next(&mut resolver).unwrap().len(), usize::from(hosts));
         resolver.hint();
     }
+}
+
+#[test]
+fn a_channel_that_joins_a_watch_gets_no_outdated_list() {
+    let (feeds, started) = std::sync::mpsc::channel();
+    let (stops, stopped) = std::sync::mpsc::channel();
+    let join = |is_pushed| {
+        let (feeds, stops) = (feeds.clone(), stops.clone());
+        let look = move |feed: &Feed| {
+            let (alive, gone) = std::sync::mpsc::channel::<()>();
+            feeds.send((feed.clone(), alive)).unwrap();
+            let _ = gone.recv();
+        };
+        shared_watch("joined".to_owned(), is_pushed, look, move || stops.send(()).unwrap())
+    };
+    let (mut first, (feed, _alive)) = (join(true), started.recv().unwrap());
+    feed.send(Ok(servers(2)));
+    let (mut pushed, mut polled) = (join(true), join(false));
+    assert_eq!([next(&mut first), next(&mut pushed)], [Ok(servers(2)), Ok(servers(2))]);
+    assert!(feed.wait(Duration::MAX) && is_silent(&mut polled), "it asks for a look, and waits for its end");
+    assert!(feed.wait(Duration::ZERO) && next(&mut polled) == Ok(servers(2)));
+
+    let down = ResolveError::new("down");
+    feed.send(Err(down.clone()));
+    let mut late = join(true);
+    assert_eq!([next(&mut late), next(&mut late)], [Ok(servers(2)), Err(down)]);
+    feed.send(Ok(Vec::new()));
+    assert_eq!(next(&mut join(true)), Ok(Vec::new()));
+
+    drop((first, pushed, polled));
+    assert!(!feed.is_closed() && stopped.try_recv().is_err() && started.try_recv().is_err());
+    drop(late);
+    assert!(feed.is_closed() && stopped.try_recv().is_ok());
+    let _again = join(true);
+    assert!(!started.recv().unwrap().0.is_closed());
 }
 
 #[test]
