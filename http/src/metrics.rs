@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use ucrpc_rpc::{
-    Code,
+    Channel, Code,
     server::{Activity, Histogram, Monitor},
 };
 use ucrpc_transport::Transport;
@@ -110,7 +110,7 @@ fn field(prefix: &str, name: &str, help: &'static str) -> Family {
     }
 }
 
-fn collect(server: &Monitor) -> Vec<Family> {
+fn collect(server: &Monitor, channels: &[(String, Channel)]) -> Vec<Family> {
     let build = [(vec![("version", env!("CARGO_PKG_VERSION").to_owned())], 1)];
     let mut all = vec![
         family("build_info", "The version of ucrpc.", "gauge").with(build),
@@ -129,8 +129,30 @@ fn collect(server: &Monitor) -> Vec<Family> {
     let activity = server.activity();
     load(&activity, &mut all);
     calls(&activity, &mut all);
+    all.extend(of_channels(channels));
     all.extend(Process::read().into_iter().flat_map(Process::families));
     all
+}
+
+/// The counters of the channels that the server shows. Channels with the same name are added up.
+fn of_channels(channels: &[(String, Channel)]) -> impl Iterator<Item = Family> {
+    let mut all = BTreeMap::<_, BTreeMap<_, u64>>::new();
+    for (channel_name, channel) in channels {
+        let help = "Whether the latest look for servers gave no list that the channel could take.";
+        let stats = channel.stats();
+        for (name, help, value) in
+            stats.named().chain([("list_failing", help, channel.resolve_error().is_some().into())])
+        {
+            *all.entry((name, help)).or_default().entry(channel_name.clone()).or_default() += value;
+        }
+    }
+    all.into_iter().map(|((name, help), values)| {
+        let family = match name {
+            "in_flight" | "list_failing" => family(&format!("channel_{name}"), help, "gauge"),
+            _ => field("channel", name, help),
+        };
+        family.with(values.into_iter().map(|(channel, value)| (vec![("channel", channel)], value)))
+    })
 }
 
 fn tls(server: &Monitor, all: &mut Vec<Family>) {
@@ -248,17 +270,17 @@ pub(crate) enum Names {
 pub(crate) struct Latest(Mutex<BTreeMap<Names, (Instant, Bytes)>>);
 
 impl Latest {
-    pub(crate) fn get(&self, server: &Monitor, names: Names) -> Bytes {
+    pub(crate) fn get(&self, server: &Monitor, channels: &[(String, Channel)], names: Names) -> Bytes {
         let mut latest = self.0.lock();
         latest.retain(|_, (at, _)| at.elapsed() < FRESH);
-        latest.entry(names).or_insert_with(|| (Instant::now(), prometheus(server, names).into())).1.clone()
+        latest.entry(names).or_insert_with(|| (Instant::now(), prometheus(server, channels, names).into())).1.clone()
     }
 }
 
 /// All metrics, for Prometheus.
-fn prometheus(server: &Monitor, names: Names) -> String {
+fn prometheus(server: &Monitor, channels: &[(String, Channel)], names: Names) -> String {
     let families = match names {
-        Names::Ucrpc => collect(server),
+        Names::Ucrpc => collect(server, channels),
         Names::Brpc(port) => brpc::collect(server, port),
     };
     let mut text = String::new();
@@ -272,9 +294,9 @@ fn prometheus(server: &Monitor, names: Names) -> String {
 }
 
 /// The metrics whose names match a pattern, one a line as in brpc.
-pub(crate) fn vars(server: &Monitor, patterns: &str) -> Page {
+pub(crate) fn vars(server: &Monitor, channels: &[(String, Channel)], patterns: &str) -> Page {
     let mut rows = Vec::new();
-    for Family { name, help, samples, .. } in collect(server) {
+    for Family { name, help, samples, .. } in collect(server, channels) {
         if patterns.split(';').any(|pattern| matches(pattern, &name)) {
             // Once is enough for the buckets of a histogram.
             let helps = std::iter::once(help.trim()).chain(std::iter::repeat(""));

@@ -96,7 +96,7 @@ pub(crate) fn answer<B>(request: &Request<B>, visitor: &Visitor, server: &Monito
         "/health" | "/readyz" | "/livez" => return page(StatusCode::OK, TEXT, "OK\n"),
         "/metrics" | "/brpc_metrics" => {
             let names = if path == "/metrics" { Names::Ucrpc } else { Names::Brpc(visitor.port) };
-            return page(StatusCode::OK, metrics::CONTENT_TYPE, visitor.latest.get(server, names));
+            return page(StatusCode::OK, metrics::CONTENT_TYPE, visitor.latest.get(server, &visitor.channels, names));
         }
         _ => {}
     }
@@ -110,9 +110,9 @@ pub(crate) fn answer<B>(request: &Request<B>, visitor: &Visitor, server: &Monito
         "/status" => status::page(server, view),
         "/servers" => servers::page(&visitor.channels, view),
         "/ucx" => ucx(server, ucx_report_so_far()),
-        "/vars" => metrics::vars(server, "*"),
+        "/vars" => metrics::vars(server, &visitor.channels, "*"),
         _ => match path.strip_prefix("/vars/") {
-            Some(pattern) => metrics::vars(server, pattern),
+            Some(pattern) => metrics::vars(server, &visitor.channels, pattern),
             None => return page(StatusCode::NOT_FOUND, TEXT, "There is no such page.\n"),
         },
     };

@@ -39,6 +39,24 @@ fn the_servers_of_a_channel_are_shown_with_their_reasons() {
 }
 
 #[test]
+fn the_counters_of_channels_are_metrics() {
+    let (list, resolver) = ucrpc_rpc::cluster::feed();
+    list.send(Ok(Vec::new()));
+    let channel = Channel::with_resolver(resolver).connect_lazy().unwrap();
+    assert!(say(&channel, "x").is_err());
+    let http = Http::new().channel("a\"", &channel).channel("twice", &channel).channel("twice", &channel);
+    let metrics = get(&builder().protocol(http).start().unwrap(), "/metrics");
+    for line in [
+        r#"ucrpc_channel_lists_refused_total{channel="a\""} 1"#,
+        r#"ucrpc_channel_failed_total{channel="twice"} 2"#,
+        r#"ucrpc_channel_list_failing{channel="a\""} 1"#,
+        "# TYPE ucrpc_channel_in_flight gauge",
+    ] {
+        assert!(metrics.lines().any(|found| found == line), "{line}: {metrics}");
+    }
+}
+
+#[test]
 fn calls_and_pages_use_one_port() {
     let server = start();
     let channel = Channel::builder(server.address()).connect_lazy().unwrap();
