@@ -1,19 +1,22 @@
 //! etcd, through its JSON gateway: reads the keys below a prefix, and then watches them from that revision.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, Read};
+use std::io::{self, BufRead, BufReader, Read};
 use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use ucrpc_rpc::cluster::{Endpoint, Feed, MAX_LIST, MAX_SERVERS, ResolveError, usable};
+use ucrpc_rpc::cluster::{Endpoint, Feed, MAX_SERVERS, ResolveError, usable};
 
 use crate::json;
-use crate::service::{Answer, PATIENCE, Result, Service, WATCH, body, reader};
+use crate::service::{Answer, MAX_ANSWER, Result, Service, WATCH, quietly};
 
 /// The pause after a watch has ended.
 const PACE: Duration = Duration::from_millis(50);
+
+/// After a watch has been silent for this long, its member must show that it still works, if there are others to turn to.
+const PROBE_AFTER: Duration = Duration::from_secs(3);
 
 /// The longest key, in base64.
 const MAX_KEY: usize = 8 << 10;
@@ -69,7 +72,15 @@ pub(crate) fn entry(value: &[u8]) -> Result<Endpoint> {
     }
     let value: Value = json::parse(value)?;
     let address = value["Addr"].as_str().ok_or_else(|| ResolveError::new("a value has no Addr"))?;
-    Endpoint::parse(address, &json::tag(&value["Metadata"]))
+    let (metadata, tag) = (&value["Metadata"], json::tag(&value["Metadata"]));
+    // A text is the tag of an entry, as `register` writes it.
+    let mut endpoint =
+        if metadata.is_number() { json::labelled(address, &tag) } else { Endpoint::parse(address, &tag) }?;
+    let weight = endpoint.get("weight").filter(|_| metadata.is_object() && endpoint.get("w").is_none());
+    if let Some(weight @ 1..) = weight.and_then(|weight| weight.parse::<u32>().ok()) {
+        endpoint.weight = weight;
+    }
+    Ok(endpoint)
 }
 
 #[derive(Default)]
@@ -87,7 +98,12 @@ impl Keys {
         if key.len() > MAX_KEY || (self.0.len() == MAX_SERVERS && !self.0.contains_key(&key)) {
             return Err(ResolveError::new(format!("there are more than {MAX_SERVERS} keys, or one is too long")));
         }
-        self.0.insert(key, BASE64_STANDARD.decode(value).map_err(ResolveError::new).and_then(|value| entry(&value)));
+        let entry = BASE64_STANDARD.decode(value).map_err(ResolveError::new).and_then(|value| entry(&value));
+        let entry = entry.map_err(|error| {
+            let key = BASE64_STANDARD.decode(&key).unwrap_or_default();
+            ResolveError::new(format!("key {}: {error}", String::from_utf8_lossy(&key)))
+        });
+        self.0.insert(key, entry);
         Ok(())
     }
 
@@ -112,59 +128,108 @@ impl Keys {
     }
 }
 
-pub(crate) fn service(text: &str) -> Result<Service> {
-    Service::parse("etcd", text, 2379)
+/// The start of all keys of the name, without the last slash.
+fn prefix(service: &Service) -> String {
+    service.name.service().trim_end_matches('/').to_owned()
 }
 
 /// The key that is the name and `rest`, as the gateway wants it.
 pub(crate) fn key(service: &Service, rest: &str) -> String {
-    BASE64_STANDARD.encode(format!("{}{rest}", service.name().trim_end_matches('/')))
+    BASE64_STANDARD.encode(prefix(service) + rest)
 }
 
-fn send(service: &mut Service, path: &str, message: &Value, time: Duration) -> Result<Answer> {
+/// A request for the keys below a prefix, with one more field. `0` is the character after the slash.
+fn below(prefix: &str, field: &str, value: Value) -> Value {
+    let [key, end] = ["/", "0"].map(|last| BASE64_STANDARD.encode(format!("{prefix}{last}")));
+    json!({ "key": key, "range_end": end, field: value })
+}
+
+fn send(service: &mut Service, path: &str, message: &Value, silence: Duration) -> Result<Answer> {
     let post = |service: &Service| {
         // A member that is cut off from the others then ends the watch, and does not just fall silent.
-        let mut request = service.post(path).header("Grpc-Metadata-Hasleader", "true");
+        let mut request = service.post(path, silence).header("Grpc-Metadata-Hasleader", "true");
         if let Some(token) = &service.token {
             request = request.header("Authorization", token);
         }
-        request.config().timeout_global(Some(time)).build().send(message.to_string())
+        quietly(|| request.send(message.to_string()))
     };
-    let Some((name, password)) = &service.login else { return Ok(post(service)) };
+    let Some((name, password)) = &service.name.login else { return Ok(post(service)) };
     let has_expired = |answer: &Answer| answer.as_ref().is_ok_and(|response| response.status() == 401);
     if let Some(answer) = service.token.is_some().then(|| post(service)).filter(|answer| !has_expired(answer)) {
         return Ok(answer);
     }
     let login = json!({ "name": name, "password": password }).to_string();
-    let answer: Value = json::parse(&body(service.post("/v3/auth/authenticate").send(login))?)?;
-    service.token = answer["token"].as_str().map(str::to_owned);
+    let answer = quietly(|| service.post("/v3/auth/authenticate", service.patience()).send(login));
+    service.token = json::parse::<Value>(&service.body(answer)?)?["token"].as_str().map(str::to_owned);
     Ok(post(service))
 }
 
 pub(crate) fn ask(service: &mut Service, path: &str, message: &Value) -> Result<Vec<u8>> {
-    body(send(service, path, message, PATIENCE)?)
+    let answer = send(service, path, message, service.patience())?;
+    service.body(answer)
 }
 
-pub(crate) fn look(service: &mut Service, feed: &Feed) -> Result<Duration> {
-    // `0` is the character after the slash.
-    let (key, end) = (key(service, "/"), key(service, "0"));
-    let range = json!({ "key": key, "range_end": end, "limit": MAX_SERVERS + 1 });
-    let (mut keys, revision) = Keys::of_range(&ask(service, "/v3/kv/range", &range)?)?;
-    feed.send(keys.list());
-    let watch = json!({ "key": key, "range_end": end, "start_revision": revision.saturating_add(1).to_string() });
-    let began = Instant::now();
-    let mut lines = BufReader::new(reader(send(service, "/v3/watch", &json!({ "create_request": watch }), WATCH)?)?);
-    while !feed.is_closed() {
-        let mut line = Vec::new();
-        match (&mut lines).take(MAX_LIST as u64).read_until(b'\n', &mut line) {
-            Err(_) if began.elapsed() + PATIENCE >= WATCH => break,
-            Err(error) => return Err(ResolveError::new(error)),
-            Ok(0) => return Err(ResolveError::new("the watch has ended")),
-            Ok(_) if !keys.apply(&line)? => break,
-            // Changes that arrive together make one list.
-            Ok(_) if lines.buffer().contains(&b'\n') => {}
-            Ok(_) => feed.send(keys.list()),
+/// Returns true if a range has keys. Only a member that is in contact with the leader answers this.
+pub(crate) fn exists(service: &mut Service, mut range: Value) -> Result<bool> {
+    range["count_only"] = true.into();
+    // The gateway leaves out a count of 0.
+    Ok(json::parse::<Value>(&ask(service, "/v3/kv/range", &range)?)?["count"]
+        .as_str()
+        .is_some_and(|count| count != "0"))
+}
+
+/// Explains an empty list whose keys are really under the same prefix with or without a slash in front.
+fn other_prefix(service: &mut Service) -> Option<ResolveError> {
+    let ours = prefix(service);
+    let other = ours.strip_prefix('/').map_or_else(|| format!("/{ours}"), str::to_owned);
+    let text = format!(
+        "the list has no server: no key begins with {ours}/, but some with {other}/: write etcd://HOSTS/{other}"
+    );
+    exists(service, below(&other, "limit", 1.into())).ok()?.then(|| ResolveError::new(text))
+}
+
+fn is_silence(error: &io::Error) -> bool {
+    matches!(error.get_ref().and_then(|error| error.downcast_ref()), Some(ureq::Error::Timeout(_)))
+}
+
+#[derive(Default)]
+pub(crate) struct Etcd {
+    has_listed: bool,
+}
+
+impl Etcd {
+    pub(crate) fn look(&mut self, service: &mut Service, feed: &Feed) -> Result<Duration> {
+        let range = below(&prefix(service), "limit", (MAX_SERVERS + 1).into());
+        let (keys, revision) = Keys::of_range(&ask(service, "/v3/kv/range", &range)?)?;
+        self.has_listed |= !keys.0.is_empty();
+        let mistake = if self.has_listed { None } else { other_prefix(service) };
+        feed.send(mistake.map_or_else(|| keys.list(), Err));
+        self.watch(service, feed, keys, revision).map(|()| PACE)
+    }
+
+    /// Follows the changes after a revision, until the time is up or etcd has forgotten them.
+    fn watch(&mut self, service: &mut Service, feed: &Feed, mut keys: Keys, revision: u64) -> Result<()> {
+        let watch = below(&prefix(service), "start_revision", revision.saturating_add(1).to_string().into());
+        let (began, silence) = (Instant::now(), if service.has_other_hosts() { PROBE_AFTER } else { WATCH });
+        let answer = send(service, "/v3/watch", &json!({ "create_request": watch }), silence)?;
+        let (mut lines, mut line) = (BufReader::new(service.reader(answer)?), Vec::new());
+        loop {
+            match (&mut lines).take((MAX_ANSWER - line.len()) as u64).read_until(b'\n', &mut line) {
+                Err(error) if !is_silence(&error) => return Err(ResolveError::new(error)),
+                Err(_) if began.elapsed() >= WATCH - PACE => return Ok(()),
+                Err(_) => _ = exists(service, json!({ "key": key(service, "/") }))?,
+                Ok(0) => return Err(ResolveError::new("the watch has ended")),
+                Ok(_) if !keys.apply(&std::mem::take(&mut line))? => return Ok(()),
+                // Changes that arrive together make one list.
+                Ok(_) if lines.buffer().contains(&b'\n') => {}
+                Ok(_) => {
+                    service.succeed();
+                    self.has_listed |= !keys.0.is_empty();
+                    if self.has_listed {
+                        feed.send(keys.list());
+                    }
+                }
+            }
         }
     }
-    Ok(PACE)
 }

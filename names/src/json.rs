@@ -7,7 +7,16 @@ use ucrpc_rpc::cluster::{Endpoint, ResolveError};
 use crate::service::Result;
 
 pub(crate) fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
-    serde_json::from_slice(bytes).map_err(|error| ResolveError::new(format!("unexpected JSON: {error}")))
+    serde_json::from_slice(bytes).map_err(|error| unexpected(&error))
+}
+
+pub(crate) fn unexpected(error: &serde_json::Error) -> ResolveError {
+    ResolveError::new(format!("unexpected JSON: {error}"))
+}
+
+/// A field of metadata as a word of a tag.
+pub(crate) fn word(key: &str, value: &str) -> String {
+    format!("{key}={value}").replace(char::is_whitespace, "_")
 }
 
 /// Metadata as a tag. Each field of an object becomes a word `key=value`, except `tag`, which stands for itself.
@@ -18,20 +27,32 @@ pub(crate) fn tag(metadata: &Value) -> String {
         _ => None,
     };
     let Value::Object(fields) = metadata else { return text(metadata).unwrap_or_default() };
-    let word = |(key, value): (&String, &Value)| match key.as_str() {
+    let field = |(key, value): (&String, &Value)| match key.as_str() {
         "tag" => text(value),
-        _ => Some(format!("{key}={}", text(value)?).replace(char::is_whitespace, "_")),
+        _ => Some(word(key, &text(value)?)),
     };
-    let mut words: Vec<_> = fields.iter().filter_map(word).collect();
+    let mut words: Vec<_> = fields.iter().filter_map(field).collect();
     words.sort();
     words.join(" ")
 }
 
-/// A server whose weight is `weight` times that of its tag.
+/// As [`Endpoint::parse`], but a tag that is a number is no weight. It may be a shard, a version or a date.
+pub(crate) fn labelled(address: &str, tag: &str) -> Result<Endpoint> {
+    let digits = tag.trim().strip_prefix('-').unwrap_or(tag.trim());
+    if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+        return Endpoint::parse(address, tag);
+    }
+    // The limits of an entry still hold.
+    let mut endpoint = Endpoint::parse(address, &format!("#{tag}"))?;
+    endpoint.tag = tag.trim().into();
+    Ok(endpoint)
+}
+
+/// A server whose weight is `weight` times the `w=` of its tag.
 pub(crate) fn endpoint(host: &str, port: i64, tag: &str, weight: u32) -> Result<Endpoint> {
     let is_v6 = host.contains(':') && !host.starts_with('[');
     let address = if is_v6 { format!("auto://[{host}]:{port}") } else { format!("auto://{host}:{port}") };
-    let mut endpoint = Endpoint::parse(&address, tag)?;
+    let mut endpoint = labelled(&address, tag)?;
     endpoint.weight = endpoint.weight.saturating_mul(weight);
     Ok(endpoint)
 }

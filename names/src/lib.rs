@@ -21,8 +21,12 @@
 //! | `remotefile://HOSTS/PATH` | the lines of a page, fetched every 5 s |
 //!
 //! `HOSTS` is `host:port`, or several with commas, which are tried in turn. Special characters are written as in a URL:
-//! `%40` for `@`. Each name has a thread. It speaks plain HTTP without a proxy, so use passwords only on a network that you
-//! trust. While the name service is down, the channel keeps its servers.
+//! `%40` for `@`. All channels of a process to one name share a thread and its connection, which uses no proxy. While the name
+//! service is down, they keep their servers.
+//!
+//! For TLS, enable the feature `tls`, add `+https` to the scheme, and name the authority of the service's certificate:
+//! `etcd+https://HOSTS/PREFIX?tls_ca=/etc/etcd/ca.crt`. `tls_cert` and `tls_key` name a client certificate. Without TLS,
+//! passwords and tokens travel in the clear. `docs/name-services.md` in the repository is the manual.
 
 #![forbid(unsafe_code)]
 
@@ -33,74 +37,83 @@ mod consul;
 mod etcd;
 mod json;
 mod nacos;
+mod name;
 mod registration;
 mod service;
+mod tls;
 
 use std::time::Duration;
 
 use ucrpc_rpc::Channel;
-use ucrpc_rpc::client::{Backoff, ChannelBuilder};
-use ucrpc_rpc::cluster::{Feed, ResolveError, parse_list, watch};
+use ucrpc_rpc::client::ChannelBuilder;
+use ucrpc_rpc::cluster::{Feed, ResolveError, parse_list, shared_watch, usable};
 
+use self::name::{Kind, Name};
 pub use self::registration::{Registration, register};
-use self::service::{Result, Service};
+use self::service::{Result, Service, quietly};
 
-/// The pauses after failures. They stay short, so that a change is seen within a second after a restart.
-const AGAIN: Backoff = Backoff { first: Duration::from_millis(50), max: Duration::from_millis(500), jitter: 0.5 };
+/// Sends the lists of one request or watch, and returns the time until the next.
+type Look = Box<dyn FnMut(&mut Service, &Feed) -> Result<Duration> + Send>;
+
+fn look_of<S: Send + 'static>(mut state: S, look: fn(&mut S, &mut Service, &Feed) -> Result<Duration>) -> Look {
+    Box::new(move |service, feed| look(&mut state, service, feed))
+}
 
 /// As [`Channel::cluster`], and also for the names of this crate.
 ///
 /// # Errors
 ///
-/// If one of this crate's names has a mistake.
+/// If one of this crate's names has a mistake, or its files for TLS cannot be used.
 pub fn cluster(name: impl AsRef<str>) -> Result<ChannelBuilder, ResolveError> {
-    let name = name.as_ref().trim();
-    let (scheme, rest) = name.split_once("://").unwrap_or_default();
-    Ok(match scheme.to_ascii_lowercase().as_str() {
-        "etcd" => follow(etcd::service(rest)?, etcd::look),
-        "consul" => follow(consul::service(rest)?, consul::looker()),
-        "nacos" => follow(Service::parse("nacos", rest, 8848)?, nacos::looker()),
-        "remotefile" => follow(Service::parse("remotefile", rest.trim_start_matches("http://"), 80)?, fetch_file),
-        _ => Channel::cluster(name),
-    })
+    let text = name.as_ref().trim();
+    let Some(name) = Name::parse(text)? else { return Ok(Channel::cluster(text)) };
+    let mut service = Service::new(name)?;
+    let (look, is_pushed) = match service.name.kind {
+        Kind::Etcd => (look_of(etcd::Etcd::default(), etcd::Etcd::look), true),
+        Kind::Consul => (look_of(consul::Consul::new(&mut service), consul::Consul::look), true),
+        Kind::Nacos => (look_of(nacos::Nacos::new(&mut service), nacos::Nacos::look), false),
+        Kind::RemoteFile => (Box::new(fetch_file) as Look, false),
+    };
+    // The hosts and the login may come from the environment.
+    let (key, agent) = (format!("{text} {:?} {:?}", service.name.hosts, service.name.login), service.agent.clone());
+    Ok(Channel::with_resolver(shared_watch(key, is_pushed, |feed| follow(service, look, feed), || agent.shutdown())))
 }
 
-/// Calls `look` until the channel is gone. It sends the lists, and returns the time until the next look.
-fn follow(
-    mut service: Service,
-    mut look: impl FnMut(&mut Service, &Feed) -> Result<Duration> + Send + 'static,
-) -> ChannelBuilder {
-    Channel::with_resolver(watch(move |feed| {
-        let (mut pause, mut failures) = (Duration::ZERO, 0_u32);
-        while feed.wait(pause) {
-            match look(&mut service, feed) {
-                Ok(next) => (pause, failures) = (next, 0),
-                Err(error) => {
-                    let error = service.give_up_host(&error);
-                    failures = failures.saturating_add(1);
-                    pause = AGAIN.delay(failures);
-                    // Calls that wait for the first list fail with this, so the other hosts get their turn first.
-                    if failures as usize >= service.hosts() {
-                        feed.send(Err(error));
-                    }
+/// Calls `look` until the channels are gone.
+fn follow(mut service: Service, mut look: Look, feed: &Feed) {
+    let mut pause = Duration::ZERO;
+    while feed.wait(pause) {
+        match look(&mut service, feed) {
+            Ok(next) => {
+                service.succeed();
+                pause = next;
+            }
+            Err(_) if feed.is_closed() => return,
+            Err(error) => {
+                pause = service.give_up_host(&error);
+                // Calls that wait for the first list fail with this, so the other hosts get their turn first.
+                if let Some(error) = service.failure() {
+                    service.stale.take().into_iter().for_each(|list| feed.send(Ok(list)));
+                    feed.send(Err(error));
                 }
             }
         }
-    }))
+    }
 }
 
 fn fetch_file(service: &mut Service, feed: &Feed) -> Result<Duration> {
-    feed.send(parse_list(&service::body(service.get(&format!("/{}", service.path)).call())?));
+    let answer = quietly(|| service.get(&format!("/{}", service.name.path), Duration::ZERO).call());
+    feed.send(parse_list(&service.body(answer)?));
     Ok(Duration::from_secs(5))
 }
 
 /// Gives bytes to each parser of this crate, for the fuzz target. Returns how many servers they found.
 #[doc(hidden)]
 pub fn parse_with_all(bytes: &[u8]) -> usize {
-    drop(consul::service(&String::from_utf8_lossy(bytes)));
+    drop(Name::parse(&format!("consul://{}", String::from_utf8_lossy(bytes))));
     let mut keys = etcd::Keys::default();
     let lists = [
-        consul::parse(bytes),
+        consul::parse(bytes, true).and_then(usable),
         nacos::parse(bytes).map(|(list, _)| list),
         etcd::Keys::of_range(bytes).and_then(|(keys, _)| keys.list()),
         keys.apply(bytes).and_then(|_| keys.list()),

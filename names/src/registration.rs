@@ -8,11 +8,15 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 use ucrpc_rpc::cluster::{Endpoint, ResolveError};
 
-use crate::service::{Result, Service};
+use crate::name::{Kind, Name};
+use crate::service::{Result, Service, Trouble};
 use crate::{etcd, json};
 
-/// The longest pause after etcd could not be reached.
+/// The least pause after etcd could not be reached, unless the lease is very short.
 const AGAIN: Duration = Duration::from_millis(500);
+
+/// The longest time between two checks of the entry, however long its lease is.
+const MAX_PERIOD: Duration = Duration::from_secs(5);
 
 /// A server's entry in etcd. Drop it before the server stops: that removes the entry, and blocks until etcd has answered, or
 /// for a few seconds.
@@ -24,14 +28,15 @@ pub struct Registration(Option<(Sender<()>, JoinHandle<()>)>);
 /// server, and perhaps a tag: see [`Endpoint`].
 ///
 /// A thread renews the entry's lease. If the process dies, etcd removes the entry after `ttl`, counted in whole seconds. If
-/// the lease runs out while the process lives, the thread enters the server again.
+/// the lease runs out or the entry is deleted while the process lives, the thread enters the server again within 5 s.
 ///
 /// # Errors
 ///
 /// If the name or the entry has a mistake, or no host of etcd takes the entry.
 pub fn register(name: &str, entry: &str, ttl: Duration) -> Result<Registration, ResolveError> {
-    let rest = name.trim().strip_prefix("etcd://");
-    let service = etcd::service(rest.ok_or_else(|| ResolveError::new("servers register only under etcd:// names"))?)?;
+    let name = Name::parse(name)?.filter(|name| name.kind == Kind::Etcd);
+    let mut service =
+        Service::new(name.ok_or_else(|| ResolveError::new("servers register only under etcd:// names"))?)?;
     let Endpoint { address, tag, .. } = entry.parse()?;
     if address.host_port().and_then(|at| at.literal()).is_some_and(|at| at.ip().is_unspecified()) {
         return Err(ResolveError::new(format!(
@@ -45,11 +50,12 @@ pub fn register(name: &str, entry: &str, ttl: Duration) -> Result<Registration, 
         value: BASE64_STANDARD.encode(json!({ "Addr": address, "Metadata": &*tag }).to_string()),
         seconds: ttl.as_secs().max(1),
         id: None,
-        service,
+        may_read: true,
     };
-    lease.at_any_host(Lease::renew)?;
+    service.at_any_host(|service| lease.renew(service)).map_err(|(error, _)| error)?;
     let (alive, dropped) = mpsc::channel();
-    let thread = std::thread::Builder::new().name("ucrpc-lease".to_owned()).spawn(move || lease.keep(&dropped));
+    let thread =
+        std::thread::Builder::new().name("ucrpc-lease".to_owned()).spawn(move || lease.keep(service, &dropped));
     Ok(Registration(Some((alive, thread.map_err(ResolveError::new)?))))
 }
 
@@ -63,48 +69,68 @@ impl Drop for Registration {
 }
 
 struct Lease {
-    service: Service,
     key: String,
     value: String,
     seconds: u64,
     id: Option<Value>,
+    /// etcd has refused no check of the key. A user may be allowed only to write.
+    may_read: bool,
+}
+
+fn ask(service: &mut Service, path: &str, message: &Value) -> Result<Value> {
+    json::parse(&etcd::ask(service, path, message)?)
 }
 
 impl Lease {
-    fn ask(&mut self, path: &str, message: &Value) -> Result<Value> {
-        json::parse(&etcd::ask(&mut self.service, path, message)?)
-    }
-
-    fn at_any_host(&mut self, act: impl Fn(&mut Self) -> Result<()>) -> Result<()> {
-        let hosts = self.service.hosts();
-        let mut attempt = || act(self).map_err(|error| self.service.give_up_host(&error));
-        (1..hosts).fold(attempt(), |result, _| result.or_else(|_| attempt()))
-    }
-
-    fn renew(&mut self) -> Result<()> {
-        // The answer has no `TTL` if the lease is gone.
-        if self.id.is_some() && self.ask("/v3/lease/keepalive", &json!({ "ID": self.id }))?["result"]["TTL"].is_string()
-        {
-            return Ok(());
-        }
-        let granted = self.ask("/v3/lease/grant", &json!({ "TTL": self.seconds }))?;
-        let id = granted.get("ID").ok_or_else(|| ResolveError::new("the answer has no lease"))?;
-        self.ask("/v3/kv/put", &json!({ "key": self.key, "value": self.value, "lease": id }))?;
-        self.id = Some(id.clone());
+    fn renew(&mut self, service: &mut Service) -> Result<()> {
+        let id = match self.id.clone() {
+            // The answer has no `TTL` if the lease is gone.
+            Some(id) if ask(service, "/v3/lease/keepalive", &json!({ "ID": id }))?["result"]["TTL"].is_string() => {
+                if !self.is_deleted(service)? {
+                    return Ok(());
+                }
+                log!(warn, "the server's key was deleted from etcd, so it is entered again");
+                id
+            }
+            lost => {
+                let granted = ask(service, "/v3/lease/grant", &json!({ "TTL": self.seconds }))?;
+                if lost.is_some() {
+                    log!(warn, "the server's lease in etcd has run out, so it is entered again");
+                }
+                granted.get("ID").cloned().ok_or_else(|| ResolveError::new("the answer has no lease"))?
+            }
+        };
+        ask(service, "/v3/kv/put", &json!({ "key": self.key, "value": self.value, "lease": id }))?;
+        self.id = Some(id);
         Ok(())
     }
 
-    fn keep(mut self, dropped: &Receiver<()>) {
-        let (period, mut is_failing) = (Duration::from_secs(self.seconds) / 3, false);
-        while dropped.recv_timeout(if is_failing { period.min(AGAIN) } else { period })
-            == Err(RecvTimeoutError::Timeout)
-        {
-            let renewed = self.at_any_host(Self::renew);
-            if let (false, Err(error)) = (std::mem::replace(&mut is_failing, renewed.is_err()), renewed) {
+    /// The key may have another lease or value. It is left alone then, so that two processes do not keep overwriting each other.
+    fn is_deleted(&mut self, service: &mut Service) -> Result<bool> {
+        match etcd::exists(service, json!({ "key": self.key })) {
+            Err(error) if service.trouble.get() == Trouble::Refused => {
+                if std::mem::take(&mut self.may_read) {
+                    log!(warn, %error, "cannot read the server's key in etcd, so it would stay deleted");
+                }
+                Ok(false)
+            }
+            exists => Ok(!exists?),
+        }
+    }
+
+    fn keep(mut self, mut service: Service, dropped: &Receiver<()>) {
+        let period = (Duration::from_secs(self.seconds) / 3).min(MAX_PERIOD);
+        let mut again = None;
+        while dropped.recv_timeout(again.unwrap_or(period)) == Err(RecvTimeoutError::Timeout) {
+            let failure = service.at_any_host(|service| self.renew(service)).err();
+            if let (None, Some((error, _))) = (again, &failure) {
                 log!(warn, %error, "cannot renew the server's lease");
             }
+            again = failure.map(|(_, pause)| pause.max(period.min(AGAIN)));
         }
-        if let Err(error) = self.at_any_host(|this| this.ask("/v3/lease/revoke", &json!({ "ID": this.id })).map(drop)) {
+        if let Err((error, _)) =
+            service.at_any_host(|service| ask(service, "/v3/lease/revoke", &json!({ "ID": self.id })))
+        {
             log!(warn, %error, "the server stays in etcd until its lease runs out");
         }
     }

@@ -1,10 +1,13 @@
 //! Channels to many servers. `tests/simulation` has the bars of their rule.
 
 mod choice;
+mod consul;
+mod dns;
 mod etcd;
 mod failover;
 mod lists;
 mod many;
+mod outside;
 mod processes;
 mod restarts;
 mod services;
@@ -37,7 +40,7 @@ const TABLE: &[(&[&[Case]], RunsOver)] = &[
     (&[restarts::ON_TCP], |at| at.name == "tcp"),
     (&[processes::BETWEEN], |at| at.name != "mem"),
     (&[processes::ON_SHARED_MEMORY], |at| at.name == "auto-shm"),
-    (&[services::WITH_CONSUL], |at| at.name == "tcp" && std::env::var_os("UCRPC_CONSUL").is_some()),
+    (&[consul::CASES, dns::CASES, services::ISOLATED], |at| at.name == "tcp"),
     (&[processes::CHILDREN], |_| false),
 ];
 
@@ -45,7 +48,7 @@ pub fn cases() -> impl Iterator<Item = &'static [Case]> {
     TABLE.iter().flat_map(|(cases, _)| *cases).copied()
 }
 
-/// Those that need etcd or half a minute run with `--ignored`.
+/// Those that need etcd, other real servers, namespaces or half a minute run with `--ignored`.
 pub fn trials() -> Vec<Trial> {
     let mut trials = Vec::new();
     // The guests with RDMA are too slow for these cases.
@@ -54,7 +57,7 @@ pub fn trials() -> Vec<Trial> {
             trials.extend(cases.iter().copied().flatten().map(|(case, _)| {
                 let name = format!("{}/{case}", backend.name);
                 let trial = Trial::test(format!("cluster/{name}"), move || child::run(backend.environment, &name));
-                trial.with_ignored_flag(case.starts_with("etcd_") || case.starts_with("half_a_minute"))
+                trial.with_ignored_flag(["etcd_", "real_", "half_a_minute"].iter().any(|start| case.starts_with(start)))
             }));
         }
     }

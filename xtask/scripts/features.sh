@@ -7,7 +7,7 @@ check() {
 }
 check ''
 check ucrpc/tls,ucrpc-http/grpc,ucrpc-net/axum
-check ucrpc/tower,ucrpc-http/json,ucrpc-net/tonic
+check ucrpc/tower,ucrpc-http/json,ucrpc-net/tonic,ucrpc-names/tls
 echo "features: the bindings under the name of their folder"
 user=$(mktemp -d)
 trap 'rm -rf "$user"' EXIT

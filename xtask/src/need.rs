@@ -90,6 +90,8 @@ pub(crate) const POSTGRES: Need =
     debian("postgresql", || works("pgbench --version && ls /usr/lib/postgresql/*/bin/initdb"));
 pub(crate) const CURL: Need = debian("curl openssl", || works("curl --version && openssl version"));
 pub(crate) const ETCD: Need = debian("etcd-server", || works("etcd --version"));
+pub(crate) const DNSMASQ: Need = debian("dnsmasq-base", || works("dnsmasq --version"));
+pub(crate) const CONSUL: Need = conda("consul", "consul", || works("consul version"));
 pub(crate) const GRPCIO: Need =
     debian("python3-grpcio python3-protobuf", || works("/usr/bin/python3 -c 'import grpc, google.protobuf'"));
 pub(crate) const PROMETHEUS: Need = debian("prometheus", || works("promtool --version && prometheus --version"));

@@ -5,12 +5,16 @@ use std::task::{Context, Poll};
 
 use ucrpc::cluster::{Balance, Hash, ResolveError, Resolver, ServerState, feed, watch};
 
+use super::outside::{Log, comes_slowly_to, watches};
 use super::*;
 use crate::bed::cases;
 
 pub const CASES: &[Case] = cases![
     a_file_is_followed_and_a_bad_one_changes_nothing,
     a_config_map_is_followed,
+    real_writers_may_keep_the_file_open,
+    a_file_counts_when_its_writer_has_closed_it,
+    channels_to_one_file_share_a_thread_and_each_typo_is_logged_once,
     servers_that_stay_keep_their_connections_and_others_end_their_calls,
     a_thousand_changes_a_second_leak_nothing,
     a_resolver_may_be_silent_fail_or_panic,
@@ -58,14 +62,59 @@ fn a_file_is_followed_and_a_bad_one_changes_nothing(bed: &Bed) {
     fs::remove_dir(&path).unwrap();
     write(format!("{c} x\n{c} y\n").as_bytes());
     comes_to(&channel, "cc");
-    assert!(has_thread("ucrpc-names"));
-    drop(channel);
-    eventually("the thread ends", || !has_thread("ucrpc-names"));
 }
 
-fn has_thread(name: &str) -> bool {
-    let mut threads = fs::read_dir("/proc/self/task").unwrap().flatten();
-    threads.any(|thread| fs::read_to_string(thread.path().join("comm")).is_ok_and(|comm| comm.trim() == name))
+fn channels_to_one_file_share_a_thread_and_each_typo_is_logged_once(bed: &Bed) {
+    let ([a, b], directory, log) = (replicas(bed), tempfile::tempdir().unwrap(), Log::start(tracing::Level::WARN));
+    let path = directory.path().join("servers");
+    let follow = || lazy(bed, Channel::cluster(format!("file://{}", path.display())));
+    let mut channels = Vec::new();
+    for server in [&a, &b, &a, &b] {
+        fs::write(path.with_extension("new"), format!("{server}\nno-port")).unwrap();
+        fs::rename(path.with_extension("new"), &path).unwrap();
+        channels.push(follow());
+        assert_eq!(who(call(channels.last().unwrap())), server.mood.name, "a new channel has the file as it is now");
+        channels.iter().for_each(|channel| _ = comes_to(channel, &server.mood.name));
+    }
+    assert_eq!((watches(), log.text().matches("servers: line 2: ").count()), (1, 1), "{}", log.text());
+    channels.truncate(1);
+    fs::write(&path, a.to_string()).unwrap();
+    comes_to(&channels[0], "a");
+    drop(channels);
+    eventually("the thread ends", || watches() == 0);
+}
+
+fn a_file_counts_when_its_writer_has_closed_it(bed: &Bed) {
+    let ([a, b, c], directory) = (replicas(bed), tempfile::tempdir().unwrap());
+    let path = directory.path().join("servers");
+    let follow = || lazy(bed, Channel::cluster(format!("file://{}", path.display())));
+    fs::write(&path, a.to_string()).unwrap();
+    let channel = follow();
+    comes_to(&channel, "a");
+    for (is_new, whole, before) in [(false, &b, "a"), (true, &c, "b")] {
+        if is_new {
+            fs::remove_file(&path).unwrap();
+        }
+        let (mut writer, text) = (fs::File::create(&path).unwrap(), whole.to_string());
+        let (half, rest) = text.split_at(text.len() - 1);
+        writer.write_all(half.as_bytes()).unwrap();
+        // A new channel gets its list only after another look at the file.
+        assert_eq!(who(call(&follow())), before);
+        writer.write_all(rest.as_bytes()).unwrap();
+        drop(writer);
+        comes_to(&channel, &whole.mood.name);
+    }
+    assert_eq!(channel.stats().lists, 3);
+}
+
+fn real_writers_may_keep_the_file_open(bed: &Bed) {
+    let ([a, b], mut file) = (replicas(bed), tempfile::NamedTempFile::new().unwrap());
+    let channel = lazy(bed, Channel::cluster(format!("file://{}", file.path().display())));
+    refuses(&channel, "no server");
+    writeln!(file, "{a}").unwrap();
+    comes_slowly_to(&channel, 20 * SECOND, &[&a]);
+    writeln!(file, "{b}").unwrap();
+    comes_slowly_to(&channel, 30 * SECOND, &[&a, &b]);
 }
 
 /// Kubernetes replaces a link to a directory, through which the file's own link leads.
@@ -177,6 +226,7 @@ fn mistakes_are_reported_when_the_channel_is_built(bed: &Bed) {
         (Channel::cluster("file://"), "needs a path"),
         (Channel::cluster("bns://x"), "a cluster is list://"),
         (Channel::cluster("etcd://x/y"), "ucrpc-names"),
+        (Channel::cluster("https://127.0.0.1:1"), "needs TLS"),
         (good().address("mem://c"), "leave out `address`"),
         (good().subset(0), "at least one"),
         (good().subset(1).client(2, 2), "counted from 0"),

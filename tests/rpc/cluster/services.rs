@@ -1,35 +1,42 @@
-//! Consul, Nacos and remote files. Debian has no server of the first two, so each case plays its own, with answers in their
-//! documented format.
+//! Consul, Nacos and remote files. Each case plays its own server, with answers in the documented format.
 
 #[path = "../../../fuzz/src/names.rs"]
 mod fuzz;
 
 use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 
 use serde_json::json;
 use ucrpc_names::{cluster, register};
 
+use super::outside::{Log, is_isolated};
 use super::*;
 use crate::bed::cases;
 
 pub const CASES: &[Case] = cases![
     consul_is_asked_with_blocking_queries,
+    consul_may_have_a_long_list_but_not_an_endless_one,
+    consul_that_is_out_of_date_never_replaces_a_newer_list,
     nacos_is_asked_with_a_login_on_old_and_new_paths,
+    nacos_is_asked_for_the_same_servers_on_both_paths,
+    no_log_line_has_a_password_or_a_token,
     a_remote_file_is_fetched_without_redirects,
     mistakes_in_names_do_not_tell_the_password,
     no_cut_or_changed_answer_harms_a_parser,
 ];
 
-/// Runs only if `UCRPC_CONSUL` has the `host:port` of an agent that tests may write to.
-pub const WITH_CONSUL: &[Case] = cases![a_real_consul_is_followed];
+/// They set variables, for which they run in a process of their own.
+pub const ISOLATED: &[Case] = cases![real_settings_of_brpcs_users_come_from_the_environment];
 
 struct Stage(TcpListener);
 
 impl Stage {
     /// The stage, and a channel to a name in which `HOST` stands for it.
     fn new(bed: &Bed, name: &str) -> (Self, Channel) {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        Self::at(bed, TcpListener::bind("127.0.0.1:0").unwrap(), name)
+    }
+
+    fn at(bed: &Bed, listener: TcpListener, name: &str) -> (Self, Channel) {
         let builder = cluster(name.replace("HOST", &listener.local_addr().unwrap().to_string())).unwrap();
         (Self(listener), lazy(bed, builder.wait_for_ready(true)))
     }
@@ -63,7 +70,7 @@ fn consul_is_asked_with_blocking_queries(bed: &Bed) {
     let from_start = "GET /v1/health/service/a%3Fb%2Fc?dc=east&stale=&passing=true HTTP";
     assert!(consul.answer(from_start, &at(7), json!([first])).contains("x-consul-token: secret"));
     comes_to(&channel, "a");
-    assert_eq!((channel.health()[0].weight, &*channel.health()[0].tag), (3, "0/2"));
+    assert_eq!((channel.health()[0].weight, &*channel.health()[0].tag), (3, "0/2 x"));
     consul.answer("&index=7&wait=30s", &at(9), json!([first, second]));
     comes_to(&channel, "ab");
     consul.answer("&index=9&", &at(2), "[]");
@@ -81,23 +88,44 @@ fn consul_is_asked_with_blocking_queries(bed: &Bed) {
     comes_to(&channel, "b");
 }
 
-fn a_real_consul_is_followed(bed: &Bed) {
-    let ([a, b], host, name) = (replicas(bed), std::env::var("UCRPC_CONSUL").unwrap(), std::process::id());
-    let put = |path: String, body: String| {
-        let (mut socket, len) = (TcpStream::connect(&host).unwrap(), body.len());
-        write!(socket, "PUT /v1/agent/service/{path} HTTP/1.0\r\nContent-Length: {len}\r\n\r\n{body}").unwrap();
-        assert!(std::io::read_to_string(socket).unwrap().contains(" 200 "));
+fn consul_may_have_a_long_list_but_not_an_endless_one(bed: &Bed) {
+    let list = |count: u16, output: usize| {
+        let checks = json!([{ "Status": "passing", "Output": "x".repeat(output) }]);
+        let one =
+            |port| format!(r#"{{"Node":{{"Address":"127.0.0.1"}},"Service":{{"Port":{port}}},"Checks":{checks}}}"#);
+        format!("[{}]", (1..=count).map(one).collect::<Vec<_>>().join(","))
     };
-    let channel = lazy(bed, cluster(format!("consul://{host}/ucrpc{name}")).unwrap().wait_for_ready(true));
-    for (port, all) in [(a.port(), "a"), (b.port(), "ab")] {
-        let (id, name) = (format!("ucrpc{port}"), format!("ucrpc{name}"));
-        put("register".into(), json!({ "ID": id, "Name": name, "Address": "127.0.0.1", "Port": port }).to_string());
-        comes_to(&channel, all);
+    for (body, expected) in [
+        (list(1100, 4000), Ok(1100)),
+        (list(10_000, 0), Ok(10_000)),
+        (list(10_001, 0), Err("more than 10000 servers")),
+        (list(1, 5 << 20), Err("an instance has more than")),
+    ] {
+        let (consul, channel) = Stage::new(bed, "consul://secret@HOST/echo");
+        // The next query blocks.
+        consul.answer("/echo?", "200 OK\r\nX-Consul-Index: 1", body);
+        match expected {
+            Ok(count) => eventually("all arrive", || channel.stats().lists == 1 && channel.health().len() == count),
+            Err(why) => refuses(&channel, why),
+        }
     }
-    for port in [a.port(), b.port()] {
-        put(format!("deregister/ucrpc{port}"), String::new());
-        comes_to(&channel, "b");
-    }
+}
+
+fn consul_that_is_out_of_date_never_replaces_a_newer_list(bed: &Bed) {
+    let ([a, b, c], (consul, channel)) = (replicas(bed), Stage::new(bed, "consul://secret@HOST,HOST/echo"));
+    let list = |at: &Replica| json!([{ "Node": { "Address": "127.0.0.1" }, "Service": { "Port": at.port() } }]);
+    let head = |index: u32, more: &str| format!("200 OK\r\nX-Consul-Index: {index}\r\nX-Consul-{more}");
+    consul.answer("/echo?", &head(8, "Results-Filtered-By-ACLs: true"), "[]");
+    refuses(&channel, "service:read");
+    consul.answer("&index=8&wait=5s", &head(9, "KnownLeader: false"), list(&c));
+    consul.answer("/echo?", &head(10, "LastContact: 20"), list(&a));
+    comes_to(&channel, "a");
+    consul.answer("&index=10&", &head(9, "KnownLeader: false"), list(&c));
+    consul.answer("/echo?", &head(9, "LastContact: 60000"), list(&c));
+    refuses(&channel, "out of date");
+    consul.answer("/echo?", &head(11, "KnownLeader: false"), list(&b));
+    comes_to(&channel, "b");
+    assert_eq!(channel.stats().lists, 2);
 }
 
 fn nacos_is_asked_with_a_login_on_old_and_new_paths(bed: &Bed) {
@@ -121,6 +149,67 @@ fn nacos_is_asked_with_a_login_on_old_and_new_paths(bed: &Bed) {
     comes_to(&channel, "b");
 }
 
+fn nacos_is_asked_for_the_same_servers_on_both_paths(bed: &Bed) {
+    let [a] = replicas(bed);
+    let hosts = json!([{ "ip": "127.0.0.1", "port": a.port(), "metadata": { "tag": "0" } }]);
+    for (name, old, new) in [
+        (
+            "g@@s?clusters=east,west",
+            "/nacos/v1/ns/instance/list?groupName=g&serviceName=s&clusters=east%2Cwest ",
+            "&clusterName=east%2Cwest ",
+        ),
+        (
+            "s?clusterName=east&contextPath=/",
+            "GET /v1/ns/instance/list?serviceName=s&clusters=east ",
+            "=s&clusterName=east ",
+        ),
+        ("s?contextPath=/my-nacos/", "GET /my-nacos/v1/ns/instance/list?serviceName=s ", "=s&clusterName=%2C "),
+    ] {
+        let (nacos, channel) = Stage::new(bed, &format!("nacos://HOST/{name}"));
+        // A failure of both says nothing about which one the host has.
+        nacos.answer(old, "500 Oops", "busy");
+        nacos.answer(new, "404 Not Found", "");
+        refuses(&channel, "busy");
+        nacos.answer(old, "410 Gone", "");
+        assert!(
+            nacos.answer(new, "200 OK", json!({ "code": 0, "data": hosts })).contains("/v3/client/ns/instance/list?")
+        );
+        comes_to(&channel, "a");
+    }
+}
+
+fn real_settings_of_brpcs_users_come_from_the_environment(bed: &Bed) {
+    const HOST: &str = "127.0.0.1:32560";
+    if !is_isolated(&[("UCRPC_NACOS_ADDRESS", "http://127.0.0.1:32560/"), ("CONSUL_HTTP_TOKEN", "expired")]) {
+        return;
+    }
+    let ([a], listener) = (replicas(bed), TcpListener::bind(HOST).unwrap());
+    let (nacos, channel) = Stage::at(bed, listener, "nacos://serviceName=s&groupName=g&namespaceId=n");
+    let hosts = json!({ "hosts": [{ "ip": "127.0.0.1", "port": a.port() }] });
+    nacos.answer("/list?namespaceId=n&groupName=g&serviceName=s ", "200 OK", hosts);
+    comes_to(&channel, "a");
+
+    // A token that is meant for something else must not lock the channel out.
+    let (consul, channel) = Stage::new(bed, "consul://HOST/echo");
+    consul.answer("x-consul-token: expired", "403 Forbidden", "ACL not found");
+    let list = json!([{ "Node": { "Address": "127.0.0.1" }, "Service": { "Port": a.port() } }]);
+    assert!(!consul.answer("/echo?", "200 OK", list).contains("expired"));
+    comes_to(&channel, "a");
+}
+
+fn no_log_line_has_a_password_or_a_token(bed: &Bed) {
+    let (log, (nacos, channel)) = (Log::start(tracing::Level::TRACE), Stage::new(bed, "nacos://me:sesame%21@HOST/s"));
+    nacos.answer("password=sesame", "200 OK", json!({ "accessToken": "sesame2", "tokenTtl": 600 }));
+    nacos.answer("accessToken=sesame2", "502 Bad Gateway", "no route for /list?accessToken=sesame2");
+    refuses(&channel, "accessToken=***");
+    nacos.answer("password=sesame", "403 Forbidden", "me with sesame! or sesame%21 is unknown");
+    refuses(&channel, "is unknown");
+    let status = call(&channel).timeout(MS).blocking().unwrap_err();
+    let said = format!("{} {status:?} {channel:?} {:?} {:?}", log.text(), channel.resolve_error(), channel.health());
+    // ureq's lines have 16 bytes each, so they may cut a word in two.
+    assert!(said.contains("is unknown") && !said.contains("sesame") && !said.contains("POST /nacos"), "{said}");
+}
+
 fn a_remote_file_is_fetched_without_redirects(bed: &Bed) {
     let ([a, b], (web, channel)) = (replicas(bed), Stage::new(bed, "remotefile://http://HOST/lists/echo?v=1"));
     web.answer("GET /lists/echo?v=1 ", "302 Found\r\nLocation: /elsewhere", "");
@@ -135,6 +224,30 @@ fn mistakes_in_names_do_not_tell_the_password(bed: &Bed) {
     for rest in ["", "/", "/a b", "/a#b", "x/a", ",/a"] {
         let error = cluster(format!("etcd://me:sesame@{host}{rest}")).unwrap_err().to_string();
         assert!(error.contains("write etcd://") && !error.contains("sesame"), "{error}");
+    }
+    for login in ["etcds://me:sesame", "etcdx://me:sesame x", "me:sesame", "http://me:sesame", "etcd:/me:sesame"] {
+        let name = format!("{login}@{host}/a");
+        let errors = [
+            cluster(&name)
+                .map_err(|error| error.to_string())
+                .and_then(|it| it.connect_lazy().map_err(|error| error.to_string())),
+            Channel::cluster(&name).connect_lazy().map_err(|error| format!("{error:?}")),
+            Channel::builder(&*name).connect_lazy().map_err(|error| format!("{error:?}")),
+        ];
+        assert!(errors.iter().all(|error| error.as_ref().is_err_and(|error| !error.contains("sesame"))), "{errors:?}");
+    }
+    // This login ends at its slash, and its start looks like a host and a port.
+    let (other, cut) = Stage::new(bed, "etcd://HOST/ame@HOST/a");
+    other.answer("/v3/kv/range", "500 Oops", "");
+    refuses(&cut, "etcd at host 1 (in a login, write %2F for /)");
+    for (query, why) in [
+        ("", "add ?tls_ca=FILE"),
+        ("tls_ca=/nowhere", "/nowhere"),
+        ("tls_ca=a&tls_key=b", "both"),
+        ("tls_cafile=a", "only"),
+    ] {
+        let error = cluster(format!("etcd+https://me:sesame@{host}/a?{query}")).unwrap_err().to_string();
+        assert!(error.contains(why) && !error.contains("sesame"), "{error}");
     }
     let error = register(&format!("etcd://{host}/echo"), "0.0.0.0:8000", SECOND).unwrap_err();
     assert!(error.to_string().contains("an address of this host"), "{error}");

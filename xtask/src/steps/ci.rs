@@ -2,8 +2,8 @@
 
 use super::step::{STEP, Step};
 use crate::need::{
-    ACTIONLINT, CURL, CXX, DENY, ETCD, GRPCIO, HISTORY, IPERF, IPROUTE, LIBCLANG, NAMESPACES, NFTABLES, OLD_RUST, PIP,
-    POSTGRES, PROMETHEUS, REDIS, ROOT, SHELLCHECK, UCX, UCX_HEADERS, UCX_UTILS, VALGRIND,
+    ACTIONLINT, CONSUL, CURL, CXX, DENY, DNSMASQ, ETCD, GRPCIO, HISTORY, IPERF, IPROUTE, LIBCLANG, NAMESPACES,
+    NFTABLES, OLD_RUST, PIP, POSTGRES, PROMETHEUS, REDIS, ROOT, SHELLCHECK, UCX, UCX_HEADERS, UCX_UTILS, VALGRIND,
 };
 
 pub(super) const STEPS: &[Step] = &[
@@ -101,11 +101,14 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "cluster",
-        about: "channels follow a real etcd while servers die, hang and return, and try UCX again after a fallback",
-        needs: &[PIP, ETCD],
+        about: "channels follow real name services while servers die, hang and return, and try UCX again after a fallback",
+        needs: &[PIP, ETCD, CONSUL, DNSMASQ, IPROUTE, NAMESPACES],
         // A handshake that is given up over UCX's tcp lane can trip an assertion of Debian's UCX (docs/rdma.md).
-        lines: &["UCRPC_UCX_LIBRARY=$(sh xtask/scripts/wheels.sh)/1.22/libucx/lib/libucp.so.0 \
-                  cargo test --workspace --test rpc -- --ignored cluster/"],
+        lines: &[
+            "UCRPC_UCX_LIBRARY=$(sh xtask/scripts/wheels.sh)/1.22/libucx/lib/libucp.so.0 \
+                  cargo test --workspace --test rpc -- --ignored cluster/ --skip /real_",
+            "cargo test --workspace --test rpc -- --ignored --test-threads=6 cluster/tcp/real_",
+        ],
         ..STEP
     },
     Step {

@@ -1,0 +1,192 @@
+//! Other people's servers for the cases of name services, and the namespaces in which they run.
+
+use std::process::{Child, Command, Stdio};
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::*;
+
+/// Runs the current case again in network, mount and process namespaces of its own, with these variables. Returns true there, and
+/// false here after it has passed. Nothing in there can reach this host's network, or outlive the case.
+pub(super) fn is_isolated(variables: &[(&str, &str)]) -> bool {
+    const INSIDE: &str = "UCRPC_ISOLATED";
+    if std::env::var_os(INSIDE).is_some() {
+        sh("ip link set lo up");
+        return true;
+    }
+    let mut command = Command::new("unshare");
+    command.arg(if rustix::process::geteuid().is_root() { "-nmpf" } else { "-Urnmpf" });
+    command.args(["--kill-child", "--mount-proc"]).arg(std::env::current_exe().unwrap());
+    for inherited in ["CONSUL_HTTP_TOKEN", "http_proxy", "https_proxy", "HTTP_PROXY", "HTTPS_PROXY"] {
+        command.env_remove(inherited);
+    }
+    let status = command.env(INSIDE, "1").envs(variables.iter().copied()).status().expect("unshare runs");
+    assert!(status.success(), "in its namespaces, the case ended with {status}");
+    false
+}
+
+#[track_caller]
+pub(super) fn sh(line: &str) {
+    assert!(Command::new("sh").args(["-ec", line]).status().unwrap().success(), "{line}");
+}
+
+/// A process that is killed when this is dropped.
+pub(super) struct Daemon(Child);
+
+impl Daemon {
+    /// The words of `line` are the program and its arguments.
+    pub(super) fn start(line: &str) -> Self {
+        let mut words = line.split_whitespace();
+        let mut command = Command::new(words.next().unwrap());
+        let child = command.args(words).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+        Self(child.unwrap_or_else(|error| panic!("{line}: {error}; `cargo xtask test cluster` installs it")))
+    }
+
+    pub(super) fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.0), signal).unwrap();
+    }
+}
+
+impl Drop for Daemon {
+    fn drop(&mut self) {
+        let _ = (self.0.kill(), self.0.wait());
+    }
+}
+
+/// A second host beside an [isolated](is_isolated) case. Its peers reach it at 10.9.1.2 from 10.9.1.1, and its clients at 10.9.2.2.
+pub(super) struct SecondHost(Daemon);
+
+impl SecondHost {
+    pub(super) fn new() -> Self {
+        let host = Self(Daemon::start("unshare -n sleep 900"));
+        let (pid, there) = (host.0.0.id(), host.prefix());
+        let namespace = |process: &str| std::fs::read_link(format!("/proc/{process}/ns/net")).unwrap();
+        eventually("it has its namespace", || namespace(&pid.to_string()) != namespace("self"));
+        sh(&format!(
+            "{there} ip link set lo up
+             for i in 1 2; do
+                 ip link add v$i type veth peer name w$i netns {pid}; ip addr add 10.9.$i.1/24 dev v$i; ip link set v$i up
+                 {there} ip addr add 10.9.$i.2/24 dev w$i; {there} ip link set w$i up
+             done"
+        ));
+        host
+    }
+
+    /// The start of a command that runs there.
+    pub(super) fn prefix(&self) -> String {
+        format!("nsenter -t {} -n", self.0.0.id())
+    }
+
+    /// Cuts its link to its peers. Its clients still reach it.
+    pub(super) fn cut_off(&self) {
+        sh("ip link set v1 down");
+    }
+}
+
+/// The body of a successful answer. `start` is the method and the path.
+pub(super) fn http(host: &str, start: &str, body: &str) -> Result<String, String> {
+    let exchange = || {
+        let mut socket = TcpStream::connect(host)?;
+        socket.set_read_timeout(Some(10 * SECOND))?;
+        let request = format!("{start} HTTP/1.0\r\nHost: {host}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+        socket.write_all(request.as_bytes())?;
+        std::io::read_to_string(socket)
+    };
+    let answer = exchange().map_err(|error| error.to_string())?;
+    let body = answer.split_once("\r\n\r\n").filter(|(head, _)| head.split(' ').nth(1) == Some("200"));
+    body.map(|(_, body)| body.to_owned()).ok_or(answer.clone())
+}
+
+/// Repeats a request until it succeeds, while the server starts or elects a leader.
+#[track_caller]
+pub(super) fn insist(host: &str, start: &str, body: &str) -> String {
+    let began = Instant::now();
+    loop {
+        match http(host, start, body) {
+            Ok(answer) => return answer,
+            Err(error) => assert!(began.elapsed() < 60 * SECOND, "{start}: {error}"),
+        }
+        std::thread::sleep(100 * MS);
+    }
+}
+
+/// As [`comes_to`] for a change that takes seconds, without keeping a core busy.
+#[track_caller]
+pub(super) fn comes_slowly_to(channel: &Channel, within: Duration, servers: &[&Replica]) {
+    let (began, mut expected) = (Instant::now(), servers.iter().map(|server| server.port()).collect::<Vec<_>>());
+    expected.sort_unstable();
+    loop {
+        let mut ports: Vec<_> = channel.health().iter().map(|at| at.address.host_port().unwrap().port).collect();
+        ports.sort_unstable();
+        if ports == expected {
+            break;
+        }
+        assert!(began.elapsed() < within, "{ports:?} are not {expected:?}: {:?}", channel.resolve_error());
+        std::thread::sleep(20 * MS);
+    }
+    println!("the list has changed after {:.1?}", began.elapsed());
+    comes_to(channel, &servers.iter().map(|server| &*server.mood.name).collect::<String>());
+}
+
+/// The tags and weights of a channel's servers, sorted.
+pub(super) fn weights(channel: &Channel) -> Vec<(String, u32)> {
+    let mut all: Vec<_> = channel.health().iter().map(|server| (server.tag.to_string(), server.weight)).collect();
+    all.sort();
+    all
+}
+
+/// How many threads of this process follow a name.
+pub(super) fn watches() -> usize {
+    let threads = std::fs::read_dir("/proc/self/task").unwrap().flatten();
+    threads
+        .filter(|at| std::fs::read_to_string(at.path().join("comm")).is_ok_and(|name| name == "ucrpc-names\n"))
+        .count()
+}
+
+/// All lines that this process logs, also through the crate `log`.
+#[derive(Clone, Default)]
+pub(super) struct Log(Arc<Mutex<Vec<u8>>>);
+
+impl Log {
+    pub(super) fn start(level: tracing::Level) -> Self {
+        let (log, lines) = (Self::default(), tracing_subscriber::fmt().with_ansi(false).with_max_level(level));
+        let writer = log.clone();
+        tracing::subscriber::set_global_default(lines.with_writer(move || writer.clone()).finish()).unwrap();
+        tracing_log::LogTracer::init().unwrap();
+        log
+    }
+
+    pub(super) fn text(&self) -> String {
+        String::from_utf8_lossy(&self.0.lock().unwrap()).into_owned()
+    }
+}
+
+impl Write for Log {
+    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+        self.0.lock().unwrap().write(bytes)
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Files for a server and a client with TLS, below a folder.
+pub(super) struct Keys {
+    pub(super) authority: String,
+    pub(super) certificate: String,
+    pub(super) key: String,
+}
+
+impl Keys {
+    pub(super) fn new(folder: &std::path::Path) -> Self {
+        let authority = crate::certs::Authority::new("name service");
+        let [certificate, key] = authority.issue(&["names.test"]).write(folder, "own");
+        Self { authority: authority.write(folder), certificate, key }
+    }
+
+    /// The options of a name that uses them.
+    pub(super) fn query(&self) -> String {
+        format!("tls_ca={}&tls_cert={}&tls_key={}", self.authority, self.certificate, self.key)
+    }
+}
