@@ -24,7 +24,7 @@ use crate::{
     exit::{Exit, Failure, NO_UCX},
     out,
     peer::{self, Caller},
-    perf,
+    target::{self, Target},
     tls::TlsArgs,
     units,
 };
@@ -56,9 +56,9 @@ Exit codes:
 /// Arguments of `ucrpc call`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// The server's address: node7:8000, ucx://node7:8000, tcp://node7:8000, unix:///path
-    #[arg(value_name = "ADDR", value_parser = perf::address)]
-    address: Address,
+    /// The server's address: node7:8000, ucx://node7:8000, tcp://node7:8000, unix:///path. Or the name of a cluster, as for `ucrpc servers`
+    #[arg(value_name = "ADDR", value_parser = Target::parse)]
+    address: Target,
     /// What to call: package.Service/Method. The package is optional with --proto
     #[arg(value_name = "SERVICE/METHOD")]
     method: String,
@@ -216,10 +216,20 @@ fn prepare<Req, Resp>(
 ) -> Result<(Channel, Call<Channel, Req, Resp>), Failure> {
     let limit = args.timeout.unwrap_or(TIMEOUT);
     let deadline = Deadline::after(Instant::now(), limit);
-    let address = args.address.clone().with_override()?;
-    let tls = args.tls.client()?;
-    let channel = peer::channel(&address, args.caller.credentials()?, tls.clone()).timeout(limit).connect_lazy()?;
-    channel.block_on(peer::connected(&channel, &address, tls, |status| unreachable(&address, &status)))?;
+    let (tls, credentials) = (args.tls.client()?, args.caller.credentials()?);
+    let channel = match &args.address {
+        Target::Server(address) => {
+            let address = address.clone().with_override()?;
+            let channel = peer::channel(&address, credentials, tls.clone()).timeout(limit).connect_lazy()?;
+            channel.block_on(peer::connected(&channel, &address, tls, |status| unreachable(&address, &status)))?;
+            channel
+        }
+        Target::Cluster(name) => {
+            let channel = target::cluster(name, credentials, tls)?.timeout(limit).connect_lazy()?;
+            channel.block_on(target::connected(&channel, name))?;
+            channel
+        }
+    };
     let mut call = Call::new(channel.clone(), method, request).all_metadata(args.caller.metadata()?);
     if let Some(path) = &args.attachment {
         call = call.attachment(read(path)?);

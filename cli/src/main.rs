@@ -22,6 +22,8 @@ mod process;
 mod servers;
 #[cfg(feature = "full")]
 mod shell;
+#[cfg(feature = "full")]
+mod target;
 mod tls;
 #[cfg(feature = "full")]
 mod tunnel;
@@ -31,7 +33,7 @@ use std::{io::IsTerminal, process::ExitCode};
 
 use clap::{ArgAction, Parser, Subcommand};
 use exit::Done;
-use tracing_subscriber::EnvFilter;
+use tracing_subscriber::{EnvFilter, layer::SubscriberExt, util::SubscriberInitExt};
 
 /// Calls, measures and diagnoses RPC over RDMA, shared memory and TCP
 #[derive(Parser)]
@@ -92,8 +94,11 @@ fn version() -> &'static str {
 }
 
 fn main() -> ExitCode {
-    let cli = Cli::parse();
-    log_to_stderr(cli.verbose);
+    let cli = match Cli::try_parse() {
+        Ok(cli) => cli,
+        Err(error) => return refuse(&error),
+    };
+    log_to_stderr(&cli);
     let done = match &cli.command {
         Command::Perf(perf::Perf::Server(args)) => perf::server(args),
         Command::Perf(perf::Perf::Client(args)) => perf::client(args),
@@ -120,11 +125,31 @@ fn main() -> ExitCode {
     }
 }
 
-fn log_to_stderr(verbose: u8) {
-    let level = ["error", "info", "debug", "trace"][usize::from(verbose.min(3))];
+/// Prints what clap has to say. It quotes an argument that it does not understand, and that may be a name with a password.
+fn refuse(error: &clap::Error) -> ExitCode {
+    let (text, args) = (error.render().to_string(), std::env::args_os().filter_map(|arg| arg.into_string().ok()));
+    let values =
+        args.map(|arg| arg.split_once('=').filter(|_| arg.starts_with('-')).map_or(&*arg, |(_, it)| it).to_owned());
+    let names = values.filter(|value| value.contains(':') && value.contains(['@', '?']));
+    let hidden = names.fold(text.clone(), |text, name| text.replace(&name, &peer::without_secrets(&name)));
+    if hidden == text {
+        error.exit();
+    }
+    out::note(hidden.trim_end());
+    ExitCode::from(exit::Exit::Usage as u8)
+}
+
+fn log_to_stderr(cli: &Cli) {
+    // Without -v, only the warnings about a cluster's list are shown.
+    const QUIET: &str = "error,ucrpc_rpc::client::balance::endpoint=warn,ucrpc_names=warn";
+    let level = [QUIET, "info", "debug", "trace"][usize::from(cli.verbose.min(3))];
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(level));
-    let colours = std::io::stderr().is_terminal();
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(colours).with_writer(std::io::stderr);
+    let log = tracing_subscriber::fmt::layer().with_ansi(std::io::stderr().is_terminal()).with_writer(std::io::stderr);
     // Otherwise it panics where a line cannot be written.
-    log.log_internal_errors(false).init();
+    let log = log.log_internal_errors(false);
+    #[cfg(feature = "full")]
+    if matches!(cli.command, Command::Servers(_)) {
+        return servers::log_and_count_typos(log, filter);
+    }
+    tracing_subscriber::registry().with(log).with(filter).init();
 }

@@ -41,6 +41,18 @@ pub(crate) fn without_mark(text: &[u8]) -> &[u8] {
     text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text)
 }
 
+/// A name without its login and its query, which may have a password or a token.
+pub(crate) fn without_secrets(name: &str) -> String {
+    let (scheme, rest) = name.split_at(name.find("://").filter(|at| !name[..*at].contains('@')).map_or(0, |at| at + 3));
+    // A password may have a `?`, and a query an `@`.
+    if rest.split_once('?').is_some_and(|(_, query)| query.contains('@')) || rest.starts_with("serviceName=") {
+        return format!("{scheme}***");
+    }
+    let (rest, query) = rest.split_once('?').map_or((rest, ""), |(rest, _)| (rest, "?***"));
+    let (login, rest) = rest.rsplit_once('@').map_or(("", rest), |(_, rest)| ("***@", rest));
+    format!("{scheme}{login}{rest}{query}")
+}
+
 impl Caller {
     pub(crate) fn credentials(&self) -> Result<Option<Bytes>, Failure> {
         let Some(text) = &self.credentials else { return Ok(None) };
@@ -70,9 +82,14 @@ impl Caller {
 /// A channel that never repeats a call. Only the author of a method knows whether it may run twice, and in a measurement
 /// a retry would hide an error.
 pub(crate) fn channel(address: &Address, credentials: Option<Bytes>, tls: Option<Tls>) -> ChannelBuilder {
+    configure(Channel::builder(address), credentials, tls)
+}
+
+/// As [`channel`], for any servers.
+pub(crate) fn configure(builder: ChannelBuilder, credentials: Option<Bytes>, tls: Option<Tls>) -> ChannelBuilder {
     let mut never = RetryPolicy::default();
     never.on = RetryOn::Never;
-    let builder = Channel::builder(address).retry(never).transport(ConnectionConfig::default().tls(tls));
+    let builder = builder.retry(never).transport(ConnectionConfig::default().tls(tls));
     match credentials {
         Some(credentials) => builder.credentials(credentials),
         None => builder,

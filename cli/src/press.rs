@@ -9,7 +9,7 @@ use bytes::Bytes;
 use measure::Usage;
 use serde::Serialize;
 use ucrpc::{
-    Address, Channel, Metadata, Status,
+    Channel, Dispatcher, Metadata, Status,
     raw::{
         call::{CallOptions, Deadline, MethodName},
         client::{RawCall, RawCaller},
@@ -24,6 +24,7 @@ use crate::{
     peer::Caller,
     perf::{self, OpenLoop, Point, Schedule, Side, json},
     process::{self, Interrupt},
+    target::{self, Target},
     units,
 };
 
@@ -31,6 +32,7 @@ pub(crate) const HELP: &str = "\
 Examples:
   ucrpc press node7:8000 demo.Echo/Say --proto demo.proto --data '{\"text\": \"hello\"}' --rate 500
   ucrpc press tcp://node7:8000 demo.Echo/Say --raw request.bin --rate 5k --ramp 10 --json
+  ucrpc press dns://echo.prod:8000 demo.Echo/Say --raw request.bin --rate 5k
   ucrpc press node7:7471 --rate 20k --seconds 30  # without a method: calls `ucrpc perf server`
 
 Latency counts from when a call was due, so a stall of the server shows in the percentiles. \"cpu s\" is the CPU time of \
@@ -41,9 +43,9 @@ Ctrl-C prints the figures so far. Pressed again, it ends the program at once.";
 /// Arguments of `press`.
 #[derive(clap::Args)]
 pub(crate) struct Press {
-    /// The server's address
-    #[arg(value_name = "ADDR", value_parser = perf::address)]
-    addr: Address,
+    /// The server's address, or the name of a cluster as for `ucrpc servers`
+    #[arg(value_name = "ADDR", value_parser = Target::parse)]
+    addr: Target,
     /// What to call
     #[arg(value_name = "PACKAGE.SERVICE/METHOD", default_value = "ucrpc.perf.Perf/Echo", value_parser = method)]
     method: (String, String),
@@ -109,13 +111,11 @@ pub(crate) fn run(args: &Press) -> Done {
     perf::check_rate(args.rate, args.seconds)?;
     let (name, request) = request(args)?;
     process::raise_files();
-    let address = args.addr.clone().with_override()?;
     let interrupt = Interrupt::catch()?;
     let local = args.side.dispatcher()?;
     let dispatcher = local.handle().clone();
     local.block_on(async {
-        let channels =
-            args.side.connect(&dispatcher, &address, args.caller.credentials()?, &args.side.tls.client()?).await?;
+        let channels = connect(args, &dispatcher).await?;
         let (transport, fallback_reason) = perf::describe(&channels);
         let size = request.message.len() + request.attachment.len();
         let call = move |index: u64| request.call(&channels[index as usize % channels.len()]);
@@ -137,6 +137,27 @@ pub(crate) fn run(args: &Press) -> Done {
         }
         perf::judge(&[point])
     })
+}
+
+/// Opens a channel for each connection. That of a cluster has a connection to each server.
+async fn connect(args: &Press, dispatcher: &Dispatcher) -> Result<Vec<Channel>, Failure> {
+    let (side, credentials, tls) = (&args.side, args.caller.credentials()?, args.side.tls.client()?);
+    let name = match &args.addr {
+        Target::Server(address) => {
+            return side.connect(dispatcher, &address.clone().with_override()?, credentials, &tls).await;
+        }
+        Target::Cluster(name) => name,
+    };
+    let mut channels = Vec::new();
+    for _ in 0..side.conns {
+        let builder = target::cluster(name, credentials.clone(), tls.clone())?;
+        channels.push(builder.on(dispatcher).timeout(side.timeout).connect_lazy()?);
+    }
+    for channel in &channels {
+        target::connected(channel, name).await?;
+    }
+    eprintln!("{} has {} servers", args.addr, channels[0].health().len());
+    Ok(channels)
 }
 
 /// The call that is made again and again.

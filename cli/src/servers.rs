@@ -1,8 +1,14 @@
 //! `ucrpc servers`: shows the servers of a name as a channel on this host finds them.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::atomic::{AtomicUsize, Ordering},
+    time::{Duration, Instant},
+};
 
 use serde_json::{Value, json};
+use tracing_subscriber::{
+    EnvFilter, Layer, Registry, filter::filter_fn, layer::SubscriberExt, util::SubscriberInitExt,
+};
 use ucrpc::{
     Channel, Code, Deadline,
     cluster::{Part, ServerHealth},
@@ -34,7 +40,7 @@ Each server gets a few calls of a method that nobody has, so no handler runs. Th
 
 Exit codes:
   0  all servers answer
-  1  some servers do not answer
+  1  some servers do not answer, or the list has a typo
   2  wrong arguments
   3  no server is known, or none answers";
 
@@ -44,8 +50,21 @@ const PROBES: u32 = 32;
 /// The pause between two of them.
 const PAUSE: Duration = Duration::from_millis(2);
 
+/// The entries of the list that were skipped, or probably mean something else.
+static TYPOS: AtomicUsize = AtomicUsize::new(0);
+
+/// Starts the log. The library tells of typos only there, in lines with the field `typo`, which count even if they are not shown.
+pub(crate) fn log_and_count_typos(log: impl Layer<Registry> + Send + Sync, filter: EnvFilter) {
+    let count = tracing_subscriber::fmt::layer().with_writer(|| {
+        TYPOS.fetch_add(1, Ordering::Relaxed);
+        std::io::sink()
+    });
+    let count = count.with_filter(filter_fn(|line| line.is_event() && line.fields().field("typo").is_some()));
+    tracing_subscriber::registry().with(log.with_filter(filter)).with(count).init();
+}
+
 /// Arguments of `ucrpc servers`.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 pub(crate) struct Args {
     /// list://, dns://, dlist://, file://, remotefile://, etcd://, consul://, nacos://, or one server's address
     #[arg(value_name = "ADDRESS")]
@@ -85,7 +104,12 @@ pub(crate) fn run(args: &Args) -> Done {
     print(&servers, args.json)?;
     channel.resolve_error().into_iter().for_each(out::note);
     let exit = if bad < servers.len() { Exit::Failed } else { Exit::Unreachable };
-    if bad == 0 { Ok(()) } else { Err(Failure::new(exit, format!("{bad} of {} servers failed", servers.len()))) }
+    match (bad, TYPOS.load(Ordering::Relaxed)) {
+        (0, 0) => Ok(()),
+        (0, 1) => Err(Failure::new(Exit::Failed, "an entry of the list has a typo")),
+        (0, typos) => Err(Failure::new(Exit::Failed, format!("at least {typos} entries of the list have typos"))),
+        _ => Err(Failure::new(exit, format!("{bad} of {} servers failed", servers.len()))),
+    }
 }
 
 /// Calls all servers side by side. Returns their health afterwards, and how many failed.
