@@ -61,6 +61,9 @@ pub(crate) fn trials() -> Vec<Trial> {
         here("ucx-all", "ucx", &[], "ucx"),
     ];
     let mut trials: Vec<_> = paths.iter().flat_map(|path| trials_over("suite", path)).collect();
+    // UCX's limit for headers is then about what it is over verbs at Ethernet's default MTU.
+    let small = here("ucx-posix", "ucx", &[("UCX_TLS", "posix"), ("UCX_POSIX_SEG_SIZE", "960")], "posix");
+    trials.push(Trial::test("suite/heads/small-segments", move || heads(&small)));
     let name = "suite/ended-calls/ucx-tcp";
     trials.retain(|trial| trial.name() != name);
     trials.extend(needs::without_assertions(name, |version| {
@@ -138,9 +141,18 @@ fn closed(client: &mut Peer, id: &str, server: &mut Peer, other: &str) {
 
 /// Heads and bodies around all thresholds of the transport come back unchanged.
 fn sizes(path: &Path) -> Outcome {
+    come_back(path, "sizes")
+}
+
+/// Heads come back unchanged if they are too long for the header of an active message, as they are with small packets.
+pub(crate) fn heads(path: &Path) -> Outcome {
+    come_back(path, "heads")
+}
+
+fn come_back(path: &Path, mode: &str) -> Outcome {
     let (mut server, mut client) = (path.server(), path.client());
     let address = path.listen(&mut server, "echo");
-    let (id, other) = path.connect(&mut client, &mut server, &address, "sizes");
+    let (id, other) = path.connect(&mut client, &mut server, &address, mode);
     let checked = client.expect_of("checked", &id);
     println!("{}: {} frames came back whole in {} ms", path.name, checked.get("count"), checked.get("ms"));
     client.say(&format!("close {id}"));

@@ -72,6 +72,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         for mode in ["idle", "load"] {
             add(format!("verbs/cut-{mode}/{}", backend.name), Box::new(move || cut(backend, mode)));
         }
+        add(format!("verbs/heads/{}", backend.name), Box::new(move || suite::heads(&path(backend))));
         add(format!("verbs/loss-and-delay/{}", backend.name), Box::new(move || loss_and_delay(backend)));
         add(format!("verbs/killed/{}", backend.name), Box::new(move || killed(backend)));
         add(format!("verbs/wrong-gid/{}", backend.name), Box::new(move || wrong_gid(backend)));

@@ -51,6 +51,5 @@ pub(crate) use op::{Mode, Payload, Sent};
 pub(crate) use sockets::{bytes_sent, nothing_arrived, unanswered};
 pub(crate) use worker::{Armed, OnlyClosing, Worker, parked_workers};
 
-/// Largest AM header to send or accept, bytes. UCX's own limit depends on the lanes (8.1 KiB here). UCX does not check
-/// it, and a rendezvous announcement that exceeds it is fatal.
+/// Largest AM header to send or accept, bytes. A worker may send less: see [`Worker::max_header`].
 pub(crate) const MAX_AM_HEADER: usize = 1024;

@@ -24,10 +24,20 @@ const FRAMES_OF_EACH: u32 = 100;
 
 /// Sends heads and bodies of many sizes to the peer, and checks that it returns them.
 pub(super) fn sizes(id: u64, connection: &mut Connection) {
-    let (start, mut count) = (Instant::now(), 0);
     let bodies = sizes_around(1 << 20).into_iter().map(|size| (9, size));
     let heads = sizes_around(32 << 10).into_iter().map(|size| (size, 100));
-    for (head, body) in bodies.chain(heads) {
+    come_back(id, connection, bodies.chain(heads));
+}
+
+/// The same for heads around the length that fits into one packet of 1 KiB next to UCX's own headers. Over verbs, the
+/// first body is eager and the second goes by rendezvous.
+pub(super) fn heads(id: u64, connection: &mut Connection) {
+    come_back(id, connection, (860..1010).step_by(4).flat_map(|head| [(head, 9000), (head, 16 << 10)]));
+}
+
+fn come_back(id: u64, connection: &mut Connection, sizes: impl Iterator<Item = (usize, usize)>) {
+    let (start, mut count) = (Instant::now(), 0);
+    for (head, body) in sizes {
         let frame = Frame::new(random_bytes(count, head), random_bytes(!count, body));
         let sum = Sum::of(&random_bytes(count, head), &random_bytes(!count, body));
         block_on(connection.send(frame)).expect("send");

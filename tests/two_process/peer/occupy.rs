@@ -79,6 +79,7 @@ pub(super) fn run(id: u64, connection: Connection, mode: &str, forget: impl FnOn
         "ping" => ping(id, connection, &tally),
         "flood" => flood(connection, &tally),
         "sizes" => check(&tally, connection, move |connection| messages::sizes(id, connection)),
+        "heads" => check(&tally, connection, move |connection| messages::heads(id, connection)),
         "deliver" => check(&tally, connection, move |connection| messages::deliver(id, connection)),
         "collect" => check(&tally, connection, move |connection| messages::collect(id, connection)),
         // Nobody reads, but keep the connection until it ends.

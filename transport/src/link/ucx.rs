@@ -40,9 +40,8 @@ use crate::{
 /// reference.
 pub(crate) const SMALL: u64 = 8 << 10;
 
-/// Largest head that travels in the header of the active message. UCX's own limit is higher, but differs between
-/// transports.
-const MAX_INLINE: usize = 1024 - MAX_HEADER;
+/// Largest head that travels in the header of the active message. The worker's limit may be lower.
+const MAX_INLINE: usize = ucx::MAX_AM_HEADER - MAX_HEADER;
 
 /// How many sends of one connection may be in progress in UCX. More would only queue inside UCX, without a limit; and
 /// while anything is queued there, UCX over shared memory reports busy instead of arming.
@@ -280,7 +279,7 @@ impl Outlet for UcxLink {
         }
         let payload = gather(io, frame.body)?;
         let mode = self.mode(body_len as usize);
-        if frame.head.len() <= MAX_INLINE {
+        if MAX_HEADER + frame.head.len() <= io.worker_of(self.ep).ok_or_else(gone)?.max_header() {
             header.place = HeadPlace::InHeader;
             return self.own(core, io, &header, &frame.head, (payload, mode), done);
         }

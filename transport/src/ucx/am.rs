@@ -9,7 +9,7 @@ use std::{
 use ucx_sys::{self as sys, ucs_status_t};
 
 use super::{
-    MAX_AM_HEADER, callback,
+    callback,
     endpoint::Target,
     event::Event,
     ids::EndpointId,
@@ -32,7 +32,7 @@ impl Worker {
     ///
     /// # Errors
     /// [`ErrorKind::Closed`] for a stale id, [`ErrorKind::Reset`] for a failed endpoint, [`ErrorKind::Limit`] for a
-    /// header longer than [`MAX_AM_HEADER`]. Nothing is sent then.
+    /// header longer than [`max_header`](Self::max_header). Nothing is sent then.
     #[inline]
     pub(crate) fn send_copy(
         &mut self,
@@ -109,8 +109,8 @@ impl Worker {
     fn begin(&mut self, ep: EndpointId, header: &[u8], token: u64) -> Result<(Target, NonNull<Op>), Error> {
         let core = self.core();
         let target = core.endpoints.borrow().target(ep)?;
-        if header.len() > MAX_AM_HEADER {
-            return Err(header_too_long());
+        if header.len() > self.max_header() {
+            return Err(header_too_long(self.max_header()));
         }
         let op = core.ops.borrow_mut().take(self.core_ptr());
         // SAFETY: nobody else has a pointer to a free operation.
@@ -264,6 +264,6 @@ fn count_copy(access: &Access) {
 }
 
 #[cold]
-fn header_too_long() -> Error {
-    Error::new(ErrorKind::Limit, format!("an am header has at most {MAX_AM_HEADER} bytes"))
+fn header_too_long(most: usize) -> Error {
+    Error::new(ErrorKind::Limit, format!("an am header has at most {most} bytes"))
 }

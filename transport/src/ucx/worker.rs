@@ -18,6 +18,7 @@ use bytes::Bytes;
 use ucx_sys::{self as sys, Ucx, ucp_worker_h, ucs_status_t};
 
 use super::{
+    MAX_AM_HEADER,
     address::Checker,
     callback,
     cm::Listeners,
@@ -134,6 +135,7 @@ impl Core {
 pub(crate) struct Worker {
     core: NonNull<Core>,
     address: Box<[u8]>,
+    max_header: usize,
     pub(super) checker: Checker,
     /// Has the buffers for payloads that an RDMA device can't read where they are.
     pub(super) pool: Option<Pool>,
@@ -189,6 +191,7 @@ impl Worker {
         let mut worker = Self {
             core,
             address: Box::default(),
+            max_header: 0,
             checker: Checker::default(),
             pool: None,
             event_fd: -1,
@@ -199,6 +202,7 @@ impl Worker {
         worker.set_handler()?;
         worker.event_fd = worker.query_event_fd()?;
         worker.address = worker.query_address()?;
+        worker.max_header = worker.query_max_header()?.min(MAX_AM_HEADER);
         worker.checker = Checker::new(&worker.address, lanes);
         Ok(worker)
     }
@@ -250,6 +254,24 @@ impl Worker {
             core.ucx.ucp_worker_release_address(core.handle, address);
             Ok(copy)
         }
+    }
+
+    fn query_max_header(&self) -> Result<usize, Error> {
+        let core = self.core();
+        // SAFETY: integers and pointers: zero is valid.
+        let mut attributes: sys::ucp_worker_attr_t = unsafe { mem::zeroed() };
+        attributes.field_mask = sys::UCP_WORKER_ATTR_FIELD_MAX_AM_HEADER.into();
+        // SAFETY: a live worker and a place to write to.
+        let status = unsafe { core.ucx.ucp_worker_query(core.handle, &mut attributes) };
+        status::check(core.ucx, "getting the limits of a ucx worker", status)?;
+        Ok(attributes.max_am_header)
+    }
+
+    /// The longest header of a message that this worker may send, bytes. It is at most [`MAX_AM_HEADER`], and less if a
+    /// transport has small packets, as UD has at Ethernet's default MTU. A longer header can abort the process.
+    #[inline]
+    pub(crate) fn max_header(&self) -> usize {
+        self.max_header
     }
 
     #[inline]
