@@ -40,8 +40,8 @@
 //! environment, but **only for variables that the user has not set**, directly or by an alias.
 //! [`Ucx::effective_defaults`] lists the result. This has some consequences:
 //!
-//! - The first call of [`load`] changes the environment: see its thread rules. Child processes inherit the settings,
-//!   and there they look like the user's.
+//! - The first call of [`load`] changes the environment, in a way that is safe while other threads read it. Child
+//!   processes inherit the settings, and there they look like the user's.
 //! - If UCX can't be loaded, the environment is restored.
 //! - In UCX, variables take precedence over `ucx.conf`, and this crate does not read that file (UCX looks in its own
 //!   `etc/ucx`, `$HOME`, `$UCX_CONFIG_DIR` and the current folder). So a line in the file does **not** override our
@@ -68,6 +68,7 @@
 //! `bindings.md`, next to the sources, says who owns which buffer and which thread may call what.
 
 mod build_info;
+mod environment;
 mod error;
 mod functions;
 mod inline;
@@ -91,5 +92,5 @@ pub use bindings::*;
 pub use build_info::BuildInfo;
 pub use error::{Attempt, LoadError};
 pub use inline::*;
-pub use loader::{Ucx, load};
+pub use loader::{Ucx, load, load_for_own_contexts};
 pub use settings::{Effect, Setting, Source, our_default};

@@ -1,18 +1,19 @@
 //! Finds UCX, prepares its environment, and loads it once for the life of the process.
 
 use crate::bindings::{UCP_LIB_ATTR_FIELD_MAX_THREAD_LEVEL, ucp_lib_attr_t, ucs_status_t, ucs_thread_mode_t};
+use crate::environment;
 #[cfg(not(feature = "link"))]
 use crate::error::Attempt;
 use crate::error::LoadError;
 use crate::functions::Functions;
-use crate::settings::{self, Devices, Effect, Setting, Source};
-use core::ffi::{CStr, c_int, c_uint, c_void};
+use crate::settings::{self, Devices, Effect, Read, Setting};
+use core::ffi::{CStr, c_char, c_int, c_uint, c_void};
 use core::mem::ManuallyDrop;
 use libloading::os::unix::Library;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
-use std::sync::OnceLock;
+use std::sync::{Once, OnceLock};
 
 /// The environment variable that selects the library.
 const LIBRARY_VARIABLE: &str = "UCRPC_UCX_LIBRARY";
@@ -34,8 +35,19 @@ pub struct Ucx {
     path: PathBuf,
     was_in_process: bool,
     settings: Vec<Setting>,
+    /// Our defaults that `ucp_config_modify` can set in this version.
+    modifiable: Vec<(&'static str, &'static str)>,
     missing_optional: Vec<&'static str>,
+    printer: Option<Printer>,
 }
+
+/// `ucs_config_parser_print_all_opts`, and the address of `ucs_config_global_list`. Older versions lack the last
+/// argument, which C's calling conventions let them ignore.
+type Printer = (PrintAll, usize);
+type PrintAll = unsafe extern "C" fn(*mut libc::FILE, *const c_char, c_uint, *mut c_void, *const c_char);
+
+/// The newest version that is known to have this [`Printer`]. `ucx_info` calls it, but it is not a part of UCX's API.
+const NEWEST_PRINTER: (u32, u32) = (1, 23);
 
 impl std::fmt::Debug for Ucx {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -55,11 +67,20 @@ impl std::fmt::Debug for Ucx {
 ///
 /// # Thread rules
 ///
-/// Any thread may call this, any number of times. The first call does the work, while others wait. It changes the
-/// environment (`setenv`) and runs UCX's constructors. Rust's own `std::env` is synchronised with that. C code that
-/// calls `getenv` on another thread at the same time is not, and no lock could change that. So call this **early,
-/// before threads are started that run C code**. Child processes inherit the variables that it sets.
+/// Any thread may call this, any number of times. The first call does the work, while others wait. It adds variables to
+/// the environment and runs UCX's constructors. Other threads may read the environment meanwhile, also from C. If one of
+/// them sets a variable at the same moment, that change may be lost. Child processes inherit the variables.
 pub fn load() -> Result<&'static Ucx, &'static LoadError> {
+    static EXPORTED: Once = Once::new();
+    let ucx = load_for_own_contexts()?;
+    EXPORTED.call_once(|| environment::change(&ucx.modifiable, &[]));
+    Ok(ucx)
+}
+
+/// Like [`load`], but keeps the defaults out of the environment that `ucp_config_modify` can set. The caller applies
+/// [`Ucx::defaults_to_modify`] to each of its contexts.
+#[doc(hidden)]
+pub fn load_for_own_contexts() -> Result<&'static Ucx, &'static LoadError> {
     static UCX: OnceLock<Result<Ucx, LoadError>> = OnceLock::new();
     UCX.get_or_init(load_once).as_ref()
 }
@@ -75,20 +96,24 @@ fn load_once() -> Result<Ucx, LoadError> {
     if needs_memory_events(&library_file(choice.as_deref())) {
         defaults.retain(|default| default.name != "UCX_MEM_EVENTS");
     }
+    let mut ours = Vec::new();
     let settings = settings::apply(
         &defaults,
         &|name| std::env::var_os(name),
-        &mut |name, value| {
-            // SAFETY: Rust code reads the environment through std, which holds its lock here. For C code on other
-            // threads the rule stands in the documentation of `load`.
-            unsafe { std::env::set_var(name, value) }
-        },
+        &mut |name, value| ours.push((name, value)),
         was_in_process,
     );
-    let Opened { functions, version, path } =
-        open_and_resolve(choice.as_deref(), present.as_deref()).inspect_err(|_| take_back(&settings))?;
+    let is_for_contexts = |name| defaults.iter().any(|default| default.name == name && default.read == Read::Context);
+    let (later, early): (Vec<_>, Vec<_>) = ours.into_iter().partition(|(name, _)| is_for_contexts(*name));
+    environment::change(&early, &[]);
+    let take_back = || environment::change(&[], &early.iter().map(|(name, _)| *name).collect::<Vec<_>>());
+    let Opened { functions, version, path, printer } =
+        open_and_resolve(choice.as_deref(), present.as_deref()).inspect_err(|_| take_back())?;
+    let (modifiable, variables): (Vec<_>, Vec<_>) =
+        later.into_iter().partition(|(name, _)| settings::is_modifiable(name, version));
+    environment::change(&variables, &[]);
     let missing_optional = functions.missing_optional();
-    let ucx = Ucx { functions, version, path, was_in_process, settings, missing_optional };
+    let ucx = Ucx { functions, version, path, was_in_process, settings, modifiable, missing_optional, printer };
     if was_in_process {
         ucx.catch_up();
     }
@@ -126,6 +151,7 @@ struct Opened {
     functions: Functions,
     version: (u32, u32, u32),
     path: PathBuf,
+    printer: Option<Printer>,
 }
 
 /// Opens the library and looks up all functions.
@@ -147,17 +173,14 @@ fn open_and_resolve(choice: Option<&OsStr>, present: Option<&Path>) -> Result<Op
     if (version.0, version.1) < MINIMUM {
         return Err(LoadError::TooOld { found: version });
     }
+    let printer = lookup("ucs_config_parser_print_all_opts").zip(lookup("ucs_config_global_list"));
+    let printer = printer.filter(|_| (version.0, version.1) <= NEWEST_PRINTER).map(|(print, list)| {
+        // SAFETY: the function has this type in these versions.
+        (unsafe { core::mem::transmute::<*mut c_void, PrintAll>(print) }, list as usize)
+    });
     match Functions::resolve(&lookup) {
-        Ok(functions) => Ok(Opened { functions, version, path }),
+        Ok(functions) => Ok(Opened { functions, version, path, printer }),
         Err(names) => Err(LoadError::MissingSymbol { library: path, names }),
-    }
-}
-
-/// Removes the variables that [`settings::apply`] has added to the environment.
-fn take_back(settings: &[Setting]) {
-    for setting in settings.iter().filter(|setting| setting.source == Source::OurDefault) {
-        // SAFETY: as where it was set.
-        unsafe { std::env::remove_var(&setting.name) }
     }
 }
 
@@ -290,6 +313,27 @@ impl Ucx {
     /// user's.
     pub fn effective_defaults(&self) -> &[Setting] {
         &self.settings
+    }
+
+    /// The names and values of our defaults that are not in the environment. `ucp_config_modify` takes the names without
+    /// `UCX_`.
+    #[doc(hidden)]
+    pub fn defaults_to_modify(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
+        self.modifiable.iter().copied().filter(|(name, _)| std::env::var_os(name).is_none())
+    }
+
+    /// Prints the settings of UCX and of the modules that it has loaded, as `ucx_info -c` does. They are read from the
+    /// variables and lines of files that begin with `prefix`. Prints nothing if this version of UCX is unknown.
+    ///
+    /// # Safety
+    ///
+    /// `stream` is open, and no other thread makes UCX load a module meanwhile, as its first context does.
+    #[doc(hidden)]
+    pub unsafe fn print_settings(&self, stream: *mut libc::FILE, prefix: &CStr) {
+        if let Some((print, list)) = self.printer {
+            // SAFETY: by the contract; the list is UCX's own, and null stands for no filter.
+            unsafe { print(stream, prefix.as_ptr(), crate::UCS_CONFIG_PRINT_CONFIG, list as _, core::ptr::null()) };
+        }
     }
 
     /// The highest thread mode that the library supports (`UCS_THREAD_MODE_*`).

@@ -240,6 +240,13 @@ pub(crate) fn defaults(devices: Devices) -> Vec<Default> {
     all
 }
 
+/// Returns true if `ucp_config_modify` can replace this variable, which UCX reads when it makes a context. It always can for
+/// the settings of UCP itself. Before 1.17 it ignores the names of single transports, and before 1.21 every worker logs a
+/// warning about each setting whose transport it does not have.
+pub(crate) fn is_modifiable(name: &str, version: (u32, u32, u32)) -> bool {
+    name == "UCX_KEEPALIVE_INTERVAL" || version >= (1, 21, 0)
+}
+
 /// Decides the value of every setting. Keeps those that the user has set, and calls `set` with name and value for the
 /// others.
 ///
