@@ -9,6 +9,8 @@ pub(crate) struct Device {
     pub(crate) name: String,
     /// Whether the kernel emulates it on a network interface (Soft-RoCE).
     pub(crate) is_rxe: bool,
+    /// Whether it is Amazon's Elastic Fabric Adapter.
+    pub(crate) is_efa: bool,
     /// The NUMA node that it is attached to.
     pub(crate) node: Option<i64>,
     pub(crate) ports: Vec<Port>,
@@ -28,6 +30,12 @@ pub(crate) struct Port {
     pub(crate) gids: Vec<Gid>,
     /// The network interface under it.
     pub(crate) interface: Option<String>,
+}
+
+impl Port {
+    pub(crate) fn is_up(&self) -> bool {
+        self.state.starts_with("ACTIVE")
+    }
 }
 
 /// An address of a port.
@@ -52,6 +60,7 @@ pub(crate) fn of(machine: &Machine) -> Vec<Device> {
         Device {
             // Only a Soft-RoCE device has this file. It names the interface under it.
             is_rxe: machine.exists(&format!("{base}/parent")),
+            is_efa: machine.link(&format!("{base}/device/driver")).is_some_and(|driver| driver.ends_with("/efa")),
             node: machine.number(&format!("{base}/device/numa_node")).filter(|node| *node >= 0),
             ports: machine
                 .list(&format!("{base}/ports"))

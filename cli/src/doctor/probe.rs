@@ -150,7 +150,6 @@ pub(crate) fn answer(peer: Option<&str>, tls: &TlsArgs) -> Done {
     // A crash becomes a finding. It needs no core file.
     let limit = rustix::process::Rlimit { current: Some(0), maximum: Some(0) };
     let _ = rustix::process::setrlimit(rustix::process::Resource::Core, limit);
-    // Loading UCX changes the environment, so it must happen before other threads start.
     let report = ucx_report();
     let unusable = report.resources.as_ref().err().map(Reason::from);
     let facts = Facts {

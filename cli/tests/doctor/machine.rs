@@ -70,6 +70,16 @@ impl Machine {
         machine
     }
 
+    /// Adds a device with one port in this state, on the far socket.
+    pub(crate) fn add_device(&self, name: &str, driver: &str, link_layer: &str, state: &str) {
+        let base = format!("sys/class/infiniband/{name}");
+        self.write(&format!("{base}/ports/1/state"), &format!("{state}\n"));
+        self.write(&format!("{base}/ports/1/link_layer"), &format!("{link_layer}\n"));
+        self.write(&format!("{base}/device/numa_node"), "1\n");
+        let link = self.path(&format!("{base}/device/driver"));
+        std::os::unix::fs::symlink(format!("../../../bus/pci/drivers/{driver}"), link).expect("a link");
+    }
+
     pub(crate) fn path(&self, path: &str) -> PathBuf {
         self.root.path().join(path)
     }

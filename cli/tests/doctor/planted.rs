@@ -73,6 +73,43 @@ fn an_inactive_port_is_an_error_that_names_its_interface() {
     assert!(said.contains("mlx5_0:1 is DOWN") && said.contains("ip link set eth5 up"), "{said}");
 }
 
+#[track_caller]
+fn assert_passes(said: &Said) {
+    assert_eq!((said.code, said.count("warning")), (Some(0), 0), "{:?}", said.findings());
+}
+
+#[test]
+fn a_card_that_the_user_leaves_out_is_no_problem() {
+    let machine = Machine::new();
+    machine.add_device("mlx5_1", "mlx5_core", "Ethernet", "4: ACTIVE");
+    let mut command = machine.command();
+    command.env("UCX_NET_DEVICES", "mlx5_0:1");
+    assert_passes(&run(command));
+}
+
+#[test]
+fn a_port_without_a_cable_is_a_note_unless_the_user_names_it() {
+    let machine = Machine::new();
+    machine.add_device("mlx5_1", "mlx5_core", "Ethernet", "1: DOWN");
+    let said = machine.run();
+    assert_passes(&said);
+    assert!(said.expect("rdma-port", "info").contains("mlx5_1:1 is DOWN"));
+    let mut command = machine.command();
+    command.env("UCX_NET_DEVICES", "mlx5_0:1,mlx5_1:1");
+    run(command).expect("rdma-port", "warning");
+}
+
+#[test]
+fn efa_is_not_called_usable_although_ucx_has_transports_for_it() {
+    let mut machine = Machine::new();
+    machine.remove_all(DEVICE);
+    machine.add_device("rdmap16s27", "efa", "Unknown", "4: ACTIVE");
+    machine.ucx()["facts"]["resources"] = json!(["posix/memory", "srd/rdmap16s27:1", "ud_verbs/rdmap16s27:1"]);
+    let said = machine.run();
+    assert!(said.find("rdma-used", "ok").is_none(), "{:?}", said.findings());
+    assert!(said.expect("rdma-efa", "warning").contains("rdmap16s27"));
+}
+
 #[test]
 fn an_uninitialised_infiniband_port_needs_a_subnet_manager() {
     let said = plant("rdma-port", "error", |machine| {
@@ -217,9 +254,11 @@ fn a_crash_of_ucx_is_reported_with_its_last_error() {
 #[test]
 fn memory_events_must_stay_on_for_versions_that_crash_without() {
     let machine = Machine::new();
-    let mut command = machine.command();
-    command.env("UCX_MEM_EVENTS", "n");
-    run(command).expect("memory-events", "error");
+    for (name, value) in [("UCX_MEM_EVENTS", "n"), ("UCX_MEM_MMAP_HOOK_MODE", "none"), ("UCX_RCACHE_ENABLE", "n")] {
+        let mut command = machine.command();
+        command.env(name, value);
+        run(command).expect("memory-events", "error");
+    }
 }
 
 #[test]

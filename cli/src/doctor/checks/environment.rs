@@ -54,6 +54,7 @@ const KNOWN: &[&str] = &[
 pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     let mut found = ours(evidence);
     found.extend(unused(evidence));
+    found.extend(for_other_transports(evidence));
     let single = [peer_failure, keepalive, segments, memory_events, connecting, syn_count, log_level, aliases, conf];
     found.extend(single.iter().filter_map(|check| check(evidence)));
     found
@@ -97,12 +98,11 @@ fn unused(evidence: &Evidence<'_>) -> Vec<Finding> {
     let names = lists.flat_map(|list| list.split(','));
     // The list also has ucrpc's defaults for transports that this machine lacks. They are not the user's mistake.
     let names = names.map(str::trim).filter(|name| evidence.machine.env(name).is_some());
+    let names = names.filter(|name| !is_for_other_transport(evidence, name));
     let finding = |name: &str| {
         let nearest = nearest(name, KNOWN);
         if nearest.is_some_and(|(_, distance)| distance == 0) {
-            return Finding::info("unused", format!("UCX knows {name}, but does not use it here"))
-                .effect("the variable has no effect: its transport is not in use")
-                .fix(format!("unset {name}, or check UCX_TLS, UCX_NET_DEVICES and the device"));
+            return without_effect(name);
         }
         let fix = match nearest {
             Some((meant, distance)) if distance <= 2 => format!("did you mean {meant}? unset {name}"),
@@ -111,6 +111,35 @@ fn unused(evidence: &Evidence<'_>) -> Vec<Finding> {
         Finding::warning("misspelt", format!("UCX does not use {name}")).effect("the variable has no effect").fix(fix)
     };
     names.map(finding).collect()
+}
+
+/// Variables for transports that UCX does not have here. Its log does not list them, because ucrpc has made it read them all.
+fn for_other_transports(evidence: &Evidence<'_>) -> Vec<Finding> {
+    let names = evidence.machine.env_from("UCX_").map(|(name, _)| name);
+    names.filter(|name| is_for_other_transport(evidence, name)).map(without_effect).collect()
+}
+
+fn is_for_other_transport(evidence: &Evidence<'_>, name: &str) -> bool {
+    // The beginning of a variable's name, and those of the transports that read it.
+    const READERS: [(&str, &[&str]); 7] = [
+        ("UCX_TCP_", &["tcp"]),
+        ("UCX_POSIX_", &["posix"]),
+        ("UCX_SYSV_", &["sysv"]),
+        ("UCX_RC_", &["rc_", "dc_"]),
+        ("UCX_DC_", &["dc_"]),
+        ("UCX_UD_", &["ud_"]),
+        ("UCX_IB_", &["rc_", "dc_", "ud_", "srd"]),
+    ];
+    let Some(facts) = evidence.facts().filter(|facts| facts.unusable.is_none()) else { return false };
+    let has = |transport: &&str| facts.resources.iter().any(|resource| resource.starts_with(transport));
+    let readers = READERS.iter().find(|(prefix, _)| name.starts_with(prefix) && !name.starts_with("UCX_TCP_CM_"));
+    readers.is_some_and(|(_, transports)| !transports.iter().any(has))
+}
+
+fn without_effect(name: &str) -> Finding {
+    Finding::info("unused", format!("UCX does not use {name} here"))
+        .effect("the variable has no effect: its transport is not in use")
+        .fix(format!("unset {name}, or check UCX_TLS, UCX_NET_DEVICES and the device"))
 }
 
 fn peer_failure(evidence: &Evidence<'_>) -> Option<Finding> {
@@ -181,7 +210,9 @@ fn segments(evidence: &Evidence<'_>) -> Option<Finding> {
 }
 
 fn memory_events(evidence: &Evidence<'_>) -> Option<Finding> {
-    let (name, value) = evidence.env_of(&["UCX_MEM_EVENTS"]).filter(|(_, value)| is_no(value))?;
+    let is_off = |&(_, value): &(&str, &str)| is_no(value) || value.eq_ignore_ascii_case("none");
+    let names = ["UCX_MEM_EVENTS", "UCX_MEM_MMAP_HOOK_MODE", "UCX_RCACHE_ENABLE"];
+    let (name, value) = names.into_iter().filter_map(|name| Some((name, evidence.machine.env(name)?))).find(is_off)?;
     let version = evidence.library().map(|library| library.version);
     if version.is_some_and(|version| ((1, 16, 0)..(1, 22, 0)).contains(&version)) {
         return Some(

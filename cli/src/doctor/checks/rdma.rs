@@ -14,17 +14,50 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     found.extend(verbs(evidence));
     found.extend(cm(evidence));
     found.extend(soft_roce(evidence));
-    for device in evidence.devices {
-        found.extend(used(evidence, device));
-        found.extend(numa(evidence, device));
-        found.extend(pcie(evidence, device));
-        for port in &device.ports {
-            found.push(state(device, port));
-            found.extend(gids(evidence, device, port));
-            found.extend(mtu(evidence, device, port));
+    found.extend(efa(evidence));
+    let devices = || evidence.devices.iter().filter(|device| !device.is_efa);
+    let works = |device: &Device| !transports(evidence, device).is_empty() && device.ports.iter().any(Port::is_up);
+    // While one device works, the others are spare or meant for something else.
+    let has_rdma = devices().any(works);
+    for device in devices() {
+        let ports = || device.ports.iter().filter(|port| !has_rdma || is_chosen(evidence, device, port) != Some(false));
+        if has_rdma && ports().next().is_none() {
+            found.push(Finding::ok("rdma-used", format!("UCX_NET_DEVICES leaves {} out", device.name)));
+        }
+        if ports().any(Port::is_up) {
+            found.extend(used(evidence, device, has_rdma));
+            found.extend(numa(evidence, device));
+            found.extend(pcie(evidence, device));
+        }
+        for port in ports() {
+            found.push(state(evidence, device, port, has_rdma));
+            if port.is_up() {
+                found.extend(gids(evidence, device, port));
+                found.extend(mtu(evidence, device, port));
+            }
         }
     }
     found
+}
+
+/// Whether `UCX_NET_DEVICES` allows a port. `None` if it names no devices.
+fn is_chosen(evidence: &Evidence<'_>, device: &Device, port: &Port) -> Option<bool> {
+    let value = evidence.machine.env("UCX_NET_DEVICES").filter(|value| *value != "all")?;
+    let (excludes, list) = value.strip_prefix('^').map_or((false, value), |list| (true, list));
+    let name = format!("{}:{}", device.name, port.number);
+    let is_named = list.split(',').map(str::trim).any(|word| word == name || word == device.name);
+    // Newer versions of UCX take patterns, too.
+    let is_used = transports(evidence, device).iter().any(|resource| resource.ends_with(&format!("/{name}")));
+    Some(is_used || is_named != excludes)
+}
+
+fn efa(evidence: &Evidence<'_>) -> Option<Finding> {
+    let names: Vec<&str> = evidence.devices.iter().filter(|d| d.is_efa).map(|d| d.name.as_str()).collect();
+    (!names.is_empty()).then(|| {
+        Finding::warning("rdma-efa", format!("{}: ucrpc does not support Amazon's EFA", names.join(", ")))
+            .effect("auto:// does not use it. ucx:// may, and then a call after a pause takes hundreds of milliseconds")
+            .fix("use auto:// or tcp://; for ucx://, set UCX_TLS=^ib")
+    })
 }
 
 fn no_device(evidence: &Evidence<'_>) -> Finding {
@@ -77,9 +110,9 @@ fn cm(evidence: &Evidence<'_>) -> Option<Finding> {
     })
 }
 
-fn state(device: &Device, port: &Port) -> Finding {
+fn state(evidence: &Evidence<'_>, device: &Device, port: &Port, has_rdma: bool) -> Finding {
     let name = format!("{}:{}", device.name, port.number);
-    if port.state == "ACTIVE" {
+    if port.is_up() {
         return Finding::ok("rdma-port", format!("{name} is active, {}", port.rate));
     }
     let fix = match (&port.interface, port.is_ethernet) {
@@ -89,9 +122,15 @@ fn state(device: &Device, port: &Port) -> Finding {
         _ => "check the cable and the switch".to_owned(),
     };
     let state = if port.state.is_empty() { "in an unknown state" } else { &port.state };
-    Finding::error("rdma-port", format!("{name} is {state}"))
-        .effect("UCX does not use the port: traffic takes another device, or TCP")
-        .fix(fix)
+    let what = format!("{name} is {state}");
+    if !has_rdma {
+        return Finding::error("rdma-port", what)
+            .effect("no RDMA over this port: traffic between hosts uses TCP")
+            .fix(fix);
+    }
+    let is_named = is_chosen(evidence, device, port).is_some();
+    let finding = if is_named { Finding::warning("rdma-port", what) } else { Finding::info("rdma-port", what) };
+    finding.effect("connections use the other ports until it comes up").fix(format!("if it is meant to be used: {fix}"))
 }
 
 fn gids(evidence: &Evidence<'_>, device: &Device, port: &Port) -> Option<Finding> {
@@ -202,20 +241,29 @@ fn soft_roce(evidence: &Evidence<'_>) -> Vec<Finding> {
     found
 }
 
-/// Reports a device that UCX can use, and whether it does.
-fn used(evidence: &Evidence<'_>, device: &Device) -> Option<Finding> {
-    let facts = evidence.facts().filter(|facts| facts.unusable.is_none())?;
+/// The resources of UCX that are on a device.
+fn transports<'a>(evidence: &'a Evidence<'_>, device: &Device) -> Vec<&'a str> {
     let is_its = |resource: &&String| {
         let on = resource.split_once('/').map_or("", |(_, on)| on);
         on.split(':').next() == Some(device.name.as_str())
     };
-    let transports: Vec<&str> = facts.resources.iter().filter(is_its).map(String::as_str).collect();
+    evidence.facts().iter().flat_map(|facts| &facts.resources).filter(is_its).map(String::as_str).collect()
+}
+
+/// Reports a device that UCX can use, and whether it does.
+fn used(evidence: &Evidence<'_>, device: &Device, has_rdma: bool) -> Option<Finding> {
+    let facts = evidence.facts().filter(|facts| facts.unusable.is_none())?;
+    let transports = transports(evidence, device);
     if !transports.is_empty() {
         return Some(Finding::ok("rdma-used", format!("UCX can use {}", transports.join(", "))));
     }
     let plugins = facts.library.as_ref().map(|library| library.plugins.as_slice()).unwrap_or_default();
     let has_verbs = plugins.iter().any(|name| name == "ib" || name.starts_with("ib_"));
     let what = format!("UCX does not use {}", device.name);
+    if has_rdma {
+        let finding = Finding::info("rdma-used", what).effect("traffic between hosts takes the other RDMA devices");
+        return Some(finding.fix("if it is meant to be used, check UCX_TLS and the other findings about it"));
+    }
     let finding = if !has_verbs {
         Finding::error("rdma-used", format!("{what}: this build of UCX has no RDMA support (verbs)"))
             .fix("apt-get install libucx0, or set UCRPC_UCX_LIBRARY to the UCX of the device's vendor")
