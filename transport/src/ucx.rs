@@ -26,6 +26,8 @@ mod copying;
 mod endpoint;
 mod event;
 mod fifo_health;
+#[cfg(test)]
+mod hardware;
 mod ids;
 pub(crate) mod inspect;
 mod lanes;

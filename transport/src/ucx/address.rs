@@ -41,6 +41,14 @@ const SYS_DEVICE: u8 = 0x20;
 /// last byte say how to reach its memory.
 const POSIX: u16 = 0xd3a7;
 
+/// The same for "dc_mlx5". Its interface address has 5 bytes, and 2 more if the last of them has [`DC_FLUSH_KEY`]. That key
+/// comes with `UCP_FEATURE_RMA`, which a peer may use although we do not.
+const DC: u16 = 0x397e;
+const DC_FLUSH_KEY: u8 = 1 << 3;
+
+/// The flag in an address's header that says that the worker's name follows. UCX reads it whatever its own setting is.
+const DEBUG_INFO: u8 = 1;
+
 /// Checks the addresses of peers by comparing them with our own.
 #[derive(Debug, Default)]
 pub(super) struct Checker {
@@ -59,6 +67,7 @@ struct Shape {
 /// The format of a transport's part of an address.
 #[derive(Debug, PartialEq, Eq)]
 struct Interface {
+    /// Its length without optional parts.
     len: usize,
     /// How to reach a shared-memory segment. One way is a file under `/proc` that the peer names.
     way: Option<u8>,
@@ -67,7 +76,8 @@ struct Interface {
 impl Interface {
     fn of(entry: &Entry<'_>) -> Self {
         let way = entry.interface.last().filter(|_| entry.name == POSIX).map(|byte| byte & 0xf0);
-        Self { len: entry.interface.len(), way }
+        let has_key = entry.name == DC && entry.interface.get(4).is_some_and(|flags| flags & DC_FLUSH_KEY != 0);
+        Self { len: entry.interface.len() - if has_key { 2 } else { 0 }, way }
     }
 }
 
@@ -107,6 +117,11 @@ impl Checker {
             let Some((_, ours)) = own.transports.iter().find(|(name, _)| *name == entry.name) else { continue };
             if Interface::of(entry) != *ours {
                 return refuse("ucx worker address describes a transport in a wrong way");
+            }
+            if self.lanes == Lanes::Rdma && ib::lacks_lid(entry.device) {
+                let text =
+                    "one side has an rdma port without a LID, such as Amazon's EFA, which ucrpc does not support";
+                return Err(Error::new(ErrorKind::Unreachable, text));
             }
             if self.lanes == Lanes::Rdma && !(ib::is_sound(entry.device) && ib::is_ordinary(entry.interface)) {
                 return refuse("ucx worker address describes an rdma device in a wrong way");
@@ -169,7 +184,7 @@ fn parse(address: &[u8]) -> Option<Parsed<'_>> {
         }
         _ => return None,
     };
-    let (debug_info, uuid, client_id) = (flags & 1 != 0, flags & 2 != 0, flags & 4 != 0);
+    let (debug_info, uuid, client_id) = (flags & DEBUG_INFO != 0, flags & 2 != 0, flags & 4 != 0);
     if uuid || !at.extended {
         at.take(8)?;
     }
@@ -184,6 +199,7 @@ fn parse(address: &[u8]) -> Option<Parsed<'_>> {
     if *at.rest.first()? == 0xff {
         return None;
     }
+    let header = if at.extended { header } else { header & !(DEBUG_INFO << 4) };
     let mut parsed = Parsed { header, entries: Vec::new(), trailer: None };
     for _ in 0..MAX_DEVICES {
         if device(&mut at, &mut parsed)? {

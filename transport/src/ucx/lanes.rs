@@ -1,6 +1,6 @@
 //! Chooses the UCX transports for a context.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use ucx_sys::LoadError;
 
@@ -10,6 +10,10 @@ use crate::{config::Lanes, error::FallbackReason};
 const RDMA: [&str; 2] = ["rc", "ud"];
 /// A transport that only NVIDIA's adapters have.
 const DC: &str = "dc";
+
+/// The reason on a machine whose only RDMA devices are Amazon's. UCX gets no completion events from them, so
+/// a dispatcher that sleeps would not wake up for a message.
+const ONLY_EFA: &str = "this machine's rdma devices are Amazon's EFA, which ucrpc does not support";
 
 /// Whether UCX's name for a transport belongs to RDMA.
 pub(super) fn is_rdma(transport: &str) -> bool {
@@ -48,30 +52,47 @@ pub(super) fn rdma_only(root: &Path, user: Option<&str>) -> Result<String, Fallb
     if devices.is_empty() {
         return Err(FallbackReason::NoDevice("this machine has no rdma device".into()));
     }
-    let is_mlx5 = |device: &std::path::PathBuf| {
-        std::fs::read_link(device.join("device/driver")).is_ok_and(|driver| driver.ends_with("mlx5_core"))
+    let has_driver = |device: &PathBuf, name: &str| {
+        std::fs::read_link(device.join("device/driver")).is_ok_and(|driver| driver.ends_with(name))
     };
+    if devices.iter().all(|device| has_driver(device, "efa")) {
+        return Err(FallbackReason::NoDevice(ONLY_EFA.into()));
+    }
+    let has_mlx5 = devices.iter().any(|device| has_driver(device, "mlx5_core"));
     let mut families = RDMA.to_vec();
-    if devices.iter().any(is_mlx5) {
+    if has_mlx5 {
         families.push(DC);
     }
     let user = user.map(str::trim).filter(|value| !value.is_empty()).unwrap_or("all");
     let (without, list) = user.strip_prefix('^').map_or((false, user), |list| (true, list));
     let named: Vec<&str> = list.split(',').map(str::trim).collect();
-    let chosen = if without {
-        // Like in UCX, a name excludes the whole family: "ud" also stands for "ud_verbs".
-        let out = |family: &&str| named.iter().any(|name| name == family || *name == "ib" || *name == "all");
-        families.retain(|family| !out(family));
-        families
+    let chosen: Vec<String> = if without {
+        families.into_iter().filter_map(|family| remainder(family, has_mlx5, &named)).collect()
     } else if named.iter().any(|name| ["all", "ib"].contains(name)) {
-        families
+        families.into_iter().map(str::to_owned).collect()
     } else {
-        named.into_iter().filter(|name| families.contains(name) || is_rdma(name)).collect()
+        named.into_iter().filter(|name| families.contains(name) || is_rdma(name)).map(str::to_owned).collect()
     };
     if chosen.is_empty() {
         return Err(FallbackReason::NoDevice(format!("UCX_TLS={user} leaves no rdma transport").into()));
     }
     Ok(chosen.join(","))
+}
+
+/// UCX's name for what is left of a family of transports without those that are `excluded`. `rc` consists of `rc_verbs`, which
+/// is also called `rc_v`, and of `rc_mlx5` or `rc_x`. `dc` has only the second kind.
+fn remainder(family: &str, has_mlx5: bool, excluded: &[&str]) -> Option<String> {
+    let is_out = |endings: [&str; 2]| {
+        let is_it =
+            |name: &&str| name.strip_prefix(family).is_some_and(|rest| rest.is_empty() || endings.contains(&rest));
+        excluded.iter().any(|name| is_it(name) || ["ib", "all"].contains(name))
+    };
+    match (is_out(["_v", "_verbs"]), is_out(["_x", "_mlx5"])) {
+        (false, false) => Some(family.to_owned()),
+        (false, true) if family != DC => Some(format!("{family}_v")),
+        (true, false) if has_mlx5 => Some(format!("{family}_x")),
+        _ => None,
+    }
 }
 
 /// Checks whether this process can have these transports. For RDMA it only looks at the machine and loads nothing,
@@ -83,7 +104,7 @@ pub(crate) fn possible(lanes: Lanes) -> Result<(), FallbackReason> {
     match lanes {
         Lanes::Rdma if std::env::var_os("UCRPC_UCX_LIBRARY").is_some_and(|value| value == "none") => Err(disabled()),
         Lanes::Rdma => rdma_only(Path::new("/"), std::env::var("UCX_TLS").ok().as_deref()).map(drop),
-        Lanes::All => ucx_sys::load().map(drop).map_err(not_loaded),
+        Lanes::All => ucx_sys::load_for_own_contexts().map(drop).map_err(not_loaded),
     }
 }
 
@@ -100,16 +121,20 @@ fn disabled() -> FallbackReason {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{super::hardware::Machine, *};
 
-    fn chosen(device: Option<&str>, user: Option<&str>) -> Result<String, String> {
-        let root = tempfile::tempdir().expect("a folder");
-        if let Some(driver) = device {
-            let device = root.path().join("sys/class/infiniband/rocep1s0f0/device");
-            std::fs::create_dir_all(&device).expect("a folder");
-            std::os::unix::fs::symlink(format!("/sys/drivers/{driver}"), device.join("driver")).expect("a link");
+    fn chosen(driver: Option<&str>, user: Option<&str>) -> Result<String, String> {
+        let machine =
+            driver.into_iter().fold(Machine::without_cards(), |machine, name| machine.with("rocep1s0f0", name));
+        rdma_only(machine.root(), user).map_err(|reason| reason.to_string())
+    }
+
+    #[test]
+    fn efa_is_named_as_the_reason_whatever_the_user_chooses() {
+        for user in [None, Some("srd"), Some("ib"), Some("ud")] {
+            let reason = rdma_only(Machine::efa().root(), user).expect_err("it is not supported");
+            assert!(matches!(&reason, FallbackReason::NoDevice(text) if text.contains("EFA")), "{reason}");
         }
-        rdma_only(root.path(), user).map_err(|reason| reason.to_string())
     }
 
     #[test]
@@ -123,6 +148,9 @@ mod tests {
             ("mlx5_core", Some("^tcp,posix"), "rc,ud,dc"),
             ("rdma_rxe", Some("tcp,rc,self,sm"), "rc"),
             ("rdma_rxe", Some("ud_verbs"), "ud_verbs"),
+            ("rdma_rxe", Some("^rc_verbs"), "ud"),
+            ("mlx5_core", Some("^rc_verbs"), "rc_x,ud,dc"),
+            ("mlx5_core", Some("^rc_x,ud_mlx5,dc_mlx5"), "rc_v,ud_v"),
         ] {
             assert_eq!(chosen(Some(driver), user).as_deref(), Ok(expected), "{driver} {user:?}");
         }

@@ -46,6 +46,11 @@ pub(super) fn is_sound(address: &[u8]) -> bool {
     fields() == Some(true) && rest.is_empty()
 }
 
+/// Returns true if the port is neither RoCE nor has a LID. That is how UCX describes EFA.
+pub(super) fn lacks_lid(address: &[u8]) -> bool {
+    matches!(address, [flags, 0, 0, ..] if flags & ETHERNET == 0)
+}
+
 /// Whether an interface address names no queue pair (3 bytes), or one that programs use. The first two belong to the
 /// management of the network.
 pub(super) fn is_ordinary(interface: &[u8]) -> bool {

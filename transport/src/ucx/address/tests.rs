@@ -1,6 +1,6 @@
 use proptest::prelude::*;
 
-use super::*;
+use super::{super::hardware::*, *};
 
 /// An address with a header without options and identity, and one device with one transport.
 fn small(device: &[u8], interface: &[u8]) -> Vec<u8> {
@@ -72,6 +72,40 @@ fn rdma_device_addresses_are_checked() {
     let mut unknown = small(&[0, 7], &[1, 2, 3, 4]);
     unknown[9 + 2 + 2] = 0xcc;
     assert!(checker.check(&unknown).is_ok());
+}
+
+#[test]
+fn addresses_of_mlx5_cards_are_accepted() {
+    assert_eq!([checksum("posix"), checksum("dc_mlx5")], [POSIX, DC]);
+    for (what, address) in [
+        ("infiniband", worker_address(1, INFINIBAND_PORT, 1, MLX5)),
+        ("partitions", worker_address(8, PARTITIONED_PORT, 2, MLX5)),
+        ("bonds", worker_address(8, ROCE_PORT, 2, MLX5)),
+        ("most transports", worker_address(25, ROCE_PORT, 2, MLX5)),
+        ("most devices", worker_address(63, ROCE_PORT, 1, &MLX5[..2])),
+    ] {
+        let checked = Checker::new(&address, Lanes::Rdma).check(&address);
+        assert!(checked.is_ok(), "{what}: {checked:?}");
+    }
+}
+
+#[test]
+fn a_peer_with_one_sided_access_is_accepted() {
+    let [without, with] = [MLX5, MLX5_WITH_RMA].map(|transports| worker_address(1, ROCE_PORT, 1, transports));
+    assert!(Checker::new(&without, Lanes::Rdma).check(&with).is_ok());
+    assert!(Checker::new(&with, Lanes::Rdma).check(&without).is_ok());
+    // With the flag and without the key, UCX would read beyond the address of DC.
+    let mut cut = without.clone();
+    let flags = cut.len() - 3;
+    cut[flags] |= DC_FLUSH_KEY;
+    assert!(Checker::new(&without, Lanes::Rdma).check(&cut).is_err());
+}
+
+#[test]
+fn a_peer_with_efa_is_unreachable_and_violates_no_protocol() {
+    let own = worker_address(1, ROCE_PORT, 1, MLX5);
+    let error = Checker::new(&own, Lanes::Rdma).check(&worker_address(4, EFA_PORT, 1, EFA)).expect_err("no support");
+    assert!(error.kind() == ErrorKind::Unreachable && error.text().contains("EFA"), "{error}");
 }
 
 proptest! {
