@@ -14,6 +14,7 @@
 mod block_on;
 #[path = "../util/calls.rs"]
 mod calls;
+mod cards;
 mod connect;
 #[path = "../util/counters.rs"]
 mod counters;
@@ -45,6 +46,7 @@ mod relay;
 mod released;
 #[path = "../util/scale.rs"]
 mod scale;
+mod settings;
 mod suite;
 mod table;
 mod verbs;
@@ -82,9 +84,13 @@ fn main() -> ExitCode {
         trials.extend(verbs::trials());
         if far::two_guests() {
             trials.extend(guests::trials());
+        } else {
+            trials.extend(cards::trials());
+            trials.extend(released::over_verbs());
         }
     } else {
         trials.extend(negotiation::trials());
+        trials.extend(settings::trials());
         trials.extend(death::trials());
         trials.extend(leftovers::trials());
         trials.extend(halfway::trials());

@@ -201,7 +201,7 @@ fn falls_back(case: &Case) -> Outcome {
 }
 
 /// `auto://` goes on as TCP, works, and both sides say why.
-fn check_fallback(
+pub(crate) fn check_fallback(
     server: &mut Peer,
     client: &mut Peer,
     address: &str,
@@ -223,7 +223,7 @@ fn check_fallback(
     close(server, client, &opened);
 }
 
-fn close(server: &mut Peer, client: &mut Peer, opened: &Line) {
+pub(crate) fn close(server: &mut Peer, client: &mut Peer, opened: &Line) {
     client.say(&format!("close {}", opened.get("id")));
     assert_eq!(client.expect("closed").get("ok"), "true");
     client.expect("ended");
@@ -231,7 +231,7 @@ fn close(server: &mut Peer, client: &mut Peer, opened: &Line) {
 }
 
 /// `ucx://` to the same server is an error that names the reason, and comes in time.
-fn check_demand(server: &mut Peer, client: &mut Peer, address: &str, reason: &str) {
+pub(crate) fn check_demand(server: &mut Peer, client: &mut Peer, address: &str, reason: &str) {
     let line = client.ask(&format!("connect {}", address.replacen("auto://", "ucx://", 1)), "connected");
     assert_eq!(line.get("ok"), "false", "{line:?}");
     assert_eq!(line.get("kind"), "NoUcx", "{line:?}");
@@ -242,7 +242,7 @@ fn check_demand(server: &mut Peer, client: &mut Peer, address: &str, reason: &st
     assert!(!server.has_said("accepted"), "the server must not open what the client gave up");
 }
 
-fn finish(mut server: Peer, mut client: Peer) {
+pub(crate) fn finish(mut server: Peer, mut client: Peer) {
     client.check_balance();
     server.check_balance();
     client.quit();

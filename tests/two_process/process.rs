@@ -119,6 +119,8 @@ impl Peer {
     /// Starts one by another program, whose last argument is the peer's.
     pub(crate) fn start_by(by: &[&str], name: &'static str, env: Env<'_>) -> Self {
         let other = env.iter().find(|(key, _)| *key == PROGRAM).map(|(_, path)| PathBuf::from(path));
+        // A release's program can take this one's place in any test, to show what the test finds there.
+        let other = other.or_else(|| std::env::var_os(PROGRAM).map(PathBuf::from));
         let me = other.unwrap_or_else(|| std::env::current_exe().expect("own path"));
         let mut command = match by.split_first() {
             Some((program, arguments)) => {

@@ -12,6 +12,7 @@ use crate::{
     negotiation::NO_UCX,
     process::{Env, PROGRAM, Peer, SHARED_MEMORY, SOON},
     suite::{self, Path, here},
+    verbs,
 };
 
 /// The name of a peer that runs [`program`].
@@ -57,11 +58,22 @@ fn suites(release: &Release) -> Vec<Trial> {
         here("auto-shm", "auto", &[NO_UCX, (SHARED_MEMORY, "1")], "shared memory"),
         here("auto-ucx", "auto", &[("UCX_TLS", "tcp")], "tcp/"),
     ];
+    both_ways("released", release, &paths)
+}
+
+/// The suite over RC, in a guest. `auto://` has a UCX context of its own there, with other settings to agree on.
+pub(crate) fn over_verbs() -> Vec<Trial> {
+    let path = Path { listen: format!("auto://{}", verbs::SERVER), ..verbs::path(&verbs::BACKENDS[0]) };
+    let trials = RELEASES.iter().flat_map(|release| both_ways("verbs/released", release, std::slice::from_ref(&path)));
+    trials.map(|trial| trial.with_ignored_flag(true)).collect()
+}
+
+fn both_ways(room: &str, release: &Release, paths: &[Path]) -> Vec<Trial> {
     let both = |path: &Path| {
         let (mut from, mut to) = (path.clone(), path.clone());
         from.client.push((PROGRAM, release.peer));
         to.server.push((PROGRAM, release.peer));
-        let room = |direction| format!("released/{}/{direction}", release.commit);
+        let room = |direction| format!("{room}/{}/{direction}", release.commit);
         [suite::trials_over(&room("is-client"), &from), suite::trials_over(&room("is-server"), &to)]
     };
     let trials = paths.iter().flat_map(both).flatten();

@@ -38,7 +38,7 @@ pub(crate) const BACKENDS: &[Verbs] = &[
 ];
 
 /// The server's device.
-const ON_RXE0: (&str, &str) = ("UCX_NET_DEVICES", "rxe0:1");
+pub(crate) const ON_RXE0: (&str, &str) = ("UCX_NET_DEVICES", "rxe0:1");
 
 /// The client's interface and device.
 pub(crate) fn own() -> (&'static str, &'static str) {
@@ -51,7 +51,7 @@ pub(crate) fn on_own() -> (&'static str, &'static str) {
 }
 
 /// The path of the suites' tests: from one end of the link to the other.
-fn path(backend: &Verbs) -> suite::Path {
+pub(crate) fn path(backend: &Verbs) -> suite::Path {
     suite::Path {
         name: backend.name,
         listen: format!("ucx://{SERVER}"),

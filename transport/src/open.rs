@@ -42,7 +42,7 @@ use crate::{
     open::{
         detect::Detected,
         invite::TcpSocket,
-        offer::{Challenged, Shown},
+        offer::{Challenged, Shown, Starting},
         prove::{connect, unusable},
         share::Sharing,
         terms::{Terms, local},
@@ -82,6 +82,10 @@ pub(crate) enum Stage {
     Greeting,
     /// The accepting side can use UCX, and waits for the client to prove that it has the key.
     Challenged(Box<Challenged>),
+    /// The peer has proved that it has the key, and this side's UCX worker is being started.
+    Starting(Box<Starting>),
+    /// The same before dialling through UCX's connection manager.
+    StartingCm,
     /// The dialling side has sent its UCX worker address, and waits for the server's answer.
     Shown(Box<Shown>),
     /// Both sides have agreed on UCX and are testing the path.
@@ -352,7 +356,7 @@ impl Opening {
             }
             (Role::Accept, Stage::Greeting, Message::ClientHello(hello)) => self.on_hello(core, io, &hello, bytes),
             (Role::Accept, Stage::Challenged(_), Message::Response(response)) => {
-                self.on_response(core, io, &response, bytes)
+                self.on_response(core, io, response, bytes)
             }
             (Role::Accept, Stage::Challenged(_), Message::Fallback(fallback)) => self.on_declined(core, io, &fallback),
             (Role::Accept, Stage::Invited(_), Message::Fallback(fallback)) => self.on_return(core, io, &fallback),
@@ -401,10 +405,15 @@ impl Opening {
         }
     }
 
-    /// Continues an accepting side that had postponed its answer to the hello.
+    /// Continues an opening that waits for a UCX worker.
     pub(crate) fn go_on(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<Step> {
         match (self.role, &self.stage) {
             (Role::Accept, Stage::Challenged(_)) => self.on_bytes(core, io),
+            (_, Stage::Starting(_)) => self.ask_for_worker(core, io),
+            (_, Stage::StartingCm) => {
+                self.stage = Stage::Greeting;
+                self.dial_cm(core, io)
+            }
             _ => Ok(Step::Wait),
         }
     }

@@ -36,7 +36,9 @@ mod op;
 mod ports;
 mod queues;
 mod registry;
+mod settings;
 mod sockets;
+mod start;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -50,7 +52,9 @@ pub(crate) use ids::{EndpointId, WorkerId};
 pub(crate) use lanes::possible;
 pub(crate) use lent::Rendezvous;
 pub(crate) use op::{Mode, Payload, Sent};
+pub(crate) use ports::Fit;
 pub(crate) use sockets::{bytes_sent, nothing_arrived, unanswered};
+pub(crate) use start::Start;
 pub(crate) use worker::{Armed, OnlyClosing, Worker, parked_workers};
 
 /// Largest AM header to send or accept, bytes. A worker may send less: see [`Worker::max_header`].

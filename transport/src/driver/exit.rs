@@ -89,6 +89,8 @@ impl Core {
                 }
             }
         });
+        // A thread that starts a worker must have left UCX before UCX's own cleanup runs.
+        self.io.finish_starts(PATIENCE);
         shared.farewell.reach(Stage::Running);
     }
 

@@ -46,6 +46,13 @@ impl Core {
         self.close_spares();
     }
 
+    /// Takes a worker from the thread that has started it, and resumes the openings that need it.
+    #[cold]
+    pub(crate) fn on_worker_started(&mut self) {
+        self.io.finish_starts(Duration::ZERO);
+        self.go_on_opening();
+    }
+
     /// Resumes the openings that were waiting.
     #[cold]
     fn go_on_opening(&mut self) {
@@ -107,7 +114,8 @@ impl Core {
     fn look_after_retired(&mut self) {
         let now = self.io.now;
         for index in (0..self.io.retired.len()).rev() {
-            let engine = &mut self.io.retired[index];
+            // Moving listeners can recall a worker.
+            let Some(engine) = self.io.retired.get_mut(index) else { continue };
             engine.hasten_closing(now, false);
             let listens = engine.worker.listens();
             let (dead, over, id) = (engine.is_blocked(now, DEAD), engine.is_over(now), engine.worker.id());

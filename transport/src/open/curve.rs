@@ -1,6 +1,6 @@
 //! Opens `ucx+cm://` connections, with the two hello messages of Curve's protocol.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, task::Poll};
 
 use crate::{
     Error, ErrorKind, Result,
@@ -22,7 +22,11 @@ const FIRST: u64 = 0;
 impl Opening {
     /// Dials the next address through UCX.
     pub(crate) fn dial_cm(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<Step> {
-        let worker = io.worker_for_new(Lanes::All).map_err(|reason| negotiate::no_ucx(&reason))?;
+        let Poll::Ready(worker) = io.worker_for_new(Lanes::All) else {
+            self.stage = Stage::StartingCm;
+            return Ok(Step::Wait);
+        };
+        let worker = worker.map_err(|reason| negotiate::no_ucx(&reason))?;
         let Some(address) = self.more.pop_front() else {
             return Err(Error::new(ErrorKind::Unreachable, "the name has no further address"));
         };

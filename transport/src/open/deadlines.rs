@@ -18,6 +18,7 @@ impl Opening {
     pub(crate) fn next_deadline(&self) -> Instant {
         match &self.stage {
             Stage::Proving { deadline, .. } if self.role == Role::Dial => self.deadline.min(*deadline),
+            Stage::Starting(starting) => starting.until.map_or(self.deadline, |at| self.deadline.min(at)),
             _ if self.may_dial_another() => self.deadline.min(self.next_try),
             Stage::Greeting => self.plain_at.map_or(self.deadline, |at| self.deadline.min(at)),
             _ => self.deadline,
@@ -35,6 +36,9 @@ impl Opening {
             let (limit, step) = (limit.unwrap_or_default().max(core.config.connect_timeout).as_millis(), self.step());
             let text = format!("opening the connection took longer than {limit} ms (`connect_timeout`), while {step}");
             return Err(Error::new(ErrorKind::TimedOut, text).at(self.slowest()));
+        }
+        if matches!(self.stage, Stage::Starting(_)) {
+            return self.ask_for_worker(core, io);
         }
         if self.may_dial_another() && io.now >= self.next_try {
             self.keep_slow();
@@ -59,7 +63,7 @@ impl Opening {
         let has_begun = match self.stage {
             Stage::Greeting => self.role == Role::Dial,
             Stage::Challenged(_) | Stage::Shown(_) | Stage::Proving { .. } | Stage::FallingBack { .. } => true,
-            Stage::Sharing(_) => true,
+            Stage::Sharing(_) | Stage::Starting(_) => true,
             _ => false,
         };
         let is_lost = self.stream.as_ref().is_some_and(|stream| crate::ucx::unanswered(&**stream).is_some());
@@ -92,6 +96,7 @@ impl Opening {
             Stage::Greeting if self.role == Role::Accept => "waiting for the client's first message",
             Stage::Greeting | Stage::Cm { .. } | Stage::Done => "waiting for an answer to the hello",
             Stage::Invited(_) | Stage::Sharing(_) => "setting up shared memory",
+            Stage::Starting(_) | Stage::StartingCm => "starting ucx",
             Stage::Challenged(_) | Stage::Shown(_) => "waiting for the peer to start ucx",
             Stage::Proving { .. } | Stage::FallingBack { .. } => "testing the path over ucx",
         }

@@ -8,7 +8,13 @@
 //!   checks the MAC  ◀──────── Accept(worker address) ──
 //! ```
 //!
-//! If either side can't continue, it says why, and the connection opens over TCP.
+//! If either side can't continue, it says why, and the connection opens over TCP. That includes a side whose UCX takes too long
+//! to start. The start goes on, and serves later connections.
+
+use std::{
+    task::Poll,
+    time::{Duration, Instant},
+};
 
 use crate::{
     Error, ErrorKind, FallbackReason, Result,
@@ -24,7 +30,13 @@ use crate::{
         hello::{Accept, Challenge, ClientHello, Fallback, Message, Response, Transport, UcxInfo, Want},
         negotiate::{self, Answer, Policy, Verdict},
     },
+    ucx::WorkerId,
 };
+
+/// The longest wait for a worker on a connection whose deadline stretches for a paused peer. Streams wait for that connection.
+const PATIENCE: Duration = Duration::from_secs(15);
+
+const STILL_STARTING: &str = "ucx is still starting: later connections will use it";
 
 /// The state after sending a Challenge.
 pub(crate) struct Challenged {
@@ -33,6 +45,23 @@ pub(crate) struct Challenged {
     want: Want,
     terms: Terms,
 }
+
+/// The state while this side's worker is being started.
+pub(crate) struct Starting {
+    lanes: Lanes,
+    /// When to go on over TCP, if both sides allow that.
+    pub(crate) until: Option<Instant>,
+    owed: Owed,
+}
+
+/// The message that needs the worker's address.
+enum Owed {
+    Response(Transcript),
+    Accept(Challenged, Response),
+}
+
+/// A worker with its description, or why there is none.
+type Ours = Result<(WorkerId, UcxInfo), FallbackReason>;
 
 /// The state after sending our worker address to the server.
 pub(crate) struct Shown {
@@ -70,11 +99,46 @@ impl Opening {
     ) -> Result<Step> {
         let trust = negotiate::accept_challenge(&self.local(core, io), challenge)?;
         let mut transcript = self.transcript(&trust, &self.hello);
-        let genuine = transcript.verify(bytes);
-        let shown = if genuine { ucx_info(io, challenge.lanes) } else { Err(self.wrong_mac()) };
-        match shown {
-            Ok(ours) => {
-                self.engine = Some(io.worker(challenge.lanes).map_err(|reason| negotiate::no_ucx(&reason))?.id());
+        if !transcript.verify(bytes) {
+            return self.send_response(transcript, Err(self.wrong_mac()));
+        }
+        self.need_worker(core, io, challenge.lanes, Owed::Response(transcript))
+    }
+
+    /// Sends what is `owed` as soon as there is a worker. This side waits for half of the time that the opening has left, which
+    /// leaves time for the other side's start and for the proof.
+    fn need_worker(&mut self, core: &mut ConnCore, io: &mut Io, lanes: Lanes, owed: Owed) -> Result<Step> {
+        let peer_insists = matches!(&owed, Owed::Accept(challenged, _) if challenged.want == Want::Ucx);
+        let wait = match core.config.paused_connect_timeout {
+            Some(limit) => PATIENCE.min(limit.max(core.config.connect_timeout) / 2),
+            None => self.deadline.saturating_duration_since(io.now) / 2,
+        };
+        let until = (self.policy != Policy::UcxRequired && !peer_insists).then(|| io.after(wait));
+        (self.stage, self.plain_at) = (Stage::Starting(Box::new(Starting { lanes, until, owed })), None);
+        self.ask_for_worker(core, io)
+    }
+
+    /// Goes on if the worker has started, has failed, or has taken too long.
+    pub(crate) fn ask_for_worker(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<Step> {
+        let Stage::Starting(starting) = &self.stage else { return Ok(Step::Wait) };
+        let is_late = starting.until.is_some_and(|until| io.now >= until);
+        let ours = match io.worker_for_new(starting.lanes) {
+            Poll::Ready(worker) => worker.and_then(|worker| Ok((worker.id(), ucx_info(worker)?))),
+            Poll::Pending if is_late => Err(FallbackReason::Failed(STILL_STARTING.into())),
+            Poll::Pending => return Ok(Step::Wait),
+        };
+        let Stage::Starting(starting) = std::mem::replace(&mut self.stage, Stage::Done) else { return Ok(Step::Wait) };
+        match starting.owed {
+            Owed::Response(transcript) => self.send_response(transcript, ours),
+            Owed::Accept(challenged, response) => self.send_accept(core, io, challenged, &response, ours),
+        }
+    }
+
+    fn send_response(&mut self, mut transcript: Transcript, ours: Ours) -> Result<Step> {
+        self.stage = Stage::Greeting;
+        match ours {
+            Ok((worker, ours)) => {
+                self.engine = Some(worker);
                 let response = Response { ucx: ours.clone(), least_endpoint: self.least_endpoint };
                 self.say_bytes(&transcript.seal(&Message::Response(response)))?;
                 self.stage = Stage::Shown(Box::new(Shown { transcript, ours }));
@@ -94,22 +158,32 @@ impl Opening {
         &mut self,
         core: &mut ConnCore,
         io: &mut Io,
-        response: &Response,
+        response: Response,
         bytes: &[u8],
     ) -> Result<Step> {
-        let Stage::Challenged(challenged) = std::mem::replace(&mut self.stage, Stage::Done) else {
+        let Stage::Challenged(mut challenged) = std::mem::replace(&mut self.stage, Stage::Done) else {
             return Ok(Step::Wait);
         };
-        let Challenged { mut transcript, lanes, want, terms } = *challenged;
-        let matched = if transcript.verify(bytes) {
-            ucx_info(io, lanes).and_then(|ours| {
-                negotiate::compatible(&ours, &response.ucx)?;
-                let (ep, number) = connect_back(core, io, lanes, response)?;
-                Ok((ours, ep, number))
-            })
-        } else {
-            Err(self.wrong_mac())
-        };
+        if !challenged.transcript.verify(bytes) {
+            return self.without_ucx(core, io, challenged.want, challenged.terms, self.wrong_mac());
+        }
+        self.need_worker(core, io, challenged.lanes, Owed::Accept(*challenged, response))
+    }
+
+    fn send_accept(
+        &mut self,
+        core: &mut ConnCore,
+        io: &mut Io,
+        challenged: Challenged,
+        response: &Response,
+        ours: Ours,
+    ) -> Result<Step> {
+        let Challenged { mut transcript, want, terms, .. } = challenged;
+        let matched = ours.and_then(|(worker, ours)| {
+            negotiate::compatible(&ours, &response.ucx)?;
+            let (ep, number) = connect_back(core, io, worker, response)?;
+            Ok((ours, ep, number))
+        });
         match matched {
             Ok((ours, ep, number)) => {
                 self.engine = Some(ep.worker());

@@ -3,7 +3,6 @@
 
 use crate::{
     Error, ErrorKind, FallbackReason, Result,
-    config::Lanes,
     link::{
         Link,
         core::ConnCore,
@@ -183,10 +182,10 @@ pub(crate) fn connect(
 pub(crate) fn connect_back(
     core: &ConnCore,
     io: &mut Io,
-    lanes: Lanes,
+    worker: WorkerId,
     client: &Response,
 ) -> Result<(EndpointId, u16), FallbackReason> {
-    let engine = io.current_engine(lanes)?;
+    let engine = io.engine(worker).ok_or_else(|| unusable(&ucx::gone()))?;
     let made = engine.pairing.accept(&mut engine.worker, &client.ucx.worker_address, client.least_endpoint);
     let (ep, number) = made.map_err(|error| unusable(&error))?;
     io.own_endpoint(ep, core.key);

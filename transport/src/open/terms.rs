@@ -94,10 +94,9 @@ fn ability(config: &DispatcherConfig, policy: Policy, peer: Option<IpAddr>) -> R
     Ok(Ability { lanes, key, open })
 }
 
-/// The description of this side's UCX worker, for the peer. Starts the worker if necessary.
-pub(crate) fn ucx_info(io: &mut Io, lanes: Lanes) -> Result<UcxInfo, FallbackReason> {
-    let worker_address = io.worker_for_new(lanes)?.address().to_vec();
-    let context = ucx::Context::get(lanes).map_err(Clone::clone)?;
+/// The description of this side's UCX worker, for the peer.
+pub(crate) fn ucx_info(worker: &ucx::Worker) -> Result<UcxInfo, FallbackReason> {
+    let (worker_address, context) = (worker.address().to_vec(), worker.context());
     let (major, minor, patch) = context.version();
     let part = |n: u32| u16::try_from(n).unwrap_or(u16::MAX);
     let info = UcxInfo {

@@ -12,8 +12,10 @@
 //!
 //! Both sides need the same error handling mode. Different FIFO or segment sizes for shared memory make UCX hang or
 //! abort. Different segment sizes for tcp, rc and ud corrupt memory, because UCX assumes that the receiver accepts
-//! segments of the sender's size. The code that fills [`UcxInfo`] hashes these settings into `fingerprint` and prints
-//! them into `settings`. This module compares the fingerprints, and the numbers of rails if both texts name them.
+//! segments of the sender's size. The code that fills [`UcxInfo`] hashes these settings, as they were written, into
+//! `fingerprint`, and prints them into `settings`. Unless they are the defaults, that text also has a hash of the values that
+//! UCX uses. This module compares those hashes if it can, otherwise the fingerprints, and the numbers of rails if both texts
+//! name them.
 //!
 //! # Who may use UCX
 //!
@@ -379,10 +381,26 @@ pub fn compatible(ours: &UcxInfo, theirs: &UcxInfo) -> Result<(), FallbackReason
     if minor(ours) != minor(theirs) {
         return Err(FallbackReason::VersionMismatch { ours: version(ours), theirs: version(theirs) });
     }
-    if ours.fingerprint != theirs.fingerprint || rails(ours).zip(rails(theirs)).any(|(ours, theirs)| ours != theirs) {
+    if !use_the_same(ours, theirs) || rails(ours).zip(rails(theirs)).any(|(ours, theirs)| ours != theirs) {
         return Err(FallbackReason::SettingsMismatch { ours: settings(ours), theirs: settings(theirs) });
     }
     Ok(())
+}
+
+/// A side without the word `uses=` has the default settings, whose hash is its fingerprint, or is a release that does not know
+/// the word.
+fn use_the_same(ours: &UcxInfo, theirs: &UcxInfo) -> bool {
+    let uses = |info: &UcxInfo| {
+        info.settings.split(' ').find_map(|word| u64::from_str_radix(word.strip_prefix("uses=")?, 16).ok())
+    };
+    match (uses(ours), uses(theirs)) {
+        (Some(ours), Some(theirs)) => ours == theirs,
+        (here, there) => {
+            ours.fingerprint == theirs.fingerprint
+                || here == Some(theirs.fingerprint)
+                || there == Some(ours.fingerprint)
+        }
+    }
 }
 
 fn rails(info: &UcxInfo) -> impl Iterator<Item = &str> {

@@ -44,6 +44,8 @@ pub(crate) enum Command {
     Adopt { listener: Arc<ListenerShared>, stream: tcp::Stream, ahead: Bytes, placed: Placed },
     /// Go on opening a connection, because a step of its TLS handshake is done.
     Handshake { connection: Key },
+    /// Take the UCX worker that another thread has started.
+    WorkerStarted,
     /// Watch the new readiness pipes of a connection.
     Pipe { shared: Arc<connection::Shared> },
     /// Fetch or refuse an announced body.
@@ -75,6 +77,7 @@ impl Command {
             | Self::MakeWay { .. }
             | Self::GiveWay { .. }
             | Self::Handshake { .. }
+            | Self::WorkerStarted
             | Self::Pipe { .. }
             | Self::CancelSleep(_)
             | Self::Exit

@@ -12,7 +12,6 @@ use socket2::SockAddr;
 use ucx_sys::{self as sys, ucp_conn_request_h, ucp_listener_h};
 
 use super::{
-    context::check_for_strangers,
     event::Event,
     ids::{EndpointId, WorkerId},
     lent::Ticket,
@@ -133,7 +132,7 @@ impl Worker {
     /// # Errors
     /// Errors that UCX reports: the address is in use or not local, or `tcp` is not among the transports.
     pub(crate) fn listen_cm(&mut self, addr: SocketAddr) -> Result<CmListener, Error> {
-        check_for_strangers()?;
+        self.context().for_strangers.clone()?;
         let core = self.core();
         let index = core.listeners.borrow().list.len();
         let listener = Listener { core: self.core_ptr(), index, handle: Cell::new(ptr::null_mut()) };
@@ -232,7 +231,7 @@ impl Worker {
     /// # Errors
     /// Errors that UCX reports at once, such as [`ErrorKind::Unreachable`].
     pub(crate) fn connect_cm(&mut self, addr: SocketAddr) -> Result<EndpointId, Error> {
-        check_for_strangers()?;
+        self.context().for_strangers.clone()?;
         let addr = SockAddr::from(addr);
         self.create("dialling with ucx", true, |params| {
             params.field_mask |= u64::from(sys::UCP_EP_PARAM_FIELD_SOCK_ADDR | sys::UCP_EP_PARAM_FIELD_FLAGS);

@@ -1,4 +1,5 @@
-//! The settings in UCX's files, which matter to a peer as much as variables do.
+//! The settings that the user has written into variables and UCX's files. They decide what ucrpc leaves alone when it makes a
+//! context. Afterwards, UCX can say which values it uses.
 
 use std::{
     collections::BTreeMap,
@@ -8,10 +9,22 @@ use std::{
 /// The name of all these files.
 const FILE: &str = "ucx.conf";
 
-/// Reads the settings that `library` finds in its files. A variable of the same name takes precedence.
-pub(super) fn settings(library: &Path) -> BTreeMap<String, String> {
+/// Where UCX looks for its own file, seen from the folder of its libraries.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum OwnFile {
+    /// `../etc`, up to UCX 1.16. The releases of ucrpc look there with every version.
+    InEtc,
+    /// `../etc/ucx`.
+    InEtcUcx,
+}
+
+/// Reads the settings that are written in the variables, and in the files that `library` finds. A variable takes precedence.
+pub(super) fn written(library: &Path, own: OwnFile) -> BTreeMap<String, String> {
     let folder = |name| std::env::var_os(name).map(PathBuf::from);
-    let next_to_library = library.parent().map(|folder| folder.join("../etc"));
+    let next_to_library = library.parent().map(|folder| match own {
+        OwnFile::InEtc => folder.join("../etc"),
+        OwnFile::InEtcUcx => folder.join("../etc/ucx"),
+    });
     // In UCX's order: a later file replaces what an earlier one says.
     let folders = [
         Some(PathBuf::from("/etc/ucx")),
@@ -21,7 +34,10 @@ pub(super) fn settings(library: &Path) -> BTreeMap<String, String> {
         Some(PathBuf::from(".")),
     ];
     let texts = folders.into_iter().flatten().filter_map(|folder| std::fs::read_to_string(folder.join(FILE)).ok());
-    texts.flat_map(|text| text.lines().filter_map(setting).collect::<Vec<_>>()).collect()
+    let variables = std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.to_string_lossy().into_owned())));
+    let lines = texts.flat_map(|text| text.lines().filter_map(setting).collect::<Vec<_>>());
+    lines.chain(variables.filter(|(name, _)| name.starts_with("UCX_"))).collect()
 }
 
 /// Parses a line. UCX may skip some sections on this machine. They count here, because a needless connection over TCP does

@@ -80,37 +80,26 @@ pub struct UcxReport {
 
 /// Reports the state of UCX. Loads and starts it if that has not happened yet.
 ///
-/// Use this for diagnosis: it reads the library's file and takes milliseconds. Loading UCX changes the environment of
-/// the process, like the first connection over UCX does. So call it early, before other threads run C code.
+/// Use this for diagnosis: it reads the library's file and opens the devices, which can take seconds. Loading UCX adds variables
+/// to the environment of the process, like the first connection over UCX does.
 pub fn ucx_report() -> UcxReport {
-    report(sys::load().map(library).map_err(|_| reason()), Context::get(Lanes::All))
+    report(sys::load_for_own_contexts().map(library).map_err(lanes::not_loaded), Context::get(Lanes::All))
 }
 
 /// Reports the state of UCX without loading or starting it. `None` if nothing has used it yet, although it may work.
 pub fn ucx_report_so_far() -> Option<UcxReport> {
     let made = [Lanes::Rdma, Lanes::All].map(Context::made);
-    if let Some(context) = made.iter().flatten().find_map(|context| context.ok()) {
+    if let Some(&context) = made.iter().flatten().flatten().next() {
         return Some(report(Ok(library(context.ucx)), Ok(context)));
     }
-    let refused = made.into_iter().flatten().find_map(Result::err).cloned();
+    let refused = made.into_iter().flatten().find_map(Result::err);
     let refused = refused.or_else(|| lanes::possible(Lanes::Rdma).err())?;
-    Some(report(Err(refused.clone()), Err(&refused)))
+    Some(report(Err(refused.clone()), Err(refused)))
 }
 
-fn report(library: Result<UcxLibrary, FallbackReason>, context: Result<&Context, &FallbackReason>) -> UcxReport {
-    let (resources, must_agree) = match context {
-        Ok(context) => (Ok(resources_of(context.ucx, context.handle)), context.settings().to_owned()),
-        Err(reason) => (Err(reason.clone()), String::new()),
-    };
-    UcxReport { library, resources, must_agree }
-}
-
-/// Why the library is not available. The context has the same reason, as a [`FallbackReason`].
-fn reason() -> FallbackReason {
-    match Context::get(Lanes::All) {
-        Err(reason) => reason.clone(),
-        Ok(_) => FallbackReason::NoLibrary("it was not loaded".into()),
-    }
+fn report(library: Result<UcxLibrary, FallbackReason>, context: Result<&Context, FallbackReason>) -> UcxReport {
+    let must_agree = context.as_ref().map_or("", |context| context.settings()).to_owned();
+    UcxReport { library, resources: context.map(|context| context.resources.clone()), must_agree }
 }
 
 fn library(ucx: &'static sys::Ucx) -> UcxLibrary {

@@ -32,8 +32,7 @@ use super::{
     status,
 };
 use crate::{
-    config::Lanes,
-    error::{Error, ErrorKind},
+    error::Error,
     memory::{Pool, locked::Charge},
 };
 
@@ -147,23 +146,22 @@ pub(crate) struct Worker {
 
 impl Worker {
     #[cfg(test)]
-    pub(crate) fn new(lanes: Lanes) -> Result<Self, Error> {
-        Self::for_threads(lanes, false)
+    pub(crate) fn new(lanes: crate::config::Lanes) -> Result<Self, Error> {
+        Self::in_context(Context::get(lanes).expect("this test needs UCX"))
     }
 
-    /// Makes a worker in the process's context for `lanes`. If it `moves`, any thread may own it, one after the other. Every
-    /// build of UCX supports that mode, and takes no lock for it.
+    /// Makes a worker. Any thread may own it, one after the other. Every build of UCX supports that mode, and takes no lock
+    /// for it.
     ///
     /// # Errors
-    /// [`ErrorKind::NoUcx`] if UCX is not available, [`ErrorKind::Limit`] if the process may not lock the worker's
-    /// memory, or an error that UCX reports (file descriptors, shared memory).
-    pub(crate) fn for_threads(lanes: Lanes, moves: bool) -> Result<Self, Error> {
-        let context = Context::get(lanes).map_err(|reason| Error::new(ErrorKind::NoUcx, reason.to_string()))?;
+    /// [`crate::ErrorKind::Limit`] if the process may not lock the worker's memory, or an error that UCX reports (file
+    /// descriptors, shared memory).
+    pub(super) fn in_context(context: &'static Context) -> Result<Self, Error> {
         let (ucx, locked) = (context.ucx, context.registry().map_or(Ok(None), Registry::reserve_worker)?);
         // SAFETY: integers and pointers: zero is valid.
         let mut params: sys::ucp_worker_params_t = unsafe { mem::zeroed() };
         params.field_mask = u64::from(sys::UCP_WORKER_PARAM_FIELD_THREAD_MODE);
-        params.thread_mode = if moves { sys::UCS_THREAD_MODE_SERIALIZED } else { sys::UCS_THREAD_MODE_SINGLE };
+        params.thread_mode = sys::UCS_THREAD_MODE_SERIALIZED;
         let mut handle = ptr::null_mut();
         // SAFETY: a live context, valid parameters, a place to write to.
         let status = unsafe { ucx.ucp_worker_create(context.handle, &params, &mut handle) };
@@ -203,7 +201,7 @@ impl Worker {
         worker.event_fd = worker.query_event_fd()?;
         worker.address = worker.query_address()?;
         worker.max_header = worker.query_max_header()?.min(MAX_AM_HEADER);
-        worker.checker = Checker::new(&worker.address, lanes);
+        worker.checker = Checker::new(&worker.address, context.lanes);
         Ok(worker)
     }
 
@@ -282,6 +280,11 @@ impl Worker {
 
     pub(super) fn core_ptr(&self) -> NonNull<Core> {
         self.core
+    }
+
+    /// The context that the worker was made in.
+    pub(crate) fn context(&self) -> &'static Context {
+        self.core().context
     }
 
     /// Identifies the worker within the process.

@@ -6,6 +6,9 @@
 //! connections get a new worker, connections over shared memory end, and all others stay on the old worker until they
 //! end. A worker is also retired when operations of closed endpoints do not end, because only destroying the worker
 //! frees their memory.
+//!
+//! A worker whose RDMA ports are no longer those that are up is retired as well. If it still has connections when the ports
+//! change back, it is recalled, so a port that goes up and down costs a dispatcher two workers.
 
 use std::time::{Duration, Instant};
 
@@ -24,7 +27,7 @@ use crate::{
     },
     outcome::Completion,
     plan::FetchReply,
-    ucx::{self, Doubt, EndpointId, Verdict, WorkerId},
+    ucx::{self, Doubt, EndpointId, Fit, Verdict, WorkerId},
 };
 
 /// How long operations of closed endpoints may take before their worker is retired. They end within microseconds, or
@@ -99,6 +102,8 @@ pub(crate) struct ManagedWorker {
     kept: Vec<EndpointId>,
     /// Whether the worker was retired because its receive queue is blocked.
     pub(crate) blocked: bool,
+    /// The slot that the worker had, if it was retired only because the RDMA ports changed.
+    set_aside_from: Option<Lanes>,
     /// Whether the connections on this worker were ended to make room.
     pub(crate) ending: bool,
     /// When the worker's peers were asked to answer over shared memory.
@@ -123,6 +128,7 @@ impl ManagedWorker {
             doubt: None,
             kept: Vec::new(),
             blocked: false,
+            set_aside_from: None,
             ending: false,
             asked: None,
             useless_edges: 0,
@@ -254,7 +260,7 @@ impl WorkerSlot {
     pub(crate) fn engine(&mut self) -> Option<&mut ManagedWorker> {
         match self {
             Self::Ready(engine) => Some(engine),
-            Self::Unused | Self::Failed(..) => None,
+            Self::Unused => None,
         }
     }
 }
@@ -349,6 +355,32 @@ impl Io {
                 log!(warn, "the application still holds received ucx memory, so its worker is abandoned");
             }
         }
+    }
+
+    /// Retires the worker for new connections, if there is one, because the RDMA ports have changed.
+    pub(crate) fn set_aside(&mut self, lanes: Lanes) {
+        if let (Some(_), Some(engine)) = (self.retire(lanes), self.retired.last_mut()) {
+            engine.set_aside_from = Some(lanes);
+            log!(
+                info,
+                dispatcher = self.shared.id,
+                "the rdma ports have changed: new connections use another ucx worker"
+            );
+        }
+    }
+
+    /// Gives new connections to a worker that was set aside and suits the ports again. Returns `false` if there is none.
+    pub(crate) fn recall(&mut self, lanes: Lanes) -> bool {
+        let suits = |engine: &ManagedWorker| {
+            let is_sound = !engine.ending && engine.doubt.is_none();
+            engine.set_aside_from == Some(lanes) && is_sound && engine.worker.context().fit(self.now) == Fit::Complete
+        };
+        let Some(index) = self.retired.iter().position(suits) else { return false };
+        let mut engine = self.retired.remove(index);
+        engine.set_aside_from = None;
+        self.set_aside(lanes);
+        self.workers[lanes as usize] = WorkerSlot::Ready(engine);
+        true
     }
 
     /// Retires the worker for new connections. It keeps running while anything uses it.

@@ -31,6 +31,9 @@ const MISSING: Backoff = Backoff { first: Duration::from_secs(1), max: Duration:
 /// The same if both sides have RDMA, and it did not work.
 const BROKEN: Backoff = Backoff { first: Duration::from_secs(30), max: Duration::from_secs(600), jitter: 0.2 };
 
+/// The same while an RDMA port is down. Such an attempt fails without a wait, so the pause does not grow.
+const PORT_DOWN: Backoff = Backoff { first: Duration::from_secs(20), max: Duration::from_secs(20), jitter: 0.2 };
+
 impl Connector for Arc<ChannelInner> {
     fn connect(&self, subchannel: &Arc<Subchannel>, for_stream: bool) {
         let (config, receive_buffers) = self.new_config(subchannel, !for_stream);
@@ -102,6 +105,7 @@ impl Task {
             let Some(inner) = self.inner.upgrade() else { break };
             inner.count_connect(opened.is_ok());
             let is_broken = connection.fallback_reason().is_some_and(may_mend);
+            let broken = if connection.fallback_reason().is_some_and(is_port_down) { PORT_DOWN } else { BROKEN };
             let at = match opened {
                 // The new connection is no faster than the open one.
                 Ok(faster_possible) if temporary.is_some() && (faster_possible || is_broken && was_broken) => {
@@ -110,7 +114,7 @@ impl Task {
                         break;
                     }
                     drop((inner, connection));
-                    Instant::now() + if is_broken { BROKEN } else { MISSING }.delay(failures)
+                    Instant::now() + if is_broken { broken } else { MISSING }.delay(failures)
                 }
                 Ok(faster_possible) => {
                     let conn = inner.new_conn(&self.subchannel, &connection, receive_buffers);
@@ -125,7 +129,7 @@ impl Task {
                         break;
                     }
                     (failures, was_broken) = (u32::from(is_broken), is_broken);
-                    Instant::now() + if is_broken { BROKEN.delay(failures) } else { HEAD_START }
+                    Instant::now() + if is_broken { broken.delay(failures) } else { HEAD_START }
                 }
                 Err(status) => {
                     failures += 1;
@@ -227,4 +231,9 @@ impl Drop for Task {
 /// Whether RDMA may work later without a restart of either side.
 fn may_mend(reason: &FallbackReason) -> bool {
     matches!(reason, FallbackReason::Unreachable(_) | FallbackReason::ProofTimedOut(_) | FallbackReason::Failed(_))
+}
+
+/// Returns true if either side has no RDMA port that is up. The handshake has no code for that, but every release words it alike.
+fn is_port_down(reason: &FallbackReason) -> bool {
+    matches!(reason, FallbackReason::Unreachable(text) if text.starts_with("the rdma port "))
 }

@@ -1,0 +1,64 @@
+//! Makes a worker on a thread of its own. Opening the devices and pinning their queues can take seconds, in which a
+//! dispatcher must go on serving its other connections.
+
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::mpsc::{self, Receiver, RecvTimeoutError},
+    time::Duration,
+};
+
+use super::{context::Context, worker::Worker};
+use crate::{config::Lanes, error::FallbackReason};
+
+/// A worker that nobody has used yet.
+struct Fresh(Worker);
+
+// SAFETY: workers are made in UCX's serialized mode, so one thread after the other may own them. A fresh one has lent
+// nothing out, so nothing that refers to it stays behind.
+unsafe impl Send for Fresh {}
+
+/// A worker that is being made. If this is dropped, the worker is destroyed as soon as it exists.
+pub(crate) struct Start(Receiver<Result<Fresh, FallbackReason>>);
+
+impl Start {
+    /// Begins to make a worker for the ports that are up, and calls `done` when there is a result. It fails if that
+    /// worker would be in the context `instead_of`. The thread inherits the caller's processors, and so allocates memory near them.
+    ///
+    /// # Errors
+    /// The system has refused the thread.
+    pub(crate) fn begin(
+        lanes: Lanes,
+        instead_of: Option<&'static Context>,
+        done: impl FnOnce() + Send + 'static,
+    ) -> Result<Self, FallbackReason> {
+        let (tell, result) = mpsc::channel();
+        let make = move || {
+            let context = Context::get(lanes)?;
+            if instead_of.is_some_and(|old| std::ptr::eq(old, context)) {
+                return Err(failed("the rdma ports have changed while ucx started"));
+            }
+            Worker::in_context(context).map(Fresh).map_err(failed)
+        };
+        let thread = std::thread::Builder::new().name("ucrpc-ucx-start".into()).spawn(move || {
+            if let Ok(made) = catch_unwind(AssertUnwindSafe(make)) {
+                let _ = tell.send(made);
+            }
+            drop(tell);
+            done();
+        });
+        thread.map(|_| Self(result)).map_err(|error| failed(format!("no thread to start ucx on: {error}")))
+    }
+
+    /// Takes the result. `None` if there is none within `patience`.
+    pub(crate) fn finish(&self, patience: Duration) -> Option<Result<Worker, FallbackReason>> {
+        match self.0.recv_timeout(patience) {
+            Ok(made) => Some(made.map(|fresh| fresh.0)),
+            Err(RecvTimeoutError::Timeout) => None,
+            Err(RecvTimeoutError::Disconnected) => Some(Err(failed("the thread that starts ucx has panicked"))),
+        }
+    }
+}
+
+fn failed(why: impl ToString) -> FallbackReason {
+    FallbackReason::Failed(why.to_string().into())
+}
