@@ -5,7 +5,11 @@
 set -u
 folder=$1
 export UCRPC_TEST_RDMA=1
-ulimit -l unlimited
+# The short form runs under a finite limit of locked memory, which CAP_IPC_LOCK would lift. The two guests have none.
+if [ -n "${UCRPC_RDMA_SHORT:-}" ] && [ "$(ulimit -l)" = unlimited ]; then
+    ulimit -S -l $((512 * 1024))
+    exec setpriv --bounding-set=-ipc_lock bash "$0" "$@"
+fi
 bad=0
 counter() { cat "/sys/class/infiniband/$1/ports/1/hw_counters/$2" 2>/dev/null || echo 0; }
 # What the links under the devices have sent. It stays when a device is made anew, and nothing but RDMA goes over them.
@@ -13,7 +17,7 @@ carried() { local sum=0 d; for d in eth0 eth1; do sum=$((sum + $(cat /sys/class/
 total() { local sum=0 d; for d in rxe0 rxe1; do sum=$((sum + $(counter $d "$1"))); done; echo $sum; }
 
 suite() { # NAME PROGRAM ARGUMENT...
-    local name=$1 sent sends before=$SECONDS status
+    local name="$1${UCRPC_UCX_LIBRARY:+ with $UCRPC_UCX_LIBRARY}" sent sends before=$SECONDS status
     shift
     sent=$(total sent_pkts) sends=$(total rdma_sends)
     "$@"
@@ -57,8 +61,10 @@ rpc_part='payloads_attachments_and_metadata_come_back messages_of_every_size_arr
 
 # The short way: what shows that the path is there, used and checked.
 short_contract='frames_come_back_unchanged large_bodies_go_by_rdma_read small_bodies_go_by_send
-    the_application_can_decide_about_bodies_later an_abort_ends_every_frame_once only_the_same_tls_session_leaves_tcp'
-short_rpc='payloads_attachments_and_metadata_come_back messages_of_every_size_arrive dropping_a_call_drops_its_handler messages_go_both_ways'
+    the_application_can_decide_about_bodies_later an_abort_ends_every_frame_once only_the_same_tls_session_leaves_tcp
+    queued_small_frames_share_messages'
+short_rpc='payloads_attachments_and_metadata_come_back messages_of_every_size_arrive dropping_a_call_drops_its_handler messages_go_both_ways
+    small_calls_share_sends'
 # It runs only the contract over UD too, because the layers above it cannot tell RC from UD.
 also_ud=yes
 if [ -n "${UCRPC_RDMA_SHORT:-}" ]; then part=$short_contract rpc_part=$short_rpc also_ud=''; fi
@@ -82,24 +88,39 @@ cases() { # PROGRAM BACKEND CASE...
 
 # Memory that can't be registered, and limits on locked memory, which CAP_IPC_LOCK would lift. The cases read the devices' counters,
 # so they run one at a time.
-registration() { # [FOLDER OF UCX]
+registration() {
     local case all status=0 short='the_least_limit_that_fits_a_worker_is_enough dispatchers_without_room_for_a_worker_use_tcp'
     all=$("$folder/ordinary" --list | sed -n 's|^verbs/\(.*\): test$|\1|p')
     [ -z "${UCRPC_RDMA_SHORT:-}" ] || all=$short
     for case in ${UCRPC_RDMA_CASES:-$all}; do
-        UCRPC_UCX_LIBRARY=${1:-} UCRPC_TIMES=1 UCX_NET_DEVICES=rxe0:1 UCX_RC_VERBS_TIMEOUT=1s UCX_UD_VERBS_TIMEOUT=30s \
+        UCRPC_TIMES=1 UCX_NET_DEVICES=rxe0:1 UCX_RC_VERBS_TIMEOUT=1s UCX_UD_VERBS_TIMEOUT=30s \
             setpriv --bounding-set=-ipc_lock "$folder/ordinary" --exact "verbs/$case" >/run/case 2>&1
         if grep -q ' 1 passed' /run/case; then grep -oE ' +[0-9.]+ s  .*' /run/case; else status=1; cat /run/case; fi
     done
     return "$status"
 }
 
+processes() { # ARGUMENT...
+    "$folder/two_process" --nocapture "$@" | tee /run/case
+    grep -q 'result: ok. [1-9]' /run/case
+}
+
+# The doctor passes a machine with two cards, of which the user has chosen one.
+doctor() {
+    UCX_NET_DEVICES=rxe0:1 "$folder/ucrpc" doctor --quick >/run/case 2>&1 && ! grep -q UCX_TCP_ /run/case && return
+    cat /run/case
+    return 1
+}
+
 case ${UCRPC_RDMA_SUITES:-all} in
-all) suites="wake close contract rpc registration tonic bytes faults red"; [ -z "${UCRPC_RDMA_SHORT:-}" ] || suites="close contract rpc registration tonic red" ;;
+all)
+    suites="wake close contract rpc registration packets ports doctor tonic bytes faults released red"
+    [ -z "${UCRPC_RDMA_SHORT:-}" ] || suites="close contract rpc registration packets tonic red ports" ;;
 *) suites=$UCRPC_RDMA_SUITES ;;
 esac
-for suite in $suites; do
-    case $suite in
+
+run_suite() {
+    case $1 in
     wake)
         for tls in rc ud_verbs; do
             for ritual in bare twice; do suite "sleep over $tls" rally $tls $ritual; done
@@ -115,9 +136,13 @@ for suite in $suites; do
             # shellcheck disable=SC2086
             suite "${rpc_part:+part of }rpc over $backend" cases rpc "$backend" $rpc_part
         done ;;
-    registration)
-        suite "registration with the system's ucx" registration
-        for library in ${UCRPC_RDMA_UCX:-}; do suite "registration with $library" registration "$library"; done ;;
+    registration) suite registration registration ;;
+    packets)
+        # Only UD is limited by the size of a packet, but a UCX that checks parameters applies that limit to RC as well.
+        suite 'heads that fill a packet' processes "verbs/heads/${UCRPC_RDMA_SHORT:+ucx-ud}" ;;
+    ports) suite 'ports that come and go' processes ${UCRPC_RDMA_SHORT:+--exact} "verbs/ports/${UCRPC_RDMA_SHORT:+late}" ;;
+    doctor) if doctor; then echo 'rdma: the doctor: ok'; else echo 'rdma: the doctor: FAILED'; bad=1; fi ;;
+    released) suite 'the releases' processes --ignored verbs/released/ ;;
     tonic)
         for tls in rc ${also_ud:+ud}; do
             suite "tonic over $tls" env UCX_TLS="$tls" UCX_NET_DEVICES=rxe0:1 "$folder/tonic" --exact with_tonic::over_the_lanes_of_ucx_tls --ignored
@@ -130,7 +155,7 @@ for suite in $suites; do
     faults)
         # These make devices anew, whose counters begin at zero.
         before=$SECONDS sent=$(carried)
-        "$folder/two_process" "${UCRPC_RDMA_FILTER:-verbs/}" || bad=1
+        "$folder/two_process" --skip verbs/heads/ --skip verbs/ports/ "${UCRPC_RDMA_FILTER:-verbs/}" || bad=1
         sent=$(($(carried) - sent))
         echo "rdma: faults of the RDMA path: $([ $bad = 0 ] && echo ok || echo FAILED, here or before) in $((SECONDS - before)) s; the links carried $sent packets"
         # Neighbours and multicast alone are a few dozen.
@@ -154,7 +179,17 @@ for suite in $suites; do
         rdma link add rxe0 type rxe netdev eth0
         suite 'the device is back' "$folder/contract" --exact ucx-rc/frames_come_back_unchanged ;;
     nodes) ;; # In two guests: xtask/scripts/rdma-nodes.sh.
-    *) echo "rdma: FAILED: no suite $suite"; bad=1 ;;
+    *) echo "rdma: FAILED: no suite $1"; bad=1 ;;
     esac
+}
+
+for name in $suites; do
+    run_suite "$name"
+    # The other suites test our own code, or work around faults of the system's UCX.
+    case $name in contract | rpc | registration | packets | ports | doctor) ;; *) continue ;; esac
+    for library in ${UCRPC_RDMA_UCX:-}; do
+        # The long forms of contract and rpc take the most time, so other versions get their short ones.
+        UCRPC_UCX_LIBRARY=$library part=${UCRPC_RDMA_CASES:-$short_contract} rpc_part=${UCRPC_RDMA_CASES:-$short_rpc} run_suite "$name"
+    done
 done
 exit $bad

@@ -1,9 +1,11 @@
 #!/bin/bash
 # xtask/scripts/rdma.sh: builds the tests and runs them over RDMA in guests with Soft-RoCE, in one and between two; `cargo xtask test --rdma` runs it.
-# UCRPC_RDMA_ALL=1: all of RPC also under emulation. UCRPC_RDMA_SUITES="wake close contract rpc registration tonic bytes faults red nodes": only these.
+# UCRPC_RDMA_ALL=1: all of RPC also under emulation.
+# UCRPC_RDMA_SUITES="wake close contract rpc registration packets ports doctor tonic bytes faults released red nodes": only these.
 # UCRPC_RDMA_BACKENDS=ucx-ud: contract and rpc only over this. UCRPC_RDMA_CASES="frames_come_back_unchanged": of these suites only these cases.
-# UCRPC_RDMA_UCX="/opt/a/lib /opt/b/lib": registration runs with these builds of UCX next to the system's. The default is 1.16 and 1.22 of conda-forge,
-#   which micromamba installs below ~/.cache/ucrpc, and none in the short form.
+# UCRPC_RDMA_UCX="/opt/a/lib /opt/b/lib": the builds of UCX to test next to the system's. The default is conda-forge's 1.22, and in the
+#   long form also its 1.16. micromamba installs them below target/tools.
+# UCRPC_RDMA_MTU=4200: the MTU of the single guest, instead of Ethernet's default.
 # UCRPC_RDMA_LIMIT=SECONDS: for all that runs in one guest.
 # UCRPC_RDMA_SHORT=1, as in `cargo xtask test --ci`: a few cases of each suite, and the check of the checks.
 set -euo pipefail
@@ -11,19 +13,18 @@ cd "$(dirname "$0")/../.."
 share=$(mktemp -d)
 trap 'rm -rf "$share"' EXIT
 mkdir "$share/bin"
-case " ${UCRPC_RDMA_SUITES:-all} " in *" all "* | *" registration "*)
-    if [ -z "${UCRPC_RDMA_SHORT:-}${UCRPC_RDMA_UCX+set}" ]; then
-        export UCRPC_RDMA_UCX=''
-        for version in 1.16 1.22; do
-            prefix=${XDG_CACHE_HOME:-$HOME/.cache}/ucrpc/ucx-verbs/$version
-            if [ ! -e "$prefix/lib/libucp.so.0" ]; then
-                command -v micromamba >/dev/null || { echo "rdma: install micromamba for UCX $version, or set UCRPC_RDMA_UCX" >&2; exit 1; }
-                micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge "ucx=$version"
-            fi
-            UCRPC_RDMA_UCX="$UCRPC_RDMA_UCX $prefix/lib"
-        done
-    fi ;;
-esac
+if [ -z "${UCRPC_RDMA_UCX+set}" ]; then
+    export UCRPC_RDMA_UCX=''
+    for version in $([ -n "${UCRPC_RDMA_SHORT:-}" ] || echo 1.16) 1.22; do
+        prefix=$PWD/target/tools/ucx-$version
+        if [ ! -e "$prefix/lib/libucp.so.0" ]; then
+            command -v micromamba >/dev/null || { echo "rdma: install micromamba for UCX $version, or set UCRPC_RDMA_UCX" >&2; exit 1; }
+            micromamba create --yes --quiet --prefix "$prefix" --override-channels --channel conda-forge "ucx=$version"
+        fi
+        UCRPC_RDMA_UCX="$UCRPC_RDMA_UCX $prefix/lib"
+    done
+fi
+case " ${UCRPC_RDMA_SUITES:-all}${UCRPC_RDMA_SHORT:+ short} " in " all " | *" released "*) sh xtask/scripts/released.sh ;; esac
 # Built here: the guest is slow. They are copied because a later build may remove them.
 # All at once, and with the features of `cargo test --workspace`, so that little is built twice.
 cargo test --workspace --lib --test contract --test rpc --test ordinary --test two_process --test call --test exit --test net --no-run 2>&1 | tee "$share/log"
@@ -37,6 +38,7 @@ cp "$(sed -n 's/.*Executable tests\/exit.rs (\(.*\))/\1/p' "$share/log" | tail -
 cp "$(cargo metadata --format-version 1 --no-deps | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')/debug/ucrpc" "$share/bin/"
 cp "$(sed -n 's/.*Executable tests\/net\/main.rs (\(.*\))/\1/p' "$share/log" | tail -n 1)" "$share/bin/tonic"
 limit=${UCRPC_RDMA_LIMIT:-$([ -z "${UCRPC_RDMA_ALL:-}" ] && echo 4200 || echo 7200)}
-[ "${UCRPC_RDMA_SUITES:-}" = nodes ] || xtask/scripts/rdma-vm.sh --mem 2048 --timeout "$limit" -- bash "$PWD/xtask/scripts/rdma-guest.sh" "$share/bin"
+[ "${UCRPC_RDMA_SUITES:-}" = nodes ] || xtask/scripts/rdma-vm.sh --mem 2048 --mtu "${UCRPC_RDMA_MTU:-1500}" --timeout "$limit" \
+    -- bash "$PWD/xtask/scripts/rdma-guest.sh" "$share/bin"
 case " ${UCRPC_RDMA_SUITES:-all} " in *" all "* | *" nodes "*) ;; *) exit 0 ;; esac
 xtask/scripts/rdma-vm.sh --nodes 2 --may-crash 0 --mem 1024 --timeout 900 -- bash "$PWD/xtask/scripts/rdma-nodes.sh" "$share/bin" | sed -u 's/^\[1\] //'

@@ -80,6 +80,9 @@ pub(crate) const GUEST_KERNEL: Need = user(
     "set RDMA_VM_KERNEL_DEB to a file with Debian's package of a kernel for amd64, or on Debian run apt-get update",
     || works("test -f \"$RDMA_VM_KERNEL_DEB\" || apt-cache depends linux-image-amd64 | grep Depends"),
 );
+/// The newest UCX, with verbs, which the wheels lack.
+pub(crate) const NEW_VERBS_UCX: Need =
+    conda("ucx-1.22", "ucx=1.22", || tools().join("ucx-1.22/lib/libucp.so.0").exists());
 pub(crate) const VALGRIND: Need = debian("valgrind", || works("valgrind --version"));
 /// It downloads other versions of UCX.
 pub(crate) const PIP: Need = debian("python3-pip", || works("python3 -m pip --version"));

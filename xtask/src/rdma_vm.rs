@@ -7,12 +7,15 @@ use std::{
 
 use crate::{
     install::install,
-    need::{GUEST_KERNEL, GUEST_TOOLS, IPROUTE, NFTABLES, Need, UCX, VERBS},
+    need::{GUEST_KERNEL, GUEST_TOOLS, IPROUTE, NEW_VERBS_UCX, NFTABLES, Need, UCX, VERBS},
     workspace::root,
 };
 
 /// What the host needs to run a virtual machine.
-pub(crate) const NEEDS: &[Need] = &[UCX, VERBS, GUEST_TOOLS, GUEST_KERNEL, IPROUTE, NFTABLES];
+const FOR_A_GUEST: &[Need] = &[UCX, VERBS, GUEST_TOOLS, GUEST_KERNEL, IPROUTE, NFTABLES];
+
+/// What the tests over RDMA need.
+pub(crate) const NEEDS: &[Need] = &[UCX, NEW_VERBS_UCX, VERBS, GUEST_TOOLS, GUEST_KERNEL, IPROUTE, NFTABLES];
 
 /// Arguments of `cargo xtask rdma-vm`.
 #[derive(clap::Args)]
@@ -58,9 +61,9 @@ pub(crate) struct Args {
 /// Runs the command and exits with its exit code.
 pub(crate) fn run(args: &Args) -> Result<ExitCode, String> {
     if !args.no_install {
-        install(NEEDS);
+        install(FOR_A_GUEST);
     }
-    let missing: Vec<String> = NEEDS.iter().filter(|n| !n.is_met()).map(Need::remedy).collect();
+    let missing: Vec<String> = FOR_A_GUEST.iter().filter(|n| !n.is_met()).map(Need::remedy).collect();
     if !missing.is_empty() {
         return Err(format!("missing tools: {}", missing.join("; ")));
     }
