@@ -39,11 +39,18 @@ fn link_down() -> impl Drop {
     })
 }
 
-/// Opens a connection, and waits until messages have passed over it.
+/// Opens a connection, and waits until messages have passed over it. Under emulation on a busy host, UCX may need more than
+/// one connection's time to start.
 fn open(client: &mut Peer, address: &str) -> Line {
-    let opened = client.connect(&format!("{address} mode=ping {PATIENT}"));
-    client.expect_of("echoed", opened.get("id"));
-    opened
+    for _ in 0..5 {
+        let opened = client.connect(&format!("{address} mode=ping {PATIENT}"));
+        client.expect_of("echoed", opened.get("id"));
+        if !opened.get("text").contains("ucx is still starting") {
+            return opened;
+        }
+        abort(client, &opened);
+    }
+    panic!("ucx does not start");
 }
 
 fn abort(client: &mut Peer, opened: &Line) {
