@@ -89,7 +89,8 @@ cases() { # PROGRAM BACKEND CASE...
 # Memory that can't be registered, and limits on locked memory, which CAP_IPC_LOCK would lift. The cases read the devices' counters,
 # so they run one at a time.
 registration() {
-    local case all status=0 short='the_least_limit_that_fits_a_worker_is_enough dispatchers_without_room_for_a_worker_use_tcp'
+    local case all status=0 short='the_least_limit_that_fits_a_worker_is_enough dispatchers_without_room_for_a_worker_use_tcp
+        two_regions_exchange_attachments_without_a_copy'
     all=$("$folder/ordinary" --list | sed -n 's|^verbs/\(.*\): test$|\1|p')
     [ -z "${UCRPC_RDMA_SHORT:-}" ] || all=$short
     for case in ${UCRPC_RDMA_CASES:-$all}; do
