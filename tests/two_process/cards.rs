@@ -6,8 +6,8 @@ use libtest_mimic::Trial;
 
 use crate::{
     Outcome,
-    process::{Line, Peer, SOON, now_us},
-    verbs::{ON_RXE0, PATIENT, SERVER, on_own, run, scopeguard},
+    process::{Env, Line, Peer, SOON, now_us},
+    verbs::{ON_RXE0, PATIENT, SERVER, SLACK, on_own, run, scopeguard},
 };
 
 /// How soon a channel must use a port that has come up.
@@ -19,6 +19,10 @@ pub(crate) fn trials() -> Vec<Trial> {
         Trial::test("verbs/ports/late-for-a-channel", late_port_for_a_channel),
         Trial::test("verbs/ports/dead-card", dead_card),
     ]
+}
+
+fn start(name: &'static str, env: Env<'_>) -> Peer {
+    Peer::start(name, &[env, &SLACK].concat())
 }
 
 fn wait_for_state(device: &str, state: &str) {
@@ -72,7 +76,7 @@ fn rest(peers: [Peer; 2]) {
 /// The port is down when a process first wants it. Later connections of the same process use it.
 fn late_port() -> Outcome {
     let down = link_down();
-    let (mut server, mut client) = (Peer::start("server", &[ON_RXE0]), Peer::start("client", &[on_own()]));
+    let (mut server, mut client) = (start("server", &[ON_RXE0]), start("client", &[on_own()]));
     let address = server.listen(&format!("auto://{SERVER}:0 mode=echo {PATIENT}"));
     let check_reason = |opened: &Line| {
         let is_right = opened.get("reason") == "Unreachable" && opened.get("text").ends_with("rxe1:1 is down");
@@ -102,7 +106,7 @@ fn late_port() -> Outcome {
 /// A channel that has fallen back to TCP moves to the port by itself.
 fn late_port_for_a_channel() -> Outcome {
     let down = link_down();
-    let (mut server, mut client) = (Peer::start("server", &[ON_RXE0]), Peer::start("client", &[on_own()]));
+    let (mut server, mut client) = (start("server", &[ON_RXE0]), start("client", &[on_own()]));
     let address = server.ask(&format!("serve auto://{SERVER}:0 {PATIENT}"), "serving").get("addr").to_owned();
     client.ask(&format!("calls {address} check=comes-back {PATIENT}"), "on-tcp");
     drop(down);
@@ -134,8 +138,8 @@ fn dead_card() -> Outcome {
     wait_for_state("rxe2", "ACTIVE");
     // UCX 1.13 would spread large messages over both of the server's cards, although only one leads to the client.
     let one_rail = ("UCX_MAX_RNDV_RAILS", "1");
-    let mut server = Peer::start("server", &[("UCX_NET_DEVICES", "rxe0:1,rxe2:1"), one_rail]);
-    let mut client = Peer::start("client", &[on_own(), one_rail]);
+    let mut server = start("server", &[("UCX_NET_DEVICES", "rxe0:1,rxe2:1"), one_rail]);
+    let mut client = start("client", &[on_own(), one_rail]);
     let address = server.listen(&format!("auto://{SERVER}:0 mode=echo {PATIENT}"));
     let (mut all, mut descriptors) = (Vec::new(), Vec::new());
     for (link, state) in [("up", "ACTIVE"), ("down", "DOWN")].repeat(2) {

@@ -63,7 +63,7 @@ fn suites(release: &Release) -> Vec<Trial> {
 
 /// The suite over RC, in a guest. `auto://` has a UCX context of its own there, with other settings to agree on.
 pub(crate) fn over_verbs() -> Vec<Trial> {
-    let path = Path { listen: format!("auto://{}", verbs::SERVER), ..verbs::path(&verbs::BACKENDS[0]) };
+    let path = Path { listen: format!("auto://{}", verbs::SERVER), ..verbs::patient_path(&verbs::BACKENDS[0]) };
     let trials = RELEASES.iter().flat_map(|release| both_ways("verbs/released", release, std::slice::from_ref(&path)));
     trials.map(|trial| trial.with_ignored_flag(true)).collect()
 }

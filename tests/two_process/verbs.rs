@@ -24,6 +24,9 @@ pub(crate) const PATIENT: &str = "connect_timeout_ms=60000 prove_timeout_ms=5900
 /// In tests where the proof must fail, it needs a shorter time limit.
 pub(crate) const SOON_GIVEN_UP: &str = "connect_timeout_ms=60000 prove_timeout_ms=8000";
 
+/// For tests that lose no packets: under emulation on a busy host, a peer can miss our short timeouts for Soft-RoCE.
+pub(crate) const SLACK: [(&str, &str); 2] = [("UCX_RC_VERBS_TIMEOUT", "2s"), ("UCX_UD_VERBS_TIMEOUT", "60s")];
+
 pub(crate) const SERVER: &str = "10.77.0.1";
 
 pub(crate) struct Verbs {
@@ -51,7 +54,7 @@ pub(crate) fn on_own() -> (&'static str, &'static str) {
 }
 
 /// The path of the suites' tests: from one end of the link to the other.
-pub(crate) fn path(backend: &Verbs) -> suite::Path {
+fn path(backend: &Verbs) -> suite::Path {
     suite::Path {
         name: backend.name,
         listen: format!("ucx://{SERVER}"),
@@ -64,6 +67,14 @@ pub(crate) fn path(backend: &Verbs) -> suite::Path {
     }
 }
 
+/// The same with [`SLACK`].
+pub(crate) fn patient_path(backend: &Verbs) -> suite::Path {
+    let mut path = path(backend);
+    path.server.extend(SLACK);
+    path.client.extend(SLACK);
+    path
+}
+
 pub(crate) fn trials() -> Vec<Trial> {
     let room = if far::two_guests() { "guests" } else { "verbs" };
     let mut trials: Vec<_> = BACKENDS.iter().flat_map(|backend| suite::trials_over(room, &path(backend))).collect();
@@ -72,7 +83,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         for mode in ["idle", "load"] {
             add(format!("verbs/cut-{mode}/{}", backend.name), Box::new(move || cut(backend, mode)));
         }
-        add(format!("verbs/heads/{}", backend.name), Box::new(move || suite::heads(&path(backend))));
+        add(format!("verbs/heads/{}", backend.name), Box::new(move || suite::heads(&patient_path(backend))));
         add(format!("verbs/loss-and-delay/{}", backend.name), Box::new(move || loss_and_delay(backend)));
         add(format!("verbs/killed/{}", backend.name), Box::new(move || killed(backend)));
         add(format!("verbs/wrong-gid/{}", backend.name), Box::new(move || wrong_gid(backend)));
