@@ -72,6 +72,9 @@ fn calls_and_pages_use_one_port() {
         format!("ucrpc_server_call_duration_seconds_count{labels} 11"),
         format!("ucrpc_server_call_errors_total{labels} 1"),
         "ucrpc_server_started_total 11".to_owned(),
+        "# TYPE ucrpc_memory_pinned_bytes gauge".to_owned(),
+        "ucrpc_memory_registrations_total 0".to_owned(),
+        "ucrpc_memory_fallback_copies_total 0".to_owned(),
         r#"ucrpc_connections{transport="tcp",protocol="http"} 1"#.to_owned(),
     ] {
         assert!(metrics.lines().any(|found| found == line), "{line} is not in {metrics}");
