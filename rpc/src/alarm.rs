@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
@@ -41,6 +42,19 @@ impl Alarm {
             self.sleep = Some((at, dispatcher.sleep_until(at)));
         }
     }
+}
+
+/// Waits for `future`. Returns `None` if it is not ready at `at`, or when the dispatcher has stopped.
+pub(crate) fn until<F: Future + Unpin>(
+    on: &Dispatcher,
+    at: Option<Instant>,
+    mut future: F,
+) -> impl Future<Output = Option<F::Output>> {
+    let mut alarm = Alarm::default();
+    poll_fn(move |cx| match Pin::new(&mut future).poll(cx) {
+        Poll::Pending => alarm.poll(on, at, cx).map(|()| None),
+        ready => ready.map(Some),
+    })
 }
 
 /// The deadlines of a table's entries, most of which leave the table long before.
@@ -91,16 +105,12 @@ impl Deadlines {
             }
         }
         for _ in 0..PER_TURN {
-            match self.heap.peek() {
-                Some(Reverse((at, _))) if *at <= now => {}
-                next => {
-                    self.armed = next.map(|Reverse((at, _))| (*at).max(now + GRAIN));
-                    return;
-                }
-            }
-            if let Some(Reverse((at, place))) = self.heap.pop() {
-                due(place, at);
-            }
+            let Some(&Reverse((at, place))) = self.heap.peek().filter(|Reverse((at, _))| *at <= now) else {
+                self.armed = self.heap.peek().map(|Reverse((at, _))| (*at).max(now + GRAIN));
+                return;
+            };
+            self.heap.pop();
+            due(place, at);
         }
         self.armed = Some(now);
     }

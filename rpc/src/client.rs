@@ -7,7 +7,6 @@ mod call;
 mod channel;
 mod channel_call;
 mod connection;
-mod credentials;
 mod inner;
 pub(crate) mod interceptor;
 mod open_stream;

@@ -18,6 +18,18 @@
 #[macro_use(log)]
 extern crate ucrpc_transport;
 
+/// Implements `Debug` for a type that cannot derive it. It shows the named values, which may use `self` under the name between the bars.
+macro_rules! debug {
+    ($name:ident $(<$param:ident>)? $(, |$this:ident| $($field:ident: $value:expr),+)?) => {
+        impl$(<$param>)? std::fmt::Debug for $name$(<$param>)? {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                $(let $this = self;)?
+                f.debug_struct(stringify!($name))$($(.field(stringify!($field), &$value))+)?.finish_non_exhaustive()
+            }
+        }
+    };
+}
+
 mod alarm;
 pub mod call;
 pub mod client;

@@ -3,7 +3,6 @@
 //! Generated code implements [`Service`]. Gateways and proxies implement it by hand.
 
 use std::collections::hash_map::Entry;
-use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -148,7 +147,7 @@ impl StreamOffer {
     /// server.
     pub fn accept(self, context: &mut CallContext, config: StreamConfig) -> Result<ByteStream, Status> {
         let no_stream = || Status::new(Code::EINTERNAL, "no stream was accepted");
-        context.accept_streams(config, false)?.pop().ok_or_else(no_stream)
+        context.accept_offered(config, false)?.pop().map(ByteStream::new).ok_or_else(no_stream)
     }
 
     /// How many streams the caller offers: one, unless a brpc client creates several with one call.
@@ -163,7 +162,7 @@ impl StreamOffer {
     ///
     /// As [`Self::accept`].
     pub fn accept_all(self, context: &mut CallContext, config: StreamConfig) -> Result<Vec<ByteStream>, Status> {
-        context.accept_streams(config, true)
+        Ok(context.accept_offered(config, true)?.into_iter().map(ByteStream::new).collect())
     }
 }
 
@@ -245,11 +244,6 @@ impl Registry {
             .filter_map(|(name, service)| service.as_ref().filter(|found| found.descriptor().name == *name))
     }
 
-    /// Their names and methods.
-    pub(crate) fn descriptors(&self) -> impl Iterator<Item = &'static ServiceDescriptor> + '_ {
-        self.services().map(|service| service.descriptor())
-    }
-
     /// Finds a method.
     ///
     /// # Errors
@@ -271,11 +265,4 @@ impl Registry {
     }
 }
 
-impl fmt::Debug for Registry {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Registry")
-            .field("names", &self.services.keys().collect::<Vec<_>>())
-            .field("fallback", &self.fallback.as_ref().map(|service| service.descriptor().name))
-            .finish()
-    }
-}
+debug!(Registry, |this| names: this.services.keys(), fallback: this.fallback.as_ref().map(|it| it.descriptor().name));

@@ -189,7 +189,7 @@ struct Extra {
 /// Equal if code and text are equal.
 impl PartialEq for Status {
     fn eq(&self, other: &Self) -> bool {
-        self.code == other.code && self.message == other.message
+        self.code == other.code && self.message() == other.message()
     }
 }
 
@@ -199,23 +199,6 @@ impl Eq for Status {}
 enum Message {
     Static(&'static str),
     Shared(Arc<str>),
-}
-
-impl PartialEq for Message {
-    fn eq(&self, other: &Self) -> bool {
-        self.as_str() == other.as_str()
-    }
-}
-
-impl Eq for Message {}
-
-impl Message {
-    fn as_str(&self) -> &str {
-        match self {
-            Self::Static(text) => text,
-            Self::Shared(text) => text,
-        }
-    }
 }
 
 macro_rules! constructors {
@@ -352,7 +335,10 @@ impl Status {
 
     /// The text; may be empty.
     pub fn message(&self) -> &str {
-        self.message.as_str()
+        match &self.message {
+            Message::Static(text) => text,
+            Message::Shared(text) => text,
+        }
     }
 
     /// Where the failure comes from.

@@ -22,8 +22,8 @@ pub use self::byte_stream::{ByteStream, StreamReader, StreamWriter};
 #[doc(hidden)]
 pub use self::messages::LateMetadata;
 pub use self::messages::{StreamSender, Streaming};
-pub(crate) use self::piped::{Batches, Piped};
 pub use self::piped::{Outflow, Streamed};
+pub(crate) use self::piped::{Piped, batches};
 #[doc(hidden)]
 pub use self::serve::ServedStream;
 pub use crate::client::stream_caller::{RawRequests, StreamCaller};

@@ -14,12 +14,11 @@ mod received;
 
 pub(crate) use self::backpressure::Backpressure;
 pub(crate) use self::calls::Offered;
-pub(crate) use self::core::{Opener, OpeningEnd, Owner, StreamCore, StreamEnd, Streams, disown};
+pub(crate) use self::core::{Opener, OpeningEnd, Owner, StreamCore, StreamEnd, Streams};
 pub(crate) use self::flow::UnsentBytes;
 pub use self::framer::PrpcFramer;
 pub(crate) use self::host::{Accepted, Opening, StreamHost};
 pub(crate) use self::outbox::Outbox;
 pub(crate) use self::parts::{
-    Incoming, PROBE_ID, connection_config, decode_frame, decode_head, split_payload, too_large, transport_name,
+    PROBE_ID, connection_config, decode_frame, decode_head, split_payload, too_large, transport_name,
 };
-pub(crate) use crate::wire::{body, frame};

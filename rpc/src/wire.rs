@@ -28,7 +28,6 @@
 //
 // The schemas are in `rpc/proto/`.
 
-mod encoded;
 mod error;
 mod frame;
 mod grants;
@@ -43,16 +42,17 @@ pub mod stream;
 mod strm;
 mod user_fields;
 
-pub(crate) use encoded::{Encoded, MESSAGE_AS_BODY, frame};
 #[doc(hidden)]
 pub use error::{BadFrame, EncodeError, MetaError, WireError};
-pub(crate) use frame::{Found, Refused, decode_call, locate, outline};
+pub(crate) use frame::{Flaw, Incoming, Refused, locate};
 #[doc(hidden)]
 pub use frame::{Layout, PrpcHead, Step, StrmHead, parse};
 pub(crate) use grants::{GRANT, Grants};
 #[doc(hidden)]
 pub use head::Head;
+pub(crate) use head::MESSAGE_AS_BODY;
 pub use head::MessageBuf;
+pub(crate) use header::Header;
 #[doc(hidden)]
 pub use header::{FRAME_HEADER_LEN, PRPC_MAGIC, STRM_MAGIC};
 pub use limits::Limits;
@@ -60,7 +60,6 @@ pub(crate) use meta::Meta;
 #[doc(hidden)]
 pub use meta::{RequestMeta, ResponseMeta, RpcMeta, Signal};
 pub use segments::Segments;
-pub(crate) use segments::body;
 pub use strm::StreamSettings;
 #[doc(hidden)]
 pub use strm::{StreamFrameKind, StreamFrameMeta};

@@ -199,7 +199,7 @@ impl CallContext {
         }
     }
 
-    pub(crate) fn headed(method: MethodName, heading: Heading) -> Self {
+    pub(crate) fn headed(method: MethodName, heading: Heading, peer: Arc<Peer>) -> Self {
         let Heading { protocol, credentials, deadline, metadata, log_id, trace, request_id, is_under_way: _ } = heading;
         let parts = ContextParts {
             protocol: Some(protocol),
@@ -210,7 +210,7 @@ impl CallContext {
             authentication_data: credentials,
             ..ContextParts::default()
         };
-        Self { method, deadline, peer: None, extras: LazyBox::new(parts) }
+        Self { method, deadline, peer: Some(peer), extras: LazyBox::new(parts) }
     }
 
     /// Returns true if the call has come through [`Calls`](crate::server::Calls).
@@ -370,11 +370,6 @@ impl CallContext {
     /// The same values, so that interceptors can add to them.
     pub fn extensions_mut(&mut self) -> &mut Extensions {
         &mut self.extensions
-    }
-
-    #[inline]
-    pub(crate) fn set_peer(&mut self, peer: Arc<Peer>) {
-        self.peer = Some(peer);
     }
 
     pub(crate) fn set_carrier(&mut self, carrier: impl Any + Send + Sync) {

@@ -3,10 +3,11 @@
 use std::time::Instant;
 
 use bytes::Bytes;
+use ucrpc_transport::Frame;
 
 use super::{CallOptions, Metadata, MethodName, RareOptions, Reply, ResponseParts};
 use crate::codec::{ChecksumType, CompressType, crc32c_value};
-use crate::wire::{Encoded, Head, Limits, MessageBuf, RequestMeta, ResponseMeta, RpcMeta, Segments, Signal};
+use crate::wire::{Head, Limits, MessageBuf, RequestMeta, ResponseMeta, RpcMeta, Segments, Signal};
 use crate::{Code, Status};
 
 /// What differs between the attempts of one call.
@@ -35,64 +36,44 @@ pub fn encode_request(
     limits: &Limits,
 ) -> Result<Head, Status> {
     let timeout_ms = options.deadline.to_wire(now)?;
-    encode_attempt(method, &mut message, options, attempt, timeout_ms, limits).map(Encoded::into_head)
+    compress(&mut message, options.compress, Code::EREQUEST)?;
+    encode_attempt(method, &mut message, options, attempt, timeout_ms, limits)?;
+    Ok(message.head())
 }
 
-/// Encodes the frame of a request. `message` stays valid for another attempt.
-#[inline(always)]
-pub(crate) fn encode_attempt<'a>(
-    method: &MethodName,
-    message: &'a mut MessageBuf,
-    options: &'a CallOptions,
-    attempt: AttemptMeta<'_>,
-    timeout_ms: Option<i32>,
-    limits: &Limits,
-) -> Result<Encoded<'a>, Status> {
-    let is_usual =
-        options.is_bare() || (!options.has_rare_fields() && options.metadata.len() <= limits.max_user_fields);
-    if is_usual && attempt.authentication_data.is_none() && attempt.signal == Signal::None {
-        let RareOptions { metadata, attachment, .. } = &**options;
-        let meta = RpcMeta {
-            request: Some(request_meta(method, timeout_ms)),
-            ..usual_meta(attempt.correlation_id, metadata, attachment)
-        };
-        if let Some(placed) = message.try_place(&meta, limits) {
-            return Ok(Encoded { message, compressed: None, attachment, placed });
-        }
-    }
-    encode_with_options(method, message, options, attempt, timeout_ms, limits)
-}
-
-/// Builds a meta with only the common fields, so that the compiler can omit the code for all others.
-#[inline(always)]
-fn usual_meta<'a>(correlation_id: i64, metadata: &'a Metadata, attachment: &Segments) -> RpcMeta<'a> {
-    let (user_fields, attachment_size) = (metadata.as_user_fields(), attachment.len() as i64);
-    RpcMeta { correlation_id, user_fields, attachment_size, ..RpcMeta::default() }
-}
-
+/// Replaces a message by its compressed form. `code` is that of the error.
 #[inline]
-fn request_meta(method: &MethodName, timeout_ms: Option<i32>) -> RequestMeta<'_> {
-    RequestMeta { service_name: &method.service, method_name: &method.method, timeout_ms, ..RequestMeta::default() }
+pub(crate) fn compress(message: &mut MessageBuf, how: CompressType, code: Code) -> Result<(), Status> {
+    if how != CompressType::None {
+        let compressed = how.compress(std::mem::replace(message, MessageBuf::with_capacity(0, 0)), 0);
+        *message = compressed.map_err(|error| Status::new(code, format!("cannot compress message: {error}")))?;
+    }
+    Ok(())
 }
 
-#[inline(never)]
-fn encode_with_options<'a>(
+/// Places header and meta of a request before its message, which is already [compressed](compress) and stays valid for another
+/// attempt. Returns the length of the frame.
+#[inline(always)]
+pub(crate) fn encode_attempt(
     method: &MethodName,
-    message: &'a mut MessageBuf,
-    options: &'a RareOptions,
+    message: &mut MessageBuf,
+    options: &RareOptions,
     attempt: AttemptMeta<'_>,
     timeout_ms: Option<i32>,
     limits: &Limits,
-) -> Result<Encoded<'a>, Status> {
-    let mut meta = RpcMeta {
+) -> Result<usize, Status> {
+    let meta = RpcMeta {
         request: Some(RequestMeta {
+            service_name: &method.service,
+            method_name: &method.method,
             log_id: options.log_id,
             trace_id: options.trace.map(|trace| trace.trace_id),
             span_id: options.trace.map(|trace| trace.span_id),
             parent_span_id: options.trace.map(|trace| trace.parent_span_id),
             request_id: options.request_id.as_deref().map(str::as_bytes),
-            ..request_meta(method, timeout_ms)
+            timeout_ms,
         }),
+        compress_type: options.compress.to_wire(),
         correlation_id: attempt.correlation_id,
         authentication_data: attempt.authentication_data,
         stream_settings: options.stream.clone(),
@@ -100,8 +81,7 @@ fn encode_with_options<'a>(
         signal: attempt.signal,
         ..RpcMeta::default()
     };
-    let RareOptions { ref attachment, compress, checksum, checksum_attachment, .. } = *options;
-    Payload { message, attachment, compress, checksum, checksum_attachment }.encode(&mut meta, limits)
+    place(meta, message, &options.attachment, (options.checksum, options.checksum_attachment), limits)
 }
 
 /// Encodes a response: its head, and the attachment that follows.
@@ -118,96 +98,70 @@ pub fn encode_response(reply: Reply, correlation_id: i64, limits: &Limits) -> (H
 pub fn encode_response_with(reply: Reply, correlation_id: i64, signal: Signal, limits: &Limits) -> (Head, Segments) {
     let Reply { result, mut context } = reply;
     let head = result.and_then(|mut message| {
-        encode_success(&mut message, &context.response, correlation_id, signal, limits).map(Encoded::into_head)
+        encode_success(&mut message, &context.response, correlation_id, signal, limits).map(|_| message.head())
     });
     match head {
         Ok(head) => (head, context.take_response_attachment()),
-        Err(status) => (encode_error(&status, correlation_id, signal, limits), Segments::new()),
+        Err(status) => (Head::without_message(encode_error(&status, correlation_id, signal, limits)), Segments::new()),
     }
 }
 
-/// Encodes the frame of a response that is not an error.
+/// Compresses the message of a response that is not an error, and places header and meta before it. Returns the length of the frame.
 #[inline(always)]
-pub(crate) fn encode_success<'a>(
-    message: &'a mut MessageBuf,
-    parts: &'a ResponseParts,
+pub(crate) fn encode_success(
+    message: &mut MessageBuf,
+    parts: &ResponseParts,
     correlation_id: i64,
     signal: Signal,
     limits: &Limits,
-) -> Result<Encoded<'a>, Status> {
-    let ResponseParts { attachment, metadata, compress, checksum, checksum_attachment: _, stream } = parts;
-    let is_usual = *compress == CompressType::None && *checksum == ChecksumType::None && stream.is_none();
-    if is_usual && signal == Signal::None && metadata.len() <= limits.max_user_fields {
-        let meta =
-            RpcMeta { response: Some(ResponseMeta::default()), ..usual_meta(correlation_id, metadata, attachment) };
-        if let Some(placed) = message.try_place(&meta, limits) {
-            return Ok(Encoded { message, compressed: None, attachment, placed });
-        }
-    }
-    encode_with_parts(message, parts, correlation_id, signal, limits)
-}
-
-#[inline(never)]
-fn encode_with_parts<'a>(
-    message: &'a mut MessageBuf,
-    parts: &'a ResponseParts,
-    correlation_id: i64,
-    signal: Signal,
-    limits: &Limits,
-) -> Result<Encoded<'a>, Status> {
-    let mut meta = RpcMeta {
+) -> Result<usize, Status> {
+    compress(message, parts.compress, Code::ERESPONSE)?;
+    let meta = RpcMeta {
         response: Some(ResponseMeta::default()),
+        compress_type: parts.compress.to_wire(),
         correlation_id,
         stream_settings: parts.stream.clone(),
         user_fields: parts.metadata.as_user_fields(),
         signal,
         ..RpcMeta::default()
     };
-    let ResponseParts { ref attachment, compress, checksum, checksum_attachment, .. } = *parts;
-    Payload { message, attachment, compress, checksum, checksum_attachment }.encode(&mut meta, limits)
+    place(meta, message, &parts.attachment, (parts.checksum, parts.checksum_attachment), limits)
 }
 
-/// What follows the meta of a request or a response, and how it is sent.
-struct Payload<'a> {
-    message: &'a mut MessageBuf,
-    attachment: &'a Segments,
-    compress: CompressType,
-    checksum: ChecksumType,
-    checksum_attachment: bool,
-}
-
-impl<'a> Payload<'a> {
-    /// Completes `meta`, and writes it in front of the message.
-    fn encode(self, meta: &mut RpcMeta<'_>, limits: &Limits) -> Result<Encoded<'a>, Status> {
-        let Self { message, attachment, compress, checksum, checksum_attachment } = self;
-        let (code, what) =
-            if meta.request.is_some() { (Code::EREQUEST, "request") } else { (Code::ERESPONSE, "response") };
-        if meta.user_fields.len() > limits.max_user_fields {
-            return Err(too_many_entries(code, what, meta.user_fields.len(), limits));
-        }
-        let mut compressed = None;
-        if compress != CompressType::None {
-            let result = compress.compress(MessageBuf::again(&message.segments(), 0), meta.encoded_len());
-            compressed = Some(result.map_err(|error| Status::new(code, format!("cannot compress message: {error}")))?);
-            meta.compress_type = compress.to_wire();
-        }
-        let sent = compressed.as_mut().unwrap_or(message);
-        let placed = match checksum {
-            ChecksumType::None => sent.place(meta, attachment.len(), limits),
-            ChecksumType::Crc32c => {
-                let covered = if checksum_attachment { attachment.pieces() } else { &[] };
-                let mut meta = RpcMeta {
-                    checksum_type: checksum.to_wire(),
-                    checksum_value: &crc32c_value(sent.pieces().chain(covered.iter().map(|piece| &piece[..]))),
-                    checksum_with_attachment: checksum_attachment,
-                    ..meta.clone()
-                };
-                sent.place(&mut meta, attachment.len(), limits)
-            }
-        };
-        let placed = placed.map_err(|error| Status::new(code, format!("cannot encode {what}: {error}")))?;
-        Ok(Encoded { message, compressed, attachment, placed })
+/// Completes the meta of a request or a response, and writes it in front of the message. `covers` says that the checksum also covers
+/// the attachment.
+#[inline(always)]
+fn place(
+    meta: RpcMeta<'_>,
+    message: &mut MessageBuf,
+    attachment: &Segments,
+    (checksum, covers): (ChecksumType, bool),
+    limits: &Limits,
+) -> Result<usize, Status> {
+    let (is_request, count, most) = (meta.request.is_some(), meta.user_fields.len(), limits.max_user_fields);
+    if count > most {
+        let why = format!("{count} entries of metadata are above the sender's max_user_fields of {most}");
+        return Err(unsendable(is_request, why));
     }
+    let covered = if covers { attachment.pieces() } else { &[] };
+    let sum = match checksum {
+        ChecksumType::None => None,
+        ChecksumType::Crc32c => Some(crc32c_value(message.pieces().chain(covered.iter().map(|piece| &piece[..])))),
+    };
+    let meta = RpcMeta {
+        attachment_size: attachment.len() as i64,
+        checksum_type: checksum.to_wire(),
+        checksum_value: sum.as_ref().map_or(&[], |sum| sum),
+        checksum_with_attachment: covers && sum.is_some(),
+        ..meta
+    };
+    message.place(&meta, limits).map_err(|error| unsendable(is_request, error))
+}
+
+#[cold]
+fn unsendable(is_request: bool, why: impl std::fmt::Display) -> Status {
+    let (code, what) = if is_request { (Code::EREQUEST, "request") } else { (Code::ERESPONSE, "response") };
+    Status::new(code, format!("cannot encode {what}: {why}"))
 }
 
 /// Room for the meta of an error response, without its text and metadata.
@@ -218,7 +172,8 @@ const ENTRY_ROOM: usize = 16;
 
 static NO_METADATA: Metadata = Metadata::new();
 
-pub(crate) fn encode_error(status: &Status, correlation_id: i64, signal: Signal, limits: &Limits) -> Head {
+/// Encodes the whole frame of an error response.
+pub(crate) fn encode_error(status: &Status, correlation_id: i64, signal: Signal, limits: &Limits) -> Bytes {
     let mut room = (limits.max_meta_size.min(limits.max_body_size) as usize).saturating_sub(ERROR_META_ROOM);
     let mut metadata = status.metadata();
     let taken = metadata.bytes() + metadata.len() * ENTRY_ROOM;
@@ -228,11 +183,8 @@ pub(crate) fn encode_error(status: &Status, correlation_id: i64, signal: Signal,
     } else {
         room -= taken;
     }
-    let mut end = status.message().len().min(room);
-    while !status.message().is_char_boundary(end) {
-        end -= 1;
-    }
-    let text = &status.message()[..end];
+    let text = status.message();
+    let text = (0..=text.len().min(room)).rev().find_map(|end| text.get(..end)).unwrap_or_default();
     let encode = |text: &str, limits: &Limits| {
         let response = ResponseMeta {
             error_code: status.code().to_wire(),
@@ -244,26 +196,13 @@ pub(crate) fn encode_error(status: &Status, correlation_id: i64, signal: Signal,
         MessageBuf::with_capacity(0, text.len() + metadata.bytes()).into_head(&meta, 0, limits)
     };
     // If our own limits are too small for any response, the caller still gets an answer.
-    encode(text, limits).or_else(|_| encode("", &Limits::DEFAULT)).unwrap_or(Head {
-        bytes: Bytes::new(),
-        message_at: 0,
-        rest: None,
-    })
-}
-
-#[cold]
-fn too_many_entries(code: Code, what: &str, count: usize, limits: &Limits) -> Status {
-    let most = limits.max_user_fields;
-    let text =
-        format!("cannot encode {what}: {count} entries of metadata are above the sender's max_user_fields of {most}");
-    Status::new(code, text)
+    encode(text, limits).or_else(|_| encode("", &Limits::DEFAULT)).map(|head| head.bytes).unwrap_or_default()
 }
 
 /// A frame that carries only a signal.
-pub(crate) fn encode_signal(signal: Signal, correlation_id: i64) -> Bytes {
+pub(crate) fn encode_signal(signal: Signal, correlation_id: i64) -> Frame {
     let meta = RpcMeta { correlation_id, signal, ..RpcMeta::default() };
     // A few bytes fit every limit.
-    MessageBuf::with_capacity(0, 0)
-        .into_head(&meta, 0, &Limits::DEFAULT)
-        .map_or_else(|_| Bytes::new(), |head| head.bytes)
+    let head = MessageBuf::with_capacity(0, 0).into_head(&meta, 0, &Limits::DEFAULT);
+    Frame::from(head.map(|head| head.bytes).unwrap_or_default())
 }

@@ -1,7 +1,6 @@
 //! Typed data that interceptors leave for handlers.
 
 use std::any::Any;
-use std::fmt;
 use std::sync::Arc;
 
 /// One value of each type. Interceptors insert values, and handlers read them.
@@ -26,8 +25,4 @@ impl Extensions {
     }
 }
 
-impl fmt::Debug for Extensions {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Extensions({} values)", self.0.len())
-    }
-}
+debug!(Extensions, |this| len: this.0.len());

@@ -29,9 +29,5 @@ pub struct Heading {
     pub is_under_way: bool,
 }
 
-/// Shows no credentials.
-impl std::fmt::Debug for Heading {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Heading").field("protocol", &self.protocol).finish_non_exhaustive()
-    }
-}
+// It shows no credentials.
+debug!(Heading, |this| protocol: this.protocol);

@@ -127,19 +127,6 @@ impl DerefMut for CallOptions {
     }
 }
 
-impl RareOptions {
-    /// Returns true if the request's meta has more than its names, timeout, id, metadata and the size of its attachment.
-    #[inline]
-    pub(super) fn has_rare_fields(&self) -> bool {
-        self.compress != CompressType::None
-            || self.checksum != ChecksumType::None
-            || self.log_id.is_some()
-            || self.trace.is_some()
-            || self.request_id.is_some()
-            || self.stream.is_some()
-    }
-}
-
 impl StaticDefault for RareOptions {
     fn static_default() -> &'static Self {
         static UNSET: RareOptions = RareOptions {

@@ -1,7 +1,6 @@
 //! The client that made a call.
 
 use std::any::Any;
-use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -77,12 +76,8 @@ impl Peer {
     }
 
     pub(super) fn stopping(&self) -> Stopping {
-        Stopping::new(self.server.clone())
+        Stopping::new(self.server.as_ref())
     }
 }
 
-impl fmt::Debug for Peer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Peer").field("connection", &self.connection()).finish_non_exhaustive()
-    }
-}
+debug!(Peer, |this| connection: this.connection());

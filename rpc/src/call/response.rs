@@ -53,9 +53,10 @@ pub(crate) struct Decoded {
 }
 
 impl Decoded {
-    /// A response with a message and nothing else.
-    pub(crate) fn plain(message: Bytes) -> Self {
-        Self { message, attachment: Bytes::new(), metadata: Metadata::new(), stream: None }
+    /// A response with nothing but a message and an attachment.
+    #[inline]
+    pub(crate) fn new(message: Bytes, attachment: Bytes) -> Self {
+        Self { message, attachment, metadata: Metadata::new(), stream: None }
     }
 
     #[inline]

@@ -10,9 +10,8 @@ use ucrpc_transport::{Address, ConnectionConfig, Error, ErrorKind, Tls};
 
 use super::balance::{DiscoveryTask, EndpointSet, Policy, Source, Subchannels, WaitQueue, needs_tls, source};
 use super::channel::{Channel, ConnectionType};
-use super::credentials::Credentials;
-use super::inner::{ChannelInner, Counters, Paused};
-use super::interceptor::{ClientInterceptor, Interceptors};
+use super::inner::{ChannelInner, Counters, Settings};
+use super::interceptor::ClientInterceptor;
 use super::retry::{Backoff, Budget, BudgetConfig, RetryPolicy};
 use crate::Deadline;
 use crate::Status;
@@ -74,22 +73,8 @@ pub struct ChannelBuilder {
     failed: Option<Error>,
     place: Option<Place>,
     connections: ConnectionType,
-    transport: ConnectionConfig,
-    limits: Limits,
-    max_message: usize,
-    max_streams: usize,
-    streaming: StreamConfig,
-    timeout: Option<Duration>,
-    has_timeout: bool,
-    paused: Option<Weak<PausedClock>>,
-    wait_for_ready: bool,
-    backoff: Backoff,
-    retry: RetryPolicy,
     budget: BudgetConfig,
-    hedge: Option<Duration>,
-    hedge_unmarked: Option<Duration>,
-    credentials: Option<Bytes>,
-    interceptors: Interceptors,
+    settings: Settings,
 }
 
 impl ChannelBuilder {
@@ -102,22 +87,14 @@ impl ChannelBuilder {
             failed: None,
             place: None,
             connections: ConnectionType::Shared(1),
-            transport: ConnectionConfig::default(),
-            limits: Limits::DEFAULT,
-            max_message: MAX_MESSAGE_SIZE,
-            max_streams: 1024,
-            streaming: StreamConfig::default(),
-            timeout: Some(Duration::from_secs(5)),
-            has_timeout: false,
-            paused: None,
-            wait_for_ready: false,
-            backoff: Backoff { first: Duration::from_millis(20), max: Duration::from_secs(3), jitter: 0.5 },
-            retry: RetryPolicy::default(),
             budget: BudgetConfig::default(),
-            hedge: None,
-            hedge_unmarked: None,
-            credentials: None,
-            interceptors: Interceptors::default(),
+            settings: Settings {
+                max_message: MAX_MESSAGE_SIZE,
+                max_streams: 1024,
+                timeout: Some(Duration::from_secs(5)),
+                backoff: Backoff { first: Duration::from_millis(20), max: Duration::from_secs(3), jitter: 0.5 },
+                ..Settings::default()
+            },
         }
     }
 
@@ -192,7 +169,7 @@ impl ChannelBuilder {
 
     /// Lets the timers of calls follow the paused clock of a test.
     pub(crate) fn follow(mut self, clock: Weak<PausedClock>) -> Self {
-        self.paused = Some(clock);
+        self.settings.paused = Some(clock);
         self
     }
 
@@ -208,21 +185,21 @@ impl ChannelBuilder {
     /// The channel waits for a server that is paused or busy, unless this sets a keepalive: see
     /// [`ConnectionConfig::pause_timeout`].
     pub fn transport(mut self, config: ConnectionConfig) -> Self {
-        let tls = config.tls.clone().or(self.transport.tls);
-        self.transport = config.tls(tls);
+        let tls = config.tls.clone().or(self.settings.connection.tls);
+        self.settings.connection = config.tls(tls);
         self
     }
 
     /// Connects with TLS, and never without. Each server's certificate must have the host name in its address, or the name
     /// that [`Tls::expect`] sets.
     pub fn tls(mut self, tls: Tls) -> Self {
-        self.transport.tls = Some(tls);
+        self.settings.connection.tls = Some(tls);
         self
     }
 
     /// Limits what servers may send. Default: [`Limits::DEFAULT`].
     pub fn limits(mut self, limits: Limits) -> Self {
-        self.limits = limits;
+        self.settings.limits = limits;
         self
     }
 
@@ -231,40 +208,40 @@ impl ChannelBuilder {
     /// If this is more than the default, frames may be as long, so that no other setting is needed. It also limits the
     /// messages of a [`Streaming`](crate::Streaming), in both directions, but never below 16 MiB, which is their default.
     pub fn max_message(mut self, bytes: usize) -> Self {
-        self.max_message = bytes;
-        self.streaming = StreamConfig::for_messages(bytes);
+        self.settings.max_message = bytes;
+        self.settings.streaming = StreamConfig::for_messages(bytes);
         self
     }
 
     /// Limits the open streams of each connection. Default: 1024.
     pub fn max_streams(mut self, max: usize) -> Self {
-        self.max_streams = max;
+        self.settings.max_streams = max;
         self
     }
 
     /// Limits calls that have no deadline, including connecting and retries. `None` means no limit. Default: 5 s.
     pub fn timeout(mut self, timeout: impl Into<Option<Duration>>) -> Self {
-        (self.timeout, self.has_timeout) = (timeout.into(), true);
+        (self.settings.timeout, self.settings.has_timeout) = (timeout.into(), true);
         self
     }
 
     /// What calls do while the server cannot be reached: wait until their deadline (`true`), or fail immediately
     /// (`false`, the default). Calls always wait for the first attempt to connect.
     pub fn wait_for_ready(mut self, wait: bool) -> Self {
-        self.wait_for_ready = wait;
+        self.settings.wait_for_ready = wait;
         self
     }
 
     /// How long to wait between attempts to connect while a server cannot be reached. Default: 20 ms doubling up to 3
     /// s, half of it random.
     pub fn reconnect(mut self, backoff: Backoff) -> Self {
-        self.backoff = backoff;
+        self.settings.backoff = backoff;
         self
     }
 
     /// Sets when and how calls are repeated.
     pub fn retry(mut self, policy: RetryPolicy) -> Self {
-        self.retry = policy;
+        self.settings.retry = policy;
         self
     }
 
@@ -279,26 +256,26 @@ impl ChannelBuilder {
     /// one address needs a second connection for that. Default: never.
     #[doc(alias = "backup_request_ms")]
     pub fn hedge(mut self, after: Duration) -> Self {
-        self.hedge = Some(after);
+        self.settings.hedge = Some(after);
         self
     }
 
     /// As [`Self::hedge`], and also for calls that do not say whether they may run twice.
     #[deprecated(note = "it lets every method run twice: use `hedge`, and give methods an `idempotency_level`")]
     pub fn hedge_after(mut self, after: Duration) -> Self {
-        self.hedge_unmarked = Some(after);
+        self.settings.hedge_unmarked = Some(after);
         self.hedge(after)
     }
 
     /// Credentials for the first requests of each connection. [`Channel::set_credentials`] replaces them.
     pub fn credentials(mut self, credentials: impl Into<Bytes>) -> Self {
-        self.credentials = Some(credentials.into());
+        self.settings.credentials = Some(credentials.into()).into();
         self
     }
 
     /// Adds an interceptor.
     pub fn interceptor(mut self, interceptor: impl ClientInterceptor) -> Self {
-        self.interceptors.push(interceptor);
+        self.settings.interceptors.push(interceptor);
         self
     }
 
@@ -325,35 +302,20 @@ impl ChannelBuilder {
             [only] => (Subchannels::new(&Endpoint::new(only.clone()), each, line, None), None),
             _ => (Subchannels::none(line), Some(EndpointSet::new(self.policy.balance))),
         };
-        let limits = self.limits.with_room_for(self.max_message);
-        let inner = ChannelInner {
+        let (mut settings, now) = (self.settings, Instant::now());
+        settings.limits = settings.limits.with_room_for(settings.max_message);
+        settings.connection = connection_config(&settings.connection, &settings.limits).for_calls();
+        let inner = Arc::new(ChannelInner {
+            timeout_ms: settings.timeout.and_then(|timeout| Deadline::after(now, timeout).to_wire(now).ok()?),
+            settings,
             place,
             subchannels,
             endpoints,
             unsent: Default::default(),
-            connection: connection_config(&self.transport, &limits).for_calls(),
-            limits,
-            max_message: self.max_message,
-            max_streams: self.max_streams,
-            streaming: self.streaming,
-            timeout: self.timeout,
-            timeout_ms: self.timeout.and_then(|timeout| {
-                let now = Instant::now();
-                Deadline::after(now, timeout).to_wire(now).ok()?
-            }),
-            paused: self.paused.map(|clock| Paused { clock, has_timeout: self.has_timeout }),
-            wait_for_ready: self.wait_for_ready,
-            backoff: self.backoff,
-            retry: self.retry,
-            hedge: self.hedge,
-            hedge_unmarked: self.hedge_unmarked,
-            credentials: Credentials::new(self.credentials),
-            interceptors: self.interceptors,
             budget: Budget::new(self.budget),
             counters: Counters::default(),
             strays: Arc::default(),
-        };
-        let inner = Arc::new(inner);
+        });
         if let Some(endpoints) = &inner.endpoints {
             DiscoveryTask::start(&inner, endpoints, source, self.policy, each);
         }
@@ -362,7 +324,7 @@ impl ChannelBuilder {
 
     fn source(&self) -> Result<Source, Error> {
         self.policy.check()?;
-        if self.needs_tls && self.transport.tls.is_none() {
+        if self.needs_tls && self.settings.connection.tls.is_none() {
             return Err(invalid("a cluster at https:// needs TLS: call `tls`, or write dns://"));
         }
         let admit = |list| self.policy.admit(list).map(Source::Fixed).map_err(invalid);
@@ -395,8 +357,4 @@ fn invalid(mistake: impl fmt::Display) -> Error {
     Error::new(ErrorKind::Invalid, mistake.to_string())
 }
 
-impl fmt::Debug for ChannelBuilder {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ChannelBuilder").field("addresses", &self.addresses).finish_non_exhaustive()
-    }
-}
+debug!(ChannelBuilder, |this| addresses: this.addresses);

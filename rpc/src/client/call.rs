@@ -245,13 +245,13 @@ impl<C: RawCaller, Req: Message, Resp: Message + Default> IntoFuture for Call<C,
         if timeout.is_some() || refused.is_some() || !options.is_bare() || Inherited::exists() {
             options = match complete(options, timeout, refused) {
                 Ok(options) => options,
-                Err(status) => return CallFuture { state: State::Refused(Some(status)), response },
+                Err(status) => return CallFuture { state: Err(status), response },
             };
             names += options.metadata.bytes();
         }
         let message = MessageBuf::encode(&request, names);
         drop(request);
-        CallFuture { state: State::Running(caller.into_call(RawCall { method, message, options })), response }
+        CallFuture { state: Ok(caller.into_call(RawCall { method, message, options })), response }
     }
 }
 
@@ -259,14 +259,9 @@ impl<C: RawCaller, Req: Message, Resp: Message + Default> IntoFuture for Call<C,
 #[derive(Debug)]
 #[must_use = "dropping it cancels the call"]
 pub struct CallFuture<C: RawCaller, Resp> {
-    state: State<C::Future>,
+    /// The error says why the call could not start.
+    state: Result<C::Future, Status>,
     response: PhantomData<fn() -> Resp>,
-}
-
-#[derive(Debug)]
-enum State<F> {
-    Running(F),
-    Refused(Option<Status>),
 }
 
 impl<C: RawCaller, Resp: Message + Default> Future for CallFuture<C, Resp> {
@@ -274,10 +269,7 @@ impl<C: RawCaller, Resp: Message + Default> Future for CallFuture<C, Resp> {
 
     #[inline]
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let mut polled = match &mut self.state {
-            State::Running(future) => Pin::new(future).poll(cx),
-            State::Refused(status) => return Poll::Ready(Err(status.take().unwrap_or(Code::EINTERNAL.into()))),
-        };
+        let mut polled = Pin::new(self.state.as_mut().map_err(|status| status.clone())?).poll(cx);
         // The response is large, so it stays where it is until its message is decoded.
         let message = match &mut polled {
             Poll::Ready(Ok(raw)) => decode_response_message(std::mem::take(&mut raw.message))?,

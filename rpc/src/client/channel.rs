@@ -1,11 +1,10 @@
 //! The handle through which a program calls its servers.
 
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use ucrpc_transport::{ConnectionInfo, park_on};
+use ucrpc_transport::ConnectionInfo;
 
 use super::call::{RawCall, RawCaller};
 use super::channel_call::ChannelCall;
@@ -101,17 +100,8 @@ impl RawCaller for Channel {
     ///
     /// On a thread that runs one of the channel's dispatchers, because it would wait for itself.
     fn block_on<F: Future>(&self, future: F) -> F::Output {
-        assert!(
-            !self.inner.place.is_current(),
-            "a blocking call on the dispatcher's own thread would wait for itself: use .await"
-        );
-        park_on(future)
+        self.inner.place.block_on(future)
     }
 }
 
-impl fmt::Debug for Channel {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let addresses: Vec<_> = self.health().iter().map(|server| server.address.to_string()).collect();
-        f.debug_struct("Channel").field("addresses", &addresses).finish_non_exhaustive()
-    }
-}
+debug!(Channel, |this| addresses: this.health().iter().map(|server| server.address.to_string()).collect::<Vec<_>>());

@@ -1,14 +1,15 @@
 //! What the clones and the calls of a channel share.
 
+use std::ops::Deref;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use ucrpc_transport::{Connection, ConnectionConfig};
+use bytes::Bytes;
+use ucrpc_transport::{Connection, ConnectionConfig, lock::Mutex};
 
 use super::balance::{EndpointSet, Subchannel, Subchannels};
 use super::connection::{Conn, Strays};
-use super::credentials::Credentials;
 use super::interceptor::Interceptors;
 use super::receive_buffers::ReceiveBuffers;
 use super::retry::{Backoff, Budget, RetryPolicy};
@@ -16,6 +17,7 @@ use super::unsent::Unsent;
 use crate::call::{CallOptions, Deadline, Inherited};
 use crate::place::Place;
 use crate::streaming::StreamConfig;
+use crate::streams::Streams;
 use crate::testing::{PausedClock, PausedTimer};
 use crate::wire::Limits;
 
@@ -52,18 +54,23 @@ ucrpc_transport::counters! {
     }
 }
 
-pub(super) struct Paused {
-    pub(super) clock: Weak<PausedClock>,
-    /// The program has set the channel's timeout. The default would end a handler that waits for a real thread or socket at once.
-    pub(super) has_timeout: bool,
-}
-
 pub(super) struct ChannelInner {
+    pub(super) settings: Settings,
     pub(super) place: Place,
-    /// The connections of a channel to one address. A cluster has only its line here.
+    /// The connections of a channel to one address. A cluster has only its wait queue here.
     pub(super) subchannels: Subchannels,
     pub(super) endpoints: Option<EndpointSet>,
     pub(super) unsent: Unsent,
+    /// The timeout as it goes on the wire, unless it is zero or endless.
+    pub(super) timeout_ms: Option<i32>,
+    pub(super) budget: Budget,
+    pub(super) counters: Counters,
+    pub(super) strays: Arc<Strays>,
+}
+
+/// What the builder has set.
+#[derive(Default)]
+pub(super) struct Settings {
     pub(super) connection: ConnectionConfig,
     pub(super) limits: Limits,
     pub(super) max_message: usize,
@@ -71,10 +78,10 @@ pub(super) struct ChannelInner {
     /// The limits of methods that are declared with `stream`.
     pub(super) streaming: StreamConfig,
     pub(super) timeout: Option<Duration>,
-    /// That timeout as it goes on the wire, unless it is zero or endless.
-    pub(super) timeout_ms: Option<i32>,
+    /// The program has set it. On a paused clock, the default would end a handler that waits for a real thread or socket at once.
+    pub(super) has_timeout: bool,
     /// The clock that timers follow in a test, besides the real one.
-    pub(super) paused: Option<Paused>,
+    pub(super) paused: Option<Weak<PausedClock>>,
     pub(super) wait_for_ready: bool,
     pub(super) backoff: Backoff,
     pub(super) retry: RetryPolicy,
@@ -82,29 +89,33 @@ pub(super) struct ChannelInner {
     pub(super) hedge: Option<Duration>,
     /// When to hedge calls that do not say whether they may.
     pub(super) hedge_unmarked: Option<Duration>,
-    pub(super) credentials: Credentials,
+    /// They may change while the channel lives. Only the first requests of a connection look at them.
+    pub(super) credentials: Mutex<Option<Bytes>>,
     pub(super) interceptors: Interceptors,
-    pub(super) budget: Budget,
-    pub(super) counters: Counters,
-    pub(super) strays: Arc<Strays>,
+}
+
+impl Deref for ChannelInner {
+    type Target = Settings;
+
+    #[inline]
+    fn deref(&self) -> &Settings {
+        &self.settings
+    }
 }
 
 impl ChannelInner {
+    pub(super) fn credentials(&self) -> Option<Bytes> {
+        self.credentials.lock().clone()
+    }
+
     pub(super) fn new_conn(
         &self,
-        subchannel: &Arc<Subchannel>,
+        on: &Arc<Subchannel>,
         connection: &Connection,
-        receive_buffers: Arc<ReceiveBuffers>,
+        buffers: Arc<ReceiveBuffers>,
     ) -> Arc<Conn> {
-        Conn::new(
-            subchannel,
-            connection,
-            self.limits,
-            self.max_message,
-            self.max_streams,
-            receive_buffers,
-            self.strays.clone(),
-        )
+        let streams = Streams::new(connection.sender(), self.limits, self.max_streams);
+        Conn::new(on, connection, streams, self.max_message, buffers, self.strays.clone())
     }
 
     /// The configuration of a new connection, and the buffers for the attachments that arrive on it.
@@ -137,7 +148,7 @@ impl ChannelInner {
 
     /// A timer on the paused clock of a test. Elsewhere it never fires.
     pub(super) fn paused_timer(&self, after: Duration) -> PausedTimer {
-        self.paused.as_ref().map_or_else(PausedTimer::default, |paused| PausedTimer::new(&paused.clock, after))
+        self.paused.as_ref().map_or_else(PausedTimer::default, |clock| PausedTimer::new(clock, after))
     }
 
     /// The same for the deadline of a call, if it has its own. An inherited one ends the call that it comes from, and with it
@@ -149,7 +160,7 @@ impl ChannelInner {
 
     /// The same for the channel's timeout.
     pub(super) fn paused_timeout(&self) -> Option<PausedTimer> {
-        self.paused.as_ref().filter(|paused| paused.has_timeout)?;
+        self.paused.as_ref().filter(|_| self.has_timeout)?;
         self.timeout.map(|after| self.paused_timer(after))
     }
 

@@ -45,11 +45,7 @@ impl Seen {
     }
 }
 
-impl std::fmt::Debug for Interceptors {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Interceptors").field("len", &self.0.len()).finish()
-    }
-}
+debug!(Interceptors, |this| len: this.0.len());
 
 impl Interceptors {
     /// Adds an interceptor after the others.

@@ -41,12 +41,9 @@ impl Future for OpenStream {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let response = ready!(Pin::new(&mut self.call).poll(cx))?;
-        let stream = self.call.take_stream().map(ByteStream::new);
+        let stream = self.call.take_stream().map(ByteStream::new).filter(|_| response.stream.is_some());
         let refused = || Status::new(Code::EREQUEST, "the server did not accept the stream");
-        match stream.filter(|_| response.stream.is_some()) {
-            Some(stream) => Poll::Ready(Ok((response, stream))),
-            None => Poll::Ready(Err(refused())),
-        }
+        Poll::Ready(Ok((response, stream.ok_or_else(refused)?)))
     }
 }
 

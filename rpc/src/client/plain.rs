@@ -3,12 +3,11 @@
 //!
 //! No call is lost or runs twice, because calls wait until the connection is open.
 
-use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use ucrpc_transport::{Connection, Error, ErrorKind};
 
-use crate::alarm::Alarm;
+use crate::alarm::until;
 use crate::call::{AttemptMeta, CallOptions, MethodName, encode_attempt};
 use crate::streams::{PROBE_ID, decode_head};
 use crate::wire::{Limits, MessageBuf, Meta, Signal};
@@ -29,16 +28,11 @@ pub(super) async fn ask(
     // Only a server that speaks the protocol refuses this call.
     let method = MethodName::from_static("ucrpc.Nobody", "Nothing");
     let meta = AttemptMeta { correlation_id: PROBE_ID, authentication_data: credentials, signal: Signal::Hello };
-    let now = Instant::now();
     let (mut message, options) = (MessageBuf::with_capacity(0, method.len()), CallOptions::default());
-    let question = encode_attempt(&method, &mut message, &options, meta, None, limits).ok()?.into_frame();
-    connection.send(question).await.ok()?;
-    let (mut alarm, dispatcher) = (Alarm::default(), connection.dispatcher());
-    let answer = std::future::poll_fn(|cx| match connection.poll_recv(cx) {
-        Poll::Ready(answer) => Poll::Ready(Some(answer)),
-        Poll::Pending => alarm.poll(&dispatcher, Some(now + PROBE_TIMEOUT), cx).map(|()| None),
-    });
-    let Some(answer) = answer.await else {
+    encode_attempt(&method, &mut message, &options, meta, None, limits).ok()?;
+    connection.send(message.head().bytes).await.ok()?;
+    let dispatcher = connection.dispatcher();
+    let Some(answer) = until(&dispatcher, Some(Instant::now() + PROBE_TIMEOUT), connection.recv()).await else {
         let text = format!(
             "the peer closed the socket during the handshake, and has not answered in brpc's protocol within {PROBE_TIMEOUT:?}: \
              if it is a busy server of brpc, use tcp://"

@@ -9,13 +9,12 @@ use std::time::Instant;
 use bytes::Bytes;
 use ucrpc_transport::{Connection, Frames, Portable};
 
-use super::balance::GONE;
 use super::connection::Conn;
 use super::table::Answer;
 use crate::alarm::Alarm;
-use crate::call::{Decoded, Metadata, decode_parts};
-use crate::streams::{Backpressure, Incoming, OpeningEnd, StreamCore, decode_head, split_payload};
-use crate::wire::{Layout, Meta, Signal, StreamFrameKind, StreamFrameMeta};
+use crate::call::{Decoded, decode_parts};
+use crate::streams::{Backpressure, OpeningEnd, StreamCore, decode_head, split_payload};
+use crate::wire::{Incoming, Layout, Meta, Signal, StreamFrameKind, StreamFrameMeta};
 use crate::{Code, Status};
 
 /// Frames read in one turn. Then other tasks of the dispatcher get their turn, and the requests so far go out, so that
@@ -36,7 +35,7 @@ pub(super) struct Reader {
 
 impl Portable for Reader {
     fn read(&mut self, frames: &mut Frames, cx: &mut Context<'_>) {
-        if self.end.is_some() || self.backpressure.poll(cx).is_pending() {
+        if self.end.is_some() || self.backpressure.poll(&self.conn.streams, cx).is_pending() {
             return;
         }
         for _ in 0..FRAMES_PER_TURN {
@@ -57,7 +56,7 @@ impl Portable for Reader {
                 self.end = Some(status);
                 return cx.waker().wake_by_ref();
             }
-            if self.backpressure.poll(cx).is_pending() {
+            if self.backpressure.poll(&self.conn.streams, cx).is_pending() {
                 return;
             }
         }
@@ -103,30 +102,12 @@ impl Portable for Reader {
     }
 }
 
-/// Ends the calls of a connection whose dispatcher stops before the reader has started. Nothing else would time them out.
-struct Unread(Option<Arc<Conn>>);
-
-impl Drop for Unread {
-    fn drop(&mut self) {
-        self.0.iter().for_each(|conn| conn.end(Status::new(Code::ECLOSE, GONE)));
-    }
-}
-
 impl Reader {
+    /// If the dispatcher stops before the task has started, dropping the reader ends the calls.
     pub(super) fn spawn(conn: Arc<Conn>, connection: Connection) {
-        let mut unread = Unread(Some(conn.clone()));
-        connection.dispatcher().spawn_task(move || {
-            unread.0 = None;
-            drop(unread);
-            connection.split().1.serve_portable(Self {
-                conn,
-                alarm: Alarm::default(),
-                closing: None,
-                backpressure: Backpressure::default(),
-                is_paused: false,
-                end: None,
-            })
-        });
+        let (alarm, backpressure) = Default::default();
+        let reader = Self { conn, alarm, closing: None, backpressure, is_paused: false, end: None };
+        connection.dispatcher().spawn_task(move || connection.split().1.serve_portable(reader));
     }
 
     /// Handles a frame. An error closes the connection.
@@ -144,27 +125,22 @@ impl Reader {
                 drop(meta);
                 let (message, attachment) = split_payload(head, body, layout);
                 let attachment = conn.receive_buffers.copy_in(id, attachment);
-                conn.complete(
-                    id,
-                    Answer::Decoded(Ok(Decoded { message, attachment, metadata: Metadata::new(), stream: None })),
-                    len,
-                );
+                conn.complete(id, Answer::Decoded(Ok(Decoded::new(message, attachment))), len);
             }
             Incoming::Call(layout) => conn.on_call_frame(&meta, &head, body, layout),
             Incoming::Stream(strm) => {
                 drop(meta);
                 let (_, data) = split_payload(head, body, strm.layout);
-                conn.on_opening_end(conn.streams.on_frame(&conn.sender, &strm.meta, data), len);
-                self.backpressure.check(&conn.streams, &conn.dispatcher);
+                conn.on_opening_end(conn.streams.on_frame(&strm.meta, data), len);
+                self.backpressure.check(&conn.streams);
             }
             Incoming::Refused(refused) => {
-                let status = refused.to_status(Code::ERESPONSE, "response", "client");
+                let status = refused.to_status(Code::ERESPONSE, "response", "client", &conn.dispatcher);
                 match &refused.stream {
-                    Some(stream) => conn.on_opening_end(conn.streams.refuse(&conn.sender, stream, status), len),
+                    Some(stream) => conn.on_opening_end(conn.streams.refuse(stream, status), len),
                     None => conn.complete(id, Answer::Decoded(Err(status)), len),
                 }
             }
-            Incoming::Reject(error) => conn.complete(id, Answer::Decoded(Err(bad_response(error))), len),
         }
         Ok(())
     }
@@ -256,12 +232,14 @@ impl Conn {
                 let is_dropped = stream.lock().wire.is_closed();
                 if let Some(settings) = accepted.filter(|_| is_dropped) {
                     // Its caller has dropped it just now, perhaps before it knew whom to tell.
-                    self.send_reset(stream.id(), &StreamFrameMeta::new(StreamFrameKind::Rst, settings.stream_id, None));
+                    self.send_reset(stream.id, &StreamFrameMeta::new(StreamFrameKind::Rst, settings.stream_id, None));
                 }
                 let id = meta.correlation_id;
                 return self.complete(id, Answer::Packed(response.clone(), Bytes::new()), len);
             }
-            Ok(Incoming::Refused(refused)) => refused.to_status(Code::ERESPONSE, "response", "client"),
+            Ok(Incoming::Refused(refused)) => {
+                refused.to_status(Code::ERESPONSE, "response", "client", &self.dispatcher)
+            }
             _ => Status::new(Code::ERESPONSE, "the stream's first frame is not a response"),
         };
         self.strays.frames.fetch_add(1, Ordering::Relaxed);
@@ -270,7 +248,7 @@ impl Conn {
             stream.connect(Some(settings));
         }
         stream.reset();
-        self.complete(stream.call(), Answer::Decoded(Err(status)), len);
+        self.complete(stream.call, Answer::Decoded(Err(status)), len);
     }
 }
 

@@ -1,13 +1,16 @@
 //! Calls of streaming methods over other channels than [`Channel`](crate::Channel).
 
+use std::pin::Pin;
+
 use bytes::Bytes;
+use futures_core::Stream;
 use prost::Message;
 
 use super::{Call, RawCall, RawCaller, StreamingCall};
 use crate::Status;
 use crate::call::{RawResponse, Response};
 use crate::codec::decode_response_message;
-use crate::streaming::{Batches, Streaming};
+use crate::streaming::{Streaming, batches};
 use crate::wire::MessageBuf;
 
 /// Serialized requests. Those that were ready at the same time come together.
@@ -69,15 +72,16 @@ fn encoded<C, Req: Message + 'static, Resp>(
     call: Call<C, Streaming<Req>, Resp>,
 ) -> Result<(C, RawRequests, RawCall), Status> {
     let (caller, requests, call) = call.serialize(|_, _| MessageBuf::with_capacity(0, 0))?;
-    Ok((caller, Streaming::new(Batches::new(requests)), call))
+    Ok((caller, Streaming::poll_fn(batches(requests)), call))
 }
 
 fn decoded<T: Message + Default + 'static>(
     started: Result<StreamingCall<(RawResponse, Streaming<Bytes>)>, Status>,
 ) -> StreamingCall<Streaming<T>> {
     Box::pin(async move {
-        let (response, messages) = started?.await?;
+        let (response, mut messages) = started?.await?;
         let late = messages.late_metadata();
-        Ok(Streaming::decode(messages, decode_response_message).with_response(response).with_late_metadata(late))
+        let decoded = Streaming::decode(decode_response_message, move |cx| Pin::new(&mut messages).poll_next(cx));
+        Ok(decoded.with_response(response).with_late_metadata(late))
     })
 }

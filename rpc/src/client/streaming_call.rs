@@ -13,6 +13,7 @@ use super::attempts::Opens;
 use super::call::Call;
 use super::channel::Channel;
 use super::open_stream::OpenStream;
+use crate::alarm::Alarm;
 use crate::call::{RawResponse, Response};
 use crate::codec::decode_response_message;
 use crate::streaming::{StreamReader, StreamWriter, Streaming, Unsent};
@@ -110,7 +111,7 @@ where
         Box::pin(async move {
             let (requests, opening) = opening?;
             let (response, replies, writer) = opening.wait().await?;
-            let dispatcher = writer.stream().dispatcher();
+            let dispatcher = writer.stream().dispatcher().clone();
             let sending = async move { drop(send_requests(writer, requests).await) };
             // The producer may use tokio if the caller does.
             match tokio::runtime::Handle::try_current() {
@@ -151,7 +152,7 @@ impl Opening {
         let (reader, writer) = stream.split();
         Ok((
             response,
-            Replies { reader: reader.until(self.deadline), deadline: self.deadline, paused: self.paused },
+            Replies { reader, deadline: self.deadline, alarm: Alarm::default(), paused: self.paused },
             writer,
         ))
     }
@@ -162,16 +163,22 @@ struct Replies {
     reader: StreamReader,
     /// `None` also after the stream has turned out to have ended in time.
     deadline: Option<Instant>,
+    alarm: Alarm,
     paused: PausedTimer,
 }
 
 impl Replies {
     /// Fails after the deadline, even if messages wait. Those of a stream that has ended in time are all delivered.
     fn check_deadline(&mut self, cx: &mut Context<'_>) -> Result<(), Status> {
-        if self.deadline.take_if(|at| *at <= Instant::now() || self.paused.fires(cx)).is_none() {
+        let stream = self.reader.stream();
+        let is_due = |at: &mut Instant| {
+            *at <= Instant::now()
+                || self.paused.fires(cx)
+                || self.alarm.poll(stream.dispatcher(), Some(*at), cx).is_ready()
+        };
+        if self.deadline.take_if(is_due).is_none() {
             return Ok(());
         }
-        let stream = self.reader.stream();
         let end = stream.lock().end.clone();
         let is_late = match end {
             // The server has the same deadline.
@@ -185,17 +192,12 @@ impl Replies {
         Ok(())
     }
 
-    fn decode<T: Message + Default + 'static>(self, response: RawResponse) -> Streaming<T> {
-        Streaming::decode(self, decode_response_message).with_response(response)
-    }
-}
-
-impl Stream for Replies {
-    type Item = Result<Bytes, Status>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.check_deadline(cx)?;
-        Pin::new(&mut self.reader).poll_next(cx)
+    fn decode<T: Message + Default + 'static>(mut self, response: RawResponse) -> Streaming<T> {
+        let next = move |cx: &mut Context<'_>| {
+            self.check_deadline(cx)?;
+            Pin::new(&mut self.reader).poll_next(cx)
+        };
+        Streaming::decode(decode_response_message, next).with_response(response)
     }
 }
 

@@ -8,29 +8,22 @@ use crate::wire::RpcMeta;
 pub enum ChecksumType {
     /// No checksum.
     #[default]
-    None,
+    None = 0,
     /// CRC-32C.
-    Crc32c,
+    Crc32c = 1,
 }
 
 impl ChecksumType {
     /// The type with this number on the wire.
     #[doc(hidden)]
     pub fn from_wire(number: i32) -> Option<Self> {
-        match number {
-            0 => Some(Self::None),
-            1 => Some(Self::Crc32c),
-            _ => None,
-        }
+        [Self::None, Self::Crc32c].into_iter().find(|known| known.to_wire() == number)
     }
 
     /// The number on the wire.
     #[doc(hidden)]
     pub fn to_wire(self) -> i32 {
-        match self {
-            Self::None => 0,
-            Self::Crc32c => 1,
-        }
+        self as i32
     }
 }
 

@@ -18,41 +18,30 @@ use crate::wire::MessageBuf;
 pub enum CompressType {
     /// Not compressed.
     #[default]
-    None,
+    None = 0,
     /// Snappy: fast.
-    Snappy,
+    Snappy = 1,
     /// Gzip: small, slow.
-    Gzip,
+    Gzip = 2,
     /// Zlib: gzip's algorithm with a shorter header.
-    Zlib,
+    Zlib = 3,
     /// LZ4: fast. Released versions of brpc do not understand it.
-    Lz4,
+    Lz4 = 4,
 }
 
 impl CompressType {
     /// The type with this number on the wire.
     #[doc(hidden)]
     pub fn from_wire(number: i32) -> Option<Self> {
-        match number {
-            0 => Some(Self::None),
-            1 => Some(Self::Snappy),
-            2 => Some(Self::Gzip),
-            3 => Some(Self::Zlib),
-            4 => Some(Self::Lz4),
-            _ => None,
-        }
+        [Self::None, Self::Snappy, Self::Gzip, Self::Zlib, Self::Lz4]
+            .into_iter()
+            .find(|known| known.to_wire() == number)
     }
 
     /// The number on the wire.
     #[doc(hidden)]
     pub fn to_wire(self) -> i32 {
-        match self {
-            Self::None => 0,
-            Self::Snappy => 1,
-            Self::Gzip => 2,
-            Self::Zlib => 3,
-            Self::Lz4 => 4,
-        }
+        self as i32
     }
 }
 

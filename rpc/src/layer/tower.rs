@@ -16,7 +16,6 @@
 
 use std::convert::Infallible;
 use std::error::Error;
-use std::fmt;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -71,11 +70,7 @@ impl<T> Clone for Layered<T> {
     }
 }
 
-impl<T> fmt::Debug for Layered<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Layered").finish_non_exhaustive()
-    }
-}
+debug!(Layered<T>);
 
 impl<T> RawCaller for Layered<T>
 where
@@ -110,11 +105,7 @@ pub struct ServerCall {
 #[derive(Clone)]
 pub struct Innermost(Arc<dyn Service>);
 
-impl fmt::Debug for Innermost {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Innermost").field(&self.0.descriptor().name).finish()
-    }
-}
+debug!(Innermost, |this| service: this.0.descriptor().name);
 
 impl TowerService<ServerCall> for Innermost {
     type Response = Reply;
@@ -142,11 +133,7 @@ impl Future for Answering {
     }
 }
 
-impl fmt::Debug for Answering {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Answering")
-    }
-}
+debug!(Answering);
 
 /// A service inside tower layers, for [`ServerBuilder::service`](crate::server::ServerBuilder::service).
 ///
@@ -166,11 +153,7 @@ impl<T> LayeredService<T> {
     }
 }
 
-impl<T> fmt::Debug for LayeredService<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LayeredService").field("inner", &self.inner.descriptor().name).finish_non_exhaustive()
-    }
-}
+debug!(LayeredService<T>, |this| inner: this.inner.descriptor().name);
 
 impl<T> Service for LayeredService<T>
 where

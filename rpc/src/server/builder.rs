@@ -1,6 +1,7 @@
 //! Configuring and starting a server.
 
-use std::fmt;
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -423,23 +424,12 @@ impl ServerBuilder {
     pub async fn serve_until(self, stop: impl Future) -> Result<(), ServeError> {
         let grace = self.grace;
         let server = self.start()?;
-        let mut stop = std::pin::pin!(stop);
-        std::future::poll_fn(|cx| match stop.as_mut().poll(cx) {
-            Poll::Ready(_) => Poll::Ready(()),
-            // All listeners may have ended.
-            Poll::Pending => server.inner.life.poll_empty(cx),
-        })
-        .await;
+        // All listeners may have ended.
+        let (mut stop, mut ended) = (pin!(stop), pin!(server.stopped()));
+        poll_fn(|cx| if stop.as_mut().poll(cx).is_ready() { Poll::Ready(()) } else { ended.as_mut().poll(cx) }).await;
         server.shutdown(grace).await;
         Ok(())
     }
 }
 
-impl fmt::Debug for ServerBuilder {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ServerBuilder")
-            .field("services", &self.inner.registry)
-            .field("addresses", &self.addresses)
-            .finish_non_exhaustive()
-    }
-}
+debug!(ServerBuilder, |this| services: this.inner.registry, addresses: this.addresses);

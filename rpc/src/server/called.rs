@@ -3,7 +3,7 @@
 use std::fmt;
 
 use super::overload::MethodKey;
-use crate::service::{MethodId, ServiceDescriptor};
+use crate::service::{MethodDescriptor, MethodId, ServiceDescriptor};
 
 /// A method, for a log.
 #[derive(Clone, Copy)]
@@ -13,6 +13,12 @@ pub(super) struct Called {
 }
 
 impl Called {
+    /// `None` if the service does not declare the method, as in a gateway.
+    #[inline]
+    pub(super) fn declared(self) -> Option<&'static MethodDescriptor> {
+        self.service.methods.get(self.method.0 as usize)
+    }
+
     /// All methods that the service does not declare share a key, so that callers cannot add keys.
     pub(super) fn key(self) -> MethodKey {
         let method = self.service.methods.len().min(self.method.0 as usize);
@@ -22,7 +28,6 @@ impl Called {
 
 impl fmt::Display for Called {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let method = self.service.methods.get(self.method.0 as usize).map_or("?", |method| method.name);
-        write!(f, "{}/{method}", self.service.name)
+        write!(f, "{}/{}", self.service.name, self.declared().map_or("?", |method| method.name))
     }
 }

@@ -1,6 +1,5 @@
 //! Lets other protocols call a server's services, with the same authenticator, limits, interceptors and counters.
 
-use std::fmt;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
@@ -11,7 +10,7 @@ use bytes::Bytes;
 use ucrpc_transport::{Dispatcher, Sender};
 
 use super::called::Called;
-use super::dispatch::KnownMethod;
+use super::dispatch::Method;
 use super::monitor::Monitor;
 use super::running::CallSlot;
 use super::shared::ServerInner;
@@ -19,9 +18,9 @@ use super::stats::count;
 use super::turns::Turn;
 use super::unpack;
 use super::unread::Unread;
-use crate::alarm::Alarm;
-use crate::call::{CallContext, Deadline, Heading, Peer, Reply};
-use crate::codec::CompressType;
+use crate::alarm::until;
+use crate::call::{CallContext, Deadline, Heading, Peer, Reply, bad_request};
+use crate::codec::{CompressType, DecompressError};
 use crate::service::{MethodDescriptor, Service};
 use crate::streaming::{Outflow, Piped, Streaming};
 use crate::{Code, Status};
@@ -84,7 +83,9 @@ impl Calls {
     pub async fn authenticate(&self, heading: &Heading) -> Result<Arc<Peer>, Status> {
         let Client { server, peer, dispatcher, .. } = &*self.0;
         let mut peer = peer.clone();
-        if let Some(asking) = server.identify(heading.credentials.clone().unwrap_or_default(), &peer, dispatcher) {
+        if server.authenticator.is_some() {
+            let asking =
+                Box::pin(server.identify(heading.credentials.clone().unwrap_or_default(), &self.0.peer, dispatcher));
             let verdict = self.within(heading.deadline, async { Ok(asking.await) }).await;
             let identity = verdict.map_err(|late| self.refuse(late))??;
             Arc::make_mut(&mut peer).set_identity(identity);
@@ -101,10 +102,12 @@ impl Calls {
     pub async fn accept(&self, service: &str, method: &str, heading: Heading) -> Result<NewCall, Status> {
         let peer = self.authenticate(&heading).await?;
         let server = &self.0.server;
-        let found = if heading.is_under_way { server.find(service, method) } else { server.resolve(service, method) }?;
-        let mut context = CallContext::headed(found.name(service, method), heading);
-        context.set_peer(peer);
-        Ok(NewCall { calls: self.clone(), method: found.keep(), context })
+        if !heading.is_under_way {
+            server.check_running()?;
+        }
+        let found = server.find(service, method).map_err(|status| server.refusal(status))?;
+        let context = CallContext::headed(found.name((service.as_bytes(), method.as_bytes())), heading, peer);
+        Ok(NewCall { calls: self.clone(), method: found, context })
     }
 
     /// Runs a step that comes before a call's handler, such as reading its message.
@@ -117,13 +120,8 @@ impl Calls {
         deadline: Deadline,
         step: impl Future<Output = Result<T, Status>>,
     ) -> Result<T, Status> {
-        let (mut step, mut alarm) = (pin!(step), Alarm::default());
-        let late = |()| Err(Status::deadline_exceeded("the deadline passed before the handler started"));
-        poll_fn(|cx| match step.as_mut().poll(cx) {
-            Poll::Pending => alarm.poll(self.dispatcher(), deadline.instant(), cx).map(late),
-            ready => ready,
-        })
-        .await
+        let late = || Err(Status::deadline_exceeded("the deadline passed before the handler started"));
+        until(self.dispatcher(), deadline.instant(), pin!(step)).await.unwrap_or_else(late)
     }
 
     /// Decompresses a message of a stream within the server's limits. Another thread does it for a large one.
@@ -132,7 +130,15 @@ impl Calls {
     ///
     /// If the message is corrupt, or exceeds a limit.
     pub async fn decompress(&self, how: CompressType, message: Bytes) -> Result<Bytes, Status> {
-        unpack::anywhere(&self.0.server, self.dispatcher(), how, message).await
+        // Other protocols have a code of their own for a message that is too long.
+        let explain = |error: &DecompressError| match error {
+            DecompressError::TooLong { .. } => Status::new(Code::EMSGSIZE, error.to_string()),
+            _ => bad_request(error),
+        };
+        match unpack::at_once(how, &message, self.max_message()) {
+            Some(result) => result.map_err(|error| explain(&error)),
+            None => unpack::elsewhere(&self.0.server, self.dispatcher(), how, message, explain).await,
+        }
     }
 
     /// Counts memory for a request that is arriving towards [`max_running_bytes`](super::ServerBuilder::max_running_bytes).
@@ -163,11 +169,7 @@ impl Calls {
     }
 }
 
-impl fmt::Debug for Calls {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Calls").field("peer", &self.0.peer).finish_non_exhaustive()
-    }
-}
+debug!(Calls, |this| peer: this.0.peer);
 
 /// Memory that counts towards a limit of the server until this is dropped.
 #[derive(Debug)]
@@ -193,7 +195,7 @@ impl Drop for HeldBytes {
 #[must_use = "nothing happens before `run`"]
 pub struct NewCall {
     calls: Calls,
-    method: KnownMethod,
+    method: Method,
     context: CallContext,
 }
 
@@ -205,14 +207,14 @@ impl NewCall {
 
     /// The method. `None` if the service does not declare it, as in a gateway.
     pub fn descriptor(&self) -> Option<&'static MethodDescriptor> {
-        self.service().descriptor().methods.get(self.method.id.0 as usize)
+        self.method.called.declared()
     }
 
     /// For a method that is declared with `stream`: gives it the client's messages, if it takes a stream, and returns
     /// its own. If it returns a stream, the message of its reply means nothing.
     pub fn stream(&mut self, requests: Option<Streaming<Bytes>>) -> Outflow {
         let (piped, outflow) = Piped::new(requests);
-        self.context.set_piped(piped);
+        self.context.set_carrier(Some(piped));
         outflow
     }
 
@@ -244,11 +246,12 @@ impl NewCall {
         }
         let Client { server, dispatcher, unread, .. } = &*calls.0;
         let is_paced = is_packed && message.len() > unpack::AT_ONCE;
-        let (method, deadline, now) = (method.of(server), context.deadline(), Instant::now());
+        let (deadline, now) = (context.deadline(), Instant::now());
         // Calls wait for their turn only after this, where they count as backlog.
-        let mut queued = Some((method.admit(now, deadline, message.len(), |_| Duration::ZERO)?, context, message));
+        let mut queued =
+            Some((server.admit(&method, now, deadline, message.len(), |_| Duration::ZERO)?, context, message));
         let (mut slot, mut turn, mut begun) = (CallSlot::default(), Turn::default(), None);
-        let mut unanswered = Unanswered { server, called: method.called(), admitted: now, deadline };
+        let mut unanswered = Unanswered { server, called: method.called, admitted: now, deadline };
         let result = poll_fn(|cx| {
             let _runtime = server.handlers.enter();
             let step = |cx: &mut Context<'_>| {
@@ -283,7 +286,7 @@ impl NewCall {
         let reply = result?;
         let begun = begun.filter(|_| reply.result.is_ok() && reply.context.has_heading());
         let success =
-            begun.map(|begun| Success { server: server.clone(), called: method.called(), took: begun.elapsed() });
+            begun.map(|begun| Success { server: server.clone(), called: method.called, took: begun.elapsed() });
         Ok((reply, Delivery { success, error: None }))
     }
 }
@@ -322,17 +325,8 @@ impl Drop for Delivery {
     }
 }
 
-impl fmt::Debug for Delivery {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Delivery").finish_non_exhaustive()
-    }
-}
-
-impl fmt::Debug for NewCall {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("NewCall").field("method", self.context.method()).finish_non_exhaustive()
-    }
-}
+debug!(Delivery);
+debug!(NewCall, |this| method: this.context.method());
 
 /// Tells the overload check if a call is dropped before its deadline.
 struct Unanswered<'a> {

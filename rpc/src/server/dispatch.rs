@@ -3,7 +3,7 @@
 //! Every protocol takes the same steps:
 //!
 //! 1. [`ServerInner::resolve`] finds the method. Then the protocol reads the message.
-//! 2. [`Method::admit`] checks for overload and the limits, and takes a place for the call.
+//! 2. [`ServerInner::admit`] checks for overload and the limits, and takes a place for the call.
 //! 3. [`Admitted::start`] runs the interceptors, and polls the handler once.
 //! 4. If the handler has to wait, a [`CallSlot`](super::running::CallSlot) holds it until the call ends.
 
@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use super::called::Called;
 use super::hold::Hold;
-use super::limits::{MethodLimit, Taken};
+use super::limits::Taken;
 use super::observe::Observed;
 use super::overload::{self, Booking, OVERLOADED};
 use super::running::{CallResult, Ending, Running, poll_into};
@@ -24,8 +24,27 @@ use super::stats::count;
 use super::{on_tokio, runtime, traced};
 use crate::call::shutdown::ServerPhase;
 use crate::call::{CallContext, Deadline, MethodName, Reply};
-use crate::service::{MethodId, Service, ServiceDescriptor};
+use crate::service::Service;
 use crate::{Code, Status};
+
+/// A method of a server.
+#[derive(Clone)]
+pub(super) struct Method {
+    pub(super) service: Arc<dyn Service>,
+    pub(super) called: Called,
+}
+
+impl Method {
+    /// The method's name. Only for methods that the service does not declare, this copies the caller's `names`.
+    #[inline]
+    pub(super) fn name(&self, (service, method): (&[u8], &[u8])) -> MethodName {
+        let text = |name| String::from_utf8_lossy(name).into_owned();
+        match self.called.declared() {
+            Some(method) => MethodName::from_static(self.called.service.name, method.name),
+            None => MethodName::new(text(service), text(method)),
+        }
+    }
+}
 
 impl ServerInner {
     /// Refuses a new call if the server is stopping.
@@ -41,84 +60,21 @@ impl ServerInner {
     }
 
     /// Finds the method of a new call. Refuses the call if the server is stopping.
-    pub(crate) fn resolve(self: &Arc<Self>, service: &str, method: &str) -> Result<Method<'_>, Status> {
+    pub(super) fn resolve(&self, service: &str, method: &str) -> Result<Method, Status> {
         self.check_running()?;
-        self.find(service, method)
+        self.find(service, method).map_err(|status| self.refusal(status))
     }
 
-    /// Finds the method of a call, even if the server is stopping.
-    #[inline]
-    pub(super) fn find(self: &Arc<Self>, service: &str, method: &str) -> Result<Method<'_>, Status> {
+    pub(super) fn find(&self, service: &str, method: &str) -> Result<Method, Status> {
         // A service may look up methods with its own code, which may panic.
-        let found = runtime::guard(self, || self.registry.resolve(service, method)).and_then(|found| found);
-        let (service, id) = found.map_err(|status| self.refusal(status))?;
-        Ok(Method { server: self, service, descriptor: service.descriptor(), id })
+        let (service, method) = runtime::guard(self, || self.registry.resolve(service, method))??;
+        Ok(Method { service: service.clone(), called: Called { service: service.descriptor(), method } })
     }
 
-    /// Whether the large attachments of this method stay at the client until its handler asks for them.
-    pub(crate) fn is_on_demand(&self, service: &str, method: &str) -> bool {
-        let found = runtime::guard(self, || self.registry.resolve(service, method)).and_then(|found| found);
-        found.is_ok_and(|(service, id)| self.on_demand.contains(&(service.descriptor().name, id)))
-    }
-}
-
-/// A method that a call has found, for the next call with the same names.
-pub(crate) struct KnownMethod {
-    pub(super) service: Arc<dyn Service>,
-    pub(super) id: MethodId,
-    descriptor: &'static ServiceDescriptor,
-}
-
-impl KnownMethod {
-    /// The name of a method that its service declares.
+    /// Returns true if the large attachments of this method stay at the client until its handler asks for them.
     #[inline]
-    pub(crate) fn name(&self) -> MethodName {
-        MethodName::from_static(self.descriptor.name, self.descriptor.methods[self.id.0 as usize].name)
-    }
-
-    /// The method, even if the server is stopping by now.
-    #[inline]
-    pub(crate) fn of<'a>(&'a self, server: &'a Arc<ServerInner>) -> Method<'a> {
-        Method { server, service: &self.service, descriptor: self.descriptor, id: self.id }
-    }
-}
-
-/// A method of a server.
-#[derive(Clone, Copy)]
-pub(crate) struct Method<'a> {
-    server: &'a Arc<ServerInner>,
-    service: &'a Arc<dyn Service>,
-    id: MethodId,
-    descriptor: &'static ServiceDescriptor,
-}
-
-impl<'a> Method<'a> {
-    /// The method's name. Only for methods that the service does not declare, this copies the caller's names.
-    #[inline]
-    pub(crate) fn name(&self, service: &str, method: &str) -> MethodName {
-        let descriptor = self.descriptor;
-        match descriptor.methods.get(self.id.0 as usize) {
-            Some(method) => MethodName::from_static(descriptor.name, method.name),
-            None => MethodName::new(service.to_owned(), method.to_owned()),
-        }
-    }
-
-    /// Remembers the method, if its service declares it. Others may be found by code that answers differently next time.
-    pub(crate) fn to_known(self) -> Option<KnownMethod> {
-        self.descriptor.methods.get(self.id.0 as usize)?;
-        Some(self.keep())
-    }
-
-    /// Remembers the method while its call's message arrives.
-    pub(super) fn keep(self) -> KnownMethod {
-        KnownMethod { service: self.service.clone(), descriptor: self.descriptor, id: self.id }
-    }
-
-    /// As [`ServerInner::is_on_demand`].
-    #[inline]
-    pub(crate) fn is_on_demand(&self) -> bool {
-        let on_demand = &self.server.on_demand;
-        !on_demand.is_empty() && on_demand.contains(&(self.descriptor.name, self.id))
+    pub(super) fn is_on_demand(&self, called: Called) -> bool {
+        !self.on_demand.is_empty() && self.on_demand.contains(&(called.service.name, called.method))
     }
 
     /// Admits a call of any protocol, or says why not: the server is overloaded, or a limit is reached.
@@ -126,25 +82,27 @@ impl<'a> Method<'a> {
     /// `read` is when the call's timeout began, and `bytes` the size of its request. `behind` gets how long the call has waited,
     /// and says how much work waits behind it in its connection.
     #[inline(always)]
-    pub(super) fn admit(
-        self,
+    pub(super) fn admit<'a>(
+        self: &'a Arc<Self>,
+        method: &'a Method,
         read: Instant,
         deadline: Deadline,
         bytes: usize,
         behind: impl FnOnce(Duration) -> Duration,
     ) -> Result<Admitted<'a>, Status> {
         if overload::needs_check(read) {
-            self.check_overload(read, deadline, behind)?;
+            self.check_overload(method.called, read, deadline, behind)?;
         }
-        match self.server.admission.enter(self.descriptor.name, self.id, bytes) {
-            Ok(taken) => Ok(Admitted { method: self, taken, read, booking: None }),
+        match self.admission.enter(method.called.service.name, method.called.method, bytes) {
+            Ok(taken) => Ok(Admitted { server: self, method, taken, read, booking: None }),
             Err(status) => Err(self.refused(status)),
         }
     }
 
     #[cold]
     fn check_overload(
-        self,
+        &self,
+        called: Called,
         read: Instant,
         deadline: Deadline,
         behind: impl FnOnce(Duration) -> Duration,
@@ -153,12 +111,11 @@ impl<'a> Method<'a> {
             return Ok(());
         };
         let now = Instant::now();
-        let admitted =
-            self.server.handlers.executor().admit(self.called().key(), (read, timeout), behind(now - read), now);
+        let admitted = self.handlers.executor().admit(called.key(), (read, timeout), behind(now - read), now);
         admitted.map_err(|backlog| self.overloaded(now - read, backlog, timeout))
     }
 
-    fn overloaded(self, waited: Duration, backlog: Duration, timeout: Duration) -> Status {
+    fn overloaded(&self, waited: Duration, backlog: Duration, timeout: Duration) -> Status {
         let [waited, backlog, timeout] = [waited, backlog, timeout].map(|time| time.as_millis());
         let more = if backlog > 0 { format!(", and {backlog} ms of work are ahead of it") } else { String::new() };
         let text = format!("{OVERLOADED}: the call has waited for {waited} of its {timeout} ms{more}");
@@ -166,21 +123,17 @@ impl<'a> Method<'a> {
     }
 
     #[cold]
-    fn refused(self, status: Status) -> Status {
-        count(&self.server.counters.limited);
-        self.server.refusal(status)
-    }
-
-    #[inline]
-    pub(super) fn called(self) -> Called {
-        Called { service: self.descriptor, method: self.id }
+    pub(super) fn refused(&self, status: Status) -> Status {
+        count(&self.counters.limited);
+        self.refusal(status)
     }
 }
 
 /// A call that has a place among those that run. Dropping it frees the place.
 pub(super) struct Admitted<'a> {
-    method: Method<'a>,
-    taken: Taken<&'a Arc<MethodLimit>>,
+    server: &'a Arc<ServerInner>,
+    method: &'a Method,
+    taken: Taken,
     read: Instant,
     /// Only a call that has waited for its start has one yet. The box keeps the others small.
     booking: Option<Box<Booking>>,
@@ -196,7 +149,7 @@ impl Admitted<'_> {
 
     /// A handler on tokio has its booking there.
     fn book(&self, deadline: Deadline) -> Option<Booking> {
-        let (handlers, method) = (&self.method.server.handlers, self.method.called().key());
+        let (handlers, method) = (&self.server.handlers, self.method.called.key());
         let deadline = deadline.instant().filter(|_| handlers.on_tokio().is_none())?;
         handlers.executor().book(method, self.read, Some(deadline))
     }
@@ -210,9 +163,9 @@ impl Admitted<'_> {
         ended: &mut Option<CallResult>,
         cx: &mut Context<'_>,
     ) -> Option<Running> {
-        let (Method { server, service, id, .. }, called, read) = (self.method, self.method.called(), self.read);
+        let Self { server, method: &Method { ref service, called }, read, .. } = self;
         if let Some(late) = self.booking.as_ref().filter(|booking| booking.is_too_late()) {
-            *ended = Some(Err(self.method.overloaded(read.elapsed(), Duration::ZERO, late.timeout())));
+            *ended = Some(Err(server.overloaded(read.elapsed(), Duration::ZERO, late.timeout())));
             return None;
         }
         let begun = server.latencies.as_ref().map(|latencies| latencies.begin(read));
@@ -233,7 +186,7 @@ impl Admitted<'_> {
         let (inherited, mut handler, hold) = (context.inherited(), None, Hold::begin());
         let call = || {
             let Some((context, message)) = request.take() else { return };
-            let mut future = traced::call(&**service, id, context, message, server.info_spans);
+            let mut future = traced::call(&**service, called.method, context, message, server.info_spans);
             if let Some(runtime) = server.handlers.on_tokio() {
                 future = on_tokio::spawn(runtime, future, server.clone(), called, inherited, read);
             }
@@ -246,7 +199,7 @@ impl Admitted<'_> {
         let Some(result) = ended else {
             let mut booking = self.booking.take().map(|booking| *booking).or_else(|| self.book(inherited.deadline));
             booking.iter_mut().for_each(|booking| booking.polled(time, false));
-            let (server, taken) = (server.clone(), self.taken.to_owned());
+            let (server, taken) = (server.clone(), std::mem::take(&mut self.taken));
             // From now on `Running` has the place.
             std::mem::forget(self);
             return Some(Running { server, handler, inherited, taken, booking, ending });
@@ -265,7 +218,7 @@ impl Admitted<'_> {
 impl Drop for Admitted<'_> {
     #[inline]
     fn drop(&mut self) {
-        self.method.server.admission.leave(&self.taken);
+        self.server.admission.leave(&self.taken);
     }
 }
 
@@ -275,7 +228,7 @@ mod tests {
 
     use super::*;
     use crate::server::running::CallSlot;
-    use crate::service::{MethodDescriptor, ReplyFuture};
+    use crate::service::{MethodDescriptor, MethodId, ReplyFuture, ServiceDescriptor};
     use crate::wire::MessageBuf;
 
     /// A service whose methods answer, wait forever, and panic.
@@ -304,9 +257,9 @@ mod tests {
 
     fn start(server: &Arc<ServerInner>, name: &str) -> Result<(Option<CallResult>, Option<Running>), Status> {
         let method = server.resolve("Three", name)?;
-        let context = CallContext::new(method.name("Three", name));
+        let context = CallContext::new(method.name((b"Three", name.as_bytes())));
         let message = Bytes::from_static(b"hello");
-        let call = method.admit(Instant::now(), Deadline::NEVER, message.len(), |_| Duration::ZERO)?;
+        let call = server.admit(&method, Instant::now(), Deadline::NEVER, message.len(), |_| Duration::ZERO)?;
         let mut ended = None;
         let running = call.start(context, message, &mut ended, &mut Context::from_waker(Waker::noop()));
         Ok((ended, running))

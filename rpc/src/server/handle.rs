@@ -1,7 +1,6 @@
 //! The handle of a running server, and the tasks that accept its connections.
 
-use std::fmt;
-use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Poll;
@@ -14,7 +13,7 @@ use super::protocol::{self, Protocols};
 use super::prpc;
 use super::shared::ServerInner;
 use super::stats::ServerStats;
-use crate::alarm::Alarm;
+use crate::alarm::until;
 use crate::call::shutdown::{ServerPhase, Ticket};
 use crate::place::Place;
 
@@ -103,17 +102,9 @@ impl Server {
     /// Once it was polled, the server takes no new calls. If the future is dropped, running calls are not stopped.
     pub async fn shutdown(&self, grace: Duration) {
         self.inner.life.advance(ServerPhase::Draining);
-        let (mut alarm, until) = (Alarm::default(), Instant::now().checked_add(grace));
-        let mut stopping = false;
-        poll_fn(|cx| {
-            if !stopping && alarm.poll(self.place.home(), until, cx).is_ready() {
-                stopping = true;
-                self.inner.life.advance(ServerPhase::Stopped);
-            }
-            self.inner.life.poll_empty(cx)
-        })
-        .await;
+        until(self.place.home(), Instant::now().checked_add(grace), pin!(self.stopped())).await;
         self.inner.life.advance(ServerPhase::Stopped);
+        self.stopped().await;
         self.released().await;
     }
 
@@ -131,7 +122,7 @@ impl Server {
 
     /// Waits until the server has stopped.
     pub async fn stopped(&self) {
-        poll_fn(|cx| self.inner.life.poll_empty(cx)).await;
+        self.inner.life.ended().await;
     }
 }
 
@@ -142,11 +133,7 @@ impl Drop for Server {
     }
 }
 
-impl fmt::Debug for Server {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Server").field("addresses", &self.addresses).field("stats", &self.stats()).finish()
-    }
-}
+debug!(Server, |this| addresses: this.addresses, stats: this.stats());
 
 /// Frees the listener's address. It keeps the lock meanwhile, so that a second caller also returns only when that is done.
 fn close(listener: &Listening) {

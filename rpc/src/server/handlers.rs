@@ -38,6 +38,13 @@ impl Handlers {
         self.runtime.as_ref().map(Handle::enter)
     }
 
+    /// Starts the task of a handler that has to wait.
+    pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        if let Err(error) = ucrpc_transport::spawn_local(task) {
+            log!(error, %error, "a session runs outside its dispatcher");
+        }
+    }
+
     /// What polls the handlers of the calls that this thread admits.
     pub(super) fn executor(&self) -> Arc<Executor> {
         self.executor.clone().unwrap_or_else(Executor::of_this_thread)

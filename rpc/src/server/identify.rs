@@ -1,8 +1,6 @@
 //! Finds out who a client is, for every protocol.
 
-use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::future::poll_fn;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -10,12 +8,12 @@ use ucrpc_transport::Dispatcher;
 
 use super::runtime;
 use super::shared::{ServerInner, Verdict};
-use crate::alarm::Alarm;
+use crate::alarm::until;
 use crate::call::{Identity, Peer};
 use crate::{Code, Status};
 
 /// How long an authenticator may wait. A connection is not read meanwhile, so nothing else would end it.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The longest name of a client, in characters. It may come from the client's credentials.
 const NAME: usize = 128;
@@ -29,57 +27,37 @@ impl ServerInner {
         }
     }
 
-    /// Asks the application who a client is. `None` if the server lets everybody in.
-    pub(crate) fn identify(self: &Arc<Self>, credentials: Bytes, peer: &Peer, on: &Dispatcher) -> Option<Identifying> {
-        let (verify, peer) = (self.authenticator.clone()?, peer.clone());
-        Some(Identifying {
-            server: self.clone(),
-            connection: peer.connection_id(),
-            verdict: Some(Box::pin(async move { verify(credentials, peer).await })),
-            dispatcher: on.clone(),
-            alarm: Alarm::default(),
-            until: None,
-        })
-    }
-}
-
-/// A running authenticator. It fails with `ERPCAUTH` if the client is refused, and with `EAGAIN` if it could not decide.
-pub(crate) struct Identifying {
-    server: Arc<ServerInner>,
-    connection: Option<usize>,
-    /// `None` only while this is dropped.
-    verdict: Option<Verdict>,
-    dispatcher: Dispatcher,
-    alarm: Alarm,
-    until: Option<Instant>,
-}
-
-impl Future for Identifying {
-    type Output = Result<Identity, Status>;
-
-    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let Self { server, connection, verdict, dispatcher, alarm, until } = self.get_mut();
-        let _runtime = server.handlers.enter();
-        let poll = || verdict.as_mut().map_or(Poll::Pending, |verdict| verdict.as_mut().poll(cx));
-        let found = match runtime::guard(server, poll) {
-            Ok(Poll::Ready(Ok(identity))) => Ok(identity),
-            Ok(Poll::Ready(Err(status))) if is_undecided(status.code()) => Err(undecided(status.message())),
-            Ok(Poll::Ready(Err(status))) | Err(status) => Err(refused(&status)),
-            Ok(Poll::Pending) => {
-                let until = *until.get_or_insert_with(|| Instant::now() + PATIENCE);
-                ready!(alarm.poll(dispatcher, Some(until), cx));
-                Err(undecided(&format!("its authenticator gave no answer in {PATIENCE:?}")))
-            }
+    /// Asks the authenticator who a client is. Fails with `ERPCAUTH` if the client is refused, and with `EAGAIN` if the authenticator
+    /// could not decide.
+    pub(super) async fn identify(&self, credentials: Bytes, peer: &Peer, on: &Dispatcher) -> Result<Identity, Status> {
+        let verify = self.authenticator.as_ref().expect("only a server with an authenticator asks it");
+        let mut asking = Asking { server: self, verdict: None };
+        let verdict = poll_fn(|cx| {
+            let (_runtime, ask) = (self.handlers.enter(), || verify(credentials.clone(), peer.clone()));
+            runtime::guard(self, || asking.verdict.get_or_insert_with(ask).as_mut().poll(cx))?
+        });
+        let found = match until(on, Some(Instant::now() + TIMEOUT), verdict).await {
+            Some(Ok(identity)) => Ok(identity),
+            Some(Err(status)) if is_undecided(status.code()) => Err(undecided(status.message())),
+            Some(Err(status)) => Err(refused(&status)),
+            None => Err(undecided(&format!("its authenticator gave no answer in {TIMEOUT:?}"))),
         };
-        let found = found.inspect(|identity| server.name_client(*connection, identity));
-        Poll::Ready(found.map_err(|status| server.refusal(status)))
+        found
+            .inspect(|identity| self.name_client(peer.connection_id(), identity))
+            .map_err(|status| self.refusal(status))
     }
 }
 
-impl Drop for Identifying {
+/// Drops the authenticator's future as it would a handler: inside the runtime, and without letting a panic out.
+struct Asking<'a> {
+    server: &'a ServerInner,
+    verdict: Option<Verdict>,
+}
+
+impl Drop for Asking<'_> {
     fn drop(&mut self) {
         let (verdict, _runtime) = (self.verdict.take(), self.server.handlers.enter());
-        let _ = runtime::guard(&self.server, move || drop(verdict));
+        let _ = runtime::guard(self.server, move || drop(verdict));
     }
 }
 

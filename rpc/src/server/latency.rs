@@ -86,7 +86,7 @@ pub(crate) struct Latencies {
 
 impl Latencies {
     pub(super) fn new(registry: &Registry) -> Self {
-        let methods = registry.descriptors().flat_map(|service| {
+        let methods = registry.services().map(|service| service.descriptor()).flat_map(|service| {
             let ids = service.methods.iter().zip(0..);
             ids.map(|(method, id)| ((service.name, MethodId(id)), Calls::new(service.name, method.name)))
         });

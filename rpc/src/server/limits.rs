@@ -17,13 +17,6 @@ pub(crate) const MAX_BYTES: u64 = 1 << 30;
 /// One call in [`Admission::load`]. The lower bits count bytes.
 const CALL: u64 = 1 << 40;
 
-/// Calls of one method.
-#[derive(Debug)]
-pub(crate) struct MethodLimit {
-    max: usize,
-    running: AtomicUsize,
-}
-
 /// Admits calls up to a total number, a number for each method, and a number of bytes.
 #[derive(Debug)]
 pub(crate) struct Admission {
@@ -33,7 +26,8 @@ pub(crate) struct Admission {
     load: AtomicU64,
     /// Bytes of responses that wait for clients that do not read. They may become `max_bytes`, too.
     unread: AtomicU64,
-    methods: HashMap<(&'static str, MethodId), Arc<MethodLimit>>,
+    /// The limits of single methods, and their running calls.
+    methods: HashMap<(&'static str, MethodId), (usize, Arc<AtomicUsize>)>,
 }
 
 impl Default for Admission {
@@ -44,32 +38,21 @@ impl Default for Admission {
 }
 
 /// The place that a call has taken. [`Admission::leave`] frees it.
-#[derive(Debug, Clone)]
-pub(crate) struct Taken<M> {
-    method: Option<M>,
+#[derive(Debug, Default)]
+pub(crate) struct Taken {
+    /// The running calls of its method, if that has a limit.
+    method: Option<Arc<AtomicUsize>>,
     bytes: u64,
-}
-
-impl Taken<&Arc<MethodLimit>> {
-    /// For a call that goes on after its first poll.
-    pub(crate) fn to_owned(&self) -> Taken<Arc<MethodLimit>> {
-        Taken { method: self.method.cloned(), bytes: self.bytes }
-    }
 }
 
 impl Admission {
     pub(crate) fn limit_method(&mut self, service: &'static str, method: MethodId, max: usize) {
-        self.methods.insert((service, method), Arc::new(MethodLimit { max, running: AtomicUsize::new(0) }));
+        self.methods.insert((service, method), (max, Arc::default()));
     }
 
     /// Admits a call whose request has `bytes`, or says which limit is reached. Each success needs a [`Self::leave`].
     #[inline(always)]
-    pub(crate) fn enter(
-        &self,
-        service: &'static str,
-        method: MethodId,
-        bytes: usize,
-    ) -> Result<Taken<&Arc<MethodLimit>>, Status> {
+    pub(crate) fn enter(&self, service: &'static str, method: MethodId, bytes: usize) -> Result<Taken, Status> {
         let mut admitted = Taken { method: None, bytes: bytes as u64 };
         let load = self.load.fetch_add(CALL + admitted.bytes, Ordering::Relaxed);
         if load / CALL >= self.max_calls as u64 {
@@ -83,20 +66,20 @@ impl Admission {
         if self.methods.is_empty() {
             return Ok(admitted);
         }
-        let Some(limit) = self.methods.get(&(service, method)) else { return Ok(admitted) };
-        admitted.method = Some(limit);
-        if limit.running.fetch_add(1, Ordering::Relaxed) >= limit.max {
+        let Some((max, running)) = self.methods.get(&(service, method)) else { return Ok(admitted) };
+        admitted.method = Some(running.clone());
+        if running.fetch_add(1, Ordering::Relaxed) >= *max {
             self.leave(&admitted);
-            return Err(too_many("calls of this method", "max_method_concurrency", limit.max));
+            return Err(too_many("calls of this method", "max_method_concurrency", *max));
         }
         Ok(admitted)
     }
 
     #[inline]
-    pub(crate) fn leave<M: AsRef<MethodLimit>>(&self, admitted: &Taken<M>) {
+    pub(crate) fn leave(&self, admitted: &Taken) {
         self.load.fetch_sub(CALL + admitted.bytes, Ordering::Relaxed);
-        if let Some(method) = &admitted.method {
-            method.as_ref().running.fetch_sub(1, Ordering::Relaxed);
+        if let Some(running) = &admitted.method {
+            running.fetch_sub(1, Ordering::Relaxed);
         }
     }
 
@@ -166,7 +149,7 @@ mod tests {
         let others = [enter("other", 40).unwrap(), enter("other", 0).unwrap()];
         assert_eq!(enter("other", 0).unwrap_err(), Code::ELIMIT, "three calls in all");
         assert_eq!((admission.running(), admission.bytes()), (3, 100), "refused calls take no place");
-        admission.leave(&first.to_owned());
+        admission.leave(&first);
         assert_eq!(admission.take_bytes(1000), 60, "what is left");
         assert_eq!(admission.take_bytes(1), 0);
         admission.give_bytes(60);

@@ -1,10 +1,6 @@
 //! What a server does, for monitoring.
 
-use std::fmt;
-use std::future::poll_fn;
-use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Instant;
 
 use ucrpc_transport::{Dispatcher, Observer, Tls, TlsStats};
@@ -14,6 +10,7 @@ use super::latency::MethodLatency;
 use super::shared::ServerInner;
 use super::stats::ServerStats;
 use crate::Service;
+use crate::alarm::until;
 use crate::call::shutdown::{ServerPhase, Stopping};
 use crate::place::Place;
 
@@ -93,7 +90,7 @@ impl Monitor {
 
     /// A future that is ready when the server begins to stop.
     pub fn stopping(&self) -> Stopping {
-        Stopping::new(Some(self.server.life.clone()))
+        Stopping::new(Some(&self.server.life))
     }
 
     /// What the server has done since its start.
@@ -110,27 +107,15 @@ impl Monitor {
     /// Copies the counters until the server begins to stop.
     pub(super) async fn keep_history(self, on: Dispatcher) {
         let mut stopping = self.stopping();
-        let mut copying = pin!(async {
-            loop {
-                let due = Instant::now() + STEP;
-                on.sleep_until(due).await;
-                if Instant::now() < due {
-                    // The dispatcher stops, and no timer waits any more.
-                    return;
-                }
-                self.server.history.add(self.activity());
+        loop {
+            let due = Instant::now() + STEP;
+            // The timers of a dispatcher that stops do not wait any more.
+            if until(&on, Some(due), &mut stopping).await.is_some() || Instant::now() < due {
+                return;
             }
-        });
-        poll_fn(|cx| match Pin::new(&mut stopping).poll(cx) {
-            Poll::Pending => copying.as_mut().poll(cx),
-            ready => ready,
-        })
-        .await;
+            self.server.history.add(self.activity());
+        }
     }
 }
 
-impl fmt::Debug for Monitor {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Monitor").field("stats", &self.stats()).finish_non_exhaustive()
-    }
-}
+debug!(Monitor, |this| stats: this.stats());

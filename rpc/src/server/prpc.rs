@@ -2,7 +2,6 @@
 
 mod arrivals;
 mod brpc_codes;
-mod gate;
 mod methods;
 mod on_demand;
 mod replies;

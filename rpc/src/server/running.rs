@@ -9,7 +9,7 @@ use ucrpc_transport::Dispatcher;
 
 use super::called::Called;
 use super::hold::Hold;
-use super::limits::{MethodLimit, Taken};
+use super::limits::Taken;
 use super::observe::Observed;
 use super::overload::Booking;
 use super::runtime;
@@ -86,7 +86,7 @@ pub(super) struct Running {
     /// `None` after the end.
     pub(super) handler: Option<ReplyFuture>,
     pub(super) inherited: Inherited,
-    pub(super) taken: Taken<Arc<MethodLimit>>,
+    pub(super) taken: Taken,
     pub(super) booking: Option<Booking>,
     pub(super) ending: Ending,
 }

@@ -7,34 +7,28 @@
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
-use std::task::{Wake, Waker};
 use std::time::Instant;
 
 use bytes::Bytes;
-use tokio::sync::Notify;
+use tokio::sync::oneshot;
 use ucrpc_transport::Dispatcher;
-use ucrpc_transport::lock::Mutex;
 
 use super::shared::ServerInner;
 use super::stats::count;
-use crate::call::bad_request;
+use crate::Status;
 use crate::codec::{CompressType, DecompressError};
-use crate::{Code, Status};
 
 /// A message up to this length, before and after decompression, is decompressed by the dispatcher. That is quicker than
 /// asking another thread.
 pub(crate) const AT_ONCE: usize = 64 << 10;
+
+type Job = Box<dyn FnOnce() + Send>;
 
 thread_local! {
     /// Leads to the helper thread of this dispatcher, which ends with the dispatcher's thread.
     static HELPER: RefCell<Option<Sender<Job>>> = const { RefCell::new(None) };
     /// When this dispatcher may serve the next large message.
     static NEXT: Cell<Option<Instant>> = const { Cell::new(None) };
-}
-
-/// When the next large message may be served. `None` if that is now.
-pub(super) fn next() -> Option<Instant> {
-    NEXT.get().filter(|at| *at > Instant::now())
 }
 
 /// Serves a large message, and measures how long the next one has to wait.
@@ -44,60 +38,6 @@ pub(crate) fn serve<R>(step: impl FnOnce() -> R) -> R {
     let end = Instant::now();
     NEXT.set(Some(end + (end - begin)));
     result
-}
-
-/// Decompresses a message of another protocol. The future may move between tasks.
-pub(crate) async fn anywhere(
-    server: &Arc<ServerInner>,
-    dispatcher: &Dispatcher,
-    how: CompressType,
-    message: Bytes,
-) -> Result<Bytes, Status> {
-    struct Done(Notify);
-    impl Wake for Done {
-        fn wake(self: Arc<Self>) {
-            self.0.notify_one();
-        }
-    }
-
-    if let Some(result) = at_once(how, &message, server.max_message) {
-        return result.map_err(|error| unreadable(&error));
-    }
-    let done = Arc::new(Done(Notify::new()));
-    let unpacking = Unpacking::start_with(server, how, message, unreadable, &done.clone().into());
-    done.0.notified().await;
-    while let Some(at) = next() {
-        dispatcher.sleep_until(at).await;
-    }
-    unpacking.poll().unwrap_or(Err(Code::EINTERNAL.into())).map(Unpacked::into_message)
-}
-
-/// Other protocols have a code of their own for a message that is too long.
-fn unreadable(error: &DecompressError) -> Status {
-    match error {
-        DecompressError::TooLong { .. } => Status::new(Code::EMSGSIZE, error.to_string()),
-        _ => bad_request(error),
-    }
-}
-
-/// A decompressed message. Its bytes count towards the server's limit until it is dropped.
-pub(super) struct Unpacked {
-    message: Bytes,
-    server: Arc<ServerInner>,
-    taken: usize,
-}
-
-impl Unpacked {
-    /// The message alone. From now on its bytes count with its call.
-    pub(super) fn into_message(mut self) -> Bytes {
-        std::mem::take(&mut self.message)
-    }
-}
-
-impl Drop for Unpacked {
-    fn drop(&mut self) {
-        self.server.admission.give_bytes(self.taken);
-    }
 }
 
 /// Decompresses a short message. `None` means that it would take too long here.
@@ -111,109 +51,73 @@ pub(super) fn at_once(how: CompressType, message: &Bytes, limit: usize) -> Optio
     }
 }
 
+/// Makes the status for the caller of an unreadable message.
 type Explain = fn(&DecompressError) -> Status;
-type Answer = Arc<Mutex<Option<Result<Unpacked, Status>>>>;
 
-/// A message that is being decompressed. Dropping this gives it up.
-pub(super) struct Unpacking(Answer);
-
-impl Unpacking {
-    /// Starts decompressing, and wakes `waker` at the end.
-    pub(super) fn start(server: &Arc<ServerInner>, how: CompressType, message: Bytes, waker: &Waker) -> Self {
-        Self::start_with(server, how, message, |error| bad_request(error), waker)
-    }
-
-    fn start_with(
-        server: &Arc<ServerInner>,
-        how: CompressType,
-        message: Bytes,
-        explain: Explain,
-        waker: &Waker,
-    ) -> Self {
-        let answer = Answer::default();
-        let job =
-            Job { server: server.clone(), how, message, explain, waker: waker.clone(), answer: Some(answer.clone()) };
-        HELPER.with_borrow_mut(|helper| {
-            let sent = match helper {
-                Some(helper) => helper.send(job).map_err(|unsent| unsent.0),
-                None => Err(job),
-            };
-            if let Err(job) = sent {
-                *helper = start_helper(job);
-            }
-        });
-        Self(answer)
-    }
-
-    pub(super) fn poll(&self) -> Option<Result<Unpacked, Status>> {
-        self.0.lock().take()
-    }
-}
-
-/// Starts the helper thread with its first job.
-fn start_helper(first: Job) -> Option<Sender<Job>> {
-    let (sender, receiver) = channel::<Job>();
-    let body = move || {
-        first.run();
-        receiver.into_iter().for_each(Job::run);
-    };
-    match std::thread::Builder::new().name("ucrpc-unpack".to_owned()).spawn(body) {
-        Ok(_) => Some(sender),
-        Err(error) => {
-            log!(error, %error, "cannot start a thread that decompresses requests");
-            None
+/// Decompresses a long message, and waits until it may be [served](serve). The future may move between tasks.
+pub(super) async fn elsewhere(
+    server: &Arc<ServerInner>,
+    on: &Dispatcher,
+    how: CompressType,
+    message: Bytes,
+    explain: Explain,
+) -> Result<Bytes, Status> {
+    let ((tell, hear), server) = (oneshot::channel(), server.clone());
+    run_on_helper(Box::new(move || {
+        // The connection may have ended since.
+        if !tell.is_closed() {
+            let _ = tell.send(unpack(server, how, message, explain));
         }
+    }));
+    let unpacked = hear.await.unwrap_or_else(|_| Err(Status::internal("the request could not be decompressed")));
+    while let Some(at) = NEXT.get().filter(|at| *at > Instant::now()) {
+        on.sleep_until(at).await;
+    }
+    // From now on, the bytes count with their call.
+    unpacked.map(|(message, _reserved)| message)
+}
+
+/// Bytes that count towards the server's limit until this is dropped.
+struct Reserved(Arc<ServerInner>, usize);
+
+impl Drop for Reserved {
+    fn drop(&mut self) {
+        self.0.admission.give_bytes(self.1);
     }
 }
 
-struct Job {
+fn unpack(
     server: Arc<ServerInner>,
     how: CompressType,
     message: Bytes,
     explain: Explain,
-    waker: Waker,
-    /// `None` after the answer was given.
-    answer: Option<Answer>,
+) -> Result<(Bytes, Reserved), Status> {
+    let taken = server.admission.take_bytes(server.max_message);
+    let mut reserved = Reserved(server.clone(), taken);
+    let message = how.decompress(message, taken).map_err(|error| match error {
+        DecompressError::TooLong { .. } if taken < server.max_message => {
+            count(&server.counters.limited);
+            server.admission.out_of_bytes()
+        }
+        error => explain(&error),
+    })?;
+    // Return what the message did not need.
+    server.admission.give_bytes(taken - message.len());
+    reserved.1 = message.len();
+    Ok((message, reserved))
 }
 
-impl Job {
-    fn run(mut self) {
-        // The connection may have ended since.
-        if self.answer.as_ref().is_some_and(|answer| Arc::strong_count(answer) > 1) {
-            let result = self.unpack();
-            self.finish(result);
-        }
-    }
-
-    fn unpack(&mut self) -> Result<Unpacked, Status> {
-        let (server, most) = (self.server.clone(), self.server.max_message);
-        let taken = server.admission.take_bytes(most);
-        let mut unpacked = Unpacked { message: Bytes::new(), server, taken };
-        unpacked.message = match self.how.decompress(std::mem::take(&mut self.message), taken) {
-            Ok(message) => message,
-            Err(DecompressError::TooLong { .. }) if taken < most => {
-                count(&self.server.counters.limited);
-                return Err(self.server.admission.out_of_bytes());
-            }
-            Err(error) => return Err((self.explain)(&error)),
-        };
-        // Return what the message did not need.
-        self.server.admission.give_bytes(taken - unpacked.message.len());
-        unpacked.taken = unpacked.message.len();
-        Ok(unpacked)
-    }
-
-    fn finish(&mut self, result: Result<Unpacked, Status>) {
-        if let Some(answer) = self.answer.take() {
-            *answer.lock() = Some(result);
-            self.waker.wake_by_ref();
-        }
-    }
-}
-
-impl Drop for Job {
-    /// Answers even if the thread panicked, so that the connection does not wait forever.
-    fn drop(&mut self) {
-        self.finish(Err(Status::new(Code::EINTERNAL, "the request could not be decompressed")));
+/// Gives a job to this dispatcher's helper thread, which it starts if there is none.
+fn run_on_helper(job: Job) {
+    let job = HELPER.with_borrow(|helper| match helper {
+        Some(helper) => helper.send(job).err().map(|unsent| unsent.0),
+        None => Some(job),
+    });
+    let Some(first) = job else { return };
+    let (helper, jobs) = channel();
+    HELPER.set(Some(helper));
+    let body = move || std::iter::once(first).chain(jobs).for_each(|job| job());
+    if let Err(error) = std::thread::Builder::new().name("ucrpc-unpack".to_owned()).spawn(body) {
+        log!(error, %error, "cannot start a thread that decompresses requests");
     }
 }

@@ -4,7 +4,6 @@
 //! handlers may hold locks that other clients need. So if the client does not read, they go on, and their responses are
 //! refused.
 
-use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,6 +15,7 @@ use ucrpc_transport::{Dispatcher, lock::Mutex};
 
 use super::shared::ServerInner;
 use super::stats::count;
+use crate::alarm;
 use crate::{Code, Status};
 
 /// A client that has read no response for this long is not waited for.
@@ -96,12 +96,8 @@ impl Unread {
             if !self.is_full() || until <= Instant::now() {
                 return self.room.notify_one();
             }
-            let (mut room, mut timer) = (pin!(self.room.notified()), self.dispatcher.sleep_until(until));
-            let is_read = poll_fn(|cx| match room.as_mut().poll(cx) {
-                Poll::Ready(()) => Poll::Ready(true),
-                Poll::Pending => Pin::new(&mut timer).poll(cx).map(|()| false),
-            });
-            if !is_read.await && Instant::now() < until {
+            let is_read = alarm::until(&self.dispatcher, Some(until), pin!(self.room.notified())).await.is_some();
+            if !is_read && Instant::now() < until {
                 // The dispatcher stops, and no timer waits any more.
                 return;
             }

@@ -5,9 +5,9 @@
 
 use std::cell::{Cell, OnceCell};
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ucrpc_transport::lock::Mutex;
 
@@ -68,31 +68,35 @@ pub(super) fn watch<R>(called: Called, poll: impl FnOnce() -> R) -> R {
     result
 }
 
-enum News {
-    Services(Vec<&'static ServiceDescriptor>),
-    Thread(&'static Word, String),
+#[derive(Default)]
+struct Watchdog {
+    /// By their addresses.
+    services: HashMap<u64, &'static ServiceDescriptor>,
+    threads: Vec<Watched>,
 }
 
 /// Watches the handlers of these services on these dispatchers. The first use starts the watchdog's thread.
 pub(super) fn include(place: &Place, services: Vec<&'static ServiceDescriptor>) {
-    static WATCHDOG: Shared<Sender<News>> = Shared::new(None);
+    static WATCHDOG: Shared<Arc<Mutex<Watchdog>>> = Shared::new(None);
     let started = of_this_process(&WATCHDOG, || {
-        let (tell, news) = channel();
-        let thread = std::thread::Builder::new().name("ucrpc-watchdog".to_owned()).spawn(move || run(&news));
-        thread.map(|_| tell)
+        let watchdog = Arc::<Mutex<Watchdog>>::default();
+        let own = watchdog.clone();
+        std::thread::Builder::new().name("ucrpc-watchdog".to_owned()).spawn(move || run(&own)).map(|_| watchdog)
     });
-    let tell = match started {
-        Ok(tell) => tell,
+    let watchdog = match started {
+        Ok(watchdog) => watchdog,
         Err(error) => return log!(warn, %error, "no thread for the watchdog: stuck handlers will not be logged"),
     };
-    let _ = tell.send(News::Services(services));
+    watchdog.lock().services.extend(services.into_iter().map(|service| (address(service), service)));
     for dispatcher in place.all() {
-        let (tell, name) = (tell.clone(), dispatcher.name().to_owned());
+        let (watchdog, name) = (watchdog.clone(), dispatcher.name().to_owned());
         dispatcher.spawn_task(move || {
             let lease = || Lease(FREE.lock().pop().unwrap_or_else(|| Box::leak(Box::default())));
             let word = LEASE.with(|own| own.get_or_init(lease).0);
             WORD.set(Some(word));
-            let _ = tell.send(News::Thread(word, name));
+            let threads = &mut watchdog.lock().threads;
+            threads.retain(|thread| !std::ptr::eq(thread.word, word));
+            threads.push(Watched { word, dispatcher: name, periods: 0 });
             std::future::ready(())
         });
     }
@@ -122,23 +126,12 @@ impl Watched {
     }
 }
 
-fn run(news: &Receiver<News>) {
-    let (mut services, mut threads) = (HashMap::new(), Vec::<Watched>::new());
-    let mut next_look = Instant::now() + PERIOD;
+fn run(watchdog: &Mutex<Watchdog>) {
     loop {
-        match news.recv_timeout(next_look.saturating_duration_since(Instant::now())) {
-            Ok(News::Services(more)) => services.extend(more.into_iter().map(|service| (address(service), service))),
-            Ok(News::Thread(word, dispatcher)) => {
-                threads.retain(|thread| !std::ptr::eq(thread.word, word));
-                threads.push(Watched { word, dispatcher, periods: 0 });
-            }
-            Err(RecvTimeoutError::Timeout) => {
-                for thread in &mut threads {
-                    thread.look().into_iter().for_each(|word| report(thread, word, &services));
-                }
-                next_look = Instant::now() + PERIOD;
-            }
-            Err(RecvTimeoutError::Disconnected) => return,
+        std::thread::sleep(PERIOD);
+        let Watchdog { services, threads } = &mut *watchdog.lock();
+        for thread in threads {
+            thread.look().into_iter().for_each(|word| report(thread, word, services));
         }
     }
 }

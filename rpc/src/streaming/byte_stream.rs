@@ -1,10 +1,8 @@
 //! Streams of bytes, and their halves.
 
-use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Instant;
 
 use bytes::Bytes;
 use futures_core::Stream;
@@ -13,11 +11,9 @@ use prost::Message;
 
 use super::messages::Streaming;
 use super::time_slice::TimeSlice;
-use crate::alarm::Alarm;
 use crate::streams::{Owner, StreamCore, StreamEnd, UnsentBytes};
-use crate::wire::stream::StreamConfig;
 use crate::wire::{MessageBuf, Segments};
-use crate::{CallContext, Code, Status, nested};
+use crate::{Status, nested};
 
 /// Messages that are written together. After them, other tasks of the dispatcher get their turn.
 const BURST: usize = 32;
@@ -28,9 +24,6 @@ const BURST: usize = 32;
 pub struct StreamReader {
     pub(super) owner: Arc<Owner>,
     over: bool,
-    /// When the caller stops waiting.
-    deadline: Option<Instant>,
-    alarm: Alarm,
     slice: TimeSlice,
 }
 
@@ -49,12 +42,6 @@ impl StreamReader {
         std::future::poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }
 
-    /// Breaks the stream if it has not ended by then.
-    pub(crate) fn until(mut self, deadline: Option<Instant>) -> Self {
-        self.deadline = deadline;
-        self
-    }
-
     pub(crate) fn stream(&self) -> &Arc<StreamCore> {
         &self.owner.0
     }
@@ -62,23 +49,12 @@ impl StreamReader {
     /// Ready when the peer writes no more.
     pub(crate) fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<StreamEnd> {
         let ended = self.owner.0.lock().poll_end(cx);
-        self.or_deadline(ended, cx)
+        self.or_deadlock(ended, cx)
     }
 
-    fn or_deadline(&mut self, ended: Poll<StreamEnd>, cx: &mut Context<'_>) -> Poll<StreamEnd> {
-        if ended.is_ready() { ended } else { self.poll_deadline(cx).map(StreamEnd::Broken) }
-    }
-
-    fn poll_deadline(&mut self, cx: &mut Context<'_>) -> Poll<Status> {
-        if nested::parks_thread(cx) && self.owner.0.dispatcher().is_current() {
-            return Poll::Ready(nested::deadlock());
-        }
-        if self.deadline.is_none() {
-            return Poll::Pending;
-        }
-        ready!(self.alarm.poll(&self.owner.0.dispatcher(), self.deadline, cx));
-        self.owner.0.reset();
-        Poll::Ready(Status::new(Code::ERPCTIMEDOUT, "the stream did not end before the deadline"))
+    fn or_deadlock(&self, ended: Poll<StreamEnd>, cx: &Context<'_>) -> Poll<StreamEnd> {
+        let is_stuck = ended.is_pending() && nested::parks_thread(cx) && self.owner.0.dispatcher().is_current();
+        if is_stuck { Poll::Ready(StreamEnd::Broken(nested::deadlock())) } else { ended }
     }
 }
 
@@ -99,7 +75,7 @@ impl Stream for StreamReader {
         let ended = state.poll_end(cx);
         drop(state);
         let ended = self.slice.after(ended);
-        let end = ready!(self.or_deadline(ended, cx));
+        let end = ready!(self.or_deadlock(ended, cx));
         self.over = true;
         Poll::Ready(match end {
             StreamEnd::Closed => None,
@@ -127,7 +103,7 @@ impl StreamWriter {
     /// # Errors
     ///
     /// [`Code::ECLOSE`](crate::Code::ECLOSE) if the stream was closed, [`Code::EMSGSIZE`](crate::Code::EMSGSIZE) for a
-    /// message above [`StreamConfig::max_message`], or why the stream broke.
+    /// message above [`StreamConfig::max_message`](super::StreamConfig::max_message), or why the stream broke.
     ///
     /// # Cancel safety
     ///
@@ -258,8 +234,7 @@ pub struct ByteStream {
 impl ByteStream {
     pub(crate) fn new(stream: Arc<StreamCore>) -> Self {
         let owner = Arc::new(Owner(stream));
-        let (alarm, slice) = Default::default();
-        let reader = StreamReader { owner: owner.clone(), over: false, deadline: None, alarm, slice };
+        let reader = StreamReader { owner: owner.clone(), over: false, slice: TimeSlice::default() };
         Self { reader, writer: StreamWriter { owner, pending: None, slice: TimeSlice::default() } }
     }
 
@@ -292,13 +267,6 @@ impl ByteStream {
     }
 }
 
-impl CallContext {
-    /// Accepts the first stream that the call offers, or all.
-    pub(crate) fn accept_streams(&mut self, config: StreamConfig, all: bool) -> Result<Vec<ByteStream>, Status> {
-        Ok(self.accept_offered(config, all)?.into_iter().map(ByteStream::new).collect())
-    }
-}
-
 impl Stream for ByteStream {
     type Item = Result<Bytes, Status>;
 
@@ -327,20 +295,6 @@ impl Sink<Bytes> for ByteStream {
     }
 }
 
-impl fmt::Debug for ByteStream {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "ByteStream({})", self.reader.owner.0.id())
-    }
-}
-
-impl fmt::Debug for StreamReader {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "StreamReader({})", self.owner.0.id())
-    }
-}
-
-impl fmt::Debug for StreamWriter {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "StreamWriter({})", self.owner.0.id())
-    }
-}
+debug!(ByteStream, |this| id: this.reader.stream().id);
+debug!(StreamReader, |this| id: this.stream().id);
+debug!(StreamWriter, |this| id: this.stream().id);

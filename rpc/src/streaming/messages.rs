@@ -1,6 +1,5 @@
 //! Streams of messages that end with a status.
 
-use std::fmt;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
@@ -11,11 +10,12 @@ use tokio::sync::mpsc;
 use ucrpc_transport::Dispatcher;
 
 use super::time_slice::TimeSlice;
-use crate::call::shutdown::Stopping;
 use crate::call::{Metadata, RawResponse};
 use crate::{CallContext, Code, Status};
 
 type Items<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+
+type Next<T> = Poll<Option<Result<T, Status>>>;
 
 /// Messages one after the other, and then a status: what a method takes or returns where its `.proto` file says `stream`.
 ///
@@ -72,7 +72,8 @@ impl<T> Streaming<T> {
         I: IntoIterator<Item = Result<T, Status>>,
         I::IntoIter: Send + 'static,
     {
-        Self::new(Iter(messages.into_iter()))
+        let mut messages = messages.into_iter();
+        Self::poll_fn(move |_| Poll::Ready(messages.next()))
     }
 
     /// Creates a stream for messages that another task sends. At most `capacity` of them wait to be read.
@@ -84,32 +85,44 @@ impl<T> Streaming<T> {
     where
         T: Send + 'static,
     {
-        let (messages, received) = mpsc::channel(capacity);
+        let (messages, mut received) = mpsc::channel(capacity);
         let end = Arc::<OnceLock<_>>::default();
-        (
-            StreamSender { messages, end: end.clone(), slice: TimeSlice::default() },
-            Self::new(Received { messages: received, end }),
-        )
+        let sender = StreamSender { messages, end: end.clone(), slice: TimeSlice::default() };
+        let dropped = || Err(Status::new(Code::EINTERNAL, "the producer was dropped before it had finished"));
+        let next = move |cx: &mut Context<'_>| {
+            let message = ready!(received.poll_recv(cx)).map(Ok);
+            Poll::Ready(message.or_else(|| end.get().cloned().unwrap_or_else(dropped).err().map(Err)))
+        };
+        (sender, Self::poll_fn(next))
     }
 
     /// Ends with [`Code::ELOGOFF`] when the server begins to stop. For messages that may go on forever, for example
     /// because they tell of changes. Otherwise the server waits for them, up to its whole grace period.
-    pub fn until_stopping(self, context: &CallContext) -> Self
+    pub fn until_stopping(mut self, context: &CallContext) -> Self
     where
         T: 'static,
     {
-        Self::new(UntilStopping { messages: self, stopping: context.stopping() })
+        let mut stopping = context.stopping();
+        Self::poll_fn(move |cx| match Pin::new(&mut stopping).poll(cx) {
+            Poll::Ready(()) => Poll::Ready(Some(Err(Status::new(Code::ELOGOFF, "the server is stopping")))),
+            Poll::Pending => Pin::new(&mut self).poll_next(cx),
+        })
     }
 
-    /// Decodes what a stream carries.
+    /// Passes on what a function yields.
+    pub(crate) fn poll_fn(next: impl FnMut(&mut Context<'_>) -> Next<T> + Send + 'static) -> Self {
+        Self::new(PollFn(next))
+    }
+
+    /// Decodes the messages that a function yields.
     pub(crate) fn decode(
-        bytes: impl Stream<Item = Result<Bytes, Status>> + Send + Unpin + 'static,
         decode: fn(Bytes) -> Result<T, Status>,
+        mut next: impl FnMut(&mut Context<'_>) -> Next<Bytes> + Send + 'static,
     ) -> Self
     where
         T: 'static,
     {
-        Self::new(Decode { bytes, decode })
+        Self::poll_fn(move |cx| Poll::Ready(ready!(next(cx)).map(|bytes| decode(bytes?))))
     }
 
     pub(crate) fn with_response(mut self, response: RawResponse) -> Self {
@@ -191,52 +204,18 @@ impl<T> Stream for Streaming<T> {
     }
 }
 
-impl<T> fmt::Debug for Streaming<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Streaming").field("ended", &self.items.is_none()).finish_non_exhaustive()
-    }
-}
+debug!(Streaming<T>, |this| ended: this.items.is_none());
 
-struct UntilStopping<T> {
-    messages: Streaming<T>,
-    stopping: Stopping,
-}
+struct PollFn<F>(F);
 
-impl<T> Stream for UntilStopping<T> {
-    type Item = Result<T, Status>;
+/// Nothing points into the function.
+impl<F> Unpin for PollFn<F> {}
 
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        if Pin::new(&mut self.stopping).poll(cx).is_ready() {
-            return Poll::Ready(Some(Err(Status::new(Code::ELOGOFF, "the server is stopping"))));
-        }
-        Pin::new(&mut self.messages).poll_next(cx)
-    }
-}
+impl<T, F: FnMut(&mut Context<'_>) -> Poll<Option<T>>> Stream for PollFn<F> {
+    type Item = T;
 
-struct Decode<S, T> {
-    bytes: S,
-    decode: fn(Bytes) -> Result<T, Status>,
-}
-
-impl<S: Stream<Item = Result<Bytes, Status>> + Unpin, T> Stream for Decode<S, T> {
-    type Item = Result<T, Status>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let next = ready!(Pin::new(&mut self.bytes).poll_next(cx));
-        Poll::Ready(next.map(|bytes| (self.decode)(bytes?)))
-    }
-}
-
-struct Iter<I>(I);
-
-/// Nothing points into the iterator.
-impl<I> Unpin for Iter<I> {}
-
-impl<I: Iterator> Stream for Iter<I> {
-    type Item = I::Item;
-
-    fn poll_next(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<I::Item>> {
-        Poll::Ready(self.0.next())
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<T>> {
+        self.0(cx)
     }
 }
 
@@ -279,23 +258,4 @@ impl<T> StreamSender<T> {
     }
 }
 
-impl<T> fmt::Debug for StreamSender<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("StreamSender").field("capacity", &self.messages.max_capacity()).finish_non_exhaustive()
-    }
-}
-
-struct Received<T> {
-    messages: mpsc::Receiver<T>,
-    end: Arc<OnceLock<Result<(), Status>>>,
-}
-
-impl<T> Stream for Received<T> {
-    type Item = Result<T, Status>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let message = ready!(self.messages.poll_recv(cx)).map(Ok);
-        let dropped = || Err(Status::new(Code::EINTERNAL, "the producer was dropped before it had finished"));
-        Poll::Ready(message.or_else(|| self.end.get().cloned().unwrap_or_else(dropped).err().map(Err)))
-    }
-}
+debug!(StreamSender<T>, |this| capacity: this.messages.max_capacity());

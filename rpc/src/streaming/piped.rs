@@ -2,17 +2,17 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::{Mutex, PoisonError};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures_core::Stream;
 use prost::Message;
 use tokio::sync::mpsc;
+use ucrpc_transport::lock::Mutex;
 
 use super::Streaming;
 use crate::Status;
-use crate::call::{CallContext, ResponseParts};
+use crate::call::ResponseParts;
 use crate::wire::MessageBuf;
 
 /// What a handler that returns a stream sends before its call ends.
@@ -43,7 +43,7 @@ impl Outflow {
 /// The handler's end.
 #[derive(Debug)]
 pub(crate) struct Piped {
-    /// Nobody takes the lock. It keeps the context `Sync`.
+    /// The lock keeps the context `Sync`.
     requests: Mutex<Option<Streaming<Bytes>>>,
     out: mpsc::Sender<Streamed>,
 }
@@ -55,62 +55,42 @@ impl Piped {
     }
 
     pub(super) fn take_requests(&mut self) -> Option<Streaming<Bytes>> {
-        self.requests.get_mut().unwrap_or_else(PoisonError::into_inner).take()
+        self.requests.lock().take()
     }
 
     pub(super) async fn send<T: Message>(self, parts: ResponseParts, messages: Streaming<T>) -> Result<(), Status> {
-        let mut batches = Batches::new(messages);
+        let mut batches = batches(messages);
         let room = async || self.out.reserve().await.map_err(|_| Status::cancelled("the caller gave up"));
         room().await?.send(Streamed::Begin(parts));
         loop {
             let room = room().await?;
-            let Some(batch) = poll_fn(|cx| Pin::new(&mut batches).poll_next(cx)).await else { return Ok(()) };
+            let Some(batch) = poll_fn(&mut batches).await else { return Ok(()) };
             room.send(Streamed::Messages(batch?));
         }
     }
 }
 
-impl CallContext {
-    pub(crate) fn set_piped(&mut self, piped: Piped) {
-        self.set_carrier(Some(piped));
-    }
-
-    pub(super) fn take_piped(&mut self) -> Option<Piped> {
-        self.carrier::<Option<Piped>>()?.take()
-    }
-}
+/// A batch ends with the message that reaches either of these.
+const MESSAGES: usize = 256;
+const BYTES: usize = 32 << 10;
 
 /// Serializes the messages that are ready, so that they can share a write. No message waits for another.
-pub(crate) struct Batches<T> {
-    messages: Streaming<T>,
-    /// An error that comes after the batch before it.
-    failed: Option<Status>,
-}
-
-impl<T> Batches<T> {
-    /// A batch ends with the message that reaches either of these.
-    const MESSAGES: usize = 256;
-    const BYTES: usize = 32 << 10;
-
-    pub(crate) fn new(messages: Streaming<T>) -> Self {
-        Self { messages, failed: None }
-    }
-}
-
-impl<T: Message> Stream for Batches<T> {
-    type Item = Result<Vec<MessageBuf>, Status>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+pub(crate) fn batches<T: Message>(
+    mut messages: Streaming<T>,
+) -> impl FnMut(&mut Context<'_>) -> Poll<Option<Result<Vec<MessageBuf>, Status>>> {
+    // An error comes after the batch before it.
+    let mut failed = None;
+    move |cx| {
         let (mut batch, mut bytes) = (Vec::new(), 0);
-        while batch.len() < Self::MESSAGES && bytes < Self::BYTES {
-            match Pin::new(&mut self.messages).poll_next(cx) {
+        while batch.len() < MESSAGES && bytes < BYTES {
+            match Pin::new(&mut messages).poll_next(cx) {
                 Poll::Ready(Some(Ok(message))) => {
                     let message = MessageBuf::encode(&message, 0);
                     bytes += message.len();
                     batch.push(message);
                 }
-                Poll::Ready(Some(Err(status))) => self.failed = Some(status),
-                idle if batch.is_empty() => return idle.map(|_| self.failed.take().map(Err)),
+                Poll::Ready(Some(Err(status))) => failed = Some(status),
+                idle if batch.is_empty() => return idle.map(|_| failed.take().map(Err)),
                 _ => break,
             }
         }

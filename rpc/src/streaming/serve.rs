@@ -11,9 +11,8 @@
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::Poll;
 
-use bytes::Bytes;
 use futures_core::Stream;
 use prost::Message;
 use ucrpc_transport::lock::Mutex;
@@ -64,7 +63,7 @@ impl ServedStream {
     /// [`Code::EREQUEST`](crate::Code::EREQUEST) if it offers none, [`Code::ELIMIT`](crate::Code::ELIMIT) if the
     /// connection has too many.
     pub fn accept<Out: Message + Default>(context: &mut CallContext) -> Result<Self, Status> {
-        if let Some(piped) = context.take_piped() {
+        if let Some(piped) = context.carrier::<Option<Piped>>().and_then(Option::take) {
             return Ok(Self(Carrier::Piped(piped)));
         }
         let (stream, opening) = context.accept_and_go_on()?;
@@ -77,13 +76,16 @@ impl ServedStream {
     /// The client's messages. The first call returns them, and the others none.
     pub fn requests<In: Message + Default + 'static>(&mut self) -> Streaming<In> {
         let requests = match &mut self.0 {
-            Carrier::Brpc(stream) => stream.reader.take().map(|reader| {
-                let requests = Requests { reader, response: Some(stream.response.clone()) };
-                Streaming::decode(requests, decode_request_message)
+            Carrier::Brpc(stream) => stream.reader.take().map(|mut reader| {
+                let mut response = Some(stream.response.clone());
+                Streaming::decode(decode_request_message, move |cx| {
+                    response.take().map_or(Ok(()), |response| response.send(&reader.owner, ResponseParts::default))?;
+                    Pin::new(&mut reader).poll_next(cx)
+                })
             }),
-            Carrier::Piped(piped) => {
-                piped.take_requests().map(|bytes| Streaming::decode(bytes, decode_request_message))
-            }
+            Carrier::Piped(piped) => piped.take_requests().map(|mut bytes| {
+                Streaming::decode(decode_request_message, move |cx| Pin::new(&mut bytes).poll_next(cx))
+            }),
         };
         requests.unwrap_or_else(|| Streaming::iter([]))
     }
@@ -135,22 +137,5 @@ impl ServedStream {
             Carrier::Piped(piped) => piped.send(std::mem::take(&mut context.response), messages).await?,
         }
         Ok(MessageBuf::with_capacity(0, 0))
-    }
-}
-
-struct Requests {
-    reader: StreamReader,
-    /// `None` after it was sent.
-    response: Option<Arc<FirstResponse>>,
-}
-
-impl Stream for Requests {
-    type Item = Result<Bytes, Status>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        if let Some(response) = self.response.take() {
-            response.send(&self.reader.owner, ResponseParts::default)?;
-        }
-        Pin::new(&mut self.reader).poll_next(cx)
     }
 }

@@ -1,19 +1,20 @@
 //! Streams of methods that are declared with `stream`. Their call goes on after the response that opens the stream, and its
 //! end is the stream's end.
 
-use std::pin::Pin;
+use std::future::poll_fn;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ucrpc_transport::{Dispatcher, Frame};
+use ucrpc_transport::Dispatcher;
 
 use super::core::{Owner, StreamCore, StreamEnd, StreamState};
 use super::parts::decode_frame;
-use crate::call::{Decoded, encode_error};
+use crate::alarm::until;
+use crate::call::Decoded;
 use crate::wire::stream::response_frame;
-use crate::wire::{Segments, Signal, body};
+use crate::wire::{Segments, Signal};
 use crate::{Code, Status};
 
 /// How long a client that is brpc's has to read the response that opens a stream, before an empty stream closes.
@@ -23,6 +24,9 @@ const BRPC_OPENS: Duration = Duration::from_millis(100);
 pub(crate) struct Offered {
     /// The client's id of it.
     pub(crate) client: i64,
+    pub(crate) correlation_id: i64,
+    /// For a response that is sent before the call ends.
+    pub(crate) signal: Signal,
     /// The stream, if its response has been sent while the call goes on. The call's end is the stream's end.
     pub(crate) opened: OnceLock<Arc<Owner>>,
 }
@@ -41,13 +45,12 @@ impl StreamState {
 impl StreamCore {
     /// On the server: sends the response, a whole `PRPC` frame, to the client's stream `client`, and opens the gate.
     pub(crate) fn respond(self: &Arc<Self>, client: i64, response: Segments) -> Result<(), Status> {
-        let head = response_frame(client, Some(self.id)).encode_head(response.len(), &self.table.limits);
-        let head = head.map_err(|error| Status::new(Code::ERESPONSE, error.to_string()))?;
         let mut state = self.lock();
         if let Some(end) = state.ended() {
             return Err(end);
         }
-        state.outbox.push(Frame::new(head, body(response)));
+        let pushed = self.push(&mut state, &response_frame(client, Some(self.id)), response);
+        pushed.map_err(|error| Status::new(Code::ERESPONSE, error.to_string()))?;
         state.gated = false;
         self.flush_or_drain(&mut state);
         Ok(())
@@ -61,17 +64,12 @@ impl StreamCore {
     /// On the server: ends the call with `response`, a whole `PRPC` frame.
     pub(crate) fn end_with(self: &Arc<Self>, response: Segments) {
         let mut state = self.lock();
-        let longest = state.wire.config().max_message.min(state.room);
-        let response = if response.len() > longest {
-            let status = state.too_long(longest);
-            encode_error(&status, 0, Signal::None, &self.table.limits).bytes.into()
-        } else {
-            response
-        };
+        let longest = state.wire.config().max_message.min(state.outbox.room(&self.table.limits));
+        let response = if response.len() > longest { self.encode_failure(&state.too_long(longest)) } else { response };
         state.forget_requests();
         if self.push_end(&mut state, response) {
             state.wire.close();
-            self.finish(state, None, StreamEnd::Closed);
+            self.end(state, StreamEnd::Closed);
         } else {
             drop(state);
             self.reset();
@@ -104,8 +102,8 @@ impl StreamCore {
         if state.end.is_some() || std::mem::replace(&mut state.finished, true) {
             return;
         }
-        let last = failure.map(|status| encode_error(status, 0, Signal::None, &self.table.limits).bytes);
-        if !self.push_end(&mut state, last.unwrap_or_default().into()) && failure.is_some() {
+        let last = failure.map(|status| self.encode_failure(status));
+        if !self.push_end(&mut state, last.unwrap_or_default()) && failure.is_some() {
             drop(state);
             self.reset();
         }
@@ -114,17 +112,17 @@ impl StreamCore {
     /// What the peer said when it ended its messages.
     pub(crate) fn decode_end(&self, last: Bytes) -> Result<Decoded, Status> {
         if last.is_empty() {
-            return Ok(Decoded::plain(last));
+            return Ok(Decoded::new(last, Bytes::new()));
         }
         let max_message = self.lock().wire.config().max_message;
-        decode_frame(&last, Bytes::new(), &self.table.limits, max_message)
+        decode_frame(&last, Bytes::new(), &self.table.limits, max_message, self.dispatcher())
     }
 
     /// Why the peer has reset the stream. It may have said so before.
     pub(super) fn reset_by_peer(&self, state: &StreamState) -> Status {
         let said = match &state.requests_end {
             Some(StreamEnd::Said(last)) if !last.is_empty() => {
-                decode_frame(last, Bytes::new(), &self.table.limits, 0).err()
+                decode_frame(last, Bytes::new(), &self.table.limits, 0, self.dispatcher()).err()
             }
             _ => None,
         };
@@ -137,34 +135,23 @@ impl StreamCore {
         if self.tells_end() {
             return;
         }
-        let mut patience = self.dispatcher().sleep_until(Instant::now() + BRPC_OPENS);
-        std::future::poll_fn(|cx| {
+        let is_read = poll_fn(|cx| {
             let mut state = self.lock();
-            if state.end.is_some() || state.wire.is_read() {
-                return Poll::Ready(());
-            }
             state.writer = Some(cx.waker().clone());
-            drop(state);
-            Pin::new(&mut patience).poll(cx)
-        })
-        .await;
+            if state.end.is_some() || state.wire.is_read() { Poll::Ready(()) } else { Poll::Pending }
+        });
+        until(self.dispatcher(), Some(Instant::now() + BRPC_OPENS), is_read).await;
     }
 
-    pub(crate) fn dispatcher(&self) -> Dispatcher {
-        self.lock().dispatcher.clone()
+    pub(crate) fn dispatcher(&self) -> &Dispatcher {
+        &self.table.dispatcher
     }
 
     /// Sends an end frame after the frames that wait. False if the peer cannot be told, or the stream has ended.
     fn push_end(self: &Arc<Self>, state: &mut StreamState, data: Segments) -> bool {
         let Some(meta) = state.wire.end_frame() else { return false };
-        let head = meta.encode_head(data.len(), &self.table.limits);
-        if let Ok(head) = head {
-            state.outbox.push(Frame::new(head, body(data)));
-            self.flush_or_drain(state);
-            return true;
-        }
-        log!(warn, "cannot send a response that is too long for its stream");
-        false
+        let pushed = self.push(state, &meta, data).map(|()| self.flush_or_drain(state));
+        pushed.inspect_err(|_| log!(warn, "cannot send a response that is too long for its stream")).is_ok()
     }
 
     /// On the client: nobody reads the stream any more.

@@ -1,19 +1,21 @@
 //! The state that a stream's halves share with its connection, and the streams of a connection.
 
-use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, MutexGuard, OnceLock};
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
-use ucrpc_transport::{Dispatcher, Frame, Sender, lock::Mutex};
+use ucrpc_transport::{Dispatcher, Sender, lock::Mutex};
 
 use super::outbox::Outbox;
 use super::reading::Reading;
 use super::received::{Budget, Received};
 use crate::call::encode_error;
 use crate::wire::stream::{Stream, StreamConfig, StreamError, StreamEvent, WINDOW, WriteError};
-use crate::wire::{GRANT, Grants, Limits, Segments, Signal, StreamFrameKind, StreamFrameMeta, StreamSettings};
+use crate::wire::{
+    EncodeError, GRANT, Grants, Limits, Segments, Signal, StreamFrameKind, StreamFrameMeta, StreamSettings,
+};
 use crate::{Code, Status};
 
 /// With this many streams on a connection, other threads leave writing to the dispatcher's next turn. With fewer, writing
@@ -35,18 +37,13 @@ pub(crate) struct StreamState {
     pub(crate) wire: Stream,
     /// This is the server's side.
     serves: bool,
-    /// The most data that one frame can carry to this peer.
-    pub(super) room: usize,
     /// Nothing may be written yet: the server has not sent the response, or the client has not received it.
     pub(super) gated: bool,
     pub(super) received: Received,
     pub(super) grants: Grants,
     pub(super) outbox: Outbox,
-    pub(super) dispatcher: Dispatcher,
     /// A task sends what waits in the outbox.
     draining: bool,
-    /// On the client: the call that opens the stream.
-    call: i64,
     /// On the client: there are no more requests.
     pub(crate) finished: bool,
     /// Why a message was lost: a client's request could not be sent, or unread messages were dropped. Whatever the peer says
@@ -82,7 +79,9 @@ pub(crate) enum OpeningEnd {
 pub(crate) struct StreamCore {
     state: Mutex<StreamState>,
     pub(crate) table: Arc<Streams>,
-    pub(super) id: i64,
+    pub(crate) id: i64,
+    /// On the client: the id of the call that opens the stream.
+    pub(crate) call: i64,
 }
 
 /// Breaks a stream when its last owner is dropped, unless it has ended. So the peer does not mistake the messages so far
@@ -100,15 +99,6 @@ impl StreamCore {
         self.state.lock()
     }
 
-    pub(crate) fn id(&self) -> i64 {
-        self.id
-    }
-
-    /// On the client: the id of the call that opens the stream.
-    pub(crate) fn call(&self) -> i64 {
-        self.lock().call
-    }
-
     /// The settings for the peer.
     pub(crate) fn settings(&self) -> StreamSettings {
         self.lock().wire.settings(true)
@@ -116,21 +106,13 @@ impl StreamCore {
 
     /// On the client: the response has arrived. Without settings the server did not accept the stream.
     pub(crate) fn connect(&self, settings: Option<&StreamSettings>) {
+        let Some(settings) = settings else {
+            return self.fail(Status::new(Code::ECLOSE, "the server did not accept the stream"));
+        };
         let mut state = self.lock();
-        match settings {
-            Some(settings) => {
-                state.wire.connect(settings);
-                state.gated = false;
-            }
-            None => {
-                state.wire.close();
-                state.end = Some(StreamEnd::Broken(Status::new(Code::ECLOSE, "the server did not accept the stream")));
-            }
-        }
+        state.wire.connect(settings);
+        state.gated = false;
         wake(state);
-        if settings.is_none() {
-            self.table.remove(self.id);
-        }
     }
 
     /// On the server: the response has been sent. If the stream was closed meanwhile, the peer is told now.
@@ -151,9 +133,7 @@ impl StreamCore {
         let mut state = self.lock();
         state.wire.close();
         state.outbox.clear();
-        state.end.get_or_insert(StreamEnd::Broken(status));
-        wake(state);
-        self.table.remove(self.id);
+        self.end(state, StreamEnd::Broken(status));
     }
 
     /// Closes the stream in both directions, and tells the peer.
@@ -176,16 +156,28 @@ impl StreamCore {
     /// Breaks the stream because of `status`, and tells the peer why if it understands that.
     pub(super) fn break_off(self: &Arc<Self>, mut state: MutexGuard<'_, StreamState>, status: Status) {
         if let Some(meta) = state.wire.last_frame().filter(|_| !state.gated) {
-            let why = encode_error(&status, 0, Signal::None, &self.table.limits).bytes;
-            if let Ok(head) = meta.encode_head(why.len(), &self.table.limits) {
-                state.outbox.push(Frame::new(head, why));
-            }
+            let _ = self.push(&mut state, &meta, self.encode_failure(&status));
         }
         let reset = state.wire.reset();
         self.finish(state, reset, StreamEnd::Broken(status));
     }
 
-    pub(super) fn finish(
+    /// The data of an end frame that says why a stream has failed.
+    pub(super) fn encode_failure(&self, status: &Status) -> Segments {
+        encode_error(status, 0, Signal::None, &self.table.limits).into()
+    }
+
+    /// Adds a frame to those that wait.
+    pub(super) fn push(
+        &self,
+        state: &mut StreamState,
+        meta: &StreamFrameMeta,
+        data: Segments,
+    ) -> Result<(), EncodeError> {
+        meta.encode_frame(data, &self.table.limits).map(|frame| state.outbox.push(frame))
+    }
+
+    fn finish(
         self: &Arc<Self>,
         mut state: MutexGuard<'_, StreamState>,
         farewell: Option<StreamFrameMeta>,
@@ -194,6 +186,10 @@ impl StreamCore {
         if let Some(meta) = farewell {
             self.tell(&mut state, &meta);
         }
+        self.end(state, end);
+    }
+
+    pub(super) fn end(&self, mut state: MutexGuard<'_, StreamState>, end: StreamEnd) {
         state.end.get_or_insert(end);
         wake(state);
         self.table.remove(self.id);
@@ -201,22 +197,20 @@ impl StreamCore {
 
     /// Sends a frame without data, after the frames that wait.
     pub(crate) fn tell(self: &Arc<Self>, state: &mut StreamState, meta: &StreamFrameMeta) {
-        // A frame of a few bytes is within every limit.
-        let Ok(head) = meta.encode_head(0, &Limits::DEFAULT) else { return };
         if state.gated {
             // The frame has to wait for the response, which a caller would drop if the stream had ended before. It is
             // enough to keep the last frame. Only a peer that guessed the stream's id can cause others this early.
             state.outbox.clear();
         }
-        state.outbox.push(Frame::from(head));
+        state.outbox.push(meta.to_frame());
         if !state.gated {
             self.flush_or_drain(state);
         }
     }
 
     /// Returns true if other streams of the connection are likely to send soon, so that their frames can share a write.
-    fn others_follow(&self, state: &StreamState) -> bool {
-        if state.dispatcher.is_current() {
+    fn others_follow(&self) -> bool {
+        if self.table.dispatcher.is_current() {
             return ucrpc_transport::more_tasks();
         }
         // One busy stream among idle ones must not wait for the dispatcher.
@@ -225,8 +219,7 @@ impl StreamCore {
 
     /// Sends what waits. If there is no room, a task goes on with it, so that readers and closed streams need not wait.
     pub(super) fn flush_or_drain(self: &Arc<Self>, state: &mut StreamState) {
-        state.outbox.expect_more(self.others_follow(state));
-        let flushed = state.outbox.flush();
+        let flushed = state.outbox.flush(self.others_follow());
         if flushed.is_err() {
             // The connection has ended: no frame of a stream is larger than it allows.
             state.outbox.clear();
@@ -235,11 +228,11 @@ impl StreamCore {
             let stream = self.clone();
             let drain = std::future::poll_fn(move |cx| {
                 let mut state = stream.lock();
-                let _ = ready!(state.poll_flush(cx));
+                let _ = ready!(state.poll_flush(false, cx));
                 state.draining = false;
                 Poll::Ready(())
             });
-            state.dispatcher.spawn_task(move || drain);
+            self.table.dispatcher.spawn_task(move || drain);
         }
     }
 
@@ -250,7 +243,7 @@ impl StreamCore {
         opening: bool,
         status: Status,
     ) -> Option<OpeningEnd> {
-        let failed = opening.then(|| OpeningEnd::Failed(state.call, status.clone()));
+        let failed = opening.then(|| OpeningEnd::Failed(self.call, status.clone()));
         self.break_off(state, status);
         failed
     }
@@ -263,8 +256,10 @@ impl StreamCore {
         // A server keeps the data of its client's end frame like a message. On a client, it is the call's response.
         let is_kept = meta.kind == StreamFrameKind::Data || (meta.kind == StreamFrameKind::End && state.serves);
         if is_kept && !state.wire.is_opening() {
-            let StreamState { received, wire, dispatcher, .. } = &mut *state;
-            received.join(self, wire.config(), || self.table.budget.get_or_init(|| Budget::of(dispatcher)).clone());
+            let StreamState { received, wire, .. } = &mut *state;
+            received.join(self, wire.config(), || {
+                self.table.budget.get_or_init(|| Budget::of(&self.table.dispatcher)).clone()
+            });
             data = received.count(data);
         }
         let shortage = state.received.shortage();
@@ -321,15 +316,11 @@ impl StreamCore {
                 state.requests_end.get_or_insert(StreamEnd::Said(last));
                 wake(state);
             }
-            StreamEvent::Closed | StreamEvent::Reset | StreamEvent::End(_) => {
-                let end = match event {
-                    StreamEvent::Closed => StreamEnd::Closed,
-                    StreamEvent::End(last) => StreamEnd::Said(last),
-                    _ => StreamEnd::Broken(self.reset_by_peer(&state)),
-                };
-                state.end.get_or_insert(end);
-                wake(state);
-                self.table.remove(self.id);
+            StreamEvent::End(last) => self.end(state, StreamEnd::Said(last)),
+            StreamEvent::Closed => self.end(state, StreamEnd::Closed),
+            StreamEvent::Reset => {
+                let why = self.reset_by_peer(&state);
+                self.end(state, StreamEnd::Broken(why));
             }
         }
         None
@@ -385,8 +376,8 @@ impl StreamState {
         if self.gated {
             return if message.is_some() { Poll::Pending } else { Poll::Ready(Ok(())) };
         }
-        if !more {
-            ready!(self.poll_flush(cx))?;
+        if !more && !self.outbox.is_empty() {
+            ready!(self.poll_flush(stream.others_follow(), cx))?;
         }
         let Some(next) = message.take() else { return Poll::Ready(Ok(())) };
         let len = next.len();
@@ -396,7 +387,7 @@ impl StreamState {
             Err(WriteError::Full(next) | WriteError::NotConnected(next)) => {
                 *message = Some(next);
                 // The peer makes room only for what it has received.
-                ready!(self.poll_flush(cx))?;
+                ready!(self.poll_flush(false, cx))?;
                 return Poll::Pending;
             }
             Err(WriteError::TooLong(_)) => {
@@ -406,21 +397,18 @@ impl StreamState {
             Err(error) => return Poll::Ready(Err(Status::new(Code::ECLOSE, error.to_string()))),
         };
         // The window is announced before the second message, because a stream with only one gains nothing from it.
-        let window = if self.grants.written() == 1 { self.wire.window_frame() } else { None };
-        if let Some(Ok(head)) = window.map(|meta| meta.encode_head(0, &Limits::DEFAULT)) {
-            self.outbox.push(Frame::from(head));
+        if self.grants.written() == 1 {
+            self.wire.window_frame().into_iter().for_each(|meta| self.outbox.push(meta.to_frame()));
         }
         self.grants.note_written();
         for (meta, data) in frames {
-            let frame = meta.encode_frame(data, &stream.table.limits);
-            self.outbox.push(frame.map_err(|error| Status::new(Code::EMSGSIZE, error.to_string()))?);
+            stream.push(self, &meta, data).map_err(|error| Status::new(Code::EMSGSIZE, error.to_string()))?;
         }
-        self.outbox.expect_more(stream.others_follow(self));
-        if more { Poll::Ready(Ok(())) } else { self.poll_flush(cx) }
+        if more { Poll::Ready(Ok(())) } else { self.poll_flush(stream.others_follow(), cx) }
     }
 
-    pub(super) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
-        self.outbox.poll_flush(cx).map_err(|error| {
+    pub(super) fn poll_flush(&mut self, more: bool, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        self.outbox.poll_flush(more, cx).map_err(|error| {
             // The rest of a broken message is useless.
             self.outbox.clear();
             ucrpc_transport::Error::from(error).into()
@@ -428,17 +416,10 @@ impl StreamState {
     }
 }
 
-/// Tells the sender of a frame that its stream does not exist here. Best effort: we do not wait for a peer that floods
-/// dead streams.
-pub(crate) fn disown(sender: &Sender, meta: &StreamFrameMeta) {
-    let head = meta.unknown_stream_reply().and_then(|reply| reply.encode_head(0, &Limits::DEFAULT).ok());
-    if let Some(head) = head {
-        let _ = sender.try_send(Frame::from(head));
-    }
-}
-
 /// The streams of one connection.
 pub(crate) struct Streams {
+    sender: Sender,
+    pub(crate) dispatcher: Dispatcher,
     open: Mutex<FxHashMap<i64, Arc<StreamCore>>>,
     /// The length of `open`, for those that do not need its lock.
     len: AtomicUsize,
@@ -446,10 +427,8 @@ pub(crate) struct Streams {
     last_sender: AtomicI64,
     next_id: AtomicI64,
     pub(crate) limits: Limits,
-    max: usize,
+    pub(crate) max: usize,
     when_empty: OnceLock<Waker>,
-    /// Frames for streams that do not exist.
-    stray: AtomicU64,
     /// The sum of the writers' [`UnsentBytes`].
     pub(super) unsent: AtomicUsize,
     /// That of the connection's dispatcher, from the first message on.
@@ -459,29 +438,31 @@ pub(crate) struct Streams {
 
 impl Streams {
     /// An empty table for at most `max` streams.
-    pub(crate) fn new(limits: Limits, max: usize) -> Arc<Self> {
-        let (open, next_id, stray) = (Mutex::default(), AtomicI64::new(1), AtomicU64::new(0));
-        let (len, last_sender, when_empty, unsent, budget, reading) = Default::default();
-        Arc::new(Self { open, len, last_sender, next_id, limits, max, when_empty, stray, unsent, budget, reading })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, FxHashMap<i64, Arc<StreamCore>>> {
-        self.open.lock()
+    pub(crate) fn new(sender: Sender, limits: Limits, max: usize) -> Arc<Self> {
+        let (dispatcher, next_id) = (sender.dispatcher(), AtomicI64::new(1));
+        let (open, len, last_sender, when_empty, unsent, budget, reading) = Default::default();
+        Arc::new(Self {
+            sender,
+            dispatcher,
+            open,
+            len,
+            last_sender,
+            next_id,
+            limits,
+            max,
+            when_empty,
+            unsent,
+            budget,
+            reading,
+        })
     }
 
     fn remove(&self, id: i64) {
-        let (gone, empty) = {
-            let mut open = self.lock();
-            let gone = open.remove(&id);
-            self.len.store(open.len(), Ordering::Release);
-            (gone, open.is_empty())
-        };
-        drop(gone);
-        if empty {
-            if let Some(waker) = self.when_empty.get() {
-                waker.wake_by_ref();
-            }
-        }
+        let mut open = self.open.lock();
+        let (gone, left) = (open.remove(&id), open.len());
+        self.len.store(left, Ordering::Release);
+        drop((open, gone));
+        self.when_empty.get().filter(|_| left == 0).into_iter().for_each(Waker::wake_by_ref);
     }
 
     /// Wakes `waker` whenever the last stream ends. Only the first call has an effect.
@@ -489,27 +470,25 @@ impl Streams {
         self.when_empty.get_or_init(|| waker.clone());
     }
 
-    pub(crate) fn get(&self, id: i64) -> Option<Arc<StreamCore>> {
-        self.lock().get(&id).cloned()
+    fn get(&self, id: i64) -> Option<Arc<StreamCore>> {
+        self.open.lock().get(&id).cloned()
     }
 
     /// Adds a stream.
     pub(crate) fn open(
         self: &Arc<Self>,
-        sender: &Sender,
         mut config: StreamConfig,
         opener: Opener<'_>,
     ) -> Result<Arc<StreamCore>, Status> {
-        let mut open = self.lock();
+        let mut open = self.open.lock();
         if open.len() >= self.max {
             let side = if matches!(opener, Opener::Call(_)) { "client" } else { "server" };
             let text = format!("more than {} streams on a connection: raise the {side}'s max_streams", self.max);
             return Err(Status::new(Code::ELIMIT, text));
         }
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        let outbox = Outbox::new(sender.clone());
-        let room = outbox.room(&self.limits);
-        config.max_segment = config.max_segment.min(room);
+        let outbox = Outbox::new(self.sender.clone());
+        config.max_segment = config.max_segment.min(outbox.room(&self.limits));
         let (wire, serves, call) = match opener {
             Opener::Call(call) => (Stream::client(id, config), false, call),
             Opener::Peer(peer) => (Stream::server(id, peer, config), true, 0),
@@ -517,14 +496,11 @@ impl Streams {
         let state = StreamState {
             wire,
             serves,
-            room,
             gated: true,
             received: Received::default(),
             grants: Grants::default(),
             outbox,
-            dispatcher: sender.dispatcher(),
             draining: false,
-            call,
             finished: false,
             lost: None,
             requests_end: None,
@@ -532,39 +508,44 @@ impl Streams {
             reader: None,
             writer: None,
         };
-        let stream = Arc::new(StreamCore { state: Mutex::new(state), table: self.clone(), id });
+        let stream = Arc::new(StreamCore { state: Mutex::new(state), table: self.clone(), id, call });
         open.insert(id, stream.clone());
         self.len.store(open.len(), Ordering::Release);
         Ok(stream)
     }
 
     /// Handles a frame.
-    pub(crate) fn on_frame(&self, sender: &Sender, meta: &StreamFrameMeta, data: Bytes) -> Option<OpeningEnd> {
+    pub(crate) fn on_frame(&self, meta: &StreamFrameMeta, data: Bytes) -> Option<OpeningEnd> {
         let Some(stream) = self.get(meta.stream_id) else {
-            self.stray.fetch_add(1, Ordering::Relaxed);
             return meta.unknown_stream_reply().map(|reset| OpeningEnd::Dropped(meta.stream_id, reset));
         };
         let end = stream.on_frame(meta, data);
         if matches!(end, Some(OpeningEnd::Failed(..))) {
-            disown(sender, meta);
+            self.disown(meta);
         }
         end
     }
 
     /// Breaks the stream of a frame that cannot be taken.
-    pub(crate) fn refuse(&self, sender: &Sender, meta: &StreamFrameMeta, status: Status) -> Option<OpeningEnd> {
+    pub(crate) fn refuse(&self, meta: &StreamFrameMeta, status: Status) -> Option<OpeningEnd> {
         let stream = self.get(meta.stream_id);
         let opening = stream.as_ref().is_none_or(|stream| stream.lock().wire.is_opening());
         if opening {
-            disown(sender, meta);
+            self.disown(meta);
         }
         let stream = stream?;
         stream.refuse(stream.lock(), opening, status)
     }
 
+    /// Tells the sender of a frame that its stream does not exist here. Best effort: we do not wait for a peer that floods
+    /// dead streams.
+    pub(crate) fn disown(&self, meta: &StreamFrameMeta) {
+        let _ = meta.unknown_stream_reply().map(|reset| self.sender.try_send(reset.to_frame()));
+    }
+
     /// Ends all streams when the connection ends.
     pub(crate) fn end(&self, status: &Status) {
-        let all: Vec<_> = self.lock().values().cloned().collect();
+        let all: Vec<_> = self.open.lock().values().cloned().collect();
         for stream in all {
             stream.fail(status.clone());
         }

@@ -43,7 +43,7 @@ impl StreamCore {
         }
         let mut state = self.lock();
         state.writer = Some(cx.waker().clone());
-        if state.end.is_some() || ready!(state.poll_flush(cx)).is_err() {
+        if state.end.is_some() || ready!(state.poll_flush(false, cx)).is_err() {
             return Poll::Ready(());
         }
         if state.wire.has_room() && state.grants.may_write() { state.outbox.poll_room(cx) } else { Poll::Pending }

@@ -2,25 +2,19 @@
 
 use std::sync::Arc;
 
-use ucrpc_transport::Sender;
-
 use super::calls::Offered;
 use super::core::{Opener, Owner, StreamCore, Streams};
 use crate::call::{CallContext, ResponseParts, encode_success};
 use crate::wire::stream::{INVALID_STREAM_ID, StreamConfig};
-use crate::wire::{MessageBuf, Signal, StreamSettings};
+use crate::wire::{MessageBuf, StreamSettings};
 use crate::{Code, Status};
 
 /// The connection that a call came on. It carries the streams that the handler accepts.
 pub(crate) struct StreamHost {
     pub(crate) streams: Arc<Streams>,
-    pub(crate) sender: Sender,
     /// The limits of a method that is declared with `stream`.
     pub(crate) streaming: StreamConfig,
     pub(crate) offered: Arc<Offered>,
-    pub(crate) correlation_id: i64,
-    /// For a response that is sent before the call ends.
-    pub(crate) signal: Signal,
     pub(crate) accepted: Vec<Accepted>,
 }
 
@@ -48,8 +42,6 @@ pub(crate) struct Opening {
     accepted: Vec<Accepted>,
     settings: Option<StreamSettings>,
     offered: Arc<Offered>,
-    correlation_id: i64,
-    signal: Signal,
 }
 
 impl Opening {
@@ -61,8 +53,9 @@ impl Opening {
         mut response: ResponseParts,
     ) -> Result<(), Status> {
         response.stream = self.settings;
-        let frame = encode_success(&mut message, &response, self.correlation_id, self.signal, &stream.0.table.limits)?;
-        stream.0.respond(self.offered.client, frame.into_segments())?;
+        let Offered { client, correlation_id, signal, .. } = *self.offered;
+        encode_success(&mut message, &response, correlation_id, signal, &stream.0.table.limits)?;
+        stream.0.respond(client, message.head().into_segments(&response.attachment))?;
         let _ = self.offered.opened.set(stream.clone());
         self.accepted.into_iter().for_each(Accepted::open);
         Ok(())
@@ -70,10 +63,6 @@ impl Opening {
 }
 
 impl CallContext {
-    pub(crate) fn set_stream_host(&mut self, host: StreamHost) {
-        self.set_carrier(host);
-    }
-
     /// Takes the streams that the handler accepted. The caller opens them, or drops them to end them.
     pub(crate) fn take_accepted(&mut self) -> Vec<Accepted> {
         self.carrier::<StreamHost>().map(|host| std::mem::take(&mut host.accepted)).unwrap_or_default()
@@ -88,7 +77,7 @@ impl CallContext {
         let offered = self.stream().cloned().ok_or_else(none)?;
         let host = self.carrier::<StreamHost>().filter(|host| host.accepted.is_empty()).ok_or_else(none)?;
         let mut peer = StreamSettings { extra_stream_ids: Vec::new(), ..offered };
-        let first = Accepted(host.streams.open(&host.sender, config, Opener::Peer(&peer))?);
+        let first = Accepted(host.streams.open(config, Opener::Peer(&peer))?);
         let mut settings = first.0.settings();
         let mut accepted = vec![first];
         for &id in &offered.extra_stream_ids {
@@ -97,8 +86,8 @@ impl CallContext {
                 continue;
             }
             peer.stream_id = id;
-            let stream = Accepted(host.streams.open(&host.sender, config, Opener::Peer(&peer))?);
-            settings.extra_stream_ids.push(stream.0.id());
+            let stream = Accepted(host.streams.open(config, Opener::Peer(&peer))?);
+            settings.extra_stream_ids.push(stream.0.id);
             accepted.push(stream);
         }
         let streams = accepted.iter().map(|stream| stream.0.clone()).collect();
@@ -110,13 +99,9 @@ impl CallContext {
     /// Accepts the first stream that the call offers, for a call that goes on after its response.
     pub(crate) fn accept_and_go_on(&mut self) -> Result<(Arc<StreamCore>, Opening), Status> {
         let none = || Status::new(Code::EREQUEST, "this method needs a stream, and the call offers none");
-        self.stream().ok_or_else(none)?;
-        let config = self.carrier::<StreamHost>().ok_or_else(none)?.streaming;
-        let stream = self.accept_offered(config, false)?.pop().ok_or_else(none)?;
-        let accepted = self.take_accepted();
-        let settings = self.response.stream.take();
         let host = self.carrier::<StreamHost>().ok_or_else(none)?;
-        let (offered, correlation_id, signal) = (host.offered.clone(), host.correlation_id, host.signal);
-        Ok((stream, Opening { accepted, settings, offered, correlation_id, signal }))
+        let (config, offered) = (host.streaming, host.offered.clone());
+        let stream = self.accept_offered(config, false)?.pop().ok_or_else(none)?;
+        Ok((stream, Opening { accepted: self.take_accepted(), settings: self.response.stream.take(), offered }))
     }
 }

@@ -14,18 +14,16 @@ const STREAM_HEAD: usize = 256;
 ///
 /// An error returns one frame, which is lost. After the connection's end, every frame fails in this way.
 pub(crate) struct Outbox {
-    sender: Sender,
+    pub(crate) sender: Sender,
     waiting: VecDeque<Frame>,
     /// Bytes of the frames that wait, from when the transport had no room until all are sent.
     stuck: usize,
-    /// Other frames of the connection follow those that wait.
-    expects_more: bool,
 }
 
 impl Outbox {
     /// An empty outbox. It allocates nothing.
     pub(crate) fn new(sender: Sender) -> Self {
-        Self { sender, waiting: VecDeque::new(), stuck: 0, expects_more: false }
+        Self { sender, waiting: VecDeque::new(), stuck: 0 }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -36,11 +34,6 @@ impl Outbox {
     #[inline]
     pub(crate) fn stuck(&self) -> usize {
         self.stuck
-    }
-
-    /// Says whether other frames of the connection follow the next flush, so that the dispatcher writes them together.
-    pub(crate) fn expect_more(&mut self, more: bool) {
-        self.expects_more = more;
     }
 
     /// The longest frame that the peer accepts, bytes.
@@ -73,41 +66,31 @@ impl Outbox {
         self.waiting.push_back(frame);
     }
 
-    /// Sends a frame after those that wait. `more` says that others follow in this turn, so that the dispatcher writes
-    /// them together.
-    pub(crate) fn send(&mut self, frame: Frame, more: bool) -> Result<(), SendError> {
-        if !self.waiting.is_empty() {
-            self.push(frame);
-            return Ok(());
-        }
-        if let Some(frame) = self.transmit(frame, more)? {
-            self.stuck = size(&frame);
-            self.waiting.push_back(frame);
-        }
-        Ok(())
-    }
-
-    /// Sends frames while there is room. True if none is left.
+    /// Sends frames while there is room. True if none is left. `more` says that other frames of the connection follow in this
+    /// turn, so that the dispatcher writes them together.
     #[inline]
-    pub(crate) fn flush(&mut self) -> Result<bool, SendError> {
-        let more = self.expects_more || self.waiting.len() > 1;
+    pub(crate) fn flush(&mut self, more: bool) -> Result<bool, SendError> {
+        let more = more || self.waiting.len() > 1;
         while let Some(frame) = self.waiting.pop_front() {
             let stuck = self.stuck;
             if stuck > 0 {
                 self.stuck -= size(&frame);
             }
-            if let Some(frame) = self.transmit(frame, more)? {
-                self.waiting.push_front(frame);
-                self.stuck = if stuck > 0 { stuck } else { self.waiting.iter().map(size).sum() };
-                return Ok(false);
+            match if more { self.sender.send_deferred(frame) } else { self.sender.try_send(frame) } {
+                Err(SendError::Full(frame)) => {
+                    self.waiting.push_front(frame);
+                    self.stuck = if stuck > 0 { stuck } else { self.waiting.iter().map(size).sum() };
+                    return Ok(false);
+                }
+                sent => sent?,
             }
         }
         Ok(true)
     }
 
     /// Sends all frames, and waits for room if necessary.
-    pub(crate) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), SendError>> {
-        while !self.flush()? {
+    pub(crate) fn poll_flush(&mut self, more: bool, cx: &mut Context<'_>) -> Poll<Result<(), SendError>> {
+        while !self.flush(more)? {
             // If the connection has ended, the next flush says so.
             drop(ready!(self.sender.poll_ready(cx)));
         }
@@ -118,18 +101,8 @@ impl Outbox {
     pub(crate) fn poll_room(&self, cx: &mut Context<'_>) -> Poll<()> {
         self.sender.poll_ready(cx).map(drop)
     }
-
-    /// Hands a frame to the transport. It comes back if there is no room.
-    #[inline]
-    fn transmit(&self, frame: Frame, more: bool) -> Result<Option<Frame>, SendError> {
-        match if more { self.sender.send_deferred(frame) } else { self.sender.try_send(frame) } {
-            Ok(()) => Ok(None),
-            Err(SendError::Full(frame)) => Ok(Some(frame)),
-            Err(error) => Err(error),
-        }
-    }
 }
 
 fn size(frame: &Frame) -> usize {
-    frame.head.len() + frame.body.len() as usize
+    frame.len() as usize
 }

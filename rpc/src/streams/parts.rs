@@ -7,10 +7,7 @@ use ucrpc_transport::{ConnectionConfig, Dispatcher, Purpose, Transport, keep, sm
 
 use super::framer::PrpcFramer;
 use crate::call::{Decoded, decode_parts};
-use crate::wire::{
-    BadFrame, FRAME_HEADER_LEN, Found, Layout, Limits, Meta, MetaError, Refused, StrmHead, WireError, decode_call,
-    locate,
-};
+use crate::wire::{FRAME_HEADER_LEN, Flaw, Incoming, Layout, Limits, Meta, MetaError, Refused, WireError, locate};
 use crate::{Code, Status};
 
 /// The id of the call with which a client asks whether a server speaks this protocol. It takes the first frame for the answer.
@@ -18,18 +15,6 @@ pub(crate) const PROBE_ID: i64 = 1;
 
 /// The longest message that is copied without an allocation when it is taken from beside its attachment, bytes.
 const SHORT_MESSAGE: u32 = 2 << 10;
-
-/// A received frame. A call's meta is returned separately.
-pub(crate) enum Incoming {
-    /// A request, a response or a signal.
-    Call(Layout),
-    Stream(StrmHead),
-    /// A call's frame that contradicts itself. It is answered, and the connection stays open.
-    Reject(BadFrame),
-    /// The same for a frame that exceeds a limit, has an invalid meta, or another length than it says. The transport skips
-    /// most of a frame that is too large.
-    Refused(Box<Refused>),
-}
 
 /// Finds the parts of a frame that has `body_len` bytes after `head`, and decodes a call's meta into `meta`, which must be the
 /// default one. The peer's transport may have cut the frame anywhere after the meta.
@@ -40,33 +25,14 @@ pub(crate) fn decode_head<'a>(
     limits: &Limits,
     meta: &mut Meta<'a>,
 ) -> Result<Incoming, WireError> {
-    match decode_call(head, body_len, limits, meta) {
-        Some(layout) => Ok(Incoming::Call(layout)),
-        None => decode_other(head, body_len, limits, meta),
-    }
-}
-
-/// Does the same for the frame of a stream, and finds out what is wrong with an invalid one.
-#[inline(never)]
-fn decode_other<'a>(
-    head: &'a [u8],
-    body_len: usize,
-    limits: &Limits,
-    meta: &mut Meta<'a>,
-) -> Result<Incoming, WireError> {
-    *meta = Meta::default();
-    let actual = (head.len() + body_len) as u64;
-    let (claimed, stream) = match locate(head, limits, meta)? {
-        Found::Prpc(layout) if layout.frame_len() == actual => return Ok(Incoming::Call(layout)),
-        Found::Strm(strm) if strm.layout.frame_len() == actual => return Ok(Incoming::Stream(strm)),
-        Found::Prpc(layout) => (layout.frame_len(), None),
-        Found::Strm(strm) => (strm.layout.frame_len(), Some(strm.meta)),
-        Found::NeedMore(need) => return Err(WireError::Length { claimed: need as u64, actual }),
-        Found::Reject { error, .. } => return Ok(Incoming::Reject(error)),
-        Found::Refused(refused) => return Ok(Incoming::Refused(refused)),
+    let (incoming, actual) = (locate(head, limits, meta)?, (head.len() + body_len) as u64);
+    let (claimed, stream) = match &incoming {
+        Incoming::Call(layout) if layout.frame_len() != actual => (layout.frame_len(), None),
+        Incoming::Stream(strm) if strm.layout.frame_len() != actual => (strm.layout.frame_len(), Some(strm.meta)),
+        _ => return Ok(incoming),
     };
-    let error = WireError::Length { claimed, actual };
-    Ok(Incoming::Refused(Box::new(Refused { frame_len: claimed, head_len: head.len(), stream, error })))
+    let flaw = Flaw::Invalid(WireError::Length { claimed, actual });
+    Ok(Incoming::Refused(Box::new(Refused { frame_len: claimed, head_len: head.len(), stream, flaw })))
 }
 
 /// Returns the message and the attachment of a frame whose `layout` is from [`decode_head`]. The data of a stream's frame takes
@@ -118,30 +84,32 @@ fn range(head: &Bytes, body: &Bytes, from: usize, to: usize) -> Bytes {
 }
 
 impl Refused {
-    /// Why `side` cannot take this request or response, and which setting would allow it.
+    /// Why `side` cannot take this request or response, and which setting would allow it. `on` has the frame's connection.
     #[cold]
-    pub(crate) fn to_status(&self, code: Code, what: &str, side: &str) -> Status {
-        let text = match &self.error {
-            WireError::BodyTooLarge { size, limit } => return too_large(what, (*size).into(), side, (*limit).into()),
-            WireError::MetaTooLarge { size, limit } => {
+    pub(crate) fn to_status(&self, code: Code, what: &str, side: &str, on: &Dispatcher) -> Status {
+        let text = match &self.flaw {
+            Flaw::Invalid(WireError::BodyTooLarge { size, limit }) => {
+                return too_large(what, (*size).into(), side, (*limit).into());
+            }
+            Flaw::Invalid(WireError::MetaTooLarge { size, limit }) => {
                 format!("the {what} has {size} bytes of metadata and names, and the {side}'s max_meta_size is {limit}")
             }
-            WireError::Length { claimed, actual } if claimed > actual => {
-                return not_received(what, *claimed, claimed - actual, side);
+            Flaw::Invalid(WireError::Length { claimed, actual }) if claimed > actual => {
+                return not_received(what, *claimed, claimed - actual, side, on.pool().quota(Purpose::Receive));
             }
-            WireError::Meta(MetaError::TooManyUserFields { limit }) => {
+            Flaw::Invalid(WireError::Meta(MetaError::TooManyUserFields { limit })) => {
                 format!("the {what} has more entries of metadata than the {side}'s max_user_fields of {limit}")
             }
-            WireError::Meta(error) => format!("the meta of the {what} is invalid: {error}"),
-            error => error.to_string(),
+            Flaw::Invalid(WireError::Meta(error)) => format!("the meta of the {what} is invalid: {error}"),
+            Flaw::Invalid(error) => error.to_string(),
+            Flaw::Contradiction(error) => error.to_string(),
         };
         Status::new(code, text)
     }
 }
 
-/// The status of a request or response whose `body` the transport has skipped, on the dispatcher that runs on this thread.
-fn not_received(what: &str, size: u64, body: u64, side: &str) -> Status {
-    let quota = Dispatcher::current().map_or(0, |dispatcher| dispatcher.pool().quota(Purpose::Receive));
+/// The status of a request or response whose `body` the transport has skipped.
+fn not_received(what: &str, size: u64, body: u64, side: &str, quota: u64) -> Status {
     if body > quota {
         let text = format!("the {what} has {size} bytes, which are above the {side}'s receive_quota");
         return Status::new(Code::EMSGSIZE, text);
@@ -160,7 +128,13 @@ pub(crate) fn too_large(what: &str, size: u64, side: &str, limit: u64) -> Status
 }
 
 /// Decodes the frame of a response.
-pub(crate) fn decode_frame(head: &Bytes, body: Bytes, limits: &Limits, max_message: usize) -> Result<Decoded, Status> {
+pub(crate) fn decode_frame(
+    head: &Bytes,
+    body: Bytes,
+    limits: &Limits,
+    max_message: usize,
+    on: &Dispatcher,
+) -> Result<Decoded, Status> {
     let bad = |error: String| Status::new(Code::ERESPONSE, error);
     let mut meta = Meta::default();
     match decode_head(head, body.len(), limits, &mut meta).map_err(|error| bad(error.to_string()))? {
@@ -168,8 +142,7 @@ pub(crate) fn decode_frame(head: &Bytes, body: Bytes, limits: &Limits, max_messa
             let (message, attachment) = split_payload(head.clone(), body, layout);
             decode_parts(&meta, message, attachment, max_message)
         }
-        Incoming::Reject(error) => Err(bad(error.to_string())),
-        Incoming::Refused(refused) => Err(refused.to_status(Code::ERESPONSE, "response", "client")),
+        Incoming::Refused(refused) => Err(refused.to_status(Code::ERESPONSE, "response", "client", on)),
         Incoming::Stream(_) => Err(bad("a stream's frame came instead of a response".to_owned())),
     }
 }

@@ -1,7 +1,7 @@
 //! Finds the parts of a frame: the 12-byte header, and what follows.
 
 use super::header::{FRAME_HEADER_LEN, Header};
-use super::meta::{Meta, RpcMeta, attachment_size};
+use super::meta::{Meta, RpcMeta};
 use super::{BadFrame, Limits, StreamFrameMeta, WireError};
 
 /// The lengths of a frame's parts.
@@ -16,11 +16,17 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// That of a call's frame whose meta lies within its body. `None` if the attachment does not.
+    /// That of a call's frame whose meta lies within its body.
     #[inline]
-    fn of(header: Header, attachment_size: i64) -> Option<Self> {
-        let body_len = u32::try_from(attachment_size).ok()?;
-        Some(Self { meta_len: header.meta, message_len: (header.body - header.meta).checked_sub(body_len)?, body_len })
+    fn of(header: Header, attachment: i64) -> Result<Self, BadFrame> {
+        let payload = header.body - header.meta;
+        match u32::try_from(attachment) {
+            Ok(body_len) if body_len <= payload => {
+                Ok(Self { meta_len: header.meta, message_len: payload - body_len, body_len })
+            }
+            _ if attachment < 0 => Err(BadFrame::NegativeAttachment(attachment)),
+            _ => Err(BadFrame::AttachmentExceedsPayload { attachment, payload }),
+        }
     }
 
     /// Where the message starts, in bytes from the frame's start.
@@ -89,63 +95,47 @@ pub struct StrmHead {
 /// connection.
 #[inline]
 pub fn parse<'a>(bytes: &'a [u8], limits: &Limits) -> Result<Step<'a>, WireError> {
-    if let Some(error) = Header::decode(bytes)?.and_then(|header| header.exceed(limits)) {
+    if let Some(error) = Header::decode(bytes).ok().and_then(|header| header.exceed(limits)) {
         return Err(error);
     }
     let mut meta = Meta::default();
-    Ok(match locate(bytes, limits, &mut meta)? {
-        Found::NeedMore(need) => Step::NeedMore(need),
-        Found::Prpc(layout) => Step::Prpc(PrpcHead { layout, meta: meta.into_checked()? }),
-        Found::Strm(strm) => Step::Strm(strm),
-        Found::Reject { frame_len, error } => Step::Reject { meta: meta.into_checked()?, frame_len, error },
-        Found::Refused(refused) => return Err(refused.error),
-    })
-}
-
-/// Decodes the meta of a valid frame of a call, which has `body_len` bytes after `head`, into `meta`, which must be the default one.
-/// `None` if [`locate`] has to say what it is.
-#[inline(always)]
-pub(crate) fn decode_call<'a>(head: &'a [u8], body_len: usize, limits: &Limits, meta: &mut Meta<'a>) -> Option<Layout> {
-    let (header, bytes) = call_meta(head, limits)?;
-    if header.frame_len() != (head.len() + body_len) as u64 {
-        return None;
+    match locate(bytes, limits, &mut meta) {
+        Ok(Incoming::Call(layout)) => Ok(Step::Prpc(PrpcHead { layout, meta: meta.into_checked()? })),
+        Ok(Incoming::Stream(strm)) => Ok(Step::Strm(strm)),
+        Ok(Incoming::Refused(refused)) => match refused.flaw {
+            Flaw::Contradiction(error) => {
+                Ok(Step::Reject { meta: meta.into_checked()?, frame_len: refused.frame_len, error })
+            }
+            Flaw::Invalid(error) => Err(error),
+        },
+        Err(WireError::Length { claimed, .. }) => Ok(Step::NeedMore(claimed as usize)),
+        Err(error) => Err(error),
     }
-    meta.decode(bytes, limits).ok()?;
-    Layout::of(header, meta.attachment_size)
 }
 
-/// The header and the meta of a call's frame within `limits`, if `bytes` begin with them.
-#[inline(always)]
-fn call_meta<'a>(bytes: &'a [u8], limits: &Limits) -> Option<(Header, &'a [u8])> {
-    let header = Header::of_call(bytes.first_chunk()?).filter(|header| header.exceed(limits).is_none())?;
-    Some((header, bytes[FRAME_HEADER_LEN..].get(..header.meta as usize)?))
-}
-
-/// The layout of the call's frame that `bytes` begin with, for cutting it out of a byte stream. The other fields of the meta are
-/// left to the frame's reader. `None` if [`locate`] has to say what it is.
-pub(crate) fn outline(bytes: &[u8], limits: &Limits) -> Option<Layout> {
-    let (header, meta) = call_meta(bytes, limits)?;
-    Layout::of(header, attachment_size(meta)?)
-}
-
-/// A [`Step`] without the call's meta.
-pub(crate) enum Found {
-    NeedMore(usize),
-    Prpc(Layout),
-    Strm(StrmHead),
-    Reject { frame_len: u64, error: BadFrame },
+/// A received frame. A call's meta is returned separately.
+pub(crate) enum Incoming {
+    /// A request, a response or a signal.
+    Call(Layout),
+    Stream(StrmHead),
     Refused(Box<Refused>),
 }
 
-/// A frame that exceeds a limit, or whose meta is invalid. Its end is known, so only its call or stream fails.
+/// A frame that cannot be taken. Its end is known, so only its call or stream fails, and the connection stays open.
 pub(crate) struct Refused {
     /// Bytes of the whole frame.
     pub(crate) frame_len: u64,
-    /// Bytes from the frame's start that say whose it is. The rest can be skipped.
+    /// Bytes from the frame's start that say whose it is. The transport can skip the rest.
     pub(crate) head_len: usize,
     /// Its meta, if it belongs to a stream. What could be read of a call's is in the call's meta.
     pub(crate) stream: Option<StreamFrameMeta>,
-    pub(crate) error: WireError,
+    pub(crate) flaw: Flaw,
+}
+
+pub(crate) enum Flaw {
+    /// The frame exceeds a limit, has an invalid meta, or has another length than it says.
+    Invalid(WireError),
+    Contradiction(BadFrame),
 }
 
 /// Does the same as [`parse()`], but writes a call's meta into `meta`, which must be the default one, and says whose frame
@@ -153,51 +143,36 @@ pub(crate) struct Refused {
 ///
 /// # Errors
 ///
-/// If the next frame cannot be found, or a stream's frame does not say which stream has lost it.
-pub(crate) fn locate<'a>(bytes: &'a [u8], limits: &Limits, meta: &mut Meta<'a>) -> Result<Found, WireError> {
-    let Some(header) = Header::decode(bytes)? else { return Ok(Found::NeedMore(FRAME_HEADER_LEN)) };
-    if let Some(error) = header.exceed(limits) {
-        return refuse(bytes, header, limits, meta, error);
-    }
-    let Some(meta_bytes) = bytes.get(FRAME_HEADER_LEN..FRAME_HEADER_LEN + header.meta as usize) else {
-        return Ok(Found::NeedMore(FRAME_HEADER_LEN + header.meta as usize));
-    };
-    let payload = header.body - header.meta;
-    if header.is_prpc {
-        return match meta.decode(meta_bytes, limits) {
-            Ok(()) => Ok(lay_out(header, meta.attachment_size)),
-            Err(error) => refuse(bytes, header, limits, meta, error.into()),
-        };
-    }
-    let layout = Layout { meta_len: header.meta, message_len: 0, body_len: payload };
-    Ok(Found::Strm(StrmHead { layout, meta: StreamFrameMeta::decode(meta_bytes)? }))
-}
-
-/// Finds out whose frame it is that cannot be taken.
-#[cold]
-fn refuse<'a>(
-    bytes: &'a [u8],
-    header: Header,
-    limits: &Limits,
-    meta: &mut Meta<'a>,
-    error: WireError,
-) -> Result<Found, WireError> {
+/// [`WireError::Length`] says how many bytes are needed. Other errors mean that the next frame cannot be found, or that a stream's
+/// frame does not say which stream has lost it.
+#[inline(always)]
+pub(crate) fn locate<'a>(bytes: &'a [u8], limits: &Limits, meta: &mut Meta<'a>) -> Result<Incoming, WireError> {
+    let header = Header::decode(bytes)?;
     if header.meta > header.body {
         return Err(WireError::MetaExceedsBody { meta: header.meta, body: header.body });
     }
-    // The ids are at the beginning of the meta.
-    let head_len = FRAME_HEADER_LEN + header.meta.min(limits.max_meta_size) as usize;
-    let Some(meta_bytes) = bytes.get(FRAME_HEADER_LEN..head_len) else { return Ok(Found::NeedMore(head_len)) };
-    let stream = if header.is_prpc { None } else { Some(StreamFrameMeta::decode(meta_bytes)?) };
-    *meta = if header.is_prpc { RpcMeta::salvage(meta_bytes, limits).into() } else { Meta::default() };
-    Ok(Found::Refused(Box::new(Refused { frame_len: header.frame_len(), head_len, stream, error })))
-}
-
-fn lay_out(header: Header, attachment: i64) -> Found {
-    let error = match Layout::of(header, attachment) {
-        Some(layout) => return Found::Prpc(layout),
-        None if attachment < 0 => BadFrame::NegativeAttachment(attachment),
-        None => BadFrame::AttachmentExceedsPayload { attachment, payload: header.body - header.meta },
+    // Of a meta that is too long, the beginning is enough, because it has the ids.
+    let mut head_len = FRAME_HEADER_LEN + header.meta.min(limits.max_meta_size) as usize;
+    let Some(meta_bytes) = bytes.get(FRAME_HEADER_LEN..head_len) else {
+        return Err(WireError::Length { claimed: head_len as u64, actual: bytes.len() as u64 });
     };
-    Found::Reject { frame_len: header.frame_len(), error }
+    let stream = if header.is_prpc { None } else { Some(StreamFrameMeta::decode(meta_bytes)?) };
+    let flaw = match (header.exceed(limits), stream) {
+        (Some(error), _) => Flaw::Invalid(error),
+        (None, Some(meta)) => {
+            let layout = Layout { meta_len: header.meta, message_len: 0, body_len: header.body - header.meta };
+            return Ok(Incoming::Stream(StrmHead { layout, meta }));
+        }
+        (None, None) => match meta.decode(meta_bytes, limits).map(|()| Layout::of(header, meta.attachment_size)) {
+            Ok(Ok(layout)) => return Ok(Incoming::Call(layout)),
+            Ok(Err(error)) => Flaw::Contradiction(error),
+            Err(error) => Flaw::Invalid(error.into()),
+        },
+    };
+    match flaw {
+        Flaw::Contradiction(_) => head_len = header.frame_len() as usize,
+        Flaw::Invalid(_) if header.is_prpc => *meta = RpcMeta::salvage(meta_bytes, limits),
+        Flaw::Invalid(_) => {}
+    }
+    Ok(Incoming::Refused(Box::new(Refused { frame_len: header.frame_len(), head_len, stream, flaw })))
 }

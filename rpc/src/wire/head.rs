@@ -1,19 +1,23 @@
 //! Writing a frame's head: header, meta and message in one contiguous buffer.
 
-use std::{fmt, mem};
+use std::mem;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use ucrpc_transport::gather::{FEW, Gather, LARGE, Memory};
-use ucrpc_transport::{queue::spare::Spares, small};
+use ucrpc_transport::{Frame, Sender, queue::spare::Spares, small};
 
 use super::header::Header;
-use super::pb::{Back, padding, write_padding};
+use super::pb::{Writer, padding, write_padding};
 use super::{EncodeError, FRAME_HEADER_LEN, Limits, RpcMeta, Segments};
 
 /// Space for the header and the meta of a response, or of a request without its names. It is enough for ids, a trace, a checksum
 /// and about 200 bytes of metadata. A longer meta moves the message.
 const HEADROOM: usize = 320;
+
+/// A message without an attachment is the body of its frame if it has at least this many bytes. The transport then reads it
+/// directly into a buffer of its own, or fetches it by rendezvous.
+pub(crate) const MESSAGE_AS_BODY: usize = 16 << 10;
 
 /// A spare buffer keeps room for this many pieces, which is enough for a message with one large field.
 const SPARE_PIECES: usize = 4;
@@ -34,6 +38,9 @@ struct Parts {
     start: usize,
     end: usize,
     rest: Vec<Bytes>,
+    /// Bytes of the header and the meta that [`MessageBuf::place`] has written before `start`, and of their whole frame.
+    message_at: usize,
+    frame_len: usize,
 }
 
 /// An encoded head.
@@ -48,6 +55,11 @@ pub struct Head {
 }
 
 impl Head {
+    /// The head of a frame that has no message.
+    pub(crate) fn without_message(bytes: Bytes) -> Self {
+        Self { message_at: bytes.len(), bytes, rest: None }
+    }
+
     /// The message alone, to send it again with another meta. It shares the head's memory.
     #[inline]
     pub fn message(&self) -> Segments {
@@ -62,41 +74,22 @@ impl Head {
         self.bytes.len() + self.rest.as_ref().map_or(0, |rest| rest.len())
     }
 
-    /// All bytes, in order.
-    pub(crate) fn into_pieces(self) -> impl Iterator<Item = Bytes> {
-        std::iter::once(self.bytes).chain(self.rest.into_iter().flat_map(|rest| rest.into_vec()))
-    }
-}
-
-/// The sizes in the header that [`MessageBuf::place`] has written.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Placed {
-    meta_len: u32,
-    body_len: u32,
-}
-
-impl Placed {
-    fn message_at(self) -> usize {
-        FRAME_HEADER_LEN + self.meta_len as usize
+    /// All bytes and then those of `attachment`, for a response that travels inside a stream.
+    pub(crate) fn into_segments(self, attachment: &Segments) -> Segments {
+        let rest = self.rest.into_iter().flat_map(|rest| rest.into_vec());
+        std::iter::once(self.bytes).chain(rest).chain(attachment.pieces().iter().cloned()).collect()
     }
 
-    /// Bytes of the whole frame.
-    pub(crate) fn len(self) -> usize {
-        FRAME_HEADER_LEN + self.body_len as usize
+    /// Builds the transport's frame.
+    pub(crate) fn into_frame(mut self, attachment: Segments) -> Frame {
+        if !attachment.is_empty() || (self.rest.is_none() && self.bytes.len() - self.message_at < MESSAGE_AS_BODY) {
+            return Frame::new(self.bytes, attachment.into_body());
+        }
+        let first = self.bytes.split_off(self.message_at);
+        let Some(mut pieces) = self.rest.map(|rest| rest.into_vec()) else { return Frame::new(self.bytes, first) };
+        pieces.insert(0, first);
+        Frame::new(self.bytes, Segments::from(pieces).into_body())
     }
-}
-
-/// Pads the meta of a large frame, as far as `free` and `limits` allow. Returns what is still free.
-#[inline(never)]
-fn pad<'a>(free: &'a mut [u8], meta_len: usize, payload: usize, limits: &Limits) -> &'a mut [u8] {
-    let len = padding(FRAME_HEADER_LEN + meta_len);
-    let allowed = (limits.max_body_size as usize - payload).min(limits.max_meta_size as usize);
-    if meta_len + len > allowed || free.len() < FRAME_HEADER_LEN + len {
-        return free;
-    }
-    let (free, padding) = free.split_at_mut(free.len() - len);
-    write_padding(padding);
-    free
 }
 
 impl MessageBuf {
@@ -186,7 +179,7 @@ impl MessageBuf {
 
     /// Where to append to the message. Joins its pieces.
     pub fn out(&mut self) -> &mut BytesMut {
-        let Parts { buf, start, end, rest } = self.parts();
+        let Parts { buf, start, end, rest, .. } = self.parts();
         buf.truncate(mem::replace(end, usize::MAX));
         let buf = buf.grow();
         // The caller sees the room, too.
@@ -213,7 +206,7 @@ impl MessageBuf {
     pub(crate) fn segments(&mut self) -> Segments {
         match self.parts().share(0) {
             Head { bytes, rest: None, .. } => bytes.into(),
-            head => head.into_pieces().collect(),
+            head => head.into_segments(&Segments::new()),
         }
     }
 
@@ -229,81 +222,90 @@ impl MessageBuf {
         attachment_len: usize,
         limits: &Limits,
     ) -> Result<Head, EncodeError> {
-        let placed = self.place(&mut meta.clone(), attachment_len, limits)?;
-        Ok(self.head(placed))
+        let attachment_size = attachment_len.try_into().unwrap_or(i64::MAX);
+        self.place(&RpcMeta { attachment_size, ..meta.clone() }, limits)?;
+        Ok(self.head())
     }
 
-    /// Writes header and meta before the message, which is moved if they need more space. Sets `meta.attachment_size`.
-    pub(crate) fn place(
-        &mut self,
-        meta: &mut RpcMeta<'_>,
-        attached: usize,
-        limits: &Limits,
-    ) -> Result<Placed, EncodeError> {
+    /// Writes header and meta before the message, which is moved if they need more space. Returns the length of the frame.
+    ///
+    /// No other function gets `meta`, so the compiler need not build it.
+    #[inline(always)]
+    pub(crate) fn place(&mut self, meta: &RpcMeta<'_>, limits: &Limits) -> Result<usize, EncodeError> {
+        let attached = meta.attachment_size as usize;
         // `attachment_size` is an int32 on the wire.
-        let size = i32::try_from(attached).map_err(|_| EncodeError::AttachmentTooLarge { size: attached as u64 })?;
-        meta.attachment_size = size.into();
+        if attached > i32::MAX as usize {
+            return Err(EncodeError::AttachmentTooLarge { size: attached as u64 });
+        }
         if attached > 0 && !self.parts().rest.is_empty() {
             // The receiver takes the message out of the head and the attachment out of the body, so a message in both would
             // be copied there.
             self.out();
         }
         loop {
-            match self.try_place(meta, limits) {
-                Some(placed) => return Ok(placed),
-                None => self.widen(meta, limits)?,
+            let parts = self.parts();
+            let (start, payload) = (parts.start, parts.len() + attached);
+            let room = &mut parts.buf[..start];
+            let mut out = Writer::new(room);
+            meta.write(&mut out);
+            let mut meta_len = out.len();
+            if meta_len > limits.max_meta_size as usize {
+                return Err(EncodeError::MetaTooLarge { size: meta_len as u64, limit: limits.max_meta_size.into() });
             }
+            if meta_len + payload > limits.max_body_size as usize {
+                let (size, limit) = ((meta_len + payload) as u64, limits.max_body_size.into());
+                return Err(EncodeError::BodyTooLarge { size, limit });
+            }
+            if FRAME_HEADER_LEN + meta_len > start {
+                self.widen(meta_len);
+                continue;
+            }
+            if meta_len + payload >= LARGE {
+                meta_len += pad(&mut room[..start - meta_len], meta_len, payload, limits);
+            }
+            let header = Header { is_prpc: true, body: (meta_len + payload) as u32, meta: meta_len as u32 };
+            let message_at = FRAME_HEADER_LEN + meta_len;
+            room[start - message_at..][..FRAME_HEADER_LEN].copy_from_slice(header.encode().as_flattened());
+            (parts.message_at, parts.frame_len) = (message_at, message_at + payload);
+            return Ok(parts.frame_len);
         }
     }
 
-    /// Does the same with the `attachment_size` of `meta`, if the message need not be moved and the frame is within `limits`.
-    #[inline(always)]
-    pub(crate) fn try_place(&mut self, meta: &RpcMeta<'_>, limits: &Limits) -> Option<Placed> {
-        let parts = self.parts();
-        if meta.attachment_size > i32::MAX.into() || (meta.attachment_size > 0 && !parts.rest.is_empty()) {
-            return None;
-        }
-        let (start, payload) = (parts.start, parts.len() + meta.attachment_size as usize);
-        let mut back = Back::new(&mut parts.buf[..start]);
-        meta.write(&mut back);
-        let mut free = back.into_free();
-        let meta_len = start - free.len();
-        if meta_len > limits.max_meta_size as usize || meta_len + payload > limits.max_body_size as usize {
-            return None;
-        }
-        if meta_len + payload >= LARGE {
-            free = pad(free, meta_len, payload, limits);
-        }
-        let meta_len = start - free.len();
-        let header = Header { is_prpc: true, body: (meta_len + payload) as u32, meta: meta_len as u32 };
-        free.last_chunk_mut::<FRAME_HEADER_LEN>()?.copy_from_slice(header.encode().as_flattened());
-        Some(Placed { meta_len: header.meta, body_len: header.body })
-    }
-
-    /// Makes space for `meta`, unless the frame would exceed `limits`.
+    /// Makes space for a meta of so many bytes.
     #[cold]
-    fn widen(&mut self, meta: &RpcMeta<'_>, limits: &Limits) -> Result<(), EncodeError> {
-        let (meta_len, parts) = (meta.encoded_len(), self.parts());
-        parts.check(meta_len, meta.attachment_size as usize, limits)?;
-        let mut wider = Self::copy_from_slice(parts.first(), meta_len);
-        wider.parts().rest = mem::take(&mut parts.rest);
+    fn widen(&mut self, meta_len: usize) {
+        let mut wider = Self::copy_from_slice(self.parts().first(), meta_len);
+        wider.parts().rest = mem::take(&mut self.parts().rest);
         *self = wider;
-        Ok(())
     }
 
-    /// Header, meta and message, if they are all of the frame, and few enough to be copied to the transport.
+    /// Copies the frame that was [placed](Self::place) straight to the transport, if it is small and has no attachment. If this
+    /// returns false, send its [head](Self::head). `more` says that other frames follow in this turn.
     #[inline]
-    pub(crate) fn small(&mut self, placed: Placed) -> Option<&[u8]> {
+    pub(crate) fn send_small(&mut self, sender: &Sender, more: bool) -> bool {
         let parts = self.parts();
-        let at = parts.start - placed.message_at();
-        let is_small = placed.len() <= small::FRAME && parts.rest.is_empty();
-        parts.buf.get(at..at + placed.len()).filter(|frame| is_small && at + frame.len() <= parts.end)
+        let at = parts.start - parts.message_at;
+        let is_small = parts.frame_len <= small::FRAME && parts.rest.is_empty() && at + parts.frame_len <= parts.end;
+        is_small && parts.buf.get(at..at + parts.frame_len).is_some_and(|frame| sender.send_small(frame, more))
     }
 
-    /// Header, meta and message. The message stays here too, for another attempt.
-    pub(crate) fn head(&mut self, placed: Placed) -> Head {
-        self.parts().share(placed.message_at())
+    /// The header and the meta that were placed, and the message. The message stays here too, for another attempt.
+    pub(crate) fn head(&mut self) -> Head {
+        let parts = self.parts();
+        parts.share(parts.message_at)
     }
+}
+
+/// Pads the meta of a large frame, as far as the `free` space before it and `limits` allow. Returns how many bytes it has added.
+#[inline(never)]
+fn pad(free: &mut [u8], meta_len: usize, payload: usize, limits: &Limits) -> usize {
+    let len = padding(FRAME_HEADER_LEN + meta_len);
+    let allowed = (limits.max_body_size as usize - payload).min(limits.max_meta_size as usize);
+    if meta_len + len > allowed || free.len() < FRAME_HEADER_LEN + len {
+        return 0;
+    }
+    write_padding(free.split_at_mut(free.len() - len).1);
+    len
 }
 
 impl Drop for MessageBuf {
@@ -313,17 +315,13 @@ impl Drop for MessageBuf {
     }
 }
 
-/// Leaves out the bytes in front, which may be those of another call.
-impl fmt::Debug for MessageBuf {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "MessageBuf({} bytes)", self.len())
-    }
-}
+// It leaves out the bytes in front, which may be those of another call.
+debug!(MessageBuf, |this| len: this.len());
 
 impl Parts {
     #[cold]
     fn new() -> Box<Self> {
-        Box::new(Self { buf: Memory::new(0), start: 0, end: 0, rest: Vec::new() })
+        Box::new(Self { buf: Memory::new(0), start: 0, end: 0, rest: Vec::new(), message_at: 0, frame_len: 0 })
     }
 
     #[inline(never)]
@@ -363,15 +361,6 @@ impl Parts {
     #[inline]
     fn len(&self) -> usize {
         self.first().len() + self.rest.iter().map(Bytes::len).sum::<usize>()
-    }
-
-    /// Fails if the frame would exceed `limits`.
-    fn check(&self, meta_len: usize, attached: usize, limits: &Limits) -> Result<(), EncodeError> {
-        if meta_len > limits.max_meta_size as usize {
-            return Err(EncodeError::MetaTooLarge { size: meta_len as u64, limit: limits.max_meta_size.into() });
-        }
-        let (size, limit) = ((meta_len + self.len() + attached) as u64, limits.max_body_size.into());
-        if size > limit { Err(EncodeError::BodyTooLarge { size, limit }) } else { Ok(()) }
     }
 
     /// The message with `message_at` bytes in front. A small first piece is copied, and a large one is shared from now on.

@@ -13,37 +13,26 @@ pub const STRM_MAGIC: [u8; 4] = *b"STRM";
 
 /// The kind and the sizes of a frame.
 #[derive(Clone, Copy)]
-pub(super) struct Header {
+pub(crate) struct Header {
     /// The frame belongs to a call, and not to a stream.
     pub(super) is_prpc: bool,
     /// Bytes after the header.
-    pub(super) body: u32,
+    pub(crate) body: u32,
     /// Bytes of the meta among them.
     pub(super) meta: u32,
 }
 
 impl Header {
-    /// Reads the header that `bytes` begin with. `None` if it is not complete.
+    /// Reads the header that `bytes` begin with. The error is [`WireError::Length`] if more bytes are needed.
     #[inline]
-    pub(super) fn decode(bytes: &[u8]) -> Result<Option<Self>, WireError> {
-        let Some(header @ &[a, b, c, d, ..]) = bytes.first_chunk::<FRAME_HEADER_LEN>() else {
-            return check_partial_magic(bytes).map(|()| None);
-        };
-        match [a, b, c, d] {
-            found @ (PRPC_MAGIC | STRM_MAGIC) => Ok(Some(Self::with_sizes(found == PRPC_MAGIC, header))),
-            found => Err(WireError::Magic { found }),
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, WireError> {
+        match bytes.first_chunk() {
+            Some(&[a, b, c, d, b0, b1, b2, b3, m0, m1, m2, m3]) if matches!([a, b, c, d], PRPC_MAGIC | STRM_MAGIC) => {
+                let (body, meta) = (u32::from_be_bytes([b0, b1, b2, b3]), u32::from_be_bytes([m0, m1, m2, m3]));
+                Ok(Self { is_prpc: [a, b, c, d] == PRPC_MAGIC, body, meta })
+            }
+            _ => Err(no_header(bytes)),
         }
-    }
-
-    /// Reads the header if it is that of a call.
-    #[inline]
-    pub(super) fn of_call(header: &[u8; FRAME_HEADER_LEN]) -> Option<Self> {
-        header.starts_with(&PRPC_MAGIC).then(|| Self::with_sizes(true, header))
-    }
-
-    #[inline]
-    fn with_sizes(is_prpc: bool, &[_, _, _, _, b0, b1, b2, b3, m0, m1, m2, m3]: &[u8; FRAME_HEADER_LEN]) -> Self {
-        Self { is_prpc, body: u32::from_be_bytes([b0, b1, b2, b3]), meta: u32::from_be_bytes([m0, m1, m2, m3]) }
     }
 
     #[inline]
@@ -53,7 +42,7 @@ impl Header {
 
     /// Which limit the frame exceeds.
     #[inline]
-    pub(super) fn exceed(self, limits: &Limits) -> Option<WireError> {
+    pub(crate) fn exceed(self, limits: &Limits) -> Option<WireError> {
         if self.body > limits.max_body_size {
             return Some(WireError::BodyTooLarge { size: self.body, limit: limits.max_body_size });
         }
@@ -72,13 +61,13 @@ impl Header {
 }
 
 #[cold]
-fn check_partial_magic(bytes: &[u8]) -> Result<(), WireError> {
+fn no_header(bytes: &[u8]) -> WireError {
     let known = &bytes[..bytes.len().min(4)];
     let mut found = [0; 4];
     found[..known.len()].copy_from_slice(known);
     if PRPC_MAGIC.starts_with(known) || STRM_MAGIC.starts_with(known) {
-        Ok(())
+        WireError::Length { claimed: FRAME_HEADER_LEN as u64, actual: bytes.len() as u64 }
     } else {
-        Err(WireError::Magic { found })
+        WireError::Magic { found }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::ops::Deref;
 
-use super::pb::{Count, LEN, PADDING_FIELD, Reader, Seen, Sink, VARINT, signed};
+use super::pb::{PADDING_FIELD, Reader, Writer, up_to};
 use super::user_fields::UserFields;
 use super::{Limits, MetaError, StreamSettings};
 
@@ -64,13 +64,9 @@ pub enum Signal {
 
 impl Signal {
     fn from_wire(number: i32) -> Self {
-        match number {
-            0 => Self::None,
-            1 => Self::Hello,
-            2 => Self::Cancel,
-            3 => Self::GoAway,
-            other => Self::Other(other),
-        }
+        [Self::None, Self::Hello, Self::Cancel, Self::GoAway]
+            .get(number as usize)
+            .map_or(Self::Other(number), |known| *known)
     }
 
     fn to_wire(self) -> i32 {
@@ -138,10 +134,11 @@ impl<'a> RpcMeta<'a> {
 
     /// Reads whose frame it is from a meta that is invalid, or of which only the beginning is there. The rest stays at its
     /// default.
-    pub(super) fn salvage(bytes: &'a [u8], limits: &Limits) -> Self {
+    #[cold]
+    pub(super) fn salvage(bytes: &'a [u8], limits: &Limits) -> Meta<'a> {
         let mut meta = Self::default();
         let mut reader = Reader::new(bytes);
-        while let Ok(Some(field)) = reader.field() {
+        while let Ok(Some(field)) = reader.field(0) {
             let read = match field.number {
                 1 => reader.slice(field).map(|_| meta.request = Some(RequestMeta::default())),
                 2 => reader.slice(field).map(|_| meta.response = Some(ResponseMeta::default())),
@@ -158,47 +155,47 @@ impl<'a> RpcMeta<'a> {
                 break;
             }
         }
-        meta
+        Meta { fields: meta, has_options: true, ..Meta::default() }
     }
 
     /// Bytes of the encoded meta.
     pub fn encoded_len(&self) -> usize {
-        let mut count = Count::default();
+        let mut count = Writer::default();
         self.write(&mut count);
-        count.0
+        count.len()
     }
 
     /// Writes the meta, last field first. It is inlined, so that a caller pays nothing for fields that it never sets.
     #[inline(always)]
-    pub(super) fn write(&self, sink: &mut impl Sink) {
-        put_number(sink, SIGNAL_FIELD, self.signal.to_wire());
-        put_number(sink, 13, self.checksum_with_attachment);
+    pub(super) fn write(&self, out: &mut Writer<'_>) {
+        out.unless_zero(SIGNAL_FIELD, self.signal.to_wire());
+        out.unless_zero(13, self.checksum_with_attachment);
         if !self.checksum_value.is_empty() {
-            sink.bytes(12, self.checksum_value);
+            out.bytes(12, self.checksum_value);
         }
-        put_number(sink, 11, self.checksum_type);
-        put_number(sink, 10, self.content_type);
-        self.user_fields.write(sink);
+        out.unless_zero(11, self.checksum_type);
+        out.unless_zero(10, self.content_type);
+        self.user_fields.write(out);
         if let Some(settings) = &self.stream_settings {
-            let end = sink.len();
-            settings.write(sink);
-            sink.enclose(8, end);
+            let end = out.len();
+            settings.write(out);
+            out.enclose(8, end);
         }
         if let Some(data) = self.authentication_data {
-            sink.bytes(7, data);
+            out.bytes(7, data);
         }
-        put_number(sink, 5, self.attachment_size);
-        sink.number(4, signed(self.correlation_id));
-        put_number(sink, 3, self.compress_type);
+        out.unless_zero(5, self.attachment_size);
+        out.number(4, self.correlation_id);
+        out.unless_zero(3, self.compress_type);
         if let Some(response) = &self.response {
-            let end = sink.len();
-            response.write(sink);
-            sink.enclose(2, end);
+            let end = out.len();
+            response.write(out);
+            out.enclose(2, end);
         }
         if let Some(request) = &self.request {
-            let end = sink.len();
-            request.write(sink);
-            sink.enclose(1, end);
+            let end = out.len();
+            request.write(out);
+            out.enclose(1, end);
         }
     }
 }
@@ -220,12 +217,6 @@ impl<'a> Deref for Meta<'a> {
     #[inline]
     fn deref(&self) -> &RpcMeta<'a> {
         &self.fields
-    }
-}
-
-impl<'a> From<RpcMeta<'a>> for Meta<'a> {
-    fn from(fields: RpcMeta<'a>) -> Self {
-        Self { fields, has_options: true, ..Self::default() }
     }
 }
 
@@ -260,30 +251,27 @@ impl<'a> Meta<'a> {
     /// Decodes `bytes` into `self`, which must be the default one. It works in place because a meta is too large to move.
     #[inline(always)]
     pub(super) fn decode(&mut self, bytes: &'a [u8], limits: &Limits) -> Result<(), MetaError> {
-        let (mut reader, mut seen) = (Reader::new(bytes), Seen::default());
-        if let Some(request) = reader.take_bytes(1, &mut seen) {
+        let mut reader = Reader::new(bytes);
+        if let Some(request) = reader.take_bytes(1) {
             self.decode_request(request)?;
-        } else if let Some(response) = reader.take_bytes(2, &mut seen) {
+        } else if let Some(response) = reader.take_bytes(2) {
             self.decode_response(response)?;
         }
-        self.fields.correlation_id = reader.take_number(4, &mut seen).unwrap_or(0) as i64;
-        if reader.is_empty() { Ok(()) } else { self.decode_rest(reader, seen, limits) }
+        self.fields.correlation_id = reader.take_number(4).unwrap_or(0) as i64;
+        if reader.is_empty() { Ok(()) } else { self.decode_rest(reader, limits) }
     }
 
     #[inline(never)]
-    fn decode_rest(&mut self, mut reader: Reader<'a>, mut seen: Seen, limits: &Limits) -> Result<(), MetaError> {
-        self.fields.attachment_size = reader.take_number(5, &mut seen).unwrap_or(0) as i64;
+    fn decode_rest(&mut self, mut reader: Reader<'a>, limits: &Limits) -> Result<(), MetaError> {
+        self.fields.attachment_size = reader.take_number(5).unwrap_or(0) as i64;
         loop {
             let (meta, from_tag) = (&mut self.fields, reader.rest());
-            if let Some(entry) = reader.take_bytes(9, &mut Seen::default()) {
+            if let Some(entry) = reader.take_bytes(9) {
                 self.has_options = true;
                 meta.user_fields.add_entry(entry, from_tag, limits)?;
                 continue;
             }
-            let Some(field) = reader.field()? else { return Ok(()) };
-            if field.number != 9 && field.number <= 13 {
-                seen.once(field.number)?;
-            }
+            let Some(field) = reader.field(up_to(13) & !(1 << 9))? else { return Ok(()) };
             self.has_options |= !matches!(field.number, 1 | 2 | 4 | 5 | PADDING_FIELD);
             match field.number {
                 1 => self.decode_request(reader.slice(field)?)?,
@@ -321,26 +309,23 @@ impl<'a> Meta<'a> {
 
     #[inline(always)]
     fn decode_request(&mut self, bytes: &'a [u8]) -> Result<(), MetaError> {
-        let (mut reader, mut seen) = (Reader::new(bytes), Seen::default());
-        let (service, method) = (reader.take_bytes(1, &mut seen), reader.take_bytes(2, &mut seen));
-        let timeout_ms = reader.take_number(8, &mut seen).map(|ms| ms as i32);
+        let mut reader = Reader::new(bytes);
+        let (service, method) = (reader.take_bytes(1), reader.take_bytes(2));
+        let timeout_ms = reader.take_number(8).map(|ms| ms as i32);
         (self.service, self.method) = (service.unwrap_or_default(), method.unwrap_or_default());
         self.fields.request = Some(RequestMeta { timeout_ms, ..RequestMeta::default() });
         if reader.is_empty() && service.is_some() && method.is_some() {
             Ok(())
         } else {
-            self.decode_request_rest(reader, seen)
+            self.decode_request_rest(reader)
         }
     }
 
     #[inline(never)]
-    fn decode_request_rest(&mut self, mut reader: Reader<'a>, mut seen: Seen) -> Result<(), MetaError> {
+    fn decode_request_rest(&mut self, mut reader: Reader<'a>) -> Result<(), MetaError> {
         self.has_options = true;
         let request = self.fields.request.get_or_insert_default();
-        while let Some(field) = reader.field()? {
-            if field.number <= 8 {
-                seen.once(field.number)?;
-            }
+        while let Some(field) = reader.field(up_to(8))? {
             match field.number {
                 1 => self.service = reader.slice(field)?,
                 2 => self.method = reader.slice(field)?,
@@ -353,54 +338,32 @@ impl<'a> Meta<'a> {
                 _ => reader.skip(field)?,
             }
         }
-        seen.require(1, "service_name")?;
-        seen.require(2, "method_name")
+        reader.require(1, "service_name")?;
+        reader.require(2, "method_name")
     }
-}
-
-/// Finds the size of the attachment without decoding the other fields. `None` if it is certain that the meta is invalid.
-pub(super) fn attachment_size(meta: &[u8]) -> Option<i64> {
-    let (mut reader, seen) = (Reader::new(meta), &mut Seen::default());
-    let _ = (reader.take_bytes(1, seen), reader.take_bytes(2, seen), reader.take_number(4, seen));
-    if let Some(size) = reader.take_number(5, seen) {
-        return Some(size as i64);
-    }
-    while let Some(field) = reader.field().ok()? {
-        match field.wire_type {
-            _ if field.number == 5 => return reader.number(field).ok().map(|size| size as i64),
-            VARINT => drop(reader.varint().ok()?),
-            LEN => drop(reader.bytes().ok()?),
-            _ => reader.skip(field).ok()?,
-        }
-    }
-    Some(0)
 }
 
 impl RequestMeta<'_> {
     #[inline(always)]
-    fn write(&self, sink: &mut impl Sink) {
-        put_optional(sink, 8, self.timeout_ms.map(i64::from));
+    fn write(&self, out: &mut Writer<'_>) {
+        out.optional(8, self.timeout_ms);
         if let Some(id) = self.request_id {
-            sink.bytes(7, id);
+            out.bytes(7, id);
         }
-        put_optional(sink, 6, self.parent_span_id);
-        put_optional(sink, 5, self.span_id);
-        put_optional(sink, 4, self.trace_id);
-        put_optional(sink, 3, self.log_id);
-        sink.bytes(2, self.method_name.as_bytes());
-        sink.bytes(1, self.service_name.as_bytes());
+        out.optional(6, self.parent_span_id);
+        out.optional(5, self.span_id);
+        out.optional(4, self.trace_id);
+        out.optional(3, self.log_id);
+        out.bytes(2, self.method_name.as_bytes());
+        out.bytes(1, self.service_name.as_bytes());
     }
 }
 
 impl<'a> ResponseMeta<'a> {
     fn decode(bytes: &'a [u8]) -> Result<Self, MetaError> {
         let mut meta = Self::default();
-        let mut seen = Seen::default();
         let mut reader = Reader::new(bytes);
-        while let Some(field) = reader.field()? {
-            if field.number <= 2 {
-                seen.once(field.number)?;
-            }
+        while let Some(field) = reader.field(up_to(2))? {
             match field.number {
                 1 => meta.error_code = reader.number(field)? as i32,
                 2 => meta.error_text = reader.slice(field)?,
@@ -412,24 +375,11 @@ impl<'a> ResponseMeta<'a> {
     }
 
     #[inline(always)]
-    fn write(&self, sink: &mut impl Sink) {
-        put_number(sink, HANDLER_RAN_FIELD, self.handler_ran);
+    fn write(&self, out: &mut Writer<'_>) {
+        out.unless_zero(HANDLER_RAN_FIELD, self.handler_ran);
         if !self.error_text.is_empty() {
-            sink.bytes(2, self.error_text);
+            out.bytes(2, self.error_text);
         }
-        sink.number(1, signed(self.error_code));
-    }
-}
-
-/// Writes a number unless it is 0.
-#[inline(always)]
-fn put_number(sink: &mut impl Sink, field: u32, value: impl Into<i64>) {
-    put_optional(sink, field, Some(value.into()).filter(|value| *value != 0));
-}
-
-#[inline(always)]
-fn put_optional(sink: &mut impl Sink, field: u32, value: Option<i64>) {
-    if let Some(value) = value {
-        sink.number(field, signed(value));
+        out.number(1, self.error_code);
     }
 }

@@ -3,9 +3,11 @@
 
 use std::mem;
 
+use prost::encoding::encode_varint;
+
 use super::MetaError;
 
-pub(super) const VARINT: u8 = 0;
+const VARINT: u8 = 0;
 const FIXED64: u8 = 1;
 pub(super) const LEN: u8 = 2;
 const START_GROUP: u8 = 3;
@@ -53,27 +55,42 @@ pub(super) struct Field {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Reader<'a> {
     rest: &'a [u8],
+    /// One bit for each field up to number 31 that has occurred.
+    seen: u32,
+}
+
+/// The fields from 1 to `last`, as an argument of [`Reader::field`].
+pub(super) const fn up_to(last: u32) -> u32 {
+    (2 << last) - 1
 }
 
 impl<'a> Reader<'a> {
     pub(super) fn new(message: &'a [u8]) -> Self {
-        Self { rest: message }
+        Self { rest: message, seen: 0 }
     }
 
-    /// The next field, or `None` at the end of the message.
+    /// The next field, or `None` at the end of the message. `single` has a bit for each field that may occur only once.
     #[inline]
-    pub(super) fn field(&mut self) -> Result<Option<Field>, MetaError> {
+    pub(super) fn field(&mut self, single: u32) -> Result<Option<Field>, MetaError> {
         if self.rest.is_empty() {
             return Ok(None);
         }
         let tag = self.varint()?;
-        let wire_type = (tag & 7) as u8;
-        match u32::try_from(tag >> 3) {
-            Ok(number) if (1..1 << 29).contains(&number) && wire_type <= FIXED32 => {
-                Ok(Some(Field { number, wire_type }))
-            }
-            _ => Err(MetaError::Tag { tag }),
+        let (number, wire_type) = ((tag >> 3) as u32, (tag & 7) as u8);
+        if !(1..1 << 29).contains(&(tag >> 3)) || wire_type > FIXED32 {
+            return Err(MetaError::Tag { tag });
         }
+        let bit = 1_u32.checked_shl(number).unwrap_or(0);
+        if self.seen & single & bit != 0 {
+            return Err(MetaError::Duplicate { field: number });
+        }
+        self.seen |= bit;
+        Ok(Some(Field { number, wire_type }))
+    }
+
+    /// Fails if the field `number`, called `name`, has not occurred.
+    pub(super) fn require(&self, number: u32, name: &'static str) -> Result<(), MetaError> {
+        if self.seen & (1 << number) != 0 { Ok(()) } else { Err(MetaError::Missing { field: name }) }
     }
 
     #[inline]
@@ -97,16 +114,16 @@ impl<'a> Reader<'a> {
     /// Encoders write fields in the order of their numbers. So a decoder first takes the usual ones in that order, which costs one
     /// comparison for each, and leaves the rest and all errors to a loop over [`Self::field`].
     #[inline(always)]
-    pub(super) fn take_number(&mut self, field: u32, seen: &mut Seen) -> Option<u64> {
+    pub(super) fn take_number(&mut self, field: u32) -> Option<u64> {
         let value;
         (value, self.rest) = split_varint(self.after_tag(field, VARINT)?)?;
-        seen.0 |= 1 << field;
+        self.seen |= 1 << field;
         Some(value)
     }
 
     /// Does the same for bytes.
     #[inline(always)]
-    pub(super) fn take_bytes(&mut self, field: u32, seen: &mut Seen) -> Option<&'a [u8]> {
+    pub(super) fn take_bytes(&mut self, field: u32) -> Option<&'a [u8]> {
         let (len, rest) = match *self.after_tag(field, LEN)? {
             [low @ ..0x80, ref rest @ ..] => (usize::from(low), rest),
             [low, high @ ..0x80, ref rest @ ..] => (usize::from(low & 0x7f) | usize::from(high) << 7, rest),
@@ -114,7 +131,7 @@ impl<'a> Reader<'a> {
         };
         let bytes;
         (bytes, self.rest) = rest.split_at_checked(len)?;
-        seen.0 |= 1 << field;
+        self.seen |= 1 << field;
         Some(bytes)
     }
 
@@ -171,7 +188,7 @@ impl<'a> Reader<'a> {
             if depth == 0 {
                 return Ok(());
             }
-            field = self.field()?.ok_or(MetaError::Group)?;
+            field = self.field(0)?.ok_or(MetaError::Group)?;
         }
     }
 
@@ -201,7 +218,7 @@ const fn tag(number: u32, wire_type: u8) -> u64 {
 }
 
 impl Field {
-    pub(super) fn expect(self, wire_type: u8) -> Result<(), MetaError> {
+    fn expect(self, wire_type: u8) -> Result<(), MetaError> {
         if self.wire_type == wire_type {
             Ok(())
         } else {
@@ -210,138 +227,107 @@ impl Field {
     }
 }
 
-/// Records the fields that have occurred, to find duplicates. It has room for numbers up to 31.
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Seen(u32);
-
-impl Seen {
-    /// Records the field `number`, and fails if it has occurred before.
-    #[inline]
-    pub(super) fn once(&mut self, number: u32) -> Result<(), MetaError> {
-        let bit = 1_u32.checked_shl(number).unwrap_or(0);
-        if self.0 & bit != 0 {
-            return Err(MetaError::Duplicate { field: number });
-        }
-        self.0 |= bit;
-        Ok(())
-    }
-
-    /// Fails if the field `number`, called `name`, has not occurred.
-    pub(super) fn require(&self, number: u32, name: &'static str) -> Result<(), MetaError> {
-        if self.0 & (1 << number) != 0 { Ok(()) } else { Err(MetaError::Missing { field: name }) }
-    }
-}
-
-/// Takes the fields of a message, **the last one first**. So the content of a nested message is written before its
-/// length, and one pass is enough.
-pub(super) trait Sink {
-    fn put(&mut self, bytes: &[u8]);
-
-    /// Takes a tag, and the varint that follows it.
-    fn tagged(&mut self, tag: u64, value: u64);
-
-    /// Bytes so far.
-    fn len(&self) -> usize;
-
-    #[inline(always)]
-    fn number(&mut self, field: u32, value: u64) {
-        self.tagged(tag(field, VARINT), value);
-    }
-
-    #[inline(always)]
-    fn bytes(&mut self, field: u32, value: &[u8]) {
-        self.put(value);
-        self.tagged(tag(field, LEN), value.len() as u64);
-    }
-
-    /// Makes a nested message of everything that was written since the length was `from`.
-    #[inline(always)]
-    fn enclose(&mut self, field: u32, from: usize) {
-        self.tagged(tag(field, LEN), (self.len() - from) as u64);
-    }
-}
-
-/// Counts bytes.
-#[derive(Debug, Default)]
-pub(super) struct Count(pub(super) usize);
-
 /// The length of a varint. Each byte has seven bits of the value.
 #[inline]
 fn varint_len(value: u64) -> usize {
     ((value | 1).ilog2() * 37 / 256 + 1) as usize
 }
 
-impl Sink for Count {
-    fn put(&mut self, bytes: &[u8]) {
-        self.0 += bytes.len();
-    }
-
-    fn tagged(&mut self, tag: u64, value: u64) {
-        self.0 += varint_len(tag) + varint_len(value);
-    }
-
-    fn len(&self) -> usize {
-        self.0
-    }
-}
-
-/// Fills a slice from its end towards its beginning. After one write that does not fit, no other one does.
-#[derive(Debug)]
-pub(super) struct Back<'a> {
+/// Fills a slice from its end with the fields of a message, **the last one first**. So the content of a nested message is written
+/// before its length, and one pass is enough. From the first write that does not fit, it only counts.
+#[derive(Debug, Default)]
+pub(super) struct Writer<'a> {
     free: &'a mut [u8],
+    /// The length of the slice, and what did not fit into it.
     capacity: usize,
 }
 
-impl<'a> Back<'a> {
+impl<'a> Writer<'a> {
     #[inline]
     pub(super) fn new(free: &'a mut [u8]) -> Self {
         Self { capacity: free.len(), free }
     }
 
-    /// The part of the slice before what was written. It is empty if a write did not fit.
+    /// Bytes so far, whether they fit or not.
     #[inline]
-    pub(super) fn into_free(self) -> &'a mut [u8] {
-        self.free
+    pub(super) fn len(&self) -> usize {
+        self.capacity - self.free.len()
     }
-}
 
-impl Sink for Back<'_> {
+    /// Writes a number. A negative one is sign-extended to 64 bits.
+    #[inline(always)]
+    pub(super) fn number(&mut self, field: u32, value: impl Into<i64>) {
+        self.tagged(tag(field, VARINT), value.into() as u64);
+    }
+
+    #[inline(always)]
+    pub(super) fn optional(&mut self, field: u32, value: Option<impl Into<i64>>) {
+        if let Some(value) = value {
+            self.number(field, value);
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn unless_zero(&mut self, field: u32, value: impl Into<i64>) {
+        self.optional(field, Some(value.into()).filter(|value| *value != 0));
+    }
+
+    #[inline(always)]
+    pub(super) fn bytes(&mut self, field: u32, value: &[u8]) {
+        self.put(value);
+        self.tagged(tag(field, LEN), value.len() as u64);
+    }
+
+    /// Makes a nested message of everything that was written since the length was `from`.
+    #[inline(always)]
+    pub(super) fn enclose(&mut self, field: u32, from: usize) {
+        self.tagged(tag(field, LEN), (self.len() - from) as u64);
+    }
+
     #[inline(always)]
     fn put(&mut self, bytes: &[u8]) {
         let free = mem::take(&mut self.free);
         if let Some(at) = free.len().checked_sub(bytes.len()) {
             free[at..].copy_from_slice(bytes);
             self.free = &mut free[..at];
+        } else {
+            self.capacity += bytes.len() - free.len();
         }
     }
 
+    /// Writes a tag, and the varint that follows it.
     #[inline(always)]
     fn tagged(&mut self, tag: u64, value: u64) {
         if (tag | value) < 0x80 {
             self.put(&[tag as u8, value as u8]);
+        } else if tag < 0x80 && value >> 49 == 0 && self.free.len() >= 8 {
+            self.free = put_word(mem::take(&mut self.free), tag, value);
         } else {
-            self.free = put_long(mem::take(&mut self.free), tag, value);
+            *self = mem::take(self).put_varints([tag, value]);
         }
     }
 
-    #[inline]
-    fn len(&self) -> usize {
-        self.capacity - self.free.len()
+    #[cold]
+    fn put_varints(mut self, values: [u64; 2]) -> Self {
+        let mut bytes = [0; 2 * MAX_VARINT_LEN];
+        let mut rest = &mut bytes[..];
+        values.into_iter().for_each(|value| encode_varint(value, &mut rest));
+        self.put(&bytes[..values.map(varint_len).iter().sum()]);
+        self
     }
 }
 
-/// Writes a tag and a varint to the end of `free`, and returns the rest. It may overwrite some bytes of the rest.
-fn put_long(free: &mut [u8], tag: u64, value: u64) -> &mut [u8] {
+/// Writes a tag and a varint that fit into one word, as ids and timeouts do, to the end of `free`. Returns the rest, of which it may
+/// have overwritten some bytes.
+fn put_word(free: &mut [u8], tag: u64, value: u64) -> &mut [u8] {
     /// The bits of a varint that say that another byte follows.
     const MORE: u64 = 0x8080_8080_8080_8080;
     /// The lower 14 bits of each half of a word, and the lower 7 bits of each quarter.
     const QUARTERS: u64 = 0x0000_3fff_0000_3fff;
     const EIGHTHS: u64 = 0x007f_007f_007f_007f;
 
-    let Some(word) = free.last_chunk_mut().filter(|_| tag < 0x80 && value >> 49 == 0) else {
-        return put_varint(put_varint(free, value), tag);
-    };
-    // Ids and timeouts fit into one word with their tag. Each seven bits go to a byte of their own, without a loop.
+    let Some(word) = free.last_chunk_mut() else { unreachable!("the caller has checked the length") };
+    // Each seven bits go to a byte of their own, without a loop.
     let len = 1 + varint_len(value);
     let halves = value & 0x0fff_ffff | (value >> 28) << 32;
     let quarters = halves + 3 * (halves & !QUARTERS);
@@ -349,20 +335,6 @@ fn put_long(free: &mut [u8], tag: u64, value: u64) -> &mut [u8] {
     *word = ((bytes << 8 | (tag ^ 0x80)) << (64 - 8 * len) ^ MORE >> 8).to_le_bytes();
     let left = free.len() - len;
     &mut free[..left]
-}
-
-fn put_varint(free: &mut [u8], mut value: u64) -> &mut [u8] {
-    let Some(at) = free.len().checked_sub(varint_len(value)) else { return &mut [] };
-    for byte in &mut free[at..] {
-        *byte = if value < 0x80 { value as u8 } else { value as u8 | 0x80 };
-        value >>= 7;
-    }
-    &mut free[..at]
-}
-
-/// Converts a signed number for a varint: negative ones are sign-extended to 64 bits.
-pub(super) fn signed(value: impl Into<i64>) -> u64 {
-    value.into() as u64
 }
 
 #[cfg(test)]
@@ -378,15 +350,11 @@ mod tests {
                 prost::encoding::uint64::encode(field, &value, &mut wanted);
                 for capacity in 0..16 {
                     let mut buffer = vec![0xaa; capacity];
-                    let mut back = Back::new(&mut buffer);
-                    back.number(field, value);
-                    let free = back.into_free().len();
-                    assert_eq!(free, capacity.saturating_sub(wanted.len()));
-                    assert!(capacity < wanted.len() || buffer[free..] == wanted, "{value:#x}");
+                    let mut writer = Writer::new(&mut buffer);
+                    writer.number(field, value as i64);
+                    assert_eq!(writer.len(), wanted.len());
+                    assert!(capacity < wanted.len() || buffer.ends_with(&wanted), "{value:#x}");
                 }
-                let mut count = Count::default();
-                count.number(field, value);
-                assert_eq!(count.len(), wanted.len());
                 let mut reader = Reader::new(&wanted);
                 assert_eq!((reader.varint(), reader.varint()), (Ok(tag(field, VARINT)), Ok(value)));
             }

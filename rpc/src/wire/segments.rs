@@ -65,20 +65,6 @@ impl Segments {
         };
     }
 
-    /// Puts a piece before the others. An empty one changes nothing.
-    pub(crate) fn put_first(&mut self, piece: Bytes) {
-        if !piece.is_empty() {
-            self.0 = match std::mem::take(&mut self.0) {
-                Repr::Empty => Repr::One(piece),
-                Repr::One(second) => Repr::Many(vec![piece, second]),
-                Repr::Many(mut pieces) => {
-                    pieces.insert(0, piece);
-                    Repr::Many(pieces)
-                }
-            };
-        }
-    }
-
     /// Joins the pieces. A single piece is not copied.
     pub fn into_bytes(self) -> Bytes {
         match self.0 {
@@ -117,14 +103,14 @@ impl Segments {
         *self = back;
         front
     }
-}
 
-/// The pieces as the body of a frame.
-pub(crate) fn body(segments: Segments) -> Body {
-    match segments.pieces().len() {
-        0 => Body::Empty,
-        1 => Body::from(segments.into_bytes()),
-        _ => Body::Segments(segments.into_vec()),
+    /// The pieces as the body of a frame.
+    pub(super) fn into_body(self) -> Body {
+        match self.pieces().len() {
+            0 => Body::Empty,
+            1 => Body::from(self.into_bytes()),
+            _ => Body::Segments(self.into_vec()),
+        }
     }
 }
 
@@ -172,10 +158,9 @@ impl FromIterator<Bytes> for Segments {
 /// Equal if the bytes are equal, however they are divided into pieces.
 impl PartialEq for Segments {
     fn eq(&self, other: &Self) -> bool {
-        let bytes = |segments: &'_ Self| segments.pieces().iter().flatten().copied().collect::<Vec<_>>();
         match (self.pieces(), other.pieces()) {
             ([a], [b]) => a == b,
-            _ => self.len() == other.len() && bytes(self) == bytes(other),
+            _ => self.pieces().iter().flatten().eq(other.pieces().iter().flatten()),
         }
     }
 }

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use ucrpc_transport::{Frame, gather::LARGE, small};
 
 use super::header::{FRAME_HEADER_LEN, Header};
-use super::pb::{APART, Back, Count, LEN, Reader, Seen, Sink, padding, signed, write_padding};
-use super::{EncodeError, Limits, MetaError, Segments, body};
+use super::pb::{APART, LEN, Reader, Writer, padding, up_to, write_padding};
+use super::{EncodeError, Limits, MetaError, Segments};
 
 /// Bytes of the header and the longest meta of a stream's frame, which has 48, or of a padded one.
 const LONGEST_HEAD: usize = APART;
@@ -35,13 +35,9 @@ const ENDS_FIELD: u32 = 2047;
 impl StreamSettings {
     pub(super) fn decode(bytes: &[u8], limits: &Limits) -> Result<Self, MetaError> {
         let mut settings = Self::default();
-        let mut seen = Seen::default();
         let mut reader = Reader::new(bytes);
         let limit = limits.max_extra_streams;
-        while let Some(field) = reader.field()? {
-            if field.number <= 3 {
-                seen.once(field.number)?;
-            }
+        while let Some(field) = reader.field(up_to(3))? {
             match field.number {
                 1 => settings.stream_id = reader.number(field)? as i64,
                 2 => settings.need_feedback = reader.number(field)? != 0,
@@ -57,7 +53,7 @@ impl StreamSettings {
                 _ => reader.skip(field)?,
             }
         }
-        seen.require(1, "stream_id")?;
+        reader.require(1, "stream_id")?;
         Ok(settings)
     }
 
@@ -69,17 +65,15 @@ impl StreamSettings {
         Ok(())
     }
 
-    pub(super) fn write(&self, sink: &mut impl Sink) {
-        if self.ends {
-            sink.number(ENDS_FIELD, 1);
-        }
+    pub(super) fn write(&self, out: &mut Writer<'_>) {
+        out.unless_zero(ENDS_FIELD, self.ends);
         for &id in self.extra_stream_ids.iter().rev() {
-            sink.number(4, signed(id));
+            out.number(4, id);
         }
         // brpc always writes both flags. We do the same, so that both look alike in a trace.
-        sink.number(3, self.writable.into());
-        sink.number(2, self.need_feedback.into());
-        sink.number(1, signed(self.stream_id));
+        out.number(3, self.writable);
+        out.number(2, self.need_feedback);
+        out.number(1, self.stream_id);
     }
 }
 
@@ -169,18 +163,15 @@ impl StreamFrameMeta {
     ///
     /// If the bytes are not a valid `StreamFrameMeta`. Unknown fields are ignored.
     pub fn decode(bytes: &[u8]) -> Result<Self, MetaError> {
-        let (mut reader, mut seen) = (Reader::new(bytes), Seen::default());
+        let mut reader = Reader::new(bytes);
         let mut meta = Self {
-            stream_id: reader.take_number(1, &mut seen).unwrap_or(0) as i64,
-            source_stream_id: reader.take_number(2, &mut seen).map(|id| id as i64),
-            kind: StreamFrameKind::from_wire(reader.take_number(3, &mut seen).unwrap_or(0) as i32),
-            has_continuation: reader.take_number(4, &mut seen).map(|more| more != 0),
+            stream_id: reader.take_number(1).unwrap_or(0) as i64,
+            source_stream_id: reader.take_number(2).map(|id| id as i64),
+            kind: StreamFrameKind::from_wire(reader.take_number(3).unwrap_or(0) as i32),
+            has_continuation: reader.take_number(4).map(|more| more != 0),
             consumed_size: None,
         };
-        while let Some(field) = reader.field()? {
-            if field.number <= 5 {
-                seen.once(field.number)?;
-            }
+        while let Some(field) = reader.field(up_to(5))? {
             match field.number {
                 1 => meta.stream_id = reader.number(field)? as i64,
                 2 => meta.source_stream_id = Some(reader.number(field)? as i64),
@@ -190,15 +181,15 @@ impl StreamFrameMeta {
                 _ => reader.skip(field)?,
             }
         }
-        seen.require(1, "stream_id")?;
+        reader.require(1, "stream_id")?;
         Ok(meta)
     }
 
     /// Bytes of the encoded meta.
     pub fn encoded_len(&self) -> usize {
-        let mut count = Count::default();
+        let mut count = Writer::default();
         self.write(&mut count);
-        count.0
+        count.len()
     }
 
     /// Encodes header and meta of a frame that has `data_len` bytes of data after them.
@@ -214,16 +205,21 @@ impl StreamFrameMeta {
     pub(crate) fn encode_frame(&self, data: Segments, limits: &Limits) -> Result<Frame, EncodeError> {
         match data.pieces() {
             [short] if short.len() <= SHORT_DATA => self.encode_with(short.len(), short, limits).map(Frame::from),
-            _ => Ok(Frame::new(self.encode_head(data.len(), limits)?, body(data))),
+            _ => Ok(Frame::new(self.encode_head(data.len(), limits)?, data.into_body())),
         }
+    }
+
+    /// Encodes a frame without data. A few bytes are within every limit.
+    pub(crate) fn to_frame(self) -> Frame {
+        Frame::from(self.encode_head(0, &Limits::DEFAULT).unwrap_or_default())
     }
 
     /// Encodes header and meta for `data_len` bytes of data, and appends `data`.
     fn encode_with(&self, data_len: usize, data: &[u8], limits: &Limits) -> Result<Bytes, EncodeError> {
         let mut head = [0; LONGEST_HEAD];
-        let mut back = Back::new(&mut head);
-        self.write(&mut back);
-        let mut meta_len = back.len();
+        let mut out = Writer::new(&mut head);
+        self.write(&mut out);
+        let mut meta_len = out.len();
         let (size, limit) = (meta_len as u64 + data_len as u64, u64::from(limits.max_body_size));
         if size > limit {
             return Err(EncodeError::BodyTooLarge { size, limit });
@@ -242,30 +238,24 @@ impl StreamFrameMeta {
         Ok(frame.freeze())
     }
 
-    fn write(&self, sink: &mut impl Sink) {
+    fn write(&self, out: &mut Writer<'_>) {
         if let Some(consumed) = self.consumed_size {
-            let end = sink.len();
-            sink.number(1, signed(consumed));
-            sink.enclose(5, end);
+            let end = out.len();
+            out.number(1, consumed);
+            out.enclose(5, end);
         }
-        if let Some(more) = self.has_continuation {
-            sink.number(4, more.into());
-        }
-        sink.number(3, signed(self.kind.to_wire()));
-        if let Some(source) = self.source_stream_id {
-            sink.number(2, signed(source));
-        }
-        sink.number(1, signed(self.stream_id));
+        out.optional(4, self.has_continuation);
+        out.number(3, self.kind.to_wire());
+        out.optional(2, self.source_stream_id);
+        out.number(1, self.stream_id);
     }
 }
 
 fn decode_feedback(bytes: &[u8]) -> Result<i64, MetaError> {
     let mut consumed = 0;
-    let mut seen = Seen::default();
     let mut reader = Reader::new(bytes);
-    while let Some(field) = reader.field()? {
+    while let Some(field) = reader.field(up_to(1))? {
         if field.number == 1 {
-            seen.once(field.number)?;
             consumed = reader.number(field)? as i64;
         } else {
             reader.skip(field)?;

@@ -4,7 +4,7 @@ use std::fmt;
 
 use bytes::{Bytes, BytesMut};
 
-use super::pb::{Reader, Seen, Sink};
+use super::pb::{Reader, Writer, up_to};
 use super::{Limits, MetaError};
 
 /// The number of the entries' field in the meta.
@@ -15,18 +15,15 @@ type Entry<'a> = (&'a [u8], &'a [u8]);
 
 #[inline(always)]
 fn decode_entry(bytes: &[u8]) -> Result<Entry<'_>, MetaError> {
-    let (mut reader, mut seen) = (Reader::new(bytes), Seen::default());
-    let (key, value) = (reader.take_bytes(1, &mut seen), reader.take_bytes(2, &mut seen));
+    let mut reader = Reader::new(bytes);
+    let (key, value) = (reader.take_bytes(1), reader.take_bytes(2));
     let entry = (key.unwrap_or_default(), value.unwrap_or_default());
-    if reader.is_empty() { Ok(entry) } else { decode_entry_rest(entry, reader, seen) }
+    if reader.is_empty() { Ok(entry) } else { decode_entry_rest(entry, reader) }
 }
 
 #[cold]
-fn decode_entry_rest<'a>(mut entry: Entry<'a>, mut reader: Reader<'a>, mut seen: Seen) -> Result<Entry<'a>, MetaError> {
-    while let Some(field) = reader.field()? {
-        if field.number <= 2 {
-            seen.once(field.number)?;
-        }
+fn decode_entry_rest<'a>(mut entry: Entry<'a>, mut reader: Reader<'a>) -> Result<Entry<'a>, MetaError> {
+    while let Some(field) = reader.field(up_to(2))? {
         match field.number {
             1 => entry.0 = reader.slice(field)?,
             2 => entry.1 = reader.slice(field)?,
@@ -39,12 +36,12 @@ fn decode_entry_rest<'a>(mut entry: Entry<'a>, mut reader: Reader<'a>, mut seen:
 /// The next entry of a valid meta.
 #[inline(always)]
 fn next_entry<'a>(reader: &mut Reader<'a>) -> Option<Entry<'a>> {
-    decode_entry(reader.take_bytes(FIELD, &mut Seen::default()).or_else(|| find_entry(reader))?).ok()
+    decode_entry(reader.take_bytes(FIELD).or_else(|| find_entry(reader))?).ok()
 }
 
 fn find_entry<'a>(reader: &mut Reader<'a>) -> Option<&'a [u8]> {
     loop {
-        let field = reader.field().ok()??;
+        let field = reader.field(0).ok()??;
         if field.number == FIELD {
             return reader.bytes().ok();
         }
@@ -53,11 +50,11 @@ fn find_entry<'a>(reader: &mut Reader<'a>) -> Option<&'a [u8]> {
 }
 
 #[inline(always)]
-fn write_entry(sink: &mut impl Sink, key: &[u8], value: &[u8]) {
-    let end = sink.len();
-    sink.bytes(2, value);
-    sink.bytes(1, key);
-    sink.enclose(FIELD, end);
+fn write_entry(out: &mut Writer<'_>, key: &[u8], value: &[u8]) {
+    let end = out.len();
+    out.bytes(2, value);
+    out.bytes(1, key);
+    out.enclose(FIELD, end);
 }
 
 /// The custom metadata of a frame: pairs of key and value, in the order of the wire.
@@ -141,18 +138,18 @@ impl<'a> UserFields<'a> {
 
     /// Writes the entries, last one first.
     #[inline(always)]
-    pub(super) fn write(&self, sink: &mut impl Sink) {
+    pub(super) fn write(&self, out: &mut Writer<'_>) {
         match self.0 {
             Repr::Empty => {}
             Repr::Pairs(pairs) => {
                 for (key, value) in pairs.iter().rev() {
-                    write_entry(sink, key, value);
+                    write_entry(out, key, value);
                 }
             }
             // Only a frame that is passed on has these.
             Repr::Wire { .. } => {
                 for (key, value) in self.iter().collect::<Vec<_>>().into_iter().rev() {
-                    write_entry(sink, key, value);
+                    write_entry(out, key, value);
                 }
             }
         }

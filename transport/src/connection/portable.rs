@@ -14,6 +14,9 @@ pub trait Portable: Send + 'static {
     /// As [`Protocol::read`], but on any thread.
     fn read(&mut self, frames: &mut Frames, cx: &mut Context<'_>);
 
+    /// As [`Protocol::postponed`].
+    fn postponed(&mut self, _frames: &Frames) {}
+
     /// As [`Protocol::poll`], always on the dispatcher's thread.
     fn poll(&mut self, frames: &mut Frames, cx: &mut Context<'_>) -> Poll<()>;
 
@@ -53,6 +56,10 @@ impl<P: Portable> Protocol for Adapter<P> {
     fn read(&mut self, cx: &mut Context<'_>) {
         self.protocol.read(&mut self.frames, cx);
         self.count(self.protocol.is_quiet());
+    }
+
+    fn postponed(&mut self) {
+        self.protocol.postponed(&self.frames);
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {

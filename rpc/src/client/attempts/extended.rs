@@ -22,6 +22,7 @@ pub(in crate::client) struct Opens {
     pub(in crate::client) is_upload: bool,
 }
 
+#[derive(Default)]
 pub(super) struct Extended {
     /// The call's place among those that wait for a connection.
     pub(super) number: u64,
@@ -54,28 +55,6 @@ pub(super) struct Extended {
 }
 
 impl Extended {
-    pub(super) fn new(number: u64, search: Search, deadline: Deadline) -> Box<Self> {
-        Box::new(Self {
-            number,
-            is_new: false,
-            is_queued: false,
-            search,
-            deadline,
-            opens: None,
-            stream: None,
-            hedge: None,
-            hedge_after: None,
-            hedge_at: None,
-            retry_at: None,
-            alarm: Alarm::default(),
-            paused_deadline: PausedTimer::default(),
-            paused_retry: PausedTimer::default(),
-            is_due: false,
-            ended: None,
-            failure: None,
-        })
-    }
-
     /// When the call has to be woken if no answer comes before.
     pub(super) fn wake_at(&self) -> Option<Instant> {
         self.deadline.instant().into_iter().chain(self.hedge_at).min()
@@ -84,7 +63,7 @@ impl Extended {
     /// Opens this side's half of the call's stream, if it has one, on the connection of an attempt.
     pub(super) fn open_stream(&mut self, conn: &Conn, id: i64) -> Result<Option<StreamSettings>, Status> {
         let Some(opens) = self.opens else { return Ok(None) };
-        let stream = conn.streams.open(&conn.sender, opens.config, Opener::Call(id))?;
+        let stream = conn.streams.open(opens.config, Opener::Call(id))?;
         self.reset_stream();
         Ok(Some(self.stream.insert(stream).settings()))
     }

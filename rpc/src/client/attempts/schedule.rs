@@ -11,14 +11,10 @@ use super::extended::Opens;
 use super::state::{CallState, Timing};
 use crate::alarm::Alarm;
 use crate::call::Decoded;
-use crate::client::balance::{EndpointSet, Outcome, Picked, Search};
+use crate::client::balance::{EndpointSet, GONE, Outcome, Picked, Search};
 use crate::client::connection::NotSent;
 use crate::client::unsent::Pick;
-use crate::codec::CompressType;
 use crate::{Code, Deadline, Status, nested};
-
-/// The longest message that a dispatcher compresses for a call that has waited for its connection.
-const COMPRESSED_BY_OTHERS: usize = 64 << 10;
 
 impl CallState {
     /// Prepares a new call that is hedged, opens a stream, or follows a paused clock. `own` is the caller's deadline.
@@ -47,11 +43,7 @@ impl CallState {
     /// pool is not, because it would keep that connection from the calls that are polled.
     #[inline]
     pub(in crate::client) fn is_sent_by_others(&self) -> bool {
-        let call = &self.call;
-        let is_cheap = || call.options.compress == CompressType::None || call.message.len() <= COMPRESSED_BY_OTHERS;
-        self.extended.as_ref().is_some_and(|extended| extended.is_new)
-            && self.channel.subchannels.wait_queue.is_none()
-            && is_cheap()
+        self.extended.as_ref().is_some_and(|extended| extended.is_new) && self.channel.subchannels.wait_queue.is_none()
     }
 
     /// Sends the request of such a call. False if it still waits for a connection.
@@ -147,7 +139,9 @@ impl CallState {
         extended.is_queued = found.is_pending();
         let Poll::Ready(found) = found else {
             ready!(extended.alarm.poll(channel.place.home(), extended.deadline.instant(), cx));
-            return Poll::Ready(Err(self.timed_out()));
+            // The timers of a dispatcher that has stopped fire at once.
+            let is_late = extended.deadline.is_expired(Instant::now());
+            return Poll::Ready(Err(if is_late { self.timed_out() } else { Status::new(Code::ECLOSE, GONE) }));
         };
         (extended.is_new, extended.alarm) = (false, Alarm::default());
         Poll::Ready(match found {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::attempt::Attempt;
 use super::extended::{Extended, Opens};
-use crate::call::{AttemptMeta, CallStats, Decoded, MethodName, RawResponse, encode_attempt};
+use crate::call::{AttemptMeta, CallStats, Decoded, MethodName, RawResponse, compress, encode_attempt};
 use crate::client::balance::{Outcome, Picked, Search, outcome_of};
 use crate::client::call::RawCall;
 use crate::client::connection::{Conn, NotSent};
@@ -69,10 +69,10 @@ impl CallState {
         channel.counters.calls.fetch_add(1, Ordering::Relaxed);
         let passed;
         (self.interceptors, passed) = channel.interceptors.begin(&mut self.call);
-        if let Err(status) = passed {
+        let RawCall { message, options, .. } = &mut self.call;
+        if let Err(status) = passed.and_then(|()| compress(message, options.compress, Code::EREQUEST)) {
             return self.end_early(status);
         }
-        let options = &mut self.call.options;
         if options.stream.is_some() && opens.is_none() {
             let text = "open streams with `open_stream`: a channel numbers them itself";
             return self.end_early(Status::new(Code::EINVAL, text));
@@ -111,7 +111,12 @@ impl CallState {
         self.extended.get_or_insert_with(|| {
             let mut search = Search::new(false);
             self.first_pick.into_iter().for_each(|tried| search.add(tried));
-            Extended::new(self.channel.next_waiter(), search, self.call.options.deadline)
+            Box::new(Extended {
+                number: self.channel.next_waiter(),
+                search,
+                deadline: self.call.options.deadline,
+                ..Extended::default()
+            })
         })
     }
 
@@ -162,16 +167,16 @@ impl CallState {
             known => known,
         };
         // The first requests of a connection carry the credentials.
-        let credentials = if conn.is_settled() { None } else { self.channel.credentials.get() };
+        let credentials = if conn.is_settled() { None } else { self.channel.credentials() };
         let meta = AttemptMeta {
             correlation_id: entered.id,
             authentication_data: credentials.as_deref(),
             signal: conn.signal(),
         };
-        let request = encode_attempt(method, message, options, meta, timeout_ms, limits).map_err(NotSent::Request)?;
+        let len = encode_attempt(method, message, options, meta, timeout_ms, limits).map_err(NotSent::Request)?;
         self.stats.attempts += 1;
-        self.stats.bytes_sent += request.len() as u64;
-        conn.send_request(entered, request)
+        self.stats.bytes_sent += len as u64;
+        conn.send_request(entered, message, &options.attachment)
     }
 
     /// Takes back the buffer for the response's attachment, so that the next attempt can use it.

@@ -13,7 +13,7 @@ use super::wait_queue::WaitQueue;
 const TRIED: usize = 8;
 
 /// What a call looks for.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Search {
     /// A connection that no faster one will replace, because a stream may stay for long.
     pub(crate) for_stream: bool,

@@ -1,16 +1,18 @@
 //! The requests of a connection that wait for their turn: when they were read, and how much work waits behind each.
 
-use std::cell::Cell;
 use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use ucrpc_transport::{Dispatcher, Frame, Frames, Purpose};
 
 use crate::server::dispatch::{Admitted, Method};
+use crate::server::shared::ServerInner;
 use crate::{Deadline, Status};
 
-/// How much a busy session takes out of the receive window, bytes: as much again as the default window. All sessions of a
-/// dispatcher together take at most a quarter of its receive quota.
+/// How much a busy session takes out of the receive window, bytes: as much again as the default window. All sessions of the
+/// process together take at most a quarter of their dispatcher's receive quota.
 const AHEAD: u64 = 16 << 20;
 
 /// It does so when requests wait for longer than this. A session that keeps up stays on its fast path.
@@ -19,10 +21,8 @@ const BEHIND: Duration = Duration::from_millis(20);
 /// What a frame costs there in addition to its bytes.
 const FRAME_COST: u64 = 256;
 
-thread_local! {
-    /// The cost of the frames that the sessions of this thread have read ahead.
-    static ALL_AHEAD: Cell<u64> = const { Cell::new(0) };
-}
+/// The cost of the frames that all sessions have read ahead.
+static ALL_AHEAD: AtomicU64 = AtomicU64::new(0);
 
 /// A turn that left frames waiting.
 struct Turn {
@@ -41,7 +41,7 @@ pub(super) struct Arrivals {
     ahead: VecDeque<Frame>,
     ahead_cost: u64,
     /// Calls that were not admitted. They took almost no time.
-    refused: Cell<u64>,
+    refused: u64,
 }
 
 impl Drop for Arrivals {
@@ -62,7 +62,7 @@ impl Arrivals {
     /// Makes room in the receive window, because nobody can tell how long a request has waited behind a full one.
     pub(super) fn read_ahead(&mut self, frames: &mut Frames, on: &Dispatcher, now: Instant) {
         let is_behind = self.turns.front().is_some_and(|turn| now.saturating_duration_since(turn.began) > BEHIND);
-        while is_behind && self.ahead_cost < AHEAD && ALL_AHEAD.get() < on.pool().quota(Purpose::Receive) / 4 {
+        while is_behind && self.ahead_cost < AHEAD && ALL_AHEAD.load(Relaxed) < on.pool().quota(Purpose::Receive) / 4 {
             let Some(frame) = frames.pop() else { break };
             self.set_cost(self.ahead_cost + frame.len() + FRAME_COST);
             self.ahead.push_back(frame);
@@ -70,7 +70,7 @@ impl Arrivals {
     }
 
     fn set_cost(&mut self, cost: u64) {
-        ALL_AHEAD.set(ALL_AHEAD.get() + cost - std::mem::replace(&mut self.ahead_cost, cost));
+        ALL_AHEAD.fetch_add(cost.wrapping_sub(std::mem::replace(&mut self.ahead_cost, cost)), Relaxed);
     }
 
     #[inline(always)]
@@ -104,20 +104,20 @@ impl Arrivals {
     }
 
     fn served(&self, frames: &Frames) -> u64 {
-        self.handled(frames) - self.refused.get()
+        self.handled(frames) - self.refused
     }
 
     /// Asks the server to admit the call that was taken last.
     #[inline(always)]
     pub(super) fn admit<'a>(
-        &self,
+        &mut self,
         frames: &Frames,
-        method: Method<'a>,
+        (server, method): (&'a Arc<ServerInner>, &'a Method),
         (read, deadline): (Instant, Deadline),
         bytes: usize,
     ) -> Result<Admitted<'a>, Status> {
-        let admitted = method.admit(read, deadline, bytes, |waited| self.behind(frames, waited));
-        admitted.inspect_err(|_| self.refused.set(self.refused.get() + 1))
+        let admitted = server.admit(method, read, deadline, bytes, |waited| self.behind(frames, waited));
+        admitted.inspect_err(|_| self.refused += 1)
     }
 
     /// How long the frames that wait will take, if the one that was taken last has `waited` for those before it.

@@ -1,10 +1,7 @@
 //! The methods that a connection has called lately. Comparing their names with those in a request costs less than checking that
 //! the names are UTF-8, and looking them up.
 
-use std::sync::Arc;
-
-use crate::call::MethodName;
-use crate::server::dispatch::{KnownMethod, Method};
+use crate::server::dispatch::Method;
 use crate::server::shared::ServerInner;
 use crate::server::stats::count;
 use crate::wire::Meta;
@@ -17,41 +14,43 @@ struct Entry {
     /// The names as the client writes them: first the service, and then the method.
     names: Box<[u8]>,
     service_len: usize,
-    method: KnownMethod,
+    method: Method,
 }
 
 #[derive(Default)]
-pub(super) struct MethodCache(Vec<Entry>);
+pub(super) struct MethodCache {
+    entries: Vec<Entry>,
+    /// The last method that its service does not declare. The code that has found it may answer differently next time.
+    undeclared: Option<Method>,
+}
 
 impl MethodCache {
+    /// Finds the method of a request. Refuses the call if the server is stopping.
     #[inline]
-    pub(super) fn get(&self, names: (&[u8], &[u8])) -> Option<&KnownMethod> {
-        self.0.iter().find(|entry| entry.names.split_at(entry.service_len) == names).map(|entry| &entry.method)
+    pub(super) fn find(&mut self, server: &ServerInner, meta: &Meta<'_>) -> Result<&Method, Status> {
+        match self.entries.iter().position(|entry| entry.names.split_at(entry.service_len) == meta.names()) {
+            Some(at) => server.check_running().map(|()| &self.entries[at].method),
+            None => self.resolve(server, meta),
+        }
     }
 
-    /// Asks the server for a method that is not in the cache.
+    /// Asks the server for a method, and remembers it in place of the oldest one.
     #[inline(never)]
-    pub(super) fn resolve<'a>(
-        &mut self,
-        server: &'a Arc<ServerInner>,
-        meta: &Meta<'_>,
-    ) -> Result<(Method<'a>, MethodName), Status> {
+    fn resolve(&mut self, server: &ServerInner, meta: &Meta<'_>) -> Result<&Method, Status> {
         let (service, name) = meta.text_names().map_err(|error| {
             count(&server.counters.bad_frames);
             Status::new(Code::EREQUEST, format!("the meta of the request is invalid: {error}"))
         })?;
         let method = server.resolve(service, name)?;
-        self.insert(meta.names(), method);
-        Ok((method, method.name(service, name)))
-    }
-
-    /// Remembers a method in place of the oldest one, if its service declares it.
-    fn insert(&mut self, (service, name): (&[u8], &[u8]), method: Method<'_>) {
-        let Some(method) = method.to_known() else { return };
-        if self.0.len() == CAPACITY {
-            self.0.remove(0);
+        if method.called.declared().is_none() {
+            return Ok(self.undeclared.insert(method));
         }
-        self.0.reserve_exact(1);
-        self.0.push(Entry { names: [service, name].concat().into(), service_len: service.len(), method });
+        self.entries.truncate(CAPACITY - 1);
+        self.entries.reserve_exact(1);
+        self.entries.insert(
+            0,
+            Entry { names: [service, name].concat().into_bytes().into(), service_len: service.len(), method },
+        );
+        Ok(&self.entries[0].method)
     }
 }

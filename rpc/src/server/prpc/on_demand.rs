@@ -28,7 +28,9 @@ impl OnDemand {
         prpc.layout.head_len() == announced.head.len()
             && u64::from(prpc.layout.body_len) == announced.body_len
             && !prpc.meta.checksum_with_attachment
-            && server.is_on_demand(request.service_name, request.method_name)
+            && server
+                .find(request.service_name, request.method_name)
+                .is_ok_and(|method| server.is_on_demand(method.called))
     }
 }
 

@@ -1,10 +1,10 @@
-//! The responses of a connection, on the thread of its dispatcher.
+//! The responses of a connection.
 
 use std::borrow::Cow;
-use std::cell::{Cell, OnceCell, RefCell};
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker, ready};
+use std::task::{Context, Poll, Waker};
 
+use bytes::Bytes;
 use ucrpc_transport::{Frame, SendError, Sender};
 
 use super::brpc_codes::for_brpc;
@@ -12,9 +12,9 @@ use crate::call::{CallContext, Reply, encode_error, encode_signal, encode_succes
 use crate::server::running::CallResult;
 use crate::server::shared::ServerInner;
 use crate::server::unread::Unread;
-use crate::streams::{Accepted, Offered, Outbox, PROBE_ID, StreamCore, Streams, body, decode_head, frame, too_large};
+use crate::streams::{Accepted, Offered, Outbox, PROBE_ID, StreamCore, Streams, decode_head, too_large};
 use crate::wire::stream::response_frame;
-use crate::wire::{Head, Limits, MessageBuf, Meta, Segments, Signal};
+use crate::wire::{Head, MessageBuf, Meta, Segments, Signal};
 use crate::{Code, Status};
 
 /// Where a reply goes.
@@ -36,118 +36,94 @@ impl ReplyTo {
 pub(super) struct Replies {
     pub(super) server: Arc<ServerInner>,
     pub(super) streams: Arc<Streams>,
-    sender: Sender,
-    outbox: RefCell<Outbox>,
+    outbox: Outbox,
     /// The responses in the outbox, as the server has counted them. Most connections never lack room, and have none.
-    pub(super) unread: OnceCell<Arc<Unread>>,
-    /// The session is reading requests. Their responses go out together at the end of its turn.
-    collecting: Cell<bool>,
+    pub(super) unread: Option<Arc<Unread>>,
+    /// The session is reading requests. Their responses wait until [`Self::poll_flush`], and go out together.
+    pub(super) collecting: bool,
     /// Streams whose responses wait in the outbox.
-    gates: RefCell<Vec<Accepted>>,
+    gates: Vec<Accepted>,
     /// Wakes the session, which waits for room and for the end of calls.
-    pub(super) session: RefCell<Option<Waker>>,
+    pub(super) session: Option<Waker>,
     /// The client is ucrpc too: it understands signals, and gets every code as it is.
-    pub(super) is_ucrpc: Cell<bool>,
+    pub(super) is_ucrpc: bool,
     /// The client has said so. The next response says the same of this side.
-    pub(super) hello_due: Cell<bool>,
+    pub(super) hello_due: bool,
     /// The client knows that without a response: from the handshake, or from [`Self::say_running`].
-    is_introduced: Cell<bool>,
+    is_introduced: bool,
 }
 
 impl Replies {
     pub(super) fn new(server: Arc<ServerInner>, sender: Sender, is_ucrpc: bool) -> Self {
-        let streams = Streams::new(server.limits, server.max_streams);
+        let (streams, outbox) = (Streams::new(sender.clone(), server.limits, server.max_streams), Outbox::new(sender));
+        let (unread, collecting, gates, session, hello_due) = Default::default();
         Self {
             server,
             streams,
-            outbox: RefCell::new(Outbox::new(sender.clone())),
-            sender,
-            unread: OnceCell::new(),
-            collecting: Cell::new(false),
-            gates: RefCell::default(),
-            session: RefCell::new(None),
-            is_ucrpc: Cell::new(is_ucrpc),
-            hello_due: Cell::new(false),
-            is_introduced: Cell::new(is_ucrpc),
+            outbox,
+            unread,
+            collecting,
+            gates,
+            session,
+            is_ucrpc,
+            hello_due,
+            is_introduced: is_ucrpc,
         }
-    }
-
-    /// Keeps what is sent from now on, until [`Self::poll_flush`].
-    pub(super) fn collect(&self) {
-        self.collecting.set(true);
     }
 
     /// Sends what was collected or has waited for room. Ready when nothing waits any more.
-    #[inline]
-    pub(super) fn poll_flush(&self, cx: &mut Context<'_>) -> Poll<()> {
-        self.collecting.set(false);
-        let is_done = !self.has_backlog() && self.unread_bytes() == 0 && self.gates.borrow().is_empty();
-        if is_done { Poll::Ready(()) } else { self.poll_backlog(cx) }
-    }
-
-    fn poll_backlog(&self, cx: &mut Context<'_>) -> Poll<()> {
-        let flushed = loop {
-            let flushed = self.outbox.borrow_mut().poll_flush(cx);
-            match flushed {
-                Poll::Ready(Err(error)) => self.replace(error),
-                flushed => break flushed.map(drop),
-            }
-        };
+    pub(super) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.collecting = false;
+        // If the connection has ended, the next flush empties the outbox.
+        while !self.flush(false) && self.outbox.poll_room(cx).is_ready() {}
         self.count_unread();
-        ready!(flushed);
-        if !self.gates.borrow().is_empty() {
-            let gates = std::mem::take(&mut *self.gates.borrow_mut());
-            gates.into_iter().for_each(Accepted::open);
+        if self.has_backlog() {
+            return Poll::Pending;
         }
+        self.gates.drain(..).for_each(Accepted::open);
         Poll::Ready(())
     }
 
-    /// Sends what the transport has room for.
-    pub(super) fn flush(&self) {
+    /// Sends what the transport has room for. True if nothing is left.
+    pub(super) fn flush(&mut self, more: bool) -> bool {
         loop {
-            let flushed = self.outbox.borrow_mut().flush();
-            match flushed {
-                Ok(_) => return,
-                Err(error) => self.replace(error),
+            match self.outbox.flush(more) {
+                Ok(is_empty) => return is_empty,
+                Err(SendError::TooLarge(frame, _)) => self.replace(&frame),
+                // The session notices the end of the connection when it reads.
+                Err(_) => {}
             }
         }
     }
 
-    /// Answers a call whose response could not be sent.
-    fn replace(&self, unsent: SendError) {
-        let allowed = self.outbox.borrow().allowed();
-        if let Some(answer) = instead(unsent, allowed, &self.server.limits) {
-            self.outbox.borrow_mut().push(answer);
+    /// Answers a call whose response is larger than its side accepts.
+    #[cold]
+    fn replace(&mut self, frame: &Frame) {
+        let (mut meta, limits) = (Meta::default(), &self.server.limits);
+        // This cannot fail: the frame is one of ours.
+        let _ = decode_head(&frame.head, frame.body.len() as usize, limits, &mut meta);
+        let status = too_large("response", frame.len(), "client", self.outbox.allowed()).after_handler(true);
+        let answer = encode_error(&status, meta.correlation_id, meta.signal, limits);
+        // A client that does not even accept this gets no answer.
+        if (answer.len() as u64) < frame.len() {
+            self.outbox.push(Frame::from(answer));
         }
     }
 
-    #[inline]
-    pub(super) fn push(&self, frame: Frame) {
-        let mut outbox = self.outbox.borrow_mut();
-        if self.collecting.get() {
-            return outbox.push(frame);
-        }
-        // If other tasks are ready, more responses are likely in this turn.
-        let more = ucrpc_transport::more_tasks();
-        if let Err(error) = outbox.send(frame, more) {
-            if let Some(answer) = instead(error, outbox.allowed(), &self.server.limits) {
-                // It is short, so only the end of the connection could keep it.
-                let _ = outbox.send(answer, more);
-            }
-        }
-        if !outbox.is_empty() {
-            drop(outbox);
-            // The session's task may be in line behind many handlers, and the client must not be blamed for that time.
-            self.flush();
+    pub(super) fn push(&mut self, frame: Frame) {
+        let had_backlog = self.has_backlog();
+        self.outbox.push(frame);
+        // If other tasks are ready, more responses are likely in this turn. The session's task may be in line behind many
+        // handlers, and the client must not be blamed for that time.
+        if !self.collecting && (!self.flush(ucrpc_transport::more_tasks()) || had_backlog) {
             self.count_unread();
             self.wake_session();
         }
     }
 
     #[inline]
-    fn count_unread(&self) {
-        let now = self.outbox.borrow().stuck();
-        let before = self.unread_bytes();
+    fn count_unread(&mut self) {
+        let (now, before) = (self.outbox.stuck(), self.unread.as_ref().map_or(0, |unread| unread.bytes()));
         if now > before {
             self.unread().add(now - before);
         } else if now < before {
@@ -155,33 +131,26 @@ impl Replies {
         }
     }
 
-    #[inline]
-    fn unread_bytes(&self) -> usize {
-        self.unread.get().map_or(0, |unread| unread.bytes())
-    }
-
-    pub(super) fn unread(&self) -> &Unread {
-        self.unread.get_or_init(|| Unread::new(self.server.clone(), self.sender.dispatcher()))
+    pub(super) fn unread(&mut self) -> &Unread {
+        self.unread.get_or_insert_with(|| Unread::new(self.server.clone(), self.streams.dispatcher.clone()))
     }
 
     #[inline]
     pub(super) fn has_backlog(&self) -> bool {
-        !self.outbox.borrow().is_empty()
+        !self.outbox.is_empty()
     }
 
     pub(super) fn wake_session(&self) {
-        if let Some(waker) = &*self.session.borrow() {
-            waker.wake_by_ref();
-        }
+        self.session.iter().for_each(Waker::wake_by_ref);
     }
 
-    fn signal(&self) -> Signal {
-        if self.hello_due.replace(false) { Signal::Hello } else { Signal::None }
+    fn signal(&mut self) -> Signal {
+        if std::mem::take(&mut self.hello_due) { Signal::Hello } else { Signal::None }
     }
 
     /// Answers with the result of a call. `more` says that other answers follow in this turn.
     #[inline]
-    pub(super) fn answer(&self, to: ReplyTo, result: &mut CallResult, more: bool) {
+    pub(super) fn answer(&mut self, to: ReplyTo, result: &mut CallResult, more: bool) {
         let Reply { result, context } = match result {
             Ok(reply) => reply,
             Err(status) => return self.refuse(to, status),
@@ -192,12 +161,12 @@ impl Replies {
         let (id, signal, limits) = (to.correlation_id, self.signal(), &self.server.limits);
         let head = match result {
             Ok(message) => match encode_success(message, &context.response, id, signal, limits) {
-                Ok(mut encoded) => {
-                    if to.stream.is_none() && !self.has_backlog() && encoded.send_small(&self.sender, more) {
-                        return;
-                    }
-                    Ok(encoded.into_head())
+                Ok(_)
+                    if to.stream.is_none() && !self.has_backlog() && message.send_small(&self.outbox.sender, more) =>
+                {
+                    return;
                 }
+                Ok(_) => Ok(message.head()),
                 Err(status) => Err(encode_error(&status, id, signal, limits)),
             },
             Err(status) => Err(encode_error(&self.for_caller(status), id, signal, limits)),
@@ -207,93 +176,79 @@ impl Replies {
 
     /// Sends a response through the outbox or inside its stream. `head` is that of a success or of an error.
     #[inline(never)]
-    fn queue_answer(&self, to: ReplyTo, head: Result<Head, Head>, context: &mut CallContext) {
-        let (accepted, ok) = (context.take_accepted(), head.is_ok());
-        let server_id = context.response.stream.as_ref().map(|settings| settings.stream_id);
-        let (Ok(head) | Err(head)) = head;
-        let attachment = if ok { context.take_response_attachment() } else { Segments::new() };
-        if let (Some(unread), None) = (self.unread.get(), &to.stream) {
+    fn queue_answer(&mut self, to: ReplyTo, head: Result<Head, Bytes>, context: &mut CallContext) {
+        let (head, attachment, accepted) = match head {
+            Ok(head) => {
+                (head, context.take_response_attachment(), context.response.stream.as_ref().map(|it| it.stream_id))
+            }
+            Err(error) => (Head::without_message(error), Segments::new(), None),
+        };
+        if let (Some(unread), None) = (&self.unread, &to.stream) {
             if let Err(status) = unread.check(head.len() + attachment.len()) {
                 return self.refuse(to, &status);
             }
         }
-        let ok = self.respond(to, head, attachment, server_id.filter(|_| ok)) && ok;
-        if ok && self.has_backlog() {
-            // The response waits for room, and the streams' messages must not overtake it.
-            self.gates.borrow_mut().extend(accepted);
-        } else if ok && !accepted.is_empty() {
-            accepted.into_iter().for_each(Accepted::open);
+        if self.respond(to, head, attachment, accepted) && accepted.is_some() {
+            // The streams' messages must not overtake the response, which may have to wait for room.
+            self.gates.extend(context.take_accepted());
+            if self.flush(false) {
+                self.gates.drain(..).for_each(Accepted::open);
+            }
         }
     }
 
     /// The status as the caller may see it.
     fn for_caller<'a>(&self, status: &'a Status) -> Cow<'a, Status> {
-        if self.is_ucrpc.get() { Cow::Borrowed(status) } else { for_brpc(status) }
+        if self.is_ucrpc { Cow::Borrowed(status) } else { for_brpc(status) }
     }
 
     /// Answers with an error.
-    pub(super) fn refuse(&self, to: ReplyTo, status: &Status) {
+    pub(super) fn refuse(&mut self, to: ReplyTo, status: &Status) {
         self.refuse_with(to, &self.for_caller(status));
     }
 
     /// Answers with exactly this code.
-    pub(super) fn refuse_with(&self, to: ReplyTo, status: &Status) {
+    pub(super) fn refuse_with(&mut self, to: ReplyTo, status: &Status) {
         if let Some(stream) = to.plain_stream() {
             return stream.reset();
         }
-        let head = encode_error(status, to.correlation_id, self.signal(), &self.server.limits);
-        self.respond(to, head, Segments::new(), None);
+        let error = encode_error(status, to.correlation_id, self.signal(), &self.server.limits);
+        self.respond(to, Head::without_message(error), Segments::new(), None);
     }
 
     /// Sends a response. False if it is too large for its stream, and the caller gets an error.
     #[inline]
-    fn respond(&self, to: ReplyTo, head: Head, attachment: Segments, accepted: Option<i64>) -> bool {
+    fn respond(&mut self, to: ReplyTo, head: Head, attachment: Segments, accepted: Option<i64>) -> bool {
         let Some(stream) = to.stream else {
-            self.push(frame(head, attachment));
+            self.push(head.into_frame(attachment));
             return true;
         };
-        let data: Segments = head.into_pieces().chain(attachment.into_vec()).collect();
+        let data = head.into_segments(&attachment);
         if let Some(open) = stream.opened.get() {
             open.0.end_with(data);
             return true;
         }
-        let (len, most) = (data.len(), self.outbox.borrow().room(&self.server.limits));
+        let (len, most) = (data.len(), self.outbox.room(&self.server.limits));
         let fits = len <= most;
         let (data, accepted) = if fits {
             (data, accepted)
         } else {
             let status = too_large("response", len as u64, "client", most as u64).after_handler(true);
-            (encode_error(&status, to.correlation_id, Signal::None, &self.server.limits).bytes.into(), None)
+            (encode_error(&status, to.correlation_id, Signal::None, &self.server.limits).into(), None)
         };
-        if let Ok(head) = response_frame(stream.client, accepted).encode_head(data.len(), &self.server.limits) {
-            self.push(Frame::new(head, body(data)));
-        }
-        if accepted.is_some() {
-            // The stream's first message must not overtake the response.
-            self.flush();
+        if let Ok(frame) = response_frame(stream.client, accepted).encode_frame(data, &self.server.limits) {
+            self.push(frame);
         }
         fits
     }
 
     /// Tells a client that is ucrpc that a handler runs and has to wait, if the client needs to know. It cannot cancel before
     /// it knows that this side is ucrpc, and an upload outlasts its channel's timeout only while its handler runs.
-    pub(super) fn say_running(&self, to: &ReplyTo) {
+    pub(super) fn say_running(&mut self, to: &ReplyTo) {
         let is_opening = to.stream.as_ref().is_some_and(|stream| stream.opened.get().is_none());
-        if (is_opening || !self.is_introduced.get()) && self.is_ucrpc.get() && to.correlation_id != PROBE_ID {
-            self.is_introduced.set(true);
-            self.push(Frame::from(encode_signal(Signal::Hello, to.correlation_id)));
+        if (is_opening || !self.is_introduced) && self.is_ucrpc && to.correlation_id != PROBE_ID {
+            self.is_introduced = true;
+            self.push(encode_signal(Signal::Hello, to.correlation_id));
         }
     }
-}
-
-/// The error for a caller whose response is larger than its side accepts. `None` if the connection has ended, which the
-/// session notices when it reads.
-#[cold]
-fn instead(unsent: SendError, allowed: u64, limits: &Limits) -> Option<Frame> {
-    let SendError::TooLarge(frame, _) = unsent else { return None };
-    let mut meta = Meta::default();
-    // This cannot fail: the frame is one of ours.
-    let _ = decode_head(&frame.head, frame.body.len() as usize, limits, &mut meta);
-    let status = too_large("response", frame.len(), "client", allowed).after_handler(true);
-    Some(Frame::from(encode_error(&status, meta.correlation_id, meta.signal, limits).bytes))
 }

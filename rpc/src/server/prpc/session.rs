@@ -1,32 +1,30 @@
-//! A connection of a server. Its session reads requests and starts handlers, on the dispatcher.
+//! A connection of a server. Its session reads requests and starts handlers, on whichever thread runs the dispatcher's loop.
 
-use std::cell::Cell;
+use std::mem;
 use std::pin::Pin;
-use std::rc::Rc;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
-use ucrpc_transport::{Body, Connection, Frame, Frames, Protocol, Sender};
+use ucrpc_transport::{Body, Connection, Frame, Frames, Portable, Sender, lock::Mutex};
 
 use super::arrivals::Arrivals;
-use super::gate::Gate;
 use super::methods::MethodCache;
 use super::replies::{Replies, ReplyTo};
 use super::tasks::CallTasks;
 use crate::alarm::Alarm;
 use crate::call::shutdown::{ServerPhase, Ticket};
-use crate::call::{Attachment, CallContext, Deadline, Peer, bad_request, check_request, encode_signal};
+use crate::call::{Attachment, CallContext, Deadline, Identity, Peer, bad_request, check_request, encode_signal};
 use crate::codec::CompressType;
-use crate::server::dispatch::{KnownMethod, Method};
+use crate::server::dispatch::Method;
 use crate::server::overload::busy_since;
 use crate::server::running::Cancel;
 use crate::server::shared::ServerInner;
 use crate::server::stats::count;
-use crate::server::unpack::{self, Unpacking};
-use crate::streams::{Backpressure, Incoming, Offered, OpeningEnd, StreamHost, decode_head, disown, split_payload};
-use crate::wire::{Layout, Meta, Signal, WireError};
+use crate::server::unpack;
+use crate::streams::{Backpressure, Offered, OpeningEnd, StreamHost, decode_head, split_payload};
+use crate::wire::{Incoming, Layout, Meta, Signal, WireError};
 use crate::{Code, Status};
 
 /// Frames read in one turn. Then other tasks of the dispatcher get their turn, and the responses so far go out, so that
@@ -37,49 +35,56 @@ const FRAMES_PER_TURN: usize = 32;
 /// long a request has waited there.
 const LONG_TURN: Duration = Duration::from_millis(1);
 
-type Closing = Pin<Box<dyn Future<Output = ()>>>;
+type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-pub(super) struct Session {
+/// A session, and the calls that it shares with the tasks of its handlers.
+struct Served {
+    session: Session,
+    tasks: Arc<Mutex<CallTasks>>,
+    server: Arc<ServerInner>,
+}
+
+struct Session {
     /// A shutdown waits until `server` is dropped, so these references to services go first.
     methods: MethodCache,
-    /// A call whose message another thread decompresses. The session reads no frames until that is done.
-    parked: Option<Box<Parked>>,
+    /// A request that waits for the authenticator, or for another thread to decompress it. The session reads no frames meanwhile.
+    parked: Option<Boxed<Resumed>>,
     server: Arc<ServerInner>,
     sender: Sender,
-    frames: Frames,
     peer: Arc<Peer>,
-    tasks: Rc<CallTasks>,
     ticket: Ticket,
     alarm: Alarm,
     arrivals: Arrivals,
     backpressure: Backpressure,
-    /// `None` once the client is let in.
-    gate: Option<Box<Gate>>,
+    gate: Gate,
     /// No frame has arrived completely, so the client may still turn out to be ucrpc.
     is_new: bool,
     told: bool,
     /// The client has sent an invalid frame.
     is_broken: bool,
-    closing: Option<Closing>,
-    /// Waits until it is the turn of the next large message.
-    rest: Option<Closing>,
+    closing: Option<Boxed<()>>,
     /// Bytes decompressed in this turn, counted before and after decompression.
-    unpacked: Cell<usize>,
+    unpacked: usize,
 }
 
-/// A call whose message another thread decompresses.
-struct Parked {
-    method: KnownMethod,
-    context: CallContext,
-    message: Unpacking,
-    to: ReplyTo,
-    at: Instant,
+/// What the authenticator has said. A connection has one attempt, so that a client cannot try many credentials on it.
+enum Gate {
+    NotAsked,
+    Open,
+    Refused(Box<Status>),
 }
 
-/// The message of a request.
-enum Message {
-    Ready(Bytes),
-    Unpacking(Unpacking),
+/// A request that was parked, what it has waited for, and when it was read.
+enum Resumed {
+    Identified(Frame, Result<Identity, Status>, Instant),
+    Unpacked(Method, CallContext, ReplyTo, Result<Bytes, Status>, Instant),
+}
+
+/// What a session works with while it reads.
+struct Turn<'a> {
+    frames: &'a mut Frames,
+    tasks: &'a mut CallTasks,
+    cx: Context<'a>,
 }
 
 /// Serves a connection until it ends. Runs on the connection's dispatcher.
@@ -89,399 +94,315 @@ pub(crate) fn serve(server: Arc<ServerInner>, ticket: Ticket, connection: Connec
     count(&server.counters.connections);
     let is_native = connection.info().is_some_and(|info| info.framing.is_none());
     let (sender, receiver) = connection.split();
-    let peer = Arc::new(Peer::new(&server.life, &sender));
     ticket.observe(&sender);
-    receiver.serve(|frames| Session {
-        tasks: CallTasks::new(Replies::new(server.clone(), sender.clone(), is_native), sender.dispatcher()),
-        peer,
+    let tasks = CallTasks::new(Replies::new(server.clone(), sender.clone(), is_native));
+    let session = Session {
+        peer: Arc::new(Peer::new(&server.life, &sender)),
         ticket,
         alarm: Alarm::default(),
         arrivals: Arrivals::default(),
         backpressure: Backpressure::default(),
-        gate: server.authenticator.is_some().then(Box::default),
+        gate: if server.authenticator.is_some() { Gate::NotAsked } else { Gate::Open },
         is_new: !is_native,
         told: false,
         closing: None,
         parked: None,
-        rest: None,
-        unpacked: Cell::new(0),
+        unpacked: 0,
         methods: MethodCache::default(),
-        server,
+        server: server.clone(),
         sender,
-        frames,
         is_broken: false,
-    })
+    };
+    receiver.serve_portable(Served { session, tasks, server })
 }
 
-impl Drop for Session {
+impl Drop for Served {
     fn drop(&mut self) {
         // Dropping what the application has left in a call may need the runtime.
-        let _runtime = self.server.handlers.enter();
-        let status = self.sender.error().map_or(Code::ECLOSE.into(), Status::from);
-        self.tasks.cancel_all(Cancel::Disconnected(&status));
-        self.tasks.replies.streams.end(&status);
+        let (_runtime, mut tasks) = (self.server.handlers.enter(), self.tasks.lock());
+        let status = self.session.sender.error().map_or(Code::ECLOSE.into(), Status::from);
+        tasks.cancel_all(Cancel::Disconnected(&status));
+        tasks.replies.streams.end(&status);
     }
 }
 
-impl Protocol for Session {
-    fn read(&mut self, cx: &mut Context<'_>) {
-        let tasks = self.tasks.clone();
-        let replies = &tasks.replies;
-        let _runtime = replies.server.handlers.enter();
-        // The session reads no requests while replies wait for room in the transport.
-        if replies.has_backlog() || self.is_broken {
-            return;
-        }
-        replies.collect();
-        self.unpacked.set(0);
-        let (now, mut count) = (ucrpc_transport::turn_began(), 0);
-        while self.read_one(now, cx) {
-            count += 1;
-            let is_long = busy_since(now).is_some_and(|busy| busy > LONG_TURN);
-            if is_long {
-                self.frames.read_soon();
-            }
-            if is_long || count == FRAMES_PER_TURN || self.unpacked.get() >= unpack::AT_ONCE {
-                self.arrivals.note(&self.frames, now);
-                if is_long && self.gate.is_none() {
-                    self.arrivals.read_ahead(&mut self.frames, &self.tasks.dispatcher, now);
-                }
-                self.frames.later();
-                break;
-            }
-        }
-        // If something still waits, this also makes sure that the session is woken when there is room.
-        let _ = replies.poll_flush(cx);
-        if self.is_broken || (count > 0 && (std::mem::take(&mut self.is_new) || self.told || self.closing.is_some())) {
-            cx.waker().wake_by_ref();
-        }
+impl Portable for Served {
+    fn read(&mut self, frames: &mut Frames, cx: &mut Context<'_>) {
+        let _runtime = self.server.handlers.enter();
+        self.session.read(frames, &mut self.tasks.lock(), cx);
     }
 
-    fn postponed(&mut self) {
-        // The gate keeps its own time.
-        if self.gate.is_none() {
-            self.arrivals.note(&self.frames, ucrpc_transport::turn_began());
-        }
+    fn postponed(&mut self, frames: &Frames) {
+        self.session.arrivals.note(frames, ucrpc_transport::turn_began());
     }
 
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let tasks = self.tasks.clone();
-        let replies = &tasks.replies;
-        let _runtime = replies.server.handlers.enter();
-        self.ticket.note(cx);
-        if replies.session.borrow().is_none() {
-            *replies.session.borrow_mut() = Some(cx.waker().clone());
-            replies.streams.when_empty(cx.waker());
+    fn poll(&mut self, frames: &mut Frames, cx: &mut Context<'_>) -> Poll<()> {
+        let _runtime = self.server.handlers.enter();
+        let (session, tasks) = (&mut self.session, &mut *self.tasks.lock());
+        session.ticket.note(cx);
+        if tasks.replies.session.is_none() {
+            tasks.replies.session = Some(cx.waker().clone());
+            tasks.replies.streams.when_empty(cx.waker());
         }
-        if replies.poll_flush(cx).is_ready() && (self.frames.left() > 0 || self.holds_a_request()) {
-            self.read(cx);
+        if tasks.replies.poll_flush(cx).is_ready() && (frames.left() > 0 || session.holds_a_request()) {
+            session.read(frames, tasks, cx);
         }
-        if self.is_broken || (self.frames.end().is_some() && !self.holds_a_request()) {
+        if session.is_broken || (frames.end().is_some() && !session.holds_a_request()) {
             return Poll::Ready(());
         }
-        self.poll_end(cx)
+        session.poll_end(tasks, cx)
+    }
+
+    fn is_quiet(&self) -> bool {
+        false
     }
 }
 
 impl Session {
+    fn read(&mut self, frames: &mut Frames, tasks: &mut CallTasks, cx: &mut Context<'_>) {
+        // The session reads no requests while replies wait for room in the transport.
+        if tasks.replies.has_backlog() || self.is_broken {
+            return;
+        }
+        let (now, mut count) = (ucrpc_transport::turn_began(), 0);
+        (tasks.now, tasks.replies.collecting, self.unpacked) = (now, true, 0);
+        let turn = &mut Turn { frames, tasks, cx: Context::from_waker(cx.waker()) };
+        while self.read_one(turn) && !self.is_broken {
+            count += 1;
+            let is_long = busy_since(now).is_some_and(|busy| busy > LONG_TURN);
+            if is_long {
+                turn.frames.read_soon();
+            }
+            if is_long || count == FRAMES_PER_TURN || self.unpacked >= unpack::AT_ONCE {
+                self.arrivals.note(turn.frames, now);
+                if is_long && matches!(self.gate, Gate::Open) {
+                    self.arrivals.read_ahead(turn.frames, &turn.tasks.replies.streams.dispatcher, now);
+                }
+                turn.frames.later();
+                break;
+            }
+        }
+        // If something still waits, this also makes sure that the session is woken when there is room.
+        let _ = turn.tasks.replies.poll_flush(cx);
+        if self.is_broken || (count > 0 && (mem::take(&mut self.is_new) || self.told || self.closing.is_some())) {
+            cx.waker().wake_by_ref();
+        }
+    }
+
     /// Handles the next frame. Returns false if there is none, or it has to wait.
     #[inline]
-    fn read_one(&mut self, now: Instant, cx: &mut Context<'_>) -> bool {
-        if self.parked.is_some() || self.gate.is_some() || self.arrivals.has_read_ahead() || self.backpressure.is_on() {
-            return self.read_any(now, cx);
+    fn read_one(&mut self, turn: &mut Turn<'_>) -> bool {
+        if self.holds_a_request() || self.backpressure.is_on() {
+            return self.read_any(turn);
         }
-        let Some(head) = self.frames.pop_head() else { return self.frames.left() > 0 && self.read_any(now, cx) };
-        let at = self.arrivals.of_last(&self.frames, now);
-        self.on_frame(head, None, at, cx);
-        !self.is_broken
+        let Some(head) = turn.frames.pop_head() else { return turn.frames.left() > 0 && self.read_any(turn) };
+        let at = self.arrivals.of_last(turn.frames, turn.tasks.now);
+        self.on_frame(head, None, at, turn);
+        true
     }
 
     /// Does the same in the less usual cases.
     #[inline(never)]
-    fn read_any(&mut self, now: Instant, cx: &mut Context<'_>) -> bool {
-        if (self.parked.is_some() && !self.resume(cx)) || self.backpressure.poll(cx).is_pending() {
+    fn read_any(&mut self, turn: &mut Turn<'_>) -> bool {
+        if let Some(parked) = &mut self.parked {
+            return parked.as_mut().poll(&mut turn.cx).map(|resumed| self.resume(resumed, turn)).is_ready();
+        }
+        if self.backpressure.poll(&turn.tasks.replies.streams, &mut turn.cx).is_pending() {
             return false;
         }
-        let next = match &mut self.gate {
-            None => self.arrivals.pop(&mut self.frames, now),
-            Some(gate) => gate.next(&self.server, &mut self.frames, &mut self.peer, &self.tasks.dispatcher, cx),
-        };
-        let Some((Frame { head, mut body }, at)) = next else { return false };
-        self.on_frame(head, (!matches!(body, Body::Empty)).then_some(&mut body), at, cx);
-        !self.is_broken
+        let Some((Frame { head, mut body }, at)) = self.arrivals.pop(turn.frames, turn.tasks.now) else { return false };
+        self.on_frame(head, (!matches!(body, Body::Empty)).then_some(&mut body), at, turn);
+        true
     }
 
-    /// Handles a frame. A request is refused, started, or parked until its message is decompressed.
+    /// Handles a frame. A request is refused, started, or parked.
     #[inline(never)]
-    fn on_frame(&mut self, mut head: Bytes, body: Option<&mut Body>, at: Instant, cx: &mut Context<'_>) {
+    fn on_frame(&mut self, mut head: Bytes, body: Option<&mut Body>, at: Instant, turn: &mut Turn<'_>) {
         let (mut meta, body_len) = (Meta::default(), body.as_ref().map_or(0, |body| body.len() as usize));
-        let layout = match decode_head(&head, body_len, &self.server.limits, &mut meta) {
-            Ok(Incoming::Call(layout)) if meta.request.is_some() => layout,
-            other => return self.on_other(other, &meta, &head, take(body)),
-        };
-        if !self.greet(&meta) {
-            return;
+        let (incoming, replies) =
+            (decode_head(&head, body_len, &self.server.limits, &mut meta), &mut turn.tasks.replies);
+        if meta.request.is_some() {
+            // Even a request that is refused says who the client is, because later ones need not repeat it.
+            if meta.signal == Signal::Hello && !replies.is_ucrpc {
+                (replies.is_ucrpc, replies.hello_due) = (true, true);
+            }
+            if !matches!(self.gate, Gate::Open) {
+                return self.stop_at_gate(&meta, Frame::new(head.clone(), take(body)), at, replies);
+            }
         }
-        let (server, replies, to) = (&self.server, &self.tasks.replies, reply_to(&meta));
-        let (method, name) = match self.methods.get(meta.names()) {
-            Some(known) => match server.check_running() {
-                Ok(()) => (known.of(server), known.name()),
-                Err(status) => return replies.refuse(to, &status),
-            },
-            None => match self.methods.resolve(server, &meta) {
-                Ok(found) => found,
-                Err(status) => return replies.refuse(to, &status),
-            },
+        let layout = match incoming {
+            Ok(Incoming::Call(layout)) if meta.request.is_some() => layout,
+            other => return self.on_other(other, &meta, &head, take(body), turn.tasks),
+        };
+        let (server, to) = (&self.server, reply_to(&meta, replies));
+        let method = match self.methods.find(server, &meta) {
+            Ok(method) => method,
+            Err(status) => return replies.refuse(to, &status),
         };
         let deadline = Deadline::from_wire(meta.request.as_ref().and_then(|request| request.timeout_ms), at);
-        let mut context = CallContext::received(name, &meta, deadline, self.peer.clone());
-        if let Some(offered) = &to.stream {
-            context.set_stream_host(self.stream_host(offered, to.correlation_id));
+        let mut context = CallContext::received(method.name(meta.names()), &meta, deadline, self.peer.clone());
+        if let Some(offered) = to.stream.clone() {
+            let (streams, streaming) = (replies.streams.clone(), server.streaming);
+            context.set_carrier(StreamHost { streams, streaming, offered, accepted: Vec::new() });
         }
-        let message = if body.is_none() && layout.body_len == 0 && !self.needs_check(&meta, layout) {
+        let needs_check = meta.compress_type | meta.checksum_type | meta.content_type != 0
+            || layout.message_len as usize > server.max_message;
+        if body.is_none() && layout.body_len == 0 && !needs_check {
             drop(meta);
             head.advance(layout.message_at());
-            head
         } else {
-            match self.read_payload((&meta, layout), (&head, take(body)), method, &mut context, at, cx) {
-                Ok(Message::Ready(message)) => message,
-                Ok(Message::Unpacking(message)) => {
-                    self.parked = Some(Box::new(Parked { method: method.keep(), context, message, to, at }));
-                    return;
+            let (mut message, attachment) = split(&head, take(body), layout);
+            if needs_check {
+                // This can cost much, so ask first whether the server takes calls at all.
+                let admitted = self.arrivals.admit(turn.frames, (server, method), (at, deadline), 0).map(drop);
+                let how = admitted.and_then(|()| check_request(&meta, &message, attachment.arrived()));
+                match how.and_then(|how| decompress(how, &mut message, server.max_message, &mut self.unpacked)) {
+                    Ok(None) => {}
+                    Ok(Some(how)) => {
+                        let (server, method, on) = (server.clone(), method.clone(), self.sender.dispatcher());
+                        attach(&mut context, attachment, &server, &method);
+                        self.parked = Some(Box::pin(async move {
+                            let message =
+                                unpack::elsewhere(&server, &on, how, message, |error| bad_request(error)).await;
+                            Resumed::Unpacked(method, context, to, message, at)
+                        }));
+                        return;
+                    }
+                    Err(status) => return replies.refuse(to, &status),
                 }
-                Err(status) => return replies.refuse(to, &status),
             }
-        };
-        self.start(method, context, message, to, at, cx);
+            attach(&mut context, attachment, server, method);
+            drop(meta);
+            head = message;
+        }
+        turn.start(&mut self.arrivals, (server, method), context, head, to, at);
     }
 
     /// Handles a frame that is no valid request.
     #[inline(never)]
-    fn on_other(&mut self, incoming: Result<Incoming, WireError>, meta: &Meta<'_>, head: &Bytes, body: Body) {
-        let replies = &self.tasks.replies;
-        match incoming {
+    fn on_other(
+        &mut self,
+        incoming: Result<Incoming, WireError>,
+        meta: &Meta<'_>,
+        head: &Bytes,
+        body: Body,
+        tasks: &mut CallTasks,
+    ) {
+        let streams = &tasks.replies.streams;
+        let status = match incoming {
             _ if matches!(body, Body::Pending(_)) => {
-                self.disconnect(&"the application's planner left a body at the client")
+                return self.disconnect(&"the application's planner left a body at the client");
             }
-            Err(error) => self.disconnect(&error),
+            Err(error) => return self.disconnect(&error),
             Ok(Incoming::Stream(stream)) => {
                 let (_, data) = split_payload(head.clone(), body.into_bytes().unwrap_or_default(), stream.layout);
                 // A server makes no calls, so no stream brings it a response.
-                if let Some(OpeningEnd::Dropped(..)) = replies.streams.on_frame(&self.sender, &stream.meta, data) {
-                    disown(&self.sender, &stream.meta);
+                if let Some(OpeningEnd::Dropped(..)) = streams.on_frame(&stream.meta, data) {
+                    streams.disown(&stream.meta);
                 }
-                self.backpressure.check(&replies.streams, &self.tasks.dispatcher);
+                return self.backpressure.check(streams);
             }
-            Ok(Incoming::Reject(error)) => self.refuse(meta, &Status::new(Code::EREQUEST, error.to_string())),
             Ok(Incoming::Refused(refused)) => {
-                let status = refused.to_status(Code::EREQUEST, "request", "server");
-                match &refused.stream {
-                    Some(stream) => drop(replies.streams.refuse(&self.sender, stream, status)),
-                    None => self.refuse(meta, &status),
+                let status = refused.to_status(Code::EREQUEST, "request", "server", &streams.dispatcher);
+                if let Some(stream) = &refused.stream {
+                    return drop(streams.refuse(stream, status));
                 }
-            }
-            Ok(Incoming::Call(_)) if meta.signal == Signal::Cancel => self.tasks.cancel(meta.correlation_id),
-            Ok(Incoming::Call(_)) => {
-                count(&self.server.counters.bad_frames);
-                if meta.response.is_none() && meta.signal == Signal::None {
-                    replies.refuse(reply_to(meta), &Status::new(Code::EREQUEST, "the frame has no request"));
+                if meta.request.is_none() {
+                    // It does not say whom to answer.
+                    log!(debug, peer = self.peer.remote(), %status, "a client sent an invalid frame, which is skipped");
                 }
+                meta.request.map(|_| status)
             }
+            Ok(Incoming::Call(_)) if meta.signal == Signal::Cancel => return tasks.cancel(meta.correlation_id),
+            Ok(Incoming::Call(_)) if meta.response.is_some() || meta.signal != Signal::None => None,
+            Ok(Incoming::Call(_)) => Some(Status::new(Code::EREQUEST, "the frame has no request")),
+        };
+        count(&self.server.counters.bad_frames);
+        if let Some(status) = status {
+            tasks.replies.refuse(reply_to(meta, &tasks.replies), &status);
         }
     }
 
     #[cold]
     fn disconnect(&mut self, error: &dyn std::fmt::Display) {
-        let status = Status::new(Code::EREQUEST, error.to_string());
-        log!(debug, peer = self.peer.remote(), %status, "a client sent an invalid frame, and is disconnected");
+        log!(debug, peer = self.peer.remote(), %error, "a client sent an invalid frame, and is disconnected");
         count(&self.server.counters.bad_frames);
         self.sender.abort();
         self.is_broken = true;
     }
 
-    /// Notes what the first requests say about the client. False if it is not let in.
-    #[inline]
-    fn greet(&mut self, meta: &Meta<'_>) -> bool {
-        if meta.signal == Signal::Hello && !self.tasks.replies.is_ucrpc.replace(true) {
-            self.tasks.replies.hello_due.set(true);
-        }
-        self.gate.is_none() || self.let_in(meta)
-    }
-
-    /// Acts on the authenticator's verdict. False if it refuses the request.
+    /// Parks the first request until the authenticator has answered, and refuses those of a client that is not let in.
     #[cold]
-    fn let_in(&mut self, meta: &Meta<'_>) -> bool {
-        let Some(Err(status)) = self.gate.as_ref().map(|gate| gate.verdict()) else {
-            self.gate = None;
-            return true;
+    fn stop_at_gate(&mut self, meta: &Meta<'_>, frame: Frame, at: Instant, replies: &mut Replies) {
+        let Gate::Refused(status) = &self.gate else {
+            let (server, peer, on) = (self.server.clone(), self.peer.clone(), self.sender.dispatcher());
+            // A copy, because an identity that keeps them must not keep the buffer of the request.
+            let credentials = Bytes::copy_from_slice(meta.authentication_data.unwrap_or_default());
+            let asking = async move { Resumed::Identified(frame, server.identify(credentials, &peer, &on).await, at) };
+            return self.parked = Some(Box::pin(asking));
         };
-        if status.code() == Code::ERPCAUTH || !self.tasks.replies.is_ucrpc.get() {
-            self.close();
-        } else if !std::mem::replace(&mut self.told, true) {
+        let closes = status.code() == Code::ERPCAUTH || !replies.is_ucrpc;
+        if !closes && !mem::replace(&mut self.told, true) {
             // The client may be a good one. It closes the connection itself, so that each of its calls gets this answer.
-            self.tasks.replies.push(Frame::from(encode_signal(Signal::GoAway, 0)));
+            replies.push(encode_signal(Signal::GoAway, 0));
         }
-        self.tasks.replies.refuse(reply_to(meta), &status);
-        self.tasks.replies.flush();
-        false
-    }
-
-    /// Refuses a request that cannot be taken. Later ones need not repeat what this one says about the client.
-    #[cold]
-    fn refuse(&mut self, meta: &Meta<'_>, status: &Status) {
-        count(&self.server.counters.bad_frames);
-        if meta.request.is_none() {
-            // It does not say whom to answer.
-            log!(debug, peer = self.peer.remote(), %status, "a client sent an invalid frame, which is skipped");
-        } else if self.greet(meta) {
-            self.tasks.replies.refuse(reply_to(meta), status);
+        replies.refuse(reply_to(meta, replies), status);
+        replies.flush(false);
+        if closes {
+            self.close();
         }
     }
 
-    /// Returns false if a request's message goes to its handler as it is.
-    #[inline]
-    fn needs_check(&self, meta: &Meta<'_>, layout: Layout) -> bool {
-        meta.compress_type | meta.checksum_type | meta.content_type != 0
-            || layout.message_len as usize > self.server.max_message
-    }
-
-    /// Puts a request's attachment into its context, and verifies and decompresses its message.
-    #[inline(never)]
-    fn read_payload(
-        &self,
-        (meta, layout): (&Meta<'_>, Layout),
-        (head, body): (&Bytes, Body),
-        method: Method<'_>,
-        context: &mut CallContext,
-        at: Instant,
-        cx: &Context<'_>,
-    ) -> Result<Message, Status> {
-        let (message, attachment) = match body {
-            // `OnDemand` has looked at the head, and left the attachment at the client.
-            Body::Pending(body) => (head.slice(layout.message_at().min(head.len())..), Attachment::AtClient(body)),
-            body => {
-                let (message, attachment) = split_payload(head.clone(), body.into_bytes().unwrap_or_default(), layout);
-                (message, Attachment::Here(attachment))
+    /// Goes on with the request that was parked.
+    fn resume(&mut self, resumed: Resumed, turn: &mut Turn<'_>) {
+        self.parked = None;
+        match resumed {
+            Resumed::Identified(Frame { head, mut body }, verdict, at) => {
+                let verdict = verdict.map(|identity| Arc::make_mut(&mut self.peer).set_identity(identity));
+                self.gate = verdict.map_or_else(|status| Gate::Refused(Box::new(status)), |()| Gate::Open);
+                self.on_frame(head, Some(&mut body), at, turn);
             }
-        };
-        let message = if self.needs_check(meta, layout) {
-            // This can cost much, so ask first whether the server takes calls at all.
-            self.arrivals.admit(&self.frames, method, (at, context.deadline()), 0)?;
-            self.decompress(check_request(meta, &message, attachment.arrived())?, message, cx)?
-        } else {
-            Message::Ready(message)
-        };
-        context.set_request_attachment(if method.is_on_demand() { attachment.on_demand() } else { attachment });
-        Ok(message)
-    }
-
-    /// Decompresses a message, or hands it to another thread if that would take long.
-    fn decompress(&self, how: CompressType, message: Bytes, cx: &Context<'_>) -> Result<Message, Status> {
-        let (max, add_work) =
-            (self.server.max_message, |bytes: &Bytes| self.unpacked.set(self.unpacked.get() + bytes.len()));
-        let result = if how == CompressType::None {
-            how.decompress(message, max)
-        } else {
-            add_work(&message);
-            let Some(result) = unpack::at_once(how, &message, max) else {
-                return Ok(Message::Unpacking(Unpacking::start(&self.server, how, message, cx.waker())));
-            };
-            result.inspect(add_work)
-        };
-        result.map(Message::Ready).map_err(|error| bad_request(&error))
-    }
-
-    fn stream_host(&self, offered: &Arc<Offered>, correlation_id: i64) -> StreamHost {
-        StreamHost {
-            streams: self.tasks.replies.streams.clone(),
-            sender: self.sender.clone(),
-            streaming: self.server.streaming,
-            offered: offered.clone(),
-            correlation_id,
-            signal: if self.tasks.replies.is_ucrpc.get() { Signal::Hello } else { Signal::None },
-            accepted: Vec::new(),
-        }
-    }
-
-    /// Runs a call's handler until it ends or has to wait, if the server admits the call.
-    #[inline(always)]
-    fn start(
-        &self,
-        method: Method<'_>,
-        context: CallContext,
-        message: Bytes,
-        to: ReplyTo,
-        at: Instant,
-        cx: &Context<'_>,
-    ) {
-        let bytes = message.len() + context.attachment_len();
-        match self.arrivals.admit(&self.frames, method, (at, context.deadline()), bytes) {
-            Ok(call) => self.tasks.start(call, context, message, to, self.frames.left() > 0, cx.waker()),
-            Err(status) => self.tasks.replies.refuse(to, &status),
-        }
-    }
-
-    /// Goes on with the call that was parked. False if it has to wait longer.
-    #[inline(never)]
-    fn resume(&mut self, cx: &mut Context<'_>) -> bool {
-        while let Some(at) = unpack::next() {
-            let dispatcher = &self.tasks.dispatcher;
-            let rest = self.rest.get_or_insert_with(|| Box::pin(dispatcher.sleep_until(at)));
-            if rest.as_mut().poll(cx).is_pending() {
-                return false;
+            Resumed::Unpacked(method, context, to, message, at) => {
+                match message.and_then(|it| self.server.check_running().map(|()| it)) {
+                    Ok(message) => unpack::serve(|| {
+                        turn.start(&mut self.arrivals, (&self.server, &method), context, message, to, at)
+                    }),
+                    Err(status) => turn.tasks.replies.refuse(to, &status),
+                }
             }
-            self.rest = None;
         }
-        let Some(result) = self.parked.as_ref().and_then(|parked| parked.message.poll()) else { return false };
-        let Some(Parked { method, context, to, at, .. }) = self.parked.take().map(|parked| *parked) else {
-            return true;
-        };
-        match result.and_then(|unpacked| self.server.check_running().map(|()| unpacked.into_message())) {
-            Ok(message) => unpack::serve(|| self.start(method.of(&self.server), context, message, to, at, cx)),
-            Err(status) => self.tasks.replies.refuse(to, &status),
-        }
-        true
     }
 
     /// Ends the connection when the server stops.
-    fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let phase = self.server.life.phase();
-        let is_ucrpc = self.tasks.replies.is_ucrpc.get();
+    fn poll_end(&mut self, tasks: &mut CallTasks, cx: &mut Context<'_>) -> Poll<()> {
+        let (phase, is_ucrpc) = (self.server.life.phase(), tasks.replies.is_ucrpc);
         if self.is_new && phase == ServerPhase::Draining && self.closing.is_none() {
             // The connection has opened with the first bytes of a request, which must get its answer.
             return Poll::Pending;
         }
-        if phase >= ServerPhase::Draining && !std::mem::replace(&mut self.told, true) && is_ucrpc {
-            self.tasks.replies.push(Frame::from(encode_signal(Signal::GoAway, 0)));
+        if phase >= ServerPhase::Draining && !mem::replace(&mut self.told, true) && is_ucrpc {
+            tasks.replies.push(encode_signal(Signal::GoAway, 0));
         }
         if phase == ServerPhase::Stopped {
-            self.tasks.cancel_all(Cancel::Shutdown);
+            tasks.cancel_all(Cancel::Shutdown);
         }
+        let (is_idle, replies) = (tasks.is_empty() && !self.holds_a_request(), &mut tasks.replies);
+        let is_idle = is_idle && !replies.has_backlog() && replies.streams.len() == 0;
         // A client that understands signals closes the connection itself after its last response. This way it loses no
         // calls.
-        let done = phase == ServerPhase::Stopped || (phase == ServerPhase::Draining && !is_ucrpc && self.is_idle());
-        if done && (!self.tasks.replies.has_backlog() || self.poll_patience(cx).is_ready()) {
-            self.close();
+        if phase == ServerPhase::Stopped || (phase == ServerPhase::Draining && !is_ucrpc && is_idle) {
+            // A client that has stopped reading its responses must not keep the server from stopping.
+            let until = replies.has_backlog().then(|| replies.unread().patient_until());
+            if until.is_none() || self.alarm.poll(&replies.streams.dispatcher, until, cx).is_ready() {
+                self.close();
+            }
         }
-        match &mut self.closing {
-            Some(closing) => closing.as_mut().poll(cx),
-            None => Poll::Pending,
-        }
+        self.closing.as_mut().map_or(Poll::Pending, |closing| closing.as_mut().poll(cx))
     }
 
-    /// Ready if the client has stopped reading its responses. It must not keep the server from stopping.
-    fn poll_patience(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        self.alarm.poll(&self.tasks.dispatcher, Some(self.tasks.replies.unread().patient_until()), cx)
-    }
-
+    #[inline]
     fn holds_a_request(&self) -> bool {
-        let is_at_gate = self.gate.as_ref().is_some_and(|gate| gate.holds_a_request());
-        self.parked.is_some() || is_at_gate || self.arrivals.has_read_ahead()
-    }
-
-    fn is_idle(&self) -> bool {
-        let replies = &self.tasks.replies;
-        self.tasks.is_empty() && !replies.has_backlog() && replies.streams.len() == 0 && !self.holds_a_request()
+        self.parked.is_some() || self.arrivals.has_read_ahead()
     }
 
     fn close(&mut self) {
@@ -490,13 +411,70 @@ impl Session {
     }
 }
 
+impl Turn<'_> {
+    /// Runs a call's handler until it ends or has to wait, if the server admits the call.
+    #[inline(always)]
+    fn start(
+        &mut self,
+        arrivals: &mut Arrivals,
+        method: (&Arc<ServerInner>, &Method),
+        context: CallContext,
+        message: Bytes,
+        to: ReplyTo,
+        at: Instant,
+    ) {
+        match arrivals.admit(self.frames, method, (at, context.deadline()), message.len() + context.attachment_len()) {
+            Ok(call) => self.tasks.start(call, context, message, to, self.frames.left() > 0, self.cx.waker()),
+            Err(status) => self.tasks.replies.refuse(to, &status),
+        }
+    }
+}
+
+/// The message and the attachment of a request.
+fn split(head: &Bytes, body: Body, layout: Layout) -> (Bytes, Attachment) {
+    match body {
+        // `OnDemand` has looked at the head, and left the attachment at the client.
+        Body::Pending(body) => (head.slice(layout.message_at().min(head.len())..), Attachment::AtClient(body)),
+        body => {
+            let (message, attachment) = split_payload(head.clone(), body.into_bytes().unwrap_or_default(), layout);
+            (message, Attachment::Here(attachment))
+        }
+    }
+}
+
+fn attach(context: &mut CallContext, attachment: Attachment, server: &ServerInner, method: &Method) {
+    context.set_request_attachment(if server.is_on_demand(method.called) {
+        attachment.on_demand()
+    } else {
+        attachment
+    });
+}
+
+/// Decompresses a message in place, and adds the bytes to `work`. Returns how it is still compressed if that would take long.
+#[inline(never)]
+fn decompress(
+    how: CompressType,
+    message: &mut Bytes,
+    max: usize,
+    work: &mut usize,
+) -> Result<Option<CompressType>, Status> {
+    if how == CompressType::None {
+        return how.decompress(message.clone(), max).map(|_| None).map_err(|error| bad_request(&error));
+    }
+    *work += message.len();
+    let Some(result) = unpack::at_once(how, message, max) else { return Ok(Some(how)) };
+    *message = result.map_err(|error| bad_request(&error))?;
+    *work += message.len();
+    Ok(None)
+}
+
 fn take(body: Option<&mut Body>) -> Body {
-    body.map_or(Body::Empty, |body| std::mem::replace(body, Body::Empty))
+    body.map_or(Body::Empty, |body| mem::replace(body, Body::Empty))
 }
 
 #[inline]
-fn reply_to(meta: &Meta<'_>) -> ReplyTo {
-    let offered = |id| Arc::new(Offered { client: id, opened: OnceLock::new() });
-    let stream = meta.stream_settings.as_ref().map(|settings| offered(settings.stream_id));
-    ReplyTo { correlation_id: meta.correlation_id, stream }
+fn reply_to(meta: &Meta<'_>, replies: &Replies) -> ReplyTo {
+    let (correlation_id, signal) = (meta.correlation_id, if replies.is_ucrpc { Signal::Hello } else { Signal::None });
+    let offered = |client| Arc::new(Offered { client, correlation_id, signal, opened: OnceLock::new() });
+    ReplyTo { correlation_id, stream: meta.stream_settings.as_ref().map(|settings| offered(settings.stream_id)) }
 }

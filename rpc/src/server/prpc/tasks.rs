@@ -2,16 +2,18 @@
 //!
 //! A task outlives its call, and takes the next one. Its waker is known in advance, so the session polls a new handler with that
 //! waker, and the task need not run until the handler is woken. Such a call allocates nothing here, and needs no extra poll.
+//!
+//! The session locks [`CallTasks`] for a whole turn, and a task for a whole poll. So no task sees a call that is half started, on
+//! whichever threads they run.
 
-use std::cell::{OnceCell, RefCell};
 use std::collections::{HashMap, VecDeque};
-use std::rc::Rc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use slab::Slab;
-use ucrpc_transport::{Dispatcher, more_tasks, spawn_local, turn_began};
+use ucrpc_transport::{lock::Mutex, more_tasks};
 
 use super::replies::{Replies, ReplyTo};
 use crate::call::shutdown::ServerPhase;
@@ -25,30 +27,22 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The most tasks without a call that a connection keeps.
 const MAX_IDLE: usize = 256;
 
+#[derive(Default)]
 struct Task {
     /// Unset until the first poll, which needs no wake-up.
-    waker: OnceCell<Waker>,
-    slot: RefCell<CallSlot>,
-    state: RefCell<State>,
+    waker: Option<Waker>,
+    slot: CallSlot,
+    state: State,
 }
 
+#[derive(Default)]
 enum State {
-    /// The slot has a call, and [`Table::busy`] has the task at this key.
-    Busy {
-        key: usize,
-        to: ReplyTo,
-    },
-    /// [`Table::idle`] has the task.
-    Idle {
-        until: Instant,
-    },
+    /// The slot has a call, and [`CallTasks::busy`] has the task at this key.
+    Busy { key: usize, to: ReplyTo },
+    /// [`CallTasks::idle`] has the task.
+    Idle { until: Instant },
+    #[default]
     Ending,
-}
-
-impl Task {
-    fn wake(&self) {
-        self.waker.get().into_iter().for_each(Waker::wake_by_ref);
-    }
 }
 
 /// The entries of a connection's calls, which a cancellation finds by the id that the client has chosen.
@@ -98,33 +92,33 @@ impl<T> Calls<T> {
     }
 }
 
-#[derive(Default)]
-struct Table {
-    busy: Calls<Rc<Task>>,
-    /// The one that has waited longest comes first. New calls take the last, so that the others can end.
-    idle: VecDeque<Rc<Task>>,
-}
-
 pub(super) struct CallTasks {
     pub(super) replies: Replies,
-    pub(super) dispatcher: Dispatcher,
-    table: RefCell<Table>,
+    /// When the session's last turn began.
+    pub(super) now: Instant,
+    this: Weak<Mutex<Self>>,
+    /// Only its own future removes a task.
+    tasks: Slab<Box<Task>>,
+    busy: Calls<usize>,
+    /// The one that has waited longest comes first. New calls take the last, so that the others can end.
+    idle: VecDeque<usize>,
 }
 
 impl CallTasks {
-    pub(super) fn new(replies: Replies, dispatcher: Dispatcher) -> Rc<Self> {
-        Rc::new(Self { replies, dispatcher, table: RefCell::default() })
+    pub(super) fn new(replies: Replies) -> Arc<Mutex<Self>> {
+        let (tasks, busy, idle) = Default::default();
+        Arc::new_cyclic(|this| Self { replies, now: Instant::now(), this: this.clone(), tasks, busy, idle }.into())
     }
 
     /// Returns true if no call is in flight.
     pub(super) fn is_empty(&self) -> bool {
-        self.table.borrow().busy.entries.is_empty()
+        self.busy.entries.is_empty()
     }
 
     /// Runs a call's handler, and answers if it ends at once. `more` says that other answers follow in this turn.
     #[inline(always)]
     pub(super) fn start(
-        self: &Rc<Self>,
+        &mut self,
         call: Admitted<'_>,
         context: CallContext,
         message: Bytes,
@@ -132,11 +126,9 @@ impl CallTasks {
         more: bool,
         session: &Waker,
     ) {
-        let (table, mut ended) = (self.table.borrow(), None);
-        let waker = table.idle.back().and_then(|task| task.waker.get()).unwrap_or(session);
-        let running = call.start(context, message, &mut ended, &mut Context::from_waker(waker));
-        drop(table);
-        if let Some(call) = running {
+        let waker = self.idle.back().and_then(|task| self.tasks[*task].waker.as_ref()).unwrap_or(session);
+        let mut ended = None;
+        if let Some(call) = call.start(context, message, &mut ended, &mut Context::from_waker(waker)) {
             self.keep(call, to);
         } else if let Some(result) = &mut ended {
             self.replies.answer(to, result, more);
@@ -144,98 +136,94 @@ impl CallTasks {
     }
 
     /// Gives a call to the last idle task, or to a new one.
-    fn keep(self: &Rc<Self>, call: Running, to: ReplyTo) {
+    fn keep(&mut self, call: Running, to: ReplyTo) {
         self.replies.say_running(&to);
-        let (table, deadline) = (&mut *self.table.borrow_mut(), call.inherited.deadline);
-        let task = table.idle.pop_back().unwrap_or_else(|| self.spawn());
-        let slot = &mut *task.slot.borrow_mut();
+        let (task, deadline) = (self.idle.pop_back().unwrap_or_else(|| self.spawn()), call.inherited.deadline);
+        let busy = State::Busy { key: self.busy.insert(to.correlation_id, task), to };
+        let Task { waker, slot, state } = &mut *self.tasks[task];
         slot.put(call);
-        let busy = State::Busy { key: table.busy.insert(to.correlation_id, task.clone()), to };
         // An idle task runs again when its time is over, and a new one at once. Only an earlier deadline needs the timer now.
-        let (State::Idle { until }, Some(waker)) = (task.state.replace(busy), task.waker.get()) else { return };
-        let cx = &mut Context::from_waker(waker);
-        if deadline.is_expired(until) && slot.poll_deadline(deadline, &self.dispatcher, cx).is_ready() {
+        let (State::Idle { until }, Some(waker)) = (std::mem::replace(state, busy), waker) else { return };
+        let (on, cx) = (&self.replies.streams.dispatcher, &mut Context::from_waker(waker));
+        if deadline.is_expired(until) && slot.poll_deadline(deadline, on, cx).is_ready() {
             waker.wake_by_ref();
         }
     }
 
-    fn spawn(self: &Rc<Self>) -> Rc<Task> {
-        let task = Rc::new(Task { waker: OnceCell::new(), slot: RefCell::default(), state: State::Ending.into() });
-        let (tasks, own) = (self.clone(), task.clone());
-        if let Err(error) = spawn_local(std::future::poll_fn(move |cx| tasks.poll(&own, cx))) {
-            log!(error, %error, "a session runs outside its dispatcher");
-        }
+    fn spawn(&mut self) -> usize {
+        let (task, this) = (self.tasks.insert(Box::default()), self.this.clone());
+        let poll =
+            move |cx: &mut Context<'_>| this.upgrade().map_or(Poll::Ready(()), |this| this.lock().poll(task, cx));
+        self.replies.server.handlers.spawn(std::future::poll_fn(poll));
         task
     }
 
-    fn poll(&self, task: &Rc<Task>, cx: &mut Context<'_>) -> Poll<()> {
-        task.waker.get_or_init(|| cx.waker().clone());
-        let (slot, state) = (&mut *task.slot.borrow_mut(), &mut *task.state.borrow_mut());
+    fn poll(&mut self, task: usize, cx: &mut Context<'_>) -> Poll<()> {
+        let Task { waker, slot, state } = &mut *self.tasks[task];
+        waker.get_or_insert_with(|| cx.waker().clone());
         if let State::Busy { to, .. } = state {
             // Streams have backpressure of their own.
-            let unread = self.replies.unread.get().filter(|_| to.stream.is_none());
+            let unread = self.replies.unread.as_ref().filter(|_| to.stream.is_none());
             let mut ended = None;
             if unread.is_none_or(|unread| slot.poll_capacity(unread, cx).is_ready()) {
                 slot.poll_handler(&mut ended, cx);
             }
             if ended.is_none() {
-                ready!(slot.poll_deadline(Deadline::NEVER, &self.dispatcher, cx));
+                ready!(slot.poll_deadline(Deadline::NEVER, &self.replies.streams.dispatcher, cx));
                 ended = Some(Err(slot.expire(&self.replies.server)));
             }
-            if let (Some(result), Some(to)) = (&mut ended, self.release(state)) {
+            if let (Some(result), Some(to)) = (&mut ended, self.release(task)) {
                 self.replies.answer(to, result, more_tasks());
             }
         }
-        let State::Idle { until } = *state else { return Poll::Ready(()) };
-        ready!(slot.poll_deadline(Deadline::at(until), &self.dispatcher, cx));
-        let table = &mut *self.table.borrow_mut();
-        table.idle.iter().position(|idle| Rc::ptr_eq(idle, task)).and_then(|at| table.idle.remove(at));
-        if table.idle.is_empty() && table.busy.entries.is_empty() {
-            *table = Table::default();
+        if let Task { slot, state: State::Idle { until }, .. } = &mut *self.tasks[task] {
+            ready!(slot.poll_deadline(Deadline::at(*until), &self.replies.streams.dispatcher, cx));
+            self.idle.retain(|idle| *idle != task);
+        }
+        self.tasks.remove(task);
+        if self.tasks.is_empty() {
+            (self.tasks, self.busy, self.idle) = Default::default();
         }
         Poll::Ready(())
     }
 
     /// Frees the task of a call that has ended, and returns where its answer goes.
-    fn release(&self, state: &mut State) -> Option<ReplyTo> {
-        let State::Busy { key, to } = std::mem::replace(state, State::Ending) else { return None };
-        let Table { busy, idle } = &mut *self.table.borrow_mut();
-        let task = busy.remove(key);
-        if idle.len() < MAX_IDLE {
-            *state = State::Idle { until: turn_began() + IDLE_TIMEOUT };
-            idle.push_back(task);
+    fn release(&mut self, task: usize) -> Option<ReplyTo> {
+        let state = &mut self.tasks[task].state;
+        let State::Busy { key, to } = std::mem::take(state) else { return None };
+        self.busy.remove(key);
+        if self.idle.len() < MAX_IDLE {
+            *state = State::Idle { until: self.now + IDLE_TIMEOUT };
+            self.idle.push_back(task);
         }
-        if busy.entries.is_empty() && self.replies.server.life.phase() != ServerPhase::Running {
+        if self.is_empty() && self.replies.server.life.phase() != ServerPhase::Running {
             self.replies.wake_session();
         }
         Some(to)
     }
 
-    fn cancel_task(&self, task: &Task, why: Cancel<'_>) -> Option<ReplyTo> {
-        task.slot.borrow_mut().cancel(why);
-        task.wake();
-        self.release(&mut task.state.borrow_mut())
+    fn cancel_task(&mut self, task: usize, why: Cancel<'_>) -> Option<ReplyTo> {
+        let Task { waker, slot, .. } = &mut *self.tasks[task];
+        slot.cancel(why);
+        waker.iter().for_each(Waker::wake_by_ref);
+        self.release(task)
     }
 
     /// Drops the handler of a call whose caller has given up.
-    pub(super) fn cancel(&self, correlation_id: i64) {
-        let task = self.table.borrow_mut().busy.find(correlation_id).cloned();
-        task.and_then(|task| self.cancel_task(&task, Cancel::ByCaller));
+    pub(super) fn cancel(&mut self, correlation_id: i64) {
+        self.busy.find(correlation_id).copied().and_then(|task| self.cancel_task(task, Cancel::ByCaller));
     }
 
     /// Drops all handlers, and ends all tasks. At a shutdown, the callers get an answer.
-    pub(super) fn cancel_all(&self, why: Cancel<'_>) {
-        let busy: Vec<_> = self.table.borrow().busy.entries.iter().map(|(_, (_, task))| task.clone()).collect();
-        for task in busy {
-            if let (Some(to), Cancel::Shutdown) = (self.cancel_task(&task, why), why) {
+    pub(super) fn cancel_all(&mut self, why: Cancel<'_>) {
+        for task in self.tasks.iter().map(|(task, _)| task).collect::<Vec<_>>() {
+            if let (Some(to), Cancel::Shutdown) = (self.cancel_task(task, why), why) {
                 // The server itself ends here, and brpc's client is right to go elsewhere.
                 self.replies.refuse_with(to, &why.status());
             }
+            self.tasks[task].state = State::Ending;
         }
-        for task in self.table.take().idle {
-            task.state.replace(State::Ending);
-            task.wake();
-        }
+        self.idle.clear();
     }
 }
 

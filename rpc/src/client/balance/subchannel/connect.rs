@@ -58,8 +58,8 @@ impl Subchannel {
     /// sent before any other call can find it.
     fn publish(&self, inner: &ChannelInner, before: Option<&Arc<Conn>>, conn: &Arc<Conn>, is_temporary: bool) -> bool {
         // `set_credentials` does not see the connection yet.
-        let credentials = inner.credentials.get();
-        let is_stale = || inner.credentials.get() != credentials;
+        let credentials = inner.credentials();
+        let is_stale = || inner.credentials() != credentials;
         let picked = || Picked::new(conn, self.number);
         let state = loop {
             // In a cluster, the discovery task chooses their servers.
@@ -179,12 +179,12 @@ impl Task {
         let inner = self.inner.upgrade().filter(|_| any && error.kind() == ErrorKind::Reset);
         if let (Some(inner), Address::Auto(at)) = (inner, &self.subchannel.endpoint.address) {
             let (config, plain_receive_buffers) = inner.new_config(&self.subchannel, false);
-            let (credentials, limits) = (inner.credentials.get(), inner.limits);
+            let (credentials, limits) = (inner.credentials(), inner.limits);
             drop(inner);
             let mut plain = connection.dispatcher().connect(Address::Tcp(at.clone()), config).into_connection();
             if let Some(is_ucrpc) = plain::ask(&mut plain, credentials.as_deref(), &limits).await {
                 // `set_credentials` does not see this connection yet.
-                if self.inner.upgrade().is_some_and(|inner| inner.credentials.get() != credentials) {
+                if self.inner.upgrade().is_some_and(|inner| inner.credentials() != credentials) {
                     return Err(error.into());
                 }
                 (*connection, *receive_buffers) = (plain, plain_receive_buffers);
