@@ -28,7 +28,7 @@ impl Place {
     /// If the operating system cannot start them. The next call tries again.
     pub fn process() -> Result<Self> {
         static SHARED: Shared<Dispatchers> = Shared::new(None);
-        of_this_process(&SHARED, || default_set(DispatcherConfig::default().name("ucrpc"))).map(Self::from)
+        of_this_process(&SHARED, || default_set(0, DispatcherConfig::default().name("ucrpc"))).map(Self::from)
     }
 
     /// The same for channels. If they shared a thread with handlers, one that blocks would stop their calls and timeouts.
@@ -39,12 +39,7 @@ impl Place {
     #[doc(hidden)]
     pub fn channels() -> Result<Self> {
         static SHARED: Shared<Dispatchers> = Shared::new(None);
-        let spawn = || {
-            let mut config = DispatcherConfig::default().name("ucrpc-client");
-            config.lends = true;
-            default_set(config)
-        };
-        of_this_process(&SHARED, spawn).map(Self::from)
+        of_this_process(&SHARED, || lending_set(0, DispatcherConfig::default().name("ucrpc-client"))).map(Self::from)
     }
 
     /// The dispatcher for connections that can wait, such as those of HTTP. All servers of this process share it. It gives
@@ -109,12 +104,18 @@ impl Place {
     }
 }
 
-fn default_set(config: DispatcherConfig) -> Result<Dispatchers> {
+/// Starts dispatchers that let other threads run their loops.
+pub(crate) fn lending_set(count: usize, mut config: DispatcherConfig) -> Result<Dispatchers> {
+    config.lends = true;
+    default_set(count, config)
+}
+
+fn default_set(count: usize, config: DispatcherConfig) -> Result<Dispatchers> {
     /// The process that has started the first set. Any other one was forked from it.
     static FIRST: AtomicU32 = AtomicU32::new(0);
     let process = std::process::id();
     let first = FIRST.compare_exchange(0, process, Ordering::Relaxed, Ordering::Relaxed).err().unwrap_or(process);
-    Dispatchers::spawn(0, &config.ucx(first == process), Placement::RoundRobin)
+    Dispatchers::spawn(count, &config.ucx(first == process), Placement::RoundRobin)
 }
 
 /// What all of a process share, and the number of that process.

@@ -9,6 +9,7 @@ mod handle;
 mod handlers;
 mod histogram;
 mod hold;
+mod hosts;
 mod identify;
 mod latency;
 mod limits;

@@ -2,6 +2,7 @@
 
 mod limits;
 mod overload;
+mod runtime;
 mod spans;
 mod stopping;
 mod streams;
@@ -11,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use ucrpc::{Channel, Server, ServerBuilder};
 
-use self::{limits::*, overload::*, spans::*, stopping::*, streams::*, waiting::*};
+use self::{limits::*, overload::*, runtime::*, spans::*, stopping::*, streams::*, waiting::*};
 use crate::case::{Case, Over, SHM, TCP, TRANSPORTS, UCX, cases, echo_client::EchoClient, echo_server};
 
 pub const CASES: &[Case] = cases![
@@ -41,6 +42,13 @@ pub const CASES: &[Case] = cases![
     tasks_of_waiting_handlers_are_reused_and_end_when_idle: &[TCP],
     a_reused_task_keeps_the_deadline_of_each_call: &[TCP],
     a_cancellation_ends_only_its_own_call: &[TCP],
+    a_handler_on_the_runtime_shares_a_thread_with_the_task_it_awaits: TRANSPORTS,
+    a_server_on_the_runtime_answers_calls_of_all_kinds: TRANSPORTS,
+    a_server_on_the_runtime_shuts_down_and_leaves_no_thread: TRANSPORTS,
+    a_server_stops_with_its_runtime: TRANSPORTS,
+    a_blocked_runtime_delays_only_handlers_that_wait: TRANSPORTS,
+    local_tasks_and_other_protocols_stay_off_the_runtime: &[TCP],
+    a_server_runs_in_only_one_place: &[TCP],
 ];
 
 /// A timeout that even a very busy machine does not reach.

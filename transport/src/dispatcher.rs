@@ -107,6 +107,19 @@ impl Dispatcher {
         self.shared.command(Command::Spawn(Box::new(move || Box::pin(make()))));
     }
 
+    /// Returns a future that runs this dispatcher's loop in place of its thread, as far as that [lends](DispatcherConfig::lends) it.
+    /// Call this once, inside a tokio runtime, and spawn the future there. It ends with the runtime.
+    ///
+    /// # Errors
+    /// If the dispatcher does not lend its loop or has stopped, or if tokio cannot watch its descriptor.
+    ///
+    /// # Panics
+    /// Outside a tokio runtime with I/O enabled.
+    #[doc(hidden)]
+    pub fn host(&self) -> Result<impl Future<Output = ()> + Send + use<>> {
+        crate::driver::host::host(self.shared.clone())
+    }
+
     /// Returns a future that is ready at `at`. Any thread may poll it.
     pub fn sleep_until(&self, at: Instant) -> Sleep {
         Sleep { dispatcher: self.shared.clone(), at, state: None, registered: None }

@@ -18,6 +18,7 @@ mod events;
 mod evict;
 mod exit;
 mod fallback;
+pub(crate) mod host;
 #[allow(unsafe_code, reason = "the loop changes threads")]
 mod lend;
 pub(crate) mod pace;

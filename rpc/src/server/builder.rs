@@ -12,6 +12,7 @@ use ucrpc_transport::{Address, ConnectionConfig, ErrorKind, ListenConfig, Tls, f
 use super::activity::History;
 use super::handle::Server;
 use super::handlers::Handlers;
+use super::hosts::Hosts;
 use super::identify::refused;
 use super::latency::Latencies;
 use super::protocol::{Protocol, Protocols};
@@ -41,6 +42,8 @@ pub struct ServerBuilder {
     /// Those of all services, including the fallback.
     descriptors: Vec<&'static ServiceDescriptor>,
     place: Option<Place>,
+    /// The runtime that runs the whole server.
+    runtime: Option<tokio::runtime::Handle>,
     listen: ListenConfig,
     protocols: Protocols,
     /// Those of the other protocols.
@@ -80,6 +83,7 @@ impl ServerBuilder {
             addresses: Vec::new(),
             descriptors: Vec::new(),
             place: None,
+            runtime: None,
             listen,
             protocols: Vec::new(),
             framers: Vec::new(),
@@ -130,8 +134,23 @@ impl ServerBuilder {
         self
     }
 
+    /// Serves on the workers of a tokio runtime, multi-thread or current-thread. The worker that reads a request runs its handler
+    /// and writes the response, so a handler that awaits another task of the runtime crosses no thread. It does not spin, so
+    /// handlers that never wait are quicker without this. It excludes [`Self::on`] and [`Self::handlers_on`].
+    ///
+    /// Handlers must not block, not even with `block_in_place`, and cannot use [`spawn_local`](ucrpc_transport::spawn_local).
+    /// [Other protocols](Self::protocol) still run on threads of the server. The server stops at once when the runtime does.
+    ///
+    /// # Panics
+    ///
+    /// [`Self::start`] panics if the runtime was built without I/O, as tokio's own sockets do.
+    pub fn on_runtime(mut self, runtime: tokio::runtime::Handle) -> Self {
+        self.runtime = Some(runtime);
+        self
+    }
+
     pub(crate) fn has_place(&self) -> bool {
-        self.place.is_some()
+        self.place.is_some() || self.runtime.is_some()
     }
 
     /// Runs handlers on the threads of a tokio runtime instead of the dispatcher. For services that block a lot.
@@ -359,9 +378,17 @@ impl ServerBuilder {
         if let Some(error) = self.failed {
             return Err(error);
         }
+        let invalid = |mistake| Err(ucrpc_transport::Error::new(ErrorKind::Invalid, mistake).into());
         if self.addresses.is_empty() {
-            let error = ucrpc_transport::Error::new(ErrorKind::Invalid, "a server needs an address to listen on");
-            return Err(error.into());
+            return invalid("a server needs an address to listen on");
+        }
+        if let Some(runtime) = self.runtime {
+            if self.place.is_some() || self.inner.handlers.on_tokio().is_some() {
+                return invalid("`on_runtime` says where the whole server runs: leave out `on` and `handlers_on`");
+            }
+            let hosts = Hosts::start(&runtime, &self.inner.life)?;
+            self.place = Some(hosts.dispatchers.clone().into());
+            self.inner.handlers = Handlers::hosted(runtime, hosts);
         }
         let place = self.place.map_or_else(Place::process, Ok)?;
         self.inner.handlers.use_current();

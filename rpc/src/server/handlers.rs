@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tokio::runtime::{EnterGuard, Handle};
 
+use super::hosts::Hosts;
 use super::overload::Executor;
 
 /// Where handlers run, and the tokio runtime that they may use.
@@ -12,13 +13,20 @@ pub(crate) struct Handlers {
     runtime: Option<Handle>,
     /// The load of the runtime's threads, if handlers run there and not on the connection's dispatcher.
     executor: Option<Arc<Executor>>,
+    /// The whole server runs on the runtime.
+    hosts: Option<Hosts>,
 }
 
 impl Handlers {
     /// Handlers that run on the threads of `runtime`.
     pub(super) fn on(runtime: Handle) -> Self {
         let executor = Some(Executor::new(runtime.metrics().num_workers()));
-        Self { runtime: Some(runtime), executor }
+        Self { runtime: Some(runtime), executor, hosts: None }
+    }
+
+    /// The handlers of a server that runs on `runtime`.
+    pub(super) fn hosted(runtime: Handle, hosts: Hosts) -> Self {
+        Self { runtime: Some(runtime), executor: None, hosts: Some(hosts) }
     }
 
     /// The runtime, if handlers run on its own threads.
@@ -40,7 +48,9 @@ impl Handlers {
 
     /// Starts the task of a handler that has to wait.
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        if let Err(error) = ucrpc_transport::spawn_local(task) {
+        if let (Some(runtime), Some(_)) = (&self.runtime, &self.hosts) {
+            runtime.spawn(task);
+        } else if let Err(error) = ucrpc_transport::spawn_local(task) {
             log!(error, %error, "a session runs outside its dispatcher");
         }
     }

@@ -30,13 +30,13 @@ thread_local! {
 }
 
 #[inline]
-fn handover(dispatcher: &dispatcher::Shared) -> Option<&Arc<Handover<Box<Lent>>>> {
+pub(super) fn handover(dispatcher: &dispatcher::Shared) -> Option<&Arc<Handover<Box<Lent>>>> {
     dispatcher.lender.get()?.downcast_ref()
 }
 
 /// A thread runs one loop at a time, and a forked child must not use its parent's sockets.
 #[inline]
-fn may_run(dispatcher: &dispatcher::Shared) -> bool {
+pub(super) fn may_run(dispatcher: &dispatcher::Shared) -> bool {
     is_current(0) && !dispatcher.is_left_behind()
 }
 

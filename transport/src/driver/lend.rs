@@ -2,6 +2,8 @@
 //!
 //! A caller runs the transports and the [portable](crate::Portable) protocols. Tasks, commands and all other protocols stay with
 //! the thread. `queue/handover.rs` decides who has the loop, and `borrow.rs` when a caller asks for it.
+//!
+//! A loop may also have a *host*: a task of tokio that waits for its input in the thread's place (`host.rs`).
 
 use std::{
     cell::RefCell,
@@ -16,11 +18,14 @@ use std::{
     time::{Duration, Instant},
 };
 
+use atomic_waker::AtomicWaker;
+
 use crate::{
     WaitPolicy,
     driver::{
         core::Core,
-        tasks::Tasks,
+        sleep::Asleep,
+        tasks::{Tasks, begin_turn},
         waits::{Next, Waits},
     },
     event::{
@@ -46,6 +51,9 @@ const LAST_TURNS: usize = 4;
 /// How many batches of frames the protocols read after one turn.
 const READS_PER_TURN: usize = 8;
 
+/// How many turns a host runs before the other tasks of its thread get theirs. One reads, one sends, and one finds nothing.
+const HOST_TURNS: usize = 3;
+
 /// The part of a lending dispatcher that any thread may use.
 pub(super) struct Signals {
     dispatcher: Weak<dispatcher::Shared>,
@@ -53,6 +61,9 @@ pub(super) struct Signals {
     pub(super) is_wanted: AtomicBool,
     /// How many of the next calls do not ask.
     pub(super) pause: AtomicU32,
+    /// A host that has not got the loop. The thread wakes it before it sleeps.
+    pub(super) waiting_host: AtomicWaker,
+    pub(super) host_has_left: AtomicBool,
 }
 
 impl handover::Signals for Signals {
@@ -60,10 +71,14 @@ impl handover::Signals for Signals {
         self.dispatcher.upgrade().inspect(|dispatcher| dispatcher.wake_thread());
     }
 
-    /// On a worker of tokio, this waits until the worker is idle, and wakes no other worker. Elsewhere it wakes at once.
     fn defer(&self, waker: &Waker) {
-        _ = pin!(tokio::task::yield_now()).poll(&mut Context::from_waker(waker));
+        defer(waker);
     }
+}
+
+/// On a worker of tokio, this waits until the worker is idle, and wakes no other worker. Elsewhere it wakes at once.
+fn defer(waker: &Waker) {
+    _ = pin!(tokio::task::yield_now()).poll(&mut Context::from_waker(waker));
 }
 
 /// The thread's side.
@@ -79,7 +94,8 @@ impl Lender {
         let io = &core.borrow().io;
         let standby = Arc::new(Standby::new(&io.poller, &io.shared.waker)?);
         let dispatcher = Arc::downgrade(&io.shared);
-        let handover = Handover::new(Signals { dispatcher, is_wanted: false.into(), pause: 0.into() });
+        let (is_wanted, pause, waiting_host, host_has_left) = Default::default();
+        let handover = Handover::new(Signals { dispatcher, is_wanted, pause, waiting_host, host_has_left });
         _ = io.shared.lender.set(Box::new(handover.clone()));
         let lent = Lent {
             core: core.clone(),
@@ -90,6 +106,8 @@ impl Lender {
             lease_ends: io.now,
             is_watched: true,
             was_borrowed: false,
+            host: None,
+            is_recalled: false,
         };
         Ok(Self { handover, standby, lent: Some(Box::new(lent)) })
     }
@@ -102,8 +120,11 @@ impl Lender {
     pub(super) fn sleep(&mut self, core: &RefCell<Core>, woken: &dyn Fn() -> bool) {
         let Some(asleep) = core.borrow_mut().fall_asleep(woken) else { return };
         let mut lent = self.lent.take().expect("the thread has the loop while it is awake");
+        lent.host.take_if(|_| self.handover.signals().host_has_left.load(Relaxed));
+        lent.is_recalled = false;
         lent.watch(true);
         self.handover.lend(lent);
+        self.handover.signals().waiting_host.wake();
         let woken = self.standby.sleep(asleep.timeout);
         let (lent, has_no_leader) = self.handover.take_back().expect("callers leave the loop in its place");
         let (lent, signals) = (self.lent.insert(lent), self.handover.signals());
@@ -132,6 +153,9 @@ pub(super) struct Lent {
     /// The poller's edges wake the thread.
     is_watched: bool,
     was_borrowed: bool,
+    host: Option<Waker>,
+    /// The host has found work for the thread.
+    is_recalled: bool,
 }
 
 // SAFETY: other threads reach this value only between `lend` and `take_back` in `Lender::sleep`, one at a time under the
@@ -152,6 +176,7 @@ pub(super) struct Expected<'a> {
 
 impl Lent {
     fn watch(&mut self, is_on: bool) {
+        let is_on = is_on && self.host.is_none();
         if std::mem::replace(&mut self.is_watched, is_on) != is_on {
             self.standby.watch(&self.core.borrow().io.poller, is_on);
         }
@@ -170,11 +195,53 @@ impl Lent {
     #[inline]
     pub(super) fn send<R>(&mut self, has_leader: bool, act: impl FnOnce(&mut Core, bool) -> R) -> R {
         let core = &mut *self.core.borrow_mut();
-        let result = act(core, has_leader);
-        if !has_leader && core.has_queued_work() {
+        let result = act(core, has_leader || self.host.is_some());
+        if let Some(host) = &self.host {
+            defer(host);
+        } else if !has_leader && core.has_queued_work() {
             self.shared.nudge();
         }
         result
+    }
+
+    /// Runs the loop for its host, which is woken if it has to do so again before the next input. Returns false if it is the
+    /// thread's turn.
+    pub(super) fn run_for_host(&mut self, handover: &Handover<Box<Self>>, host: &Waker) -> bool {
+        if self.is_recalled {
+            return false;
+        }
+        self.host.get_or_insert_with(|| host.clone());
+        self.renew(Instant::now());
+        let Self { core, shared, ready, .. } = self;
+        let marked = Marked::new(shared, ready);
+        core.borrow_mut().wake_up_elsewhere(&Asleep { timeout: Duration::ZERO, by_timer: true }, false);
+        let is_idle = (0..HOST_TURNS).take_while(|_| !handover.is_reclaimed()).any(|_| {
+            begin_turn();
+            let worked = turn(core, shared) != (false, false);
+            shared.load.get().map(|meter| meter.end_turn(worked, core.borrow().io.now, Instant::now()));
+            !worked
+        });
+        drop(marked);
+        if is_idle && self.arm() {
+            return true;
+        }
+        self.is_recalled = needs_thread(&self.shared) || handover.is_reclaimed();
+        if self.is_recalled {
+            self.shared.wake_thread()
+        } else {
+            defer(host)
+        }
+        !self.is_recalled
+    }
+
+    /// Arms the sources of input. Returns false if there is work.
+    fn arm(&mut self) -> bool {
+        // The thread's timeout does not know the timers that were set meanwhile.
+        self.renew(Instant::now());
+        let woken = || !self.ready.is_empty() || self.shared.is_stopped();
+        let mut core = self.core.borrow_mut();
+        core.io.set_sleeps_at_once(true);
+        core.fall_asleep(&woken).is_some()
     }
 
     /// Runs the loop until a caller has an answer, or spinning is over.
@@ -266,13 +333,7 @@ impl Loop for Box<Lent> {
 
     fn give_back(&mut self) -> bool {
         self.shared.wake.wake_up();
-        // The thread's timeout does not know the timers that were set meanwhile.
-        self.renew(Instant::now());
-        let woken = || !self.ready.is_empty() || self.shared.is_stopped();
-        let mut core = self.core.borrow_mut();
-        core.io.set_sleeps_at_once(true);
-        let is_armed = core.fall_asleep(&woken).is_some();
-        drop(core);
+        let is_armed = self.arm();
         if is_armed {
             self.watch(true);
         }

@@ -42,6 +42,12 @@ pub fn turn_began() -> Instant {
     })
 }
 
+/// Lets the next call of [`turn_began`] read the clock.
+#[inline]
+pub(super) fn begin_turn() {
+    _ = TURN_BEGAN.try_with(|began| began.set(None));
+}
+
 struct Task {
     future: LocalFuture,
     state: Arc<TaskWaker>,
@@ -100,7 +106,7 @@ impl Tasks {
     /// Lets protocols read what has arrived, and then polls the tasks that are ready. Returns true if there was either.
     #[inline(always)]
     pub(crate) fn run(this: &RefCell<Self>, core: &RefCell<Core>, dispatcher: &dispatcher::Shared) -> bool {
-        _ = TURN_BEGAN.try_with(|began| began.set(None));
+        begin_turn();
         let (share, arrived) = (pace::resume(), with_ready(|ready| ready.arrived.len()));
         for _ in 0..arrived.min(TASKS_PER_TURN) {
             if !Self::read_next(dispatcher) {

@@ -105,7 +105,7 @@ pub(crate) async fn run<F: Future>(local: &Runner, future: F) -> Result<F::Outpu
 
 /// Registers a descriptor with tokio's reactor.
 #[allow(deprecated, reason = "its successor requires a guarantee that an owned descriptor gives anyway")]
-fn watch(fd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
+pub(super) fn watch(fd: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     AsyncFd::with_interest(fd, Interest::READABLE)
 }
 

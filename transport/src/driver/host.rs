@@ -1,0 +1,69 @@
+//! A task of tokio that runs a lending dispatcher's loop, and waits for its input in tokio's reactor.
+//!
+//! The host borrows the loop as a caller does, so it may move between workers: it runs only the transports and the
+//! [portable](crate::Portable) protocols. While there is a host, input does not wake the dispatcher's thread. The thread still runs
+//! tasks and commands. It also takes the loop back at the end of the lease and for its timers, so a blocked runtime only delays input.
+
+use std::{
+    future::{poll_fn, ready},
+    sync::{Arc, atomic::Ordering::Relaxed, mpsc},
+    task::{Context, Poll},
+};
+
+use tokio::io::unix::AsyncFd;
+
+use crate::{
+    Error, ErrorKind, Result,
+    driver::{borrow, current::on_own_thread, lend::Lent, tokio::watch},
+    queue::handover::{Handover, Signals},
+    shared::{command::Command, dispatcher},
+};
+
+struct Host {
+    dispatcher: Arc<dispatcher::Shared>,
+    handover: Arc<Handover<Box<Lent>>>,
+    /// A duplicate of the poller's descriptor.
+    input: AsyncFd<std::os::fd::OwnedFd>,
+}
+
+/// See [`crate::Dispatcher::host`].
+pub(crate) fn host(dispatcher: Arc<dispatcher::Shared>) -> Result<impl Future<Output = ()> + Send> {
+    let lends = borrow::handover(&dispatcher).cloned();
+    let handover = lends.ok_or_else(|| Error::new(ErrorKind::Invalid, "the dispatcher does not lend its loop"))?;
+    let ((tell, hear), id) = (mpsc::channel(), dispatcher.id);
+    dispatcher.command(Command::Spawn(Box::new(move || {
+        _ = on_own_thread(id, (), |core, ()| tell.send(core.io.poller.duplicate()));
+        Box::pin(ready(()))
+    })));
+    let poller = hear.recv().map_err(|_| Error::new(ErrorKind::Stopped, "the dispatcher has stopped"))?;
+    let input = poller.and_then(watch).map_err(|e| Error::from_io("watching the dispatcher with tokio", &e))?;
+    let host = Host { dispatcher, handover, input };
+    Ok(poll_fn(move |cx| host.poll(cx)))
+}
+
+impl Host {
+    fn poll(&self, cx: &mut Context<'_>) -> Poll<()> {
+        // Clear the readiness before taking the edges. An edge that arrives later sets it again.
+        while let Poll::Ready(ready) = self.input.poll_read_ready(cx) {
+            let Ok(mut ready) = ready else { return Poll::Ready(()) };
+            ready.clear_ready();
+        }
+        // This comes before the attempt, because the thread may fall asleep right after that has failed.
+        let (handover, waiting) = (&self.handover, &self.handover.signals().waiting_host);
+        waiting.register(cx.waker());
+        if borrow::may_run(&self.dispatcher) {
+            handover.borrow();
+            // The waker is taken back while the thread cannot have the loop.
+            handover.visit(|lent, _| lent.run_for_host(handover, cx.waker()).then(|| waiting.take()));
+        }
+        Poll::Pending
+    }
+}
+
+impl Drop for Host {
+    fn drop(&mut self) {
+        let signals = self.handover.signals();
+        signals.host_has_left.store(true, Relaxed);
+        signals.recall();
+    }
+}
