@@ -16,7 +16,9 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::{runtime::Builder, sync::oneshot};
-use ucrpc::{CallContext, Channel, ChannelBuilder, Dispatcher, Server, Status, raw::Place, transport::ListenConfig};
+use ucrpc::{
+    CallContext, Channel, ChannelBuilder, Code, Dispatcher, Server, Status, raw::Place, transport::ListenConfig,
+};
 
 use crate::case::{
     Case, EchoRequest, EchoResponse, Over, SHM, TCP, TRANSPORTS, UCX, VERBS, cases,
@@ -30,6 +32,7 @@ pub const CASES: &[Case] = cases! {
     callers_of_all_kinds_get_their_own_answers: &[TCP, SHM, UCX, VERBS],
     a_local_task_stays_on_the_dispatchers_thread: &[TCP],
     a_dispatcher_stops_while_callers_have_its_loop: TRANSPORTS,
+    calls_on_stopped_dispatchers_say_so: &[TCP, SHM],
 };
 
 const LONG: Duration = Duration::from_secs(100);
@@ -189,4 +192,24 @@ async fn a_dispatcher_stops_while_callers_have_its_loop(over: &'static Over) {
     dispatchers().iter().for_each(Dispatcher::shutdown);
     tokio::time::timeout(LONG / 2, caller).await.expect("the call ends before its deadline").unwrap().unwrap_err();
     assert!(dispatchers().iter().all(|dispatcher| dispatcher.stats().connections == 0));
+}
+
+async fn calls_on_stopped_dispatchers_say_so(over: &'static Over) {
+    let server = serve(over);
+    let address = server.address();
+    let kinds = || [Channel::builder(address), Channel::cluster(format!("list://{address}"))];
+    let lazy = || kinds().map(|channel| channel.timeout(LONG).connect_lazy().unwrap());
+    let open = join_all(kinds().map(|channel| connect(over, channel))).await;
+    let before = lazy();
+    dispatchers().iter().for_each(Dispatcher::shutdown);
+    for (kind, client) in before.into_iter().chain(lazy()).map(EchoClient::new).chain(open).enumerate() {
+        for number in 0..3 {
+            let ended = tokio::time::timeout(LONG / 10, call(&client, number)).await;
+            let status = ended.unwrap_or_else(|_| panic!("call {number} of channel {kind} waits")).unwrap_err();
+            assert_eq!(status.code(), Code::ECLOSE, "call {number} of channel {kind}: {status}");
+        }
+    }
+    for channel in lazy() {
+        assert_eq!(channel.connected().await.unwrap_err().code(), Code::ECLOSE);
+    }
 }

@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use super::endpoint_set::without_server;
-use super::subchannel::{Found, Picked};
+use super::subchannel::{Found, GONE, Picked};
 use super::subchannels::Search;
 use crate::alarm::Alarm;
 use crate::call::CallOptions;
@@ -118,7 +118,11 @@ impl ChannelInner {
         }
         let waiter = Waiter(self, self.next_waiter());
         let (until, mut alarm) = (self.limit(deadline, Instant::now()).instant(), Alarm::default());
-        let late = |()| Err(Status::new(Code::ERPCTIMEDOUT, format!("no connection in time{}", self.while_opening())));
+        let late = |()| match until {
+            // The timers of a dispatcher that has stopped fire at once.
+            Some(until) if Instant::now() < until => Err(Status::new(Code::ECLOSE, GONE)),
+            _ => Err(Status::new(Code::ERPCTIMEDOUT, format!("no connection in time{}", self.while_opening()))),
+        };
         std::future::poll_fn(|cx| match poll(waiter.1, cx) {
             Poll::Pending if nested::parks_thread(cx) && self.place.home().is_current() => {
                 Poll::Ready(Err(nested::deadlock()))
