@@ -10,13 +10,7 @@ use ucrpc_transport::{
 
 /// Which dispatchers run the connections: one, a set, or those of the process.
 #[derive(Debug, Clone)]
-pub struct Place(Dispatching);
-
-#[derive(Debug, Clone)]
-enum Dispatching {
-    One(Dispatcher),
-    Set(Dispatchers),
-}
+pub struct Place(Dispatchers);
 
 impl Place {
     /// The dispatchers that all servers of this process share by default: one for each core, at most 4.
@@ -58,17 +52,11 @@ impl Place {
     }
 
     pub(crate) fn connect(&self, address: &Address, config: ConnectionConfig) -> Connecting {
-        match &self.0 {
-            Dispatching::One(dispatcher) => dispatcher.connect(address, config),
-            Dispatching::Set(set) => set.connect(address, config),
-        }
+        self.0.connect(address, config)
     }
 
     pub(crate) fn listen(&self, address: &Address, config: ListenConfig) -> Result<Listener> {
-        match &self.0 {
-            Dispatching::One(dispatcher) => dispatcher.listen(address, config),
-            Dispatching::Set(set) => set.listen(address, config),
-        }
+        self.0.listen(address, config)
     }
 
     /// One of the dispatchers, at random.
@@ -87,10 +75,7 @@ impl Place {
     }
 
     pub(crate) fn all(&self) -> &[Dispatcher] {
-        match &self.0 {
-            Dispatching::One(dispatcher) => std::slice::from_ref(dispatcher),
-            Dispatching::Set(set) => set.all(),
-        }
+        self.0.all()
     }
 
     /// The dispatcher for work that belongs to no connection, such as timers and accepting.
@@ -201,7 +186,7 @@ impl IntoAddress for SocketAddr {
 
 impl From<Dispatcher> for Place {
     fn from(dispatcher: Dispatcher) -> Self {
-        Self(Dispatching::One(dispatcher))
+        Self(Dispatchers::of_one(dispatcher))
     }
 }
 
@@ -213,6 +198,6 @@ impl From<&Dispatcher> for Place {
 
 impl From<Dispatchers> for Place {
     fn from(set: Dispatchers) -> Self {
-        Self(Dispatching::Set(set))
+        Self(set)
     }
 }

@@ -2,7 +2,6 @@
 //!
 //! Generated code implements [`Service`]. Gateways and proxies implement it by hand.
 
-use std::collections::hash_map::Entry;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -184,9 +183,10 @@ pub enum RegisterError {
 #[doc(hidden)]
 #[derive(Clone, Default)]
 pub struct Registry {
-    /// By full and by bare name. An ambiguous bare name has `None`.
-    /// No peer chooses the keys, so a fast hash is safe.
-    services: FxHashMap<&'static str, Option<Arc<dyn Service>>>,
+    /// By their full names. No peer chooses the keys, so a fast hash is safe.
+    services: FxHashMap<&'static str, Arc<dyn Service>>,
+    /// By their bare names. An ambiguous one has `None`.
+    bare: FxHashMap<&'static str, Option<Arc<dyn Service>>>,
     fallback: Option<Arc<dyn Service>>,
 }
 
@@ -203,24 +203,11 @@ impl Registry {
     /// If another service has the same full name.
     pub fn add(&mut self, service: Arc<dyn Service>) -> Result<(), RegisterError> {
         let descriptor = service.descriptor();
-        let (full, bare) = (descriptor.name, descriptor.bare_name());
-        let taken = |entry: &Option<Arc<dyn Service>>| entry.as_ref().is_some_and(|s| s.descriptor().name == full);
-        if self.services.get(full).is_some_and(taken) {
-            return Err(RegisterError::Duplicate(full));
+        if self.services.contains_key(descriptor.name) {
+            return Err(RegisterError::Duplicate(descriptor.name));
         }
-        // A service without a package owns its bare name, which is also its full name.
-        self.services.insert(full, Some(Arc::clone(&service)));
-        if bare != full {
-            match self.services.entry(bare) {
-                Entry::Vacant(free) => drop(free.insert(Some(service))),
-                Entry::Occupied(mut other) => {
-                    let owned = other.get().as_ref().is_some_and(|s| s.descriptor().name == bare);
-                    if !owned {
-                        other.insert(None);
-                    }
-                }
-            }
-        }
+        self.bare.entry(descriptor.bare_name()).and_modify(|other| *other = None).or_insert(Some(service.clone()));
+        self.services.insert(descriptor.name, service);
         Ok(())
     }
 
@@ -239,9 +226,7 @@ impl Registry {
 
     /// The services that were added, without the fallback.
     pub(crate) fn services(&self) -> impl Iterator<Item = &Arc<dyn Service>> {
-        self.services
-            .iter()
-            .filter_map(|(name, service)| service.as_ref().filter(|found| found.descriptor().name == *name))
+        self.services.values()
     }
 
     /// Finds a method.
@@ -250,14 +235,14 @@ impl Registry {
     ///
     /// [`Code::ENOSERVICE`] or [`Code::ENOMETHOD`].
     pub fn resolve(&self, service: &str, method: &str) -> Result<(&Arc<dyn Service>, MethodId), Status> {
-        let found =
-            self.services.get(service).and_then(Option::as_ref).or(self.fallback.as_ref()).ok_or_else(|| {
-                let text = match self.services.get(service) {
-                    Some(_) => format!("several services are called {service}: use the full name"),
-                    None => format!("service {service} not found"),
-                };
-                Status::new(Code::ENOSERVICE, text)
-            })?;
+        // A service without a package owns its bare name, which is also its full name.
+        let found = self.services.get(service).or_else(|| self.bare.get(service)?.as_ref()).or(self.fallback.as_ref());
+        let found = found.ok_or_else(|| match self.bare.get(service) {
+            Some(_) => {
+                Status::new(Code::ENOSERVICE, format!("several services are called {service}: use the full name"))
+            }
+            None => Status::new(Code::ENOSERVICE, format!("service {service} not found")),
+        })?;
         match found.method(method) {
             Some(id) => Ok((found, id)),
             None => Err(Status::new(Code::ENOMETHOD, format!("method {service}/{method} not found"))),

@@ -14,7 +14,7 @@ mod received;
 
 pub(crate) use self::backpressure::Backpressure;
 pub(crate) use self::calls::Offered;
-pub(crate) use self::core::{Opener, OpeningEnd, Owner, StreamCore, StreamEnd, Streams};
+pub(crate) use self::core::{OpeningEnd, Owner, StreamCore, StreamEnd, Streams};
 pub(crate) use self::flow::UnsentBytes;
 pub use self::framer::PrpcFramer;
 pub(crate) use self::host::{Accepted, Opening, StreamHost};

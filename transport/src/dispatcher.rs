@@ -241,6 +241,12 @@ impl Dispatchers {
         Ok(Self { all: all.into(), placement, turn: Arc::default() })
     }
 
+    /// A set that has only this dispatcher.
+    #[doc(hidden)]
+    pub fn of_one(dispatcher: Dispatcher) -> Self {
+        Self { all: [dispatcher].into(), placement: Placement::RoundRobin, turn: Arc::default() }
+    }
+
     /// Opens a connection on the dispatcher that the placement chooses.
     pub fn connect(&self, address: impl TryInto<Address, Error: Into<Error>>, config: ConnectionConfig) -> Connecting {
         self.all[self.placement.choose(&self.all, &[], &self.turn)].connect(address, config)

@@ -58,6 +58,7 @@ impl Metadata {
         Ok(())
     }
 
+    #[inline]
     fn entry(key: Bytes, value: Bytes) -> Result<(Bytes, Bytes), MetadataError> {
         let len = key.len() + value.len();
         if len > Self::MAX_ENTRY { Err(MetadataError { len }) } else { Ok((key, value)) }

@@ -10,7 +10,7 @@ use ucrpc_transport::{Address, ConnectionConfig, Error, ErrorKind, Tls};
 
 use super::balance::{DiscoveryTask, EndpointSet, Policy, Source, Subchannels, WaitQueue, needs_tls, source};
 use super::channel::{Channel, ConnectionType};
-use super::inner::{ChannelInner, Counters, Settings};
+use super::inner::{ChannelInner, Settings};
 use super::interceptor::ClientInterceptor;
 use super::retry::{Backoff, Budget, BudgetConfig, RetryPolicy};
 use crate::Deadline;
@@ -313,8 +313,7 @@ impl ChannelBuilder {
             endpoints,
             unsent: Default::default(),
             budget: Budget::new(self.budget),
-            counters: Counters::default(),
-            strays: Arc::default(),
+            counters: Arc::default(),
         });
         if let Some(endpoints) = &inner.endpoints {
             DiscoveryTask::start(&inner, endpoints, source, self.policy, each);

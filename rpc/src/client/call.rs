@@ -193,6 +193,7 @@ impl<C, Req, Resp> Call<C, Req, Resp> {
     }
 
     /// Serializes the message and settles the deadline.
+    #[inline(always)]
     pub(crate) fn into_raw(self) -> Result<(C, RawCall), Status>
     where
         Req: Message,
@@ -201,23 +202,25 @@ impl<C, Req, Resp> Call<C, Req, Resp> {
     }
 
     /// As [`Self::into_raw`]. `encode` makes the message, with room for so many bytes of names.
+    #[inline(always)]
     pub(crate) fn serialize(self, encode: impl FnOnce(&Req, usize) -> MessageBuf) -> Result<(C, Req, RawCall), Status> {
-        let Self { caller, method, request, options, timeout, refused, .. } = self;
-        let options = complete(options, timeout, refused)?;
-        let message = encode(&request, method.len() + options.metadata.bytes());
+        // Taken apart first, so that the compiler need not build the whole.
+        let Self { caller, method, request, mut options, timeout, refused, .. } = self;
+        if let Some(error) = refused {
+            return Err(Status::new(Code::EREQUEST, error.to_string()));
+        }
+        let mut names = method.len();
+        if timeout.is_some() || !options.is_bare() || Inherited::exists() {
+            complete(&mut options, timeout);
+            names += options.metadata.bytes();
+        }
+        let message = encode(&request, names);
         Ok((caller, request, RawCall { method, message, options }))
     }
 }
 
 /// Adds to a call's options what follows from its timeout, and what it inherits.
-fn complete(
-    mut options: CallOptions,
-    timeout: Option<Duration>,
-    refused: Option<MetadataError>,
-) -> Result<CallOptions, Status> {
-    if let Some(error) = refused {
-        return Err(Status::new(Code::EREQUEST, error.to_string()));
-    }
+fn complete(options: &mut CallOptions, timeout: Option<Duration>) {
     let inherited = Inherited::current();
     if let Some(timeout) = timeout {
         let now = Instant::now();
@@ -230,7 +233,6 @@ fn complete(
         options.log_id = Some(log_id);
     }
     options.settle_trace(inherited.trace);
-    Ok(options)
 }
 
 impl<C: RawCaller, Req: Message, Resp: Message + Default> IntoFuture for Call<C, Req, Resp> {
@@ -239,19 +241,7 @@ impl<C: RawCaller, Req: Message, Resp: Message + Default> IntoFuture for Call<C,
 
     #[inline(always)]
     fn into_future(self) -> Self::IntoFuture {
-        // Taken apart first, so that the compiler need not build the whole.
-        let Self { caller, method, request, mut options, timeout, refused, response } = self;
-        let mut names = method.len();
-        if timeout.is_some() || refused.is_some() || !options.is_bare() || Inherited::exists() {
-            options = match complete(options, timeout, refused) {
-                Ok(options) => options,
-                Err(status) => return CallFuture { state: Err(status), response },
-            };
-            names += options.metadata.bytes();
-        }
-        let message = MessageBuf::encode(&request, names);
-        drop(request);
-        CallFuture { state: Ok(caller.into_call(RawCall { method, message, options })), response }
+        CallFuture { state: self.into_raw().map(|(caller, call)| caller.into_call(call)), response: PhantomData }
     }
 }
 

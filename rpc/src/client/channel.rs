@@ -1,14 +1,14 @@
 //! The handle through which a program calls its servers.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use ucrpc_transport::ConnectionInfo;
 
 use super::call::{RawCall, RawCaller};
 use super::channel_call::ChannelCall;
-use super::inner::{ChannelInner, ChannelStats};
+use super::inner::ChannelInner;
+use super::stats::ChannelStats;
 use crate::{Deadline, Status};
 
 /// How a channel uses connections.
@@ -61,13 +61,8 @@ impl Channel {
 
     /// The channel's counters.
     pub fn stats(&self) -> ChannelStats {
-        let inner = &self.inner;
-        ChannelStats {
-            in_flight: inner.conns().iter().map(|conn| conn.calls().waiting() as u64).sum(),
-            stray_responses: inner.strays.responses.load(Ordering::Relaxed),
-            stray_frames: inner.strays.frames.load(Ordering::Relaxed),
-            ..inner.counters.snapshot()
-        }
+        let in_flight = self.inner.conns().iter().map(|conn| conn.calls().waiting() as u64).sum();
+        ChannelStats { in_flight, ..self.inner.counters.snapshot() }
     }
 
     /// Describes each open connection: its transport, and why it does not use UCX.

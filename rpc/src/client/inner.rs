@@ -9,10 +9,11 @@ use bytes::Bytes;
 use ucrpc_transport::{Connection, ConnectionConfig, lock::Mutex};
 
 use super::balance::{EndpointSet, Subchannel, Subchannels};
-use super::connection::{Conn, Strays};
+use super::connection::Conn;
 use super::interceptor::Interceptors;
 use super::receive_buffers::ReceiveBuffers;
 use super::retry::{Backoff, Budget, RetryPolicy};
+use super::stats::Counters;
 use super::unsent::Unsent;
 use crate::call::{CallOptions, Deadline, Inherited};
 use crate::place::Place;
@@ -20,39 +21,6 @@ use crate::streaming::StreamConfig;
 use crate::streams::Streams;
 use crate::testing::{PausedClock, PausedTimer};
 use crate::wire::Limits;
-
-ucrpc_transport::counters! {
-    /// Counters of a channel.
-    ChannelStats, Counters of std::sync::atomic::AtomicU64 {
-        /// Calls started.
-        calls,
-        /// Calls that failed.
-        failed,
-        /// Attempts after a failed one.
-        retries,
-        /// Second attempts while the first was slow.
-        hedges,
-        /// Retries and hedges that the budget did not allow.
-        budget_refused,
-        /// Connections opened.
-        connects,
-        /// Connections that could not be opened.
-        failed_connects,
-        /// Lists of servers that were put in force.
-        lists,
-        /// Looks for servers that failed, or gave a list that was refused.
-        lists_refused,
-        /// Times that the table of open servers was made anew.
-        tables,
-    } and {
-        /// Attempts that wait for their answer.
-        in_flight,
-        /// Responses to calls that had ended or never existed.
-        stray_responses,
-        /// Other invalid frames.
-        stray_frames,
-    }
-}
 
 pub(super) struct ChannelInner {
     pub(super) settings: Settings,
@@ -64,8 +32,7 @@ pub(super) struct ChannelInner {
     /// The timeout as it goes on the wire, unless it is zero or endless.
     pub(super) timeout_ms: Option<i32>,
     pub(super) budget: Budget,
-    pub(super) counters: Counters,
-    pub(super) strays: Arc<Strays>,
+    pub(super) counters: Arc<Counters>,
 }
 
 /// What the builder has set.
@@ -115,7 +82,7 @@ impl ChannelInner {
         buffers: Arc<ReceiveBuffers>,
     ) -> Arc<Conn> {
         let streams = Streams::new(connection.sender(), self.limits, self.max_streams);
-        Conn::new(on, connection, streams, self.max_message, buffers, self.strays.clone())
+        Conn::new(on, connection, streams, self.max_message, buffers, self.counters.clone())
     }
 
     /// The configuration of a new connection, and the buffers for the attachments that arrive on it.

@@ -68,10 +68,7 @@ impl Portable for Reader {
     }
 
     fn poll(&mut self, frames: &mut Frames, cx: &mut Context<'_>) -> Poll<()> {
-        if self.conn.reader.get().is_none() {
-            self.conn.reader.get_or_init(|| cx.waker().clone());
-            self.conn.streams.when_empty(cx.waker());
-        }
+        self.conn.streams.set_task(cx.waker());
         if frames.left() > 0 {
             self.read(frames, cx);
         }
@@ -187,7 +184,7 @@ impl Conn {
         let (id, len) = (meta.correlation_id, layout.frame_len());
         self.note(meta);
         if meta.request.is_some() {
-            self.strays.frames.fetch_add(1, Ordering::Relaxed);
+            self.counters.stray_frames.fetch_add(1, Ordering::Relaxed);
             return;
         }
         if meta.response.is_none() && meta.signal != Signal::None {
@@ -242,7 +239,7 @@ impl Conn {
             }
             _ => Status::new(Code::ERESPONSE, "the stream's first frame is not a response"),
         };
-        self.strays.frames.fetch_add(1, Ordering::Relaxed);
+        self.counters.stray_frames.fetch_add(1, Ordering::Relaxed);
         if let Some(settings) = &meta.stream_settings {
             // So that the reset reaches the server.
             stream.connect(Some(settings));

@@ -35,9 +35,9 @@ where
     type IntoFuture = StreamingCall<Streaming<T>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let opening = Opening::start(self, false, MessageBuf::encode).map(|(_, opening)| opening);
+        let opening = open(self, false, MessageBuf::encode).map(|(_, opening)| opening);
         Box::pin(async move {
-            let (response, replies, _) = opening?.wait().await?;
+            let (response, replies, _) = opening?.await?;
             // There are no requests, so dropping the replies is a regular end.
             replies.reader.stream().lock().finished = true;
             Ok(replies.decode(response))
@@ -55,10 +55,10 @@ where
     type IntoFuture = StreamingCall<Response<Resp>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let opening = Opening::start(self, true, |_, names| MessageBuf::encode(&Req::default(), names));
+        let opening = open(self, true, |_, names| MessageBuf::encode(&Req::default(), names));
         Box::pin(async move {
             let (requests, opening) = opening?;
-            let (first, mut replies, writer) = opening.wait().await?;
+            let (first, mut replies, writer) = opening.await?;
             let stream = writer.stream().clone();
             let mut sending = pin!(send_requests(writer, requests));
             let (mut sent, opened) = (None, Instant::now());
@@ -107,10 +107,10 @@ where
     type IntoFuture = StreamingCall<Streaming<T>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let opening = Opening::start(self, false, |_, names| MessageBuf::encode(&Req::default(), names));
+        let opening = open(self, false, |_, names| MessageBuf::encode(&Req::default(), names));
         Box::pin(async move {
             let (requests, opening) = opening?;
-            let (response, replies, writer) = opening.wait().await?;
+            let (response, replies, writer) = opening.await?;
             let dispatcher = writer.stream().dispatcher().clone();
             let sending = async move { drop(send_requests(writer, requests).await) };
             // The producer may use tokio if the caller does.
@@ -123,47 +123,37 @@ where
     }
 }
 
-/// A call whose stream is being opened.
-struct Opening {
-    call: OpenStream,
-    /// The caller's own, which covers the whole stream. The channel's timeout covers only the opening.
-    deadline: Option<Instant>,
-    /// The same on the paused clock of a test.
-    paused: PausedTimer,
-}
+/// The response that has opened a stream, and the stream's halves.
+type Opened = (RawResponse, Replies, StreamWriter);
 
-impl Opening {
-    /// Starts a call, and returns its request.
-    fn start<Req, Resp>(
-        call: Call<Channel, Req, Resp>,
-        is_upload: bool,
-        encode: impl FnOnce(&Req, usize) -> MessageBuf,
-    ) -> Result<(Req, Self), Status> {
-        let (channel, request, call) = call.serialize(encode)?;
-        let deadline = call.options.deadline.instant();
-        let started = call.options.started.unwrap_or_else(Instant::now);
-        let paused = channel.inner.paused_deadline(call.options.deadline, started).unwrap_or_default();
-        let opens = Opens { config: channel.inner.streaming, is_upload };
-        Ok((request, Self { call: OpenStream::start(channel, call, opens), deadline, paused }))
-    }
-
-    async fn wait(self) -> Result<(RawResponse, Replies, StreamWriter), Status> {
-        let (response, stream) = self.call.await?;
+/// Starts a call. Returns its request, and a future that is ready when its stream is open.
+fn open<Req, Resp>(
+    call: Call<Channel, Req, Resp>,
+    is_upload: bool,
+    encode: fn(&Req, usize) -> MessageBuf,
+) -> Result<(Req, StreamingCall<Opened>), Status> {
+    let (channel, request, call) = call.serialize(encode)?;
+    let deadline = call.options.deadline;
+    let paused =
+        channel.inner.paused_deadline(deadline, call.options.started.unwrap_or_else(Instant::now)).unwrap_or_default();
+    let opens = Opens { config: channel.inner.streaming, is_upload };
+    let call = OpenStream::start(channel, call, opens);
+    let opening = async move {
+        let (response, stream) = call.await?;
         let (reader, writer) = stream.split();
-        Ok((
-            response,
-            Replies { reader, deadline: self.deadline, alarm: Alarm::default(), paused: self.paused },
-            writer,
-        ))
-    }
+        Ok((response, Replies { reader, deadline: deadline.instant(), alarm: Alarm::default(), paused }, writer))
+    };
+    Ok((request, Box::pin(opening)))
 }
 
 /// What the server sends. Dropping it cancels the call.
 struct Replies {
     reader: StreamReader,
-    /// `None` also after the stream has turned out to have ended in time.
+    /// The caller's own, which covers the whole stream. The channel's timeout covers only the opening. `None` also after the stream
+    /// has turned out to have ended in time.
     deadline: Option<Instant>,
     alarm: Alarm,
+    /// The same on the paused clock of a test.
     paused: PausedTimer,
 }
 

@@ -82,15 +82,8 @@ pub(super) struct Entered {
     pub(super) waiting: usize,
     /// Frames wait for room in the transport, and the request must not overtake them.
     pub(super) has_line: bool,
-}
-
-/// Why an attempt can't enter.
-#[derive(Debug)]
-pub(super) enum Refused {
-    /// The connection is ending.
-    Ended,
-    /// There are [`MAX_CALLS`] attempts.
-    Full(Status),
+    /// The reader has to set its timer to an earlier time.
+    pub(super) rearm: bool,
 }
 
 /// How far the request of an attempt had come.
@@ -122,11 +115,11 @@ fn register(waker: &mut Option<Waker>, cx: &Context<'_>) {
 }
 
 impl CallTable {
-    /// Enters an attempt. Also returns whether the reader has to set its timer to an earlier time.
+    /// Enters an attempt, unless the table has ended. Fails if there are [`MAX_CALLS`] attempts.
     #[inline(always)]
-    pub(super) fn enter(&mut self, wake_at: Option<Instant>) -> Result<(Entered, bool), Refused> {
+    pub(super) fn enter(&mut self, wake_at: Option<Instant>) -> Result<Option<Entered>, Status> {
         if self.ended {
-            return Err(Refused::Ended);
+            return Ok(None);
         }
         let place = match self.free.pop() {
             Some(place) => place as usize,
@@ -139,16 +132,15 @@ impl CallTable {
         let slot = &mut self.slots[place];
         (slot.id, slot.wake_at) = (id, wake_at);
         self.waiting += 1;
-        Ok((Entered { id, waiting: self.waiting, has_line: self.has_line() }, self.arm(place, wake_at)))
+        Ok(Some(Entered { id, waiting: self.waiting, has_line: self.has_line(), rearm: self.arm(place, wake_at) }))
     }
 
     #[cold]
-    fn add_slot(&mut self) -> Result<usize, Refused> {
+    fn add_slot(&mut self) -> Result<usize, Status> {
         if self.slots.len() >= MAX_CALLS {
-            return Err(Refused::Full(Status::new(
-                Code::EOVERCROWDED,
-                format!("more than {MAX_CALLS} calls on a connection: open more with `ChannelBuilder::connections`"),
-            )));
+            let text =
+                format!("more than {MAX_CALLS} calls on a connection: open more with `ChannelBuilder::connections`");
+            return Err(Status::new(Code::EOVERCROWDED, text));
         }
         self.slots.push(Slot::default());
         Ok(self.slots.len() - 1)
@@ -340,9 +332,9 @@ mod tests {
     #[test]
     fn a_table_that_ends_while_idle_takes_no_more_attempts() {
         let mut table = CallTable::default();
-        let (Entered { id, .. }, _) = table.enter(None).expect("a place");
+        let Entered { id, .. } = table.enter(None).unwrap().expect("a place");
         assert!(!table.end_if_idle(), "an attempt waits");
         assert!(table.leave(id) && table.end_if_idle());
-        assert!(matches!(table.enter(None), Err(Refused::Ended)));
+        assert!(matches!(table.enter(None), Ok(None)));
     }
 }

@@ -112,6 +112,12 @@ pub(crate) struct History {
     samples: Mutex<VecDeque<Arc<Sample>>>,
 }
 
+impl Default for History {
+    fn default() -> Self {
+        Self::new(&[])
+    }
+}
+
 impl History {
     /// Begins now. From here on, the `measured` dispatchers measure their load.
     pub(super) fn new(measured: &[Dispatcher]) -> Self {

@@ -70,28 +70,23 @@ pub enum ServeError {
 impl Server {
     /// A server without services or addresses.
     pub fn builder() -> ServerBuilder {
-        ServerBuilder::new()
-    }
-}
-
-impl ServerBuilder {
-    fn new() -> Self {
-        let (inner, listen) = (ServerInner::new(), ListenConfig::default());
-        Self {
-            inner,
+        ServerBuilder {
+            inner: ServerInner::new(),
             failed: None,
             addresses: Vec::new(),
             descriptors: Vec::new(),
             place: None,
             runtime: None,
-            listen,
+            listen: ListenConfig::default(),
             protocols: Vec::new(),
             framers: Vec::new(),
             grace: GRACE,
             measure_latency: false,
         }
     }
+}
 
+impl ServerBuilder {
     /// Adds a service.
     pub fn service(self, service: impl Service) -> Self {
         self.shared_service(Arc::new(service))
@@ -412,7 +407,7 @@ impl ServerBuilder {
             listeners.iter().for_each(|listener| listener.set_background(background));
         }
         crate::nested::prepare();
-        watchdog::include(&place, self.descriptors);
+        watchdog::include(self.descriptors);
         let server = Server::accept_on(listeners, &self.protocols, inner, place);
         if let Some(background) = background {
             let (monitor, on) = (server.own_monitor(), background.clone());

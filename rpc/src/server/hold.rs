@@ -26,8 +26,11 @@ impl Hold {
     /// Ends a poll of a handler, and returns [`Self::elapsed`].
     #[inline]
     pub(super) fn end(self, server: &ServerInner, called: Called) -> Duration {
-        let now = coarse_now();
-        if now == self.0 { Duration::ZERO } else { self.ticked(now, server, called) }
+        let held = self.elapsed();
+        if !held.is_zero() {
+            ticked(held, server, called);
+        }
+        held
     }
 
     /// The time so far, in whole ticks. Over many polls, their sum is right even if each is much shorter than a tick.
@@ -35,17 +38,6 @@ impl Hold {
     pub(super) fn elapsed(self) -> Duration {
         let now = coarse_now();
         if now == self.0 { Duration::ZERO } else { Duration::try_from(now - self.0).unwrap_or_default() }
-    }
-
-    #[cold]
-    fn ticked(self, now: Timespec, server: &ServerInner, called: Called) -> Duration {
-        let held = Duration::try_from(now - self.0).unwrap_or_default();
-        overload::note_slow_poll(held);
-        ucrpc_transport::took_long();
-        if held > HOLD {
-            report(server, called, held);
-        }
-        held
     }
 }
 
@@ -57,7 +49,12 @@ fn coarse_now() -> Timespec {
 }
 
 #[cold]
-fn report(server: &ServerInner, called: Called, held: Duration) {
+fn ticked(held: Duration, server: &ServerInner, called: Called) {
+    overload::note_slow_poll(held);
+    ucrpc_transport::took_long();
+    if held <= HOLD {
+        return;
+    }
     count(&server.counters.slow);
     let without_cpu = waited_for_cpu();
     if let Some(left_out) = server.slow_handlers.due(called) {

@@ -51,6 +51,7 @@ pub(super) fn subtract(errors: &mut ErrorCounts, earlier: &ErrorCounts) {
     });
 }
 
+#[derive(Default)]
 struct Calls {
     service: &'static str,
     method: &'static str,
@@ -61,10 +62,6 @@ struct Calls {
 }
 
 impl Calls {
-    fn new(service: &'static str, method: &'static str) -> Self {
-        Self { service, method, succeeded: Recorder::default(), failed: Recorder::default(), errors: Errors::default() }
-    }
-
     fn snapshot(&self) -> MethodLatency {
         // Errors first, so that they are never more than the calls.
         let (errors, mut durations) = (self.errors.snapshot(), self.succeeded.snapshot());
@@ -86,12 +83,17 @@ pub(crate) struct Latencies {
 
 impl Latencies {
     pub(super) fn new(registry: &Registry) -> Self {
+        let new = |service, method| Calls { service, method, ..Calls::default() };
         let methods = registry.services().map(|service| service.descriptor()).flat_map(|service| {
             let ids = service.methods.iter().zip(0..);
-            ids.map(|(method, id)| ((service.name, MethodId(id)), Calls::new(service.name, method.name)))
+            ids.map(move |(method, id)| ((service.name, MethodId(id)), new(service.name, method.name)))
         });
-        let other = Calls::new("_OTHER", "_OTHER");
-        Self { methods: methods.collect(), other, waits: Recorder::default(), refused: Errors::default() }
+        Self {
+            methods: methods.collect(),
+            other: new("_OTHER", "_OTHER"),
+            waits: Recorder::default(),
+            refused: Errors::default(),
+        }
     }
 
     /// Records how long a call has waited for its dispatcher, and returns the time. It may have been `read` many turns ago.

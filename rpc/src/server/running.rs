@@ -120,26 +120,14 @@ impl Running {
     }
 }
 
-/// Why a call is cancelled.
-#[derive(Clone, Copy)]
-pub(super) enum Cancel<'a> {
-    ByCaller,
-    /// The server's grace period is over.
-    Shutdown,
-    /// The connection has ended with this status.
-    Disconnected(&'a Status),
+/// Why a call ends whose caller has cancelled it.
+pub(super) fn given_up() -> Status {
+    Status::cancelled("the caller gave up")
 }
 
-impl Cancel<'_> {
-    pub(super) fn status(self) -> Status {
-        match self {
-            Self::ByCaller => Status::cancelled("the caller gave up"),
-            Self::Shutdown => {
-                Status::new(Code::ELOGOFF, "the server stopped before the call ended").after_handler(true)
-            }
-            Self::Disconnected(status) => status.clone(),
-        }
-    }
+/// Why a call ends when the server's grace period is over.
+pub(super) fn shut_down() -> Status {
+    Status::new(Code::ELOGOFF, "the server stopped before the call ended").after_handler(true)
 }
 
 /// Holds one call at a time until it ends, expires or is cancelled. Dropping the slot cancels its call.
@@ -194,10 +182,10 @@ impl CallSlot {
     }
 
     /// Drops the handler, if there is one.
-    pub(super) fn cancel(&mut self, why: Cancel<'_>) {
+    pub(super) fn cancel(&mut self, why: &Status) {
         if let Some(call) = &self.call {
             count(&call.server.counters.cancelled);
-            self.abort(&why.status());
+            self.abort(why);
         }
     }
 
@@ -218,6 +206,6 @@ impl Drop for CallSlot {
     fn drop(&mut self) {
         let Some(call) = &self.call else { return };
         let is_stopped = call.server.life.phase() == ServerPhase::Stopped;
-        self.cancel(if is_stopped { Cancel::Shutdown } else { Cancel::ByCaller });
+        self.cancel(&if is_stopped { shut_down() } else { given_up() });
     }
 }

@@ -31,6 +31,7 @@ pub(super) type Authenticator = dyn Fn(Bytes, Peer) -> Verdict + Send + Sync;
 pub(super) type Naming = dyn Fn(&Identity) -> Option<String> + Send + Sync;
 
 /// The state that all connections of a server share.
+#[derive(Default)]
 pub(crate) struct ServerInner {
     pub(crate) registry: Registry,
     pub(crate) limits: Limits,
@@ -61,28 +62,7 @@ pub(crate) struct ServerInner {
 impl ServerInner {
     /// No services, and the default limits.
     pub(super) fn new() -> Self {
-        Self {
-            registry: Registry::new(),
-            limits: Limits::DEFAULT,
-            max_message: MAX_MESSAGE_SIZE,
-            max_streams: 1024,
-            streaming: StreamConfig::default(),
-            admission: Admission::default(),
-            on_demand: HashSet::new(),
-            handlers: Handlers::default(),
-            interceptors: Vec::new(),
-            authenticator: None,
-            tls: None,
-            naming: None,
-            info_spans: false,
-            history: History::new(&[]),
-            counters: Counters::default(),
-            latencies: None,
-            ready: AtomicBool::new(true),
-            slow_handlers: Notices::default(),
-            failed_handlers: Notices::default(),
-            life: Arc::default(),
-        }
+        Self { max_message: MAX_MESSAGE_SIZE, max_streams: 1024, ready: AtomicBool::new(true), ..Self::default() }
     }
 
     /// Counts a call that gets no handler.

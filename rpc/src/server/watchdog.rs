@@ -1,18 +1,17 @@
-//! Names a handler in the log while it holds its dispatcher. One thread of the process looks at all dispatchers that serve.
+//! Names a handler in the log while it holds its dispatcher. One thread of the process looks at all threads that poll handlers.
 //!
 //! Each poll of a handler stores its method in a word of its thread, and clears the word afterwards. The watchdog sets a bit in
 //! that word. Any later store clears the bit, so the poll has not ended if the next look finds it.
 
-use std::cell::{Cell, OnceCell};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use ucrpc_transport::lock::Mutex;
+use ucrpc_transport::{Dispatcher, lock::Mutex};
 
 use super::called::Called;
-use crate::place::{Place, Shared, of_this_process};
+use crate::place::{Shared, of_this_process};
 use crate::service::{MethodId, ServiceDescriptor};
 
 /// The time between two looks.
@@ -32,24 +31,7 @@ const ADDRESS_BITS: u32 = 48;
 #[repr(align(128))]
 struct Word(AtomicU64);
 
-/// The words of threads that have ended.
-static FREE: Mutex<Vec<&'static Word>> = Mutex::new(Vec::new());
-
-/// Gives its word back when the thread ends.
-struct Lease(&'static Word);
-
-impl Drop for Lease {
-    fn drop(&mut self) {
-        WORD.set(None);
-        FREE.lock().push(self.0);
-    }
-}
-
-thread_local! {
-    /// Without a destructor, each use saves a check.
-    static WORD: Cell<Option<&'static Word>> = const { Cell::new(None) };
-    static LEASE: OnceCell<Lease> = const { OnceCell::new() };
-}
+thread_local!(static WORD: Arc<Word> = enroll());
 
 fn address(service: &'static ServiceDescriptor) -> u64 {
     std::ptr::from_ref(service).addr() as u64
@@ -58,13 +40,10 @@ fn address(service: &'static ServiceDescriptor) -> u64 {
 /// Runs a poll of a handler, which must not unwind.
 #[inline(always)]
 pub(super) fn watch<R>(called: Called, poll: impl FnOnce() -> R) -> R {
-    if let Some(word) = WORD.get() {
-        word.0.store(address(called.service) | u64::from(called.method.0) << ADDRESS_BITS, Relaxed);
-    }
+    let store = |value| _ = WORD.try_with(|word| word.0.store(value, Relaxed));
+    store(address(called.service) | u64::from(called.method.0) << ADDRESS_BITS);
     let result = poll();
-    if let Some(word) = WORD.get() {
-        word.0.store(0, Relaxed);
-    }
+    store(0);
     result
 }
 
@@ -75,36 +54,36 @@ struct Watchdog {
     threads: Vec<Watched>,
 }
 
-/// Watches the handlers of these services on these dispatchers. The first use starts the watchdog's thread.
-pub(super) fn include(place: &Place, services: Vec<&'static ServiceDescriptor>) {
+/// Lets the log name the handlers of these services.
+pub(super) fn include(services: Vec<&'static ServiceDescriptor>) {
+    with_watchdog(|watchdog| watchdog.services.extend(services.into_iter().map(|service| (address(service), service))));
+}
+
+/// Makes the word of this thread.
+fn enroll() -> Arc<Word> {
+    let (word, dispatcher) = (Arc::<Word>::default(), Dispatcher::current().map(|own| own.name().to_owned()));
+    with_watchdog(|watchdog| watchdog.threads.push(Watched { word: word.clone(), dispatcher, periods: 0 }));
+    word
+}
+
+/// The first use starts the watchdog's thread.
+fn with_watchdog(act: impl FnOnce(&mut Watchdog)) {
     static WATCHDOG: Shared<Arc<Mutex<Watchdog>>> = Shared::new(None);
     let started = of_this_process(&WATCHDOG, || {
         let watchdog = Arc::<Mutex<Watchdog>>::default();
         let own = watchdog.clone();
         std::thread::Builder::new().name("ucrpc-watchdog".to_owned()).spawn(move || run(&own)).map(|_| watchdog)
     });
-    let watchdog = match started {
-        Ok(watchdog) => watchdog,
-        Err(error) => return log!(warn, %error, "no thread for the watchdog: stuck handlers will not be logged"),
-    };
-    watchdog.lock().services.extend(services.into_iter().map(|service| (address(service), service)));
-    for dispatcher in place.all() {
-        let (watchdog, name) = (watchdog.clone(), dispatcher.name().to_owned());
-        dispatcher.spawn_task(move || {
-            let lease = || Lease(FREE.lock().pop().unwrap_or_else(|| Box::leak(Box::default())));
-            let word = LEASE.with(|own| own.get_or_init(lease).0);
-            WORD.set(Some(word));
-            let threads = &mut watchdog.lock().threads;
-            threads.retain(|thread| !std::ptr::eq(thread.word, word));
-            threads.push(Watched { word, dispatcher: name, periods: 0 });
-            std::future::ready(())
-        });
+    match started {
+        Ok(watchdog) => act(&mut watchdog.lock()),
+        Err(error) => log!(warn, %error, "no thread for the watchdog: stuck handlers will not be logged"),
     }
 }
 
 struct Watched {
-    word: &'static Word,
-    dispatcher: String,
+    word: Arc<Word>,
+    /// `None` for a worker of tokio.
+    dispatcher: Option<String>,
     /// For how many periods the current poll has run. Time in which the whole process was stopped does not count.
     periods: u32,
 }
@@ -130,6 +109,7 @@ fn run(watchdog: &Mutex<Watchdog>) {
     loop {
         std::thread::sleep(PERIOD);
         let Watchdog { services, threads } = &mut *watchdog.lock();
+        threads.retain(|thread| Arc::strong_count(&thread.word) > 1);
         for thread in threads {
             thread.look().into_iter().for_each(|word| report(thread, word, services));
         }

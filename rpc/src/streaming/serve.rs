@@ -15,13 +15,12 @@ use std::task::Poll;
 
 use futures_core::Stream;
 use prost::Message;
-use ucrpc_transport::lock::Mutex;
 
 use super::{ByteStream, Piped, StreamReader, StreamWriter, Streaming, Unsent};
 use crate::Status;
 use crate::call::{CallContext, ResponseParts};
 use crate::codec::decode_request_message;
-use crate::streams::{Opening, Owner};
+use crate::streams::Opening;
 use crate::wire::MessageBuf;
 
 /// The stream of a call whose method is declared with `stream`.
@@ -36,23 +35,7 @@ struct BrpcStream {
     /// `None` if the handler has it.
     reader: Option<StreamReader>,
     writer: StreamWriter,
-    response: Arc<FirstResponse>,
-}
-
-/// The response that opens the stream.
-struct FirstResponse {
-    /// `None` after it was sent.
-    opening: Mutex<Option<Opening>>,
-    /// An empty message with its required fields, without which brpc's clients would refuse it.
-    message: fn() -> MessageBuf,
-}
-
-impl FirstResponse {
-    /// Sends the response, unless it was sent before.
-    fn send(&self, stream: &Arc<Owner>, parts: impl FnOnce() -> ResponseParts) -> Result<(), Status> {
-        let opening = self.opening.lock().take();
-        opening.map_or(Ok(()), |opening| opening.respond(stream, (self.message)(), parts()))
-    }
+    response: Arc<Opening>,
 }
 
 impl ServedStream {
@@ -66,11 +49,9 @@ impl ServedStream {
         if let Some(piped) = context.carrier::<Option<Piped>>().and_then(Option::take) {
             return Ok(Self(Carrier::Piped(piped)));
         }
-        let (stream, opening) = context.accept_and_go_on()?;
+        let (stream, opening) = context.accept_and_go_on(|| MessageBuf::encode(&Out::default(), 0))?;
         let (reader, writer) = ByteStream::new(stream).split();
-        let message = || MessageBuf::encode(&Out::default(), 0);
-        let response = Arc::new(FirstResponse { opening: Mutex::new(Some(opening)), message });
-        Ok(Self(Carrier::Brpc(BrpcStream { reader: Some(reader), writer, response })))
+        Ok(Self(Carrier::Brpc(BrpcStream { reader: Some(reader), writer, response: Arc::new(opening) })))
     }
 
     /// The client's messages. The first call returns them, and the others none.
@@ -79,7 +60,9 @@ impl ServedStream {
             Carrier::Brpc(stream) => stream.reader.take().map(|mut reader| {
                 let mut response = Some(stream.response.clone());
                 Streaming::decode(decode_request_message, move |cx| {
-                    response.take().map_or(Ok(()), |response| response.send(&reader.owner, ResponseParts::default))?;
+                    response
+                        .take()
+                        .map_or(Ok(()), |response| response.respond(&reader.owner, ResponseParts::default))?;
                     Pin::new(&mut reader).poll_next(cx)
                 })
             }),
@@ -113,7 +96,7 @@ impl ServedStream {
     /// If the client has given up.
     pub fn reply(self, message: &impl Message) -> Result<MessageBuf, Status> {
         if let Carrier::Brpc(stream) = &self.0 {
-            stream.response.send(&stream.writer.owner, ResponseParts::default)?;
+            stream.response.respond(&stream.writer.owner, ResponseParts::default)?;
         }
         Ok(MessageBuf::encode(message, 0))
     }
@@ -130,7 +113,7 @@ impl ServedStream {
     ) -> Result<MessageBuf, Status> {
         match self.0 {
             Carrier::Brpc(mut stream) => {
-                stream.response.send(&stream.writer.owner, || std::mem::take(&mut context.response))?;
+                stream.response.respond(&stream.writer.owner, || std::mem::take(&mut context.response))?;
                 stream.writer.send_all(messages).await.map_err(Unsent::into_status)?;
                 stream.writer.stream().settled().await;
             }

@@ -56,15 +56,6 @@ pub(crate) struct StreamState {
     pub(crate) writer: Option<Waker>,
 }
 
-/// Who opens a stream.
-#[derive(Clone, Copy)]
-pub(crate) enum Opener<'a> {
-    /// This client, with the call that has this id.
-    Call(i64),
-    /// The peer, whose settings these are.
-    Peer(&'a StreamSettings),
-}
-
 /// What a frame says about the call that opens a stream.
 pub(crate) enum OpeningEnd {
     /// The whole `PRPC` frame of its response.
@@ -257,10 +248,8 @@ impl StreamCore {
         let is_kept = meta.kind == StreamFrameKind::Data || (meta.kind == StreamFrameKind::End && state.serves);
         if is_kept && !state.wire.is_opening() {
             let StreamState { received, wire, .. } = &mut *state;
-            received.join(self, wire.config(), || {
-                self.table.budget.get_or_init(|| Budget::of(&self.table.dispatcher)).clone()
-            });
-            data = received.count(data);
+            let budget = self.table.budget.get_or_init(|| Budget::of(&self.table.dispatcher));
+            data = received.count(self, wire.config(), budget, data);
         }
         let shortage = state.received.shortage();
         let end = self.handle_frame(state, meta, data);
@@ -307,11 +296,7 @@ impl StreamCore {
                 drop(state);
                 reader.into_iter().for_each(Waker::wake);
             }
-            StreamEvent::Writable => {
-                let writer = state.writer.take();
-                drop(state);
-                writer.into_iter().for_each(Waker::wake);
-            }
+            StreamEvent::Writable => wake(state),
             StreamEvent::End(last) if state.serves => {
                 state.requests_end.get_or_insert(StreamEnd::Said(last));
                 wake(state);
@@ -428,7 +413,8 @@ pub(crate) struct Streams {
     next_id: AtomicI64,
     pub(crate) limits: Limits,
     pub(crate) max: usize,
-    when_empty: OnceLock<Waker>,
+    /// Wakes the task that serves or reads the connection.
+    task: OnceLock<Waker>,
     /// The sum of the writers' [`UnsentBytes`].
     pub(super) unsent: AtomicUsize,
     /// That of the connection's dispatcher, from the first message on.
@@ -440,7 +426,7 @@ impl Streams {
     /// An empty table for at most `max` streams.
     pub(crate) fn new(sender: Sender, limits: Limits, max: usize) -> Arc<Self> {
         let (dispatcher, next_id) = (sender.dispatcher(), AtomicI64::new(1));
-        let (open, len, last_sender, when_empty, unsent, budget, reading) = Default::default();
+        let (open, len, last_sender, task, unsent, budget, reading) = Default::default();
         Arc::new(Self {
             sender,
             dispatcher,
@@ -450,7 +436,7 @@ impl Streams {
             next_id,
             limits,
             max,
-            when_empty,
+            task,
             unsent,
             budget,
             reading,
@@ -462,40 +448,41 @@ impl Streams {
         let (gone, left) = (open.remove(&id), open.len());
         self.len.store(left, Ordering::Release);
         drop((open, gone));
-        self.when_empty.get().filter(|_| left == 0).into_iter().for_each(Waker::wake_by_ref);
+        self.task.get().filter(|_| left == 0).into_iter().for_each(Waker::wake_by_ref);
     }
 
-    /// Wakes `waker` whenever the last stream ends. Only the first call has an effect.
-    pub(crate) fn when_empty(&self, waker: &Waker) {
-        self.when_empty.get_or_init(|| waker.clone());
+    /// Registers the connection's task, which is also woken whenever the last stream ends. Only the first call has an effect.
+    pub(crate) fn set_task(&self, waker: &Waker) {
+        self.task.get_or_init(|| waker.clone());
+    }
+
+    pub(crate) fn wake_task(&self) {
+        self.task.get().into_iter().for_each(Waker::wake_by_ref);
     }
 
     fn get(&self, id: i64) -> Option<Arc<StreamCore>> {
         self.open.lock().get(&id).cloned()
     }
 
-    /// Adds a stream.
+    /// Adds a stream. On a client, the `call` with this id opens it. On a server, the `peer` does, whose settings these are.
     pub(crate) fn open(
         self: &Arc<Self>,
         mut config: StreamConfig,
-        opener: Opener<'_>,
+        call: i64,
+        peer: Option<&StreamSettings>,
     ) -> Result<Arc<StreamCore>, Status> {
         let mut open = self.open.lock();
         if open.len() >= self.max {
-            let side = if matches!(opener, Opener::Call(_)) { "client" } else { "server" };
+            let side = if peer.is_none() { "client" } else { "server" };
             let text = format!("more than {} streams on a connection: raise the {side}'s max_streams", self.max);
             return Err(Status::new(Code::ELIMIT, text));
         }
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let outbox = Outbox::new(self.sender.clone());
         config.max_segment = config.max_segment.min(outbox.room(&self.limits));
-        let (wire, serves, call) = match opener {
-            Opener::Call(call) => (Stream::client(id, config), false, call),
-            Opener::Peer(peer) => (Stream::server(id, peer, config), true, 0),
-        };
         let state = StreamState {
-            wire,
-            serves,
+            wire: peer.map_or_else(|| Stream::client(id, config), |peer| Stream::server(id, peer, config)),
+            serves: peer.is_some(),
             gated: true,
             received: Received::default(),
             grants: Grants::default(),

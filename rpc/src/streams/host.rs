@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
+use ucrpc_transport::lock::Mutex;
+
 use super::calls::Offered;
-use super::core::{Opener, Owner, StreamCore, Streams};
+use super::core::{Owner, StreamCore, Streams};
 use crate::call::{CallContext, ResponseParts, encode_success};
 use crate::wire::stream::{INVALID_STREAM_ID, StreamConfig};
 use crate::wire::{MessageBuf, StreamSettings};
@@ -37,27 +39,25 @@ impl Drop for Accepted {
     }
 }
 
-/// An accepted stream of a call that goes on after its response. The call's end is then the stream's end.
+/// The response that opens the stream of a call that goes on after it. The call's end is then the stream's end.
 pub(crate) struct Opening {
-    accepted: Vec<Accepted>,
-    settings: Option<StreamSettings>,
+    /// The streams and their settings. `None` after the response was sent.
+    unsent: Mutex<Option<(Vec<Accepted>, Option<StreamSettings>)>>,
     offered: Arc<Offered>,
+    /// Makes an empty message with its required fields, without which brpc's clients would refuse it.
+    message: fn() -> MessageBuf,
 }
 
 impl Opening {
-    /// Sends the response that opens the stream.
-    pub(crate) fn respond(
-        self,
-        stream: &Arc<Owner>,
-        mut message: MessageBuf,
-        mut response: ResponseParts,
-    ) -> Result<(), Status> {
-        response.stream = self.settings;
+    /// Sends the response, unless it was sent before.
+    pub(crate) fn respond(&self, stream: &Arc<Owner>, parts: impl FnOnce() -> ResponseParts) -> Result<(), Status> {
+        let Some((accepted, settings)) = self.unsent.lock().take() else { return Ok(()) };
+        let (mut message, response) = ((self.message)(), ResponseParts { stream: settings, ..parts() });
         let Offered { client, correlation_id, signal, .. } = *self.offered;
         encode_success(&mut message, &response, correlation_id, signal, &stream.0.table.limits)?;
         stream.0.respond(client, message.head().into_segments(&response.attachment))?;
         let _ = self.offered.opened.set(stream.clone());
-        self.accepted.into_iter().for_each(Accepted::open);
+        accepted.into_iter().for_each(Accepted::open);
         Ok(())
     }
 }
@@ -76,20 +76,15 @@ impl CallContext {
         let none = || Status::new(Code::EREQUEST, "the call offers no stream, or it was accepted before");
         let offered = self.stream().cloned().ok_or_else(none)?;
         let host = self.carrier::<StreamHost>().filter(|host| host.accepted.is_empty()).ok_or_else(none)?;
-        let mut peer = StreamSettings { extra_stream_ids: Vec::new(), ..offered };
-        let first = Accepted(host.streams.open(config, Opener::Peer(&peer))?);
-        let mut settings = first.0.settings();
-        let mut accepted = vec![first];
-        for &id in &offered.extra_stream_ids {
-            if !all {
-                settings.extra_stream_ids.push(INVALID_STREAM_ID);
-                continue;
-            }
-            peer.stream_id = id;
-            let stream = Accepted(host.streams.open(config, Opener::Peer(&peer))?);
-            settings.extra_stream_ids.push(stream.0.id);
-            accepted.push(stream);
-        }
+        let peer = |&stream_id: &i64| StreamSettings { stream_id, extra_stream_ids: Vec::new(), ..offered };
+        let ids = std::iter::once(&offered.stream_id).chain(offered.extra_stream_ids.iter().filter(|_| all));
+        let accepted =
+            ids.map(|id| host.streams.open(config, 0, Some(&peer(id))).map(Accepted)).collect::<Result<Vec<_>, _>>()?;
+        let own = |at: usize| accepted.get(at).map_or(INVALID_STREAM_ID, |stream| stream.0.id);
+        let settings = StreamSettings {
+            extra_stream_ids: (1..=offered.extra_stream_ids.len()).map(own).collect(),
+            ..accepted[0].0.settings()
+        };
         let streams = accepted.iter().map(|stream| stream.0.clone()).collect();
         host.accepted = accepted;
         self.response.stream = Some(settings);
@@ -97,11 +92,17 @@ impl CallContext {
     }
 
     /// Accepts the first stream that the call offers, for a call that goes on after its response.
-    pub(crate) fn accept_and_go_on(&mut self) -> Result<(Arc<StreamCore>, Opening), Status> {
+    pub(crate) fn accept_and_go_on(
+        &mut self,
+        message: fn() -> MessageBuf,
+    ) -> Result<(Arc<StreamCore>, Opening), Status> {
         let none = || Status::new(Code::EREQUEST, "this method needs a stream, and the call offers none");
         let host = self.carrier::<StreamHost>().ok_or_else(none)?;
         let (config, offered) = (host.streaming, host.offered.clone());
         let stream = self.accept_offered(config, false)?.pop().ok_or_else(none)?;
-        Ok((stream, Opening { accepted: self.take_accepted(), settings: self.response.stream.take(), offered }))
+        Ok((
+            stream,
+            Opening { unsent: Some((self.take_accepted(), self.response.stream.take())).into(), offered, message },
+        ))
     }
 }

@@ -131,27 +131,22 @@ struct Share {
 }
 
 impl Received {
-    /// Makes the stream's messages count.
-    pub(super) fn join(
+    /// Counts the data of a frame of `stream` in its `budget`, and returns it.
+    pub(super) fn count(
         &mut self,
         stream: &Arc<impl Holder + 'static>,
         config: &StreamConfig,
-        budget: impl FnOnce() -> Arc<Budget>,
-    ) {
+        budget: &Arc<Budget>,
+        data: Bytes,
+    ) -> Bytes {
         self.share.get_or_insert_with(|| {
-            let budget = budget();
             if config.max_message > StreamConfig::default().max_message {
                 // Whoever allows such messages needs no second setting for one of them.
                 budget.limit.fetch_max(config.max_unconsumed, Ordering::Relaxed);
             }
             let key = budget.streams.lock().insert(Arc::downgrade(stream) as Weak<dyn Holder>);
-            Share { budget, key, reading: stream.reading().clone() }
+            Share { budget: budget.clone(), key, reading: stream.reading().clone() }
         });
-    }
-
-    /// Counts the data of a frame, and returns it.
-    pub(super) fn count(&mut self, data: Bytes) -> Bytes {
-        let Some(Share { budget, .. }) = &self.share else { return data };
         let cost = data.len() as u64 + FRAME_COST;
         budget.used.fetch_add(cost, Ordering::Relaxed);
         self.cost += cost;

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use ucrpc_transport::{RecvBuf, Waiting};
+use ucrpc_transport::{Frame, RecvBuf, Waiting};
 
+use crate::call::CallOptions;
 use crate::client::balance::{Outcome, Picked};
 use crate::client::connection::Conn;
 
@@ -50,15 +51,19 @@ impl Attempt {
 
     /// Takes back the caller's buffer, if no attachment arrived.
     #[inline]
-    pub(super) fn reclaim(&mut self) -> Option<RecvBuf> {
+    fn reclaim(&mut self) -> Option<RecvBuf> {
         if std::mem::take(&mut self.lands) { self.conn().receive_buffers.take(self.id) } else { None }
     }
 
-    /// Returns whether the request was never sent, and drops it then.
-    pub(super) fn was_unsent(&self) -> bool {
-        // Dropped after the lock is free, because a request may contain memory with a destructor of the application's.
-        let request = self.conn().calls().take_unsent(self.id);
-        request.is_some()
+    /// Leaves the caller's buffer to the next attempt.
+    pub(super) fn return_buffer(&mut self, to: &mut CallOptions) {
+        self.reclaim().into_iter().for_each(|buf| to.receive_into = Some(buf));
+    }
+
+    /// Takes the request out of the wait queue, if it was never sent. The table's lock is free when the caller drops it, because it
+    /// may contain memory with a destructor of the application's.
+    pub(super) fn take_unsent(&self) -> Option<Frame> {
+        self.conn().calls().take_unsent(self.id)
     }
 
     /// Leaves the table without telling the server, which has not heard of the attempt.

@@ -8,7 +8,7 @@ use crate::alarm::Alarm;
 use crate::client::balance::Search;
 use crate::client::connection::Conn;
 use crate::streaming::StreamConfig;
-use crate::streams::{Opener, StreamCore};
+use crate::streams::StreamCore;
 use crate::testing::PausedTimer;
 use crate::wire::StreamSettings;
 use crate::{Deadline, Status};
@@ -63,7 +63,7 @@ impl Extended {
     /// Opens this side's half of the call's stream, if it has one, on the connection of an attempt.
     pub(super) fn open_stream(&mut self, conn: &Conn, id: i64) -> Result<Option<StreamSettings>, Status> {
         let Some(opens) = self.opens else { return Ok(None) };
-        let stream = conn.streams.open(opens.config, Opener::Call(id))?;
+        let stream = conn.streams.open(opens.config, id, None)?;
         self.reset_stream();
         Ok(Some(self.stream.insert(stream).settings()))
     }

@@ -209,7 +209,7 @@ impl CallState {
         }
         let (conn, id) = (attempt.picked.conn.clone(), attempt.id);
         // The request leaves the wait queue first, so that it cannot be sent after it was found unsent.
-        let unsent = conn.calls().take_unsent(id);
+        let unsent = attempt.take_unsent();
         let status = Error::new(ErrorKind::TimedOut, "the server is paused or busy").into();
         if self.retry(status, unsent.is_some()).is_err() {
             if let Some(request) = unsent {
@@ -218,7 +218,7 @@ impl CallState {
             return false;
         }
         if let Some(mut attempt) = self.attempt.take() {
-            self.keep_buffer_of(&mut attempt);
+            attempt.return_buffer(&mut self.call.options);
             attempt.ended(Outcome::Failed, self.started.elapsed());
         }
         true

@@ -13,7 +13,7 @@ use crate::client::call::RawCall;
 use crate::client::connection::{Conn, NotSent};
 use crate::client::inner::ChannelInner;
 use crate::client::interceptor::Seen;
-use crate::client::table::{Answer, Entered, Polled, Refused};
+use crate::client::table::{Answer, Entered, Polled};
 use crate::streams::StreamCore;
 use crate::{Code, Status, nested};
 
@@ -128,18 +128,14 @@ impl CallState {
             // Connecting does not count: another request would not help.
             extended.hedge_at = extended.hedge_after.map(|after| timing.now + after);
         }
-        let entered = match picked.conn.enter(self.wake_at()) {
-            Ok(entered) => entered,
-            Err(Refused::Ended) => return Ok(()),
-            Err(Refused::Full(status)) => return Err(NotSent::Connection(status)),
-        };
+        let Some(entered) = picked.conn.enter(self.wake_at())? else { return Ok(()) };
         let mut attempt = Attempt::new(picked, entered.id, timing.waited);
         if let Some(buf) = self.call.options.take_receive_into() {
             attempt.lands = true;
             attempt.conn().receive_buffers.put(entered.id, buf);
         }
         if let Err(why) = self.transmit(attempt.conn(), entered, timing) {
-            self.keep_buffer_of(&mut attempt);
+            attempt.return_buffer(&mut self.call.options);
             attempt.abandon();
             if matches!(why, NotSent::Connection(_)) {
                 attempt.ended(Outcome::Failed, timing.waited);
@@ -177,13 +173,6 @@ impl CallState {
         self.stats.attempts += 1;
         self.stats.bytes_sent += len as u64;
         conn.send_request(entered, message, &options.attachment)
-    }
-
-    /// Takes back the buffer for the response's attachment, so that the next attempt can use it.
-    pub(super) fn keep_buffer_of(&mut self, attempt: &mut Attempt) {
-        if let Some(buf) = attempt.reclaim() {
-            self.call.options.receive_into = Some(buf);
-        }
     }
 
     /// When the call has to be woken if no answer comes before.
@@ -260,12 +249,10 @@ impl CallState {
         let attempt = self.attempt.as_mut()?;
         // The transport says "refused" if a connection ended before anything had arrived.
         let is_unheard =
-            matches!(&answer, Answer::Lost(why) if attempt.was_unsent() || why.code() == Code::ECONNREFUSED);
+            matches!(&answer, Answer::Lost(why) if attempt.take_unsent().is_some() || why.code() == Code::ECONNREFUSED);
         let result = attempt.conn().decode(answer);
         let outcome = result.as_ref().err().map_or(Outcome::Answered, |why| outcome_of(why, bytes > 0));
-        if let Some(buf) = attempt.reclaim() {
-            self.call.options.receive_into = Some(buf);
-        }
+        attempt.return_buffer(&mut self.call.options);
         self.end_attempt(outcome, bytes);
         let Err(status) = result else { return Some(result) };
         self.after_failure(status, is_unheard || outcome == Outcome::Refused).err().map(Err)

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use ucrpc_transport::{Frame, SendError, Sender};
@@ -43,8 +43,6 @@ pub(super) struct Replies {
     pub(super) collecting: bool,
     /// Streams whose responses wait in the outbox.
     gates: Vec<Accepted>,
-    /// Wakes the session, which waits for room and for the end of calls.
-    pub(super) session: Option<Waker>,
     /// The client is ucrpc too: it understands signals, and gets every code as it is.
     pub(super) is_ucrpc: bool,
     /// The client has said so. The next response says the same of this side.
@@ -56,19 +54,8 @@ pub(super) struct Replies {
 impl Replies {
     pub(super) fn new(server: Arc<ServerInner>, sender: Sender, is_ucrpc: bool) -> Self {
         let (streams, outbox) = (Streams::new(sender.clone(), server.limits, server.max_streams), Outbox::new(sender));
-        let (unread, collecting, gates, session, hello_due) = Default::default();
-        Self {
-            server,
-            streams,
-            outbox,
-            unread,
-            collecting,
-            gates,
-            session,
-            is_ucrpc,
-            hello_due,
-            is_introduced: is_ucrpc,
-        }
+        let (unread, collecting, gates, hello_due) = Default::default();
+        Self { server, streams, outbox, unread, collecting, gates, is_ucrpc, hello_due, is_introduced: is_ucrpc }
     }
 
     /// Sends what was collected or has waited for room. Ready when nothing waits any more.
@@ -117,7 +104,7 @@ impl Replies {
         // handlers, and the client must not be blamed for that time.
         if !self.collecting && (!self.flush(ucrpc_transport::more_tasks()) || had_backlog) {
             self.count_unread();
-            self.wake_session();
+            self.streams.wake_task();
         }
     }
 
@@ -138,10 +125,6 @@ impl Replies {
     #[inline]
     pub(super) fn has_backlog(&self) -> bool {
         !self.outbox.is_empty()
-    }
-
-    pub(super) fn wake_session(&self) {
-        self.session.iter().for_each(Waker::wake_by_ref);
     }
 
     fn signal(&mut self) -> Signal {

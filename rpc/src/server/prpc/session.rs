@@ -19,7 +19,7 @@ use crate::call::{Attachment, CallContext, Deadline, Identity, Peer, bad_request
 use crate::codec::CompressType;
 use crate::server::dispatch::Method;
 use crate::server::overload::busy_since;
-use crate::server::running::Cancel;
+use crate::server::running::shut_down;
 use crate::server::shared::ServerInner;
 use crate::server::stats::count;
 use crate::server::unpack;
@@ -121,7 +121,7 @@ impl Drop for Served {
         // Dropping what the application has left in a call may need the runtime.
         let (_runtime, mut tasks) = (self.server.handlers.enter(), self.tasks.lock());
         let status = self.session.sender.error().map_or(Code::ECLOSE.into(), Status::from);
-        tasks.cancel_all(Cancel::Disconnected(&status));
+        tasks.cancel_all(&status, false);
         tasks.replies.streams.end(&status);
     }
 }
@@ -140,10 +140,7 @@ impl Portable for Served {
         let _runtime = self.server.handlers.enter();
         let (session, tasks) = (&mut self.session, &mut *self.tasks.lock());
         session.ticket.note(cx);
-        if tasks.replies.session.is_none() {
-            tasks.replies.session = Some(cx.waker().clone());
-            tasks.replies.streams.when_empty(cx.waker());
-        }
+        tasks.replies.streams.set_task(cx.waker());
         if tasks.replies.poll_flush(cx).is_ready() && (frames.left() > 0 || session.holds_a_request()) {
             session.read(frames, tasks, cx);
         }
@@ -384,7 +381,7 @@ impl Session {
             tasks.replies.push(encode_signal(Signal::GoAway, 0));
         }
         if phase == ServerPhase::Stopped {
-            tasks.cancel_all(Cancel::Shutdown);
+            tasks.cancel_all(&shut_down(), true);
         }
         let (is_idle, replies) = (tasks.is_empty() && !self.holds_a_request(), &mut tasks.replies);
         let is_idle = is_idle && !replies.has_backlog() && replies.streams.len() == 0;

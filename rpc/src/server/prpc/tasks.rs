@@ -16,10 +16,11 @@ use slab::Slab;
 use ucrpc_transport::{lock::Mutex, more_tasks};
 
 use super::replies::{Replies, ReplyTo};
+use crate::Status;
 use crate::call::shutdown::ServerPhase;
 use crate::call::{CallContext, Deadline};
 use crate::server::dispatch::Admitted;
-use crate::server::running::{CallSlot, Cancel, Running};
+use crate::server::running::{CallSlot, Running, given_up};
 
 /// A task without a call ends after this time, so that an idle connection keeps no memory for its last burst.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -197,12 +198,12 @@ impl CallTasks {
             self.idle.push_back(task);
         }
         if self.is_empty() && self.replies.server.life.phase() != ServerPhase::Running {
-            self.replies.wake_session();
+            self.replies.streams.wake_task();
         }
         Some(to)
     }
 
-    fn cancel_task(&mut self, task: usize, why: Cancel<'_>) -> Option<ReplyTo> {
+    fn cancel_task(&mut self, task: usize, why: &Status) -> Option<ReplyTo> {
         let Task { waker, slot, .. } = &mut *self.tasks[task];
         slot.cancel(why);
         waker.iter().for_each(Waker::wake_by_ref);
@@ -211,15 +212,15 @@ impl CallTasks {
 
     /// Drops the handler of a call whose caller has given up.
     pub(super) fn cancel(&mut self, correlation_id: i64) {
-        self.busy.find(correlation_id).copied().and_then(|task| self.cancel_task(task, Cancel::ByCaller));
+        self.busy.find(correlation_id).copied().and_then(|task| self.cancel_task(task, &given_up()));
     }
 
-    /// Drops all handlers, and ends all tasks. At a shutdown, the callers get an answer.
-    pub(super) fn cancel_all(&mut self, why: Cancel<'_>) {
+    /// Drops all handlers, and ends all tasks. With `answers`, which is for a shutdown, the callers are told `why`.
+    pub(super) fn cancel_all(&mut self, why: &Status, answers: bool) {
         for task in self.tasks.iter().map(|(task, _)| task).collect::<Vec<_>>() {
-            if let (Some(to), Cancel::Shutdown) = (self.cancel_task(task, why), why) {
+            if let Some(to) = self.cancel_task(task, why).filter(|_| answers) {
                 // The server itself ends here, and brpc's client is right to go elsewhere.
-                self.replies.refuse_with(to, &why.status());
+                self.replies.refuse_with(to, why);
             }
             self.tasks[task].state = State::Ending;
         }
