@@ -22,6 +22,8 @@ struct State {
     is_stopped: bool,
     /// The callers whose wakers were called.
     woken: u8,
+    /// A host has left its waker for the thread.
+    host_waits: bool,
 }
 
 struct World(Mutex<State>, Condvar);
@@ -209,4 +211,30 @@ fn a_waiter_that_cannot_lead_is_served() {
 #[test]
 fn a_leader_that_is_dropped_passes_the_loop_on() {
     everybody_gets_an_answer(Caller::Slow, Caller::Cancelled);
+}
+
+/// The steps of `driver/host.rs`. Input wakes only the host, once, and may come while the thread has the loop.
+#[test]
+fn a_host_that_finds_the_thread_awake_is_woken_afterwards() {
+    model(3, || {
+        let (world, drops) = (Arc::new(World(Mutex::new(State::default()), Condvar::new())), Drops::default());
+        let handover = Handover::new(world.clone());
+        handover.lend(Model { world: world.clone(), reads: UnsafeCell::new(0), _counted: drops.value(0) });
+        let own = handover.clone();
+        let own = thread::spawn(move || {
+            let (lent, _) = own.take_back().expect("the loop");
+            lent.turn();
+            own.lend(lent);
+            own.signals().change(|state| state.woken |= u8::from(std::mem::take(&mut state.host_waits)));
+        });
+        world.change(|state| (state.arrived, state.woken) = (1, 1));
+        while !world.wait(|state| ((std::mem::take(&mut state.woken) | state.read) != 0).then_some(state.read != 0)) {
+            world.change(|state| state.host_waits = true);
+            handover.borrow();
+            handover.visit(|lent, _| (lent.turn(), world.change(|state| state.host_waits = false)));
+        }
+        own.join().unwrap();
+        drop(handover);
+        assert_eq!(drops.count(), 1);
+    });
 }
