@@ -54,7 +54,13 @@ impl Core {
             let worker = engine.worker.id();
             let Some(event) = engine.worker.poll_event() else { return taken > 0 };
             match event {
-                Event::Message { header, data, from } => self.on_message(worker, from, &header, Held::Here(data)),
+                Event::Message { header, data, from } => match header::plain(&header).filter(|_| from.is_none()) {
+                    Some(header) => self.on_ucx_message(worker, &header, true, |link, core, io| {
+                        let head = data.len();
+                        link.on_whole(core, io, header.seq, data, head)
+                    }),
+                    None => self.on_message(worker, from, &header, Held::Here(data)),
+                },
                 Event::Announced { header, rndv, from } => {
                     self.on_message(worker, from, &header, Held::Rendezvous(rndv))
                 }
@@ -77,7 +83,7 @@ impl Core {
     }
 
     /// Finds the connection of a message. UCX says where it comes `from` if its connection manager made the endpoint.
-    #[inline]
+    #[inline(never)]
     fn on_message(&mut self, worker: WorkerId, from: Option<EndpointId>, bytes: &[u8], data: Held) {
         if let Some(from) = from {
             let Some(key) = self.io.owner_of(from) else { return self.stale("no such connection") };

@@ -81,7 +81,7 @@ impl Path {
         let has = |names: &[&str]| names.iter().any(|name| lanes.contains(name));
         let over_memory = ucx::over_memory(lanes);
         let max_fetches = if over_memory || has(&["cma", "knem"]) { 4 } else { u32::MAX };
-        Self { rendezvous_from, max_fetches, over_memory, batch: Batch::new(peer_reads_batches, over_memory) }
+        Self { rendezvous_from, max_fetches, over_memory, batch: Batch::new(peer_reads_batches) }
     }
 }
 

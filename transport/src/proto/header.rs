@@ -329,6 +329,14 @@ pub(crate) fn decode_plain(bytes: [u8; MIN_HEADER], conn: u32, generation: u32) 
     is_plain.then_some((all >> 96) as u32)
 }
 
+/// Decodes the header of a data frame without a body and without credit, for any connection.
+#[inline]
+pub(crate) fn plain(bytes: &[u8]) -> Option<FrameHeader> {
+    let all = u128::from_le_bytes(bytes.try_into().ok()?);
+    let header = FrameHeader::new(Kind::Data, (all >> 32) as u32, (all >> 64) as u32, (all >> 96) as u32);
+    (all as u32 == Kind::Data as u32).then_some(header)
+}
+
 const fn legal_header(len: usize) -> bool {
     matches!(len, 16 | 20 | 28 | 32)
 }

@@ -114,7 +114,14 @@ impl UcxLink {
 
     /// Handles a frame whose head and body have arrived in one piece.
     #[inline(always)]
-    fn on_whole(&mut self, core: &mut ConnCore, io: &mut Io, seq: u32, mut frame: Bytes, head: usize) -> Result<()> {
+    pub(crate) fn on_whole(
+        &mut self,
+        core: &mut ConnCore,
+        io: &mut Io,
+        seq: u32,
+        mut frame: Bytes,
+        head: usize,
+    ) -> Result<()> {
         receive::admit_parts(core, head, (frame.len() - head) as u64)?;
         if head == frame.len() && core.proto.accept_in_order(seq) {
             core.hand_over_head(frame);

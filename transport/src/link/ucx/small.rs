@@ -15,8 +15,7 @@ const BURST_FROM: u32 = 4;
 /// The frames that wait for the end of the turn.
 #[derive(Default)]
 pub(crate) struct Batch {
-    /// The longest payload, bytes. It is 0 if the peer does not read batches.
-    limit: usize,
+    is_read_by_peer: bool,
     /// The header of the first frame, while there is one.
     first: Option<FrameHeader>,
     records: Vec<u8>,
@@ -25,10 +24,8 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
-    /// In shared memory a send is cheap. Shorter batches let the peer begin earlier, and it reads them with one copy.
-    pub(crate) fn new(is_read_by_peer: bool, over_memory: bool) -> Self {
-        let limit = if over_memory { MAX_FRAME } else { MAX_PAYLOAD };
-        Self { limit: if is_read_by_peer { limit } else { 0 }, ..Self::default() }
+    pub(crate) fn new(is_read_by_peer: bool) -> Self {
+        Self { is_read_by_peer, ..Self::default() }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -38,7 +35,7 @@ impl Batch {
     /// Returns true if a frame of this length may join a batch.
     #[inline]
     pub(super) fn takes(&self, len: usize) -> bool {
-        len <= MAX_FRAME && RECORD_HEADER + len <= self.limit
+        self.is_read_by_peer && len <= MAX_FRAME
     }
 
     /// Counts a frame of the application. Returns true if it is part of a burst.
@@ -54,7 +51,7 @@ impl UcxLink {
     /// Adds a frame to the batch, which [takes](Batch::takes) it. Its credit has been taken.
     #[inline]
     pub(super) fn collect(&mut self, core: &mut ConnCore, io: &mut Io, head: &[u8], body: &[u8]) -> Result<()> {
-        if self.batch.records.len() + RECORD_HEADER + head.len() + body.len() > self.batch.limit {
+        if self.batch.records.len() + RECORD_HEADER + head.len() + body.len() > MAX_PAYLOAD {
             self.flush(core, io)?;
         }
         let header = self.numbering.proto.header((!body.is_empty()).then_some(head.len()), None);
