@@ -211,7 +211,7 @@ impl Sender {
         Ok(sent)
     }
 
-    /// Sends a frame. Waits until the queue has room.
+    /// Sends a frame. Waits until the queue has room. On the dispatcher's own thread, it yields once if earlier frames are queued.
     ///
     /// # Errors
     /// The error that ended the connection, or [`ErrorKind::Limit`] for a frame that is too large. The frame is dropped
@@ -221,6 +221,10 @@ impl Sender {
     /// If the future is dropped before it is ready, the frame is not sent.
     pub async fn send(&self, frame: impl Into<Frame>) -> Result<()> {
         let mut frame = frame.into();
+        if current::has_backlog(self.shared()) {
+            // A task that went on would keep the loop from emptying the queue, and a queued frame costs twice as much.
+            current::yield_turn().await;
+        }
         loop {
             match self.try_send(frame) {
                 Ok(()) => return Ok(()),

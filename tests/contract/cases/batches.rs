@@ -1,6 +1,10 @@
-//! Over UCX, the small frames of one turn share an active message, and a lone frame does not wait for others.
+//! Bursts of frames. Over UCX, the small frames of one turn share an active message, and a lone frame does not wait for others.
 
-use std::sync::mpsc;
+use std::{
+    pin::pin,
+    sync::mpsc,
+    task::{Context, Waker},
+};
 
 use ucrpc_transport::{Connection, ConnectionConfig, Sender};
 
@@ -14,6 +18,7 @@ pub const CASES: &[Case] = &[
     Case::on("queued_small_frames_share_messages", On::Ucx, queued).and_auto(),
     Case::on("a_lone_frame_leaves_at_once_and_a_burst_together", On::Ucx, lone_and_burst),
     Case::on("batches_keep_their_place_among_other_frames", On::Ucx, mixed),
+    Case::all("a_task_of_the_dispatcher_yields_once_before_it_adds_to_the_queue", backlog),
 ];
 
 fn expect(from: &mut Connection, count: u32) {
@@ -79,4 +84,18 @@ fn mixed(bed: &Bed) {
     expect(&mut server, FRAMES);
     closing.join().unwrap().unwrap();
     tracked.into_iter().for_each(|sent| block_on(sent).unwrap());
+}
+
+fn backlog(bed: &Bed) {
+    let (client, mut server) = bed.pair(&ConnectionConfig::default().recv_window_frames(8));
+    let polls = in_task(&client, |sender| {
+        let polls_of = |number| {
+            let mut send = pin!(sender.send(numbered(0, number, 8, 0)));
+            (1..10).find(|_| send.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready())
+        };
+        (0..11).map(polls_of).collect::<Vec<_>>()
+    });
+    // Eight frames have credit, and the ninth finds the queue empty.
+    assert_eq!(polls, [[Some(1); 9].as_slice(), &[Some(2); 2]].concat());
+    expect(&mut server, 11);
 }

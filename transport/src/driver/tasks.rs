@@ -319,18 +319,6 @@ mod tests {
     use crate::driver::current::spawn_local;
 
     /// Yields once.
-    async fn yield_now() {
-        let mut yielded = false;
-        poll_fn(|cx| {
-            if std::mem::replace(&mut yielded, true) {
-                return Poll::Ready(());
-            }
-            cx.waker().wake_by_ref();
-            Poll::Pending
-        })
-        .await;
-    }
-
     #[test]
     fn frames_travel_while_their_task_yields() {
         let local = LocalDispatcher::new(DispatcherConfig::default()).expect("dispatcher");
@@ -346,7 +334,7 @@ mod tests {
                 for step in 1..=3 {
                     client.sender().send_deferred(&b"step"[..]).expect("room");
                     while server.stats().frames_received < step {
-                        yield_now().await;
+                        crate::driver::current::yield_turn().await;
                     }
                     *count.borrow_mut() = step;
                 }
@@ -422,13 +410,13 @@ mod tests {
                 .expect("on the dispatcher");
             }
             while dropped.borrow().len() < 2 {
-                yield_now().await;
+                crate::driver::current::yield_turn().await;
             }
             assert_eq!(*dropped.borrow(), [false, true], "a value can tell that a panic drops it");
             let done = dropped.clone();
             spawn_local(async move { done.borrow_mut().clear() }).expect("on the dispatcher");
             while !dropped.borrow().is_empty() {
-                yield_now().await;
+                crate::driver::current::yield_turn().await;
             }
         });
         let stats = local.handle().stats();
@@ -454,7 +442,7 @@ mod tests {
             .expect("on the dispatcher");
             let (trace, slot) = (order.clone(), waiting.clone());
             spawn_local(async move {
-                let yielded = yield_now();
+                let yielded = crate::driver::current::yield_turn();
                 let mut yielded = std::pin::pin!(yielded);
                 poll_fn(|cx| {
                     let polled = yielded.as_mut().poll(cx);
