@@ -1,6 +1,7 @@
 //! A connection over UCX: active messages carry the data, and the TCP socket of the handshake stays open to show that
 //! the peer is alive.
 
+mod batch;
 pub(crate) mod incoming;
 pub(crate) mod pairing;
 mod small;
@@ -19,8 +20,8 @@ use crate::{
         core::ConnCore,
         io::Io,
         receive,
+        ucx::batch::Batch,
         ucx::incoming::{Headless, Held, Waiting},
-        ucx::small::Batch,
         ucx::workers::{Broken, UcxOp},
     },
     memory::Purpose,

@@ -1,0 +1,44 @@
+//! The small frames that a connection over UCX has collected in this turn.
+
+use crate::{
+    link::io::Io,
+    proto::{batch::MAX_FRAME, header::FrameHeader},
+};
+
+/// How many frames of one turn leave at once although nobody has said that more follow. The rest is taken for a burst.
+const BURST_FROM: u32 = 4;
+
+/// The frames that wait for the end of the turn.
+#[derive(Default)]
+pub(crate) struct Batch {
+    is_read_by_peer: bool,
+    /// The header of the first frame, while there is one.
+    pub(super) first: Option<FrameHeader>,
+    pub(super) records: Vec<u8>,
+    /// The last turn in which the application has sent frames, and how many.
+    burst: (u64, u32),
+}
+
+impl Batch {
+    pub(crate) fn new(is_read_by_peer: bool) -> Self {
+        Self { is_read_by_peer, ..Self::default() }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.first.is_none()
+    }
+
+    /// Returns true if a frame of this length may join a batch.
+    #[inline]
+    pub(super) fn takes(&self, len: usize) -> bool {
+        self.is_read_by_peer && len <= MAX_FRAME
+    }
+
+    /// Counts a frame of the application. Returns true if it is part of a burst.
+    #[inline]
+    pub(super) fn is_burst(&mut self, io: &Io) -> bool {
+        let turn = io.shared.counters.turns.get();
+        self.burst = (turn, if self.burst.0 == turn { self.burst.1.saturating_add(1) } else { 1 });
+        self.burst.1 > BURST_FROM
+    }
+}
