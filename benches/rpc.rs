@@ -20,7 +20,6 @@ use std::{
     process::Command,
 };
 
-use report::Row;
 use rows::Programs;
 use run::Program;
 use util::Options;
@@ -40,10 +39,11 @@ fn main() {
         other: named("UCRPC_BENCH_OTHER"),
     };
     let mut rows = programs.rows();
-    rows.retain(|row| options.selects(&row.name));
+    rows.retain(|row| options.selects(&row.case.name));
     assert!(!rows.is_empty(), "no row has such a name");
     build(&peers, &[]);
-    if tool.is_none() && rows.iter().flat_map(Row::runs).any(|run| matches!(run.program, Program::Perf(..))) {
+    let mut sides = rows.iter().flat_map(|row| &row.case.sides);
+    if tool.is_none() && sides.any(|side| matches!(side.run.program, Program::Perf(..))) {
         build(root, &["-p", "ucrpc-cli", "--no-default-features"]);
     }
     let machine = options.start("rpc: echo between two processes of one host");

@@ -17,6 +17,7 @@ use std::{
 };
 
 use futures_util::future::join_all;
+use measure::{Case, Figures, Rounds, Side};
 use ucrpc::{
     Address, Bytes, CallContext, Channel, Dispatcher, DispatcherConfig, LocalDispatcher, Server, Status, Tls,
     WaitPolicy,
@@ -55,30 +56,34 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         (name, channel.connect_lazy().unwrap(), server, config)
     });
     println!("median (least to most) of {ROUNDS} alternating rounds");
+    let figures = |all: [(&str, f64); 2]| Ok(Figures::from(all.map(|(name, value)| (name.to_owned(), value))));
+    let case = || Case::new("", 1).with(ways[0].0, 0).with(ways[1].0, 1);
     for (size, depth) in [(64, 1), (64, 32), (1 << 20, 1)] {
-        let rounds = [(); ROUNDS].map(|()| {
-            ways.each_ref().map(|(_, channel, ..)| {
-                let start = Instant::now();
-                let times = here.block_on(calls(channel, size, depth, || start.elapsed() > ROUND));
-                (times[times.len() / 2].as_secs_f64() * 1e6, times.len() as f64 / start.elapsed().as_secs_f64())
-            })
+        let mut case = case();
+        Rounds::new(ROUNDS).run([&mut case], |_, _, way: &usize| {
+            let start = Instant::now();
+            let times = here.block_on(calls(&ways[*way].1, size, depth, || start.elapsed() > ROUND));
+            let rate = times.len() as f64 / start.elapsed().as_secs_f64();
+            figures([("p50_us", times[times.len() / 2].as_secs_f64() * 1e6), ("rate", rate)])
         });
-        for (way, (name, ..)) in ways.iter().enumerate() {
-            let (time, rate) = (spread(rounds.map(|round| round[way].0)), spread(rounds.map(|round| round[way].1)));
-            println!("{size} B, {depth} at a time, {name}: {time} us, {rate} calls/s");
+        for side in &case.sides {
+            let (time, rate) = (spread(side, "p50_us"), spread(side, "rate"));
+            println!("{size} B, {depth} at a time, {}: {time} us, {rate} calls/s", side.name);
         }
     }
-    let crowd = Dispatcher::spawn(DispatcherConfig::default().wait(WaitPolicy::Event))?;
-    for (name, channel, server, config) in &ways {
-        let rounds = [(); ROUNDS].map(|()| {
-            thread::scope(|scope| {
-                let burst = scope.spawn(|| burst(&crowd, server.address(), config));
-                let times = here.block_on(calls(channel, 64, 1, || burst.is_finished()));
-                [times[times.len() - 1], burst.join().unwrap()].map(|time| time.as_secs_f64() * 1e3)
-            })
-        });
-        let (longest, took) = (spread(rounds.map(|round| round[0])), spread(rounds.map(|round| round[1])));
-        println!("{BURST} new clients, {name}: all open after {took} ms; longest other call {longest} ms");
+    let (crowd, mut case) = (Dispatcher::spawn(DispatcherConfig::default().wait(WaitPolicy::Event))?, case());
+    Rounds::new(ROUNDS).run([&mut case], |_, _, way| {
+        let (_, channel, server, config) = &ways[*way];
+        thread::scope(|scope| {
+            let burst = scope.spawn(|| burst(&crowd, server.address(), config));
+            let times = here.block_on(calls(channel, 64, 1, || burst.is_finished()));
+            let millis = |time: Duration| time.as_secs_f64() * 1e3;
+            figures([("longest", millis(times[times.len() - 1])), ("took", millis(burst.join().unwrap()))])
+        })
+    });
+    for side in &case.sides {
+        let (longest, took) = (spread(side, "longest"), spread(side, "took"));
+        println!("{BURST} new clients, {}: all open after {took} ms; longest other call {longest} ms", side.name);
     }
     Ok(())
 }
@@ -109,7 +114,8 @@ fn burst(on: &Dispatcher, address: &Address, config: &ConnectionConfig) -> Durat
     start.elapsed()
 }
 
-fn spread(mut values: [f64; ROUNDS]) -> String {
-    values.sort_by(f64::total_cmp);
-    format!("{:.1} ({:.1} to {:.1})", values[ROUNDS / 2], values[0], values[ROUNDS - 1])
+fn spread(side: &Side<usize>, figure: &str) -> String {
+    let sample = side.sample(figure);
+    let (median, (least, most)) = sample.median().zip(sample.range()).expect("a round has counted a call");
+    format!("{median:.1} ({least:.1} to {most:.1})")
 }

@@ -4,7 +4,7 @@ use std::{io, path::Path};
 
 use measure::{
     Machine, number,
-    plot::{Bars, Panel, Series, draw, draw_bars},
+    plot::{Bars, Panel, draw, draw_bars},
     rate_name,
 };
 
@@ -18,7 +18,7 @@ pub(crate) fn write(folder: &Path, rows: &[Row], machine: &Machine) -> io::Resul
     std::fs::create_dir_all(folder)?;
     let Machine { cpu, cores, kernel, commit, .. } = machine;
     let machine = format!("{cpu}, {cores} cores, Linux {kernel}; ucrpc {commit}");
-    let row = |name: String| rows.iter().find(|row| row.name == name);
+    let row = |name: String| rows.iter().find(|row| row.case.name == name);
 
     // Each other library appears once, on the runtime that is better for it.
     let bars = |title: &str, load: &str, label, better: fn(f64, f64) -> f64| {
@@ -49,13 +49,7 @@ pub(crate) fn write(folder: &Path, rows: &[Row], machine: &Machine) -> io::Resul
     let mut panel = Panel::new("Round trip, one at a time, a core each, polling", "us");
     for size in SIZES {
         for (name, value) in row(same_host(size)).into_iter().flat_map(Row::medians) {
-            let known = panel.series.iter().position(|series| series.name == name);
-            let at = known.unwrap_or_else(|| {
-                let colour = panel.series.len();
-                panel.series.push(Series { name: name.to_owned(), colour, dashed: false, points: Vec::new() });
-                colour
-            });
-            panel.series[at].points.push((size as f64, value));
+            panel.add(name, panel.series.len(), false, [(size as f64, value)]);
         }
     }
     if panel.series.is_empty() {

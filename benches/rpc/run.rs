@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use measure::{Cpus, Figures, Perftest, Sockets, Task, Worker};
+use measure::{Cpus, Figures, Pair, Perftest, Sockets, Task, figures};
 
 use crate::quota::Quota;
 
@@ -75,7 +75,7 @@ impl Run {
                 let load = format!("--size {size} --conns {connections} --depth {in_flight}");
                 let times = format!("--seconds {} --warmup {}", time.as_secs_f64(), (time / 4).as_secs_f64());
                 self.pair(file, &serve, cpus, time, |address| {
-                    format!("perf client --json --addr {} {load} {times}", address.trim_start_matches("listening "))
+                    format!("perf client --json --addr {address} {load} {times}")
                 })
             }
             Program::Sockets(family) => sockets(
@@ -110,9 +110,11 @@ impl Run {
             };
             command
         };
-        let mut server = Worker::start(&mut command(serve, cpus.server))?;
-        let mut client = command(&client(&server.line(Duration::ZERO)?), cpus.client);
-        client.env("UCRPC_BENCH_SERVER", server.id().to_string());
+        let mut pair = Pair::start(&mut command(serve, cpus.server), |address, server| {
+            let mut client = command(&client(address), cpus.client);
+            client.env("UCRPC_BENCH_SERVER", server.id().to_string());
+            client
+        })?;
         let is_over = AtomicBool::new(false);
         let printed = std::thread::scope(|scope| {
             if self.cores == Cores::Neighbour {
@@ -124,28 +126,11 @@ impl Run {
                     });
                 }
             }
-            let printed = Worker::start(&mut client).and_then(|mut client| client.answer(time * 2));
+            let printed = pair.client.answer(time * 2);
             is_over.store(true, Ordering::Relaxed);
             printed
         });
         figures(&printed?)
-    }
-}
-
-/// The numbers that a client has printed, under the names that `benches/peers` uses.
-fn figures(printed: &serde_json::Map<String, serde_json::Value>) -> Result<Figures, String> {
-    let name = |name| match name {
-        "calls_s" => "rate",
-        "cpu_s_per_100k" => "client",
-        "server_cpu_s_per_100k" => "server",
-        "switches_per_call" => "switches",
-        same => same,
-    };
-    let numbers = printed.iter().filter_map(|(key, value)| Some((name(key.as_str()).to_owned(), value.as_f64()?)));
-    let figures: Figures = numbers.collect();
-    match figures.get("errors") {
-        Some(errors) if *errors > 0.0 => Err(format!("{errors} calls failed")),
-        _ => Ok(figures),
     }
 }
 

@@ -1,18 +1,18 @@
 //! `ucrpc perf compare`: measures every transport that works on this machine next to a baseline.
-//!
-//! All processes live for a whole round and sleep while others are measured. A slice of ucrpc and a slice of its baseline follow each
-//! other within a fraction of a second. The reported ratio is the median of the ratios of such pairs: absolute figures change with the
-//! machine's load, these ratios change less.
 
 mod candidates;
 mod report;
+mod results;
 mod rounds;
 
 use std::{path::PathBuf, time::Duration};
 
-use measure::{Cpus, Machine};
+use measure::{Cpus, Machine, Rounds};
 
-use self::{candidates::Candidate, rounds::Rounds};
+use self::{
+    candidates::Candidate,
+    rounds::{Runner, Setup},
+};
 use crate::{
     Done,
     exit::{Exit, Failure},
@@ -69,15 +69,6 @@ fn two_cpus(text: &str) -> Result<Cpus, String> {
     parsed.ok_or_else(|| "write two numbers, for example 0,1".to_owned())
 }
 
-/// How both sides run.
-#[derive(Debug, Clone, Copy)]
-struct Setup {
-    cpus: Cpus,
-    wait: Wait,
-    rounds: usize,
-    slice: Duration,
-}
-
 /// Measures and reports.
 pub(crate) fn run(args: &Compare) -> Done {
     let setup = setup(args)?;
@@ -91,11 +82,11 @@ pub(crate) fn run(args: &Compare) -> Done {
         return Err(Failure::usage(format!("no transport is called {}", args.only.join(" or ")))
             .hint(format!("this machine has {}", names.join(", "))));
     }
-    let mut rounds = Rounds::start(candidates, &args.size, setup);
-    let head = report::Head::new(Machine::look(setup.cpus, raised), &setup, rounds.results.ucx.clone());
+    let (mut runner, mut rounds) = (Runner::new(&args.size, setup), Rounds::new(setup.rounds));
+    candidates.into_iter().for_each(|candidate| runner.add(&mut rounds, candidate));
+    let head = report::Head::new(Machine::look(setup.cpus, raised), &setup, runner.results.ucx.clone());
     head.print(args.json)?;
-    rounds.measure();
-    let results = rounds.results;
+    let results = runner.measure(rounds);
     if args.json {
         report::json(&results)?;
     } else {
@@ -104,12 +95,7 @@ pub(crate) fn run(args: &Compare) -> Done {
     if let Some(file) = &args.svg {
         report::draw(file, &head, &results)?;
     }
-    let failed: Vec<&str> = results
-        .candidates
-        .iter()
-        .filter(|candidate| candidate.is_broken)
-        .map(|candidate| candidate.of.name.as_str())
-        .collect();
+    let failed: Vec<&str> = results.candidates.iter().filter(|it| it.is_broken).map(|it| it.of.name.as_str()).collect();
     if failed.is_empty() {
         return Ok(());
     }

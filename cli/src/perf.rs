@@ -1,5 +1,6 @@
 //! `ucrpc perf`: latency, throughput and memory of RPC and of the transport below it.
 
+mod child;
 mod client;
 mod closed;
 mod idle;
@@ -16,6 +17,7 @@ mod tasks;
 mod wire;
 
 pub(crate) use self::{
+    child::{Description, Order},
     client::{Client, run as client},
     open::{OpenLoop, check_rate},
     options::{Mode, Wait, address, dispatcher, size},

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use measure::plot::{Panel, Series};
+use measure::plot::Panel;
 
 use crate::{
     Done,
@@ -21,22 +21,13 @@ pub(crate) fn points(file: &Path, points: &[Point], address: &str) -> Done {
     type Value = fn(&Point) -> Option<f64>;
     let mut latency = Panel::new("Latency", "us");
     let mut throughput = Panel::new("Throughput", "MB/s");
-    let by_size = |value: Value| -> Vec<(f64, f64)> {
-        let mut found: Vec<(f64, f64)> =
-            points.iter().filter_map(|point| Some((point.size as f64, value(point)?))).collect();
-        found.sort_by(|a, b| a.0.total_cmp(&b.0));
-        found
-    };
+    let by_size = |value: Value| points.iter().filter_map(move |point| Some((point.size as f64, value(point)?)));
     let percentiles: [(&str, Value); 3] =
         [("p50", |point| point.p50_us), ("p99", |point| point.p99_us), ("p99.9", |point| point.p999_us)];
     for (colour, (name, value)) in percentiles.iter().enumerate() {
-        let points = by_size(*value);
-        if !points.is_empty() {
-            latency.series.push(Series { name: (*name).to_owned(), colour, dashed: false, points });
-        }
+        latency.add(name, colour, false, by_size(*value));
     }
-    let points_of = by_size(|point| Some(point.mb_s));
-    throughput.series.push(Series { name: "MB/s".to_owned(), colour: 4, dashed: false, points: points_of });
+    throughput.add("MB/s", 4, false, by_size(|point| Some(point.mb_s)));
     let Some(first) = points.first() else { return Ok(()) };
     let title =
         format!("ucrpc perf client: {} over {}", first.mode.map(Mode::name).unwrap_or_default(), first.transport);

@@ -1,14 +1,16 @@
 //! The measuring engine of `ucrpc perf`, `ucrpc press` and the benchmarks.
 //!
-//! It counts and times calls ([`Tally`]), reads what they cost ([`Usage`]), and runs server and client as child processes
-//! ([`Worker`]). Its baselines are bare sockets ([`Sockets`]) and UCX's own benchmark ([`Perftest`]).
+//! It counts and times calls ([`Tally`]), reads what they cost ([`Usage`]), runs server and client as child processes ([`Pair`]),
+//! and compares them in [`Rounds`]. Its baselines are bare sockets ([`Sockets`]) and UCX's own benchmark ([`Perftest`]).
 
 #![forbid(unsafe_code)]
 
 mod cpu;
 mod machine;
+mod pair;
 mod perftest;
 pub mod plot;
+mod rounds;
 mod sockets;
 mod timing;
 mod usage;
@@ -19,7 +21,9 @@ use std::collections::BTreeMap;
 pub use self::{
     cpu::{Cpus, allowed_cpus, pin, raise_priority},
     machine::{COMMIT, Machine, cpu_model},
+    pair::{Pair, figures},
     perftest::Perftest,
+    rounds::{Case, Rounds, Sample, Side},
     sockets::{Sockets, Task, run_socket},
     timing::{RoundTrips, Tally, median},
     usage::{Usage, memory_kib},

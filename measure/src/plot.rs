@@ -73,6 +73,16 @@ impl Panel {
         Self { marks: Some(marks), ..self }
     }
 
+    /// Adds points in any order to the line with this name. The first points begin the line.
+    pub fn add(&mut self, name: &str, colour: usize, dashed: bool, points: impl IntoIterator<Item = (f64, f64)>) {
+        for point in points {
+            match self.series.iter_mut().find(|series| series.name == name) {
+                Some(Series { points, .. }) => points.insert(points.partition_point(|it| it.0 <= point.0), point),
+                None => self.series.push(Series { name: name.to_owned(), colour, dashed, points: vec![point] }),
+            }
+        }
+    }
+
     fn values(&self) -> impl Iterator<Item = &(f64, f64)> {
         self.series.iter().flat_map(|series| &series.points)
     }
@@ -323,8 +333,8 @@ mod tests {
     #[test]
     fn a_diagram_has_lines_and_labels() {
         let mut panel = Panel::new("Latency", "us");
-        let points = vec![(64.0, 1.0), (4096.0, 2.0)];
-        panel.series.push(Series { name: "a name".to_owned(), colour: 0, dashed: false, points });
+        panel.add("a name", 0, false, [(4096.0, 2.0), (64.0, 1.0)]);
+        assert_eq!(panel.series[0].points, [(64.0, 1.0), (4096.0, 2.0)]);
         let file = std::env::temp_dir().join(format!("ucrpc-plot-{}.svg", std::process::id()));
         draw(&file, "title", "below", &[panel]).expect("it is drawn");
         let text = fs::read_to_string(&file).expect("it was written");

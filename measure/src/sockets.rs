@@ -14,7 +14,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use ucrpc_transport::AlignedBuf;
 
-use crate::{Cpus, Figures, RoundTrips, Worker, end_with_stdin, pin, this_program};
+use crate::{Cpus, Figures, Pair, RoundTrips, end_with_stdin, pin, this_program};
 
 /// How much the receiving side of a flood reads at once, bytes.
 const READ: usize = 256 << 10;
@@ -39,9 +39,12 @@ pub struct Task {
 }
 
 /// Two processes that are connected by a bare socket. They sleep between measurements.
-pub struct Sockets {
-    client: Worker,
-    _server: Worker,
+pub struct Sockets(Pair);
+
+impl From<Sockets> for Pair {
+    fn from(sockets: Sockets) -> Self {
+        sockets.0
+    }
 }
 
 impl Sockets {
@@ -52,11 +55,10 @@ impl Sockets {
     ///
     /// If a process cannot be started, or they do not connect.
     pub fn start(role: &[&str], family: &str, cpus: Cpus) -> Result<Self, String> {
-        let start = |args: &[&str]| Worker::start(&mut this_program(&[role, args].concat()));
-        let mut server = start(&["server", family, &cpus.server.to_string()])?;
-        let address = server.line(Duration::ZERO)?;
-        let client = start(&["client", family, &cpus.client.to_string(), &address])?;
-        Ok(Self { client, _server: server })
+        let side =
+            |name, cpu: usize, more: &[&str]| this_program(&[role, &[name, family, &cpu.to_string()], more].concat());
+        Pair::start(&mut side("server", cpus.server, &[]), |address, _| side("client", cpus.client, &[address]))
+            .map(Self)
     }
 
     /// Measures on the open connection.
@@ -65,7 +67,7 @@ impl Sockets {
     ///
     /// If one of the processes fails.
     pub fn measure(&mut self, task: &Task) -> Result<Figures, String> {
-        self.client.ask(task, task.time * 2)
+        self.0.client.ask(task, task.time * 2)
     }
 }
 

@@ -3,10 +3,7 @@
 use std::{
     io::{BufRead, BufReader, Read, Write},
     process::{Child, ChildStdin, Command, Stdio},
-    sync::{
-        Arc, Mutex,
-        mpsc::{Receiver, RecvTimeoutError, channel},
-    },
+    sync::mpsc::{Receiver, RecvTimeoutError, channel, sync_channel},
     time::Duration,
 };
 
@@ -14,6 +11,8 @@ use serde::{Serialize, de::DeserializeOwned};
 
 /// How long a child may take on top of the time that it was given: to connect, to warm up, to print.
 const PATIENCE: Duration = Duration::from_secs(15);
+/// How many lines of a child are kept until they are read. After that the child has to wait.
+const UNREAD_LINES: usize = 1024;
 
 /// This program again, with other arguments.
 pub fn this_program(args: &[&str]) -> Command {
@@ -35,8 +34,8 @@ pub struct Worker {
     child: Child,
     stdin: Option<ChildStdin>,
     lines: Receiver<String>,
-    /// The last line on stderr.
-    last_words: Arc<Mutex<String>>,
+    /// Receives the last line on stderr when that is closed.
+    last_words: Receiver<String>,
 }
 
 impl Worker {
@@ -49,10 +48,9 @@ impl Worker {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child =
             command.spawn().map_err(|e| format!("cannot start {}: {e}", command.get_program().to_string_lossy()))?;
-        let (tell, lines) = channel();
+        let (tell, lines) = sync_channel(UNREAD_LINES);
         let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
-        let last_words = Arc::new(Mutex::new(String::new()));
-        let words = last_words.clone();
+        let (say, last_words) = channel();
         std::thread::spawn(move || {
             for line in stdout.into_iter().flat_map(|out| BufReader::new(out).lines()).map_while(Result::ok) {
                 if tell.send(line).is_err() {
@@ -61,12 +59,10 @@ impl Worker {
             }
         });
         std::thread::spawn(move || {
-            for line in stderr.into_iter().flat_map(|err| BufReader::new(err).lines()).map_while(Result::ok) {
-                // Hints are for those who run the child's command themselves.
-                if !line.starts_with("  hint:") && !line.starts_with("note:") {
-                    *words.lock().unwrap_or_else(|e| e.into_inner()) = line;
-                }
-            }
+            let lines = stderr.into_iter().flat_map(|err| BufReader::new(err).lines()).map_while(Result::ok);
+            // Hints are for those who run the child's command themselves.
+            let last = lines.filter(|line| !line.starts_with("  hint:") && !line.starts_with("note:")).last();
+            let _ = say.send(last.unwrap_or_default());
         });
         let stdin = child.stdin.take();
         Ok(Self { child, stdin, lines, last_words })
@@ -89,7 +85,7 @@ impl Worker {
             Err(RecvTimeoutError::Timeout) => Err(format!("no answer within {limit:?}")),
             Err(RecvTimeoutError::Disconnected) => {
                 let status = self.child.wait().map(|status| status.to_string()).unwrap_or_default();
-                let words = self.last_words.lock().unwrap_or_else(|e| e.into_inner());
+                let words = self.last_words.recv_timeout(PATIENCE).unwrap_or_default();
                 let words = words.trim_start_matches("ucrpc: ");
                 Err(if words.is_empty() { format!("the process ended with {status}") } else { words.to_owned() })
             }
@@ -144,7 +140,6 @@ mod tests {
         let script = "read line; echo \"$line\"; echo 'ucrpc: out of paper' >&2; echo '  hint: buy some' >&2; exit 3";
         let mut worker = Worker::start(Command::new("sh").args(["-c", script])).expect("sh starts");
         assert_eq!(worker.ask::<Vec<u32>>(&[1, 2], Duration::ZERO), Ok(vec![1, 2]));
-        let end = worker.line(Duration::ZERO).expect_err("it has ended");
-        assert!(end == "out of paper" || end.contains("exit status: 3"), "{end}");
+        assert_eq!(worker.line(Duration::ZERO), Err("out of paper".to_owned()));
     }
 }

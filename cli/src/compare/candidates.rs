@@ -33,8 +33,8 @@ pub(crate) struct Candidate {
     /// The environment of both sides and of `ucx_perftest`.
     pub(crate) env: Vec<(String, String)>,
     pub(crate) baseline: Baseline,
-    /// How a connection must describe its transport: it starts with this and contains one of these words.
-    expected: (&'static str, Vec<String>),
+    /// How a connection must describe its transport: it starts with this and contains this lane.
+    expected: (&'static str, &'static str),
     /// A warning to print next to the figures.
     pub(crate) caveat: Option<String>,
 }
@@ -42,20 +42,20 @@ pub(crate) struct Candidate {
 impl Candidate {
     fn stream(listen: String, baseline: Baseline) -> Self {
         let name = baseline.family().unwrap_or_default();
-        Self { name: name.to_owned(), listen, env: Vec::new(), baseline, expected: (name, Vec::new()), caveat: None }
+        Self { name: name.to_owned(), listen, env: Vec::new(), baseline, expected: (name, ""), caveat: None }
     }
 
     /// Shared memory without UCX. A bare Unix socket is what programs would use instead.
     fn shared_memory(listen: String) -> Self {
         let name = "shared memory";
-        Self { name: name.to_owned(), expected: (name, Vec::new()), ..Self::stream(listen, Baseline::Unix) }
+        Self { name: name.to_owned(), expected: (name, ""), ..Self::stream(listen, Baseline::Unix) }
     }
 
-    fn ucx(name: String, env: &[(&str, &str)], lane: &str) -> Self {
+    fn ucx(name: String, env: &[(&str, &str)], lane: &'static str) -> Self {
         let env = env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         // auto:// would use UCX for RDMA only.
         let listen = "ucx://127.0.0.1:0".to_owned();
-        Self { name, listen, env, baseline: Baseline::Perftest, expected: ("ucx", vec![lane.to_owned()]), caveat: None }
+        Self { name, listen, env, baseline: Baseline::Perftest, expected: ("ucx", lane), caveat: None }
     }
 
     /// Over a port of an RDMA device, with reliable connections (`rc`) or datagrams (`ud`).
@@ -74,10 +74,8 @@ impl Candidate {
 
     /// Explains how a connection's transport differs from this one, if it does.
     pub(crate) fn mismatch(&self, transport: &str, reason: Option<&str>) -> Option<String> {
-        let (kind, lanes) = &self.expected;
-        let fits = transport.starts_with(kind)
-            && (lanes.is_empty() || lanes.iter().any(|lane| transport.contains(lane.as_str())));
-        if fits {
+        let (kind, lane) = self.expected;
+        if transport.starts_with(kind) && transport.contains(lane) {
             return None;
         }
         let why = reason.unwrap_or("no reason is known, try ucrpc doctor");

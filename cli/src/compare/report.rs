@@ -2,21 +2,48 @@
 
 use std::path::Path;
 
-use measure::{
-    Machine, median, number,
-    plot::{Panel, Series},
-    size_name,
-};
+use measure::{Machine, Sample, number, plot::Panel, size_name};
 use serde::Serialize;
+use serde_json::json;
 
 use super::{
-    Setup,
-    rounds::{CandidateResult, Figure, Results, Samples},
+    results::{By, CandidateResult, Figure, Results},
+    rounds::Setup,
 };
 use crate::{Done, out, perf::json as to_json, plot::draw as draw_panels, units::rate_name};
 
 /// From this load average on, others use the machine.
 const BUSY_MACHINE: f64 = 0.7;
+
+/// What a column has the median of.
+#[derive(Clone, Copy)]
+enum Values {
+    Of(Figure, By),
+    /// A figure of ucrpc, divided by one of the baseline.
+    Ratio(Figure, Figure),
+}
+
+impl Values {
+    fn sample(self, candidate: &CandidateResult, size: usize) -> Sample {
+        match self {
+            Self::Of(figure, by) => candidate.sample(size, figure, by),
+            Self::Ratio(figure, to) => candidate.ratios(size, (figure, By::Ucrpc), (to, By::Baseline)),
+        }
+    }
+}
+
+/// Each column with its heading in the table and its name in JSON.
+const COLUMNS: [(&str, &str, Values); 9] = [
+    ("ping-pong us", "pingpong_p50_us", Values::Of(Figure::PingPong, By::Ucrpc)),
+    ("baseline us", "baseline_p50_us", Values::Of(Figure::PingPong, By::Baseline)),
+    ("ratio", "pingpong_ratio", Values::Ratio(Figure::PingPong, Figure::PingPong)),
+    ("rpc us", "rpc_p50_us", Values::Of(Figure::Rpc, By::Ucrpc)),
+    ("ratio", "rpc_ratio", Values::Ratio(Figure::Rpc, Figure::PingPong)),
+    ("one-way MB/s", "one_way_mb_s", Values::Of(Figure::OneWay, By::Ucrpc)),
+    ("baseline MB/s", "baseline_mb_s", Values::Of(Figure::OneWay, By::Baseline)),
+    ("ratio", "one_way_ratio", Values::Ratio(Figure::OneWay, Figure::OneWay)),
+    ("rpc calls/s", "rpc_calls_s", Values::Of(Figure::RpcRate, By::Ucrpc)),
+];
 
 /// Where and how the figures were measured.
 #[derive(Serialize)]
@@ -50,14 +77,8 @@ impl Head {
             return Ok(out::line(&to_json(self)?)?);
         }
         out::line(&self.machine.to_string())?;
-        out::line(&format!(
-            "ucrpc    {} with {}; {} rounds of {} ms slices, waiting {}",
-            self.version,
-            self.ucx(),
-            self.rounds,
-            self.slice_ms,
-            self.wait
-        ))?;
+        let (Self { version, rounds, slice_ms, wait, .. }, ucx) = (self, self.ucx());
+        out::line(&format!("ucrpc    {version} with {ucx}; {rounds} rounds of {slice_ms} ms slices, waiting {wait}"))?;
         if self.machine.load_average > BUSY_MACHINE {
             eprintln!("note: other programs use this machine, so expect noise");
         }
@@ -77,22 +98,10 @@ impl Head {
 
 /// Prints the table, and what needs words.
 pub(super) fn table(results: &Results) -> Done {
-    let head = [
-        "transport",
-        "size",
-        "ping-pong us",
-        "baseline us",
-        "ratio",
-        "rpc us",
-        "ratio",
-        "one-way MB/s",
-        "baseline MB/s",
-        "ratio",
-        "rpc calls/s",
-    ];
+    let head = [&["transport", "size"][..], &COLUMNS.map(|column| column.0)].concat();
     let mut rows = Vec::new();
     for candidate in &results.candidates {
-        if candidate.samples.is_empty() {
+        if results.sizes_of(candidate).next().is_none() {
             let mut row = vec![candidate.of.name.clone(), "not measured".to_owned()];
             row.resize(head.len(), "-".to_owned());
             rows.push(row);
@@ -102,151 +111,57 @@ pub(super) fn table(results: &Results) -> Done {
     out::line("")?;
     out::line(out::table(&head, &rows, 2).trim_end())?;
     out::line("")?;
-    for candidate in results.candidates.iter().filter(|candidate| !candidate.samples.is_empty()) {
-        out::line(&format!(
-            "{}: runs over {}; baseline: {}",
-            candidate.of.name, candidate.transport, candidate.baseline
-        ))?;
+    for CandidateResult { of, transport, baseline, .. } in results.candidates.iter().filter(|it| !it.cases.is_empty()) {
+        out::line(&format!("{}: runs over {transport}; baseline: {baseline}", of.name))?;
     }
-    for note in notes(results) {
+    for note in &results.notes {
         out::line(&format!("note: {note}"))?;
     }
     Ok(())
 }
 
 fn row(candidate: &CandidateResult, size: usize) -> Vec<String> {
-    let none = Samples::default();
-    let of = |figure| candidate.samples.get(&(size, figure)).unwrap_or(&none);
-    let cell = |values: &[f64]| median(values).map_or_else(|| "-".to_owned(), number);
-    let ratio = |values: &[f64]| median(values).map_or_else(|| "-".to_owned(), |ratio| format!("{ratio:.2}"));
-    let (ping, rpc, send, rate) = (of(Figure::PingPong), of(Figure::Rpc), of(Figure::OneWay), of(Figure::RpcRate));
-    vec![
-        candidate.of.name.clone(),
-        size_name(size),
-        cell(&ping.ours),
-        cell(&ping.baseline),
-        ratio(&ping.ratios),
-        cell(&rpc.ours),
-        ratio(&rpc.ratios),
-        cell(&send.ours),
-        cell(&send.baseline),
-        ratio(&send.ratios),
-        median(&rate.ours).map_or_else(|| "-".to_owned(), rate_name),
-    ]
-}
-
-fn notes(results: &Results) -> impl Iterator<Item = &String> {
-    results.candidates.iter().flat_map(|candidate| &candidate.notes).chain(&results.notes)
-}
-
-/// A line for one transport and size.
-#[derive(Serialize)]
-struct Line<'a> {
-    kind: &'static str,
-    name: &'a str,
-    transport: &'a str,
-    baseline: &'a str,
-    size: usize,
-    samples: usize,
-    pingpong_p50_us: Option<f64>,
-    baseline_p50_us: Option<f64>,
-    pingpong_ratio: Option<f64>,
-    pingpong_ratio_quartiles: Option<(f64, f64)>,
-    rpc_p50_us: Option<f64>,
-    /// To `baseline_p50_us`.
-    rpc_ratio: Option<f64>,
-    one_way_mb_s: Option<f64>,
-    baseline_mb_s: Option<f64>,
-    one_way_ratio: Option<f64>,
-    one_way_ratio_quartiles: Option<(f64, f64)>,
-    rpc_calls_s: Option<f64>,
-    rpc_mb_s: Option<f64>,
+    let cells = COLUMNS.map(|(_, _, values)| match (values.sample(candidate, size).median(), values) {
+        (None, _) => "-".to_owned(),
+        (Some(ratio), Values::Ratio(..)) => format!("{ratio:.2}"),
+        (Some(rate), Values::Of(Figure::RpcRate, _)) => rate_name(rate),
+        (Some(value), Values::Of(..)) => number(value),
+    });
+    [candidate.of.name.clone(), size_name(size)].into_iter().chain(cells).collect()
 }
 
 /// Prints a line for each transport and size, and one for each note.
 pub(super) fn json(results: &Results) -> Done {
     for candidate in &results.candidates {
         for size in results.sizes_of(candidate) {
-            out::line(&to_json(&line(candidate, size))?)?;
+            let CandidateResult { of, transport, baseline, .. } = candidate;
+            let mut line =
+                json!({ "kind": "point", "name": of.name, "transport": transport, "baseline": baseline, "size": size });
+            for (_, name, values) in COLUMNS {
+                line[name] = json!(values.sample(candidate, size).median());
+                if let Values::Ratio(..) = values {
+                    line[format!("{name}_quartiles")] = json!(values.sample(candidate, size).quartiles());
+                }
+            }
+            line["samples"] = json!(candidate.sample(size, Figure::PingPong, By::Ucrpc).count());
+            line["rpc_mb_s"] = json!(line["rpc_calls_s"].as_f64().map(|calls| calls * size as f64 / 1e6));
+            out::line(&line.to_string())?;
         }
     }
-    for note in notes(results) {
-        out::line(&serde_json::json!({ "kind": "note", "text": note }).to_string())?;
-    }
-    Ok(())
-}
-
-fn line(candidate: &CandidateResult, size: usize) -> Line<'_> {
-    let of = |figure| candidate.samples.get(&(size, figure)).cloned().unwrap_or_default();
-    let (ping, rpc, send, rate) = (of(Figure::PingPong), of(Figure::Rpc), of(Figure::OneWay), of(Figure::RpcRate));
-    let calls = median(&rate.ours);
-    Line {
-        kind: "point",
-        name: &candidate.of.name,
-        transport: &candidate.transport,
-        baseline: &candidate.baseline,
-        size,
-        samples: ping.ours.len(),
-        pingpong_p50_us: median(&ping.ours),
-        baseline_p50_us: median(&ping.baseline),
-        pingpong_ratio: median(&ping.ratios),
-        pingpong_ratio_quartiles: quartiles(&ping.ratios),
-        rpc_p50_us: median(&rpc.ours),
-        rpc_ratio: median(&rpc.ratios),
-        one_way_mb_s: median(&send.ours),
-        baseline_mb_s: median(&send.baseline),
-        one_way_ratio: median(&send.ratios),
-        one_way_ratio_quartiles: quartiles(&send.ratios),
-        rpc_calls_s: calls,
-        rpc_mb_s: calls.map(|calls| calls * size as f64 / 1e6),
-    }
-}
-
-/// The values that limit the lower and the upper quarter.
-fn quartiles(values: &[f64]) -> Option<(f64, f64)> {
-    let mut sorted = values.to_vec();
-    sorted.sort_by(f64::total_cmp);
-    let last = sorted.len().checked_sub(1)?;
-    let at = |quarter: usize| sorted[(last * quarter + 2) / 4];
-    Some((at(1), at(3)))
+    Ok(results.notes.iter().try_for_each(|note| out::line(&json!({ "kind": "note", "text": note }).to_string()))?)
 }
 
 /// Draws latency on the left and throughput on the right. A baseline is dashed, in the colour of its transport.
 pub(super) fn draw(file: &Path, head: &Head, results: &Results) -> Done {
     let mut latency = Panel::new("Round trip, one at a time (p50)", "us");
     let mut throughput = Panel::new("One way, as fast as possible", "MB/s");
-    let by_size = |candidate: &CandidateResult, figure: Figure, baseline: bool| -> Vec<(f64, f64)> {
-        let of = |size: &usize| {
-            let samples = candidate.samples.get(&(*size, figure))?;
-            Some((*size as f64, median(if baseline { &samples.baseline } else { &samples.ours })?))
-        };
-        let mut points: Vec<(f64, f64)> = results.sizes.iter().filter_map(of).collect();
-        points.sort_by(|a, b| a.0.total_cmp(&b.0));
-        points
-    };
     for (colour, candidate) in results.candidates.iter().enumerate() {
         let baseline = if candidate.baseline.starts_with("ucx_perftest") { "ucx_perftest" } else { "bare socket" };
         for (panel, figure) in [(&mut latency, Figure::PingPong), (&mut throughput, Figure::OneWay)] {
-            for (dashed, name) in
-                [(false, candidate.of.name.clone()), (true, format!("{}: {baseline}", candidate.of.name))]
-            {
-                let points = by_size(candidate, figure, dashed);
-                if !points.is_empty() {
-                    panel.series.push(Series { name, colour, dashed, points });
-                }
-            }
+            let (name, points) = (&candidate.of.name, |by| candidate.by_size(&results.sizes, figure, by));
+            panel.add(name, colour, false, points(By::Ucrpc));
+            panel.add(&format!("{name}: {baseline}"), colour, true, points(By::Baseline));
         }
     }
     draw_panels(file, "ucrpc perf compare: messages of the transport", &head.in_short(), &[latency, throughput])
-}
-
-#[cfg(test)]
-mod tests {
-    use super::quartiles;
-
-    #[test]
-    fn quartiles_are_values_that_were_measured() {
-        assert_eq!(quartiles(&[5.0, 1.0, 2.0, 4.0, 3.0]), Some((2.0, 4.0)));
-        assert_eq!((quartiles(&[1.0]), quartiles(&[])), (Some((1.0, 1.0)), None));
-    }
 }

@@ -1,12 +1,11 @@
 //! `ucrpc perf client`.
 
-use std::{io::BufRead, path::PathBuf, time::Duration};
+use std::{path::PathBuf, time::Duration};
 
-use tokio::sync::mpsc;
-use ucrpc::{Address, Dispatcher, raw::streaming::StreamConfig, transport::ucx_report};
+use ucrpc::{Address, raw::streaming::StreamConfig};
 
 use super::{
-    Mode, Side, Wait, address, check_rate, idle,
+    Mode, Side, address, check_rate, child, idle,
     point::{Point, json, judge},
     session::{Load, Session},
     size,
@@ -106,7 +105,7 @@ pub(crate) fn run(args: &Client) -> Done {
     local.block_on(async {
         let mut session = Session::open(&handle, &address, &args.side, interrupt.clone()).await?;
         if args.child {
-            return obey(&handle, session).await;
+            return child::obey(session).await;
         }
         if let Some(count) = args.idle {
             return idle::run(&session, count, args.seconds, args.json).await;
@@ -146,35 +145,4 @@ async fn measure_all(args: &Client, session: &mut Session, interrupt: &Interrupt
         }
     }
     Ok(points)
-}
-
-/// Reads tasks from standard input as lines of JSON and answers each with a line. Both sides sleep in between.
-async fn obey(dispatcher: &Dispatcher, mut session: Session) -> Done {
-    let (tell, mut hear) = mpsc::unbounded_channel();
-    std::thread::spawn(move || {
-        for line in std::io::stdin().lock().lines().map_while(Result::ok) {
-            if tell.send(line).is_err() {
-                break;
-            }
-        }
-    });
-    let (transport, reason) = session.transport();
-    // Asking for a report loads UCX. Ask only if the connection has loaded it already.
-    let library = if transport.starts_with("ucx") { ucx_report().library.ok() } else { None };
-    let version =
-        library.map(|library| library.version).map(|(major, minor, patch)| format!("{major}.{minor}.{patch}"));
-    out::line(&json(&(transport, reason, version))?)?;
-    dispatcher.set_wait_policy(Wait::Event.policy());
-    session.stats(Some(Wait::Event)).await?;
-    while let Some(line) = hear.recv().await {
-        let (load, wait): (Load, Wait) =
-            serde_json::from_str(&line).map_err(|error| Failure::usage(format!("{line} is not a task: {error}")))?;
-        dispatcher.set_wait_policy(wait.policy());
-        session.stats(Some(wait)).await?;
-        let point = session.measure(&load).await?;
-        session.stats(Some(Wait::Event)).await?;
-        dispatcher.set_wait_policy(Wait::Event.policy());
-        out::line(&json(&point)?)?;
-    }
-    session.close().await
 }

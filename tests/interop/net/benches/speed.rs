@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use measure::{Cpus, Figures, Machine, RoundTrips, Worker, median, number, rate_name, size_name, this_program};
+use measure::{Case, Cpus, Figures, Machine, Pair, RoundTrips, Rounds, number, rate_name, size_name, this_program};
 use redis::{AsyncTypedCommands, RedisConnectionInfo, aio::MultiplexedConnection};
 use tokio::{io::copy_bidirectional_with_sizes, net};
 use tonic::{
@@ -56,58 +56,42 @@ fn main() {
     redis.args(["-c", &cpus.server.to_string(), "redis-server", "--port", &port.to_string(), "--save", ""]);
     let mut redis = redis.stdout(Stdio::null()).spawn().expect("taskset and redis-server are installed");
 
-    let mut found = vec![Vec::new(); 2 * LOADS.len() * WAYS.len()];
-    for _ in 0..rounds {
-        let mut cells = found.iter_mut();
-        for program in ["tonic", "redis"] {
-            for (size, in_flight) in LOADS {
-                for way in WAYS {
-                    let figure = measure_one(program, way, size, in_flight, port, cpus);
-                    cells
-                        .next()
-                        .expect("one for each")
-                        .push(figure.unwrap_or_else(|e| panic!("{program}, {way}: {e}")));
-                }
-            }
-        }
-    }
+    let case = |program, (size, in_flight)| {
+        let case = Case::new(format!("{program}, {}, {in_flight} at a time", size_name(size)), 1);
+        WAYS.into_iter().fold(case, |case, way| case.with(way, (program, way, size, in_flight)))
+    };
+    let mut cases = ["tonic", "redis"].map(|program| LOADS.map(|load| case(program, load)));
+    Rounds::new(rounds).run(cases.as_flattened_mut(), |_, _, run| measure_one(*run, port, cpus));
     redis.kill().and_then(|()| redis.wait()).expect("it runs");
 
     println!("| | {} |\n|---|{}", WAYS.join(" | "), "---:|".repeat(WAYS.len()));
-    let mut cells = found.iter().map(|figures| median(figures).expect("at least one round"));
-    for program in ["tonic", "redis"] {
-        for (size, in_flight) in LOADS {
-            print!("| {program}, {}, {in_flight} at a time |", size_name(size));
-            for figure in cells.by_ref().take(WAYS.len()) {
-                let text = if in_flight == 1 { number(figure) + " us" } else { rate_name(figure) + "/s" };
-                print!(" {text} |");
-            }
-            println!();
+    for case in cases.as_flattened() {
+        print!("| {} |", case.name);
+        for side in &case.sides {
+            assert_eq!(side.error(), None, "{}, {}", case.name, side.name);
+            let (median, (.., in_flight)) = (|figure| side.sample(figure).median().expect("a round"), side.run);
+            let text = if in_flight == 1 { number(median("p50_us")) + " us" } else { rate_name(median("rate")) + "/s" };
+            print!(" {text} |");
         }
+        println!();
     }
 }
 
-/// The median of a call's time in microseconds, or with several in flight the calls per second.
-fn measure_one(program: &str, way: &str, size: usize, in_flight: usize, port: u16, cpus: Cpus) -> Result<f64, String> {
-    let start = |words: &[&str], cpu: usize| {
-        Worker::start(this_program(&[&["--role"], words].concat()).env(CPU, cpu.to_string()))
+fn measure_one(run: (&str, &str, usize, usize), port: u16, cpus: Cpus) -> Result<Figures, String> {
+    let (program, way, size, in_flight) = run;
+    let command = |role: &str, words: &[&str], cpu: usize| {
+        let mut command = this_program(&["--role", &format!("{program}-{role}"), way]);
+        command.args(words).env(CPU, cpu.to_string());
+        command
     };
-    let port = port.to_string();
-    let (mut server, address);
-    if program == "redis" && way != MEMORY {
+    let client = |address: &str| command("client", &[address, &size.to_string(), &in_flight.to_string()], cpus.client);
+    let mut pair = if program == "redis" && way != MEMORY {
         // Redis speaks TCP itself.
-        address = format!("127.0.0.1:{port}");
-        server = None;
+        Pair::without_server(&mut client(&format!("127.0.0.1:{port}")))?
     } else {
-        let mut started = start(&[&format!("{program}-server"), way, &port], cpus.server)?;
-        address = started.line(Duration::ZERO)?;
-        server = Some(started);
-    }
-    let role = format!("{program}-client");
-    let mut client = start(&[&role, way, &address, &size.to_string(), &in_flight.to_string()], cpus.client)?;
-    let figures: Figures = client.answer(TIME * 2)?;
-    drop(server.take());
-    Ok(figures[if in_flight == 1 { "p50_us" } else { "rate" }])
+        Pair::start(&mut command("server", &[&port.to_string()], cpus.server), |address, _| client(address))?
+    };
+    pair.client.answer(TIME * 2)
 }
 
 /// Runs one side on one thread.
