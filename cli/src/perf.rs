@@ -3,10 +3,12 @@
 mod child;
 mod client;
 mod closed;
+pub(crate) mod host;
 mod idle;
 mod open;
 mod options;
 mod point;
+mod remote;
 mod run;
 mod schedule;
 mod server;
@@ -20,7 +22,7 @@ pub(crate) use self::{
     child::{Description, Order},
     client::{Client, run as client},
     open::{OpenLoop, check_rate},
-    options::{Mode, Wait, address, dispatcher, size},
+    options::{Mode, Protocol, Wait, address, dispatcher, size},
     point::{Point, json, judge},
     schedule::Schedule,
     server::{Server, run as server},
@@ -35,22 +37,25 @@ use crate::{
 /// Commands of `perf`.
 #[derive(clap::Subcommand)]
 pub(crate) enum Perf {
-    /// Serves `perf client` and `press` until it is stopped
+    /// Serves `perf client`, `perf compare --addr` and `press` until it is stopped
     #[command(after_help = server::HELP)]
     Server(Server),
     /// Measures calls to a `perf server`: latency percentiles, throughput, CPU time of both sides
     #[command(after_help = client::HELP)]
     Client(Box<Client>),
-    /// Compares every transport that works on this machine with a baseline; needs no server
+    /// Compares the transports of this machine with baselines, or with --addr RDMA and TCP to another host
     #[command(after_help = crate::compare::HELP)]
-    Compare(Compare),
-    /// One side of a bare socket, for `perf compare`
+    Compare(Box<Compare>),
+    /// One side of a baseline, for `perf compare`
     #[command(hide = true)]
     Baseline { args: Vec<String> },
 }
 
-/// Runs one side of a bare socket.
+/// Runs one side of a baseline.
 pub(crate) fn baseline(args: &[String]) -> Done {
-    let args: Vec<&str> = args.iter().map(String::as_str).collect();
-    measure::run_socket(&args).map_err(|error| Failure::new(Exit::Failed, format!("bare socket: {error}")))
+    let (name, done) = match &args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+        ["perftest", address] => ("ucx_perftest", remote::exec_perftest(address)),
+        args => ("bare socket", measure::run_socket(args)),
+    };
+    done.map_err(|error| Failure::new(Exit::Failed, format!("{name}: {error}")))
 }

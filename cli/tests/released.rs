@@ -85,3 +85,19 @@ fn calls_bring_every_byte_back() {
         }
     });
 }
+
+#[test]
+#[ignore = "needs the released tools: cargo xtask test released"]
+fn a_comparison_measures_a_released_server_and_says_what_is_missing() {
+    let ucx = [("UCX_TLS", "tcp"), ("UCX_NET_DEVICES", "lo")];
+    for commit in RELEASES {
+        let mut serve = ucrpc_at(&released(commit), &["perf", "server", "--listen", "ucx://127.0.0.1:0"]);
+        serve.envs(ucx);
+        let server = Server::start_command(serve);
+        let short = ["perf", "compare", "--rounds", "1", "--slice", "0.005", "--size", "64", "--json", "--addr"];
+        let all = json(&util::run_with(&[&short[..], &[&server.address]].concat(), &ucx));
+        let measured = all.iter().filter(|line| line["rpc_calls_s"].as_f64().is_some_and(|rate| rate > 0.0));
+        assert_eq!(measured.map(|line| &line["name"]).collect::<Vec<_>>(), ["tcp", "ucx"], "{all:?}");
+        assert!(format!("{all:?}").contains("the server is an earlier release"), "{all:?}");
+    }
+}

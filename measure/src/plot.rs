@@ -308,6 +308,7 @@ fn nice_values(low: f64, high: f64) -> Vec<f64> {
 
 fn value_name(value: f64) -> String {
     match value {
+        v if v >= 999_999.5 => format!("{:.0} M", v / 1e6),
         v if v >= 999.5 => {
             let digits = format!("{v:.0}");
             let (head, tail) = digits.split_at(digits.len() - 3);
@@ -328,6 +329,7 @@ mod tests {
         assert_eq!(ticks([64.0, 1.0, 64.0].into_iter()), [1.0, 64.0]);
         assert_eq!(bounds([].into_iter()), (1.0, 10.0));
         assert_eq!([value_name(0.5), value_name(5.0), value_name(12_000.0)], ["0.50", "5", "12 000"]);
+        assert_eq!(value_name(2e6), "2 M");
     }
 
     #[test]

@@ -1,6 +1,13 @@
 //! The transports that are compared.
 
-use std::{fs, path::Path};
+use std::path::Path;
+
+use ucrpc::Address;
+
+use crate::{
+    exit::Failure,
+    perf::host::{Port, SYSFS, rdma_ports},
+};
 
 /// What a transport is compared with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -11,6 +18,8 @@ pub(crate) enum Baseline {
     Unix,
     /// `ucx_perftest` with the transport's own settings.
     Perftest,
+    /// Nothing. Between two hosts, TCP is what UCX is compared with.
+    None,
 }
 
 impl Baseline {
@@ -19,7 +28,7 @@ impl Baseline {
         match self {
             Self::Tcp => Some("tcp"),
             Self::Unix => Some("unix"),
-            Self::Perftest => None,
+            Self::Perftest | Self::None => None,
         }
     }
 }
@@ -30,8 +39,14 @@ pub(crate) struct Candidate {
     pub(crate) name: String,
     /// Where the server listens.
     pub(crate) listen: String,
-    /// The environment of both sides and of `ucx_perftest`.
+    /// True if the server runs already. Otherwise each round starts one.
+    pub(crate) is_remote: bool,
+    /// True if the server takes only calls over this transport, and no frames without RPC.
+    pub(crate) has_only_calls: bool,
+    /// The environment of both sides.
     pub(crate) env: Vec<(String, String)>,
+    /// The environment of `ucx_perftest`.
+    pub(crate) baseline_env: Vec<(String, String)>,
     pub(crate) baseline: Baseline,
     /// How a connection must describe its transport: it starts with this and contains this lane.
     expected: (&'static str, &'static str),
@@ -42,7 +57,18 @@ pub(crate) struct Candidate {
 impl Candidate {
     fn stream(listen: String, baseline: Baseline) -> Self {
         let name = baseline.family().unwrap_or_default();
-        Self { name: name.to_owned(), listen, env: Vec::new(), baseline, expected: (name, ""), caveat: None }
+        let (is_remote, has_only_calls, expected) = (false, false, (name, ""));
+        Self {
+            name: name.to_owned(),
+            listen,
+            is_remote,
+            has_only_calls,
+            env: Vec::new(),
+            baseline_env: Vec::new(),
+            baseline,
+            expected,
+            caveat: None,
+        }
     }
 
     /// Shared memory without UCX. A bare Unix socket is what programs would use instead.
@@ -52,10 +78,16 @@ impl Candidate {
     }
 
     fn ucx(name: String, env: &[(&str, &str)], lane: &'static str) -> Self {
-        let env = env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        let env: Vec<_> = env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         // auto:// would use UCX for RDMA only.
         let listen = "ucx://127.0.0.1:0".to_owned();
-        Self { name, listen, env, baseline: Baseline::Perftest, expected: ("ucx", lane), caveat: None }
+        Self {
+            name,
+            baseline_env: env.clone(),
+            env,
+            expected: ("ucx", lane),
+            ..Self::stream(listen, Baseline::Perftest)
+        }
     }
 
     /// Over a port of an RDMA device, with reliable connections (`rc`) or datagrams (`ud`).
@@ -67,9 +99,7 @@ impl Candidate {
         // ucrpc sets this itself, but ucx_perftest does not. Without it UD receives nothing over Soft-RoCE, and RC connects by UD.
         env.push(("UCX_UD_VERBS_ETH_DGID_CHECK", "n"));
         let candidate = Self::ucx(format!("ucx {tls} over {} (Soft-RoCE)", port.name), &env, tls);
-        let caveat =
-            format!("{} is Soft-RoCE: the kernel moves the bytes, so this says nothing about RDMA hardware", port.name);
-        Self { caveat: Some(caveat), ..candidate }
+        Self { caveat: port.caveat(), ..candidate }
     }
 
     /// Explains how a connection's transport differs from this one, if it does.
@@ -78,7 +108,12 @@ impl Candidate {
         if transport.starts_with(kind) && transport.contains(lane) {
             return None;
         }
-        let why = reason.unwrap_or("no reason is known, try ucrpc doctor");
+        let is_local = self.is_remote && transport == "shared memory";
+        let why = reason.unwrap_or(if is_local {
+            "the server is on this host"
+        } else {
+            "no reason is known, try ucrpc doctor"
+        });
         Some(format!("the connection runs over {transport}: {why}"))
     }
 }
@@ -93,65 +128,39 @@ pub(crate) fn all() -> Vec<Candidate> {
         Candidate::ucx("ucx over tcp".to_owned(), &[("UCX_TLS", "tcp")], "tcp"),
         Candidate::ucx("ucx over shared memory".to_owned(), &[("UCX_TLS", "posix")], "posix"),
     ];
-    for port in rdma_ports(Path::new("/sys/class/infiniband")) {
+    for port in rdma_ports(Path::new(SYSFS)).into_iter().filter(|port| port.is_active) {
         candidates.extend(["rc", "ud"].map(|tls| Candidate::rdma(tls, &port)));
     }
     candidates
 }
 
-/// A port of an RDMA device.
-#[derive(Debug, PartialEq, Eq)]
-struct Port {
-    /// `mlx5_0:1`
-    name: String,
-    /// Whether the kernel emulates the device on a network interface (Soft-RoCE).
-    is_soft: bool,
-}
-
-/// The ports of RDMA devices that are active.
-fn rdma_ports(root: &Path) -> Vec<Port> {
-    let entries = |path: &Path| {
-        let mut names: Vec<String> = fs::read_dir(path)
-            .into_iter()
-            .flatten()
-            .flatten()
-            .map(|entry| entry.file_name().to_string_lossy().into_owned())
-            .collect();
-        names.sort();
-        names
+/// TCP and UCX to a `perf server` that runs at this address.
+pub(crate) fn remote(address: &Address) -> Result<Vec<Candidate>, Failure> {
+    let (Address::Auto(host_port) | Address::Ucx(host_port) | Address::Tcp(host_port)) = address else {
+        return Err(Failure::usage("--addr must be HOST:PORT, or begin with auto://, ucx:// or tcp://"));
     };
-    let mut found = Vec::new();
-    for device in entries(root) {
-        let ports = root.join(&device).join("ports");
-        for port in entries(&ports) {
-            // `4: ACTIVE`
-            let state = fs::read_to_string(ports.join(&port).join("state")).unwrap_or_default();
-            if state.contains("ACTIVE") {
-                // Only a Soft-RoCE device has this file. It names the interface under it.
-                let is_soft = root.join(&device).join("parent").exists();
-                found.push(Port { name: format!("{device}:{port}"), is_soft });
-            }
-        }
+    let over = |name: &'static str, address: &Address, baseline| Candidate {
+        name: name.to_owned(),
+        is_remote: true,
+        expected: (name, ""),
+        ..Candidate::stream(address.to_string(), baseline)
+    };
+    let mut tcp = over("tcp", &Address::Tcp(host_port.clone()), Baseline::None);
+    if let Address::Tcp(_) = address {
+        tcp.caveat = Some("ucx: not measured: the address begins with tcp://".to_owned());
+        return Ok(vec![tcp]);
     }
-    found
+    tcp.has_only_calls = matches!(address, Address::Ucx(_));
+    let caveat = "tcp: ping-pong and one-way are not measured: a ucx:// server takes only calls over TCP";
+    tcp.caveat = tcp.has_only_calls.then(|| caveat.to_owned());
+    Ok(vec![tcp, over("ucx", address, Baseline::Perftest)])
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::fs;
 
-    #[test]
-    fn only_active_ports_are_compared() {
-        let dir = tempfile::tempdir().expect("a directory");
-        for (port, state) in [("mlx5_0/ports/1", "4: ACTIVE\n"), ("mlx5_0/ports/2", "1: DOWN\n")] {
-            let path = dir.path().join(port);
-            fs::create_dir_all(&path).expect("a directory");
-            fs::write(path.join("state"), state).expect("a file");
-        }
-        let hard = Port { name: "mlx5_0:1".to_owned(), is_soft: false };
-        assert_eq!(rdma_ports(dir.path()), [hard]);
-        assert!(rdma_ports(Path::new("/nowhere")).is_empty());
-    }
+    use super::*;
 
     #[test]
     fn soft_roce_is_named_and_comes_with_a_warning() {
@@ -160,7 +169,7 @@ mod tests {
         fs::create_dir_all(&port).expect("a directory");
         fs::write(port.join("state"), "4: ACTIVE\n").expect("a file");
         fs::write(dir.path().join("rxe0/parent"), "eth0\n").expect("a file");
-        let ports = rdma_ports(dir.path());
+        let mut ports = rdma_ports(dir.path());
         let candidate = Candidate::rdma("rc", &ports[0]);
         assert_eq!(candidate.name, "ucx rc over rxe0:1 (Soft-RoCE)");
         assert!(
@@ -168,7 +177,8 @@ mod tests {
             "{candidate:?}"
         );
         assert_eq!(candidate.mismatch("ucx (rc_verbs/rxe0:1+ud_verbs/rxe0:1)", None), None);
-        let hard = Candidate::rdma("ud", &Port { name: "mlx5_0:1".to_owned(), is_soft: false });
+        (ports[0].name, ports[0].is_soft) = ("mlx5_0:1".to_owned(), false);
+        let hard = Candidate::rdma("ud", &ports[0]);
         assert_eq!((hard.name.as_str(), hard.caveat), ("ucx ud over mlx5_0:1", None));
     }
 

@@ -1,19 +1,30 @@
-//! The results of a comparison as a table, as JSON, and as a picture.
+//! The results of a comparison as text, as JSON, as charts, and as a report in Markdown.
 
-use std::path::Path;
+use std::{fs, path::Path};
 
-use measure::{Machine, Sample, number, plot::Panel, size_name};
+use measure::{Machine, Sample, number, size_name};
 use serde::Serialize;
 use serde_json::json;
 
 use super::{
     results::{By, CandidateResult, Figure, Results},
     rounds::Setup,
+    sweep::Sweep,
 };
-use crate::{Done, out, perf::json as to_json, plot::draw as draw_panels, units::rate_name};
+use crate::{
+    Done,
+    exit::{Exit, Failure},
+    out,
+    perf::{host::Facts, json as to_json},
+    plot::draw as draw_panels,
+    units::rate_name,
+};
 
 /// From this load average on, others use the machine.
 const BUSY_MACHINE: f64 = 0.7;
+/// The files of the charts in a report.
+const CHART: &str = "transports.svg";
+const SWEEP_CHART: &str = "threshold.svg";
 
 /// What a column has the median of.
 #[derive(Clone, Copy)]
@@ -57,10 +68,13 @@ pub(super) struct Head {
     wait: &'static str,
     rounds: usize,
     slice_ms: u64,
+    /// The address of the server, if it is on another host.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    server: Option<String>,
 }
 
 impl Head {
-    pub(super) fn new(machine: Machine, setup: &Setup, ucx: Option<String>) -> Self {
+    pub(super) fn new(machine: Machine, setup: &Setup, ucx: Option<String>, server: Option<String>) -> Self {
         Self {
             kind: "machine",
             machine,
@@ -69,16 +83,32 @@ impl Head {
             wait: setup.wait.name(),
             rounds: setup.rounds,
             slice_ms: setup.slice.as_millis() as u64,
+            server,
         }
+    }
+
+    fn json(&self) -> String {
+        let mut line = json!(self);
+        if self.server.is_some() {
+            line["server_cpu"] = json!(null);
+        }
+        line.to_string()
+    }
+
+    fn lines(&self) -> Vec<String> {
+        let (Self { version, rounds, slice_ms, wait, .. }, ucx) = (self, self.ucx());
+        // Between two hosts, each has a section of its own.
+        let machine =
+            if self.server.is_some() { format!("command  {}", self.machine.command) } else { self.machine.to_string() };
+        let last = format!("ucrpc    {version} with {ucx}; {rounds} rounds of {slice_ms} ms slices, waiting {wait}");
+        machine.lines().map(str::to_owned).chain([last]).collect()
     }
 
     pub(super) fn print(&self, json: bool) -> Done {
         if json {
-            return Ok(out::line(&to_json(self)?)?);
+            return Ok(out::line(&self.json())?);
         }
-        out::line(&self.machine.to_string())?;
-        let (Self { version, rounds, slice_ms, wait, .. }, ucx) = (self, self.ucx());
-        out::line(&format!("ucrpc    {version} with {ucx}; {rounds} rounds of {slice_ms} ms slices, waiting {wait}"))?;
+        out::line(&self.lines().join("\n"))?;
         if self.machine.load_average > BUSY_MACHINE {
             eprintln!("note: other programs use this machine, so expect noise");
         }
@@ -96,8 +126,79 @@ impl Head {
     }
 }
 
-/// Prints the table, and what needs words.
-pub(super) fn table(results: &Results) -> Done {
+/// A part of the report.
+struct Section {
+    title: &'static str,
+    /// The name of the chart's file.
+    chart: Option<&'static str>,
+    table: Option<String>,
+    /// Plain text, which may come from the server.
+    lines: Vec<String>,
+}
+
+fn sweep(results: &Results) -> Option<(Sweep, &CandidateResult)> {
+    results.candidates.iter().find_map(|candidate| Some((Sweep::of(candidate, &results.thresholds)?, candidate)))
+}
+
+fn sections(results: &Results) -> Vec<Section> {
+    let mut all = vec![transports(results)];
+    if let Some(hosts) = &results.hosts {
+        let title = "Rendezvous threshold";
+        all.push(match sweep(results) {
+            Some((sweep, _)) => {
+                Section { title, chart: Some(SWEEP_CHART), table: Some(sweep.table()), lines: sweep.advice() }
+            }
+            None => {
+                Section { title, chart: None, table: None, lines: vec!["not measured; the notes say why".to_owned()] }
+            }
+        });
+        for (title, facts) in ["Client", "Server"].into_iter().zip(hosts) {
+            let mut lines: Vec<String> = facts.iter().map(|(name, value)| format!("{name:<14} {value}")).collect();
+            lines.extend(facts.is_empty().then(|| "not described; the notes say why".to_owned()));
+            all.push(Section { title, chart: None, table: None, lines });
+        }
+    }
+    all
+}
+
+/// Prints the tables, and what needs words.
+pub(super) fn text(results: &Results) -> Done {
+    for Section { title, table, lines, .. } in sections(results) {
+        let title = results.hosts.as_ref().map(|_| format!("## {title}\n"));
+        let lines = lines.iter().map(|line| out::visible(line));
+        out::line(&[String::new()].into_iter().chain(title).chain(table).chain(lines).collect::<Vec<_>>().join("\n"))?;
+    }
+    Ok(())
+}
+
+/// Writes `report.md`, its charts, and the figures as JSON.
+pub(super) fn write(folder: &Path, head: &Head, results: &Results) -> Done {
+    // In an indented block, no character has a meaning for Markdown.
+    let block = |lines: &[String]| lines.iter().map(|line| format!("    {}\n", out::visible(line))).collect::<String>();
+    let mut parts = vec!["# ucrpc between two hosts\n".to_owned(), block(&head.lines())];
+    for Section { title, chart, table, lines } in sections(results) {
+        parts.push(format!("## {title}\n"));
+        parts.extend(chart.map(|file| format!("![{title}]({file})\n")).into_iter().chain(table).chain([block(&lines)]));
+    }
+    let json = [vec![head.json()], json(results)?].concat().join("\n") + "\n";
+    for (name, text) in [("report.md", parts.join("\n")), ("report.jsonl", json)] {
+        let failed =
+            |error| Failure::new(Exit::Failed, format!("cannot write {name} in {}: {error}", folder.display()));
+        fs::write(folder.join(name), text).map_err(failed)?;
+    }
+    if let Some((sweep, candidate)) = sweep(results) {
+        let (title, panels) = sweep.chart(candidate);
+        draw_panels(
+            &folder.join(SWEEP_CHART),
+            &title,
+            &format!("{}; {}", candidate.transport, head.in_short()),
+            &panels,
+        )?;
+    }
+    draw(&folder.join(CHART), head, results)
+}
+
+fn transports(results: &Results) -> Section {
     let head = [&["transport", "size"][..], &COLUMNS.map(|column| column.0)].concat();
     let mut rows = Vec::new();
     for candidate in &results.candidates {
@@ -108,16 +209,12 @@ pub(super) fn table(results: &Results) -> Done {
         }
         rows.extend(results.sizes_of(candidate).map(|size| row(candidate, size)));
     }
-    out::line("")?;
-    out::line(out::table(&head, &rows, 2).trim_end())?;
-    out::line("")?;
+    let mut lines = Vec::new();
     for CandidateResult { of, transport, baseline, .. } in results.candidates.iter().filter(|it| !it.cases.is_empty()) {
-        out::line(&format!("{}: runs over {transport}; baseline: {baseline}", of.name))?;
+        lines.push(format!("{}: runs over {transport}; baseline: {baseline}", of.name));
     }
-    for note in &results.notes {
-        out::line(&format!("note: {note}"))?;
-    }
-    Ok(())
+    lines.extend(results.notes.iter().map(|note| format!("note: {note}")));
+    Section { title: "Transports", chart: Some(CHART), table: Some(out::table(&head, &rows, 2)), lines }
 }
 
 fn row(candidate: &CandidateResult, size: usize) -> Vec<String> {
@@ -130,8 +227,9 @@ fn row(candidate: &CandidateResult, size: usize) -> Vec<String> {
     [candidate.of.name.clone(), size_name(size)].into_iter().chain(cells).collect()
 }
 
-/// Prints a line for each transport and size, and one for each note.
-pub(super) fn json(results: &Results) -> Done {
+/// A line for each transport and size, for the sweep, for each host, and for each note.
+pub(super) fn json(results: &Results) -> Result<Vec<String>, Failure> {
+    let mut lines = Vec::new();
     for candidate in &results.candidates {
         for size in results.sizes_of(candidate) {
             let CandidateResult { of, transport, baseline, .. } = candidate;
@@ -145,23 +243,28 @@ pub(super) fn json(results: &Results) -> Done {
             }
             line["samples"] = json!(candidate.sample(size, Figure::PingPong, By::Ucrpc).count());
             line["rpc_mb_s"] = json!(line["rpc_calls_s"].as_f64().map(|calls| calls * size as f64 / 1e6));
-            out::line(&line.to_string())?;
+            lines.push(line.to_string());
         }
     }
-    Ok(results.notes.iter().try_for_each(|note| out::line(&json!({ "kind": "note", "text": note }).to_string()))?)
+    lines.extend(sweep(results).map(|(sweep, _)| to_json(&sweep)).transpose()?);
+    let host = |(side, facts): (&str, &Facts)| json!({ "kind": "host", "side": side, "facts": facts }).to_string();
+    lines.extend(["client", "server"].into_iter().zip(results.hosts.iter().flatten()).map(host));
+    lines.extend(results.notes.iter().map(|note| json!({ "kind": "note", "text": note }).to_string()));
+    Ok(lines)
 }
 
-/// Draws latency on the left and throughput on the right. A baseline is dashed, in the colour of its transport.
+/// Draws latency and throughput, and between two hosts the rate of calls. A baseline is dashed, in the colour of its transport.
 pub(super) fn draw(file: &Path, head: &Head, results: &Results) -> Done {
-    let mut latency = Panel::new("Round trip, one at a time (p50)", "us");
-    let mut throughput = Panel::new("One way, as fast as possible", "MB/s");
+    let figures = &[Figure::PingPong, Figure::OneWay, Figure::RpcRate][..if head.server.is_some() { 3 } else { 2 }];
+    let mut panels: Vec<_> = figures.iter().map(|figure| figure.panel()).collect();
     for (colour, candidate) in results.candidates.iter().enumerate() {
         let baseline = if candidate.baseline.starts_with("ucx_perftest") { "ucx_perftest" } else { "bare socket" };
-        for (panel, figure) in [(&mut latency, Figure::PingPong), (&mut throughput, Figure::OneWay)] {
+        for (panel, figure) in panels.iter_mut().zip(figures.iter().copied()) {
             let (name, points) = (&candidate.of.name, |by| candidate.by_size(&results.sizes, figure, by));
             panel.add(name, colour, false, points(By::Ucrpc));
             panel.add(&format!("{name}: {baseline}"), colour, true, points(By::Baseline));
         }
     }
-    draw_panels(file, "ucrpc perf compare: messages of the transport", &head.in_short(), &[latency, throughput])
+    let subject = head.server.as_deref().unwrap_or("messages of the transport");
+    draw_panels(file, &format!("ucrpc perf compare: {subject}"), &head.in_short(), &panels)
 }

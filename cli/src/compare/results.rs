@@ -1,8 +1,9 @@
 //! What a comparison measures, and what it has found.
 
-use measure::{Case, Sample, Side};
+use measure::{Case, Sample, Side, plot::Panel};
 
 use super::candidates::Candidate;
+use crate::perf::{Protocol, host::Facts};
 
 /// What is measured of a transport at each size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,6 +27,19 @@ impl Figure {
             Self::RpcRate => "rate",
         }
     }
+
+    pub(super) fn is_of_calls(self) -> bool {
+        matches!(self, Self::Rpc | Self::RpcRate)
+    }
+
+    /// An empty diagram of this figure.
+    pub(super) fn panel(self) -> Panel {
+        match self {
+            Self::PingPong | Self::Rpc => Panel::new("Round trip, one at a time (p50)", "us"),
+            Self::OneWay => Panel::new("One way, as fast as possible", "MB/s"),
+            Self::RpcRate => Panel::new("Calls, many at a time", "1/s"),
+        }
+    }
 }
 
 /// What moves the bytes.
@@ -33,6 +47,8 @@ impl Figure {
 pub(super) enum By {
     Ucrpc,
     Baseline,
+    /// ucrpc, with one protocol for all sizes.
+    Forced(Protocol),
 }
 
 /// One measurement.
@@ -82,11 +98,15 @@ impl CandidateResult {
 #[derive(Default)]
 pub(super) struct Results {
     pub(super) sizes: Vec<usize>,
+    /// The sizes of the sweep, in ascending order.
+    pub(super) thresholds: Vec<usize>,
     pub(super) candidates: Vec<CandidateResult>,
     /// What was not measured and why, and what else a reader must know.
     pub(super) notes: Vec<String>,
     /// The UCX that the clients loaded.
     pub(super) ucx: Option<String>,
+    /// Facts about the client's host and the server's, if these are two.
+    pub(super) hosts: Option<[Facts; 2]>,
 }
 
 impl Results {

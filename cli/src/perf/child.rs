@@ -4,13 +4,20 @@ use std::io::BufRead;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
-use ucrpc::transport::ucx_report_so_far;
+use ucrpc::{Code, transport::ucx_report_so_far};
 
 use super::{
-    Wait, json,
+    Wait,
+    host::{self, Facts},
+    json,
     session::{Load, Session},
 };
 use crate::{Done, exit::Failure, out};
+
+/// How many facts about its host a server may put into a report.
+const MAX_FACTS: usize = 200;
+/// How many characters the name or the value of such a fact may have.
+const MAX_FACT_LENGTH: usize = 2000;
 
 /// What `perf compare` asks for.
 #[derive(Serialize, Deserialize)]
@@ -19,6 +26,8 @@ pub(crate) enum Order {
     Describe,
     /// The answer is a [`Point`](super::Point). Both sides wait in this way while they measure, and sleep otherwise.
     Measure(Load, Wait),
+    /// The answer is a `Result` with the address of the server's new `ucx_perftest`.
+    StartPerftest,
 }
 
 /// What a client knows about its connection.
@@ -28,6 +37,11 @@ pub(crate) struct Description {
     pub(crate) fallback_reason: Option<String>,
     /// The version of UCX, if the connection has loaded it.
     pub(crate) ucx: Option<String>,
+    /// Facts about the client's host.
+    pub(crate) client: Facts,
+    /// Facts about the server's host, or why it does not take part in a comparison.
+    pub(crate) server: Result<Facts, String>,
+    pub(crate) server_has_perftest: bool,
 }
 
 /// Answers orders until standard input ends.
@@ -40,7 +54,8 @@ pub(super) async fn obey(mut session: Session) -> Done {
         let order =
             serde_json::from_str(&line).map_err(|error| Failure::usage(format!("{line} is not an order: {error}")))?;
         out::line(&match order {
-            Order::Describe => json(&describe(&session))?,
+            Order::Describe => json(&describe(&session).await)?,
+            Order::StartPerftest => json(&session.start_perftest().await)?,
             Order::Measure(load, wait) => {
                 set_wait(&session, wait).await?;
                 let point = session.measure(&load).await?;
@@ -57,9 +72,23 @@ async fn set_wait(session: &Session, wait: Wait) -> Done {
     session.stats(Some(wait)).await.map(drop)
 }
 
-fn describe(session: &Session) -> Description {
+async fn describe(session: &Session) -> Description {
     let (transport, fallback_reason) = session.transport();
-    let version = ucx_report_so_far().and_then(|report| report.library.ok()).map(|library| library.version);
-    let ucx = version.map(|(major, minor, patch)| format!("{major}.{minor}.{patch}"));
-    Description { transport, fallback_reason, ucx }
+    let ucx = ucx_report_so_far().and_then(|report| report.library.ok()).map(|library| host::version(&library));
+    let host = session.host().await.map_err(|status| match status.code() {
+        Code::ENOMETHOD => "the server is an earlier release of ucrpc".to_owned(),
+        _ => status.message().to_owned(),
+    });
+    let server_has_perftest = host.as_ref().is_ok_and(|host| host.has_perftest);
+    let clip = |text: &str| text.chars().take(MAX_FACT_LENGTH).collect();
+    let server =
+        host.map(|host| host.facts.iter().take(MAX_FACTS).map(|it| (clip(&it.name), clip(&it.value))).collect());
+    Description {
+        client: host::current_facts(&transport),
+        transport,
+        fallback_reason,
+        ucx,
+        server,
+        server_has_perftest,
+    }
 }

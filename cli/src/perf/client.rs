@@ -129,6 +129,7 @@ async fn measure_all(args: &Client, session: &mut Session, interrupt: &Interrupt
             time: args.seconds,
             warmup: args.warmup,
             rate: args.rate,
+            protocol: None,
         };
         let point = session.measure(&load).await?;
         if points.is_empty() && !args.json {

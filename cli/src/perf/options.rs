@@ -45,6 +45,32 @@ impl Mode {
     }
 }
 
+/// How UCX moves a frame.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Protocol {
+    Eager,
+    Rendezvous,
+}
+
+impl Protocol {
+    pub(crate) const ALL: [Self; 2] = [Self::Eager, Self::Rendezvous];
+
+    /// The rendezvous threshold with which all sizes of a sweep use this protocol.
+    pub(crate) fn threshold(self) -> u64 {
+        match self {
+            Self::Eager => 8 << 20,
+            Self::Rendezvous => 1,
+        }
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Eager => "eager",
+            Self::Rendezvous => "rendezvous",
+        }
+    }
+}
+
 /// What a process does when it has no work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

@@ -8,6 +8,7 @@ use ucrpc::{
 
 use super::{
     Wait, address, dispatcher,
+    remote::Remote,
     service::{PerfServer, Service},
     session::raw_address,
     wire,
@@ -23,6 +24,7 @@ pub(crate) const HELP: &str = "\
 Examples:
   ucrpc perf server                               # for clients on this machine
   ucrpc perf server --listen auto://0.0.0.0:7471  # for clients on any machine
+  ucrpc perf server --listen auto://0.0.0.0:7471 --allow-compare --wait busy  # for perf compare --addr
   ucrpc perf server --listen unix:///tmp/perf.sock --wait busy --pin 2
   UCX_TLS=rc,ud UCX_NET_DEVICES=mlx5_0:1 ucrpc perf server --listen ucx://0.0.0.0:7471
 
@@ -47,6 +49,11 @@ pub(crate) struct Server {
     /// Number of threads. Each connection belongs to one of them
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=256))]
     threads: u16,
+    /// Serves all of `perf compare --addr`: tells any client this host's cards, versions and settings, listens on two more
+    /// ports, and starts ucx_perftest for clients that are connected over UCX. ucx_perftest trusts whoever reaches its port
+    /// on any interface, so use this only on a network that you trust
+    #[arg(long)]
+    allow_compare: bool,
     #[command(flatten)]
     tls: TlsArgs,
     /// Ends with its standard input, and lets clients choose how it waits
@@ -61,12 +68,21 @@ pub(crate) fn run(args: &Server) -> Done {
         measure::end_with_stdin();
     }
     let listen = ListenConfig::default().connection(ConnectionConfig::default().tls(args.tls.server()?));
+    let any_port = raw_address(&args.listen, 0);
+    let remote = args.allow_compare.then(|| Remote::new(args.wait, args.pin));
+    if remote.is_some() && args.listen.host_port().is_none() {
+        return Err(Failure::usage("--allow-compare needs an address with a host and a port"));
+    }
     let raw_address = args.raw_listen.clone().map_or_else(|| raw_address(&args.listen, 0), Ok)?;
     let start = |on: Place, dispatchers: Vec<Dispatcher>, raw: Result<Listener, Error>| -> Result<_, Failure> {
         let raw = raw.map_err(|error| cannot_listen(&raw_address, &error))?;
         let raw_port = raw.local_address().host_port().map_or(0, |host_port| host_port.port);
         dispatchers[0].spawn_task(move || wire::serve(raw));
-        let service = PerfServer::new(Service { dispatchers, raw_port, obeys: args.child });
+        let remote = match remote {
+            Some(remote) => Some(remote.listen(&dispatchers[0], &any_port?, &listen)?),
+            None => None,
+        };
+        let service = PerfServer::new(Service { dispatchers, raw_port, obeys: args.child, remote });
         let server = ucrpc::Server::builder().transport(listen.clone()).service(service).on(on);
         let server = server.listen(args.listen.clone()).start().map_err(|error| cannot_listen(&args.listen, &error))?;
         out::line(&format!("listening {}", server.address()))?;

@@ -7,7 +7,7 @@ use ucrpc::{
     transport::spawn_local,
 };
 
-use super::Wait;
+use super::{Wait, remote::Remote};
 use crate::process;
 
 #[allow(unreachable_pub, missing_docs, reason = "generated for any crate")]
@@ -16,7 +16,7 @@ mod generated {
 }
 
 pub(crate) use self::generated::{
-    Nothing, Payload, StatsReply, StatsRequest,
+    Fact, Host, Nothing, Payload, PerftestPort, StatsReply, StatsRequest,
     perf_client::PerfClient,
     perf_server::{Perf, PerfServer},
 };
@@ -27,6 +27,14 @@ pub(crate) struct Service {
     pub(crate) raw_port: u16,
     /// Whether clients may change how this process waits.
     pub(crate) obeys: bool,
+    /// It exists with `--allow-compare`.
+    pub(crate) remote: Option<Remote>,
+}
+
+impl Service {
+    fn remote(&self) -> Result<&Remote, Status> {
+        self.remote.as_ref().ok_or_else(|| Status::permission_denied("the server was started without --allow-compare"))
+    }
 }
 
 impl Perf for Service {
@@ -53,6 +61,17 @@ impl Perf for Service {
         };
         spawn_local(echo).map_err(|error| Status::new(ucrpc::Code::EINTERNAL, error.to_string()))?;
         Ok(Payload::default())
+    }
+
+    async fn describe(&self, context: &mut CallContext, _: Nothing) -> Result<Host, Status> {
+        let remote = self.remote()?;
+        let facts = remote.facts(context).into_iter().map(|(name, value)| Fact { name, value }).collect();
+        let [eager_port, rendezvous_port] = remote.ports.map(u32::from);
+        Ok(Host { facts, eager_port, rendezvous_port, has_perftest: remote.perftest.is_some() })
+    }
+
+    async fn start_perftest(&self, context: &mut CallContext, _: Nothing) -> Result<PerftestPort, Status> {
+        Ok(PerftestPort { port: self.remote()?.start_perftest(context).await?.into() })
     }
 
     async fn stats(&self, _: &mut CallContext, request: StatsRequest) -> Result<StatsReply, Status> {

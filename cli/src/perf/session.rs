@@ -1,8 +1,10 @@
 //! The client's side: channels to a server, and the measurements made on them.
 
 use std::{
+    collections::BTreeMap,
     ffi::OsString,
     mem::take,
+    net::SocketAddr,
     path::Path,
     time::{Duration, Instant},
 };
@@ -11,17 +13,17 @@ use bytes::Bytes;
 use measure::{Tally, Usage};
 use serde::{Deserialize, Serialize};
 use ucrpc::{
-    Address, Channel, Code, Dispatcher, LocalDispatcher,
+    Address, Channel, Code, Dispatcher, LocalDispatcher, Status,
     transport::Tls,
-    transport::{ConnectionInfo, HostPort},
+    transport::{ConnectionConfig, ConnectionInfo, HostPort},
 };
 
 use super::{
-    Mode, OpenLoop, Schedule, Wait,
+    Mode, OpenLoop, Protocol, Schedule, Wait,
     closed::Caller,
     point::Point,
     run::Run,
-    service::{PerfClient, StatsReply, StatsRequest},
+    service::{Host, Nothing, PerfClient, StatsReply, StatsRequest},
     streams::Echoes,
     tasks::all,
     wire::{FILL, Wire},
@@ -90,6 +92,17 @@ pub(crate) struct Load {
     pub(crate) warmup: Duration,
     /// Calls per second. Without it, each call follows the response to an earlier one.
     pub(crate) rate: Option<f64>,
+    /// For frames without RPC: the protocol that both sides use instead of choosing by size.
+    pub(crate) protocol: Option<Protocol>,
+}
+
+/// What sets connections below RPC apart: frames go one way only, and their protocol.
+type WireKind = (bool, Option<Protocol>);
+
+impl Load {
+    fn wire_kind(&self) -> Option<WireKind> {
+        matches!(self.mode, Mode::Pingpong | Mode::Send).then_some((self.mode == Mode::Send, self.protocol))
+    }
 }
 
 /// Open channels to a `perf server`.
@@ -102,8 +115,7 @@ pub(crate) struct Session {
     pub(super) tls: Option<Tls>,
     raw_port: u16,
     echoes: Vec<Echoes>,
-    pingpongs: Vec<Wire>,
-    sends: Vec<Wire>,
+    wires: BTreeMap<WireKind, Vec<Wire>>,
 }
 
 impl Session {
@@ -124,8 +136,7 @@ impl Session {
             tls,
             raw_port: 0,
             echoes: Vec::new(),
-            pingpongs: Vec::new(),
-            sends: Vec::new(),
+            wires: BTreeMap::new(),
         };
         session.raw_port = session.stats(None).await?.raw_port as u16;
         Ok(session)
@@ -150,6 +161,19 @@ impl Session {
         Ok(reply?.into_message())
     }
 
+    /// Asks the server about its host.
+    pub(super) async fn host(&self) -> Result<Host, Status> {
+        Ok(PerfClient::new(self.channels[0].clone()).describe(Nothing {}).timeout(self.timeout).await?.into_message())
+    }
+
+    /// Lets the server start `ucx_perftest`, and returns where that listens.
+    pub(super) async fn start_perftest(&self) -> Result<SocketAddr, String> {
+        let reply = PerfClient::new(self.channels[0].clone()).start_perftest(Nothing {}).timeout(self.timeout).await;
+        let port = reply.map_err(|status| format!("the server did not start ucx_perftest: {status}"))?.port;
+        let server = self.channels[0].connection_infos().into_iter().find_map(|info| info.peer);
+        Ok(SocketAddr::new(server.ok_or("the connection was lost")?.ip().to_canonical(), port as u16))
+    }
+
     /// Measures, after a warm-up that is not counted.
     pub(crate) async fn measure(&mut self, load: &Load) -> Result<Point, Failure> {
         let what = format!("{} {}", load.mode.name(), units::size_name(load.size));
@@ -157,10 +181,19 @@ impl Session {
             let progress = Progress::over(load.warmup, &format!("{what}, warm-up"));
             self.run(load, load.warmup, progress).await?;
         }
-        let before = (Usage::own(), self.server_usage().await?);
+        let before = (Usage::own(), self.server_usage().await?, self.rendezvous_count(load));
         let tally = self.run(load, load.time, Progress::over(load.time, &what)).await?;
         let (own, server) = (Usage::own().since(before.0), self.server_usage().await?.since(before.1));
-        let (transport, fallback_reason) = self.used_by(load.mode);
+        let (transport, fallback_reason) = self.used_by(load);
+        if let Some(protocol) = load.protocol.filter(|_| transport.starts_with("ucx")) {
+            let frames = tally.count * if load.mode == Mode::Send { 1 } else { 2 };
+            let counted = self.rendezvous_count(load) - before.2;
+            if counted != if protocol == Protocol::Eager { 0 } else { frames } {
+                let text =
+                    format!("{counted} of {frames} frames went by rendezvous while {} was measured", protocol.name());
+                return Err(Failure::new(Exit::Bad, text));
+            }
+        }
         let Load { mode, size, depth, rate, .. } = *load;
         let point = Point::new(size, tally, own, Some(server));
         Ok(Point { mode: Some(mode), depth, conns: self.channels.len(), rate, transport, fallback_reason, ..point })
@@ -171,14 +204,19 @@ impl Session {
         Ok(Usage { cpu: Duration::from_nanos(stats.cpu_ns), switches: stats.context_switches })
     }
 
-    /// As [`Self::transport`], for the connections that this mode uses.
-    fn used_by(&self, mode: Mode) -> (String, Option<String>) {
-        let wires = match mode {
-            Mode::Pingpong => &self.pingpongs,
-            Mode::Send => &self.sends,
-            _ => return self.transport(),
-        };
-        let Some(connection) = wires.first().map(Wire::connection) else { return self.transport() };
+    fn wires_of(&self, load: &Load) -> &[Wire] {
+        load.wire_kind().and_then(|kind| self.wires.get(&kind)).map_or(&[], Vec::as_slice)
+    }
+
+    /// How many frames have gone by rendezvous on the connections of this load, in both directions.
+    fn rendezvous_count(&self, load: &Load) -> u64 {
+        let stats = self.wires_of(load).iter().map(|wire| wire.connection().stats());
+        stats.map(|stats| stats.rendezvous_sent + stats.rendezvous_received).sum()
+    }
+
+    /// As [`Self::transport`], for the connections that this load uses.
+    fn used_by(&self, load: &Load) -> (String, Option<String>) {
+        let Some(connection) = self.wires_of(load).first().map(Wire::connection) else { return self.transport() };
         let transport = connection.transport().map(ToString::to_string).unwrap_or_default();
         (transport, connection.fallback_reason().map(ToString::to_string))
     }
@@ -188,17 +226,18 @@ impl Session {
         let depth = load.depth;
         match load.mode {
             Mode::Send => {
-                self.open_wires(true).await?;
+                let wires = self.take_wires((true, load.protocol)).await?.into_iter();
                 let (start, mut tally) = (Instant::now(), Tally::default());
-                let sent = all(take(&mut self.sends).into_iter().map(|wire| wire.send(payload.clone(), time))).await?;
+                let sent = all(wires.map(|wire| wire.send(payload.clone(), time))).await?;
                 (tally.count, tally.elapsed) = (sent.iter().map(|(_, count)| count).sum(), start.elapsed());
-                self.sends = sent.into_iter().map(|(wire, _)| wire).collect();
+                self.wires.insert((true, load.protocol), sent.into_iter().map(|(wire, _)| wire).collect());
                 Ok(tally)
             }
             Mode::Pingpong => {
-                self.open_wires(false).await?;
-                let (run, wires) = (Run::begin(time, progress), take(&mut self.pingpongs).into_iter());
-                self.pingpongs = all(wires.map(|wire| wire.pingpong(run.clone(), payload.clone(), depth))).await?;
+                let wires = self.take_wires((false, load.protocol)).await?.into_iter();
+                let run = Run::begin(time, progress);
+                let wires = all(wires.map(|wire| wire.pingpong(run.clone(), payload.clone(), depth))).await?;
+                self.wires.insert((false, load.protocol), wires);
                 run.finish()
             }
             Mode::Stream => {
@@ -237,25 +276,42 @@ impl Session {
         open.run(Schedule::fixed(rate, time), progress, call).await
     }
 
-    async fn open_wires(&mut self, one_way: bool) -> Result<(), Failure> {
-        let wires = if one_way { &mut self.sends } else { &mut self.pingpongs };
-        if wires.is_empty() {
-            let address = raw_address(&self.address, self.raw_port)?.with_override()?;
-            for _ in 0..self.channels.len() {
-                let wire = Wire::open(&self.dispatcher, &address, self.tls.clone(), one_way).await;
-                wires.push(wire.map_err(|e| Failure::from(e).while_doing(format!("connecting to {address}")))?);
-            }
+    /// Takes the connections of this kind out of the session, or opens them.
+    async fn take_wires(&mut self, (one_way, protocol): WireKind) -> Result<Vec<Wire>, Failure> {
+        if let Some(wires) = self.wires.remove(&(one_way, protocol)) {
+            return Ok(wires);
         }
-        Ok(())
+        let port = match protocol {
+            None => self.raw_port,
+            Some(Protocol::Eager) => self.host().await?.eager_port as u16,
+            Some(Protocol::Rendezvous) => self.host().await?.rendezvous_port as u16,
+        };
+        let address = raw_address(&self.address, port)?.with_override()?;
+        let mut config = connection_config(self.timeout, self.tls.clone());
+        config.rendezvous_from = protocol.map(Protocol::threshold);
+        let mut wires = Vec::new();
+        for _ in 0..self.channels.len() {
+            let wire = Wire::open(&self.dispatcher, &address, config.clone(), one_way).await;
+            wires.push(wire.map_err(|e| Failure::from(e).while_doing(format!("connecting to {address}")))?);
+        }
+        Ok(wires)
     }
 
     /// Closes the connections below RPC. Channels close when they are dropped.
     pub(crate) async fn close(self) -> Result<(), Failure> {
-        for wire in self.pingpongs.into_iter().chain(self.sends) {
+        for wire in self.wires.into_values().flatten() {
             wire.close().await?;
         }
         Ok(())
     }
+}
+
+/// The default settings, except that a longer `timeout` stretches the steps of the handshake too.
+fn connection_config(timeout: Duration, tls: Option<Tls>) -> ConnectionConfig {
+    let config = ConnectionConfig::default().tls(tls);
+    let factor = timeout.div_duration_f64(config.connect_timeout);
+    let prove_timeout = config.prove_timeout.mul_f64(factor);
+    if factor > 1.0 { config.connect_timeout(timeout).prove_timeout(prove_timeout) } else { config }
 }
 
 /// Opens a channel.
@@ -266,7 +322,8 @@ pub(super) async fn connect(
     credentials: Option<Bytes>,
     tls: Option<Tls>,
 ) -> Result<Channel, Failure> {
-    let channel = peer::channel(address, credentials, tls.clone()).on(dispatcher).timeout(timeout).connect_lazy()?;
+    let channel = peer::channel(address, credentials, None).transport(connection_config(timeout, tls.clone()));
+    let channel = channel.on(dispatcher).timeout(timeout).connect_lazy()?;
     let explain = |status| {
         let failure = Failure::from(status).while_doing(format!("cannot connect to {address}"));
         failure

@@ -66,10 +66,10 @@ impl Wire {
     pub(crate) async fn open(
         dispatcher: &Dispatcher,
         address: &ucrpc::Address,
-        tls: Option<ucrpc::transport::Tls>,
+        config: ConnectionConfig,
         one_way: bool,
     ) -> Result<Self> {
-        let connection = dispatcher.connect(address, ConnectionConfig::default().tls(tls)).await?;
+        let connection = dispatcher.connect(address, config).await?;
         connection.send(Bytes::from_static(if one_way { SINK } else { ECHO })).await?;
         Ok(Self { connection })
     }

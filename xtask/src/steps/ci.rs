@@ -16,8 +16,12 @@ pub(super) const STEPS: &[Step] = &[
             "cargo test --workspace --no-run",
             // The step `msrv` builds the programs outside the workspace.
             "UCRPC_BACKENDS=-tcp,-shm,-ucx-posix cargo test --workspace --tests --no-fail-fast -- --skip=the_programs_",
+            "cargo test --workspace --test compare_hosts -- --ignored",
         ],
-        long: &["UCRPC_LONG=1 cargo test --workspace --no-fail-fast"],
+        long: &[
+            "UCRPC_LONG=1 cargo test --workspace --no-fail-fast",
+            "cargo test --workspace --test compare_hosts -- --ignored",
+        ],
         ..STEP
     },
     Step {
