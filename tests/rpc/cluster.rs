@@ -6,6 +6,7 @@ mod dns;
 mod etcd;
 mod failover;
 mod lists;
+mod long;
 mod many;
 mod outside;
 mod processes;
@@ -33,7 +34,8 @@ use crate::wait::eventually;
 const TABLE: &[(&[&[Case]], RunsOver)] = &[
     (&[choice::ON_UCX], |at| at.name == "auto-ucx"),
     (&[choice::CASES, lists::CASES, many::CASES, services::CASES, etcd::CASES, troubles::CASES], |at| at.name == "tcp"),
-    (&[failover::CASES], |at| at.name == "tcp"),
+    (&[long::EVERY_HANDSHAKE], |at| ["tcp", "auto-shm"].contains(&at.name)),
+    (&[failover::CASES, long::CASES], |at| at.name == "tcp"),
     (&[choice::EVERYWHERE, processes::EVERYWHERE], |_| true),
     (&[restarts::ROLLING], |at| ["tcp", "auto-shm"].contains(&at.name)),
     (&[restarts::PLAIN], |at| ["tcp", "unix"].contains(&at.name)),

@@ -12,6 +12,7 @@ mod file;
 mod group;
 mod hash;
 mod health;
+mod limit;
 mod names;
 mod parallel;
 mod pick;

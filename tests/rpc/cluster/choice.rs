@@ -174,13 +174,14 @@ fn a_server_that_hangs_up_is_not_dialled_in_a_loop(bed: &Bed) {
 fn connections_open_32_at_a_time(bed: &Bed) {
     // It never answers the handshake.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let entries: Vec<_> = (0..40).map(|tag| format!("{} t{tag}", silent.local_addr().unwrap())).collect();
-    let channel = lazy(bed, Channel::cluster(format!("list://{}", entries.join(","))));
-    eventually("silent servers do not hold up the others", || {
-        call(&channel).timeout(20 * MS).blocking().unwrap_err();
-        channel.health().iter().all(|server| server.state == ServerState::Connecting)
-    });
-    let began: Vec<_> = channel.health().iter().map(|server| server.since).collect();
+    let entries = (0..40).map(|tag| format!("{} t{tag}", silent.local_addr().unwrap()).parse().unwrap());
+    let ([a], (list, resolver)) = (replicas(bed), ucrpc::cluster::feed());
+    list.send(Ok(vec![a.entry("")]));
+    let channel = open(bed, Channel::with_resolver(resolver));
+    list.send(Ok(entries.chain([a.entry("")]).collect()));
+    let connecting = || channel.health().into_iter().filter(|server| server.state == ServerState::Connecting);
+    eventually("silent servers do not hold up the others", || who(call(&channel)) == "a" && connecting().count() == 40);
+    let began: Vec<_> = connecting().map(|server| server.since).collect();
     let first = *began.iter().min().unwrap();
     assert_eq!(began.iter().filter(|at| **at < first + SECOND).count(), 32);
 }

@@ -17,6 +17,7 @@ use super::choice::{Candidate, Choice, Load, TICK};
 use super::endpoint_set::{EndpointSet, EndpointSnapshot, SharedEndpoint, Snapshot, View};
 use super::events::{DiscoveryEvents, Membership};
 use super::health::{ServerState, nearness};
+use super::limit::{Limit, SMALL};
 use super::names::Source;
 use super::policy::Policy;
 use super::ring::{Ring, name_of};
@@ -31,7 +32,7 @@ use crate::{Code, Status};
 /// The least time between two snapshots.
 const SNAPSHOT_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Connections that are being opened at once.
+/// Connections that are being opened at once, unless calls wait for them. While no server is open, each tick adds as many.
 const MAX_OPENING: usize = 32;
 
 /// A connection that takes longer to open holds up neither other connections nor calls that can go elsewhere.
@@ -45,6 +46,9 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(200);
 
 /// The least time between two hints to the resolver.
 const HINT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often a long list connects to some other servers, so that all get calls in the course of time.
+const ROTATION: Duration = Duration::from_secs(3);
 
 /// A server, with what only the discovery task knows of it.
 struct TrackedEndpoint {
@@ -62,6 +66,12 @@ struct TrackedEndpoint {
     left: Option<Instant>,
     /// Connections in a row that ended soon after that. The next one waits, as after failures to connect.
     short_lives: u32,
+    /// The last attempt to connect has failed, and the channel has had calls ever since.
+    has_failed: bool,
+    /// The attempts that had begun at the last look.
+    begun: u64,
+    /// When its connection was last used. A new one counts as used a little later, so that it stays for its first call.
+    used: Instant,
 }
 
 pub(crate) struct DiscoveryTask {
@@ -71,6 +81,7 @@ pub(crate) struct DiscoveryTask {
     resolver: Option<Box<dyn Resolver>>,
     /// Subchannels of each server.
     each: usize,
+    limit: Limit,
     /// The list in force. `None` before the first.
     list: Option<Vec<Endpoint>>,
     refusal: Option<ResolveError>,
@@ -84,8 +95,10 @@ pub(crate) struct DiscoveryTask {
     wants_hint: bool,
     next_snapshot: Instant,
     next_hint: Instant,
+    next_rotation: Instant,
     ticked: Instant,
     awake_until: Instant,
+    is_awake: bool,
     alarm: Alarm,
     rng: Rng,
 }
@@ -100,6 +113,7 @@ impl DiscoveryTask {
             policy,
             resolver: None,
             each,
+            limit: Limit::default(),
             list: None,
             refusal: None,
             servers: Vec::new(),
@@ -110,8 +124,10 @@ impl DiscoveryTask {
             wants_hint: false,
             next_snapshot: now,
             next_hint: now,
+            next_rotation: now,
             ticked: now,
             awake_until: now,
+            is_awake: false,
             alarm: Alarm::default(),
             rng: Rng::new(),
         };
@@ -129,16 +145,18 @@ impl DiscoveryTask {
         let Some(endpoints) = &inner.endpoints else { return Poll::Ready(()) };
         let now = Instant::now();
         if self.events.used.load(Ordering::Relaxed) {
-            if now >= self.awake_until {
-                self.events.changed.store(true, Ordering::Relaxed);
-            }
             self.awake_until = now + IDLE_TIMEOUT;
+        }
+        if std::mem::replace(&mut self.is_awake, now < self.awake_until) != self.is_awake {
+            self.events.changed.store(true, Ordering::Relaxed);
         }
         let ticks = u32::try_from((now - self.ticked).as_nanos() / TICK.as_nanos()).unwrap_or(u32::MAX);
         if ticks > 0 {
             self.ticked += TICK * ticks;
             self.events.used.store(false, Ordering::Relaxed);
-            self.events.changed.fetch_or(self.is_unsettled, Ordering::Relaxed);
+            let rotates = self.limit.servers.is_some() && now >= self.next_rotation;
+            let is_stale = self.update_limit(&inner) || self.is_unsettled || rotates;
+            self.events.changed.fetch_or(is_stale, Ordering::Relaxed);
             upkeep(endpoints, ticks);
             // Calls fail, so the list may be out of date, even if no server changes its state.
             self.wants_hint |=
@@ -148,11 +166,11 @@ impl DiscoveryTask {
             let has_answer = self.ask_resolver(&inner, now, cx);
             if self.events.changed.swap(false, Ordering::AcqRel) || has_answer {
                 self.renew(&inner, endpoints, now);
-                // Snapshots of many servers take at most a fifth of the dispatcher's time.
-                self.next_snapshot = now + (now.elapsed() * 5).clamp(SNAPSHOT_INTERVAL, TICK);
+                // Snapshots of many servers take a fifth of the dispatcher's time, or leave it a tick for other work.
+                self.next_snapshot = now + SNAPSHOT_INTERVAL.max((now.elapsed() * 5).min(now.elapsed() + TICK));
             }
         }
-        let tick = (now < self.awake_until || self.is_unsettled).then(|| self.ticked + TICK);
+        let tick = (self.is_awake || self.is_unsettled).then(|| self.ticked + TICK);
         let at = if now < self.next_snapshot { Some(self.next_snapshot) } else { tick };
         if self.alarm.poll(inner.place.home(), at, cx).is_ready() {
             cx.waker().wake_by_ref();
@@ -234,7 +252,8 @@ impl DiscoveryTask {
         let load = Arc::<Load>::default();
         let membership = Membership { load: load.clone(), events: self.events.clone() };
         let subchannels = Subchannels::new(entry, self.each, inner.subchannels.wait_queue.clone(), Some(&membership));
-        let shared = Arc::new(SharedEndpoint { entry: entry.clone(), partition: entry.partition(), subchannels, load });
+        let (partition, is_wanted) = (entry.partition(), false.into());
+        let shared = Arc::new(SharedEndpoint { entry: entry.clone(), partition, subchannels, load, is_wanted });
         let is_near = || self.policy.near.as_ref().is_some_and(|is_near| is_near(entry));
         let is_chosen = catch_unwind(AssertUnwindSafe(is_near)).unwrap_or(false);
         self.last_id = self.last_id.wrapping_add(1);
@@ -248,7 +267,15 @@ impl DiscoveryTask {
             retried,
             left: None,
             short_lives: 0,
+            has_failed: false,
+            begun: 0,
+            used: self.ticked,
         }
+    }
+
+    /// Returns true if the limit has changed. A pool counts as one connection, because it opens more only for concurrent calls.
+    fn update_limit(&mut self, inner: &ChannelInner) -> bool {
+        self.limit.update(self.servers.len(), if inner.subchannels.wait_queue.is_some() { 1 } else { self.each })
     }
 
     /// Looks at all servers, connects to those that need it, and publishes a snapshot.
@@ -265,8 +292,13 @@ impl DiscoveryTask {
         self.is_unsettled |= !self.leaving.is_empty();
         let before = endpoints.snapshot();
         self.retry_others(&before, now);
-        if now < self.awake_until {
+        self.update_limit(inner);
+        let is_long = self.limit.servers.is_some();
+        self.events.is_sparing.store(is_long || !self.is_awake && self.servers.len() > SMALL, Ordering::Relaxed);
+        if self.is_awake {
             self.connect(inner, now);
+        } else if let Some(limit) = self.limit.servers {
+            self.close_idle(limit / 2, now);
         }
         let listed: Vec<_> = self.servers.iter().map(|tracked| tracked.server.clone()).collect();
         let mut parts = BTreeMap::<_, Vec<_>>::new();
@@ -275,14 +307,19 @@ impl DiscoveryTask {
         }
         let parts = parts.into_iter().map(|(part, all)| (part, self.view(all, before.parts.get(&part)))).collect();
         let ids = listed.iter().map(|server| server.id).zip(0..);
-        let snapshot = Snapshot {
+        let mut snapshot = Snapshot {
             places: if self.is_relisted { Arc::new(FxHashMap::from_iter(ids)) } else { before.places.clone() },
             whole: self.view(listed, Some(&before.whole)),
-            schemes: schemes(&parts),
+            schemes: schemes(&parts, is_long),
             parts,
             leaving: self.leaving.clone(),
             refusal: self.refusal.clone(),
+            limit: self.limit.servers,
         };
+        if is_long && self.servers.iter().all(|tracked| tracked.has_failed) {
+            // They are never all down at once, because they are dialled one after the other.
+            snapshot.whole.down = self.servers.iter().find_map(|tracked| tracked.server.subchannels().best()?.cause);
+        }
         self.is_relisted = false;
         snapshot.whole.open.upkeep(0);
         inner.counters.tables.fetch_add(1, Ordering::Relaxed);
@@ -293,11 +330,12 @@ impl DiscoveryTask {
     /// Reads the state of each server. Returns whether one is gone or has returned.
     fn refresh(&mut self, now: Instant) -> bool {
         let mut has_changed = false;
-        for TrackedEndpoint { server, is_gone, is_chosen, transport, retried, left, .. } in &mut self.servers {
+        for tracked in &mut self.servers {
+            let TrackedEndpoint { server, is_gone, is_chosen, transport, retried, left, has_failed, .. } = tracked;
             let SharedEndpoint { subchannels, load, entry, .. } = &*server.shared;
             let Some(best) = subchannels.best() else { continue };
             self.wants_hint |= best.state != server.state && (server.is_open() || best.state == ServerState::Down);
-            let was_paused = std::mem::replace(&mut server.is_paused, subchannels.is_paused());
+            let was_paused = std::mem::replace(&mut server.is_paused, best.conn.is_some() && subchannels.is_paused());
             self.wants_hint |= server.is_paused && !was_paused;
             let has_closed = best.cause.as_ref().is_none_or(|cause| cause.code() == Code::ECLOSE);
             if server.is_open() && best.state.wants_connection() && has_closed {
@@ -309,6 +347,7 @@ impl DiscoveryTask {
             }
             server.near = match self.policy.near {
                 Some(_) => is_chosen.then_some("the channel's `near` says so"),
+                None if !self.is_relisted && !server.is_open() && best.conn.is_none() => server.near,
                 None => nearness(&entry.address, best.conn.as_ref().and_then(|conn| conn.sender.info())),
             };
             let began = (best.state == ServerState::Connecting).then_some(best.since);
@@ -319,6 +358,13 @@ impl DiscoveryTask {
             server.only = best.conn.filter(|_| self.each == 1 && subchannels.wait_queue.is_none());
             let is_gone_now = if server.is_open() { server.is_paused } else { *is_gone || !server.is_due };
             has_changed |= std::mem::replace(is_gone, is_gone_now) != is_gone_now;
+            let is_down = server.state == ServerState::Down;
+            *has_failed = self.is_awake && if is_down { !server.is_due } else { *has_failed && !server.is_open() };
+            if std::mem::replace(&mut tracked.begun, load.begun()) != tracked.begun {
+                tracked.used = now;
+            } else if !server.is_open() {
+                tracked.used = now + OPENING_TIMEOUT;
+            }
         }
         has_changed
     }
@@ -329,38 +375,87 @@ impl DiscoveryTask {
         let open = self.servers.iter().filter(|tracked| tracked.server.is_open());
         let open: HashSet<_> = open.map(|tracked| tracked.server.shared.partition).collect();
         let had_open = |among| before.view(among).is_some_and(|view| !view.open.all().is_empty());
-        for TrackedEndpoint { server, retried, .. } in &mut self.servers {
+        for TrackedEndpoint { server, retried, has_failed, .. } in &mut self.servers {
             let has_lost = |(index, of)| !open.contains(&Some((index, of))) && had_open(Among::Partition { index, of });
             let is_needed = open.is_empty() && had_open(Among::All) || server.shared.partition.is_some_and(has_lost);
+            *has_failed &= !is_needed;
             if is_needed && server.subchannels().all.iter().filter(|one| one.retry_now()).count() > 0 {
                 (*retried, server.is_due, self.is_unsettled) = (Some(now), true, true);
             }
         }
     }
 
-    /// Connects to near servers first, and to the others in random order.
+    /// Connects to the servers that calls wait for, then to near ones, and to the others in random order.
     fn connect(&mut self, inner: &Arc<ChannelInner>, now: Instant) {
-        let listed = || self.servers.iter().map(|tracked| &tracked.server);
-        let opening = listed().filter(|server| server.is_due && server.state == ServerState::Connecting).count();
-        let any_open = listed().any(EndpointSnapshot::is_open);
-        let mut idle = Vec::new();
-        for tracked in self.servers.iter_mut().filter(|tracked| tracked.server.state.wants_connection()) {
-            self.is_unsettled = true;
+        let any_open = self.servers.iter().any(|tracked| tracked.server.is_open());
+        let (mut idle, mut spare) = (Vec::new(), MAX_OPENING);
+        for (place, tracked) in self.servers.iter_mut().enumerate() {
+            let is_wanted = tracked.server.shared.is_wanted.swap(false, Ordering::Relaxed);
+            if !tracked.server.state.wants_connection() {
+                let counts = tracked.server.is_due && (any_open || tracked.dialled.is_some_and(|at| now < at + TICK));
+                spare = spare.saturating_sub((counts && tracked.server.state == ServerState::Connecting).into());
+                continue;
+            }
             // Calls wait while no server is open, so the pause stays short then.
             let pause = inner.backoff.delay(if any_open { tracked.short_lives } else { 1 });
             let flaps = tracked.short_lives > 0 && tracked.dialled.is_some_and(|at| now - at < pause);
             tracked.server.is_due = !flaps && (!any_open || tracked.left.is_none_or(|at| now - at >= RECONNECT_DELAY));
-            if tracked.server.is_due {
-                idle.push(tracked);
+            self.is_unsettled |= !tracked.server.is_due || self.limit.servers.is_none();
+            if tracked.server.is_due || is_wanted {
+                idle.push((!is_wanted, tracked.has_failed, tracked.server.near.is_none(), self.rng.u32(..), place));
             }
         }
-        self.rng.shuffle(&mut idle);
-        idle.sort_by_key(|tracked| tracked.server.near.is_none());
-        for tracked in idle.into_iter().take(MAX_OPENING.saturating_sub(opening)) {
+        let wanted = idle.iter().filter(|(is_optional, ..)| !is_optional).count();
+        let count = self.limit.servers.map_or(spare, |limit| {
+            let promising = idle.iter().filter(|(is_optional, has_failed, ..)| *is_optional && !has_failed).count();
+            self.make_room(limit, wanted, if any_open { spare.min(promising) } else { spare }, now)
+        });
+        if count < idle.len() {
+            idle.select_nth_unstable(count);
+            idle.truncate(count);
+        }
+        idle.sort_unstable();
+        for (.., place) in idle {
+            let tracked = &mut self.servers[place];
             let long = inner.backoff.max.saturating_add(OPENING_TIMEOUT);
             let was_short = tracked.dialled.replace(now).is_some_and(|at| now - at < long);
             tracked.short_lives = if was_short { tracked.short_lives.saturating_add(1) } else { 0 };
             tracked.server.subchannels().all[0].warm_up(inner, false);
+            tracked.server.state = ServerState::Connecting;
+        }
+    }
+
+    /// Closes idle connections of a long list, and returns how many servers may be dialled now. Calls wait for `wanted` servers,
+    /// and `optional` others could be dialled in advance.
+    fn make_room(&mut self, limit: usize, wanted: usize, optional: usize, now: Instant) -> usize {
+        let count = |all: &[TrackedEndpoint], state| all.iter().filter(|tracked| tracked.server.state == state).count();
+        let (opening, step) = (count(&self.servers, ServerState::Connecting), limit / 16);
+        self.close_idle(limit.saturating_sub(opening + wanted.max(step)).max(step), now);
+        let [open, closing] = [ServerState::Open, ServerState::Leaving].map(|state| count(&self.servers, state));
+        let held = open + opening + closing;
+        // Half of the limit is opened in advance. Silent hosts may take all of it, until one server is found.
+        let mut optional = optional.min((if open > 0 { limit / 2 } else { limit }).saturating_sub(held));
+        if now >= self.next_rotation {
+            self.next_rotation = now + ROTATION;
+            optional = optional.max(if matches!(self.policy.balance, Balance::Ring(_)) { 0 } else { step });
+        }
+        let yields = self.limit.yields(held + wanted > limit && wanted > 0 && closing == 0, now);
+        (wanted + optional).min((if yields { limit / 2 * 3 } else { limit }).saturating_sub(held))
+    }
+
+    /// Closes the connections that have been idle longest, until at most `keep` servers are open.
+    fn close_idle(&mut self, keep: usize, now: Instant) {
+        let mut open: Vec<_> = self.servers.iter_mut().filter(|tracked| tracked.server.is_open()).collect();
+        let excess = open.len().saturating_sub(keep);
+        let is_busy =
+            |server: &EndpointSnapshot| server.shared.load.in_flight() > 0 || server.subchannels().streams() > 0;
+        open.retain(|tracked| excess > 0 && tracked.used <= now && !is_busy(&tracked.server));
+        open.sort_by_key(|tracked| tracked.used);
+        for TrackedEndpoint { server, dialled, short_lives, .. } in open.into_iter().take(excess) {
+            server.subchannels().all.iter().filter_map(|one| one.open()).for_each(|conn| conn.retire());
+            // The server has not left, so a call may have it back at once.
+            (server.state, server.only, server.is_due) = (ServerState::Leaving, None, true);
+            (*dialled, *short_lives) = (None, 0);
         }
     }
 
@@ -397,8 +492,11 @@ fn upkeep(endpoints: &EndpointSet, ticks: u32) {
 }
 
 /// See [`Snapshot::schemes`].
-fn schemes(parts: &BTreeMap<(u32, u32), View>) -> Vec<(u32, u64)> {
-    let weights: Vec<_> = parts.iter().map(|((of, _), view)| (*of, view.open.weight())).collect();
+fn schemes(parts: &BTreeMap<(u32, u32), View>, is_long: bool) -> Vec<(u32, u64)> {
+    // In a long list, servers open when they are called.
+    let due =
+        |view: &View| view.listed.iter().filter(|at| is_long && at.is_due).map(|at| u64::from(at.weight)).sum::<u64>();
+    let weights: Vec<_> = parts.iter().map(|((of, _), view)| (*of, view.open.weight() + due(view))).collect();
     let complete = weights.chunk_by(|a, b| a.0 == b.0).filter(|parts| parts.len() == parts[0].0 as usize);
     complete.filter_map(|parts| parts.iter().min().copied()).collect()
 }

@@ -1,6 +1,7 @@
 //! The servers of a cluster as calls see them: a snapshot that never changes, and that the [discovery task](super::discovery) replaces.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::task::Context;
 
@@ -26,6 +27,8 @@ pub(crate) struct SharedEndpoint {
     pub(crate) partition: Option<(u32, u32)>,
     pub(crate) subchannels: Subchannels,
     pub(crate) load: Arc<Load>,
+    /// In a long list, a call waits for a connection to it. Each snapshot clears this, and wakes the call.
+    pub(crate) is_wanted: AtomicBool,
 }
 
 /// A server as it was when the snapshot was made.
@@ -81,6 +84,8 @@ pub(crate) struct Snapshot {
     pub(crate) leaving: Vec<EndpointSnapshot>,
     /// Why the latest list was not taken.
     pub(crate) refusal: Option<ResolveError>,
+    /// The most servers with a connection, if the list is [long](super::limit). Calls then leave it to the discovery task to connect.
+    pub(crate) limit: Option<usize>,
 }
 
 impl Snapshot {
@@ -93,6 +98,7 @@ impl Snapshot {
             places: Arc::default(),
             leaving: Vec::new(),
             refusal: None,
+            limit: None,
         }
     }
 
@@ -150,6 +156,26 @@ impl EndpointSet {
         is_open && (server.only.is_some() || server.subchannels().any_free())
     }
 
+    /// Asks for a connection to a server of a long list. Returns false if it has one, is opening one, or is down.
+    fn want(&self, snapshot: &Snapshot, server: &EndpointSnapshot) -> bool {
+        let lacks =
+            snapshot.limit.is_some() && server.subchannels().best().is_some_and(|best| best.state.wants_connection());
+        if lacks {
+            server.shared.is_wanted.store(true, Ordering::Relaxed);
+            self.events.notify_change();
+        }
+        lacks
+    }
+
+    /// Returns true if a server that the call has not tried is about to open. In a long list, this asks for one.
+    fn expects_one(&self, snapshot: &Snapshot, view: &View, search: &Search) -> bool {
+        let (before, after) = view.listed.split_at(fastrand::usize(..=view.listed.len()));
+        let due = || after.iter().chain(before).filter(|server| server.is_due && !search.has_tried(server.id));
+        let server =
+            due().find(|server| snapshot.limit.is_none() || !server.state.wants_connection()).or_else(|| due().next());
+        server.inspect(|server| _ = self.want(snapshot, server)).is_some()
+    }
+
     /// Returns true if a call can go to a server that is open and not paused.
     #[cold]
     pub(crate) fn has_running_server(&self, routing: &RoutingHint) -> bool {
@@ -189,7 +215,11 @@ impl EndpointSet {
             Among::Server(id) => snapshot.endpoint(id).filter(|_| !search.has_tried(id)),
             among => self.choose(inner, snapshot.view(among)?, search, routing.code),
         };
-        let server = server.filter(|server| server.is_open() && self.is_free(server))?;
+        let server = server?;
+        if !server.is_open() || !self.is_free(server) {
+            self.want(&snapshot, server);
+            return None;
+        }
         let picked = match &server.only {
             Some(conn) if !search.for_stream => Picked::new(conn, server.id),
             _ => server.subchannels().pick_next(inner, &mut search.anew())?,
@@ -206,6 +236,7 @@ impl EndpointSet {
             picked.key = (code % u32::from(u16::MAX)) as u16 + 1;
         }
         if search.for_stream {
+            picked.conn.subchannel.has_streamed.store(true, Ordering::Relaxed);
             // The discovery task lowers the number when streams end.
             server.shared.load.set_streams(server.subchannels().streams() + 1);
         }
@@ -255,6 +286,9 @@ impl EndpointSet {
         cx: &Context<'_>,
     ) -> Found {
         let ask = |server: &EndpointSnapshot, search: &mut Search| {
+            if self.want(snapshot, server) {
+                return Found::Opening;
+            }
             let found = server.subchannels().find(inner, &mut search.anew(), cx);
             if let Found::Open(open) = found { Found::Open(self.begin(open, server, search, routing)) } else { found }
         };
@@ -270,12 +304,14 @@ impl EndpointSet {
             return without_server(inner, Some(&missing));
         };
         if view.open.all().is_empty() {
+            if snapshot.limit.is_some() && !matches!(routing.among, Among::All) {
+                self.expects_one(snapshot, view, &search.anew());
+            }
             return without_server(inner, view.down.as_ref());
         }
-        let is_coming = |server: &EndpointSnapshot| server.is_due && !search.has_tried(server.id);
         let server = match self.choose(inner, view, search, routing.code) {
             None if search.is_new() => None,
-            None if view.listed.iter().any(is_coming) => return Found::Opening,
+            None if self.expects_one(snapshot, view, search) => return Found::Opening,
             None => self.choose(inner, view, &search.anew(), routing.code),
             untried => untried,
         };

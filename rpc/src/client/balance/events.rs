@@ -4,9 +4,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Waker;
 
+use tokio::sync::Semaphore;
 use ucrpc_transport::lock::Mutex;
 
 use super::choice::Load;
+
+/// Permits to open the faster connection that replaces one of a long list. Each takes up to eight descriptors meanwhile.
+pub(crate) struct Upgrades(pub(crate) Arc<Semaphore>);
+
+impl Default for Upgrades {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(8)))
+    }
+}
 
 #[derive(Default)]
 pub(crate) struct DiscoveryEvents {
@@ -14,6 +24,9 @@ pub(crate) struct DiscoveryEvents {
     pub(crate) changed: AtomicBool,
     /// There was a call since the last tick.
     pub(crate) used: AtomicBool,
+    /// The list is long, or it is not small and has no calls. Subchannels then leave it to the discovery task to dial again.
+    pub(crate) is_sparing: AtomicBool,
+    pub(crate) upgrades: Upgrades,
     pub(crate) waker: Mutex<Option<Waker>>,
 }
 

@@ -183,8 +183,10 @@ impl Parallel {
             let mut called = HashSet::new();
             parts.retain(|part| part.server().is_none_or(|server| called.insert(server.address.clone())));
         }
-        let calls = parts.iter().map(|part| part.call(original.copy())).collect();
-        let results = join(calls, fail_limit.map(|limit| limit.min(parts.len()))).await?;
+        // In a long list, further calls would only wait for a connection.
+        let limit = self.channel.inner.endpoints.as_ref().and_then(|endpoints| endpoints.snapshot().limit);
+        let at_once = limit.map_or(parts.len(), |limit| 2 * limit);
+        let results = join(&parts, original, at_once, fail_limit.map(|limit| limit.min(parts.len()))).await?;
         Ok((parts, results))
     }
 }
@@ -253,13 +255,21 @@ impl Wake for Bell {
     }
 }
 
-async fn join(calls: Vec<ChannelCall>, fail_limit: Option<usize>) -> Result<Results, Status> {
-    let all = calls.len();
-    let rung = Arc::new(Mutex::new(((0..all).collect(), None)));
-    let bells = (0..all).map(|call| Waker::from(Arc::new(Bell { call, rung: rung.clone() })));
-    let mut running: Vec<_> = calls.into_iter().zip(bells).map(Some).collect();
-    let (mut results, mut ended, mut failed) = (vec![None; all], 0, 0);
-    std::future::poll_fn(|cx| {
+/// Calls all parts, at most `at_once` of them at a time.
+async fn join(
+    parts: &[Part],
+    original: Original,
+    at_once: usize,
+    fail_limit: Option<usize>,
+) -> Result<Results, Status> {
+    let (all, rung) = (parts.len(), Arc::new(Mutex::new((Vec::new(), None))));
+    let (mut running, mut results, mut ended, mut failed) = (Vec::new(), vec![None; all], 0, 0);
+    std::future::poll_fn(move |cx| {
+        for (call, part) in parts.iter().enumerate().take(ended + at_once).skip(running.len()) {
+            let bell = Waker::from(Arc::new(Bell { call, rung: rung.clone() }));
+            running.push(Some((part.call(original.copy()), bell)));
+            rung.lock().0.push(call);
+        }
         let (woken, _) = std::mem::replace(&mut *rung.lock(), (Vec::new(), Some(cx.waker().clone())));
         for at in woken {
             let Some((call, bell)) = &mut running[at] else { continue };
@@ -272,6 +282,9 @@ async fn join(calls: Vec<ChannelCall>, fail_limit: Option<usize>) -> Result<Resu
                 }
                 result => results[at] = Some(result),
             }
+        }
+        if running.len() < all.min(ended + at_once) {
+            cx.waker().wake_by_ref();
         }
         if ended == all { Poll::Ready(Ok(results.drain(..).flatten().collect())) } else { Poll::Pending }
     })

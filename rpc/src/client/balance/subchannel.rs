@@ -3,6 +3,7 @@
 
 mod connect;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, MutexGuard};
 use std::task::{Context, Waker};
 use std::time::{Duration, Instant};
@@ -112,6 +113,8 @@ pub(crate) struct Subchannel {
     wait_queue: Option<Arc<WaitQueue>>,
     pub(crate) health: Health,
     pub(crate) membership: Option<Membership>,
+    /// In a cluster, it has carried a stream.
+    pub(crate) has_streamed: AtomicBool,
 }
 
 /// A subchannel at one moment.
@@ -155,7 +158,8 @@ impl Subchannel {
             task: None,
             opening: None,
         };
-        Arc::new(Self { endpoint, number, membership, state: Mutex::new(state), wait_queue, health: Health::default() })
+        let (health, has_streamed) = Default::default();
+        Arc::new(Self { endpoint, number, membership, state: Mutex::new(state), wait_queue, health, has_streamed })
     }
 
     #[inline(always)]
@@ -221,6 +225,10 @@ impl Subchannel {
 
     pub(crate) fn is_taken(&self) -> bool {
         self.lock().taken
+    }
+
+    fn is_sparing(&self) -> bool {
+        self.membership.as_ref().is_some_and(|of| of.events.is_sparing.load(Ordering::Relaxed))
     }
 
     pub(crate) fn notify_discovery(&self) {
@@ -346,6 +354,10 @@ impl Subchannel {
 
     /// A connection has ended. The next call that needs one connects again.
     pub(crate) fn lost(&self, conn: &Arc<Conn>, why: Status) {
+        if self.is_sparing() && !self.has_streamed.load(Ordering::Relaxed) {
+            // Otherwise the socket stays until the server closes its side, which only the last data of a stream needs.
+            conn.sender.abort();
+        }
         // A call may have noticed that before, and started another task.
         if self.replace(self.lock(), Some(conn), Phase::Idle, false) {
             self.lock().loss = Some(why);

@@ -5,10 +5,12 @@
 //! may stay for long. A connection that is on TCP because a resource was missing is replaced in the same way, as soon as there
 //! is enough. So is one whose RDMA did not work.
 
+use std::pin::pin;
 use std::sync::{Arc, Weak};
-use std::task::{Poll, ready};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
+use tokio::sync::OwnedSemaphorePermit;
 use ucrpc_transport::{Address, Connection, Dispatcher, ErrorKind, FallbackReason};
 
 use super::{Connector, Phase, Picked, Subchannel};
@@ -25,6 +27,12 @@ use crate::client::retry::Backoff;
 /// call or two and ends needs nothing faster.
 const HEAD_START: Duration = Duration::from_millis(10);
 
+/// The same in a long list, where many connections close after one call.
+const LONG_HEAD_START: Duration = Duration::from_secs(1);
+
+/// In a long list, a failure to connect counts as so many, because it is the only attempt. The default pause is then 2 s.
+const ONLY_FAILURE: u32 = 8;
+
 /// The pauses between attempts to open a faster connection, if a resource is missing.
 const MISSING: Backoff = Backoff { first: Duration::from_secs(1), max: Duration::from_secs(300), jitter: 0.5 };
 
@@ -39,7 +47,7 @@ impl Connector for Arc<ChannelInner> {
         let (config, receive_buffers) = self.new_config(subchannel, !for_stream);
         let connection = self.place.connect(&subchannel.endpoint.address, config).into_connection();
         let dispatcher = connection.dispatcher();
-        let task = Task { subchannel: subchannel.clone(), inner: Self::downgrade(self), over: false };
+        let task = Task { subchannel: subchannel.clone(), inner: Self::downgrade(self), upgrade: None, over: false };
         dispatcher.spawn_task(move || task.run(connection, receive_buffers));
         subchannel.notify_discovery();
     }
@@ -54,6 +62,16 @@ impl Connector for Arc<ChannelInner> {
 }
 
 impl Subchannel {
+    /// Returns false if the channel or the `temporary` connection is gone. The next change wakes the task.
+    fn goes_on(&self, temporary: Option<&Arc<Conn>>, cx: &Context<'_>) -> bool {
+        let mut state = self.lock();
+        let goes_on = !matches!(state.phase, Phase::Closed) && temporary.is_none_or(|conn| state.has(conn));
+        if goes_on {
+            state.task = Some(cx.waker().clone());
+        }
+        goes_on
+    }
+
     /// Lets calls use a new connection, as [`Self::replace`] does. If it is the first, the calls that have waited for it are
     /// sent before any other call can find it.
     fn publish(&self, inner: &ChannelInner, before: Option<&Arc<Conn>>, conn: &Arc<Conn>, is_temporary: bool) -> bool {
@@ -89,6 +107,7 @@ impl Subchannel {
 struct Task {
     subchannel: Arc<Subchannel>,
     inner: Weak<ChannelInner>,
+    upgrade: Option<OwnedSemaphorePermit>,
     over: bool,
 }
 
@@ -101,7 +120,7 @@ impl Task {
         loop {
             self.subchannel.lock().opening = Some(connection.sender().observer());
             let opened = self.opened(&mut connection, &mut receive_buffers, temporary.is_none()).await;
-            self.subchannel.lock().opening = None;
+            (self.subchannel.lock().opening, self.upgrade) = (None, None);
             let Some(inner) = self.inner.upgrade() else { break };
             inner.count_connect(opened.is_ok());
             let is_broken = connection.fallback_reason().is_some_and(may_mend);
@@ -129,7 +148,8 @@ impl Task {
                         break;
                     }
                     (failures, was_broken) = (u32::from(is_broken), is_broken);
-                    Instant::now() + if is_broken { broken.delay(failures) } else { HEAD_START }
+                    let head_start = if self.subchannel.is_sparing() { LONG_HEAD_START } else { HEAD_START };
+                    Instant::now() + if is_broken { broken.delay(failures) } else { head_start }
                 }
                 Err(status) => {
                     failures += 1;
@@ -138,13 +158,17 @@ impl Task {
                         Some(_) => {}
                         None => self.subchannel.set(Phase::Down(status)),
                     }
-                    let delay = inner.backoff.delay(failures);
+                    let delay = inner.backoff.delay(if self.subchannel.is_sparing() {
+                        failures.max(ONLY_FAILURE)
+                    } else {
+                        failures
+                    });
                     drop((inner, connection));
                     Instant::now() + delay
                 }
             };
             self.send_streams();
-            if !self.pause(&dispatcher, at, temporary.as_ref()).await {
+            if !self.next_turn(&dispatcher, at, temporary.as_ref()).await {
                 break;
             }
             if temporary.is_none() && self.subchannel.lock().connect_now {
@@ -156,6 +180,34 @@ impl Task {
             connection = dispatcher.connect(&self.subchannel.endpoint.address, config.0).into_connection();
         }
         self.over = true;
+    }
+
+    /// Waits for the next attempt to connect. False if there is none: a sparing cluster dials a server that is down itself.
+    async fn next_turn(&mut self, dispatcher: &Dispatcher, at: Instant, temporary: Option<&Arc<Conn>>) -> bool {
+        let goes_on = self.pause(dispatcher, at, temporary).await;
+        let Some(cluster) = self.subchannel.membership.as_ref().filter(|_| goes_on && self.subchannel.is_sparing())
+        else {
+            return goes_on;
+        };
+        if let Some(conn) = temporary {
+            let mut permit = pin!(cluster.events.upgrades.0.clone().acquire_owned());
+            let permit = std::future::poll_fn(|cx| {
+                // A connection that has ended keeps its descriptor for as long as this task holds it.
+                if self.subchannel.goes_on(Some(conn), cx) {
+                    permit.as_mut().poll(cx).map(Result::ok)
+                } else {
+                    None.into()
+                }
+            });
+            self.upgrade = permit.await;
+            return self.upgrade.is_some() && conn.takes_calls();
+        }
+        let mut state = self.subchannel.lock();
+        if let Phase::Down(status) = &state.phase {
+            state.loss = Some(status.clone());
+        }
+        self.subchannel.replace(state, None, Phase::Idle, false);
+        false
     }
 
     /// Sends the calls that have waited for a connection that stays, if the subchannel now has one.
@@ -199,15 +251,9 @@ impl Task {
     async fn pause(&self, dispatcher: &Dispatcher, at: Instant, temporary: Option<&Arc<Conn>>) -> bool {
         let mut alarm = Alarm::default();
         std::future::poll_fn(|cx| {
-            {
-                let mut state = self.subchannel.lock();
-                if matches!(state.phase, Phase::Closed) || temporary.is_some_and(|conn| !state.has(conn)) {
-                    return Poll::Ready(false);
-                }
-                if state.connect_now {
-                    return Poll::Ready(true);
-                }
-                state.task = Some(cx.waker().clone());
+            let goes_on = self.subchannel.goes_on(temporary, cx);
+            if !goes_on || self.subchannel.lock().connect_now {
+                return Poll::Ready(goes_on);
             }
             ready!(alarm.poll(dispatcher, Some(at), cx));
             // UCX holds up the dispatcher while it starts.
