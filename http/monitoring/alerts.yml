@@ -51,6 +51,21 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }}: raise ulimit -n."
+      - alert: UcrpcCertificateExpires
+        expr: > # A certificate that was renewed within a day is short-lived on purpose.
+          ucrpc_tls_certificate_expires_seconds - time() < 7 * 86400
+          unless changes(ucrpc_tls_certificate_expires_seconds[1d]) > 0
+          or ucrpc_tls_certificate_expires_seconds - time() < 600
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }}: the certificate expires in {{ $value | humanizeDuration }}. Renew its files."
+      - alert: UcrpcCertificateRenewalFails
+        expr: ucrpc_tls_renewal_failing > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }}: a new file for TLS cannot be used. The log names the file and the remedy."
       - alert: UcrpcRestarts
         expr: changes(process_start_time_seconds[30m]) > 2 and on (job, instance) ucrpc_build_info
         labels: {severity: warning}

@@ -160,6 +160,8 @@ fn tls(server: &Monitor, all: &mut Vec<Family>) {
     let results = [("ok", stats.accepted), ("failed", stats.failed), ("no_tls", stats.plain)];
     let results = results.map(|(result, count)| (vec![("result", result.to_owned())], count));
     all.push(family("tls_handshakes_total", "TLS handshakes of clients, by how they ended.", "counter").with(results));
+    let (help, fails) = ("1 while a changed file for TLS cannot be used.", u64::from(stats.renewal_error.is_some()));
+    all.push(family("tls_renewal_failing", help, "gauge").with([(Labels::new(), fails)]));
     if let Some(at) = stats.expires.and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok()) {
         let help = "When the server's certificate expires, in seconds since 1970.";
         all.push(family("tls_certificate_expires_seconds", help, "gauge").with([(Labels::new(), at.as_secs())]));

@@ -34,8 +34,9 @@ use crate::{Address, Error, ErrorKind, Result};
 /// # Ok::<(), ucrpc_transport::Error>(())
 /// ```
 ///
-/// When the files change, new connections use them within a second. Open connections stay as they are. If the new files
-/// cannot be used, the old ones stay in use, and a warning is logged.
+/// When the files change, new connections use them within a second. Open connections stay as they are. If a new file
+/// cannot be used, the old one stays in use, and a warning is logged. That includes a certificate that peers would refuse, such as
+/// an expired one.
 #[derive(Clone)]
 pub struct Tls(pub(crate) Arc<Settings>);
 
@@ -91,7 +92,8 @@ impl Tls {
     pub fn stats(&self) -> TlsStats {
         let Counters { accepted, failed, plain } = &*self.0.counters;
         let [accepted, failed, plain] = [accepted, failed, plain].map(|count| count.load(Ordering::Relaxed));
-        TlsStats { accepted, failed, plain, expires: self.0.keys.expires() }
+        let (expires, error) = self.0.keys.condition();
+        TlsStats { accepted, failed, plain, expires, renewal_error: error.map(|error| error.text().to_owned()) }
     }
 
     /// Checks that this side can dial `address`.
@@ -105,13 +107,12 @@ impl Tls {
 
     /// Checks that this side can listen on `address`.
     pub(crate) fn check_server(&self, address: &Address) -> Result<()> {
-        if !self.0.keys.can_serve() {
-            return Err(no_certificate());
-        }
+        self.0.keys.can_serve()?;
         if self.0.also_plain { Ok(()) } else { self.check_client(address) }
     }
 }
 
+#[cfg(feature = "tls")]
 pub(crate) fn no_certificate() -> Error {
     Error::new(ErrorKind::Invalid, "a server with TLS needs a certificate: use Tls::from_files")
 }
@@ -138,6 +139,8 @@ pub struct TlsStats {
     pub plain: u64,
     /// When this side's certificate expires, or the first one of its chain that does.
     pub expires: Option<SystemTime>,
+    /// Why a file has changed and is not in use. `None` again as soon as all files are.
+    pub renewal_error: Option<String>,
 }
 
 #[derive(Default)]
@@ -147,11 +150,12 @@ pub(crate) struct Counters {
     pub(crate) plain: AtomicU64,
 }
 
-/// Certificates and keys. `reload`, `expires` and the beginning of a session may read files.
+/// Certificates and keys. `reload`, `condition` and the beginning of a session may read files.
 pub(crate) trait Keys: Send + Sync {
-    fn can_serve(&self) -> bool;
+    fn can_serve(&self) -> Result<()>;
     fn reload(&self) -> Result<()>;
-    fn expires(&self) -> Option<SystemTime>;
+    /// When the certificate expires, and why the latest files are not in use.
+    fn condition(&self) -> (Option<SystemTime>, Option<Error>);
     /// Begins a server's session. `ahead` has arrived already.
     fn accept(&self, alpn: Vec<Vec<u8>>, ahead: Vec<u8>) -> Result<Box<dyn Session>>;
     /// Begins a client's session with `host`, whose certificate must have the name `expected`.

@@ -234,6 +234,8 @@ fn the_alert_rules_are_valid_and_name_metrics_that_exist() {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let (metrics, rules) = (get(&start(), "/metrics"), std::fs::read_to_string(ALERTS).unwrap());
     let words = rules.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    // This server has no TLS. The tests of TLS check those names.
+    let words = words.filter(|word| !word.starts_with("ucrpc_tls_"));
     for name in words.filter(|word| word.starts_with("ucrpc_") || word.starts_with("process_")) {
         assert!(metrics.contains(&format!("# TYPE {} ", name.trim_end_matches("_bucket"))), "{name}");
     }

@@ -2,6 +2,7 @@
 
 #[path = "../../../tests/util/certs.rs"]
 mod certs;
+mod files;
 
 use std::{
     io::Write,
@@ -64,9 +65,15 @@ const CURL: &str = "curl -sS --noproxy * --cacert ca.crt";
 #[ignore = "needs curl and openssl"]
 fn curl_and_openssl_are_served_over_tls() {
     let bed = Bed::new();
-    for (options, shown) in
-        [("-tls1_3", "No ALPN"), ("-tls1_2", "TLSv1.2"), ("-alpn h2,http/1.1", "ALPN protocol: http/1.1")]
-    {
+    for (options, shown) in [
+        ("-tls1_3", "No ALPN"),
+        ("-tls1_2", "TLSv1.2"),
+        ("-alpn h2,http/1.1", "ALPN protocol: http/1.1"),
+        ("-alpn http/1.0", "ALPN protocol: http/1.0"),
+        ("-alpn baidu_std", "ALPN protocol: baidu_std"),
+        ("-groups P-384", "384 bits"),
+        ("-groups X25519:P-384", "X25519"),
+    ] {
         // It fails if the answer ends without `close_notify`.
         let (ok, said) = bed.s_client(&format!("-cert good.crt -key good.key {options}"));
         assert!(ok && said.contains(shown) && said.contains(" 200 OK"), "{said}");
@@ -78,8 +85,19 @@ fn curl_and_openssl_are_served_over_tls() {
     assert!(bed.curl("http://SERVER/health").contains("requires TLS"));
     let metrics = bed.curl("https://SERVER/metrics");
     let expires = format!("certificate_expires_seconds {}", certs::EXPIRES);
-    for line in ["handshakes_total{result=\"ok\"} 6", "handshakes_total{result=\"no_tls\"} 1", &expires] {
+    for line in
+        ["handshakes_total{result=\"ok\"} 10", "handshakes_total{result=\"no_tls\"} 1", &expires, "renewal_failing 0"]
+    {
         assert!(metrics.contains(&format!("\nucrpc_tls_{line}\n")), "{line}: {metrics}");
+    }
+    let alerted = include_str!("../../monitoring/alerts.yml").split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    for name in alerted.filter(|word| word.starts_with("ucrpc_tls_")) {
+        assert!(metrics.contains(&format!("# TYPE {name} ")), "{name}");
+    }
+    std::fs::copy(bed.folder.path().join("expired.crt"), bed.folder.path().join("server.crt")).unwrap();
+    let begun = Instant::now();
+    while !bed.curl("https://SERVER/metrics").contains("\nucrpc_tls_renewal_failing 1\n") {
+        assert!(begun.elapsed() < Duration::from_secs(60), "the failed renewal is not shown");
     }
 }
 

@@ -62,7 +62,7 @@ impl Opening {
             return Ok(None);
         }
         if self.inbox.starts_with(&CLIENT_HELLO) {
-            let (keys, alpn) = (tls.0.keys.clone(), alpn(core.config.framers.iter()));
+            let (keys, alpn) = (tls.0.keys.clone(), accepted_alpn(&core.config.framers));
             let ahead = std::mem::take(&mut self.inbox).into();
             let counters = Some(tls.0.counters.clone());
             self.stage = Stage::Securing(Handshake::begin(core, socket, counters, move || keys.accept(alpn, ahead))?);
@@ -126,6 +126,23 @@ impl Opening {
         self.read()?;
         self.wait()
     }
+}
+
+/// The protocols that a server accepts. With an empty list, it ignores what clients offer. Otherwise it refuses those that offer
+/// none of them, so the list also has the names that other programs use for the rest.
+fn accepted_alpn(framers: &[Arc<dyn Framer>]) -> Vec<Vec<u8>> {
+    let mut names = alpn(framers.iter());
+    if names.is_empty() {
+        return names;
+    }
+    for framer in framers {
+        match framer.alpn() {
+            Some("http/1.1") => names.push("http/1.0".into()),
+            None if (1..=255).contains(&framer.name().len()) => names.push(framer.name().into()),
+            _ => {}
+        }
+    }
+    names
 }
 
 /// The protocols to offer, the better one first.

@@ -1,8 +1,11 @@
 //! TLS with rustls. No other module names that crate. This file has the constructors of [`Tls`].
 
 mod configs;
+mod der;
 mod explain;
 mod names;
+mod own;
+mod pem;
 mod renewal;
 mod session;
 #[cfg(test)]
@@ -21,7 +24,8 @@ use crate::{
 
 impl Tls {
     /// Shows the certificate in a PEM file, in which the intermediate certificates follow it. The key may be PKCS #8, PKCS #1
-    /// or SEC1, without a password. Both may be in one file.
+    /// or SEC1, without a password. Both may be in one file, and a single one may be in DER. Supported are ECDSA on P-256 and
+    /// P-384, Ed25519, and RSA with 2048, 3072 or 4096 bits.
     ///
     /// # Errors
     /// If a file cannot be read, or the key does not belong to the certificate.
@@ -39,7 +43,7 @@ impl Tls {
 
     /// For a client without a certificate. It needs [`Self::trust`].
     pub fn anonymous() -> Self {
-        Self::with(Renewing::new(Some(Sources::default()), Configs::default()))
+        Self::with(Renewing::new(Some(Sources::default()), Configs::of(None, None)))
     }
 
     /// Uses your own configurations, for example with revocation lists or a key in hardware. They decide whom to trust, and
@@ -48,7 +52,7 @@ impl Tls {
     /// This needs the feature `rustls-0_23`.
     #[cfg(feature = "rustls-0_23")]
     pub fn from_rustls(server: Option<rustls::ServerConfig>, client: Option<rustls::ClientConfig>) -> Self {
-        Self::with(Renewing::new(None, Configs { server, client, ..Configs::default() }))
+        Self::with(Renewing::new(None, Configs::of(server, client)))
     }
 
     /// Accepts peers whose certificates come from an authority in this PEM file. May be called several times.

@@ -24,6 +24,8 @@ pub struct Certificate {
     pub dns_names: Vec<String>,
     /// Its URIs.
     pub uris: Vec<String>,
+    /// The common name of its subject, if it has exactly one. TLS does not check it, and name constraints do not limit it.
+    pub common_name: Option<String>,
     /// When it expires.
     pub expires: Option<SystemTime>,
     /// The certificate in DER, followed by the others that the peer sent. Only the first is certain to be verified.
@@ -50,6 +52,7 @@ impl fmt::Debug for Certificate {
         f.debug_struct("Certificate")
             .field("dns_names", &self.dns_names)
             .field("uris", &self.uris)
+            .field("common_name", &self.common_name)
             .field("expires", &self.expires)
             .finish_non_exhaustive()
     }

@@ -1,84 +1,104 @@
-//! Makes rustls's configurations from PEM texts.
+//! Makes rustls's configurations from certificates and keys.
 //!
 //! Sessions are never resumed. Connections live long, and a resumed session would let in a peer whose certificate has expired.
 
-use std::{fmt::Display, sync::Arc, time::SystemTime};
+use std::{sync::Arc, time::SystemTime};
 
 use rustls::{
-    ClientConfig, ClientConnection, Connection, RootCertStore, ServerConfig, ServerConnection,
+    ClientConfig, ClientConnection, Connection, NamedGroup, RootCertStore, ServerConfig, ServerConnection,
     client::Resumption,
     crypto::{CryptoProvider, SupportedKxGroup, ring, ring::kx_group},
-    pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
-    server::{NoServerSessionStorage, WebPkiClientVerifier},
-    sign::{CertifiedKey, SingleCertAndKey},
+    pki_types::{ServerName, TrustAnchor},
+    server::{Acceptor, NoServerSessionStorage, WebPkiClientVerifier},
+    sign::SingleCertAndKey,
 };
 
-use super::names::{self, SpiffeVerifier};
-use crate::{Error, ErrorKind, Result, tls::no_certificate};
+use super::{
+    names::SpiffeVerifier,
+    own::Own,
+    pem::{Pem, invalid},
+};
+use crate::{Result, tls::no_certificate};
 
-/// The contents of a file, and its name for errors.
-#[derive(PartialEq)]
-pub(super) struct Pem {
+/// The authorities of one file.
+pub(super) struct Authorities {
+    /// Those that may sign the certificates of servers, and those of clients.
+    signing: [Vec<TrustAnchor<'static>>; 2],
     name: String,
-    pub(super) text: Vec<u8>,
+    /// Why parts of the file were skipped.
+    pub(super) notes: Vec<String>,
 }
 
-impl Pem {
-    pub(super) fn new(name: String, text: &[u8]) -> Self {
-        // Files from Windows begin with a byte-order mark, also in the middle of a bundle.
-        Self { name, text: String::from_utf8_lossy(text).replace('\u{feff}', "").into_bytes() }
-    }
-
-    fn certificates(&self) -> Result<Vec<CertificateDer<'static>>> {
-        let name = &self.name;
-        match CertificateDer::pem_slice_iter(&self.text).collect::<Result<Vec<_>, _>>() {
-            Ok(all) if !all.is_empty() => Ok(all),
-            Ok(_) => Err(invalid(format!("{name} has no certificate: it needs a line -----BEGIN CERTIFICATE-----"))),
-            // The error may quote the file, which may have a key.
-            Err(_) => Err(invalid(format!("{name} is cut off, or is not valid PEM"))),
+impl Authorities {
+    pub(super) fn new(pem: &Pem) -> Result<Self> {
+        let (mut signing, mut notes) = ([Vec::new(), Vec::new()], Vec::new());
+        for listed in pem.certificates(&mut notes)? {
+            let fault = || format!("{} is damaged: remove it, or copy it again", listed.place);
+            match webpki::anchor_from_trusted_cert(&listed.der) {
+                Ok(anchor) => {
+                    let lists = signing.iter_mut().zip(listed.signs).filter(|(_, signs)| *signs);
+                    lists.for_each(|(list, _)| list.push(anchor.to_owned()));
+                }
+                Err(_) if listed.is_required => return Err(invalid(fault())),
+                Err(_) => notes.push(fault()),
+            }
+        }
+        match notes.last() {
+            Some(fault) if signing.iter().all(Vec::is_empty) => Err(invalid(fault)),
+            _ => Ok(Self { signing, name: pem.name.clone(), notes }),
         }
     }
 }
 
-#[derive(Default, PartialEq)]
-pub(super) struct Pems {
-    pub(super) own: Option<(Pem, Pem)>,
-    pub(super) trusted: Vec<Pem>,
-}
-
-#[derive(Default)]
 pub(super) struct Configs {
-    pub(super) server: Option<ServerConfig>,
-    pub(super) client: Option<ClientConfig>,
-    pub(super) roots: Option<Arc<RootCertStore>>,
+    pub(super) server: Result<ServerConfig>,
+    /// For clients that have no faster group than P-384.
+    server_p384: Option<ServerConfig>,
+    client: Result<ClientConfig>,
+    roots: Option<Arc<RootCertStore>>,
     pub(super) expires: Option<SystemTime>,
 }
 
 impl Configs {
-    pub(super) fn new(pems: &Pems) -> Result<Self> {
-        let own = pems.own.as_ref().map(|(certificate, key)| certified(certificate, key)).transpose()?;
-        let expires = own.iter().flat_map(|own| &own.cert).filter_map(names::expiry).min();
-        let own = own.map(|own| Arc::new(SingleCertAndKey::from(own)));
-        let mut roots = RootCertStore::empty();
-        for pem in &pems.trusted {
-            let added = pem.certificates()?.into_iter().try_for_each(|authority| roots.add(authority));
-            added.map_err(|error| invalid(format!("{} has a certificate that cannot be used: {error}", pem.name)))?;
-        }
-        let roots = (!roots.is_empty()).then(|| Arc::new(roots));
-        let server = own.clone().map(|own| server(own, roots.clone())).transpose()?;
-        let client = roots.clone().map(|roots| client(own, roots)).transpose()?;
-        Ok(Self { server, client, roots, expires })
+    pub(super) fn of(server: Option<ServerConfig>, client: Option<ClientConfig>) -> Self {
+        let nobody = || invalid("a client with TLS needs the authority of the server's certificate: use Tls::trust");
+        let (server, client) = (server.ok_or_else(no_certificate), client.ok_or_else(nobody));
+        Self { server, server_p384: None, client, roots: None, expires: None }
     }
 
-    pub(super) fn accept(&self, alpn: Vec<Vec<u8>>) -> Result<Connection> {
-        let mut config = self.server.clone().ok_or_else(no_certificate)?;
+    pub(super) fn new(own: Option<&Own>, trusted: &[&Authorities]) -> Self {
+        let [of_servers, of_clients] = [(0, "serverAuth"), (1, "clientAuth")].map(|(side, usage)| {
+            let roots = RootCertStore::from_iter(trusted.iter().flat_map(|file| file.signing[side].iter().cloned()));
+            let name = &trusted.first()?.name;
+            let none =
+                || invalid(format!("{name} trusts no authority for {usage}: add that with `openssl x509 -addtrust`"));
+            Some(if roots.is_empty() { Err(none()) } else { Ok(Arc::new(roots)) })
+        });
+        let (mut configs, key) =
+            (Self::of(None, None), own.map(|own| Arc::new(SingleCertAndKey::from(own.key.clone()))));
+        if let Some(key) = &key {
+            let with = |groups: &[_]| server(key.clone(), of_clients.clone().transpose()?, provider(groups));
+            // A server would choose P-384 whenever a client offers it, and ring needs seven times as long for that handshake.
+            configs.server = with(&[kx_group::X25519, kx_group::SECP256R1]);
+            configs.server_p384 = with(&[kx_group::SECP384R1]).ok();
+        }
+        if let Some(roots) = of_servers {
+            configs.roots = roots.clone().ok();
+            configs.client = roots.and_then(|roots| client(key, roots));
+        }
+        Self { expires: own.and_then(Own::expires), ..configs }
+    }
+
+    /// `ahead` is what the client has sent so far.
+    pub(super) fn accept(&self, alpn: Vec<Vec<u8>>, ahead: &[u8]) -> Result<Connection> {
+        let slow = self.server_p384.as_ref().filter(|_| has_no_fast_group(ahead) == Some(true));
+        let mut config = slow.map_or_else(|| self.server.clone(), |config| Ok(config.clone()))?;
         (config.alpn_protocols, config.max_early_data_size) = (alpn, 0);
         Ok(ServerConnection::new(Arc::new(config)).map_err(invalid)?.into())
     }
 
     pub(super) fn connect(&self, alpn: Vec<Vec<u8>>, host: &str, expected: &str) -> Result<Connection> {
-        let nobody = || invalid("a client with TLS needs the authority of the server's certificate: use Tls::trust");
-        let mut config = self.client.clone().ok_or_else(nobody)?;
+        let mut config = self.client.clone()?;
         (config.alpn_protocols, config.enable_early_data) = (alpn, false);
         let mut name = expected;
         if expected.starts_with("spiffe://") {
@@ -96,25 +116,20 @@ impl Configs {
     }
 }
 
-fn certified(certificate: &Pem, key: &Pem) -> Result<CertifiedKey> {
-    let chain = certificate.certificates()?;
-    let der = PrivateKeyDer::from_pem_slice(&key.text)
-        .map_err(|_| invalid(format!("{} has no private key in PEM without a password", key.name)))?;
-    let (certificate, key) = (&certificate.name, &key.name);
-    CertifiedKey::from_der(chain, der, &provider(&[])).map_err(|error| match error {
-        rustls::Error::InconsistentKeys(_) => {
-            invalid(format!("the key in {key} does not belong to the first certificate in {certificate}"))
-        }
-        rustls::Error::InvalidCertificate(why) => {
-            invalid(format!("the certificate in {certificate} {}", super::explain::flaw(&why)))
-        }
-        error => invalid(format!("the key in {key} cannot be used: {error}")),
-    })
+/// `None` unless `hello` is a whole ClientHello.
+fn has_no_fast_group(mut hello: &[u8]) -> Option<bool> {
+    let mut acceptor = Acceptor::default();
+    acceptor.read_tls(&mut hello).ok()?;
+    let accepted = acceptor.accept().ok()??;
+    let is_fast = |group| [NamedGroup::X25519, NamedGroup::secp256r1].contains(group);
+    Some(!accepted.client_hello().named_groups()?.iter().any(is_fast))
 }
 
-fn server(own: Arc<SingleCertAndKey>, roots: Option<Arc<RootCertStore>>) -> Result<ServerConfig> {
-    // A server would choose P-384 whenever a client offers it, and ring needs seven times as long for that handshake.
-    let provider = provider(&[kx_group::X25519, kx_group::SECP256R1]);
+fn server(
+    own: Arc<SingleCertAndKey>,
+    roots: Option<Arc<RootCertStore>>,
+    provider: Arc<CryptoProvider>,
+) -> Result<ServerConfig> {
     let verifier = match roots {
         Some(roots) => WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).build().map_err(invalid)?,
         None => WebPkiClientVerifier::no_client_auth(),
@@ -139,11 +154,7 @@ fn client(own: Option<Arc<SingleCertAndKey>>, roots: Arc<RootCertStore>) -> Resu
 
 /// The provider that the application has installed, or else ring with these groups.
 #[allow(deprecated, reason = "ring has no post-quantum groups, but builds in seconds")]
-fn provider(groups: &[&'static dyn SupportedKxGroup]) -> Arc<CryptoProvider> {
+pub(super) fn provider(groups: &[&'static dyn SupportedKxGroup]) -> Arc<CryptoProvider> {
     let ours = || Arc::new(CryptoProvider { kx_groups: groups.to_vec(), ..ring::default_provider() });
     CryptoProvider::get_default().cloned().unwrap_or_else(ours)
-}
-
-fn invalid(text: impl Display) -> Error {
-    Error::new(ErrorKind::Invalid, text.to_string())
 }

@@ -1,4 +1,4 @@
-//! Reads the names and the expiry of certificates, and checks SPIFFE ids. webpki does all parsing.
+//! Reads the names and the expiry of certificates, and checks SPIFFE ids. webpki parses them.
 
 use std::{
     sync::Arc,
@@ -17,6 +17,7 @@ use rustls::{
 };
 use webpki::{EndEntityCert, KeyUsage};
 
+use super::der;
 use crate::tls::Certificate;
 
 pub(super) fn describe(chain: &[CertificateDer<'_>]) -> Option<Certificate> {
@@ -25,9 +26,18 @@ pub(super) fn describe(chain: &[CertificateDer<'_>]) -> Option<Certificate> {
     Some(Certificate {
         dns_names: parsed.valid_dns_names().map(str::to_owned).collect(),
         uris: parsed.valid_uri_names().map(str::to_owned).collect(),
+        common_name: common_name(parsed.subject()),
         expires: expiry(first),
         chain: chain.iter().map(|der| der.to_vec()).collect(),
     })
+}
+
+/// The common name of a subject that has exactly one, as a UTF8String, PrintableString or IA5String.
+fn common_name(subject: &[u8]) -> Option<String> {
+    let attributes = der::values(subject).flat_map(|(_, set)| der::values(set));
+    let mut names = attributes.filter_map(|(_, attribute)| attribute.strip_prefix(b"\x06\x03\x55\x04\x03"));
+    let (0x0c | 0x13 | 0x16, name, _) = der::split(names.next()?)? else { return None };
+    String::from_utf8(name.to_vec()).ok().filter(|_| names.next().is_none())
 }
 
 /// webpki tells the date only in an error, so this verifies the certificate at the end of time.

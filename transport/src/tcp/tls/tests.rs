@@ -210,6 +210,97 @@ fn files_are_read_as_people_save_them_and_errors_name_them() {
 }
 
 #[test]
+fn renewal_keeps_the_old_certificate_until_the_new_one_is_usable() {
+    use rcgen::{BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose as Usage, IsCa, date_time_ymd};
+    type Change = fn(&mut CertificateParams);
+    let (folder, root) = (tempfile::tempdir().unwrap(), Authority::new("root"));
+    let (by, client) = (root.intermediate("by"), Tls::anonymous().trust_pem(root.pem()).unwrap());
+    let write = |name: &str, chain: &str, change: Change| {
+        let own = by.issue_with(&[name], change);
+        certs::Issued { certificate: own.certificate + chain, ..own }.write(folder.path(), "tls")
+    };
+    let (chain, expired) = (by.pem(), |params: &mut CertificateParams| params.not_after = date_time_ymd(2001, 1, 1));
+    let [certificate, key] = write("expired", &chain, expired);
+    let server = Tls::from_files(certificate, key).unwrap();
+    let shown = || shake(&client, &server, 4096).unwrap()[0].2.info.certificate.clone().unwrap().dns_names.remove(0);
+    write("first", &chain, |_| {});
+    assert_eq!((server.reload(), shown()), (Ok(()), "first".to_owned()));
+    let faults: [(&str, Change, &str); 7] = [
+        (&chain, expired, "has expired"),
+        (&chain, |params| params.not_before = date_time_ymd(2099, 1, 1), "is not valid yet"),
+        (&chain, |params| params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained), "is that of an authority"),
+        (&chain, |params| params.extended_key_usages = vec![Usage::ClientAuth], "is not for servers"),
+        (&chain, |params| params.subject_alt_names.clear(), "has no subjectAltName"),
+        ("", |_| {}, "lacks the intermediate"),
+        (&chain[..200], |_| {}, "is cut off"),
+    ];
+    for (chain, change, why) in faults {
+        write("second", chain, change);
+        let error = server.reload().unwrap_err();
+        assert!(error.text().contains("tls.crt") && error.text().contains(why), "{error}");
+        assert_eq!((shown(), server.stats().renewal_error), ("first".to_owned(), Some(error.text().to_owned())));
+    }
+    // This side has never been a client.
+    write("second", &chain, |params| params.extended_key_usages = vec![Usage::ServerAuth]);
+    assert_eq!((server.reload(), shown(), server.stats().renewal_error), (Ok(()), "second".to_owned(), None));
+}
+
+#[test]
+fn a_removed_authority_is_not_trusted_while_other_files_are_unusable() {
+    let (folder, [ours, removed]) = (tempfile::tempdir().unwrap(), ["ours", "removed"].map(Authority::new));
+    let ([certificate, key], more) = (ours.issue(&[]).write(folder.path(), "tls"), folder.path().join("more.crt"));
+    std::fs::write(&more, ours.pem()).unwrap();
+    let server = Tls::from_files(certificate, &key).unwrap().trust(&more).unwrap();
+    let server = server.trust(removed.write(folder.path())).unwrap();
+    let stranger = mutual(&removed, &[]).trust_pem(ours.pem()).unwrap();
+    shake(&stranger, &server, 4096).unwrap();
+    std::fs::write(&key, ours.issue(&[]).key).unwrap();
+    std::fs::remove_file(more).unwrap();
+    ours.write(folder.path());
+    assert!(server.reload().unwrap_err().text().contains("does not belong"));
+    assert!(shake(&stranger, &server, 4096).err().unwrap().text().contains("not from an authority"));
+    shake(&mutual(&ours, &[]), &server, 4096).unwrap();
+}
+
+#[test]
+fn an_authority_in_a_comment_is_not_trusted_and_a_damaged_one_that_is_indented_is_skipped() {
+    let [ours, other] = ["ours", "other"].map(Authority::new);
+    let each_line = |before: &str| String::from_iter(other.pem().lines().map(|line| format!("{before}{line}\n")));
+    let damaged = each_line("  ").replacen("MII", "", 1);
+    for rest in [each_line("# "), format!("# old: {}", other.pem()), format!("OFF{}", other.pem()), damaged] {
+        let client = Tls::anonymous().trust_pem(ours.pem() + &rest).unwrap();
+        let own = other.issue(&[]);
+        let error = shake(&client, &Tls::from_pem(own.certificate, own.key).unwrap(), 4096).err().unwrap();
+        assert!(error.text().contains("not from an authority"), "{rest}: {error}");
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 256, rng_seed: RngSeed::Fixed(37), ..ProptestConfig::default() })]
+
+    #[test]
+    fn no_changed_file_panics_or_is_quoted(edits in vec((any::<usize>(), any::<u8>()), 0..4), cut: usize, is_der: bool) {
+        use rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
+        let own = Authority::new("ca").issue(&[]);
+        let mut files = [own.certificate.clone().into_bytes(), own.key.clone().into_bytes()];
+        if is_der {
+            let key = PrivateKeyDer::from_pem_slice(&files[1]).unwrap().secret_der().to_vec();
+            files = [CertificateDer::from_pem_slice(&files[0]).unwrap().to_vec(), key];
+        }
+        let (file, is_cut) = (&mut files[cut % 2], cut % 3 == 0);
+        for (at, byte) in &edits {
+            let len = file.len();
+            file[at % len] = *byte;
+        }
+        file.truncate(if is_cut { cut % file.len() } else { usize::MAX });
+        match Tls::from_pem(&files[0], &files[1]).and_then(|tls| tls.trust_pem(&files[0])) {
+            Ok(tls) => tls.0.keys.can_serve().unwrap(),
+            Err(error) => assert!((is_cut || !edits.is_empty()) && !error.text().contains(&own.key[80..90]), "{error}"),
+        }
+    }
+}
+
+#[test]
 fn a_slow_address_is_kept_while_the_next_is_dialled_with_and_without_tls() {
     let tls = mutual(&Authority::new("ca"), &[]);
     for (tls, second_fails) in [(None, false), (None, true), (Some(tls.clone()), false), (Some(tls), true)] {
