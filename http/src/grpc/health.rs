@@ -1,13 +1,14 @@
-//! `grpc.health.v1.Health`. It needs no credentials, and no place among the running calls.
+//! `grpc.health.v1.Health`. It needs no place among the running calls, and only `List` needs credentials.
 //!
 //! Its request has one string and its response one number, both in field 1. To prost, these are `String` and `i32`.
 
-use std::pin::pin;
+use std::{collections::BTreeMap, pin::pin};
 
 use futures_util::future::{Either, select};
+use prost::Message;
 use prost_types::{
     DescriptorProto, EnumDescriptorProto, EnumValueDescriptorProto, FieldDescriptorProto, FileDescriptorProto,
-    MethodDescriptorProto, ServiceDescriptorProto,
+    MessageOptions, MethodDescriptorProto, ServiceDescriptorProto,
     field_descriptor_proto::{Label, Type},
 };
 use ucrpc_rpc::{Status, call::ResponseParts, codec::decode_request_message, server::Monitor, wire::MessageBuf};
@@ -15,11 +16,20 @@ use ucrpc_rpc::{Status, call::ResponseParts, codec::decode_request_message, serv
 use super::{answer::Answer, messages::Messages};
 
 pub(super) const SERVICE: &str = "grpc.health.v1.Health";
+/// This method tells the names of the services.
+pub(super) const LIST: &str = "List";
 
 const STATES: [&str; 4] = ["UNKNOWN", "SERVING", "NOT_SERVING", "SERVICE_UNKNOWN"];
 const SERVING: i32 = 1;
 const NOT_SERVING: i32 = 2;
 const SERVICE_UNKNOWN: i32 = 3;
+
+/// The response of `List`.
+#[derive(Message)]
+struct States {
+    #[prost(btree_map = "string, message", tag = "1")]
+    by_service: BTreeMap<String, i32>,
+}
 
 /// Whether the application has added a service with this full name.
 pub(super) fn is_served(server: &Monitor, name: &str) -> bool {
@@ -42,6 +52,12 @@ pub(super) async fn serve(
     match method {
         "Check" if is_known => return answer.only(MessageBuf::encode(&state(), 0), &ResponseParts::default()),
         "Check" => return Err(Status::not_found(format!("service {service} not found"))),
+        LIST => {
+            let names = server.services().map(|service| service.descriptor().name).chain(["", SERVICE]);
+            let state = state();
+            let all = States { by_service: names.map(|name| (name.to_owned(), state)).collect() };
+            return answer.only(MessageBuf::encode(&all, 0), &ResponseParts::default());
+        }
         "Watch" => answer.begin(&ResponseParts::default())?,
         _ => return Err(Status::unimplemented(format!("method {SERVICE}/{method} not found"))),
     }
@@ -67,40 +83,52 @@ pub(super) async fn serve(
 /// The service's schema, for reflection.
 pub(super) fn file() -> FileDescriptorProto {
     let some = |text: &str| Some(text.to_owned());
-    let message = |name, field, kind: Type, type_name, enum_type| DescriptorProto {
+    let full = |name: &str| Some(format!(".grpc.health.v1.{name}"));
+    let field = |name, number, kind: Type, type_name| FieldDescriptorProto {
         name: some(name),
-        field: vec![FieldDescriptorProto {
-            name: some(field),
-            json_name: some(field),
-            number: Some(1),
-            label: Some(Label::Optional.into()),
-            r#type: Some(kind.into()),
-            type_name,
-            ..Default::default()
-        }],
-        enum_type,
+        json_name: some(name),
+        number: Some(number),
+        label: Some(Label::Optional.into()),
+        r#type: Some(kind.into()),
+        type_name,
         ..Default::default()
     };
+    let message = |name, field| DescriptorProto { name: some(name), field, ..Default::default() };
     let state = |(number, name)| EnumValueDescriptorProto { name: some(name), number: Some(number), options: None };
     let value = (0..).zip(STATES).map(state).collect();
-    let states = EnumDescriptorProto { name: some("ServingStatus"), value, ..Default::default() };
-    let states_name = some(".grpc.health.v1.HealthCheckResponse.ServingStatus");
-    let method = |name, server_streaming| MethodDescriptorProto {
+    let response = DescriptorProto {
+        enum_type: vec![EnumDescriptorProto { name: some("ServingStatus"), value, ..Default::default() }],
+        ..message(
+            "HealthCheckResponse",
+            vec![field("status", 1, Type::Enum, full("HealthCheckResponse.ServingStatus"))],
+        )
+    };
+    let pair = vec![field("key", 1, Type::String, None), field("value", 2, Type::Message, full("HealthCheckResponse"))];
+    let options = Some(MessageOptions { map_entry: Some(true), ..Default::default() });
+    let mut entries = field("statuses", 1, Type::Message, full("HealthListResponse.StatusesEntry"));
+    entries.set_label(Label::Repeated);
+    let list = DescriptorProto {
+        nested_type: vec![DescriptorProto { options, ..message("StatusesEntry", pair) }],
+        ..message("HealthListResponse", vec![entries])
+    };
+    let method = |name, messages: &str, server_streaming| MethodDescriptorProto {
         name: some(name),
-        input_type: some(".grpc.health.v1.HealthCheckRequest"),
-        output_type: some(".grpc.health.v1.HealthCheckResponse"),
+        input_type: full(&format!("{messages}Request")),
+        output_type: full(&format!("{messages}Response")),
         server_streaming,
         ..Default::default()
     };
-    let method = vec![method("Check", None), method("Watch", Some(true))];
+    let method = vec![
+        method("Check", "HealthCheck", None),
+        method(LIST, "HealthList", None),
+        method("Watch", "HealthCheck", Some(true)),
+    ];
+    let request = message("HealthCheckRequest", vec![field("service", 1, Type::String, None)]);
     FileDescriptorProto {
         name: some("grpc/health/v1/health.proto"),
         package: some("grpc.health.v1"),
         syntax: some("proto3"),
-        message_type: vec![
-            message("HealthCheckRequest", "service", Type::String, None, Vec::new()),
-            message("HealthCheckResponse", "status", Type::Enum, states_name, vec![states]),
-        ],
+        message_type: vec![request, response, message("HealthListRequest", Vec::new()), list],
         service: vec![ServiceDescriptorProto { name: some("Health"), method, options: None }],
         ..Default::default()
     }

@@ -102,6 +102,7 @@ impl Index {
         for message in messages {
             let inner = self.declare(file, scope, message.name());
             message.field.iter().for_each(|field| _ = self.declare(file, &inner, field.name()));
+            message.oneof_decl.iter().for_each(|oneof| _ = self.declare(file, &inner, oneof.name()));
             self.add_scope(file, &inner, &message.nested_type, &message.enum_type, &message.extension);
         }
         for one in enums {
