@@ -8,7 +8,10 @@ use ucrpc_transport::framing::{Cut, Framer};
 use crate::{
     call::{arriving::Arriving, headers},
     grpc::{messages::Cutter, status},
-    http2::Http2,
+    http2::{
+        Http2,
+        rewrite::{self, Continuations},
+    },
 };
 
 /// Gives the bytes to each parser, and returns how many have found something in them.
@@ -18,11 +21,29 @@ pub fn check(bytes: &[u8]) -> usize {
         Cut::Frame { head, .. } => assert!(head > 0),
         Cut::Bad(_) => {}
     }
+    check_rewriting(bytes);
     let whole = messages(bytes, usize::MAX);
     for piece in [1, 3, 7] {
         assert_eq!(messages(bytes, piece), whole, "it does not matter how the bytes arrive");
     }
     [whole.first().is_some_and(Result::is_ok), check_headers(bytes)].into_iter().map(usize::from).sum()
+}
+
+/// Takes the bytes for frames, and for the payload of a frame of headers. Rewriting changes no length.
+fn check_rewriting(bytes: &[u8]) {
+    let (mut rest, mut continuations) = (Bytes::copy_from_slice(bytes), Continuations::default());
+    let headers = [&(bytes.len() as u32).to_be_bytes()[1..], &[1, bytes.first().map_or(0, |flags| *flags), 0, 0, 0, 1]];
+    assert_eq!(rewrite::from_client(headers.concat().into(), rest.clone()).1.len(), bytes.len());
+    while let Cut::Frame { head, body } = Http2.cut(&rest) {
+        let lengths = (head, body as usize);
+        if lengths.0 + lengths.1 > rest.len() {
+            return;
+        }
+        let (head, body) = rewrite::from_client(rest.split_to(lengths.0), rest.split_to(lengths.1));
+        assert_eq!((head.len(), body.len()), lengths);
+        let [joined, ..] = continuations.join(head, body, 16 << 10);
+        assert!(joined.is_empty() || joined[..3] == ((joined.len() - 9) as u32).to_be_bytes()[1..]);
+    }
 }
 
 fn messages(bytes: &[u8], piece: usize) -> Vec<Result<(Bytes, CompressType), Code>> {

@@ -3,10 +3,12 @@
 mod answer;
 mod channel;
 mod health;
+mod keys;
 pub(crate) mod messages;
 mod reflection;
 mod server;
 pub(crate) mod status;
+mod trailers;
 
 use std::{future::poll_fn, task::Poll};
 
@@ -18,6 +20,7 @@ use hyper::{
 pub use self::{
     channel::{GrpcChannel, GrpcChannelBuilder},
     status::GrpcCode,
+    trailers::GrpcTrailers,
 };
 pub(crate) use self::{reflection::Reflection, server::serve};
 

@@ -71,7 +71,7 @@ use ucrpc_rpc::{Protocol, server::Monitor};
 use ucrpc_transport::{Connection, framing::Framer};
 
 #[cfg(feature = "grpc")]
-pub use self::grpc::{GrpcChannel, GrpcChannelBuilder, GrpcCode};
+pub use self::grpc::{GrpcChannel, GrpcChannelBuilder, GrpcCode, GrpcTrailers};
 use self::{
     connections::Connections,
     http1::Http1,
@@ -97,6 +97,8 @@ pub struct Http {
     has_grpc: bool,
     #[cfg(feature = "grpc")]
     reflection: Option<Arc<grpc::Reflection>>,
+    #[cfg(feature = "grpc")]
+    http2: http2::Limits,
     #[cfg(feature = "json")]
     json: json::Json,
 }
@@ -114,6 +116,8 @@ impl Default for Http {
             has_grpc: false,
             #[cfg(feature = "grpc")]
             reflection: None,
+            #[cfg(feature = "grpc")]
+            http2: http2::Limits::default(),
             #[cfg(feature = "json")]
             json: json::Json::default(),
         }
@@ -168,6 +172,29 @@ impl Http {
         self.reflection = reflection.then(Arc::default);
         self
     }
+
+    /// Limits the calls that one HTTP/2 connection has open at a time. Clients let further ones wait. Default: 256.
+    #[must_use]
+    pub fn max_concurrent_streams(mut self, max: u32) -> Self {
+        self.http2.streams = Some(max);
+        self
+    }
+
+    /// Limits how many bytes a client may send on an HTTP/2 stream before the server reads them. It is at least 16 KiB.
+    /// Default: 1 MiB, or a 512th of the server's `max_running_bytes` if that is less.
+    #[must_use]
+    pub fn stream_window(mut self, bytes: u32) -> Self {
+        self.http2.stream_window = Some(bytes);
+        self
+    }
+
+    /// Limits the same for all streams of a connection together. When they reach it, the connection's other calls wait. It is
+    /// at least 64 KiB. Default: 4 MiB, or four [stream windows](Self::stream_window) if that is more.
+    #[must_use]
+    pub fn connection_window(mut self, bytes: u32) -> Self {
+        self.http2.connection_window = Some(bytes);
+        self
+    }
 }
 
 #[cfg(feature = "json")]
@@ -218,7 +245,7 @@ impl Protocol for Http {
         let visit = Visit::new(self, &connection, server);
         #[cfg(feature = "grpc")]
         if connection.info().is_some_and(|info| info.framing == Some(http2::NAME)) {
-            return Box::pin(http2::serve(connection, Arc::new(visit)));
+            return Box::pin(http2::serve(connection, Arc::new(visit), self.http2));
         }
         let (all, most) = (self.connections.clone(), self.max_connections);
         Box::pin(async move { http1::serve(connection, &visit, &all, most).await })

@@ -47,6 +47,12 @@ fn is_reserved(name: &str) -> bool {
     }
 }
 
+/// The size of a request's path and headers as HTTP/2 counts it, with 32 bytes for each entry.
+#[cfg(feature = "grpc")]
+pub(crate) fn size(path: &str, headers: &HeaderMap) -> usize {
+    path.len() + headers.iter().map(|(name, value)| name.as_str().len() + value.len() + 32).sum::<usize>()
+}
+
 /// What the headers of a request say about its call.
 pub(crate) fn heading(protocol: &'static str, headers: &HeaderMap) -> Result<Heading, Status> {
     let (mut heading, mut trace) = (Heading::default(), Trace::default());
@@ -122,7 +128,7 @@ pub(crate) fn write_metadata(metadata: &Metadata, headers: &mut HeaderMap) -> Re
     result
 }
 
-fn write_entry(key: &[u8], value: &[u8], headers: &mut HeaderMap) -> Result<(), &'static str> {
+pub(crate) fn write_entry(key: &[u8], value: &[u8], headers: &mut HeaderMap) -> Result<(), &'static str> {
     let name = HeaderName::from_bytes(key).map_err(|_| "use letters, digits, '-', '_' and '.' in its key")?;
     let value = match name.as_str() {
         name if is_reserved(name) => return Ok(()),

@@ -10,7 +10,7 @@ use ucrpc_rpc::{
     wire::{MessageBuf, Segments},
 };
 
-use super::{ACCEPT_ENCODING, ENCODING, ENCODINGS, GRPC, GZIP, messages, status};
+use super::{ACCEPT_ENCODING, ENCODING, ENCODINGS, GRPC, GZIP, keys, messages, status};
 use crate::{
     call::{self, headers::write_metadata},
     http2::{Responder, room},
@@ -21,7 +21,7 @@ pub(super) struct Answer<'a> {
     request: &'a HeaderMap,
     calls: &'a Calls,
     is_gzip: bool,
-    trailers: HeaderMap,
+    pub(super) trailers: HeaderMap,
 }
 
 fn head() -> Response<()> {
@@ -43,7 +43,10 @@ impl<'a> Answer<'a> {
         if self.is_gzip {
             head.headers_mut().insert(&ENCODING, GZIP.clone());
         }
-        write_metadata(&parts.metadata, head.headers_mut()).map_err(Status::internal)?;
+        if !parts.metadata.is_empty() {
+            write_metadata(&parts.metadata, head.headers_mut()).map_err(Status::internal)?;
+            keys::fit(head.headers_mut(), self.request);
+        }
         self.out.begin(head, false).map(drop)
     }
 
@@ -86,13 +89,16 @@ impl<'a> Answer<'a> {
 
     /// Sends the status. That fails only if the client has gone.
     pub(super) fn end(mut self, result: Result<(), Status>) {
+        status::write(&result, &mut self.trailers);
+        if self.trailers.len() > 1 {
+            keys::fit(&mut self.trailers, self.request);
+        }
         if let Some(body) = &mut self.out.body {
-            status::write(&result, &mut self.trailers);
             let _ = body.send_trailers(self.trailers);
         } else {
             let mut head = head();
             head.headers_mut().insert(&ACCEPT_ENCODING, ENCODINGS.clone());
-            status::write(&result, head.headers_mut());
+            head.headers_mut().extend(self.trailers);
             let _ = self.out.begin(head, true);
         }
     }

@@ -3,7 +3,10 @@
 mod builder;
 mod exchange;
 mod link;
+mod liveness;
 mod request;
+mod target;
+mod upload;
 
 use std::{
     fmt,
@@ -26,12 +29,14 @@ use ucrpc_rpc::{
 use ucrpc_transport::lock::Mutex;
 
 pub use self::builder::GrpcChannelBuilder;
-use self::{exchange::Exchange, link::Link};
+use self::{exchange::Exchange, link::Link, target::Target};
 
-/// Carries calls of all four kinds to a gRPC server. Clones share one connection, which opens again when it has ended.
+/// Carries calls of all four kinds to a gRPC server. Clones share one connection, which opens again when it has ended or
+/// gone silent.
 ///
 /// Give it to a generated client: `EchoClient::new(GrpcChannel::connect("node7:50051").await?)`. Calls may be awaited on
-/// any executor. A call that the server has provably not begun is sent again; no other call is.
+/// any executor. A call that the server has provably not begun is sent again, unless more than 2 MiB of a stream of
+/// requests had left by then. No other call is.
 ///
 /// gRPC has no attachments and no checksums, and of the compressions only gzip. A call that asks for more fails with
 /// [`EINVAL`](ucrpc_rpc::Code::EINVAL).
@@ -39,7 +44,7 @@ use self::{exchange::Exchange, link::Link};
 pub struct GrpcChannel(Arc<Inner>);
 
 struct Inner {
-    link: Link,
+    link: Arc<Link>,
     timeout: Option<Duration>,
     max_message: usize,
     credentials: Mutex<Option<Bytes>>,
@@ -47,9 +52,10 @@ struct Inner {
 }
 
 impl GrpcChannel {
-    /// Configures a channel to `host:port`, `tcp://host:port` or `unix:///path`. gRPC uses neither RDMA nor shared memory.
+    /// Configures a channel to `host:port` or `unix:///path`. The host may follow `tcp://`, `http://`, `dns:///`, or
+    /// `https://`, which needs [`GrpcChannelBuilder::tls`]. gRPC uses neither RDMA nor shared memory.
     pub fn builder(address: impl IntoAddress) -> GrpcChannelBuilder {
-        GrpcChannelBuilder::new(address.into_address())
+        GrpcChannelBuilder::new(Target::new(address))
     }
 
     /// Connects to `address`, with the default settings.
@@ -117,7 +123,7 @@ impl RawCaller for GrpcChannel {
 }
 
 /// A call in which both sides stream is ready as soon as it is sent, and its [`Streaming::response`] has no metadata:
-/// many servers send no headers before they have a request.
+/// many servers send no headers before they have a request. [`Streaming::headers`] has them later.
 impl StreamCaller for GrpcChannel {
     fn call_for_one(&self, call: RawCall, requests: RawRequests) -> StreamingCall<RawResponse> {
         self.for_one(call, Some(requests))
@@ -134,14 +140,15 @@ impl StreamCaller for GrpcChannel {
             let work = async {
                 passed?;
                 let exchange = Exchange::open(&channel, call, requests, &mut watch.stats).await?;
-                Ok(std::mem::take(&mut opened.insert(exchange).response))
+                Ok(opened.insert(exchange).response())
             };
             let result = channel.within(deadline, work).await;
             let next = move |(channel, mut exchange): (Self, Option<Exchange>)| async move {
                 let message = channel.within(deadline, exchange.as_mut()?.next()).await;
                 Some((message.transpose()?, (channel, exchange)))
             };
-            Ok((watch.end(result)?, Streaming::new(unfold((channel, opened), next))))
+            let metadata = opened.as_ref().map(|exchange| exchange.metadata.clone());
+            Ok((watch.end(result)?, Streaming::new(unfold((channel, opened), next)).with_late_metadata(metadata)))
         })
     }
 }

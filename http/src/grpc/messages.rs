@@ -1,7 +1,7 @@
 //! gRPC's messages in a stream of bytes. Each has a prefix: a byte that says whether it is compressed, and its length.
 
 use bytes::{Buf, Bytes, BytesMut};
-use h2::{RecvStream, SendStream};
+use h2::SendStream;
 use hyper::HeaderMap;
 use ucrpc_rpc::{
     Code, Status, Streaming,
@@ -13,7 +13,7 @@ use ucrpc_rpc::{
 use super::{ENCODING, Turns};
 use crate::{
     call::arriving::Arriving,
-    http2::{broken, next_piece},
+    http2::{Inflow, broken},
 };
 
 const PREFIX: usize = 5;
@@ -121,7 +121,7 @@ fn malformed(text: &'static str) -> Status {
 
 /// The messages that a peer sends in a call.
 pub(super) struct Messages {
-    pub(super) stream: RecvStream,
+    pub(super) stream: Inflow,
     /// Bytes that have arrived and were not cut.
     rest: Bytes,
     cutter: Cutter,
@@ -134,18 +134,18 @@ pub(super) struct Messages {
 
 impl Messages {
     /// Messages of at most `max` bytes, which their reader decompresses itself.
-    pub(super) fn new(stream: RecvStream, encoding: CompressType, max: usize) -> Self {
+    pub(super) fn new(stream: Inflow, encoding: CompressType, max: usize) -> Self {
         let cutter = Cutter::new(Arriving::default(), max, encoding);
         Self { stream, rest: Bytes::new(), cutter, calls: None, turns: Turns::default(), received: 0 }
     }
 
     /// Requests for health and reflection.
-    pub(super) fn questions(stream: RecvStream, encoding: CompressType) -> Self {
+    pub(super) fn questions(stream: Inflow, encoding: CompressType) -> Self {
         Self::new(stream, encoding, MAX_QUESTION)
     }
 
     /// Requests for a service, within its server's limits.
-    pub(super) fn requests(stream: RecvStream, encoding: CompressType, calls: &Calls) -> Self {
+    pub(super) fn requests(stream: Inflow, encoding: CompressType, calls: &Calls) -> Self {
         let mut requests = Self::new(stream, encoding, calls.max_message());
         (requests.cutter.message, requests.calls) = (Arriving::at(calls), Some(calls.clone()));
         requests
@@ -158,7 +158,7 @@ impl Messages {
             }
             // Even an empty piece would keep h2 from using its buffer again.
             self.rest = Bytes::new();
-            match self.cutter.message.wait(next_piece(&mut self.stream)).await?? {
+            match self.cutter.message.wait(self.stream.next_piece()).await?? {
                 Some(piece) => self.rest = piece,
                 None if self.cutter.have == 0 => return Ok(None),
                 None => return Err(malformed("the stream ends in the middle of a message")),

@@ -1,51 +1,76 @@
-//! Serves one call of gRPC.
+//! Serves one call of gRPC. The server's metrics count each call of a service once, however it ends.
 
 use std::pin::pin;
 
 use bytes::Bytes;
 use futures_util::future::try_join;
-use h2::RecvStream;
-use hyper::{Request, http::request::Parts};
+use hyper::{HeaderMap, Request, http::request::Parts};
 use ucrpc_rpc::{
     Code, Origin, Status,
-    call::{Reply, ResponseParts},
+    call::{Heading, Reply, ResponseParts},
     codec::CompressType,
-    server::NewCall,
+    server::{Delivery, NewCall},
     streaming::Streamed,
     wire::MessageBuf,
 };
 
 use super::{
+    GrpcTrailers,
     answer::Answer,
     health,
     messages::{self, Messages},
     reflection,
 };
 use crate::{
+    HEADERS,
     call::{self, headers},
-    http2::Responder,
+    http2::{Inflow, Responder},
     visit::Visit,
 };
 
-/// Serves a call to its end.
-pub(crate) async fn serve(request: Request<RecvStream>, responder: Responder, visit: &Visit) {
+/// Serves a call to its end. A server that is stopping accepts it only if it `is_under_way`.
+pub(crate) async fn serve(request: Request<Inflow>, responder: Responder, visit: &Visit, is_under_way: bool) {
     let (head, body) = request.into_parts();
     let mut answer = Answer::new(responder, &head.headers, &visit.calls);
-    match route(&head, body, &mut answer, visit).await {
+    match route(&head, body, &mut answer, visit, is_under_way).await {
         // Clients repeat such a call elsewhere by themselves, even without a policy for retries.
         Err(status) if status.code() == Code::ELOGOFF && status.origin() == Origin::Local => answer.out.refuse(),
         result => answer.end(result),
     }
 }
 
-async fn route(head: &Parts, body: RecvStream, answer: &mut Answer<'_>, visit: &Visit) -> Result<(), Status> {
+/// The service and the method, what the headers say about the call, and how its messages may be compressed.
+fn read_head(head: &Parts) -> Result<((&str, &str), Heading, CompressType), Status> {
+    let len = headers::size(head.uri.path(), &head.headers);
+    if len > HEADERS {
+        let text = format!(
+            "the request's headers have {len} bytes, and may have {HEADERS}: put large values into the message"
+        );
+        return Err(Status::new(Code::EMSGSIZE, text));
+    }
     let no_method = || Status::unimplemented("the path must be /package.Service/Method");
-    let (service, method) = call::names(head.uri.path()).ok_or_else(no_method)?;
-    let (heading, encoding) = (headers::heading("grpc", &head.headers)?, messages::encoding(&head.headers)?);
-    let (calls, deadline) = (&visit.calls, heading.deadline);
+    let names = call::names(head.uri.path()).ok_or_else(no_method)?;
+    Ok((names, headers::heading("grpc", &head.headers)?, messages::encoding(&head.headers)?))
+}
+
+async fn route(
+    head: &Parts,
+    body: Inflow,
+    answer: &mut Answer<'_>,
+    visit: &Visit,
+    is_under_way: bool,
+) -> Result<(), Status> {
+    let calls = &visit.calls;
+    let refuse = |status| calls.refuse(status);
+    let ((service, method), mut heading, encoding) = read_head(head).map_err(refuse)?;
+    heading.is_under_way = is_under_way;
+    let deadline = heading.deadline;
     // The application's own services of these names come first.
     if service.starts_with("grpc.") && !health::is_served(&visit.server, service) {
         if service == health::SERVICE {
+            if method == health::LIST {
+                answer.out.unless_reset(pin!(calls.authenticate(&heading))).await?;
+            }
             return Box::pin(health::serve(method, Messages::questions(body, encoding), answer, &visit.server)).await;
         }
         if let Some(schemas) = visit.reflection.as_ref().filter(|_| reflection::is_called(service, method)) {
@@ -53,23 +78,41 @@ async fn route(head: &Parts, body: RecvStream, answer: &mut Answer<'_>, visit: &
             return Box::pin(schemas.serve(Messages::questions(body, encoding), answer, &visit.server)).await;
         }
     }
-    let call = answer.out.unless_reset(pin!(calls.accept(service, method, heading))).await?;
+    let accepting = async { Ok(calls.accept(service, method, heading).await) };
+    let call = answer.out.unless_reset(pin!(accepting)).await.map_err(refuse)??;
     let mut requests = Messages::requests(body, encoding, calls);
     if call.descriptor().is_some_and(|method| method.client_streaming) {
         return Box::pin(stream(call, (Bytes::new(), CompressType::None), Some(requests), answer)).await;
     }
     // A reset ends the reading by itself.
-    let (message, how) = calls.within(deadline, requests.only()).await?;
+    let (message, how) = calls.within(deadline, requests.only()).await.map_err(refuse)?;
     if call.descriptor().is_some_and(|method| method.server_streaming) {
         return Box::pin(stream(call, (message, how), None, answer)).await;
     }
-    let (message, parts) = take_apart(answer.out.unless_reset(pin!(call.run(message, how))).await)?;
-    answer.only(message, &parts)
+    let reply = answer.out.unless_reset(pin!(call.run_to_deliver(message, how))).await?;
+    Ended::new(reply).send(answer)
 }
 
-fn take_apart(reply: Result<Reply, Status>) -> Result<(MessageBuf, ResponseParts), Status> {
-    let Reply { result, mut context } = reply?;
-    Ok((result?, std::mem::take(&mut context.response)))
+/// What a call's handler and interceptors have left to send.
+struct Ended {
+    result: Result<MessageBuf, Status>,
+    parts: ResponseParts,
+    trailers: Option<HeaderMap>,
+    delivery: Delivery,
+}
+
+impl Ended {
+    fn new((Reply { result, mut context }, delivery): (Reply, Delivery)) -> Self {
+        let trailers = context.extensions().get().map(GrpcTrailers::take);
+        Self { result, parts: std::mem::take(&mut context.response), trailers, delivery }
+    }
+
+    fn send(self, answer: &mut Answer<'_>) -> Result<(), Status> {
+        let Self { result, parts, trailers, delivery } = self;
+        answer.trailers = trailers.unwrap_or_default();
+        let message = result?;
+        delivery.end(if answer.out.body.is_some() { answer.add_trailers(&parts) } else { answer.only(message, &parts) })
+    }
 }
 
 /// Runs a method that is declared with `stream`.
@@ -79,7 +122,11 @@ async fn stream(
     requests: Option<Messages>,
     answer: &mut Answer<'_>,
 ) -> Result<(), Status> {
-    let mut outflow = call.stream(requests.map(Messages::into_streaming));
+    let (mut outflow, mut ended) = (call.stream(requests.map(Messages::into_streaming)), None);
+    let running = async {
+        ended = Some(call.run_to_deliver(message, how).await.map(Ended::new));
+        Ok(())
+    };
     let sending = async {
         while let Some(next) = answer.out.unless_reset(pin!(async { Ok(outflow.next().await) })).await? {
             match next {
@@ -90,7 +137,12 @@ async fn stream(
         Ok::<_, Status>(())
     };
     // The handler's error comes after the messages that it has sent.
-    let (result, ()) = try_join(async { Ok(take_apart(call.run(message, how).await)) }, sending).await?;
-    let (message, parts) = result?;
-    if answer.out.body.is_some() { answer.add_trailers(&parts) } else { answer.only(message, &parts) }
+    let sent = try_join(running, sending).await.map(drop);
+    match ended {
+        Some(Ok(ended)) if sent.is_ok() => ended.send(answer),
+        Some(Ok(ended)) => ended.delivery.end(sent),
+        Some(Err(status)) => sent.and(Err(status)),
+        // The handler was dropped, and counts as cancelled.
+        None => sent,
+    }
 }

@@ -1,9 +1,8 @@
 //! Recognises HTTP/2, and cuts it so that the transport reads large frames straight into memory of their own.
 
-use bytes::{Bytes, BytesMut};
 use ucrpc_transport::framing::{Cut, Detect, Framer};
 
-use super::{FRAME, STREAM_WINDOW};
+use super::limits::{FRAME, STREAM_WINDOW};
 
 pub(crate) const NAME: &str = "h2";
 
@@ -16,26 +15,9 @@ const TOGETHER: usize = 1024;
 pub(crate) struct Http2;
 
 /// The length of the frame that starts here, with its header.
-fn length(bytes: &[u8]) -> Option<usize> {
+pub(super) fn length(bytes: &[u8]) -> Option<usize> {
     let [a, b, c, ..] = *bytes.first_chunk::<HEADER>()?;
     Some(HEADER + u32::from_be_bytes([0, a, b, c]) as usize)
-}
-
-/// Gives each answer to a ping a type that HTTP/2 ignores. `head` is one that [`Http2::cut`] has found.
-pub(super) fn hide_pongs(mut head: Bytes) -> Bytes {
-    const PING: u8 = 6;
-    const ACK: u8 = 1;
-    const UNKNOWN: u8 = 0xff;
-    let mut at = 0;
-    while let Some(len) = head.get(at..).and_then(length) {
-        if head[at + 3] == PING && head[at + 4] & ACK != 0 {
-            let mut changed = BytesMut::from(head);
-            changed[at + 3] = UNKNOWN;
-            head = changed.freeze();
-        }
-        at += len;
-    }
-    head
 }
 
 impl Framer for Http2 {

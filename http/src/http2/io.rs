@@ -1,89 +1,114 @@
 //! h2's input and output on a connection, for servers and clients.
 
 use std::{
+    cell::Cell,
     future::poll_fn,
     io::{self, IoSlice},
     pin::Pin,
+    rc::Rc,
     task::{Context, Poll, ready},
 };
 
 use bytes::Bytes;
-use h2::{Reason, RecvStream, SendStream};
+use h2::{Reason, SendStream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use ucrpc_rpc::{Code, Origin, Status};
 use ucrpc_transport::{Connection, Error, ErrorKind, Receiver, SendError, Sender, Sent};
 
 use super::{
-    FRAME,
-    framer::{HEADER, hide_pongs},
+    framer::HEADER,
+    limits::{FRAME, RATION},
+    rewrite::{self, Continuations},
 };
 
 /// After so many bytes, the writer waits until they have left. A peer that does not read makes the transport hold less
 /// than twice that.
 const BATCH: usize = 256 << 10;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Side {
+    Client,
+    Server,
+}
+
+/// Lets the task that polls h2 control what it reads. Left alone, h2 would read until the socket is empty.
+#[derive(Default)]
+pub(crate) struct Intake {
+    /// How much of its [`RATION`] h2 has read.
+    read: Cell<usize>,
+    failure: Cell<Option<&'static str>>,
+}
+
+impl Intake {
+    /// Lets h2 read another ration, and returns how much of the last one it has read.
+    pub(crate) fn renew(&self) -> usize {
+        self.read.take()
+    }
+
+    /// Makes the next read fail, and with it all calls.
+    pub(crate) fn fail(&self, why: &'static str) {
+        self.failure.set(Some(why));
+    }
+}
+
 /// A connection, as h2 reads and writes it.
 pub(crate) struct Io {
     sender: Sender,
     receiver: Receiver,
-    /// The head and the body of a frame, as far as they were not read.
-    unread: [Bytes; 2],
+    side: Side,
+    intake: Rc<Intake>,
+    continuations: Continuations,
+    /// Frames, as far as they were not read.
+    unread: [Bytes; 3],
     /// The transport's limit for a frame.
     most: usize,
     /// Bytes written since the last batch.
     written: usize,
     batch: Option<Sent>,
-    hides_pongs: bool,
+    /// While the writer has to wait, this counts what h2 reads.
+    read_while_blocked: Option<usize>,
 }
 
 impl Io {
-    pub(crate) fn new(connection: Connection) -> Self {
-        let (sender, receiver) = connection.split();
-        let most = sender.info().map_or(BATCH, |info| info.max_message.min(info.max_head.into()) as usize);
-        Self { sender, receiver, unread: Default::default(), most, written: 0, batch: None, hides_pongs: false }
-    }
-
-    /// Keeps a server from sending its second GOAWAY, which h2 does when the client has answered a ping.
-    ///
-    /// grpcio may still begin a call after that answer. h2 0.4 ignores its HEADERS then, takes its WINDOW_UPDATE for an
-    /// error, and ends the connection with all running calls. Without the second GOAWAY, only the late call is refused.
-    pub(super) fn without_pongs(self) -> Self {
-        Self { hides_pongs: true, ..self }
+    pub(crate) fn new(connection: Connection, side: Side) -> (Self, Rc<Intake>) {
+        let ((sender, receiver), intake) = (connection.split(), Rc::<Intake>::default());
+        let io = Self {
+            most: sender.info().map_or(BATCH, |info| info.max_message.min(info.max_head.into()) as usize),
+            sender,
+            receiver,
+            side,
+            intake: intake.clone(),
+            continuations: Continuations::default(),
+            unread: Default::default(),
+            written: 0,
+            batch: None,
+            read_while_blocked: None,
+        };
+        (io, intake)
     }
 
     /// The longest frame to allow the peer. HTTP/2 has no limit below 16 KiB.
     pub(crate) fn max_frame(&self) -> u32 {
         self.most.saturating_sub(HEADER).clamp(16 << 10, FRAME as usize) as u32
     }
-}
 
-impl AsyncRead for Io {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        while self.unread.iter().all(Bytes::is_empty) {
-            let frame = match ready!(self.receiver.poll_recv(cx)) {
-                Err(error) if error.kind() == ErrorKind::PeerClosed => return Poll::Ready(Ok(())),
-                frame => frame?,
-            };
-            let body = frame.body.into_bytes().ok_or_else(|| io::Error::other("a planner left a body at the peer"))?;
-            self.unread = [if self.hides_pongs { hide_pongs(frame.head) } else { frame.head }, body];
-        }
-        for part in &mut self.unread {
-            buf.put_slice(&part.split_to(buf.remaining().min(part.len())));
-        }
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl AsyncWrite for Io {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
+    /// A client that does not read could make h2 queue resets without end, so the server stops reading, too. A client never
+    /// does, or both sides might wait for each other.
+    fn waits_for_client(&self) -> bool {
+        self.side == Side::Server && self.read_while_blocked.is_some_and(|read| read >= RATION)
     }
 
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        slices: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
+    fn take(&mut self, head: Bytes, body: Bytes) {
+        let is_data = head.get(3) == Some(&0);
+        let cost = head.len() + if is_data { body.len() / 16 } else { body.len() };
+        self.intake.read.set(self.intake.read.get() + cost);
+        self.read_while_blocked.iter_mut().for_each(|read| *read += cost);
+        let (head, body) = if self.side == Side::Server { rewrite::from_client(head, body) } else { (head, body) };
+        let max_frame = self.max_frame() as usize;
+        self.unread = self.continuations.join(head, body, max_frame);
+    }
+
+    fn poll_send(&mut self, cx: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
         if let Some(batch) = &mut self.batch {
             let sent = ready!(Pin::new(batch).poll(cx));
             (self.batch, self.written) = (None, 0);
@@ -109,6 +134,57 @@ impl AsyncWrite for Io {
         self.written += len;
         Poll::Ready(Ok(len))
     }
+}
+
+impl AsyncRead for Io {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        while self.unread.iter().all(Bytes::is_empty) {
+            if let Some(why) = self.intake.failure.get() {
+                return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, why)));
+            }
+            if self.waits_for_client() {
+                // The next write wakes the task.
+                return Poll::Pending;
+            }
+            if self.intake.read.get() >= RATION {
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            let frame = match ready!(self.receiver.poll_recv(cx)) {
+                Err(error) if error.kind() == ErrorKind::PeerClosed => return Poll::Ready(Ok(())),
+                frame => frame?,
+            };
+            let body = frame.body.into_bytes().ok_or_else(|| io::Error::other("a planner left a body at the peer"))?;
+            self.take(frame.head, body);
+        }
+        for part in self.unread.iter_mut().filter(|part| !part.is_empty()) {
+            buf.put_slice(&part.split_to(buf.remaining().min(part.len())));
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Io {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let sent = self.poll_send(cx, slices);
+        if sent.is_pending() {
+            self.read_while_blocked.get_or_insert(0);
+        } else {
+            if self.waits_for_client() {
+                cx.waker().wake_by_ref();
+            }
+            self.read_while_blocked = None;
+        }
+        sent
+    }
 
     fn is_write_vectored(&self) -> bool {
         true
@@ -122,13 +198,6 @@ impl AsyncWrite for Io {
         // Dropping the connection closes it.
         Poll::Ready(Ok(()))
     }
-}
-
-/// The next bytes of a stream. The peer may then send as many again.
-pub(crate) async fn next_piece(stream: &mut RecvStream) -> Result<Option<Bytes>, Status> {
-    let Some(piece) = stream.data().await.transpose().map_err(broken)? else { return Ok(None) };
-    stream.flow_control().release_capacity(piece.len()).map_err(broken)?;
-    Ok(Some(piece))
 }
 
 /// Waits until the peer has room for more than what was sent so far.
@@ -145,7 +214,10 @@ pub(crate) fn broken(error: h2::Error) -> Status {
     let (code, origin) = match error.reason() {
         Some(Reason::REFUSED_STREAM) => (Code::ELOGOFF, Origin::Server),
         // h2 gives this only to streams that the server has not begun.
-        Some(Reason::NO_ERROR) if error.is_go_away() && error.is_remote() => (Code::ELOGOFF, Origin::Server),
+        Some(Reason::NO_ERROR) if error.is_go_away() && error.is_remote() => {
+            let text = "the server closed the connection before it began the call";
+            return Status::new(Code::ELOGOFF, text).with_origin(Origin::Server);
+        }
         Some(Reason::CANCEL) => (Code::ECANCELED, Origin::Connection),
         Some(Reason::ENHANCE_YOUR_CALM) => (Code::ELIMIT, Origin::Connection),
         _ if error.is_io() || error.is_go_away() => (Code::EFAILEDSOCKET, Origin::Connection),

@@ -11,40 +11,68 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt, future::Either, future::select, stream::FuturesUnordered};
-use h2::{RecvStream, server::SendResponse};
+use h2::{Reason, server::SendResponse};
 use http_body_util::BodyExt;
-use hyper::{Method, Request, Response, header};
-use ucrpc_rpc::{Deadline, Status, server::Stopping};
-use ucrpc_transport::{Connection, Dispatcher, Sleep};
+use hyper::{Method, Request, Response, StatusCode, header};
+use ucrpc_rpc::{Code, Deadline, Status, server::Stopping};
+use ucrpc_transport::{Connection, Dispatcher, Sender, Sleep, log};
 
-use super::{CONNECTION_WINDOW, Io, RESETS, Responder, STREAM_WINDOW, STREAMS, broken, next_piece};
+use super::{
+    Inflow, Inflows, Io, Limits, Responder, Side, broken,
+    limits::{DECODED_HEADERS, RATION, RESETS},
+};
 use crate::{HEADERS, LAST_ANSWER, call, grpc, visit::Visit};
 
 /// A connection without requests gets a GOAWAY after this time, and ends after the same time again.
 const IDLE: Duration = Duration::from_secs(300);
+
+/// How long a stopping server still accepts calls after its GOAWAY. They may have crossed it, and proxies do not repeat a
+/// refused call. The limit is for a client that ignores the GOAWAY.
+const LATE_CALLS: Duration = Duration::from_secs(5);
 
 /// How long an answer waits for the rest of a request that nobody has read.
 const REST: Duration = Duration::from_secs(5);
 
 type Http2Connection = h2::server::Connection<Io, Bytes>;
 
-pub(crate) async fn serve(connection: Connection, visit: Arc<Visit>) {
+fn builder(limits: &Limits, visit: &Visit, io: &Io) -> h2::server::Builder {
+    let (mut builder, (stream, connection)) =
+        (h2::server::Builder::new(), limits.windows(visit.calls.max_running_bytes()));
+    builder
+        .max_concurrent_streams(limits.streams())
+        .max_header_list_size(DECODED_HEADERS)
+        .max_frame_size(io.max_frame());
+    builder.initial_window_size(stream).initial_connection_window_size(connection);
+    builder.max_concurrent_reset_streams(RESETS).max_local_error_reset_streams(None).data_frame_budget(usize::MAX);
+    // All calls of a ration are accepted before the next one is read, so no client reaches this.
+    builder.max_pending_accept_reset_streams(RATION);
+    builder
+}
+
+fn report(error: &h2::Error, connection: &Sender) {
+    let peer = connection.info().and_then(|info| info.peer).map(tracing::field::display);
+    if error.is_library() {
+        log!(info, peer, %error, "an http/2 connection was ended, because its client broke a rule or a limit");
+    } else {
+        log!(debug, peer, %error, "an http/2 connection has failed");
+    }
+}
+
+pub(crate) async fn serve(connection: Connection, visit: Arc<Visit>, limits: Limits) {
     let (sender, dispatcher) = (connection.sender(), connection.dispatcher());
-    let io = Io::new(connection).without_pongs();
-    let mut builder = h2::server::Builder::new();
-    builder.max_concurrent_streams(STREAMS).max_header_list_size(HEADERS as u32).max_frame_size(io.max_frame());
-    builder.initial_window_size(STREAM_WINDOW).initial_connection_window_size(CONNECTION_WINDOW);
-    builder.max_pending_accept_reset_streams(RESETS).max_concurrent_reset_streams(RESETS);
+    let (io, intake) = Io::new(connection, Side::Server);
     // This does not wait for the client: the framer has seen its preface.
-    let Ok(mut http2) = builder.handshake(io).await else { return };
+    let Ok(mut http2) = builder(&limits, &visit, &io).handshake(io).await else { return };
     let mut end = End::new(dispatcher.clone(), visit.server.stopping());
-    let mut requests = FuturesUnordered::new();
+    let (inflows, mut requests) = (Inflows::new(Some(visit.calls.clone())), FuturesUnordered::new());
     poll_fn(|cx| {
         while let Poll::Ready(next) = http2.poll_accept(cx) {
             match next {
-                Some(Ok((request, respond))) => requests.push(answer(request, respond, &visit)),
+                Some(Ok((request, respond))) => {
+                    requests.push(answer(request.map(|body| inflows.add(body)), respond, &visit, end.accepts_calls()));
+                }
                 Some(Err(error)) => {
-                    ucrpc_transport::log!(debug, %error, "an http/2 connection has failed");
+                    report(&error, &sender);
                     return Poll::Ready(());
                 }
                 None => return Poll::Ready(()),
@@ -53,6 +81,7 @@ pub(crate) async fn serve(connection: Connection, visit: Arc<Visit>) {
         end.was_used |= !requests.is_empty();
         // What they send wakes this task again.
         while requests.poll_next_unpin(cx) == Poll::Ready(Some(())) {}
+        inflows.sweep(intake.renew());
         end.poll(&mut http2, cx)
     })
     .await;
@@ -75,27 +104,47 @@ struct End {
     /// Whether a request has run since the last tick. This way a call does not read the clock.
     was_used: bool,
     idle: Duration,
+    /// How long the server has been stopping. It counts ticks, so a pause of the process adds only one.
+    stopping_for: Duration,
+    /// True after the last GOAWAY.
+    is_over: bool,
 }
 
 impl End {
     const TICK: Duration = Duration::from_secs(30);
 
     fn new(dispatcher: Dispatcher, stopping: Stopping) -> Self {
-        let tick = dispatcher.sleep_until(Instant::now() + Self::TICK);
-        Self { dispatcher, stopping: Some(stopping), tick, was_used: false, idle: Duration::ZERO }
+        let (tick, zero) = (dispatcher.sleep_until(Instant::now() + Self::TICK), Duration::ZERO);
+        Self {
+            dispatcher,
+            stopping: Some(stopping),
+            tick,
+            was_used: false,
+            idle: zero,
+            stopping_for: zero,
+            is_over: false,
+        }
+    }
+
+    fn accepts_calls(&self) -> bool {
+        self.stopping_for < LATE_CALLS
     }
 
     fn poll(&mut self, http2: &mut Http2Connection, cx: &mut Context<'_>) -> Poll<()> {
         if self.stopping.take_if(|stopping| Pin::new(stopping).poll(cx).is_ready()).is_none() {
             std::task::ready!(Pin::new(&mut self.tick).poll(cx));
-            self.idle = if std::mem::take(&mut self.was_used) { Duration::ZERO } else { self.idle + Self::TICK };
-            // Clients close after a GOAWAY and their last call. But one that makes no calls may not read.
-            let is_over = if self.stopping.is_none() { !http2.has_streams() } else { self.idle >= 2 * IDLE };
-            if is_over {
+            if self.is_over {
                 return Poll::Ready(());
             }
+            self.idle = if std::mem::take(&mut self.was_used) { Duration::ZERO } else { self.idle + Self::TICK };
+            self.stopping_for += if self.stopping.is_none() { LAST_ANSWER } else { Duration::ZERO };
+            // Clients close after a GOAWAY and their last call. But one that makes no calls may not read.
+            self.is_over = if self.stopping.is_none() { !http2.has_streams() } else { self.idle >= 2 * IDLE };
         }
-        if self.stopping.is_none() || self.idle >= IDLE {
+        if self.is_over {
+            // This GOAWAY names the last call. A client that reads it only after it has sent another one can repeat that.
+            http2.abrupt_shutdown(Reason::NO_ERROR);
+        } else if self.stopping.is_none() || self.idle >= IDLE {
             http2.graceful_shutdown();
         }
         let pause = if self.stopping.is_none() { LAST_ANSWER } else { Self::TICK };
@@ -105,10 +154,13 @@ impl End {
     }
 }
 
-async fn answer(request: Request<RecvStream>, respond: SendResponse<Bytes>, visit: &Arc<Visit>) {
-    let responder = Responder::new(respond);
+async fn answer(request: Request<Inflow>, respond: SendResponse<Bytes>, visit: &Arc<Visit>, is_under_way: bool) {
+    let mut responder = Responder::new(respond);
     if request.method() == Method::POST && grpc::is_grpc(request.headers()) {
-        grpc::serve(request, responder, visit).await;
+        grpc::serve(request, responder, visit, is_under_way).await;
+    } else if request.method() == Method::POST && !is_under_way {
+        visit.calls.refuse(Code::ELOGOFF.into());
+        responder.refuse();
     } else {
         // After an error, the client gets a reset.
         let _ = Box::pin(answer_plainly(request, responder, visit)).await;
@@ -116,16 +168,18 @@ async fn answer(request: Request<RecvStream>, respond: SendResponse<Bytes>, visi
 }
 
 /// Answers as HTTP/1 would: with a page, or a call with JSON.
-async fn answer_plainly(
-    mut request: Request<RecvStream>,
-    mut out: Responder,
-    visit: &Arc<Visit>,
-) -> Result<(), Status> {
+async fn answer_plainly(mut request: Request<Inflow>, mut out: Responder, visit: &Arc<Visit>) -> Result<(), Status> {
+    let path = request.uri().path_and_query().map_or("", |path| path.as_str());
+    if call::headers::size(path, request.headers()) > HEADERS {
+        let mut head = Response::new(());
+        *head.status_mut() = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
+        return out.begin(head, true).map(drop);
+    }
     if let Some(host) = request.uri().authority().and_then(|host| host.as_str().parse().ok()) {
         request.headers_mut().insert(header::HOST, host);
     }
     let is_head = request.method() == Method::HEAD;
-    let pieces = |mut body| async move { Some((next_piece(&mut body).await.transpose()?, body)) };
+    let pieces = |mut body: Inflow| async move { Some((body.next_piece().await.transpose()?, body)) };
     let (background, visit) = (visit.server.background()?, visit.clone());
     let answering = call::on(&background, async move {
         let (head, body) = request.into_parts();

@@ -4,14 +4,16 @@ use std::{fmt, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use ucrpc_rpc::{ClientInterceptor, Deadline, Place, Status, client::Interceptors, codec::MAX_MESSAGE_SIZE};
-use ucrpc_transport::{Address, ConnectionConfig, Tls};
+use ucrpc_transport::{ConnectionConfig, Tls};
 
-use super::{GrpcChannel, Inner, Link};
+use super::{GrpcChannel, Inner, Link, Target, liveness::Keepalive};
 
 /// Configures a [`GrpcChannel`].
 #[must_use = "nothing happens before `connect` or `connect_lazy`"]
 pub struct GrpcChannelBuilder {
-    address: ucrpc_transport::Result<Address>,
+    target: Result<Target, Status>,
+    authority: Option<String>,
+    keepalive: Option<Keepalive>,
     place: Option<Place>,
     transport: ConnectionConfig,
     timeout: Option<Duration>,
@@ -21,9 +23,11 @@ pub struct GrpcChannelBuilder {
 }
 
 impl GrpcChannelBuilder {
-    pub(super) fn new(address: ucrpc_transport::Result<Address>) -> Self {
+    pub(super) fn new(target: Result<Target, Status>) -> Self {
         Self {
-            address,
+            target,
+            authority: None,
+            keepalive: None,
             place: None,
             transport: ConnectionConfig::default(),
             timeout: Some(Duration::from_secs(5)),
@@ -45,7 +49,25 @@ impl GrpcChannelBuilder {
         self
     }
 
-    /// Configures the transport: keepalive, the time for connecting. It does not undo [`Self::tls`].
+    /// Sets the `:authority` of the calls, by which a proxy chooses its virtual host. Default: the host and port of the
+    /// address. The name in the server's certificate is a separate setting, [`Tls::expect`].
+    pub fn authority(mut self, authority: impl Into<String>) -> Self {
+        self.authority = Some(authority.into());
+        self
+    }
+
+    /// Pings the server when calls are open and it has been silent for `interval`, which is at least 100 ms. If it then stays
+    /// silent for `timeout`, the connection ends and its calls fail. The server must permit this: by default, gRPC's own
+    /// servers end a connection that pings more often than every 5 minutes.
+    ///
+    /// Without this setting, the channel moves new calls to another connection when the server has ignored a call for about
+    /// 15 s, but calls that are running wait until their deadline.
+    pub fn keepalive(mut self, interval: Duration, timeout: Duration) -> Self {
+        self.keepalive = Some(Keepalive { interval: interval.max(Duration::from_millis(100)), timeout });
+        self
+    }
+
+    /// Configures the transport, for example TCP's keepalive and the time for connecting. It does not undo [`Self::tls`].
     pub fn transport(mut self, mut config: ConnectionConfig) -> Self {
         config.tls = config.tls.or(self.transport.tls);
         self.transport = config;
@@ -81,10 +103,12 @@ impl GrpcChannelBuilder {
     ///
     /// # Errors
     ///
-    /// If the address is not valid, or the dispatchers cannot be started.
+    /// If the address or the authority is not valid, or the dispatchers cannot be started.
     pub fn connect_lazy(self) -> Result<GrpcChannel, Status> {
-        let Self { address, place, transport, timeout, max_message, credentials, interceptors } = self;
-        let link = Link::new(address?, transport.for_calls(), place.map_or_else(Place::channels, Ok)?.any().clone())?;
+        let Self { target, authority, keepalive, place, transport, timeout, max_message, credentials, interceptors } =
+            self;
+        let (target, dispatcher) = (target?, place.map_or_else(Place::channels, Ok)?.any().clone());
+        let link = Arc::new(Link::new(target, authority, transport.for_calls(), keepalive, dispatcher)?);
         Ok(GrpcChannel(Arc::new(Inner { link, timeout, max_message, credentials: credentials.into(), interceptors })))
     }
 
@@ -102,6 +126,6 @@ impl GrpcChannelBuilder {
 
 impl fmt::Debug for GrpcChannelBuilder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("GrpcChannelBuilder").field("address", &self.address).finish_non_exhaustive()
+        f.debug_struct("GrpcChannelBuilder").field("target", &self.target).finish_non_exhaustive()
     }
 }

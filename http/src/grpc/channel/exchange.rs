@@ -1,17 +1,36 @@
 //! One call of a channel, on its stream. Dropping it cancels the call.
 
-use bytes::Bytes;
-use h2::client::ResponseFuture;
-use hyper::StatusCode;
-use tokio::sync::oneshot;
-use ucrpc_rpc::{
-    Code, Origin, Status,
-    call::{CallStats, RawResponse},
-    client::RawCall,
-    streaming::RawRequests,
+use std::{
+    future::poll_fn,
+    pin::pin,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
 };
 
-use super::{GrpcChannel, request};
+use bytes::Bytes;
+use futures_util::{
+    FutureExt,
+    future::{FusedFuture, select},
+};
+use h2::{SendStream, client::ResponseFuture};
+use hyper::{HeaderMap, Response, StatusCode};
+use tokio::sync::oneshot;
+use ucrpc_rpc::{
+    Code, Metadata, Origin, Status,
+    call::{CallOptions, CallStats, MethodName, RawResponse},
+    client::RawCall,
+    streaming::{LateMetadata, RawRequests},
+};
+
+use super::{
+    GrpcChannel,
+    link::Open,
+    liveness::{OpenCall, Traffic},
+    request,
+    upload::Upload,
+};
 use crate::{
     call::headers::read_metadata,
     grpc::{
@@ -19,30 +38,133 @@ use crate::{
         messages::{self, Messages},
         status,
     },
-    http2::broken,
+    http2::{Inflow, Inflows, broken},
 };
 
 /// How often a call is sent that servers refuse before they begin it.
 const ATTEMPTS: u32 = 3;
 
+/// What each attempt of a call needs.
+struct Call {
+    channel: GrpcChannel,
+    method: MethodName,
+    options: CallOptions,
+}
+
+/// An attempt that waits for the server's headers.
+struct Sent {
+    response: ResponseFuture,
+    inflows: Arc<Inflows>,
+    traffic: Arc<Traffic>,
+    open: OpenCall,
+}
+
+type Head = (Response<Inflow>, OpenCall);
+
+impl Call {
+    /// Sends the headers of another attempt.
+    async fn attempt(&self, stats: &mut CallStats) -> Result<(Sent, SendStream<Bytes>), Status> {
+        let Self { channel, method, options } = self;
+        loop {
+            let open = channel.within(channel.or_timeout(options.deadline), channel.0.link.open()).await?;
+            let Open { mut requests, inflows, traffic } = open;
+            (stats.retries, stats.attempts) = (stats.attempts, stats.attempts + 1);
+            let (response, stream) = match requests.send_request(request::head(&channel.0, method, options)?, false) {
+                Err(_) if stats.attempts < ATTEMPTS => continue,
+                sent => sent.map_err(broken)?,
+            };
+            return Ok((Sent { response, open: traffic.begin_call(), inflows, traffic }, stream));
+        }
+    }
+
+    /// Sends a stream of requests, and again if the server refuses the call. This goes on whether or not the caller reads.
+    async fn upload(
+        self,
+        (mut sent, mut stream): (Sent, SendStream<Bytes>),
+        mut upload: Upload,
+        mut stats: CallStats,
+        give: oneshot::Sender<(Result<Head, Status>, u32)>,
+    ) {
+        let has_response = AtomicBool::new(false);
+        let failure = loop {
+            let status = {
+                let (mut sending, mut head) = (pin!(upload.send(stream, &has_response).fuse()), pin!(sent.head()));
+                let both = poll_fn(|cx| {
+                    let _ = sending.as_mut().poll(cx);
+                    head.as_mut().poll(cx)
+                });
+                match both.await {
+                    Err(status) => status,
+                    head => {
+                        has_response.store(true, Relaxed);
+                        drop(give.send((head, stats.attempts)));
+                        if !sending.is_terminated() {
+                            sending.await;
+                        }
+                        return;
+                    }
+                }
+            };
+            if !(may_repeat(&status, &stats) && upload.can_repeat()) {
+                break status;
+            }
+            match self.attempt(&mut stats).await {
+                Ok(next) => (sent, stream) = next,
+                Err(status) => break status,
+            }
+        };
+        drop(give.send((Err(failure), stats.attempts)));
+    }
+}
+
+fn may_repeat(status: &Status, stats: &CallStats) -> bool {
+    (status.code(), status.origin()) == (Code::ELOGOFF, Origin::Server) && stats.attempts < ATTEMPTS
+}
+
+impl Sent {
+    async fn head(self) -> Result<Head, Status> {
+        let response = self.response.await.map_err(broken)?;
+        self.traffic.note_response();
+        Ok((response.map(|body| self.inflows.add(body)), self.open))
+    }
+}
+
 pub(super) struct Exchange {
     state: State,
-    /// The metadata so far.
-    pub(super) response: RawResponse,
-    /// The error of the requests' producer.
-    producer: Option<oneshot::Receiver<Status>>,
+    pub(super) metadata: Arc<LateMetadata>,
+    uploading: Option<Uploading>,
+    attempts: u32,
     max_message: usize,
 }
 
+/// The task that sends the requests. It ends when this is dropped.
+struct Uploading {
+    /// The error of the requests' producer.
+    failure: Arc<OnceLock<Status>>,
+    _wanted: oneshot::Receiver<()>,
+}
+
 enum State {
-    Sent(ResponseFuture),
-    Reading(Box<Messages>),
+    /// The task that sends the requests passes on the server's headers, and how many attempts they took.
+    Sent(oneshot::Receiver<(Result<Head, Status>, u32)>),
+    Reading {
+        messages: Box<Messages>,
+        _open: OpenCall,
+    },
     /// After so many bytes.
     Ended(u64),
 }
 
 fn bad(text: impl Into<String>) -> Status {
     Status::new(Code::ERESPONSE, text.into())
+}
+
+/// Keeps the metadata among `headers`.
+fn keep(place: &OnceLock<Metadata>, headers: &HeaderMap) -> Result<(), Status> {
+    let mut metadata = Metadata::new();
+    let read = read_metadata(headers, &mut metadata);
+    let _ = place.set(metadata);
+    read.map_err(bad)
 }
 
 impl Exchange {
@@ -53,73 +175,98 @@ impl Exchange {
         requests: Option<RawRequests>,
         stats: &mut CallStats,
     ) -> Result<Self, Status> {
-        let (inner, is_gzip) = (&*channel.0, request::check(&options)?);
-        let message = messages::frame(message, is_gzip && requests.is_none())?;
-        loop {
-            let mut open = channel.within(channel.or_timeout(options.deadline), inner.link.open()).await?;
-            (stats.retries, stats.attempts) = (stats.attempts, stats.attempts + 1);
-            let head = request::head(inner, &method, &options)?;
-            let (response, mut stream) = match open.send_request(head, false) {
-                Err(_) if stats.attempts < ATTEMPTS => continue,
-                sent => sent.map_err(broken)?,
+        let (is_gzip, max_message) = (request::check(&options)?, channel.0.max_message);
+        let call = Call { channel: channel.clone(), method, options };
+        let mut exchange =
+            Self { state: State::Ended(0), metadata: Arc::default(), uploading: None, attempts: 0, max_message };
+        if let Some(requests) = requests {
+            let (first, upload) = (call.attempt(stats).await?, Upload::new(requests, is_gzip));
+            let ((give, head), (mut wanted, _wanted)) = (oneshot::channel(), oneshot::channel());
+            (exchange.state, exchange.attempts) = (State::Sent(head), stats.attempts);
+            exchange.uploading = Some(Uploading { failure: upload.failure.clone(), _wanted });
+            let uploading = call.upload(first, upload, stats.clone(), give);
+            let task = async move {
+                select(pin!(wanted.closed()), pin!(uploading)).await;
             };
-            let (state, max_message) = (State::Sent(response), inner.max_message);
-            let mut exchange = Self { state, response: RawResponse::default(), producer: None, max_message };
-            if let Some(requests) = requests {
-                exchange.producer = Some(request::send_all(&inner.link.dispatcher, stream, requests, is_gzip));
-                return Ok(exchange);
+            // The producer may use tokio if the caller does.
+            match tokio::runtime::Handle::try_current() {
+                Ok(runtime) => drop(runtime.spawn(task)),
+                Err(_) => channel.0.link.dispatcher.spawn_task(move || task),
             }
+            return Ok(exchange);
+        }
+        let message = messages::frame(message, is_gzip)?;
+        loop {
+            let (sent, mut stream) = call.attempt(stats).await?;
+            exchange.attempts = stats.attempts;
             stats.bytes_sent += message.len() as u64;
             // If this fails, the response says why.
             let _ = messages::send(&mut stream, message.pieces().to_vec(), true);
-            let is_refusal = |status: &Status| (status.code(), status.origin()) == (Code::ELOGOFF, Origin::Server);
-            match exchange.headers().await {
-                Err(status) if is_refusal(&status) && stats.attempts < ATTEMPTS => {}
-                result => return result.map(|()| exchange),
+            match sent.head().await {
+                Err(status) if may_repeat(&status, stats) => {}
+                head => return exchange.begin(head?).map(|()| exchange),
             }
         }
     }
 
-    /// Waits for the server's headers, unless they have come.
-    async fn headers(&mut self) -> Result<(), Status> {
-        let State::Sent(response) = &mut self.state else { return Ok(()) };
-        let (head, body) = response.await.map_err(broken)?.into_parts();
-        self.state = match status::read(&head.headers) {
-            Some(end) => end.map(|()| State::Ended(0))?,
+    /// Takes the server's headers.
+    fn begin(&mut self, (response, _open): Head) -> Result<(), Status> {
+        let (head, body) = response.into_parts();
+        let kept = keep(&self.metadata.headers, &head.headers);
+        match status::read(&head.headers) {
+            // A response without messages may have its headers and trailers in one.
+            Some(end) => return end.and(keep(&self.metadata.trailers, &head.headers)),
             None if head.status != StatusCode::OK || !is_grpc(&head.headers) => return Err(not_grpc(head.status)),
-            None => {
-                let encoding = messages::encoding(&head.headers).map_err(|status| bad(status.message()))?;
-                State::Reading(Box::new(Messages::new(body, encoding, self.max_message)))
-            }
-        };
-        read_metadata(&head.headers, &mut self.response.metadata).map_err(bad)
+            None => {}
+        }
+        let encoding = messages::encoding(&head.headers).map_err(|status| bad(status.message()))?;
+        self.state = State::Reading { messages: Box::new(Messages::new(body, encoding, self.max_message)), _open };
+        kept
+    }
+
+    /// The response as far as it is known: it has the server's headers, if they have come.
+    pub(super) fn response(&self) -> RawResponse {
+        let mut response = RawResponse::default();
+        response.metadata = self.metadata.headers.get().cloned().unwrap_or_default();
+        response
     }
 
     /// The next message. `None` only if the server has said that the call succeeded.
     pub(super) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         let next = self.read().await;
-        next.map_err(|status| self.producer.as_mut().and_then(|failed| failed.try_recv().ok()).unwrap_or(status))
+        next.map_err(|status| self.uploading.as_ref().and_then(|task| task.failure.get().cloned()).unwrap_or(status))
     }
 
     async fn read(&mut self) -> Result<Option<Bytes>, Status> {
-        self.headers().await?;
-        let State::Reading(messages) = &mut self.state else { return Ok(None) };
+        if let State::Sent(head) = &mut self.state {
+            let dropped = || Status::cancelled("the producer was dropped before it had finished");
+            let (head, attempts) = head.await.unwrap_or_else(|_| (Err(dropped()), self.attempts));
+            (self.state, self.attempts) = (State::Ended(0), attempts);
+            self.begin(head?)?;
+        }
+        let State::Reading { messages, .. } = &mut self.state else { return Ok(None) };
         if let Some(message) = messages.next().await? {
             return Ok(Some(message));
         }
-        let trailers = messages.stream.trailers().await.map_err(broken)?.unwrap_or_default();
+        let trailers = messages.stream.trailers().await?.unwrap_or_default();
         self.state = State::Ended(messages.received);
-        status::read(&trailers).ok_or_else(|| bad("the response ends without a grpc-status"))??;
-        read_metadata(&trailers, &mut self.response.metadata).map(|()| None).map_err(bad)
+        let end = status::read(&trailers).ok_or_else(|| bad("the response ends without a grpc-status"))?;
+        end.and(keep(&self.metadata.trailers, &trailers)).map(|()| None)
     }
 
-    /// The response of a method that returns one message. Its metadata are the headers and the trailers.
+    /// The response of a method that returns one message. Its metadata are the headers and then the trailers.
     pub(super) async fn only(mut self, stats: &mut CallStats) -> Result<RawResponse, Status> {
-        let (Some(message), None, State::Ended(bytes)) = (self.next().await?, self.next().await?, &self.state) else {
+        let first = self.next().await;
+        (stats.retries, stats.attempts) = (self.attempts - 1, self.attempts);
+        let (Some(message), None, State::Ended(bytes)) = (first?, self.next().await?, &self.state) else {
             return Err(bad("the server did not send exactly one message"));
         };
-        (self.response.message, stats.bytes_received) = (message, *bytes);
-        Ok(self.response)
+        let mut response = self.response();
+        (response.message, stats.bytes_received) = (message, *bytes);
+        for (key, value) in self.metadata.trailers.get().iter().flat_map(|trailers| trailers.iter()) {
+            response.metadata.append(key.clone(), value.clone()).map_err(|error| bad(error.to_string()))?;
+        }
+        Ok(response)
     }
 }
 

@@ -1,8 +1,11 @@
 //! The connection of a channel. A task of the dispatcher opens and runs it, so no single caller's patience matters.
 
 use std::{
-    pin::pin,
-    sync::Arc,
+    future::poll_fn,
+    pin::{Pin, pin},
+    rc::Rc,
+    sync::{Arc, Weak},
+    task::{Context, Poll},
     time::{Duration, Instant},
 };
 
@@ -15,11 +18,15 @@ use h2::client::{Connection, SendRequest};
 use hyper::http::uri::{Authority, Scheme};
 use tokio::sync::oneshot;
 use ucrpc_rpc::{Code, Origin, Status};
-use ucrpc_transport::{Address, ConnectionConfig, Dispatcher, lock::Mutex};
+use ucrpc_transport::{Address, ConnectionConfig, Dispatcher, lock::Mutex, log};
 
-use crate::{
-    HEADERS,
-    http2::{Http2, Io, RESETS, STREAM_WINDOW, broken},
+use super::{
+    liveness::{Keepalive, Liveness, Traffic},
+    target::Target,
+};
+use crate::http2::{
+    Http2, Inflows, Intake, Io, Side, broken,
+    limits::{DECODED_HEADERS, RESETS, STREAM_WINDOW},
 };
 
 /// After a failed attempt to connect, calls get its error for this long.
@@ -29,7 +36,12 @@ const PAUSE: Duration = Duration::from_millis(100);
 const CONNECTION_WINDOW: u32 = 1 << 30;
 
 /// An open connection. It closes after its last handle and its last call.
-type Open = SendRequest<Bytes>;
+#[derive(Clone)]
+pub(super) struct Open {
+    pub(super) requests: SendRequest<Bytes>,
+    pub(super) inflows: Arc<Inflows>,
+    pub(super) traffic: Arc<Traffic>,
+}
 
 type Attempt = Shared<oneshot::Receiver<Result<Open, (Status, Instant)>>>;
 
@@ -38,21 +50,28 @@ pub(super) struct Link {
     pub(super) authority: Authority,
     pub(super) dispatcher: Dispatcher,
     config: ConnectionConfig,
+    keepalive: Option<Keepalive>,
     latest: Mutex<Option<Attempt>>,
 }
 
 impl Link {
-    pub(super) fn new(address: Address, mut config: ConnectionConfig, dispatcher: Dispatcher) -> Result<Self, Status> {
-        let (authority, address) = match address {
-            // `UCRPC_TRANSPORT` may have made `ucx://` of `auto://`.
-            Address::Auto(at) | Address::Tcp(at) | Address::Ucx(at) => (at.to_string(), Address::Tcp(at)),
-            Address::Unix(_) => ("localhost".to_owned(), address),
-            _ => return Err(Status::invalid_argument(format!("gRPC needs tcp:// or unix://, not {address}"))),
-        };
+    pub(super) fn new(
+        Target { address, needs_tls }: Target,
+        authority: Option<String>,
+        mut config: ConnectionConfig,
+        keepalive: Option<Keepalive>,
+        dispatcher: Dispatcher,
+    ) -> Result<Self, Status> {
+        if needs_tls && config.tls.is_none() {
+            return Err(Status::invalid_argument("https:// needs GrpcChannelBuilder::tls, which says whom to trust"));
+        }
         let authority =
-            authority.parse().map_err(|_| Status::invalid_argument(format!("{address} has no valid host")))?;
+            authority.unwrap_or_else(|| address.host_port().map_or("localhost".to_owned(), ToString::to_string));
+        let invalid =
+            |_| Status::invalid_argument(format!("{authority:?} is no valid authority: write host or host:port"));
+        let authority = authority.parse().map_err(invalid)?;
         config.framers = vec![Arc::new(Http2)];
-        Ok(Self { address, authority, dispatcher, config, latest: Mutex::default() })
+        Ok(Self { address, authority, dispatcher, config, keepalive, latest: Mutex::default() })
     }
 
     pub(super) fn scheme(&self) -> Scheme {
@@ -60,16 +79,16 @@ impl Link {
     }
 
     /// The connection for a new call.
-    pub(super) async fn open(&self) -> Result<Open, Status> {
+    pub(super) async fn open(self: &Arc<Self>) -> Result<Open, Status> {
         let opened = self.attempt().await.map_err(|_| Status::new(Code::ECLOSE, "the dispatcher has stopped"))?;
         opened.map_err(|(status, _)| status)
     }
 
-    fn attempt(&self) -> Attempt {
+    fn attempt(self: &Arc<Self>) -> Attempt {
         let mut latest = self.latest.lock();
         latest.take_if(|attempt| match attempt.clone().now_or_never() {
             // It has ended, or the server has sent GOAWAY.
-            Some(Ok(Ok(open))) => matches!(open.ready().now_or_never(), Some(Err(_))),
+            Some(Ok(Ok(open))) => matches!(open.requests.ready().now_or_never(), Some(Err(_))),
             Some(Ok(Err((_, at)))) => at.elapsed() >= PAUSE,
             Some(Err(_)) => true,
             None => false,
@@ -77,20 +96,57 @@ impl Link {
         latest.get_or_insert_with(|| self.start()).clone()
     }
 
-    fn start(&self) -> Attempt {
-        let (give, take) = oneshot::channel();
+    fn start(self: &Arc<Self>) -> Attempt {
+        let ((give, take), link, keepalive) = (oneshot::channel(), Arc::downgrade(self), self.keepalive);
         let (dispatcher, address, config) = (self.dispatcher.clone(), self.address.clone(), self.config.clone());
         self.dispatcher.spawn_task(move || async move {
-            match connect(&dispatcher, &address, config).await {
-                Ok((open, connection)) => {
-                    drop(give.send(Ok(open)));
-                    // The calls get the error.
-                    let _ = connection.await;
-                }
-                Err(status) => drop(give.send(Err((status, Instant::now())))),
+            let (open, mut driver, mut liveness) = match connect(&dispatcher, &address, config).await {
+                Ok(connected) => connected,
+                Err(status) => return drop(give.send(Err((status, Instant::now())))),
+            };
+            drop(give.send(Ok(open)));
+            let intake = driver.intake.clone();
+            let watching = async {
+                let Some(keepalive) = keepalive else { return replace_when_silent(&link, &mut liveness).await };
+                liveness.until_dead(keepalive).await;
+                intake.fail("the server did not answer a ping within the timeout of `keepalive`");
+                liveness.connection.abort();
+            };
+            if let Either::Right(_) = select(poll_fn(|cx| driver.poll(cx)), pin!(watching)).await {
+                poll_fn(|cx| driver.poll(cx)).await;
             }
         });
         take.shared()
+    }
+}
+
+/// Moves new calls to another connection if this one is silent. A server that is only paused opens no other one either, so
+/// its calls stay here and wait. Running calls always do.
+async fn replace_when_silent(link: &Weak<Link>, liveness: &mut Liveness) {
+    loop {
+        liveness.until_suspect().await;
+        let Some(attempt) = link.upgrade().map(|link| link.start()) else { return };
+        if let (Ok(Ok(_)), Some(link)) = (attempt.clone().await, link.upgrade()) {
+            log!(info, address = %link.address, "a connection for gRPC is silent, so new calls use another one");
+            *link.latest.lock() = Some(attempt);
+            return;
+        }
+    }
+}
+
+/// Reads and writes a connection.
+struct Driver {
+    http2: Connection<Io>,
+    intake: Rc<Intake>,
+    inflows: Arc<Inflows>,
+}
+
+impl Driver {
+    /// Ready when the connection has ended. Its calls get the error.
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let polled = Pin::new(&mut self.http2).poll(cx).map(drop);
+        self.inflows.sweep(self.intake.renew());
+        polled
     }
 }
 
@@ -98,23 +154,29 @@ async fn connect(
     dispatcher: &Dispatcher,
     address: &Address,
     config: ConnectionConfig,
-) -> Result<(Open, Connection<Io>), Status> {
+) -> Result<(Open, Driver, Liveness), Status> {
     let patience = config.connect_timeout;
     let connection = dispatcher.connect(address, config).await?;
-    let (sender, io) = (connection.sender(), Io::new(connection));
+    let (connection, (io, intake)) = (connection.sender(), Io::new(connection, Side::Client));
     let mut builder = h2::client::Builder::new();
-    builder.enable_push(false).max_header_list_size(HEADERS as u32).max_frame_size(io.max_frame());
+    builder.enable_push(false).max_header_list_size(DECODED_HEADERS).max_frame_size(io.max_frame());
     builder.initial_window_size(STREAM_WINDOW).initial_connection_window_size(CONNECTION_WINDOW);
     // Late answers to cancelled calls must not add up to the end of the connection.
-    builder.max_concurrent_reset_streams(RESETS).max_local_error_reset_streams(None);
+    builder.max_concurrent_reset_streams(RESETS).max_local_error_reset_streams(None).data_frame_budget(usize::MAX);
     let (requests, mut http2) = builder.handshake(io).await.map_err(broken)?;
-    // The answer to a ping shows that the server speaks HTTP/2, and comes after its limits.
     let mut pings = http2.ping_pong().ok_or(Code::EINTERNAL)?;
-    let pong = pin!(pings.ping(h2::Ping::opaque()));
-    let status = match select(pong, select(&mut http2, dispatcher.sleep_until(Instant::now() + patience))).await {
-        Either::Left((Ok(_), _)) => return Ok((requests, http2)),
-        Either::Right((Either::Right(_), _)) => Code::ETIMEDOUT.into(),
-        _ => sender.error().map_or(Code::EFAILEDSOCKET.into(), Status::from),
+    let open = Open { requests, inflows: Arc::new(Inflows::new(None)), traffic: Arc::default() };
+    let mut driver = Driver { http2, intake, inflows: open.inflows.clone() };
+    // The answer to a ping shows that the server speaks HTTP/2, and comes after its limits.
+    let end = select(poll_fn(|cx| driver.poll(cx)), dispatcher.sleep_until(Instant::now() + patience));
+    let failure: Option<Status> = match select(pin!(pings.ping(h2::Ping::opaque())), end).await {
+        Either::Left((Ok(_), _)) => None,
+        Either::Right((Either::Right(_), _)) => Some(Code::ETIMEDOUT.into()),
+        _ => Some(connection.error().map_or(Code::EFAILEDSOCKET.into(), Status::from)),
+    };
+    let Some(status) = failure else {
+        let traffic = open.traffic.clone();
+        return Ok((open, driver, Liveness { connection, pings, traffic }));
     };
     let text = format!("{address} did not begin http/2: it may be stopping, need TLS, or not serve gRPC ({status})");
     Err(Status::new(status.code(), text).with_origin(Origin::Connection))

@@ -1,32 +1,21 @@
-//! What a client sends: the headers of a call, and its stream of requests.
+//! The headers of a call.
 
-use std::{
-    future::poll_fn,
-    pin::pin,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use futures_util::future::{Either, select};
-use h2::{Reason, SendStream};
 use hyper::{
     Method, Request, Uri,
     header::{self, HeaderValue},
 };
-use tokio::sync::oneshot;
 use ucrpc_rpc::{
     Status,
     call::{CallOptions, MethodName, TraceParent},
     codec::{ChecksumType, CompressType},
-    streaming::RawRequests,
 };
-use ucrpc_transport::Dispatcher;
 
 use super::Inner;
 use crate::{
     call::headers::{self, UNITS},
-    grpc::{ACCEPT_ENCODING, ENCODING, ENCODINGS, GRPC, GZIP, Turns, messages},
-    http2::room,
+    grpc::{ACCEPT_ENCODING, ENCODING, ENCODINGS, GRPC, GZIP, keys},
 };
 
 /// Refuses what gRPC cannot carry. Returns whether the messages are compressed.
@@ -58,7 +47,10 @@ pub(super) fn head(channel: &Inner, name: &MethodName, options: &CallOptions) ->
     if options.compress == CompressType::Gzip {
         all.insert(&ENCODING, GZIP.clone());
     }
-    headers::write_metadata(&options.metadata, all).map_err(Status::invalid_argument)?;
+    if !options.metadata.is_empty() {
+        headers::write_metadata(&options.metadata, all).map_err(Status::invalid_argument)?;
+        keys::warn_of_odd(all);
+    }
     if let Some(token) = &*channel.credentials.lock() {
         let mut value = text("token", &[b"Bearer ", &token[..]].concat())?;
         value.set_sensitive(true);
@@ -86,70 +78,6 @@ fn timeout(left: Duration) -> Option<HeaderValue> {
     let mut counts = UNITS.iter().map(|(letter, unit)| (left.as_nanos().div_ceil((*unit).into()).max(1), letter));
     let (count, letter) = counts.find(|(count, _)| *count < 100_000_000)?;
     format!("{count}{letter}").try_into().ok()
-}
-
-/// Sends requests in a task of their own, until the receiver is dropped. The receiver gets the producer's error.
-pub(super) fn send_all(
-    dispatcher: &Dispatcher,
-    stream: SendStream<Bytes>,
-    requests: RawRequests,
-    is_gzip: bool,
-) -> oneshot::Receiver<Status> {
-    let (mut give, take) = oneshot::channel();
-    let mut stream = Unfinished(stream, true);
-    let sending = async move {
-        let sent = match select(pin!(give.closed()), pin!(send(&mut stream.0, requests, is_gzip))).await {
-            Either::Left(_) => return,
-            Either::Right((sent, _)) => sent,
-        };
-        match sent {
-            Ok(()) => stream.finish(),
-            Err(status) => drop(give.send(status)),
-        }
-    };
-    // The producer may use tokio if the caller does.
-    match tokio::runtime::Handle::try_current() {
-        Ok(runtime) => drop(runtime.spawn(sending)),
-        Err(_) => dispatcher.spawn_task(move || sending),
-    }
-    take
-}
-
-/// An error is the producer's. If the stream fails, the reader of the response finds out why.
-async fn send(stream: &mut SendStream<Bytes>, mut requests: RawRequests, is_gzip: bool) -> Result<(), Status> {
-    let mut turns = Turns::default();
-    loop {
-        let next = match select(pin!(requests.next()), poll_fn(|cx| stream.poll_reset(cx))).await {
-            Either::Left((next, _)) => next,
-            Either::Right(_) => return Ok(()),
-        };
-        let Some(batch) = next else {
-            let _ = stream.send_data(Bytes::new(), true);
-            return Ok(());
-        };
-        let pieces = messages::frame_all(batch?, is_gzip)?.into_vec();
-        if room(stream).await.and_then(|()| messages::send(stream, pieces, false)).is_err() {
-            return Ok(());
-        }
-        turns.next().await;
-    }
-}
-
-/// Cancels a call whose producer fails, panics or is dropped, so that the server does not take its requests for complete.
-struct Unfinished(SendStream<Bytes>, bool);
-
-impl Unfinished {
-    fn finish(mut self) {
-        self.1 = false;
-    }
-}
-
-impl Drop for Unfinished {
-    fn drop(&mut self) {
-        if self.1 {
-            self.0.send_reset(Reason::CANCEL);
-        }
-    }
 }
 
 #[cfg(test)]

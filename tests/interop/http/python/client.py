@@ -2,15 +2,20 @@
 
 import os
 import queue
+import sys
+import threading
 import unittest
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
 
 import grpc
 from google.protobuf import descriptor_pool
 from grpc import StatusCode
 from schema import CODES, OPTIONS, POOL, Note, message
 
-if "TLS_CA" in os.environ:
+if os.environ["SERVER"].startswith("ipv4:"):
+    PAUSES = [(f"grpc.{which}_reconnect_backoff_ms", 100) for which in ("initial", "max")]
+    channel = grpc.insecure_channel(os.environ["SERVER"], [*OPTIONS, *PAUSES, ("grpc.lb_policy_name", "round_robin")])
+elif "TLS_CA" in os.environ:
     pems = [os.environ[name].encode() for name in ("TLS_CA", "TLS_KEY", "TLS_CERT")]
     channel = grpc.secure_channel(os.environ["SERVER"], grpc.ssl_channel_credentials(*pems), OPTIONS)
 else:
@@ -93,6 +98,29 @@ class Calls(Case):
         error = self.fails(StatusCode.NOT_FOUND, echo, Note(fail=5), metadata=sent)
         self.assertEqual(dict(error.trailing_metadata()), {**dict(sent), "x-bd-error-code": "2"})
 
+    def test_trailers(self):
+        sent = [("trail-bin", b"\x0a\x0b")]
+        _, unary = echo.with_call(HELLO, metadata=sent)
+        replies = chat(iter([HELLO]), metadata=sent)
+        self.assertEqual(list(replies), [HELLO])
+        for call in (unary, replies):
+            self.assertEqual((list(call.initial_metadata()), [tuple(entry) for entry in call.trailing_metadata()]), ([], sent))
+
+    def test_a_key_that_grpc_forbids_is_left_out(self):
+        ask = channel.unary_unary("/example.EchoService/Ask")
+        for key, expected in ((b"a+b", {}), (b"a_b", {"a_b": "a"})):
+            _, call = ask.with_call(b"\x0a\x07key " + key)
+            self.assertEqual(dict(call.initial_metadata()), expected)
+
+    def test_long_metadata_fails_its_call_alone(self):
+        requests = queue.Queue()
+        replies = chat(iter(requests.get, None))
+        for size in (17_000, 160_000):
+            self.fails(StatusCode.RESOURCE_EXHAUSTED, echo, HELLO, metadata=[("long", "a" * size)])
+        requests.put(HELLO)
+        requests.put(None)
+        self.assertEqual(list(replies), [HELLO])
+
     def test_large_messages(self):
         for size in (4 << 20, 64 << 20):
             note = Note(payload=os.urandom(size - 5))
@@ -120,6 +148,9 @@ class Calls(Case):
             self.assertEqual(call(Text(message="found")).message, "found")
             call, Request = stub("unary_unary", names[1], "Check", pool)
             self.assertEqual(str(call(Request())).strip(), "status: SERVING")
+            call, Request = stub("unary_unary", names[1], "List", pool)
+            states = {name: state.status for name, state in call(Request()).statuses.items()}
+            self.assertEqual(states, dict.fromkeys(["", *names], 1))
 
 
 class Stop(Case):
@@ -142,6 +173,32 @@ class Stop(Case):
         requests.put(None)
         self.assertEqual(list(replies), [HELLO])
         print(done + 1)
+
+
+class Rolling(Case):
+    def test_no_call_fails_until_the_input_ends(self):
+        reading = threading.Thread(target=sys.stdin.read, daemon=True)
+        reading.start()
+        failed = threading.Event()
+
+        def load():
+            while reading.is_alive() and not failed.is_set():
+                self.assertEqual(echo(HELLO), HELLO)
+
+        with ThreadPoolExecutor(4) as threads:
+            callers = [threads.submit(load) for _ in range(4)]
+            wait(callers, return_when=FIRST_COMPLETED)
+            failed.set()
+        for caller in callers:
+            caller.result()
+
+
+class Idle(Case):
+    def test_a_call_for_each_line_of_input(self):
+        while True:
+            print(echo(HELLO).payload, flush=True)
+            if not sys.stdin.readline():
+                break
 
 
 unittest.main()

@@ -1,7 +1,7 @@
 //! The services with ucrpc.
 
 use ucrpc::{CallContext, Code, CompressType, Status, Streaming};
-use ucrpc_http::{GrpcChannel, GrpcCode};
+use ucrpc_http::{GrpcChannel, GrpcCode, GrpcTrailers};
 
 use crate::{
     Failure, Mirror, Note, api,
@@ -17,6 +17,9 @@ impl Failure for Status {
 fn prepare(cx: &mut CallContext, note: &Note) {
     for (key, value) in cx.metadata().clone().iter().filter(|(key, _)| key.starts_with(b"echo")) {
         cx.response.metadata.append(key.clone(), value.clone()).expect("it has arrived");
+    }
+    for (key, value) in cx.metadata().clone().iter().filter(|(key, _)| key.starts_with(b"trail")) {
+        GrpcTrailers::of(cx).append(&String::from_utf8_lossy(key), value).expect("it has arrived");
     }
     if note.gzip {
         cx.response.compress = CompressType::Gzip;
@@ -39,11 +42,13 @@ impl api::mirror_server::Mirror for Mirror {
         Ok(Streaming::new(self.clone().repeated(note)))
     }
 
-    async fn join(&self, _: &mut CallContext, notes: Streaming<Note>) -> Result<Note, Status> {
+    async fn join(&self, cx: &mut CallContext, notes: Streaming<Note>) -> Result<Note, Status> {
+        prepare(cx, &Note::default());
         self.clone().joined(notes).await
     }
 
-    async fn chat(&self, _: &mut CallContext, notes: Streaming<Note>) -> Result<Streaming<Note>, Status> {
+    async fn chat(&self, cx: &mut CallContext, notes: Streaming<Note>) -> Result<Streaming<Note>, Status> {
+        prepare(cx, &Note::default());
         Ok(Streaming::new(self.clone().each(notes)))
     }
 }
@@ -72,6 +77,10 @@ impl EchoService for Mirror {
             "trace" => format!("{:?} {:?}", cx.trace().map(|trace| trace.trace_id), cx.log_id()),
             "code" => return Err(Code::from_wire(rest.parse().expect("a number")).into()),
             "details" => return Err(Status::not_found("").with_metadata("grpc-status-details-bin", &b"\x08\x05"[..])),
+            "key" => {
+                cx.response.metadata.insert(rest.to_owned(), "a").expect("it is short");
+                String::new()
+            }
             "attach" => {
                 cx.set_attachment(ucrpc::Bytes::from("lost?"));
                 String::new()

@@ -13,7 +13,7 @@ use crate::*;
 
 pub(crate) type Env = Vec<(&'static str, String)>;
 
-fn python(program: &str, env: Env) -> (Command, NamedTempFile) {
+pub(crate) fn python(program: &str, env: Env) -> (Command, NamedTempFile) {
     let mirror = MirrorServer::new(Mirror::default()).file_descriptor_set().unwrap();
     let sets = [mirror, tonic_health::pb::FILE_DESCRIPTOR_SET, v1::FILE_DESCRIPTOR_SET, v1alpha::FILE_DESCRIPTOR_SET];
     let mut schema = NamedTempFile::new().unwrap();
@@ -25,7 +25,7 @@ fn python(program: &str, env: Env) -> (Command, NamedTempFile) {
 }
 
 /// Runs a class of tests, and returns what they print.
-pub(crate) fn client(address: SocketAddr, class: &str, env: Env) -> String {
+pub(crate) fn client(address: impl ToString, class: &str, env: Env) -> String {
     let (mut command, _schema) = python("client.py", env);
     let output = command.args(["-v", class]).env("SERVER", address.to_string()).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -46,6 +46,15 @@ fn grpcio_calls_ucrpc() {
     let (server, address) = start(builder());
     client(address, "Calls", Vec::new());
     assert!(server.stats().cancelled >= 4);
+}
+
+#[test]
+#[ignore = "needs grpcio"]
+fn grpcio_calls_over_a_unix_socket() {
+    let folder = tempfile::tempdir().unwrap();
+    let address = format!("unix://{}/socket", folder.path().display());
+    let _server = builder().listen(&address).start().unwrap();
+    client(address, "Calls.test_every_kind_of_call", Vec::new());
 }
 
 #[tokio::test]

@@ -1,17 +1,19 @@
 //! Bad requests, and clients that stop half-way. They fail alone, and stay within the server's limits.
 
-use std::io::{Read, Write};
+use std::io::Write;
 
 use h2::{
     SendStream,
     client::{ResponseFuture, SendRequest},
 };
-use prost::Message;
 use tonic::codegen::http::Request;
 use ucrpc::{Bytes, Code, CompressType, Streaming};
 use ucrpc_http_interop::api::mirror_client::MirrorClient;
 
-use crate::*;
+use crate::{
+    frames::{PREFACE, framed},
+    *,
+};
 
 struct Raw(SendRequest<Bytes>);
 
@@ -33,12 +35,7 @@ impl Raw {
     }
 }
 
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const PLAIN: (&str, &str) = ("te", "trailers");
-
-fn framed(note: &Note) -> Vec<u8> {
-    [&[0][..], &(note.encoded_len() as u32).to_be_bytes(), &note.encode_to_vec()].concat()
-}
 
 /// The status of a response that is one frame of headers.
 async fn early_status((response, _stream): (ResponseFuture, SendStream<Bytes>)) -> Option<u8> {
@@ -128,38 +125,4 @@ async fn a_silent_client_does_not_keep_the_server_from_stopping() {
     silent.write_all(PREFACE).unwrap();
     until(|| !server.connection_infos().is_empty()).await;
     soon(server.shutdown(2 * PATIENCE)).await;
-}
-
-/// grpcio sends its frames in this order once in about a hundred stops.
-#[tokio::test]
-async fn a_call_that_begins_after_the_goaway_is_refused_alone() {
-    let [data, headers, reset, settings, ping, window_update] = [0, 1, 3, 4, 6, 8];
-    let (server, address) = start(builder());
-    let socket = std::net::TcpStream::connect(address).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
-    let send = |kind, flags, stream, body: &[u8]| {
-        (&socket).write_all(&[&[0, 0, body.len() as u8, kind, flags, 0, 0, 0, stream], body].concat()).unwrap();
-    };
-    let next = |kind| loop {
-        let mut head = [0; 9];
-        (&socket).read_exact(&mut head).expect("the connection stays open");
-        let mut body = vec![0; head[2].into()];
-        (&socket).read_exact(&mut body).unwrap();
-        if head[3] == kind {
-            return body;
-        }
-    };
-    // POST, http, the path and the content type, as HPACK writes them.
-    let call = b"\x83\x86\x04\x0c/Mirror/Join\x0f\x10\x10application/grpc";
-    (&socket).write_all(PREFACE).unwrap();
-    send(settings, 0, 0, &[]);
-    send(headers, 4, 1, call);
-    until(|| server.stats().running == 1).await;
-    assert!(futures_util::FutureExt::now_or_never(server.shutdown(PATIENCE)).is_none());
-    send(ping, 1, 0, &next(ping));
-    send(headers, 4, 3, call);
-    send(window_update, 0, 3, &[0, 0, 0, 5]);
-    assert_eq!(next(reset), u32::from(h2::Reason::REFUSED_STREAM).to_be_bytes());
-    send(data, 1, 1, &framed(&note("still here")));
-    assert_eq!(next(data), framed(&note("still here")));
 }

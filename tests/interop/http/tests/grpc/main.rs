@@ -1,12 +1,19 @@
-//! gRPC and JSON with tonic, grpcio and curl. `cargo xtask test grpc` runs the tests that need the last two.
+//! gRPC and JSON with tonic, grpcio, nginx and curl. `cargo xtask test grpc` runs the tests that need the last three.
 
 #[path = "../../../../util/certs.rs"]
 mod certs;
 mod channel;
+mod demanding;
+mod frames;
 mod grpcio;
 mod http1;
 mod json;
 mod limits;
+mod outcomes;
+#[path = "../../../../util/ports.rs"]
+mod ports;
+mod proxies;
+mod stopping;
 mod tls;
 mod tonic_client;
 mod traces;

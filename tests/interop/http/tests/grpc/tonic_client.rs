@@ -116,6 +116,10 @@ async fn health_needs_no_credentials_and_follows_the_server() {
     let mut client = HealthClient::new(connect(address));
     let about = |service: &str| HealthCheckRequest { service: service.to_owned() };
     assert_eq!(client.check(about("nobody")).await.unwrap_err().code(), Code::NotFound);
+    let mut raw = tonic::client::Grpc::new(connect(address));
+    raw.ready().await.unwrap();
+    let (list, codec) = ("/grpc.health.v1.Health/List".parse().unwrap(), tonic_prost::ProstCodec::<(), ()>::default());
+    assert_eq!(raw.unary(Request::new(()), list, codec).await.unwrap_err().code(), Code::Unauthenticated);
     let mut states = client.watch(about("")).await.unwrap().into_inner();
     for state in [ServingStatus::Serving, ServingStatus::NotServing, ServingStatus::Serving] {
         server.set_ready(state == ServingStatus::Serving);
@@ -145,6 +149,7 @@ async fn reflection_finds_files_without_their_comments() {
         Question::FileByFilename("example.proto".into()),
         Question::FileContainingSymbol("example.EchoService.Keep".into()),
         Question::FileContainingSymbol("example.Record.Colour".into()),
+        Question::FileContainingSymbol("example.Choice.kind".into()),
         Question::FileContainingExtension(ExtensionRequest { containing_type: record(), extension_number: 100 }),
     ] {
         let Ok(Found::FileDescriptorResponse(found)) = reflect(address, question).await else { panic!("no files") };

@@ -1,0 +1,35 @@
+//! gRPC's grammar for the keys of metadata, which is narrower than HTTP's.
+//!
+//! Most implementations accept all of HTTP's keys, so an odd key is sent with a warning. Those on gRPC's C core fail the call.
+
+use std::sync::Once;
+
+use hyper::{
+    HeaderMap,
+    header::{HeaderName, USER_AGENT},
+};
+
+fn is_odd(key: &&HeaderName) -> bool {
+    !key.as_str().bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+}
+
+/// Returns true if there is an odd key. The first one of the process is logged.
+pub(super) fn warn_of_odd(headers: &HeaderMap) -> bool {
+    static WARNED: Once = Once::new();
+    let Some(key) = headers.keys().find(is_odd) else { return false };
+    WARNED.call_once(|| {
+        ucrpc_transport::log!(warn, %key, "gRPC forbids this key of metadata: use letters, digits, '-', '_' and '.'");
+    });
+    true
+}
+
+/// Removes the odd keys from a response if they would make its client fail the call.
+pub(super) fn fit(response: &mut HeaderMap, request: &HeaderMap) {
+    let is_c_core =
+        || request.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).is_some_and(|agent| agent.contains("grpc-c/"));
+    if warn_of_odd(response) && is_c_core() {
+        for key in response.keys().filter(is_odd).cloned().collect::<Vec<_>>() {
+            response.remove(key);
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! The data that a stream has received, and that nobody has read yet.
+//!
+//! h2 keeps each frame apart, at a cost of about 300 bytes, so a window full of tiny frames would take 300 times its size.
+//! Therefore the connection copies the frames of a reader that falls behind into a compact backlog. On a server, that backlog
+//! counts towards `max_running_bytes`. The peer gets new credit only for what the reader has taken.
+
+use std::{
+    collections::VecDeque,
+    future::poll_fn,
+    sync::{Arc, Weak},
+    task::{Context, Poll, Waker},
+};
+
+use bytes::Bytes;
+use h2::RecvStream;
+use hyper::HeaderMap;
+use ucrpc_rpc::{
+    Status,
+    server::{Calls, HeldBytes},
+};
+use ucrpc_transport::lock::Mutex;
+
+use super::{broken, limits::RATION};
+
+/// The least memory that a backlog takes at a time, in bytes.
+const CHUNK: usize = 4 << 10;
+
+/// The connection looks for readers that have fallen behind whenever h2 has read so much.
+const SWEEP_AFTER: usize = RATION / 4;
+
+/// The streams that one connection receives.
+pub(crate) struct Inflows {
+    /// The server whose limits apply.
+    calls: Option<Calls>,
+    streams: Mutex<Streams>,
+}
+
+#[derive(Default)]
+struct Streams {
+    all: Vec<Weak<Mutex<State>>>,
+    /// How much h2 has read since the last sweep.
+    unswept: usize,
+}
+
+impl Inflows {
+    pub(crate) fn new(calls: Option<Calls>) -> Self {
+        Self { calls, streams: Mutex::default() }
+    }
+
+    pub(crate) fn add(&self, stream: RecvStream) -> Inflow {
+        let state = State { stream: Ok(stream), backlog: VecDeque::new(), len: 0, has_caught_up: false };
+        let (state, all) = (Arc::new(Mutex::new(state)), &mut self.streams.lock().all);
+        if all.len() == all.capacity() {
+            all.retain(|stream| stream.strong_count() > 0);
+            all.reserve(all.len());
+        }
+        all.push(Arc::downgrade(&state));
+        Inflow(state)
+    }
+
+    /// Moves unread frames to the backlogs from time to time. `read` is how much of its ration h2 has just read.
+    pub(crate) fn sweep(&self, read: usize) {
+        let Streams { all, unswept } = &mut *self.streams.lock();
+        *unswept += read;
+        if *unswept >= SWEEP_AFTER {
+            *unswept = 0;
+            all.retain(|stream| stream.upgrade().map(|stream| stream.lock().sweep(self.calls.as_ref())).is_some());
+        }
+    }
+}
+
+/// The receiving half of a stream.
+pub(crate) struct Inflow(Arc<Mutex<State>>);
+
+impl Inflow {
+    /// The next bytes. The peer may then send as many again.
+    pub(crate) async fn next_piece(&mut self) -> Result<Option<Bytes>, Status> {
+        poll_fn(|cx| self.0.lock().poll_piece(cx)).await
+    }
+
+    /// The trailers, which follow the last piece.
+    pub(crate) async fn trailers(&mut self) -> Result<Option<HeaderMap>, Status> {
+        poll_fn(|cx| self.0.lock().stream.as_mut().map_err(|status| status.clone())?.poll_trailers(cx).map_err(broken))
+            .await
+    }
+}
+
+struct State {
+    /// It is an error if the backlog has exceeded the server's limit.
+    stream: Result<RecvStream, Status>,
+    backlog: VecDeque<(Vec<u8>, Option<HeldBytes>)>,
+    /// The bytes in the backlog.
+    len: usize,
+    /// True if the reader has found nothing to read since the last sweep. Such a reader is spared the copy.
+    has_caught_up: bool,
+}
+
+impl State {
+    fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Status>> {
+        let stream = self.stream.as_mut().map_err(|status| status.clone())?;
+        let piece = if let Some((chunk, _held)) = self.backlog.pop_front() {
+            self.len -= chunk.len();
+            chunk.into()
+        } else {
+            let Poll::Ready(piece) = stream.poll_data(cx) else {
+                self.has_caught_up = true;
+                return Poll::Pending;
+            };
+            let Some(piece) = piece.transpose().map_err(broken)? else { return Poll::Ready(Ok(None)) };
+            piece
+        };
+        stream.flow_control().release_capacity(piece.len()).map_err(broken)?;
+        Poll::Ready(Ok(Some(piece)))
+    }
+
+    fn sweep(&mut self, calls: Option<&Calls>) {
+        if std::mem::take(&mut self.has_caught_up) {
+            return;
+        }
+        while let Some(piece) = self.queued() {
+            self.len += piece.len();
+            if let Err(status) = self.keep(&piece, calls) {
+                self.discard();
+                self.stream = Err(status);
+            }
+        }
+    }
+
+    /// Takes a frame that waits in h2. It polls only if there is one, and so never replaces the reader's waker.
+    fn queued(&mut self) -> Option<Bytes> {
+        let stream = self.stream.as_mut().ok()?;
+        if stream.flow_control().used_capacity() <= self.len {
+            return None;
+        }
+        match stream.poll_data(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(Some(Ok(piece))) => Some(piece),
+            _ => None,
+        }
+    }
+
+    fn keep(&mut self, mut piece: &[u8], calls: Option<&Calls>) -> Result<(), Status> {
+        if let Some((last, _)) = self.backlog.back_mut() {
+            let (fits, rest) = piece.split_at(piece.len().min(last.capacity() - last.len()));
+            last.extend_from_slice(fits);
+            piece = rest;
+        }
+        if !piece.is_empty() {
+            let capacity = piece.len().max(CHUNK);
+            // Like a short message, a short backlog does not count.
+            let calls = calls.filter(|_| self.len > CHUNK);
+            let held = calls.map(|calls| calls.hold_request(capacity)).transpose()?;
+            let mut chunk = Vec::with_capacity(capacity);
+            chunk.extend_from_slice(piece);
+            self.backlog.push_back((chunk, held));
+        }
+        Ok(())
+    }
+
+    /// Drops the backlog, and returns its credit to the connection.
+    fn discard(&mut self) {
+        self.backlog.clear();
+        if let (Ok(stream), len @ 1..) = (&mut self.stream, std::mem::take(&mut self.len)) {
+            let _ = stream.flow_control().release_capacity(len);
+        }
+    }
+}
+
+impl Drop for State {
+    fn drop(&mut self) {
+        self.discard();
+    }
+}

@@ -1,0 +1,113 @@
+//! Floods of frames take little memory. This is a program of its own, because it measures the heap of its process.
+
+#[path = "grpc/frames.rs"]
+mod frames;
+
+use std::{
+    io::{Read, Write},
+    net::{SocketAddr, TcpListener},
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
+
+use frames::*;
+use peak_alloc::PeakAlloc;
+use ucrpc::Server;
+use ucrpc_http::{GrpcChannel, Http};
+use ucrpc_http_interop::{
+    Mirror, Note,
+    api::{mirror_client::MirrorClient, mirror_server::MirrorServer},
+    note,
+};
+
+#[global_allocator]
+static HEAP: PeakAlloc = PeakAlloc;
+
+/// Runs a flood next to a server, and asserts that the heap grows by less than so many MiB.
+fn bounded(mebibytes: usize, flood: impl FnOnce(SocketAddr)) {
+    static ALONE: Mutex<()> = Mutex::new(());
+    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
+    let builder = Server::builder().service(MirrorServer::new(Mirror::default())).protocol(Http::new().grpc(true));
+    let server = builder.listen("tcp://127.0.0.1:0").start().unwrap();
+    let address = server.address().host_port().unwrap().literal().unwrap();
+    let other = MirrorClient::new(GrpcChannel::builder(address).timeout(None).connect_lazy().unwrap());
+    other.echo(note("before")).blocking().unwrap();
+    let before = HEAP.current_usage();
+    HEAP.reset_peak_usage();
+    flood(address);
+    let grown = HEAP.peak_usage().saturating_sub(before);
+    println!("the heap grew by {} KiB", grown >> 10);
+    assert!(grown < mebibytes << 20);
+    other.echo(note("after")).blocking().unwrap();
+}
+
+#[test]
+fn calls_that_are_cancelled_at_once() {
+    bounded(10, |address| {
+        let client = Peer::connect(address);
+        let pairs = (0..20_000).flat_map(|n| [call(2 * n + 1, "Echo"), frame(RESET, 0, 2 * n + 1, &CANCEL)]);
+        client.send(&pairs.flatten().collect::<Vec<_>>());
+        client.sync();
+    });
+}
+
+#[test]
+fn frames_of_one_byte_that_the_handler_does_not_read() {
+    bounded(8, |address| {
+        let client = Peer::connect(address);
+        client.send(&[call(1, "Join"), frame(DATA, 0, 1, &framed(&Note { hang: true, ..Note::default() }))].concat());
+        client.send(&frame(DATA, 0, 1, &[0]).repeat(100_000));
+        client.sync();
+    });
+}
+
+/// The server answers each with a reset, and cannot send it.
+#[test]
+fn invalid_requests_of_a_client_that_does_not_read() {
+    bounded(12, |address| {
+        let (client, most) = (Peer::connect(address), (1_u32 << 30).to_be_bytes());
+        let endless = framed(&Note { count: u32::MAX, ..note(vec![7; 10_000]) });
+        client.send(&[call(1, "Repeat"), frame(DATA, END_STREAM, 1, &endless)].concat());
+        client.send(&[0, 1].map(|stream| frame(WINDOW_UPDATE, 0, stream, &most)).concat());
+        client.0.set_write_timeout(Some(Duration::from_secs(2))).unwrap();
+        let is_held_up = (0..5000).any(|batch| {
+            let requests = (0..1000).flat_map(|n| frame(HEADERS, END_HEADERS, 2 * (1000 * batch + n) + 3, b"\x86"));
+            (&client.0).write_all(&requests.collect::<Vec<_>>()).is_err()
+        });
+        assert!(is_held_up);
+    });
+}
+
+#[test]
+fn headers_without_an_end() {
+    bounded(32, |address| {
+        let client = Peer::connect(address);
+        // One value claims to have 256 MiB.
+        client.send(&frame(HEADERS, 0, 1, &[&fields("Echo")[..], b"\x00\x01a\x7f\xff\xff\xff\x7f"].concat()));
+        let more = frame(CONTINUATION, 0, 1, &[b'a'; 16 << 10]);
+        let _ = (0..4000).try_for_each(|_| (&client.0).write_all(&more));
+        assert!(client.next_error().ends_with(b"too_many_continuations"));
+    });
+}
+
+/// An honest server in Go does this to a caller that reads late. So all messages must arrive.
+#[test]
+fn tiny_messages_that_a_channel_does_not_read() {
+    const COUNT: usize = 100_000;
+    bounded(8, |_| {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let channel = GrpcChannel::builder(listener.local_addr().unwrap()).timeout(None).connect_lazy().unwrap();
+        let calling = std::thread::spawn(move || MirrorClient::new(channel).repeat(note("")).blocking().unwrap());
+        let server = Peer::new(listener.accept().unwrap().0);
+        (&server.0).read_exact(&mut [0; PREFACE.len()]).unwrap();
+        server.send(&[frame(SETTINGS, 0, 0, &[]), frame(SETTINGS, ACK, 0, &[])].concat());
+        server.send(&frame(PING, ACK, 0, &server.next(PING)));
+        server.next(DATA);
+        server.send(&frame(HEADERS, END_HEADERS, 1, b"\x88\x0f\x10\x10application/grpc"));
+        let mut notes = calling.join().unwrap();
+        server.send(&frame(DATA, 0, 1, &[0; 5]).repeat(COUNT));
+        server.send(&frame(HEADERS, END_HEADERS | END_STREAM, 1, b"\x00\x0bgrpc-status\x010"));
+        server.sync();
+        assert_eq!(std::iter::from_fn(|| notes.blocking_next()).map(Result::unwrap).count(), COUNT);
+    });
+}

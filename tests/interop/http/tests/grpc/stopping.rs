@@ -1,0 +1,173 @@
+//! A server that stops gracefully loses no call, whether its clients call it directly or through a proxy.
+
+use std::{
+    io::{BufRead, BufReader, Write},
+    process::{Child, Command, Stdio},
+};
+
+use futures_util::FutureExt;
+use tokio::{sync::watch, task::JoinSet};
+use ucrpc::Streaming;
+use ucrpc_http_interop::api::mirror_client::MirrorClient;
+
+use crate::{frames::*, ports::free_port, *};
+
+/// A client with one open call, and its server, which has sent its GOAWAY.
+async fn stopping() -> (Server, Peer) {
+    let (server, address) = start(builder());
+    let client = Peer::connect(address);
+    client.send(&call(1, "Join"));
+    until(|| server.stats().running == 1).await;
+    assert!(server.shutdown(PATIENCE).now_or_never().is_none());
+    client.next(GOAWAY);
+    (server, client)
+}
+
+/// nginx does not repeat a refused call. grpcio sends its frames in this order once in about a hundred stops.
+#[tokio::test]
+async fn calls_that_cross_the_goaway_are_served_but_not_for_ever() {
+    let (_server, client) = stopping().await;
+    client.send(&frame(PING, ACK, 0, &client.next(PING)));
+    for stream in (3..).step_by(2) {
+        let message = frame(DATA, END_STREAM, stream, &framed(&note("late")));
+        client.send(&[call(stream, "Echo"), frame(WINDOW_UPDATE, 0, stream, &[0, 0, 0, 5]), message].concat());
+        let mut frames = std::iter::from_fn(|| client.read());
+        let (kind, _, payload) = frames.find(|(kind, ..)| [DATA, RESET].contains(kind)).unwrap();
+        if kind == RESET {
+            assert!(stream > 3 && payload == u32::from(h2::Reason::REFUSED_STREAM).to_be_bytes());
+            break;
+        }
+        assert!(payload == framed(&note("late")) && stream < 1000);
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    client.send(&frame(DATA, END_STREAM, 1, &framed(&note("still here"))));
+    assert_eq!(client.next(DATA), framed(&note("still here")));
+}
+
+#[tokio::test]
+async fn the_last_goaway_names_the_last_call() {
+    let (_server, client) = stopping().await;
+    client.send(&frame(DATA, END_STREAM, 1, &[]));
+    assert_eq!(client.next(GOAWAY), [0, 0, 0, 1, 0, 0, 0, 0]);
+}
+
+/// Two servers that keep their ports.
+struct Pair([(Server, u16); 2]);
+
+impl Pair {
+    fn serve(port: u16) -> Server {
+        builder().listen(format!("auto://127.0.0.1:{port}")).start().unwrap()
+    }
+
+    fn new() -> Self {
+        Self([free_port(), free_port()].map(|port| (Self::serve(port), port)))
+    }
+
+    fn addresses(&self) -> [String; 2] {
+        [0, 1].map(|at| format!("127.0.0.1:{}", self.0[at].1))
+    }
+
+    async fn restart(&mut self, at: usize) {
+        let (server, port) = &mut self.0[at];
+        soon(server.shutdown(2 * PATIENCE)).await;
+        *server = Self::serve(*port);
+    }
+
+    /// Restarts them in turn, each when both have calls. Ends early if the callers have failed.
+    async fn roll(&mut self, mut has_failed: impl FnMut() -> bool) {
+        let restarts = if std::env::var_os("UCRPC_LONG").is_some() { 50 } else { 6 };
+        for restart in 0..restarts {
+            until(|| self.0.iter().all(|(server, _)| server.stats().started > 30) || has_failed()).await;
+            self.restart(restart % 2).await;
+        }
+    }
+}
+
+/// A process that ends with its test.
+struct Process(Child);
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = (self.0.kill(), self.0.wait());
+    }
+}
+
+/// Starts a class of `client.py`, which goes on until its input ends. The file holds its schemas.
+fn grpcio(class: &str, target: &str) -> (Child, tempfile::NamedTempFile) {
+    let (mut command, schema) = grpcio::python("client.py", vec![("SERVER", target.to_owned())]);
+    (command.arg(class).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap(), schema)
+}
+
+#[tokio::test]
+#[ignore = "needs grpcio"]
+async fn grpcio_loses_no_call_in_rolling_restarts() {
+    let mut pair = Pair::new();
+    let (mut client, _schema) = grpcio("Rolling", &format!("ipv4:{}", pair.addresses().join(",")));
+    pair.roll(|| client.try_wait().unwrap().is_some()).await;
+    assert!(client.wait().unwrap().success());
+}
+
+/// It does not read its socket between calls.
+#[tokio::test]
+#[ignore = "needs grpcio"]
+async fn an_idle_grpcio_loses_no_call_in_a_restart() {
+    let mut pair = Pair::new();
+    let (mut client, _schema) = grpcio("Idle", &pair.addresses()[0]);
+    let mut called = BufReader::new(client.stdout.take().unwrap()).lines();
+    for _ in 0..2 {
+        called.next().expect("the call succeeds").unwrap();
+        pair.restart(0).await;
+        writeln!(client.stdin.as_ref().unwrap()).unwrap();
+    }
+    assert!(client.wait().unwrap().success());
+}
+
+fn nginx(folder: &std::path::Path, port: u16, [one, other]: [String; 2]) -> Process {
+    let temporary =
+        ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|kind| format!("{kind}_temp_path {kind};"));
+    let config = format!(
+        "daemon off; master_process off; pid pid; error_log log; events {{}}
+        http {{
+            access_log off; {}
+            upstream pair {{ server {one} max_fails=0; server {other} max_fails=0; keepalive 16; }}
+            server {{ listen 127.0.0.1:{port} http2; keepalive_requests 100; location / {{ grpc_pass grpc://pair; }} }}
+        }}",
+        temporary.concat()
+    );
+    std::fs::write(folder.join("nginx.conf"), config).unwrap();
+    Process(
+        Command::new("/usr/sbin/nginx").arg("-p").arg(folder).args(["-c", "nginx.conf", "-e", "log"]).spawn().unwrap(),
+    )
+}
+
+/// nginx also sends the channel a GOAWAY after every 100 calls, which refuses streams that are on their way.
+#[tokio::test]
+#[ignore = "needs nginx"]
+async fn nginx_loses_no_call_in_rolling_restarts() {
+    let (mut pair, folder, port) = (Pair::new(), tempfile::tempdir().unwrap(), free_port());
+    let _nginx = nginx(folder.path(), port, pair.addresses());
+    let front = SocketAddr::from(([127, 0, 0, 1], port));
+    until(|| std::net::TcpStream::connect(front).is_ok()).await;
+    let (client, (is_over, _), mut callers) =
+        (MirrorClient::new(channel(front)), watch::channel(false), JoinSet::new());
+    for (number, client, is_over) in (0..16).map(|number| (number, client.clone(), is_over.clone())) {
+        callers.spawn(async move {
+            let mut done = 0;
+            while !*is_over.borrow() {
+                let result = match number % 2 {
+                    0 => client.echo(note("ab")).await,
+                    _ => client.join(Streaming::iter([Ok(note("a")), Ok(note("b"))])).await,
+                };
+                assert_eq!(result.inspect_err(|_| _ = is_over.send_replace(true))?.payload, "ab");
+                done += 1;
+            }
+            Ok::<u64, Status>(done)
+        });
+    }
+    pair.roll(|| *is_over.borrow()).await;
+    is_over.send_replace(true);
+    let done: Result<u64, _> = soon(callers.join_all()).await.into_iter().sum();
+    let log = std::fs::read_to_string(folder.path().join("log")).unwrap();
+    let log: Vec<_> = log.lines().filter(|line| !line.contains("Connection refused")).collect();
+    println!("{} calls", done.unwrap_or_else(|status| panic!("{status}\n{}", log.join("\n"))));
+}
