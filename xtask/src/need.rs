@@ -97,6 +97,7 @@ pub(crate) const DNSMASQ: Need = debian("dnsmasq-base", || works("dnsmasq --vers
 pub(crate) const CONSUL: Need = conda("consul", "consul", || works("consul version"));
 pub(crate) const GRPCIO: Need =
     debian("python3-grpcio python3-protobuf", || works("/usr/bin/python3 -c 'import grpc, google.protobuf'"));
+pub(crate) const NGINX: Need = debian("nginx-light", || works("/usr/sbin/nginx -v"));
 pub(crate) const PROMETHEUS: Need = debian("prometheus", || works("promtool --version && prometheus --version"));
 pub(crate) const SHELLCHECK: Need = debian("shellcheck", || works("shellcheck --version"));
 /// A C compiler for aarch64, and QEMU to run its programs.

@@ -3,7 +3,8 @@
 use super::step::{STEP, Step};
 use crate::need::{
     ACTIONLINT, CONSUL, CURL, CXX, DENY, DNSMASQ, ETCD, GRPCIO, HISTORY, IPERF, IPROUTE, LIBCLANG, NAMESPACES,
-    NFTABLES, OLD_RUST, PIP, POSTGRES, PROMETHEUS, REDIS, ROOT, SHELLCHECK, UCX, UCX_HEADERS, UCX_UTILS, VALGRIND,
+    NFTABLES, NGINX, OLD_RUST, PIP, POSTGRES, PROMETHEUS, REDIS, ROOT, SHELLCHECK, UCX, UCX_HEADERS, UCX_UTILS,
+    VALGRIND,
 };
 
 pub(super) const STEPS: &[Step] = &[
@@ -98,9 +99,10 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "grpc",
-        about: "gRPC with Python's grpcio, and JSON with curl",
-        needs: &[CURL, GRPCIO],
+        about: "gRPC with Python's grpcio, rolling restarts behind nginx, and JSON with curl",
+        needs: &[CURL, GRPCIO, NGINX],
         lines: &["cargo test --workspace --test grpc --test convert -- --ignored"],
+        long: &["UCRPC_LONG=1 cargo test --workspace --test grpc --test convert -- --ignored"],
         ..STEP
     },
     Step {
