@@ -7,7 +7,7 @@ use libtest_mimic::Trial;
 use crate::{
     Outcome,
     process::{Env, Line, Peer, SOON, now_us},
-    verbs::{ON_RXE0, PATIENT, SERVER, SLACK, on_own, run, scopeguard},
+    verbs::{ON_RXE0, SERVER, SLACK, UNWATCHED, on_own, run, scopeguard},
 };
 
 /// How soon a channel must use a port that has come up.
@@ -47,7 +47,7 @@ fn link_down() -> impl Drop {
 /// one connection's time to start.
 fn open(client: &mut Peer, address: &str) -> Line {
     for _ in 0..5 {
-        let opened = client.connect(&format!("{address} mode=ping {PATIENT}"));
+        let opened = client.connect(&format!("{address} mode=ping {UNWATCHED}"));
         client.expect_of("echoed", opened.get("id"));
         if !opened.get("text").contains("ucx is still starting") {
             return opened;
@@ -77,7 +77,7 @@ fn rest(peers: [Peer; 2]) {
 fn late_port() -> Outcome {
     let down = link_down();
     let (mut server, mut client) = (start("server", &[ON_RXE0]), start("client", &[on_own()]));
-    let address = server.listen(&format!("auto://{SERVER}:0 mode=echo {PATIENT}"));
+    let address = server.listen(&format!("auto://{SERVER}:0 mode=echo {UNWATCHED}"));
     let check_reason = |opened: &Line| {
         let is_right = opened.get("reason") == "Unreachable" && opened.get("text").ends_with("rxe1:1 is down");
         assert!(is_right, "{opened:?}");
@@ -107,8 +107,8 @@ fn late_port() -> Outcome {
 fn late_port_for_a_channel() -> Outcome {
     let down = link_down();
     let (mut server, mut client) = (start("server", &[ON_RXE0]), start("client", &[on_own()]));
-    let address = server.ask(&format!("serve auto://{SERVER}:0 {PATIENT}"), "serving").get("addr").to_owned();
-    client.ask(&format!("calls {address} check=comes-back {PATIENT}"), "on-tcp");
+    let address = server.ask(&format!("serve auto://{SERVER}:0 {UNWATCHED}"), "serving").get("addr").to_owned();
+    client.ask(&format!("calls {address} check=comes-back {UNWATCHED}"), "on-tcp");
     drop(down);
     let up = now_us();
     let called = client.expect("called");
@@ -140,7 +140,7 @@ fn dead_card() -> Outcome {
     let one_rail = ("UCX_MAX_RNDV_RAILS", "1");
     let mut server = start("server", &[("UCX_NET_DEVICES", "rxe0:1,rxe2:1"), one_rail]);
     let mut client = start("client", &[on_own(), one_rail]);
-    let address = server.listen(&format!("auto://{SERVER}:0 mode=echo {PATIENT}"));
+    let address = server.listen(&format!("auto://{SERVER}:0 mode=echo {UNWATCHED}"));
     let (mut all, mut descriptors) = (Vec::new(), Vec::new());
     for (link, state) in [("up", "ACTIVE"), ("down", "DOWN")].repeat(2) {
         run("ip", &format!("link set d1 {link}"));

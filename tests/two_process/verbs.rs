@@ -27,6 +27,9 @@ pub(crate) const SOON_GIVEN_UP: &str = "connect_timeout_ms=60000 prove_timeout_m
 /// For tests that lose no packets: under emulation on a busy host, a peer can miss our short timeouts for Soft-RoCE.
 pub(crate) const SLACK: [(&str, &str); 2] = [("UCX_RC_VERBS_TIMEOUT", "2s"), ("UCX_UD_VERBS_TIMEOUT", "60s")];
 
+/// [`PATIENT`] for the same tests. The peer can miss our own keepalive, too.
+pub(crate) const UNWATCHED: &str = "connect_timeout_ms=60000 prove_timeout_ms=59000 keepalive=off";
+
 pub(crate) const SERVER: &str = "10.77.0.1";
 
 pub(crate) struct Verbs {
@@ -67,9 +70,9 @@ fn path(backend: &Verbs) -> suite::Path {
     }
 }
 
-/// The same with [`SLACK`].
+/// The same with [`SLACK`] and [`UNWATCHED`].
 pub(crate) fn patient_path(backend: &Verbs) -> suite::Path {
-    let mut path = path(backend);
+    let mut path = suite::Path { options: UNWATCHED, ..path(backend) };
     path.server.extend(SLACK);
     path.client.extend(SLACK);
     path

@@ -81,7 +81,7 @@ cases() { # PROGRAM BACKEND CASE...
     for case; do
         UCRPC_TIMES=1 "$folder/$program" --exact "$backend/$case" >/run/case 2>&1
         grep -q ' 1 passed' /run/case || { status=1; cat /run/case; }
-        grep -E '^ +[0-9.]+ s  ' /run/case
+        grep -E '^ +[0-9.]+ s  |[0-9]+ sends for ' /run/case
     done
     return "$status"
 }
