@@ -8,7 +8,7 @@ mod util;
 
 use std::{process::Stdio, time::Duration};
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use util::{Relay, Server, finish, json, lines, number, run, run_with, stderr, stdout, ucrpc};
 
@@ -242,6 +242,19 @@ fn the_death_of_the_server_ends_the_measurement_without_figures() {
         assert!(stderr(&output).lines().any(|line| line.starts_with("ucrpc: ")), "{mode}: {}", stderr(&output));
         assert!(start.elapsed() < Duration::from_secs(20), "{mode}: it took {:?}", start.elapsed());
     }
+}
+
+#[test]
+fn the_server_of_frames_waits_for_a_paused_client() {
+    let server = Server::start("tcp://127.0.0.1:0");
+    let args = ["perf", "client", "--addr", &server.address, "--mode", "pingpong", "--seconds", "3", "--timeout", "30"];
+    let child = ucrpc(&args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts");
+    server.wait_until_busy();
+    kill_process(Pid::from_child(&child), Signal::STOP).expect("it runs");
+    // This is longer than the deadline of the heartbeats.
+    std::thread::sleep(Duration::from_millis(3200));
+    kill_process(Pid::from_child(&child), Signal::CONT).expect("it runs");
+    assert_eq!(lines(&finish(child)).len(), 2);
 }
 
 /// Measures while the server stops for 400 ms.

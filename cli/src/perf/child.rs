@@ -46,6 +46,8 @@ pub(crate) struct Description {
 
 /// Answers orders until standard input ends.
 pub(super) async fn obey(mut session: Session) -> Done {
+    // The parent ends a client that does not answer.
+    session.pause_timeout = Some(super::wire::PAUSE_TIMEOUT);
     let (tell, mut hear) = mpsc::unbounded_channel();
     std::thread::spawn(move || {
         std::io::stdin().lock().lines().map_while(Result::ok).try_for_each(|line| tell.send(line))

@@ -67,7 +67,8 @@ pub(crate) fn run(args: &Server) -> Done {
     if args.child {
         measure::end_with_stdin();
     }
-    let listen = ListenConfig::default().connection(ConnectionConfig::default().tls(args.tls.server()?));
+    let connection = ConnectionConfig::default().tls(args.tls.server()?).pause_timeout(wire::PAUSE_TIMEOUT);
+    let listen = ListenConfig::default().connection(connection);
     let any_port = raw_address(&args.listen, 0);
     let remote = args.allow_compare.then(|| Remote::new(args.wait, args.pin));
     if remote.is_some() && args.listen.host_port().is_none() {

@@ -113,6 +113,8 @@ pub(crate) struct Session {
     interrupt: Interrupt,
     channels: Vec<Channel>,
     pub(super) tls: Option<Tls>,
+    /// How long connections below RPC wait for a paused server. They have no other timeout.
+    pub(super) pause_timeout: Option<Duration>,
     raw_port: u16,
     echoes: Vec<Echoes>,
     wires: BTreeMap<WireKind, Vec<Wire>>,
@@ -134,6 +136,7 @@ impl Session {
             interrupt,
             channels: side.connect(dispatcher, address, None, &tls).await?,
             tls,
+            pause_timeout: None,
             raw_port: 0,
             echoes: Vec::new(),
             wires: BTreeMap::new(),
@@ -288,6 +291,7 @@ impl Session {
         };
         let address = raw_address(&self.address, port)?.with_override()?;
         let mut config = connection_config(self.timeout, self.tls.clone());
+        config.pause_timeout = self.pause_timeout;
         config.rendezvous_from = protocol.map(Protocol::threshold);
         let mut wires = Vec::new();
         for _ in 0..self.channels.len() {

@@ -27,6 +27,9 @@ const END: &[u8] = b"ucrpc perf: end?";
 /// The bytes of messages.
 pub(crate) const FILL: u8 = 7;
 
+/// How long a peer may be paused or starved of CPU time. Channels and servers wait as long by default, but plain connections do not.
+pub(crate) const PAUSE_TIMEOUT: Duration = Duration::from_secs(600);
+
 /// Serves connections until the listener fails.
 pub(crate) async fn serve(mut listener: Listener) {
     loop {
