@@ -1,5 +1,6 @@
 //! From calls and replies to frames.
 
+use std::mem::ManuallyDrop;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -7,7 +8,7 @@ use ucrpc_transport::Frame;
 
 use super::{CallOptions, Metadata, MethodName, RareOptions, Reply, ResponseParts};
 use crate::codec::{ChecksumType, CompressType, crc32c_value};
-use crate::wire::{Head, Limits, MessageBuf, RequestMeta, ResponseMeta, RpcMeta, Segments, Signal};
+use crate::wire::{Head, Limits, MessageBuf, RequestMeta, ResponseMeta, RpcMeta, Segments, Signal, StreamSettings};
 use crate::{Code, Status};
 
 /// What differs between the attempts of one call.
@@ -76,12 +77,18 @@ pub(crate) fn encode_attempt(
         compress_type: options.compress.to_wire(),
         correlation_id: attempt.correlation_id,
         authentication_data: attempt.authentication_data,
-        stream_settings: options.stream.clone(),
         user_fields: options.metadata.as_user_fields(),
         signal: attempt.signal,
         ..RpcMeta::default()
     };
-    place(meta, message, &options.attachment, (options.checksum, options.checksum_attachment), limits)
+    place(
+        meta,
+        options.stream.as_ref(),
+        message,
+        &options.attachment,
+        (options.checksum, options.checksum_attachment),
+        limits,
+    )
 }
 
 /// Encodes a response: its head, and the attachment that follows.
@@ -120,12 +127,11 @@ pub(crate) fn encode_success(
         response: Some(ResponseMeta::default()),
         compress_type: parts.compress.to_wire(),
         correlation_id,
-        stream_settings: parts.stream.clone(),
         user_fields: parts.metadata.as_user_fields(),
         signal,
         ..RpcMeta::default()
     };
-    place(meta, message, &parts.attachment, (parts.checksum, parts.checksum_attachment), limits)
+    place(meta, parts.stream.as_ref(), message, &parts.attachment, (parts.checksum, parts.checksum_attachment), limits)
 }
 
 /// Completes the meta of a request or a response, and writes it in front of the message. `covers` says that the checksum also covers
@@ -133,11 +139,14 @@ pub(crate) fn encode_success(
 #[inline(always)]
 fn place(
     meta: RpcMeta<'_>,
+    stream: Option<&StreamSettings>,
     message: &mut MessageBuf,
     attachment: &Segments,
     (checksum, covers): (ChecksumType, bool),
     limits: &Limits,
 ) -> Result<usize, Status> {
+    // It owns nothing, and a destructor would make the compiler build it in memory.
+    let meta = ManuallyDrop::new(meta);
     let (is_request, count, most) = (meta.request.is_some(), meta.user_fields.len(), limits.max_user_fields);
     if count > most {
         let why = format!("{count} entries of metadata are above the sender's max_user_fields of {most}");
@@ -148,14 +157,15 @@ fn place(
         ChecksumType::None => None,
         ChecksumType::Crc32c => Some(crc32c_value(message.pieces().chain(covered.iter().map(|piece| &piece[..])))),
     };
-    let meta = RpcMeta {
+    let meta = ManuallyDrop::new(RpcMeta {
         attachment_size: attachment.len() as i64,
         checksum_type: checksum.to_wire(),
         checksum_value: sum.as_ref().map_or(&[], |sum| sum),
         checksum_with_attachment: covers && sum.is_some(),
-        ..meta
-    };
-    message.place(&meta, limits).map_err(|error| unsendable(is_request, error))
+        stream_settings: None,
+        ..*meta
+    });
+    message.place(&meta, stream, limits).map_err(|error| unsendable(is_request, error))
 }
 
 #[cold]

@@ -37,7 +37,12 @@ impl Hold {
     #[inline]
     pub(super) fn elapsed(self) -> Duration {
         let now = coarse_now();
-        if now == self.0 { Duration::ZERO } else { Duration::try_from(now - self.0).unwrap_or_default() }
+        if now == self.0 { Duration::ZERO } else { self.until(now) }
+    }
+
+    #[cold]
+    fn until(self, now: Timespec) -> Duration {
+        Duration::try_from(now - self.0).unwrap_or_default()
     }
 }
 

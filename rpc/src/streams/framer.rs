@@ -3,8 +3,8 @@
 use ucrpc_transport::framing::{Cut, Detect, Framer};
 
 use crate::wire::{
-    FRAME_HEADER_LEN, Header, Incoming, Limits, MESSAGE_AS_BODY, Meta, PRPC_MAGIC, STRM_MAGIC, StrmHead, WireError,
-    locate,
+    FRAME_HEADER_LEN, Header, Incoming, Layout, Limits, MESSAGE_AS_BODY, Meta, PRPC_MAGIC, STRM_MAGIC, StrmHead,
+    WireError, locate,
 };
 
 /// Frames with at most this many bytes after the header have no body.
@@ -42,7 +42,7 @@ impl Framer for PrpcFramer {
     fn cut(&self, bytes: &[u8]) -> Cut {
         match Header::decode(bytes) {
             // Whoever takes a short frame apart decodes the meta anyway, and finds the attachment in it without a copy.
-            Ok(header) if header.body <= SHORT && header.exceed(&self.limits).is_none() => {
+            Ok(header) if header.body <= SHORT && header.is_within(&self.limits) => {
                 Cut::Frame { head: FRAME_HEADER_LEN + header.body as usize, body: 0 }
             }
             _ => self.cut_long(bytes),
@@ -58,7 +58,10 @@ impl PrpcFramer {
     /// Cuts a frame that is long, incomplete or invalid. Its reader answers those that it cannot take.
     #[inline(never)]
     fn cut_long(&self, bytes: &[u8]) -> Cut {
-        match locate(bytes, &self.limits, &mut Meta::default()) {
+        // The meta must be validated before a long head is read.
+        let longest_head = FRAME_HEADER_LEN + self.limits.max_meta_size as usize;
+        let usual = Layout::peek(bytes, &self.limits).filter(|it| it.body_len == 0 || it.head_len() <= longest_head);
+        match usual.map_or_else(|| locate(bytes, &self.limits, &mut Meta::default()), |it| Ok(Incoming::Call(it))) {
             Err(WireError::Length { claimed, .. }) => Cut::NeedMore(claimed as usize),
             // A TLS alert.
             Err(_) if bytes.starts_with(&[0x15, 0x03]) => Cut::Bad("the server requires TLS".into()),

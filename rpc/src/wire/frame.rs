@@ -2,6 +2,7 @@
 
 use super::header::{FRAME_HEADER_LEN, Header};
 use super::meta::{Meta, RpcMeta};
+use super::pb::Reader;
 use super::{BadFrame, Limits, StreamFrameMeta, WireError};
 
 /// The lengths of a frame's parts.
@@ -16,6 +17,16 @@ pub struct Layout {
 }
 
 impl Layout {
+    /// That of the call's frame that `bytes` begin with. The meta is not validated. `None` if [`locate`] has to say what it is.
+    pub(crate) fn peek(bytes: &[u8], limits: &Limits) -> Option<Self> {
+        let header = Header::decode(bytes).ok().filter(|header| header.is_prpc && header.is_within(limits))?;
+        let mut meta = Reader::new(bytes[FRAME_HEADER_LEN..].get(..header.meta as usize)?);
+        _ = (meta.take_bytes(1), meta.take_bytes(2), meta.take_number(4));
+        let attachment = meta.take_number(5);
+        while attachment.is_none() && meta.take_bytes(9).is_some() {}
+        Self::of(header, attachment.or(meta.is_empty().then_some(0))? as i64).ok()
+    }
+
     /// That of a call's frame whose meta lies within its body.
     #[inline]
     fn of(header: Header, attachment: i64) -> Result<Self, BadFrame> {
@@ -95,8 +106,8 @@ pub struct StrmHead {
 /// connection.
 #[inline]
 pub fn parse<'a>(bytes: &'a [u8], limits: &Limits) -> Result<Step<'a>, WireError> {
-    if let Some(error) = Header::decode(bytes).ok().and_then(|header| header.exceed(limits)) {
-        return Err(error);
+    if let Some(header) = Header::decode(bytes).ok().filter(|header| !header.is_within(limits)) {
+        return Err(header.excess(limits));
     }
     let mut meta = Meta::default();
     match locate(bytes, limits, &mut meta) {
@@ -157,13 +168,13 @@ pub(crate) fn locate<'a>(bytes: &'a [u8], limits: &Limits, meta: &mut Meta<'a>) 
         return Err(WireError::Length { claimed: head_len as u64, actual: bytes.len() as u64 });
     };
     let stream = if header.is_prpc { None } else { Some(StreamFrameMeta::decode(meta_bytes)?) };
-    let flaw = match (header.exceed(limits), stream) {
-        (Some(error), _) => Flaw::Invalid(error),
-        (None, Some(meta)) => {
+    let flaw = match (header.is_within(limits), stream) {
+        (false, _) => Flaw::Invalid(header.excess(limits)),
+        (true, Some(meta)) => {
             let layout = Layout { meta_len: header.meta, message_len: 0, body_len: header.body - header.meta };
             return Ok(Incoming::Stream(StrmHead { layout, meta }));
         }
-        (None, None) => match meta.decode(meta_bytes, limits).map(|()| Layout::of(header, meta.attachment_size)) {
+        (true, None) => match meta.decode(meta_bytes, limits).map(|()| Layout::of(header, meta.attachment_size)) {
             Ok(Ok(layout)) => return Ok(Incoming::Call(layout)),
             Ok(Err(error)) => Flaw::Contradiction(error),
             Err(error) => Flaw::Invalid(error.into()),

@@ -9,7 +9,7 @@ use ucrpc_transport::{Frame, Sender, queue::spare::Spares, small};
 
 use super::header::Header;
 use super::pb::{Writer, padding, write_padding};
-use super::{EncodeError, FRAME_HEADER_LEN, Limits, RpcMeta, Segments};
+use super::{EncodeError, FRAME_HEADER_LEN, Limits, RpcMeta, Segments, StreamSettings};
 
 /// Space for the header and the meta of a response, or of a request without its names. It is enough for ids, a trace, a checksum
 /// and about 200 bytes of metadata. A longer meta moves the message.
@@ -223,15 +223,24 @@ impl MessageBuf {
         limits: &Limits,
     ) -> Result<Head, EncodeError> {
         let attachment_size = attachment_len.try_into().unwrap_or(i64::MAX);
-        self.place(&RpcMeta { attachment_size, ..meta.clone() }, limits)?;
+        self.place(
+            &RpcMeta { attachment_size, stream_settings: None, ..*meta },
+            meta.stream_settings.as_ref(),
+            limits,
+        )?;
         Ok(self.head())
     }
 
     /// Writes header and meta before the message, which is moved if they need more space. Returns the length of the frame.
     ///
-    /// No other function gets `meta`, so the compiler need not build it.
+    /// No other function gets `meta`, so the compiler need not build it. That is why its `stream_settings` come separately.
     #[inline(always)]
-    pub(crate) fn place(&mut self, meta: &RpcMeta<'_>, limits: &Limits) -> Result<usize, EncodeError> {
+    pub(crate) fn place(
+        &mut self,
+        meta: &RpcMeta<'_>,
+        stream: Option<&StreamSettings>,
+        limits: &Limits,
+    ) -> Result<usize, EncodeError> {
         let attached = meta.attachment_size as usize;
         // `attachment_size` is an int32 on the wire.
         if attached > i32::MAX as usize {
@@ -242,51 +251,70 @@ impl MessageBuf {
             // be copied there.
             self.out();
         }
-        loop {
-            let parts = self.parts();
-            let (start, payload) = (parts.start, parts.len() + attached);
-            let room = &mut parts.buf[..start];
-            let mut out = Writer::new(room);
-            meta.write(&mut out);
-            let mut meta_len = out.len();
-            if meta_len > limits.max_meta_size as usize {
-                return Err(EncodeError::MetaTooLarge { size: meta_len as u64, limit: limits.max_meta_size.into() });
-            }
-            if meta_len + payload > limits.max_body_size as usize {
-                let (size, limit) = ((meta_len + payload) as u64, limits.max_body_size.into());
-                return Err(EncodeError::BodyTooLarge { size, limit });
-            }
-            if FRAME_HEADER_LEN + meta_len > start {
-                self.widen(meta_len);
-                continue;
-            }
-            if meta_len + payload >= LARGE {
-                meta_len += pad(&mut room[..start - meta_len], meta_len, payload, limits);
-            }
-            let header = Header { is_prpc: true, body: (meta_len + payload) as u32, meta: meta_len as u32 };
-            let message_at = FRAME_HEADER_LEN + meta_len;
-            room[start - message_at..][..FRAME_HEADER_LEN].copy_from_slice(header.encode().as_flattened());
-            (parts.message_at, parts.frame_len) = (message_at, message_at + payload);
-            return Ok(parts.frame_len);
+        let parts = self.parts();
+        let (start, payload) = (parts.start, parts.len() + attached);
+        let room = &mut parts.buf[..start];
+        let mut out = Writer::new(room);
+        meta.write(stream, &mut out);
+        let mut meta_len = out.len();
+        if meta_len > limits.max_meta_size as usize {
+            return Err(EncodeError::MetaTooLarge { size: meta_len as u64, limit: limits.max_meta_size.into() });
         }
+        if meta_len + payload > limits.max_body_size as usize {
+            let (size, limit) = ((meta_len + payload) as u64, limits.max_body_size.into());
+            return Err(EncodeError::BodyTooLarge { size, limit });
+        }
+        if FRAME_HEADER_LEN + meta_len > start {
+            return self.place_wider(meta_len, &RpcMeta { stream_settings: None, ..*meta }, stream, limits);
+        }
+        if meta_len + payload >= LARGE {
+            meta_len += pad(&mut room[..start - meta_len], meta_len, payload, limits);
+        }
+        let header = Header { is_prpc: true, body: (meta_len + payload) as u32, meta: meta_len as u32 };
+        let message_at = FRAME_HEADER_LEN + meta_len;
+        room[start - message_at..][..FRAME_HEADER_LEN].copy_from_slice(header.encode().as_flattened());
+        (parts.message_at, parts.frame_len) = (message_at, message_at + payload);
+        Ok(parts.frame_len)
     }
 
-    /// Makes space for a meta of so many bytes.
+    /// Makes space for a meta of so many bytes, and places it.
     #[cold]
-    fn widen(&mut self, meta_len: usize) {
+    #[inline(never)]
+    fn place_wider(
+        &mut self,
+        meta_len: usize,
+        meta: &RpcMeta<'_>,
+        stream: Option<&StreamSettings>,
+        limits: &Limits,
+    ) -> Result<usize, EncodeError> {
         let mut wider = Self::copy_from_slice(self.parts().first(), meta_len);
         wider.parts().rest = mem::take(&mut self.parts().rest);
         *self = wider;
+        self.place(meta, stream, limits)
     }
 
     /// Copies the frame that was [placed](Self::place) straight to the transport, if it is small and has no attachment. If this
     /// returns false, send its [head](Self::head). `more` says that other frames follow in this turn.
     #[inline]
     pub(crate) fn send_small(&mut self, sender: &Sender, more: bool) -> bool {
+        self.small().is_some_and(|frame| sender.send_small(frame, more))
+    }
+
+    /// The frame that was placed. The message stays here too.
+    #[inline]
+    pub(crate) fn frame(&mut self, attachment: &Segments) -> Frame {
+        match self.small() {
+            Some(frame) => Frame::from(small::copy(frame)),
+            None => self.head().into_frame(attachment.clone()),
+        }
+    }
+
+    #[inline]
+    fn small(&mut self) -> Option<&[u8]> {
         let parts = self.parts();
         let at = parts.start - parts.message_at;
         let is_small = parts.frame_len <= small::FRAME && parts.rest.is_empty() && at + parts.frame_len <= parts.end;
-        is_small && parts.buf.get(at..at + parts.frame_len).is_some_and(|frame| sender.send_small(frame, more))
+        parts.buf.get(at..at + parts.frame_len).filter(|_| is_small)
     }
 
     /// The header and the meta that were placed, and the message. The message stays here too, for another attempt.

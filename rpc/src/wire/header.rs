@@ -26,11 +26,14 @@ impl Header {
     /// Reads the header that `bytes` begin with. The error is [`WireError::Length`] if more bytes are needed.
     #[inline]
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, WireError> {
-        match bytes.first_chunk() {
-            Some(&[a, b, c, d, b0, b1, b2, b3, m0, m1, m2, m3]) if matches!([a, b, c, d], PRPC_MAGIC | STRM_MAGIC) => {
-                let (body, meta) = (u32::from_be_bytes([b0, b1, b2, b3]), u32::from_be_bytes([m0, m1, m2, m3]));
-                Ok(Self { is_prpc: [a, b, c, d] == PRPC_MAGIC, body, meta })
-            }
+        let word = |bytes: &[u8; FRAME_HEADER_LEN], at: usize| bytes[at..].first_chunk().copied().unwrap_or_default();
+        match bytes.first_chunk().map(|bytes| (word(bytes, 0), word(bytes, 4), word(bytes, 8))) {
+            // A pattern would be compared byte by byte.
+            Some((magic, body, meta)) if magic == PRPC_MAGIC || magic == STRM_MAGIC => Ok(Self {
+                is_prpc: magic == PRPC_MAGIC,
+                body: u32::from_be_bytes(body),
+                meta: u32::from_be_bytes(meta),
+            }),
             _ => Err(no_header(bytes)),
         }
     }
@@ -40,19 +43,21 @@ impl Header {
         [if self.is_prpc { PRPC_MAGIC } else { STRM_MAGIC }, self.body.to_be_bytes(), self.meta.to_be_bytes()]
     }
 
-    /// Which limit the frame exceeds.
     #[inline]
-    pub(crate) fn exceed(self, limits: &Limits) -> Option<WireError> {
+    pub(crate) fn is_within(self, limits: &Limits) -> bool {
+        self.body <= limits.max_body_size && self.meta <= self.body && self.meta <= limits.max_meta_size
+    }
+
+    /// The error for a frame that is not within `limits`.
+    #[cold]
+    pub(super) fn excess(self, limits: &Limits) -> WireError {
         if self.body > limits.max_body_size {
-            return Some(WireError::BodyTooLarge { size: self.body, limit: limits.max_body_size });
+            WireError::BodyTooLarge { size: self.body, limit: limits.max_body_size }
+        } else if self.meta > self.body {
+            WireError::MetaExceedsBody { meta: self.meta, body: self.body }
+        } else {
+            WireError::MetaTooLarge { size: self.meta, limit: limits.max_meta_size }
         }
-        if self.meta > self.body {
-            return Some(WireError::MetaExceedsBody { meta: self.meta, body: self.body });
-        }
-        if self.meta > limits.max_meta_size {
-            return Some(WireError::MetaTooLarge { size: self.meta, limit: limits.max_meta_size });
-        }
-        None
     }
 
     pub(super) fn frame_len(self) -> u64 {

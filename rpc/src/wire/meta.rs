@@ -161,13 +161,14 @@ impl<'a> RpcMeta<'a> {
     /// Bytes of the encoded meta.
     pub fn encoded_len(&self) -> usize {
         let mut count = Writer::default();
-        self.write(&mut count);
+        self.write(self.stream_settings.as_ref(), &mut count);
         count.len()
     }
 
     /// Writes the meta, last field first. It is inlined, so that a caller pays nothing for fields that it never sets.
+    /// `stream` takes the place of the field `stream_settings`.
     #[inline(always)]
-    pub(super) fn write(&self, out: &mut Writer<'_>) {
+    pub(super) fn write(&self, stream: Option<&StreamSettings>, out: &mut Writer<'_>) {
         out.unless_zero(SIGNAL_FIELD, self.signal.to_wire());
         out.unless_zero(13, self.checksum_with_attachment);
         if !self.checksum_value.is_empty() {
@@ -176,9 +177,11 @@ impl<'a> RpcMeta<'a> {
         out.unless_zero(11, self.checksum_type);
         out.unless_zero(10, self.content_type);
         self.user_fields.write(out);
-        if let Some(settings) = &self.stream_settings {
-            let end = out.len();
-            settings.write(out);
+        if let Some(settings) = stream {
+            // Passing `out` itself would keep it out of registers for all fields.
+            let (end, mut moved) = (out.len(), std::mem::take(out));
+            settings.write(&mut moved);
+            *out = moved;
             out.enclose(8, end);
         }
         if let Some(data) = self.authentication_data {
