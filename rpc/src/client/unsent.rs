@@ -36,6 +36,10 @@ impl Unsent {
         queue.added += 1;
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.0.lock().calls.len()
+    }
+
     /// How many calls were ever added.
     pub(super) fn added(&self) -> u64 {
         self.0.lock().added

@@ -22,7 +22,7 @@ pub const PLAIN: &[Case] = cases![
 pub const ON_TCP: &[Case] = cases![a_stalled_handshake_does_not_hold_up_a_shutdown];
 
 /// Blocks a dispatcher until the result is dropped.
-fn block(dispatcher: &Dispatcher) -> mpsc::Sender<()> {
+pub(super) fn block(dispatcher: &Dispatcher) -> mpsc::Sender<()> {
     let ((release, released), (began, has_begun)) = (mpsc::channel(), mpsc::channel());
     dispatcher.spawn_task(move || async move {
         began.send(()).unwrap();

@@ -44,6 +44,9 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause after a server has said that it stops. It may still accept a connection, and would close that under a call.
 const RECONNECT_DELAY: Duration = Duration::from_millis(200);
 
+/// How long a burst of calls waits for more servers after the first has opened. The next tick ends the wait.
+const GATHER_TIMEOUT: Duration = Duration::from_millis(50);
+
 /// The least time between two hints to the resolver.
 const HINT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -99,6 +102,8 @@ pub(crate) struct DiscoveryTask {
     ticked: Instant,
     awake_until: Instant,
     is_awake: bool,
+    /// Since when snapshots are held back, because only the first servers are open.
+    gathers_since: Option<Instant>,
     alarm: Alarm,
     rng: Rng,
 }
@@ -128,6 +133,7 @@ impl DiscoveryTask {
             ticked: now,
             awake_until: now,
             is_awake: false,
+            gathers_since: None,
             alarm: Alarm::default(),
             rng: Rng::new(),
         };
@@ -300,6 +306,11 @@ impl DiscoveryTask {
         } else if let Some(limit) = self.limit.servers {
             self.close_idle(limit / 2, now);
         }
+        if before.whole.open.all().is_empty() && self.gathers(inner, now) {
+            self.is_unsettled = true;
+            return;
+        }
+        self.gathers_since = None;
         let listed: Vec<_> = self.servers.iter().map(|tracked| tracked.server.clone()).collect();
         let mut parts = BTreeMap::<_, Vec<_>>::new();
         for (server, (index, of)) in listed.iter().filter_map(|server| Some((server, server.shared.partition?))) {
@@ -325,6 +336,15 @@ impl DiscoveryTask {
         inner.counters.tables.fetch_add(1, Ordering::Relaxed);
         endpoints.publish(snapshot);
         inner.unsent.send(&|for_stream, options| inner.pick_first(for_stream, options));
+    }
+
+    /// Returns true while most servers are still opening, so that the first one would get all waiting calls.
+    fn gathers(&mut self, inner: &ChannelInner, now: Instant) -> bool {
+        let listed = || self.servers.iter().map(|tracked| &tracked.server);
+        let opening = listed().filter(|server| server.is_due && server.state == ServerState::Connecting).count();
+        let open = listed().filter(|server| server.is_open()).count();
+        (1..opening.min(inner.unsent.len())).contains(&open)
+            && now < *self.gathers_since.get_or_insert(now) + GATHER_TIMEOUT
     }
 
     /// Reads the state of each server. Returns whether one is gone or has returned.
