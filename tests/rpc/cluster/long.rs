@@ -111,9 +111,9 @@ fn streams_may_keep_more_connections_than_the_limit(bed: &Bed) {
         call.request_code(Hash::Murmur3.of(host + "-0")).into_future()
     };
     let mut streams = Vec::new();
-    let calls = hosts(&server.address().to_string(), 40).map(chat);
+    let calls = hosts(&server.address().to_string(), 70).map(chat);
     ring.block_on(all(calls, |_, stream| streams.push(stream.unwrap())));
-    assert_eq!(called(&ring), 40);
+    assert_eq!(called(&ring), 70);
 }
 
 fn servers_that_refuse_are_not_dialled_without_calls(bed: &Bed) {

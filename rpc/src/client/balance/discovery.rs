@@ -460,7 +460,10 @@ impl DiscoveryTask {
             optional = optional.max(if matches!(self.policy.balance, Balance::Ring(_)) { 0 } else { step });
         }
         let yields = self.limit.yields(held + wanted > limit && wanted > 0 && closing == 0, now);
-        (wanted + optional).min((if yields { limit / 2 * 3 } else { limit }).saturating_sub(held))
+        // Streams need never end, so a call that waited for their connections could wait for ever.
+        let streaming = || self.servers.iter().filter(|tracked| tracked.server.subchannels().streams() > 0).count();
+        let most = if yields { (limit / 2 * 3).max(streaming() + limit / 4) } else { limit };
+        (wanted + optional).min(most.saturating_sub(held))
     }
 
     /// Closes the connections that have been idle longest, until at most `keep` servers are open.

@@ -11,7 +11,8 @@ use rustix::process::{Resource, getrlimit};
 /// A list with at most so many servers is never long.
 pub(super) const SMALL: usize = 32;
 
-/// When calls have waited this long because no connection is idle, they may take three quarters of the descriptors.
+/// When calls have waited this long because no connection is idle, they may take three quarters of the descriptors, or more
+/// if streams hold those.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// The connections that all clusters of the process would open without a limit.
