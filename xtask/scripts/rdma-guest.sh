@@ -63,8 +63,7 @@ rpc_part='payloads_attachments_and_metadata_come_back messages_of_every_size_arr
 short_contract='frames_come_back_unchanged large_bodies_go_by_rdma_read small_bodies_go_by_send
     the_application_can_decide_about_bodies_later an_abort_ends_every_frame_once only_the_same_tls_session_leaves_tcp
     queued_small_frames_share_messages'
-short_rpc='payloads_attachments_and_metadata_come_back messages_of_every_size_arrive dropping_a_call_drops_its_handler messages_go_both_ways
-    small_calls_share_sends'
+short_rpc='payloads_attachments_and_metadata_come_back messages_of_every_size_arrive dropping_a_call_drops_its_handler messages_go_both_ways'
 # It runs only the contract over UD too, because the layers above it cannot tell RC from UD.
 also_ud=yes
 if [ -n "${UCRPC_RDMA_SHORT:-}" ]; then part=$short_contract rpc_part=$short_rpc also_ud=''; fi
