@@ -3,7 +3,6 @@
 //! `cargo run --release -p instructions --example neighbour`, on an idle machine with at least two cores.
 
 #[path = "../src/program.rs"]
-#[expect(dead_code, reason = "this example uses one shape")]
 mod program;
 
 use std::time::{Duration, Instant};
