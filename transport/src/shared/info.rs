@@ -57,7 +57,7 @@ impl fmt::Display for Stall {
             Self::Application => "this side's application does not receive",
             Self::PeerApplication => "the peer's application does not receive",
             Self::Pool => "unread and arriving frames fill this side's `PoolConfig::receive_quota`",
-            Self::Path => "the network accepts no data",
+            Self::Path => "the peer reads nothing, or the network accepts no data",
         })
     }
 }
