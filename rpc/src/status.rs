@@ -417,13 +417,16 @@ impl From<&TransportError> for Status {
             ErrorKind::PeerClosed => Code::EEOF,
             ErrorKind::Closed | ErrorKind::Stopped => Code::ECLOSE,
             ErrorKind::Limit => Code::EMSGSIZE,
+            ErrorKind::Busy => Code::ELIMIT,
             ErrorKind::Invalid => Code::EINVAL,
             ErrorKind::Version | ErrorKind::Protocol => Code::EPROTO,
             ErrorKind::NoUcx => Code::ERDMA,
             _ => error.os_error().map_or(Code::EFAILEDSOCKET, Code::from_wire),
         };
         let origin = match error.kind() {
-            ErrorKind::Invalid | ErrorKind::Limit | ErrorKind::NoUcx | ErrorKind::Stopped => Origin::Local,
+            ErrorKind::Invalid | ErrorKind::Limit | ErrorKind::Busy | ErrorKind::NoUcx | ErrorKind::Stopped => {
+                Origin::Local
+            }
             _ => Origin::Connection,
         };
         Self::new(code, error.to_string()).with_origin(origin)

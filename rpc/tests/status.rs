@@ -127,3 +127,10 @@ fn metadata_keeps_one_value_for_each_key() {
     assert_eq!(metadata.len(), 2);
     assert_eq!(Metadata::from(metadata.as_user_fields()), metadata);
 }
+
+#[test]
+fn a_full_region_is_a_limit_and_no_long_message() {
+    let region = ucrpc_transport::MemoryRegion::new(4096).unwrap();
+    let _all = region.try_alloc(4096).unwrap();
+    assert_eq!(Status::from(region.try_alloc(1).unwrap_err()).code(), Code::ELIMIT);
+}

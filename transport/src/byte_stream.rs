@@ -272,6 +272,7 @@ impl From<Error> for io::Error {
             ErrorKind::Invalid => io::ErrorKind::InvalidInput,
             ErrorKind::NoUcx => io::ErrorKind::Unsupported,
             ErrorKind::Stopped => io::ErrorKind::ConnectionAborted,
+            ErrorKind::Busy => io::ErrorKind::ResourceBusy,
             ErrorKind::Limit | ErrorKind::System => io::ErrorKind::Other,
         });
         Self::new(kind, error)

@@ -32,6 +32,8 @@ pub enum ErrorKind {
     Stopped,
     /// The operating system refused: descriptors, memory, permissions.
     System,
+    /// The memory that was asked for is in use at the moment. As a `Status`, this is `ELIMIT`.
+    Busy,
 }
 
 impl ErrorKind {
@@ -56,6 +58,7 @@ impl ErrorKind {
             Self::NoUcx => "ucx not available",
             Self::Stopped => "dispatcher stopped",
             Self::System => "system error",
+            Self::Busy => "busy",
         }
     }
 }

@@ -175,7 +175,7 @@ impl MemoryRegion {
     /// Like [`take`](Self::take), but does not wait.
     ///
     /// # Errors
-    /// Also [`ErrorKind::Limit`] if a part of the range is lent.
+    /// Also [`ErrorKind::Busy`] if a part of the range is lent.
     pub fn try_take(&self, range: Range<usize>) -> Result<RegionBuf> {
         self.try_lend(&Want::Range(range))
     }
@@ -195,7 +195,7 @@ impl MemoryRegion {
     /// Like [`alloc`](Self::alloc), but does not wait.
     ///
     /// # Errors
-    /// Also [`ErrorKind::Limit`] if there is no room now.
+    /// Also [`ErrorKind::Busy`] if there is no room now.
     pub fn try_alloc(&self, len: usize) -> Result<RegionBuf> {
         self.try_lend(&Want::Length(len))
     }
@@ -215,7 +215,7 @@ impl MemoryRegion {
     fn try_lend(&self, want: &Want) -> Result<RegionBuf> {
         self.check(want)?;
         let cut = want.cut(&mut self.0.state.lock().free);
-        let busy = || Error::new(ErrorKind::Limit, "this memory of the region is lent: wait with take() or alloc()");
+        let busy = || Error::new(ErrorKind::Busy, "this memory of the region is in use: try again later");
         cut.map(|cut| RegionBuf { region: self.clone(), cut }).ok_or_else(busy)
     }
 

@@ -443,15 +443,15 @@ fn buffers_of_a_region_never_overlap_and_every_free_range_can_be_taken() {
 
 #[test]
 fn a_region_refuses_what_it_can_never_lend() {
-    use crate::ErrorKind::{Invalid, Limit, System};
+    use crate::ErrorKind::{Busy, Invalid, System};
     let region = MemoryRegion::from_owner([7; 100]);
     let _all = region.try_alloc(1).unwrap();
     let ranges = [(0, 101), (9, 8), (usize::MAX, usize::MAX), (99, 100)];
     assert_eq!(
         ranges.map(|(start, end)| region.try_take(start..end).unwrap_err().kind()),
-        [Invalid, Invalid, Invalid, Limit]
+        [Invalid, Invalid, Invalid, Busy]
     );
-    assert_eq!([usize::MAX, 101, 100].map(|len| region.try_alloc(len).unwrap_err().kind()), [Invalid, Invalid, Limit]);
+    assert_eq!([usize::MAX, 101, 100].map(|len| region.try_alloc(len).unwrap_err().kind()), [Invalid, Invalid, Busy]);
     assert!(region.try_take(100..100).unwrap().is_empty() && region.try_alloc(0).unwrap().is_empty());
     assert_eq!(region.offset_of(&[7; 100]), None);
     assert_eq!([1 << 62, usize::MAX].map(|len| MemoryRegion::new(len).unwrap_err().kind()), [System; 2]);
