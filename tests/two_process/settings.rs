@@ -91,6 +91,10 @@ fn no_registration_cache() -> Outcome {
         let (mut server, mut client, address) = start(&[&usual[..], &[setting]].concat(), &usual);
         let text = format!("crashes with {}={}", setting.0, setting.1);
         check_fallback(&mut server, &mut client, &address, ("PeerHasNone", &text), ("NoLibrary", &text));
+        // The releases refuse only the first of these settings.
+        if setting.0 != "UCX_MEM_EVENTS" {
+            check_ucx(&mut server, &mut client, &address);
+        }
         finish(server, client);
     }
     Ok(())

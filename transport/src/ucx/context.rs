@@ -40,6 +40,8 @@ pub(crate) struct Context {
     pub(super) handle: ucp_context_h,
     pub(super) lanes: Lanes,
     pub(super) resources: Vec<UcxResource>,
+    /// Why connections that may use TCP should do so.
+    pub(crate) hazard: Option<FallbackReason>,
     /// An error if the settings could harm a peer whose own settings are unknown.
     pub(super) for_strangers: Result<(), Error>,
     agreement: Agreement,
@@ -148,8 +150,13 @@ impl Context {
         let mut used = Some(all_settings(ucx, c"UCX_")).filter(|all| !all.is_empty()).unwrap_or_else(|| chosen.clone());
         settings::modify(&mut used, &defaults);
         used.extend(of_ucp.into_iter().filter(|(name, _)| name.ends_with("_RAILS")));
-        if let Some(text) = settings::crash(ucx.version(), &used) {
-            return Err(no_library(text));
+        let hazard = match settings::crash(ucx.version(), &used) {
+            Some(("UCX_MEM_EVENTS", text)) => return Err(no_library(text)),
+            // The releases accept the other settings, so addresses that cannot fall back must go on working.
+            other => other.map(|(_, text)| no_library(text)),
+        };
+        if let Some(hazard) = &hazard {
+            log!(error, %hazard, "auto:// uses tcp, and the death of a peer on ucx:// can end this process");
         }
         let (agreement, for_strangers) =
             (agreement(ucx, lanes, &used, defaults), settings::check_for_strangers(&used, &chosen));
@@ -157,7 +164,7 @@ impl Context {
             needs(root, &resources, &queues).map(|needs| Registry::new(ucx, handle, needs, Budget::of_process()));
         let registry = registry.transpose().map_err(no_library)?;
         let ports = Ports::new(root, states, resources.iter().map(|resource| resource.device.clone()));
-        Ok((Self { ucx, handle, lanes, resources, for_strangers, agreement, registry, ports }, unused))
+        Ok((Self { ucx, handle, lanes, resources, hazard, for_strangers, agreement, registry, ports }, unused))
     }
 
     /// Registers memory with the context's RDMA devices. `None` if it has none.

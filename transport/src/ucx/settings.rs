@@ -123,15 +123,15 @@ fn rails(used: &Values) -> String {
     words(["UCX_MAX_EAGER_RAILS", "UCX_MAX_RNDV_RAILS"].into_iter().filter_map(|name| used.get_key_value(name)))
 }
 
-/// Why this version of UCX would crash with these settings. UCX 1.16 and 1.19 dereference a null registration cache
-/// (`ucp_request_memh_invalidate`) when an endpoint ends while a rendezvous send is pending, and each of these settings leaves
-/// them without that cache. 1.13 and 1.22 do not crash. The versions between were not tried.
-pub(super) fn crash((major, minor, _): (u32, u32, u32), used: &Values) -> Option<String> {
+/// A setting with which this version of UCX can crash, and a sentence that says so. UCX 1.16 and 1.19 dereference a null
+/// registration cache (`ucp_request_memh_invalidate`) when an endpoint ends while a rendezvous send is pending, and each of these
+/// settings leaves them without that cache. 1.13 and 1.22 do not crash. The versions between were not tried.
+pub(super) fn crash((major, minor, _): (u32, u32, u32), used: &Values) -> Option<(&'static str, String)> {
     let needed = [("UCX_MEM_EVENTS", "y"), ("UCX_MEM_MMAP_HOOK_MODE", "bistro"), ("UCX_RCACHE_ENABLE", "try")];
     needed.into_iter().filter(|_| major == 1 && (16..22).contains(&minor)).find_map(|(name, good)| {
         let value = used.get(name)?;
         let is_off = ["n", "no", "off", "0", "none"].contains(&value.to_ascii_lowercase().as_str());
-        is_off.then(|| format!("ucx {major}.{minor} crashes with {name}={value}: set it to {good}"))
+        is_off.then(|| (name, format!("ucx {major}.{minor} crashes with {name}={value}: set it to {good}")))
     })
 }
 

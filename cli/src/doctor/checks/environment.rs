@@ -217,7 +217,7 @@ fn memory_events(evidence: &Evidence<'_>) -> Option<Finding> {
     if version.is_some_and(|version| ((1, 16, 0)..(1, 22, 0)).contains(&version)) {
         return Some(
             Finding::error("memory-events", format!("{name}={value} with a UCX from 1.16 to 1.21"))
-                .effect("this combination can crash during large transfers, so ucrpc uses TCP instead")
+                .effect("this combination can crash during large transfers, so auto:// uses TCP instead")
                 .fix(format!("unset {name}")),
         );
     }
