@@ -19,7 +19,10 @@ pub const PLAIN: &[Case] = cases![
     calls_that_cross_the_close_of_an_unused_connection_count_as_unsent,
 ];
 
-pub const ON_TCP: &[Case] = cases![a_stalled_handshake_does_not_hold_up_a_shutdown];
+pub const ON_TCP: &[Case] = cases![
+    a_stalled_handshake_does_not_hold_up_a_shutdown,
+    a_stopping_server_waits_for_the_request_after_a_tls_handshake
+];
 
 /// Blocks a dispatcher until the result is dropped.
 pub(super) fn block(dispatcher: &Dispatcher) -> mpsc::Sender<()> {
@@ -127,4 +130,23 @@ fn a_stalled_handshake_does_not_hold_up_a_shutdown(bed: &Bed) {
     stalled.write_all(b"P").unwrap();
     lazy(bed, Channel::builder(server.address())).block_on(server.shutdown(Duration::MAX));
     assert_eq!(stalled.read(&mut [0]).unwrap(), 0);
+}
+
+/// A proxy would not repeat that request.
+fn a_stopping_server_waits_for_the_request_after_a_tls_handshake(bed: &Bed) {
+    let ca = Authority::new("ca");
+    let own = ca.issue(&[]);
+    let tls = Tls::from_pem(&own.certificate, &own.key).unwrap().trust_pem(ca.pem()).unwrap();
+    eventually("a round fits into the server's two seconds", || {
+        let (server, began) = (bed.serve(Server::builder().tls(tls.clone())), Instant::now());
+        let channel = bed.channel(&server).tls(tls.clone()).connect_lazy().unwrap();
+        channel.block_on(channel.connected()).unwrap();
+        let mut shutdown = std::pin::pin!(server.shutdown(100 * SECOND));
+        let _ = shutdown.as_mut().poll(&mut std::task::Context::from_waker(std::task::Waker::noop()));
+        std::thread::sleep(300 * MS);
+        let status = call(&channel).max_attempts(1).blocking().unwrap_err();
+        let is_in_time = began.elapsed() < 2 * SECOND;
+        assert!(status.code() == Code::ELOGOFF || !is_in_time, "{status:?}");
+        is_in_time
+    });
 }

@@ -105,7 +105,10 @@ impl Conn {
     pub(crate) fn dismissed_at(&self) -> Option<Instant> {
         let (State::Opening(opening), Some((_, listener))) = (&self.state, &self.core.accepted) else { return None };
         let last = listener.drains_since()? + LAST_HANDSHAKES;
-        Some(if opening.is_silent() { last.min(self.core.last_frame + FIRST_BYTES) } else { last })
+        // A proxy does not repeat a request that it has written, and its TLS handshake shows that one is on the way.
+        let is_secured = opening.stream.as_ref().is_some_and(|stream| stream.tls().is_some());
+        let patience = if is_secured { LAST_HANDSHAKES } else { FIRST_BYTES };
+        Some(if opening.is_silent() { last.min(self.core.last_frame + patience) } else { last })
     }
 
     /// When the connection next needs attention.
