@@ -69,7 +69,8 @@ fn trouble(server: &ServerHealth) -> &'static str {
     match server.state {
         ServerState::Down => "down",
         ServerState::Connecting if server.since.elapsed() >= SLOW => "not answering",
-        _ if server.failures >= FAILING => "failing",
+        _ if server.is_paused => "not answering",
+        _ if server.is_ejected || server.failures >= FAILING => "failing",
         _ => "",
     }
 }

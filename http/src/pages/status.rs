@@ -62,6 +62,9 @@ fn troubles(server: &Monitor, total: &Activity, recent: &Activity) -> Vec<String
     if !server.is_ready() {
         lines.push("not ready: the health check tells clients to stay away".to_owned());
     }
+    if let Some(error) = server.tls().and_then(|tls| tls.renewal_error) {
+        lines.push(format!("the certificate was not renewed: {}", error.replace(char::is_control, " ")));
+    }
     if recent.busy.iter().any(|busy| share(*busy, recent) >= OVERLOADED) {
         let advice = "callers wait longer than the latencies below say. /connections lists the busiest clients first";
         lines.push(format!("overloaded: {advice}"));

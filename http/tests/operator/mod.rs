@@ -190,6 +190,34 @@ fn a_server_that_is_down_stands_out_and_its_reason_is_given_once() {
 }
 
 #[test]
+fn a_server_that_answers_only_with_errors_stands_out() {
+    let (good, wrong) = (start(), Server::builder().listen("auto://127.0.0.1:0").start().unwrap());
+    let channel = Channel::cluster(format!("list://{},{}", good.address(), wrong.address())).connect_lazy().unwrap();
+    let server = builder().protocol(Http::new().channel("store", &channel)).start().unwrap();
+    eventually("the page shows it", || {
+        (0..20).for_each(|_| drop(say(&channel, "hello")));
+        html(&server, "/servers").contains("<p class=\"trouble\">store: 1 of 2 servers failing</p>")
+    });
+}
+
+#[test]
+fn a_server_whose_process_stands_still_stands_out() {
+    let lock = Arc::new(Mutex::new(()));
+    let backend = Server::builder().service(Echo(lock.clone())).listen("auto://127.0.0.1:0").start().unwrap();
+    let channel = Channel::cluster(format!("list://{}", backend.address())).connect_lazy().unwrap();
+    let server = builder().protocol(Http::new().channel("store", &channel)).start().unwrap();
+    say(&channel, "hello").unwrap();
+    let held = lock.lock().unwrap();
+    thread::scope(|scope| {
+        scope.spawn(|| saying(&channel, "hello").timeout(Duration::from_secs(120)).blocking().unwrap());
+        eventually("the page shows it", || {
+            html(&server, "/servers").contains("<p class=\"trouble\">store: 1 of 1 servers not answering</p>")
+        });
+        drop(held);
+    });
+}
+
+#[test]
 fn clients_on_plain_tcp_share_one_explanation() {
     let (server, calling) = (start(), Dispatcher::spawn(DispatcherConfig::default()).unwrap());
     let clients = [(); 3].map(|()| channel(&server, "tcp", &calling));

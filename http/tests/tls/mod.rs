@@ -99,6 +99,8 @@ fn curl_and_openssl_are_served_over_tls() {
     while !bed.curl("https://SERVER/metrics").contains("\nucrpc_tls_renewal_failing 1\n") {
         assert!(begun.elapsed() < Duration::from_secs(60), "the failed renewal is not shown");
     }
+    let status = bed.curl("https://SERVER/status");
+    assert!(status.contains("\ntrouble: the certificate was not renewed: "), "{status}");
 }
 
 #[test]

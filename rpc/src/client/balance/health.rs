@@ -67,6 +67,10 @@ pub struct ServerHealth {
     pub address: Address,
     /// Whether the connection is open and takes calls.
     pub is_open: bool,
+    /// Whether its host answers and its process does not, because that is stopped or busy.
+    pub is_paused: bool,
+    /// Whether calls avoid the server because its latest ones have failed, were unavailable, or found no such service.
+    pub is_ejected: bool,
     /// Attempts in a row without an answer in time, or with `EINTERNAL` or `ERESPONSE`. Refusals do not count.
     pub failures: u32,
     /// How long answers take: a moving average over about eight of them. `None` before the first.

@@ -59,7 +59,8 @@ fn describe(subchannel: &Subchannel, endpoint: Option<&EndpointSnapshot>, is_rin
         (ServerState::Leaving, _) => why.push("its connection takes no more calls".to_owned()),
         _ => {}
     }
-    if now.conn.as_ref().is_some_and(|conn| conn.sender.is_peer_paused()) {
+    let is_paused = now.conn.as_ref().is_some_and(|conn| conn.sender.is_peer_paused());
+    if is_paused {
         why.push("paused or busy: its host answers, and its process does not".to_owned());
     }
     if load.is_some_and(|load| if is_ring { load.is_ejected() } else { load.is_outlier() }) {
@@ -71,6 +72,8 @@ fn describe(subchannel: &Subchannel, endpoint: Option<&EndpointSnapshot>, is_rin
     ServerHealth {
         address: subchannel.endpoint.address.clone(),
         is_open: now.conn.is_some(),
+        is_paused,
+        is_ejected: load.is_some_and(|load| load.is_ejected()),
         failures,
         latency,
         rating: load.and_then(|load| load.rating()),
