@@ -1,4 +1,5 @@
 //! Loading UCX leaves the list of variables intact that C code on another thread may be reading.
+#![cfg(not(feature = "link"))]
 mod util;
 
 use std::ffi::{CStr, CString, c_char};

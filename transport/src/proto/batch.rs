@@ -1,6 +1,6 @@
 //! Several small DATA frames in one active message.
 //!
-//! The header is that of the first frame, with the kind [`KIND`] and without a head length. The frames have consecutive numbers.
+//! The header is that of the first frame, with the kind 11 and without a head length. The frames have consecutive numbers.
 //! The payload has a record for each, little-endian:
 //!
 //! ```text
