@@ -202,8 +202,8 @@ fn a_server_that_answers_only_with_errors_stands_out() {
 
 #[test]
 fn a_server_whose_process_stands_still_stands_out() {
-    let lock = Arc::new(Mutex::new(()));
-    let backend = Server::builder().service(Echo(lock.clone())).listen("auto://127.0.0.1:0").start().unwrap();
+    let (own, lock) = (Dispatcher::spawn(DispatcherConfig::default()).unwrap(), Arc::new(Mutex::new(())));
+    let backend = Server::builder().service(Echo(lock.clone())).listen("auto://127.0.0.1:0").on(&own).start().unwrap();
     let channel = Channel::cluster(format!("list://{}", backend.address())).connect_lazy().unwrap();
     let server = builder().protocol(Http::new().channel("store", &channel)).start().unwrap();
     say(&channel, "hello").unwrap();
