@@ -1,6 +1,6 @@
 //! Counts the instructions that a channel needs to choose a server and to note its answer, with valgrind.
 //!
-//! Each server of the list has a real connection, so this needs `ulimit -n 11000`.
+//! Each server of the list has a real connection, and a channel takes half of the descriptors, so this needs `ulimit -n 11000`.
 
 use std::{
     env,
@@ -11,7 +11,7 @@ use std::{
 use ucrpc::{Channel, DispatcherConfig, LocalDispatcher, Server, WaitPolicy, transport::ConnectionConfig};
 
 /// How many servers, how many different weights they have, and the most instructions.
-const CASES: [(usize, usize, u64); 3] = [(3, 1, 250), (10_000, 1, 250), (100, 5, 300)];
+const CASES: [(usize, usize, u64); 3] = [(3, 1, 250), (5_000, 1, 250), (100, 5, 300)];
 const PICKS: u32 = 100_000;
 
 fn main() -> ExitCode {

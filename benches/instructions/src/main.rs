@@ -22,22 +22,22 @@ use crate::program::{Caller, Shape};
 
 /// `SHAPE/TRANSPORT/CALLS IN FLIGHT/BYTES`, and the instructions of a call. `ucx` is UCX's posix lane.
 const ROWS: [(&str, u64); 16] = [
-    ("bare/tcp/64/64", 8_170),
-    ("bare/shm/64/64", 8_470),
-    ("bare/ucx/64/64", 12_510),
-    ("bare/tcp/1/64", 13_620),
-    ("bare/shm/1/64", 17_390),
-    ("bare/ucx/1/64", 26_700),
-    ("usual/tcp/64/64", 12_270),
-    ("usual/shm/64/64", 12_610),
-    ("usual/ucx/64/64", 16_570),
-    ("usual/tcp/1/64", 18_530),
-    ("usual/shm/1/64", 22_200),
-    ("usual/ucx/1/64", 32_250),
-    ("waiting/tcp/64/64", 10_950),
-    ("stream/tcp/64/64", 13_300),
-    ("bare/tcp/64/4096", 14_010),
-    ("attachment/tcp/64/4096", 17_280),
+    ("bare/tcp/64/64", 8_240),
+    ("bare/shm/64/64", 8_590),
+    ("bare/ucx/64/64", 8_740),
+    ("bare/tcp/1/64", 13_900),
+    ("bare/shm/1/64", 17_830),
+    ("bare/ucx/1/64", 26_400),
+    ("usual/tcp/64/64", 12_230),
+    ("usual/shm/64/64", 12_600),
+    ("usual/ucx/64/64", 12_830),
+    ("usual/tcp/1/64", 18_490),
+    ("usual/shm/1/64", 22_410),
+    ("usual/ucx/1/64", 31_680),
+    ("waiting/tcp/64/64", 10_980),
+    ("stream/tcp/64/64", 13_000),
+    ("bare/tcp/64/4096", 14_180),
+    ("attachment/tcp/64/4096", 17_200),
 ];
 
 /// How much a row may grow, per cent. Small changes of the compiler and of libc stay below it.

@@ -112,7 +112,7 @@ pub(super) const STEPS: &[Step] = &[
         // A handshake that is given up over UCX's tcp lane can trip an assertion of Debian's UCX (docs/rdma.md).
         lines: &[
             "UCRPC_UCX_LIBRARY=$(sh xtask/scripts/wheels.sh)/1.22/libucx/lib/libucp.so.0 \
-                  cargo test --workspace --test rpc -- --ignored cluster/ --skip /real_",
+                  cargo test --workspace --test rpc -- --ignored cluster/ --skip=/real_",
             "cargo test --workspace --test rpc -- --ignored --test-threads=6 cluster/tcp/real_",
         ],
         ..STEP
