@@ -211,7 +211,7 @@ impl Sender {
         Ok(sent)
     }
 
-    /// Sends a frame. Waits until the queue has room. On the dispatcher's own thread, it yields once if earlier frames are queued.
+    /// Sends a frame. Waits until the queue has room. Over UCX, a task of the dispatcher yields once if earlier frames are queued.
     ///
     /// # Errors
     /// The error that ended the connection, or [`ErrorKind::Limit`] for a frame that is too large. The frame is dropped

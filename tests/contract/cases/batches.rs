@@ -6,7 +6,7 @@ use std::{
     task::{Context, Waker},
 };
 
-use ucrpc_transport::{Connection, ConnectionConfig, Sender};
+use ucrpc_transport::{Connection, ConnectionConfig, Sender, Transport};
 
 use super::{Case, On};
 use crate::{
@@ -18,7 +18,7 @@ pub const CASES: &[Case] = &[
     Case::on("queued_small_frames_share_messages", On::Ucx, queued).and_auto(),
     Case::on("a_lone_frame_leaves_at_once_and_a_burst_together", On::Ucx, lone_and_burst),
     Case::on("batches_keep_their_place_among_other_frames", On::Ucx, mixed),
-    Case::all("a_task_of_the_dispatcher_yields_once_before_it_adds_to_the_queue", backlog),
+    Case::all("only_over_ucx_a_task_yields_before_it_adds_to_the_queue", backlog),
 ];
 
 fn expect(from: &mut Connection, count: u32) {
@@ -95,7 +95,8 @@ fn backlog(bed: &Bed) {
         };
         (0..11).map(polls_of).collect::<Vec<_>>()
     });
-    // Eight frames have credit, and the ninth finds the queue empty.
-    assert_eq!(polls, [[Some(1); 9].as_slice(), &[Some(2); 2]].concat());
+    // Eight frames have credit, and the ninth finds the queue empty. On a socket, a yield would cost a write for each frame.
+    let queued = if matches!(client.transport(), Some(Transport::Ucx(_))) { 2 } else { 1 };
+    assert_eq!(polls, [[Some(1); 9].as_slice(), &[Some(queued); 2]].concat());
     expect(&mut server, 11);
 }
