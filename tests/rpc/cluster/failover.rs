@@ -14,6 +14,7 @@ pub const CASES: &[Case] = cases![
     open_streams_are_load,
     the_first_burst_is_not_left_to_the_first_server,
     when_the_last_server_goes_the_others_are_dialled_at_once,
+    a_server_that_starts_late_costs_no_call_and_gets_its_keys,
     a_subset_takes_spare_servers_and_gives_them_back,
     a_partition_that_leaves_the_list_is_a_part_that_fails,
     a_group_does_not_wait_for_a_channel_without_a_list,
@@ -101,6 +102,16 @@ fn when_the_last_server_goes_the_others_are_dialled_at_once(bed: &Bed) {
         stop(&channel, &a);
         assert_eq!(answer(), "back");
     }
+}
+
+fn a_server_that_starts_late_costs_no_call_and_gets_its_keys(bed: &Bed) {
+    let ([a], address) = (replicas(bed), bed.fixed_address());
+    let channels = [Balance::P2c, Balance::Ring(Hash::Murmur3)]
+        .map(|balance| lazy(bed, Channel::cluster(format!("list://{address},{a}")).balance(balance)));
+    let owners = |channel| tally((0..100).map(|key| who(call(channel).key([key]).repeatable(false))));
+    channels.iter().for_each(|channel| assert_eq!(owners(channel)["a"], 100));
+    let _late = Replica::at(bed, &address, "late");
+    eventually("it has keys", || owners(&channels[1]).contains_key("late"));
 }
 
 fn a_subset_takes_spare_servers_and_gives_them_back(bed: &Bed) {
