@@ -48,6 +48,8 @@ impl Core {
         core.placed = Placed::new(&self.io.shared.staying, None);
         self.io.handshakes += 1;
         let key = self.conns.insert(Conn { core, state: State::Opening(Box::new(opening)) });
+        // At once, so that whoever gets the connection finds it in the statistics.
+        self.io.shared.counters.connections.set(self.conns.len() as u64);
         if let Some(conn) = self.conns.get_mut(key) {
             conn.core.key = key;
             conn.core.shared.set_key(key);
