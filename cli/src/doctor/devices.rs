@@ -9,7 +9,7 @@ pub(crate) struct Device {
     pub(crate) name: String,
     /// Whether the kernel emulates it on a network interface (Soft-RoCE).
     pub(crate) is_rxe: bool,
-    /// Whether it is Amazon's Elastic Fabric Adapter.
+    /// True if the device is an Amazon Elastic Fabric Adapter (EFA).
     pub(crate) is_efa: bool,
     /// The NUMA node that it is attached to.
     pub(crate) node: Option<i64>,

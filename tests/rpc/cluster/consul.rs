@@ -16,7 +16,7 @@ pub const CASES: &[Case] = cases![
 
 const AGENT: &str = "127.0.0.1:32520";
 
-/// Starts an agent with these settings beside the usual ones. `prefix` says on which host.
+/// Starts a Consul agent with extra settings. `prefix` selects the host that it runs on.
 fn start(prefix: &str, folder: &std::path::Path, name: &str, mut settings: Value) -> Daemon {
     (settings["node_name"], settings["disable_update_check"]) = (json!(name), json!(true));
     (settings["ports"]["dns"], settings["ports"]["serf_wan"]) = (json!(-1), json!(-1));

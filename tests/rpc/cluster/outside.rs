@@ -53,7 +53,7 @@ impl Drop for Daemon {
     }
 }
 
-/// A second host beside an [isolated](is_isolated) case. Its peers reach it at 10.9.1.2 from 10.9.1.1, and its clients at 10.9.2.2.
+/// A second host for an [isolated](is_isolated) test. Peers connect from 10.9.1.1 to 10.9.1.2, and clients connect to 10.9.2.2.
 pub(super) struct SecondHost(Daemon);
 
 impl SecondHost {

@@ -40,7 +40,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     found
 }
 
-/// Whether `UCX_NET_DEVICES` allows a port. `None` if it names no devices.
+/// Returns true if `UCX_NET_DEVICES` allows this port, and `None` if the variable is unset or `all`.
 fn is_chosen(evidence: &Evidence<'_>, device: &Device, port: &Port) -> Option<bool> {
     let value = evidence.machine.env("UCX_NET_DEVICES").filter(|value| *value != "all")?;
     let (excludes, list) = value.strip_prefix('^').map_or((false, value), |list| (true, list));

@@ -67,9 +67,9 @@ pub struct ServerHealth {
     pub address: Address,
     /// Whether the connection is open and takes calls.
     pub is_open: bool,
-    /// Whether its host answers and its process does not, because that is stopped or busy.
+    /// True if the server's host is reachable, but its process is stopped or too busy to answer keepalive pings.
     pub is_paused: bool,
-    /// Whether calls avoid the server because its latest ones have failed, were unavailable, or found no such service.
+    /// True if the balancer has ejected the server after repeated failures, such as timeouts or `unavailable`.
     pub is_ejected: bool,
     /// Attempts in a row without an answer in time, or with `EINTERNAL` or `ERESPONSE`. Refusals do not count.
     pub failures: u32,
