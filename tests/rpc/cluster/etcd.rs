@@ -232,26 +232,29 @@ fn real_etcd_members_may_be_frozen_or_cut_off(bed: &Bed) {
             peers[2]
         ))
     });
-    let replace_by = |host, server: &Replica| insist(host, "POST /v3/kv/put", &pair("echo/only", server).to_string());
+    // Each server has a key of its own. A put that timed out at a frozen leader can be committed when that member runs again.
+    let add = |host, server: &Replica| {
+        insist(host, "POST /v3/kv/put", &pair(&format!("echo/{}", server.port()), server).to_string())
+    };
     let name = format!("etcd://{}/echo", clients.join(","));
-    replace_by(clients[0], &a);
+    add(clients[0], &a);
     let channel = lazy(bed, cluster(&name).unwrap());
     comes_slowly_to(&channel, 20 * SECOND, &[&a]);
     members[0].signal(Signal::STOP);
-    replace_by(clients[2], &b);
-    comes_slowly_to(&channel, 20 * SECOND, &[&b]);
+    add(clients[2], &b);
+    comes_slowly_to(&channel, 20 * SECOND, &[&a, &b]);
     let registered = register(&name, &c.to_string(), 60 * SECOND).unwrap();
-    comes_slowly_to(&channel, 20 * SECOND, &[&b, &c]);
+    comes_slowly_to(&channel, 20 * SECOND, &[&a, &b, &c]);
     drop((registered, channel));
     members[0].signal(Signal::CONT);
     eventually("the thread ends before its watch", || watches() == 0);
 
-    replace_by(clients[0], &a);
+    add(clients[0], &a);
     let channel = lazy(bed, cluster(&name).unwrap());
-    comes_slowly_to(&channel, 20 * SECOND, &[&a]);
+    comes_slowly_to(&channel, 20 * SECOND, &[&a, &b]);
     there.cut_off();
-    replace_by(clients[2], &c);
-    comes_slowly_to(&channel, 20 * SECOND, &[&c]);
+    add(clients[2], &c);
+    comes_slowly_to(&channel, 20 * SECOND, &[&a, &b, &c]);
 
     // An outage of all members is logged once.
     let log = Log::start(tracing::Level::WARN);
@@ -261,7 +264,7 @@ fn real_etcd_members_may_be_frozen_or_cut_off(bed: &Bed) {
     let (lines, refused) = (log.text().lines().count(), channel.stats().lists_refused);
     eventually("each is asked twice more", || channel.stats().lists_refused >= refused + 6);
     assert_eq!(log.text().lines().count(), lines, "{}", log.text());
-    comes_to(&channel, "c");
+    comes_to(&channel, "abc");
 }
 
 fn real_etcd_gets_a_deleted_registration_again(bed: &Bed) {

@@ -30,16 +30,18 @@ pub(super) fn sh(line: &str) {
     assert!(Command::new("sh").args(["-ec", line]).status().unwrap().success(), "{line}");
 }
 
-/// A process that is killed when this is dropped.
-pub(super) struct Daemon(Child);
+/// A process that is killed when this is dropped, and the file with its log. A case that fails prints the end of that log.
+pub(super) struct Daemon(Child, tempfile::NamedTempFile);
 
 impl Daemon {
     /// The words of `line` are the program and its arguments.
     pub(super) fn start(line: &str) -> Self {
         let mut words = line.split_whitespace();
         let mut command = Command::new(words.next().unwrap());
-        let child = command.args(words).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-        Self(child.unwrap_or_else(|error| panic!("{line}: {error}; `cargo xtask test cluster` installs it")))
+        let log = tempfile::NamedTempFile::new().unwrap();
+        let child =
+            command.args(words).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log.reopen().unwrap()).spawn();
+        Self(child.unwrap_or_else(|error| panic!("{line}: {error}; `cargo xtask test cluster` installs it")), log)
     }
 
     pub(super) fn signal(&self, signal: Signal) {
@@ -49,6 +51,16 @@ impl Daemon {
 
 impl Drop for Daemon {
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            let log = std::fs::read_to_string(&self.1).unwrap_or_default();
+            let end: Vec<_> = log.lines().skip(log.lines().count().saturating_sub(40)).collect();
+            println!(
+                "process {} has the exit status {:?}, and logged:\n{}",
+                self.0.id(),
+                self.0.try_wait(),
+                end.join("\n")
+            );
+        }
         let _ = (self.0.kill(), self.0.wait());
     }
 }
