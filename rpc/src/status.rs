@@ -184,6 +184,7 @@ struct Extra {
     stats: Option<CallStats>,
     metadata: Metadata,
     source: Option<Arc<dyn Error + Send + Sync>>,
+    is_unstarted: bool,
 }
 
 /// Equal if code and text are equal.
@@ -314,6 +315,11 @@ impl Status {
         }
     }
 
+    pub(crate) fn unstarted(mut self) -> Self {
+        self.extra_mut().is_unstarted = true;
+        self
+    }
+
     pub(crate) fn handler_ran(&self) -> bool {
         self.origin == Origin::Handler
     }
@@ -362,6 +368,13 @@ impl Status {
     /// servers that it had asked itself.
     pub fn is_retryable(&self) -> bool {
         if self.handler_ran() { self.code == Code::EAGAIN } else { self.code.is_retryable() }
+    }
+
+    /// Returns true if the channel knows that no attempt of the call has reached a handler: there was no connection, the request
+    /// was never sent, or the server refused it. Such a call may be sent elsewhere even if it must not run twice. After a timeout
+    /// or a broken connection, the answer is false, because nobody knows.
+    pub fn did_not_run(&self) -> bool {
+        !self.handler_ran() && self.extra.as_ref().is_some_and(|extra| extra.is_unstarted)
     }
 }
 

@@ -7,8 +7,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use ucrpc::raw::ServerInterceptor;
-use ucrpc::raw::client::{Backoff, BudgetConfig, RawCaller, RetryOn, RetryPolicy};
+use ucrpc::raw::call::MethodName;
+use ucrpc::raw::client::{Backoff, BudgetConfig, RawCall, RawCaller, RetryOn, RetryPolicy};
 use ucrpc::raw::server::ServerBuilder;
+use ucrpc::raw::wire::MessageBuf;
 use ucrpc::transport::ListenConfig;
 use ucrpc::{CallContext, Channel, Code, Server, Status};
 
@@ -24,6 +26,7 @@ pub const CASES: &[Case] = cases![
     only_the_chosen_failures_are_retried,
     a_handlers_answer_is_repeated_only_if_it_is_unavailable,
     a_failure_that_is_passed_on_runs_no_handler_again,
+    a_duplicate_of_a_call_has_its_message_and_its_attachment,
     retries_stay_within_their_budget,
     hedges_hide_a_slow_replica,
     a_handlers_answer_ends_a_call_with_a_hedge,
@@ -81,11 +84,28 @@ fn a_connection_that_breaks_before_its_first_answer_leaves_nothing(bed: &Bed) {
         std::thread::sleep(Duration::from_millis(30));
         drop(listener);
         connection.abort();
-        call.join().unwrap();
+        assert!(!call.join().unwrap().did_not_run(), "the server has read the request");
     });
     client.echo(EchoRequest::default()).blocking().unwrap_err();
     // Let the channel wait before its next attempt to connect.
     std::thread::sleep(Duration::from_millis(5));
+}
+
+fn a_duplicate_of_a_call_has_its_message_and_its_attachment(bed: &Bed) {
+    let server = Server::builder().service(EchoServer::new(Service::new(Way::Inline).0)).on(&bed.server);
+    let server = server.listen(bed.address()).start().unwrap();
+    let channel = bed.channel_to(server.address()).connect_lazy().unwrap();
+    for len in [0, 100, 5000, 1 << 20] {
+        let message = MessageBuf::encode(&request(bytes_of(len, 1)), 0);
+        let method = MethodName::from_static(echo::echo_server::DESCRIPTOR.name, "Echo");
+        let mut call = RawCall { method, message, options: Default::default() };
+        call.options.attachment = bytes_of(len, 2).into();
+        for call in [call.duplicate(), call.duplicate(), call] {
+            let response = channel.block_on(channel.call(call)).unwrap();
+            assert_eq!(<EchoResponse as prost::Message>::decode(response.message).unwrap().payload, bytes_of(len, 1));
+            assert_eq!(response.attachment, bytes_of(len, 2));
+        }
+    }
 }
 
 fn calls_to_a_dead_server_fail_fast_or_wait(bed: &Bed) {
@@ -95,6 +115,7 @@ fn calls_to_a_dead_server_fail_fast_or_wait(bed: &Bed) {
     let status = fast.echo(EchoRequest::default()).blocking().unwrap_err();
     assert_ne!(status.code(), Code::ERPCTIMEDOUT, "{status:?}");
     assert_eq!(status.stats().unwrap().attempts, 0);
+    assert!(status.did_not_run(), "{status:?}");
     let waiting = EchoClient::new(builder().wait_for_ready(true).connect_lazy().unwrap());
     let status = waiting.echo(EchoRequest::default()).timeout(Duration::from_millis(100)).blocking().unwrap_err();
     assert_eq!(status.code(), Code::ERPCTIMEDOUT, "{status:?}");
@@ -220,7 +241,13 @@ fn only_the_chosen_failures_are_retried(bed: &Bed) {
                 assert_eq!((response.payload.clone(), response.stats().attempts), (bytes_of(5, 500), attempts));
                 assert_eq!(response.stats().retries, attempts - 1);
             }
-            Err(code) => assert_eq!(result.unwrap_err().code(), code),
+            Err(code) => {
+                let status = result.unwrap_err();
+                assert_eq!(
+                    (status.code(), status.did_not_run()),
+                    (code, [Code::ELIMIT, Code::ELOGOFF].contains(&code))
+                );
+            }
         }
         seen.load(Ordering::SeqCst)
     };

@@ -32,6 +32,15 @@ pub struct RawCall {
     pub options: CallOptions,
 }
 
+impl RawCall {
+    /// Returns the same call once more, for a [`RawCaller`] that sends it to several servers. Both share the attachment and a large
+    /// message. The buffer of [`Call::receive_into`] stays with `self`.
+    pub fn duplicate(&mut self) -> Self {
+        let message = MessageBuf::again(&self.message.segments(), self.method.len() + self.options.metadata.bytes());
+        Self { method: self.method.clone(), message, options: self.options.copy() }
+    }
+}
+
 /// Carries calls to a server: a channel, or a stand-in for one in tests.
 ///
 /// Clones are cheap and share the same connections.

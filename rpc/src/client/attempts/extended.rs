@@ -52,6 +52,8 @@ pub(super) struct Extended {
     pub(super) ended: Option<Status>,
     /// Why the last attempt failed.
     pub(super) failure: Option<Status>,
+    /// An attempt that has ended may have reached a handler.
+    pub(super) may_have_run: bool,
 }
 
 impl Extended {

@@ -148,7 +148,7 @@ impl CallState {
             Ok(picked) => self.send_at(picked, Instant::now()).or_else(|why| self.after_not_sent(why)),
             // Fail now, unless another server can be reached.
             Err(status) if channel.any_up() => self.retry(status, true),
-            Err(status) => Err(status),
+            Err(status) => Err(self.last_failure(status, true)),
         })
     }
 
@@ -170,8 +170,16 @@ impl CallState {
         if !self.channel.retry.on.may_improve(&status) {
             return Err(status);
         }
-        self.extended().failure = Some(status);
+        let extended = self.extended();
+        extended.may_have_run |= !not_started;
+        extended.failure = Some(status);
         Ok(())
+    }
+
+    /// Marks the error that ends the call if neither the last attempt nor an earlier one can have reached a handler.
+    fn last_failure(&self, status: Status, not_started: bool) -> Status {
+        let earlier = self.extended.as_ref().is_some_and(|extended| extended.may_have_run);
+        if not_started && !earlier && self.attempts().next().is_none() { status.unstarted() } else { status }
     }
 
     /// The last attempt has failed. Prepares a retry, or returns the error that ends the call.
@@ -181,20 +189,21 @@ impl CallState {
         let has_more =
             stats.attempts.max(stats.retries + 1) < options.max_attempts.unwrap_or(channel.retry.max_attempts);
         if !has_more || !channel.retry.on.repeats(&status, not_started, options.repeatable) {
-            return Err(status);
+            return Err(self.last_failure(status, not_started));
         }
         if !not_started && self.extended.as_ref().is_some_and(|extended| extended.opens.is_some()) {
             return Err(status);
         }
         if !channel.budget.spend_on_retry(&status, stats.retries) {
             channel.counters.budget_refused.fetch_add(1, Ordering::Relaxed);
-            return Err(status);
+            return Err(self.last_failure(status, not_started));
         }
         channel.counters.retries.fetch_add(1, Ordering::Relaxed);
         stats.retries += 1;
         let delay = channel.retry.backoff.delay(stats.retries);
         let (paused, extended) = (channel.paused_timer(delay), self.extended());
         (extended.retry_at, extended.paused_retry) = (Some(Instant::now() + delay), paused);
+        extended.may_have_run |= !not_started;
         extended.failure = Some(status);
         Ok(())
     }

@@ -10,7 +10,7 @@ use fastrand::Rng;
 
 use super::choice::{Candidate, Choice, Load, Outcome, TICK};
 use super::health::outcome_of;
-use super::parallel::{CombinedCall, Original};
+use super::parallel::CombinedCall;
 use crate::call::RawResponse;
 use crate::client::{Channel, RawCall, RawCaller, park_on};
 use crate::{Code, Deadline, Origin, Status};
@@ -60,7 +60,7 @@ impl Group {
         Self(Arc::new(Channels { choice, created: Instant::now(), tick: AtomicU64::new(0) }))
     }
 
-    async fn run(self, mut original: Original) -> Result<RawResponse, Status> {
+    async fn run(self, mut original: RawCall) -> Result<RawResponse, Status> {
         let Channels { choice, created, tick } = &*self.0;
         let mut started = Instant::now();
         let current = ((started - *created).as_nanos() / TICK.as_nanos()) as u64;
@@ -74,7 +74,7 @@ impl Group {
             original.options.deadline = better.server.1.inner.limit(original.options.deadline, started);
             let Candidate { server: (id, channel), load, .. } =
                 self.ready(better, &tried, original.options.deadline).await;
-            let mut call = original.copy();
+            let mut call = original.duplicate();
             if let Some(buf) = original.options.take_receive_into() {
                 call.options.receive_into = Some(buf);
             }
@@ -138,7 +138,7 @@ impl RawCaller for Group {
     type Future = CombinedCall;
 
     fn call(&self, call: RawCall) -> CombinedCall {
-        Box::pin(self.clone().run(Original::new(call)))
+        Box::pin(self.clone().run(call))
     }
 
     /// # Panics

@@ -12,33 +12,14 @@ use ucrpc_transport::lock::Mutex;
 
 use super::endpoint_set::{Snapshot, without_server};
 use super::subchannel::Found;
-use crate::call::{Among, CallOptions, MethodName, RawResponse, Response};
+use crate::call::{Among, RawResponse, Response};
 use crate::client::{Call, Channel, ChannelCall, RawCall, RawCaller};
 use crate::cluster::{Endpoint, MAX_SERVERS};
 use crate::codec::decode_response_message;
-use crate::wire::{MessageBuf, Segments};
 use crate::{Code, Deadline, Status};
 
 /// A call that consists of others. Dropping it cancels them.
 pub type CombinedCall = Pin<Box<dyn Future<Output = Result<RawResponse, Status>> + Send>>;
-
-/// A call to make copies of. They share its large fields and its attachment.
-pub(super) struct Original {
-    method: MethodName,
-    message: Segments,
-    pub(super) options: CallOptions,
-}
-
-impl Original {
-    pub(super) fn new(mut call: RawCall) -> Self {
-        Self { method: call.method, message: call.message.segments(), options: call.options }
-    }
-
-    pub(super) fn copy(&self) -> RawCall {
-        let message = MessageBuf::again(&self.message, self.method.len() + self.options.metadata.bytes());
-        RawCall { method: self.method.clone(), message, options: self.options.copy() }
-    }
-}
 
 impl Channel {
     /// Sends each call to all servers of the list.
@@ -174,8 +155,7 @@ impl Parallel {
         (missing < self.fail_limit.min(MAX_SERVERS)).then_some(of)
     }
 
-    async fn run(&self, call: RawCall, fail_limit: Option<usize>) -> Result<(Vec<Part>, Results), Status> {
-        let mut original = Original::new(call);
+    async fn run(&self, mut original: RawCall, fail_limit: Option<usize>) -> Result<(Vec<Part>, Results), Status> {
         original.options.deadline = self.channel.inner.limit(original.options.deadline, Instant::now());
         let mut parts = self.parts_until(original.options.deadline).await?;
         if original.options.repeatable == Some(false) {
@@ -258,7 +238,7 @@ impl Wake for Bell {
 /// Calls all parts, at most `at_once` of them at a time.
 async fn join(
     parts: &[Part],
-    original: Original,
+    mut original: RawCall,
     at_once: usize,
     fail_limit: Option<usize>,
 ) -> Result<Results, Status> {
@@ -267,7 +247,7 @@ async fn join(
     std::future::poll_fn(move |cx| {
         for (call, part) in parts.iter().enumerate().take(ended + at_once).skip(running.len()) {
             let bell = Waker::from(Arc::new(Bell { call, rung: rung.clone() }));
-            running.push(Some((part.call(original.copy()), bell)));
+            running.push(Some((part.call(original.duplicate()), bell)));
             rung.lock().0.push(call);
         }
         let (woken, _) = std::mem::replace(&mut *rung.lock(), (Vec::new(), Some(cx.waker().clone())));
