@@ -1,0 +1,139 @@
+//! Bytes inside an entry that travel in the attachment of a call.
+//!
+//! serde has no way to pass a context to a value, so the attachment lies in a thread-local while an entry is written or read.
+
+use std::cell::RefCell;
+use std::fmt;
+use std::ops::Deref;
+
+use serde::de::{Error, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use ucrpc::Bytes;
+
+/// Bytes that are replicated without being serialized. Put them anywhere inside your entries.
+///
+/// A follower's blobs share the memory of the call that brought them, which has up to 4 MiB unless one entry is larger. Copy a small
+/// blob if you keep it for longer than its neighbours.
+///
+/// Outside the network, for example in your log, serde sees plain bytes.
+#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Blob(pub Bytes);
+
+impl Deref for Blob {
+    type Target = Bytes;
+
+    fn deref(&self) -> &Bytes {
+        &self.0
+    }
+}
+
+impl From<Bytes> for Blob {
+    fn from(bytes: Bytes) -> Self {
+        Self(bytes)
+    }
+}
+
+impl From<Vec<u8>> for Blob {
+    fn from(bytes: Vec<u8>) -> Self {
+        Self(bytes.into())
+    }
+}
+
+/// Shows only the length, because openraft logs entries.
+impl fmt::Debug for Blob {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Blob({} bytes)", self.len())
+    }
+}
+
+/// The blobs of a call that is being written.
+#[derive(Default)]
+pub(crate) struct Attachment {
+    pub(crate) blobs: Vec<Bytes>,
+    pub(crate) len: usize,
+}
+
+thread_local! {
+    static OUTGOING: RefCell<Option<Attachment>> = const { RefCell::new(None) };
+    static INCOMING: RefCell<Option<Bytes>> = const { RefCell::new(None) };
+}
+
+/// Clears the thread-locals, also after a panic in the application's `Serialize` or `Deserialize`.
+struct Scope;
+
+impl Drop for Scope {
+    fn drop(&mut self) {
+        OUTGOING.take();
+        INCOMING.take();
+    }
+}
+
+impl Attachment {
+    /// Adds the blobs that `write` serializes. Each of them is written as its offset and its length.
+    pub(crate) fn collect<T>(&mut self, write: impl FnOnce() -> T) -> T {
+        let _scope = Scope;
+        OUTGOING.set(Some(std::mem::take(self)));
+        let result = write();
+        *self = OUTGOING.take().unwrap_or_default();
+        result
+    }
+}
+
+/// Takes the blobs that `read` deserializes from `attachment`.
+pub(crate) fn resolve<T>(attachment: Bytes, read: impl FnOnce() -> T) -> T {
+    let _scope = Scope;
+    INCOMING.set(Some(attachment));
+    read()
+}
+
+impl Serialize for Blob {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let offset = OUTGOING.with_borrow_mut(|attachment| {
+            let attachment = attachment.as_mut()?;
+            attachment.blobs.push(self.0.clone());
+            attachment.len += self.len();
+            Some(attachment.len - self.len())
+        });
+        match offset {
+            Some(offset) => (offset, self.len()).serialize(serializer),
+            None => serializer.serialize_bytes(self),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for Blob {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        if INCOMING.with_borrow(Option::is_none) {
+            return deserializer.deserialize_byte_buf(PlainBytes);
+        }
+        let (offset, len) = <(usize, usize)>::deserialize(deserializer)?;
+        let bytes = INCOMING.with_borrow(|attachment| {
+            let (attachment, end) = (attachment.as_ref()?, offset.checked_add(len)?);
+            (end <= attachment.len()).then(|| attachment.slice(offset..end))
+        });
+        bytes.map(Self).ok_or_else(|| D::Error::custom("a blob lies outside the attachment"))
+    }
+}
+
+struct PlainBytes;
+
+impl<'de> Visitor<'de> for PlainBytes {
+    type Value = Blob;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("bytes")
+    }
+
+    fn visit_bytes<E>(self, bytes: &[u8]) -> Result<Blob, E> {
+        Ok(bytes.to_vec().into())
+    }
+
+    fn visit_byte_buf<E>(self, bytes: Vec<u8>) -> Result<Blob, E> {
+        Ok(bytes.into())
+    }
+
+    /// JSON writes bytes as a list of numbers.
+    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Blob, A::Error> {
+        std::iter::from_fn(|| list.next_element().transpose()).collect::<Result<Vec<u8>, _>>().map(Blob::from)
+    }
+}

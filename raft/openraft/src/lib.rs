@@ -1,0 +1,30 @@
+//! [openraft]'s network over ucrpc, so that raft runs over RDMA, shared memory or TCP.
+//!
+//! | you want to | use |
+//! |---|---|
+//! | let a node call its peers | [`Network`] |
+//! | let it answer them | [`Groups`], a service for your server |
+//! | replicate large data without serializing it | [`Blob`] |
+//! | stream snapshots | [`SnapshotData`] |
+//! | call your own service at the leader | [`Leader`] in the client, and [`redirect_write`] and [`redirect_read`] in the handler |
+//!
+//! The log and the state machine are the application's. The README has a complete node.
+
+mod blob;
+mod codec;
+mod groups;
+mod leader;
+mod network;
+mod redirect;
+mod snapshot;
+mod wire;
+
+pub use blob::Blob;
+pub use codec::{Codec, Postcard};
+pub use groups::Groups;
+pub use leader::Leader;
+pub use network::{GroupNetwork, Network, PeerNetwork};
+/// The version of openraft that this crate was built for.
+pub use openraft;
+pub use redirect::{not_leader, redirect_read, redirect_write};
+pub use snapshot::{Pieces, SnapshotData};

@@ -1,0 +1,288 @@
+//! The calling side: openraft's network traits on channels that all groups share.
+
+use std::marker::PhantomData;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{Stream, StreamExt, TryStreamExt};
+use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{RPCOption, RaftNetworkV2};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use openraft::type_config::TypeConfigExt;
+use openraft::type_config::alias::{SnapshotOf, VoteOf};
+use openraft::{RaftNetworkFactory, RaftTypeConfig};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use ucrpc::raw::client::Call;
+use ucrpc::{Bytes, Channel, ChannelBuilder, Status, Streaming};
+
+use crate::codec::{Codec, Postcard};
+use crate::snapshot::{SnapshotData, stall_timeout, stalled};
+use crate::wire::{self, Append, Appends, Header, RaftClient, Reply, Request};
+
+/// Appends in flight to one follower. With two, the follower receives a batch while it syncs the one before.
+const WINDOW: usize = 2;
+
+/// The channels to a peer close when no group has used them for this long.
+const UNUSED: Duration = Duration::from_secs(600);
+
+/// A node's channels to its peers. Make one for each process, and give [`Network::group`] to each `Raft`.
+///
+/// It has three channels to each peer: for votes and heartbeats, for entries, and for snapshots. So a heartbeat never waits behind
+/// data. Each connects when it is first used.
+pub struct Network<C: RaftTypeConfig, K = Postcard>(Arc<Peers<C>>, PhantomData<K>);
+
+type Dial<C> = dyn Fn(&<C as RaftTypeConfig>::Node) -> ChannelBuilder + Send + Sync;
+
+struct Peers<C: RaftTypeConfig> {
+    cluster: Bytes,
+    dial: Box<Dial<C>>,
+    /// A list, because openraft's nodes have neither an order nor a hash. It is searched only when a role changes.
+    known: Mutex<Vec<Known<C>>>,
+}
+
+struct Known<C: RaftTypeConfig> {
+    node: C::Node,
+    channels: Arc<Channels>,
+    used: Instant,
+}
+
+struct Channels {
+    control: RaftClient,
+    entries: RaftClient,
+    snapshots: RaftClient,
+}
+
+impl<C: RaftTypeConfig> Network<C> {
+    /// `cluster` is a name that all nodes share, so that a wrong address cannot mix two clusters. It is no secret.
+    ///
+    /// `dial` returns the channel to a node, with its address, TLS and credentials. Its timeout limits an append, and its
+    /// `max_message` an entry, which may otherwise have 60 MiB. Its retries and its backoff are replaced, because openraft repeats calls.
+    pub fn new(cluster: &str, dial: impl Fn(&C::Node) -> ChannelBuilder + Send + Sync + 'static) -> Self {
+        Self::with_codec(cluster, dial)
+    }
+}
+
+impl<C: RaftTypeConfig, K: Codec> Network<C, K> {
+    /// As [`Network::new`], with another codec.
+    pub fn with_codec(cluster: &str, dial: impl Fn(&C::Node) -> ChannelBuilder + Send + Sync + 'static) -> Self {
+        let peers = Peers { cluster: cluster.to_owned().into(), dial: Box::new(dial), known: Mutex::default() };
+        Self(Arc::new(peers), PhantomData)
+    }
+
+    /// The network of one group, for `Raft::new`.
+    pub fn group<D: SnapshotData>(&self, group: u64) -> GroupNetwork<C, D, K> {
+        GroupNetwork { peers: self.0.clone(), group, types: PhantomData }
+    }
+}
+
+impl<C: RaftTypeConfig, K> Clone for Network<C, K> {
+    fn clone(&self) -> Self {
+        Self(self.0.clone(), PhantomData)
+    }
+}
+
+impl<C: RaftTypeConfig> Peers<C> {
+    fn channels(&self, node: &C::Node) -> Result<Arc<Channels>, Status> {
+        let (mut known, now) = (self.known.lock().unwrap(), Instant::now());
+        known.retain_mut(|peer| {
+            if peer.node == *node || Arc::strong_count(&peer.channels) > 1 {
+                peer.used = now;
+            }
+            now - peer.used < UNUSED
+        });
+        if let Some(peer) = known.iter().find(|peer| peer.node == *node) {
+            return Ok(peer.channels.clone());
+        }
+        let open = || crate::leader::open((self.dial)(node)).map(RaftClient::new);
+        let channels = Arc::new(Channels { control: open()?, entries: open()?, snapshots: open()? });
+        known.push(Known { node: node.clone(), channels: channels.clone(), used: now });
+        Ok(channels)
+    }
+}
+
+/// The `RaftNetworkFactory` of one group. `D` is the `SnapshotData` of its state machine.
+pub struct GroupNetwork<C: RaftTypeConfig, D, K = Postcard> {
+    peers: Arc<Peers<C>>,
+    group: u64,
+    types: PhantomData<fn() -> (D, K)>,
+}
+
+impl<C: RaftTypeConfig, D: SnapshotData, K: Codec> RaftNetworkFactory<C> for GroupNetwork<C, D, K> {
+    type Network = PeerNetwork<D, K>;
+
+    async fn new_client(&mut self, target: C::NodeId, node: &C::Node) -> Self::Network {
+        let header = wire::header::<K>(&self.peers.cluster, self.group, &target);
+        PeerNetwork { header, channels: self.peers.channels(node), is_for_heartbeats: false, types: PhantomData }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: C::NodeId, node: &C::Node) -> Self::Network {
+        PeerNetwork { is_for_heartbeats: true, ..self.new_client(target, node).await }
+    }
+}
+
+/// What one group sends to one peer. Only openraft calls it.
+pub struct PeerNetwork<D, K = Postcard> {
+    header: Header,
+    /// An error if the peer's address is malformed. openraft then logs it with each attempt.
+    channels: Result<Arc<Channels>, Status>,
+    is_for_heartbeats: bool,
+    types: PhantomData<fn() -> (D, K)>,
+}
+
+type Method = fn(&RaftClient, Request) -> Call<Channel, Request, Reply>;
+
+/// Makes openraft wait before its next attempt.
+fn unreachable<C: RaftTypeConfig>(status: Status) -> RPCError<C> {
+    Unreachable::new(&status).into()
+}
+
+impl<D: SnapshotData, K: Codec> PeerNetwork<D, K> {
+    fn channels(&self) -> Result<&Channels, Status> {
+        self.channels.as_deref().map_err(Status::clone)
+    }
+
+    fn request(&self, value: &impl Serialize) -> Result<Request, Status> {
+        Ok(Request { header: Some(self.header.clone()), value: wire::encode::<K>(value)?, entries: Bytes::new() })
+    }
+
+    async fn control<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        value: impl Serialize,
+        option: RPCOption,
+    ) -> Result<T, Status> {
+        let call = method(&self.channels()?.control, self.request(&value)?).timeout(option.soft_ttl());
+        wire::decode::<K, _>(&call.await?.value)
+    }
+
+    /// Sends the request at once, so that appends leave in order.
+    fn append<C: RaftTypeConfig>(
+        &self,
+        append: Result<Append<C>, Status>,
+        is_first: bool,
+        option: &RPCOption,
+    ) -> impl Future<Output = Result<StreamAppendResult<C>, RPCError<C>>> + Send + use<C, D, K> {
+        let sent = append.and_then(|Append { request, blobs, prev, last }| {
+            // openraft's time limit is a part of the heartbeat interval, which is too short for a slow disk.
+            let call = match self.is_for_heartbeats {
+                true => self.channels()?.control.append(request).timeout(option.soft_ttl()),
+                false if blobs.is_empty() => self.channels()?.entries.append(request),
+                false => self.channels()?.entries.append(request).attachment(blobs),
+            };
+            Ok((call.into_future(), prev, last))
+        });
+        async move {
+            let (call, prev, last) = sent.map_err(unreachable)?;
+            let response = call.await.and_then(|reply| wire::decode::<K, AppendEntriesResponse<C>>(&reply.value));
+            let response = response.map_err(unreachable)?;
+            // A call can overtake the one before it, for example while `auto://` changes its connection. openraft would take that
+            // conflict for lost entries, and panic. If the conflict is real, the first call of the next stream meets it again.
+            if response.is_conflict() && (!is_first || prev.is_none()) {
+                return Err(NetworkError::new(&Status::unavailable("entries arrived out of order")).into());
+            }
+            Ok(response.into_stream_result(prev, last))
+        }
+    }
+
+    async fn send_snapshot<C: RaftTypeConfig>(
+        &self,
+        vote: VoteOf<C>,
+        snapshot: SnapshotOf<C, D>,
+        timeout: Duration,
+    ) -> Result<SnapshotResponse<C>, Status> {
+        let first = stream::iter([Ok(self.request(&(vote, snapshot.meta))?)]);
+        let pieces = snapshot.snapshot.into_pieces().map_ok(|value| Request { value, ..Request::default() });
+        let (mut requests, (mut sender, stream)) = (first.chain(pieces), Streaming::channel(1));
+        let call = self.channels()?.snapshots.snapshot(stream).into_future();
+        let send = async move {
+            let failed = |error: std::io::Error| Status::internal(format!("cannot send a snapshot: {error}"));
+            let late = |_| failed(stalled(timeout));
+            while let Some(request) = C::timeout(timeout, requests.next()).await.map_err(late)? {
+                // If the receiver has stopped reading, its reply says why.
+                if C::timeout(timeout, sender.send(request.map_err(failed)?)).await.map_err(late)?.is_err() {
+                    return Ok(());
+                }
+            }
+            sender.finish();
+            Ok::<_, Status>(())
+        };
+        tokio::select! {
+            biased;
+            Err(status) = send => Err(status),
+            reply = call => wire::decode::<K, _>(&reply?.value),
+        }
+    }
+}
+
+impl<C: RaftTypeConfig, D: SnapshotData, K: Codec> RaftNetworkV2<C> for PeerNetwork<D, K> {
+    type SnapshotData = D;
+
+    /// openraft itself only calls [`Self::stream_append`].
+    async fn append_entries(
+        &mut self,
+        batch: AppendEntriesRequest<C>,
+        option: RPCOption,
+    ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
+        let mut results = self.stream_append(stream::iter([batch]), option).await?;
+        while let Some(result) = results.try_next().await? {
+            if result.is_err() {
+                return Ok(result.into());
+            }
+        }
+        Ok(AppendEntriesResponse::Success)
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        batches: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<C>, RPCError<C>>>, RPCError<C>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<C>> + Send + Unpin + 'static,
+    {
+        let this = &*self;
+        let appends = batches.flat_map(move |batch| {
+            let mut appends = Appends::new(batch);
+            stream::iter(std::iter::from_fn(move || appends.next::<K>(&this.header)))
+        });
+        let calls = appends.enumerate().map(move |(number, append)| this.append(append, number == 0, &option));
+        Box::pin(std::future::ready(Ok(calls.buffered(WINDOW).boxed())))
+    }
+
+    async fn vote(&mut self, request: VoteRequest<C>, option: RPCOption) -> Result<VoteResponse<C>, RPCError<C>> {
+        self.control(RaftClient::vote, request, option).await.map_err(unreachable)
+    }
+
+    async fn pre_vote(&mut self, request: VoteRequest<C>, option: RPCOption) -> Result<VoteResponse<C>, RPCError<C>> {
+        self.control(RaftClient::pre_vote, request, option).await.map_err(unreachable)
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<C>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<C>, RPCError<C>> {
+        self.control(RaftClient::transfer_leader, request, option).await.map_err(unreachable)
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: VoteOf<C>,
+        snapshot: SnapshotOf<C, D>,
+        cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
+        option: RPCOption,
+    ) -> Result<SnapshotResponse<C>, StreamingError<C>> {
+        tokio::select! {
+            closed = cancel => Err(closed.into()),
+            response = self.send_snapshot(vote, snapshot, stall_timeout(option.hard_ttl())) => {
+                response.map_err(|status| Unreachable::new(&status).into())
+            }
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! The messages between nodes, and how a batch of entries is split into calls.
+
+use openraft::entry::RaftEntry;
+use openraft::raft::AppendEntriesRequest;
+use openraft::type_config::alias::LogIdOf;
+use openraft::{LogIdOptionExt, RaftTypeConfig};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use ucrpc::{Bytes, Status};
+
+use crate::blob::{self, Attachment};
+use crate::codec::Codec;
+
+mod generated {
+    ucrpc::include_proto!("ucrpc.raft");
+}
+pub(crate) use generated::raft_client::RaftClient;
+pub(crate) use generated::{Header, Reply, Request, raft_server};
+
+/// Covers `raft.proto` and the serde form of openraft's messages.
+pub(crate) const VERSION: u32 = 1;
+
+/// A call is full with this many bytes of entries. openraft only counts entries, and repeats a batch that is too large unchanged.
+const CALL_BYTES: usize = 4 << 20;
+
+/// The most entries in a call. A decoded entry takes more memory than its bytes on the wire.
+const CALL_ENTRIES: usize = 1 << 16;
+
+pub(crate) fn header<K: Codec>(cluster: &Bytes, group: u64, target: &impl ToString) -> Header {
+    let (codec, cluster, target) = (K::NAME.into(), cluster.clone(), target.to_string().into());
+    Header { version: VERSION, codec, cluster, group, target }
+}
+
+pub(crate) fn encode<K: Codec>(value: &impl Serialize) -> Result<Bytes, Status> {
+    let mut out = Vec::with_capacity(64);
+    K::encode(value, &mut out).map_err(cannot_encode::<K>)?;
+    Ok(out.into())
+}
+
+fn cannot_encode<K: Codec>(error: impl ToString) -> Status {
+    Status::internal(format!("{} cannot write a raft message: {}", K::NAME, error.to_string()))
+}
+
+pub(crate) fn decode<K: Codec, T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Status> {
+    K::decode(bytes)
+        .map_err(|error| Status::invalid_argument(format!("{} cannot read a raft message: {error}", K::NAME)))
+}
+
+/// One call of `Append`.
+pub(crate) struct Append<C: RaftTypeConfig> {
+    pub(crate) request: Request,
+    pub(crate) blobs: Vec<Bytes>,
+    pub(crate) prev: Option<LogIdOf<C>>,
+    pub(crate) last: Option<LogIdOf<C>>,
+}
+
+/// The calls that carry a batch, in order. There is at least one.
+pub(crate) struct Appends<C: RaftTypeConfig> {
+    /// Has no entries, and `prev_log_id` moves on with each call.
+    head: AppendEntriesRequest<C>,
+    entries: std::vec::IntoIter<C::Entry>,
+    is_first: bool,
+}
+
+impl<C: RaftTypeConfig> Appends<C> {
+    pub(crate) fn new(mut batch: AppendEntriesRequest<C>) -> Self {
+        Self { entries: std::mem::take(&mut batch.entries).into_iter(), head: batch, is_first: true }
+    }
+
+    pub(crate) fn next<K: Codec>(&mut self, header: &Header) -> Option<Result<Append<C>, Status>> {
+        (std::mem::take(&mut self.is_first) || self.entries.len() > 0).then(|| self.encode::<K>(header))
+    }
+
+    fn encode<K: Codec>(&mut self, header: &Header) -> Result<Append<C>, Status> {
+        let (value, prev) = (encode::<K>(&self.head)?, self.head.prev_log_id.clone());
+        let (mut entries, mut attachment) = (Vec::new(), Attachment::default());
+        for entry in self.entries.by_ref().take(CALL_ENTRIES) {
+            entries.extend_from_slice(&[0; 4]);
+            let start = entries.len();
+            attachment.collect(|| K::encode(&entry, &mut entries)).map_err(cannot_encode::<K>)?;
+            let len = u32::try_from(entries.len() - start).map_err(cannot_encode::<K>)?;
+            entries[start - 4..start].copy_from_slice(&len.to_le_bytes());
+            self.head.prev_log_id = Some(entry.log_id());
+            if entries.len() + attachment.len >= CALL_BYTES {
+                break;
+            }
+        }
+        let request = Request { header: Some(header.clone()), value, entries: entries.into() };
+        Ok(Append { request, blobs: attachment.blobs, prev, last: self.head.prev_log_id.clone() })
+    }
+}
+
+/// Reads a call of `Append`. openraft relies on consecutive entries, so that is checked here.
+pub(crate) fn decode_append<C: RaftTypeConfig, K: Codec>(
+    request: &Request,
+    attachment: Bytes,
+) -> Result<AppendEntriesRequest<C>, Status> {
+    let mut batch: AppendEntriesRequest<C> = decode::<K, _>(&request.value)?;
+    let malformed = |why: &'static str| Err(Status::invalid_argument(format!("a batch of raft entries {why}")));
+    if !batch.entries.is_empty() || batch.prev_log_id.index() == Some(u64::MAX) {
+        return malformed("has a malformed head");
+    }
+    blob::resolve(attachment, || {
+        let mut rest = &request.entries[..];
+        while !rest.is_empty() {
+            let framed = rest.split_first_chunk().map(|(len, rest)| (u32::from_le_bytes(*len) as usize, rest));
+            let Some((entry, after)) = framed.and_then(|(len, rest)| rest.split_at_checked(len)) else {
+                return malformed("is cut off");
+            };
+            if batch.entries.len() == CALL_ENTRIES {
+                return malformed("has more than 65,536 entries");
+            }
+            let entry: C::Entry = decode::<K, _>(entry)?;
+            if entry.index().checked_sub(batch.prev_log_id.next_index()) != Some(batch.entries.len() as u64) {
+                return malformed("has a gap");
+            }
+            batch.entries.push(entry);
+            rest = after;
+        }
+        Ok(batch)
+    })
+}
