@@ -315,8 +315,8 @@ impl Status {
         }
     }
 
-    pub(crate) fn unstarted(mut self) -> Self {
-        self.extra_mut().is_unstarted = true;
+    pub(crate) fn unstarted(mut self, is_unstarted: bool) -> Self {
+        self.extra_mut().is_unstarted = is_unstarted;
         self
     }
 
@@ -370,8 +370,8 @@ impl Status {
         if self.handler_ran() { self.code == Code::EAGAIN } else { self.code.is_retryable() }
     }
 
-    /// Returns true if the channel knows that no attempt of the call has reached a handler: there was no connection, the request
-    /// was never sent, or the server refused it. Such a call may be sent elsewhere even if it must not run twice. After a timeout
+    /// Returns true if the channel knows that no attempt of the call has reached a handler: there was no connection, it ended before
+    /// the request left, or the server refused the call. Such a call may be sent elsewhere even if it must not run twice. After a timeout
     /// or a broken connection, the answer is false, because nobody knows.
     pub fn did_not_run(&self) -> bool {
         !self.handler_ran() && self.extra.as_ref().is_some_and(|extra| extra.is_unstarted)

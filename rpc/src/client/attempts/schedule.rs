@@ -179,7 +179,7 @@ impl CallState {
     /// Marks the error that ends the call if neither the last attempt nor an earlier one can have reached a handler.
     fn last_failure(&self, status: Status, not_started: bool) -> Status {
         let earlier = self.extended.as_ref().is_some_and(|extended| extended.may_have_run);
-        if not_started && !earlier && self.attempts().next().is_none() { status.unstarted() } else { status }
+        if not_started && !earlier && self.attempts().next().is_none() { status.unstarted(true) } else { status }
     }
 
     /// The last attempt has failed. Prepares a retry, or returns the error that ends the call.

@@ -70,6 +70,7 @@ impl Group {
             choice.upkeep(ticks);
         }
         let (mut tried, mut failure) = (Vec::new(), Status::new(Code::ENODATA, "the group has no channel"));
+        let mut is_unstarted = true;
         while let Some(better) = choice.better_of_two(&mut Rng::new(), |(id, _)| !tried.contains(id)) {
             original.options.deadline = better.server.1.inner.limit(original.options.deadline, started);
             let Candidate { server: (id, channel), load, .. } =
@@ -85,7 +86,8 @@ impl Group {
             drop(counted);
             let Err(status) = result else { return result };
             tried.push(*id);
-            (failure, started) = (status, Instant::now());
+            is_unstarted &= status.did_not_run();
+            (failure, started) = (status.unstarted(is_unstarted), Instant::now());
             let options = &original.options;
             let was_sent = failure.stats().is_none_or(|stats| stats.attempts > 0);
             let may_go_on = is_unreachable(&failure) && (!was_sent || options.repeatable == Some(true));
