@@ -1,1 +1,20 @@
-//! x
+//! The parts of the command `ucblk`. They are public only for its tests, and may change.
+//!
+//! One volume is one raft group, and one sparse file on each of three nodes. `docs/raft.md` describes the design and the files.
+
+pub mod access;
+pub mod cli;
+pub mod cluster;
+pub mod command;
+pub mod disk;
+mod machine;
+pub mod nbd;
+pub mod node;
+mod store;
+mod types;
+
+/// The generated messages and services.
+#[allow(missing_docs, clippy::use_self)]
+pub mod proto {
+    ucrpc::include_proto!("ucblk");
+}

@@ -1,0 +1,153 @@
+//! The command line.
+
+use std::io::Write;
+use std::process::ExitCode;
+
+use crate::access::{Access, AccessOptions, Adjust};
+use crate::cluster::Cluster;
+use crate::command::export::{ExportOptions, export};
+use crate::command::local::{self, ClusterOptions};
+use crate::command::{replace, status, text, verify, volumes};
+use crate::node::{self, ServeOptions, parse_name, parse_size};
+use anyhow::Result;
+use clap::{Parser, Subcommand};
+use rustix::process::{Resource, Signal};
+use tokio::signal::unix::{SignalKind, signal};
+use tracing_subscriber::EnvFilter;
+use ucrpc::{Address, DispatcherConfig, LocalDispatcher};
+
+/// A block device that is replicated on three nodes with raft, and exported over NBD.
+#[derive(Parser)]
+#[command(version)]
+struct Arguments {
+    /// The addresses of nodes, separated by commas.
+    #[arg(long, global = true, env = "UCBLK_NODES", value_name = "ADDRESSES", value_delimiter = ',', value_parser = parse_address)]
+    #[arg(default_value = "auto://127.0.0.1:7401,auto://127.0.0.1:7402,auto://127.0.0.1:7403")]
+    nodes: Vec<String>,
+    #[command(subcommand)]
+    command: Command,
+    #[command(flatten)]
+    access: AccessOptions,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Runs three nodes on this host, for trying ucblk.
+    Cluster(ClusterOptions),
+    /// Runs one node.
+    Serve {
+        #[command(flatten)]
+        options: ServeOptions,
+        /// Stops when the parent process ends.
+        #[arg(long, hide = true)]
+        with_parent: bool,
+    },
+    /// Creates a volume on three nodes.
+    Create {
+        /// Up to 64 letters, digits, '-', '_' and '.'.
+        #[arg(value_parser = parse_name)]
+        name: String,
+        /// Such as 10G. The volume takes only the space that is written.
+        #[arg(value_parser = parse_size)]
+        size: u64,
+    },
+    /// Lists the volumes.
+    List,
+    /// Deletes a volume and all its data.
+    Delete {
+        /// The volume's name or id.
+        volume: String,
+        /// Deletes it even if it is open, or if nodes do not answer.
+        #[arg(long)]
+        force: bool,
+    },
+    /// Exports a volume over NBD, until Ctrl-C.
+    Nbd(ExportOptions),
+    /// Shows nodes and replicas. Exits with 1 if one needs attention.
+    Status {
+        /// Shows them once a second.
+        #[arg(long)]
+        watch: bool,
+    },
+    /// Compares the replicas of a volume, which may be in use.
+    Verify {
+        /// The volume's name or id.
+        volume: String,
+    },
+    /// Moves all replicas of a node to another one, or records a node's new address.
+    Replace {
+        /// The old node's address or id. It need not be running.
+        old: String,
+        /// The new node's address.
+        #[arg(value_parser = parse_address)]
+        new: String,
+    },
+}
+
+/// Gives each address one spelling, because members are compared by it.
+fn parse_address(text: &str) -> Result<String, ucrpc::transport::Error> {
+    text.trim().parse::<Address>().map(|address| address.to_string())
+}
+
+/// Catches SIGINT and SIGTERM from now on. The future is ready at the first, and the second ends the process.
+fn stop_signal() -> Result<impl Future<Output = ()>> {
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let (tell, told) = tokio::sync::oneshot::channel();
+    tokio::spawn(async move {
+        let mut next = async || tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {} };
+        next().await;
+        let _ = tell.send(());
+        next().await;
+        std::process::exit(130);
+    });
+    Ok(async { _ = told.await })
+}
+
+async fn run(arguments: Arguments, access: Access) -> Result<()> {
+    let cluster = Cluster::new(arguments.nodes, access.clone());
+    match arguments.command {
+        Command::Cluster(options) => local::run(&cluster, options, &arguments.access, stop_signal()?).await,
+        Command::Serve { options, with_parent } => {
+            rustix::process::set_parent_process_death_signal(with_parent.then_some(Signal::TERM))?;
+            // Each file of a log stays open.
+            let files = rustix::process::getrlimit(Resource::Nofile);
+            let _ = rustix::process::setrlimit(
+                Resource::Nofile,
+                rustix::process::Rlimit { current: files.maximum, ..files },
+            );
+            node::serve(options, access, stop_signal()?).await
+        }
+        Command::Create { name, size } => volumes::create(&cluster, &name, size).await,
+        Command::List => volumes::list(&cluster).await,
+        Command::Delete { volume, force } => volumes::delete(&cluster, &volume, force).await,
+        Command::Nbd(options) => export(&cluster, options, stop_signal()?).await,
+        Command::Status { watch: false } => status::status(&cluster).await,
+        Command::Status { watch: true } => status::watch(&cluster).await,
+        Command::Verify { volume } => verify::verify(&cluster, &volume).await,
+        Command::Replace { old, new } => replace::replace(&cluster, &parse_address(&old).unwrap_or(old), &new).await,
+    }
+}
+
+fn start(arguments: Arguments, adjust: Option<Adjust>) -> Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let dispatcher = LocalDispatcher::new(DispatcherConfig::default())?;
+    let access = Access { dispatcher: Some(dispatcher.handle()), adjust, ..Access::new(&arguments.access)? };
+    runtime.block_on(dispatcher.run_on_tokio(run(arguments, access)))?
+}
+
+/// Runs the command in the process's arguments.
+pub fn main(adjust: Option<Adjust>) -> ExitCode {
+    let arguments = Arguments::parse();
+    // openraft logs each heartbeat that fails. Commands report unreachable nodes themselves.
+    let is_server = matches!(arguments.command, Command::Serve { .. } | Command::Nbd(_));
+    let default = if is_server { "warn,ucblk=info,openraft=off" } else { "error" };
+    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| default.into());
+    tracing_subscriber::fmt().with_env_filter(filter).with_target(false).with_writer(std::io::stderr).init();
+    match start(arguments, adjust) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            let _ = writeln!(std::io::stderr(), "ucblk: {}", text::plain(&format!("{error:#}")));
+            ExitCode::FAILURE
+        }
+    }
+}

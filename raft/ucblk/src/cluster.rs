@@ -1,0 +1,178 @@
+//! A client's view of the nodes. There is no metadata service, so it asks all of them.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+use futures_util::future::join_all;
+use ucrpc::{Backoff, Status};
+use ucrpc_openraft::Leader;
+
+use crate::access::Access;
+use crate::proto::node_client::NodeClient;
+use crate::proto::volume_client::VolumeClient;
+use crate::proto::{Empty, Identity, Members, NodeInfo, ReplicaInfo, Role};
+
+/// The timeout of a call that must reach a leader.
+pub const PATIENCE: Duration = Duration::from_secs(30);
+
+/// A node that does not describe itself within this time counts as unreachable.
+const DESCRIBE: Duration = Duration::from_secs(3);
+
+/// The most addresses that a survey follows.
+const MAX_NODES: usize = 256;
+
+/// The nodes that a command was given, and channels to them.
+pub struct Cluster {
+    /// The nodes that it begins with.
+    pub addresses: Vec<String>,
+    access: Access,
+    nodes: Mutex<BTreeMap<String, NodeClient>>,
+}
+
+/// What each address has answered, beginning with those of the command.
+pub struct Survey(pub Vec<(String, Result<NodeInfo, Status>)>);
+
+/// A volume, as the nodes that have answered see it.
+pub struct Found<'a> {
+    /// Its id, name and size.
+    pub volume: Identity,
+    /// Its replicas, each with the address and the id of its node.
+    pub replicas: Vec<(&'a str, u64, &'a ReplicaInfo)>,
+}
+
+impl Cluster {
+    /// Connects to nothing yet.
+    pub fn new(addresses: Vec<String>, access: Access) -> Self {
+        Self { addresses, access, nodes: Mutex::default() }
+    }
+
+    /// The client of one node.
+    pub fn node(&self, address: &str) -> Result<NodeClient, Status> {
+        let mut nodes = self.nodes.lock().unwrap();
+        if !nodes.contains_key(address) {
+            let channel = self.access.dial(address).timeout(PATIENCE).reconnect(Backoff::default()).connect_lazy()?;
+            nodes.insert(address.to_owned(), NodeClient::new(channel));
+        }
+        Ok(nodes[address].clone())
+    }
+
+    /// Asks one node about itself.
+    pub async fn describe(&self, address: &str) -> Result<NodeInfo, Status> {
+        Ok(self.node(address)?.describe(Empty {}).timeout(DESCRIBE).await?.into_message())
+    }
+
+    /// Asks the command's nodes, and then the other members of their volumes.
+    pub async fn survey(&self) -> Survey {
+        let (mut survey, mut next) = (Survey(Vec::new()), self.addresses.clone());
+        while !next.is_empty() && survey.0.len() + next.len() <= MAX_NODES {
+            let answers = join_all(next.iter().map(|address| self.describe(address))).await;
+            survey.0.extend(next.into_iter().zip(answers));
+            let members = survey.volumes().into_iter().flat_map(|found| found.members().members);
+            let is_known = |address: &str, node| {
+                survey
+                    .0
+                    .iter()
+                    .any(|(known, info)| known == address || info.as_ref().is_ok_and(|info| info.node == node))
+            };
+            next =
+                members.filter(|member| !is_known(&member.address, member.node)).map(|member| member.address).collect();
+            next.sort();
+            next.dedup();
+        }
+        survey
+    }
+
+    /// A client that follows the volume's leader.
+    pub fn leader(&self, found: &Found<'_>) -> Result<VolumeClient<Leader>, Status> {
+        let (access, members) = (self.access.clone(), found.members().members);
+        // The likely leader comes first.
+        let first = found.best().and_then(|best| members.iter().find(|member| member.replica == best.replica));
+        let addresses = first.into_iter().chain(&members).map(|member| member.address.as_str());
+        let addresses: Vec<_> =
+            if members.is_empty() { found.replicas.iter().map(|at| at.0).collect() } else { addresses.collect() };
+        Leader::new(addresses, move |address| access.dial(address)).map(VolumeClient::new)
+    }
+}
+
+impl Survey {
+    /// The nodes that have answered, each once.
+    pub fn nodes(&self) -> Vec<(&str, &NodeInfo)> {
+        let mut nodes: Vec<(&str, &NodeInfo)> = Vec::new();
+        for (address, info) in self.0.iter().filter_map(|(address, info)| Some((address, info.as_ref().ok()?))) {
+            if nodes.iter().all(|(_, other)| other.node != info.node) {
+                nodes.push((address, info));
+            }
+        }
+        nodes
+    }
+
+    /// Fails if no node has answered.
+    pub fn answered(self) -> Result<Self> {
+        let errors: Vec<_> =
+            self.0.iter().filter_map(|(address, info)| Some(format!("{address}: {}", info.as_ref().err()?))).collect();
+        ensure!(
+            errors.len() < self.0.len(),
+            "no node answers; start `ucblk cluster`, or check --nodes ({})",
+            errors.join("; ")
+        );
+        Ok(self)
+    }
+
+    /// All volumes, sorted by name.
+    pub fn volumes(&self) -> Vec<Found<'_>> {
+        let mut volumes = BTreeMap::new();
+        for (address, node) in self.nodes() {
+            for (volume, replica) in
+                node.replicas.iter().filter_map(|replica| Some((replica.volume.as_ref()?, replica)))
+            {
+                let found =
+                    volumes.entry(volume.id).or_insert_with(|| Found { volume: volume.clone(), replicas: Vec::new() });
+                if found.volume.name.is_empty() {
+                    found.volume = volume.clone();
+                }
+                found.replicas.push((address, node.node, replica));
+            }
+        }
+        let mut volumes: Vec<_> = volumes.into_values().collect();
+        volumes.sort_by(|a, b| a.volume.name.cmp(&b.volume.name));
+        volumes
+    }
+
+    /// The volume with this name or id.
+    pub fn find(&self, name: &str) -> Result<Found<'_>> {
+        let is_meant = |found: &Found<'_>| found.volume.name == name || format!("{:016x}", found.volume.id) == name;
+        let mut found = self.volumes().into_iter().filter(is_meant);
+        match (found.next(), found.next()) {
+            (Some(found), None) => Ok(found),
+            (None, _) => bail!("the nodes that answer have no volume {name:?}; see `ucblk list`"),
+            _ => bail!("several volumes are named {name:?}; give the id that `ucblk list` shows"),
+        }
+    }
+}
+
+impl<'a> Found<'a> {
+    /// The replica with the newest knowledge, which is the leader if that has answered.
+    pub fn best(&self) -> Option<&'a ReplicaInfo> {
+        let rank = |replica: &&ReplicaInfo| (replica.term, replica.role() == Role::Leader, replica.applied);
+        self.replicas
+            .iter()
+            .map(|(.., replica)| *replica)
+            .filter(|replica| replica.role() != Role::Empty)
+            .max_by_key(rank)
+    }
+
+    /// The members according to [`Self::best`]. A volume whose creation was interrupted has none.
+    pub fn members(&self) -> Members {
+        self.best().and_then(|best| best.members.clone()).unwrap_or_default()
+    }
+
+    /// The address and the state of a replica, if its node has answered.
+    pub fn replica(&self, id: u64) -> Option<(&'a str, &'a ReplicaInfo)> {
+        self.replicas
+            .iter()
+            .find(|(.., replica)| replica.replica == id)
+            .map(|(address, _, replica)| (*address, *replica))
+    }
+}

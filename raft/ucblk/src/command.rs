@@ -1,0 +1,9 @@
+//! The commands of `ucblk`, except for `serve`.
+
+pub mod export;
+pub mod local;
+pub mod replace;
+pub mod status;
+pub mod text;
+pub mod verify;
+pub mod volumes;

@@ -1,0 +1,92 @@
+//! `nbd`: exports a volume.
+
+use std::net::SocketAddr;
+use std::os::unix::fs::FileTypeExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context, Result, ensure};
+use rustix::fs::Mode;
+use tokio::net::{TcpListener, UnixListener};
+
+use super::text::say;
+use crate::cluster::Cluster;
+use crate::disk::OpenVolume;
+use crate::nbd::{self, Listener};
+
+/// The options of `ucblk nbd`.
+#[derive(Debug, clap::Args)]
+pub struct ExportOptions {
+    /// The volume's name or id.
+    volume: String,
+    /// The Unix socket, which only this user can connect to [default: VOLUME.sock].
+    #[arg(long, value_name = "PATH")]
+    socket: Option<PathBuf>,
+    /// A TCP address on loopback instead, such as 127.0.0.1:10809. Every user of this host can connect to it.
+    #[arg(long, value_name = "IP:PORT", conflicts_with = "socket")]
+    tcp: Option<SocketAddr>,
+    /// Opens a volume that was not closed. If its owner is still running, all its I/O fails from then on.
+    #[arg(long)]
+    take_over: bool,
+}
+
+/// Removes a socket's file when the export ends.
+struct SocketFile(PathBuf);
+
+impl Drop for SocketFile {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_file(&self.0);
+    }
+}
+
+/// Replaces the socket of an export that was killed, but no other file.
+fn bind(path: &Path) -> std::io::Result<UnixListener> {
+    let is_refused = || {
+        std::os::unix::net::UnixStream::connect(path)
+            .is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
+    };
+    if path.symlink_metadata().is_ok_and(|file| file.file_type().is_socket()) && is_refused() {
+        std::fs::remove_file(path)?;
+    }
+    let mask = rustix::process::umask(Mode::from_raw_mode(0o177));
+    let listener = UnixListener::bind(path);
+    rustix::process::umask(mask);
+    listener
+}
+
+/// Serves the volume until `stop` is ready, and then closes it.
+pub async fn export(cluster: &Cluster, options: ExportOptions, stop: impl Future<Output = ()>) -> Result<()> {
+    let survey = cluster.survey().await.answered()?;
+    let found = survey.find(&options.volume)?;
+    let name = &found.volume.name;
+    // It listens first, so that a mistake here does not take the volume from its owner.
+    let (listener, uri, _file) = match options.tcp {
+        Some(address) => {
+            ensure!(
+                address.ip().is_loopback(),
+                "NBD has no authentication here, so --tcp takes only loopback; run `ucblk nbd` on the client's host"
+            );
+            let listener = TcpListener::bind(address).await.with_context(|| format!("cannot listen on {address}"))?;
+            let uri = format!("nbd://{}/{name}", listener.local_addr()?);
+            (Listener::Tcp(listener), uri, None)
+        }
+        None => {
+            let path = options.socket.unwrap_or_else(|| format!("{}.sock", options.volume).into());
+            let listener = bind(&path).with_context(|| format!("cannot listen on {}", path.display()))?;
+            let escape = |byte: &u8| match *byte {
+                plain if plain.is_ascii_alphanumeric() || b"/-_.".contains(&plain) => char::from(plain).to_string(),
+                other => format!("%{other:02X}"),
+            };
+            let socket: String = path.as_os_str().as_encoded_bytes().iter().map(escape).collect();
+            (Listener::Unix(listener), format!("nbd+unix:///{name}?socket={socket}"), Some(SocketFile(path)))
+        }
+    };
+    let volume = Arc::new(OpenVolume::open(cluster, &found, options.take_over).await?);
+    say(format!("{name} is at {uri}"));
+    let served = tokio::select! {
+        served = nbd::serve(listener, volume.clone(), stop) => served,
+        () = volume.watch() => Ok(()),
+    };
+    let closed = volume.close().await;
+    served.context("the export has failed").and(closed)
+}

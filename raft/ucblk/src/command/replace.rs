@@ -1,0 +1,130 @@
+//! `replace`: moves the replicas of one node to another. Each step can be repeated, so an interrupted command is simply run again.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail, ensure};
+
+use super::text::{say, size};
+use crate::cluster::{Cluster, Found, PATIENCE};
+use crate::proto::{Member, MemberChange, ReplicaInfo, Role, VolumeId};
+
+/// The command gives up if the new replica makes no progress for this long.
+const STALLED: Duration = Duration::from_secs(120);
+
+/// `old` is a node's address or id, and `new` an address.
+pub async fn replace(cluster: &Cluster, old: &str, new: &str) -> Result<()> {
+    let survey = cluster.survey().await.answered()?;
+    let target = cluster.describe(new).await.with_context(|| format!("the new node {new} does not answer"))?;
+    let answering =
+        survey.0.iter().find(|(address, _)| address == old).and_then(|(_, info)| Some(info.as_ref().ok()?.node));
+    let is_old = |address: &str, node: u64| address == old || format!("{node:016x}") == old || answering == Some(node);
+    let (mut handled, mut failed) = (0, 0);
+    for found in survey.volumes() {
+        let (name, members) = (&found.volume.name, found.members());
+        let home =
+            survey.nodes().into_iter().find(|(_, info)| found.replicas.iter().any(|(_, node, _)| *node == info.node));
+        ensure!(
+            home.is_none_or(|(_, info)| info.cluster == target.cluster),
+            "{new} belongs to another cluster, {}",
+            target.cluster
+        );
+        let is_new = |member: &Member| {
+            member.address == new
+                && target.replicas.iter().any(|info| info.replica == member.replica && info.role() != Role::Failed)
+        };
+        let leaving = members
+            .members
+            .iter()
+            .find(|member| members.is_voter(member.replica) && is_old(&member.address, member.node) && !is_new(member));
+        let moved = match leaving {
+            Some(member) => move_replica(cluster, &found, member, new, target.node).await,
+            None => Ok(()),
+        };
+        // A replica is deleted only when the leader has confirmed that it is no member.
+        let leftover = found.replicas.iter().find(|(address, node, _)| is_old(address, *node) && *node != target.node);
+        handled += usize::from(leaving.is_some() || leftover.is_some() || members.members.iter().any(is_new));
+        let result = match (moved, leftover) {
+            (Ok(()), Some((address, node, _))) if !members.members.is_empty() => {
+                remove_leftover(cluster, &found, address, *node).await
+            }
+            (moved, _) => moved,
+        };
+        if let Err(error) = result {
+            say(format!("{name}: {error:#}"));
+            failed += 1;
+        }
+    }
+    ensure!(handled > 0, "no volume has a replica on {old}; give its address or its id as `ucblk status` shows it");
+    ensure!(failed == 0, "{failed} of {handled} volumes were not moved; mend the cause, and repeat the command");
+    say(format!("{new} has replaced {old}; name it in --nodes from now on"));
+    Ok(())
+}
+
+async fn move_replica(cluster: &Cluster, found: &Found<'_>, old: &Member, address: &str, node: u64) -> Result<()> {
+    let (leader, volume, name, members) =
+        (cluster.leader(found)?, found.volume.id, &found.volume.name, found.members());
+    // In the middle of a change of voters, there are two sets, and the new replica is in the second.
+    let is_another = |other: &Member| {
+        other.node == node && other.replica != old.replica && members.voters[0].replicas.contains(&other.replica)
+    };
+    ensure!(!members.members.iter().any(is_another), "{address} has another of its replicas");
+    let reserved = cluster
+        .node(address)?
+        .reserve(found.volume.clone())
+        .await
+        .with_context(|| format!("{address} cannot take it"))?;
+    let member = Member { address: address.to_owned(), ..reserved.into_message() };
+    let change = MemberChange { volume, member: Some(member.clone()), instead_of: old.replica };
+    leader.add_member(change.clone()).timeout(PATIENCE).await.context("cannot add the new replica")?;
+    leader.caller().add(address)?;
+    if member.replica == old.replica {
+        say(format!("{name}: its replica at {} is now at {address}", old.address));
+        return Ok(());
+    }
+    // A voter that is far behind would stop all writes if another node failed. The second round covers what was written during the first.
+    for _ in 0..2 {
+        let goal = leader.inspect(VolumeId { volume }).timeout(PATIENCE).await?.applied;
+        catch_up(cluster, name, &member, goal).await?;
+    }
+    leader.promote(change).timeout(PATIENCE).await.context("cannot change the voters")?;
+    say(format!("{name}: {address} has replaced {}", old.address));
+    Ok(())
+}
+
+async fn catch_up(cluster: &Cluster, name: &str, member: &Member, goal: u64) -> Result<()> {
+    let (mut best, mut progressed, mut printed) = ((0, 0), Instant::now(), Instant::now());
+    loop {
+        let replicas = cluster.describe(&member.address).await.map(|node| node.replicas).unwrap_or_default();
+        let info = replicas.into_iter().find(|info| info.replica == member.replica);
+        let ReplicaInfo { applied, receiving, failure, .. } = info.unwrap_or_default();
+        ensure!(failure.is_empty(), "the new replica has failed: {failure}");
+        if applied >= goal {
+            return Ok(());
+        }
+        if (applied, receiving.unwrap_or(0)) > best {
+            (best, progressed) = ((applied, receiving.unwrap_or(0)), Instant::now());
+        } else if progressed.elapsed() > STALLED {
+            bail!("the new replica makes no progress; the leader's log says why");
+        }
+        if printed.elapsed() > Duration::from_secs(3) {
+            printed = Instant::now();
+            say(receiving.map_or_else(
+                || format!("{name}: {applied} of {goal} entries applied"),
+                |bytes| format!("{name}: {} copied", size(bytes)),
+            ));
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+async fn remove_leftover(cluster: &Cluster, found: &Found<'_>, address: &str, node: u64) -> Result<()> {
+    let (id, survey) = (VolumeId { volume: found.volume.id }, cluster.survey().await);
+    let leader = cluster.leader(&survey.find(&format!("{:016x}", id.volume))?)?;
+    let members = leader.inspect(id).timeout(PATIENCE).await?.into_message().members.unwrap_or_default();
+    ensure!(
+        members.members.iter().all(|member| member.node != node),
+        "{address} is a learner, and stays one until a replacement ends"
+    );
+    cluster.node(address)?.remove(id).await.with_context(|| format!("{address} cannot delete its replica"))?;
+    Ok(())
+}

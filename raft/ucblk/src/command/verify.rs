@@ -1,0 +1,69 @@
+//! `verify`: compares the replicas of a volume while it is in use.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use futures_util::future::join_all;
+
+use super::text::{say, size};
+use crate::cluster::{Cluster, PATIENCE};
+use crate::machine::MAX_CHECKSUM;
+use crate::proto::change::Kind;
+use crate::proto::{Change, Checksum, ChecksumRequest, Proposal};
+
+/// A replica that is further behind than this is left out.
+const CATCH_UP: Duration = Duration::from_secs(20);
+
+/// Fails if the replicas differ, or if one could not be compared.
+pub async fn verify(cluster: &Cluster, name: &str) -> Result<()> {
+    let survey = cluster.survey().await.answered()?;
+    let found = survey.find(name)?;
+    let (leader, members, volume) = (cluster.leader(&found)?, found.members(), found.volume.id);
+    let (mut replicas, mut skipped) = (Vec::new(), 0);
+    let mut skip = |address: &str, why: &str| {
+        say(format!("{address} is left out: {why}"));
+        skipped += 1;
+    };
+    for member in members.members.iter().filter(|member| members.is_voter(member.replica)) {
+        match found.replica(member.replica) {
+            Some((address, info)) if info.failure.is_empty() => {
+                replicas.push((address, cluster.node(address)?, info.generation))
+            }
+            Some((address, info)) => skip(address, &info.failure),
+            None => skip(&member.address, "it does not answer, or has lost its replica"),
+        }
+    }
+    let (mut offset, mut differences) = (0, 0);
+    while offset < found.volume.size {
+        ensure!(replicas.len() > 1, "fewer than two replicas of {name} can be compared");
+        let len = MAX_CHECKSUM.min(found.volume.size - offset);
+        let change = Some(Change { kind: Some(Kind::Checksum(Checksum { offset, len })) });
+        let index = leader.propose(Proposal { volume, change }).timeout(PATIENCE).await.context("cannot verify")?.index;
+        let ask = replicas.iter().map(|(_, node, generation)| {
+            node.get_checksum(ChecksumRequest { volume, index, generation: *generation })
+                .timeout(CATCH_UP)
+                .into_future()
+        });
+        let (mut answers, mut sums) = (join_all(ask).await.into_iter(), Vec::new());
+        replicas.retain(|(address, ..)| match answers.next().expect("each replica was asked") {
+            Ok(sum) => {
+                sums.push((*address, sum.into_message()));
+                true
+            }
+            Err(status) => {
+                skip(address, &status.to_string());
+                false
+            }
+        });
+        if sums.iter().any(|(_, sum)| sum.crc32c != sums[0].1.crc32c) {
+            differences += 1;
+            let sums: Vec<_> = sums.iter().map(|(address, sum)| format!("{:08x} at {address}", sum.crc32c)).collect();
+            say(format!("bytes {offset} to {} differ: {}", offset + len - 1, sums.join(", ")));
+        }
+        offset = sums.iter().map(|(_, sum)| sum.next_data).min().unwrap_or(0).max(offset + len);
+    }
+    ensure!(differences == 0, "the replicas of {name} differ; replace the one whose checksums stand alone");
+    ensure!(skipped == 0, "no difference was found, but not all replicas of {name} could be compared");
+    say(format!("all {} replicas of {name} have the same {}", replicas.len(), size(found.volume.size)));
+    Ok(())
+}

@@ -1,0 +1,72 @@
+//! Who may call a node.
+
+use std::net::ToSocketAddrs;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use anyhow::{Result, ensure};
+use bytes::Bytes;
+use subtle::ConstantTimeEq;
+use ucrpc::{Address, CallContext, ServerBuilder, ServerInterceptor, Service, Status};
+
+use crate::access::Access;
+
+#[derive(PartialEq)]
+enum Caller {
+    Node,
+    Client,
+}
+
+pub(super) struct Guard {
+    node_token: Bytes,
+    client_token: Option<Bytes>,
+    peer_calls: Arc<AtomicU64>,
+}
+
+fn is_local(address: &Address) -> bool {
+    address.host_port().is_none_or(|at| {
+        (at.host.as_str(), at.port).to_socket_addrs().is_ok_and(|mut all| all.all(|address| address.ip().is_loopback()))
+    })
+}
+
+impl Guard {
+    pub(super) fn new(listen: &Address, node_token: Bytes, access: &Access) -> Result<Self> {
+        ensure!(
+            access.token.is_some() || access.tls.is_some() || is_local(&listen.clone().with_override()?),
+            "anybody who reaches {listen} could read and write all volumes: give --token-file or --tls-ca, or listen on loopback"
+        );
+        ensure!(access.token.as_ref() != Some(&node_token), "clients and nodes need different tokens");
+        Ok(Self { node_token, client_token: access.token.clone(), peer_calls: Arc::default() })
+    }
+
+    pub(super) fn peer_calls(&self) -> Arc<AtomicU64> {
+        self.peer_calls.clone()
+    }
+
+    /// Adds the check of tokens to a server, and the raft service, which only nodes may call.
+    pub(super) fn protect(self, server: ServerBuilder, raft: impl Service) -> ServerBuilder {
+        let Self { node_token, client_token, peer_calls } = self;
+        server.service(raft.with_interceptor(OnlyNodes(peer_calls))).authenticate(move |token| {
+            let is = |expected: &Bytes| bool::from(token.ct_eq(expected));
+            match &client_token {
+                _ if is(&node_token) => Ok(Caller::Node),
+                Some(expected) if !is(expected) => {
+                    Err(Status::unauthenticated("the token is wrong or missing; check --token-file"))
+                }
+                _ => Ok(Caller::Client),
+            }
+        })
+    }
+}
+
+struct OnlyNodes(Arc<AtomicU64>);
+
+impl ServerInterceptor for OnlyNodes {
+    fn request(&self, cx: &mut CallContext) -> Result<(), Status> {
+        if cx.peer().identity() != Some(&Caller::Node) {
+            return Err(Status::permission_denied("only nodes may call this service; check --node-token-file"));
+        }
+        self.0.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    }
+}

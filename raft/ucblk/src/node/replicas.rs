@@ -1,0 +1,198 @@
+//! The replicas of a node, and how they come and go.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, Mutex, RwLock};
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use ucrpc::raw::call::RawResponse;
+use ucrpc::{ClientInterceptor, Code, Status};
+use ucrpc_openraft::{Groups, Network};
+
+use super::replica::Replica;
+use super::settings::{Settings, parse_name};
+use crate::access::Access;
+use crate::proto::{Identity, ReplicaInfo, Role};
+use crate::store::directory::Directory;
+use crate::store::file::blocking;
+use crate::store::snapshot::Pace;
+use crate::store::volume::Volume;
+use crate::types::{Peer, Types};
+
+/// Each replica has a thread, a few files and tens of megabytes of recent entries.
+const MAX_REPLICAS: usize = 1024;
+
+/// The version of what nodes put into openraft's messages. Nodes with different ones refuse each other.
+const PROTOCOL: u32 = 1;
+
+#[derive(Clone)]
+enum Slot {
+    Running(Arc<Replica>),
+    /// It could not be opened, and its files are left alone.
+    Failed(Arc<ReplicaInfo>),
+}
+
+impl Slot {
+    fn describe(&self) -> ReplicaInfo {
+        match self {
+            Self::Running(replica) => replica.describe(),
+            Self::Failed(info) => (**info).clone(),
+        }
+    }
+}
+
+pub(super) struct Replicas {
+    pub(super) directory: Arc<Directory>,
+    settings: Settings,
+    network: Network<Types>,
+    groups: Groups<Types, Volume>,
+    pace: Arc<Pace>,
+    slots: RwLock<BTreeMap<u64, Slot>>,
+    /// Held while a replica is created or removed.
+    changing: tokio::sync::Mutex<()>,
+}
+
+/// Logs why a peer refuses calls, at most once a minute. openraft's own log would repeat it with each heartbeat.
+struct Refusals {
+    address: String,
+    logged: Mutex<Option<Instant>>,
+}
+
+impl ClientInterceptor for Refusals {
+    fn response(&self, result: &mut Result<RawResponse, Status>) {
+        // Timeouts are common under load, and a group is missing for a moment whenever a volume is deleted.
+        let is_worth = |status: &&Status| ![Code::ERPCTIMEDOUT, Code::ECANCELED, Code::ENOENT].contains(&status.code());
+        if let Some(status) = result.as_ref().err().filter(is_worth) {
+            let mut logged = self.logged.lock().unwrap();
+            if logged.is_none_or(|at| at.elapsed() > Duration::from_secs(60)) {
+                *logged = Some(Instant::now());
+                tracing::warn!(
+                    "a call to the node {} failed: {}",
+                    self.address.escape_debug(),
+                    status.to_string().escape_debug()
+                );
+            }
+        }
+    }
+}
+
+fn failed(error: io::Error) -> Status {
+    Status::new(Code::EIO, error.to_string())
+}
+
+impl Replicas {
+    pub(super) async fn open(path: &Path, settings: Settings, access: Access) -> io::Result<Self> {
+        let directory = Arc::new(Directory::open(path, &settings.cluster)?);
+        let dial = move |peer: &Peer| {
+            let refusals = Refusals { address: peer.address.clone(), logged: None.into() };
+            access.dial(&peer.address).timeout(Duration::from_secs(10)).interceptor(refusals)
+        };
+        let name = format!("{} (protocol {PROTOCOL})", settings.cluster);
+        let (network, groups, pace) =
+            (Network::new(&name, dial), Groups::new(&name), Arc::new(Pace::new(settings.transfer_rate)));
+        let this = Self { directory, settings, network, groups, pace, slots: RwLock::default(), changing: ().into() };
+        for id in this.directory.volumes()? {
+            if let Err(error) = this.start(id).await {
+                tracing::error!("a replica stays unused, and its files are left as they are: {error}");
+            }
+        }
+        Ok(this)
+    }
+
+    pub(super) fn raft_service(&self) -> impl ucrpc::Service + use<> {
+        self.groups.service()
+    }
+
+    async fn start(&self, id: u64) -> io::Result<u64> {
+        let folder = self.directory.folder(id);
+        let opened = Replica::open(folder.clone(), id, &self.settings, &self.network, self.pace.clone()).await;
+        let slot = match &opened {
+            Ok(replica) => {
+                self.groups.insert(id, replica.raft.clone(), replica.volume.home().clone());
+                Slot::Running(replica.clone())
+            }
+            Err(error) => {
+                let (volume, replica) = Volume::identify(&folder).unwrap_or_default();
+                let (volume, failure) = (Some(Identity { id, ..volume }), error.to_string());
+                Slot::Failed(Arc::new(ReplicaInfo {
+                    volume,
+                    replica,
+                    role: Role::Failed.into(),
+                    failure,
+                    ..Default::default()
+                }))
+            }
+        };
+        self.slots.write().unwrap().insert(id, slot);
+        opened.map(|replica| replica.volume.replica())
+    }
+
+    /// An error sends the caller to another node.
+    pub(super) fn get(&self, volume: u64) -> Result<Arc<Replica>, Status> {
+        match self.slots.read().unwrap().get(&volume) {
+            Some(Slot::Running(replica)) => Ok(replica.clone()),
+            Some(Slot::Failed(info)) => Err(Status::unavailable(format!("the replica has failed: {}", info.failure))),
+            None => Err(Status::unavailable(format!("this node has no replica of the volume {volume:016x}"))),
+        }
+    }
+
+    pub(super) fn describe(&self) -> Vec<ReplicaInfo> {
+        self.slots.read().unwrap().values().map(Slot::describe).collect()
+    }
+
+    fn running(&self) -> Vec<Arc<Replica>> {
+        let running = |slot: &Slot| if let Slot::Running(replica) = slot { Some(replica.clone()) } else { None };
+        self.slots.read().unwrap().values().filter_map(running).collect()
+    }
+
+    /// Returns the id of this node's replica of the volume, which it creates if there is none. It is not cancel safe.
+    pub(super) async fn reserve(&self, volume: Identity) -> Result<u64, Status> {
+        parse_name(&volume.name).map_err(Status::invalid_argument)?;
+        if volume.size == 0 || volume.size % 512 != 0 || volume.size > i64::MAX as u64 {
+            return Err(Status::invalid_argument("the size of a volume is a positive multiple of 512"));
+        }
+        let (_changing, all, id) = (self.changing.lock().await, self.describe(), volume.id);
+        let is_related = |other: &Identity| other.id == id || other.name == volume.name;
+        match all.iter().find(|info| info.volume.as_ref().is_some_and(is_related)) {
+            Some(info) if info.role() == Role::Failed && info.volume.as_ref().is_some_and(|other| other.id == id) => {
+                let folder = self.directory.folder(id);
+                let text = format!(
+                    "its replica has failed: stop the node, move {} away, and start it again",
+                    folder.display()
+                );
+                return Err(Status::new(Code::EIO, text));
+            }
+            Some(info) if info.volume.as_ref() == Some(&volume) => return Ok(info.replica),
+            Some(_) => return Err(Status::already_exists(format!("there is another volume named {}", volume.name))),
+            None if all.len() >= MAX_REPLICAS => {
+                return Err(Status::resource_exhausted(format!("a node has at most {MAX_REPLICAS} replicas")));
+            }
+            None => {}
+        }
+        let directory = self.directory.clone();
+        blocking(move || directory.create(id, |folder| Volume::create(folder, volume))).await.map_err(failed)?;
+        self.start(id).await.map_err(failed)
+    }
+
+    /// It is not cancel safe.
+    pub(super) async fn remove(&self, volume: u64) -> Result<(), Status> {
+        let (_changing, directory) = (self.changing.lock().await, self.directory.clone());
+        self.groups.remove(volume);
+        let slot = self.slots.write().unwrap().remove(&volume);
+        if let Some(Slot::Running(replica)) = slot {
+            replica.close().await;
+        }
+        blocking(move || directory.remove(volume)).await.map_err(failed)
+    }
+
+    pub(super) async fn hand_over(&self) {
+        join_all(self.running().iter().map(|replica| replica.hand_over())).await;
+    }
+
+    pub(super) async fn close(&self) {
+        let _changing = self.changing.lock().await;
+        join_all(self.running().iter().map(|replica| replica.close())).await;
+    }
+}

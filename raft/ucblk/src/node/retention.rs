@@ -1,0 +1,60 @@
+//! When a replica makes a checkpoint, and how much of its log it keeps.
+//!
+//! A follower that gets the image needs all entries from the checkpoint at which the transfer began. openraft would purge them
+//! meanwhile, so the follower of a large and busy volume would never catch up.
+
+use std::time::Duration;
+
+use openraft::{Instant, LogIdOptionExt, RaftMetrics};
+
+use crate::types::Types;
+
+/// A follower that has been silent for this long holds no log.
+const SILENCE: Duration = Duration::from_secs(30);
+
+/// When the log has the size of this many checkpoints because of a follower, writes are slowed down. At twice that, it is purged.
+const HOLD: u64 = 32;
+
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct Plan {
+    /// Entries below this index may go.
+    pub(super) purge_below: u64,
+    pub(super) slows_writes: bool,
+}
+
+/// The first entry that a follower in contact with this leader lacks.
+pub(super) fn first_needed(metrics: &RaftMetrics<Types>) -> Option<u64> {
+    let (matched, heard) = metrics.replication.as_ref().zip(metrics.heartbeat.as_ref())?;
+    let is_alive =
+        |replica| heard.get(replica).copied().flatten().is_some_and(|at| at.into_inner().elapsed() < SILENCE);
+    matched
+        .iter()
+        .filter(|(replica, _)| **replica != metrics.id && is_alive(*replica))
+        .map(|(_, id)| id.next_index())
+        .min()
+}
+
+/// `older` is the first entry after the checkpoint before the last. Keeping the log from there spares a node that only restarts a transfer.
+pub(super) fn plan(older: u64, first_needed: Option<u64>, log_bytes: u64, checkpoint: u64) -> Plan {
+    match first_needed {
+        Some(needed) if needed < older && log_bytes < checkpoint.saturating_mul(2 * HOLD) => {
+            Plan { purge_below: needed, slows_writes: log_bytes >= checkpoint.saturating_mul(HOLD) }
+        }
+        _ => Plan { purge_below: older, slows_writes: false },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_follower_holds_the_log_then_slows_writes_and_is_given_up() {
+        let plan = |needed, bytes| plan(100, needed, bytes, 10);
+        assert_eq!(plan(None, 500), Plan { purge_below: 100, slows_writes: false });
+        assert_eq!(plan(Some(150), 500), Plan { purge_below: 100, slows_writes: false });
+        assert_eq!(plan(Some(7), 319), Plan { purge_below: 7, slows_writes: false });
+        assert_eq!(plan(Some(0), 320), Plan { purge_below: 0, slows_writes: true });
+        assert_eq!(plan(Some(0), 640), Plan { purge_below: 100, slows_writes: false });
+    }
+}

@@ -1,0 +1,112 @@
+//! The services that clients call.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+
+use openraft::errors::{InitializeError, RaftError};
+use ucrpc::{Address, CallContext, Server, Status};
+
+use super::replicas::Replicas;
+use crate::proto::*;
+use crate::types::{Command, peers};
+
+const MAX_ADDRESS: usize = 300;
+
+pub(super) struct Service {
+    replicas: Arc<Replicas>,
+    peer_calls: Arc<AtomicU64>,
+    server: OnceLock<Weak<Server>>,
+}
+
+impl Service {
+    pub(super) fn new(replicas: Arc<Replicas>, peer_calls: Arc<AtomicU64>) -> Self {
+        Self { replicas, peer_calls, server: OnceLock::new() }
+    }
+
+    pub(super) fn describe_connections_of(&self, server: &Arc<Server>) {
+        self.server.get_or_init(|| Arc::downgrade(server));
+    }
+}
+
+/// A handler is dropped if its caller goes away. This work ends even then.
+async fn to_the_end<T: Send + 'static>(
+    work: impl Future<Output = Result<T, Status>> + Send + 'static,
+) -> Result<T, Status> {
+    tokio::spawn(work).await.map_err(|error| Status::internal(error.to_string()))?
+}
+
+fn checked(member: Option<Member>) -> Result<Member, Status> {
+    let is_valid = |member: &Member| member.address.len() <= MAX_ADDRESS && member.address.parse::<Address>().is_ok();
+    member.filter(is_valid).ok_or_else(|| Status::invalid_argument("a member needs a valid address"))
+}
+
+impl node_server::Node for Service {
+    async fn describe(&self, _cx: &mut CallContext, _: Empty) -> Result<NodeInfo, Status> {
+        let connections =
+            self.server.get().and_then(Weak::upgrade).map(|server| server.connection_infos()).unwrap_or_default();
+        Ok(NodeInfo {
+            cluster: self.replicas.directory.cluster.clone(),
+            node: self.replicas.directory.node,
+            replicas: self.replicas.describe(),
+            connections: connections.iter().map(|connection| connection.transport.to_string()).collect(),
+            peer_calls: self.peer_calls.load(Ordering::Relaxed),
+        })
+    }
+
+    async fn reserve(&self, _cx: &mut CallContext, volume: Identity) -> Result<Member, Status> {
+        let replicas = self.replicas.clone();
+        let replica = to_the_end(async move { replicas.reserve(volume).await }).await?;
+        Ok(Member { replica, node: self.replicas.directory.node, address: String::new() })
+    }
+
+    async fn initialize(&self, _cx: &mut CallContext, request: InitializeRequest) -> Result<Empty, Status> {
+        let replica = self.replicas.get(request.volume)?;
+        let members = peers(
+            request.members.into_iter().take(4).map(|member| checked(Some(member))).collect::<Result<Vec<_>, _>>()?,
+        );
+        if members.len() != 3 {
+            return Err(Status::invalid_argument("a volume has three replicas"));
+        }
+        match replica.raft.initialize(members).await {
+            Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(Empty {}),
+            Err(error) => Err(Status::invalid_argument(error.to_string())),
+        }
+    }
+
+    async fn remove(&self, _cx: &mut CallContext, request: VolumeId) -> Result<Empty, Status> {
+        let replicas = self.replicas.clone();
+        to_the_end(async move { replicas.remove(request.volume).await }).await.map(|()| Empty {})
+    }
+
+    async fn get_checksum(&self, _cx: &mut CallContext, request: ChecksumRequest) -> Result<ChecksumReply, Status> {
+        self.replicas.get(request.volume)?.checksum(request).await
+    }
+}
+
+impl volume_server::Volume for Service {
+    async fn inspect(&self, _cx: &mut CallContext, request: VolumeId) -> Result<VolumeInfo, Status> {
+        self.replicas.get(request.volume)?.inspect().await
+    }
+
+    async fn read(&self, cx: &mut CallContext, request: ReadRequest) -> Result<Outcome, Status> {
+        let data = self.replicas.get(request.volume)?.read(request).await?;
+        let is_fenced = data.is_none();
+        cx.set_attachment(data.unwrap_or_default());
+        Ok(Outcome { is_fenced, index: 0 })
+    }
+
+    async fn propose(&self, cx: &mut CallContext, proposal: Proposal) -> Result<Outcome, Status> {
+        let command = Command { change: proposal.change.unwrap_or_default(), data: cx.take_attachment().into() };
+        self.replicas.get(proposal.volume)?.propose(command).await
+    }
+
+    async fn add_member(&self, _cx: &mut CallContext, change: MemberChange) -> Result<Empty, Status> {
+        self.replicas.get(change.volume)?.add_member(checked(change.member)?).await.map(|()| Empty {})
+    }
+
+    async fn promote(&self, _cx: &mut CallContext, change: MemberChange) -> Result<Empty, Status> {
+        let (replica, new) = (self.replicas.get(change.volume)?, checked(change.member)?.replica);
+        // A change of voters has two steps, and the group needs a quorum of both sets until the second.
+        to_the_end(async move { replica.promote(new, change.instead_of).await }).await.map(|()| Empty {})
+    }
+}

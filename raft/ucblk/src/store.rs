@@ -1,0 +1,21 @@
+//! A node's files.
+//!
+//! ```text
+//! node                 the format, the cluster's name and the node's id, as text
+//! volumes/ID/log/      raft-log's files
+//! volumes/ID/data.N    the raw, sparse image
+//! volumes/ID/state     the last checkpoint
+//! ```
+
+pub(crate) mod directory;
+pub(crate) mod file;
+pub(crate) mod image;
+pub(crate) mod log;
+mod record;
+pub(crate) mod snapshot;
+mod state;
+pub(crate) mod volume;
+mod wal;
+
+#[cfg(test)]
+mod tests;

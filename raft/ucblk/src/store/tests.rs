@@ -1,0 +1,261 @@
+//! The log and the volume without a cluster.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
+use openraft::testing::log::{StoreBuilder, Suite};
+use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
+use openraft::{RaftLogReader, RaftSnapshotBuilder, StorageError};
+use raft_log::codeq::{Decode, Encode};
+use tempfile::TempDir;
+use ucrpc_openraft::SnapshotData;
+
+use super::directory::{Directory, parse_identity};
+use super::file::list;
+use super::log::Log;
+use super::record::Stored;
+use super::snapshot::{Pace, Snapshot, parse_piece};
+use super::state;
+use super::volume::Volume;
+use crate::proto::change::Kind;
+use crate::proto::{self, Change, Identity, Open, Write};
+use crate::types::{Command, Entry, LogId, Payload, Types, Vote};
+
+const FILE_BYTES: usize = 128 << 10;
+
+fn identity() -> Identity {
+    Identity { id: 1, name: "v".to_owned(), size: 8 << 20 }
+}
+
+async fn open(folder: &Path) -> io::Result<(Log, Volume)> {
+    let volume = Volume::open(folder, 1, Arc::new(Pace::new(u64::MAX)))?;
+    Ok((Log::open(folder, FILE_BYTES).await?, volume))
+}
+
+async fn create() -> (TempDir, Log, Volume) {
+    let folder = tempfile::tempdir().unwrap();
+    Volume::create(folder.path(), identity()).unwrap();
+    let (log, volume) = open(folder.path()).await.unwrap();
+    (folder, log, volume)
+}
+
+fn id(term: u64, index: u64) -> LogId {
+    proto::LogId { term, leader: 1, index }.into()
+}
+
+fn entry(log_id: LogId, kind: Kind, data: Vec<u8>) -> Entry {
+    Entry { log_id, payload: Payload::Normal(Command { change: Change { kind: Some(kind) }, data: data.into() }) }
+}
+
+fn write(log_id: LogId, offset: u64, data: Vec<u8>) -> Entry {
+    entry(log_id, Kind::Write(Write { epoch: 1, number: log_id.index, done: log_id.index, offset, zeroes: 0 }), data)
+}
+
+async fn apply(volume: &mut Volume, entries: &[Entry]) {
+    volume.apply(stream::iter(entries.iter().map(|entry| Ok((entry.clone(), None))))).await.unwrap();
+}
+
+async fn content(volume: &Volume) -> Vec<u8> {
+    let image = volume.live().image.clone();
+    volume.read(image, 0, identity().size as usize).await.unwrap()
+}
+
+/// The suite installs one state machine's snapshot in another, where it must arrive as it would over the network.
+struct Received(Volume);
+
+impl RaftStateMachine<Types> for Received {
+    type SnapshotData = Snapshot;
+    type SnapshotBuilder = <Volume as RaftStateMachine<Types>>::SnapshotBuilder;
+
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembershipOf<Types>)> {
+        self.0.applied_state().await
+    }
+
+    async fn apply<S>(&mut self, entries: S) -> io::Result<()>
+    where
+        S: stream::Stream<Item = io::Result<openraft::storage::EntryResponder<Types>>> + Unpin + Send,
+    {
+        self.0.apply(entries).await
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
+        self.0.get_snapshot_builder().await
+    }
+
+    async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<Types>, snapshot: Snapshot) -> io::Result<()> {
+        let snapshot = Snapshot::from_pieces(self.0.home(), snapshot.into_pieces()).await?;
+        self.0.install_snapshot(meta, snapshot).await
+    }
+
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types, Snapshot>>> {
+        self.0.get_current_snapshot().await
+    }
+}
+
+struct Builder;
+
+impl StoreBuilder<Types, Log, Received, TempDir> for Builder {
+    async fn build(&self) -> Result<(TempDir, Log, Received), StorageError<Types>> {
+        let (folder, log, volume) = create().await;
+        Ok((folder, log, Received(volume)))
+    }
+}
+
+#[tokio::test]
+async fn openrafts_own_suite_passes() {
+    Suite::test_all(Builder).await.unwrap();
+}
+
+/// The entries are large enough to leave memory and raft-log's cache. A truncation may lower the term.
+#[tokio::test]
+async fn the_log_agrees_with_a_list_across_restarts() {
+    let (mut rng, (folder, mut log, _)) = (fastrand::Rng::with_seed(38), create().await);
+    let (mut model, mut purged, mut top_term) = (Vec::<(LogId, u8, usize)>::new(), None::<LogId>, 1);
+    for step in 0..400 {
+        let last = model.last().map(|(id, ..)| *id).or(purged);
+        match rng.u8(..40) {
+            0 if model.len() > 1 => {
+                model.truncate(rng.usize(model.len() / 2..model.len()));
+                log.truncate_after(model.last().map(|(id, ..)| *id)).await.unwrap();
+            }
+            1 if model.len() > 4 => {
+                purged = model.drain(..rng.usize(1..model.len() / 2)).next_back().map(|(id, ..)| id);
+                log.purge(purged.unwrap()).await.unwrap();
+            }
+            2 => {
+                top_term += 1;
+                log.save_vote(&Vote::new(top_term, 1)).await.unwrap();
+                log.close().await;
+                log = Log::open(folder.path(), FILE_BYTES).await.unwrap();
+                assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new(top_term, 1)));
+            }
+            _ => {
+                let term = last.map_or(1, |last| last.leader_id.term) + u64::from(rng.u8(..8) == 0);
+                let (id, byte) = (id(term, last.map_or(0, |last| last.index + 1)), rng.u8(..));
+                let len = [0, 4096, 50_000, 1 << 20][rng.usize(..4)];
+                log.blocking_append([write(id, 0, vec![byte; len])]).await.unwrap();
+                model.push((id, byte, len));
+            }
+        }
+        let state = log.get_log_state().await.unwrap();
+        assert_eq!(
+            (state.last_purged_log_id, state.last_log_id),
+            (purged, model.last().map(|(id, ..)| *id).or(purged))
+        );
+        if step % 20 == 19 {
+            let all: Vec<_> = log.entries_stream(..).await.try_collect().await.unwrap();
+            assert_eq!((all.len(), log.try_get_log_entries(..).await.unwrap().len()), (model.len(), model.len()));
+            for (entry, (id, byte, len)) in all.iter().zip(&model) {
+                let Payload::Normal(command) = &entry.payload else { panic!("{entry}") };
+                assert!(entry.log_id == *id && command.data.0 == vec![*byte; *len], "step {step}: {entry}");
+            }
+        }
+    }
+    assert!(model.iter().map(|(.., len)| len).sum::<usize>() > 8 << 20, "the test is too small");
+}
+
+#[tokio::test]
+async fn a_damaged_log_is_refused_and_left_alone_and_a_torn_one_loses_only_its_end() {
+    let (folder, mut log, _) = create().await;
+    log.blocking_append((0..3).map(|index| write(id(1, index), 0, vec![7; 40]))).await.unwrap();
+    log.close().await;
+    let name = list(&folder.path().join("log")).unwrap().into_iter().find(|name| name.ends_with(".wal")).unwrap();
+    let path = folder.path().join("log").join(name);
+    let whole = std::fs::read(&path).unwrap();
+    for at in 0..whole.len() {
+        let mut damaged = whole.clone();
+        damaged[at] ^= 1 << (at % 8);
+        std::fs::write(&path, &damaged).unwrap();
+        assert!(Log::open(folder.path(), FILE_BYTES).await.is_err(), "a flipped bit in byte {at} went unnoticed");
+        assert_eq!(std::fs::read(&path).unwrap(), damaged);
+    }
+    std::fs::write(&path, []).unwrap();
+    assert!(Log::open(folder.path(), FILE_BYTES).await.err().unwrap().to_string().contains("missing"));
+    std::fs::write(&path, &whole[..whole.len() - 20]).unwrap();
+    let mut log = Log::open(folder.path(), FILE_BYTES).await.unwrap();
+    assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(id(1, 1)));
+}
+
+#[tokio::test]
+async fn a_snapshot_that_is_written_to_while_it_is_sent_is_repaired_by_the_log() {
+    let ((_a, _, mut sender), (folder, _, mut receiver)) = (create().await, create().await);
+    let mut rng = fastrand::Rng::with_seed(1);
+    let open = entry(id(1, 0), Kind::Open(Open { from: 0, epoch: 1, owner: String::new() }), Vec::new());
+    let changes = (1..200).map(|index| {
+        let (offset, len) = (rng.u64(..7 << 20), rng.usize(1..100_000));
+        let zero = Write { epoch: 1, number: index, done: index, offset, zeroes: len as u64 };
+        if index % 4 == 0 {
+            entry(id(1, index), Kind::Write(zero), Vec::new())
+        } else {
+            write(id(1, index), offset, vec![index as u8; len])
+        }
+    });
+    let entries: Vec<_> = [open].into_iter().chain(changes).collect();
+    apply(&mut sender, &entries[..40]).await;
+    let snapshot = sender.get_snapshot_builder().await.build_snapshot().await.unwrap();
+    let (mut pieces, mut sent, mut later) = (snapshot.snapshot.into_pieces(), Vec::new(), entries[40..].chunks(40));
+    while let Some(piece) = pieces.try_next().await.unwrap() {
+        sent.push(piece);
+        apply(&mut sender, later.next().unwrap_or_default()).await;
+    }
+    assert_eq!(later.len(), 0);
+    let replay = |pieces: &[Bytes]| stream::iter(pieces.to_vec()).map(Ok);
+    let broken = replay(&sent[..2]).chain(stream::iter([Err(io::Error::other("cut off"))]));
+    assert!(Snapshot::from_pieces(receiver.home(), broken.boxed()).await.is_err());
+    let received = Snapshot::from_pieces(receiver.home(), replay(&sent).boxed()).await.unwrap();
+    receiver.install_snapshot(&snapshot.meta, received).await.unwrap();
+    assert!(content(&receiver).await != content(&sender).await, "the test did not write during the transfer");
+    apply(&mut receiver, &entries[40..]).await;
+    assert!(content(&receiver).await == content(&sender).await);
+    assert_eq!(receiver.live().machine, sender.live().machine);
+    let checksum = |volume: &Volume| volume.live().image.checksum(512..7 << 20).unwrap().crc32c;
+    assert_eq!(checksum(&receiver), checksum(&sender));
+    let images =
+        || list(folder.path()).unwrap().into_iter().filter(|name| name.starts_with("data.")).collect::<Vec<_>>();
+    for _ in 0..2000 {
+        if images() == ["data.2"] {
+            return;
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+    }
+    panic!("old images stay: {:?}", images());
+}
+
+#[test]
+fn parsers_refuse_every_change_of_their_input() {
+    let folder = tempfile::tempdir().unwrap();
+    drop(Directory::open(folder.path(), "c").unwrap());
+    let piece = [&5_u64.to_le_bytes()[..], b"data"].concat();
+    let mut record = Vec::new();
+    Stored(write(id(1, 1), 0, vec![1; 9]).payload).encode(&mut record).unwrap();
+    type Accepts = fn(&[u8]) -> bool;
+    let inputs: [(Vec<u8>, Accepts); 3] = [
+        (std::fs::read(folder.path().join("node")).unwrap(), |bytes| parse_identity(bytes).is_ok()),
+        (state::encode(&proto::State { volume: Some(identity()), ..Default::default() }), |bytes| {
+            state::decode(bytes).is_ok()
+        }),
+        ([&crc32c::crc32c(&piece).to_le_bytes()[..], &piece].concat(), |bytes| parse_piece(&identity(), bytes).is_ok()),
+    ];
+    let mut rng = fastrand::Rng::with_seed(7);
+    let mut mutated = |valid: &[u8]| {
+        let mut bytes = valid.to_vec();
+        match (rng.u8(..3), rng.usize(..valid.len())) {
+            (0, at) => bytes.truncate(at),
+            (1, at) => bytes.insert(at, rng.u8(..)),
+            (_, at) => bytes[at] ^= rng.u8(1..),
+        }
+        bytes
+    };
+    for (valid, accepts) in &inputs {
+        assert!(accepts(valid));
+        (0..5000).map(|_| mutated(valid)).for_each(|bytes| assert!(!accepts(&bytes), "{bytes:?}"));
+    }
+    // raft-log has the checksum of a record's content, so only its lengths are checked here.
+    for bytes in (0..5000).map(|_| mutated(&record)) {
+        assert!(Stored::<Payload>::decode(&bytes[..]).is_err() || bytes[..12] == record[..12], "{bytes:?}");
+    }
+}

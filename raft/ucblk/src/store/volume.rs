@@ -1,0 +1,231 @@
+//! openraft's state machine: applies entries to the image, and makes checkpoints.
+
+use std::collections::VecDeque;
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+
+use futures_util::{Stream, TryStreamExt};
+use openraft::RaftSnapshotBuilder;
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
+use tokio::sync::Semaphore;
+
+use super::file::{at, blocking, list};
+use super::image::Image;
+use super::log::BATCH_BYTES;
+use super::snapshot::{Home, Pace, Snapshot};
+use super::state;
+use super::wal::Wal;
+use crate::machine::{Effect, Machine};
+use crate::proto::{ChecksumReply, Identity, State};
+use crate::types::{LogId, Types, damaged, unique, weight};
+
+/// The checksums that a replica remembers. `verify` asks for one at a time.
+const CHECKSUMS: usize = 64;
+
+/// Reads of one volume that may wait for the disk, each in a thread.
+const READERS: usize = 16;
+
+/// Longer reads would hold up raft's thread even if they come from the page cache.
+const SHORT_READ: usize = 128 << 10;
+
+/// One replica's copy of a volume.
+#[derive(Clone)]
+pub(crate) struct Volume(Arc<Shared>);
+
+struct Shared {
+    home: Arc<Home>,
+    replica: u64,
+    live: Mutex<Live>,
+    /// Held while `state` is replaced, by a checkpoint or by a snapshot from the leader.
+    saving: Mutex<()>,
+    readers: Semaphore,
+}
+
+pub(crate) struct Live {
+    /// It is ahead of the image while a batch is written.
+    pub(crate) machine: Machine,
+    pub(crate) image: Arc<Image>,
+    /// What `state` has.
+    saved: Machine,
+    /// The weight of the entries since the last checkpoint began.
+    pub(crate) unsaved_bytes: u64,
+    pub(crate) checksums: VecDeque<(u64, ChecksumReply)>,
+}
+
+impl Volume {
+    /// Writes the files of an empty replica.
+    pub(crate) fn create(folder: &Path, volume: Identity) -> io::Result<()> {
+        Wal::create(&folder.join("log"))?;
+        let image = Image::create(folder, 0, volume.size)?;
+        image.keep(true);
+        image.sync()?;
+        state::write(folder, &State { volume: Some(volume), replica: unique(), image: 0, machine: None })
+    }
+
+    /// The volume and the replica that a folder has, if its `state` can be read.
+    pub(crate) fn identify(folder: &Path) -> Option<(Identity, u64)> {
+        state::read(folder).ok().and_then(|state| Some((state.volume?, state.replica)))
+    }
+
+    /// Changes no file. `pace` limits the snapshots that it sends.
+    pub(crate) fn open(folder: &Path, id: u64, pace: Arc<Pace>) -> io::Result<Self> {
+        let State { volume, replica, image, machine } = state::read(folder)?;
+        let volume =
+            volume.filter(|volume| volume.id == id).ok_or_else(|| at(folder)(damaged("it has another volume")))?;
+        let (image, machine) =
+            (Arc::new(Image::open(folder, image, volume.size)?), Machine::from(machine.unwrap_or_default()));
+        let (folder, last_image) = (folder.to_owned(), image.number.into());
+        let home = Arc::new(Home { volume, folder, pace, last_image, transfers: 0.into(), receiving: None.into() });
+        let live = Live { saved: machine.clone(), machine, image, unsaved_bytes: 0, checksums: VecDeque::new() };
+        Ok(Self(Arc::new(Shared {
+            home,
+            replica,
+            live: live.into(),
+            saving: ().into(),
+            readers: Semaphore::new(READERS),
+        })))
+    }
+
+    /// Deletes what an interrupted transfer has left.
+    pub(crate) fn remove_other_images(&self) -> io::Result<()> {
+        let (folder, own) = (&self.home().folder, self.live().image.number);
+        let is_other =
+            |name: &&String| name.strip_prefix("data.").and_then(|n| n.parse().ok()).is_some_and(|n: u64| n != own);
+        list(folder)?
+            .iter()
+            .filter(is_other)
+            .try_for_each(|name| std::fs::remove_file(folder.join(name)).map_err(at(folder)))
+    }
+
+    pub(crate) fn home(&self) -> &Arc<Home> {
+        &self.0.home
+    }
+
+    pub(crate) fn replica(&self) -> u64 {
+        self.0.replica
+    }
+
+    pub(crate) fn live(&self) -> std::sync::MutexGuard<'_, Live> {
+        self.0.live.lock().unwrap()
+    }
+
+    pub(crate) async fn read(&self, image: Arc<Image>, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+        if let Some(data) = (len <= SHORT_READ).then(|| image.try_read(offset, len)).flatten() {
+            return Ok(data);
+        }
+        let _reader = self.0.readers.acquire().await;
+        blocking(move || {
+            let mut data = vec![0; len];
+            image.read(offset, &mut data).map(|()| data)
+        })
+        .await
+    }
+
+    fn carry_out(&self, effects: Vec<Effect>) -> io::Result<()> {
+        let image = self.live().image.clone();
+        effects.into_iter().try_for_each(|effect| match effect {
+            Effect::Write { offset, data } => image.write(offset, &data),
+            Effect::Zero(range) => image.zero(range),
+            Effect::Checksum { index, range } => image.checksum(range).map(|sum| {
+                let checksums = &mut self.live().checksums;
+                checksums.truncate(CHECKSUMS - 1);
+                checksums.push_front((index, sum));
+            }),
+        })
+    }
+
+    /// Makes `state` name this snapshot, unless a newer one has been installed meanwhile.
+    fn save(&self, Snapshot { machine, image, home }: Snapshot, is_received: bool) -> io::Result<()> {
+        image.sync()?;
+        let _saving = self.0.saving.lock().unwrap();
+        if !is_received && !Arc::ptr_eq(&image, &self.live().image) {
+            return Ok(());
+        }
+        // If the rename fails halfway, `state` may name either image.
+        image.keep(true);
+        let (volume, replica) = (Some(home.volume.clone()), self.replica());
+        if is_received {
+            super::file::sync_directory(&home.folder)?;
+        }
+        state::write(&home.folder, &State { volume, replica, image: image.number, machine: Some((&machine).into()) })?;
+        let mut live = self.live();
+        if is_received {
+            std::mem::replace(&mut live.image, image).keep(false);
+            (live.machine, live.unsaved_bytes) = (machine.clone(), 0);
+        }
+        live.saved = machine;
+        Ok(())
+    }
+
+    fn snapshot(&self, machine: &Machine, image: &Arc<Image>) -> SnapshotOf<Types, Snapshot> {
+        let snapshot = Snapshot { machine: machine.clone(), image: image.clone(), home: self.home().clone() };
+        SnapshotOf::<Types, _> { meta: machine.meta.clone(), snapshot }
+    }
+}
+
+/// The state between two batches, which becomes a checkpoint while later entries are applied.
+pub(crate) struct Checkpoint(Volume, SnapshotOf<Types, Snapshot>);
+
+impl RaftSnapshotBuilder<Types> for Checkpoint {
+    type SnapshotData = Snapshot;
+
+    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, Snapshot>> {
+        let (volume, snapshot) = (self.0.clone(), self.1.snapshot.clone());
+        blocking(move || volume.save(snapshot, false)).await.map(|()| self.1.clone())
+    }
+}
+
+impl RaftStateMachine<Types> for Volume {
+    type SnapshotData = Snapshot;
+    type SnapshotBuilder = Checkpoint;
+
+    async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembershipOf<Types>)> {
+        let meta = self.live().machine.meta.clone();
+        Ok((meta.last_log_id, meta.last_membership))
+    }
+
+    async fn apply<S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send>(
+        &mut self,
+        mut entries: S,
+    ) -> io::Result<()> {
+        let mut has_more = true;
+        while has_more {
+            let (mut effects, mut answers, mut bytes) = (Vec::new(), Vec::new(), 0);
+            while has_more && bytes < BATCH_BYTES {
+                let next = entries.try_next().await?;
+                has_more = next.is_some();
+                if let Some((entry, responder)) = next {
+                    bytes += weight(&entry);
+                    let (outcome, effect) = self.live().machine.apply(entry);
+                    effects.extend(effect);
+                    answers.extend(responder.map(|responder| (responder, outcome)));
+                }
+            }
+            if !effects.is_empty() {
+                let volume = self.clone();
+                blocking(move || volume.carry_out(effects)).await?;
+            }
+            self.live().unsaved_bytes += bytes as u64;
+            answers.into_iter().for_each(|(responder, outcome)| responder.send(outcome));
+        }
+        Ok(())
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Checkpoint {
+        let mut live = self.live();
+        live.unsaved_bytes = 0;
+        Checkpoint(self.clone(), self.snapshot(&live.machine, &live.image))
+    }
+
+    async fn install_snapshot(&mut self, _: &SnapshotMetaOf<Types>, snapshot: Snapshot) -> io::Result<()> {
+        let volume = self.clone();
+        blocking(move || volume.save(snapshot, true)).await
+    }
+
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types, Snapshot>>> {
+        let live = self.live();
+        Ok(live.saved.meta.last_log_id.map(|_| self.snapshot(&live.saved, &live.image)))
+    }
+}

@@ -1,0 +1,307 @@
+//! Nodes in processes of their own, on loopback addresses that no other test has.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Output, Stdio};
+use std::time::{Duration, Instant};
+
+use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
+use ucblk::access::Access;
+use ucblk::cluster::Cluster;
+use ucblk::disk::OpenVolume;
+use ucblk::nbd::Disk;
+use ucblk::proto::volume_client::VolumeClient;
+use ucblk::proto::{ReplicaInfo, Role, VolumeId};
+
+pub const UCBLK: &str = env!("CARGO_BIN_EXE_ucblk");
+
+pub const BLOCK: u64 = 4096;
+
+/// A process that is killed when this is dropped.
+pub struct Process(pub Child);
+
+impl Process {
+    pub fn start(command: &mut Command) -> Self {
+        Self(command.stdin(Stdio::null()).spawn().unwrap_or_else(|error| panic!("{command:?}: {error}")))
+    }
+
+    pub fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.0), signal).unwrap();
+    }
+
+    /// Sends SIGTERM, and returns true if the process then ends with 0.
+    pub async fn terminate(mut self) -> bool {
+        self.signal(Signal::TERM);
+        eventually("the process ends", async || self.0.try_wait().unwrap()).await.success()
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = (self.0.kill(), self.0.wait());
+    }
+}
+
+pub async fn eventually<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
+    let began = Instant::now();
+    loop {
+        if let Some(found) = check().await {
+            return found;
+        }
+        assert!(began.elapsed() < Duration::from_secs(90), "it never happened that {what}");
+        sleep(20).await;
+    }
+}
+
+pub async fn sleep(millis: u64) {
+    tokio::time::sleep(Duration::from_millis(millis)).await;
+}
+
+/// Runs a command to its end, while the test's tasks go on.
+pub async fn output(command: Command) -> (bool, String) {
+    let shown = format!("{command:?}");
+    let ended = tokio::process::Command::from(command).stdin(Stdio::null()).kill_on_drop(true).output();
+    let Output { status, stdout, stderr } =
+        tokio::time::timeout(Duration::from_secs(300), ended).await.expect(&shown).expect(&shown);
+    (status.success(), String::from_utf8_lossy(&[stdout, stderr].concat()).into_owned())
+}
+
+pub async fn read(disk: &OpenVolume, block: u64) -> std::io::Result<u64> {
+    let data = disk.read(block * BLOCK, BLOCK as u32).await?;
+    assert!(data[8..] == data[..data.len() - 8], "block {block} is torn");
+    Ok(u64::from_le_bytes(data[..8].try_into().unwrap()))
+}
+
+pub fn filled(value: u64, len: u64) -> ucrpc::Bytes {
+    value.to_le_bytes().repeat(len as usize / 8).into()
+}
+
+pub async fn write(disk: &OpenVolume, block: u64, value: u64) -> std::io::Result<()> {
+    disk.write(block * BLOCK, filled(value, BLOCK)).await
+}
+
+pub struct Bed {
+    /// The running nodes, by their number.
+    pub nodes: BTreeMap<usize, Process>,
+    /// The nodes that commands are given.
+    pub members: [usize; 3],
+    /// More arguments of `serve`.
+    pub options: Vec<String>,
+    /// Runs the nodes in this test program, which lets [`Self::cut_off`] work.
+    pub can_cut: bool,
+    pub root: PathBuf,
+    /// An address without the last digit of its port.
+    pub prefix: String,
+    _temporary: Option<TempDir>,
+}
+
+impl Bed {
+    pub fn new(scheme: &str, options: &str) -> Self {
+        let root = tempfile::tempdir().unwrap();
+        let mut bed = Self::at(root.path(), scheme, options);
+        bed._temporary = Some(root);
+        bed
+    }
+
+    pub fn at(root: &Path, scheme: &str, options: &str) -> Self {
+        std::fs::write(root.join("node.token"), "a token for the tests\r\n").unwrap();
+        Self {
+            nodes: BTreeMap::new(),
+            members: [0, 1, 2],
+            options: options.split_whitespace().map(str::to_owned).collect(),
+            can_cut: false,
+            root: root.to_owned(),
+            prefix: format!("{scheme}://127.{}.{}.{}:740", fastrand::u8(1..), fastrand::u8(..), fastrand::u8(1..255)),
+            _temporary: None,
+        }
+    }
+
+    /// Three nodes with the volume `v`.
+    pub async fn with_volume(mut self, size: &str) -> Self {
+        self.start_all().await;
+        self.run(&format!("create v {size}")).await;
+        self
+    }
+
+    pub fn address(&self, node: usize) -> String {
+        format!("{}{node}", self.prefix)
+    }
+
+    pub fn dir(&self, node: usize) -> PathBuf {
+        self.root.join(format!("node{node}"))
+    }
+
+    /// The folder of a node's only replica.
+    pub fn folder(&self, node: usize) -> PathBuf {
+        std::fs::read_dir(self.dir(node).join("volumes")).unwrap().next().unwrap().unwrap().path()
+    }
+
+    pub fn log(&self, node: usize) -> String {
+        std::fs::read_to_string(self.root.join(format!("log{node}"))).unwrap_or_default()
+    }
+
+    pub fn serve(&self, node: usize) -> Command {
+        let mut command = Command::new(if self.can_cut { std::env::current_exe().unwrap() } else { UCBLK.into() });
+        command.args(["serve", "--listen", &self.address(node), "--node-token-file", "node.token", "--with-parent"]);
+        command.arg("--dir").arg(self.dir(node)).args(&self.options).current_dir(&self.root);
+        command.env("UCBLK_TEST_NODE", self.address(node));
+        command
+    }
+
+    pub fn spawn(&mut self, node: usize) {
+        let log = File::options().append(true).create(true).open(self.root.join(format!("log{node}"))).unwrap();
+        let process = Process::start(self.serve(node).stderr(log));
+        self.nodes.insert(node, process);
+    }
+
+    pub async fn start(&mut self, nodes: &[usize]) {
+        let started = |bed: &Self, node| bed.log(node).matches(" serves ").count();
+        let before: Vec<_> = nodes.iter().map(|node| started(self, *node)).collect();
+        nodes.iter().for_each(|node| self.spawn(*node));
+        for (node, before) in nodes.iter().zip(before) {
+            eventually("the node serves", async || {
+                assert_eq!(self.nodes.get_mut(node).unwrap().0.try_wait().unwrap(), None, "node {node} has ended");
+                (started(self, *node) > before).then_some(())
+            })
+            .await;
+        }
+    }
+
+    pub async fn start_all(&mut self) {
+        self.start(&self.members.clone()).await;
+    }
+
+    pub fn kill(&mut self, node: usize) {
+        self.nodes.remove(&node).unwrap();
+    }
+
+    /// Fails all calls between this node and the others. Clients still reach it.
+    pub fn cut_off(&self, node: Option<usize>) {
+        assert!(self.can_cut);
+        std::fs::write(self.root.join("cut.new"), node.map(|node| self.address(node)).unwrap_or_default()).unwrap();
+        std::fs::rename(self.root.join("cut.new"), self.root.join("cut")).unwrap();
+    }
+
+    pub fn cluster(&self) -> Cluster {
+        Cluster::new(self.members.map(|node| self.address(node)).into(), Access::default())
+    }
+
+    pub fn command(&self, line: &str) -> Command {
+        let mut command = Command::new(UCBLK);
+        command.args(line.split_whitespace()).current_dir(&self.root);
+        command.env("UCBLK_NODES", self.cluster().addresses.join(","));
+        command
+    }
+
+    /// The output of a command of `ucblk` that succeeds.
+    pub async fn run(&self, line: &str) -> String {
+        let (is_ok, text) = output(self.command(line)).await;
+        assert!(is_ok, "ucblk {line}: {text}");
+        text
+    }
+
+    pub async fn refuses(&self, line: &str, why: &str) -> String {
+        let (is_ok, text) = output(self.command(line)).await;
+        assert!(!is_ok && text.contains(why), "ucblk {line} does not fail with {why:?}: {text}");
+        text
+    }
+
+    /// Takes the volume `v` over.
+    pub async fn open(&self) -> OpenVolume {
+        let cluster = self.cluster();
+        OpenVolume::open(&cluster, &cluster.survey().await.find("v").unwrap(), true).await.unwrap()
+    }
+
+    /// A node's first replica.
+    pub async fn replica(&self, node: usize) -> ReplicaInfo {
+        let cluster = self.cluster();
+        eventually("the node answers", async || cluster.describe(&self.address(node)).await.ok())
+            .await
+            .replicas
+            .remove(0)
+    }
+
+    /// A client of one node, which follows no leader.
+    pub fn direct(&self, node: usize) -> VolumeClient {
+        VolumeClient::connect_lazy(self.address(node)).unwrap()
+    }
+
+    /// The node that a quorum confirms as the leader of the first volume.
+    pub async fn leader_among(&self, nodes: &[usize]) -> usize {
+        eventually("there is a leader", async || {
+            for node in nodes {
+                let replica = self.replica(*node).await;
+                let volume = VolumeId { volume: replica.volume.as_ref()?.id };
+                if replica.role() == Role::Leader && self.direct(*node).inspect(volume).await.is_ok() {
+                    return Some(*node);
+                }
+            }
+            None
+        })
+        .await
+    }
+
+    pub async fn leader(&self) -> usize {
+        self.leader_among(&self.members.into_iter().filter(|node| self.nodes.contains_key(node)).collect::<Vec<_>>())
+            .await
+    }
+
+    pub fn others(&self, node: usize) -> Vec<usize> {
+        self.members.into_iter().filter(|other| *other != node).collect()
+    }
+
+    /// Starts `ucblk nbd` at the socket `v.sock`.
+    pub async fn export(&self) -> Process {
+        let said = self.root.join("export.out");
+        let export = Process::start(self.command("nbd v --take-over").stdout(File::create(&said).unwrap()));
+        eventually("it is exported", async || {
+            std::fs::read_to_string(&said).unwrap().contains("nbd+unix").then_some(())
+        })
+        .await;
+        export
+    }
+
+    /// Runs a line of shell that must succeed.
+    pub async fn sh(&self, line: &str) -> String {
+        let (is_ok, text) = output(shell(&self.root, line)).await;
+        assert!(is_ok, "{line}: {text}");
+        text
+    }
+
+    /// Compares the images byte by byte, which does not rely on `verify`.
+    pub async fn assert_equal_images(&self) {
+        eventually("`verify` passes", async || {
+            let (is_ok, text) = output(self.command("verify v")).await;
+            assert!(!text.contains("differ:"), "{text}");
+            is_ok.then_some(())
+        })
+        .await;
+        let [a, b, c] = self.members.map(|node| format!("{}/data.*", self.folder(node).display()));
+        eventually("old images are gone", async || {
+            (self.sh(&format!("ls {a} {b} {c}")).await.lines().count() == 3).then_some(())
+        })
+        .await;
+        self.sh(&format!("cmp {a} {b}; cmp {a} {c}")).await;
+    }
+}
+
+pub fn shell(directory: &Path, line: &str) -> Command {
+    let mut command = Command::new("sh");
+    command.args(["-ec", line]).current_dir(directory);
+    command
+}
+
+impl Drop for Bed {
+    fn drop(&mut self) {
+        self.nodes.clear();
+        for node in (0..10).filter(|node| std::thread::panicking() && !self.log(*node).is_empty()) {
+            let log = self.log(node);
+            eprintln!(
+                "--- node {node}\n{}",
+                log.lines().skip(log.lines().count().saturating_sub(25)).collect::<Vec<_>>().join("\n")
+            );
+        }
+    }
+}

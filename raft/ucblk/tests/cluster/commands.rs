@@ -1,0 +1,228 @@
+//! The commands, as an operator uses them.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+
+use futures_util::future::{join_all, try_join_all};
+use rustix::process::{Pid, Signal, kill_process};
+use ucblk::command::volumes::create;
+use ucblk::disk::OpenVolume;
+use ucblk::nbd::Disk;
+use ucblk::proto::Role;
+use ucrpc::raw::call::MethodName;
+use ucrpc::raw::client::Call;
+use ucrpc::{Channel, Code};
+
+use crate::bed::{Bed, Process, eventually, filled, output, read, sleep, write};
+
+/// With this, no stall of a busy machine causes an election.
+pub const PATIENT: &str = "--election-timeout 3000";
+
+pub async fn volumes_are_created_listed_and_deleted() {
+    let mut bed = Bed::new("auto", "");
+    bed.refuses("list", "no node answers").await;
+    bed.start_all().await;
+    let racing = join_all([1, 2, 3].map(|size| output(bed.command(&format!("create v {size}G"))))).await;
+    assert_eq!(racing.iter().filter(|(is_ok, _)| *is_ok).count(), 1, "{racing:?}");
+    bed.refuses("create v 1G", "already").await;
+    bed.refuses("create ../w 1G", "a name has").await;
+    bed.refuses("create w 1GB", "powers of 1024").await;
+    bed.refuses("create w 1000", "multiple of 512").await;
+    bed.refuses(&format!("create w 1G --nodes {0},{0},{1}", bed.address(0), bed.address(1)), "the same node").await;
+    let listed = bed.run(&format!("list --nodes {}", bed.address(1))).await;
+    assert!(listed.lines().count() == 2 && listed.contains("3 of 3"), "{listed}");
+    eventually("all is well", async || output(bed.command("status")).await.0.then_some(())).await;
+
+    let export = bed.export().await;
+    assert!(bed.run("list").await.contains(&format!("process {}", export.0.id())));
+    bed.refuses("delete v", "is open").await;
+    bed.refuses("nbd v --take-over", "cannot listen on v.sock").await;
+    bed.refuses("nbd v --tcp 0.0.0.0:0", "only loopback").await;
+    assert!(export.terminate().await && !bed.root.join("v.sock").exists());
+
+    bed.kill(2);
+    bed.refuses("status", "missing").await;
+    bed.refuses("create w 1G", "all three nodes must answer").await;
+    bed.refuses("delete v", "does not answer").await;
+    assert!(bed.run("delete v --force").await.contains("keeps its replica"));
+    bed.start(&[2]).await;
+    bed.run("delete v --force").await;
+    bed.refuses("delete v", "no volume").await;
+    bed.run("create v 1M").await;
+    bed.run("delete v").await;
+    assert_eq!(bed.sh("ls -A node0/volumes; ls -A node1/volumes; ls -A node2/volumes").await, "");
+}
+
+pub async fn the_local_cluster_restarts_its_nodes() {
+    let bed = Bed::new("auto", "");
+    let said = || std::fs::read_to_string(bed.root.join("said")).unwrap();
+    let pids = || -> Vec<_> {
+        said().lines().filter_map(|line| Pid::from_raw(line.split_once("process ")?.1.parse().ok()?)).collect()
+    };
+    let out = File::create(bed.root.join("said")).unwrap();
+    let cluster = Process::start(bed.command("cluster --dir data").stdout(out.try_clone().unwrap()).stderr(out));
+    eventually("it is ready", async || said().contains("is ready").then_some(())).await;
+    bed.refuses("cluster --dir data", "another ucblk is using").await;
+    bed.run("create v 1M").await;
+    let disk = bed.open().await;
+    kill_process(pids()[bed.leader_among(&[0, 1, 2]).await], Signal::KILL).unwrap();
+    write(&disk, 1, 7).await.unwrap();
+    eventually("the node is back", async || output(bed.command("verify v")).await.0.then_some(())).await;
+    assert!(cluster.terminate().await);
+    assert_eq!(pids().len(), 4);
+    assert!(
+        pids().into_iter().all(|pid| rustix::process::test_kill_process(pid).is_err()),
+        "a node outlives the cluster"
+    );
+}
+
+/// With an election timeout of a minute, only a hand-over gives a new leader in time.
+pub async fn sigterm_hands_the_leadership_over() {
+    let mut bed = Bed::new("tcp", "--election-timeout 60000").with_volume("1M").await;
+    let (disk, leader) = (bed.open().await, bed.leader().await);
+    write(&disk, 0, 1).await.unwrap();
+    assert!(bed.nodes.remove(&leader).unwrap().terminate().await);
+    write(&disk, 1, 2).await.unwrap();
+    assert_eq!(read(&disk, 0).await.unwrap(), 1);
+}
+
+/// The transfer takes several checkpoints. If the leader purged its log meanwhile, there would be a second one.
+pub async fn a_node_is_replaced_under_writes_with_one_transfer() {
+    let mut bed = Bed::new("auto", &format!("{PATIENT} --checkpoint 2M --transfer-rate 8M")).with_volume("100G").await;
+    let (disk, leader) = (bed.open().await, bed.leader().await);
+    for at in 0..24 {
+        disk.write(at << 32, filled(at + 1, 1 << 20)).await.unwrap();
+        sleep(50).await;
+    }
+    let (old, term) = (bed.others(leader)[0], bed.replica(leader).await.term);
+    bed.start(&[3]).await;
+    let mut written = 0;
+    let writes = async {
+        loop {
+            written += 1;
+            disk.write((50 << 30) + ((written % 8) << 18), filled(written, 1 << 18)).await.unwrap();
+            sleep(25).await;
+        }
+    };
+    let line = format!("replace {} {}", bed.address(old), bed.address(3));
+    tokio::select! { _ = writes => {}, _ = bed.run(&line) => {} }
+    bed.members = bed.members.map(|node| if node == old { 3 } else { node });
+    let new = bed.replica(3).await;
+    assert_eq!((new.transfers, new.term), (1, term), "after {written} writes");
+    assert!(new.image_bytes < 40 << 20, "the image is sparse: {new:?}");
+    assert!(bed.cluster().describe(&bed.address(old)).await.unwrap().replicas.is_empty());
+    assert!(bed.run("verify v").await.contains("all 3 replicas"));
+    bed.run(&line).await;
+}
+
+pub async fn addresses_change_and_an_emptied_node_rejoins() {
+    let mut bed = Bed::new("tcp", "").with_volume("1M").await;
+    write(&bed.open().await, 0, 1).await.unwrap();
+    bed.refuses(&format!("replace {} {}", bed.address(0), bed.address(1)), "another of its replicas").await;
+    bed.refuses(&format!("replace {} {}", bed.address(0), bed.address(5)), "does not answer").await;
+
+    // Node 0 keeps its directory, and returns at another address.
+    let before = bed.replica(0).await.replica;
+    bed.kill(0);
+    std::fs::rename(bed.dir(0), bed.dir(3)).unwrap();
+    bed.start(&[3]).await;
+    bed.refuses(&format!("replace {} {}", bed.address(7), bed.address(3)), "no volume has a replica").await;
+    assert!(bed.run(&format!("replace {} {}", bed.address(0), bed.address(3))).await.contains("is now at"));
+    bed.members = [3, 1, 2];
+    assert_eq!(bed.replica(3).await.replica, before);
+    bed.assert_equal_images().await;
+
+    // Node 1 keeps its address, and loses its directory. It must not vote as the replica that it was.
+    let before = bed.replica(1).await.replica;
+    bed.kill(1);
+    std::fs::remove_dir_all(bed.dir(1)).unwrap();
+    bed.start(&[1]).await;
+    bed.refuses("status", "missing").await;
+    bed.run(&format!("replace {0} {0}", bed.address(1))).await;
+    assert_ne!(bed.replica(1).await.replica, before);
+    bed.assert_equal_images().await;
+    bed.kill(2);
+    assert_eq!(read(&bed.open().await, 0).await.unwrap(), 1);
+}
+
+pub async fn verify_finds_a_flipped_bit() {
+    let mut bed = Bed::new("tcp", "").with_volume("1T").await;
+    write(&bed.open().await, 5, 1).await.unwrap();
+    let image = File::options().write(true).open(bed.folder(1).join("data.0")).unwrap();
+    image.write_all_at(&[0; 8192], 700 << 30).unwrap();
+    bed.run("verify v").await;
+    image.write_all_at(&[4], (900 << 30) + 5).unwrap();
+    let report = bed.refuses("verify v", "differ").await;
+    assert!(report.starts_with(&format!("bytes {} to", 900_u64 << 30)) && report.lines().count() == 2, "{report}");
+    bed.kill(1);
+    bed.refuses("verify v", "not all replicas").await;
+}
+
+pub async fn tokens_keep_strangers_and_clients_out() {
+    let mut bed = Bed::new("auto", "--token-file client.token");
+    let serve = "serve --dir open --node-token-file node.token --listen";
+    bed.sh(r"printf '\357\273\277the token of the clients\r\n' >client.token; printf 'the token of the clients' >plain.token; echo x >short.token").await;
+    bed.refuses(&format!("{serve} auto://0.0.0.0:0"), "give --token-file").await;
+    bed.refuses(&format!("{serve} auto://127.0.0.1:0 --token-file node.token"), "different tokens").await;
+    bed.refuses(&format!("{serve} auto://127.0.0.1:0 --token-file short.token"), "must have 16").await;
+    assert!(!bed.root.join("open").exists());
+    bed.start_all().await;
+    bed.refuses("list", "check --token-file").await;
+    bed.run("create v 1M --token-file plain.token").await;
+    for (token, code) in [
+        ("the token of the clients", Code::EPERM),
+        ("a token for the tests", Code::EINVAL),
+        ("a guess", Code::ERPCAUTH),
+    ] {
+        let channel = Channel::builder(bed.address(0)).credentials(token).connect_lazy().unwrap();
+        let call = Call::<_, (), ()>::new(channel, MethodName::from_static("ucrpc.raft.Raft", "Append"), ());
+        assert_eq!(call.await.unwrap_err().code(), code);
+    }
+}
+
+/// Needs openssl.
+pub async fn tls_admits_only_certificates() {
+    let tls = |name: &str| format!("--tls-ca ca.pem --tls-cert {name}.pem --tls-key {name}.key");
+    let mut bed = Bed::new("auto", &tls("node"));
+    let (new, host) = (
+        "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes",
+        bed.prefix.split(['/', ':']).nth(3).unwrap(),
+    );
+    let leaf = format!("-addext basicConstraints=CA:FALSE -addext subjectAltName=IP:{host}");
+    bed.sh(&format!(
+        "{new} -subj /CN=ca -keyout ca.key -out ca.pem
+         {new} -subj /CN=node -keyout node.key -out node.pem -CA ca.pem -CAkey ca.key {leaf}
+         {new} -subj /CN=stranger -keyout stranger.key -out stranger.pem {leaf}"
+    ))
+    .await;
+    bed.start_all().await;
+    bed.run(&format!("create v 1M {}", tls("node"))).await;
+    bed.run(&format!("verify v {}", tls("node"))).await;
+    bed.refuses("list", "no node answers").await;
+    bed.refuses(&format!("list {}", tls("stranger")), "no node answers").await;
+}
+
+pub async fn a_hundred_volumes_share_three_connections() {
+    let mut bed = Bed::new("tcp", PATIENT);
+    bed.start_all().await;
+    let cluster = bed.cluster();
+    for number in 0..100 {
+        create(&cluster, &format!("v{number}"), 1 << 20).await.unwrap();
+    }
+    for found in cluster.survey().await.volumes() {
+        let disk = OpenVolume::open(&cluster, &found, false).await.unwrap();
+        try_join_all((0..4).map(|block| write(&disk, block, found.volume.id))).await.unwrap();
+        assert_eq!(read(&disk, 3).await.unwrap(), found.volume.id);
+    }
+    // An election would begin within this time.
+    sleep(13_000).await;
+    for (_, node) in cluster.survey().await.nodes() {
+        assert_eq!(node.replicas.len(), 100);
+        assert!(
+            node.replicas
+                .iter()
+                .all(|replica| replica.term == 1 && [Role::Leader, Role::Follower].contains(&replica.role()))
+        );
+        assert!(node.connections.len() <= 2 * 3 + 1, "{:?}", node.connections);
+    }
+}

@@ -1,0 +1,74 @@
+//! ucblk as processes: its commands, its promises under faults, and its files.
+//!
+//! Cases that need root or other programs are ignored by default, and `cargo xtask test raft` runs them. `UCRPC_LONG=1` makes the
+//! histories longer, and `UCBLK_SEED` repeats the faults of a run.
+
+mod bed;
+mod commands;
+mod cut;
+mod files;
+mod guest;
+mod history;
+mod rules;
+mod syncs;
+mod tools;
+
+use std::process::ExitCode;
+
+use libtest_mimic::{Arguments, Trial};
+
+fn block_on(case: impl Future<Output = ()>) {
+    tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap().block_on(case);
+}
+
+macro_rules! cases {
+    ($($module:ident::$case:ident$(($argument:literal))?),* $(,)?) => {
+        vec![$(Trial::test(concat!(stringify!($module), "/", stringify!($case) $(, "/", $argument)?), || {
+            block_on($module::$case($($argument)?));
+            Ok(())
+        })),*]
+    };
+}
+
+fn main() -> ExitCode {
+    if std::env::args().nth(1).is_some_and(|command| command == "serve") {
+        return ucblk::cli::main(Some(cut::adjust));
+    }
+    if let Ok(role) = std::env::var("UCBLK_TEST_GUEST") {
+        block_on(guest::run(&role));
+        return ExitCode::SUCCESS;
+    }
+    let mut trials = cases![
+        history::is_linearizable_under_faults("tcp"),
+        history::is_linearizable_under_faults("auto"),
+        history::is_linearizable_under_faults("ucx"),
+        history::the_check_notices_a_stale_read,
+        rules::a_deposed_leader_answers_no_read,
+        rules::a_repeated_write_takes_effect_once,
+        rules::an_old_owner_is_fenced,
+        rules::an_unanswered_write_fails_all_io,
+        rules::bad_requests_stop_no_replica,
+        commands::volumes_are_created_listed_and_deleted,
+        commands::the_local_cluster_restarts_its_nodes,
+        commands::sigterm_hands_the_leadership_over,
+        commands::a_node_is_replaced_under_writes_with_one_transfer,
+        commands::addresses_change_and_an_emptied_node_rejoins,
+        commands::verify_finds_a_flipped_bit,
+        commands::tokens_keep_strangers_and_clients_out,
+        commands::a_hundred_volumes_share_three_connections,
+        files::a_directory_that_is_not_the_nodes_is_refused,
+        files::a_damaged_replica_is_left_alone_and_replaced,
+        files::the_released_directory_opens_whole,
+    ];
+    let with_tools = cases![
+        files::a_full_disk_stops_one_replica,
+        syncs::no_write_is_answered_without_a_sync,
+        syncs::a_checkpoint_syncs_before_it_renames,
+        syncs::a_slow_disk_causes_no_election,
+        tools::fio_and_qemu_verify_while_leaders_die,
+        tools::ext4_stays_clean_while_leaders_die,
+        commands::tls_admits_only_certificates,
+    ];
+    trials.extend(with_tools.into_iter().map(|trial| trial.with_ignored_flag(true)));
+    libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
+}
