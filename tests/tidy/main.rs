@@ -225,7 +225,8 @@ fn only_one_module_names_rustls() {
 #[test]
 fn log_lines_cannot_panic() {
     let mut found = Vec::new();
-    let libraries = |path: &str| !path.starts_with("cli/") && path.contains("src/") && path != "transport/src/log.rs";
+    let is_command = |path: &str| path.starts_with("cli/") || path.starts_with("raft/ucblk/");
+    let libraries = |path: &str| !is_command(path) && path.contains("src/") && path != "transport/src/log.rs";
     for source in sources().iter().filter(|s| !s.is_test && libraries(&s.path)) {
         for (i, line) in source.code.lines().enumerate() {
             let direct =

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail, ensure};
 use futures_util::future::join_all;
+use tokio::sync::watch;
 use ucrpc::{Backoff, Status};
 use ucrpc_openraft::Leader;
 
@@ -17,8 +18,9 @@ use crate::proto::{Empty, Identity, Members, NodeInfo, ReplicaInfo, Role};
 /// The timeout of a call that must reach a leader.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A node that does not describe itself within this time counts as unreachable.
-const DESCRIBE: Duration = Duration::from_secs(3);
+/// How much longer a survey waits for the other nodes after one has answered. The first answer may take longer, because UCX can
+/// take seconds to start.
+const STRAGGLERS: Duration = Duration::from_secs(3);
 
 /// The most addresses that a survey follows.
 const MAX_NODES: usize = 256;
@@ -60,14 +62,28 @@ impl Cluster {
 
     /// Asks one node about itself.
     pub async fn describe(&self, address: &str) -> Result<NodeInfo, Status> {
-        Ok(self.node(address)?.describe(Empty {}).timeout(DESCRIBE).await?.into_message())
+        Ok(self.node(address)?.describe(Empty {}).await?.into_message())
     }
 
     /// Asks the command's nodes, and then the other members of their volumes.
     pub async fn survey(&self) -> Survey {
         let (mut survey, mut next) = (Survey(Vec::new()), self.addresses.clone());
+        let has_answer = watch::Sender::new(false);
+        let late = || async {
+            let _ = has_answer.subscribe().wait_for(|has_answer| *has_answer).await;
+            tokio::time::sleep(STRAGGLERS).await;
+        };
+        let ask = |address: &String| {
+            let (address, has_answer) = (address.clone(), &has_answer);
+            async move {
+                tokio::select! {
+                    answer = self.describe(&address) => answer.inspect(|_| _ = has_answer.send_replace(true)),
+                    () = late() => Err(Status::deadline_exceeded(format!("no answer within {STRAGGLERS:?}"))),
+                }
+            }
+        };
         while !next.is_empty() && survey.0.len() + next.len() <= MAX_NODES {
-            let answers = join_all(next.iter().map(|address| self.describe(address))).await;
+            let answers = join_all(next.iter().map(ask)).await;
             survey.0.extend(next.into_iter().zip(answers));
             let members = survey.volumes().into_iter().flat_map(|found| found.members().members);
             let is_known = |address: &str, node| {

@@ -2,7 +2,7 @@
 
 use super::step::{STEP, Step};
 use crate::need::{
-    ACTIONLINT, CONSUL, CURL, CXX, DENY, DNSMASQ, ETCD, GRPCIO, HISTORY, IPERF, IPROUTE, LIBCLANG, NAMESPACES,
+    ACTIONLINT, CONSUL, CURL, CXX, DENY, DISK_TOOLS, DNSMASQ, ETCD, GRPCIO, HISTORY, IPERF, IPROUTE, LIBCLANG, NAMESPACES,
     NFTABLES, NGINX, OLD_RUST, PIP, POSTGRES, PROMETHEUS, REDIS, ROOT, SHELLCHECK, UCX, UCX_HEADERS, UCX_UTILS,
     VALGRIND,
 };
@@ -169,8 +169,11 @@ pub(super) const STEPS: &[Step] = &[
         name: "deny",
         about: "the licences and sources of dependencies; the long form also asks the internet for advisories",
         needs: &[DENY],
-        lines: &["cargo-deny --log-level error check licenses bans sources"],
-        long: &["cargo-deny --log-level error check"],
+        lines: &[
+            "cargo-deny --log-level error check licenses bans sources",
+            "cd raft && cargo-deny --log-level error check licenses bans sources",
+        ],
+        long: &["cargo-deny --log-level error check", "cd raft && cargo-deny --log-level error check"],
         ..STEP
     },
     Step {
@@ -201,6 +204,19 @@ pub(super) const STEPS: &[Step] = &[
              queue::models:: shm::models::",
         ],
         ..STEP
+    },
+    Step {
+        name: "raft",
+        about: "ucrpc-openraft and ucblk: lints, histories under faults, damaged files, fio, QEMU and ext4",
+        needs: &[UCX, ROOT, CURL, DISK_TOOLS],
+        builds: &[
+            "cd raft && cargo fmt --check",
+            "cd raft && cargo clippy --locked --workspace --all-targets -- -D warnings",
+            "cd raft && RUSTDOCFLAGS='-D warnings' cargo doc --no-deps --lib",
+            "cd raft && cargo test --no-run",
+        ],
+        lines: &["cd raft && cargo test --no-fail-fast -- --include-ignored --test-threads=3"],
+        long: &["cd raft && UCRPC_LONG=1 cargo test --no-fail-fast -- --include-ignored --test-threads=3"],
     },
     Step {
         name: "instructions",

@@ -1,6 +1,7 @@
 //! `create`, `list` and `delete`.
 
 use anyhow::{Context, Result, bail, ensure};
+use futures_util::future::join_all;
 
 use super::text::{say, size, table};
 use crate::cluster::{Cluster, PATIENCE};
@@ -11,19 +12,18 @@ use crate::types::unique;
 /// Makes a volume on the command's three nodes.
 pub async fn create(cluster: &Cluster, name: &str, bytes: u64) -> Result<()> {
     ensure!(cluster.addresses.len() == 3, "a volume lives on three nodes: give exactly three with --nodes");
-    let (survey, mut nodes) = (cluster.survey().await.answered()?, Vec::new());
-    for (address, info) in &survey.0[..3] {
+    let (answers, mut nodes) =
+        (join_all(cluster.addresses.iter().map(|address| cluster.describe(address))).await, Vec::new());
+    for (address, info) in cluster.addresses.iter().zip(answers) {
         nodes.push((
             address,
-            info.as_ref()
-                .map_err(Clone::clone)
-                .with_context(|| format!("all three nodes must answer, but {address} does not"))?,
+            info.with_context(|| format!("all three nodes must answer, but {address} does not; check --nodes"))?,
         ));
     }
     // Of two commands that race for a name, one wins if both ask in the same order.
     nodes.sort_by_key(|(_, info)| info.node);
     for pair in nodes.windows(2) {
-        let ((a, first), (b, second)) = (pair[0], pair[1]);
+        let ((a, first), (b, second)) = (&pair[0], &pair[1]);
         ensure!(first.node != second.node, "{a} and {b} are the same node");
         ensure!(
             first.cluster == second.cluster,
@@ -32,7 +32,8 @@ pub async fn create(cluster: &Cluster, name: &str, bytes: u64) -> Result<()> {
             second.cluster
         );
     }
-    ensure!(survey.volumes().iter().all(|found| found.volume.name != name), "there is already a volume named {name}");
+    let mut existing = nodes.iter().flat_map(|(_, info)| &info.replicas).flat_map(|replica| &replica.volume);
+    ensure!(existing.all(|volume| volume.name != name), "there is already a volume named {name}");
 
     let (volume, mut members) = (Identity { id: unique(), name: name.to_owned(), size: bytes }, Vec::new());
     let id = VolumeId { volume: volume.id };

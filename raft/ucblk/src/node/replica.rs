@@ -234,7 +234,13 @@ impl Replica {
         if members.iter().filter(|other| other.replica != member.replica).count() >= MAX_MEMBERS {
             return Err(Status::resource_exhausted(format!("a volume has at most {MAX_MEMBERS} members")));
         }
-        self.change_members(ChangeMembers::SetNodes(peers([member]))).await
+        let has_moved = members.iter().any(|old| old.replica == member.replica && old.address != member.address);
+        self.change_members(ChangeMembers::SetNodes(peers([member]))).await?;
+        if has_moved {
+            // openraft keeps its streams to the old address until there is another leader.
+            self.hand_over().await;
+        }
+        Ok(())
     }
 
     pub(super) async fn promote(&self, new: u64, old: u64) -> Result<(), Status> {
@@ -252,7 +258,6 @@ impl Replica {
 
     /// Passes the leadership to the follower with the most entries, so that clients need not wait for an election.
     pub(super) async fn hand_over(&self) {
-        self.raft.runtime_config().elect(false);
         let metrics = self.metrics();
         let Some((matched, heard)) = metrics.replication.zip(metrics.heartbeat) else { return };
         let others = metrics.membership_config.voter_ids().filter(|replica| *replica != metrics.id);

@@ -187,7 +187,9 @@ impl Replicas {
         blocking(move || directory.remove(volume)).await.map_err(failed)
     }
 
+    /// Prepares a stop.
     pub(super) async fn hand_over(&self) {
+        self.running().iter().for_each(|replica| replica.raft.runtime_config().elect(false));
         join_all(self.running().iter().map(|replica| replica.hand_over())).await;
     }
 

@@ -101,7 +101,8 @@ impl volume_server::Volume for Service {
     }
 
     async fn add_member(&self, _cx: &mut CallContext, change: MemberChange) -> Result<Empty, Status> {
-        self.replicas.get(change.volume)?.add_member(checked(change.member)?).await.map(|()| Empty {})
+        let (replica, member) = (self.replicas.get(change.volume)?, checked(change.member)?);
+        to_the_end(async move { replica.add_member(member).await }).await.map(|()| Empty {})
     }
 
     async fn promote(&self, _cx: &mut CallContext, change: MemberChange) -> Result<Empty, Status> {

@@ -7,7 +7,7 @@ use std::path::Path;
 use crate::types::damaged;
 
 /// The version of the files `node` and `state`, which also covers the log.
-pub(crate) const FORMAT: u32 = 0;
+pub(crate) const FORMAT: u32 = 1;
 
 pub(crate) fn check_format(format: u32) -> io::Result<()> {
     match format {

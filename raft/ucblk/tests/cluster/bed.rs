@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use futures_util::{StreamExt, stream};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use ucblk::access::Access;
@@ -123,6 +124,11 @@ impl Bed {
         self.start_all().await;
         self.run(&format!("create v {size}")).await;
         self
+    }
+
+    pub async fn create_many(&self, count: usize) {
+        let create = |number| async move { drop(self.run(&format!("create v{number} 1M")).await) };
+        stream::iter(0..count).for_each_concurrent(4, create).await;
     }
 
     pub fn address(&self, node: usize) -> String {

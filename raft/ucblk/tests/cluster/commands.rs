@@ -4,8 +4,8 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 
 use futures_util::future::{join_all, try_join_all};
+use futures_util::{StreamExt, stream};
 use rustix::process::{Pid, Signal, kill_process};
-use ucblk::command::volumes::create;
 use ucblk::disk::OpenVolume;
 use ucblk::nbd::Disk;
 use ucblk::proto::Role;
@@ -206,14 +206,14 @@ pub async fn a_hundred_volumes_share_three_connections() {
     let mut bed = Bed::new("tcp", PATIENT);
     bed.start_all().await;
     let cluster = bed.cluster();
-    for number in 0..100 {
-        create(&cluster, &format!("v{number}"), 1 << 20).await.unwrap();
-    }
-    for found in cluster.survey().await.volumes() {
-        let disk = OpenVolume::open(&cluster, &found, false).await.unwrap();
-        try_join_all((0..4).map(|block| write(&disk, block, found.volume.id))).await.unwrap();
-        assert_eq!(read(&disk, 3).await.unwrap(), found.volume.id);
-    }
+    bed.create_many(100).await;
+    let survey = cluster.survey().await;
+    let use_volume = async |found| {
+        let (disk, id) = (OpenVolume::open(&cluster, &found, false).await.unwrap(), found.volume.id);
+        try_join_all((0..4).map(|block| write(&disk, block, id))).await.unwrap();
+        assert_eq!(read(&disk, 3).await.unwrap(), id);
+    };
+    stream::iter(survey.volumes()).for_each_concurrent(10, |found| use_volume(found)).await;
     // An election would begin within this time.
     sleep(13_000).await;
     for (_, node) in cluster.survey().await.nodes() {

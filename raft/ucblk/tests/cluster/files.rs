@@ -105,11 +105,14 @@ pub async fn a_full_disk_stops_one_replica() {
     assert_eq!(read(&disk, 15 << 8).await.unwrap(), 16);
 }
 
-/// Needs the ports in the directory, 17401 to 17404 of 127.38.0.1.
+/// Three nodes of format 1 that were killed with an open volume. They have checkpoints, a purged log, a received image, changed members and
+/// every kind of entry. The members' addresses are stored, so the ports 17401 to 17404 of 127.38.0.1 must be free.
 pub async fn the_released_directory_opens_whole() {
     let mut bed = Bed::new("tcp", "");
     let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released/ucblk-1");
     bed.sh(&format!("tar -xzf {}/nodes.tar.gz", released.display())).await;
+    // These writes came after the last checkpoint. Only the log has them now, as after a power cut.
+    bed.sh("for f in node*/volumes/*/data.*; do dd if=/dev/zero of=$f bs=1k seek=900 count=124 conv=notrunc; done").await;
     (bed.prefix, bed.members) = ("tcp://127.38.0.1:1740".to_owned(), [1, 2, 4]);
     bed.start_all().await;
     bed.refuses("nbd v", "--take-over").await;

@@ -1,0 +1,183 @@
+//! Measures the figures of `docs/raft.md`, with three nodes and default settings on this host.
+//!
+//! `cargo bench -p ucblk --bench figures [PART...]`. The parts are `fio`, `cost`, `pause`, `transfer` and `groups`. The nodes' files go
+//! below `TMPDIR`, and take up to 12 GiB.
+
+#[allow(dead_code)]
+#[path = "../tests/cluster/bed.rs"]
+mod bed;
+
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+use bed::{Bed, Process, eventually, filled, shell, sleep, write};
+use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
+use ucblk::disk::OpenVolume;
+use ucblk::nbd::Disk;
+
+const TRANSPORTS: [(&str, &str); 3] = [("shared memory", "auto"), ("TCP", "tcp"), ("UCX", "ucx")];
+
+fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_by(f64::total_cmp);
+    values[values.len() / 2]
+}
+
+/// The sum of a field of `/proc/PID/task/*/status` over a node's threads, or its value for the process.
+fn status(process: &Process, field: &str, of_threads: bool) -> u64 {
+    let tasks = std::fs::read_dir(format!("/proc/{}/task", process.0.id())).unwrap().flatten();
+    let texts = tasks
+        .take(if of_threads { usize::MAX } else { 1 })
+        .filter_map(|task| std::fs::read_to_string(task.path().join("status")).ok());
+    let value = |text: String| {
+        text.lines().find_map(|line| line.strip_prefix(field)?.split_whitespace().next()?.parse::<u64>().ok())
+    };
+    texts.filter_map(value).sum()
+}
+
+async fn terms(bed: &Bed) -> u64 {
+    bed.cluster().survey().await.volumes().iter().map(|found| found.best().unwrap().term).sum()
+}
+
+async fn fio() {
+    let mut contenders = Vec::new();
+    for (name, scheme) in TRANSPORTS {
+        let bed = Bed::new(scheme, "").with_volume("128M").await;
+        contenders.push((format!("ucblk over {name}"), bed.export().await, bed));
+    }
+    for cache in ["writethrough", "writeback"] {
+        let bed = Bed::new("tcp", "");
+        let line = format!("truncate -s 128M image; exec qemu-nbd -t -f raw -x v -k $PWD/v.sock --cache={cache} image");
+        let server = Process::start(&mut shell(&bed.root, &line));
+        eventually("qemu-nbd listens", async || bed.root.join("v.sock").exists().then_some(())).await;
+        contenders.push((format!("`qemu-nbd --cache={cache}`, one file"), server, bed));
+    }
+    let fio = "fio --name=v --ioengine=nbd --uri='nbd+unix:///v?socket=v.sock' --minimal";
+    for (.., bed) in &contenders {
+        bed.sh(&format!("{fio} --rw=write --bs=1M; sync")).await;
+    }
+    // The number is that of the field with the requests per second.
+    let loads = [("randwrite", 1, 48), ("randwrite", 128, 48), ("randread", 1, 7), ("randread", 128, 7)];
+    let mut rates = vec![[const { Vec::new() }; 4]; contenders.len()];
+    for _round in 0..5 {
+        for (load, (pattern, depth, field)) in loads.iter().enumerate() {
+            for ((.., bed), rates) in contenders.iter().zip(&mut rates) {
+                let out = bed
+                    .sh(&format!("{fio} --rw={pattern} --bs=4k --iodepth={depth} --time_based --runtime=1; sync"))
+                    .await;
+                rates[load].push(out.lines().find_map(|line| line.split(';').nth(*field)?.parse().ok()).expect(&out));
+            }
+        }
+    }
+    println!("| 4 KiB, requests per second | write, 1 | write, 128 | read, 1 | read, 128 |\n|---|---:|---:|---:|---:|");
+    for ((name, ..), rates) in contenders.iter().zip(rates) {
+        println!("| {name} | {} |", rates.map(|rates| format!("{:.0}", median(rates))).join(" | "));
+    }
+}
+
+async fn cost() {
+    for (name, scheme) in TRANSPORTS {
+        let bed = Bed::new(scheme, "").with_volume("64M").await;
+        let (disk, cluster) = (&bed.open().await, bed.cluster());
+        let counts = async || {
+            let calls: u64 = cluster.survey().await.nodes().iter().map(|(_, node)| node.peer_calls).sum();
+            [calls, bed.nodes.values().map(|node| status(node, "voluntary_ctxt_switches:", true)).sum()]
+        };
+        write(disk, 0, 1).await.unwrap();
+        for (depth, writes) in [(1, 3000), (128, 40_000)] {
+            let before = counts().await;
+            stream::iter(0..writes)
+                .for_each_concurrent(depth, |n| async move { write(disk, n * 7919 % 16384, n).await.unwrap() })
+                .await;
+            let after = counts().await;
+            let [calls, sleeps] = [0, 1].map(|at| (after[at] - before[at]) as f64 / writes as f64);
+            println!(
+                "{name}, {depth} under way: {calls:.2} calls between nodes and {sleeps:.2} sleeps of all nodes for a write"
+            );
+        }
+    }
+}
+
+async fn pause() {
+    for (name, scheme) in TRANSPORTS {
+        let mut bed = Bed::new(scheme, "").with_volume("1M").await;
+        let (disk, mut pauses) = (bed.open().await, Vec::new());
+        for _ in 0..20 {
+            let leader = bed.leader().await;
+            write(&disk, 0, 1).await.unwrap();
+            let died = Instant::now();
+            bed.kill(leader);
+            write(&disk, 0, 2).await.unwrap();
+            pauses.push(died.elapsed().as_millis());
+            bed.start(&[leader]).await;
+            sleep(500).await;
+        }
+        pauses.sort_unstable();
+        println!(
+            "{name}: 20 pauses after SIGKILL, from {} to {} ms, with the median {}",
+            pauses[0], pauses[19], pauses[10]
+        );
+    }
+}
+
+async fn transfer() {
+    let mut bed = Bed::new("auto", "").with_volume("100G").await;
+    let (disk, written) = (&bed.open().await, Cell::new(0));
+    let put = |n: u64| async move { disk.write(n * (50 << 20), filled(n + 1, 1 << 20)).await.unwrap() };
+    stream::iter(0..2048).for_each_concurrent(8, put).await;
+    bed.start(&[3]).await;
+    let (term, began, old) = (terms(&bed).await, Instant::now(), bed.others(bed.leader().await)[0]);
+    let writer = async |_| loop {
+        disk.write(fastrand::u64(..2048) * (50 << 20), filled(7, 64 << 10)).await.unwrap();
+        written.set(written.get() + (64 << 10));
+    };
+    let line = format!("replace {} {}", bed.address(old), bed.address(3));
+    tokio::select! { _ = join_all((0..4).map(writer)) => {}, _ = bed.run(&line) => {} }
+    let (took, new) = (began.elapsed(), bed.replica(3).await);
+    let memory = bed.nodes.values().map(|node| status(node, "VmHWM:", false) >> 10).max().unwrap();
+    println!(
+        "a new replica with {} MiB took {took:.1?} while {} MiB were written: {} transfers, {} elections, at most {memory} MiB in a node",
+        new.image_bytes >> 20,
+        written.get() >> 20,
+        new.transfers,
+        terms(&bed).await - term
+    );
+    print!("{}", bed.run("verify v").await);
+}
+
+async fn groups() {
+    let mut bed = Bed::new("auto", "");
+    bed.start_all().await;
+    bed.create_many(100).await;
+    let (cluster, term, began, writes) = (bed.cluster(), terms(&bed).await, Instant::now(), Cell::new(0));
+    let (survey, mut disks) = (cluster.survey().await, Vec::new());
+    for found in survey.volumes() {
+        disks.push(OpenVolume::open(&cluster, &found, false).await.unwrap());
+    }
+    let writer = async |disk| {
+        while began.elapsed() < Duration::from_secs(20) {
+            write(disk, 0, 1).await.unwrap();
+            writes.set(writes.get() + 1);
+            sleep(fastrand::u64(..200)).await;
+        }
+    };
+    join_all(disks.iter().map(writer)).await;
+    println!("100 volumes took {} writes in 20 s, with {} elections", writes.get(), terms(&bed).await - term);
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() {
+    let parts: Vec<_> = std::env::args().skip(1).filter(|argument| argument != "--bench").collect();
+    for part in
+        if parts.is_empty() { ["fio", "cost", "pause", "transfer", "groups"].map(str::to_owned).into() } else { parts }
+    {
+        match part.as_str() {
+            "fio" => fio().await,
+            "cost" => cost().await,
+            "pause" => pause().await,
+            "transfer" => transfer().await,
+            "groups" => groups().await,
+            _ => panic!("there is no part {part}"),
+        }
+    }
+}
