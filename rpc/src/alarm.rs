@@ -73,7 +73,7 @@ pub(crate) struct Deadlines {
 
 impl Deadlines {
     /// Adds the deadline of the entry at `place`. True if it is earlier than what [`Self::armed`] said before.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn add(&mut self, at: Instant, place: usize) -> bool {
         if place >= self.latest.len() {
             self.latest.resize(place + 1, None);

@@ -11,7 +11,7 @@ use crate::{Code, Status};
 /// The address of that table, or 0 before the first server has started.
 static BLOCK_ON: AtomicUsize = AtomicUsize::new(0);
 
-#[inline(always)]
+#[inline]
 fn table(cx: &Context<'_>) -> usize {
     std::ptr::from_ref(cx.waker().vtable()).addr()
 }
@@ -29,7 +29,7 @@ pub(crate) fn prepare() {
 }
 
 /// Returns true if a pending future would park this thread.
-#[inline(always)]
+#[inline]
 pub(crate) fn parks_thread(cx: &Context<'_>) -> bool {
     table(cx) == BLOCK_ON.load(Relaxed)
 }

@@ -156,7 +156,7 @@ impl Stream {
     }
 
     /// Reads the available bytes, or returns `WouldBlock` if there are none.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn read(&self, buf: &mut [u8]) -> io::Result<usize> {
         match self {
             Self::Tls(_) => self.read_vectored(&mut [IoSliceMut::new(buf)]),

@@ -80,7 +80,7 @@ fn check(meta: &RpcMeta<'_>, message: &[u8], attachment: &[u8]) -> Result<Compre
 /// # Errors
 ///
 /// [`Code::EREQUEST`] if the bytes are not a valid `M`.
-#[inline(always)]
+#[inline]
 pub fn decode_request_message<M: Message + Default>(message: Bytes) -> Result<M, Status> {
     let mut decoded = M::default();
     decoded

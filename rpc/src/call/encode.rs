@@ -114,7 +114,7 @@ pub fn encode_response_with(reply: Reply, correlation_id: i64, signal: Signal, l
 }
 
 /// Compresses the message of a response that is not an error, and places header and meta before it. Returns the length of the frame.
-#[inline(always)]
+#[inline]
 pub(crate) fn encode_success(
     message: &mut MessageBuf,
     parts: &ResponseParts,

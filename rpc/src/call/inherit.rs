@@ -60,18 +60,18 @@ impl Inherited {
     }
 
     /// Returns true if calls that start on this thread now inherit anything.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn exists() -> bool {
         DEADLINE.get().instant().is_some() || HAS_IDS.get()
     }
 
     /// Runs `f` with `self` as [`Self::current`] on this thread, and restores the former value, also after a panic.
     /// Servers poll each handler inside it.
-    #[inline(always)]
+    #[inline]
     pub fn enter<R>(self, f: impl FnOnce() -> R) -> R {
         struct Restore(Deadline, Option<Ids>);
         impl Drop for Restore {
-            #[inline(always)]
+            #[inline]
             fn drop(&mut self) {
                 _ = DEADLINE.try_with(|deadline| deadline.set(self.0));
                 self.1.as_mut().map(swap_ids);

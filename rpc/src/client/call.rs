@@ -202,7 +202,7 @@ impl<C, Req, Resp> Call<C, Req, Resp> {
     }
 
     /// Serializes the message and settles the deadline.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn into_raw(self) -> Result<(C, RawCall), Status>
     where
         Req: Message,

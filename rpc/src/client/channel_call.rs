@@ -61,7 +61,7 @@ impl ChannelCall {
 impl Future for ChannelCall {
     type Output = Result<RawResponse, Status>;
 
-    #[inline(always)]
+    #[inline]
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         loop {
             match self.state() {

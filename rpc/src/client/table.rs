@@ -167,7 +167,7 @@ impl CallTable {
     }
 
     /// Completes the attempt that waits for this id. Returns the waker of its caller, and where to put the answer.
-    #[inline(always)]
+    #[inline]
     pub(super) fn complete(&mut self, id: i64, bytes: u64) -> Option<(Option<Waker>, &mut Option<Answer>)> {
         let slot = self.slots.get_mut(Self::place(id)).filter(|slot| slot.id == id && slot.is_waiting())?;
         slot.bytes = bytes;
@@ -184,7 +184,7 @@ impl CallTable {
     }
 
     /// Takes out an attempt's answer, or registers its caller, to be woken at `wake_at` at the latest.
-    #[inline(always)]
+    #[inline]
     pub(super) fn poll(&mut self, id: i64, wake_at: Option<Instant>, cx: &Context<'_>) -> Polled {
         let slot = &mut self.slots[Self::place(id)];
         if let Some(answer) = slot.answer.take() {

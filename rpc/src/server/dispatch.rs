@@ -155,7 +155,7 @@ impl Admitted<'_> {
     }
 
     /// Runs the interceptors, and the handler until it ends or has to wait. In the first case `ended` gets the result.
-    #[inline(always)]
+    #[inline]
     pub(super) fn start(
         mut self,
         context: CallContext,

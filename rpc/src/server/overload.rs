@@ -56,7 +56,7 @@ thread_local! {
 }
 
 /// Returns false if a call that was read at this time is certainly not refused.
-#[inline(always)]
+#[inline]
 pub(super) fn needs_check(read: Instant) -> bool {
     CHECK_UNTIL.get().is_some_and(|until| until > read)
 }
@@ -395,7 +395,7 @@ pub(crate) struct Booking {
 
 impl Booking {
     /// Counts a poll of the handler.
-    #[inline(always)]
+    #[inline]
     pub(super) fn polled(&mut self, time: Duration, is_finished: bool) {
         self.is_finished = is_finished;
         if !time.is_zero() {

@@ -35,7 +35,7 @@ pub(super) struct Ending {
 
 impl Ending {
     /// Runs the interceptors on the result of a call. `handler_ran` says whether its handler had started.
-    #[inline(always)]
+    #[inline]
     pub(super) fn finish(&self, server: &ServerInner, result: &mut CallResult, handler_ran: bool) {
         if let (Ok(reply), Some(observed)) = (&mut *result, &self.observed) {
             observed.reply(server, reply);
@@ -71,7 +71,7 @@ impl Ending {
 
 /// Polls a handler, and leaves its reply in `ended`, which must be empty. A reply is large, and returning it through all callers
 /// would move it many times.
-#[inline(always)]
+#[inline]
 pub(super) fn poll_into(handler: &mut ReplyFuture, ended: &mut Option<CallResult>, cx: &mut Context<'_>) {
     if let Poll::Ready(reply) = handler.as_mut().poll(cx) {
         // An assignment would move the reply once more, around a call of the destructor.
@@ -92,7 +92,7 @@ pub(super) struct Running {
 }
 
 impl Running {
-    #[inline(always)]
+    #[inline]
     fn poll(&mut self, ended: &mut Option<CallResult>, cx: &mut Context<'_>) {
         let Self { server, handler: Some(handler), inherited, booking, ending, .. } = self else { return };
         if booking.as_ref().is_some_and(Booking::is_too_late) {

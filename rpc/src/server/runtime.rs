@@ -17,14 +17,14 @@ pub(crate) fn guard<R>(server: &ServerInner, step: impl FnOnce() -> R) -> Result
 }
 
 /// The same for a handler, whose method the log names.
-#[inline(always)]
+#[inline]
 pub(super) fn guard_handler<R>(server: &ServerInner, called: Called, step: impl FnOnce() -> R) -> Result<R, Status> {
     watchdog::watch(called, || catch_unwind(AssertUnwindSafe(step)))
         .map_err(|panic| panicked(server, Some(called), &*panic))
 }
 
 /// Drops a handler. A panic in its destructors must not harm other calls.
-#[inline(always)]
+#[inline]
 pub(crate) fn discard(server: &ServerInner, future: ReplyFuture) {
     let _ = guard(server, move || ucrpc_transport::queue::spare::recycle(future));
 }

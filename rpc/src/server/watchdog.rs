@@ -38,7 +38,7 @@ fn address(service: &'static ServiceDescriptor) -> u64 {
 }
 
 /// Runs a poll of a handler, which must not unwind.
-#[inline(always)]
+#[inline]
 pub(super) fn watch<R>(called: Called, poll: impl FnOnce() -> R) -> R {
     let store = |value| _ = WORD.try_with(|word| word.0.store(value, Relaxed));
     store(address(called.service) | u64::from(called.method.0) << ADDRESS_BITS);

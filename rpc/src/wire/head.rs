@@ -94,7 +94,7 @@ impl Head {
 
 impl MessageBuf {
     /// A message of `len` arbitrary bytes.
-    #[inline(always)]
+    #[inline]
     fn with_len(len: usize, names: usize) -> Self {
         let mut parts = SPARE.try_with(Spares::take).ok().flatten().unwrap_or_else(Parts::new);
         (parts.start, parts.end) = (HEADROOM + names, HEADROOM + names + len);
@@ -104,7 +104,7 @@ impl MessageBuf {
         Self(Some(parts))
     }
 
-    #[inline(always)]
+    #[inline]
     fn parts(&mut self) -> &mut Parts {
         self.0.as_mut().expect("taken only by the destructor")
     }

@@ -297,7 +297,7 @@ impl<'a> Meta<'a> {
         }
     }
 
-    #[inline(always)]
+    #[inline]
     fn decode_response(&mut self, bytes: &'a [u8]) -> Result<(), MetaError> {
         /// `error_code: 0`.
         const SUCCESS: [u8; 2] = [0x08, 0];
@@ -377,7 +377,7 @@ impl<'a> ResponseMeta<'a> {
         Ok(meta)
     }
 
-    #[inline(always)]
+    #[inline]
     fn write(&self, out: &mut Writer<'_>) {
         out.unless_zero(HANDLER_RAN_FIELD, self.handler_ran);
         if !self.error_text.is_empty() {

@@ -122,7 +122,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Does the same for bytes.
-    #[inline(always)]
+    #[inline]
     pub(super) fn take_bytes(&mut self, field: u32) -> Option<&'a [u8]> {
         let (len, rest) = match *self.after_tag(field, LEN)? {
             [low @ ..0x80, ref rest @ ..] => (usize::from(low), rest),
@@ -135,7 +135,7 @@ impl<'a> Reader<'a> {
         Some(bytes)
     }
 
-    #[inline(always)]
+    #[inline]
     fn after_tag(&self, field: u32, wire_type: u8) -> Option<&'a [u8]> {
         self.rest.split_first().filter(|(first, _)| u64::from(**first) == tag(field, wire_type)).map(|(_, rest)| rest)
     }
@@ -255,36 +255,36 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes a number. A negative one is sign-extended to 64 bits.
-    #[inline(always)]
+    #[inline]
     pub(super) fn number(&mut self, field: u32, value: impl Into<i64>) {
         self.tagged(tag(field, VARINT), value.into() as u64);
     }
 
-    #[inline(always)]
+    #[inline]
     pub(super) fn optional(&mut self, field: u32, value: Option<impl Into<i64>>) {
         if let Some(value) = value {
             self.number(field, value);
         }
     }
 
-    #[inline(always)]
+    #[inline]
     pub(super) fn unless_zero(&mut self, field: u32, value: impl Into<i64>) {
         self.optional(field, Some(value.into()).filter(|value| *value != 0));
     }
 
-    #[inline(always)]
+    #[inline]
     pub(super) fn bytes(&mut self, field: u32, value: &[u8]) {
         self.put(value);
         self.tagged(tag(field, LEN), value.len() as u64);
     }
 
     /// Makes a nested message of everything that was written since the length was `from`.
-    #[inline(always)]
+    #[inline]
     pub(super) fn enclose(&mut self, field: u32, from: usize) {
         self.tagged(tag(field, LEN), (self.len() - from) as u64);
     }
 
-    #[inline(always)]
+    #[inline]
     fn put(&mut self, bytes: &[u8]) {
         let free = mem::take(&mut self.free);
         if let Some(at) = free.len().checked_sub(bytes.len()) {
@@ -296,7 +296,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes a tag, and the varint that follows it.
-    #[inline(always)]
+    #[inline]
     fn tagged(&mut self, tag: u64, value: u64) {
         if (tag | value) < 0x80 {
             self.put(&[tag as u8, value as u8]);

@@ -34,7 +34,7 @@ fn decode_entry_rest<'a>(mut entry: Entry<'a>, mut reader: Reader<'a>) -> Result
 }
 
 /// The next entry of a valid meta.
-#[inline(always)]
+#[inline]
 fn next_entry<'a>(reader: &mut Reader<'a>) -> Option<Entry<'a>> {
     decode_entry(reader.take_bytes(FIELD).or_else(|| find_entry(reader))?).ok()
 }

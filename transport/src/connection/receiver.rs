@@ -157,7 +157,7 @@ impl Receiver {
         frame
     }
 
-    #[inline(always)]
+    #[inline]
     fn count(&mut self, bytes: u64) {
         let shared: &Shared = &self.inlet.shared;
         // Only this receiver writes these two, so a plain load and store do. The bytes go first: whoever sees a frame
@@ -186,7 +186,7 @@ pub struct Frames {
 
 impl Frames {
     /// Takes the next frame if it has no body, and that is quick to tell.
-    #[inline(always)]
+    #[inline]
     pub fn pop_head(&mut self) -> Option<Bytes> {
         let head = self.inbox.frames.borrow_mut().heads.pop_front()?;
         self.receiver.count(head.len() as u64);

@@ -189,7 +189,7 @@ impl Core {
     }
 
     /// Handles the edges of the last poll, and shows the key of each to `note`.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn act_on_edges(&mut self, note: impl Fn(&Self, Key)) -> bool {
         let mut worked = false;
         while let Some(edge) = &self.io.poller.next() {

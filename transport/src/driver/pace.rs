@@ -50,7 +50,7 @@ pub(crate) fn interrupt() {
 }
 
 /// Begins the steps of a turn. Returns the time that they were granted, if the last turn has left work over.
-#[inline(always)]
+#[inline]
 pub(crate) fn resume() -> Option<Duration> {
     INTERRUPTED.get().map(grant_after)
 }
@@ -70,7 +70,7 @@ pub(crate) fn grant(share: Duration) {
 }
 
 /// Counts a poll of a task or a read of a protocol. Returns whether the turn must end.
-#[inline(always)]
+#[inline]
 pub(crate) fn step() -> Option<Overrun> {
     let left = LEFT.get() - 1;
     LEFT.set(left);

@@ -104,7 +104,7 @@ impl Tasks {
     }
 
     /// Lets protocols read what has arrived, and then polls the tasks that are ready. Returns true if there was either.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn run(this: &RefCell<Self>, core: &RefCell<Core>, dispatcher: &dispatcher::Shared) -> bool {
         begin_turn();
         let (share, arrived) = (pace::resume(), with_ready(|ready| ready.arrived.len()));
@@ -216,7 +216,7 @@ impl Tasks {
 
 impl Core {
     /// Ends a step of the application's code. Returns true if the turn has used up its time.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn end_step(this: &RefCell<Self>) -> bool {
         pace::step().inspect(|overrun| this.borrow_mut().catch_up(*overrun)).is_some()
     }

@@ -177,7 +177,7 @@ impl ConnCore {
         self.enqueue(head.into());
     }
 
-    #[inline(always)]
+    #[inline]
     fn count(&self, bytes: u64) {
         let counters = &self.shared.counters;
         counters.frames_received.add(1);

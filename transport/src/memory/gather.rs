@@ -70,7 +70,7 @@ impl Memory {
 impl Deref for Memory {
     type Target = [u8];
 
-    #[inline(always)]
+    #[inline]
     fn deref(&self) -> &[u8] {
         match self {
             Self::Own(buf) => buf,
@@ -80,7 +80,7 @@ impl Deref for Memory {
 }
 
 impl DerefMut for Memory {
-    #[inline(always)]
+    #[inline]
     fn deref_mut(&mut self) -> &mut [u8] {
         match self {
             Self::Own(buf) => buf,

@@ -39,7 +39,7 @@ pub(crate) fn aligned(body: Bytes) -> Bytes {
 }
 
 /// Returns `part` of a frame of `whole` bytes, or its copy if keeping it would pin much more than its own size.
-#[inline(always)]
+#[inline]
 #[must_use]
 pub fn part(part: Bytes, whole: usize) -> Bytes {
     if whole <= PAGE { part } else { part_of_large(part, whole) }
@@ -65,29 +65,29 @@ pub struct Fields {
 }
 
 impl From<Bytes> for Fields {
-    #[inline(always)]
+    #[inline]
     fn from(message: Bytes) -> Self {
         Self { whole: message.len(), rest: message }
     }
 }
 
 impl Buf for Fields {
-    #[inline(always)]
+    #[inline]
     fn remaining(&self) -> usize {
         self.rest.remaining()
     }
 
-    #[inline(always)]
+    #[inline]
     fn chunk(&self) -> &[u8] {
         self.rest.chunk()
     }
 
-    #[inline(always)]
+    #[inline]
     fn advance(&mut self, count: usize) {
         self.rest.advance(count);
     }
 
-    #[inline(always)]
+    #[inline]
     fn copy_to_bytes(&mut self, len: usize) -> Bytes {
         part(self.rest.copy_to_bytes(len), self.whole)
     }

@@ -47,17 +47,14 @@ pub fn buffer(len: usize) -> BytesMut {
     if len > SMALL {
         return BytesMut::with_capacity(len);
     }
-    let piece = CHUNKS_HERE.try_with(
-        #[inline(always)]
-        |here| {
-            let mut chunks = here.borrow_mut();
-            if chunks.current.capacity() < len {
-                chunks.next();
-            }
-            let after = chunks.current.split_off(len);
-            std::mem::replace(&mut chunks.current, after)
-        },
-    );
+    let piece = CHUNKS_HERE.try_with(|here| {
+        let mut chunks = here.borrow_mut();
+        if chunks.current.capacity() < len {
+            chunks.next();
+        }
+        let after = chunks.current.split_off(len);
+        std::mem::replace(&mut chunks.current, after)
+    });
     // A thread that is ending has no chunks any more.
     piece.unwrap_or_else(|_| BytesMut::with_capacity(len))
 }
@@ -79,7 +76,7 @@ pub fn copy(bytes: &[u8]) -> Bytes {
 
 /// How many of `all` bytes that have arrived to copy at once, if the `first` frame has so many. Short frames are copied as a
 /// run, and then cut apart.
-#[inline(always)]
+#[inline]
 pub(crate) fn run_len(first: usize, all: usize) -> usize {
     if first <= SHORT { all.min(SMALL) } else { first }
 }

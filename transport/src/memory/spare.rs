@@ -26,7 +26,7 @@ impl Drop for Spare {
 }
 
 /// Does the same as [`Box::pin`].
-#[inline(always)]
+#[inline]
 pub fn boxed<T>(value: T) -> Pin<Box<T>> {
     let fits = |spare: &Spare| size_of::<T>() > 0 && spare.0.get().1 == Layout::new::<T>();
     let memory: *mut T = match SPARE.try_with(|spare| fits(spare).then(|| spare.0.replace(NONE).0)) {
@@ -41,7 +41,7 @@ pub fn boxed<T>(value: T) -> Pin<Box<T>> {
 }
 
 /// Drops a value, and keeps its memory for [`boxed`].
-#[inline(always)]
+#[inline]
 pub fn recycle<T: ?Sized>(value: Pin<Box<T>>) {
     let layout = Layout::for_value(&*value);
     // SAFETY: the value is dropped where it is, before its memory is used again.
@@ -68,13 +68,13 @@ impl<T> Spares<T> {
     }
 
     /// Takes the value that was left last.
-    #[inline(always)]
+    #[inline]
     pub fn take(&self) -> Option<Box<T>> {
         self.0.borrow_mut().pop()
     }
 
     /// Keeps a value, or drops it if enough are kept.
-    #[inline(always)]
+    #[inline]
     pub fn leave(&self, value: Box<T>) {
         let spares = &mut *self.0.borrow_mut();
         if spares.len() < SPARES {

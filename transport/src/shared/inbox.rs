@@ -68,7 +68,7 @@ impl Inbox {
         })
     }
 
-    #[inline(always)]
+    #[inline]
     pub(crate) fn pop(&self) -> Option<Frame> {
         let list = &mut *self.frames.borrow_mut();
         list.heads.pop_front().map(Frame::from).or_else(|| list.others.pop_front())
@@ -90,10 +90,7 @@ impl Inbox {
         }
         let may_call = |id| tasks::is_current(id) || (self.is_portable.get() && tasks::is_current(tasks::borrowed(id)));
         if self.called_by.get().is_some_and(may_call) {
-            return tasks::with_ready(
-                #[inline(always)]
-                |ready| ready.arrived.push_back(self.clone()),
-            );
+            return tasks::with_ready(|ready| ready.arrived.push_back(self.clone()));
         }
         // A protocol's task reads, too, and leaves the flag alone.
         self.is_woken.set(self.called_by.get().is_none());

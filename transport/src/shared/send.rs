@@ -88,7 +88,7 @@ impl Numbering {
 
     /// Takes the credit for a frame and counts it, unless another one waits for credit. On a stream several threads do this,
     /// each under the same lock.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn admit(&mut self, shared: &Shared, bytes: u64) -> bool {
         let goes = self.stalled.is_none() && self.proto.take_credit(bytes);
         if goes {

@@ -64,14 +64,9 @@ thread_local! {
 }
 
 /// Calls `act` with the ready tasks of the dispatcher that runs on this thread.
-#[inline(always)]
+#[inline]
 pub(crate) fn with_ready<R>(act: impl FnOnce(&mut ReadyTasks) -> R) -> R {
-    READY
-        .try_with(
-            #[inline(always)]
-            |ready| act(&mut ready.borrow_mut()),
-        )
-        .expect("it has no destructor")
+    READY.try_with(|ready| act(&mut ready.borrow_mut())).expect("it has no destructor")
 }
 
 /// Whether dispatcher `id` runs on this thread.

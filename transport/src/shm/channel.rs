@@ -124,7 +124,7 @@ impl Writer {
     }
 
     /// Copies a frame without a body into the ring.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn push_small(&mut self, header: &[u8], head: &[u8]) {
         self.ring.push(label(WHOLE, header.len(), head.len()), header.len() + head.len(), [header, head]);
         self.pushed();
@@ -323,7 +323,7 @@ impl Reader {
     }
 
     /// The next record, for [`Reader::take_small`] or [`Reader::take`].
-    #[inline(always)]
+    #[inline]
     pub(crate) fn next(&mut self) -> Result<Option<Record>> {
         match self.whole_record() {
             None if self.has_news() => self.copy_run(),
@@ -331,7 +331,7 @@ impl Reader {
         }
     }
 
-    #[inline(always)]
+    #[inline]
     fn whole_record(&self) -> Option<Record> {
         Record::of(&self.run).filter(|record| record.size() <= self.run.len())
     }
@@ -356,7 +356,7 @@ impl Reader {
     }
 
     /// The header of the usual frame, which has `N` bytes of it and no body, and the length of its head.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn small<const N: usize>(&self, record: Record) -> Option<([u8; N], usize)> {
         let len = record.len.wrapping_sub(N);
         let header = self.run.get(WORD as usize..)?.first_chunk()?;
@@ -364,7 +364,7 @@ impl Reader {
     }
 
     /// Takes a record, and returns its last `len` bytes.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn take_small(&mut self, record: Record, len: usize) -> Bytes {
         self.ring.skip(record);
         let end = WORD as usize + record.len;

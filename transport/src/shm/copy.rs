@@ -23,7 +23,7 @@ fn is_slow(from: *const u8, to: *const u8) -> bool {
 /// # Safety
 ///
 /// `to` is writable for the length of `bytes`, which lie elsewhere. Nobody else in this process uses it.
-#[inline(always)]
+#[inline]
 pub(super) unsafe fn copy_in(bytes: &[u8], to: *mut u8) {
     if bytes.len() <= PIECE || !is_slow(bytes.as_ptr(), to) {
         // SAFETY: by contract.
@@ -43,7 +43,7 @@ pub(super) unsafe fn copy_in(bytes: &[u8], to: *mut u8) {
 ///
 /// `from` is readable and `to` writable for `len` bytes, and they do not overlap. Other processes may write to `from`;
 /// nobody in this process does.
-#[inline(always)]
+#[inline]
 pub(super) unsafe fn copy_out(from: *const u8, to: *mut u8, len: usize) {
     #[cfg(all(target_arch = "x86_64", not(miri)))]
     if len >= LONG && !is_slow(from, to) {

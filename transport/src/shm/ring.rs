@@ -69,7 +69,7 @@ impl<M: Mine, P: Theirs> RingWriter<M, P> {
     ///
     /// # Panics
     /// If there is no room for it, or the parts have another length.
-    #[inline(always)]
+    #[inline]
     pub(super) fn push<'a>(&mut self, label: u32, len: usize, parts: impl IntoIterator<Item = &'a [u8]>) {
         assert!(self.fits(len), "a record was pushed without room");
         let (mut at, mut left) = (self.written as usize & (M::RING - WORD as usize), len);
@@ -139,14 +139,14 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    #[inline(always)]
+    #[inline]
     pub(super) fn of(bytes: &[u8]) -> Option<Self> {
         let word = u64::from_le_bytes(*bytes.first_chunk()?);
         Some(Self { label: (word >> 32) as u32, len: word as u32 as usize })
     }
 
     /// Bytes that it takes up, with this word and the padding.
-    #[inline(always)]
+    #[inline]
     pub(super) fn size(self) -> usize {
         size(self.len) as usize
     }
@@ -161,7 +161,7 @@ impl<M: Mine, P: Theirs> RingReader<M, P> {
     ///
     /// # Errors
     /// If the peer breaks the rules of the ring.
-    #[inline(always)]
+    #[inline]
     pub(super) fn waiting(&mut self) -> Result<usize> {
         if self.next == self.written {
             self.note(self.peer.load(Word::Written))?;
@@ -192,7 +192,7 @@ impl<M: Mine, P: Theirs> RingReader<M, P> {
     }
 
     /// Goes on behind a record that waits.
-    #[inline(always)]
+    #[inline]
     pub(super) fn skip(&mut self, record: Record) {
         self.next += size(record.len);
     }

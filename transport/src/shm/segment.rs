@@ -81,7 +81,7 @@ impl Mapping {
     ///
     /// # Panics
     /// If they are not all inside.
-    #[inline(always)]
+    #[inline]
     fn at(&self, at: usize, len: usize) -> *mut u8 {
         if at.checked_add(len).is_none_or(|end| end > self.len) {
             outside(at, len, self.len);
@@ -156,7 +156,7 @@ impl OwnSegment {
     ///
     /// # Safety
     /// No other thread of this process writes to the same place.
-    #[inline(always)]
+    #[inline]
     pub(super) unsafe fn write(&self, at: usize, bytes: &[u8]) {
         let to = self.0.at(at, bytes.len());
         // SAFETY: `at` checked the range; no reference points into a segment, so `bytes` lie elsewhere. By contract nobody
@@ -281,7 +281,7 @@ impl PeerSegment {
     ///
     /// # Panics
     /// If they are not all inside.
-    #[inline(always)]
+    #[inline]
     pub(super) fn read<'a>(&self, at: usize, into: &'a mut [MaybeUninit<u8>]) -> &'a mut [u8] {
         let from = self.mapping.at(at, into.len());
         // SAFETY: `at` checked the range, and `into` is memory of ours. All of it is initialised after the copy.

@@ -95,7 +95,7 @@ impl Mine for Arc<OwnSegment> {
         unsafe { AtomicU64::from_ptr(self.word(word.offset())) }.store(value, Ordering::Release);
     }
 
-    #[inline(always)]
+    #[inline]
     unsafe fn write(&self, at: usize, bytes: &[u8]) {
         // SAFETY: by contract.
         unsafe { OwnSegment::write(self, WORDS + at, bytes) }
@@ -118,7 +118,7 @@ impl Theirs for Arc<PeerSegment> {
         self.load(word)
     }
 
-    #[inline(always)]
+    #[inline]
     fn read<'a>(&self, at: usize, into: &'a mut [MaybeUninit<u8>]) -> &'a mut [u8] {
         PeerSegment::read(self, WORDS + at, into)
     }

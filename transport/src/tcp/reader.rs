@@ -173,7 +173,7 @@ impl Reader {
 
     /// Reads until the socket is empty, the stream ends, the sink pauses, or `budget` bytes have been read. Nothing stays in
     /// `scratch`.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn read(
         &mut self,
         stream: &Stream,
@@ -249,7 +249,7 @@ impl Reader {
         Ok(read.map_continue(|got| (own + spare, got)))
     }
 
-    #[inline(always)]
+    #[inline]
     fn parse_new(&mut self, bytes: &[u8], sink: &mut impl Sink) -> Result<()> {
         if let rest @ [_, ..] = self.parse(bytes, sink)? {
             self.pending = rest.into();
@@ -439,7 +439,7 @@ impl Reader {
 
 impl ReadLimits {
     /// Does for ucrpc's own format what a framer does for others, and skips the header.
-    #[inline(always)]
+    #[inline]
     fn cut(&self, bytes: &mut &[u8], sink: &mut impl Sink) -> Result<Cut> {
         let Some((prefix, rest)) = bytes.split_first_chunk() else { return Ok(Cut::NeedMore(PREFIX)) };
         let (header_len, len) = decode_prefix(*prefix)?;
@@ -483,7 +483,7 @@ impl Part {
     }
 }
 
-#[inline(always)]
+#[inline]
 fn received(result: io::Result<usize>, mid_frame: bool) -> Result<ControlFlow<ReadEnd, usize>> {
     match result {
         Ok(0) => Ok(Break(ReadEnd::Eof { mid_frame })),
@@ -493,7 +493,7 @@ fn received(result: io::Result<usize>, mid_frame: bool) -> Result<ControlFlow<Re
     }
 }
 
-#[inline(always)]
+#[inline]
 fn check(what: &str, len: u64, limit: u64) -> Result<()> {
     if len <= limit { Ok(()) } else { Err(too_long(what, len, limit)) }
 }

@@ -184,7 +184,7 @@ impl CallState {
     /// Ready with the result of the call, which the interceptors have seen.
     ///
     /// A response is large. The compiler builds it in the caller's place only if nothing that may panic happens in between.
-    #[inline(always)]
+    #[inline]
     pub(in crate::client) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<RawResponse, Status>> {
         if self.extended.is_some() {
             return self.poll_to_end(None, cx);
@@ -233,7 +233,7 @@ impl CallState {
     }
 
     /// Takes the answer of `self.attempt` with the bytes of its frame, or has the connection wake the caller.
-    #[inline(always)]
+    #[inline]
     pub(super) fn poll_attempt(&mut self, cx: &Context<'_>) -> Option<(Answer, u64)> {
         let (wake_at, attempt) = (self.wake_at(), self.attempt.as_mut()?);
         match attempt.picked.conn.poll_answer(attempt.id, &mut attempt.waiting, wake_at, cx) {
@@ -271,7 +271,7 @@ impl CallState {
         self.attempt = None;
     }
 
-    #[inline(always)]
+    #[inline]
     fn succeed(&mut self, response: Decoded) -> Result<RawResponse, Status> {
         self.is_finished = true;
         let response = response.with_stats(self.stats.clone());

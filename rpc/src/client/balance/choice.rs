@@ -130,7 +130,7 @@ impl Load {
     }
 
     /// An attempt has ended after so many nanoseconds. `key` identifies its key on a ring, and is 0 elsewhere.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn end(&self, is_timed: bool, outcome: Outcome, nanos: u64, key: u16) {
         self.attempts.fetch_sub(1, Relaxed);
         if is_timed {
@@ -297,7 +297,7 @@ impl<T> Candidate<T> {
     }
 
     /// This server, unless the other costs less.
-    #[inline(always)]
+    #[inline]
     fn or_cheaper<'a>(&'a self, other: &'a Self) -> &'a Self {
         let (own, others) = (self.load.latency.get(), other.load.latency.get());
         if own.to_bits() == 0 || others.to_bits() == 0 {
@@ -312,7 +312,7 @@ impl<T> Candidate<T> {
         if other.cost(other.load.expected()) < self.cost(self.load.expected()) { other } else { self }
     }
 
-    #[inline(always)]
+    #[inline]
     fn cost(&self, latency: f32) -> f32 {
         latency * (self.load.active() as f32 * self.unit + 1.0)
     }
@@ -381,13 +381,13 @@ impl<T> Choice<T> {
     }
 
     /// The server at a spot of the alias table: the upper half is the column, and the lower half the height in it.
-    #[inline(always)]
+    #[inline]
     fn at(&self, spot: u64) -> Option<&Candidate<T>> {
         let own = self.all.get((spot >> 32) as usize)?;
         if spot as u32 <= own.column.part { Some(own) } else { self.all.get(own.column.other as usize) }
     }
 
-    #[inline(always)]
+    #[inline]
     fn draw_near(&self, random: u64) -> Option<&Candidate<T>> {
         let spot = random * self.near.len() as u64;
         let column = self.near.get((spot >> 32) as usize)?;

@@ -162,7 +162,7 @@ impl Subchannel {
         Arc::new(Self { endpoint, number, membership, state: Mutex::new(state), wait_queue, health, has_streamed })
     }
 
-    #[inline(always)]
+    #[inline]
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock()
     }
@@ -180,12 +180,12 @@ impl Subchannel {
 
     /// The open connection for one more attempt, unless another call has it to itself. With `for_stream`, it is one that
     /// no faster one will replace.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn pick(&self, for_stream: bool) -> Option<Picked> {
         self.take(&mut self.lock(), for_stream)
     }
 
-    #[inline(always)]
+    #[inline]
     fn take(&self, state: &mut State, for_stream: bool) -> Option<Picked> {
         if state.taken {
             return None;
@@ -385,7 +385,7 @@ impl Picked {
     }
 
     /// Tells the server's records how the attempt ended, and how long it took.
-    #[inline(always)]
+    #[inline]
     pub(crate) fn report(&mut self, outcome: Outcome, took: Duration) {
         let (subchannel, nanos) = (&*self.conn.subchannel, took.as_nanos() as u64);
         subchannel.health.note(outcome, nanos);
@@ -403,7 +403,7 @@ impl Picked {
 }
 
 impl Drop for Picked {
-    #[inline(always)]
+    #[inline]
     fn drop(&mut self) {
         if self.is_timed.is_some() {
             self.report_cancelled();

@@ -73,7 +73,7 @@ impl Arrivals {
         ALL_AHEAD.fetch_add(cost.wrapping_sub(std::mem::replace(&mut self.ahead_cost, cost)), Relaxed);
     }
 
-    #[inline(always)]
+    #[inline]
     pub(super) fn has_read_ahead(&self) -> bool {
         !self.ahead.is_empty()
     }

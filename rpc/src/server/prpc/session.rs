@@ -410,7 +410,7 @@ impl Session {
 
 impl Turn<'_> {
     /// Runs a call's handler until it ends or has to wait, if the server admits the call.
-    #[inline(always)]
+    #[inline]
     fn start(
         &mut self,
         arrivals: &mut Arrivals,

@@ -117,7 +117,7 @@ impl CallTasks {
     }
 
     /// Runs a call's handler, and answers if it ends at once. `more` says that other answers follow in this turn.
-    #[inline(always)]
+    #[inline]
     pub(super) fn start(
         &mut self,
         call: Admitted<'_>,
