@@ -61,6 +61,7 @@ impl std::ops::Deref for CallContext {
 }
 
 impl std::ops::DerefMut for CallContext {
+    #[inline]
     fn deref_mut(&mut self) -> &mut ContextParts {
         &mut self.extras
     }
@@ -118,7 +119,28 @@ impl StaticDefault for ContextParts {
     }
 
     fn reset(&mut self) {
-        *self = Self { metadata: self.metadata.take_memory(), texts: self.texts.take(), ..Self::default() };
+        // The patterns name every field, so that a new one cannot reach the next call.
+        let Self {
+            metadata,
+            texts: _,
+            attachment,
+            log_id,
+            trace,
+            request_id,
+            authentication_data,
+            stream,
+            carrier,
+            protocol,
+            extensions,
+            response,
+        } = self;
+        metadata.clear();
+        *attachment = Attachment::default();
+        (*log_id, *trace, *request_id, *authentication_data) = Default::default();
+        (*stream, *carrier, *protocol, *extensions) = Default::default();
+        let ResponseParts { attachment, metadata, compress, checksum, checksum_attachment, stream } = response;
+        metadata.clear();
+        (*attachment, *compress, *checksum, *checksum_attachment, *stream) = Default::default();
     }
 }
 

@@ -102,10 +102,10 @@ impl Metadata {
         fields.copy_into(&mut self.0, texts)
     }
 
-    /// Drops the entries, and returns empty metadata that has their memory, unless that is large.
-    pub(super) fn take_memory(&mut self) -> Self {
-        self.0.clear();
-        if self.0.capacity() <= SPARE_ENTRIES { std::mem::take(self) } else { Self::new() }
+    /// Drops the entries, and keeps their memory unless that is large.
+    #[inline]
+    pub(super) fn clear(&mut self) {
+        if self.0.capacity() <= SPARE_ENTRIES { self.0.clear() } else { *self = Self::new() }
     }
 
     /// Bytes of all keys and values.

@@ -122,6 +122,7 @@ impl Deref for CallOptions {
 }
 
 impl DerefMut for CallOptions {
+    #[inline]
     fn deref_mut(&mut self) -> &mut RareOptions {
         &mut self.extras
     }
@@ -153,6 +154,25 @@ impl StaticDefault for RareOptions {
     }
 
     fn reset(&mut self) {
-        *self = Self { metadata: self.metadata.take_memory(), ..Self::default() };
+        // The pattern names every field, so that a new one cannot reach the next call.
+        let Self {
+            metadata,
+            attachment,
+            compress,
+            checksum,
+            checksum_attachment,
+            log_id,
+            trace,
+            request_id,
+            stream,
+            receive_into,
+            hedge_after,
+            max_attempts,
+            routing,
+        } = self;
+        metadata.clear();
+        (*attachment, *compress, *checksum, *checksum_attachment) = Default::default();
+        (*log_id, *trace, *request_id, *stream) = Default::default();
+        (*receive_into, *hedge_after, *max_attempts, *routing) = Default::default();
     }
 }
