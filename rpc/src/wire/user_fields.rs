@@ -125,10 +125,15 @@ impl<'a> UserFields<'a> {
                 texts.extend_from_slice(meta);
                 let copy = texts.split().freeze();
                 let mut reader = Reader::new(&copy);
+                // A key or a value lies in the copy unless it is empty. `Bytes::slice_ref` costs more, because it is not inlined.
+                let part = |text: &[u8]| {
+                    let at = if text.is_empty() { 0 } else { text.as_ptr().addr() - copy.as_ptr().addr() };
+                    copy.slice(at..at + text.len())
+                };
                 entries.reserve(count);
                 for _ in 0..count {
                     let Some((key, value)) = next_entry(&mut reader) else { break };
-                    entries.push((copy.slice_ref(key), copy.slice_ref(value)));
+                    entries.push((part(key), part(value)));
                 }
                 return meta.len();
             }
