@@ -10,6 +10,8 @@ use crate::service::{MethodDescriptor, MethodId, ServiceDescriptor};
 pub(super) struct Called {
     pub(super) service: &'static ServiceDescriptor,
     pub(super) method: MethodId,
+    /// From [`Latencies::index`](super::latency::Latencies::index). It saves each call a hash of the service's name.
+    pub(super) latency_index: u32,
 }
 
 impl Called {

@@ -68,7 +68,9 @@ impl ServerInner {
     pub(super) fn find(&self, service: &str, method: &str) -> Result<Method, Status> {
         // A service may look up methods with its own code, which may panic.
         let (service, method) = runtime::guard(self, || self.registry.resolve(service, method))??;
-        Ok(Method { service: service.clone(), called: Called { service: service.descriptor(), method } })
+        let descriptor = service.descriptor();
+        let latency_index = self.latencies.as_ref().map_or(0, |latencies| latencies.index(descriptor.name, method));
+        Ok(Method { service: service.clone(), called: Called { service: descriptor, method, latency_index } })
     }
 
     /// Returns true if the large attachments of this method stay at the client until its handler asks for them.
@@ -148,6 +150,7 @@ impl Admitted<'_> {
     }
 
     /// A handler on tokio has its booking there.
+    #[inline]
     fn book(&self, deadline: Deadline) -> Option<Booking> {
         let (handlers, method) = (&self.server.handlers, self.method.called.key());
         let deadline = deadline.instant().filter(|_| handlers.on_tokio().is_none())?;

@@ -73,8 +73,9 @@ impl Calls {
 }
 
 pub(crate) struct Latencies {
+    methods: Vec<Calls>,
     /// No peer chooses the keys, so a fast hash is safe.
-    methods: FxHashMap<(&'static str, MethodId), Calls>,
+    indices: FxHashMap<(&'static str, MethodId), u32>,
     /// Methods that no service declares, such as those of a gateway. Callers choose their names.
     other: Calls,
     pub(super) waits: Recorder,
@@ -88,8 +89,10 @@ impl Latencies {
             let ids = service.methods.iter().zip(0..);
             ids.map(move |(method, id)| ((service.name, MethodId(id)), new(service.name, method.name)))
         });
+        let (keys, methods): (Vec<_>, _) = methods.unzip();
         Self {
-            methods: methods.collect(),
+            methods,
+            indices: keys.into_iter().zip(0..).collect(),
             other: new("_OTHER", "_OTHER"),
             waits: Recorder::default(),
             refused: Errors::default(),
@@ -105,8 +108,13 @@ impl Latencies {
         now
     }
 
+    /// Where the calls of a method are counted. The index of one that no service declares is beyond all others.
+    pub(super) fn index(&self, service: &'static str, method: MethodId) -> u32 {
+        self.indices.get(&(service, method)).copied().unwrap_or(u32::MAX)
+    }
+
     pub(super) fn record(&self, called: Called, took: Duration, error: Option<Code>) {
-        let calls = self.methods.get(&(called.service.name, called.method)).unwrap_or(&self.other);
+        let calls = self.methods.get(called.latency_index as usize).unwrap_or(&self.other);
         let Some(code) = error else { return calls.succeeded.record(took) };
         calls.failed.record(took);
         calls.errors.record(code);
@@ -114,17 +122,13 @@ impl Latencies {
 
     /// All methods that the services declare, by name.
     pub(super) fn snapshot(&self) -> Vec<MethodLatency> {
-        by_name(self.methods.values())
+        by_name(self.methods.iter())
     }
 
     /// The methods that had calls, by name.
     pub(super) fn used(&self) -> Vec<MethodLatency> {
-        by_name(
-            self.methods
-                .values()
-                .chain([&self.other])
-                .filter(|calls| calls.succeeded.is_used() || calls.failed.is_used()),
-        )
+        let all = self.methods.iter().chain([&self.other]);
+        by_name(all.filter(|calls| calls.succeeded.is_used() || calls.failed.is_used()))
     }
 }
 

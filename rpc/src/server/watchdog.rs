@@ -118,7 +118,8 @@ fn run(watchdog: &Mutex<Watchdog>) {
 
 fn report(thread: &Watched, word: u64, services: &HashMap<u64, &'static ServiceDescriptor>) {
     let (service, method) = (word & ((1 << ADDRESS_BITS) - 1), MethodId((word >> ADDRESS_BITS) as u32));
-    let method = services.get(&service).map(|&service| tracing::field::display(Called { service, method }));
+    let method =
+        services.get(&service).map(|&service| tracing::field::display(Called { service, method, latency_index: 0 }));
     log!(
         warn,
         method,
