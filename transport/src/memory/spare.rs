@@ -1,23 +1,25 @@
-//! Lets the boxes of a call take the memory of earlier ones on the same thread. Most handlers end before the next one begins,
+//! Lets the boxes of a call take the memory of earlier ones on the same thread. Few handlers wait at the same time,
 //! and most messages are sent before many others are encoded.
 
 use std::{
     alloc::{Layout, dealloc},
-    cell::{Cell, RefCell},
+    cell::RefCell,
+    mem::ManuallyDrop,
     pin::Pin,
 };
 
 /// Memory of the global allocator with this layout and without a value. A size of 0 means none.
-struct Spare(Cell<(*mut u8, Layout)>);
+struct Spare(*mut u8, Layout);
 
-const NONE: (*mut u8, Layout) = (std::ptr::null_mut(), Layout::new::<()>());
+/// A larger box is kept only until the next one is recycled, bytes.
+const SMALL_BOX: usize = 8 << 10;
 
-thread_local!(static SPARE: Spare = const { Spare(Cell::new(NONE)) });
+thread_local!(static SPARE: RefCell<Vec<Spare>> = const { RefCell::new(Vec::new()) });
 
 impl Drop for Spare {
     #[inline]
     fn drop(&mut self) {
-        let (memory, layout) = self.0.get();
+        let Self(memory, layout) = *self;
         if layout.size() > 0 {
             // SAFETY: the invariant of `Spare`, which is the memory's only owner.
             unsafe { dealloc(memory, layout) };
@@ -28,9 +30,9 @@ impl Drop for Spare {
 /// Does the same as [`Box::pin`].
 #[inline]
 pub fn boxed<T>(value: T) -> Pin<Box<T>> {
-    let fits = |spare: &Spare| size_of::<T>() > 0 && spare.0.get().1 == Layout::new::<T>();
-    let memory: *mut T = match SPARE.try_with(|spare| fits(spare).then(|| spare.0.replace(NONE).0)) {
-        Ok(Some(memory)) => memory.cast(),
+    // One that does not fit is freed, because it would hide those below it.
+    let memory: *mut T = match SPARE.try_with(|spares| spares.borrow_mut().pop()) {
+        Ok(Some(spare)) if size_of::<T>() > 0 && spare.1 == Layout::new::<T>() => ManuallyDrop::new(spare).0.cast(),
         _ => Box::into_raw(Box::<T>::new_uninit()).cast(),
     };
     // SAFETY: the memory has been that of a box with the layout of `T`. It holds no value, and nobody else has it.
@@ -47,13 +49,20 @@ pub fn recycle<T: ?Sized>(value: Pin<Box<T>>) {
     // SAFETY: the value is dropped where it is, before its memory is used again.
     let value = Box::into_raw(unsafe { Pin::into_inner_unchecked(value) });
     // It frees the memory if the destructor panics.
-    let empty = Spare(Cell::new((value.cast(), layout)));
+    let empty = Spare(value.cast(), layout);
     // SAFETY: the box is gone, so nothing else drops or uses the value.
     unsafe { value.drop_in_place() };
-    _ = SPARE.try_with(|spare| empty.0.set(spare.0.replace(empty.0.get())));
+    _ = SPARE.try_with(|spares| {
+        let spares = &mut *spares.borrow_mut();
+        let is_full = spares.len() >= SPARES;
+        match spares.last_mut() {
+            Some(last) if is_full || last.1.size() > SMALL_BOX => *last = empty,
+            _ => spares.push(empty),
+        }
+    });
 }
 
-/// How many values a [`Spares`] keeps: about 1 MiB at most, if they are buffers of small messages.
+/// How many values [`recycle`] or a [`Spares`] keeps: about 1 MiB at most, if they are small boxes or buffers of small messages.
 const SPARES: usize = 128;
 
 /// Unused values, which keep the memory that they own. For a `thread_local!`.
@@ -93,17 +102,30 @@ mod tests {
     fn memory_is_used_again_only_for_its_layout_and_each_value_is_dropped_once() {
         #[repr(align(64))]
         struct Aligned(#[expect(dead_code, reason = "it counts")] Rc<()>);
+        SPARE.take();
         let count = Rc::new(());
         let first = boxed([(); 8].map(|()| count.clone()));
         let place = first.as_ptr().addr();
         recycle::<[Rc<()>]>(first);
         assert_eq!(Rc::strong_count(&count), 1);
-        let (aligned, same, another) = (boxed(Aligned(count.clone())), boxed([7_usize; 8]), boxed([8_usize; 8]));
+        let (same, another) = (boxed([7_usize; 8]), boxed([8_usize; 8]));
         assert_eq!((same.as_ptr().addr(), *same, *another), (place, [7; 8], [8; 8]));
         recycle(same);
+        let aligned = boxed(Aligned(count.clone()));
+        assert!(std::ptr::from_ref(&*aligned).is_aligned() && SPARE.with_borrow(Vec::is_empty));
         recycle(boxed(()));
         recycle(aligned);
         assert_eq!(Rc::strong_count(&count), 1);
+    }
+
+    #[test]
+    fn many_small_boxes_are_kept_and_one_large_one() {
+        SPARE.take();
+        let kept = || SPARE.with_borrow(Vec::len);
+        [(); 3].map(|()| boxed([0_u8; SMALL_BOX + 1])).into_iter().for_each(recycle);
+        assert_eq!(kept(), 1);
+        [(); 2 * SPARES].map(|()| boxed(0_u64)).into_iter().for_each(recycle);
+        assert_eq!(kept(), SPARES);
     }
 
     #[test]
