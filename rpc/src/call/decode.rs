@@ -82,11 +82,7 @@ fn check(meta: &RpcMeta<'_>, message: &[u8], attachment: &[u8]) -> Result<Compre
 /// [`Code::EREQUEST`] if the bytes are not a valid `M`.
 #[inline]
 pub fn decode_request_message<M: Message + Default>(message: Bytes) -> Result<M, Status> {
-    let mut decoded = M::default();
-    decoded
-        .merge(Fields::from(message))
-        .map_err(|error| Status::new(Code::EREQUEST, format!("cannot parse request: {error}")))?;
-    Ok(decoded)
+    decode_message(message, Code::EREQUEST, "request")
 }
 
 /// Decodes a response's message.
@@ -96,9 +92,12 @@ pub fn decode_request_message<M: Message + Default>(message: Bytes) -> Result<M,
 /// [`Code::ERESPONSE`] if the bytes are not a valid `M`.
 #[inline]
 pub fn decode_response_message<M: Message + Default>(message: Bytes) -> Result<M, Status> {
+    decode_message(message, Code::ERESPONSE, "response")
+}
+
+#[inline]
+fn decode_message<M: Message + Default>(message: Bytes, code: Code, what: &str) -> Result<M, Status> {
     let mut decoded = M::default();
-    decoded
-        .merge(Fields::from(message))
-        .map_err(|error| Status::new(Code::ERESPONSE, format!("cannot parse response: {error}")))?;
+    decoded.merge(Fields::from(message)).map_err(|error| Status::new(code, format!("cannot parse {what}: {error}")))?;
     Ok(decoded)
 }
