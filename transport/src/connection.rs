@@ -438,6 +438,7 @@ impl Sender {
     }
 
     /// Puts a frame into the queue.
+    #[inline]
     pub(crate) fn enqueue(&self, outgoing: Outgoing, len: u64) -> Result<(), SendError> {
         let shared = self.shared();
         if shared.dispatcher.is_left_behind() {

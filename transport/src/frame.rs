@@ -124,6 +124,7 @@ impl RecvBuf {
     }
 
     /// The buffer's bytes, writable. Moving the value does not change their address.
+    #[inline]
     pub fn as_mut_slice(&mut self) -> &mut [u8] {
         match self {
             Self::Pool(buf) => buf,
@@ -160,6 +161,7 @@ impl RecvBuf {
     }
 
     /// Makes the buffer immutable and shared, without copying.
+    #[inline]
     pub fn freeze(self) -> Bytes {
         match self {
             Self::Pool(buf) => buf.freeze(),

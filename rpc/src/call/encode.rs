@@ -45,11 +45,13 @@ pub fn encode_request(
 /// Replaces a message by its compressed form. `code` is that of the error.
 #[inline]
 pub(crate) fn compress(message: &mut MessageBuf, how: CompressType, code: Code) -> Result<(), Status> {
-    if how != CompressType::None {
+    #[inline(never)]
+    fn replace(message: &mut MessageBuf, how: CompressType, code: Code) -> Result<(), Status> {
         let compressed = how.compress(std::mem::replace(message, MessageBuf::with_capacity(0, 0)), 0);
         *message = compressed.map_err(|error| Status::new(code, format!("cannot compress message: {error}")))?;
+        Ok(())
     }
-    Ok(())
+    if how == CompressType::None { Ok(()) } else { replace(message, how, code) }
 }
 
 /// Places header and meta of a request before its message, which is already [compressed](compress) and stays valid for another

@@ -121,6 +121,7 @@ impl<C, Req, Resp> Call<C, Req, Resp> {
 
     /// Adds custom metadata. An entry longer than [`Metadata::MAX_ENTRY`] makes the call fail with
     /// [`Code::EREQUEST`] when it starts.
+    #[inline(always)]
     pub fn metadata(mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
         if let Err(error) = self.options.metadata.insert(key, value) {
             self.refused = Some(error);

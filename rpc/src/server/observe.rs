@@ -28,16 +28,20 @@ impl Observed {
     }
 
     /// Shows a new call to the interceptors, until one refuses it.
+    #[inline]
     pub(super) fn begin(
         server: &ServerInner,
         service: &Arc<dyn Service>,
         context: &mut CallContext,
     ) -> (Box<Self>, Result<(), Status>) {
-        let (own, mut seen) = (service.interceptors(), 0);
-        let passed = server.interceptors.iter().chain(own).try_for_each(|interceptor| {
+        let (own, mut seen, mut passed) = (service.interceptors(), 0, Ok(()));
+        for interceptor in server.interceptors.iter().chain(own) {
             seen += 1;
-            runtime::guard(server, || interceptor.request(context))?
-        });
+            if let Ok(Err(status)) | Err(status) = runtime::guard(server, || interceptor.request(context)) {
+                passed = Err(status);
+                break;
+            }
+        }
         let observed = Box::new(Self {
             seen,
             service: (!own.is_empty()).then(|| service.clone()),

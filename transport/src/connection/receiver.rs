@@ -194,6 +194,7 @@ impl Frames {
         Some(head)
     }
 
+    #[inline]
     pub fn pop(&mut self) -> Option<Frame> {
         let frame = self.inbox.pop()?;
         Some(self.receiver.taken(frame))

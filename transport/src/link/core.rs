@@ -157,6 +157,7 @@ impl ConnCore {
     }
 
     /// Passes a frame to the application. The caller wakes the reader.
+    #[inline]
     pub(crate) fn hand_over(&mut self, frame: Frame) {
         if matches!(frame.body, Body::Empty) {
             return self.hand_over_head(frame.head);

@@ -77,6 +77,7 @@ pub(crate) fn check_head(core: &ConnCore, len: usize) -> Result<()> {
 }
 
 /// Asks the receive plan where to put the body of frame `seq`.
+#[inline]
 pub(crate) fn place(core: &mut ConnCore, io: &mut Io, seq: u32, head: &Bytes, body_len: u64) -> Result<Placed> {
     let plan = match &core.config.planner {
         None => RecvPlan::Pool,

@@ -135,6 +135,7 @@ impl SendHalf {
     }
 
     /// Puts a data frame into the writer.
+    #[inline]
     pub(crate) fn push(&mut self, Outgoing { frame, done }: Outgoing, credit: Option<Credit>) {
         if self.native {
             let body = frame.body.len();

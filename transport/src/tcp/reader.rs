@@ -477,6 +477,7 @@ impl Part {
     }
 
     /// The memory for bytes that have not arrived yet.
+    #[inline]
     fn missing(&mut self) -> &mut [u8] {
         let end = self.buf.len().min(self.len);
         &mut self.buf.as_mut_slice()[self.filled..end]

@@ -79,6 +79,7 @@ impl Arrivals {
     }
 
     /// Takes the next frame, and says when it was read.
+    #[inline]
     pub(super) fn pop(&mut self, frames: &mut Frames, now: Instant) -> Option<(Frame, Instant)> {
         let frame = self.ahead.pop_front().inspect(|frame| self.set_cost(self.ahead_cost - frame.len() - FRAME_COST));
         if frame.is_some() && self.ahead.is_empty() {
