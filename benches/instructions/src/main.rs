@@ -22,22 +22,22 @@ use crate::program::{Caller, Shape};
 
 /// `SHAPE/TRANSPORT/CALLS IN FLIGHT/BYTES`, and the instructions of a call. `ucx` is UCX's posix lane.
 const ROWS: [(&str, u64); 16] = [
-    ("bare/tcp/64/64", 8_240),
-    ("bare/shm/64/64", 8_590),
-    ("bare/ucx/64/64", 8_740),
-    ("bare/tcp/1/64", 13_900),
-    ("bare/shm/1/64", 17_830),
-    ("bare/ucx/1/64", 26_400),
-    ("usual/tcp/64/64", 12_230),
-    ("usual/shm/64/64", 12_600),
-    ("usual/ucx/64/64", 12_830),
-    ("usual/tcp/1/64", 18_490),
-    ("usual/shm/1/64", 22_410),
-    ("usual/ucx/1/64", 31_680),
-    ("waiting/tcp/64/64", 10_980),
+    ("bare/tcp/64/64", 8_120),
+    ("bare/shm/64/64", 8_450),
+    ("bare/ucx/64/64", 8_620),
+    ("bare/tcp/1/64", 13_830),
+    ("bare/shm/1/64", 17_680),
+    ("bare/ucx/1/64", 26_280),
+    ("usual/tcp/64/64", 11_490),
+    ("usual/shm/64/64", 11_850),
+    ("usual/ucx/64/64", 12_090),
+    ("usual/tcp/1/64", 17_790),
+    ("usual/shm/1/64", 21_660),
+    ("usual/ucx/1/64", 30_720),
+    ("waiting/tcp/64/64", 10_650),
     ("stream/tcp/64/64", 13_000),
-    ("bare/tcp/64/4096", 14_180),
-    ("attachment/tcp/64/4096", 17_200),
+    ("bare/tcp/64/4096", 13_920),
+    ("attachment/tcp/64/4096", 16_560),
 ];
 
 /// How much a row may grow, per cent. Small changes of the compiler and of libc stay below it.
