@@ -38,7 +38,7 @@ fn address(service: &'static ServiceDescriptor) -> u64 {
 }
 
 /// Runs a poll of a handler, which must not unwind.
-#[inline(always)]
+#[inline]
 pub(super) fn watch<R>(called: Called, poll: impl FnOnce() -> R) -> R {
     let store = |value| _ = WORD.try_with(|word| word.0.store(value, Relaxed));
     store(address(called.service) | u64::from(called.method.0) << ADDRESS_BITS);
@@ -118,7 +118,8 @@ fn run(watchdog: &Mutex<Watchdog>) {
 
 fn report(thread: &Watched, word: u64, services: &HashMap<u64, &'static ServiceDescriptor>) {
     let (service, method) = (word & ((1 << ADDRESS_BITS) - 1), MethodId((word >> ADDRESS_BITS) as u32));
-    let method = services.get(&service).map(|&service| tracing::field::display(Called { service, method }));
+    let method =
+        services.get(&service).map(|&service| tracing::field::display(Called { service, method, latency_index: 0 }));
     log!(
         warn,
         method,

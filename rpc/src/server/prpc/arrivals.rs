@@ -73,12 +73,13 @@ impl Arrivals {
         ALL_AHEAD.fetch_add(cost.wrapping_sub(std::mem::replace(&mut self.ahead_cost, cost)), Relaxed);
     }
 
-    #[inline(always)]
+    #[inline]
     pub(super) fn has_read_ahead(&self) -> bool {
         !self.ahead.is_empty()
     }
 
     /// Takes the next frame, and says when it was read.
+    #[inline]
     pub(super) fn pop(&mut self, frames: &mut Frames, now: Instant) -> Option<(Frame, Instant)> {
         let frame = self.ahead.pop_front().inspect(|frame| self.set_cost(self.ahead_cost - frame.len() - FRAME_COST));
         if frame.is_some() && self.ahead.is_empty() {
