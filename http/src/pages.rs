@@ -35,8 +35,8 @@ const INDEX: [(&str, &str); 10] = [
 ];
 /// The pages that link to each other.
 const LINKS: [&str; 6] = ["/", INDEX[0].0, INDEX[1].0, INDEX[2].0, INDEX[3].0, INDEX[4].0];
-const NOT_NEAR: &str = "/health, /readyz, /livez and /metrics are for everybody. All other pages are only for clients on \
-                        this host, without a proxy: use ssh -L or kubectl port-forward, and the name localhost.\n";
+const NOT_NEAR: &str = "/health, /readyz, /livez, /metrics and /brpc_metrics are for everybody. All other pages are only for \
+                        clients on this host, without a proxy: use ssh -L or kubectl port-forward, and the name localhost.\n";
 
 /// The channels that `/servers` shows, with their names.
 pub(crate) type Channels = Arc<Vec<(String, Channel)>>;

@@ -90,7 +90,9 @@ pub(crate) const REDIS: Need =
     debian("redis-server redis-tools", || works("redis-server --version && redis-benchmark --version"));
 /// The programs that use and watch ucblk in its tests.
 pub(crate) const DISK_TOOLS: Need = debian("fio qemu-utils libnbd-bin fuse3 e2fsprogs strace", || {
-    works("fio --version && qemu-img --version && nbdfuse --version && fusermount3 -V && /usr/sbin/e2fsck -V && strace -V")
+    works(
+        "fio --version && qemu-img --version && nbdfuse --version && fusermount3 -V && /usr/sbin/e2fsck -V && strace -V",
+    )
 });
 pub(crate) const IPERF: Need = debian("iperf3", || works("iperf3 --version"));
 pub(crate) const POSTGRES: Need =

@@ -1,7 +1,10 @@
 //! The steps that take too long for CI.
 
 use super::step::{STEP, Step};
-use crate::need::{AARCH64_TOOLS, ANY_UCX, HISTORY, MIRI, OLD_RUST, OLD_RUST_FOR_AARCH64, PIP, UCX, VALGRIND};
+use crate::need::{
+    AARCH64_TOOLS, ANY_UCX, DISK_TOOLS, GUEST_KERNEL, GUEST_TOOLS, HISTORY, IPROUTE, MIRI, OLD_RUST,
+    OLD_RUST_FOR_AARCH64, PIP, ROOT, UCX, VALGRIND, VERBS,
+};
 
 pub(super) const STEPS: &[Step] = &[
     Step {
@@ -34,6 +37,20 @@ pub(super) const STEPS: &[Step] = &[
             "UCRPC_UCX_LIBRARY=$(sh xtask/scripts/wheels.sh)/1.22/libucx/lib UCRPC_BACKENDS=ucx-tcp,ucx-posix,ucx-all \
              cargo test --workspace --test contract",
         ],
+        ..STEP
+    },
+    Step {
+        name: "raft-guest",
+        about: "ucblk loses no answered write in a power cut, and runs over verbs, in virtual machines",
+        needs: &[UCX, VERBS, GUEST_TOOLS, GUEST_KERNEL, IPROUTE, DISK_TOOLS],
+        lines: &["bash xtask/scripts/raft-guest.sh"],
+        ..STEP
+    },
+    Step {
+        name: "raft-mutants",
+        about: "the test of each safety rule of ucblk fails if the rule is taken out",
+        needs: &[ROOT, DISK_TOOLS],
+        lines: &["bash xtask/scripts/raft-mutants.sh"],
         ..STEP
     },
     Step {
