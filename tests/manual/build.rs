@@ -26,7 +26,7 @@ fn main() -> io::Result<()> {
         fs::create_dir_all(file.parent().expect("it is below OUT_DIR"))?;
         fs::write(&file, source(page))?;
         modules += &format!("mod page_{number} {{ use super::*; include!({file:?}); }}\n");
-        compiled.extend(page.blocks.iter().filter(|block| block.is_rust()).map(|block| (&page.path, block.line)));
+        compiled.extend(page.compiled_blocks().map(|block| (&page.path, block.line)));
     }
     modules += &format!("pub(crate) const COMPILED: &[(&str, usize)] = &{compiled:?};\n");
     fs::write(out.join("pages.rs"), modules)
@@ -35,7 +35,7 @@ fn main() -> io::Result<()> {
 /// Makes each Rust block the body of a function. `context.rs` has the names that a block may use without defining them.
 fn source(page: &Page) -> String {
     let mut source = String::new();
-    for block in page.blocks.iter().filter(|block| block.is_rust()) {
+    for block in page.compiled_blocks() {
         source += &"\n".repeat(block.line - 1 - source.lines().count());
         source += &format!(
             "async fn line_{}(Given {{ channel, store, service, routes, app }}: Given) -> Outcome {{ {{\n{}}}; Ok(()) }}\n",

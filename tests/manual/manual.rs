@@ -1,4 +1,5 @@
-//! Checks all Markdown files of the repository: their Rust blocks compile, and their relative links resolve.
+//! Checks all Markdown files of the repository: their Rust blocks compile, and their relative links resolve. The Rust blocks of
+//! pages below `raft/` are left to the tests of that workspace.
 //!
 //! If a block does not compile, the error names a file below `target` that has the page's path and line numbers.
 
@@ -64,8 +65,11 @@ fn every_rust_block_was_compiled() {
         for block in &page.blocks {
             let at = format!("{}:{}", page.path, block.line);
             assert!(!block.language.is_empty(), "{at}: name the language of the block, such as rust or text");
+        }
+        for block in page.compiled_blocks() {
+            let at = format!("{}:{}", page.path, block.line);
             let is_compiled = context::COMPILED.contains(&(page.path.as_str(), block.line));
-            assert!(is_compiled || !block.is_rust(), "{at} is newer than this build: touch tests/manual/build.rs");
+            assert!(is_compiled, "{at} is newer than this build: touch tests/manual/build.rs");
         }
     }
 }
@@ -85,4 +89,12 @@ fn a_rust_block_is_found_however_it_is_fenced() {
     let blocks = Page::parse("", text).blocks;
     let found: Vec<_> = blocks.iter().filter(|block| block.is_rust()).map(|block| (block.line, &*block.code)).collect();
     assert_eq!(found, [(1, "a\n"), (5, "b\n"), (8, "c\n\n")]);
+}
+
+#[test]
+fn a_page_below_raft_has_its_links_checked_but_is_not_compiled() {
+    let text = "```rust\na\n```\n[b](gone.md)\n";
+    let pages = ["raft/openraft/README.md", "docs/raft.md"].map(|path| Page::parse(path, text));
+    assert_eq!(pages.each_ref().map(|page| page.compiled_blocks().count()), [0, 1]);
+    assert_eq!(broken_links(&pages[0], &pages), ["raft/openraft/README.md:4: gone.md"]);
 }

@@ -30,6 +30,11 @@ impl Block {
 }
 
 impl Page {
+    /// The Rust blocks that this package compiles. `raft/` is another workspace, whose own tests compile the blocks of its pages.
+    pub(crate) fn compiled_blocks(&self) -> impl Iterator<Item = &Block> {
+        self.blocks.iter().filter(|block| block.is_rust() && !self.path.starts_with("raft/"))
+    }
+
     pub(crate) fn parse(path: &str, text: &str) -> Self {
         let mut page = Self { path: path.to_owned(), prose: String::new(), blocks: Vec::new() };
         let mut lines = (1..).zip(text.lines());
