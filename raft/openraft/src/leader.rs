@@ -6,6 +6,7 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use futures_util::TryFutureExt;
 use futures_util::future::BoxFuture;
 use ucrpc::raw::call::RawResponse;
 use ucrpc::raw::client::{RawCall, RawCaller};
@@ -22,8 +23,14 @@ const PAUSE: Backoff = Backoff { first: Duration::from_millis(2), max: Duration:
 /// After this long without an answer, another node is asked. That node has as long for its own answer.
 const PROBE_AFTER: Duration = Duration::from_millis(150);
 
-/// The most addresses that are remembered. Servers choose them, with their hints.
-const MAX_NODES: usize = 256;
+/// The most addresses from hints that are remembered. Servers choose them.
+const MAX_HINTED: usize = 256;
+
+/// Without a hint, a call tries the application's addresses and this many of the newest ones from hints.
+const GUESSED_HINTS: usize = 8;
+
+/// A call follows this many hints in a row and then tries another node, because outdated hints can form a cycle.
+const HINTS_IN_A_ROW: u32 = 3;
 
 /// Opens a channel that leaves retries to its user. It reconnects quickly, because a node that has returned may be needed for a quorum.
 pub(crate) fn open(builder: ChannelBuilder) -> Result<Channel, Status> {
@@ -52,8 +59,15 @@ type Dial = dyn Fn(&str) -> ChannelBuilder + Send + Sync;
 
 struct Nodes {
     dial: Box<Dial>,
-    /// Never empty.
-    known: Mutex<VecDeque<Arc<Node>>>,
+    known: Mutex<Known>,
+}
+
+#[derive(Default)]
+struct Known {
+    /// The application's addresses, which no hint displaces. Never empty.
+    given: Vec<Arc<Node>>,
+    /// The newest is the first.
+    hinted: VecDeque<Arc<Node>>,
 }
 
 struct Node {
@@ -62,32 +76,56 @@ struct Node {
 }
 
 struct Group {
-    leader: Mutex<Arc<Node>>,
-    /// The node that was asked last while the leader was silent. One call at a time asks, so a slow leader causes little traffic.
-    probed: tokio::sync::Mutex<Arc<Node>>,
+    leader: Mutex<Belief>,
+    /// Whose turn it is to be asked while the leader is silent. One call at a time asks, so a slow leader causes little traffic.
+    probe_turn: tokio::sync::Mutex<usize>,
+}
+
+/// Where new calls go.
+struct Belief {
+    node: Arc<Node>,
+    /// The node has not answered a call, and no hint has named it. That is no reason for waiting calls to leave another node.
+    is_guess: bool,
+    /// Whose turn it is to be guessed. Hints do not move it, so every node gets its turn.
+    turn: usize,
 }
 
 impl Nodes {
-    fn get(&self, address: &str) -> Result<Arc<Node>, Status> {
-        let mut known = self.known.lock().unwrap();
-        if let Some(node) = known.iter().find(|node| node.address == address) {
-            return Ok(node.clone());
-        }
-        let node = Arc::new(Node { address: address.to_owned(), channel: open((self.dial)(address))? });
-        if known.len() == MAX_NODES {
-            known.pop_front();
-        }
-        known.push_back(node.clone());
-        Ok(node)
+    fn open(&self, address: &str) -> Result<Arc<Node>, Status> {
+        Ok(Arc::new(Node { address: address.to_owned(), channel: open((self.dial)(address))? }))
     }
 
-    fn after(&self, node: &Arc<Node>) -> Arc<Node> {
-        let known = self.known.lock().unwrap();
-        known[known.iter().position(|other| Arc::ptr_eq(other, node)).map_or(0, |at| (at + 1) % known.len())].clone()
+    fn add(&self, address: &str) -> Result<(), Status> {
+        let mut known = self.known.lock().unwrap();
+        if known.given.iter().all(|node| node.address != address) {
+            let hinted = known.hinted.iter().position(|node| node.address == address);
+            let node = hinted.and_then(|at| known.hinted.remove(at)).map_or_else(|| self.open(address), Ok)?;
+            known.given.push(node);
+        }
+        Ok(())
     }
 
     fn hinted(&self, status: &Status) -> Option<Arc<Node>> {
-        self.get(status.metadata().get(HINT).filter(|address| !address.is_empty())?).ok()
+        let address = status.metadata().get(HINT).filter(|address| !address.is_empty())?;
+        let mut known = self.known.lock().unwrap();
+        if let Some(node) = known.given.iter().chain(&known.hinted).find(|node| node.address == address) {
+            return Some(node.clone());
+        }
+        let node = self.open(address).ok()?;
+        known.hinted.truncate(MAX_HINTED - 1);
+        known.hinted.push_front(node.clone());
+        Some(node)
+    }
+
+    /// Advances `turn` to the next node. That is `except` only if there is no other.
+    fn next(&self, turn: &mut usize, except: &Arc<Node>) -> Arc<Node> {
+        let known = self.known.lock().unwrap();
+        let nodes: Vec<_> = known.given.iter().chain(known.hinted.iter().take(GUESSED_HINTS)).collect();
+        *turn = (*turn + 1) % nodes.len();
+        if Arc::ptr_eq(nodes[*turn], except) {
+            *turn = (*turn + 1) % nodes.len();
+        }
+        nodes[*turn].clone()
     }
 }
 
@@ -103,13 +141,14 @@ impl Leader {
         dial: impl Fn(&str) -> ChannelBuilder + Send + Sync + 'static,
     ) -> Result<Self, Status> {
         let nodes = Arc::new(Nodes { dial: Box::new(dial), known: Mutex::default() });
-        addresses.into_iter().try_for_each(|address| nodes.get(address.as_ref()).map(drop))?;
-        let first = nodes.known.lock().unwrap().front().cloned();
+        addresses.into_iter().try_for_each(|address| nodes.add(address.as_ref()))?;
+        let first = nodes.known.lock().unwrap().given.first().cloned();
         Ok(Self::beginning_at(first.ok_or_else(|| Status::invalid_argument("a leader needs an address"))?, nodes))
     }
 
     fn beginning_at(first: Arc<Node>, nodes: Arc<Nodes>) -> Self {
-        Self { nodes, group: Arc::new(Group { leader: first.clone().into(), probed: first.into() }) }
+        let leader = Belief { node: first, is_guess: true, turn: 0 }.into();
+        Self { nodes, group: Arc::new(Group { leader, probe_turn: 0.into() }) }
     }
 
     /// A caller for another group on the same nodes. It shares the connections, and remembers its own leader.
@@ -123,38 +162,57 @@ impl Leader {
     ///
     /// If the address is malformed.
     pub fn add(&self, address: &str) -> Result<(), Status> {
-        self.nodes.get(address).map(drop)
+        self.nodes.add(address)
     }
 
     fn current(&self) -> Arc<Node> {
-        self.group.leader.lock().unwrap().clone()
+        self.group.leader.lock().unwrap().node.clone()
     }
 
-    /// Does nothing if another call has already left `old`.
-    fn replace(&self, old: &Arc<Node>, new: Arc<Node>) {
+    /// Goes to `hint`, or else to the next node. Does nothing if another call has already left `old`.
+    fn leave(&self, old: &Arc<Node>, hint: Option<Arc<Node>>) {
         let mut leader = self.group.leader.lock().unwrap();
-        if Arc::ptr_eq(&leader, old) {
-            *leader = new;
+        if Arc::ptr_eq(&leader.node, old) {
+            leader.is_guess = hint.is_none();
+            leader.node = hint.unwrap_or_else(|| self.nodes.next(&mut leader.turn, old));
         }
+    }
+
+    /// Notes that `new` has answered or was named, unless another call has found a leader other than `old`.
+    fn found(&self, old: &Arc<Node>, new: Arc<Node>) {
+        let mut leader = self.group.leader.lock().unwrap();
+        if leader.is_guess || Arc::ptr_eq(&leader.node, old) {
+            (leader.node, leader.is_guess) = (new, false);
+        }
+    }
+
+    fn has_successor(&self, node: &Arc<Node>) -> bool {
+        let leader = self.group.leader.lock().unwrap();
+        !leader.is_guess && !Arc::ptr_eq(&leader.node, node)
     }
 
     async fn run(self, mut call: RawCall) -> Result<RawResponse, Status> {
         call.options.deadline = call.options.deadline.or_timeout(Instant::now(), Some(TIMEOUT));
         let is_repeatable = call.options.repeatable == Some(true);
-        let mut failures = 0;
+        let (mut failures, mut hints) = (0, 0);
         loop {
             let (node, mut attempt) = (self.current(), call.duplicate());
             if call.options.receive_into.is_some() {
                 attempt.options.receive_into = call.options.receive_into.take();
             }
-            let answer = node.channel.call(attempt);
+            let answer = node.channel.call(attempt).inspect_ok(|_| self.found(&node, node.clone()));
             let result = if is_repeatable { self.watch(&node, answer, &mut call).await } else { answer.await };
             let Err(status) = result else { return result };
             let had_no_effect = status.did_not_run() || status.metadata().get(HINT).is_some();
-            if had_no_effect || status.is_retryable() || status.code() == Code::ERPCTIMEDOUT {
-                self.replace(&node, self.nodes.hinted(&status).unwrap_or_else(|| self.nodes.after(&node)));
+            // If a server stops while the handler runs, the status counts as the handler's, and is not retryable by itself.
+            let may_work_elsewhere = status.is_retryable() || status.code() == Code::ELOGOFF;
+            if had_no_effect || may_work_elsewhere || status.code() == Code::ERPCTIMEDOUT {
+                let hint =
+                    self.nodes.hinted(&status).filter(|hint| hints < HINTS_IN_A_ROW && !Arc::ptr_eq(hint, &node));
+                hints = if hint.is_some() { hints + 1 } else { 0 };
+                self.leave(&node, hint);
             }
-            if !(had_no_effect || is_repeatable && status.is_retryable()) {
+            if !(had_no_effect || is_repeatable && may_work_elsewhere) {
                 return Err(status);
             }
             if failures > 0 {
@@ -177,7 +235,7 @@ impl Leader {
     ) -> Result<RawResponse, Status> {
         let elsewhere = pin!(async {
             tokio::time::sleep(PROBE_AFTER).await;
-            while Arc::ptr_eq(&self.current(), node) {
+            while !self.has_successor(node) {
                 // Boxed, so that calls that are answered in time have a small future.
                 if let Some(response) = Box::pin(self.probe(node, call)).await {
                     return Ok(response);
@@ -194,24 +252,23 @@ impl Leader {
 
     /// Sends the call to a node other than `silent`, unless another call is doing that. The node answers it, or names its leader.
     async fn probe(&self, silent: &Arc<Node>, call: &mut RawCall) -> Option<RawResponse> {
-        let Ok(mut probed) = self.group.probed.try_lock() else {
+        let Ok(mut turn) = self.group.probe_turn.try_lock() else {
             tokio::time::sleep(PAUSE.max).await;
             return None;
         };
-        let (started, next) = (Instant::now(), self.nodes.after(&probed));
-        *probed = if Arc::ptr_eq(&next, silent) { self.nodes.after(&next) } else { next };
+        let (started, probed) = (Instant::now(), self.nodes.next(&mut turn, silent));
         if !Arc::ptr_eq(&probed, silent) {
             let mut probe = call.duplicate();
             probe.options.deadline = probe.options.deadline.min(Deadline::after(started, PROBE_AFTER));
             match probed.channel.call(probe).await {
                 Ok(response) => {
-                    self.replace(silent, probed.clone());
+                    self.found(silent, probed.clone());
                     return Some(response);
                 }
-                Err(status) => self.nodes.hinted(&status).into_iter().for_each(|node| self.replace(silent, node)),
+                Err(status) => self.nodes.hinted(&status).into_iter().for_each(|node| self.found(silent, node)),
             }
         }
-        if Arc::ptr_eq(&self.current(), silent) {
+        if !self.has_successor(silent) {
             tokio::time::sleep_until((started + PROBE_AFTER).into()).await;
         }
         None
