@@ -7,13 +7,13 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use ucrpc::Bytes;
 
-/// The pieces of a snapshot. They arrive in order and with their boundaries. Each may have up to 16 MiB, and 1 MiB is a good size.
+/// The pieces of a snapshot. They arrive in order and with their boundaries. Each may have up to 15 MiB, and 1 MiB is a good size.
 pub type Pieces = BoxStream<'static, io::Result<Bytes>>;
 
 /// How the `SnapshotData` of your state machine travels.
 ///
 /// A transfer fails if no piece moves for 10 s, or for openraft's `install_snapshot_timeout` if that is longer. openraft then starts
-/// it again. Installing a snapshot that has arrived may take any time.
+/// it again. Once the last piece has been sent, the follower may take any time to read the rest and to install the snapshot.
 pub trait SnapshotData: Sized + Send + 'static {
     /// What a group needs to receive a snapshot, such as its directory. You give it to [`Groups::insert`](crate::Groups::insert).
     type Receiver: Send + Sync + 'static;

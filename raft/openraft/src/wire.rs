@@ -120,3 +120,6 @@ pub(crate) fn decode_append<C: RaftTypeConfig, K: Codec>(
         Ok(batch)
     })
 }
+
+#[cfg(test)]
+mod tests;
