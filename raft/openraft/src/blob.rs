@@ -12,8 +12,8 @@ use ucrpc::Bytes;
 
 /// Bytes that are replicated without being serialized. Put them anywhere inside your entries.
 ///
-/// A follower's blobs share the memory of the call that brought them, which has up to 4 MiB unless one entry is larger. Copy a small
-/// blob if you keep it for longer than its neighbours.
+/// The sender copies only blobs below 1 KiB before it passes them to ucrpc. A follower's blobs share the memory of the call that brought
+/// them, which has about 4 MiB at most unless one entry is larger. Copy a small blob if you keep it for longer than its neighbours.
 ///
 /// Outside the network, for example in your log, serde sees plain bytes.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -46,10 +46,15 @@ impl fmt::Debug for Blob {
     }
 }
 
+/// Shorter blobs are copied together, which costs less than sending each as a piece of its own.
+const COPY_BELOW: usize = 1024;
+
 /// The blobs of a call that is being written.
 #[derive(Default)]
 pub(crate) struct Attachment {
-    pub(crate) blobs: Vec<Bytes>,
+    pieces: Vec<Bytes>,
+    /// Copies of the small blobs that follow `pieces`.
+    small: Vec<u8>,
     pub(crate) len: usize,
 }
 
@@ -69,6 +74,27 @@ impl Drop for Scope {
 }
 
 impl Attachment {
+    fn push(&mut self, blob: &Bytes) {
+        self.len += blob.len();
+        if blob.len() < COPY_BELOW {
+            self.small.extend_from_slice(blob);
+        } else {
+            self.end_piece();
+            self.pieces.push(blob.clone());
+        }
+    }
+
+    fn end_piece(&mut self) {
+        if !self.small.is_empty() {
+            self.pieces.push(std::mem::take(&mut self.small).into());
+        }
+    }
+
+    pub(crate) fn into_pieces(mut self) -> Vec<Bytes> {
+        self.end_piece();
+        self.pieces
+    }
+
     /// Adds the blobs that `write` serializes. Each of them is written as its offset and its length.
     pub(crate) fn collect<T>(&mut self, write: impl FnOnce() -> T) -> T {
         let _scope = Scope;
@@ -90,8 +116,7 @@ impl Serialize for Blob {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let offset = OUTGOING.with_borrow_mut(|attachment| {
             let attachment = attachment.as_mut()?;
-            attachment.blobs.push(self.0.clone());
-            attachment.len += self.len();
+            attachment.push(self);
             Some(attachment.len - self.len())
         });
         match offset {

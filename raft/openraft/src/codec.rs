@@ -28,7 +28,8 @@ impl Codec for Postcard {
     const NAME: &'static str = "postcard";
 
     fn encode<T: Serialize>(value: &T, out: &mut Vec<u8>) -> io::Result<()> {
-        postcard::to_io(value, out).map(drop).map_err(io::Error::other)
+        *out = postcard::to_extend(value, std::mem::take(out)).map_err(io::Error::other)?;
+        Ok(())
     }
 
     fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {

@@ -86,7 +86,7 @@ impl<C: RaftTypeConfig> Appends<C> {
             }
         }
         let request = Request { header: Some(header.clone()), value, entries: entries.into() };
-        Ok(Append { request, blobs: attachment.blobs, prev, last: self.head.prev_log_id.clone() })
+        Ok(Append { request, blobs: attachment.into_pieces(), prev, last: self.head.prev_log_id.clone() })
     }
 }
 
