@@ -15,6 +15,7 @@ mod codec;
 mod groups;
 mod leader;
 mod network;
+mod pacing;
 mod redirect;
 mod snapshot;
 mod wire;

@@ -27,8 +27,10 @@ async fn commit_over(listen: &str, transport: &str) {
     for len in [1, 256, 4096, 100_000, 1 << 20, 5 << 20] {
         group.write(Command::Data(noise(len as u64, len))).await;
     }
-    // More pieces than a system call takes at once.
-    group.write(Command::List((0..3000).map(|seed| Command::Data(noise(seed, 700))).collect())).await;
+    // Blobs that are copied and blobs that are not, in more pieces than a system call takes at once.
+    group
+        .write(Command::List((0..3000).map(|seed| Command::Data(noise(seed, 700 + seed as usize % 3 * 400))).collect()))
+        .await;
     group.agree().await;
     for node in &nodes[1..] {
         let with_blobs: Vec<_> = node.seen().into_iter().filter(|seen| seen.attachment > 0).collect();
@@ -225,10 +227,11 @@ async fn an_append_that_overtakes_its_predecessor_does_not_stop_the_leader() {
     let mut group = Group::start(&nodes, 0, 0, calm()).await;
     for round in 0..3 {
         nodes[1].tapped.lock().unwrap().swap_next = true;
-        // Node 2 commits the entry, and the append that announces the commit overtakes the entry at node 1.
+        // Node 2 makes the quorum. At node 1, the news of the commit or the next entry overtakes this entry.
         group.write(Command::Data(noise(round, 100))).await;
+        until("node 1 holds the entry", || !nodes[1].tapped.lock().unwrap().swap_next).await;
+        group.write(Command::Text("the next entry".into())).await;
         group.agree().await;
-        assert!(!nodes[1].tapped.lock().unwrap().swap_next);
     }
     let metrics = group.raft().metrics().borrow_watched().clone();
     assert_eq!((metrics.running_state, metrics.state), (Ok(()), ServerState::Leader));
