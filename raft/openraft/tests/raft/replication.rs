@@ -109,12 +109,13 @@ async fn leadership_is_handed_over() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_batch_of_80_mib_reaches_a_follower_that_was_away() {
+async fn a_batch_of_over_64_mib_reaches_a_follower_that_was_away() {
     let nodes = three::<Plain>(TCP);
     let mut group = Group::start(&nodes, 0, 0, calm()).await;
     nodes[2].groups.remove(0).unwrap();
-    let data = noise(1, (1 << 20) + 80);
-    for start in 0..80 {
+    // openraft may read one batch before the follower returns and one afterwards. The larger has at least 70 MiB.
+    let data = noise(1, (1 << 20) + 140);
+    for start in 0..140 {
         group.write(Command::Data(data.slice(start..start + (1 << 20)).into())).await;
     }
     assert!(group.replicas[2].machine.commands().is_empty());
