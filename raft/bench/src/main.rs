@@ -11,9 +11,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::Duration;
 
-use node::Node;
-
-type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
+use node::{Node, Outcome};
 
 const USAGE: &str = "usage: raft-bench [--rounds 5] [--millis 700] [--sizes 256,1048576] \
                      [--networks tonic,tcp,shm,ucx] [--settings default,one-thread[,on-runtime]]";

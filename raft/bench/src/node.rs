@@ -11,9 +11,11 @@ use tokio::task::JoinSet;
 use ucrpc::{Bytes, Channel, DispatcherConfig, LocalDispatcher, Server};
 use ucrpc_openraft::{Blob, Groups, Network};
 
+use crate::grpc;
 use crate::log::Log;
 use crate::machine::{Machine, Raft, Types, Write};
-use crate::{Outcome, grpc};
+
+pub type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
 const IN_FLIGHT: usize = 128;
 const WARM_UP: Duration = Duration::from_millis(250);
