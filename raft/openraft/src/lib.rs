@@ -29,3 +29,5 @@ pub use network::{GroupNetwork, Network, PeerNetwork};
 pub use openraft;
 pub use redirect::{not_leader, redirect_read, redirect_write};
 pub use snapshot::{Pieces, SnapshotData};
+#[cfg(fuzzing)]
+pub use wire::fuzz;

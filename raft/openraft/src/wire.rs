@@ -121,5 +121,31 @@ pub(crate) fn decode_append<C: RaftTypeConfig, K: Codec>(
     })
 }
 
+/// Reads `data` as a call of `Append`, with itself as the attachment. What is accepted must come back equal after another round trip.
+#[cfg(fuzzing)]
+pub fn fuzz(data: &[u8]) {
+    use crate::codec::Postcard;
+
+    #[derive(Debug, serde::Serialize, serde::Deserialize)]
+    struct Command(Vec<crate::Blob>);
+    impl std::fmt::Display for Command {
+        fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            self.0.iter().try_for_each(|blob| write!(f, "{:?}", blob.0))
+        }
+    }
+    openraft::declare_raft_types!(Types: D = Command);
+
+    let data = Bytes::copy_from_slice(data);
+    let at = data.first().map_or(0, |len| data.len().min(usize::from(*len) + 1));
+    let request = Request { header: None, value: data.slice(at.min(1)..at), entries: data.slice(at..) };
+    let Ok(batch) = decode_append::<Types, Postcard>(&request, data) else { return };
+    let text = |batch: &AppendEntriesRequest<Types>| batch.entries.iter().map(ToString::to_string).collect::<String>();
+    let (before, mut appends, mut after) = (text(&batch), Appends::new(batch), String::new());
+    while let Some(Append { request, blobs, .. }) = appends.next::<Postcard>(&Header::default()).map(Result::unwrap) {
+        after += &text(&decode_append::<Types, Postcard>(&request, blobs.concat().into()).unwrap());
+    }
+    assert_eq!(before, after);
+}
+
 #[cfg(test)]
 mod tests;

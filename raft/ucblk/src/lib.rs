@@ -13,6 +13,9 @@ pub mod node;
 mod store;
 mod types;
 
+#[cfg(fuzzing)]
+pub use store::fuzz::fuzz;
+
 /// The generated messages and services.
 #[allow(missing_docs, clippy::use_self)]
 pub mod proto {

@@ -9,6 +9,8 @@
 
 pub(crate) mod directory;
 pub(crate) mod file;
+#[cfg(fuzzing)]
+pub(crate) mod fuzz;
 pub(crate) mod image;
 pub(crate) mod log;
 mod record;

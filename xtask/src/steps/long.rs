@@ -2,7 +2,7 @@
 
 use super::step::{STEP, Step};
 use crate::need::{
-    AARCH64_TOOLS, ANY_UCX, DISK_TOOLS, GUEST_KERNEL, GUEST_TOOLS, HISTORY, IPROUTE, MIRI, OLD_RUST,
+    AARCH64_TOOLS, ANY_UCX, CXX, DISK_TOOLS, GUEST_KERNEL, GUEST_TOOLS, HISTORY, IPROUTE, MIRI, OLD_RUST,
     OLD_RUST_FOR_AARCH64, PIP, ROOT, UCX, VALGRIND, VERBS,
 };
 
@@ -51,6 +51,13 @@ pub(super) const STEPS: &[Step] = &[
         about: "the test of each safety rule of ucblk fails if the rule is taken out",
         needs: &[ROOT, DISK_TOOLS],
         lines: &["bash xtask/scripts/raft-mutants.sh"],
+        ..STEP
+    },
+    Step {
+        name: "raft-fuzz",
+        about: "the parsers of ucrpc-openraft and ucblk under libFuzzer, for a minute",
+        needs: &[CXX],
+        lines: &["sh xtask/scripts/raft-fuzz.sh 60"],
         ..STEP
     },
     Step {

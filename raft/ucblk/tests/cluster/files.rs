@@ -112,7 +112,8 @@ pub async fn the_released_directory_opens_whole() {
     let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released/ucblk-1");
     bed.sh(&format!("tar -xzf {}/nodes.tar.gz", released.display())).await;
     // These writes came after the last checkpoint. Only the log has them now, as after a power cut.
-    bed.sh("for f in node*/volumes/*/data.*; do dd if=/dev/zero of=$f bs=1k seek=900 count=124 conv=notrunc; done").await;
+    bed.sh("for f in node*/volumes/*/data.*; do dd if=/dev/zero of=$f bs=1k seek=900 count=124 conv=notrunc; done")
+        .await;
     (bed.prefix, bed.members) = ("tcp://127.38.0.1:1740".to_owned(), [1, 2, 4]);
     bed.start_all().await;
     bed.refuses("nbd v", "--take-over").await;
