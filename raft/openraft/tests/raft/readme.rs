@@ -23,6 +23,26 @@ use proto::register_server::{Register, RegisterServer};
 
 const PATIENCE: Duration = Duration::from_secs(30);
 
+/// The README's program depends on packages of two workspaces, one of which lies inside the other.
+#[test]
+fn the_dependencies_of_the_readme_resolve() {
+    let (here, program) = (env!("CARGO_MANIFEST_DIR"), std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("node"));
+    let (_, rest) = include_str!("../../README.md").split_once("```toml\n").unwrap();
+    let dependencies = rest.split_once("```").unwrap().0.replace("../ucrpc", &format!("{here}/../.."));
+    std::fs::create_dir_all(program.join("src")).unwrap();
+    std::fs::write(program.join("src/lib.rs"), "").unwrap();
+    std::fs::write(program.join("Cargo.toml"), format!("[package]\nname = \"node\"\n[workspace]\n{dependencies}"))
+        .unwrap();
+    std::fs::copy(format!("{here}/../Cargo.lock"), program.join("Cargo.lock")).unwrap();
+    let tree =
+        Command::new(env!("CARGO")).args(["tree", "--offline", "--depth=1"]).current_dir(program).output().unwrap();
+    assert!(
+        String::from_utf8_lossy(&tree.stdout).contains("ucrpc-openraft"),
+        "{}",
+        String::from_utf8_lossy(&tree.stderr)
+    );
+}
+
 #[test]
 fn every_rust_block_of_the_readme_is_compiled() {
     let words = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");

@@ -86,6 +86,7 @@ impl Replica {
 
     pub(super) async fn close(&self) {
         let _ = self.raft.shutdown().await;
+        self.volume.close().await;
         self.log.close().await;
     }
 

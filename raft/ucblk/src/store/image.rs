@@ -144,7 +144,11 @@ impl Drop for Image {
     /// Freeing a large file that was deleted takes seconds, and happens when it is closed.
     fn drop(&mut self) {
         let (file, path) = (self.file.take(), (!*self.is_kept.get_mut()).then(|| self.path.clone()));
-        let close = move || drop((path.map(std::fs::remove_file), file));
+        let close = move || {
+            // If the file has no name any more, its replica was deleted, and the path may be a new replica's.
+            let has_name = file.as_ref().and_then(|file| file.metadata().ok()).is_some_and(|file| file.nlink() > 0);
+            let _ = path.filter(|_| has_name).map(std::fs::remove_file);
+        };
         match tokio::runtime::Handle::try_current() {
             Ok(runtime) => drop(runtime.spawn_blocking(close)),
             Err(_) => close(),

@@ -225,6 +225,16 @@ async fn a_snapshot_that_is_written_to_while_it_is_sent_is_repaired_by_the_log()
     panic!("old images stay: {:?}", images());
 }
 
+#[tokio::test]
+async fn a_checkpoint_that_outlives_its_replica_writes_nothing() {
+    let (folder, _, mut volume) = create().await;
+    apply(&mut volume, &[write(id(1, 0), 0, vec![1])]).await;
+    let (mut checkpoint, before) = (volume.get_snapshot_builder().await, state::read(folder.path()).unwrap());
+    volume.close().await;
+    assert!(checkpoint.build_snapshot().await.is_err());
+    assert_eq!(state::read(folder.path()).unwrap(), before);
+}
+
 #[test]
 fn parsers_refuse_every_change_of_their_input() {
     let folder = tempfile::tempdir().unwrap();

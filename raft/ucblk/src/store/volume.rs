@@ -38,8 +38,8 @@ struct Shared {
     home: Arc<Home>,
     replica: u64,
     live: Mutex<Live>,
-    /// Held while `state` is replaced, by a checkpoint or by a snapshot from the leader.
-    saving: Mutex<()>,
+    /// Held while `state` is replaced, by a checkpoint or by a snapshot from the leader. It is false after [`Volume::close`].
+    may_save: Mutex<bool>,
     readers: Semaphore,
 }
 
@@ -83,7 +83,7 @@ impl Volume {
             home,
             replica,
             live: live.into(),
-            saving: ().into(),
+            may_save: true.into(),
             readers: Semaphore::new(READERS),
         })))
     }
@@ -97,6 +97,12 @@ impl Volume {
             .iter()
             .filter(is_other)
             .try_for_each(|name| std::fs::remove_file(folder.join(name)).map_err(at(folder)))
+    }
+
+    /// A checkpoint can outlive raft. It must not write into the folder after that has been deleted and made again.
+    pub(crate) async fn close(&self) {
+        let volume = self.clone();
+        let _ = tokio::task::spawn_blocking(move || *volume.0.may_save.lock().unwrap() = false).await;
     }
 
     pub(crate) fn home(&self) -> &Arc<Home> {
@@ -139,7 +145,10 @@ impl Volume {
     /// Makes `state` name this snapshot, unless a newer one has been installed meanwhile.
     fn save(&self, Snapshot { machine, image, home }: Snapshot, is_received: bool) -> io::Result<()> {
         image.sync()?;
-        let _saving = self.0.saving.lock().unwrap();
+        let may_save = self.0.may_save.lock().unwrap();
+        if !*may_save {
+            return Err(io::Error::other("the replica is closed"));
+        }
         if !is_received && !Arc::ptr_eq(&image, &self.live().image) {
             return Ok(());
         }
