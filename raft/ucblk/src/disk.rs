@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
+use tokio::sync::Semaphore;
 use ucrpc::{Response, Status};
 use ucrpc_openraft::Leader;
 
@@ -20,12 +21,17 @@ use crate::types::unique;
 
 const FENCED: &str = "another client has taken the volume over";
 
+/// The bytes of the reads under way, and of the writes. Others wait here, so that a long queue before a slow disk does not use up their timeout.
+const UNDER_WAY: usize = 32 << 20;
+
 /// An open volume.
 pub struct OpenVolume {
     leader: VolumeClient<Leader>,
     volume: Identity,
     epoch: u64,
     numbers: Mutex<Numbers>,
+    reads: Semaphore,
+    writes: Semaphore,
     /// Once it is set, all I/O fails.
     failure: OnceLock<String>,
 }
@@ -49,7 +55,16 @@ impl OpenVolume {
     /// Makes this process the owner. That needs `take_over` if the last owner has not closed the volume.
     pub async fn open(cluster: &Cluster, found: &Found<'_>, take_over: bool) -> Result<Self> {
         let (leader, volume) = (cluster.leader(found)?, found.volume.clone());
-        let this = Self { leader, volume, epoch: unique(), numbers: Mutex::default(), failure: OnceLock::new() };
+        let [reads, writes] = [UNDER_WAY; 2].map(Semaphore::new);
+        let this = Self {
+            leader,
+            volume,
+            epoch: unique(),
+            numbers: Mutex::default(),
+            reads,
+            writes,
+            failure: OnceLock::new(),
+        };
         let (name, cannot) = (&this.volume.name, || format!("cannot open {}", this.volume.name));
         let info =
             this.leader.inspect(VolumeId { volume: this.volume.id }).timeout(PATIENCE).await.with_context(cannot)?;
@@ -118,6 +133,7 @@ impl OpenVolume {
     }
 
     async fn change(&self, offset: u64, data: Bytes, zeroes: u64) -> io::Result<()> {
+        let _under_way = self.writes.acquire_many(data.len().clamp(4096, UNDER_WAY) as u32).await;
         let (number, done) = loop {
             self.check()?;
             match self.take_number() {
@@ -148,6 +164,7 @@ impl Disk for OpenVolume {
     }
 
     async fn read(&self, offset: u64, len: u32) -> io::Result<Bytes> {
+        let _under_way = self.reads.acquire_many(len.min(UNDER_WAY as u32)).await;
         self.check()?;
         let request = ReadRequest { volume: self.volume.id, epoch: self.epoch, offset, len };
         let reply = self.leader.read(request).timeout(PATIENCE).await.map_err(io::Error::other)?;

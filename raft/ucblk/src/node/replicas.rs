@@ -150,7 +150,7 @@ impl Replicas {
     /// Returns the id of this node's replica of the volume, which it creates if there is none. It is not cancel safe.
     pub(super) async fn reserve(&self, volume: Identity) -> Result<u64, Status> {
         parse_name(&volume.name).map_err(Status::invalid_argument)?;
-        if volume.size == 0 || volume.size % 512 != 0 || volume.size > i64::MAX as u64 {
+        if volume.size == 0 || !volume.size.is_multiple_of(512) || volume.size > i64::MAX as u64 {
             return Err(Status::invalid_argument("the size of a volume is a positive multiple of 512"));
         }
         let (_changing, all, id) = (self.changing.lock().await, self.describe(), volume.id);

@@ -29,9 +29,13 @@ pub async fn volumes_are_created_listed_and_deleted() {
     bed.refuses("create w 1GB", "powers of 1024").await;
     bed.refuses("create w 1000", "multiple of 512").await;
     bed.refuses(&format!("create w 1G --nodes {0},{0},{1}", bed.address(0), bed.address(1)), "the same node").await;
+    eventually("each replica has heard from its leader", async || {
+        let (is_well, text) = output(bed.command("status")).await;
+        (is_well && !text.contains("empty")).then_some(())
+    })
+    .await;
     let listed = bed.run(&format!("list --nodes {}", bed.address(1))).await;
     assert!(listed.lines().count() == 2 && listed.contains("3 of 3"), "{listed}");
-    eventually("all is well", async || output(bed.command("status")).await.0.then_some(())).await;
 
     let export = bed.export().await;
     assert!(bed.run("list").await.contains(&format!("process {}", export.0.id())));
@@ -213,7 +217,7 @@ pub async fn a_hundred_volumes_share_three_connections() {
         try_join_all((0..4).map(|block| write(&disk, block, id))).await.unwrap();
         assert_eq!(read(&disk, 3).await.unwrap(), id);
     };
-    stream::iter(survey.volumes()).for_each_concurrent(10, |found| use_volume(found)).await;
+    stream::iter(survey.volumes()).for_each_concurrent(10, use_volume).await;
     // An election would begin within this time.
     sleep(13_000).await;
     for (_, node) in cluster.survey().await.nodes() {

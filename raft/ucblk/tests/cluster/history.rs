@@ -172,7 +172,7 @@ pub async fn run(mut bed: Bed, faults: &[Fault], rounds: usize, transport: &str)
     })
     .await;
 
-    let (mut ended, disk) = (std::mem::take(&mut *load.ended.lock().unwrap()), bed.open().await);
+    let (disk, mut ended) = (bed.open().await, std::mem::take(&mut *load.ended.lock().unwrap()));
     for block in ended.iter().map(|ended| ended.block).collect::<HashSet<_>>() {
         let value = read(&disk, block).await.unwrap();
         ended.push(Ended {
