@@ -212,6 +212,11 @@ impl Leader {
                 hints = if hint.is_some() { hints + 1 } else { 0 };
                 self.leave(&node, hint);
             }
+            if status.code() == Code::ERPCTIMEDOUT && !had_no_effect && failures > 0 {
+                // The channel's text would give only the time of the last attempt.
+                let text = format!("no leader has answered in {} attempts, the last at {}", failures + 1, node.address);
+                return Err(Status::deadline_exceeded(text));
+            }
             if !(had_no_effect || is_repeatable && may_work_elsewhere) {
                 return Err(status);
             }
@@ -221,7 +226,7 @@ impl Leader {
             failures += 1;
             if call.options.deadline.is_expired(Instant::now() + PAUSE.first) {
                 let text = format!("no leader has answered; the last error, from {}, was {status}", node.address);
-                return Err(Status::deadline_exceeded(text).with_source(status));
+                return Err(Status::deadline_exceeded(text));
             }
         }
     }

@@ -8,7 +8,7 @@ use crate::cluster::Cluster;
 use crate::command::export::{ExportOptions, export};
 use crate::command::local::{self, ClusterOptions};
 use crate::command::{replace, status, text, verify, volumes};
-use crate::node::{self, ServeOptions, parse_name, parse_size};
+use crate::node::{self, ServeOptions, check_volume_size, parse_name, parse_size};
 use anyhow::Result;
 use clap::{Parser, Subcommand};
 use rustix::process::{Resource, Signal};
@@ -47,8 +47,8 @@ enum Command {
         /// Up to 64 letters, digits, '-', '_' and '.'.
         #[arg(value_parser = parse_name)]
         name: String,
-        /// Such as 10G. The volume takes only the space that is written.
-        #[arg(value_parser = parse_size)]
+        /// A multiple of 512, such as 10G. The volume takes only the space that is written.
+        #[arg(value_parser = |text: &str| parse_size(text).and_then(check_volume_size))]
         size: u64,
     },
     /// Lists the volumes.
@@ -63,7 +63,7 @@ enum Command {
     },
     /// Exports a volume over NBD, until Ctrl-C.
     Nbd(ExportOptions),
-    /// Shows nodes and replicas. Exits with 1 if one needs attention.
+    /// Shows nodes and replicas. Exits with 0 only if any one node may fail now.
     Status {
         /// Shows them once a second.
         #[arg(long)]
@@ -138,9 +138,9 @@ fn start(arguments: Arguments, adjust: Option<Adjust>) -> Result<()> {
 /// Runs the command in the process's arguments.
 pub fn main(adjust: Option<Adjust>) -> ExitCode {
     let arguments = Arguments::parse();
-    // openraft logs each heartbeat that fails. Commands report unreachable nodes themselves.
+    // openraft logs each heartbeat that fails, and ucrpc each stall of a busy machine. Commands report unreachable nodes themselves.
     let is_server = matches!(arguments.command, Command::Serve { .. } | Command::Nbd(_));
-    let default = if is_server { "warn,ucblk=info,openraft=off" } else { "error" };
+    let default = if is_server { "warn,ucblk=info,openraft=off,ucrpc_rpc::server::hold=off" } else { "error" };
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| default.into());
     tracing_subscriber::fmt().with_env_filter(filter).with_target(false).with_writer(std::io::stderr).init();
     match start(arguments, adjust) {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use futures_util::future::join_all;
 use tokio::sync::watch;
-use ucrpc::{Backoff, Status};
+use ucrpc::{Backoff, Code, Status};
 use ucrpc_openraft::Leader;
 
 use crate::access::Access;
@@ -124,15 +124,21 @@ impl Survey {
         nodes
     }
 
+    fn errors(&self) -> Vec<String> {
+        self.0.iter().filter_map(|(address, info)| Some(format!("{address}: {}", info.as_ref().err()?))).collect()
+    }
+
     /// Fails if no node has answered.
     pub fn answered(self) -> Result<Self> {
-        let errors: Vec<_> =
-            self.0.iter().filter_map(|(address, info)| Some(format!("{address}: {}", info.as_ref().err()?))).collect();
-        ensure!(
-            errors.len() < self.0.len(),
-            "no node answers; start `ucblk cluster`, or check --nodes ({})",
-            errors.join("; ")
-        );
+        let errors = self.errors();
+        let is_refused =
+            self.0.iter().any(|(_, info)| info.as_ref().is_err_and(|status| status.code() == Code::ERPCAUTH));
+        let what = if is_refused {
+            "the nodes refuse this client"
+        } else {
+            "no node answers; start `ucblk cluster`, or check --nodes"
+        };
+        ensure!(errors.len() < self.0.len(), "{what} ({})", errors.join("; "));
         Ok(self)
     }
 
@@ -162,7 +168,11 @@ impl Survey {
         let mut found = self.volumes().into_iter().filter(is_meant);
         match (found.next(), found.next()) {
             (Some(found), None) => Ok(found),
-            (None, _) => bail!("the nodes that answer have no volume {name:?}; see `ucblk list`"),
+            (None, _) if self.errors().is_empty() => bail!("there is no volume {name:?}; see `ucblk list`"),
+            (None, _) => bail!(
+                "the nodes that answer have no volume {name:?}, but others do not answer ({})",
+                self.errors().join("; ")
+            ),
             _ => bail!("several volumes are named {name:?}; give the id that `ucblk list` shows"),
         }
     }

@@ -83,9 +83,13 @@ impl OpenVolume {
 
     /// Lets the next client open the volume. Writes that are still under way then have no effect.
     pub async fn close(&self) -> Result<()> {
-        let closed = self.propose(Kind::Close(Close { epoch: self.epoch }), Bytes::new()).await;
-        let closed = closed
-            .with_context(|| format!("cannot close {}, so its next owner needs --take-over", self.volume.name))?;
+        // After a failure, there is probably no leader to wait for.
+        let timeout = if self.failure.get().is_some() { Duration::from_secs(3) } else { PATIENCE };
+        let change = Some(Change { kind: Some(Kind::Close(Close { epoch: self.epoch })) });
+        let closed = self.leader.propose(Proposal { volume: self.volume.id, change }).timeout(timeout).await;
+        let closed = closed.with_context(|| {
+            format!("cannot close {}, so if it still exists, its next owner needs --take-over", self.volume.name)
+        })?;
         ensure!(!closed.is_fenced, FENCED);
         self.failure.get().map_or(Ok(()), |why| Err(anyhow::anyhow!("{why}")))
     }

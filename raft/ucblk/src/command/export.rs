@@ -5,7 +5,7 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use rustix::fs::Mode;
 use tokio::net::{TcpListener, UnixListener};
 
@@ -81,7 +81,11 @@ pub async fn export(cluster: &Cluster, options: ExportOptions, stop: impl Future
             (Listener::Unix(listener), format!("nbd+unix:///{name}?socket={socket}"), Some(SocketFile(path)))
         }
     };
-    let volume = Arc::new(OpenVolume::open(cluster, &found, options.take_over).await?);
+    let mut stop = std::pin::pin!(stop);
+    let volume = tokio::select! {
+        volume = OpenVolume::open(cluster, &found, options.take_over) => Arc::new(volume?),
+        () = &mut stop => bail!("interrupted while waiting for the leader of {name}"),
+    };
     say(format!("{name} is at {uri}"));
     let served = tokio::select! {
         served = nbd::serve(listener, volume.clone(), stop) => served,

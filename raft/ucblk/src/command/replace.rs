@@ -18,7 +18,7 @@ pub async fn replace(cluster: &Cluster, old: &str, new: &str) -> Result<()> {
     let answering =
         survey.0.iter().find(|(address, _)| address == old).and_then(|(_, info)| Some(info.as_ref().ok()?.node));
     let is_old = |address: &str, node: u64| address == old || format!("{node:016x}") == old || answering == Some(node);
-    let (mut handled, mut failed) = (0, 0);
+    let (mut handled, mut moved, mut failed) = (0, 0, 0);
     for found in survey.volumes() {
         let (name, members) = (&found.volume.name, found.members());
         let home =
@@ -32,22 +32,24 @@ pub async fn replace(cluster: &Cluster, old: &str, new: &str) -> Result<()> {
             member.address == new
                 && target.replicas.iter().any(|info| info.replica == member.replica && info.role() != Role::Failed)
         };
-        let leaving = members
-            .members
-            .iter()
-            .find(|member| members.is_voter(member.replica) && is_old(&member.address, member.node) && !is_new(member));
-        let moved = match leaving {
-            Some(member) => move_replica(cluster, &found, member, new, target.node).await,
+        let on_old = members.members.iter().filter(|member| is_old(&member.address, member.node) && !is_new(member));
+        let leaving = on_old.max_by_key(|member| members.is_voter(member.replica));
+        let changed = match leaving {
+            Some(voter) if members.is_voter(voter.replica) => {
+                moved += 1;
+                move_replica(cluster, &found, voter, new, target.node).await
+            }
+            Some(learner) => cancel(cluster, &found, learner).await,
             None => Ok(()),
         };
         // A replica is deleted only when the leader has confirmed that it is no member.
         let leftover = found.replicas.iter().find(|(address, node, _)| is_old(address, *node) && *node != target.node);
         handled += usize::from(leaving.is_some() || leftover.is_some() || members.members.iter().any(is_new));
-        let result = match (moved, leftover) {
+        let result = match (changed, leftover) {
             (Ok(()), Some((address, node, _))) if !members.members.is_empty() => {
                 remove_leftover(cluster, &found, address, *node).await
             }
-            (moved, _) => moved,
+            (changed, _) => changed,
         };
         if let Err(error) = result {
             say(format!("{name}: {error:#}"));
@@ -56,7 +58,25 @@ pub async fn replace(cluster: &Cluster, old: &str, new: &str) -> Result<()> {
     }
     ensure!(handled > 0, "no volume has a replica on {old}; give its address or its id as `ucblk status` shows it");
     ensure!(failed == 0, "{failed} of {handled} volumes were not moved; mend the cause, and repeat the command");
-    say(format!("{new} has replaced {old}; name it in --nodes from now on"));
+    say(if moved > 0 {
+        format!("{new} has replaced {old}; name it in --nodes from now on")
+    } else {
+        "no replica needed to move".to_owned()
+    });
+    Ok(())
+}
+
+/// Removes the learner that an unfinished replacement has left.
+async fn cancel(cluster: &Cluster, found: &Found<'_>, learner: &Member) -> Result<()> {
+    let members = found.members();
+    let stays = |member: &&Member| members.voters.last().is_some_and(|set| set.replicas.contains(&member.replica));
+    let change = MemberChange {
+        volume: found.volume.id,
+        member: members.members.iter().find(stays).cloned(),
+        instead_of: learner.replica,
+    };
+    cluster.leader(found)?.promote(change).timeout(PATIENCE).await.context("cannot remove the learner")?;
+    say(format!("{}: the unfinished move to {} is cancelled", found.volume.name, learner.address));
     Ok(())
 }
 
@@ -75,8 +95,9 @@ async fn move_replica(cluster: &Cluster, found: &Found<'_>, old: &Member, addres
         .with_context(|| format!("{address} cannot take it"))?;
     let member = Member { address: address.to_owned(), ..reserved.into_message() };
     let change = MemberChange { volume, member: Some(member.clone()), instead_of: old.replica };
-    leader.add_member(change.clone()).timeout(PATIENCE).await.context("cannot add the new replica")?;
+    // A node with a new address still reaches the others, so it may be the leader.
     leader.caller().add(address)?;
+    leader.add_member(change.clone()).timeout(PATIENCE).await.context("cannot add the new replica")?;
     if member.replica == old.replica {
         say(format!("{name}: its replica at {} is now at {address}", old.address));
         return Ok(());
@@ -94,7 +115,8 @@ async fn move_replica(cluster: &Cluster, found: &Found<'_>, old: &Member, addres
 async fn catch_up(cluster: &Cluster, name: &str, member: &Member, goal: u64) -> Result<()> {
     let (mut best, mut progressed, mut printed) = ((0, 0), Instant::now(), Instant::now());
     loop {
-        let replicas = cluster.describe(&member.address).await.map(|node| node.replicas).unwrap_or_default();
+        let replicas =
+            cluster.describe(&member.address).await.context("the new node does not answer any more")?.replicas;
         let info = replicas.into_iter().find(|info| info.replica == member.replica);
         let ReplicaInfo { applied, receiving, failure, .. } = info.unwrap_or_default();
         ensure!(failure.is_empty(), "the new replica has failed: {failure}");
@@ -121,10 +143,7 @@ async fn remove_leftover(cluster: &Cluster, found: &Found<'_>, address: &str, no
     let (id, survey) = (VolumeId { volume: found.volume.id }, cluster.survey().await);
     let leader = cluster.leader(&survey.find(&format!("{:016x}", id.volume))?)?;
     let members = leader.inspect(id).timeout(PATIENCE).await?.into_message().members.unwrap_or_default();
-    ensure!(
-        members.members.iter().all(|member| member.node != node),
-        "{address} is a learner, and stays one until a replacement ends"
-    );
+    ensure!(members.members.iter().all(|member| member.node != node), "{address} is still a member");
     cluster.node(address)?.remove(id).await.with_context(|| format!("{address} cannot delete its replica"))?;
     Ok(())
 }

@@ -10,20 +10,33 @@ use super::text::{say, size, table};
 use crate::cluster::{Cluster, Found, Survey};
 use crate::proto::{NodeInfo, ReplicaInfo, Role};
 
-/// Prints all nodes and replicas. It fails if one of them is missing or has failed, or if a volume has no leader.
+/// A replica keeps up if it has applied what its leader had applied this long before.
+const LAG: Duration = Duration::from_millis(500);
+
+/// Prints all nodes and replicas. It succeeds only if all are running and up to date, so that any one node may stop.
 pub async fn status(cluster: &Cluster) -> Result<()> {
-    ensure!(print(&cluster.survey().await.answered()?), "a node or a volume needs attention");
+    let earlier = applied(&cluster.survey().await.answered()?);
+    tokio::time::sleep(LAG).await;
+    ensure!(print(&cluster.survey().await.answered()?, &earlier), "a node or a volume needs attention");
     Ok(())
 }
 
-/// Prints them once a second.
+/// Prints them twice a second.
 pub async fn watch(cluster: &Cluster) -> Result<()> {
+    let mut earlier = BTreeMap::new();
     loop {
         let (survey, mut out) = (cluster.survey().await, std::io::stdout());
         out.write_all(if out.is_terminal() { b"\x1b[H\x1b[2J" } else { b"\n" })?;
-        print(&survey);
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        print(&survey, &earlier);
+        earlier = applied(&survey);
+        tokio::time::sleep(LAG).await;
     }
+}
+
+/// The most entries that a replica of each volume has applied.
+fn applied(survey: &Survey) -> BTreeMap<u64, u64> {
+    let most = |found: &Found<'_>| found.replicas.iter().map(|(.., info)| info.applied).max().unwrap_or(0);
+    survey.volumes().iter().map(|found| (found.volume.id, most(found))).collect()
 }
 
 fn connections(node: &NodeInfo) -> String {
@@ -33,7 +46,7 @@ fn connections(node: &NodeInfo) -> String {
 }
 
 /// Returns true if all is well.
-fn print(survey: &Survey) -> bool {
+fn print(survey: &Survey, earlier: &BTreeMap<u64, u64>) -> bool {
     let nodes = survey.0.iter().map(|(address, info)| match info {
         Ok(info) => [address.clone(), format!("{:016x}", info.node), info.cluster.clone(), connections(info)],
         Err(status) => [address.clone(), "-".to_owned(), "-".to_owned(), format!("does not answer: {status}")],
@@ -41,7 +54,7 @@ fn print(survey: &Survey) -> bool {
     table(["NODE", "ID", "CLUSTER", "CONNECTIONS"], nodes.collect());
     let (mut rows, mut is_well) = (Vec::new(), survey.0.iter().all(|(_, info)| info.is_ok()));
     for found in survey.volumes() {
-        is_well &= replicas(&found, &mut rows);
+        is_well &= replicas(&found, earlier.get(&found.volume.id).copied().unwrap_or(0), &mut rows);
     }
     if !rows.is_empty() {
         say("");
@@ -50,7 +63,8 @@ fn print(survey: &Survey) -> bool {
     is_well
 }
 
-fn replicas(found: &Found<'_>, rows: &mut Vec<[String; 8]>) -> bool {
+/// Each replica should have applied `goal` entries.
+fn replicas(found: &Found<'_>, goal: u64, rows: &mut Vec<[String; 8]>) -> bool {
     let (name, members) = (&found.volume.name, found.members());
     let mut is_well = found.best().is_some_and(|best| best.role() == Role::Leader);
     let row = |address: &str, info: &ReplicaInfo, note: String| {
@@ -60,20 +74,26 @@ fn replicas(found: &Found<'_>, rows: &mut Vec<[String; 8]>) -> bool {
     };
     for (address, _, info) in &found.replicas {
         let is_member = members.members.iter().any(|member| member.replica == info.replica);
-        is_well &= is_member && info.role() != Role::Failed;
         let note = match info.receiving {
             _ if info.role() == Role::Failed => info.failure.clone(),
             Some(bytes) => format!("has received {} of the image", size(bytes)),
-            None if is_member => String::new(),
-            None => "is no member".to_owned(),
+            None if !is_member => "is no member".to_owned(),
+            None if found.best().is_some_and(|best| best.silent.contains(&info.replica)) => {
+                "does not answer its leader, whose log says why".to_owned()
+            }
+            None if !members.is_voter(info.replica) => "is the target of an unfinished `replace`".to_owned(),
+            None if info.applied < goal => "is catching up".to_owned(),
+            None => String::new(),
         };
+        is_well &= note.is_empty();
         rows.push(row(address, info, note));
     }
     for member in members.members.iter().filter(|member| found.replicas.iter().all(|(_, node, _)| *node != member.node))
     {
         is_well = false;
+        let what = if members.is_voter(member.replica) { "was" } else { "an unfinished `replace` had its target" };
         let cells =
-            [name, &member.address, "missing", "-", "-", "-", "-", &format!("was on the node {:016x}", member.node)];
+            [name, &member.address, "missing", "-", "-", "-", "-", &format!("{what} on the node {:016x}", member.node)];
         rows.push(cells.map(str::to_owned));
     }
     is_well

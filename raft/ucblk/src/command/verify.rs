@@ -62,7 +62,10 @@ pub async fn verify(cluster: &Cluster, name: &str) -> Result<()> {
         }
         offset = sums.iter().map(|(_, sum)| sum.next_data).min().unwrap_or(0).max(offset + len);
     }
-    ensure!(differences == 0, "the replicas of {name} differ; replace the one whose checksums stand alone");
+    ensure!(
+        differences == 0,
+        "the replicas of {name} differ; on the node whose checksums stand alone, move the replica's folder away, and then use `replace`"
+    );
     ensure!(skipped == 0, "no difference was found, but not all replicas of {name} could be compared");
     say(format!("all {} replicas of {name} have the same {}", replicas.len(), size(found.volume.size)));
     Ok(())

@@ -1,6 +1,6 @@
 //! `create`, `list` and `delete`.
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use futures_util::future::join_all;
 
 use super::text::{say, size, table};
@@ -97,9 +97,14 @@ pub async fn delete(cluster: &Cluster, name: &str, force: bool) -> Result<()> {
     };
     let absent: Vec<_> = found.members().members.into_iter().filter(is_absent).map(|member| member.address).collect();
     if !force && found.best().is_some() {
-        ensure!(absent.is_empty(), "{} does not answer; with --force, its replica stays behind", absent.join(" and "));
+        ensure!(
+            absent.is_empty(),
+            "there is no answer from {}; with --force, replicas stay behind there",
+            absent.join(" and ")
+        );
         let refused = "with --force, the volume is deleted even if it is open or has no leader";
-        let info = cluster.leader(&found)?.inspect(VolumeId { volume: found.volume.id }).await.context(refused)?;
+        let info = cluster.leader(&found)?.inspect(VolumeId { volume: found.volume.id }).await;
+        let info = info.map_err(|status| anyhow!("{}; {refused}", status.message()))?;
         if let Some(open) = info.ownership.as_ref().filter(|ownership| ownership.is_open) {
             bail!("{name} is open, by {}; {refused}", open.owner);
         }

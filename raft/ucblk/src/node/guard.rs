@@ -50,9 +50,9 @@ impl Guard {
             let is = |expected: &Bytes| bool::from(token.ct_eq(expected));
             match &client_token {
                 _ if is(&node_token) => Ok(Caller::Node),
-                Some(expected) if !is(expected) => {
-                    Err(Status::unauthenticated("the token is wrong or missing; check --token-file"))
-                }
+                Some(expected) if !is(expected) => Err(Status::unauthenticated(
+                    "the token is wrong or missing; check --token-file, or on a node --node-token-file",
+                )),
                 _ => Ok(Caller::Client),
             }
         })

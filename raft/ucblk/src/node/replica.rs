@@ -148,6 +148,7 @@ impl Replica {
             volume: Some(home.volume.clone()),
             replica: metrics.id,
             role: role.into(),
+            silent: retention::silent(&metrics, Duration::from_millis(self.raft.config().election_timeout_max + 1000)),
             failure: metrics.running_state.err().map(|error| error.to_string()).unwrap_or_default(),
             term: metrics.current_term,
             applied: metrics.last_applied.next_index(),
@@ -253,6 +254,7 @@ impl Replica {
             return Err(Status::invalid_argument("the members have changed meanwhile"));
         }
         self.change_members(ChangeMembers::ReplaceAllVoters(voters)).await?;
+        tracing::info!("the replica {old:016x} of {} is no member any more", self.identity().name);
         let learners: BTreeSet<u64> = self.raft.learner_ids().collect();
         if learners.is_empty() { Ok(()) } else { self.change_members(ChangeMembers::RemoveNodes(learners)).await }
     }

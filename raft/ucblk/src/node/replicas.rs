@@ -12,7 +12,7 @@ use ucrpc::{ClientInterceptor, Code, Status};
 use ucrpc_openraft::{Groups, Network};
 
 use super::replica::Replica;
-use super::settings::{Settings, parse_name};
+use super::settings::{Settings, check_volume_size, parse_name};
 use crate::access::Access;
 use crate::proto::{Identity, ReplicaInfo, Role};
 use crate::store::directory::Directory;
@@ -54,10 +54,11 @@ pub(super) struct Replicas {
     changing: tokio::sync::Mutex<()>,
 }
 
-/// Logs why a peer refuses calls, at most once a minute. openraft's own log would repeat it with each heartbeat.
+/// Logs why a peer refuses calls, each reason at most once a minute. openraft's own log would repeat it with each heartbeat.
 struct Refusals {
     address: String,
-    logged: Mutex<Option<Instant>>,
+    /// The codes of the last minute.
+    logged: Mutex<Vec<(Code, Instant)>>,
 }
 
 impl ClientInterceptor for Refusals {
@@ -66,8 +67,9 @@ impl ClientInterceptor for Refusals {
         let is_worth = |status: &&Status| ![Code::ERPCTIMEDOUT, Code::ECANCELED, Code::ENOENT].contains(&status.code());
         if let Some(status) = result.as_ref().err().filter(is_worth) {
             let mut logged = self.logged.lock().unwrap();
-            if logged.is_none_or(|at| at.elapsed() > Duration::from_secs(60)) {
-                *logged = Some(Instant::now());
+            logged.retain(|(_, at)| at.elapsed() < Duration::from_secs(60));
+            if logged.len() < 8 && logged.iter().all(|(code, _)| *code != status.code()) {
+                logged.push((status.code(), Instant::now()));
                 tracing::warn!(
                     "a call to the node {} failed: {}",
                     self.address.escape_debug(),
@@ -86,7 +88,7 @@ impl Replicas {
     pub(super) async fn open(path: &Path, settings: Settings, access: Access) -> io::Result<Self> {
         let directory = Arc::new(Directory::open(path, &settings.cluster)?);
         let dial = move |peer: &Peer| {
-            let refusals = Refusals { address: peer.address.clone(), logged: None.into() };
+            let refusals = Refusals { address: peer.address.clone(), logged: Mutex::default() };
             access.dial(&peer.address).timeout(Duration::from_secs(10)).interceptor(refusals)
         };
         let name = format!("{} (protocol {PROTOCOL})", settings.cluster);
@@ -150,9 +152,7 @@ impl Replicas {
     /// Returns the id of this node's replica of the volume, which it creates if there is none. It is not cancel safe.
     pub(super) async fn reserve(&self, volume: Identity) -> Result<u64, Status> {
         parse_name(&volume.name).map_err(Status::invalid_argument)?;
-        if volume.size == 0 || !volume.size.is_multiple_of(512) || volume.size > i64::MAX as u64 {
-            return Err(Status::invalid_argument("the size of a volume is a positive multiple of 512"));
-        }
+        check_volume_size(volume.size).map_err(Status::invalid_argument)?;
         let (_changing, all, id) = (self.changing.lock().await, self.describe(), volume.id);
         let is_related = |other: &Identity| other.id == id || other.name == volume.name;
         match all.iter().find(|info| info.volume.as_ref().is_some_and(is_related)) {
@@ -171,6 +171,7 @@ impl Replicas {
             }
             None => {}
         }
+        tracing::info!("making a replica of {}", volume.name);
         let directory = self.directory.clone();
         blocking(move || directory.create(id, |folder| Volume::create(folder, volume))).await.map_err(failed)?;
         self.start(id).await.map_err(failed)
@@ -182,6 +183,7 @@ impl Replicas {
         self.groups.remove(volume);
         let slot = self.slots.write().unwrap().remove(&volume);
         if let Some(Slot::Running(replica)) = slot {
+            tracing::info!("deleting the replica of {}", replica.identity().name);
             replica.close().await;
         }
         blocking(move || directory.remove(volume)).await.map_err(failed)

@@ -22,14 +22,18 @@ pub(super) struct Plan {
     pub(super) slows_writes: bool,
 }
 
+/// The followers that have not answered this leader within `time`.
+pub(super) fn silent(metrics: &RaftMetrics<Types>, time: Duration) -> Vec<u64> {
+    let heard = metrics.heartbeat.iter().flatten().filter(|(replica, _)| **replica != metrics.id);
+    heard.filter(|(_, at)| at.is_none_or(|at| at.into_inner().elapsed() > time)).map(|(replica, _)| *replica).collect()
+}
+
 /// The first entry that a follower in contact with this leader lacks.
 pub(super) fn first_needed(metrics: &RaftMetrics<Types>) -> Option<u64> {
-    let (matched, heard) = metrics.replication.as_ref().zip(metrics.heartbeat.as_ref())?;
-    let is_alive =
-        |replica| heard.get(replica).copied().flatten().is_some_and(|at| at.into_inner().elapsed() < SILENCE);
+    let silent = silent(metrics, SILENCE);
+    let matched = metrics.replication.iter().flatten();
     matched
-        .iter()
-        .filter(|(replica, _)| **replica != metrics.id && is_alive(*replica))
+        .filter(|(replica, _)| **replica != metrics.id && !silent.contains(replica))
         .map(|(_, id)| id.next_index())
         .min()
 }

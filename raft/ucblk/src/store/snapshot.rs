@@ -138,6 +138,7 @@ impl SnapshotData for Snapshot {
         if first.volume.as_ref() != Some(&home.volume) {
             return Err(damaged("the snapshot is of another volume"));
         }
+        tracing::info!("receiving the image of {}", home.volume.name);
         home.transfers.fetch_add(1, Ordering::Relaxed);
         let (number, here) = (home.last_image.fetch_add(1, Ordering::Relaxed) + 1, home.clone());
         let image = Arc::new(blocking(move || Image::create(&here.folder, number, here.volume.size)).await?);
@@ -152,6 +153,7 @@ impl SnapshotData for Snapshot {
             })
             .await?;
         }
+        tracing::info!("the image of {} has arrived, with {bytes} bytes", home.volume.name);
         Ok(Self { machine: first.machine.unwrap_or_default().into(), image, home: home.clone() })
     }
 }

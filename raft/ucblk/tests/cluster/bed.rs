@@ -92,6 +92,8 @@ pub struct Bed {
     pub options: Vec<String>,
     /// Runs the nodes in this test program, which lets [`Self::cut_off`] work.
     pub can_cut: bool,
+    /// What clients present. It must be in the file `client.token`, too.
+    pub token: Option<&'static str>,
     pub root: PathBuf,
     /// An address without the last digit of its port.
     pub prefix: String,
@@ -113,6 +115,7 @@ impl Bed {
             members: [0, 1, 2],
             options: options.split_whitespace().map(str::to_owned).collect(),
             can_cut: false,
+            token: None,
             root: root.to_owned(),
             prefix: format!("{scheme}://127.{}.{}.{}:740", fastrand::u8(1..), fastrand::u8(..), fastrand::u8(1..255)),
             _temporary: None,
@@ -191,13 +194,17 @@ impl Bed {
     }
 
     pub fn cluster(&self) -> Cluster {
-        Cluster::new(self.members.map(|node| self.address(node)).into(), Access::default())
+        Cluster::new(
+            self.members.map(|node| self.address(node)).into(),
+            Access { token: self.token.map(Into::into), ..Access::default() },
+        )
     }
 
     pub fn command(&self, line: &str) -> Command {
         let mut command = Command::new(UCBLK);
         command.args(line.split_whitespace()).current_dir(&self.root);
         command.env("UCBLK_NODES", self.cluster().addresses.join(","));
+        command.envs(self.token.map(|_| ("UCBLK_TOKEN_FILE", "client.token")));
         command
     }
 
@@ -212,6 +219,10 @@ impl Bed {
         let (is_ok, text) = output(self.command(line)).await;
         assert!(!is_ok && text.contains(why), "ucblk {line} does not fail with {why:?}: {text}");
         text
+    }
+
+    pub async fn becomes_well(&self) {
+        eventually("`status` exits with 0", async || output(self.command("status")).await.0.then_some(())).await;
     }
 
     /// Takes the volume `v` over.

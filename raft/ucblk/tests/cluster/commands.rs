@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
+use std::process::Stdio;
 
 use futures_util::future::{join_all, try_join_all};
 use futures_util::{StreamExt, stream};
@@ -29,11 +30,7 @@ pub async fn volumes_are_created_listed_and_deleted() {
     bed.refuses("create w 1GB", "powers of 1024").await;
     bed.refuses("create w 1000", "multiple of 512").await;
     bed.refuses(&format!("create w 1G --nodes {0},{0},{1}", bed.address(0), bed.address(1)), "the same node").await;
-    eventually("each replica has heard from its leader", async || {
-        let (is_well, text) = output(bed.command("status")).await;
-        (is_well && !text.contains("empty")).then_some(())
-    })
-    .await;
+    bed.becomes_well().await;
     let listed = bed.run(&format!("list --nodes {}", bed.address(1))).await;
     assert!(listed.lines().count() == 2 && listed.contains("3 of 3"), "{listed}");
 
@@ -47,7 +44,7 @@ pub async fn volumes_are_created_listed_and_deleted() {
     bed.kill(2);
     bed.refuses("status", "missing").await;
     bed.refuses("create w 1G", "all three nodes must answer").await;
-    bed.refuses("delete v", "does not answer").await;
+    bed.refuses("delete v", "no answer from").await;
     assert!(bed.run("delete v --force").await.contains("keeps its replica"));
     bed.start(&[2]).await;
     bed.run("delete v --force").await;
@@ -116,7 +113,47 @@ pub async fn a_node_is_replaced_under_writes_with_one_transfer() {
     assert!(new.image_bytes < 40 << 20, "the image is sparse: {new:?}");
     assert!(bed.cluster().describe(&bed.address(old)).await.unwrap().replicas.is_empty());
     assert!(bed.run("verify v").await.contains("all 3 replicas"));
-    bed.run(&line).await;
+    assert!(bed.run(&line).await.contains("no replica needed to move"));
+}
+
+/// Operators restart the next node when `status` exits with 0.
+pub async fn status_fails_until_every_replica_can_stand_in() {
+    let mut bed = Bed::new("tcp", "--checkpoint 1M --transfer-rate 1M --token-file client.token");
+    bed.sh("echo the token of the clients >client.token; echo the token of other nodes >other.token").await;
+    bed.token = Some("the token of the clients");
+    let mut bed = bed.with_volume("64M").await;
+    bed.becomes_well().await;
+    bed.kill(2);
+    bed.sh("mv node.token right.token; cp other.token node.token").await;
+    bed.start(&[2]).await;
+    let says = async |bed: &Bed, note: &str| {
+        eventually(note, async || Some(output(bed.command("status")).await).filter(|(_, text)| text.contains(note)))
+            .await
+    };
+    assert!(!says(&bed, "does not answer its leader").await.0);
+    let is_logged = || (0..2).any(|node| bed.log(node).contains("--node-token-file"));
+    eventually("the leader logs why", async || is_logged().then_some(())).await;
+    bed.kill(2);
+    bed.sh("mv right.token node.token").await;
+    bed.start(&[2]).await;
+    bed.becomes_well().await;
+
+    // At this rate, the image takes half a minute, and the replacement is abandoned before.
+    let disk = bed.open().await;
+    for at in 0..32 {
+        disk.write(at << 20, filled(1, 1 << 20)).await.unwrap();
+    }
+    let first_file = |node| bed.folder(node).join("log/r-00_000_000_000_000_000_000.wal").exists();
+    let is_purged = async || disk.write(0, filled(1, 1 << 20)).await.ok().filter(|()| !(0..3).any(first_file));
+    eventually("the log is purged", is_purged).await;
+    bed.start(&[3]).await;
+    let replace =
+        Process::start(bed.command(&format!("replace {} {}", bed.address(0), bed.address(3))).stdout(Stdio::null()));
+    assert!(!says(&bed, "of the image").await.0);
+    drop(replace);
+    assert!(bed.run(&format!("replace {} {}", bed.address(3), bed.address(0))).await.contains("is cancelled"));
+    assert!(bed.cluster().describe(&bed.address(3)).await.unwrap().replicas.is_empty());
+    bed.becomes_well().await;
 }
 
 pub async fn addresses_change_and_an_emptied_node_rejoins() {

@@ -52,6 +52,7 @@ fn main() -> ExitCode {
         commands::the_local_cluster_restarts_its_nodes,
         commands::sigterm_hands_the_leadership_over,
         commands::a_node_is_replaced_under_writes_with_one_transfer,
+        commands::status_fails_until_every_replica_can_stand_in,
         commands::addresses_change_and_an_emptied_node_rejoins,
         commands::verify_finds_a_flipped_bit,
         commands::tokens_keep_strangers_and_clients_out,
