@@ -65,7 +65,7 @@ enum Command {
     Nbd(ExportOptions),
     /// Shows nodes and replicas. Exits with 0 only if any one node may fail now.
     Status {
-        /// Shows them once a second.
+        /// Shows them twice a second.
         #[arg(long)]
         watch: bool,
     },

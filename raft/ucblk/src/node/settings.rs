@@ -28,7 +28,7 @@ pub struct Settings {
     /// The cluster's name. A directory keeps the one that it was first started with.
     #[arg(long, default_value = "ucblk", value_name = "NAME", value_parser = parse_name)]
     pub cluster: String,
-    /// The least election timeout in milliseconds. Writes pause for up to four times as long after a leader's death.
+    /// The least election timeout in milliseconds. Writes pause for up to five times as long after a leader's death.
     #[arg(long, default_value_t = 150, value_name = "MS", value_parser = clap::value_parser!(u64).range(30..=60_000))]
     pub election_timeout: u64,
     /// A volume's image is synced after this much log.
