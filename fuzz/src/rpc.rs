@@ -8,7 +8,9 @@ use bytes::Bytes;
 use ucrpc_rpc::call::MethodName;
 use ucrpc_rpc::codec::{CompressType, decode_request, decode_response};
 use ucrpc_rpc::wire::stream::{Stream, StreamConfig};
-use ucrpc_rpc::wire::{Limits, MessageBuf, RpcMeta, Step, StreamFrameMeta, StreamSettings, parse};
+use ucrpc_rpc::wire::{
+    Limits, MessageBuf, MetaError, RpcMeta, Step, StreamFrameMeta, StreamSettings, WireError, parse,
+};
 use ucrpc_rpc::{CallContext, PrpcFramer};
 use ucrpc_transport::framing::{Cut, Framer};
 
@@ -68,6 +70,10 @@ fn cut(data: &[u8], limits: &Limits) {
                 Ok(Step::Strm(strm)) => assert_eq!(len, strm.layout.frame_len()),
                 Ok(Step::Reject { frame_len, .. }) => assert_eq!(len, frame_len),
                 Ok(Step::NeedMore(total)) => assert!(body == 0 && head >= total),
+                // The server looks at the names when it looks for the method, so it reads this call as it does one to an unknown method.
+                Err(WireError::Meta(MetaError::NotUtf8 { field: 1 | 2 })) => {
+                    assert!(len <= 12 + u64::from(limits.max_body_size));
+                }
                 // The receiver finds the error. It needs no more of the frame than its meta.
                 Err(_) => assert!(body == 0 || head <= 12 + limits.max_meta_size as usize),
             }
