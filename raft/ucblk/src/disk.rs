@@ -24,6 +24,9 @@ const FENCED: &str = "another client has taken the volume over";
 /// The bytes of the reads under way, and of the writes. Others wait here, so that a long queue before a slow disk does not use up their timeout.
 const UNDER_WAY: usize = 32 << 20;
 
+/// How long a volume whose I/O has failed tries to close. There is probably no leader to wait for.
+const CLOSE_AFTER_FAILURE: Duration = Duration::from_secs(3);
+
 /// An open volume.
 pub struct OpenVolume {
     leader: VolumeClient<Leader>,
@@ -83,8 +86,7 @@ impl OpenVolume {
 
     /// Lets the next client open the volume. Writes that are still under way then have no effect.
     pub async fn close(&self) -> Result<()> {
-        // After a failure, there is probably no leader to wait for.
-        let timeout = if self.failure.get().is_some() { Duration::from_secs(3) } else { PATIENCE };
+        let timeout = if self.failure.get().is_some() { CLOSE_AFTER_FAILURE } else { PATIENCE };
         let change = Some(Change { kind: Some(Kind::Close(Close { epoch: self.epoch })) });
         let closed = self.leader.propose(Proposal { volume: self.volume.id, change }).timeout(timeout).await;
         let closed = closed.with_context(|| {

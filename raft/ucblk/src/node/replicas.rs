@@ -27,6 +27,13 @@ const MAX_REPLICAS: usize = 1024;
 /// The version of what nodes put into openraft's messages. Nodes with different ones refuse each other.
 const PROTOCOL: u32 = 1;
 
+/// An append includes the follower's sync, which can wait for seconds behind a checkpoint.
+const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A peer's refusal is logged once in this time for each code, and for at most so many codes, because the peer chooses them.
+const LOG_PERIOD: Duration = Duration::from_secs(60);
+const LOGGED_CODES: usize = 8;
+
 #[derive(Clone)]
 enum Slot {
     Running(Arc<Replica>),
@@ -67,8 +74,8 @@ impl ClientInterceptor for Refusals {
         let is_worth = |status: &&Status| ![Code::ERPCTIMEDOUT, Code::ECANCELED, Code::ENOENT].contains(&status.code());
         if let Some(status) = result.as_ref().err().filter(is_worth) {
             let mut logged = self.logged.lock().unwrap();
-            logged.retain(|(_, at)| at.elapsed() < Duration::from_secs(60));
-            if logged.len() < 8 && logged.iter().all(|(code, _)| *code != status.code()) {
+            logged.retain(|(_, at)| at.elapsed() < LOG_PERIOD);
+            if logged.len() < LOGGED_CODES && logged.iter().all(|(code, _)| *code != status.code()) {
                 logged.push((status.code(), Instant::now()));
                 tracing::warn!(
                     "a call to the node {} failed: {}",
@@ -89,7 +96,7 @@ impl Replicas {
         let directory = Arc::new(Directory::open(path, &settings.cluster)?);
         let dial = move |peer: &Peer| {
             let refusals = Refusals { address: peer.address.clone(), logged: Mutex::default() };
-            access.dial(&peer.address).timeout(Duration::from_secs(10)).interceptor(refusals)
+            access.dial(&peer.address).timeout(APPEND_TIMEOUT).interceptor(refusals)
         };
         let name = format!("{} (protocol {PROTOCOL})", settings.cluster);
         let (network, groups, pace) =
