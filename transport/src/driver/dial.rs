@@ -65,9 +65,22 @@ impl Core {
 
 #[cfg(test)]
 mod tests {
-    use std::{net::TcpListener, task::Poll, time::Duration};
+    use std::{
+        net::TcpListener,
+        task::Poll,
+        time::{Duration, Instant},
+    };
 
     use crate::{ConnectionConfig, DispatcherConfig, LocalDispatcher, driver::conn::State, open::Stage};
+
+    #[test]
+    fn a_timeout_counts_from_its_start_although_the_turn_was_held_up() {
+        let local = LocalDispatcher::new(DispatcherConfig::default().ucx(false)).expect("a dispatcher");
+        let io = &mut local.runner().parts().1.borrow_mut().io;
+        let (start, timeout) = (Instant::now(), Duration::from_millis(200));
+        io.now = start - timeout;
+        assert!(io.after(timeout) >= start + timeout);
+    }
 
     #[test]
     fn only_a_server_that_says_nothing_is_given_up_early() {
