@@ -130,8 +130,8 @@ impl Lender {
         let (lent, signals) = (self.lent.insert(lent), self.handover.signals());
         if woken == WakeReason::Timer {
             signals.is_wanted.store(false, Relaxed);
-            if has_no_leader {
-                signals.pause.store(lent.waits.pause(), Relaxed);
+            if let Some(pause) = has_no_leader.then(|| lent.waits.stalled(2 * LEASE)).flatten() {
+                signals.pause.store(pause, Relaxed);
             }
         }
         with_ready(|ready| ready.arrived.append(&mut lent.ready.arrived));

@@ -11,8 +11,15 @@ const YIELD_AFTER: Duration = Duration::from_micros(5);
 /// A yield that takes longer has run another thread.
 const SWITCHED: Duration = Duration::from_micros(3);
 
-/// A yield that takes longer has cost more than many calls can save.
+/// A yield that takes longer has given a whole time slice to another thread.
 const STALLED: Duration = Duration::from_millis(1);
+
+/// About what a turn with work saves because it runs on the caller's thread, in microseconds.
+const SAVED_US: u32 = 20;
+
+/// Callers pause when stalls have cost this much more than their turns have saved, in microseconds. A few stalls prove nothing:
+/// with more busy threads than cores, the dispatcher's thread would have them too.
+const MAX_LOSS_US: u32 = 10_000;
 
 /// After this many waits in a row that spun for nothing, callers pause.
 const MISSES: u32 = 4;
@@ -39,6 +46,7 @@ pub(super) struct Waits {
     misses: u32,
     hits: u32,
     last_pause: u32,
+    loss_us: u32,
 }
 
 impl Waits {
@@ -55,6 +63,7 @@ impl Waits {
         if has_waited {
             (self.misses, self.hits) = (0, self.hits.saturating_add(1));
         }
+        self.loss_us = self.loss_us.saturating_sub(SAVED_US);
         has_waited
     }
 
@@ -76,11 +85,17 @@ impl Waits {
     /// Notes how long a yield took. Returns the length of a pause, if one begins.
     pub(super) fn yielded(&mut self, took: Duration) -> Option<u32> {
         self.shares_core = took > SWITCHED;
-        (took > STALLED).then(|| self.pause())
+        if took > STALLED { self.stalled(took) } else { None }
+    }
+
+    /// Notes that nobody has run the loop for so long, although callers waited. Returns the length of a pause, if one begins.
+    pub(super) fn stalled(&mut self, time: Duration) -> Option<u32> {
+        self.loss_us = (u128::from(self.loss_us) + time.as_micros()).min(MAX_LOSS_US.into()) as u32;
+        (self.loss_us == MAX_LOSS_US).then(|| self.pause())
     }
 
     /// Begins a pause, and returns its length. A single miss begins the next one.
-    pub(super) fn pause(&mut self) -> u32 {
+    fn pause(&mut self) -> u32 {
         let longer = if std::mem::take(&mut self.hits) < HITS { self.last_pause * 4 } else { 0 };
         (self.misses, self.last_pause) = (MISSES - 1, longer.clamp(*PAUSE.start(), *PAUSE.end()));
         self.last_pause
@@ -123,6 +138,18 @@ mod tests {
             waits.found_work();
             assert_eq!(waits.idle(start, BUDGET, false), next);
         }
-        assert_eq!([(); 2].map(|()| waits.yielded(STALLED * 3)), [Some(64), Some(256)]);
+        assert_eq!([(); 5].map(|()| waits.yielded(STALLED * 3)), [None, None, None, Some(64), Some(256)]);
+    }
+
+    #[test]
+    fn stalls_begin_a_pause_only_if_they_cost_more_than_the_turns_between_them_save() {
+        for (turns, pauses) in [(200, false), (100, true)] {
+            let mut waits = Waits::default();
+            let mut round = || {
+                (0..turns).for_each(|_| _ = waits.found_work());
+                waits.stalled(STALLED * 3).is_some()
+            };
+            assert_eq!((0..100).any(|_| round()), pauses, "{turns} turns");
+        }
     }
 }
