@@ -220,6 +220,7 @@ static PROGRAMS: LazyLock<PathBuf> = LazyLock::new(|| {
         Source::Git => {
             run("build");
             run(&format!("install --debug --force --root installed --git {} ucrpc-cli", git_url()));
+            fs::copy(folder.join("installed/bin/ucrpc"), target.join("debug/ucrpc")).expect("the tool is installed");
         }
         Source::Packages(_) => run("build --offline --features ucrpc/tower,ucrpc-http/grpc,ucrpc-http/json"),
     }
