@@ -224,7 +224,9 @@ pub(super) fn dialling() {
         (header(0, 0, 0, 0), b"early".to_vec(), Some(ErrorKind::Protocol)),
         (header(0, 4, 0, 0), vec![0; 3], Some(ErrorKind::Protocol)),
     ] {
-        let mut client = dispatcher.connect(&address, ConnectionConfig::default()).into_connection();
+        // Under valgrind, starting UCX takes longer than the default.
+        let config = ConnectionConfig::default().connect_timeout(Duration::from_secs(60));
+        let mut client = dispatcher.connect(&address, config).into_connection();
         let request = hand.group.until("a request", |_, event| match event {
             Event::ConnRequest { request, .. } => Some(request),
             _ => None,
