@@ -25,6 +25,7 @@ pub const CASES: &[Case] = cases![
     a_reader_that_goes_away_stops_the_producer,
     streams_count_as_running_calls,
     a_stream_breaks_when_its_server_stops,
+    streams_that_write_while_their_server_stops_learn_why,
 ];
 
 /// Cases that wait for timers above the transport.
@@ -369,4 +370,36 @@ fn a_stream_breaks_when_its_server_stops(bed: &Bed) {
         scene.read(entries)
     });
     assert_eq!((count, status.map(|status| status.code())), (1, Some(Code::ELOGOFF)));
+}
+
+/// A write fails as soon as the server begins to close the connection, which may be before the reader has found the status.
+fn streams_that_write_while_their_server_stops_learn_why(bed: &Bed) {
+    const STREAMS: usize = 200;
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_time().build().unwrap();
+    for _ in 0..crate::scale::scaled(3, 30) {
+        let server = bed.serve(Server::builder().service(EchoServer::new(Service::new(Way::Local).0)));
+        let client = EchoClient::new(bed.channel(&server).connect_lazy().unwrap());
+        let running = Arc::new(AtomicUsize::new(0));
+        let chat = |_| {
+            let (client, running) = (client.clone(), running.clone());
+            runtime.spawn(async move {
+                let (mut sender, requests) = Streaming::channel(1);
+                let mut replies = client.chat(requests).await.unwrap();
+                running.fetch_add(1, SeqCst);
+                loop {
+                    _ = sender.send(request(bytes_of(1, 10))).await;
+                    if let Err(status) = replies.next().await.expect("the stream is never complete") {
+                        return status;
+                    }
+                }
+            })
+        };
+        let chats: Vec<_> = (0..STREAMS).map(chat).collect();
+        eventually("all streams are open", || running.load(SeqCst) == STREAMS);
+        client.caller().block_on(server.shutdown(Duration::ZERO));
+        for chat in chats {
+            let status = runtime.block_on(chat).unwrap();
+            assert_eq!(status.code(), Code::ELOGOFF, "{status}");
+        }
+    }
 }

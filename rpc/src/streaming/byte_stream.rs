@@ -152,9 +152,11 @@ impl StreamWriter {
         Poll::Pending
     }
 
-    /// Why a write has failed. Only the end of the stream means that the peer wants no more.
+    /// Why a write has failed. The peer wants no more if the stream has ended, or if the connection is closing: the frames that
+    /// have yet to be read may then say why.
     fn unsent(&self, status: Status) -> Unsent {
-        if self.stream().lock().end.is_some() { Unsent::Unwanted(status) } else { Unsent::Lost(status) }
+        let is_over = !self.stream().table.is_open() || self.stream().lock().end.is_some();
+        if is_over { Unsent::Unwanted(status) } else { Unsent::Lost(status) }
     }
 
     pub(crate) fn stream(&self) -> &Arc<StreamCore> {

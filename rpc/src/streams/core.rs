@@ -538,6 +538,11 @@ impl Streams {
         }
     }
 
+    /// Returns true if the connection still takes frames.
+    pub(crate) fn is_open(&self) -> bool {
+        self.sender.is_open()
+    }
+
     /// The number of open streams.
     pub(crate) fn len(&self) -> usize {
         self.len.load(Ordering::Acquire)
