@@ -68,7 +68,8 @@ fn run(name: &str) -> ExitCode {
     let (backend, case) = name.split_once('/').expect("backend/case");
     let backend = backends().iter().find(|b| b.name == backend).expect("a known backend");
     let case = cases::all().find(|c| c.name == case).expect("a known case");
-    let longer = tools::soak_seconds().map_or(Duration::ZERO, |soak| soak * 10 + Duration::from_secs(900));
+    let soak = tools::soak_seconds().or(std::env::var_os("UCRPC_CYCLES").map(|_| Duration::ZERO));
+    let longer = soak.map_or(Duration::ZERO, |soak| soak * 10 + Duration::from_secs(900));
     // Without KVM, a guest with an RDMA device is many times slower than this machine.
     let patience = Duration::from_secs(if backend.is_verbs() { 500 } else { 120 }) + longer;
     child::end_after(patience);
