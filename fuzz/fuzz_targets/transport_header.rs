@@ -1,9 +1,9 @@
-//! The decoders of frame headers, stream prefixes, batches and control payloads must not panic. Everything that they accept can
-//! be encoded again.
+//! The decoders of frame headers, stream prefixes, batches, parts and control payloads must not panic. Everything that they
+//! accept can be encoded again.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use ucrpc_transport::proto::{batch, control, header};
+use ucrpc_transport::proto::{batch, control, header, part::Part};
 
 fuzz_target!(|bytes: &[u8]| {
     if let Ok((read, used)) = header::decode(bytes) {
@@ -27,6 +27,9 @@ fuzz_target!(|bytes: &[u8]| {
         Ok(())
     });
     assert!(bytes.starts_with(&records) && unpacked.is_ok() == (records.len() == bytes.len()));
+    if let Some((part, frame, head)) = Part::decode(bytes) {
+        assert_eq!(part.encode(&frame, head), bytes);
+    }
     if let Ok(id) = control::decode_ping(bytes) {
         assert_eq!(control::encode_ping(id), bytes);
     }

@@ -9,6 +9,7 @@ mod extensions;
 mod heading;
 mod inherit;
 mod lazy_box;
+mod list;
 mod metadata;
 mod method_name;
 mod options;
@@ -17,7 +18,7 @@ mod response;
 pub(crate) mod shutdown;
 mod trace_parent;
 
-pub(crate) use attachment::{Attachment, BufferList};
+pub(crate) use attachment::Attachment;
 pub use context::{CallContext, ContextParts, Reply};
 pub use deadline::Deadline;
 pub(crate) use decode::{bad_request, check_request, decode_parts};
@@ -25,6 +26,7 @@ pub(crate) use encode::{AttemptMeta, compress, encode_attempt, encode_error, enc
 pub use extensions::Extensions;
 pub use heading::Heading;
 pub use inherit::{Inherited, Trace};
+pub(crate) use list::{ResponseMemory, SharedList};
 pub use metadata::{Metadata, MetadataError};
 pub use method_name::MethodName;
 pub(crate) use options::{Among, RoutingHint};

@@ -7,6 +7,7 @@ mod close;
 mod flow;
 mod foreign;
 mod limits;
+mod lists;
 mod many;
 mod order;
 mod pipe;
@@ -66,6 +67,7 @@ pub fn all() -> impl Iterator<Item = &'static Case> {
         sizes::CASES,
         order::CASES,
         batches::CASES,
+        lists::CASES,
         flow::CASES,
         planner::CASES,
         close::CASES,

@@ -34,6 +34,8 @@ pub const CASES: &[Case] = cases![
     regions_are_registered_once_for_every_size: &[VERBS],
     pool_memory_is_registered_once_for_every_size: &[VERBS],
     a_list_of_10_000_pieces_is_copied_once_on_each_side: &[TCP, SHM, UCX, VERBS],
+    large_pieces_go_from_list_to_list_without_a_copy: &[TCP, SHM, UCX, VERBS],
+    a_shared_buffer_that_is_reused_is_registered_once: &[VERBS],
     lists_take_attachments_of_every_length: &[TCP, SHM, UCX],
     a_short_attachment_of_a_long_response_arrives_in_its_range: &[TCP, SHM, UCX],
     a_region_that_cannot_be_registered_is_copied: &[VERBS],

@@ -45,8 +45,8 @@ const ROOMS: &[(&str, &[&str])] = &[
     ("queue", &["memory::spare"]),
     ("proto", &["frame", "error", "config", "key", "small"]),
     ("event", &["queue"]),
-    ("ucx", &["event", "frame", "error", "config", "memory", "small"]),
-    ("tcp", &["event", "frame", "error", "config", "framing", "memory", "plan", "proto::header", "small", "tls"]),
+    ("ucx", &["buffer", "event", "frame", "error", "config", "memory", "small"]),
+    ("tcp", &["buffer", "event", "frame", "error", "config", "framing", "memory", "proto::header", "small", "tls"]),
     ("shm", &["frame", "error", "memory", "small", "queue::Process"]),
 ];
 
@@ -319,8 +319,8 @@ fn rooms_import_only_what_they_may() {
 /// The floors of the transport, from the ground up. A file may use its own floor and those below.
 const FLOORS: &[&[&str]] = &[
     &[
-        "address", "config", "error", "frame", "framing", "key", "lock", "log", "memory", "outcome", "plan", "queue",
-        "setters", "stats", "tls",
+        "address", "config", "error", "buffer", "frame", "framing", "key", "lock", "log", "memory", "outcome", "plan",
+        "queue", "setters", "stats", "tls",
     ],
     &["event", "proto", "shm", "tcp", "ucx"],
     &["shared"],

@@ -36,6 +36,7 @@ pub(crate) fn trials() -> Vec<Trial> {
     trials.push(needs::versions("settings/no-registration-cache-1.16", no_registration_cache));
     trials.push(Trial::test("start/slow-server", || slow_start(true)));
     trials.push(Trial::test("start/slow-client", || slow_start(false)));
+    trials.push(Trial::test("start/slow-listener", slow_listener));
     trials
 }
 
@@ -129,6 +130,31 @@ fn slow_start(at_server: bool) -> Outcome {
     std::fs::remove_file(&pipe)?;
     drop(writer);
     check_ucx(&mut server, &mut client, &address);
+    finish(server, client);
+    Ok(())
+}
+
+/// A listener on `ucx+cm://` waits for a start that is stuck in the same way, and its dispatcher serves another one meanwhile.
+fn slow_listener() -> Outcome {
+    let folder = tempfile::tempdir()?;
+    let pipe = folder.path().join("ucx.conf");
+    let mut server = Peer::start("server", &[TCP, ("UCX_CONFIG_DIR", folder.path().to_str().expect("utf-8"))]);
+    let (mut client, address) = (Peer::start("client", &[TCP]), server.listen("tcp://127.0.0.1:0 mode=echo"));
+    // This makes the server load the library without starting it.
+    let loads = client.connect(&address);
+    server.expect("accepted");
+    close(&mut server, &mut client, &loads);
+    assert!(Command::new("mkfifo").arg(&pipe).status()?.success());
+    server.say("listen ucx+cm://127.0.0.1:0 mode=echo");
+    // This returns when UCX has opened the pipe.
+    let writer = std::fs::File::options().write(true).open(&pipe)?;
+    let opened = client.connect(&format!("{address} mode=ping"));
+    while client.expect_of("echoed", opened.get("id")).number("count") < 5 {}
+    server.expect("accepted");
+    std::fs::remove_file(&pipe)?;
+    drop(writer);
+    server.expect("listening");
+    close(&mut server, &mut client, &opened);
     finish(server, client);
     Ok(())
 }

@@ -23,7 +23,7 @@ use std::{
 };
 
 use crate::{
-    Body, Error, ErrorKind, FallbackReason, Frame, Result, SendError,
+    Error, ErrorKind, FallbackReason, Frame, Result, SendError,
     driver::{
         borrow::{self, Waiting},
         current,
@@ -409,7 +409,7 @@ impl Sender {
         if let Some(error) = too_large(shared, &outgoing.frame, len) {
             return Err(SendError::TooLarge(outgoing.frame, error));
         }
-        if matches!(outgoing.frame.body, Body::Pending(_)) {
+        if outgoing.frame.body.is_elsewhere() {
             let error = Error::new(ErrorKind::Invalid, "a pending body can't be sent: fetch it first");
             return Err(SendError::Invalid(outgoing.frame, error));
         }

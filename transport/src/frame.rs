@@ -5,8 +5,9 @@ use std::fmt;
 use bytes::{Bytes, BytesMut};
 
 use crate::{
+    buffer::{RecvBuf, Target},
     error::{Error, ErrorKind},
-    memory::{AlignedBuf, Pool, PoolBuf, RegionBuf},
+    memory::Pool,
 };
 
 /// One message: a small head and a body that may be large.
@@ -85,138 +86,6 @@ impl From<&'static [u8]> for Frame {
     }
 }
 
-/// Memory to receive a body into, or to send it from.
-#[derive(Debug)]
-#[non_exhaustive]
-pub enum RecvBuf {
-    /// A buffer from a [`crate::Pool`], registered with the device if the device needs that.
-    Pool(PoolBuf),
-    /// Aligned memory that the application provides, for `O_DIRECT` and DMA.
-    Aligned(AlignedBuf),
-    /// Ordinary memory that the application provides.
-    Bytes(BytesMut),
-    /// A range of a [`crate::MemoryRegion`], which is registered with the device once.
-    Region(RegionBuf),
-}
-
-impl RecvBuf {
-    /// Length of the buffer, bytes. A body must fit into it.
-    #[inline]
-    pub fn len(&self) -> usize {
-        self.as_slice().len()
-    }
-
-    /// Whether the length is zero.
-    #[inline]
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
-    /// The buffer's bytes.
-    #[inline]
-    pub fn as_slice(&self) -> &[u8] {
-        match self {
-            Self::Pool(buf) => buf,
-            Self::Aligned(buf) => buf,
-            Self::Bytes(buf) => buf,
-            Self::Region(buf) => buf,
-        }
-    }
-
-    /// The buffer's bytes, writable. Moving the value does not change their address.
-    #[inline]
-    pub fn as_mut_slice(&mut self) -> &mut [u8] {
-        match self {
-            Self::Pool(buf) => buf,
-            Self::Aligned(buf) => buf,
-            Self::Bytes(buf) => buf,
-            Self::Region(buf) => buf,
-        }
-    }
-
-    /// Shortens the buffer to `len` bytes. Does nothing if it is shorter already.
-    pub fn truncate(&mut self, len: usize) {
-        match self {
-            Self::Pool(buf) => buf.truncate(len),
-            Self::Aligned(buf) => buf.truncate(len),
-            Self::Bytes(buf) => buf.truncate(len),
-            Self::Region(buf) => buf.truncate(len),
-        }
-    }
-
-    /// The application takes this buffer, which leaves the quota if it is one of a pool.
-    pub(crate) fn leave_quota(&mut self) {
-        if let Self::Pool(buf) = self {
-            buf.taken();
-        }
-    }
-
-    /// Like [`freeze`](Self::freeze), for the head of a frame whose body is still to come. Until the application takes the
-    /// frame, the pool counts the head as part of an unfinished frame.
-    pub(crate) fn freeze_unfinished(self) -> Bytes {
-        match self {
-            Self::Pool(buf) => buf.freeze_unfinished(),
-            other => other.freeze(),
-        }
-    }
-
-    /// Makes the buffer immutable and shared, without copying.
-    #[inline]
-    pub fn freeze(self) -> Bytes {
-        match self {
-            Self::Pool(buf) => buf.freeze(),
-            Self::Aligned(buf) => Bytes::from_owner(buf),
-            Self::Bytes(buf) => buf.freeze(),
-            Self::Region(buf) => buf.freeze(),
-        }
-    }
-}
-
-impl std::ops::Deref for RecvBuf {
-    type Target = [u8];
-
-    fn deref(&self) -> &[u8] {
-        self.as_slice()
-    }
-}
-
-impl AsRef<[u8]> for RecvBuf {
-    fn as_ref(&self) -> &[u8] {
-        self
-    }
-}
-
-impl From<PoolBuf> for RecvBuf {
-    fn from(buf: PoolBuf) -> Self {
-        Self::Pool(buf)
-    }
-}
-
-impl From<AlignedBuf> for RecvBuf {
-    fn from(buf: AlignedBuf) -> Self {
-        Self::Aligned(buf)
-    }
-}
-
-impl From<RegionBuf> for RecvBuf {
-    fn from(buf: RegionBuf) -> Self {
-        Self::Region(buf)
-    }
-}
-
-impl From<BytesMut> for RecvBuf {
-    fn from(buf: BytesMut) -> Self {
-        Self::Bytes(buf)
-    }
-}
-
-/// Does not copy.
-impl From<Vec<u8>> for RecvBuf {
-    fn from(buf: Vec<u8>) -> Self {
-        Self::Bytes(Bytes::from(buf).into())
-    }
-}
-
 /// The large part of a [`Frame`].
 #[derive(Default)]
 #[non_exhaustive]
@@ -232,6 +101,9 @@ pub enum Body {
     Buf(RecvBuf),
     /// The peer has announced the body, and the application has not fetched it yet ([`crate::RecvPlan::Later`]).
     Pending(crate::plan::PendingBody),
+    /// A body of this length has arrived in the list that the receiver's plan chose, and the list has returned to its owner.
+    #[doc(hidden)]
+    InList(u64),
 }
 
 impl Body {
@@ -252,7 +124,20 @@ impl Body {
             Self::Segments(segments) => segments.iter().map(|s| s.len() as u64).sum(),
             Self::Buf(buf) => buf.len() as u64,
             Self::Pending(pending) => pending.len(),
+            Self::InList(len) => *len,
         }
+    }
+
+    /// Returns true if this value does not have the bytes, so that it cannot be sent.
+    #[inline]
+    pub(crate) fn is_elsewhere(&self) -> bool {
+        matches!(self, Self::Pending(_) | Self::InList(_))
+    }
+
+    /// The body that has arrived in `target`.
+    pub(crate) fn arrived_in(target: Target) -> Self {
+        let len = target.len() as u64;
+        target.into_buffer().map_or(Self::InList(len), Self::Buf)
     }
 
     /// Whether the length is zero.
@@ -276,7 +161,7 @@ impl Body {
                 Some(joined.freeze())
             }
             Self::Buf(buf) => Some(buf.freeze()),
-            Self::Pending(_) => None,
+            Self::Pending(_) | Self::InList(_) => None,
         }
     }
 }
@@ -289,6 +174,7 @@ impl fmt::Debug for Body {
             Self::Segments(_) => "Segments",
             Self::Buf(_) => "Buf",
             Self::Pending(_) => "Pending",
+            Self::InList(_) => "InList",
         };
         write!(f, "{kind}({} bytes)", self.len())
     }

@@ -45,6 +45,12 @@ impl<T> Completion<T> {
     }
 }
 
+impl<T> fmt::Debug for Completion<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Completion")
+    }
+}
+
 impl<T> Drop for Completion<T> {
     fn drop(&mut self) {
         self.set(|lost| Err(Error::new(ErrorKind::Closed, lost)));

@@ -9,11 +9,11 @@ use std::{
     task::{Context, Poll},
 };
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use crate::{
-    Error, ErrorKind, Result,
-    frame::RecvBuf,
+    Body, Error, ErrorKind, Result,
+    buffer::{Buffers, RecvBuf, RecvList, Target},
     memory::{Pool, Purpose},
     outcome::{Completion, Outcome},
 };
@@ -42,6 +42,9 @@ pub enum RecvPlan {
     /// Do not receive the body. Over rendezvous it is never transferred; elsewhere it is read and thrown away. The
     /// frame is counted as refused and not delivered.
     Refuse(Cow<'static, str>),
+    /// Into this list, which must be at least as long as the body. The frame then has [`crate::Body::InList`].
+    #[doc(hidden)]
+    IntoList(RecvList),
 }
 
 /// Chooses a [`RecvPlan`] for every frame that has a body.
@@ -115,12 +118,24 @@ impl PendingBody {
     ///
     /// # Cancel safety
     /// Dropping the future does not stop the transfer. The buffer is freed when the transfer is complete.
-    pub fn fetch(mut self, buf: RecvBuf) -> Fetch {
-        if (buf.len() as u64) < self.len {
-            let text = format!("a buffer of {} bytes can't take a body of {}", buf.len(), self.len);
-            return failed(Error::new(ErrorKind::Invalid, text));
+    pub fn fetch(self, buf: RecvBuf) -> Fetch {
+        self.fetch_into(Buffers::One(buf))
+    }
+
+    /// Like [`fetch`](Self::fetch), for a list. The future returns an empty buffer, after the list has returned to its owner.
+    #[doc(hidden)]
+    pub fn fetch_list(self, list: RecvList) -> Fetch {
+        self.fetch_into(Buffers::List(list))
+    }
+
+    fn fetch_into(mut self, buffers: Buffers) -> Fetch {
+        match Target::new(buffers, self.len) {
+            Ok(target) => self.start(Some(target)),
+            Err(room) => {
+                let text = format!("a buffer of {room} bytes can't take a body of {}", self.len);
+                failed(Error::new(ErrorKind::Invalid, text))
+            }
         }
-        self.start(Some(buf))
     }
 
     /// Fetches the body into a buffer of the dispatcher's pool.
@@ -130,9 +145,9 @@ impl PendingBody {
     ///
     /// # Cancel safety
     /// As for [`PendingBody::fetch`].
-    pub fn fetch_pooled(mut self) -> Fetch {
+    pub fn fetch_pooled(self) -> Fetch {
         match self.announcer.pool().get(self.len as usize, Purpose::Receive) {
-            Ok(buf) => self.start(Some(RecvBuf::Pool(buf))),
+            Ok(buf) => self.fetch(RecvBuf::Pool(buf)),
             Err(error) => failed(Error::new(ErrorKind::Limit, error.to_string())),
         }
     }
@@ -140,10 +155,10 @@ impl PendingBody {
     /// Refuses the body. Over rendezvous it is never transferred; elsewhere it is thrown away.
     pub fn refuse(self) {}
 
-    fn start(&mut self, buf: Option<RecvBuf>) -> Fetch {
+    fn start(&mut self, target: Option<Target>) -> Fetch {
         let (done, outcome) = Completion::new("the connection ended before the body was fetched");
         self.is_decided = true;
-        self.announcer.decide(self.id, FetchReply { buf, done });
+        self.announcer.decide(self.id, FetchReply { target, done });
         Fetch(outcome)
     }
 }
@@ -165,8 +180,8 @@ impl fmt::Debug for PendingBody {
 /// The dispatcher's side of [`Fetch`].
 pub(crate) struct FetchReply {
     /// Where to put the body. `None` refuses it.
-    pub(crate) buf: Option<RecvBuf>,
-    pub(crate) done: Completion<RecvBuf>,
+    pub(crate) target: Option<Target>,
+    pub(crate) done: Completion<Body>,
 }
 
 fn failed(error: Error) -> Fetch {
@@ -177,14 +192,15 @@ fn failed(error: Error) -> Fetch {
 
 /// The future that [`PendingBody::fetch`] returns.
 #[must_use = "futures do nothing unless awaited"]
-pub struct Fetch(Arc<Outcome<RecvBuf>>);
+pub struct Fetch(Arc<Outcome<Body>>);
 
 impl Future for Fetch {
     type Output = Result<RecvBuf>;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         self.0.waker.register(cx.waker());
-        let Some(mut result) = self.0.result.lock().take() else { return Poll::Pending };
+        let Some(result) = self.0.result.lock().take() else { return Poll::Pending };
+        let mut result = result.map(|body| if let Body::Buf(buf) = body { buf } else { BytesMut::new().into() });
         result.iter_mut().for_each(RecvBuf::leave_quota);
         Poll::Ready(result)
     }

@@ -9,6 +9,7 @@
 //! |---|---|
 //! | [`header`] | the header of every native frame, and the prefix that delimits frames on a byte stream |
 //! | [`batch`] | several small frames in one active message |
+//! | [`part`] | one body in several active messages |
 //! | [`control`] | the payloads of control frames |
 //! | [`curve`] | the header of Curve's UCX messages (`ucx+cm://`) |
 //! | [`hello`] | the negotiation messages |
@@ -32,6 +33,7 @@ pub mod lifecycle;
 pub mod liveness;
 pub mod negotiate;
 pub mod order;
+pub mod part;
 pub(crate) mod pause;
 pub(crate) mod unfinished;
 

@@ -42,6 +42,7 @@ mod start;
 mod status;
 #[cfg(test)]
 mod tests;
+mod window;
 mod worker;
 
 pub(crate) use cm::{CmListener, ConnRequest};
@@ -55,6 +56,7 @@ pub(crate) use op::{Mode, Payload, Sent};
 pub(crate) use ports::Fit;
 pub(crate) use sockets::{bytes_sent, nothing_arrived, unanswered};
 pub(crate) use start::Start;
+pub(crate) use window::Windows;
 pub(crate) use worker::{Armed, OnlyClosing, Worker, parked_workers};
 
 /// Largest AM header to send or accept, bytes. A worker may send less: see [`Worker::max_header`].

@@ -1,11 +1,9 @@
-//! The attachment of a request, which may still be at the client, and the lists of buffers that take attachments.
+//! The attachment of a request, which may still be at the client.
 
 use bytes::Bytes;
-use ucrpc_transport::{
-    PendingBody, RecvBuf,
-    gather::{Memory, scatter},
-};
+use ucrpc_transport::{PendingBody, RecvBuf, RecvList};
 
+use super::list::{cut_to, fill};
 use crate::{Code, Status};
 
 /// The attachment of a request, as its handler sees it.
@@ -80,49 +78,16 @@ impl Attachment {
     }
 
     /// Puts the attachment into the buffers of `list`, and shortens those.
-    pub(super) async fn receive_list(&mut self, list: BufferList) -> Result<Vec<RecvBuf>, Status> {
-        let len = self.len();
-        let list = list.cut_to(len)?;
-        // The transports receive into contiguous memory. The application's own buffers bound its length.
-        let whole = match std::mem::take(self) {
-            Self::Here(bytes) | Self::Short(bytes) => bytes,
+    pub(super) async fn receive_list(&mut self, list: Vec<RecvBuf>) -> Result<Vec<RecvBuf>, Status> {
+        let list = cut_to(list, self.len())?;
+        match std::mem::take(self) {
+            Self::Here(bytes) | Self::Short(bytes) => Ok(fill(list, &bytes)),
             Self::AtClient(body) => {
-                let buffer = match Memory::new(len) {
-                    Memory::Own(buf) => RecvBuf::Bytes(buf),
-                    Memory::Pool(buf) => RecvBuf::Pool(buf),
-                };
-                body.fetch(buffer).await?.freeze()
+                let (list, returned) = RecvList::lend(list);
+                body.fetch_list(list).await?;
+                Ok(returned.await)
             }
-        };
-        Ok(list.fill(&whole))
-    }
-}
-
-/// Buffers that take one attachment, each the part that follows the previous one's.
-pub(crate) struct BufferList(Vec<RecvBuf>);
-
-impl BufferList {
-    pub(crate) fn new(buffers: Vec<impl Into<RecvBuf>>) -> Self {
-        Self(buffers.into_iter().map(Into::into).collect())
-    }
-
-    /// Shortens the buffers to `len` bytes in total. Fails if they have fewer.
-    pub(crate) fn cut_to(mut self, len: usize) -> Result<Self, Status> {
-        let mut left = len;
-        for buffer in &mut self.0 {
-            buffer.truncate(left);
-            left -= buffer.len();
         }
-        if left > 0 {
-            let text = format!("the attachment has {len} bytes, and the list of buffers {}", len - left);
-            return Err(Status::new(Code::EMSGSIZE, text));
-        }
-        Ok(self)
-    }
-
-    pub(crate) fn fill(mut self, attachment: &[u8]) -> Vec<RecvBuf> {
-        scatter(attachment, self.0.iter_mut().map(RecvBuf::as_mut_slice));
-        self.0
     }
 }
 

@@ -315,14 +315,14 @@ impl CallContext {
         self.attachment.receive(buffer.into()).await
     }
 
-    /// Like [`receive_attachment`](Self::receive_attachment), for a list of buffers that are filled one after the other. That
-    /// takes one copy, however many there are. Returns all buffers, each shortened to the bytes that it got.
+    /// Like [`receive_attachment`](Self::receive_attachment), for a list of buffers that are filled one after the other.
+    /// That takes at most one copy, however many there are. Returns all buffers, each shortened to the bytes that it got.
     ///
     /// # Errors
     ///
     /// As for `receive_attachment`. The buffers must be long enough together.
     pub async fn receive_attachment_list(&mut self, buffers: Vec<impl Into<RecvBuf>>) -> Result<Vec<RecvBuf>, Status> {
-        self.attachment.receive_list(super::BufferList::new(buffers)).await
+        self.attachment.receive_list(buffers.into_iter().map(Into::into).collect()).await
     }
 
     /// The number by which the caller finds this call in logs.

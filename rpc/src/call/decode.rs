@@ -61,7 +61,7 @@ pub(crate) fn decode_parts(
         .and_then(|how| how.decompress(message, limit).map_err(|error| error.to_string()))
         .map_err(|error| Status::new(Code::ERESPONSE, format!("cannot read response: {error}")))?;
     let stream = meta.stream_settings.clone().map(Box::new);
-    Ok(Decoded { message, attachment, metadata: Metadata::from(meta.user_fields), stream })
+    Ok(Decoded { message, attachment, metadata: Metadata::from(meta.user_fields), stream, listed: 0 })
 }
 
 #[inline]

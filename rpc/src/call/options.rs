@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use ucrpc_transport::{RecvBuf, queue::spare::Spares};
 
 use super::lazy_box::{LazyBox, StaticDefault};
-use super::{Deadline, Metadata, Trace};
+use super::{Deadline, Metadata, ResponseMemory, SharedList, Trace};
 use crate::codec::{ChecksumType, CompressType};
 use crate::wire::{Segments, StreamSettings};
 
@@ -56,6 +56,8 @@ pub struct RareOptions {
     /// Attempts in total, instead of the channel's number.
     pub max_attempts: Option<u32>,
     pub(crate) routing: RoutingHint,
+    /// Takes the place of `receive_into`.
+    pub(crate) receive_into_list: Option<SharedList>,
 }
 
 /// Which servers of a cluster may take a call.
@@ -100,6 +102,7 @@ impl CallOptions {
                 request_id: self.request_id.clone(),
                 stream: self.stream.clone(),
                 receive_into: None,
+                receive_into_list: None,
                 ..*self.extras
             });
         }
@@ -107,8 +110,18 @@ impl CallOptions {
     }
 
     /// Takes the memory for the response's attachment.
-    pub(crate) fn take_receive_into(&mut self) -> Option<RecvBuf> {
-        self.extras.set()?.receive_into.take()
+    #[inline]
+    pub(crate) fn take_response_memory(&mut self) -> Option<ResponseMemory> {
+        let extras = self.extras.set()?;
+        let list = extras.receive_into_list.take().map(ResponseMemory::List);
+        list.or_else(|| extras.receive_into.take().map(ResponseMemory::Buffer))
+    }
+
+    pub(crate) fn set_response_memory(&mut self, memory: ResponseMemory) {
+        match memory {
+            ResponseMemory::Buffer(buf) => self.receive_into = Some(buf),
+            ResponseMemory::List(list) => self.receive_into_list = Some(list),
+        }
     }
 }
 
@@ -144,6 +157,7 @@ impl StaticDefault for RareOptions {
             hedge_after: None,
             max_attempts: None,
             routing: RoutingHint { among: Among::All, code: None },
+            receive_into_list: None,
         };
         &UNSET
     }
@@ -169,10 +183,11 @@ impl StaticDefault for RareOptions {
             hedge_after,
             max_attempts,
             routing,
+            receive_into_list,
         } = self;
         metadata.clear();
         (*attachment, *compress, *checksum, *checksum_attachment) = Default::default();
         (*log_id, *trace, *request_id, *stream) = Default::default();
-        (*receive_into, *hedge_after, *max_attempts, *routing) = Default::default();
+        (*receive_into, *hedge_after, *max_attempts, *routing, *receive_into_list) = Default::default();
     }
 }

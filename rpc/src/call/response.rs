@@ -40,6 +40,8 @@ pub struct RawResponse {
     pub stream: Option<StreamSettings>,
     /// What the call took.
     pub stats: CallStats,
+    /// The length of an attachment that has arrived in the caller's list instead.
+    pub(crate) listed: u32,
 }
 
 /// A response between its frame and its caller: a [`RawResponse`] without statistics. It is small because it is moved
@@ -50,19 +52,20 @@ pub(crate) struct Decoded {
     pub(crate) attachment: Bytes,
     pub(crate) metadata: Metadata,
     pub(crate) stream: Option<Box<StreamSettings>>,
+    pub(crate) listed: u32,
 }
 
 impl Decoded {
     /// A response with nothing but a message and an attachment.
     #[inline]
     pub(crate) fn new(message: Bytes, attachment: Bytes) -> Self {
-        Self { message, attachment, metadata: Metadata::new(), stream: None }
+        Self { message, attachment, metadata: Metadata::new(), stream: None, listed: 0 }
     }
 
     #[inline]
     pub(crate) fn with_stats(self, stats: CallStats) -> RawResponse {
-        let Self { message, attachment, metadata, stream } = self;
-        RawResponse { message, attachment, metadata, stream: stream.map(|stream| *stream), stats }
+        let Self { message, attachment, metadata, stream, listed } = self;
+        RawResponse { message, attachment, metadata, stream: stream.map(|stream| *stream), stats, listed }
     }
 }
 

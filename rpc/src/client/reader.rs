@@ -7,7 +7,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
 use bytes::Bytes;
-use ucrpc_transport::{Connection, Frames, Portable};
+use ucrpc_transport::{Body, Connection, Frames, Portable};
 
 use super::connection::Conn;
 use super::table::Answer;
@@ -42,6 +42,10 @@ impl Portable for Reader {
             let (head, body) = if let Some(head) = frames.pop_head() {
                 (head, Some(Bytes::new()))
             } else if let Some(frame) = (frames.left() > 0).then(|| frames.pop()).flatten() {
+                if let Body::InList(len) = frame.body {
+                    self.conn.on_listed(&frame.head, len as usize);
+                    continue;
+                }
                 (frame.head, frame.body.into_bytes())
             } else {
                 // The last answer may have come.
@@ -204,6 +208,22 @@ impl Conn {
             Answer::Packed(head.clone(), body)
         };
         self.complete(id, answer, len);
+    }
+
+    /// Handles a response whose attachment of `len` bytes has arrived in its caller's list.
+    #[cold]
+    fn on_listed(&self, head: &Bytes, len: usize) {
+        let mut meta = Meta::default();
+        let decoded = match decode_head(head, len, &self.limits, &mut meta) {
+            Ok(Incoming::Call(layout)) => {
+                self.note(&meta);
+                let message = head.slice(layout.message_at()..);
+                decode_parts(&meta, message, Bytes::new(), self.max_message)
+            }
+            _ => Err(bad_response("a list has taken a frame that is no response")),
+        };
+        let decoded = decoded.map(|decoded| Decoded { listed: len as u32, ..decoded });
+        self.complete(meta.correlation_id, Answer::Decoded(decoded), (head.len() + len) as u64);
     }
 
     fn on_opening_end(&self, end: Option<OpeningEnd>, len: u64) {

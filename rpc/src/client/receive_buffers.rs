@@ -10,30 +10,33 @@ use ucrpc_transport::{Announcement, Planner, RecvBuf, RecvPlan, keep, lock::Mute
 
 use super::call::{Call, RawCaller};
 use crate::Status;
-use crate::call::{BufferList, Response};
+use crate::call::{Response, ResponseMemory, SharedList};
 use crate::wire::{Limits, Step, parse};
 
 impl<C: RawCaller, Req: Message, Resp: Message + Default> Call<C, Req, Resp> {
     /// Makes the call, and receives the response's attachment into a list of buffers, which are filled one after the other.
-    /// That takes one copy, however many there are.
+    /// That takes at most one copy, however many there are.
     ///
-    /// Returns the response without its attachment, and all buffers, each shortened to the bytes that it got.
+    /// Returns the response without its attachment, and all buffers, each shortened to the bytes that it got. Interceptors and
+    /// layers may see the response without its attachment, too.
     ///
     /// # Errors
     ///
     /// Those of the call, and [`Code::EMSGSIZE`](crate::Code::EMSGSIZE) if the attachment is longer than all buffers together.
+    /// If the response to another attempt of the call has begun to arrive in the buffers, this waits for them until the deadline.
     ///
     /// # Cancel safety
     ///
     /// Dropping the future cancels the call. The buffers are freed when nothing writes to them any more, as after an error.
     pub async fn receive_into_list(
-        self,
+        mut self,
         buffers: Vec<impl Into<RecvBuf>>,
     ) -> Result<(Response<Resp>, Vec<RecvBuf>), Status> {
-        let list = BufferList::new(buffers);
+        let (list, returned) = SharedList::new(buffers.into_iter().map(Into::into).collect());
+        self.options.receive_into_list = Some(list.clone());
         let mut response = self.await?;
-        let attachment = std::mem::take(&mut response.raw.attachment);
-        Ok((response, list.cut_to(attachment.len())?.fill(&attachment)))
+        let (attachment, listed) = (std::mem::take(&mut response.raw.attachment), response.raw.listed as usize);
+        Ok((response, list.finish(returned, attachment, listed).await?))
     }
 }
 
@@ -42,7 +45,7 @@ impl<C: RawCaller, Req: Message, Resp: Message + Default> Call<C, Req, Resp> {
 /// At any time a buffer belongs to this map, to the transport or to its call: to whoever took it out of the map under
 /// the lock. So if a call is dropped while its attachment arrives, the buffer stays with the transport.
 pub(super) struct ReceiveBuffers {
-    waiting: Mutex<HashMap<i64, RecvBuf>>,
+    waiting: Mutex<HashMap<i64, ResponseMemory>>,
     /// Entries of the map. Usually there are none, and reading this is enough.
     count: AtomicUsize,
     limits: Limits,
@@ -55,22 +58,22 @@ impl ReceiveBuffers {
         Arc::new(Self { waiting: Mutex::default(), count: AtomicUsize::new(0), limits, otherwise })
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<i64, RecvBuf>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<i64, ResponseMemory>> {
         self.waiting.lock()
     }
 
-    pub(super) fn put(&self, id: i64, buf: RecvBuf) {
+    pub(super) fn put(&self, id: i64, memory: ResponseMemory) {
         let mut waiting = self.lock();
-        waiting.insert(id, buf);
+        waiting.insert(id, memory);
         self.count.store(waiting.len(), Ordering::Release);
     }
 
     /// Takes back a buffer that nothing arrived for.
-    pub(super) fn take(&self, id: i64) -> Option<RecvBuf> {
+    pub(super) fn take(&self, id: i64) -> Option<ResponseMemory> {
         self.take_if(id, |_| true)
     }
 
-    fn take_if(&self, id: i64, wanted: impl FnOnce(&RecvBuf) -> bool) -> Option<RecvBuf> {
+    fn take_if(&self, id: i64, wanted: impl FnOnce(&ResponseMemory) -> bool) -> Option<ResponseMemory> {
         let mut waiting = self.lock();
         if !wanted(waiting.get(&id)?) {
             return None;
@@ -91,28 +94,34 @@ impl ReceiveBuffers {
     }
 
     fn copy(&self, id: i64, attachment: Bytes) -> Bytes {
-        match self.take_if(id, |buf| buf.len() >= attachment.len()) {
-            Some(mut buf) => {
+        match self.take_if(id, |memory| matches!(memory, ResponseMemory::Buffer(buf) if buf.len() >= attachment.len()))
+        {
+            Some(ResponseMemory::Buffer(mut buf)) => {
                 buf.truncate(attachment.len());
                 buf.as_mut_slice().copy_from_slice(&attachment);
                 buf.freeze()
             }
-            None => attachment,
+            _ => attachment,
         }
     }
 
-    fn find(&self, announced: &Announcement<'_>) -> Option<RecvBuf> {
+    fn find(&self, announced: &Announcement<'_>) -> Option<RecvPlan> {
         let Ok(Step::Prpc(prpc)) = parse(announced.head, &self.limits) else { return None };
         // Here the body is the message, which never goes into a caller's buffer.
         if prpc.meta.response.is_none() || u64::from(prpc.layout.body_len) != announced.body_len {
             return None;
         }
-        // A small part of its frame would be copied out of the buffer again. `copy_in` puts it there after that.
-        let len = prpc.layout.body_len as usize;
-        if !keep::is_shared(len, announced.head.len() + len) {
-            return None;
+        let (len, meta) = (prpc.layout.body_len as usize, &prpc.meta);
+        let suits = |memory: &ResponseMemory| match memory {
+            // A small part of its frame would be copied out of the buffer again. `copy_in` puts it there after that.
+            ResponseMemory::Buffer(buf) => buf.len() >= len && keep::is_shared(len, announced.head.len() + len),
+            // The caller unpacks a response with compression or a checksum, and needs its attachment in one piece.
+            ResponseMemory::List(_) => meta.compress_type == 0 && meta.checksum_type == 0 && meta.request.is_none(),
+        };
+        match self.take_if(meta.correlation_id, suits)? {
+            ResponseMemory::Buffer(buf) => Some(RecvPlan::Into(buf)),
+            ResponseMemory::List(list) => list.take(len).map(RecvPlan::IntoList),
         }
-        self.take_if(prpc.meta.correlation_id, |buf| buf.len() as u64 >= announced.body_len)
     }
 }
 
@@ -124,7 +133,7 @@ impl Planner for ReceiveBuffers {
     fn plan(&self, announced: &Announcement<'_>) -> RecvPlan {
         let found = if self.count.load(Ordering::Acquire) == 0 { None } else { self.find(announced) };
         match (found, &self.otherwise) {
-            (Some(buf), _) => RecvPlan::Into(buf),
+            (Some(plan), _) => plan,
             (None, Some(planner)) => planner.plan(announced),
             (None, None) => RecvPlan::Pool,
         }

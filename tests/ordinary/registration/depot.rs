@@ -24,6 +24,9 @@ use crate::case::{
 /// The length of each piece of a list.
 pub const PIECE: usize = 4096;
 
+/// The length of a piece that travels alone over every lane of UCX.
+pub const LARGE_PIECE: usize = 256 << 10;
+
 /// What the owner of a range writes into it when it has the range back.
 pub const MARK: u8 = 0xa5;
 
@@ -85,9 +88,9 @@ struct Service {
 
 impl Service {
     /// Receives the attachment into the pages of the region from the last one to the first, and sends those back.
-    async fn echo_list(&self, context: &mut CallContext) -> Result<(), Status> {
+    async fn echo_list(&self, context: &mut CallContext, piece: usize) -> Result<(), Status> {
         let pages =
-            (0..self.region.size() / PIECE).rev().map(|page| self.region.take(page * PIECE..(page + 1) * PIECE));
+            (0..self.region.size() / piece).rev().map(|page| self.region.take(page * piece..(page + 1) * piece));
         let mut list = Vec::new();
         for page in pages {
             list.push(page.await?);
@@ -112,7 +115,8 @@ impl Echo for Service {
         let mut numbers = Vec::new();
         match &request.payload[..] {
             b"drop" => {}
-            b"list" => self.echo_list(context).await?,
+            b"list" => self.echo_list(context, PIECE).await?,
+            b"large list" => self.echo_list(context, LARGE_PIECE).await?,
             b"abandon" => self.abandon(context).await?,
             b"region" => {
                 let buffer = self.region.alloc(context.attachment_len()).await?;
@@ -120,8 +124,11 @@ impl Echo for Service {
                 assert!(self.region.offset_of(&received).is_some());
                 context.set_attachment(received);
             }
-            b"stop" => {
-                context.set_attachment(self.late.clone());
+            command @ (b"stop" | b"stop in a list") => {
+                let piece = if command == b"stop" { self.late.len() } else { LARGE_PIECE };
+                context.set_attachment(
+                    self.late.chunks(piece).map(|piece| self.late.slice_ref(piece)).collect::<Vec<_>>(),
+                );
                 // The task runs after the dispatcher has begun to send the response.
                 spawn_local(async { kill_process(getpid(), Signal::STOP).expect("this process") })?;
             }

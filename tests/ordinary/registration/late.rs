@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use rustix::process::Signal;
 use ucrpc::{Code, MemoryRegion};
 
 use super::{
-    bed::{ask, pattern},
-    depot::{Depot, MARK, Receives, is_marked, late_len, wait_until},
+    bed::{PATIENCE, ask, pattern},
+    depot::{Depot, LARGE_PIECE, MARK, Receives, is_marked, late_len, wait_until},
 };
 use crate::case::{Over, SHM, VERBS};
 
@@ -15,6 +16,12 @@ use crate::case::{Over, SHM, VERBS};
 enum End {
     Dropped,
     Expired,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Memory {
+    Buffer,
+    List,
 }
 
 pub async fn a_late_transfer_never_touches_a_range_that_is_back(over: &'static Over) {
@@ -27,10 +34,12 @@ pub async fn a_late_transfer_never_touches_a_range_that_is_back(over: &'static O
         give_up_sending(&depot, &region, end).await;
         // A stopped server holds up neither a device nor the copy out of shared memory. Elsewhere, some round must interrupt it.
         let must_interrupt = ![VERBS.name, SHM.name].contains(&over.name);
-        let mut round = 1;
-        while !give_up_receiving(&depot, &region, end, round).await && must_interrupt {
-            assert!(round < 15, "no call was {end:?} while its response arrived");
-            round += 1;
+        for into in [Memory::Buffer, Memory::List] {
+            let mut round = 1;
+            while !give_up_receiving(&depot, &region, (end, into), round).await && must_interrupt {
+                assert!(round < 15, "no call was {end:?} while its response arrived in a {into:?}");
+                round += 1;
+            }
         }
     }
     // The server may skip a request whose cancellation has arrived, too.
@@ -84,17 +93,25 @@ async fn give_up_sending(depot: &Depot, region: &MemoryRegion, end: End) {
 }
 
 /// The server stops itself when it has begun to respond. Returns true if the response was arriving when the call ended.
-async fn give_up_receiving(depot: &Depot, region: &MemoryRegion, end: End, round: u32) -> bool {
-    let call = depot.echo(ask("stop")).receive_into(region.take(0..region.size()).await.expect("inside"));
+async fn give_up_receiving(depot: &Depot, region: &MemoryRegion, (end, into): (End, Memory), round: u32) -> bool {
     // The times only make it likely that the response has begun to arrive.
-    match end {
-        End::Dropped => {
-            let call = call.into_future();
-            wait_until("the server to stop", || depot.is_stopped()).await;
-            tokio::time::sleep(Duration::from_millis(10) * round * round).await;
-            drop(call);
+    let timeout = if end == End::Expired { Duration::from_millis(200) * round } else { PATIENCE };
+    let call = async {
+        if into == Memory::Buffer {
+            let buffer = region.take(0..region.size()).await.expect("inside");
+            return drop(depot.echo(ask("stop")).timeout(timeout).receive_into(buffer).await);
         }
-        End::Expired => drop(call.timeout(Duration::from_millis(200) * round).await),
+        let pieces = (0..region.size()).step_by(LARGE_PIECE).map(|at| region.take(at..at + LARGE_PIECE));
+        let list = try_join_all(pieces).await.expect("inside");
+        drop(depot.echo(ask("stop in a list")).timeout(timeout).receive_into_list(list).await);
+    };
+    let dropped = async {
+        wait_until("the server to stop", || depot.is_stopped()).await;
+        tokio::time::sleep(Duration::from_millis(10) * round * round).await;
+    };
+    tokio::select! {
+        () = call => {}
+        () = dropped, if end == End::Dropped => {}
     }
     let was_lent = reuse(depot, region).await;
     println!("a response was {end:?}, and its range was still lent: {was_lent}");

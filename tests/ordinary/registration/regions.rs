@@ -1,13 +1,15 @@
 //! What regions and lists cost in registrations and copies.
 
+use std::{ops::Range, time::Duration};
+
 use ucrpc::{
-    Bytes, Code, MemoryRegion, RecvBuf,
+    Bytes, Code, MemoryRegion, RecvBuf, RegionBuf,
     transport::{MemoryStats, Purpose},
 };
 
 use super::{
     bed::{MIB, ask, device_sends, pattern},
-    depot::{Counts, Depot, PIECE, Receives, wait_until},
+    depot::{Counts, Depot, LARGE_PIECE, PIECE, Receives, wait_until},
 };
 use crate::case::{EchoRequest, Over, UCX, VERBS};
 
@@ -95,7 +97,7 @@ pub async fn pool_memory_is_registered_once_for_every_size(over: &'static Over) 
 
 pub async fn a_list_of_10_000_pieces_is_copied_once_on_each_side(over: &'static Over) {
     const COUNT: usize = 10_000;
-    let depot = Depot::start(over, COUNT * PIECE, Receives::AtOnce).await;
+    let depot = Depot::start(over, COUNT * PIECE, Receives::OnDemand).await;
     let (region, content) = (MemoryRegion::new(2 * COUNT * PIECE).expect("memory"), pattern(COUNT * PIECE, 2));
     let page = |page: usize| region.try_take(page * PIECE..(page + 1) * PIECE).expect("a free page");
     // The even pages are sent, and the odd ones receive.
@@ -116,8 +118,47 @@ pub async fn a_list_of_10_000_pieces_is_copied_once_on_each_side(over: &'static 
     registered(over, &region).await;
     echo().await;
     // Each process sends a list and receives one. Only UCX needs the pieces joined.
-    let list_copies = if over.transport == UCX.transport { 2 } else { 1 };
+    let list_copies = if over.transport == UCX.transport { 2 } else { 0 };
     assert_eq!(depot.cost_of("a list each way", echo()).await, [Counts { list_copies, ..Counts::default() }; 2]);
+}
+
+pub async fn large_pieces_go_from_list_to_list_without_a_copy(over: &'static Over) {
+    const COUNT: usize = 12;
+    let depot = Depot::start(over, COUNT * LARGE_PIECE, Receives::OnDemand).await;
+    let (region, content) =
+        (MemoryRegion::new(2 * COUNT * LARGE_PIECE).expect("memory"), pattern(COUNT * LARGE_PIECE, 8));
+    let page = |page: usize| region.try_take(page * LARGE_PIECE..(page + 1) * LARGE_PIECE).expect("a free page");
+    registered(over, &region).await;
+    let mut sent: Vec<_> = (0..COUNT).map(|index| page(2 * index)).collect();
+    sent.iter_mut().zip(content.chunks(LARGE_PIECE)).for_each(|(buf, piece)| buf.copy_from_slice(piece));
+    let call = depot.echo(ask("large list")).attachment(sent.into_iter().map(RegionBuf::freeze).collect::<Vec<_>>());
+    let work = async {
+        let into = (0..COUNT).map(|index| page(2 * index + 1)).collect();
+        let (_, list) = call.receive_into_list(into).await.expect("a call");
+        assert!(list.iter().map(RecvBuf::as_slice).eq(content.chunks(LARGE_PIECE)));
+    };
+    assert_eq!(depot.cost_of("a list of large pieces each way", work).await, NOTHING);
+}
+
+pub async fn a_shared_buffer_that_is_reused_is_registered_once(over: &'static Over) {
+    const SLICE: usize = 64 << 10;
+    let (depot, content) = (Depot::start(over, SLICE, Receives::OnDemand).await, pattern(16 * SLICE, 9));
+    let (shared, into) = (super::shared(&content), MemoryRegion::new(SLICE).expect("memory"));
+    registered(over, &into).await;
+    let send = async |slices: Range<usize>| {
+        for at in slices.map(|slice| slice * SLICE) {
+            let call = depot.echo(ask("region")).attachment(shared.slice(at..at + SLICE));
+            let response = call.receive_into(into.take(0..SLICE).await.expect("inside")).await.expect("a call");
+            assert!(*response.attachment() == content[at..at + SLICE]);
+        }
+    };
+    let regions = MemoryStats::now().registrations;
+    send(0..1).await;
+    assert_eq!(MemoryStats::now().registrations, regions, "one transfer does not pin the whole buffer");
+    send(1..2).await;
+    // Regions are registered in the order in which they were asked for.
+    registered(over, &MemoryRegion::new(PIECE).expect("memory")).await;
+    assert_eq!(depot.cost_of("new slices", send(2..16)).await, NOTHING);
 }
 
 pub async fn lists_take_attachments_of_every_length(over: &'static Over) {
@@ -133,6 +174,12 @@ pub async fn lists_take_attachments_of_every_length(over: &'static Over) {
             let lengths = [len.min(5), 0, len.saturating_sub(5).min(20_000), len.saturating_sub(20_005)];
             assert_eq!(list.iter().map(RecvBuf::len).collect::<Vec<_>>(), lengths);
             assert!(list.iter().map(RecvBuf::as_slice).collect::<Vec<_>>().concat() == pattern(len, 3), "{len} bytes");
+        }
+        // Two responses compete for the list.
+        for _ in 0..if matches!(receives, Receives::AtOnce) { 20 } else { 0 } {
+            let call = depot.echo(ask("")).attachment(pattern(ROOM, 7)).hedge_after(Duration::ZERO);
+            let (_, list) = call.receive_into_list(vec![vec![0; ROOM / 4]; 4]).await.expect("a hedged call");
+            assert!(list.iter().map(RecvBuf::as_slice).eq(pattern(ROOM, 7).chunks(ROOM / 4)));
         }
         // First the server's list is too short, and then the caller's.
         for (len, lengths, room) in [(ROOM + 1, [ROOM, ROOM], ROOM), (11, [5, 5], 10)] {

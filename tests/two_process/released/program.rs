@@ -130,6 +130,10 @@ async fn attachments(client: &EchoClient) {
         assert!(*get.await.expect("a get").attachment() == sent[index], "the server's attachment {index} has changed");
         assert!(kept[index] == sent[index], "the client's attachment {index} has changed");
     }
+    // Only a peer that says so gets a long list in parts.
+    let list: Vec<Bytes> = sent[..9].to_vec();
+    let response = client.echo(EchoRequest::default()).attachment(list.clone()).await.expect("a list");
+    assert!(*response.attachment() == list.concat(), "a list has changed");
 }
 
 /// Streams of these shapes come from the server, go to it, and go there and back.

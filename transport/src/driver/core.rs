@@ -10,7 +10,10 @@ use crate::{
     driver::{accept::Listening, conn::Conn},
     event::{poller::Key, table::Table},
     link::io::Io,
-    shared::panics::note,
+    shared::{
+        listener::{CmListen, ListenReply},
+        panics::note,
+    },
 };
 
 /// The state of one dispatcher, except its tasks.
@@ -18,6 +21,8 @@ pub(crate) struct Core {
     pub(crate) io: Io,
     pub(crate) conns: Table<Conn>,
     pub(crate) listeners: Table<Listening>,
+    /// Listeners for `ucx+cm://` that wait for a UCX worker.
+    pub(crate) unstarted: Vec<(Box<CmListen>, ListenReply)>,
     pub(crate) ring: crate::queue::RingReceiver<u64>,
 }
 

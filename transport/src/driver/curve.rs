@@ -17,7 +17,7 @@ use crate::{
     shared::{
         command::Command,
         dispatcher,
-        listener::{CmListen, ListenSocket, ListenerShared},
+        listener::{CmListen, ListenReply, ListenSocket, ListenerShared},
     },
     ucx::{ConnRequest, WorkerId},
 };
@@ -47,6 +47,16 @@ pub(crate) fn listen(home: &Arc<dispatcher::Shared>, ask: CmListen) -> Result<Ar
 }
 
 impl Core {
+    /// Makes a UCX listener for another thread. The dispatcher goes on while UCX starts.
+    pub(crate) fn listen_cm_when_started(&mut self, ask: Box<CmListen>, reply: ListenReply) {
+        if self.io.worker_for_new(Lanes::All).is_pending() {
+            return self.unstarted.push((ask, reply));
+        }
+        if let Err(mpsc::SendError(Ok(late))) = reply.send(self.listen_cm(*ask)) {
+            self.unlisten(&late);
+        }
+    }
+
     /// Makes a UCX listener.
     pub(crate) fn listen_cm(&mut self, ask: CmListen) -> Result<Arc<ListenerShared>> {
         let CmListen { address, at, config, places, placement } = ask;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::{
-    Error, ErrorKind, RecvBuf, Result,
+    Body, Error, ErrorKind, RecvBuf, Result,
     driver::{
         conn::{Conn, State},
         core::Core,
@@ -20,6 +20,7 @@ use crate::{
     proto::{
         batch,
         header::{self, FrameHeader, Kind},
+        part::Part,
     },
     shared::panics::guard,
     ucx::{EndpointId, Event, WorkerId},
@@ -62,12 +63,15 @@ impl Core {
                     None => self.on_message(worker, from, &header, Held::Here(data)),
                 },
                 Event::Announced { header, rndv, from } => {
-                    self.on_message(worker, from, &header, Held::Rendezvous(rndv))
+                    self.on_message(worker, from, &header, Held::Remote(rndv.into()))
                 }
                 Event::SendDone { token: NO_TOKEN, .. } => {}
-                Event::SendDone { token, result } => {
-                    let Some(UcxOp::Send { connection, done }) = self.io.take_op(worker, token) else { continue };
-                    self.guarded(connection, |core| core.on_sent(connection, token, done, result));
+                Event::SendDone { token, result } | Event::WindowDone { token, result } => {
+                    let Some(op) = self.io.take_op(worker, token) else { continue };
+                    self.guarded(op.connection(), |core| match op {
+                        UcxOp::Send { connection, done } => core.on_sent(connection, token, done, result),
+                        op => core.on_part_done(&op, token, result),
+                    });
                 }
                 Event::FetchDone { token, buf, result } => {
                     let Some(op) = self.io.take_op(worker, token) else { continue };
@@ -95,6 +99,10 @@ impl Core {
             });
         } else if let Some(first) = batch::decode_header(bytes) {
             self.on_ucx_message(worker, &first, true, |link, core, io| link.on_batch(core, io, &first, data));
+        } else if let Some((part, header, inline)) = Part::decode(bytes) {
+            self.on_ucx_message(worker, &header, false, |link, core, io| {
+                link.on_part(core, io, (part, &header, inline), data)
+            });
         } else if !bytes.is_empty() {
             // An empty one comes from the peer's UCX, which announces an endpoint that the peer has given up.
             self.stale("an undecodable header");
@@ -158,7 +166,7 @@ impl Core {
             (None, Held::Here(data)) => {
                 return self.opening_step(key, |opening, core, io| opening.on_cm_message(core, io, header, &data));
             }
-            (None, Held::Rendezvous(_)) => Err(Error::new(ErrorKind::Protocol, "a rendezvous in the handshake")),
+            (None, Held::Remote(_)) => Err(Error::new(ErrorKind::Protocol, "a rendezvous in the handshake")),
         };
         core.wake_reader();
         self.settle(key, result);
@@ -246,11 +254,35 @@ impl Core {
         }
     }
 
+    /// Handles the end of the send or the fetch of one part of a body.
+    fn on_part_done(&mut self, op: &UcxOp, token: u64, result: Result<()>) {
+        let key = op.connection();
+        let Some(conn) = self.conns.get_mut(key) else { return };
+        let (core, io) = (&mut conn.core, &mut self.io);
+        let Some(Link::Ucx(link)) = conn.state.link_mut() else { return };
+        match (op, result) {
+            (&UcxOp::SendPart { seq, .. }, result) => {
+                if let Some((done, result)) = link.lists.on_part_sent(core, io, seq, result) {
+                    self.on_sent(key, token, done, result);
+                }
+            }
+            (&UcxOp::FetchPart { seq, .. }, Ok(())) => {
+                let result = link.on_part_fetched(core, io, seq);
+                core.wake_reader();
+                self.settle(key, result);
+            }
+            (_, result) => {
+                let result = result.map_err(|error| conn.end_by_ucx(error));
+                self.settle(key, result);
+            }
+        }
+    }
+
     fn on_fetched(&mut self, key: Key, op: UcxOp, buf: RecvBuf, result: Result<()>) {
         let Some(conn) = self.conns.get_mut(key) else { return };
         let (core, io, failed) = (&mut conn.core, &mut self.io, result.is_err());
         let result = match conn.state.link_mut() {
-            Some(Link::Ucx(link)) => link.on_fetched(core, io, op, buf, result),
+            Some(Link::Ucx(link)) => link.on_fetched(core, io, op, result.map(|()| Body::Buf(buf))),
             Some(Link::Cm(link)) => link.on_fetched(core, io, &op, buf, result),
             _ => return,
         };

@@ -50,6 +50,9 @@ impl Core {
     #[cold]
     pub(crate) fn on_worker_started(&mut self) {
         self.io.finish_starts(Duration::ZERO);
+        for (ask, reply) in std::mem::take(&mut self.unstarted) {
+            self.listen_cm_when_started(ask, reply);
+        }
         self.go_on_opening();
     }
 

@@ -182,7 +182,7 @@ impl CmLink {
         let header = Header::decode(header)?;
         let data = match data {
             Held::Here(data) => data,
-            Held::Rendezvous(rndv) => return self.on_announced(core, io, header, rndv),
+            Held::Remote(data) => return self.on_announced(core, io, header, data.first),
         };
         let content = data.slice(header.content(data.len())?..);
         match header.command {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use crate::{
     Body, Error, ErrorKind, Frame, RecvBuf, Result,
+    buffer::{Buffers, Target},
     event::poller::Key,
     link::{
         Backend,
@@ -23,7 +24,7 @@ use crate::{
 /// Where to put a body.
 pub(crate) enum Placed {
     /// Into memory of the application.
-    Into(RecvBuf),
+    Into(Target),
     /// The application gets this frame, and decides then.
     Later(PendingId, Frame),
     /// Into a buffer of the pool, as soon as the quota allows.
@@ -88,15 +89,14 @@ pub(crate) fn place(core: &mut ConnCore, io: &mut Io, seq: u32, head: &Bytes, bo
                 .map_err(|_| Error::new(ErrorKind::Invalid, "the application's planner panicked"))?
         }
     };
+    let into = |buffers| {
+        let too_short =
+            |room| Error::new(ErrorKind::Invalid, format!("the plan's buffer has {room} bytes, the body {body_len}"));
+        Target::new(buffers, body_len).map(Placed::Into).map_err(too_short)
+    };
     Ok(match plan {
-        RecvPlan::Into(buf) if (buf.len() as u64) < body_len => {
-            let text = format!("the plan's buffer has {} bytes, the body {body_len}", buf.len());
-            return Err(Error::new(ErrorKind::Invalid, text));
-        }
-        RecvPlan::Into(mut buf) => {
-            buf.truncate(body_len as usize);
-            Placed::Into(buf)
-        }
+        RecvPlan::Into(buf) => into(Buffers::One(buf))?,
+        RecvPlan::IntoList(list) => into(Buffers::List(list))?,
         RecvPlan::Later => {
             let id = core.postpone();
             Placed::Later(

@@ -15,7 +15,8 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    Error, ErrorKind, Frame, RecvBuf, Result,
+    Error, ErrorKind, Frame, Result,
+    buffer::Target,
     event::poller::{Edge, Key},
     link::{
         Backend,
@@ -281,7 +282,7 @@ impl ShmLink {
     /// Puts a body where the receive plan wants it.
     fn on_body(&mut self, core: &mut ConnCore, io: &mut Io, seq: u32, head: Bytes, body: Payload) -> Result<()> {
         match (receive::place(core, io, seq, &head, body.len() as u64)?, body) {
-            (Placed::Into(buf), body) => self.copy(core, body, buf, Whose::Receiver(head)),
+            (Placed::Into(target), body) => self.copy(core, body, target, Whose::Receiver(head)),
             (Placed::Nowhere(frame), _) => frame.into_iter().for_each(|frame| core.hand_over(frame)),
             (Placed::Later(id, frame), body) => {
                 self.held = Some(Held::Undecided(id, body));
@@ -304,16 +305,15 @@ impl ShmLink {
         Ok(())
     }
 
-    /// Copies a body into a buffer of at least its length, a large one piece by piece.
-    fn copy(&mut self, core: &mut ConnCore, body: Payload, mut buf: RecvBuf, whose: Whose) {
-        buf.truncate(body.len());
+    /// Copies a body into its memory, a large one piece by piece.
+    fn copy(&mut self, core: &mut ConnCore, body: Payload, mut target: Target, whose: Whose) {
         match body {
             Payload::Here(bytes) => {
-                buf.as_mut_slice().copy_from_slice(&bytes);
-                whose.give(core, buf);
+                target.write(&bytes);
+                whose.give(core, target);
             }
             Payload::There(body) => {
-                self.held = Some(Held::Landing(Landing { body, buf, done: 0, whose }));
+                self.held = Some(Held::Landing(Landing { body, target, whose }));
                 self.land(core, &mut Budget::of(&core.shared));
             }
         }
@@ -323,8 +323,8 @@ impl ShmLink {
     fn land(&mut self, core: &mut ConnCore, budget: &mut Budget) -> bool {
         let Some(Held::Landing(landing)) = &mut self.held else { return false };
         if landing.go_on(budget) {
-            if let Some(Held::Landing(Landing { buf, whose, .. })) = self.held.take() {
-                whose.give(core, buf);
+            if let Some(Held::Landing(Landing { target, whose, .. })) = self.held.take() {
+                whose.give(core, target);
                 core.wake_reader();
             }
         }
@@ -338,7 +338,7 @@ impl ShmLink {
             Some(buf) => {
                 self.starved = 0;
                 if let Some(Held::Starved { head, body }) = self.held.take() {
-                    self.copy(core, Payload::There(body), buf, Whose::Receiver(head));
+                    self.copy(core, Payload::There(body), buf.into(), Whose::Receiver(head));
                 }
             }
             None if receive::is_shortage(core, io, body.len()) => {
@@ -443,9 +443,9 @@ impl Backend for ShmLink {
             Some(Held::Undecided(held, body)) if held == id => {
                 core.proto.on_fetched();
                 core.make_ready(io);
-                if let Some(buf) = reply.buf.take() {
+                if let Some(target) = reply.target.take() {
                     self.watch(core.key, io);
-                    self.copy(core, body, buf, Whose::Fetcher(reply));
+                    self.copy(core, body, target, Whose::Fetcher(reply));
                 }
             }
             // The body was already decided.

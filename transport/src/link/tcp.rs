@@ -18,7 +18,7 @@ use crate::{
         tcp::answers::Answers,
     },
     lock::Mutex,
-    plan::{FetchReply, PendingId, RecvPlan},
+    plan::{FetchReply, PendingId},
     proto::{
         header::{self, Credit, FrameHeader, HeadPlace, Kind},
         unfinished::{Memory, Unfinished},
@@ -28,7 +28,7 @@ use crate::{
         poor,
         send::{Numbering, SendHalf},
     },
-    tcp::{ReadEnd, Reader, Sink, Stream},
+    tcp::{Destination, ReadEnd, Reader, Sink, Stream},
 };
 
 /// The writer collects this many bytes of small frames, until a system call is worth it.
@@ -316,13 +316,13 @@ impl Backend for TcpLink {
     fn fetch(&mut self, core: &mut ConnCore, io: &mut Io, id: PendingId, mut reply: FetchReply) -> Result<()> {
         // Otherwise the body was already decided, or belongs to an earlier connection.
         if self.arriving.waiting.take_if(|waiting| *waiting == id).is_some() {
-            let buf = reply.buf.take();
-            if buf.is_some() {
+            let target = reply.target.take();
+            if target.is_some() {
                 self.arriving.fetching = Some(reply)
             } else {
                 core.proto.on_fetched()
             }
-            self.reader.resume(buf);
+            self.reader.resume(target);
             core.make_ready(io);
         }
         Ok(())
@@ -434,14 +434,14 @@ impl Sink for StreamSink<'_> {
         Ok(header.head_len.map_or(payload_len, u64::from))
     }
 
-    fn place(&mut self, head: &Bytes, body_len: u64) -> Result<RecvPlan> {
+    fn place(&mut self, head: &Bytes, body_len: u64) -> Result<Destination> {
         let (plan, frame) = match receive::place(self.core, self.io, self.arriving.seq, head, body_len)? {
-            Placed::Into(buf) => (RecvPlan::Into(buf), None),
-            Placed::Pool => (RecvPlan::Pool, None),
-            Placed::Nowhere(frame) => (RecvPlan::Refuse("".into()), frame),
+            Placed::Into(target) => (Destination::Into(target), None),
+            Placed::Pool => (Destination::Pool, None),
+            Placed::Nowhere(frame) => (Destination::Nowhere, frame),
             Placed::Later(id, frame) => {
                 self.arriving.waiting = Some(id);
-                (RecvPlan::Later, Some(frame))
+                (Destination::Later, Some(frame))
             }
         };
         frame.into_iter().for_each(|frame| self.core.hand_over(frame));
@@ -461,9 +461,9 @@ impl Sink for StreamSink<'_> {
             (Some(Kind::Credit), ..) => {}
             (Some(kind), ..) => controls.push(((kind, *seq), head)),
             // The application got the head when the body was announced.
-            (None, Some(reply), Body::Buf(buf)) => {
+            (None, Some(reply), body @ (Body::Buf(_) | Body::InList(_))) => {
                 self.core.proto.on_fetched();
-                reply.done.complete(Ok(buf));
+                reply.done.complete(Ok(body));
             }
             (None, _, body) => self.core.hand_over(Frame { head, body }),
         }

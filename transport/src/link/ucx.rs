@@ -3,7 +3,9 @@
 
 mod batch;
 pub(crate) mod incoming;
+mod lists;
 pub(crate) mod pairing;
+mod parts;
 mod small;
 pub(crate) mod workers;
 
@@ -22,15 +24,17 @@ use crate::{
         receive,
         ucx::batch::Batch,
         ucx::incoming::{Headless, Held, Waiting},
-        ucx::workers::{Broken, UcxOp},
+        ucx::lists::{Lists, Sending},
+        ucx::parts::Parts,
+        ucx::workers::{Broken, UcxOp, gone},
     },
-    memory::Purpose,
     outcome::Completion,
     plan::{FetchReply, PendingId},
     proto::{
-        control,
+        self, control,
         header::{FrameHeader, HeadPlace, Kind, MAX_HEADER},
         hello::{self, Decoded, Message},
+        part,
     },
     shared::{connection::Outgoing, send::Numbering},
     tcp::Stream,
@@ -75,14 +79,16 @@ pub(crate) struct Path {
     /// Whether messages arrive through the worker's shared-memory receive queue.
     over_memory: bool,
     batch: Batch,
+    peer_reads_parts: bool,
 }
 
 impl Path {
-    pub(crate) fn new(lanes: &str, rendezvous_from: u64, peer_reads_batches: bool) -> Self {
+    pub(crate) fn new(lanes: &str, rendezvous_from: u64, peer_features: u64) -> Self {
         let has = |names: &[&str]| names.iter().any(|name| lanes.contains(name));
         let over_memory = ucx::over_memory(lanes);
         let max_fetches = if over_memory || has(&["cma", "knem"]) { 4 } else { u32::MAX };
-        Self { rendezvous_from, max_fetches, over_memory, batch: Batch::new(peer_reads_batches) }
+        let batch = Batch::new(peer_features & proto::batch::FEATURE != 0);
+        Self { rendezvous_from, max_fetches, over_memory, batch, peer_reads_parts: peer_features & part::FEATURE != 0 }
     }
 }
 
@@ -101,6 +107,9 @@ pub(crate) struct UcxLink {
     unread: bool,
     pub(crate) numbering: Numbering,
     batch: Batch,
+    peer_reads_parts: bool,
+    pub(crate) lists: Lists,
+    parts: Parts,
     pub(crate) inflight: u32,
     pub(crate) fetches: u32,
     pub(crate) max_fetches: u32,
@@ -113,8 +122,8 @@ pub(crate) struct UcxLink {
     pub(crate) heads: VecDeque<(u32, Bytes)>,
     /// Their bytes, including heads that are still being fetched.
     pub(crate) early_heads: u64,
-    /// Bodies that the application has not fetched or refused yet.
-    pub(crate) held: Vec<(PendingId, Held)>,
+    /// Bodies that the application has not fetched or refused yet, with the numbers of their frames.
+    pub(crate) held: Vec<(PendingId, u32, Held)>,
 }
 
 impl UcxLink {
@@ -124,7 +133,7 @@ impl UcxLink {
         source: Key,
         inbox: BytesMut,
         numbering: Numbering,
-        Path { rendezvous_from, max_fetches, over_memory, batch }: Path,
+        Path { rendezvous_from, max_fetches, over_memory, batch, peer_reads_parts }: Path,
     ) -> Self {
         Self {
             ep,
@@ -136,6 +145,9 @@ impl UcxLink {
             unread: true,
             numbering,
             batch,
+            peer_reads_parts,
+            lists: Lists::new(ep, rendezvous_from),
+            parts: Parts::new(ep),
             inflight: 0,
             fetches: 0,
             max_fetches,
@@ -248,6 +260,17 @@ impl UcxLink {
         let send = |worker: &mut Worker, token| worker.send_owned(self.ep, bytes, payload, mode, token);
         start_send(core, io, self.ep, done, send).map(|token| self.inflight += u32::from(token.is_some()))
     }
+
+    /// Sends the head of frame `seq` before its body.
+    fn send_head(&mut self, core: &ConnCore, io: &mut Io, seq: u32, head: Bytes, body_mode: Mode) -> Result<()> {
+        let header = core.proto.header(Kind::Head, seq);
+        if head.len() as u64 <= SMALL {
+            return self.copy(core, io, &header, [&head, &[]], None);
+        }
+        // If the head must be fetched, an eager body would overtake it.
+        let mode = if body_mode == Mode::Eager { body_mode } else { self.mode(head.len()) };
+        self.own(core, io, &header, &[], (Payload::Bytes(head), mode), None)
+    }
 }
 
 impl Outlet for UcxLink {
@@ -278,23 +301,26 @@ impl Outlet for UcxLink {
             let payload = Payload::Bytes(frame.head);
             return self.own(core, io, &header, &[], (payload, mode), done);
         }
-        let payload = gather(io, frame.body)?;
         let mode = self.mode(body_len as usize);
-        if MAX_HEADER + frame.head.len() <= io.worker_of(self.ep).ok_or_else(gone)?.max_header() {
+        let is_long_list =
+            matches!(&frame.body, Body::Segments(pieces) if pieces.len() > 1 && body_len > lists::JOINED as u64);
+        let has_parts = is_long_list && self.peer_reads_parts && mode == Mode::Rendezvous;
+        let before_head = MAX_HEADER + if has_parts { part::PREFIX } else { 0 };
+        let inline = if before_head + frame.head.len() <= io.worker_of(self.ep).ok_or_else(gone)?.max_header() {
             header.place = HeadPlace::InHeader;
-            return self.own(core, io, &header, &frame.head, (payload, mode), done);
-        }
-        let mut before = core.proto.header(Kind::Head, header.seq);
-        before.credit = None;
-        if frame.head.len() as u64 <= SMALL {
-            self.copy(core, io, &before, [&frame.head, &[]], None)?;
+            frame.head
         } else {
-            // If the head must be fetched, an eager body would overtake it.
-            let head_mode = if mode == Mode::Eager { mode } else { self.mode(frame.head.len()) };
-            self.own(core, io, &before, &[], (Payload::Bytes(frame.head), head_mode), None)?;
+            header.place = HeadPlace::Before;
+            self.send_head(core, io, header.seq, frame.head, mode)?;
+            Bytes::new()
+        };
+        match frame.body {
+            Body::Segments(pieces) if has_parts => {
+                self.inflight += 1;
+                self.lists.begin(core, io, Sending::new(header, pieces, done), &inline)
+            }
+            body => self.own(core, io, &header, &inline, (gather(io, body)?, mode), done),
         }
-        header.place = HeadPlace::Before;
-        self.own(core, io, &header, &[], (payload, mode), done)
     }
 }
 
@@ -352,22 +378,20 @@ impl Backend for UcxLink {
     }
 
     fn fetch(&mut self, core: &mut ConnCore, io: &mut Io, id: PendingId, mut reply: FetchReply) -> Result<()> {
-        let Some(index) = self.held.iter().position(|(held, _)| *held == id) else { return Ok(()) };
-        let (_, held) = self.held.swap_remove(index);
-        if !matches!((&held, &reply.buf), (Held::Rendezvous(_), Some(_))) {
+        let Some(index) = self.held.iter().position(|(held, ..)| *held == id) else { return Ok(()) };
+        let (_, seq, held) = self.held.swap_remove(index);
+        if !matches!((&held, &reply.target), (Held::Remote(_), Some(_))) {
             core.proto.on_fetched();
         }
         core.make_ready(io);
-        match (held, reply.buf.take()) {
-            (Held::Here(body), Some(mut buf)) => {
-                buf.truncate(body.len());
-                buf.as_mut_slice().copy_from_slice(&body);
-                reply.done.complete(Ok(buf));
+        match (held, reply.target.take()) {
+            (Held::Here(body), Some(mut target)) => {
+                target.write(&body);
+                reply.done.complete(Ok(Body::arrived_in(target)));
                 Ok(())
             }
-            (Held::Rendezvous(rndv), Some(mut buf)) => {
-                buf.truncate(rndv.len());
-                self.start_fetch(io, rndv, buf, UcxOp::FetchFor { connection: core.key, reply })
+            (Held::Remote(body), Some(target)) => {
+                self.start_fetch(io, seq, body, target, UcxOp::FetchFor { connection: core.key, reply })
             }
             (held, None) => {
                 self.refuse(io, held);
@@ -400,6 +424,8 @@ impl Backend for UcxLink {
         io.close_endpoint(self.ep, broken);
         if self.inflight > 0 || self.fetches > 0 {
             fail_operations(core, io, self.ep);
+            self.lists.fail(&end_of(core));
+            self.parts.fail(&end_of(core));
         }
         io.poller.remove(&*self.stream);
         io.sources.remove(self.source);
@@ -415,16 +441,12 @@ impl Backend for UcxLink {
 /// until UCX has finished with them. That may take long: over shared memory, the full queue of a dead peer holds them
 /// forever.
 pub(crate) fn fail_operations(core: &ConnCore, io: &mut Io, ep: EndpointId) {
-    let closed = || Error::new(ErrorKind::Closed, "the connection was closed");
-    let end = core.shared.end().cloned().unwrap_or_else(closed);
-    let Some(engine) = io.engine_of(ep) else { return };
-    for (_, op) in engine.ops.iter_mut().filter(|(_, op)| op.connection() == core.key) {
-        match op {
-            UcxOp::Send { done, .. } => done.iter_mut().for_each(|done| done.fail(end.clone())),
-            UcxOp::FetchFor { reply, .. } => reply.done.fail(end.clone()),
-            UcxOp::Fetch { .. } | UcxOp::FetchHead { .. } | UcxOp::FetchCm { .. } => {}
-        }
-    }
+    let (Some(engine), end) = (io.engine_of(ep), end_of(core)) else { return };
+    engine.ops.iter_mut().filter(|(_, op)| op.connection() == core.key).for_each(|(_, op)| op.fail(&end));
+}
+
+fn end_of(core: &ConnCore) -> Error {
+    core.shared.end().cloned().unwrap_or_else(|| Error::new(ErrorKind::Closed, "the connection was closed"))
 }
 
 /// Lets `send` give a message to UCX. Returns its token if it ends later, with an event.
@@ -453,7 +475,7 @@ pub(crate) fn start_fetch(io: &mut Io, ep: EndpointId, rndv: Rendezvous, buf: Re
     Ok(())
 }
 
-/// Joins a body into one piece. Over verbs, UCX copies lists of pieces anyway, and does it slowly.
+/// Joins a body into one piece.
 pub(crate) fn gather(io: &Io, body: Body) -> Result<Payload> {
     match body {
         Body::Empty => Ok(Payload::Bytes(Bytes::new())),
@@ -463,23 +485,10 @@ pub(crate) fn gather(io: &Io, body: Body) -> Result<Payload> {
         Body::Segments(mut segments) if segments.len() == 1 => Ok(Payload::Bytes(segments.pop().unwrap_or_default())),
         Body::Segments(segments) => {
             crate::memory::counters().list_copies.add_shared(1);
-            let total = segments.iter().map(Bytes::len).sum();
-            let Ok(mut buf) = io.shared.pool.get(total, Purpose::Send) else {
-                // Above the quota, the copy is made outside the pool. The segments were in memory as well.
-                return Ok(Payload::Bytes(Body::Segments(segments).into_bytes().unwrap_or_default()));
-            };
-            let mut at = 0;
-            for segment in &segments {
-                buf[at..at + segment.len()].copy_from_slice(segment);
-                at += segment.len();
-            }
-            Ok(Payload::Pool(buf))
+            Ok(lists::join(io, &segments))
         }
-        Body::Pending(_) => Err(Error::new(ErrorKind::Invalid, "a pending body can't be sent: fetch it first")),
+        Body::Pending(_) | Body::InList(_) => {
+            Err(Error::new(ErrorKind::Invalid, "a pending body can't be sent: fetch it first"))
+        }
     }
-}
-
-#[cold]
-pub(crate) fn gone() -> Error {
-    Error::new(ErrorKind::Stopped, "the ucx worker is gone")
 }

@@ -31,11 +31,20 @@ impl Adopted {
     /// # Safety
     /// `memory` stays mapped until the returned value has been dropped.
     pub(crate) unsafe fn new(memory: NonNull<[u8]>) -> Self {
-        let region = Region::adopt(memory);
+        let region = Region::adopt(memory, Adoption::default());
         if let (Some(region), Some(registrar)) = (&region, first_registrar()) {
             handle(region, registrar);
         }
         Self(region)
+    }
+
+    /// For memory that may never be sent over RDMA, or only once. Its first transfer treats it like any other, and its second one
+    /// starts the registration.
+    ///
+    /// # Safety
+    /// As for [`new`](Self::new).
+    pub(crate) unsafe fn on_reuse(memory: NonNull<[u8]>) -> Self {
+        Self(Region::adopt(memory, Adoption { awaits_use: true, ..Adoption::default() }))
     }
 
     pub(super) fn is_registered(&self) -> bool {
@@ -71,7 +80,9 @@ pub(super) fn first_registrar() -> Option<&'static Arc<dyn Registrar>> {
 /// Notes that the process uses RDMA. The first call starts to register the regions that have waited for that.
 pub(super) fn on_registrar(registrar: &Arc<dyn Registrar>) {
     if FIRST_REGISTRAR.get().set(registrar.clone()).is_ok() {
-        Region::all().iter().for_each(|region| drop(handle(region, registrar)));
+        let is_due =
+            |region: &&Arc<Region>| region.adoption.as_ref().is_some_and(|adoption| !adoption.lock().awaits_use);
+        Region::all().iter().filter(is_due).for_each(|region| drop(handle(region, registrar)));
     }
 }
 
@@ -81,13 +92,16 @@ pub(crate) enum Found {
     Registered(Handle),
     /// By a copy. The memory is registered with its region, or not at all.
     Unregistered,
-    /// The memory is in no region.
+    /// The memory is in no region that is meant to be registered.
     Outside,
 }
 
 /// Looks for the region that has `bytes`, and has it registered for later transfers if it is an adopted one.
 pub(crate) fn find(bytes: &[u8], registrar: impl Registrar + 'static) -> Found {
     let Some(region) = Region::of(bytes) else { return Found::Outside };
+    if region.adoption.as_ref().is_some_and(|adoption| std::mem::take(&mut adoption.lock().awaits_use)) {
+        return Found::Outside;
+    }
     handle(&region, &(Arc::new(registrar) as _)).map_or(Found::Unregistered, Found::Registered)
 }
 

@@ -193,6 +193,12 @@ impl Pool {
         let region = Region::of(bytes).filter(|region| region.adoption.is_none())?;
         registration::handle(&region, self.registrar()?, Use::of_kept(bytes, &region))
     }
+
+    /// Does the same for a part of a buffer that is about to receive.
+    pub(crate) fn registration_for_receiving(&self, bytes: &[u8]) -> Option<Handle> {
+        let region = Region::of(bytes).filter(|region| region.adoption.is_none())?;
+        registration::handle(&region, self.registrar()?, Use::Buffer)
+    }
 }
 
 impl fmt::Debug for Pool {

@@ -52,6 +52,8 @@ pub(super) struct Adoption {
     pub(super) attempts: Vec<Attempt>,
     /// The owner is about to free the memory.
     pub(super) has_ended: bool,
+    /// No transfer has used the region, and it is registered only when one has.
+    pub(super) awaits_use: bool,
 }
 
 /// The last attempt to register an adopted region with one registrar.
@@ -97,12 +99,12 @@ impl Region {
     }
 
     /// Makes `memory` a region until [`disown`](Self::disown) is called. Returns `None` if it is empty, or lies in a region.
-    pub(super) fn adopt(memory: NonNull<[u8]>) -> Option<Arc<Self>> {
+    pub(super) fn adopt(memory: NonNull<[u8]>, adoption: Adoption) -> Option<Arc<Self>> {
         let (start, mut arena) = (memory.addr().get(), ARENA.get().lock());
         if memory.is_empty() || arena.region_of(start..start + 1).is_some() {
             return None;
         }
-        let region = Arc::new(Self::at(memory.cast(), memory.len(), Some(Mutex::default())));
+        let region = Arc::new(Self::at(memory.cast(), memory.len(), Some(Mutex::new(adoption))));
         arena.regions.insert(start, region.clone());
         Some(region)
     }

@@ -101,7 +101,7 @@ fn failed(role: Role, error: &Error) -> Error {
 
 fn greet(io: &mut Io, ep: EndpointId, command: curve::Command) -> Result<()> {
     let header = Header::new(command, FIRST).encode();
-    let Some(worker) = io.worker_of(ep) else { return Err(ucx::gone()) };
+    let Some(worker) = io.worker_of(ep) else { return Err(ucx::workers::gone()) };
     // No need to track the completion: the peer's answer, or the open connection, confirms the arrival.
     worker.send_copy(ep, &header, [&Features::OURS.encode(), &[]], NO_TOKEN).map(drop)
 }

@@ -13,7 +13,6 @@ use crate::{
     },
     open::{NO_TOKEN, Opened, Opening, Role, Stage, Step, terms::Terms},
     proto::{
-        batch,
         header::{FrameHeader, Kind, MAX_HEADER},
         hello::{Fallback, Message, Ready, Response, UcxInfo},
         negotiate::{self, Policy},
@@ -141,7 +140,7 @@ impl Opening {
         let from = core.config.rendezvous_from.unwrap_or_else(|| ucx::rendezvous_from(&lanes));
         let (peer, here) = stream.addresses();
         let inbox = std::mem::take(&mut self.inbox);
-        let path = ucx::Path::new(&lanes, from, terms.supported_features & batch::FEATURE != 0);
+        let path = ucx::Path::new(&lanes, from, terms.supported_features);
         let mut link = UcxLink::new(ep, stream, source, inbox, numbering, path);
         link.ready_due = ready_due;
         let info = ConnectionInfo {
@@ -185,7 +184,7 @@ pub(crate) fn connect_back(
     worker: WorkerId,
     client: &Response,
 ) -> Result<(EndpointId, u16), FallbackReason> {
-    let engine = io.engine(worker).ok_or_else(|| unusable(&ucx::gone()))?;
+    let engine = io.engine(worker).ok_or_else(|| unusable(&ucx::workers::gone()))?;
     let made = engine.pairing.accept(&mut engine.worker, &client.ucx.worker_address, client.least_endpoint);
     let (ep, number) = made.map_err(|error| unusable(&error))?;
     io.own_endpoint(ep, core.key);
@@ -203,7 +202,7 @@ fn send_proof(io: &mut Io, ep: EndpointId, terms: Terms, kind: Kind) -> Result<(
     let header = FrameHeader::new(kind, terms.key.index, terms.key.generation, 0);
     let mut bytes = [0; MAX_HEADER];
     let len = header.encode(&mut bytes);
-    let Some(worker) = io.worker_of(ep) else { return Err(ucx::gone()) };
+    let Some(worker) = io.worker_of(ep) else { return Err(ucx::workers::gone()) };
     // No need to track the completion: the peer's answer confirms the arrival.
     worker.prove(ep, &bytes[..len], NO_TOKEN)
 }

@@ -1,20 +1,17 @@
 //! Commands that the application's handles send to a dispatcher.
 
-use std::{
-    net::SocketAddr,
-    sync::{Arc, mpsc::SyncSender},
-};
+use std::{net::SocketAddr, sync::Arc};
 
 use bytes::Bytes;
 
 use crate::{
-    Address, Error, Result,
+    Address, Error,
     event::poller::Key,
     plan::{FetchReply, PendingId},
     shared::{
         connection::{self, DriverHalf},
         dispatcher::SleepState,
-        listener::{CmListen, ListenSocket, ListenerShared},
+        listener::{CmListen, ListenReply, ListenSocket, ListenerShared},
         placed::Placed,
         tasks::LocalFuture,
     },
@@ -28,7 +25,7 @@ pub(crate) enum Command {
     /// Serve a listener whose socket is already bound.
     Listen { listener: Arc<ListenerShared>, socket: ListenSocket },
     /// Listen with UCX's connection manager, and send back the result.
-    ListenCm { ask: Box<CmListen>, reply: SyncSender<Result<Arc<ListenerShared>>> },
+    ListenCm { ask: Box<CmListen>, reply: ListenReply },
     /// Stop listening.
     Unlisten { listener: Arc<ListenerShared> },
     /// Take no new clients, and finish with those that have connected.

@@ -8,6 +8,7 @@ use std::{
     sync::{
         Arc, MutexGuard, OnceLock, Weak,
         atomic::{AtomicBool, AtomicUsize, Ordering, fence},
+        mpsc::SyncSender,
     },
     task::Waker,
     time::Instant,
@@ -310,6 +311,9 @@ pub(crate) fn find_mem(name: &str) -> Result<Arc<ListenerShared>> {
         .filter(|l| l.end.get().is_none())
         .ok_or_else(|| Error::new(ErrorKind::Refused, format!("nobody listens on mem://{name}")))
 }
+
+/// Takes the result of a [`CmListen`] back to the thread that waits for it.
+pub(crate) type ListenReply = SyncSender<Result<Arc<ListenerShared>>>;
 
 /// The parameters of a listener that only its dispatcher's thread can make.
 pub(crate) struct CmListen {

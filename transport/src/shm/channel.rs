@@ -21,7 +21,7 @@ use super::{
     socket::{Heard, Note},
     words::{Mine, Theirs, Word},
 };
-use crate::{Body, Error, ErrorKind, Frame, Result, small};
+use crate::{Error, ErrorKind, Frame, Result, small};
 
 /// After this many bytes, the writer publishes without waiting for the end of the turn. A peer on another core can then begin
 /// to read, and a peer that shares this core is not woken for less.
@@ -98,7 +98,7 @@ impl Writer {
     #[inline]
     pub fn push_some(&mut self, header: &[u8], frame: &Frame, most: usize) -> Result<Push> {
         assert!(header.len() <= MAX_HEADER);
-        if matches!(frame.body, Body::Pending(_)) {
+        if frame.body.is_elsewhere() {
             return Err(Error::new(ErrorKind::Invalid, "a pending body can't be sent: fetch it first"));
         }
         let (record, buffer) = needs(header.len(), frame);

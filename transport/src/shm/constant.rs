@@ -15,8 +15,9 @@ use crate::{Error, Result};
 /// A buffer for data that is sent often: a cached block, or the weights of a model.
 ///
 /// Fill it, [`freeze`](Self::freeze) it, and send the `Bytes`, or a [slice](Bytes::slice) of them, as a body or an attachment.
-/// Processes on this host then read it where it is: sending 50 MiB takes as long as sending 50 KiB. Over TCP and RDMA
-/// these are bytes like any others.
+/// Processes on this host then read it where it is: sending 50 MiB takes as long as sending 50 KiB. Over TCP, these
+/// are bytes like any others. From its second transfer over RDMA on, the whole buffer is registered once, like a
+/// [`MemoryRegion`](crate::MemoryRegion). That gives the process a pinned copy of each page.
 ///
 /// ```
 /// use ucrpc_transport::SharedBuf;

@@ -26,7 +26,10 @@ use super::{
 };
 use crate::{
     Error, ErrorKind, Result,
-    memory::budget::{MAPPINGS, Share},
+    memory::{
+        adopted::Adopted,
+        budget::{MAPPINGS, Share},
+    },
 };
 
 /// The owner seals its segment with these.
@@ -207,12 +210,16 @@ impl Draft {
         unsafe { unmap(mapping.base.as_ptr().expose_provenance(), len) };
         fcntl_add_seals(&fd, CONSTANT)?;
         // Nobody writes here either. But an RDMA device can only register memory that it could write to.
-        Ok(ConstantSegment { mapping: Mapping::constant(&fd, len, ProtFlags::READ | ProtFlags::WRITE)?, fd })
+        let mapping = Mapping::constant(&fd, len, ProtFlags::READ | ProtFlags::WRITE)?;
+        // SAFETY: the segment drops the registration before the mapping.
+        let _registration = unsafe { Adopted::on_reuse(NonNull::slice_from_raw_parts(mapping.base, len)) };
+        Ok(ConstantSegment { _registration, mapping, fd })
     }
 }
 
 /// Memory of this process that nobody writes any more, with the descriptor for peers.
 pub(super) struct ConstantSegment {
+    _registration: Adopted,
     mapping: Mapping,
     fd: OwnedFd,
 }

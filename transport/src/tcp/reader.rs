@@ -14,7 +14,8 @@ use bytes::{Buf, Bytes, BytesMut};
 
 use super::{Mode, Stream};
 use crate::{
-    Body, Error, ErrorKind, Frame, RecvBuf, RecvPlan, Result,
+    Body, Error, ErrorKind, Frame, RecvBuf, Result,
+    buffer::Target,
     framing::Cut,
     memory::{LARGE, keep},
     proto::header::{PREFIX, decode_prefix},
@@ -33,6 +34,8 @@ const LARGE_BODY: usize = 32 << 10;
 /// Up to this many bytes are collected in the connection's own memory. A longer head gets its memory from the pool like
 /// a body, so that it is counted. This is enough for the longest metadata of a call and a short message.
 const GATHERED: usize = 96 << 10;
+/// How many buffers of a list one read fills. The kernel takes 1,024 slices, and the last one is for what follows the body.
+const SLICES: usize = 1023;
 
 /// Why [`Reader::read`] stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,6 +55,16 @@ pub(crate) enum ReadEnd {
     },
 }
 
+/// Where the [`Sink`] wants a body.
+pub(crate) enum Destination {
+    /// In memory that it [enlarges](Sink::grow) as the bytes come.
+    Pool,
+    Into(Target),
+    /// It will say so with [`Reader::resume`].
+    Later,
+    Nowhere,
+}
+
 /// Receives the frames of one connection. After an error, the reader must not be used again.
 pub(crate) trait Sink {
     /// Returns true if memory is chosen for every body, however short.
@@ -62,7 +75,7 @@ pub(crate) trait Sink {
     fn on_header(&mut self, header: &[u8], payload_len: u64) -> Result<u64>;
 
     /// Chooses where a body goes that is not empty.
-    fn place(&mut self, head: &Bytes, body_len: u64) -> Result<RecvPlan>;
+    fn place(&mut self, head: &Bytes, body_len: u64) -> Result<Destination>;
 
     /// Enlarges `buf`, which is full and holds the beginning of a part of `len` bytes. Returns `false` if there is no
     /// memory now; the next read then asks again.
@@ -105,8 +118,10 @@ enum Step {
     /// Between two frames.
     Start,
     Fill(Box<Part>),
-    /// The part has no memory before [`Reader::resume`].
-    Paused(Box<Part>),
+    /// The body behind this head arrives in memory of the application.
+    Into(Box<(Bytes, Target)>),
+    /// The body of this length, behind this head, has no memory before [`Reader::resume`].
+    Paused(Box<(Bytes, u64)>),
     /// So many bytes of a body are still to be thrown away.
     Discard(u64),
 }
@@ -130,8 +145,6 @@ enum What {
     First(Lengths),
     /// The body behind this head, in memory that the sink enlarges.
     Pooled(Bytes),
-    /// The same in memory of the application.
-    Planned(Bytes),
 }
 
 impl Reader {
@@ -152,11 +165,11 @@ impl Reader {
         }
     }
 
-    /// After [`RecvPlan::Later`], sets the memory for the body, or throws the body away. Then call [`Reader::read`].
-    pub(crate) fn resume(&mut self, buf: Option<RecvBuf>) {
-        self.step = match (mem::replace(&mut self.step, Step::Start), buf) {
-            (Step::Paused(part), Some(buf)) => Step::Fill(Box::new(Part { buf, ..*part })),
-            (Step::Paused(part), None) => Step::Discard(part.len as u64),
+    /// After [`Destination::Later`], sets the memory for the body, or throws the body away. Then call [`Reader::read`].
+    pub(crate) fn resume(&mut self, target: Option<Target>) {
+        self.step = match (mem::replace(&mut self.step, Step::Start), target) {
+            (Step::Paused(paused), Some(target)) => Step::Into(Box::new((paused.0, target))),
+            (Step::Paused(paused), None) => Step::Discard(paused.1),
             (other, _) => other,
         };
     }
@@ -219,28 +232,40 @@ impl Reader {
         budget: Option<usize>,
         sink: &mut impl Sink,
     ) -> Result<ControlFlow<ReadEnd, (usize, usize)>> {
-        let (direct, ahead, budget) = match (self.is_stuck(), &mut self.step, budget) {
+        // The same call reads what follows the part.
+        let ahead = |len| if len < LARGE_BODY { usize::MAX } else { LOOKAHEAD };
+        let (mut of_list, mut of_one);
+        let (slices, ahead, budget): (&mut [IoSliceMut<'_>], _, _) = match (self.is_stuck(), &mut self.step, budget) {
             (_, Step::Paused(_), _) => return Ok(Break(ReadEnd::Paused)),
             (true, ..) => return Ok(Break(ReadEnd::Starved)),
             (.., None) => return Ok(Break(ReadEnd::Drained)),
             (.., Some(0)) => return Ok(Break(ReadEnd::Budget)),
-            (_, Step::Fill(part), Some(budget)) => {
-                if !part.has_room(sink)? {
-                    return Ok(Break(ReadEnd::Starved));
-                }
-                // The same call reads what follows the part.
-                let ahead = if part.len < LARGE_BODY { usize::MAX } else { LOOKAHEAD };
-                let ahead = if part.buf.len() < part.len { 0 } else { ahead };
-                (part.missing(), ahead, budget)
+            (_, Step::Into(into), Some(budget)) if into.1.is_list() => {
+                let ahead = ahead(into.1.len());
+                let slices = into.1.missing(budget).take(SLICES).chain([&mut [][..]]);
+                of_list = slices.map(IoSliceMut::new).collect::<Vec<_>>();
+                let ahead = if of_list.len() > SLICES { 0 } else { ahead };
+                (&mut of_list, ahead, budget)
             }
-            (.., Some(budget)) => (&mut [][..], usize::MAX, budget),
+            (_, step, Some(budget)) => {
+                let (ahead, direct) = match step {
+                    Step::Into(into) => (ahead(into.1.len()), into.1.missing(budget).next().unwrap_or_default()),
+                    Step::Fill(part) => {
+                        if !part.has_room(sink)? {
+                            return Ok(Break(ReadEnd::Starved));
+                        }
+                        (if part.buf.len() < part.len { 0 } else { ahead(part.len) }, part.missing(budget))
+                    }
+                    _ => (usize::MAX, &mut [][..]),
+                };
+                of_one = [direct, &mut []].map(IoSliceMut::new);
+                (&mut of_one, ahead, budget)
+            }
         };
-        let own = direct.len().min(budget);
+        let own: usize = slices.iter().map(|slice| slice.len()).sum();
         let spare = ahead.min(budget - own).min(scratch.len());
-        let read = received(
-            stream.read_vectored(&mut [&mut direct[..own], &mut scratch[..spare]].map(IoSliceMut::new)),
-            true,
-        )?;
+        slices[slices.len() - 1] = IoSliceMut::new(&mut scratch[..spare]);
+        let read = received(stream.read_vectored(slices), true)?;
         if let Continue(got) = read {
             self.advance(got.min(own), sink)?;
             let bytes = self.parse_pending(&scratch[..got.saturating_sub(own)], sink)?;
@@ -259,8 +284,11 @@ impl Reader {
 
     /// Bytes of memory that the unfinished frame occupies.
     pub(crate) fn held(&self) -> usize {
-        let Step::Fill(part) = &self.step else { return self.pending.len() };
-        part.buf.len() + if let What::Pooled(head) | What::Planned(head) = &part.what { head.len() } else { 0 }
+        match &self.step {
+            Step::Fill(part) => part.buf.len() + if let What::Pooled(head) = &part.what { head.len() } else { 0 },
+            Step::Into(into) => into.0.len() + into.1.len(),
+            _ => self.pending.len(),
+        }
     }
 
     /// Returns true if a frame has begun and is not complete.
@@ -374,7 +402,7 @@ impl Reader {
         let (first, rest) = if is_apart { (head, body) } else { (head + body as usize, 0) };
         let lengths = Lengths { head, rest };
         let Some((whole, bytes)) = bytes.split_at_checked(first) else {
-            self.step = Step::Fill(Part::new(What::First(lengths), None, first));
+            self.step = Step::Fill(Part::new(What::First(lengths), first));
             return Ok(Some(bytes));
         };
         self.take(small::copy(whole), lengths, sink).map(|()| Some(bytes))
@@ -391,10 +419,10 @@ impl Reader {
             return sink.on_frame(first.into());
         }
         self.step = match sink.place(&first, rest)? {
-            RecvPlan::Refuse(_) => return Ok(()),
-            RecvPlan::Later => Step::Paused(Part::new(What::Planned(first), None, rest as usize)),
-            RecvPlan::Into(buf) => Step::Fill(Part::new(What::Planned(first), Some(buf), rest as usize)),
-            RecvPlan::Pool => Step::Fill(Part::new(What::Pooled(first), None, rest as usize)),
+            Destination::Nowhere => return Ok(()),
+            Destination::Later => Step::Paused(Box::new((first, rest))),
+            Destination::Into(target) => Step::Into(Box::new((first, target))),
+            Destination::Pool => Step::Fill(Part::new(What::Pooled(first), rest as usize)),
         };
         Ok(())
     }
@@ -408,11 +436,14 @@ impl Reader {
             self.step = if left == taken as u64 { Step::Start } else { Step::Discard(left - taken as u64) };
         } else if let Step::Fill(part) = &mut self.step {
             if part.has_room(sink)? {
-                let missing = part.missing();
-                taken = missing.len().min(bytes.len());
-                missing[..taken].copy_from_slice(&bytes[..taken]);
+                let missing = part.missing(bytes.len());
+                taken = missing.len();
+                missing.copy_from_slice(&bytes[..taken]);
                 self.advance(taken, sink)?;
             }
+        } else if let Step::Into(into) = &mut self.step {
+            taken = into.1.write(bytes);
+            self.advance(0, sink)?;
         }
         Ok(taken)
     }
@@ -420,19 +451,31 @@ impl Reader {
     /// Counts bytes that have come into the part's memory, and passes on a whole part.
     #[inline(never)]
     fn advance(&mut self, got: usize, sink: &mut impl Sink) -> Result<()> {
-        let Step::Fill(part) = &mut self.step else { return Ok(()) };
-        part.filled += got;
-        if part.filled < part.len {
+        let left = match &mut self.step {
+            Step::Fill(part) => {
+                part.filled += got;
+                part.len - part.filled
+            }
+            Step::Into(into) => {
+                into.1.advance(got);
+                into.1.left()
+            }
+            _ => return Ok(()),
+        };
+        if left > 0 {
             return Ok(());
         }
-        let Step::Fill(part) = mem::replace(&mut self.step, Step::Start) else { return Ok(()) };
+        let part = match mem::replace(&mut self.step, Step::Start) {
+            Step::Fill(part) => part,
+            Step::Into(into) => return sink.on_frame(Frame { head: into.0, body: Body::arrived_in(into.1) }),
+            _ => return Ok(()),
+        };
         let Part { what, mut buf, len, .. } = *part;
         buf.truncate(len);
         match what {
             What::First(lengths) if lengths.rest > 0 => self.take(buf.freeze_unfinished(), lengths, sink),
             What::First(lengths) => self.take(buf.freeze(), lengths, sink),
             What::Pooled(head) => sink.on_frame(Frame { head, body: Body::Bytes(buf.freeze()) }),
-            What::Planned(head) => sink.on_frame(Frame { head, body: Body::Buf(buf) }),
         }
     }
 }
@@ -457,15 +500,14 @@ impl ReadLimits {
 }
 
 impl Part {
-    fn new(what: What, buf: Option<RecvBuf>, len: usize) -> Box<Self> {
-        Box::new(Self { what, buf: buf.unwrap_or_else(|| BytesMut::new().into()), len, filled: 0 })
+    fn new(what: What, len: usize) -> Box<Self> {
+        Box::new(Self { what, buf: BytesMut::new().into(), len, filled: 0 })
     }
 
     /// Makes sure that there is memory for the next byte. Returns `false` if there is none now.
     fn has_room(&mut self, sink: &mut dyn Sink) -> Result<bool> {
         match (&self.what, &mut self.buf) {
             (_, buf) if self.filled < buf.len() => Ok(true),
-            (What::Planned(_), _) => Err(Error::new(ErrorKind::Invalid, "a body does not fit into its planned buffer")),
             (What::First(_), RecvBuf::Bytes(buf)) if self.len <= GATHERED => {
                 // Pages are touched only as bytes come.
                 buf.reserve(self.len - self.filled);
@@ -476,10 +518,10 @@ impl Part {
         }
     }
 
-    /// The memory for bytes that have not arrived yet.
+    /// The memory for bytes that have not arrived yet, but for no more than `most`.
     #[inline]
-    fn missing(&mut self) -> &mut [u8] {
-        let end = self.buf.len().min(self.len);
+    fn missing(&mut self, most: usize) -> &mut [u8] {
+        let end = self.buf.len().min(self.len).min(self.filled.saturating_add(most));
         &mut self.buf.as_mut_slice()[self.filled..end]
     }
 }

@@ -14,10 +14,10 @@ use mio::{Interest, Token, unix::SourceFd};
 
 use super::*;
 use crate::{
+    buffer::{Buffers, RecvBuf, Target},
     error::{Error, ErrorKind},
-    frame::{Body, Frame, RecvBuf},
+    frame::{Body, Frame},
     framing::{Cut, Detect},
-    plan::RecvPlan,
     proto::header::encode_prefix,
 };
 
@@ -95,8 +95,6 @@ enum Choice {
     /// Into memory from [`Sink::grow`].
     Pool,
     Own,
-    /// Into memory that lacks one byte.
-    Short,
     Discard,
     /// Pause, then receive.
     Later,
@@ -124,9 +122,9 @@ impl Memory {
     }
 }
 
-fn target(len: u64) -> RecvBuf {
-    // Longer than the body, so that the reader must shorten it.
-    BytesMut::zeroed(len as usize + 3).into()
+fn target(len: u64) -> Target {
+    // Longer than the body, so that it must be shortened.
+    Target::new(Buffers::One(BytesMut::zeroed(len as usize + 3).into()), len).unwrap()
 }
 
 impl Sink for Memory {
@@ -140,15 +138,14 @@ impl Sink for Memory {
         Ok(u64::from_le_bytes(*header.first_chunk().unwrap()))
     }
 
-    fn place(&mut self, _head: &Bytes, body_len: u64) -> Result<RecvPlan, Error> {
+    fn place(&mut self, _head: &Bytes, body_len: u64) -> Result<Destination, Error> {
         let choice = (self.choice)(body_len);
         self.placed.push((choice, body_len));
         Ok(match choice {
-            Choice::Pool => RecvPlan::Pool,
-            Choice::Own => RecvPlan::Into(target(body_len)),
-            Choice::Short => RecvPlan::Into(target(body_len - 4)),
-            Choice::Discard => RecvPlan::Refuse("no".into()),
-            Choice::Later | Choice::LaterRefused => RecvPlan::Later,
+            Choice::Pool => Destination::Pool,
+            Choice::Own => Destination::Into(target(body_len)),
+            Choice::Discard => Destination::Nowhere,
+            Choice::Later | Choice::LaterRefused => Destination::Later,
         })
     }
 

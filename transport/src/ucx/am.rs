@@ -10,6 +10,7 @@ use ucx_sys::{self as sys, ucs_status_t};
 
 use super::{
     callback,
+    copying::Span,
     endpoint::Target,
     event::Event,
     ids::EndpointId,
@@ -17,12 +18,13 @@ use super::{
     op::{Hold, Mode, Op, Payload, Sent},
     registry::{Access, Registry},
     status,
+    window::Window,
     worker::{AM_ID, Item, Worker},
 };
 use crate::{
+    buffer::RecvBuf,
     error::{Error, ErrorKind},
-    frame::RecvBuf,
-    memory::{self, Purpose},
+    memory::{self, Purpose, gather::scatter},
 };
 
 impl Worker {
@@ -105,6 +107,12 @@ impl Worker {
         copied.unwrap_or((access, payload))
     }
 
+    /// Returns true if sending `bytes` by rendezvous takes neither a copy nor a registration of their own.
+    pub(crate) fn sends_in_place(&self, bytes: &[u8]) -> bool {
+        let region = || self.pool.as_ref()?.registration_of(bytes);
+        self.core().context.registry().is_none_or(|registry| registry.registered(bytes, region()).is_some())
+    }
+
     #[inline]
     fn begin(&mut self, ep: EndpointId, header: &[u8], token: u64) -> Result<(Target, NonNull<Op>), Error> {
         let core = self.core();
@@ -184,26 +192,81 @@ impl Worker {
     /// the payload was announced to another worker (both refuse the payload), or an error that UCX reports.
     #[allow(clippy::result_large_err)]
     pub(crate) fn fetch(&mut self, rndv: Rendezvous, mut buf: RecvBuf, token: u64) -> Result<(), (Error, RecvBuf)> {
-        let core = self.core();
-        if !rndv.is_of(&core.returns) {
+        if !rndv.is_of(&self.core().returns) {
             return Err((Error::new(ErrorKind::Invalid, "the payload was announced to another ucx worker"), buf));
         }
         let len = rndv.len();
         if buf.len() < len {
             return Err((Error::new(ErrorKind::Limit, format!("{len} bytes do not fit into {}", buf.len())), buf));
         }
-        let access = core.context.registry().map_or(Access::Plain, |registry| match &buf {
+        let (access, memory) = (self.writable(&buf, len), &raw mut buf.as_mut_slice()[..len]);
+        // SAFETY: moving the buffer does not move its bytes.
+        match unsafe { self.start_fetch(rndv, memory, access, |access| Hold::Target(access, buf), token) } {
+            Err((error, Hold::Target(_, buf))) => Err((error, buf)),
+            Err(_) => unreachable!("it was just put there"),
+            Ok(()) => Ok(()),
+        }
+    }
+
+    /// Fetches an announced payload into a window of its length. The end is always reported by an event.
+    ///
+    /// Returns true if the payload takes a copy, because the window is not one piece of registered memory. Registering the many
+    /// buffers of a list would cost more.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Invalid`] if the payload has another length or was announced to another worker, or an error that UCX reports.
+    pub(crate) fn fetch_window(&mut self, rndv: Rendezvous, mut window: Window, token: u64) -> Result<bool, Error> {
+        let (len, registry) = (rndv.len(), self.core().context.registry());
+        if !rndv.is_of(&self.core().returns) || window.len() != len {
+            return Err(Error::new(ErrorKind::Invalid, "the payload does not belong to this worker and this window"));
+        }
+        let direct = window.contiguous().and_then(|memory| {
+            let region = || self.pool.as_ref()?.registration_for_receiving(memory);
+            let access = registry.map_or(Some(Access::Plain), |registry| registry.registered(memory, region()))?;
+            Some((access, ptr::from_mut(memory)))
+        });
+        let mut staged = None;
+        let (access, memory) = direct.unwrap_or_else(|| {
+            // Above the quota, the heap serves. The window bounds the length.
+            let pooled = self.pool.as_ref().and_then(|pool| pool.get(len, Purpose::Send).ok());
+            let buf = staged.insert(pooled.map_or_else(|| vec![0; len].into(), RecvBuf::Pool));
+            (self.writable(buf, len), &raw mut buf.as_mut_slice()[..len])
+        });
+        let is_staged = staged.is_some();
+        // SAFETY: the memory is the window's or the buffer's, and moving those does not move their bytes.
+        let started =
+            unsafe { self.start_fetch(rndv, memory, access, |access| Hold::Window(access, window, staged), token) };
+        started.map(|()| is_staged).map_err(|(error, _)| error)
+    }
+
+    /// Decides how UCX gets at the first `len` bytes of a buffer.
+    fn writable(&self, buf: &RecvBuf, len: usize) -> Access {
+        let access = self.core().context.registry().map_or(Access::Plain, |registry| match buf {
             RecvBuf::Pool(buf) => registry.access_buffer(buf),
             _ => registry.access(&buf[..len], None),
         });
         count_copy(&access);
-        let memory = &raw mut buf.as_mut_slice()[..len];
+        access
+    }
+
+    /// # Safety
+    /// `rndv` is of this worker. `memory` has its length, and belongs to the value that `hold` makes.
+    #[allow(clippy::result_large_err)]
+    unsafe fn start_fetch(
+        &self,
+        rndv: Rendezvous,
+        memory: Span,
+        access: Access,
+        hold: impl FnOnce(Access) -> Hold,
+        token: u64,
+    ) -> Result<(), (Error, Hold)> {
+        let (core, len) = (self.core(), memory.len());
         let op = core.ops.borrow_mut().take(self.core_ptr());
         // SAFETY: nobody else has a pointer to a free operation.
         let ours = unsafe { &mut *op.as_ptr() };
         ours.token = token;
         let data = ours.describe(memory, &access);
-        ours.hold = Hold::Target(access, buf);
+        ours.hold = hold(access);
         if len == 0 {
             // UCX 1.13 leaks the descriptor of an empty payload that is fetched. Releasing it completes the sender,
             // too.
@@ -216,14 +279,13 @@ impl Worker {
         ours.param.cb.recv_am = Some(callback::fetched);
         let (desc, param) = (rndv.into_desc(), &raw const ours.param);
         core.announced.set(core.announced.get() - 1);
-        // SAFETY: an unused descriptor of this worker; exactly the announced length, which UCX asserts, of a buffer
-        // that the operation keeps; moving it there did not move its bytes. Nothing is borrowed.
+        // SAFETY: an unused descriptor of this worker; exactly the announced length, which UCX asserts, of memory
+        // that the operation keeps. Nothing is borrowed.
         let request = unsafe { core.ucx.ucp_am_recv_data_nbx(core.handle, desc.0.as_ptr().cast(), data, len, param) };
         if sys::UCS_PTR_IS_ERR(request) {
             // SAFETY: the fetch was not started, so UCX does not know the operation. The descriptor is lost: UCX has
             // marked it as used.
-            let Hold::Target(_, buf) = (unsafe { self.recycle(op) }) else { unreachable!("it was just put there") };
-            return Err((self.refused("fetching", request), buf));
+            return Err((self.refused("fetching", request), unsafe { self.recycle(op) }));
         }
         core.fetches.set(core.fetches.get() + 1);
         if request.is_null() {
@@ -248,6 +310,15 @@ impl Worker {
             Hold::Target(_, buf) => {
                 core.fetches.set(core.fetches.get() - 1);
                 Event::FetchDone { token, buf, result: status::check(core.ucx, "fetching", status) }
+            }
+            Hold::Window(access, mut window, staged) => {
+                core.fetches.set(core.fetches.get() - 1);
+                drop(access);
+                let result = status::check(core.ucx, "fetching", status);
+                if let (Some(staged), Ok(())) = (staged, &result) {
+                    scatter(&staged, window.slices());
+                }
+                Event::WindowDone { token, result }
             }
             Hold::Payload(..) | Hold::Nothing => {
                 core.sends.set(core.sends.get() - 1);

@@ -5,7 +5,7 @@ use std::{fmt, net::SocketAddr, ops::Deref};
 use bytes::Bytes;
 
 use super::{ConnRequest, EndpointId, Rendezvous};
-use crate::{error::Error, frame::RecvBuf};
+use crate::{buffer::RecvBuf, error::Error};
 
 /// Headers up to this length, in bytes, are stored in the event itself. Our own frame header has at most 32 bytes, and
 /// Curve's has 16. Every byte here is copied four times on an event's way.
@@ -85,6 +85,13 @@ pub(crate) enum Event {
         token: u64,
         /// The target buffer. Its content is arbitrary after an error.
         buf: RecvBuf,
+        /// The result.
+        result: Result<(), Error>,
+    },
+    /// The end of a fetch into a window, which has been dropped.
+    WindowDone {
+        /// The caller's token.
+        token: u64,
         /// The result.
         result: Result<(), Error>,
     },

@@ -8,8 +8,8 @@ use std::{
 use bytes::Bytes;
 use ucx_sys as sys;
 
-use super::{callback, copying::Span, registry::Access, worker::Core};
-use crate::{frame::RecvBuf, memory::PoolBuf};
+use super::{callback, copying::Span, registry::Access, window::Window, worker::Core};
+use crate::{buffer::RecvBuf, memory::PoolBuf};
 
 /// How many free operations to keep for reuse.
 const KEPT_OPS: usize = 256;
@@ -68,6 +68,8 @@ pub(super) enum Hold {
     Nothing,
     Payload(Access, Payload),
     Target(Access, RecvBuf),
+    /// If there is a buffer, the bytes arrive in it, and are then copied to the window.
+    Window(Access, Window, Option<RecvBuf>),
 }
 
 /// An operation in flight, or a free one.

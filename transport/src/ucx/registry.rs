@@ -109,30 +109,43 @@ impl Registry {
 
     /// Decides how UCX gets at a pool buffer.
     pub(super) fn access_buffer(&'static self, buf: &PoolBuf) -> Access {
-        buf.registration().map_or(Access::Copying(self.copying), |region| self.in_region(buf, region, None))
+        let Some(region) = buf.registration() else { return self.copying() };
+        self.in_region(region, None).unwrap_or_else(|| self.alone(buf))
     }
 
     /// Decides how UCX gets at any other memory. `region` is the registration of its region, if it is frozen pool memory.
     pub(super) fn access(&'static self, bytes: &[u8], region: Option<Handle>) -> Access {
         match region.map_or_else(|| adopted::find(bytes, self), Found::Registered) {
-            Found::Registered(region) => self.in_region(bytes, &*region, Some(region.clone())),
-            Found::Unregistered => Access::Copying(self.copying),
+            Found::Registered(region) => {
+                self.in_region(&*region, Some(region.clone())).unwrap_or_else(|| self.alone(bytes))
+            }
+            Found::Unregistered => self.copying(),
             Found::Outside => self.alone(bytes),
         }
     }
 
-    fn in_region(&'static self, bytes: &[u8], region: &(dyn Any + Send + Sync), frozen: Option<Handle>) -> Access {
-        match region.downcast_ref::<Registration>() {
-            Some(known) if ptr::eq(known.registry, self) => Access::Region { memh: known.memh, _frozen: frozen },
-            // Handles of another context are not valid here.
-            _ => self.alone(bytes),
-        }
+    /// Like [`access`](Self::access), but only for memory of a registered region.
+    pub(super) fn registered(&'static self, bytes: &[u8], region: Option<Handle>) -> Option<Access> {
+        let Found::Registered(region) = region.map_or_else(|| adopted::find(bytes, self), Found::Registered) else {
+            return None;
+        };
+        self.in_region(&*region, Some(region.clone()))
+    }
+
+    fn copying(&self) -> Access {
+        Access::Copying(self.copying)
+    }
+
+    /// Returns `None` for the registration of another context, which is not valid here.
+    fn in_region(&'static self, region: &(dyn Any + Send + Sync), frozen: Option<Handle>) -> Option<Access> {
+        let known = region.downcast_ref::<Registration>().filter(|known| ptr::eq(known.registry, self))?;
+        Some(Access::Region { memh: known.memh, _frozen: frozen })
     }
 
     /// Registers memory for one operation, if that is possible. Registering a buffer again only finds it in UCX's cache.
     fn alone(&'static self, bytes: &[u8]) -> Access {
         let registration = is_writable(bytes).then(|| self.map(bytes.into(), Use::Application)).flatten();
-        registration.map_or(Access::Copying(self.copying), Access::Registered)
+        registration.map_or(self.copying(), Access::Registered)
     }
 
     fn map(&'static self, memory: NonNull<[u8]>, purpose: Use) -> Option<Registration> {
@@ -270,8 +283,7 @@ mod tests {
         for _ in 0..3 {
             let regions: Vec<_> = memory.chunks(1 << 20).map_while(|region| registry.register(region.into())).collect();
             assert_eq!(regions.len(), 3, "7 MiB are for transfers");
-            let knows =
-                |by: &'static Registry| matches!(by.in_region(&memory[..9], &*regions[0], None), Access::Region { .. });
+            let knows = |by: &'static Registry| by.in_region(&*regions[0], None).is_some();
             assert!(knows(registry) && !knows(other));
         }
     }

@@ -22,7 +22,7 @@ use std::{
 use bytes::BytesMut;
 
 use super::{worker::Counters, *};
-use crate::{error::Error, frame::RecvBuf};
+use crate::{buffer::RecvBuf, error::Error};
 
 const SCENARIO: &str = "UCRPC_TEST_UCX_SCENARIO";
 const PASSED: &str = "scenario passed:";

@@ -209,8 +209,8 @@ impl Worker {
     pub(crate) fn use_pool(&mut self, pool: &Pool) {
         if let Some(registry) = self.core().context.registry() {
             pool.set_registrar(Arc::new(registry));
-            self.pool = Some(pool.clone());
         }
+        self.pool = Some(pool.clone());
     }
 
     fn set_handler(&self) -> Result<(), Error> {

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use ucrpc_transport::{Frame, RecvBuf, Waiting};
+use ucrpc_transport::{Frame, Waiting};
 
-use crate::call::CallOptions;
+use crate::call::{CallOptions, Deadline, ResponseMemory};
 use crate::client::balance::{Outcome, Picked};
 use crate::client::connection::Conn;
 
@@ -16,7 +16,7 @@ pub(super) struct Attempt {
     /// From the start of the call to the start of this attempt.
     waited: Duration,
     /// The caller's buffer waits for the attachment.
-    pub(super) lands: bool,
+    lands: bool,
     pub(super) over: bool,
 }
 
@@ -49,15 +49,24 @@ impl Attempt {
         self.conn().calls().is_in_line(self.id)
     }
 
+    /// Lets the response's attachment arrive in the caller's memory.
+    pub(super) fn lend(&mut self, memory: ResponseMemory, deadline: Deadline) {
+        self.lands = true;
+        if let ResponseMemory::List(list) = &memory {
+            list.set_deadline(deadline, &self.conn().dispatcher);
+        }
+        self.conn().receive_buffers.put(self.id, memory);
+    }
+
     /// Takes back the caller's buffer, if no attachment arrived.
     #[inline]
-    fn reclaim(&mut self) -> Option<RecvBuf> {
+    fn reclaim(&mut self) -> Option<ResponseMemory> {
         if std::mem::take(&mut self.lands) { self.conn().receive_buffers.take(self.id) } else { None }
     }
 
     /// Leaves the caller's buffer to the next attempt.
     pub(super) fn return_buffer(&mut self, to: &mut CallOptions) {
-        self.reclaim().into_iter().for_each(|buf| to.receive_into = Some(buf));
+        self.reclaim().into_iter().for_each(|memory| to.set_response_memory(memory));
     }
 
     /// Takes the request out of the wait queue, if it was never sent. The table's lock is free when the caller drops it, because it

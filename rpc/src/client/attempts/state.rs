@@ -130,9 +130,8 @@ impl CallState {
         }
         let Some(entered) = picked.conn.enter(self.wake_at())? else { return Ok(()) };
         let mut attempt = Attempt::new(picked, entered.id, timing.waited);
-        if let Some(buf) = self.call.options.take_receive_into() {
-            attempt.lands = true;
-            attempt.conn().receive_buffers.put(entered.id, buf);
+        if let Some(memory) = self.call.options.take_response_memory() {
+            attempt.lend(memory, self.call.options.deadline);
         }
         if let Err(why) = self.transmit(attempt.conn(), entered, timing) {
             attempt.return_buffer(&mut self.call.options);

@@ -76,8 +76,8 @@ impl Group {
             let Candidate { server: (id, channel), load, .. } =
                 self.ready(better, &tried, original.options.deadline).await;
             let mut call = original.duplicate();
-            if let Some(buf) = original.options.take_receive_into() {
-                call.options.receive_into = Some(buf);
+            if let Some(memory) = original.options.take_response_memory() {
+                call.options.set_response_memory(memory);
             }
             let mut counted =
                 Counted { load, is_timed: load.begin(), started: Instant::now(), outcome: Outcome::Cancelled };

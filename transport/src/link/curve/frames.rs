@@ -73,7 +73,7 @@ pub(crate) fn join(io: &Io, frame: Frame) -> Result<Payload> {
         Body::Bytes(bytes) => vec![head, bytes],
         Body::Segments(segments) => std::iter::once(head).chain(segments).collect(),
         Body::Buf(buf) => vec![head, buf.freeze()],
-        pending @ Body::Pending(_) => return gather(io, pending),
+        pending @ (Body::Pending(_) | Body::InList(_)) => return gather(io, pending),
     };
     gather(io, Body::Segments(segments))
 }

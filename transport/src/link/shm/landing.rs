@@ -2,24 +2,27 @@
 
 use bytes::Bytes;
 
-use crate::{Body, Frame, RecvBuf, link::core::ConnCore, plan::FetchReply, shared::send::Budget, shm::Shared};
+use crate::{Body, Frame, buffer::Target, link::core::ConnCore, plan::FetchReply, shared::send::Budget, shm::Shared};
 
 /// A large body on its way into this process's memory.
 pub(crate) struct Landing {
     pub(crate) body: Shared,
-    pub(crate) buf: RecvBuf,
-    pub(crate) done: usize,
+    pub(crate) target: Target,
     pub(crate) whose: Whose,
 }
 
 impl Landing {
     /// Copies the next piece. Returns whether it was the last one.
     pub(crate) fn go_on(&mut self, budget: &mut Budget) -> bool {
-        let piece = budget.bytes.min(self.body.len() - self.done);
-        self.body.copy_from(self.done, &mut self.buf.as_mut_slice()[self.done..][..piece]);
-        self.done += piece;
-        budget.spend(piece as u64);
-        self.done == self.body.len()
+        let start = self.target.len() - self.target.left();
+        let mut done = start;
+        for slice in self.target.missing(budget.bytes) {
+            self.body.copy_from(done, slice);
+            done += slice.len();
+        }
+        self.target.advance(done - start);
+        budget.spend((done - start) as u64);
+        self.target.left() == 0
     }
 }
 
@@ -32,10 +35,11 @@ pub(crate) enum Whose {
 }
 
 impl Whose {
-    pub(crate) fn give(self, core: &mut ConnCore, buf: RecvBuf) {
+    pub(crate) fn give(self, core: &mut ConnCore, target: Target) {
+        let body = Body::arrived_in(target);
         match self {
-            Self::Receiver(head) => core.hand_over(Frame { head, body: Body::Buf(buf) }),
-            Self::Fetcher(reply) => reply.done.complete(Ok(buf)),
+            Self::Receiver(head) => core.hand_over(Frame { head, body }),
+            Self::Fetcher(reply) => reply.done.complete(Ok(body)),
         }
     }
 }

@@ -4,25 +4,27 @@
 use bytes::Bytes;
 
 use crate::{
-    Error, ErrorKind, Frame, RecvBuf, Result,
+    Body, Error, ErrorKind, Frame, Result,
+    buffer::Target,
     link::{
         core::ConnCore,
         io::Io,
         receive::{self, Placed},
         ucx::workers::UcxOp,
-        ucx::{UcxLink, start_fetch},
+        ucx::{UcxLink, parts::Remote, start_fetch},
     },
     memory::keep,
     proto::{
         batch,
         header::{FrameHeader, HeadPlace, Kind},
+        part::Part,
     },
-    ucx::Rendezvous,
 };
 
 /// A rendezvous that waits for memory, and the fetch that it will become.
 pub(crate) struct Waiting {
-    rndv: Rendezvous,
+    seq: u32,
+    rndv: Remote,
     fetch: UcxOp,
 }
 
@@ -35,14 +37,14 @@ pub(crate) struct Headless {
 
 /// The data of a message: still at the peer, or here.
 pub(crate) enum Held {
-    Rendezvous(Rendezvous),
+    Remote(Remote),
     Here(Bytes),
 }
 
 impl Held {
     fn len(&self) -> u64 {
         match self {
-            Self::Rendezvous(rndv) => rndv.len() as u64,
+            Self::Remote(rndv) => rndv.len,
             Self::Here(body) => body.len() as u64,
         }
     }
@@ -59,7 +61,7 @@ impl UcxLink {
         data: Held,
     ) -> Result<()> {
         self.take_credit(core, io, header)?;
-        if matches!(data, Held::Rendezvous(_)) {
+        if matches!(data, Held::Remote(_)) {
             core.shared.counters.rendezvous_received.add(1);
         }
         let (connection, seq, len) = (core.key, header.seq, data.len() as usize);
@@ -71,21 +73,19 @@ impl UcxLink {
                 }
                 self.on_whole(core, io, seq, payload, head_len)
             }
-            (Kind::Data, Held::Rendezvous(rndv)) if header.head_len.is_none() => {
+            (Kind::Data, Held::Remote(rndv)) if header.head_len.is_none() => {
                 receive::admit_parts(core, len, 0)?;
-                self.fetch_pooled(core, io, rndv, UcxOp::FetchHead { connection, seq, whole: true })
+                self.fetch_pooled(core, io, seq, rndv, UcxOp::FetchHead { connection, seq, whole: true })
             }
             (Kind::Data, body) => self.on_apart(core, io, header, inline, body),
             (Kind::Head, Held::Here(head)) => {
                 self.admit_head(core, len).and_then(|()| self.on_head(core, io, seq, head))
             }
-            (Kind::Head, Held::Rendezvous(rndv)) => {
+            (Kind::Head, Held::Remote(rndv)) => {
                 self.admit_head(core, len)?;
-                self.fetch_pooled(core, io, rndv, UcxOp::FetchHead { connection, seq, whole: false })
+                self.fetch_pooled(core, io, seq, rndv, UcxOp::FetchHead { connection, seq, whole: false })
             }
-            (kind, Held::Rendezvous(_)) => {
-                Err(Error::new(ErrorKind::Protocol, format!("a {kind:?} frame by rendezvous")))
-            }
+            (kind, Held::Remote(_)) => Err(Error::new(ErrorKind::Protocol, format!("a {kind:?} frame by rendezvous"))),
             // A repeated proof is harmless. The peer opened when it received ours.
             (Kind::Prove | Kind::Proved, _) => Ok(()),
             (kind, Held::Here(payload)) => receive::control(core, io, self, (kind, seq), &payload),
@@ -103,6 +103,25 @@ impl UcxLink {
             next = seq.wrapping_add(1);
             self.on_whole(core, io, seq, frame, head)
         })
+    }
+
+    /// Handles a part of a body. The first one stands for the whole body, and has the frame's head.
+    #[inline(never)]
+    pub(crate) fn on_part(
+        &mut self,
+        core: &mut ConnCore,
+        io: &mut Io,
+        (part, header, inline): (Part, &FrameHeader, &[u8]),
+        data: Held,
+    ) -> Result<()> {
+        let Held::Remote(Remote { first, .. }) = data else {
+            return Err(Error::new(ErrorKind::Protocol, "a part of a body without a rendezvous"));
+        };
+        if part.offset == 0 {
+            return self.on_message(core, io, (header, inline), Held::Remote(Remote { first, len: part.total }));
+        }
+        core.shared.counters.rendezvous_received.add(1);
+        self.parts.on_later_part(io, header.seq, part, first)
     }
 
     #[inline]
@@ -164,18 +183,18 @@ impl UcxLink {
         match (placed, body) {
             // The body is already in memory, and a pool buffer would only add a copy.
             (Placed::Pool, Held::Here(body)) => deliver(core, seq, Frame::new(head, keep::aligned(body))),
-            (Placed::Pool, Held::Rendezvous(rndv)) => {
-                self.fetch_pooled(core, io, rndv, UcxOp::Fetch { connection, seq, head })
+            (Placed::Pool, Held::Remote(rndv)) => {
+                self.fetch_pooled(core, io, seq, rndv, UcxOp::Fetch { connection, seq, head })
             }
-            (Placed::Into(mut buf), Held::Here(body)) => {
-                buf.as_mut_slice().copy_from_slice(&body);
-                deliver(core, seq, Frame::new(head, buf))
+            (Placed::Into(mut target), Held::Here(body)) => {
+                target.write(&body);
+                deliver(core, seq, Frame::new(head, Body::arrived_in(target)))
             }
-            (Placed::Into(buf), Held::Rendezvous(rndv)) => {
-                self.start_fetch(io, rndv, buf, UcxOp::Fetch { connection, seq, head })
+            (Placed::Into(target), Held::Remote(rndv)) => {
+                self.start_fetch(io, seq, rndv, target, UcxOp::Fetch { connection, seq, head })
             }
             (Placed::Later(id, frame), body) => {
-                self.held.push((id, body));
+                self.held.push((id, seq, body));
                 deliver(core, seq, frame)
             }
             (Placed::Nowhere(frame), body) => {
@@ -186,20 +205,25 @@ impl UcxLink {
     }
 
     /// Fetches data into a pool buffer, as soon as the quota allows.
-    fn fetch_pooled(&mut self, core: &mut ConnCore, io: &mut Io, rndv: Rendezvous, fetch: UcxOp) -> Result<()> {
+    fn fetch_pooled(&mut self, core: &mut ConnCore, io: &mut Io, seq: u32, rndv: Remote, fetch: UcxOp) -> Result<()> {
         // Serve the waiting transfers in order. A later one must not take the memory that an earlier one waits for: it
         // can only be delivered after the earlier one, and would occupy the quota until then.
-        self.no_room.push_back(Waiting { rndv, fetch });
+        self.no_room.push_back(Waiting { seq, rndv, fetch });
         if self.no_room.len() > 1 { Ok(()) } else { self.retry_quota(core, io) }
     }
 
-    pub(crate) fn start_fetch(&mut self, io: &mut Io, rndv: Rendezvous, buf: RecvBuf, op: UcxOp) -> Result<()> {
-        start_fetch(io, self.ep, rndv, buf, op).map(|()| self.fetches += 1)
+    /// Starts to fetch data of frame `seq`. When all of it is in `target`, [`on_fetched`](Self::on_fetched) gets `op`.
+    pub(super) fn start_fetch(&mut self, io: &mut Io, seq: u32, data: Remote, target: Target, op: UcxOp) -> Result<()> {
+        self.fetches += 1;
+        if data.first.len() as u64 != data.len || (target.is_list() && data.len > 0) {
+            return self.parts.begin(io, seq, data, target, op);
+        }
+        start_fetch(io, self.ep, data.first, target.into_buffer().unwrap_or_else(|| Vec::new().into()), op)
     }
 
     pub(super) fn refuse(&self, io: &mut Io, body: Held) {
-        if let (Held::Rendezvous(rndv), Some(worker)) = (body, io.worker_of(self.ep)) {
-            worker.refuse(rndv);
+        if let (Held::Remote(rndv), Some(worker)) = (body, io.worker_of(self.ep)) {
+            worker.refuse(rndv.first);
         }
     }
 
@@ -207,14 +231,14 @@ impl UcxLink {
     pub(crate) fn retry_quota(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
         while self.fetches < self.max_fetches {
             let Some(waiting) = self.no_room.pop_front() else { break };
-            match receive::pool_buf(io, waiting.rndv.len() as u64) {
-                Some(buf) => self.start_fetch(io, waiting.rndv, buf, waiting.fetch)?,
+            match receive::pool_buf(io, waiting.rndv.len) {
+                Some(buf) => self.start_fetch(io, waiting.seq, waiting.rndv, buf.into(), waiting.fetch)?,
                 None => match waiting {
-                    Waiting { rndv, fetch: UcxOp::Fetch { seq, head, .. } }
-                        if receive::is_shortage(core, io, rndv.len()) =>
+                    Waiting { seq, rndv, fetch: UcxOp::Fetch { head, .. } }
+                        if receive::is_shortage(core, io, rndv.len as usize) =>
                     {
-                        let frame = receive::skip(core, head, rndv.len() as u64);
-                        self.refuse(io, Held::Rendezvous(rndv));
+                        let frame = receive::skip(core, head, rndv.len);
+                        self.refuse(io, Held::Remote(rndv));
                         deliver(core, seq, frame)?;
                         core.on_frames(io);
                     }
@@ -229,29 +253,35 @@ impl UcxLink {
         Ok(())
     }
 
+    /// Handles the end of a part's fetch.
+    pub(crate) fn on_part_fetched(&mut self, core: &mut ConnCore, io: &mut Io, seq: u32) -> Result<()> {
+        self.parts.take_whole(seq).map_or(Ok(()), |(op, body)| self.on_fetched(core, io, op, Ok(body)))
+    }
+
     /// Handles the end of a fetch.
     pub(crate) fn on_fetched(
         &mut self,
         core: &mut ConnCore,
         io: &mut Io,
         op: UcxOp,
-        buf: RecvBuf,
-        result: Result<()>,
+        result: Result<Body>,
     ) -> Result<()> {
         self.fetches -= 1;
         self.retry_quota(core, io)?;
+        let bytes = |body: Body| body.into_bytes().unwrap_or_default();
         match op {
-            UcxOp::Send { .. } | UcxOp::FetchCm { .. } => Ok(()),
             UcxOp::FetchFor { reply, .. } => {
                 core.proto.on_fetched();
-                let failed = result.clone();
-                reply.done.complete(result.map(|()| buf));
+                let failed = result.as_ref().map(drop).map_err(Error::clone);
+                reply.done.complete(result);
                 failed
             }
-            _ if result.is_err() => result,
-            UcxOp::Fetch { seq, head, .. } => deliver(core, seq, Frame::new(head, buf)),
-            UcxOp::FetchHead { seq, whole: true, .. } => deliver(core, seq, Frame::from(buf.freeze())),
-            UcxOp::FetchHead { seq, whole: false, .. } => self.on_head(core, io, seq, buf.freeze()),
+            UcxOp::Fetch { seq, head, .. } => {
+                deliver(core, seq, Frame::new(head, Some(result?).filter(|body| !body.is_empty()).unwrap_or_default()))
+            }
+            UcxOp::FetchHead { seq, whole: true, .. } => deliver(core, seq, Frame::from(bytes(result?))),
+            UcxOp::FetchHead { seq, whole: false, .. } => self.on_head(core, io, seq, bytes(result?)),
+            UcxOp::Send { .. } | UcxOp::SendPart { .. } | UcxOp::FetchPart { .. } | UcxOp::FetchCm { .. } => Ok(()),
         }
     }
 

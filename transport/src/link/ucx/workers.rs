@@ -16,6 +16,7 @@ use bytes::Bytes;
 use slab::Slab;
 
 use crate::{
+    Error, ErrorKind,
     config::Lanes,
     event::{
         poller::{Key, Poller},
@@ -54,6 +55,10 @@ const UNCLEAR: Duration = Duration::from_millis(250);
 pub(crate) enum UcxOp {
     /// A send, and the caller who waits for it.
     Send { connection: Key, done: Option<Completion> },
+    /// The send of one part of a body.
+    SendPart { connection: Key, seq: u32 },
+    /// The fetch of one part of a body.
+    FetchPart { connection: Key, seq: u32 },
     /// The fetch of a body into a buffer of the pool or of the receive plan.
     Fetch { connection: Key, seq: u32, head: Bytes },
     /// The fetch of a head that the peer sent by rendezvous.
@@ -68,10 +73,21 @@ impl UcxOp {
     pub(crate) fn connection(&self) -> Key {
         match self {
             Self::Send { connection, .. }
+            | Self::SendPart { connection, .. }
+            | Self::FetchPart { connection, .. }
             | Self::Fetch { connection, .. }
             | Self::FetchHead { connection, .. }
             | Self::FetchFor { connection, .. }
             | Self::FetchCm { connection, .. } => *connection,
+        }
+    }
+
+    /// Tells whoever waits for the operation that it has failed.
+    pub(crate) fn fail(&mut self, error: &Error) {
+        match self {
+            Self::Send { done: Some(done), .. } => done.fail(error.clone()),
+            Self::FetchFor { reply, .. } => reply.done.fail(error.clone()),
+            _ => {}
         }
     }
 }
@@ -246,6 +262,11 @@ impl ManagedWorker {
         }
         self.worker.shutdown(deadline)
     }
+}
+
+#[cold]
+pub(crate) fn gone() -> Error {
+    Error::new(ErrorKind::Stopped, "the ucx worker is gone")
 }
 
 /// Whether a descriptor is readable now.

@@ -17,7 +17,7 @@ impl Sink for Count {
         false
     }
 
-    fn place(&mut self, _: &Bytes, _: u64) -> Result<RecvPlan, Error> {
+    fn place(&mut self, _: &Bytes, _: u64) -> Result<Destination, Error> {
         unreachable!("all frames are small")
     }
 

@@ -210,25 +210,6 @@ fn a_pause_stops_reading_and_keeps_later_frames() {
 }
 
 #[test]
-fn a_target_that_is_too_short_is_an_error() {
-    for choice in [Choice::Short, Choice::Later] {
-        let mut sink = Memory::new(move |_| choice);
-        let (ours, mut theirs) = unix_pair();
-        theirs.write_all(&frame(0, 1, 20_000).on_wire()).unwrap();
-        let mut reader = Reader::new(Mode::Native, LIMITS, &[]);
-        let mut scratch = vec![0; 65_536];
-        let mut read = |reader: &mut Reader| reader.read(&ours, &mut scratch, &mut usize::MAX.clone(), &mut sink);
-        let mut result = read(&mut reader);
-        if choice == Choice::Later {
-            assert_eq!(result, Ok(ReadEnd::Paused));
-            reader.resume(Some(BytesMut::zeroed(19_999).into()));
-            result = read(&mut reader);
-        }
-        assert_eq!(result.unwrap_err().kind(), ErrorKind::Invalid);
-    }
-}
-
-#[test]
 fn bytes_that_the_handshake_read_come_first() {
     let frames = [frame(0, 3, 4), frame(1, 5, 20_000), frame(2, 7, 8)];
     let wire: Vec<u8> = frames.iter().flat_map(Sent::on_wire).collect();

@@ -1,0 +1,95 @@
+//! Fetches a body that arrives in several parts, or into a list of buffers.
+
+use std::collections::{HashMap, hash_map::Entry};
+
+use crate::{
+    Body, Error, ErrorKind, Result,
+    buffer::Target,
+    link::{
+        io::Io,
+        ucx::workers::{UcxOp, gone},
+    },
+    memory,
+    proto::part::{Part, Sequence},
+    ucx::{EndpointId, Rendezvous, Windows},
+};
+
+/// Data that is still at the peer.
+pub(crate) struct Remote {
+    /// All of the data, or its first part. The peer announces the others when this one has been fetched or refused.
+    pub(crate) first: Rendezvous,
+    pub(crate) len: u64,
+}
+
+impl From<Rendezvous> for Remote {
+    fn from(whole: Rendezvous) -> Self {
+        Self { len: whole.len() as u64, first: whole }
+    }
+}
+
+/// A body whose parts are being fetched. It counts as one fetch of its connection.
+struct Fetching {
+    sequence: Sequence,
+    windows: Windows,
+    was_copied: bool,
+    /// What to do with the whole body.
+    op: UcxOp,
+}
+
+impl Fetching {
+    fn fetch(&mut self, io: &mut Io, ep: EndpointId, seq: u32, part: Part, rndv: Rendezvous) -> Result<()> {
+        self.sequence.admit(part, rndv.len())?;
+        let (engine, window) = (io.engine_of(ep).ok_or_else(gone)?, self.windows.next(rndv.len()));
+        let is_copied = engine.worker.fetch_window(rndv, window, engine.ops.vacant_key() as u64)?;
+        engine.ops.insert(UcxOp::FetchPart { connection: self.op.connection(), seq });
+        if is_copied && !std::mem::replace(&mut self.was_copied, true) {
+            memory::counters().list_copies.add_shared(1);
+        }
+        Ok(())
+    }
+}
+
+/// The bodies of one connection whose parts are being fetched.
+pub(super) struct Parts {
+    ep: EndpointId,
+    /// By the numbers of their frames.
+    fetching: HashMap<u32, Fetching>,
+}
+
+impl Parts {
+    pub(super) fn new(ep: EndpointId) -> Self {
+        Self { ep, fetching: HashMap::new() }
+    }
+
+    /// Gives up all bodies, and tells those who wait for them.
+    pub(super) fn fail(&mut self, error: &Error) {
+        self.fetching.drain().for_each(|(_, mut fetching)| fetching.op.fail(error));
+    }
+
+    /// Starts to fetch the body of frame `seq`.
+    pub(super) fn begin(&mut self, io: &mut Io, seq: u32, data: Remote, target: Target, op: UcxOp) -> Result<()> {
+        let Entry::Vacant(entry) = self.fetching.entry(seq) else {
+            return Err(Error::new(ErrorKind::Protocol, format!("two bodies for frame {seq}")));
+        };
+        let (sequence, windows) = (Sequence::new(data.len), Windows::new(target));
+        let fetching = entry.insert(Fetching { sequence, windows, was_copied: false, op });
+        fetching.fetch(io, self.ep, seq, Part { offset: 0, total: data.len }, data.first)
+    }
+
+    /// Handles the announcement of a part that is not the first.
+    pub(super) fn on_later_part(&mut self, io: &mut Io, seq: u32, part: Part, rndv: Rendezvous) -> Result<()> {
+        if let Some(fetching) = self.fetching.get_mut(&seq) {
+            return fetching.fetch(io, self.ep, seq, part, rndv);
+        }
+        // The body was refused. UCX does not tell the sender so.
+        io.worker_of(self.ep).ok_or_else(gone)?.refuse(rndv);
+        Ok(())
+    }
+
+    /// Returns the body of frame `seq`, and what it was fetched for, if all of its parts have arrived.
+    pub(super) fn take_whole(&mut self, seq: u32) -> Option<(UcxOp, Body)> {
+        self.fetching.get(&seq).filter(|fetching| fetching.windows.are_done())?;
+        let Fetching { windows, op, .. } = self.fetching.remove(&seq)?;
+        Some((op, Body::arrived_in(windows.into_target()?)))
+    }
+}
