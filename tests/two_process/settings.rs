@@ -139,7 +139,8 @@ fn slow_listener() -> Outcome {
     let folder = tempfile::tempdir()?;
     let pipe = folder.path().join("ucx.conf");
     let mut server = Peer::start("server", &[TCP, ("UCX_CONFIG_DIR", folder.path().to_str().expect("utf-8"))]);
-    let (mut client, address) = (Peer::start("client", &[TCP]), server.listen("tcp://127.0.0.1:0 mode=echo"));
+    let mut client = Peer::start("client", &[TCP]);
+    let address = server.listen("auto://127.0.0.1:0 mode=echo").replacen("auto://", "tcp://", 1);
     // This makes the server load the library without starting it.
     let loads = client.connect(&address);
     server.expect("accepted");
