@@ -16,12 +16,15 @@ use std::{
 };
 
 use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
-use ucrpc::{Bytes, WaitPolicy, raw::Place};
+use ucrpc::{Bytes, DispatcherConfig, LocalDispatcher, WaitPolicy, raw::Place, transport::spawn_local};
 
 use crate::program::{Caller, Shape};
 
-/// `SHAPE/TRANSPORT/CALLS IN FLIGHT/BYTES`, and the instructions of a call. `ucx` is UCX's posix lane.
-const ROWS: [(&str, u64); 16] = [
+/// `SHAPE/TRANSPORT/CALLS IN FLIGHT/BYTES`, and the instructions of a call. `ucx` is UCX's posix lane. `local` is
+/// the bare shape without tokio: the server and the callers share one `LocalDispatcher`.
+const ROWS: [(&str, u64); 18] = [
+    ("local/tcp/32/64", 6_590),
+    ("local/ucx/32/64", 7_140),
     ("bare/tcp/64/64", 8_120),
     ("bare/shm/64/64", 8_450),
     ("bare/ucx/64/64", 8_620),
@@ -126,9 +129,13 @@ fn run(row: &str) -> ! {
     let [shape, transport, in_flight, size] = row.split('/').collect::<Vec<_>>()[..] else {
         panic!("{row} is not SHAPE/TRANSPORT/CALLS IN FLIGHT/BYTES, such as {}", ROWS[0].0)
     };
-    let shape: Shape = shape.parse().expect("a shape");
     let [in_flight, size] = [in_flight, size].map(|number| number.parse::<usize>().expect("a number"));
     assert_eq!(CALLS / 2 % in_flight, 0, "the calls in flight must divide {}", CALLS / 2);
+    let payload = Bytes::from(vec![7; size]);
+    if shape == "local" {
+        run_on_one_thread(transport, in_flight, &payload);
+    }
+    let shape: Shape = shape.parse().expect("a shape");
 
     // With one CPU, each runtime has one worker, and each of the default sets has one dispatcher.
     let mut cpu = CpuSet::new();
@@ -145,9 +152,37 @@ fn run(row: &str) -> ! {
     let server = of_server.block_on(async { program::serve(shape, transport, None) });
     of_client.block_on(async {
         let caller = Caller::connect(shape, transport, &server.address().to_string(), None).await;
-        let (mut callers, payload) = (vec![caller; in_flight], Bytes::from(vec![7; size]));
+        let mut callers = vec![caller; in_flight];
         for calls in [CALLS / 2, CALLS] {
             callers = call(callers, &payload, calls / in_flight).await;
+            mark();
+        }
+        std::process::exit(0)
+    })
+}
+
+fn run_on_one_thread(transport: &str, in_flight: usize, payload: &Bytes) -> ! {
+    let local = LocalDispatcher::new(DispatcherConfig::default().wait(WaitPolicy::Busy)).expect("a dispatcher");
+    let on = local.handle();
+    local.block_on(async {
+        let server = program::serve(Shape::Bare, transport, Some(&on));
+        let caller = Caller::connect(Shape::Bare, transport, &server.address().to_string(), Some(&on)).await;
+        for calls in [CALLS / 2, CALLS] {
+            let (done, mut finished) = tokio::sync::mpsc::unbounded_channel();
+            for _ in 0..in_flight {
+                let (mut caller, payload, done) = (caller.clone(), payload.clone(), done.clone());
+                let calls = async move {
+                    for _ in 0..calls / in_flight {
+                        assert_eq!(caller.echo(payload.clone()).await.expect("the call succeeds"), payload.len());
+                    }
+                    done.send(()).expect("the main task waits");
+                };
+                spawn_local(calls).expect("this is the dispatcher's thread");
+            }
+            drop(done);
+            for _ in 0..in_flight {
+                finished.recv().await.expect("the caller does not panic");
+            }
             mark();
         }
         std::process::exit(0)
