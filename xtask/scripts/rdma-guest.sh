@@ -56,7 +56,8 @@ rpc_part='payloads_attachments_and_metadata_come_back messages_of_every_size_arr
     handlers_end_when_their_client_is_gone dropping_a_call_drops_its_handler calls_fail_when_their_server_is_gone
     calls_above_a_limit_are_refused a_graceful_shutdown_lets_running_calls_end calls_that_outlast_the_grace_period_fail
     no_call_is_lost_when_a_busy_server_stops messages_go_both_ways a_slow_reader_holds_up_only_its_writer
-    a_channel_reconnects_when_its_server_is_back only_the_chosen_failures_are_retried random_faults_lose_and_leak_nothing'
+    a_channel_reconnects_when_its_server_is_back only_the_chosen_failures_are_retried random_faults_lose_and_leak_nothing
+    small_calls_share_sends'
 [ "${RDMA_VM_ACCEL:-}" != kvm ] && [ -z "${UCRPC_RDMA_ALL:-}" ] || rpc_part=''
 
 # The short way: what shows that the path is there, used and checked.
@@ -78,7 +79,7 @@ cases() { # PROGRAM BACKEND CASE...
     # shellcheck disable=SC2046
     [ $# != 0 ] || set -- $("$folder/$program" --list | sed -n "s|^$backend/\(.*\): test$|\1|p")
     for case; do
-        UCRPC_TIMES=1 "$folder/$program" --exact "$backend/$case" >/run/case 2>&1
+        UCRPC_TIMES=1 "$folder/$program" --nocapture --exact "$backend/$case" >/run/case 2>&1
         grep -q ' 1 passed' /run/case || { status=1; cat /run/case; }
         grep -E '^ +[0-9.]+ s  |[0-9]+ sends for ' /run/case
     done
@@ -89,7 +90,7 @@ cases() { # PROGRAM BACKEND CASE...
 # so they run one at a time.
 registration() {
     local case all status=0 short='the_least_limit_that_fits_a_worker_is_enough dispatchers_without_room_for_a_worker_use_tcp
-        two_regions_exchange_attachments_without_a_copy'
+        two_regions_exchange_attachments_without_a_copy large_pieces_go_from_list_to_list_without_a_copy'
     all=$("$folder/ordinary" --list | sed -n 's|^verbs/\(.*\): test$|\1|p')
     [ -z "${UCRPC_RDMA_SHORT:-}" ] || all=$short
     for case in ${UCRPC_RDMA_CASES:-$all}; do

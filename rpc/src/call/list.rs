@@ -8,7 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use ucrpc_transport::{Dispatcher, RecvBuf, RecvList, ReturnedList, gather::fill_list, lock::Mutex};
+use ucrpc_transport::{Dispatcher, RecvBuf, RecvList, ReturnedList, gather::scatter, lock::Mutex};
 
 use super::Deadline;
 use crate::{Code, Status};
@@ -29,7 +29,7 @@ pub(super) fn cut_to(mut list: Vec<RecvBuf>, len: usize) -> Result<Vec<RecvBuf>,
 
 pub(super) fn fill(mut list: Vec<RecvBuf>, attachment: &[u8]) -> Vec<RecvBuf> {
     if !attachment.is_empty() {
-        fill_list(attachment, list.iter_mut().map(RecvBuf::as_mut_slice));
+        scatter(attachment, list.iter_mut().map(RecvBuf::as_mut_slice));
     }
     list
 }

@@ -13,7 +13,7 @@ crate::counters! {
         single_registrations,
         /// RDMA transfers that were copied because their memory was not registered.
         fallback_copies,
-        /// Lists of buffers that were joined for UCX, or filled from a received attachment. Each took one copy.
+        /// Lists of which some bytes were joined for UCX, or copied from received memory. No byte took more than one such copy.
         list_copies,
     } and {
         /// Bytes that the kernel has pinned for the process, including the buffers of UCX's workers and of other libraries.

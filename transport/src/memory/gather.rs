@@ -1,4 +1,4 @@
-//! Memory for messages that are being encoded. Large parts of a message are not copied into it. [`fill_list`] goes the other way.
+//! Memory for messages that are being encoded. Large parts of a message are not copied into it. [`scatter`] goes the other way.
 
 use std::{
     mem,
@@ -201,7 +201,7 @@ unsafe impl BufMut for Gather {
 }
 
 /// Fills the buffers of a list with `bytes`, one after the other, until either ends.
-pub(crate) fn scatter<'a>(mut bytes: &[u8], list: impl Iterator<Item = &'a mut [u8]>) {
+pub(crate) fn copy_across<'a>(mut bytes: &[u8], list: impl Iterator<Item = &'a mut [u8]>) {
     for buf in list {
         let (piece, rest) = bytes.split_at(buf.len().min(bytes.len()));
         buf[..piece.len()].copy_from_slice(piece);
@@ -210,9 +210,9 @@ pub(crate) fn scatter<'a>(mut bytes: &[u8], list: impl Iterator<Item = &'a mut [
 }
 
 /// Does the same with a whole attachment, and counts the copy.
-pub fn fill_list<'a>(attachment: &[u8], list: impl Iterator<Item = &'a mut [u8]>) {
+pub fn scatter<'a>(attachment: &[u8], list: impl Iterator<Item = &'a mut [u8]>) {
     counters().list_copies.add_shared(1);
-    scatter(attachment, list);
+    copy_across(attachment, list);
 }
 
 #[cfg(test)]

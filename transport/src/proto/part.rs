@@ -20,7 +20,7 @@ pub(crate) const FEATURE: u64 = 16;
 const KIND: u8 = 12;
 
 /// Length of the prefix, bytes.
-pub const PREFIX: usize = 17;
+pub(crate) const PREFIX: usize = 17;
 
 /// Of two consecutive parts, at least one has this many bytes. So the work for a body grows only with its length.
 pub(crate) const LONG: usize = 64 << 10;
