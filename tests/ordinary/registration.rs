@@ -37,6 +37,7 @@ pub const CASES: &[Case] = cases![
     large_pieces_go_from_list_to_list_without_a_copy: &[TCP, SHM, UCX, VERBS],
     a_shared_buffer_that_is_reused_is_registered_once: &[VERBS],
     lists_take_attachments_of_every_length: &[TCP, SHM, UCX],
+    attachments_on_demand_go_both_ways_at_once: &[TCP, SHM, UCX],
     a_short_attachment_of_a_long_response_arrives_in_its_range: &[TCP, SHM, UCX],
     a_region_that_cannot_be_registered_is_copied: &[VERBS],
     a_late_transfer_never_touches_a_range_that_is_back: &[TCP, SHM, UCX, VERBS],

@@ -14,6 +14,7 @@ use bytes::{Bytes, BytesMut};
 use crate::{
     Body, Error, ErrorKind, Result,
     buffer::{Buffers, RecvBuf, RecvList, Target},
+    lock::Mutex,
     memory::{Pool, Purpose},
     outcome::{Completion, Outcome},
 };
@@ -36,8 +37,9 @@ pub enum RecvPlan {
     Pool,
     /// Into this memory, which must be at least as long as the body. The frame then carries it as [`crate::Body::Buf`].
     Into(RecvBuf),
-    /// Deliver the frame now, with [`crate::Body::Pending`]. The application then fetches or refuses the body. On TCP,
-    /// later frames of the connection wait until it has done so.
+    /// Deliver the frame now, with [`crate::Body::Pending`]. The application then fetches or refuses the body. On TCP and
+    /// shared memory, later frames of the connection wait until it has done so. The exception is a connection that needs the
+    /// peer's credit to go on sending: it moves the body into the pool, because the credit arrives behind it.
     Later,
     /// Do not receive the body. Over rendezvous it is never transferred; elsewhere it is read and thrown away. The
     /// frame is counted as refused and not delivered.
@@ -74,6 +76,44 @@ where
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct PendingId(pub(crate) u32);
 
+/// What a [`PendingBody`] shares with its connection. Whoever is first decides about the body.
+pub(crate) struct Decision {
+    pub(crate) id: PendingId,
+    pub(crate) len: u64,
+    state: Mutex<State>,
+}
+
+enum State {
+    Open,
+    Taken,
+    /// The connection fetches the body into the pool, to read on.
+    Buffered(Arc<Outcome<Body>>),
+}
+
+impl Decision {
+    pub(crate) fn new(id: PendingId, len: u64) -> Arc<Self> {
+        Arc::new(Self { id, len, state: Mutex::new(State::Open) })
+    }
+
+    pub(crate) fn is_open(&self) -> bool {
+        matches!(*self.state.lock(), State::Open)
+    }
+
+    /// Makes a fetch into `buf`, from which the application gets the body later. `None` if it has decided already.
+    pub(crate) fn buffer(&self, buf: RecvBuf) -> Option<FetchReply> {
+        let mut state = Some(self.state.lock()).filter(|state| matches!(**state, State::Open))?;
+        let (done, outcome) = Completion::new(NOT_FETCHED);
+        *state = State::Buffered(outcome);
+        Some(FetchReply { target: Some(buf.into()), done })
+    }
+
+    fn take(&self) -> State {
+        std::mem::replace(&mut self.state.lock(), State::Taken)
+    }
+}
+
+const NOT_FETCHED: &str = "the connection ended before the body was fetched";
+
 /// The part of a connection that a [`PendingBody`] needs.
 pub(crate) trait Announcer: Send + Sync {
     /// Fetches or refuses an announced body. Always answers `reply`.
@@ -89,25 +129,23 @@ pub(crate) trait Announcer: Send + Sync {
 /// connection's later frames wait.
 #[must_use = "dropping it refuses the body"]
 pub struct PendingBody {
-    len: u64,
-    id: PendingId,
+    decision: Arc<Decision>,
     announcer: Arc<dyn Announcer>,
-    is_decided: bool,
 }
 
 impl PendingBody {
-    pub(crate) fn new(len: u64, id: PendingId, announcer: Arc<dyn Announcer>) -> Self {
-        Self { len, id, announcer, is_decided: false }
+    pub(crate) fn new(decision: Arc<Decision>, announcer: Arc<dyn Announcer>) -> Self {
+        Self { decision, announcer }
     }
 
     /// Length that the peer announced, bytes.
     pub fn len(&self) -> u64 {
-        self.len
+        self.decision.len
     }
 
     /// Always `false`: peers do not announce empty bodies.
     pub fn is_empty(&self) -> bool {
-        self.len == 0
+        self.len() == 0
     }
 
     /// Fetches the body into `buf`. The future returns `buf`, shortened to the length of the body.
@@ -128,11 +166,11 @@ impl PendingBody {
         self.fetch_into(Buffers::List(list))
     }
 
-    fn fetch_into(mut self, buffers: Buffers) -> Fetch {
-        match Target::new(buffers, self.len) {
+    fn fetch_into(self, buffers: Buffers) -> Fetch {
+        match Target::new(buffers, self.len()) {
             Ok(target) => self.start(Some(target)),
             Err(room) => {
-                let text = format!("a buffer of {room} bytes can't take a body of {}", self.len);
+                let text = format!("a buffer of {room} bytes can't take a body of {}", self.len());
                 failed(Error::new(ErrorKind::Invalid, text))
             }
         }
@@ -146,7 +184,10 @@ impl PendingBody {
     /// # Cancel safety
     /// As for [`PendingBody::fetch`].
     pub fn fetch_pooled(self) -> Fetch {
-        match self.announcer.pool().get(self.len as usize, Purpose::Receive) {
+        if !self.decision.is_open() {
+            return self.start(None);
+        }
+        match self.announcer.pool().get(self.len() as usize, Purpose::Receive) {
             Ok(buf) => self.fetch(RecvBuf::Pool(buf)),
             Err(error) => failed(Error::new(ErrorKind::Limit, error.to_string())),
         }
@@ -155,17 +196,20 @@ impl PendingBody {
     /// Refuses the body. Over rendezvous it is never transferred; elsewhere it is thrown away.
     pub fn refuse(self) {}
 
-    fn start(&mut self, target: Option<Target>) -> Fetch {
-        let (done, outcome) = Completion::new("the connection ended before the body was fetched");
-        self.is_decided = true;
-        self.announcer.decide(self.id, FetchReply { target, done });
-        Fetch(outcome)
+    /// Without a `target`, this refuses the body, or leaves it in the pool if it is there.
+    fn start(&self, target: Option<Target>) -> Fetch {
+        if let State::Buffered(outcome) = self.decision.take() {
+            return Fetch { outcome, copy_to: target };
+        }
+        let (done, outcome) = Completion::new(NOT_FETCHED);
+        self.announcer.decide(self.decision.id, FetchReply { target, done });
+        Fetch { outcome, copy_to: None }
     }
 }
 
 impl Drop for PendingBody {
     fn drop(&mut self) {
-        if !self.is_decided {
+        if !matches!(*self.decision.state.lock(), State::Taken) {
             drop(self.start(None));
         }
     }
@@ -173,7 +217,7 @@ impl Drop for PendingBody {
 
 impl fmt::Debug for PendingBody {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "PendingBody({} bytes)", self.len)
+        write!(f, "PendingBody({} bytes)", self.len())
     }
 }
 
@@ -187,19 +231,27 @@ pub(crate) struct FetchReply {
 fn failed(error: Error) -> Fetch {
     let (done, outcome) = Completion::new("");
     done.complete(Err(error));
-    Fetch(outcome)
+    Fetch { outcome, copy_to: None }
 }
 
 /// The future that [`PendingBody::fetch`] returns.
 #[must_use = "futures do nothing unless awaited"]
-pub struct Fetch(Arc<Outcome<Body>>);
+pub struct Fetch {
+    outcome: Arc<Outcome<Body>>,
+    /// The application's memory, if the body arrives in the pool first.
+    copy_to: Option<Target>,
+}
 
 impl Future for Fetch {
     type Output = Result<RecvBuf>;
 
-    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        self.0.waker.register(cx.waker());
-        let Some(result) = self.0.result.lock().take() else { return Poll::Pending };
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        self.outcome.waker.register(cx.waker());
+        let Some(mut result) = self.outcome.result.lock().take() else { return Poll::Pending };
+        if let (Some(mut target), Ok(Body::Buf(buffered))) = (self.copy_to.take(), &result) {
+            target.write(buffered);
+            result = Ok(Body::arrived_in(target));
+        }
         let mut result = result.map(|body| if let Body::Buf(buf) = body { buf } else { BytesMut::new().into() });
         result.iter_mut().for_each(RecvBuf::leave_quota);
         Poll::Ready(result)

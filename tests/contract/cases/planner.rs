@@ -26,6 +26,7 @@ pub const CASES: &[Case] = &[
     Case::all("a_buffer_that_is_too_small_ends_the_connection", plan_into_too_small),
     Case::all("the_application_can_decide_about_bodies_later", plan_later).and_auto(),
     Case::all("several_bodies_can_wait_for_a_decision", plan_later_undecided),
+    Case::all("a_body_that_waits_does_not_hold_up_credit", plan_later_before_credit),
     Case::all("a_body_that_waits_fails_with_its_connection", plan_later_and_close),
     Case::all("a_slow_decision_does_not_end_the_connection", plan_later_slowly),
     Case::all("refused_bodies_do_not_arrive", plan_refuse),
@@ -179,6 +180,27 @@ fn plan_later_undecided(bed: &Bed) {
     }
     client.try_send(&b"end"[..]).unwrap();
     assert_eq!(server.blocking_recv().unwrap().head, "end");
+}
+
+/// The server decides only when its own frames have left, and the client's credit for them comes behind the bodies.
+fn plan_later_before_credit(bed: &Bed) {
+    let client = ConnectionConfig::default().recv_window_frames(2);
+    let (mut client, mut server) = bed.pair_with(&client, &planned(|_| RecvPlan::Later));
+    let sizes = [9, 1, 6, 8];
+    sizes.into_iter().for_each(|i| send(&client, i));
+    let first = expect_pending(server.blocking_recv().unwrap(), sizes[0]);
+    (0..20).for_each(|_| server.try_send(&b"answer"[..]).unwrap());
+    for _ in 0..20 {
+        block_for(Duration::from_secs(30), client.recv()).expect("the server gets its credit").unwrap();
+    }
+    let [own, pooled, refused] = [1, 2, 3].map(|at| expect_pending(server.blocking_recv().unwrap(), sizes[at]));
+    refused.refuse();
+    let fetches =
+        [first.fetch(vec![0; SIZES[9] + 1].into()), own.fetch(vec![0; SIZES[1]].into()), pooled.fetch_pooled()];
+    for (fetch, i) in fetches.into_iter().zip(sizes) {
+        assert_eq!(Sum::of(&[], &block_on(fetch).unwrap()), Sum::of(&[], &body(i)));
+    }
+    block_on(client.close()).unwrap();
 }
 
 /// The connection ends while a body is pending. Fetching the body fails, and nothing leaks.

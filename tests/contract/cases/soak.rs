@@ -122,14 +122,14 @@ fn at_the_end_of_sleeps(bed: &Bed) {
     let config = DispatcherConfig::default().wait(WaitPolicy::Event).detector(DETECTOR);
     let bed = Bed::with(bed.backend, &config, &DispatcherConfig::default());
     let (client, mut server) = bed.pair(&ConnectionConfig::default());
-    // How often the detector comes first depends on the machine.
+    // How often the detector comes first depends on the machine. The later the server falls asleep, the longer the pauses must be.
     for number in 0.. {
         let ended = bed.server.stats().detector_timeouts;
         if ended >= 100 {
             break;
         }
         assert!(number < 10_000, "the detector has ended only {ended} sleeps");
-        thread::sleep(DETECTOR + Duration::from_micros(number % 100));
+        thread::sleep(DETECTOR + Duration::from_micros(number % 100 * (1 + number / 200)));
         client.try_send(&b"now"[..]).unwrap();
         server.blocking_recv().unwrap();
     }

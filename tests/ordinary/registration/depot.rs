@@ -124,6 +124,12 @@ impl Echo for Service {
                 assert!(self.region.offset_of(&received).is_some());
                 context.set_attachment(received);
             }
+            b"padded" => {
+                let buffer = self.region.alloc(context.attachment_len()).await?;
+                let received = context.receive_attachment(buffer).await?.freeze();
+                let padding = self.late.slice(received.len()..6 * MIB);
+                context.set_attachment(vec![received, padding]);
+            }
             command @ (b"stop" | b"stop in a list") => {
                 let piece = if command == b"stop" { self.late.len() } else { LARGE_PIECE };
                 context.set_attachment(

@@ -2,13 +2,14 @@
 
 use std::{ops::Range, time::Duration};
 
+use futures_util::future::join_all;
 use ucrpc::{
     Bytes, Code, MemoryRegion, RecvBuf, RegionBuf,
     transport::{MemoryStats, Purpose},
 };
 
 use super::{
-    bed::{MIB, ask, device_sends, pattern},
+    bed::{MIB, PATIENCE, ask, device_sends, pattern},
     depot::{Counts, Depot, LARGE_PIECE, PIECE, Receives, wait_until},
 };
 use crate::case::{EchoRequest, Over, UCX, VERBS};
@@ -189,6 +190,16 @@ pub async fn lists_take_attachments_of_every_length(over: &'static Over) {
         }
         echo(0, &[]).await.expect("the connection goes on");
     }
+}
+
+/// The responses exceed the client's window, and its credit for them arrives behind attachments that no handler has seen yet.
+pub async fn attachments_on_demand_go_both_ways_at_once(over: &'static Over) {
+    let (depot, sent) = (Depot::start(over, 16 * MIB, Receives::OnDemand).await, pattern(64 << 10, 3));
+    let call = async |_| {
+        let response = depot.echo(ask("padded")).attachment(sent.clone()).timeout(PATIENCE).await.expect("a call");
+        assert!(response.attachment().len() == 6 * MIB && response.attachment().starts_with(&sent));
+    };
+    join_all((0..32).map(call)).await;
 }
 
 pub async fn a_short_attachment_of_a_long_response_arrives_in_its_range(over: &'static Over) {

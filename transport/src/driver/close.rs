@@ -15,6 +15,7 @@ use crate::{
     link::{
         Link,
         io::{Io, Source, Timer},
+        receive,
     },
     open::{Opened, terms::granted},
     proto::connection::{Action, Agreed},
@@ -54,6 +55,7 @@ impl Conn {
             }
             return Ok(None);
         };
+        receive::make_way_for_credit(core, io, &mut **link)?;
         if phase == Phase::Closing && core.proto.is_open() {
             // Do this before counting frames for the goodbye. The handle that asks may not have done it yet.
             core.queue.close();

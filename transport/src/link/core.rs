@@ -3,7 +3,7 @@
 use std::{
     rc::Rc,
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::Ordering::{Acquire, Relaxed},
     },
     time::Instant,
@@ -17,7 +17,7 @@ use crate::{
     event::{pipe::ReadyPipe, poller::Key, timer::TimerId},
     framing::Framer,
     link::{io::Io, stall::Progress},
-    plan::PendingId,
+    plan::{Decision, PendingId},
     proto::{connection::Connection, header::Credit},
     queue::{Receiver, Sender},
     shared::{
@@ -40,6 +40,8 @@ pub(crate) struct ConnCore {
     /// How many consumed frames and bytes `proto` knows about.
     known: (u64, u64),
     next_pending: u32,
+    /// The last body that the application was left to decide about.
+    pub(crate) undecided: Weak<Decision>,
     /// The longest frame that may be copied straight to the wire, bytes.
     pub(crate) max_small: u64,
     pub(crate) pipes: Vec<(ReadyPipe, Key)>,
@@ -83,6 +85,7 @@ impl ConnCore {
             proto,
             known: (0, 0),
             next_pending: 0,
+            undecided: Weak::new(),
             max_small: 0,
             pipes: Vec::new(),
             timer: None,
@@ -105,11 +108,13 @@ impl ConnCore {
         listener.background.get().filter(|to| to.id != self.shared.dispatcher.id).cloned()
     }
 
-    /// Notes that the application decides about a body later, and makes an id for it.
-    pub(crate) fn postpone(&mut self) -> PendingId {
+    /// Notes that the application decides about a body of `len` bytes later.
+    pub(crate) fn postpone(&mut self, len: u64) -> Arc<Decision> {
         self.proto.postpone();
         self.next_pending = self.next_pending.wrapping_add(1);
-        PendingId(self.next_pending)
+        let decision = Decision::new(PendingId(self.next_pending), len);
+        (self.undecided, self.is_unsettled) = (Arc::downgrade(&decision), true);
+        decision
     }
 
     /// Credit to return to the peer, if there is enough to be worth a frame.

@@ -1,6 +1,6 @@
 //! The part of receiving that all transports share: limits, credit, receive plans and control frames.
 
-use std::{panic::AssertUnwindSafe, time::Duration};
+use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
@@ -14,7 +14,7 @@ use crate::{
         io::{Io, Timer},
     },
     memory::Purpose,
-    plan::{Announcement, PendingBody, PendingId, RecvPlan},
+    plan::{Announcement, Decision, PendingBody, PendingId, RecvPlan},
     proto::{
         connection::Heard,
         header::{Credit, FrameHeader, Kind},
@@ -98,11 +98,9 @@ pub(crate) fn place(core: &mut ConnCore, io: &mut Io, seq: u32, head: &Bytes, bo
         RecvPlan::Into(buf) => into(Buffers::One(buf))?,
         RecvPlan::IntoList(list) => into(Buffers::List(list))?,
         RecvPlan::Later => {
-            let id = core.postpone();
-            Placed::Later(
-                id,
-                Frame::new(head.clone(), Body::Pending(PendingBody::new(body_len, id, core.shared.clone()))),
-            )
+            let decision = core.postpone(body_len);
+            let id = decision.id;
+            Placed::Later(id, Frame::new(head.clone(), Body::Pending(PendingBody::new(decision, core.shared.clone()))))
         }
         RecvPlan::Refuse(text) => {
             log!(debug, peer = core.remote(), connection = ?core.key, seq, text = &*text, "body refused");
@@ -118,6 +116,21 @@ pub(crate) fn place(core: &mut ConnCore, io: &mut Io, seq: u32, head: &Bytes, bo
             checked => checked.map(|()| Placed::Pool)?,
         },
     })
+}
+
+/// Moves an undecided body into the pool if it holds up the credit that this side needs to go on sending. The application may be
+/// waiting for those sends before it decides, as a server does that reads no request while its responses back up.
+#[inline]
+pub(crate) fn make_way_for_credit(core: &mut ConnCore, io: &mut Io, link: &mut dyn Backend) -> Result<()> {
+    let is_in_the_way = |decision: &Arc<Decision>| link.is_paused() && link.waits_for_credit() && decision.is_open();
+    let Some(decision) = core.undecided.upgrade().filter(is_in_the_way) else { return Ok(()) };
+    match pool_buf(io, decision.len) {
+        Some(buf) => decision.buffer(buf).map_or(Ok(()), |reply| link.fetch(core, io, decision.id, reply)),
+        None => {
+            retry_again(core, io, 3);
+            Ok(())
+        }
+    }
 }
 
 /// Returns true if the protocol can refuse a single frame when it gets the head alone.
