@@ -175,6 +175,8 @@ fn small_calls_share_sends(bed: &Bed) {
         }
         let (sends, calls) = (sends() - before, IN_FLIGHT * ROUNDS);
         println!("{sends} sends for {calls} calls");
-        assert!((1..=calls / 4).contains(&sends), "{sends} sends for {calls} calls");
+        // Over UD, each packet of a batch is a send, and so is each acknowledgement.
+        let most = if bed.backend.name == "ucx-ud" { calls / 2 } else { calls / 4 };
+        assert!((1..=most).contains(&sends), "{sends} sends for {calls} calls");
     });
 }
