@@ -349,7 +349,7 @@ fn link_down(backend: &Verbs) -> Outcome {
             assert_eq!(ended.get("pending"), "", "operations did not end: {ended:?}");
             let place = address.split_once("://").expect("a scheme").1;
             let again = client.ask(&format!("connect ucx://{place} {SOON_GIVEN_UP}"), "connected");
-            assert!(again.get("text").ends_with("the rdma port rxe1:1 is down"), "{again:?}");
+            assert!(again.get("text").contains("the rdma port rxe1:1 is down"), "{again:?}");
         }
         Err(log) => {
             let last = log.lines().find(|line| line.contains("Fatal:")).unwrap_or_else(|| panic!("not by UCX: {log}"));

@@ -192,6 +192,8 @@ for i in all default; do
     echo 1 >/proc/sys/net/ipv4/conf/$i/accept_local
     echo 0 >/proc/sys/net/ipv4/conf/$i/rp_filter
 done
+# Soft-RoCE answers a read with all its packets at once. By default the kernel queues 1,000, and each loss costs a timeout.
+echo 100000 >/proc/sys/net/core/netdev_max_backlog
 first >$r/run/net.first
 links >$r/run/net.links
 $bb cat $r/run/net.first $r/run/net.links >$r/run/net.all
