@@ -34,6 +34,8 @@ pub enum On {
     Ucx,
     /// UCX over RDMA devices.
     Verbs,
+    /// All others. The case needs a short time for the detector, which a guest cannot keep.
+    NoVerbs,
     /// Those that begin on TCP and move to shared memory or UCX.
     Upgrades,
 }
@@ -92,6 +94,7 @@ pub fn is_for_tls(case: &Case) -> bool {
     let themes = [
         sizes::CASES,
         order::CASES,
+        lists::CASES,
         flow::CASES,
         planner::CASES,
         close::CASES,

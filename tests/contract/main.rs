@@ -59,6 +59,7 @@ fn is_for(backend: &Backend, case: &Case) -> bool {
         On::Sockets => backend.has_socket(),
         On::Ucx => backend.is_ucx(),
         On::Verbs => backend.is_verbs(),
+        On::NoVerbs => !backend.is_verbs(),
         On::Upgrades => backend.is_ucx() || backend.name == "auto-shm",
     };
     carrier && (case.on_auto || !backend.name.starts_with("auto")) && (backend.name != "tls" || cases::is_for_tls(case))

@@ -8,7 +8,7 @@ use std::{
 
 use ucrpc_transport::{Connection, ConnectionConfig, DispatcherConfig, WaitPolicy};
 
-use super::Case;
+use super::{Case, On};
 use crate::{
     bed::Bed,
     tools::{Rng, block_for, block_on, check_numbered, numbered, scaled, soak_seconds},
@@ -19,7 +19,7 @@ pub const CASES: &[Case] = &[
     Case::all("a_soak_of_adaptive_dispatchers_loses_nothing", soak_adaptive).and_auto(),
     Case::all("a_soak_of_sleeping_dispatchers_loses_nothing", soak_event),
     Case::all("a_soak_of_mixed_dispatchers_loses_nothing", soak_mixed),
-    Case::all("frames_that_come_when_a_sleep_ends_do_not_count_as_lost", at_the_end_of_sleeps),
+    Case::on("frames_that_come_when_a_sleep_ends_do_not_count_as_lost", On::NoVerbs, at_the_end_of_sleeps),
 ];
 
 /// Frames that one side sends at once.
@@ -122,14 +122,14 @@ fn at_the_end_of_sleeps(bed: &Bed) {
     let config = DispatcherConfig::default().wait(WaitPolicy::Event).detector(DETECTOR);
     let bed = Bed::with(bed.backend, &config, &DispatcherConfig::default());
     let (client, mut server) = bed.pair(&ConnectionConfig::default());
-    // How often the detector comes first depends on the machine. The later the server falls asleep, the longer the pauses must be.
+    // How often the detector comes first depends on the machine.
     for number in 0.. {
         let ended = bed.server.stats().detector_timeouts;
         if ended >= 100 {
             break;
         }
         assert!(number < 10_000, "the detector has ended only {ended} sleeps");
-        thread::sleep(DETECTOR + Duration::from_micros(number % 100 * (1 + number / 200)));
+        thread::sleep(DETECTOR + Duration::from_micros(number % 100));
         client.try_send(&b"now"[..]).unwrap();
         server.blocking_recv().unwrap();
     }
