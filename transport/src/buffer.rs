@@ -35,7 +35,7 @@ impl RecvBuf {
         self.as_slice().len()
     }
 
-    /// Whether the length is zero.
+    /// Returns true if the buffer has no bytes.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.len() == 0

@@ -196,7 +196,8 @@ impl PendingBody {
     /// Refuses the body. Over rendezvous it is never transferred; elsewhere it is thrown away.
     pub fn refuse(self) {}
 
-    /// Without a `target`, this refuses the body, or leaves it in the pool if it is there.
+    /// Fetches the body into `target`, or refuses it if there is none. A body that the connection has already moved into the pool is
+    /// copied from there, or returned as it is if there is no `target`.
     fn start(&self, target: Option<Target>) -> Fetch {
         if let State::Buffered(outcome) = self.decision.take() {
             return Fetch { outcome, copy_to: target };

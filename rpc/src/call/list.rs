@@ -87,7 +87,7 @@ impl SharedList {
             ready!(Pin::new(sleep.get_or_insert_with(|| dispatcher.sleep_until(at))).poll(cx));
             Poll::Ready(Err(Status::new(
                 Code::ERPCTIMEDOUT,
-                "an earlier attempt's transfer still has the list of buffers",
+                "another attempt's response is still arriving in the list of buffers: its server may be paused, so call again with other buffers",
             )))
         });
         let len = if attachment.is_empty() { listed } else { attachment.len() };

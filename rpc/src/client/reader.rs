@@ -220,7 +220,7 @@ impl Conn {
                 let message = head.slice(layout.message_at()..);
                 decode_parts(&meta, message, Bytes::new(), self.max_message)
             }
-            _ => Err(bad_response("a list has taken a frame that is no response")),
+            _ => Err(bad_response("the frame that filled the list of buffers is not a valid response")),
         };
         let decoded = decoded.map(|decoded| Decoded { listed: len as u32, ..decoded });
         self.complete(meta.correlation_id, Answer::Decoded(decoded), (head.len() + len) as u64);

@@ -127,7 +127,7 @@ pub(crate) fn make_way_for_credit(core: &mut ConnCore, io: &mut Io, link: &mut d
     match pool_buf(io, decision.len) {
         Some(buf) => decision.buffer(buf).map_or(Ok(()), |reply| link.fetch(core, io, decision.id, reply)),
         None => {
-            retry_again(core, io, 3);
+            retry_later(core, io);
             Ok(())
         }
     }
