@@ -38,6 +38,7 @@ pub const CASES: &[Case] = cases![
     a_shared_buffer_that_is_reused_is_registered_once: &[VERBS],
     lists_take_attachments_of_every_length: &[TCP, SHM, UCX],
     attachments_on_demand_go_both_ways_at_once: &[TCP, SHM, UCX],
+    the_responses_to_a_hedged_call_compete_for_its_list: &[TCP, SHM, UCX],
     a_short_attachment_of_a_long_response_arrives_in_its_range: &[TCP, SHM, UCX],
     a_region_that_cannot_be_registered_is_copied: &[VERBS],
     a_late_transfer_never_touches_a_range_that_is_back: &[TCP, SHM, UCX, VERBS],

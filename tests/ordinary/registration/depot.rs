@@ -201,6 +201,7 @@ pub enum Receives {
 pub struct Depot {
     stub: EchoClient,
     pub on: Dispatcher,
+    pub address: String,
     process: Peer,
 }
 
@@ -210,12 +211,13 @@ impl Depot {
         let mut process = Peer::spawn(over, "depot");
         process.write_line(&size.to_string());
         process.write_line(&format!("{receives:?}"));
-        let on = dispatcher(over);
-        let channel = Channel::builder(process.read_line().as_str()).on(&on).transport(patient());
+        let (on, address) = (dispatcher(over), process.read_line());
+        let channel = Channel::builder(address.as_str()).on(&on).transport(patient());
         let channel = channel.max_message(MAX_MESSAGE).timeout(5 * PATIENCE).connect().await.expect("a connection");
         channel.connected().await.expect("a connection");
         assert_eq!(channel.transports(), [over.transport]);
-        let (depot, deadline) = (Self { stub: EchoClient::new(channel), on, process }, Instant::now() + PATIENCE);
+        let (depot, deadline) =
+            (Self { stub: EchoClient::new(channel), on, address, process }, Instant::now() + PATIENCE);
         while over.name == VERBS.name && size > 0 && depot.numbers("registered").await == [0] {
             assert!(Instant::now() < deadline, "the server's region is not registered");
             tokio::time::sleep(Duration::from_millis(20)).await;

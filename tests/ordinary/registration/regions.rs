@@ -4,7 +4,7 @@ use std::{ops::Range, time::Duration};
 
 use futures_util::future::join_all;
 use ucrpc::{
-    Bytes, Code, MemoryRegion, RecvBuf, RegionBuf,
+    Bytes, Channel, Code, MemoryRegion, RecvBuf, RegionBuf,
     transport::{MemoryStats, Purpose},
 };
 
@@ -12,7 +12,7 @@ use super::{
     bed::{MIB, PATIENCE, ask, device_sends, pattern},
     depot::{Counts, Depot, LARGE_PIECE, PIECE, Receives, wait_until},
 };
-use crate::case::{EchoRequest, Over, UCX, VERBS};
+use crate::case::{EchoRequest, Over, UCX, VERBS, echo_client::EchoClient};
 
 const NOTHING: [Counts; 2] = [Counts { registrations: 0, fallback_copies: 0, list_copies: 0 }; 2];
 
@@ -176,12 +176,6 @@ pub async fn lists_take_attachments_of_every_length(over: &'static Over) {
             assert_eq!(list.iter().map(RecvBuf::len).collect::<Vec<_>>(), lengths);
             assert!(list.iter().map(RecvBuf::as_slice).collect::<Vec<_>>().concat() == pattern(len, 3), "{len} bytes");
         }
-        // Two responses compete for the list.
-        for _ in 0..if matches!(receives, Receives::AtOnce) { 20 } else { 0 } {
-            let call = depot.echo(ask("")).attachment(pattern(ROOM, 7)).hedge_after(Duration::ZERO);
-            let (_, list) = call.receive_into_list(vec![vec![0; ROOM / 4]; 4]).await.expect("a hedged call");
-            assert!(list.iter().map(RecvBuf::as_slice).eq(pattern(ROOM, 7).chunks(ROOM / 4)));
-        }
         // First the server's list is too short, and then the caller's.
         for (len, lengths, room) in [(ROOM + 1, [ROOM, ROOM], ROOM), (11, [5, 5], 10)] {
             let status = echo(len, &lengths).await.expect_err("too long");
@@ -200,6 +194,23 @@ pub async fn attachments_on_demand_go_both_ways_at_once(over: &'static Over) {
         assert!(response.attachment().len() == 6 * MIB && response.attachment().starts_with(&sent));
     };
     join_all((0..32).map(call)).await;
+}
+
+pub async fn the_responses_to_a_hedged_call_compete_for_its_list(over: &'static Over) {
+    let [a, b] = [Depot::start(over, 0, Receives::AtOnce).await, Depot::start(over, 0, Receives::AtOnce).await];
+    let channel = Channel::cluster(format!("list://{},{}", a.address, b.address)).on(&a.on).timeout(PATIENCE);
+    let (client, sent) = (EchoClient::new(channel.connect().await.expect("a connection")), pattern(2 * MIB, 7));
+    let mut hedged = 0;
+    for round in 0.. {
+        assert!(round < 500, "only {hedged} calls were hedged");
+        let call = client.echo(ask("")).attachment(sent.clone()).hedge_after(Duration::ZERO);
+        let (response, list) = call.receive_into_list(vec![vec![0; MIB / 2]; 4]).await.expect("a call");
+        assert!(list.iter().map(RecvBuf::as_slice).eq(sent.chunks(MIB / 2)));
+        hedged += u32::from(response.stats().attempts > 1);
+        if hedged == 5 {
+            break;
+        }
+    }
 }
 
 pub async fn a_short_attachment_of_a_long_response_arrives_in_its_range(over: &'static Over) {
