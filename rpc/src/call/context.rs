@@ -316,7 +316,7 @@ impl CallContext {
     }
 
     /// Like [`receive_attachment`](Self::receive_attachment), for a list of buffers that are filled one after the other.
-    /// That takes at most one copy, however many there are. Returns all buffers, each shortened to the bytes that it got.
+    /// Their number does not add copies. Returns all buffers, each shortened to the bytes that it got.
     ///
     /// # Errors
     ///
