@@ -9,8 +9,9 @@ use std::process::{Output, Stdio};
 use util::{Server, finish, json, number, stderr, ucrpc_at};
 
 const TODAY: &str = env!("CARGO_BIN_EXE_ucrpc");
-const RELEASES: &[&str] = &["ec01c64", "3d846d6"];
+const RELEASES: &[&str] = &["ec01c64", "3d846d6", "89063b0"];
 const WITH_TLS: &[&str] = RELEASES.split_at(1).1;
+const WITHOUT_COMPARISON: &[&str] = RELEASES.split_at(2).0;
 
 fn released(commit: &str) -> String {
     format!("{}/../target/released/bin/{commit}/ucrpc", env!("CARGO_MANIFEST_DIR"))
@@ -98,6 +99,7 @@ fn a_comparison_measures_a_released_server_and_says_what_is_missing() {
         let all = json(&util::run_with(&[&short[..], &[&server.address]].concat(), &ucx));
         let measured = all.iter().filter(|line| line["rpc_calls_s"].as_f64().is_some_and(|rate| rate > 0.0));
         assert_eq!(measured.map(|line| &line["name"]).collect::<Vec<_>>(), ["tcp", "ucx"], "{all:?}");
-        assert!(format!("{all:?}").contains("the server is an earlier release"), "{all:?}");
+        let is_missing = format!("{all:?}").contains("the server is an earlier release");
+        assert_eq!(is_missing, WITHOUT_COMPARISON.contains(commit), "{commit}: {all:?}");
     }
 }

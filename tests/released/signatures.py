@@ -3,7 +3,7 @@
 
 At the commit of the release, run:
 
-    RUSTDOCFLAGS=--document-hidden-items cargo xtask api --check   # fails, because the lists leave hidden items out
+    cargo xtask api --check
     tests/released/signatures.py target/api/doc tests/released/COMMIT/src/signatures
 
 It leaves out what the signatures of earlier releases already have, and the bindings that follow from UCX's headers. It

@@ -35,7 +35,7 @@ macro_rules! release {
     };
 }
 
-const RELEASES: &[Release] = &[release!("ec01c64"), release!("3d846d6")];
+const RELEASES: &[Release] = &[release!("ec01c64"), release!("3d846d6"), release!("89063b0")];
 
 /// The first release's copy of this test program.
 pub(crate) const RELEASED: &str = RELEASES[0].peer;
@@ -95,7 +95,12 @@ fn programs(release: &'static Release) -> Vec<Trial> {
         (here("ucx-posix", "ucx", &[("UCX_TLS", "posix")], "posix"), WITH_SILENCE),
         (here("ucx-cm", "ucx+cm", &[("UCX_TLS", "tcp")], "ucx"), WITH_SILENCE),
     ];
-    let trials = paths.iter().flat_map(|(path, checks)| {
+    // Only UCX has messages of its own for lists and for bursts of small frames.
+    let over_ucx = [
+        (here("ucx-posix", "ucx", &[("UCX_TLS", "posix")], "posix"), &["lists", "bursts"][..]),
+        (here("ucx-tcp", "ucx", &[("UCX_TLS", "tcp")], "tcp/"), &["lists", "bursts"]),
+    ];
+    let trials = paths.iter().chain(&over_ucx).flat_map(|(path, checks)| {
         checks.iter().map(|&check| {
             let (name, path) = (format!("released/{}/program/{check}/{}", release.commit, path.name), path.clone());
             Trial::test(name, move || each_calls_the_other(release, &path, check))

@@ -8,7 +8,7 @@ root=$PWD
 # the build below names `--workspace`, and has today's profile.
 export CARGO_BUILD_BUILD_DIR="$root/target"
 
-for release in ec01c64 3d846d6; do
+for release in ec01c64 3d846d6 89063b0; do
     source=$root/target/released/$release
     bin=$root/target/released/bin/$release
     # Cargo does not tell a release's crates from today's, because their names, versions and relative paths are equal. It

@@ -62,6 +62,17 @@ impl Shape {
     }
 }
 
+/// The lengths of the pieces of lists, which repeat. Between builds that know parts, these travel joined, each piece as a
+/// part, and in both ways.
+const LISTS: [&[usize]; 3] = [&[4096], &[256 << 10], &[1, 300_000, 0, 4096, 65_535, 65_536, 100, 1 << 20]];
+/// The bytes of a list: more parts than a sender announces at a time, and a short one at the end.
+const LIST_LEN: usize = (3 << 20) + 5;
+
+fn cut(mut whole: Bytes, lengths: &[usize]) -> Vec<Bytes> {
+    let next = |len: &usize| (!whole.is_empty()).then(|| whole.split_to(whole.len().min(*len)));
+    lengths.iter().cycle().map_while(next).collect()
+}
+
 /// Bytes with a prime period, so that a piece in the wrong place shows.
 fn content(seed: usize, len: usize) -> Bytes {
     let mut bytes: Vec<u8> = (0..len.min(251)).map(|at| (seed * 31 + at * 7) as u8).collect();
@@ -86,16 +97,23 @@ struct Store(Mutex<Vec<Bytes>>);
 
 impl Echo for Store {
     /// Returns the attachment with the index `get`. Without that key, it keeps the request's attachment and returns it.
+    /// With the key `list`, it returns the attachment in pieces. With `nth`, it checks how many it has kept before.
     async fn echo(&self, context: &mut CallContext, request: EchoRequest) -> Result<EchoResponse, Status> {
         if request.sleep_ms > 0 {
             sleep(Duration::from_millis(request.sleep_ms.into())).await;
         }
         let mut kept = self.0.lock().expect("not poisoned");
+        if let Some(nth) = number(context, "nth") {
+            assert_eq!(kept.len(), nth, "a call has overtaken another");
+        }
         let index = number(context, "get").unwrap_or_else(|| {
             kept.push(context.take_attachment());
             kept.len() - 1
         });
-        context.set_attachment(kept[index].clone());
+        match number(context, "list") {
+            Some(list) => context.set_attachment(cut(kept[index].clone(), LISTS[list])),
+            None => context.set_attachment(kept[index].clone()),
+        }
         Ok(EchoResponse { payload: request.payload })
     }
 
@@ -136,6 +154,44 @@ async fn attachments(client: &EchoClient) {
     assert!(*response.attachment() == list.concat(), "a list has changed");
 }
 
+/// Lists go to the server and come back with other cuts. All are in flight at once, with small calls between them.
+async fn lists(client: &EchoClient) {
+    let mut calls = Vec::new();
+    for (index, lengths) in LISTS.iter().enumerate() {
+        let back = (index + 1) % LISTS.len();
+        for whole in [content(index, LIST_LEN), content(index, 10)] {
+            let call = client.echo(EchoRequest::default()).attachment(cut(whole.clone(), lengths));
+            calls.push((call.metadata("list", back.to_string()).into_future(), whole));
+        }
+    }
+    for (index, (call, whole)) in calls.into_iter().enumerate() {
+        assert!(*call.await.expect("a list").attachment() == whole, "list {index} has changed");
+    }
+}
+
+/// Small calls that start together leave in batches between builds that know those. They keep their order and their bytes.
+async fn bursts(client: &EchoClient) {
+    const BURSTS: usize = 10;
+    // The first two releases promise no order behind a full queue, and so many do not fill it.
+    const CALLS: usize = 100;
+    // Around the 2,048 bytes of the largest frame in a batch, and one that ends every batch.
+    const LENGTHS: [usize; 9] = [0, 1, 64, 0, 1900, 2048, 7, 500, 9000];
+    let attachment = |nth: usize| content(nth, LENGTHS[nth % LENGTHS.len()]);
+    let start = |nth: usize| {
+        let call = client.echo(request(content(nth, nth % 5))).attachment(attachment(nth));
+        call.metadata("nth", nth.to_string()).into_future()
+    };
+    for burst in (0..BURSTS).map(|burst| burst * CALLS..(burst + 1) * CALLS) {
+        // In those releases, a call may leave only when it is polled. This polls them in their order.
+        let calls: futures_util::stream::FuturesOrdered<_> = burst.clone().map(start).collect();
+        for (nth, response) in burst.zip(calls.collect::<Vec<_>>().await) {
+            let response = response.unwrap_or_else(|status| panic!("call {nth}: {status}"));
+            assert!(response.payload == content(nth, nth % 5), "call {nth} has another payload");
+            assert!(*response.attachment() == attachment(nth), "call {nth} has another attachment");
+        }
+    }
+}
+
 /// Streams of these shapes come from the server, go to it, and go there and back.
 async fn streams(client: &EchoClient, shapes: impl Iterator<Item = usize>) {
     for index in shapes {
@@ -171,6 +227,8 @@ async fn check(name: &str, address: &str) -> String {
     let client = EchoClient::new(channel.clone());
     match name {
         "attachments" => attachments(&client).await,
+        "lists" => lists(&client).await,
+        "bursts" => bursts(&client).await,
         "empty-streams" => streams(&client, 0..1).await,
         "streams" => streams(&client, 1..SHAPES.len()).await,
         "silence" => silence(&client).await,
