@@ -189,6 +189,11 @@ fn interceptors_admit_one_call_and_refuse_the_other() {
 }
 
 #[test]
+fn serde_types_take_the_place_of_protobuf() {
+    assert_prints("without_protobuf", &["17 / 5: 3, remainder 2", "17 / 0: invalid argument: the divisor is 0"]);
+}
+
+#[test]
 fn testing_calls_in_memory() {
     assert_prints("testing", &["Hello, Ada! (mem)"]);
 }

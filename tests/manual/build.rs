@@ -1,5 +1,5 @@
 //! Turns each page into a Rust file with the same name and the same line numbers, so that the compiler's errors point to
-//! the page. Also generates the service that the pages use, from its definition in `docs/rpc.md`.
+//! the page. Also generates the services that the pages use, from their definitions in `docs/rpc.md` and `docs/tonic.md`.
 
 #[allow(dead_code, reason = "only the test reads the prose")]
 mod page;
@@ -12,10 +12,13 @@ fn main() -> io::Result<()> {
     let out = PathBuf::from(env::var_os("OUT_DIR").expect("Cargo sets it"));
     let pages = page::all();
 
-    let manual = pages.iter().find(|page| page.path == "docs/rpc.md").expect("docs/rpc.md exists");
-    let proto = manual.blocks.iter().find(|block| block.language == "protobuf").expect("it defines the service");
-    fs::write(out.join("store.proto"), &proto.code)?;
-    ucrpc_build::configure().emit_rerun_if_changed(false).compile(&[out.join("store.proto")], &[&out])?;
+    let (store, hello) = (out.join("store.proto"), out.join("hello.proto"));
+    fs::write(&store, schema(&pages, "docs/rpc.md"))?;
+    fs::write(&hello, schema(&pages, "docs/tonic.md"))?;
+    ucrpc_build::configure().emit_rerun_if_changed(false).compile(&[&store, &hello], &[&out])?;
+    fs::create_dir_all(out.join("tonic"))?;
+    let files = ucrpc_build::read_protos(&[hello], &[&out])?;
+    tonic_prost_build::configure().out_dir(out.join("tonic")).compile_fds(files)?;
 
     // The root cannot be watched for new pages, because it contains `target`. The test notices a page that was missed.
     println!("cargo:rerun-if-changed={}", page::root().join("docs").display());
@@ -30,6 +33,12 @@ fn main() -> io::Result<()> {
     }
     modules += &format!("pub(crate) const COMPILED: &[(&str, usize)] = &{compiled:?};\n");
     fs::write(out.join("pages.rs"), modules)
+}
+
+/// The first protobuf block of a page.
+fn schema<'a>(pages: &'a [Page], path: &str) -> &'a str {
+    let page = pages.iter().find(|page| page.path == path).expect("the page exists");
+    &page.blocks.iter().find(|block| block.language == "protobuf").expect("it defines a service").code
 }
 
 /// Makes each Rust block the body of a function. `context.rs` has the names that a block may use without defining them.
