@@ -59,6 +59,16 @@ fn all_relative_links_and_anchors_resolve() {
 }
 
 #[test]
+fn every_page_below_docs_is_in_the_book() {
+    let pages = page::all();
+    let summary = pages.iter().find(|page| page.path == "docs/SUMMARY.md").expect("the book has a summary");
+    let listed: Vec<_> = summary.prose.lines().flat_map(targets).chain(["SUMMARY.md"]).collect();
+    let names = pages.iter().filter_map(|page| page.path.strip_prefix("docs/"));
+    let missing: Vec<_> = names.filter(|name| !listed.contains(name)).collect();
+    assert!(missing.is_empty(), "add a line to docs/SUMMARY.md for each of {missing:?}");
+}
+
+#[test]
 fn every_rust_block_was_compiled() {
     assert!(!context::COMPILED.is_empty());
     for page in page::all() {

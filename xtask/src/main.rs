@@ -1,6 +1,6 @@
 //! The project's own commands: `cargo xtask test` runs the tests, `cargo xtask demo` compares the transports on this machine,
-//! `cargo xtask rdma-vm` runs a command with RDMA devices, `cargo xtask bindings` regenerates the bindings to UCX, and
-//! `cargo xtask api` lists the public API.
+//! `cargo xtask rdma-vm` runs a command with RDMA devices, `cargo xtask bindings` regenerates the bindings to UCX,
+//! `cargo xtask api` lists the public API, and `cargo xtask book` builds the manual.
 
 #![forbid(unsafe_code)]
 
@@ -10,6 +10,7 @@ mod api;
 #[path = "api_anew.rs"]
 mod api;
 mod bindings;
+mod book;
 mod demo;
 mod filters;
 mod install;
@@ -50,6 +51,8 @@ enum Command {
     Bindings,
     /// Writes the public API of each library to tests/api
     Api(api::Args),
+    /// Builds the manual as a web site with navigation and search, in target/book/html
+    Book,
 }
 
 fn main() -> ExitCode {
@@ -59,6 +62,7 @@ fn main() -> ExitCode {
         Command::RdmaVm(args) => rdma_vm::run(&args),
         Command::Bindings => bindings::run(),
         Command::Api(args) => api::run(&args),
+        Command::Book => book::run(),
     };
     match result {
         Ok(code) => code,

@@ -112,6 +112,8 @@ pub(crate) const AARCH64_TOOLS: Need = debian("gcc-aarch64-linux-gnu libc6-dev-a
 });
 pub(crate) const DENY: Need = conda("deny", "cargo-deny", || works("cargo-deny --version"));
 pub(crate) const ACTIONLINT: Need = conda("actionlint", "actionlint", || works("actionlint --version"));
+/// Its configuration and its anchors change between minor versions.
+pub(crate) const MDBOOK: Need = conda("mdbook", "mdbook=0.5", || works("mdbook --version | grep -F v0.5."));
 /// The oldest Rust that builds the libraries. It uses the system's C compiler, so it needs none of conda's.
 pub(crate) const OLD_RUST: Need = conda("rust", "--no-deps rust=1.85 rust-std-x86_64-unknown-linux-gnu=1.85", || {
     works("target/tools/rust/bin/rustc --version")

@@ -16,7 +16,7 @@ pub(crate) fn tools() -> PathBuf {
 /// The user's `PATH`, and after it the folders of the system's and of our own tools.
 fn search_path() -> OsString {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let ours = ["deny", "actionlint", "consul"].map(|folder| tools().join(folder).join("bin"));
+    let ours = ["deny", "actionlint", "consul", "mdbook"].map(|folder| tools().join(folder).join("bin"));
     let all = std::env::split_paths(&path).chain(["/usr/sbin", "/sbin"].map(PathBuf::from)).chain(ours);
     std::env::join_paths(all.chain(ucx::programs())).unwrap_or_else(|_| path.clone())
 }

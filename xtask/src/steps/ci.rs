@@ -2,7 +2,7 @@
 
 use super::step::{STEP, Step};
 use crate::need::{
-    ACTIONLINT, CONSUL, CURL, CXX, DENY, DISK_TOOLS, DNSMASQ, ETCD, GRPCIO, HISTORY, IPERF, IPROUTE, LIBCLANG,
+    ACTIONLINT, CONSUL, CURL, CXX, DENY, DISK_TOOLS, DNSMASQ, ETCD, GRPCIO, HISTORY, IPERF, IPROUTE, LIBCLANG, MDBOOK,
     NAMESPACES, NFTABLES, NGINX, OLD_RUST, PIP, POSTGRES, PROMETHEUS, REDIS, ROOT, SHELLCHECK, UCX, UCX_HEADERS,
     UCX_UTILS, VALGRIND,
 };
@@ -203,6 +203,13 @@ pub(super) const STEPS: &[Step] = &[
             "CARGO_TARGET_DIR=target/loom RUSTFLAGS='--cfg loom' cargo test -p ucrpc-transport --lib --release -- \
              queue::models:: shm::models::",
         ],
+        ..STEP
+    },
+    Step {
+        name: "book",
+        about: "mdBook builds the manual, and all links of the result lead somewhere",
+        needs: &[MDBOOK],
+        lines: &["cargo xtask book"],
         ..STEP
     },
     Step {
