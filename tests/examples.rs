@@ -189,6 +189,49 @@ fn interceptors_admit_one_call_and_refuse_the_other() {
 }
 
 #[test]
+fn the_details_of_an_error_arrive_over_both_protocols() {
+    let error = |protocol| format!("{protocol}: invalid argument: the request is not valid");
+    let detail = "  name must not be empty";
+    assert_prints("error_details", &[&error("ucrpc"), detail, &error("grpc"), detail]);
+}
+
+/// The ids of a span that the example `traces` has printed.
+struct Span<'a> {
+    trace: &'a str,
+    id: &'a str,
+    parent: &'a str,
+}
+
+impl<'a> Span<'a> {
+    #[track_caller]
+    fn find(printed: &'a str, start: &str) -> Self {
+        let line = printed.lines().find(|line| line.starts_with(start));
+        let line = line.unwrap_or_else(|| panic!("{start} is not in {printed}"));
+        let field = |key| line.split(' ').find_map(|word| word.strip_prefix(key)).expect("a span has this field");
+        Self { trace: field("trace="), id: field("span="), parent: field("parent=") }
+    }
+
+    fn is_child_of(&self, parent: &Self) -> bool {
+        self.trace == parent.trace && self.parent == parent.id
+    }
+}
+
+#[test]
+fn the_span_of_a_server_is_a_child_of_the_span_of_its_client() {
+    // Variables of OpenTelemetry could switch sampling off.
+    let printed = text(&example("traces").env_remove("OTEL_TRACES_SAMPLER").output().expect("it starts"));
+    let span = |start| Span::find(&printed, start);
+    let (client, server) = (span("Client hello.Greeter/Greet ok"), span("Server hello.Greeter/Greet ok"));
+    assert!(server.is_child_of(&client), "{printed}");
+    assert!(span("Internal compose ok").is_child_of(&server), "{printed}");
+
+    let failed = span("Client hello.Greeter/Greet failed");
+    assert!(span("Server hello.Greeter/Greet failed").is_child_of(&failed), "{printed}");
+    assert_ne!(failed.trace, client.trace);
+    assert_eq!(printed.lines().count(), 5, "{printed}");
+}
+
+#[test]
 fn serde_types_take_the_place_of_protobuf() {
     assert_prints("without_protobuf", &["17 / 5: 3, remainder 2", "17 / 0: invalid argument: the divisor is 0"]);
 }
