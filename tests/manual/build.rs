@@ -42,14 +42,19 @@ fn schema<'a>(pages: &'a [Page], path: &str) -> &'a str {
 }
 
 /// Makes each Rust block the body of a function. `context.rs` has the names that a block may use without defining them.
+/// A whole program becomes a module instead, which sees none of those names, and has a test that runs it.
 fn source(page: &Page) -> String {
     let mut source = String::new();
     for block in page.compiled_blocks() {
         source += &"\n".repeat(block.line - 1 - source.lines().count());
-        source += &format!(
-            "async fn line_{}(Given {{ channel, store, service, routes, app }}: Given) -> Outcome {{ {{\n{}}}; Ok(()) }}\n",
-            block.line, block.code
-        );
+        let (line, code) = (block.line, &block.code);
+        source += &if block.is_program {
+            format!("mod line_{line} {{\n{code}#[test] fn runs() {{ main().unwrap() }} }}\n")
+        } else {
+            format!(
+                "async fn line_{line}(Given {{ channel, store, service, routes, app }}: Given) -> Outcome {{ {{\n{code}}}; Ok(()) }}\n"
+            )
+        };
     }
     source
 }

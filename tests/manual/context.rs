@@ -1,4 +1,5 @@
-//! The Rust blocks of all pages, and the names that they may use without defining them. The blocks are compiled but not run.
+//! The Rust blocks of all pages, and the names that they may use without defining them. The blocks are compiled, and only those
+//! that are fenced as `rust,run` are also run.
 //!
 //! A block is the body of an async function, so it may use `.await` and `?`. It sees the root of `ucrpc`, `Duration`,
 //! the generated code of the service in `docs/rpc.md`, and the fields of [`Given`] as variables. It imports everything else.

@@ -102,6 +102,15 @@ fn a_rust_block_is_found_however_it_is_fenced() {
 }
 
 #[test]
+fn each_guide_begins_with_a_program_that_runs() {
+    let pages = page::all();
+    for guide in ["docs/rpc.md", "docs/cluster.md", "docs/memory.md"] {
+        let page = pages.iter().find(|page| page.path == guide).expect("the guide exists");
+        assert!(page.compiled_blocks().next().is_some_and(|block| block.is_program), "{guide}");
+    }
+}
+
+#[test]
 fn a_page_below_raft_has_its_links_checked_but_is_not_compiled() {
     let text = "```rust\na\n```\n[b](gone.md)\n";
     let pages = ["raft/openraft/README.md", "docs/raft.md"].map(|path| Page::parse(path, text));

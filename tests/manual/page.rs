@@ -20,6 +20,8 @@ pub(crate) struct Block {
     pub(crate) line: usize,
     /// The first word after the fence, in lower case. Attributes such as `ignore` have no effect.
     pub(crate) language: String,
+    /// The fence says `rust,run`: the block is a whole program, which must end without an error.
+    pub(crate) is_program: bool,
     pub(crate) code: String,
 }
 
@@ -58,7 +60,8 @@ impl Page {
             }
             page.prose += &"\n".repeat(code.lines().count() + 2);
             let language = info.trim().split([' ', ',']).next().unwrap_or_default().to_lowercase();
-            page.blocks.push(Block { line: number, language, code });
+            let is_program = info.trim() == "rust,run";
+            page.blocks.push(Block { line: number, language, is_program, code });
         }
         page
     }

@@ -293,6 +293,15 @@ impl CallContext {
     /// the client until the handler calls this, and comes straight into the buffer: over RDMA by rendezvous, else read
     /// from the socket.
     ///
+    /// Until a handler of such a method calls this, everything else on a connection over TCP or shared memory waits behind its
+    /// attachment. That includes the cancellation of its own call, so only the deadline ends such a wait. Do not wait for a
+    /// buffer if that can take long, or if only a later request could free one.
+    ///
+    /// The client's flow-control messages wait behind the attachment, too, and the server may need them to send further
+    /// responses. In that case the server stops waiting for the handler, and reads the attachment into its own memory. The
+    /// handler then gets a copy. This memory counts against the `receive_quota`, so keep the quota well above your largest
+    /// attachment.
+    ///
     /// ```
     /// # use ucrpc_rpc::{CallContext, Status};
     /// # use ucrpc_transport::AlignedBuf;
@@ -318,9 +327,14 @@ impl CallContext {
     /// Like [`receive_attachment`](Self::receive_attachment), for a list of buffers that are filled one after the other.
     /// Their number does not add copies. Returns all buffers, each shortened to the bytes that it got.
     ///
+    /// The attachment arrives in ucrpc's memory first, and is copied from there, if the method is not in `attachments_on_demand`,
+    /// if the attachment is so short that it arrives together with its message, or if a checksum covers it. The documentation of
+    /// `Call::receive_into_list` says what each transport copies otherwise.
+    ///
     /// # Errors
     ///
-    /// As for `receive_attachment`. The buffers must be long enough together.
+    /// As for `receive_attachment`. The buffers must be long enough together. Every error drops them, and after `EMSGSIZE` the
+    /// handler may try again with a longer list.
     pub async fn receive_attachment_list(&mut self, buffers: Vec<impl Into<RecvBuf>>) -> Result<Vec<RecvBuf>, Status> {
         self.attachment.receive_list(buffers.into_iter().map(Into::into).collect()).await
     }

@@ -39,6 +39,33 @@ impl Channel {
     ///
     /// An empty or broken list never replaces a good one. Channels to one name share its watch. The crate `ucrpc-names`
     /// adds etcd, Consul and Nacos. `docs/name-services.md` is the manual.
+    ///
+    /// # Connections
+    ///
+    /// Calls go only to servers with an open connection. After the first call, the channel connects to all servers. It dials 32
+    /// at a time, and while none of them is open, it dials 32 more every 0.1 s.
+    ///
+    /// - If several calls are waiting when the first connection opens, that server should not get them all. So they wait up to
+    ///   0.15 s longer, until half of the servers that are being dialled have connected.
+    /// - When a cluster or a partition loses its last open connection, the channel immediately redials the servers that were
+    ///   down. Calls wait up to a second for the result.
+    /// - A channel with more than 32 servers stops dialling those that are down when it has had no calls for 2 s. The next call
+    ///   dials them again.
+    ///
+    /// # Long lists
+    ///
+    /// The clusters of a process share half of its file descriptors (`ulimit -n`), in proportion to the length of their lists.
+    /// Each may connect to at least 32 servers. If a list is longer than its share, the channel logs a warning and opens
+    /// connections on demand:
+    ///
+    /// - It connects to half of its share in advance, [near](ChannelBuilder::near) servers first, and balances calls among the
+    ///   open servers. Every 3 s it connects to a few others, so that every server eventually gets calls.
+    /// - A call that needs a certain server waits until there is a connection to it. That applies to a ring, to [`Self::all`] and
+    ///   to partitions, which therefore reach every server. `all` connects anew for each call, so give it a longer timeout.
+    /// - To stay within its share, the channel closes the connections that have been idle longest. After 2 s without calls, it
+    ///   keeps half of its share.
+    /// - If calls and streams keep all connections busy for a second, the channel may take 1.5 times its share, or as many
+    ///   connections as its streams need. Further calls wait until a connection is idle.
     #[doc(alias("naming_service", "load_balancing", "service_discovery"))]
     pub fn cluster(name: impl AsRef<str>) -> ChannelBuilder {
         ChannelBuilder { needs_tls: needs_tls(name.as_ref()), ..ChannelBuilder::of_cluster(source(name.as_ref())) }
@@ -144,6 +171,9 @@ impl ChannelBuilder {
 
     /// Uses only so many servers of the list, or of each partition, to save connections. The channel chooses them at
     /// random, and keeps most of them when the list changes. Default: all.
+    ///
+    /// When a server of the subset is down, is paused, or takes more than a second to connect, the channel uses another server of
+    /// the list until the first is back. [`Channel::all`] reaches only the servers of the subset. A ring cannot use a subset.
     pub fn subset(mut self, servers: usize) -> Self {
         self.policy.subset = Some(servers);
         self
@@ -246,6 +276,9 @@ impl ChannelBuilder {
     }
 
     /// Limits the load that retries and hedges add.
+    ///
+    /// If a server dies or stops, each call that was in flight there gets one retry even when the budget is used up, provided that
+    /// the retry policy allows it.
     pub fn budget(mut self, budget: BudgetConfig) -> Self {
         self.budget = budget;
         self
@@ -254,6 +287,8 @@ impl ChannelBuilder {
     /// Hedges calls that [may run twice](super::Call::repeatable): sends a second request to another server if there is no
     /// answer this long after the first was sent. The first answer counts, and the other request is cancelled. A channel to
     /// one address needs a second connection for that. Default: never.
+    ///
+    /// If one of the two servers is unreachable or returns `unavailable`, the call waits for the other one.
     #[doc(alias = "backup_request_ms")]
     pub fn hedge(mut self, after: Duration) -> Self {
         self.settings.hedge = Some(after);

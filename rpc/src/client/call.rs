@@ -75,6 +75,19 @@ pub trait RawCaller: Clone + Send + Sync + 'static {
 ///
 /// A call that starts inside a handler inherits deadline, log id and trace from the call that the handler serves
 /// ([`Inherited::current`]).
+///
+/// # Order
+///
+/// A call starts when it is awaited, or when `into_future` is called. It is then sent as soon as a connection is open, even if
+/// nobody polls it. The exceptions are calls on a pooled channel, a `Group`, a `Parallel` or a tower stack, which must be polled.
+///
+/// If a channel has one address and one connection, the calls that one task starts reach their handlers in that order, even while
+/// the channel is still connecting. The order is not kept in these cases:
+///
+/// - On `auto://`, calls on the faster connection can overtake those that are still on TCP. Await
+///   [`Channel::connected`](crate::Channel::connected) first, and again after `set_credentials`.
+/// - Retries, hedged requests and servers with `handlers_on` keep no order.
+/// - While the channel connects, streams keep no order.
 #[derive(Debug)]
 #[must_use = "a call does nothing unless it is awaited or `blocking` is called"]
 pub struct Call<C, Req, Resp> {
@@ -174,8 +187,10 @@ impl<C, Req, Resp> Call<C, Req, Resp> {
     }
 
     /// Receives the response's attachment directly into this memory: a rendezvous or the read from the socket puts it
-    /// there, and [`Response::attachment`] is that memory. The buffer is not used for a longer attachment, nor if a
-    /// first attempt broke off while its attachment arrived.
+    /// there, and [`Response::attachment`] is that memory. The buffer is not used for a longer attachment, nor if the
+    /// channel speaks gRPC. A retry or a hedged request cannot use it either if an earlier attempt still holds it, or broke
+    /// off while filling it. The attachment then arrives in other memory. `MemoryRegion::offset_of` tells where an attachment
+    /// is, unless it is empty.
     ///
     /// `Bytes::try_into_mut` makes ordinary memory writable again for the next call, without a copy. While the
     /// attachment arrives, the memory belongs to the transport. If the call is dropped then, the transport drops the

@@ -20,10 +20,34 @@ impl<C: RawCaller, Req: Message, Resp: Message + Default> Call<C, Req, Resp> {
     /// Returns the response without its attachment, and all buffers, each shortened to the bytes that it got. Interceptors and
     /// layers may see the response without its attachment, too.
     ///
+    /// # Copies
+    ///
+    /// | transport | sending a list | receiving into a list |
+    /// |---|---|---|
+    /// | RDMA | A large piece in a region or in the pool is read in place. Other pieces are copied once, into registered buffers of about 256 KiB. | A large piece that falls into one buffer of a region arrives there directly. Everything else is copied once. |
+    /// | TCP, Unix sockets | Vectored writes. Only pieces of up to 512 bytes, and frames of up to 4 KiB, are copied first. | Vectored reads. |
+    /// | shared memory | One copy into shared memory. | One copy out of it. |
+    ///
+    /// Over RDMA, a piece is large from 64 KiB on, and each large piece has a rendezvous of its own. If all pieces together have
+    /// at most 256 KiB, the sender copies them into one buffer, even the large ones. It does the same with every list for a peer
+    /// of release 3d846d6 or older. UCX's other transports work in the same way, but a piece is large there only from their
+    /// rendezvous threshold on, or from 256 KiB if that is less.
+    ///
+    /// The dispatcher makes these copies. One contiguous attachment that arrives in a list over UCX is copied in one go, during
+    /// which the dispatcher's other connections wait.
+    ///
+    /// In these cases, the attachment arrives in ucrpc's memory first, and is copied into the list from there:
+    ///
+    /// - It is so short that it arrives together with its message.
+    /// - The response has a checksum or a compressed message, or the channel speaks gRPC.
+    /// - The response to another attempt of the call has taken the list.
+    ///
     /// # Errors
     ///
     /// Those of the call, and [`Code::EMSGSIZE`](crate::Code::EMSGSIZE) if the attachment is longer than all buffers together.
     /// If the response to another attempt of the call has begun to arrive in the buffers, this waits for them until the deadline.
+    /// So if a server is paused in the middle of its response, the call fails at its deadline, even if a hedged request or a retry
+    /// has been answered.
     ///
     /// # Cancel safety
     ///

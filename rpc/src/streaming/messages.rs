@@ -27,6 +27,20 @@ type Next<T> = Poll<Option<Result<T, Status>>>;
 /// of the connection, too. A task that always finds the next message ready yields every few milliseconds, so that other
 /// tasks and timers get their turn.
 ///
+/// # Errors
+///
+/// A stream that breaks off ends with the producer's own status, with `EINTERNAL` or `ECANCELED` if the producer panicked or was
+/// dropped, or with the reason why the connection broke. If a handler fails before it has read or returned a message, the call
+/// itself fails. Its later errors arrive on the stream.
+///
+/// # Timeouts and limits
+///
+/// A call's own timeout or deadline covers the whole stream. The channel's default timeout limits only the wait until the stream is
+/// open. So it does not limit an upload, nor the wait for the response to an upload. On the server, a stream counts as a running
+/// call until it ends.
+///
+/// # Examples
+///
 /// ```
 /// # use ucrpc_rpc::{Code, Status, Streaming};
 /// # async fn example() -> Result<(), Status> {
@@ -232,7 +246,8 @@ impl<T> StreamSender<T> {
     ///
     /// # Errors
     ///
-    /// [`Code::ECANCELED`] if nobody reads the stream any more.
+    /// [`Code::ECANCELED`] if nobody reads the stream any more. A client gets this whenever its call has ended, so read the
+    /// replies to learn why.
     ///
     /// # Cancel safety
     ///

@@ -38,6 +38,11 @@ use crate::{Error, ErrorKind, Result, lock::Mutex, outcome::Completion};
 /// it has completed or its connection has ended, even if its call was dropped or has expired. So a late transfer never touches
 /// a range that you have back. [`take`](Self::take) and [`alloc`](Self::alloc) wait for that.
 ///
+/// The transport may drop a request's attachment a moment after the response has arrived. So use `take` and not `try_take` for a
+/// range that you have just sent. After a call that failed, a range that was to receive may hold a part of the attachment.
+///
+/// A range or a length that does not fit into the region returns an error and does not panic, so you can pass in values from a peer.
+///
 /// A background thread registers the region as soon as the process uses RDMA, which pins all of its pages. Until then, or if
 /// that fails, transfers are copied. Clones share the same memory, and any thread may use them. Whoever drops the last clone or
 /// buffer deregisters and frees the memory, and waits for a registration that is under way.
@@ -132,7 +137,10 @@ impl MemoryRegion {
     /// Makes a region of the memory of `owner`, for example a mapped file or huge pages. `as_mut` is called once.
     ///
     /// The memory must be writable, because UCX registers all memory for writing. So map a file that you only send as a private,
-    /// writable copy.
+    /// writable copy (`map_copy` in the crate memmap2). Registering it gives the process its own copy of every page, so the file
+    /// must fit into memory.
+    ///
+    /// `owner` is dropped when the region and all of its buffers are gone.
     pub fn from_owner(owner: impl AsMut<[u8]> + Send + 'static) -> Self {
         let mut leaked = NonNull::from(Box::leak(Box::new(owner)));
         let owner = Owner(leaked);
@@ -181,7 +189,8 @@ impl MemoryRegion {
     }
 
     /// Lends any `len` bytes whose offset is a multiple of 4 KiB, with the content that they had last. Waits until there is
-    /// room. Memory that returns goes to the oldest request that fits, so a short one may overtake a long one.
+    /// room. Memory that returns goes to the oldest request that fits, so a short one may overtake a long one. A request for a
+    /// large buffer can therefore wait for as long as small ones keep the region occupied.
     ///
     /// # Errors
     /// [`ErrorKind::Invalid`] if the whole region is shorter.

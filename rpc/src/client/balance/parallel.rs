@@ -23,6 +23,8 @@ pub type CombinedCall = Pin<Box<dyn Future<Output = Result<RawResponse, Status>>
 
 impl Channel {
     /// Sends each call to all servers of the list.
+    ///
+    /// With [`repeatable(false)`](Call::repeatable), it calls an address only once, even if that is listed under several tags.
     #[doc(alias("ParallelChannel", "broadcast"))]
     pub fn all(&self) -> Parallel {
         Parallel { channel: self.clone(), is_partitioned: false, fail_limit: 1 }

@@ -10,14 +10,48 @@ use super::ring::{Hash, name_of};
 
 /// How a channel chooses the server for a call. It also parses from brpc's names: `"c_md5".parse()`.
 ///
-/// All pass over a server that keeps failing. All but [`Self::Ring`] also pass over one whose latency is above 10 ms and 100
-/// times the median.
+/// All balancers except [`Self::Ring`] skip a server whose latency exceeds both 10 ms and 100 times the median. For a new stream,
+/// they also skip a server whose connections already have `max_streams` streams. [`Self::Turns`] and [`Self::Random`] do not avoid
+/// a server that is only ten times slower than the others.
+///
+/// # Servers that fail
+///
+/// | an attempt ends with | it counts as |
+/// |---|---|
+/// | a timeout, a broken connection, `ERESPONSE`, or `EINTERNAL` without the metadata `grpc-status` | a failure |
+/// | `unavailable` (`EAGAIN`), `ENOSERVICE` or `ENOMETHOD` | a failure, unless the call was made through `Channel::all` |
+/// | `ELIMIT`, `ELOGOFF` or `EOVERCROWDED` before the handler ran | a refusal |
+/// | any other error | an answer, which does not lower the latency estimate |
+///
+/// Every balancer ejects a server after ten failures or refusals in a row, even if that leaves only a minority of the servers. An
+/// ejected server gets one call at a time as a probe, after pauses that grow from 0.1 s to 5 s. Its first answer or a new
+/// connection ends the ejection. If all servers are ejected, all get calls.
+///
+/// - A server that hangs is ejected sooner. It counts as hanging if a call fails after 100 ms or more in which the server has
+///   answered nothing, or if it leaves several calls unanswered for a second. In both cases, the silence must last more than eight
+///   times the median latency of all servers. A ring does not use the second rule, because slow calls must not move keys.
+/// - If every server has had a failure within its last 20 attempts, the requests are probably at fault. While that is so, errors
+///   eject no further server.
+/// - A server that fails only some of its calls is avoided through its latency estimate. That works while such servers are a
+///   minority, and not on a ring.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 #[doc(alias = "LoadBalancer")]
 pub enum Balance {
     /// Draws two servers, and takes the one with the lower `latency x (calls in flight + 1)`. One of the two is near, if
     /// there is a near server. The default of a cluster. Its names are `p2c` and `la`.
+    ///
+    /// Open streams count as calls in flight. The latency is estimated as follows:
+    ///
+    /// - The estimate is a moving average over eight responses. Only one call to a server is timed at once, so a single stall does
+    ///   not count for every call that waited in it. A stream is timed only until it opens.
+    /// - A failure counts as eight times the current estimate, and a refusal as twice the estimate. Other errors of a handler can
+    ///   raise the estimate, but never lower it.
+    /// - While a server gets no calls, its estimate moves half way to the median of all servers in each second, so a slow server
+    ///   is tried again after a while. A new server starts with the median.
+    ///
+    /// In an idle cluster, servers with a low weight get more than their share. If there is only one call at a time, the slowest
+    /// server gets almost none.
     #[doc(alias = "la")]
     P2c,
     /// One after the other, whatever their weights. The default for fixed addresses. Its name is `rr`.
@@ -28,6 +62,14 @@ pub enum Balance {
     Random,
     /// Calls with the same [key](crate::client::Call::key) go to the same server, whatever its weight. Its names are
     /// `c_murmurhash`, `c_md5` and `c_ketama`.
+    ///
+    /// If a server is down, paused or ejected, only its keys move to other servers. Slow calls move no keys, and repeated failures
+    /// of one key count as one. A call waits up to a second for its own server to connect.
+    ///
+    /// Clients of ucrpc and of brpc choose the same server for the same request code, if they have the same
+    /// [number of points](crate::client::ChannelBuilder::ring_points). `key` always computes that code with brpc's `MurmurHash32`.
+    /// To match brpc clients that use `MD5Hash32`, write `.request_code(Hash::Md5.of(key))`. brpc hashes the IP addresses of
+    /// servers, so use `dlist://` instead of `list://` for host names.
     #[doc(alias = "consistent_hashing")]
     Ring(Hash),
 }
