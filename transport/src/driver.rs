@@ -19,6 +19,7 @@ mod evict;
 mod exit;
 mod fallback;
 pub(crate) mod host;
+mod idle;
 #[allow(unsafe_code, reason = "the loop changes threads")]
 mod lend;
 pub(crate) mod pace;

@@ -1,9 +1,12 @@
-//! How a caller with a borrowed loop waits, and when callers leave the loop to its thread instead.
+//! How a caller with a borrowed loop waits, and what counts as a miss. In a pause of the [policy](super::idle), callers leave
+//! the loop to its thread.
 //!
 //! Unlike a dispatcher's thread (`spin.rs`), a caller cannot sleep without making its answer cross threads. So it offers its core to
 //! other threads while it spins, since one of them may be the server. That is expensive only if a thread keeps the core.
 
 use std::time::{Duration, Instant};
+
+use super::idle::{OF_CALLERS, SpinPolicy};
 
 /// A lone caller spins for this long before it first offers its core. Most answers over shared memory are there by then.
 const YIELD_AFTER: Duration = Duration::from_micros(5);
@@ -21,13 +24,6 @@ const SAVED_US: u32 = 20;
 /// with more busy threads than cores, the dispatcher's thread would have them too.
 const MAX_LOSS_US: u32 = 10_000;
 
-/// After this many waits in a row that spun for nothing, callers pause.
-const MISSES: u32 = 4;
-
-/// How many calls a pause lasts. It grows fourfold each time, until [`HITS`] waits between two pauses have paid.
-const PAUSE: std::ops::RangeInclusive<u32> = 64..=16_384;
-const HITS: u32 = 64;
-
 /// What a caller does after a turn without work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Next {
@@ -43,9 +39,7 @@ pub(super) struct Waits {
     idle_since: Option<Instant>,
     /// The last yield has run another thread.
     shares_core: bool,
-    misses: u32,
-    hits: u32,
-    last_pause: u32,
+    policy: SpinPolicy,
     loss_us: u32,
 }
 
@@ -61,7 +55,7 @@ impl Waits {
     pub(super) fn found_work(&mut self) -> bool {
         let has_waited = self.idle_since.take().is_some();
         if has_waited {
-            (self.misses, self.hits) = (0, self.hits.saturating_add(1));
+            self.policy.hit();
         }
         self.loss_us = self.loss_us.saturating_sub(SAVED_US);
         has_waited
@@ -73,8 +67,7 @@ impl Waits {
         let waited = now.saturating_duration_since(*self.idle_since.get_or_insert(now));
         if waited >= budget {
             self.reset();
-            self.misses += 1;
-            Next::GiveBack(if self.misses >= MISSES { self.pause() } else { 0 })
+            Next::GiveBack(self.policy.miss(&OF_CALLERS).unwrap_or(0))
         } else if is_crowded || self.shares_core || waited >= YIELD_AFTER {
             Next::YieldCore
         } else {
@@ -91,14 +84,7 @@ impl Waits {
     /// Notes that nobody has run the loop for so long, although callers waited. Returns the length of a pause, if one begins.
     pub(super) fn stalled(&mut self, time: Duration) -> Option<u32> {
         self.loss_us = (u128::from(self.loss_us) + time.as_micros()).min(MAX_LOSS_US.into()) as u32;
-        (self.loss_us == MAX_LOSS_US).then(|| self.pause())
-    }
-
-    /// Begins a pause, and returns its length. A single miss begins the next one.
-    fn pause(&mut self) -> u32 {
-        let longer = if std::mem::take(&mut self.hits) < HITS { self.last_pause * 4 } else { 0 };
-        (self.misses, self.last_pause) = (MISSES - 1, longer.clamp(*PAUSE.start(), *PAUSE.end()));
-        self.last_pause
+        (self.loss_us == MAX_LOSS_US).then(|| self.policy.pause(&OF_CALLERS))
     }
 }
 
@@ -119,7 +105,7 @@ mod tests {
         let mut waits = Waits::default();
         let pauses = [0, 0, 0, 64, 256, 1024, 4096, 16_384, 16_384].map(Next::GiveBack);
         assert_eq!(pauses.map(|_| miss(&mut waits)), pauses);
-        for _ in 0..HITS {
+        for _ in 0..64 {
             waits.idle(Instant::now(), BUDGET, false);
             assert!(waits.found_work() && !waits.found_work());
         }
