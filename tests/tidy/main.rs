@@ -320,7 +320,7 @@ fn rooms_import_only_what_they_may() {
 const FLOORS: &[&[&str]] = &[
     &[
         "address", "config", "error", "buffer", "frame", "framing", "key", "lock", "log", "memory", "outcome", "plan",
-        "queue", "setters", "stats", "tls",
+        "queue", "setters", "stats", "tls", "growing",
     ],
     &["event", "proto", "shm", "tcp", "ucx"],
     &["shared"],
@@ -328,7 +328,7 @@ const FLOORS: &[&[&str]] = &[
     &["open"],
     &["driver"],
     &["byte_stream", "connection", "dispatcher", "listener", "local", "resolve"],
-    &["lib"],
+    &["__private", "lib"],
 ];
 
 /// The imports between the files of a crate.

@@ -46,9 +46,14 @@ impl Dispatcher {
     /// # Errors
     /// If descriptors or threads have run out, or if the CPU to pin to does not exist.
     pub fn spawn(config: DispatcherConfig) -> Result<Self> {
+        Self::spawn_with(config, None)
+    }
+
+    /// Without a `pool`, the dispatcher gets one of its own.
+    pub(crate) fn spawn_with(config: DispatcherConfig, pool: Option<Pool>) -> Result<Self> {
         let (tell, hear) = std::sync::mpsc::sync_channel(1);
         let thread = std::thread::Builder::new().name(config.name.clone()).stack_size(config.stack_size);
-        let body = move || match Runner::new(config).and_then(|runner| Ok((runner.lender()?, runner))) {
+        let body = move || match Runner::new(config, pool).and_then(|runner| Ok((runner.lender()?, runner))) {
             Ok((lender, runner)) => {
                 let _ = tell.send(Ok(Self { shared: runner.shared().clone() }));
                 runner.run(lender);

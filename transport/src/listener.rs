@@ -16,7 +16,7 @@ use crate::{
     shared::{
         command::Command,
         dispatcher::Placement,
-        listener::{self, CmListen, ListenSocket, ListenerShared, ShmInvite},
+        listener::{self, CmListen, ListenSocket, ListenerShared, MorePlaces, ShmInvite},
     },
     tcp,
 };
@@ -118,6 +118,11 @@ impl Listener {
     /// stay with the others. Only the first call has an effect, and only on later connections.
     pub fn set_background(&self, dispatcher: &Dispatcher) {
         let _ = self.shared.background.set(dispatcher.shared.clone());
+    }
+
+    /// See [`crate::__private::grow_with`].
+    pub(crate) fn grow_with(&self, more: MorePlaces) {
+        let _ = self.shared.more_places.set(more);
     }
 
     /// Refuses new clients, and frees the address a moment later. [`Self::accept`] still returns the clients that have

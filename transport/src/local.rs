@@ -32,7 +32,7 @@ impl LocalDispatcher {
     /// # Errors
     /// If descriptors have run out, or if the CPU to pin to does not exist.
     pub fn new(config: DispatcherConfig) -> Result<Self> {
-        Ok(Self { runner: Runner::new(config)? })
+        Ok(Self { runner: Runner::new(config, None)? })
     }
 
     /// A handle for any thread.

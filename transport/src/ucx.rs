@@ -50,7 +50,7 @@ pub(crate) use context::Context;
 pub(crate) use event::Event;
 pub(crate) use fifo_health::{Doubt, Verdict, over_memory};
 pub(crate) use ids::{EndpointId, WorkerId};
-pub(crate) use lanes::possible;
+pub(crate) use lanes::{possible, workers_that_fit};
 pub(crate) use lent::Rendezvous;
 pub(crate) use op::{Mode, Payload, Sent};
 pub(crate) use ports::Fit;

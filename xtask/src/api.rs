@@ -124,7 +124,7 @@ fn list(json: &Path) -> Result<String, String> {
 }
 
 /// Whether a line tells something new. Methods of these traits follow from the line with the trait, and the names of UCX
-/// from its headers, with which the step `bindgen` compares them.
+/// from its headers, with which the step `bindgen` compares them. The modules `__private` are no API.
 fn is_told(line: &str) -> bool {
     const TRAITS: [&str; 5] = ["Freeze", "RefUnwindSafe", "StructuralPartialEq", "UnsafeUnpin", "UnwindSafe"];
     const METHODS: [&str; 8] = ["clone", "cmp", "default", "eq", "fmt", "hash<__H", "partial_cmp", "source"];
@@ -136,7 +136,7 @@ fn is_told(line: &str) -> bool {
     let is_trait = line.starts_with("impl") && has("::", &TRAITS, ' ');
     let is_method = line.starts_with("pub fn") && has("::", &METHODS, '(');
     let is_of_ucx = ["ucx_sys::uc", "ucx_sys::UC"].iter().any(|name| line.contains(name));
-    !(is_trait || is_method || is_of_ucx)
+    !(is_trait || is_method || is_of_ucx || line.contains("::__private"))
 }
 
 /// Prints the lines that only one of the two has.

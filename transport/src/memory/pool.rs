@@ -176,6 +176,11 @@ impl Pool {
         self.0.quota.stats()
     }
 
+    /// Returns true if both are clones of one pool.
+    pub(crate) fn is(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
     /// Sets the device registration for this pool's memory. Only the first call has an effect.
     pub(crate) fn set_registrar(&self, registrar: Arc<dyn Registrar>) {
         adopted::on_registrar(&registrar);

@@ -70,7 +70,7 @@ pub(crate) fn encode(policy: WaitPolicy) -> u64 {
 }
 
 impl Shared {
-    pub(crate) fn new(config: DispatcherConfig, waker: Waker, ring: RingSender<u64>) -> Arc<Self> {
+    pub(crate) fn new(config: DispatcherConfig, pool: Option<Pool>, waker: Waker, ring: RingSender<u64>) -> Arc<Self> {
         Arc::new(Self {
             id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
             wake: WakeState::new(),
@@ -81,7 +81,7 @@ impl Shared {
             woken_tasks: SegQueue::new(),
             ring,
             wait: AtomicU64::new(encode(config.wait)),
-            pool: Pool::new(&config.pool),
+            pool: pool.unwrap_or_else(|| Pool::new(&config.pool)),
             counters: DispatcherCounters::default(),
             load: Load::new(),
             staying: Staying::default(),

@@ -21,6 +21,7 @@ use crossbeam_queue::SegQueue;
 use crate::{
     Address, Error, ErrorKind, Result,
     config::ListenConfig,
+    growing::Growing,
     lock::Mutex,
     proto::{hello::INVITE, negotiate::Policy},
     shared::{
@@ -64,15 +65,19 @@ impl ShmInvite {
     }
 }
 
+/// Returns the dispatcher with this index, if a listener may have so many.
+pub(crate) type MorePlaces = Box<dyn Fn(usize) -> Option<Arc<dispatcher::Shared>> + Send + Sync>;
+
 /// The state that a listener's handle shares with its dispatchers.
 pub(crate) struct ListenerShared {
     pub(crate) address: Address,
     pub(crate) invite: Option<ShmInvite>,
     invited: Mutex<HashMap<Proof, Arc<Established>>>,
     pub(crate) config: ListenConfig,
-    places: Vec<Arc<dispatcher::Shared>>,
+    places: Growing<Arc<dispatcher::Shared>>,
     /// How many of the listener's connections stay on each of them.
-    staying: Vec<Staying>,
+    staying: Growing<Staying>,
+    pub(crate) more_places: OnceLock<MorePlaces>,
     /// The dispatcher for connections that can wait.
     pub(crate) background: OnceLock<Arc<dispatcher::Shared>>,
     placement: Placement,
@@ -103,8 +108,9 @@ impl ListenerShared {
             invite,
             invited: Mutex::default(),
             config,
-            staying: places.iter().map(|_| Staying::default()).collect(),
-            places,
+            staying: Growing::new(places.iter().map(|_| Staying::default()).collect::<Vec<_>>()),
+            places: Growing::new(places),
+            more_places: OnceLock::new(),
             background: OnceLock::new(),
             placement,
             turn: AtomicUsize::new(0),
@@ -130,18 +136,32 @@ impl ListenerShared {
 
     /// The dispatcher that owns the listening socket.
     pub(crate) fn home(&self) -> &Arc<dispatcher::Shared> {
-        &self.places[0]
+        &self.places()[0]
     }
 
     /// The dispatcher for the next connection.
     pub(crate) fn place(&self) -> (&Arc<dispatcher::Shared>, Placed) {
-        let index = self.placement.choose(&self.places, &self.staying, &self.turn);
-        (&self.places[index], Placed::new(&self.places[index].staying, Some(&self.staying[index])))
+        self.grow_if_all_are_used();
+        // In this order, each dispatcher has its count.
+        let (places, staying) = (self.places(), self.staying.all());
+        let index = self.placement.choose(places, staying, &self.turn);
+        (&places[index], Placed::new(&places[index].staying, Some(&staying[index])))
+    }
+
+    fn grow_if_all_are_used(&self) {
+        let Some(more) = self.more_places.get().filter(|_| self.drains_since().is_none()) else { return };
+        let count = self.places().len();
+        let all_are_used = self.staying.all().iter().all(|staying| staying.get() > 0);
+        if let Some(place) = all_are_used.then(|| more(count)).flatten() {
+            self.staying.add(count, Staying::default());
+            self.places.add(count, place);
+        }
     }
 
     /// Each of the dispatchers in turn.
     pub(crate) fn next_in_turn(&self) -> &Arc<dispatcher::Shared> {
-        &self.places[Placement::RoundRobin.choose(&self.places, &[], &self.turn)]
+        let places = self.places();
+        &places[Placement::RoundRobin.choose(places, &[], &self.turn)]
     }
 
     pub(crate) fn register(&self, waker: &Waker) {
@@ -163,7 +183,7 @@ impl ListenerShared {
     /// Tells all dispatchers that the listener takes no new clients.
     pub(crate) fn drain(self: &Arc<Self>) {
         if self.drains_since.set(Instant::now()).is_ok() {
-            self.places.iter().for_each(|place| place.command(Command::Drain { listener: self.clone() }));
+            self.places().iter().for_each(|place| place.command(Command::Drain { listener: self.clone() }));
         }
     }
 
@@ -210,7 +230,7 @@ impl ListenerShared {
 
     /// The dispatchers that serve the listener's connections.
     pub(crate) fn places(&self) -> &[Arc<dispatcher::Shared>] {
-        &self.places
+        self.places.all()
     }
 
     fn made_room(self: &Arc<Self>) {

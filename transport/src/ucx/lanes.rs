@@ -37,6 +37,16 @@ pub(super) fn rdma_devices(root: &Path, tls: &str) -> u64 {
         .map_or(0, |list| if is_allowed { list.count() as u64 } else { 0 })
 }
 
+/// How many workers fit into half of the memory that this process may lock. The other half is for channels and transfers. `None`
+/// without a limit or without an RDMA device.
+pub(crate) fn workers_that_fit() -> Option<usize> {
+    /// What a worker locks for one device with UCX's default queues, rounded up. The exact size is known only after UCX has started.
+    const WORKER: u64 = 80 << 20;
+    let devices = rdma_devices(Path::new("/"), &std::env::var("UCX_TLS").unwrap_or_default());
+    let limit = crate::memory::locked::Budget::of_process()?.limit();
+    (limit / 2).checked_div(devices * WORKER).map(|workers| workers as usize)
+}
+
 /// The value of `UCX_TLS` for a context with RDMA only, derived from the user's value. `root` is the root of the file
 /// system.
 ///
