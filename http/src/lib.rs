@@ -12,7 +12,7 @@
 //! | path | shows | to |
 //! |---|---|---|
 //! | `/health`, `/readyz` | `OK`, or 503 if clients should not use the server | everybody |
-//! | `/livez` | `OK`, but not while a handler blocks a dispatcher | everybody |
+//! | `/livez` | `OK`, but not while handlers block a dispatcher or all workers | everybody |
 //! | `/metrics` | all counters, for Prometheus | everybody |
 //! | `/brpc_metrics` | the main ones under brpc's names | everybody |
 //! | `/connections` | who the clients are, how much they send, over what, and why not over RDMA or shared memory | near clients |

@@ -14,8 +14,8 @@ use ucrpc_rpc::{
     Channel, Code,
     server::{Activity, Histogram, Monitor},
 };
-use ucrpc_transport::Transport;
 use ucrpc_transport::lock::Mutex;
+use ucrpc_transport::{Pool, Transport};
 
 pub(crate) use self::process::{Process, RESIDENT};
 use crate::table::{Column, Layout, Page, Table};
@@ -24,11 +24,13 @@ use crate::table::{Column, Layout, Page, Table};
 pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// The values that go up and down. All others count.
-const GAUGES: [&str; 13] = [
+const GAUGES: [&str; 16] = [
+    "busy_workers",
     "connections",
     "handshakes",
     "listeners",
     "pinned_bytes",
+    "queued",
     "running",
     "running_bytes",
     "sources",
@@ -38,6 +40,7 @@ const GAUGES: [&str; 13] = [
     "ucx_held",
     "ucx_inflight",
     "ucx_parked_workers",
+    "workers",
 ];
 
 /// The upper limits of exported buckets are powers of two: 1 us to 8.4 s.
@@ -205,7 +208,7 @@ fn dispatchers(server: &Monitor, all: &mut Vec<Family>) {
             all[first + at].add(vec![("dispatcher", number.to_string())], value);
         }
     }
-    let pools = || server.dispatchers().iter().map(|dispatcher| dispatcher.pool().stats());
+    let pools = || ucrpc_transport::__private::pools(server.dispatchers()).map(Pool::stats);
     let (receive, send) = (pools().map(|pool| pool.receive_in_use).sum(), pools().map(|pool| pool.send_in_use).sum());
     let lent = [("receive", receive), ("send", send)].map(|(to, bytes)| (vec![("purpose", to.to_owned())], bytes));
     all.push(family("pool_bytes", "Buffers for large messages that are in use.", "gauge").with(lent));

@@ -8,8 +8,8 @@ use std::{
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Request, Response};
-use ucrpc_rpc::server::Monitor;
-use ucrpc_transport::{Connection, Dispatcher, lock::Mutex};
+use ucrpc_rpc::{__private::workers_respond, server::Monitor};
+use ucrpc_transport::{Connection, lock::Mutex};
 
 use crate::{
     Http,
@@ -59,7 +59,7 @@ impl Visit {
 
     pub(crate) async fn page(&self, request: Request<()>) -> Response<Full<Bytes>> {
         if request.uri().path() == "/livez" {
-            self.alive.wait_for(self.server.dispatchers()).await;
+            self.alive.wait_for(&self.server).await;
         }
         pages::answer(&request, &self.visitor, &self.server)
     }
@@ -70,16 +70,17 @@ impl Visit {
 pub(crate) struct Alive(Mutex<Option<Instant>>);
 
 impl Alive {
-    /// Waits until each dispatcher works, unless all did so a moment ago.
-    async fn wait_for(&self, dispatchers: &[Dispatcher]) {
+    /// Waits until each dispatcher works, and one worker if the server has a pool, unless all did so a moment ago.
+    async fn wait_for(&self, server: &Monitor) {
         let seen = || self.0.lock();
         if seen().is_some_and(|at| at.elapsed() < FRESH) {
             return;
         }
-        for dispatcher in dispatchers {
+        for dispatcher in server.dispatchers() {
             // This does not end while a handler blocks the dispatcher.
             dispatcher.sleep_until(Instant::now() + Duration::from_millis(1)).await;
         }
+        workers_respond(server).await;
         *seen() = Some(Instant::now());
     }
 }

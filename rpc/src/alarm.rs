@@ -23,6 +23,11 @@ pub(crate) struct Alarm {
 }
 
 impl Alarm {
+    /// Returns true if the timer is set for `at` or earlier.
+    pub(crate) fn is_due_by(&self, at: Instant) -> bool {
+        self.sleep.as_ref().is_some_and(|(armed, _)| *armed <= at)
+    }
+
     /// Ready at `at`, or when the dispatcher has stopped. Never ready for `None`.
     #[inline]
     pub(crate) fn poll(&mut self, dispatcher: &Dispatcher, at: Option<Instant>, cx: &mut Context<'_>) -> Poll<()> {

@@ -22,7 +22,9 @@ pub(crate) use attachment::Attachment;
 pub use context::{CallContext, ContextParts, Reply};
 pub use deadline::Deadline;
 pub(crate) use decode::{bad_request, check_request, decode_parts};
-pub(crate) use encode::{AttemptMeta, compress, encode_attempt, encode_error, encode_signal, encode_success};
+pub(crate) use encode::{
+    AttemptMeta, compress, compress_early, encode_attempt, encode_error, encode_signal, encode_success,
+};
 pub use extensions::Extensions;
 pub use heading::Heading;
 pub use inherit::{Inherited, Trace};

@@ -30,6 +30,8 @@ macro_rules! debug {
     };
 }
 
+#[doc(hidden)]
+pub mod __private;
 mod alarm;
 pub mod call;
 pub mod client;

@@ -1,11 +1,14 @@
 //! Which dispatchers channels and servers use.
 
+use std::convert::Infallible;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use ucrpc_transport::__private::spawn_with_pool;
 use ucrpc_transport::{
-    Address, Connecting, ConnectionConfig, Dispatcher, DispatcherConfig, Dispatchers, ListenConfig, Listener,
-    Placement, Result, WaitPolicy, lock::Mutex,
+    Address, Connecting, ConnectionConfig, Dispatcher, DispatcherConfig, Dispatchers, Error, ErrorKind, ListenConfig,
+    Listener, Placement, Result, WaitPolicy, lock::Mutex,
 };
 
 /// Which dispatchers run the connections: one, a set, or those of the process.
@@ -19,13 +22,38 @@ impl Place {
     ///
     /// # Errors
     ///
-    /// If the operating system cannot start them. The next call tries again.
+    /// If the operating system cannot start them, or the variable `UCRPC_WAIT` is not `adaptive`, `busy` or `event`. The next call
+    /// tries again.
     pub fn process() -> Result<Self> {
         static SHARED: Shared<Dispatchers> = Shared::new(None);
-        of_this_process(&SHARED, || default_set(0, DispatcherConfig::default().name("ucrpc"))).map(Self::from)
+        of_this_process(&SHARED, || default_set(0, default_config("ucrpc")?)).map(Self::from)
     }
 
-    /// The same for channels. If they shared a thread with handlers, one that blocks would stop their calls and timeouts.
+    /// A dispatcher for concurrent servers, whose `index` counts those of [`Self::process`] too. The first use starts it.
+    pub(crate) fn additional(index: usize) -> Result<Dispatcher> {
+        let first = Self::process()?;
+        let additional = additional_dispatchers();
+        let mut additional = additional.lock();
+        while first.all().len() + additional.len() <= index {
+            let next = first.all().len() + additional.len();
+            let lender = &first.all()[next % first.all().len()];
+            let config = DispatcherConfig::default().name(format!("ucrpc-{next}")).wait(lender.wait_policy());
+            let dispatcher = spawn_with_pool(config.ucx(may_use_ucx()), lender.pool())?;
+            additional.push(Additional { dispatcher, lender: lender.clone() });
+        }
+        let mut all = first.all().iter().chain(additional.iter().map(|one| &one.dispatcher));
+        Ok(all.nth(index).expect("it has started").clone())
+    }
+
+    /// Changes the policy of these dispatchers, and of the additional ones that share their pools.
+    pub(crate) fn set_wait_policy(&self, policy: WaitPolicy) {
+        self.all().iter().for_each(|dispatcher| dispatcher.set_wait_policy(policy));
+        for Additional { dispatcher, lender } in additional_dispatchers().lock().iter() {
+            dispatcher.set_wait_policy(lender.wait_policy());
+        }
+    }
+
+    /// The dispatchers that all channels share by default. If they shared a thread with handlers, one that blocks would stop their calls and timeouts.
     ///
     /// # Errors
     ///
@@ -33,7 +61,7 @@ impl Place {
     #[doc(hidden)]
     pub fn channels() -> Result<Self> {
         static SHARED: Shared<Dispatchers> = Shared::new(None);
-        of_this_process(&SHARED, || lending_set(0, DispatcherConfig::default().name("ucrpc-client"))).map(Self::from)
+        of_this_process(&SHARED, || lending_set(0, default_config("ucrpc-client")?)).map(Self::from)
     }
 
     /// The dispatcher for connections that can wait, such as those of HTTP. All servers of this process share it. It gives
@@ -89,6 +117,11 @@ impl Place {
     }
 }
 
+/// How many cores this process may use. It follows the CPU affinity and the quota of a container.
+pub(crate) fn cores() -> usize {
+    std::thread::available_parallelism().map_or(1, std::num::NonZero::get)
+}
+
 /// Starts dispatchers that let other threads run their loops.
 pub(crate) fn lending_set(count: usize, mut config: DispatcherConfig) -> Result<Dispatchers> {
     config.lends = true;
@@ -96,11 +129,40 @@ pub(crate) fn lending_set(count: usize, mut config: DispatcherConfig) -> Result<
 }
 
 fn default_set(count: usize, config: DispatcherConfig) -> Result<Dispatchers> {
-    /// The process that has started the first set. Any other one was forked from it.
+    Dispatchers::spawn(count, &config.ucx(may_use_ucx()), Placement::RoundRobin)
+}
+
+/// Returns true in the process that has started the first set. Any other one was forked from it.
+fn may_use_ucx() -> bool {
     static FIRST: AtomicU32 = AtomicU32::new(0);
     let process = std::process::id();
-    let first = FIRST.compare_exchange(0, process, Ordering::Relaxed, Ordering::Relaxed).err().unwrap_or(process);
-    Dispatchers::spawn(count, &config.ucx(first == process), Placement::RoundRobin)
+    FIRST.compare_exchange(0, process, Ordering::Relaxed, Ordering::Relaxed).err().unwrap_or(process) == process
+}
+
+/// The configuration of a default set, with the wait policy that `UCRPC_WAIT` names.
+fn default_config(name: &str) -> Result<DispatcherConfig> {
+    let wait = match std::env::var_os("UCRPC_WAIT").unwrap_or_default() {
+        text if text.is_empty() || text == "adaptive" => WaitPolicy::default(),
+        text if text == "busy" => WaitPolicy::Busy,
+        text if text == "event" => WaitPolicy::Event,
+        text => {
+            let mistake = format!("UCRPC_WAIT must be adaptive, busy or event, not {text:?}");
+            return Err(Error::new(ErrorKind::Invalid, mistake));
+        }
+    };
+    Ok(DispatcherConfig::default().name(name).wait(wait))
+}
+
+/// A dispatcher for concurrent servers, and the one of [`Place::process`] whose pool and wait policy it has.
+struct Additional {
+    dispatcher: Dispatcher,
+    lender: Dispatcher,
+}
+
+fn additional_dispatchers() -> Arc<Mutex<Vec<Additional>>> {
+    static SHARED: Shared<Arc<Mutex<Vec<Additional>>>> = Shared::new(None);
+    let Ok(all) = of_this_process(&SHARED, || Ok::<_, Infallible>(Arc::default()));
+    all
 }
 
 /// What all of a process share, and the number of that process.

@@ -20,7 +20,7 @@ pub fn address() -> ucrpc_transport::Address {
 /// Under `#[tokio::test(start_paused = true)]`, or after `tokio::time::pause()`, they follow tokio's clock. It stands still while
 /// a call is on its way or a handler works. Timeouts that the test sets and pauses before retries run on it. The default
 /// timeout of 5 s, hedges and the server's own timers keep real time. For this, leave out `on` in both builders, and enable
-/// the runtime's I/O, as `#[tokio::test]` does.
+/// the runtime's I/O, as `#[tokio::test]` does. All handlers then run on one thread, even with [`ServerBuilder::concurrent`].
 ///
 /// ```
 /// # use ucrpc_rpc::{Server, testing};
@@ -39,7 +39,10 @@ pub fn pair(
     let channel = channel(Channel::builder(&address));
     let clock = if server.has_place() || channel.has_place() { None } else { PausedClock::current() };
     let (server, channel) = match &clock {
-        Some(clock) => (server.on(&clock.dispatcher), channel.on(&clock.dispatcher).follow(Arc::downgrade(clock))),
+        Some(clock) => (
+            server.on(&clock.dispatcher).concurrent(false),
+            channel.on(&clock.dispatcher).follow(Arc::downgrade(clock)),
+        ),
         None => (server, channel),
     };
     Ok((server.listen(&address).start()?, channel.connect_lazy()?))

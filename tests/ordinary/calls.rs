@@ -7,17 +7,17 @@ mod scene;
 mod timeouts;
 
 use self::{cancel::*, order::*, paused::*, timeouts::*};
-use crate::case::{Case, SHM, TCP, TRANSPORTS, UCX, cases};
+use crate::case::{Case, EVERYWHERE, SHM, TCP, TRANSPORTS, UCX, cases};
 
 pub const CASES: &[Case] = cases![
-    a_stream_that_is_dropped_while_it_opens_ends_on_the_server: TRANSPORTS,
+    a_stream_that_is_dropped_while_it_opens_ends_on_the_server: EVERYWHERE,
     byte_streams_that_are_dropped_behind_a_full_queue_end_on_the_server: &[TCP],
-    ten_thousand_dropped_calls_are_all_cancelled: TRANSPORTS,
-    the_first_call_of_a_connection_is_cancelled: TRANSPORTS,
+    ten_thousand_dropped_calls_are_all_cancelled: EVERYWHERE,
+    the_first_call_of_a_connection_is_cancelled: EVERYWHERE,
     a_cancel_waits_until_the_server_says_what_it_is: &[TCP],
     a_call_that_cannot_be_sent_leaves_the_timeouts_on: &[TCP],
     a_timeout_ends_a_stream_whose_messages_wait: &[TCP],
-    an_upload_waits_for_a_handler_that_reads_late: TRANSPORTS,
+    an_upload_waits_for_a_handler_that_reads_late: EVERYWHERE,
     errors_at_the_limits_of_a_channel_name_the_setting: &[TCP],
     a_slow_server_without_the_handshake_is_named: &[TCP],
     calls_keep_their_order_while_the_channel_connects: &[TCP, UCX],

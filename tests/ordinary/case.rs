@@ -5,11 +5,14 @@ use std::{
     process::{Child, ChildStdout, Command, Stdio},
 };
 
+use tokio::runtime::Handle;
+use ucrpc::ServerBuilder;
+
 use crate::child::CHILD;
 
 ucrpc::include_proto!("ucrpc.example");
 
-/// A transport under test.
+/// A transport under test, and the kind of server.
 pub struct Over {
     pub name: &'static str,
     /// The address for a server.
@@ -17,20 +20,44 @@ pub struct Over {
     /// What calls report as their transport, once the channel has opened its fastest connection.
     pub transport: &'static str,
     pub environment: &'static [(&'static str, &'static str)],
+    /// Chooses where a server runs its handlers.
+    pub server: fn(ServerBuilder) -> ServerBuilder,
 }
 
 const NO_UCX: &[(&str, &str)] = &[("UCRPC_UCX_LIBRARY", "none")];
 
-pub const TCP: Over = Over { name: "tcp", listen: "tcp://127.0.0.1:0", transport: "tcp", environment: NO_UCX };
-pub const SHM: Over =
-    Over { name: "shm", listen: "auto://127.0.0.1:0", transport: "shared memory", environment: NO_UCX };
-pub const UCX: Over =
-    Over { name: "ucx-posix", listen: "ucx://127.0.0.1:0", transport: "ucx", environment: &[("UCX_TLS", "posix")] };
+pub const TCP: Over =
+    Over { name: "tcp", listen: "tcp://127.0.0.1:0", transport: "tcp", environment: NO_UCX, server: |server| server };
+pub const SHM: Over = Over { name: "shm", listen: "auto://127.0.0.1:0", transport: "shared memory", ..TCP };
+pub const UCX: Over = Over {
+    name: "ucx-posix",
+    listen: "ucx://127.0.0.1:0",
+    transport: "ucx",
+    environment: &[("UCX_TLS", "posix")],
+    ..TCP
+};
 
 /// RDMA in a guest of `cargo xtask rdma-vm`. `UCRPC_TEST_RDMA=1` runs these cases instead of the others.
-pub const VERBS: Over = Over { name: "verbs", listen: "auto://127.0.0.1:0", transport: "ucx", environment: &[] };
+pub const VERBS: Over = Over { name: "verbs", listen: "auto://127.0.0.1:0", transport: "ucx", environment: &[], ..TCP };
 
 pub const TRANSPORTS: &[Over] = &[TCP, SHM, UCX];
+
+pub const CONCURRENT_TCP: Over = Over { name: "tcp+concurrent", server: |server| server.concurrent(true), ..TCP };
+pub const CONCURRENT_SHM: Over = Over { name: "shm+concurrent", server: CONCURRENT_TCP.server, ..SHM };
+pub const CONCURRENT_UCX: Over = Over { name: "ucx-posix+concurrent", server: CONCURRENT_TCP.server, ..UCX };
+pub const HANDLERS_ON: Over =
+    Over { name: "tcp+handlers_on", server: |server| server.handlers_on(Handle::current()), ..TCP };
+pub const ON_RUNTIME: Over =
+    Over { name: "tcp+on_runtime", server: |server| server.on_runtime(Handle::current()), ..TCP };
+
+pub const CONCURRENT: &[Over] = &[CONCURRENT_TCP, CONCURRENT_SHM, CONCURRENT_UCX];
+
+/// The four kinds of server, over TCP.
+pub const SERVERS: &[Over] = &[TCP, CONCURRENT_TCP, HANDLERS_ON, ON_RUNTIME];
+
+/// Each transport, and each kind of server.
+pub const EVERYWHERE: &[Over] =
+    &[TCP, SHM, UCX, CONCURRENT_TCP, CONCURRENT_SHM, CONCURRENT_UCX, HANDLERS_ON, ON_RUNTIME];
 
 /// A test. One that runs over no transport is the second process of another case.
 pub struct Case {

@@ -12,6 +12,7 @@ mod calls;
 mod case;
 #[path = "../util/child.rs"]
 mod child;
+mod concurrent;
 mod handlers;
 mod memory;
 mod registration;
@@ -21,17 +22,24 @@ use std::{process::ExitCode, time::Duration};
 
 use libtest_mimic::{Arguments, Trial};
 
-use self::case::{Case, TRANSPORTS, VERBS};
+use self::case::{Case, EVERYWHERE, VERBS};
 
-const CASES: &[&[Case]] =
-    &[callers::CASES, calls::CASES, handlers::CASES, memory::CASES, registration::CASES, serving::CASES];
+const CASES: &[&[Case]] = &[
+    callers::CASES,
+    calls::CASES,
+    concurrent::CASES,
+    handlers::CASES,
+    memory::CASES,
+    registration::CASES,
+    serving::CASES,
+];
 
 fn main() -> ExitCode {
     let cases = || CASES.iter().copied().flatten();
     let in_guest = std::env::var_os("UCRPC_TEST_RDMA").is_some();
     if let Ok(name) = std::env::var(child::CHILD) {
         let (over, case) = name.split_once('/').expect("transport/case");
-        let over = TRANSPORTS.iter().chain([&VERBS]).find(|known| known.name == over).expect("a known transport");
+        let over = EVERYWHERE.iter().chain([&VERBS]).find(|known| known.name == over).expect("a known transport");
         let case = cases().find(|known| known.name == case).expect("a known case");
         child::end_after(Duration::from_secs(if in_guest { 900 } else { 150 }));
         (case.run)(over);

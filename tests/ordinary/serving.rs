@@ -13,7 +13,10 @@ use std::time::{Duration, Instant};
 use ucrpc::{Channel, Server, ServerBuilder};
 
 use self::{limits::*, overload::*, runtime::*, spans::*, stopping::*, streams::*, waiting::*};
-use crate::case::{Case, Over, SHM, TCP, TRANSPORTS, UCX, cases, echo_client::EchoClient, echo_server};
+use crate::case::{
+    CONCURRENT_TCP, Case, EVERYWHERE, Over, SERVERS, SHM, TCP, TRANSPORTS, UCX, cases, echo_client::EchoClient,
+    echo_server,
+};
 
 pub const CASES: &[Case] = cases![
     a_burst_that_fits_its_timeouts_loses_nothing: &[TCP],
@@ -21,44 +24,47 @@ pub const CASES: &[Case] = cases![
     handlers_that_only_wait_are_not_refused: &[TCP],
     an_overloaded_server_answers_what_it_can: &[TCP, SHM],
     overload_is_seen_wherever_handlers_work: &[TCP],
+    overload_is_seen_on_the_pool_and_on_the_runtime: &[TCP],
     overload_is_seen_over_http_and_when_callers_give_up: &[TCP],
     a_burst_loses_nothing_because_its_caller_drops_a_part: &[TCP],
-    a_thousand_large_responses_wait_for_their_reader: TRANSPORTS,
-    large_responses_of_handlers_that_work_wait_for_their_reader: &[TCP, UCX],
+    a_thousand_large_responses_wait_for_their_reader: EVERYWHERE,
+    large_responses_of_handlers_that_work_wait_for_their_reader: &[TCP, UCX, CONCURRENT_TCP],
     responses_of_other_protocols_wait_for_their_reader: &[TCP],
-    a_client_that_never_reads_is_bounded_and_does_not_prevent_a_shutdown: &[TCP],
-    limits_of_running_calls_and_streams_name_their_setting: &[TCP],
+    a_client_that_never_reads_is_bounded_and_does_not_prevent_a_shutdown: SERVERS,
+    limits_of_running_calls_and_streams_name_their_setting: SERVERS,
     empty_messages_wait_for_their_reader: &[TCP],
     work_on_each_message_lets_other_calls_pass: &[TCP],
     a_timeout_around_a_reading_loop_fires: &[TCP],
     streams_that_are_read_one_after_the_other_all_arrive: &[TCP, SHM],
     streams_that_are_read_slowly_may_exceed_the_quota: &[TCP, SHM],
     too_many_unread_streams_fail_alone_and_name_the_setting: &[TCP, SHM],
+    a_graceful_stop_loses_no_call_that_has_arrived: EVERYWHERE,
     a_dropped_server_frees_its_addresses_at_once: &[TCP, SHM],
     a_stopped_server_drops_its_services: TRANSPORTS,
-    the_longest_durations_mean_no_limit: &[TCP, SHM],
+    the_longest_durations_mean_no_limit: &[TCP, SHM, CONCURRENT_TCP],
     at_info_only_traced_calls_have_a_span: &[TCP],
     at_debug_all_calls_have_a_span: &[TCP],
     tasks_of_waiting_handlers_are_reused_and_end_when_idle: &[TCP],
-    a_reused_task_keeps_the_deadline_of_each_call: &[TCP],
-    a_cancellation_ends_only_its_own_call: &[TCP],
+    a_reused_task_keeps_the_deadline_of_each_call: SERVERS,
+    a_cancellation_ends_only_its_own_call: SERVERS,
     a_handler_on_the_runtime_shares_a_thread_with_the_task_it_awaits: TRANSPORTS,
     a_server_on_the_runtime_answers_calls_of_all_kinds: TRANSPORTS,
     a_server_on_the_runtime_shuts_down_and_leaves_no_thread: TRANSPORTS,
     a_server_stops_with_its_runtime: TRANSPORTS,
     a_blocked_runtime_delays_only_handlers_that_wait: TRANSPORTS,
     local_tasks_and_other_protocols_stay_off_the_runtime: &[TCP],
+    one_connection_leaves_the_other_workers_of_the_runtime_free: &[TCP, SHM],
     a_server_runs_in_only_one_place: &[TCP],
 ];
 
 /// A timeout that even a very busy machine does not reach.
-const LONG: Duration = Duration::from_secs(100);
+pub const LONG: Duration = Duration::from_secs(100);
 
-fn serve(over: &Over, server: ServerBuilder, service: impl echo_server::Echo) -> Server {
-    server.service(echo_server::EchoServer::new(service)).listen(over.listen).start().unwrap()
+pub fn serve(over: &Over, server: ServerBuilder, service: impl echo_server::Echo) -> Server {
+    (over.server)(server).service(echo_server::EchoServer::new(service)).listen(over.listen).start().unwrap()
 }
 
-async fn connect(server: &Server) -> EchoClient {
+pub async fn connect(server: &Server) -> EchoClient {
     EchoClient::new(Channel::builder(server.address()).timeout(LONG).connect().await.unwrap())
 }
 
@@ -67,7 +73,7 @@ fn work(ms: u32) {
     std::thread::sleep(Duration::from_millis(ms.into()));
 }
 
-async fn until(what: &str, is_so: impl Fn() -> bool) {
+pub async fn until(what: &str, is_so: impl Fn() -> bool) {
     let begun = Instant::now();
     while !is_so() {
         assert!(begun.elapsed() < LONG, "it does not happen that {what}");

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use hyper::{HeaderMap, Response, header::CONTENT_TYPE};
 use ucrpc_rpc::{
+    __private::{has_workers, run_on_workers},
     Status,
     call::ResponseParts,
     codec::CompressType,
@@ -15,6 +16,9 @@ use crate::{
     call::{self, headers::write_metadata},
     http2::{Responder, room},
 };
+
+/// A concurrent server compresses more bytes than this on a worker. Fewer take about as long as the hand-over.
+const COMPRESS_IN_PLACE: usize = 4 << 10;
 
 pub(super) struct Answer<'a> {
     pub(super) out: Responder,
@@ -56,17 +60,32 @@ impl<'a> Answer<'a> {
     }
 
     /// Sends the headers and the only message.
-    pub(super) fn only(&mut self, message: MessageBuf, parts: &ResponseParts) -> Result<(), Status> {
+    pub(super) async fn only(&mut self, message: MessageBuf, parts: &ResponseParts) -> Result<(), Status> {
         self.begin(parts)?;
-        let pieces = self.counted(messages::frame(message, self.is_gzip)?)?;
+        let framed = self.frame(message.len(), move |is_gzip| messages::frame(message, is_gzip)).await?;
+        let pieces = self.counted(framed)?;
         messages::send(self.body()?, pieces, false)
     }
 
     /// Sends messages of a stream, when the client has room for more.
     pub(super) async fn send(&mut self, batch: Vec<MessageBuf>) -> Result<(), Status> {
-        let (pieces, body) = (self.counted(messages::frame_all(batch, self.is_gzip)?)?, self.body()?);
+        let len = batch.iter().map(MessageBuf::len).sum();
+        let framed = self.frame(len, move |is_gzip| messages::frame_all(batch, is_gzip)).await?;
+        let (pieces, body) = (self.counted(framed)?, self.body()?);
         room(body).await?;
         messages::send(body, pieces, false)
+    }
+
+    /// Runs `frame` for messages of `len` bytes, on a worker if it compresses much. The messages count as unread meanwhile.
+    async fn frame<F>(&mut self, len: usize, frame: F) -> Result<Segments, Status>
+    where
+        F: FnOnce(bool) -> Result<Segments, Status> + Send + 'static,
+    {
+        if !(self.is_gzip && len > COMPRESS_IN_PLACE && has_workers(self.calls)) {
+            return frame(self.is_gzip);
+        }
+        let _held = self.calls.hold_response(len)?;
+        Box::pin(run_on_workers(self.calls, || frame(true))).await
     }
 
     fn body(&mut self) -> Result<&mut h2::SendStream<Bytes>, Status> {

@@ -50,13 +50,13 @@ pub(super) async fn serve(
         false => NOT_SERVING,
     };
     match method {
-        "Check" if is_known => return answer.only(MessageBuf::encode(&state(), 0), &ResponseParts::default()),
+        "Check" if is_known => return answer.only(MessageBuf::encode(&state(), 0), &ResponseParts::default()).await,
         "Check" => return Err(Status::not_found(format!("service {service} not found"))),
         LIST => {
             let names = server.services().map(|service| service.descriptor().name).chain(["", SERVICE]);
             let state = state();
             let all = States { by_service: names.map(|name| (name.to_owned(), state)).collect() };
-            return answer.only(MessageBuf::encode(&all, 0), &ResponseParts::default());
+            return answer.only(MessageBuf::encode(&all, 0), &ResponseParts::default()).await;
         }
         "Watch" => answer.begin(&ResponseParts::default())?,
         _ => return Err(Status::unimplemented(format!("method {SERVICE}/{method} not found"))),

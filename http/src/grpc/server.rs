@@ -90,7 +90,7 @@ async fn route(
         return Box::pin(stream(call, (message, how), None, answer)).await;
     }
     let reply = answer.out.unless_reset(pin!(call.run_to_deliver(message, how))).await?;
-    Ended::new(reply).send(answer)
+    Ended::new(reply).send(answer).await
 }
 
 /// What a call's handler and interceptors have left to send.
@@ -107,11 +107,15 @@ impl Ended {
         Self { result, parts: std::mem::take(&mut context.response), trailers, delivery }
     }
 
-    fn send(self, answer: &mut Answer<'_>) -> Result<(), Status> {
+    async fn send(self, answer: &mut Answer<'_>) -> Result<(), Status> {
         let Self { result, parts, trailers, delivery } = self;
         answer.trailers = trailers.unwrap_or_default();
         let message = result?;
-        delivery.end(if answer.out.body.is_some() { answer.add_trailers(&parts) } else { answer.only(message, &parts) })
+        delivery.end(if answer.out.body.is_some() {
+            answer.add_trailers(&parts)
+        } else {
+            answer.only(message, &parts).await
+        })
     }
 }
 
@@ -139,7 +143,7 @@ async fn stream(
     // The handler's error comes after the messages that it has sent.
     let sent = try_join(running, sending).await.map(drop);
     match ended {
-        Some(Ok(ended)) if sent.is_ok() => ended.send(answer),
+        Some(Ok(ended)) if sent.is_ok() => ended.send(answer).await,
         Some(Ok(ended)) => ended.delivery.end(sent),
         Some(Err(status)) => sent.and(Err(status)),
         // The handler was dropped, and counts as cancelled.

@@ -4,7 +4,7 @@ use std::{cmp::Reverse, time::Duration};
 
 use ucrpc_rpc::{
     Code,
-    server::{Activity, ErrorCounts, MethodLatency, Monitor},
+    server::{Activity, ErrorCounts, MethodLatency, Monitor, ServerStats},
 };
 
 use crate::{
@@ -68,6 +68,12 @@ fn troubles(server: &Monitor, total: &Activity, recent: &Activity) -> Vec<String
     if recent.busy.iter().any(|busy| share(*busy, recent) >= OVERLOADED) {
         let advice = "callers wait longer than the latencies below say. /connections lists the busiest clients first";
         lines.push(format!("overloaded: {advice}"));
+    }
+    let ServerStats { workers, queued, .. } = server.stats();
+    if workers > 0 && queued > workers {
+        lines.push(format!(
+            "{queued} calls of slow methods wait for one of {workers} workers, or for a place within a limit"
+        ));
     }
     let refused = recent.refused.values().sum::<u64>() as f64;
     let refused = refused / (refused + recent.methods.iter().map(MethodLatency::count).sum::<u64>() as f64);

@@ -47,6 +47,8 @@ pub struct ContextParts {
     /// The name of another protocol than brpc's.
     protocol: Option<&'static str>,
     extensions: Extensions,
+    /// The reply's message is already compressed as `response` says.
+    pub(super) is_compressed: bool,
     /// What travels with the response. It is not sent if the call fails.
     pub response: ResponseParts,
 }
@@ -101,6 +103,7 @@ impl StaticDefault for ContextParts {
             carrier: None,
             protocol: None,
             extensions: Extensions::new(),
+            is_compressed: false,
             response: ResponseParts {
                 attachment: Segments::new(),
                 metadata: Metadata::new(),
@@ -132,9 +135,11 @@ impl StaticDefault for ContextParts {
             carrier,
             protocol,
             extensions,
+            is_compressed,
             response,
         } = self;
         metadata.clear();
+        *is_compressed = false;
         *attachment = Attachment::default();
         (*log_id, *trace, *request_id, *authentication_data) = Default::default();
         (*stream, *carrier, *protocol, *extensions) = Default::default();
@@ -431,6 +436,12 @@ impl CallContext {
         if !(attachment.is_empty() && self.extras.is_unset()) {
             self.response.attachment = attachment;
         }
+    }
+
+    /// What travels with the response, and whether its message is compressed already.
+    #[inline]
+    pub(crate) fn response_parts(&self) -> (&ResponseParts, bool) {
+        (&self.response, self.is_compressed)
     }
 
     /// Takes the response's attachment.

@@ -107,7 +107,7 @@ pub fn encode_response(reply: Reply, correlation_id: i64, limits: &Limits) -> (H
 pub fn encode_response_with(reply: Reply, correlation_id: i64, signal: Signal, limits: &Limits) -> (Head, Segments) {
     let Reply { result, mut context } = reply;
     let head = result.and_then(|mut message| {
-        encode_success(&mut message, &context.response, correlation_id, signal, limits).map(|_| message.head())
+        encode_success(&mut message, context.response_parts(), correlation_id, signal, limits).map(|_| message.head())
     });
     match head {
         Ok(head) => (head, context.take_response_attachment()),
@@ -115,16 +115,28 @@ pub fn encode_response_with(reply: Reply, correlation_id: i64, signal: Signal, l
     }
 }
 
-/// Compresses the message of a response that is not an error, and places header and meta before it. Returns the length of the frame.
+/// Compresses the message of a reply, so that [`encode_success`] need not.
+pub(crate) fn compress_early(Reply { result, context }: &mut Reply) {
+    let Ok(message) = result else { return };
+    match compress(message, context.response.compress, Code::ERESPONSE) {
+        Ok(()) => context.is_compressed = true,
+        Err(status) => *result = Err(status),
+    }
+}
+
+/// Compresses the message of a response that is not an error, unless it `is_compressed`, and places header and meta before it.
+/// Returns the length of the frame.
 #[inline]
 pub(crate) fn encode_success(
     message: &mut MessageBuf,
-    parts: &ResponseParts,
+    (parts, is_compressed): (&ResponseParts, bool),
     correlation_id: i64,
     signal: Signal,
     limits: &Limits,
 ) -> Result<usize, Status> {
-    compress(message, parts.compress, Code::ERESPONSE)?;
+    if parts.compress != CompressType::None && !is_compressed {
+        compress(message, parts.compress, Code::ERESPONSE)?;
+    }
     let meta = RpcMeta {
         response: Some(ResponseMeta::default()),
         compress_type: parts.compress.to_wire(),

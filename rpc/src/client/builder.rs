@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use ucrpc_transport::lock::Mutex;
-use ucrpc_transport::{Address, ConnectionConfig, Error, ErrorKind, Tls};
+use ucrpc_transport::{Address, ConnectionConfig, Error, ErrorKind, Tls, WaitPolicy};
 
 use super::balance::{DiscoveryTask, EndpointSet, Policy, Source, Subchannels, WaitQueue, needs_tls, source};
 use super::channel::{Channel, ConnectionType};
@@ -99,6 +99,7 @@ pub struct ChannelBuilder {
     policy: Policy,
     failed: Option<Error>,
     place: Option<Place>,
+    wait_policy: Option<WaitPolicy>,
     connections: ConnectionType,
     budget: BudgetConfig,
     settings: Settings,
@@ -113,6 +114,7 @@ impl ChannelBuilder {
             policy: Policy::new(Balance::Turns),
             failed: None,
             place: None,
+            wait_policy: None,
             connections: ConnectionType::Shared(1),
             budget: BudgetConfig::default(),
             settings: Settings {
@@ -190,6 +192,13 @@ impl ChannelBuilder {
     /// 4. They are not those of [`Place::process`], so calls and their timeouts go on while a handler blocks.
     pub fn on(mut self, place: impl Into<Place>) -> Self {
         self.place = Some(place.into());
+        self
+    }
+
+    /// Sets how the channel's dispatchers wait for work when the channel is built. That also affects other channels that use them,
+    /// as all do by default. Default: they keep their policy. For the default ones, the variable `UCRPC_WAIT` chooses it.
+    pub fn wait_policy(mut self, policy: WaitPolicy) -> Self {
+        self.wait_policy = Some(policy);
         self
     }
 
@@ -325,6 +334,9 @@ impl ChannelBuilder {
         }
         let source = self.source()?;
         let place = self.place.map_or_else(Place::channels, Ok)?;
+        if let Some(policy) = self.wait_policy {
+            place.set_wait_policy(policy);
+        }
         let (each, is_pooled) = match self.connections {
             ConnectionType::Shared(count) => (count, false),
             ConnectionType::Pooled(count) => (count, true),

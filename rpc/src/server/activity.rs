@@ -129,7 +129,9 @@ impl History {
     /// What the server has done since its start.
     pub(super) fn total(&self, dispatchers: &[Dispatcher], life: &Life, latencies: Option<&Latencies>) -> Activity {
         let Self { started, busy_before, .. } = self;
-        let busy = dispatchers.iter().filter_map(Dispatcher::busy_time).zip(busy_before);
+        // Dispatchers that were added later are measured if the first ones are.
+        let later = busy_before.first().map(|_| &Duration::ZERO).into_iter().cycle();
+        let busy = dispatchers.iter().filter_map(Dispatcher::busy_time).zip(busy_before.iter().chain(later));
         let busy = busy.map(|(now, before)| now.saturating_sub(*before)).collect();
         let clients = life.clients().into_iter().map(|client| {
             let stats = client.connection.stats();

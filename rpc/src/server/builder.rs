@@ -7,9 +7,10 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ucrpc_transport::{Address, ConnectionConfig, ErrorKind, ListenConfig, Tls, framing::Framer};
+use ucrpc_transport::{Address, ConnectionConfig, ErrorKind, ListenConfig, Tls, WaitPolicy, framing::Framer};
 
 use super::activity::History;
+use super::called::MethodTable;
 use super::handle::Server;
 use super::handlers::Handlers;
 use super::hosts::Hosts;
@@ -18,7 +19,9 @@ use super::latency::Latencies;
 use super::protocol::{Protocol, Protocols};
 use super::prpc::OnDemand;
 use super::shared::ServerInner;
-use super::watchdog;
+use super::spread::Spread;
+use super::workers::Workers;
+use super::{unpack, watchdog};
 use crate::call::{Identity, Peer};
 use crate::layer::ServerInterceptor;
 use crate::place::{IntoAddress, Place};
@@ -44,6 +47,10 @@ pub struct ServerBuilder {
     place: Option<Place>,
     /// The runtime that runs the whole server.
     runtime: Option<tokio::runtime::Handle>,
+    /// The runtime that runs all handlers.
+    handlers_on: Option<tokio::runtime::Handle>,
+    is_concurrent: bool,
+    wait_policy: Option<WaitPolicy>,
     listen: ListenConfig,
     protocols: Protocols,
     /// Those of the other protocols.
@@ -77,6 +84,9 @@ impl Server {
             descriptors: Vec::new(),
             place: None,
             runtime: None,
+            handlers_on: None,
+            is_concurrent: false,
+            wait_policy: None,
             listen: ListenConfig::default(),
             protocols: Vec::new(),
             framers: Vec::new(),
@@ -123,9 +133,37 @@ impl ServerBuilder {
         self.note(result)
     }
 
+    /// Declares that this server's calls are independent: their handlers may run in any order, at the same time, and on any
+    /// thread, as with tonic and brpc. A slow handler then delays no other call, and the server uses all cores. Default: off, so
+    /// that the handlers of a connection start in order and run on its dispatcher.
+    ///
+    /// Quick methods still run on the dispatcher, which saves two thread switches. A method runs on a pool of worker threads for its
+    /// first calls, and while it spends most of its time computing or blocking for more than 50 us at a time. It returns by
+    /// itself. If a method that has long been quick turns slow, two of its calls, or 5 ms of them, still hold the dispatcher.
+    ///
+    /// - Workers start on demand, up to eight more than there are cores. If all are blocked, the calls of slow methods wait.
+    /// - Handlers may use the tokio runtime in which the server was started. They cannot rely on thread-locals,
+    ///   [`Dispatcher::current`](ucrpc_transport::Dispatcher::current) or [`spawn_local`](ucrpc_transport::spawn_local).
+    /// - Interceptors see a request on the dispatcher, so they must not block. They see the reply on the handler's thread.
+    /// - Only handlers that await cause a refusal by [`Self::max_concurrency`] and the other limits. A call waits for the others.
+    /// - With [`Self::handlers_on`], that runtime is the pool, and all handlers run there.
+    /// - Without [`Self::on`] and [`Self::on_runtime`], further dispatchers start as clients connect, up to one for each core.
+    pub fn concurrent(mut self, concurrent: bool) -> Self {
+        self.is_concurrent = concurrent;
+        self
+    }
+
     /// Serves on these dispatchers. Default: [`Place::process`].
     pub fn on(mut self, place: impl Into<Place>) -> Self {
         self.place = Some(place.into());
+        self
+    }
+
+    /// Sets how the server's dispatchers wait for work when the server starts. That also affects other servers that use them, as
+    /// all do by default. It has no effect with [`Self::on_runtime`], which never spins. Default: they keep their policy. For those
+    /// of [`Place::process`], the variable `UCRPC_WAIT` chooses it.
+    pub fn wait_policy(mut self, policy: WaitPolicy) -> Self {
+        self.wait_policy = Some(policy);
         self
     }
 
@@ -153,7 +191,7 @@ impl ServerBuilder {
     /// Without this, handlers run on the dispatcher, and may use the tokio runtime in which the server was started:
     /// timers, sockets, `spawn` and `spawn_blocking`.
     pub fn handlers_on(mut self, runtime: tokio::runtime::Handle) -> Self {
-        self.inner.handlers = Handlers::on(runtime);
+        self.handlers_on = Some(runtime);
         self
     }
 
@@ -373,21 +411,19 @@ impl ServerBuilder {
         if let Some(error) = self.failed {
             return Err(error);
         }
-        let invalid = |mistake| Err(ucrpc_transport::Error::new(ErrorKind::Invalid, mistake).into());
         if self.addresses.is_empty() {
-            return invalid("a server needs an address to listen on");
+            return Err(invalid("a server needs an address to listen on"));
         }
-        if let Some(runtime) = self.runtime {
-            if self.place.is_some() || self.inner.handlers.on_tokio().is_some() {
-                return invalid("`on_runtime` says where the whole server runs: leave out `on` and `handlers_on`");
-            }
-            let hosts = Hosts::start(&runtime, &self.inner.life)?;
-            self.place = Some(hosts.dispatchers.clone().into());
-            self.inner.handlers = Handlers::hosted(runtime, hosts);
-        }
+        self.inner.methods = MethodTable::new(&self.inner.registry);
+        self.prepare_handlers()?;
+        let spreads = self.is_concurrent && self.place.is_none();
         let place = self.place.map_or_else(Place::process, Ok)?;
-        self.inner.handlers.use_current();
-        self.inner.latencies = self.measure_latency.then(|| Latencies::new(&self.inner.registry));
+        let spread = spreads.then(|| Spread::new(&place, self.measure_latency));
+        self.inner.spread.clone_from(&spread);
+        if let Some(policy) = self.wait_policy.filter(|_| self.runtime.is_none()) {
+            place.set_wait_policy(policy);
+        }
+        self.inner.latencies = self.measure_latency.then(|| Latencies::new(&self.inner.methods));
         self.inner.history = History::new(if self.measure_latency { place.all() } else { &[] });
         self.inner.limits = self.inner.limits.with_room_for(self.inner.max_message);
         self.inner.tls = self.inner.tls.or(self.listen.connection.tls.take());
@@ -406,6 +442,9 @@ impl ServerBuilder {
         if let Some(background) = &background {
             listeners.iter().for_each(|listener| listener.set_background(background));
         }
+        if let Some(spread) = &spread {
+            listeners.iter().for_each(|listener| spread.include(listener));
+        }
         crate::nested::prepare();
         watchdog::include(self.descriptors);
         let server = Server::accept_on(listeners, &self.protocols, inner, place);
@@ -414,6 +453,32 @@ impl ServerBuilder {
             background.spawn_task(move || monitor.keep_history(on));
         }
         Ok(server)
+    }
+
+    /// Decides where handlers run, and starts the threads that this needs.
+    fn prepare_handlers(&mut self) -> Result<(), ServeError> {
+        let named = self.runtime.as_ref().or(self.handlers_on.as_ref()).cloned();
+        let mut handlers =
+            Handlers::new(named.or_else(|| tokio::runtime::Handle::try_current().ok()), self.is_concurrent);
+        if let Some(runtime) = &self.runtime {
+            if self.place.is_some() || self.handlers_on.is_some() {
+                return Err(invalid("`on_runtime` says where the whole server runs: leave out `on` and `handlers_on`"));
+            }
+            let hosts = Hosts::start(runtime, &self.inner.life)?;
+            self.place = Some(hosts.dispatchers.clone().into());
+            handlers.use_hosts(hosts);
+        }
+        if let Some(runtime) = self.handlers_on.take() {
+            handlers.use_runtime(runtime);
+        } else if self.is_concurrent {
+            let no_thread =
+                |error| ucrpc_transport::Error::new(ErrorKind::System, format!("cannot start a worker: {error}"));
+            let workers = Workers::start().map_err(no_thread)?;
+            handlers.use_workers(workers, self.inner.methods.len(), self.inner.admission.lowest_limit());
+            self.inner.unpacking = Some(unpack::permits(&self.inner));
+        }
+        self.inner.handlers = handlers;
+        Ok(())
     }
 
     /// Serves until the future is dropped.
@@ -452,6 +517,10 @@ impl ServerBuilder {
         server.shutdown(grace).await;
         Ok(())
     }
+}
+
+fn invalid(mistake: &'static str) -> ServeError {
+    ucrpc_transport::Error::new(ErrorKind::Invalid, mistake).into()
 }
 
 debug!(ServerBuilder, |this| services: this.inner.registry, addresses: this.addresses);

@@ -1,17 +1,19 @@
-//! The name of a method in the log.
+//! Identifies a method: in the log, and in the tables that a server keeps for its methods.
 
 use std::fmt;
 
-use super::overload::MethodKey;
-use crate::service::{MethodDescriptor, MethodId, ServiceDescriptor};
+use rustc_hash::FxHashMap;
 
-/// A method, for a log.
+use super::overload::MethodKey;
+use crate::service::{MethodDescriptor, MethodId, Registry, ServiceDescriptor};
+
+/// A method of a server.
 #[derive(Clone, Copy)]
 pub(super) struct Called {
     pub(super) service: &'static ServiceDescriptor,
     pub(super) method: MethodId,
-    /// From [`Latencies::index`](super::latency::Latencies::index). It saves each call a hash of the service's name.
-    pub(super) latency_index: u32,
+    /// Its place in [`MethodTable::all`]. It saves each call a hash of the service's name.
+    pub(super) index: u32,
 }
 
 impl Called {
@@ -31,5 +33,36 @@ impl Called {
 impl fmt::Display for Called {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.service.name, self.declared().map_or("?", |method| method.name))
+    }
+}
+
+/// Numbers the methods that a server's services declare. All others share the next number, because callers choose their names.
+#[derive(Default)]
+pub(super) struct MethodTable {
+    pub(super) all: Vec<Called>,
+    /// No peer chooses the keys, so a fast hash is safe.
+    indices: FxHashMap<(&'static str, MethodId), u32>,
+}
+
+impl MethodTable {
+    pub(super) fn new(registry: &Registry) -> Self {
+        let methods = registry
+            .services()
+            .map(|service| service.descriptor())
+            .flat_map(|service| (0..service.methods.len() as u32).map(move |method| (service, MethodId(method))));
+        let all: Vec<_> =
+            methods.zip(0..).map(|((service, method), index)| Called { service, method, index }).collect();
+        let indices = all.iter().map(|called| ((called.service.name, called.method), called.index)).collect();
+        Self { all, indices }
+    }
+
+    /// How many numbers there are.
+    pub(super) fn len(&self) -> usize {
+        self.all.len() + 1
+    }
+
+    pub(super) fn called(&self, service: &'static ServiceDescriptor, method: MethodId) -> Called {
+        let index = self.indices.get(&(service.name, method)).copied().unwrap_or(self.all.len() as u32);
+        Called { service, method, index }
     }
 }

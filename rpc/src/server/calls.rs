@@ -11,16 +11,18 @@ use ucrpc_transport::{Dispatcher, Sender};
 
 use super::called::Called;
 use super::dispatch::Method;
+use super::handlers::Site;
+use super::limits::Exceeded;
 use super::monitor::Monitor;
-use super::running::CallSlot;
 use super::shared::ServerInner;
+use super::slot::CallSlot;
 use super::stats::count;
 use super::turns::Turn;
 use super::unpack;
 use super::unread::Unread;
 use crate::alarm::until;
-use crate::call::{CallContext, Deadline, Heading, Peer, Reply, bad_request};
-use crate::codec::{CompressType, DecompressError};
+use crate::call::{CallContext, Deadline, Heading, Peer, Reply};
+use crate::codec::CompressType;
 use crate::service::{MethodDescriptor, Service};
 use crate::streaming::{Outflow, Piped, Streaming};
 use crate::{Code, Status};
@@ -54,7 +56,7 @@ impl Monitor {
 }
 
 impl Calls {
-    /// Where the handlers belong: the connection's dispatcher, or for a connection in the background one of the server's.
+    /// Where the calls are polled: the connection's dispatcher, or for a connection in the background one of the server's.
     pub fn dispatcher(&self) -> &Dispatcher {
         &self.0.dispatcher
     }
@@ -130,15 +132,26 @@ impl Calls {
     ///
     /// If the message is corrupt, or exceeds a limit.
     pub async fn decompress(&self, how: CompressType, message: Bytes) -> Result<Bytes, Status> {
-        // Other protocols have a code of their own for a message that is too long.
-        let explain = |error: &DecompressError| match error {
-            DecompressError::TooLong { .. } => Status::new(Code::EMSGSIZE, error.to_string()),
-            _ => bad_request(error),
-        };
+        let (server, explain) = (&self.0.server, unpack::explain_to_others);
         match unpack::at_once(how, &message, self.max_message()) {
             Some(result) => result.map_err(|error| explain(&error)),
-            None => unpack::elsewhere(&self.0.server, self.dispatcher(), how, message, explain).await,
+            None if server.handlers.workers().is_some() => {
+                Ok(unpack::on_workers(server, how, message, explain).await?.0)
+            }
+            None => unpack::elsewhere(server, self.dispatcher(), how, message, explain).await,
         }
+    }
+
+    /// See [`crate::__private::run_on_workers`].
+    pub(crate) async fn run_on_workers<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+        match self.0.server.handlers.workers() {
+            Some(workers) => workers.spawn(async move { work() }).await,
+            None => work(),
+        }
+    }
+
+    pub(crate) fn has_workers(&self) -> bool {
+        self.0.server.handlers.workers().is_some()
     }
 
     /// Counts memory for a request that is arriving towards [`max_running_bytes`](super::ServerBuilder::max_running_bytes).
@@ -237,49 +250,49 @@ impl NewCall {
     /// # Errors
     ///
     /// As [`Self::run`].
-    pub async fn run_to_deliver(self, mut message: Bytes, how: CompressType) -> Result<(Reply, Delivery), Status> {
+    pub async fn run_to_deliver(self, mut message: Bytes, mut how: CompressType) -> Result<(Reply, Delivery), Status> {
         let Self { calls, method, context } = self;
-        let is_packed = how != CompressType::None;
-        if is_packed {
-            let unpacked = Box::pin(calls.within(context.deadline(), calls.decompress(how, message))).await;
-            message = unpacked.map_err(|status| calls.refuse(status))?;
-        }
         let Client { server, dispatcher, unread, .. } = &*calls.0;
-        let is_paced = is_packed && message.len() > unpack::AT_ONCE;
-        let (deadline, now) = (context.deadline(), Instant::now());
-        // Calls wait for their turn only after this, where they count as backlog.
-        let mut queued =
-            Some((server.admit(&method, now, deadline, message.len(), |_| Duration::ZERO)?, context, message));
-        let (mut slot, mut turn, mut begun) = (CallSlot::default(), Turn::default(), None);
-        let mut unanswered = Unanswered { server, called: method.called, admitted: now, deadline };
-        let result = poll_fn(|cx| {
-            let _runtime = server.handlers.enter();
-            let step = |cx: &mut Context<'_>| {
-                let mut ended = None;
-                if slot.poll_capacity(unread, cx).is_pending() {
-                    return None;
+        let (deadline, mut is_paced) = (context.deadline(), false);
+        if how != CompressType::None {
+            let unpacked = match calls.has_workers() {
+                // A long message stays compressed until its call is queued.
+                true => unpack::at_once(how, &message, server.max_message)
+                    .map(|result| result.map_err(|error| unpack::explain_to_others(&error))),
+                false => {
+                    Some(Box::pin(calls.within(deadline, calls.decompress(how, std::mem::take(&mut message)))).await)
                 }
-                if let Some((call, context, message)) = queued.take() {
-                    begun = server.latencies.as_ref().map(|_| Instant::now());
-                    let start = || call.start(context, message, &mut ended, cx).map(|call| slot.put(call));
-                    if is_paced {
-                        unpack::serve(start)
-                    } else {
-                        start()
-                    };
-                } else {
-                    slot.poll_handler(&mut ended, cx);
-                }
-                ended
             };
-            if let Poll::Ready(Some(result)) = turn.poll(cx, step) {
-                return Poll::Ready(result);
+            if let Some(unpacked) = unpacked {
+                message = unpacked.map_err(|status| calls.refuse(status))?;
+                how = CompressType::None;
+                is_paced = message.len() > unpack::AT_ONCE;
             }
-            if let Some((call, ..)) = &mut queued {
-                call.queue(deadline);
-            }
-            let late = slot.poll_deadline(deadline, dispatcher, cx).map(|()| slot.expire(server));
-            late.map(|late| Err(if queued.is_some() { server.refusal(late) } else { late }))
+        }
+        // Calls wait for their turn only after this, where they count as backlog.
+        let now = Instant::now();
+        let (call, full) =
+            server.admit(&method, now, deadline, message.len(), |_| Duration::ZERO)?.queue(context, message, how);
+        // The protocol limits the number of its calls, but it has no way to hold back their bytes.
+        if full.is_some_and(|full| full.exceeded == Exceeded::Bytes) {
+            return Err(server.refused(server.admission.out_of_bytes()));
+        }
+        let (mut slot, mut turn, mut begun) = (CallSlot::default(), Turn::default(), None);
+        slot.put(call);
+        let site = server.site(&method);
+        let mut unanswered = Unanswered { server, called: method.called, site, admitted: now, deadline };
+        let result = poll_fn(|cx| {
+            let (_runtime, mut ended) = (server.handlers.enter(), None);
+            let step = |cx: &mut Context<'_>| {
+                let is_first = slot.is_queued();
+                if is_first {
+                    begun = server.latencies.as_ref().map(|_| Instant::now());
+                }
+                let mut advance = || slot.advance(Some(unread), &mut ended, cx);
+                if is_first && is_paced { unpack::serve(advance) } else { advance() }
+            };
+            _ = turn.poll(cx, step);
+            ended.map_or_else(|| slot.poll_expired(server, dispatcher, cx).map(Err), Poll::Ready)
         })
         .await;
         unanswered.deadline = Deadline::NEVER;
@@ -332,6 +345,7 @@ debug!(NewCall, |this| method: this.context.method());
 struct Unanswered<'a> {
     server: &'a ServerInner,
     called: Called,
+    site: Site,
     admitted: Instant,
     /// [`Deadline::NEVER`] once the call has its result.
     deadline: Deadline,
@@ -340,7 +354,7 @@ struct Unanswered<'a> {
 impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
         if let Some(timeout) = self.deadline.remaining(self.admitted) {
-            self.server.handlers.executor().abandoned(self.called.key(), self.admitted, timeout);
+            self.server.handlers.executor(self.site).abandoned(self.called.key(), self.admitted, timeout);
         }
     }
 }

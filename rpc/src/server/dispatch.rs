@@ -4,27 +4,33 @@
 //!
 //! 1. [`ServerInner::resolve`] finds the method. Then the protocol reads the message.
 //! 2. [`ServerInner::admit`] checks for overload and the limits, and takes a place for the call.
-//! 3. [`Admitted::start`] runs the interceptors, and polls the handler once.
-//! 4. If the handler has to wait, a [`CallSlot`](super::running::CallSlot) holds it until the call ends.
+//! 3. [`Admitted::start`] runs the interceptors, and polls the handler once or hands it to the pool. [`Admitted::queue`] leaves
+//!    that for later.
+//! 4. If the call has not ended by then, a [`CallSlot`](super::slot::CallSlot) drives it.
 
 use std::sync::Arc;
-use std::task::Context;
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
 use super::called::Called;
-use super::hold::Hold;
-use super::limits::Taken;
+use super::ending::{self, CallResult, Ending};
+use super::handlers::Site;
+use super::limits::{Exceeded, Taken};
 use super::observe::Observed;
 use super::overload::{self, Booking, OVERLOADED};
-use super::running::{CallResult, Ending, Running, poll_into};
+use super::pooled::Pooled;
+use super::queued::{Prepared, Preparing, QueueFull, Waiting};
+use super::running::{Running, poll_into};
 use super::shared::ServerInner;
 use super::stats::count;
-use super::{on_tokio, runtime, traced};
+use super::unread::Unread;
+use super::{runtime, traced, unpack};
 use crate::call::shutdown::ServerPhase;
 use crate::call::{CallContext, Deadline, MethodName, Reply};
-use crate::service::Service;
+use crate::codec::CompressType;
+use crate::service::{ReplyFuture, Service};
 use crate::{Code, Status};
 
 /// A method of a server.
@@ -32,6 +38,8 @@ use crate::{Code, Status};
 pub(super) struct Method {
     pub(super) service: Arc<dyn Service>,
     pub(super) called: Called,
+    /// Where its protocol polls it, unless it belongs on the pool.
+    pub(super) in_place: Site,
 }
 
 impl Method {
@@ -59,18 +67,23 @@ impl ServerInner {
         self.refusal(Status::new(Code::ELOGOFF, "the server is stopping"))
     }
 
-    /// Finds the method of a new call. Refuses the call if the server is stopping.
+    /// Finds the method of a new call in brpc's protocol. Refuses the call if the server is stopping.
     pub(super) fn resolve(&self, service: &str, method: &str) -> Result<Method, Status> {
         self.check_running()?;
-        self.find(service, method).map_err(|status| self.refusal(status))
+        let found = self.find(service, method).map_err(|status| self.refusal(status))?;
+        Ok(Method { in_place: self.handlers.host().map_or(Site::Dispatcher, |_| Site::Host), ..found })
     }
 
     pub(super) fn find(&self, service: &str, method: &str) -> Result<Method, Status> {
         // A service may look up methods with its own code, which may panic.
         let (service, method) = runtime::guard(self, || self.registry.resolve(service, method))??;
-        let descriptor = service.descriptor();
-        let latency_index = self.latencies.as_ref().map_or(0, |latencies| latencies.index(descriptor.name, method));
-        Ok(Method { service: service.clone(), called: Called { service: descriptor, method, latency_index } })
+        let called = self.methods.called(service.descriptor(), method);
+        Ok(Method { service: service.clone(), called, in_place: Site::Dispatcher })
+    }
+
+    /// Where the next call of a method runs.
+    pub(super) fn site(&self, method: &Method) -> Site {
+        if self.handlers.is_pooled(method.called) { Site::Pool } else { method.in_place }
     }
 
     /// Returns true if the large attachments of this method stay at the client until its handler asks for them.
@@ -93,18 +106,29 @@ impl ServerInner {
         behind: impl FnOnce(Duration) -> Duration,
     ) -> Result<Admitted<'a>, Status> {
         if overload::needs_check(read) {
-            self.check_overload(method.called, read, deadline, behind)?;
+            self.check_overload(method, read, deadline, behind)?;
         }
-        match self.admission.enter(method.called.service.name, method.called.method, bytes) {
-            Ok(taken) => Ok(Admitted { server: self, method, taken, read, booking: None }),
-            Err(status) => Err(self.refused(status)),
-        }
+        let taken = match self.admission.enter(method.called.service.name, method.called.method, bytes) {
+            Ok(taken) => Some(taken),
+            Err(exceeded) => self.check_may_wait(method.called, bytes, exceeded).map(|()| None)?,
+        };
+        Ok(Admitted { server: self, method, taken, read, booking: None })
+    }
+
+    /// Refuses a call that has found no place, unless it may wait for one.
+    #[cold]
+    fn check_may_wait(&self, called: Called, bytes: usize, exceeded: Exceeded) -> Result<(), Status> {
+        let may_wait = match self.handlers.is_concurrent() {
+            true => self.admission.may_wait(called.service.name, called.method, bytes),
+            false => Err(exceeded),
+        };
+        may_wait.map_err(|exceeded| self.refused(self.admission.refusal(exceeded)))
     }
 
     #[cold]
     fn check_overload(
         &self,
-        called: Called,
+        method: &Method,
         read: Instant,
         deadline: Deadline,
         behind: impl FnOnce(Duration) -> Duration,
@@ -113,7 +137,8 @@ impl ServerInner {
             return Ok(());
         };
         let now = Instant::now();
-        let admitted = self.handlers.executor().admit(called.key(), (read, timeout), behind(now - read), now);
+        let executor = self.handlers.executor(self.site(method));
+        let admitted = executor.admit(method.called.key(), (read, timeout), behind(now - read), now);
         admitted.map_err(|backlog| self.overloaded(now - read, backlog, timeout))
     }
 
@@ -123,57 +148,103 @@ impl ServerInner {
         let text = format!("{OVERLOADED}: the call has waited for {waited} of its {timeout} ms{more}");
         self.refused(Status::new(Code::ELIMIT, text))
     }
+}
 
-    #[cold]
-    pub(super) fn refused(&self, status: Status) -> Status {
-        count(&self.counters.limited);
-        self.refusal(status)
+/// A call that has not ended. It must go into a [`CallSlot`](super::slot::CallSlot).
+#[must_use]
+pub(super) enum Call {
+    Queued(Box<Queued>),
+    InPlace(Running, Ending),
+    Pooled(Pooled),
+}
+
+impl Call {
+    pub(super) fn server(&self) -> &Arc<ServerInner> {
+        match self {
+            Self::Queued(call) => &call.server,
+            Self::InPlace(call, _) => &call.server,
+            Self::Pooled(call) => &call.server,
+        }
+    }
+
+    #[inline]
+    pub(super) fn deadline(&self) -> Deadline {
+        match self {
+            Self::Queued(call) => call.context.deadline(),
+            Self::InPlace(call, _) => call.inherited.deadline,
+            Self::Pooled(call) => call.deadline,
+        }
     }
 }
 
-/// A call that has a place among those that run. Dropping it frees the place.
+/// A call that the server has accepted. Dropping it frees its place.
 pub(super) struct Admitted<'a> {
     server: &'a Arc<ServerInner>,
     method: &'a Method,
-    taken: Taken,
+    /// `None` if the call must wait for a place.
+    taken: Option<Taken>,
     read: Instant,
     /// Only a call that has waited for its start has one yet. The box keeps the others small.
     booking: Option<Box<Booking>>,
 }
 
 impl Admitted<'_> {
-    /// Adds a call that has to wait for its start to the backlog.
-    pub(super) fn queue(&mut self, deadline: Deadline) {
-        if self.booking.is_none() {
-            self.booking = self.book(deadline).map(Box::new);
-        }
+    /// Returns true if the call may [start](Self::start). Otherwise it must be [queued](Self::queue).
+    #[inline]
+    pub(super) fn has_place(&self) -> bool {
+        self.taken.is_some()
     }
 
-    /// A handler on tokio has its booking there.
-    #[inline]
-    fn book(&self, deadline: Deadline) -> Option<Booking> {
-        let (handlers, method) = (&self.server.handlers, self.method.called.key());
-        let deadline = deadline.instant().filter(|_| handlers.on_tokio().is_none())?;
-        handlers.executor().book(method, self.read, Some(deadline))
-    }
-
-    /// Runs the interceptors, and the handler until it ends or has to wait. In the first case `ended` gets the result.
-    #[inline]
-    pub(super) fn start(
+    /// Leaves the start to a slot. Only a server with workers takes a message that is still compressed.
+    #[inline(never)]
+    pub(super) fn queue(
         mut self,
         context: CallContext,
         message: Bytes,
+        how: CompressType,
+    ) -> (Call, Option<QueueFull>) {
+        let (server, method, is_packed) = (self.server.clone(), self.method.clone(), how != CompressType::None);
+        // A compressed message takes its place again when its size is known.
+        let (preparation, full) = match self.taken.take_if(|_| !is_packed) {
+            Some(taken) => (Preparation::Done(Place(server.clone(), Some((taken, message)))), None),
+            None => {
+                let (waiting, full) = Waiting::new(server.clone(), message, context.attachment_len());
+                let preparing = waiting.prepare(method.called, how, unpack::explanation(&context));
+                (Preparation::UnderWay(Box::pin(preparing)), full)
+            }
+        };
+        let queued = Queued { server, method, context, read: self.read, is_packed, booking: None, preparation };
+        (Call::Queued(Box::new(queued)), full)
+    }
+
+    /// Runs the interceptors, and the handler until it ends or has to wait. In the first case `ended` gets the result. The handler
+    /// of a slow method goes to the pool, which pauses it while the client has too much `unread`.
+    #[inline]
+    pub(super) fn start(
+        self,
+        context: CallContext,
+        message: Bytes,
+        unread: Option<&Arc<Unread>>,
         ended: &mut Option<CallResult>,
         cx: &mut Context<'_>,
-    ) -> Option<Running> {
-        let Self { server, method: &Method { ref service, called }, read, .. } = self;
-        if let Some(late) = self.booking.as_ref().filter(|booking| booking.is_too_late()) {
-            *ended = Some(Err(server.overloaded(read.elapsed(), Duration::ZERO, late.timeout())));
-            return None;
-        }
+    ) -> Option<Call> {
+        let is_pooled = self.server.handlers.is_pooled(self.method.called);
+        self.start_on(is_pooled, &mut Some((context, message)), unread, ended, cx)
+    }
+
+    /// The steps below only borrow the request. Owning it would cost several moves.
+    #[inline(always)]
+    fn start_on(
+        mut self,
+        is_pooled: bool,
+        request: &mut Option<(CallContext, Bytes)>,
+        unread: Option<&Arc<Unread>>,
+        ended: &mut Option<CallResult>,
+        cx: &mut Context<'_>,
+    ) -> Option<Call> {
+        let Self { server, method: &Method { ref service, called, in_place }, read, .. } = self;
         let begun = server.latencies.as_ref().map(|latencies| latencies.begin(read));
-        // The closure below only borrows the request. Owning it would cost several moves.
-        let (mut ending, mut request) = (Ending { called, observed: None, begun }, Some((context, message)));
+        let mut ending = Ending { called, observed: None, begun };
         let (context, _) = request.as_mut()?;
         if Observed::is_wanted(server, &**service) {
             ending.begun.get_or_insert_with(Instant::now);
@@ -181,31 +252,34 @@ impl Admitted<'_> {
             ending.observed = Some(observed);
             if let Err(status) = passed {
                 drop(self);
-                ending.finish(server, ended.insert(Ok(Reply { result: Err(status), context: request?.0 })), false);
+                let reply = Reply { result: Err(status), context: request.take()?.0 };
+                ending.finish(server, ended.insert(Ok(reply)), false);
                 return None;
             }
         }
         count(&server.counters.started);
-        let (inherited, mut handler, hold) = (context.inherited(), None, Hold::begin());
+        if is_pooled {
+            return self.start_on_pool(request.take()?, ending, unread, ended);
+        }
+        let (inherited, mut handler) = (context.inherited(), None);
         let call = || {
             let Some((context, message)) = request.take() else { return };
-            let mut future = traced::call(&**service, called.method, context, message, server.info_spans);
-            if let Some(runtime) = server.handlers.on_tokio() {
-                future = on_tokio::spawn(runtime, future, server.clone(), called, inherited, read);
-            }
+            let future = traced::call(&**service, called.method, context, message, server.info_spans);
             poll_into(handler.insert(future), ended, cx);
         };
-        if let Err(status) = runtime::guard_handler(server, called, || inherited.enter(call)) {
+        let (result, time) = runtime::guard_handler(server, called, in_place, || inherited.enter(call));
+        if let Err(status) = result {
             *ended = Some(Err(status));
         }
-        let time = hold.end(server, called);
         let Some(result) = ended else {
-            let mut booking = self.booking.take().map(|booking| *booking).or_else(|| self.book(inherited.deadline));
+            let book = || server.handlers.executor(in_place).book(called.key(), read, inherited.deadline.instant());
+            let mut booking = self.booking.take().map(|booking| *booking).or_else(book);
             booking.iter_mut().for_each(|booking| booking.polled(time, false));
-            let (server, taken) = (server.clone(), std::mem::take(&mut self.taken));
-            // From now on `Running` has the place.
-            std::mem::forget(self);
-            return Some(Running { server, handler, inherited, taken, booking, ending });
+            let taken = self.taken.take();
+            let mut running =
+                Running { server: server.clone(), called, site: in_place, handler, inherited, taken, booking };
+            running.note_awaiting();
+            return Some(Call::InPlace(running, ending));
         };
         self.booking.iter_mut().for_each(|booking| booking.polled(time, true));
         if let Some(handler) = handler {
@@ -214,14 +288,107 @@ impl Admitted<'_> {
         // Free the place before the caller learns of the end, so that its next call finds it.
         drop(self);
         ending.finish(server, result, true);
+        ending::compress(server, called, in_place, result);
         None
+    }
+
+    #[inline(never)]
+    fn start_on_pool(
+        mut self,
+        (context, message): (CallContext, Bytes),
+        ending: Ending,
+        unread: Option<&Arc<Unread>>,
+        ended: &mut Option<CallResult>,
+    ) -> Option<Call> {
+        let Self { server, method: &Method { called, in_place, .. }, read, .. } = self;
+        let (service, info_spans, inherited) = (self.method.service.clone(), server.info_spans, context.inherited());
+        let call = move || traced::call(&*service, called.method, context, message, info_spans);
+        let mut handler: Option<ReplyFuture> = None;
+        if server.handlers.workers().is_some() {
+            // A service may do its work before it returns the future.
+            handler = Some(Box::pin(async move { call().await }));
+        } else if let (Err(status), _) =
+            runtime::guard_handler(server, called, in_place, || handler = Some(inherited.enter(call)))
+        {
+            drop(self);
+            ending.finish(server, ended.insert(Err(status)), true);
+            return None;
+        }
+        let (taken, booking) = (self.taken.take(), self.booking.take().map(|booking| *booking));
+        let running = Running { server: server.clone(), called, site: Site::Pool, handler, inherited, taken, booking };
+        Some(Call::Pooled(Pooled::spawn(running, ending, unread, read)))
     }
 }
 
 impl Drop for Admitted<'_> {
     #[inline]
     fn drop(&mut self) {
-        self.server.admission.leave(&self.taken);
+        if let Some(taken) = &self.taken {
+            self.server.admission.leave(taken);
+        }
+    }
+}
+
+/// A call that waits for its start: for a place, for its message, or for its protocol's turn.
+pub(super) struct Queued {
+    server: Arc<ServerInner>,
+    method: Method,
+    context: CallContext,
+    read: Instant,
+    /// A message that was too large to decompress in place is not parsed there either.
+    is_packed: bool,
+    booking: Option<Box<Booking>>,
+    preparation: Preparation,
+}
+
+enum Preparation {
+    UnderWay(Preparing),
+    Done(Place),
+}
+
+/// Frees the place unless it was taken out.
+struct Place(Arc<ServerInner>, Option<Prepared>);
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        if let Some((taken, _)) = &self.1 {
+            self.0.admission.leave(taken);
+        }
+    }
+}
+
+impl Queued {
+    /// Adds the call to the backlog of the threads that it waits for.
+    pub(super) fn book(&mut self) {
+        if self.booking.is_none() {
+            let executor = self.server.handlers.executor(self.server.site(&self.method));
+            let deadline = self.context.deadline().instant();
+            self.booking = executor.book(self.method.called.key(), self.read, deadline).map(Box::new);
+        }
+    }
+
+    /// As [`Admitted::start`]. Returns the call as it is if it still has to wait.
+    pub(super) fn start(
+        mut self: Box<Self>,
+        unread: Option<&Arc<Unread>>,
+        ended: &mut Option<CallResult>,
+        cx: &mut Context<'_>,
+    ) -> Option<Call> {
+        let (taken, message) = match &mut self.preparation {
+            Preparation::Done(place) => place.1.take()?,
+            Preparation::UnderWay(preparing) => match preparing.as_mut().poll(cx) {
+                Poll::Pending => return Some(Call::Queued(self)),
+                Poll::Ready(prepared) => prepared.map_err(|status| *ended = Some(Err(status))).ok()?,
+            },
+        };
+        let Self { server, method, context, read, is_packed, booking, .. } = *self;
+        let call = Admitted { server: &server, method: &method, taken: Some(taken), read, booking };
+        if let Some(late) = call.booking.as_ref().filter(|booking| booking.is_too_late()) {
+            *ended = Some(Err(server.overloaded(read.elapsed(), Duration::ZERO, late.timeout())));
+            return None;
+        }
+        let is_pooled = is_packed || server.handlers.is_pooled(method.called);
+        call.start_on(is_pooled, &mut Some((context, message)), unread, ended, cx)
     }
 }
 
@@ -230,8 +397,8 @@ mod tests {
     use std::task::Waker;
 
     use super::*;
-    use crate::server::running::CallSlot;
-    use crate::service::{MethodDescriptor, MethodId, ReplyFuture, ServiceDescriptor};
+    use crate::server::slot::CallSlot;
+    use crate::service::{MethodDescriptor, MethodId, ServiceDescriptor};
     use crate::wire::MessageBuf;
 
     /// A service whose methods answer, wait forever, and panic.
@@ -258,13 +425,13 @@ mod tests {
         }
     }
 
-    fn start(server: &Arc<ServerInner>, name: &str) -> Result<(Option<CallResult>, Option<Running>), Status> {
+    fn start(server: &Arc<ServerInner>, name: &str) -> Result<(Option<CallResult>, Option<Call>), Status> {
         let method = server.resolve("Three", name)?;
         let context = CallContext::new(method.name((b"Three", name.as_bytes())));
         let message = Bytes::from_static(b"hello");
         let call = server.admit(&method, Instant::now(), Deadline::NEVER, message.len(), |_| Duration::ZERO)?;
         let mut ended = None;
-        let running = call.start(context, message, &mut ended, &mut Context::from_waker(Waker::noop()));
+        let running = call.start(context, message, None, &mut ended, &mut Context::from_waker(Waker::noop()));
         Ok((ended, running))
     }
 
@@ -283,7 +450,7 @@ mod tests {
         let mut waiting = CallSlot::default();
         waiting.put(call);
         let mut ended = None;
-        waiting.poll_handler(&mut ended, &mut Context::from_waker(Waker::noop()));
+        waiting.advance(None, &mut ended, &mut Context::from_waker(Waker::noop()));
         assert!(ended.is_none());
         assert_eq!((refused("Echo"), server.stats().running), (Some(Code::ELIMIT), 1));
         drop(waiting);

@@ -3,12 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use rustc_hash::FxHashMap;
 use ucrpc_transport::lock::Mutex;
 
-use super::called::Called;
+use super::called::{Called, MethodTable};
 use super::histogram::{Histogram, Recorder};
-use crate::service::{MethodId, Registry};
 use crate::{Code, Status};
 
 /// From this many codes on, a method's further ones are told apart only if they have a name. A handler may pass on any number.
@@ -73,9 +71,8 @@ impl Calls {
 }
 
 pub(crate) struct Latencies {
+    /// By [`Called::index`].
     methods: Vec<Calls>,
-    /// No peer chooses the keys, so a fast hash is safe.
-    indices: FxHashMap<(&'static str, MethodId), u32>,
     /// Methods that no service declares, such as those of a gateway. Callers choose their names.
     other: Calls,
     pub(super) waits: Recorder,
@@ -83,16 +80,11 @@ pub(crate) struct Latencies {
 }
 
 impl Latencies {
-    pub(super) fn new(registry: &Registry) -> Self {
+    pub(super) fn new(table: &MethodTable) -> Self {
         let new = |service, method| Calls { service, method, ..Calls::default() };
-        let methods = registry.services().map(|service| service.descriptor()).flat_map(|service| {
-            let ids = service.methods.iter().zip(0..);
-            ids.map(move |(method, id)| ((service.name, MethodId(id)), new(service.name, method.name)))
-        });
-        let (keys, methods): (Vec<_>, _) = methods.unzip();
+        let declared = table.all.iter().filter_map(|called| Some(new(called.service.name, called.declared()?.name)));
         Self {
-            methods,
-            indices: keys.into_iter().zip(0..).collect(),
+            methods: declared.collect(),
             other: new("_OTHER", "_OTHER"),
             waits: Recorder::default(),
             refused: Errors::default(),
@@ -108,13 +100,8 @@ impl Latencies {
         now
     }
 
-    /// Where the calls of a method are counted. The index of one that no service declares is beyond all others.
-    pub(super) fn index(&self, service: &'static str, method: MethodId) -> u32 {
-        self.indices.get(&(service, method)).copied().unwrap_or(u32::MAX)
-    }
-
     pub(super) fn record(&self, called: Called, took: Duration, error: Option<Code>) {
-        let calls = self.methods.get(called.latency_index as usize).unwrap_or(&self.other);
+        let calls = self.methods.get(called.index as usize).unwrap_or(&self.other);
         let Some(code) = error else { return calls.succeeded.record(took) };
         calls.failed.record(took);
         calls.errors.record(code);

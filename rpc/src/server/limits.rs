@@ -1,9 +1,17 @@
 //! Limits for running calls: how many there are, and how many bytes their requests have.
+//!
+//! On a server whose handlers run in place, only handlers that await can fill a limit, because the others end before the next call
+//! is read. A concurrent server refuses calls in the same cases. If other handlers are in the way, a call [waits](Admission::wait)
+//! until they have ended.
+
+mod counter;
+mod sync;
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
+use self::counter::Counter;
 use crate::service::MethodId;
 use crate::{Code, Status};
 
@@ -14,72 +22,181 @@ pub(crate) const MAX_CALLS: usize = 1 << 17;
 /// limit, 3.5 MB of compressed messages to waiting handlers become 2 GB.
 pub(crate) const MAX_BYTES: u64 = 1 << 30;
 
-/// One call in [`Admission::load`]. The lower bits count bytes.
+/// When this many calls wait for a place, a connection that adds another one is not read until that call has started. It is
+/// what one connection's default window holds, and takes about 1 MB in addition to the requests.
+const MAX_QUEUED: u64 = 1024;
+
+/// One call in a number that counts calls and the bytes of their requests, so that one addition does both.
 const CALL: u64 = 1 << 40;
 
 /// Admits calls up to a total number, a number for each method, and a number of bytes.
-#[derive(Debug)]
 pub(crate) struct Admission {
     pub(crate) max_calls: usize,
     pub(crate) max_bytes: u64,
-    /// Running calls and the bytes of their requests in one number, so that one addition counts a call.
-    load: AtomicU64,
+    /// The calls that have a place.
+    load: Counter,
+    /// Those of them whose handlers have awaited something. Only a concurrent server counts them.
+    awaiting: AtomicU64,
+    /// The calls that wait for a place.
+    queued: AtomicU64,
+    /// Keeps those in order whose methods have no limit. The first one holds it.
+    queue: tokio::sync::Mutex<()>,
     /// Bytes of responses that wait for clients that do not read. They may become `max_bytes`, too.
     unread: AtomicU64,
-    /// The limits of single methods, and their running calls.
-    methods: HashMap<(&'static str, MethodId), (usize, Arc<AtomicUsize>)>,
+    methods: HashMap<(&'static str, MethodId), Arc<MethodLimit>>,
+}
+
+/// The same for a method that has a limit. Its calls wait apart, so that they hold up no others.
+#[derive(Debug, Default)]
+struct MethodLimit {
+    max: usize,
+    running: AtomicUsize,
+    awaiting: AtomicUsize,
+    queue: tokio::sync::Mutex<()>,
 }
 
 impl Default for Admission {
     fn default() -> Self {
-        let (load, unread) = (AtomicU64::new(0), AtomicU64::new(0));
-        Self { max_calls: MAX_CALLS, max_bytes: MAX_BYTES, load, unread, methods: HashMap::new() }
+        Self {
+            max_calls: MAX_CALLS,
+            max_bytes: MAX_BYTES,
+            load: Counter::default(),
+            awaiting: AtomicU64::new(0),
+            queued: AtomicU64::new(0),
+            queue: tokio::sync::Mutex::default(),
+            unread: AtomicU64::new(0),
+            methods: HashMap::new(),
+        }
     }
 }
 
 /// The place that a call has taken. [`Admission::leave`] frees it.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Taken {
-    /// The running calls of its method, if that has a limit.
-    method: Option<Arc<AtomicUsize>>,
+    method: Option<Arc<MethodLimit>>,
     bytes: u64,
+    is_awaiting: bool,
+}
+
+/// A limit that has no room for a call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Exceeded {
+    Calls,
+    Bytes,
+    /// With the method's limit.
+    Method(usize),
 }
 
 impl Admission {
     pub(crate) fn limit_method(&mut self, service: &'static str, method: MethodId, max: usize) {
-        self.methods.insert((service, method), (max, Arc::default()));
+        self.methods.insert((service, method), Arc::new(MethodLimit { max, ..MethodLimit::default() }));
+    }
+
+    /// The lowest limit on the number of calls.
+    pub(crate) fn lowest_limit(&self) -> usize {
+        self.methods.values().map(|limit| limit.max).fold(self.max_calls, usize::min)
     }
 
     /// Admits a call whose request has `bytes`, or says which limit is reached. Each success needs a [`Self::leave`].
     #[inline(always)]
-    pub(crate) fn enter(&self, service: &'static str, method: MethodId, bytes: usize) -> Result<Taken, Status> {
-        let mut admitted = Taken { method: None, bytes: bytes as u64 };
-        let load = self.load.fetch_add(CALL + admitted.bytes, Ordering::Relaxed);
-        if load / CALL >= self.max_calls as u64 {
-            self.leave(&admitted);
-            return Err(too_many("calls", "max_concurrency", self.max_calls));
-        }
-        if load % CALL + admitted.bytes > self.max_bytes {
-            self.leave(&admitted);
-            return Err(self.out_of_bytes());
+    pub(crate) fn enter(&self, service: &'static str, method: MethodId, bytes: usize) -> Result<Taken, Exceeded> {
+        let mut taken = Taken { method: None, bytes: bytes as u64, is_awaiting: false };
+        let load = self.load.add(CALL + taken.bytes);
+        if let Err(exceeded) = self.check(load, taken.bytes) {
+            self.leave(&taken);
+            return Err(exceeded);
         }
         if self.methods.is_empty() {
-            return Ok(admitted);
+            return Ok(taken);
         }
-        let Some((max, running)) = self.methods.get(&(service, method)) else { return Ok(admitted) };
-        admitted.method = Some(running.clone());
-        if running.fetch_add(1, Ordering::Relaxed) >= *max {
-            self.leave(&admitted);
-            return Err(too_many("calls of this method", "max_method_concurrency", *max));
+        let Some(limit) = self.methods.get(&(service, method)) else { return Ok(taken) };
+        taken.method = Some(limit.clone());
+        if limit.running.fetch_add(1, Ordering::Relaxed) >= limit.max {
+            self.leave(&taken);
+            return Err(Exceeded::Method(limit.max));
         }
-        Ok(admitted)
+        Ok(taken)
+    }
+
+    /// Checks whether another call fits next to those in `load`.
+    #[inline(always)]
+    fn check(&self, load: u64, bytes: u64) -> Result<(), Exceeded> {
+        if load / CALL >= self.max_calls as u64 {
+            return Err(Exceeded::Calls);
+        }
+        if load % CALL + bytes > self.max_bytes { Err(Exceeded::Bytes) } else { Ok(()) }
     }
 
     #[inline]
-    pub(crate) fn leave(&self, admitted: &Taken) {
-        self.load.fetch_sub(CALL + admitted.bytes, Ordering::Relaxed);
-        if let Some(running) = &admitted.method {
-            running.fetch_sub(1, Ordering::Relaxed);
+    pub(crate) fn leave(&self, taken: &Taken) {
+        if let Some(limit) = &taken.method {
+            limit.awaiting.fetch_sub(taken.is_awaiting.into(), Ordering::Relaxed);
+            limit.running.fetch_sub(1, Ordering::Relaxed);
+        }
+        if taken.is_awaiting {
+            self.awaiting.fetch_sub(CALL + taken.bytes, Ordering::Relaxed);
+        }
+        self.load.sub(CALL + taken.bytes);
+    }
+
+    /// Notes that a call's handler awaits something, so that others do not wait for its place.
+    pub(crate) fn note_awaiting(&self, taken: &mut Taken) {
+        if std::mem::replace(&mut taken.is_awaiting, true) {
+            return;
+        }
+        self.awaiting.fetch_add(CALL + taken.bytes, Ordering::Relaxed);
+        if let Some(limit) = &taken.method {
+            limit.awaiting.fetch_add(1, Ordering::Relaxed);
+        }
+        self.load.sub(0);
+    }
+
+    /// Fails if handlers that await leave no room for a call, whatever the other handlers do.
+    pub(crate) fn may_wait(&self, service: &'static str, method: MethodId, bytes: usize) -> Result<(), Exceeded> {
+        self.check(self.awaiting.load(Ordering::Relaxed), bytes as u64)?;
+        match self.methods.get(&(service, method)) {
+            Some(limit) if limit.awaiting.load(Ordering::Relaxed) >= limit.max => Err(Exceeded::Method(limit.max)),
+            _ => Ok(()),
+        }
+    }
+
+    /// As [`Self::enter`], but waits for as long as [`Self::may_wait`] allows it.
+    pub(crate) async fn wait(&self, service: &'static str, method: MethodId, bytes: usize) -> Result<Taken, Exceeded> {
+        let limit = self.methods.get(&(service, method));
+        let _first = limit.map_or(&self.queue, |limit| &limit.queue).lock().await;
+        let attempt = |load| {
+            if let Err(exceeded) = self.may_wait(service, method, bytes) {
+                return Some(Err(exceeded));
+            }
+            // An `enter` that fails wakes all waiters, including this one.
+            self.check(load, bytes as u64).ok()?;
+            let has_room = limit.is_none_or(|limit| limit.running.load(Ordering::Relaxed) < limit.max);
+            has_room.then(|| self.enter(service, method, bytes).ok()).flatten().map(Ok)
+        };
+        self.load.until(attempt).await
+    }
+
+    /// Counts a call that waits for a place, until [`Self::dequeue`]. Returns the limit of such calls that it exceeds, if any.
+    /// Their bytes may become `max_bytes`, too.
+    pub(crate) fn enqueue(&self, bytes: usize) -> Option<Exceeded> {
+        let queued = self.queued.fetch_add(CALL + bytes as u64, Ordering::Relaxed);
+        if queued % CALL + bytes as u64 > self.max_bytes {
+            return Some(Exceeded::Bytes);
+        }
+        (queued / CALL >= MAX_QUEUED).then_some(Exceeded::Calls)
+    }
+
+    pub(crate) fn dequeue(&self, bytes: usize) {
+        self.queued.fetch_sub(CALL + bytes as u64, Ordering::Relaxed);
+    }
+
+    /// The answer to a call that exceeds a limit.
+    #[cold]
+    pub(crate) fn refusal(&self, exceeded: Exceeded) -> Status {
+        match exceeded {
+            Exceeded::Calls => too_many("calls", "max_concurrency", self.max_calls),
+            Exceeded::Bytes => self.out_of_bytes(),
+            Exceeded::Method(max) => too_many("calls of this method", "max_method_concurrency", max),
         }
     }
 
@@ -93,15 +210,12 @@ impl Admission {
 
     /// Reserves bytes for a message whose length is not known yet: `most`, or all that are left.
     pub(crate) fn take_bytes(&self, most: usize) -> usize {
-        let taken = |load: u64| self.max_bytes.saturating_sub(load % CALL).min(most as u64);
-        let update = |load| Some(load + taken(load));
-        let (Ok(before) | Err(before)) = self.load.fetch_update(Ordering::Relaxed, Ordering::Relaxed, update);
-        taken(before) as usize
+        self.load.add_with(|load| self.max_bytes.saturating_sub(load % CALL).min(most as u64)) as usize
     }
 
     /// Returns bytes that [`Self::take_bytes`] reserved.
     pub(crate) fn give_bytes(&self, bytes: usize) {
-        self.load.fetch_sub(bytes as u64, Ordering::Relaxed);
+        self.load.sub(bytes as u64);
     }
 
     /// The unread responses of a connection had `before` bytes, and have `now`.
@@ -118,12 +232,17 @@ impl Admission {
 
     /// The number of running calls.
     pub(crate) fn running(&self) -> u64 {
-        self.load.load(Ordering::Relaxed) / CALL
+        self.load.get() / CALL
+    }
+
+    /// The number of calls that wait for a place.
+    pub(crate) fn queued(&self) -> u64 {
+        self.queued.load(Ordering::Relaxed) / CALL
     }
 
     /// Bytes of their requests, after decompression.
     pub(crate) fn bytes(&self) -> u64 {
-        self.load.load(Ordering::Relaxed) % CALL
+        self.load.get() % CALL
     }
 }
 
@@ -134,6 +253,9 @@ fn too_many(what: &str, setting: &str, max: usize) -> Status {
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Poll, Waker};
+
     use super::*;
 
     const METHOD: MethodId = MethodId(0);
@@ -142,12 +264,12 @@ mod tests {
     fn calls_are_let_in_up_to_each_limit_and_leave_nothing_behind() {
         let mut admission = Admission { max_calls: 3, max_bytes: 100, ..Admission::default() };
         admission.limit_method("limited", METHOD, 1);
-        let enter = |service, bytes| admission.enter(service, METHOD, bytes).map_err(|status| status.code());
+        let enter = |service, bytes| admission.enter(service, METHOD, bytes);
         let first = enter("limited", 60).unwrap();
-        assert_eq!(enter("limited", 0).unwrap_err(), Code::ELIMIT, "one call of this method");
-        assert_eq!(enter("other", 41).unwrap_err(), Code::ELIMIT, "100 bytes in all");
+        assert_eq!(enter("limited", 0).unwrap_err(), Exceeded::Method(1));
+        assert_eq!(enter("other", 41).unwrap_err(), Exceeded::Bytes);
         let others = [enter("other", 40).unwrap(), enter("other", 0).unwrap()];
-        assert_eq!(enter("other", 0).unwrap_err(), Code::ELIMIT, "three calls in all");
+        assert_eq!(enter("other", 0).unwrap_err(), Exceeded::Calls);
         assert_eq!((admission.running(), admission.bytes()), (3, 100), "refused calls take no place");
         admission.leave(&first);
         assert_eq!(admission.take_bytes(1000), 60, "what is left");
@@ -156,6 +278,52 @@ mod tests {
         others.iter().for_each(|other| admission.leave(other));
         assert_eq!((admission.running(), admission.bytes()), (0, 0));
         assert_eq!(admission.take_bytes(10), 10);
+    }
+
+    #[test]
+    fn a_call_waits_for_handlers_that_work_and_is_refused_when_they_await() {
+        let mut admission = Admission { max_calls: 2, ..Admission::default() };
+        admission.limit_method("limited", METHOD, 1);
+        let cx = &mut Context::from_waker(Waker::noop());
+        let mut limited = admission.enter("limited", METHOD, 0).unwrap();
+        let mut same = pin!(admission.wait("limited", METHOD, 0));
+        assert!(same.as_mut().poll(cx).is_pending());
+        let Poll::Ready(Ok(other)) = pin!(admission.wait("other", METHOD, 0)).poll(cx) else {
+            panic!("it does not wait behind the limited method")
+        };
+        let mut third = pin!(admission.wait("other", METHOD, 0));
+        assert!(third.as_mut().poll(cx).is_pending());
+        admission.note_awaiting(&mut limited);
+        assert!(matches!(same.poll(cx), Poll::Ready(Err(Exceeded::Method(1)))));
+        assert!(third.as_mut().poll(cx).is_pending());
+        admission.leave(&other);
+        let Poll::Ready(Ok(mut third)) = third.poll(cx) else { panic!("a place is free") };
+        admission.note_awaiting(&mut third);
+        assert_eq!(admission.may_wait("other", METHOD, 0), Err(Exceeded::Calls));
+        [limited, third].iter().for_each(|taken| admission.leave(taken));
+        assert_eq!((admission.running(), admission.may_wait("limited", METHOD, 0)), (0, Ok(())));
+    }
+
+    /// A semaphore is the oracle: no more calls than its permits have a place at any time, and every call gets one.
+    #[test]
+    fn threads_that_contend_for_places_never_exceed_the_limit_and_all_get_through() {
+        let admission = Admission { max_calls: 2, max_bytes: 100, ..Admission::default() };
+        let oracle = tokio::sync::Semaphore::new(2);
+        let calls = |bytes| {
+            for _ in 0..2000 {
+                let entered = admission.enter("any", METHOD, bytes);
+                let taken =
+                    entered.or_else(|_| ucrpc_transport::park_on(admission.wait("any", METHOD, bytes))).unwrap();
+                let permit = oracle.try_acquire().expect("at most two calls have a place");
+                std::thread::yield_now();
+                drop(permit);
+                admission.leave(&taken);
+            }
+        };
+        std::thread::scope(|scope| {
+            [0, 10, 60, 60, 100].into_iter().for_each(|bytes| _ = scope.spawn(move || calls(bytes)))
+        });
+        assert_eq!((admission.running(), admission.bytes()), (0, 0));
     }
 
     #[test]

@@ -83,9 +83,10 @@ impl Monitor {
         self.server.latencies.as_ref().map(|latencies| latencies.snapshot()).unwrap_or_default()
     }
 
-    /// The dispatchers that the server uses, for their counters.
+    /// The dispatchers that the server uses, for their counters. A [concurrent](super::ServerBuilder::concurrent) server may add
+    /// some at the end later.
     pub fn dispatchers(&self) -> &[Dispatcher] {
-        self.place.all()
+        self.server.spread.as_ref().map_or(self.place.all(), |spread| spread.all())
     }
 
     /// A future that is ready when the server begins to stop.
@@ -102,6 +103,13 @@ impl Monitor {
     /// measures latency nor has pages.
     pub fn recent_activity(&self) -> Activity {
         self.server.history.recent(self.activity())
+    }
+
+    /// See [`crate::__private::workers_respond`].
+    pub(crate) async fn workers_respond(&self) {
+        if let Some(workers) = self.server.handlers.workers() {
+            workers.responds().await;
+        }
     }
 
     /// Copies the counters until the server begins to stop.

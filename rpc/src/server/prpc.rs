@@ -2,8 +2,10 @@
 
 mod arrivals;
 mod brpc_codes;
+mod by_id;
 mod methods;
 mod on_demand;
+mod one_at_a_time;
 mod replies;
 mod session;
 mod tasks;

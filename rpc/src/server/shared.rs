@@ -6,15 +6,19 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
+use tokio::sync::Semaphore;
 use ucrpc_transport::Tls;
 
 use super::activity::History;
+use super::called::MethodTable;
 use super::handlers::Handlers;
 use super::latency::Latencies;
 use super::limits::Admission;
 use super::notices::Notices;
 use super::overload::OVERLOADED;
+use super::spread::Spread;
 use super::stats::{Counters, ServerStats, count};
+use super::workers::Workers;
 use crate::Status;
 use crate::call::shutdown::Life;
 use crate::call::{Identity, Peer};
@@ -34,6 +38,7 @@ pub(super) type Naming = dyn Fn(&Identity) -> Option<String> + Send + Sync;
 #[derive(Default)]
 pub(crate) struct ServerInner {
     pub(crate) registry: Registry,
+    pub(super) methods: MethodTable,
     pub(crate) limits: Limits,
     pub(crate) max_message: usize,
     pub(crate) max_streams: usize,
@@ -43,6 +48,10 @@ pub(crate) struct ServerInner {
     /// Methods whose large attachments stay at the client until their handler asks for them.
     pub(super) on_demand: HashSet<(&'static str, MethodId)>,
     pub(crate) handlers: Handlers,
+    /// Limits how many large messages the workers decompress at a time. `None` without workers.
+    pub(super) unpacking: Option<Arc<Semaphore>>,
+    /// `None` if the server's dispatchers are fixed.
+    pub(super) spread: Option<Arc<Spread>>,
     pub(crate) interceptors: Vec<Arc<dyn ServerInterceptor>>,
     pub(crate) authenticator: Option<Arc<Authenticator>>,
     pub(super) naming: Option<Box<Naming>>,
@@ -74,6 +83,20 @@ impl ServerInner {
         status
     }
 
+    /// Counts a call that is refused because of a limit or overload.
+    #[cold]
+    pub(super) fn refused(&self, status: Status) -> Status {
+        count(&self.counters.limited);
+        self.refusal(status)
+    }
+
+    /// Counts a call whose deadline has passed.
+    #[cold]
+    pub(super) fn expired(&self) -> Status {
+        count(&self.counters.expired);
+        Status::deadline_exceeded("the deadline passed before the handler ended")
+    }
+
     /// Counts a handler that is dropped because it [cannot end in time](super::overload::Booking::is_too_late).
     #[cold]
     pub(super) fn too_late(&self) -> Status {
@@ -82,8 +105,15 @@ impl ServerInner {
     }
 
     pub(crate) fn stats(&self) -> ServerStats {
-        let tasks = self.life.tasks();
-        let (running, running_bytes) = (self.admission.running(), self.admission.bytes());
-        ServerStats { running, running_bytes, tasks, ..self.counters.snapshot() }
+        let pool = self.handlers.workers().map(Workers::usage).unwrap_or_default();
+        ServerStats {
+            running: self.admission.running(),
+            running_bytes: self.admission.bytes(),
+            tasks: self.life.tasks(),
+            workers: pool.threads as u64,
+            busy_workers: pool.busy as u64,
+            queued: pool.queued as u64 + self.admission.queued(),
+            ..self.counters.snapshot()
+        }
     }
 }

@@ -21,10 +21,12 @@ counters! {
         expired,
         /// Panics in handlers, interceptors and the authenticator. Each failed one call.
         panicked,
-        /// How often one poll of a handler took more than about 10 ms: it blocked, or its thread waited for a CPU.
+        /// How often one poll of a handler held its dispatcher for more than about 10 ms: it blocked, or its thread waited for a CPU.
         slow,
         /// Invalid frames: bad requests, responses to nothing.
         bad_frames,
+        /// Calls whose handler went to the pool of a concurrent server, or to the runtime of `handlers_on`.
+        pooled,
     } and {
         /// Running calls.
         running,
@@ -32,6 +34,12 @@ counters! {
         running_bytes,
         /// Open connections and listeners.
         tasks,
+        /// Threads in the pool of a concurrent server.
+        workers,
+        /// Those of them that are not idle.
+        busy_workers,
+        /// Calls of a concurrent server that wait for a worker, or for a place within its limits.
+        queued,
     }
 }
 

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
-use super::hold::Hold;
+use super::stopwatch::Stopwatch;
 
 thread_local! {
     /// It exists for as long as its [`Serving`] task.
@@ -103,9 +103,9 @@ impl Turn {
                 break;
             }
         }
-        let hold = Hold::begin();
+        let stopwatch = Stopwatch::coarse();
         let result = poll(cx);
-        match hold.elapsed() {
+        match stopwatch.elapsed() {
             Duration::ZERO if has_waited => _ = wake_next(),
             Duration::ZERO => {}
             time => note_slow_poll(time),

@@ -3,6 +3,8 @@
 //!
 //! Parsing the result often takes even longer, and happens on the dispatcher. So after each large message the next one
 //! waits as long as the last one took. This leaves half of the time to all other calls.
+//!
+//! A concurrent server does both on its workers instead.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -10,13 +12,14 @@ use std::sync::mpsc::{Sender, channel};
 use std::time::Instant;
 
 use bytes::Bytes;
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use ucrpc_transport::Dispatcher;
 
 use super::shared::ServerInner;
 use super::stats::count;
-use crate::Status;
+use crate::call::{CallContext, bad_request};
 use crate::codec::{CompressType, DecompressError};
+use crate::{Code, Status};
 
 /// A message up to this length, before and after decompression, is decompressed by the dispatcher. That is quicker than
 /// asking another thread.
@@ -52,7 +55,49 @@ pub(super) fn at_once(how: CompressType, message: &Bytes, limit: usize) -> Optio
 }
 
 /// Makes the status for the caller of an unreadable message.
-type Explain = fn(&DecompressError) -> Status;
+pub(super) type Explain = fn(&DecompressError) -> Status;
+
+/// Other protocols than brpc's have a code of their own for a message that is too long.
+pub(super) fn explain_to_others(error: &DecompressError) -> Status {
+    match error {
+        DecompressError::TooLong { .. } => Status::new(Code::EMSGSIZE, error.to_string()),
+        _ => bad_request(error),
+    }
+}
+
+/// The explanation for the protocol of this call.
+pub(super) fn explanation(context: &CallContext) -> Explain {
+    if context.has_heading() { explain_to_others } else { |error| bad_request(error) }
+}
+
+/// Permits for so many messages as fit into half of `max_running_bytes`, but for at least one, and for at most one on each core.
+pub(super) fn permits(server: &ServerInner) -> Arc<Semaphore> {
+    let fit = server.admission.max_bytes / 2 / (server.max_message as u64).max(1);
+    Arc::new(Semaphore::new(fit.clamp(1, crate::place::cores() as u64) as usize))
+}
+
+/// Decompresses a long message on a worker of the server, which must have some. The permit limits the memory of such messages.
+pub(super) async fn on_workers(
+    server: &Arc<ServerInner>,
+    how: CompressType,
+    message: Bytes,
+    explain: Explain,
+) -> Result<(Bytes, OwnedSemaphorePermit), Status> {
+    let (workers, permits) = server.handlers.workers().zip(server.unpacking.clone()).expect("the server has workers");
+    let permit = permits.acquire_owned().await.expect("nobody closes the semaphore");
+    let limit = server.admission.max_bytes.min(server.max_message as u64) as usize;
+    let (result, permit) = workers.spawn(async move { (how.decompress(message, limit), permit) }).await;
+    result.map(|message| (message, permit)).map_err(|error| failure(server, limit, &error, explain))
+}
+
+/// Why a message could not be decompressed within `limit`.
+fn failure(server: &ServerInner, limit: usize, error: &DecompressError, explain: Explain) -> Status {
+    if matches!(error, DecompressError::TooLong { .. }) && limit < server.max_message {
+        count(&server.counters.limited);
+        return server.admission.out_of_bytes();
+    }
+    explain(error)
+}
 
 /// Decompresses a long message, and waits until it may be [served](serve). The future may move between tasks.
 pub(super) async fn elsewhere(
@@ -94,13 +139,7 @@ fn unpack(
 ) -> Result<(Bytes, Reserved), Status> {
     let taken = server.admission.take_bytes(server.max_message);
     let mut reserved = Reserved(server.clone(), taken);
-    let message = how.decompress(message, taken).map_err(|error| match error {
-        DecompressError::TooLong { .. } if taken < server.max_message => {
-            count(&server.counters.limited);
-            server.admission.out_of_bytes()
-        }
-        error => explain(&error),
-    })?;
+    let message = how.decompress(message, taken).map_err(|error| failure(&server, taken, &error, explain))?;
     // Return what the message did not need.
     server.admission.give_bytes(taken - message.len());
     reserved.1 = message.len();

@@ -1,4 +1,4 @@
-//! Names a handler in the log while it holds its dispatcher. One thread of the process looks at all threads that poll handlers.
+//! Names a handler in the log while it holds its thread. One thread of the process looks at all threads that poll handlers.
 //!
 //! Each poll of a handler stores its method in a word of its thread, and clears the word afterwards. The watchdog sets a bit in
 //! that word. Any later store clears the bit, so the poll has not ended if the next look finds it.
@@ -20,6 +20,9 @@ const PERIOD: Duration = Duration::from_millis(500);
 /// A poll is reported after so many periods, and again whenever their number has doubled.
 const FIRST_REPORT: u32 = 2;
 
+/// The same on a worker of a concurrent server, which is meant for long polls.
+const FIRST_REPORT_ON_POOL: u32 = 16;
+
 /// The bit that the watchdog sets. It is free in the address of a descriptor, because that is aligned.
 const SEEN: u64 = 1;
 
@@ -37,11 +40,11 @@ fn address(service: &'static ServiceDescriptor) -> u64 {
     std::ptr::from_ref(service).addr() as u64
 }
 
-/// Runs a poll of a handler, which must not unwind.
+/// Runs a poll of a handler, which must not unwind. Without a method, it is never reported.
 #[inline]
-pub(super) fn watch<R>(called: Called, poll: impl FnOnce() -> R) -> R {
+pub(super) fn watch<R>(called: Option<Called>, poll: impl FnOnce() -> R) -> R {
     let store = |value| _ = WORD.try_with(|word| word.0.store(value, Relaxed));
-    store(address(called.service) | u64::from(called.method.0) << ADDRESS_BITS);
+    store(called.map_or(0, |called| address(called.service) | u64::from(called.method.0) << ADDRESS_BITS));
     let result = poll();
     store(0);
     result
@@ -62,7 +65,8 @@ pub(super) fn include(services: Vec<&'static ServiceDescriptor>) {
 /// Makes the word of this thread.
 fn enroll() -> Arc<Word> {
     let (word, dispatcher) = (Arc::<Word>::default(), Dispatcher::current().map(|own| own.name().to_owned()));
-    with_watchdog(|watchdog| watchdog.threads.push(Watched { word: word.clone(), dispatcher, periods: 0 }));
+    let is_worker = std::thread::current().name() == Some(super::workers::NAME);
+    with_watchdog(|watchdog| watchdog.threads.push(Watched { word: word.clone(), dispatcher, is_worker, periods: 0 }));
     word
 }
 
@@ -82,8 +86,10 @@ fn with_watchdog(act: impl FnOnce(&mut Watchdog)) {
 
 struct Watched {
     word: Arc<Word>,
-    /// `None` for a worker of tokio.
+    /// `None` for a worker of tokio or of a pool.
     dispatcher: Option<String>,
+    /// The thread belongs to the pool of a concurrent server.
+    is_worker: bool,
     /// For how many periods the current poll has run. Time in which the whole process was stopped does not count.
     periods: u32,
 }
@@ -101,7 +107,8 @@ impl Watched {
             return None;
         }
         self.periods = self.periods.saturating_add(1);
-        (self.periods >= FIRST_REPORT && self.periods.is_power_of_two()).then_some(word ^ SEEN)
+        let first = if self.is_worker { FIRST_REPORT_ON_POOL } else { FIRST_REPORT };
+        (self.periods >= first && self.periods.is_power_of_two()).then_some(word ^ SEEN)
     }
 }
 
@@ -118,13 +125,12 @@ fn run(watchdog: &Mutex<Watchdog>) {
 
 fn report(thread: &Watched, word: u64, services: &HashMap<u64, &'static ServiceDescriptor>) {
     let (service, method) = (word & ((1 << ADDRESS_BITS) - 1), MethodId((word >> ADDRESS_BITS) as u32));
-    let method =
-        services.get(&service).map(|&service| tracing::field::display(Called { service, method, latency_index: 0 }));
-    log!(
-        warn,
-        method,
-        dispatcher = thread.dispatcher,
-        seconds = (PERIOD * thread.periods).as_secs(),
-        "a handler is stuck, and all other calls of its dispatcher wait: use spawn_blocking, or `handlers_on`"
-    );
+    let method = services.get(&service).map(|&service| tracing::field::display(Called { service, method, index: 0 }));
+    let text = match thread.is_worker {
+        true => "a handler is stuck on a worker: if all workers are, the calls of slow methods wait",
+        false => {
+            "a handler is stuck, and all other calls of its dispatcher wait: use `concurrent(true)`, spawn_blocking, or `handlers_on`"
+        }
+    };
+    log!(warn, method, dispatcher = thread.dispatcher, seconds = (PERIOD * thread.periods).as_secs(), "{text}");
 }

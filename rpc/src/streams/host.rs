@@ -54,7 +54,7 @@ impl Opening {
         let Some((accepted, settings)) = self.unsent.lock().take() else { return Ok(()) };
         let (mut message, response) = ((self.message)(), ResponseParts { stream: settings, ..parts() });
         let Offered { client, correlation_id, signal, .. } = *self.offered;
-        encode_success(&mut message, &response, correlation_id, signal, &stream.0.table.limits)?;
+        encode_success(&mut message, (&response, false), correlation_id, signal, &stream.0.table.limits)?;
         stream.0.respond(client, message.head().into_segments(&response.attachment))?;
         let _ = self.offered.opened.set(stream.clone());
         accepted.into_iter().for_each(Accepted::open);

@@ -69,7 +69,7 @@ impl Service {
     }
 
     pub fn serve(&self, over: &Over) -> Server {
-        self.builder().listen(over.listen).start().unwrap()
+        (over.server)(self.builder()).listen(over.listen).start().unwrap()
     }
 }
 

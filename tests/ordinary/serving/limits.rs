@@ -157,7 +157,7 @@ pub async fn limits_of_running_calls_and_streams_name_their_setting(over: &'stat
     for (limit, setting) in limits {
         let (open, cache) = cache();
         let server = Server::builder().service(crate::case::echo_server::EchoServer::new(cache));
-        let server = limit(server).listen(over.listen).start().unwrap();
+        let server = (over.server)(limit(server)).listen(over.listen).start().unwrap();
         let client = connect(&server).await;
         let call = || client.echo(EchoRequest::default()).attachment(vec![0; 2 << 20]).into_future();
         let running = [(); 2].map(|()| tokio::spawn(call()));

@@ -41,6 +41,10 @@ enum Place {
     Dispatcher,
     /// `handlers_on`, with so many workers.
     Tokio(usize),
+    /// `on_runtime`, with so many workers. One connection can use one of them.
+    Hosted(usize),
+    /// `concurrent`, with this `max_concurrency`.
+    Pool(usize),
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -155,7 +159,7 @@ impl Parked {
             let (ended, since) = &mut *unparks.0.lock().unwrap();
             *ended += since.remove(&current().id()).map_or(Duration::ZERO, |since| since.elapsed());
         });
-        builder.worker_threads(workers).enable_time().build().unwrap()
+        builder.worker_threads(workers).enable_all().build().unwrap()
     }
 
     fn time(&self) -> Duration {
@@ -167,6 +171,7 @@ impl Parked {
 /// A server with threads of its own, and its clients.
 struct Bed {
     server: Server,
+    place: Place,
     serving: Dispatcher,
     runtime: Option<Runtime>,
     parked: Arc<Parked>,
@@ -180,11 +185,15 @@ impl Bed {
         let listen = ListenConfig::default().connection(ConnectionConfig::default().recv_window_frames(window));
         let (serving, works) = (own_thread(), Works(kind, Arc::default()));
         let http = Http::new().grpc(true).json(true).max_connections(4096);
-        let (mut builder, mut runtime) = (Server::builder().on(&serving).transport(listen).protocol(http), None);
-        let parked = Arc::<Parked>::default();
-        if let Place::Tokio(workers) = place {
-            builder = builder.handlers_on(runtime.insert(parked.runtime(workers)).handle().clone());
-        }
+        let (builder, parked) = (Server::builder().transport(listen).protocol(http), Arc::<Parked>::default());
+        let mut runtime = None;
+        let mut start = |workers| runtime.insert(parked.runtime(workers)).handle().clone();
+        let builder = match place {
+            Place::Dispatcher => builder.on(&serving),
+            Place::Tokio(workers) => builder.on(&serving).handlers_on(start(workers)),
+            Place::Hosted(workers) => builder.on_runtime(start(workers)),
+            Place::Pool(max) => builder.on(&serving).concurrent(true).max_concurrency(max),
+        };
         let server = serve(over, builder, works.clone());
         let (on, port, mut clients) = (own_thread(), server.address().host_port().unwrap().port, Vec::new());
         for _ in 0..connections {
@@ -201,7 +210,7 @@ impl Bed {
             clients.push(client);
         }
         serving.measure_load();
-        Self { server, serving, runtime, parked, works, clients }
+        Self { server, place, serving, runtime, parked, works, clients }
     }
 
     /// Sends calls of 200 ms all at once. They are long, so that waiting for a CPU adds little.
@@ -212,14 +221,22 @@ impl Bed {
 
     /// The threads that run handlers.
     fn threads(&self) -> u32 {
-        self.runtime.as_ref().map_or(1, |runtime| runtime.metrics().num_workers() as u32)
+        match self.place {
+            Place::Dispatcher | Place::Hosted(_) => 1,
+            Place::Tokio(workers) => workers as u32,
+            Place::Pool(max) => max.min(std::thread::available_parallelism().unwrap().get() + 8) as u32,
+        }
     }
 
     /// A clock that counts the seconds in which they are idle, on average. Only differences with the same `since` mean something.
     fn idle_time(&self, since: Instant) -> f64 {
-        match self.runtime {
-            Some(_) => (self.parked.time() / self.threads()).as_secs_f64(),
-            None => since.elapsed().as_secs_f64() - self.serving.busy_time().unwrap().as_secs_f64(),
+        match self.place {
+            Place::Tokio(_) => (self.parked.time() / self.threads()).as_secs_f64(),
+            Place::Dispatcher => since.elapsed().as_secs_f64() - self.serving.busy_time().unwrap().as_secs_f64(),
+            Place::Hosted(_) | Place::Pool(_) => {
+                let worked: Duration = self.works.1.lock().unwrap().iter().map(|worked| worked.took).sum();
+                since.elapsed().as_secs_f64() - (worked / self.threads()).as_secs_f64()
+            }
         }
     }
 }
@@ -230,13 +247,18 @@ impl Drop for Bed {
     }
 }
 
+/// A `max_concurrency` that no case reaches.
+const ANY: usize = 100_000;
+
 /// One for each way in which calls wait.
-const SETUPS: [Setup; 5] = [
+const SETUPS: [Setup; 7] = [
     (WorksFirst, Place::Dispatcher, Brpc),
     (YieldsFirst, Place::Dispatcher, Brpc),
     (SleepsFirst, Place::Tokio(1), Brpc),
     (WorksFirst, Place::Dispatcher, Grpc),
     (AwaitsTwice, Place::Dispatcher, Grpc),
+    (YieldsFirst, Place::Hosted(4), Brpc),
+    (WorksFirst, Place::Pool(1), Brpc),
 ];
 
 /// The last calls wait for more than half of their time. Some in their middle have too little, which must not harm the others:
@@ -285,7 +307,7 @@ pub async fn handlers_that_only_wait_are_not_refused(over: &'static Over) {
         }
         assert_eq!(bed.server.stats().limited, 0, "{setup:?}");
     };
-    join_all([SETUPS[1], SETUPS[2], SETUPS[3]].map(check)).await;
+    join_all([SETUPS[1], SETUPS[2], SETUPS[3], SETUPS[5], (WorksFirst, Place::Pool(ANY), Brpc)].map(check)).await;
 }
 
 /// Calls that come at a steady rate, whatever the server answers.
@@ -368,6 +390,22 @@ pub async fn overload_is_seen_wherever_handlers_work(over: &'static Over) {
         (3.0, (WorksFirst, Place::Tokio(2), Brpc)),
         (1.5, (WorksFirst, Place::Dispatcher, Grpc)),
         (3.0, (YieldsFirst, Place::Dispatcher, Grpc)),
+    ];
+    join_all(cells.map(check)).await;
+}
+
+pub async fn overload_is_seen_on_the_pool_and_on_the_runtime(over: &'static Over) {
+    let check = async |(times, setup): (f64, Setup)| {
+        let load = Load { times, work_ms: 100, timeout: ms(2000), lasts: ms(16_000), forgiven: 3 };
+        check_share(&format!("{setup:?}"), load, async || Bed::new(over, setup, 1, 1024).await).await;
+    };
+    let cells = [
+        (3.0, (WorksFirst, Place::Pool(ANY), Brpc)),
+        (1.5, (SleepsFirst, Place::Pool(ANY), Brpc)),
+        (3.0, (WorksFirst, Place::Pool(2), Brpc)),
+        (2.0, (WorksFirst, Place::Pool(4), Grpc)),
+        (3.0, (SleepsFirst, Place::Hosted(8), Brpc)),
+        (1.5, (YieldsFirst, Place::Hosted(1), Brpc)),
     ];
     join_all(cells.map(check)).await;
 }

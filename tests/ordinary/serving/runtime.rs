@@ -3,7 +3,11 @@
 use std::{
     io::{Read, Write},
     rc::Rc,
-    sync::{Arc, mpsc::channel},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+        mpsc::channel,
+    },
     thread::{self, ThreadId},
     time::{Duration, Instant},
 };
@@ -225,6 +229,47 @@ pub async fn local_tasks_and_other_protocols_stay_off_the_runtime(over: &'static
     let mut status = [0; 12];
     socket.read_exact(&mut status).unwrap();
     assert_eq!(&status, b"HTTP/1.1 200");
+}
+
+/// Awaits until the case opens the gate, and then blocks until the case lets it go.
+struct Blocks {
+    is_open: tokio::sync::watch::Receiver<bool>,
+    released: std::sync::Mutex<std::sync::mpsc::Receiver<()>>,
+    entered: Arc<AtomicUsize>,
+}
+
+impl Echo for Blocks {
+    async fn echo(&self, _: &mut CallContext, _: EchoRequest) -> Result<EchoResponse, Status> {
+        self.is_open.clone().wait_for(|is_open| *is_open).await.unwrap();
+        self.entered.fetch_add(1, Relaxed);
+        _ = self.released.try_lock().expect("handlers are polled one at a time").recv();
+        Ok(EchoResponse::default())
+    }
+}
+
+/// One handler blocks while 63 others are ready, and another request has arrived.
+pub async fn one_connection_leaves_the_other_workers_of_the_runtime_free(over: &'static Over) {
+    let runtime = Builder::new_multi_thread().worker_threads(3).enable_all().build().unwrap();
+    let ((open, is_open), (release, released)) = (tokio::sync::watch::channel(false), channel());
+    let entered = Arc::<AtomicUsize>::default();
+    let service = Blocks { is_open, released: released.into(), entered: entered.clone() };
+    let server = serve(over, Server::builder().on_runtime(runtime.handle().clone()), service);
+    let client = connect(&server).await;
+    client.caller().connected().await.unwrap();
+    let start = || tokio::spawn(client.echo(EchoRequest::default()).into_future());
+    let mut calls: Vec<_> = (0..64).map(|_| start()).collect();
+    until("all handlers wait", || server.stats().running == 64).await;
+    open.send_replace(true);
+    until("a handler blocks", || entered.load(Relaxed) == 1).await;
+    calls.push(start());
+    // These queue up behind the handlers.
+    for _ in 0..100 {
+        tokio::time::timeout(LONG / 4, runtime.spawn(async {})).await.expect("a worker is free").unwrap();
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    drop(release);
+    join_all(calls).await.into_iter().for_each(|end| _ = end.unwrap().unwrap());
+    runtime.shutdown_background();
 }
 
 pub async fn a_server_runs_in_only_one_place(over: &'static Over) {

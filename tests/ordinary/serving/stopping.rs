@@ -7,7 +7,7 @@ use ucrpc::{
     transport::{ConnectionConfig, Keepalive, ListenConfig},
 };
 
-use super::{connect, serve, until};
+use super::{LONG, connect, serve, until};
 use crate::case::{
     EchoRequest, EchoResponse, Over,
     echo_server::{Echo, EchoServer},
@@ -50,15 +50,17 @@ pub async fn a_dropped_server_frees_its_addresses_at_once(over: &'static Over) {
 
 /// Each server has a call and a stream that are still running, and one of the settings that give it further tasks.
 pub async fn a_stopped_server_drops_its_services(over: &'static Over) {
-    let settings: [fn(ServerBuilder) -> ServerBuilder; 4] = [
+    let settings: [fn(ServerBuilder) -> ServerBuilder; 6] = [
         |server| server,
+        |server| server.concurrent(true),
+        |server| server.on_runtime(tokio::runtime::Handle::current()),
         |server| server.measure_latency(true),
         |server| server.handlers_on(tokio::runtime::Handle::current()),
         |server| server.attachments_on_demand("Echo", "Echo"),
     ];
     for round in 0..24 {
         let lock = Arc::new(());
-        let server = settings[round % 4](Server::builder().service(EchoServer::new(holds(&lock))));
+        let server = settings[round % 6](Server::builder().service(EchoServer::new(holds(&lock))));
         let server = server.listen(over.listen).start().unwrap();
         let client = connect(&server).await;
         client.echo(EchoRequest::default()).await.unwrap();
@@ -70,6 +72,35 @@ pub async fn a_stopped_server_drops_its_services(over: &'static Over) {
         drop(server);
         assert_eq!(Arc::strong_count(&lock), 1, "round {round}");
     }
+}
+
+/// Works and awaits by turns, once the case lets it.
+struct Gated(tokio::sync::watch::Receiver<bool>);
+
+impl Echo for Gated {
+    async fn echo(&self, _: &mut CallContext, request: EchoRequest) -> Result<EchoResponse, Status> {
+        self.0.clone().wait_for(|is_open| *is_open).await.unwrap();
+        for _ in 0..2 {
+            super::work(request.sleep_ms);
+            tokio::task::yield_now().await;
+        }
+        Ok(EchoResponse { payload: request.payload })
+    }
+}
+
+pub async fn a_graceful_stop_loses_no_call_that_has_arrived(over: &'static Over) {
+    let (open, is_open) = tokio::sync::watch::channel(false);
+    let server = serve(over, Server::builder(), Gated(is_open));
+    let client = connect(&server).await;
+    client.caller().connected().await.unwrap();
+    let request = |number: u8| EchoRequest { payload: vec![number].into(), sleep_ms: 2, fail_with: 0 };
+    let calls: Vec<_> = (0..100).map(|number| tokio::spawn(client.echo(request(number)).into_future())).collect();
+    until("all calls have arrived", || server.stats().running == 100).await;
+    tokio::join!(biased; server.shutdown(LONG), async { open.send_replace(true) });
+    for (call, number) in calls.into_iter().zip(0..) {
+        assert_eq!(call.await.unwrap().unwrap().payload, [number][..]);
+    }
+    assert_eq!((server.stats().running, server.stats().cancelled), (0, 0));
 }
 
 pub async fn the_longest_durations_mean_no_limit(over: &'static Over) {

@@ -3,7 +3,7 @@
 use super::{Evidence, Finding, is_no, is_yes};
 
 /// ucrpc's variables.
-const OURS: &[&str] = &["UCRPC_TRANSPORT", "UCRPC_UCX_LIBRARY", "UCRPC_KEY_FILE", "UCRPC_TRUST"];
+const OURS: &[&str] = &["UCRPC_TRANSPORT", "UCRPC_UCX_LIBRARY", "UCRPC_KEY_FILE", "UCRPC_TRUST", "UCRPC_WAIT"];
 
 /// Common variables of UCX, to find out what a misspelt one means.
 const KNOWN: &[&str] = &[
@@ -76,6 +76,15 @@ fn ours(evidence: &Evidence<'_>) -> Vec<Finding> {
                 .effect("all auto:// addresses fail")
                 .fix("unset UCRPC_TRANSPORT, or set it to tcp, ucx or auto"),
         ),
+    }
+    if let Some(other) =
+        evidence.machine.env("UCRPC_WAIT").filter(|wait| !["", "adaptive", "busy", "event"].contains(wait))
+    {
+        found.push(
+            Finding::error("ucrpc-wait", format!("UCRPC_WAIT={other} is not adaptive, busy or event"))
+                .effect("no server or channel starts on the default dispatchers")
+                .fix("unset UCRPC_WAIT, or set it to adaptive, busy or event"),
+        );
     }
     for (name, _) in evidence.machine.env_from("UCRPC_").filter(|(name, _)| !OURS.contains(name)) {
         // Other names belong to tests and benchmarks of this project.

@@ -9,7 +9,7 @@ use ucrpc_transport::{Frame, SendError, Sender};
 
 use super::brpc_codes::for_brpc;
 use crate::call::{CallContext, Reply, encode_error, encode_signal, encode_success};
-use crate::server::running::CallResult;
+use crate::server::ending::CallResult;
 use crate::server::shared::ServerInner;
 use crate::server::unread::Unread;
 use crate::streams::{Accepted, Offered, Outbox, PROBE_ID, StreamCore, Streams, decode_head, too_large};
@@ -37,7 +37,8 @@ pub(super) struct Replies {
     pub(super) server: Arc<ServerInner>,
     pub(super) streams: Arc<Streams>,
     outbox: Outbox,
-    /// The responses in the outbox, as the server has counted them. Most connections never lack room, and have none.
+    /// The responses in the outbox, as the server has counted them. Most connections never lack room, and have none,
+    /// unless workers need it to pause their handlers.
     pub(super) unread: Option<Arc<Unread>>,
     /// The session is reading requests. Their responses wait until [`Self::poll_flush`], and go out together.
     pub(super) collecting: bool,
@@ -54,7 +55,8 @@ pub(super) struct Replies {
 impl Replies {
     pub(super) fn new(server: Arc<ServerInner>, sender: Sender, is_ucrpc: bool) -> Self {
         let (streams, outbox) = (Streams::new(sender.clone(), server.limits, server.max_streams), Outbox::new(sender));
-        let (unread, collecting, gates, hello_due) = Default::default();
+        let unread = server.handlers.workers().map(|_| Unread::new(server.clone(), streams.dispatcher.clone()));
+        let (collecting, gates, hello_due) = Default::default();
         Self { server, streams, outbox, unread, collecting, gates, is_ucrpc, hello_due, is_introduced: is_ucrpc }
     }
 
@@ -122,6 +124,12 @@ impl Replies {
         self.unread.get_or_insert_with(|| Unread::new(self.server.clone(), self.streams.dispatcher.clone()))
     }
 
+    /// What pauses a call while its client has too much to read. Streams have backpressure of their own.
+    #[inline]
+    pub(super) fn pausing(&self, to: &ReplyTo) -> Option<&Arc<Unread>> {
+        self.unread.as_ref().filter(|_| to.stream.is_none())
+    }
+
     #[inline]
     pub(super) fn has_backlog(&self) -> bool {
         !self.outbox.is_empty()
@@ -143,7 +151,7 @@ impl Replies {
         }
         let (id, signal, limits) = (to.correlation_id, self.signal(), &self.server.limits);
         let head = match result {
-            Ok(message) => match encode_success(message, &context.response, id, signal, limits) {
+            Ok(message) => match encode_success(message, context.response_parts(), id, signal, limits) {
                 Ok(_)
                     if to.stream.is_none() && !self.has_backlog() && message.send_small(&self.outbox.sender, more) =>
                 {

@@ -7,10 +7,12 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
-use ucrpc_transport::{Body, Connection, Frame, Frames, Portable, Sender, lock::Mutex};
+use ucrpc_transport::lock::{Mutex, MutexGuard};
+use ucrpc_transport::{Body, Connection, Frame, Frames, Portable, Sender};
 
 use super::arrivals::Arrivals;
 use super::methods::MethodCache;
+use super::one_at_a_time::OneAtATime;
 use super::replies::{Replies, ReplyTo};
 use super::tasks::CallTasks;
 use crate::alarm::Alarm;
@@ -18,8 +20,9 @@ use crate::call::shutdown::{ServerPhase, Ticket};
 use crate::call::{Attachment, CallContext, Deadline, Identity, Peer, bad_request, check_request, encode_signal};
 use crate::codec::CompressType;
 use crate::server::dispatch::Method;
+use crate::server::ending::shut_down;
 use crate::server::overload::busy_since;
-use crate::server::running::shut_down;
+use crate::server::queued::QueueFull;
 use crate::server::shared::ServerInner;
 use crate::server::stats::count;
 use crate::server::unpack;
@@ -40,14 +43,27 @@ type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 /// A session, and the calls that it shares with the tasks of its handlers.
 struct Served {
     session: Session,
-    tasks: Arc<Mutex<CallTasks>>,
+    tasks: SharedTasks,
     server: Arc<ServerInner>,
+}
+
+struct SharedTasks {
+    tasks: Arc<Mutex<CallTasks>>,
+    hosted: Option<Arc<OneAtATime>>,
+}
+
+impl SharedTasks {
+    #[inline]
+    fn lock(&self) -> MutexGuard<'_, CallTasks> {
+        self.hosted.as_ref().map_or_else(|| self.tasks.lock(), |hosted| hosted.lock_first(&self.tasks))
+    }
 }
 
 struct Session {
     /// A shutdown waits until `server` is dropped, so these references to services go first.
     methods: MethodCache,
-    /// A request that waits for the authenticator, or for another thread to decompress it. The session reads no frames meanwhile.
+    /// A request that waits for the authenticator, for another thread to decompress it, or at the end of a full queue. The session
+    /// reads no frames meanwhile.
     parked: Option<Boxed<Resumed>>,
     server: Arc<ServerInner>,
     sender: Sender,
@@ -78,6 +94,7 @@ enum Gate {
 enum Resumed {
     Identified(Frame, Result<Identity, Status>, Instant),
     Unpacked(Method, CallContext, ReplyTo, Result<Bytes, Status>, Instant),
+    Dequeued,
 }
 
 /// What a session works with while it reads.
@@ -95,7 +112,8 @@ pub(crate) fn serve(server: Arc<ServerInner>, ticket: Ticket, connection: Connec
     let is_native = connection.info().is_some_and(|info| info.framing.is_none());
     let (sender, receiver) = connection.split();
     ticket.observe(&sender);
-    let tasks = CallTasks::new(Replies::new(server.clone(), sender.clone(), is_native));
+    let hosted = server.handlers.host().map(|_| Arc::default());
+    let tasks = CallTasks::new(Replies::new(server.clone(), sender.clone(), is_native), hosted.clone());
     let session = Session {
         peer: Arc::new(Peer::new(&server.life, &sender)),
         ticket,
@@ -113,7 +131,7 @@ pub(crate) fn serve(server: Arc<ServerInner>, ticket: Ticket, connection: Connec
         sender,
         is_broken: false,
     };
-    receiver.serve_portable(Served { session, tasks, server })
+    receiver.serve_portable(Served { session, tasks: SharedTasks { tasks, hosted }, server })
 }
 
 impl Drop for Served {
@@ -202,6 +220,10 @@ impl Session {
     #[inline(never)]
     fn read_any(&mut self, turn: &mut Turn<'_>) -> bool {
         if let Some(parked) = &mut self.parked {
+            if self.server.handlers.is_concurrent() {
+                // The timeouts of the requests behind it are running.
+                self.arrivals.note(turn.frames, turn.tasks.now);
+            }
             return parked.as_mut().poll(&mut turn.cx).map(|resumed| self.resume(resumed, turn)).is_ready();
         }
         if self.backpressure.poll(&turn.tasks.replies.streams, &mut turn.cx).is_pending() {
@@ -244,6 +266,7 @@ impl Session {
         }
         let needs_check = meta.compress_type | meta.checksum_type | meta.content_type != 0
             || layout.message_len as usize > server.max_message;
+        let mut compression = CompressType::None;
         if body.is_none() && layout.body_len == 0 && !needs_check {
             drop(meta);
             head.advance(layout.message_at());
@@ -255,6 +278,7 @@ impl Session {
                 let how = admitted.and_then(|()| check_request(&meta, &message, attachment.arrived()));
                 match how.and_then(|how| decompress(how, &mut message, server.max_message, &mut self.unpacked)) {
                     Ok(None) => {}
+                    Ok(Some(how)) if server.handlers.workers().is_some() => compression = how,
                     Ok(Some(how)) => {
                         let (server, method, on) = (server.clone(), method.clone(), self.sender.dispatcher());
                         attach(&mut context, attachment, &server, &method);
@@ -272,7 +296,9 @@ impl Session {
             drop(meta);
             head = message;
         }
-        turn.start(&mut self.arrivals, (server, method), context, head, to, at);
+        if let Some(full) = turn.start(&mut self.arrivals, (server, method), context, (head, compression), to, at) {
+            self.parked = Some(until_dequeued(full));
+        }
     }
 
     /// Handles a frame that is no valid request.
@@ -354,6 +380,7 @@ impl Session {
     fn resume(&mut self, resumed: Resumed, turn: &mut Turn<'_>) {
         self.parked = None;
         match resumed {
+            Resumed::Dequeued => {}
             Resumed::Identified(Frame { head, mut body }, verdict, at) => {
                 let verdict = verdict.map(|identity| Arc::make_mut(&mut self.peer).set_identity(identity));
                 self.gate = verdict.map_or_else(|status| Gate::Refused(Box::new(status)), |()| Gate::Open);
@@ -362,7 +389,9 @@ impl Session {
             Resumed::Unpacked(method, context, to, message, at) => {
                 match message.and_then(|it| self.server.check_running().map(|()| it)) {
                     Ok(message) => unpack::serve(|| {
-                        turn.start(&mut self.arrivals, (&self.server, &method), context, message, to, at)
+                        let message = (message, CompressType::None);
+                        let full = turn.start(&mut self.arrivals, (&self.server, &method), context, message, to, at);
+                        self.parked = full.map(until_dequeued);
                     }),
                     Err(status) => turn.tasks.replies.refuse(to, &status),
                 }
@@ -416,15 +445,32 @@ impl Turn<'_> {
         arrivals: &mut Arrivals,
         method: (&Arc<ServerInner>, &Method),
         context: CallContext,
-        message: Bytes,
+        (message, compression): (Bytes, CompressType),
         to: ReplyTo,
         at: Instant,
-    ) {
+    ) -> Option<QueueFull> {
         match arrivals.admit(self.frames, method, (at, context.deadline()), message.len() + context.attachment_len()) {
-            Ok(call) => self.tasks.start(call, context, message, to, self.frames.left() > 0, self.cx.waker()),
+            Ok(call) if call.has_place() && compression == CompressType::None => {
+                self.tasks.start(call, context, message, to, self.frames.left() > 0, self.cx.waker());
+            }
+            Ok(call) => {
+                let (call, full) = call.queue(context, message, compression);
+                self.tasks.keep(call, to);
+                return full;
+            }
             Err(status) => self.tasks.replies.refuse(to, &status),
         }
+        None
     }
+}
+
+/// Applies backpressure until the call that has found the queue full has left it.
+#[cold]
+fn until_dequeued(full: QueueFull) -> Boxed<Resumed> {
+    Box::pin(async move {
+        _ = full.over.await;
+        Resumed::Dequeued
+    })
 }
 
 /// The message and the attachment of a request.

@@ -1,4 +1,4 @@
-//! The tasks that run those handlers of a connection that have to wait.
+//! The tasks that drive those calls of a connection that do not end at once.
 //!
 //! A task outlives its call, and takes the next one. Its waker is known in advance, so the session polls a new handler with that
 //! waker, and the task need not run until the handler is woken. Such a call allocates nothing here, and needs no extra poll.
@@ -6,21 +6,25 @@
 //! The session locks [`CallTasks`] for a whole turn, and a task for a whole poll. So no task sees a call that is half started, on
 //! whichever threads they run.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll, Waker, ready};
+use std::task::{Context, Poll, Wake, Waker, ready};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use slab::Slab;
-use ucrpc_transport::{lock::Mutex, more_tasks};
+use ucrpc_transport::{lock::Mutex, more_tasks, spawn_local};
 
+use super::by_id::Calls;
+use super::one_at_a_time::OneAtATime;
 use super::replies::{Replies, ReplyTo};
 use crate::Status;
 use crate::call::shutdown::ServerPhase;
 use crate::call::{CallContext, Deadline};
-use crate::server::dispatch::Admitted;
-use crate::server::running::{CallSlot, Running, given_up};
+use crate::server::dispatch::{Admitted, Call};
+use crate::server::ending::given_up;
+use crate::server::runtime;
+use crate::server::slot::CallSlot;
 
 /// A task without a call ends after this time, so that an idle connection keeps no memory for its last burst.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -46,58 +50,13 @@ enum State {
     Ending,
 }
 
-/// The entries of a connection's calls, which a cancellation finds by the id that the client has chosen.
-///
-/// Such ids need a hash that resists flooding, and that would be the most expensive step of a call. So only a cancellation builds
-/// the index. It is then kept up to date for as many new calls as that took steps, which keeps the average cost constant.
-struct Calls<T> {
-    entries: Slab<(i64, T)>,
-    /// One key for each id. An honest client does not use an id twice at a time.
-    by_id: HashMap<i64, usize>,
-    /// The index is dropped after so many new calls. There is none if this is 0.
-    index_lasts: usize,
-}
-
-impl<T> Default for Calls<T> {
-    fn default() -> Self {
-        Self { entries: Slab::new(), by_id: HashMap::new(), index_lasts: 0 }
-    }
-}
-
-impl<T> Calls<T> {
-    fn insert(&mut self, id: i64, value: T) -> usize {
-        let key = self.entries.insert((id, value));
-        match self.index_lasts {
-            0 => return key,
-            1 => self.by_id = HashMap::new(),
-            _ => _ = self.by_id.insert(id, key),
-        }
-        self.index_lasts -= 1;
-        key
-    }
-
-    fn remove(&mut self, key: usize) -> T {
-        let (id, value) = self.entries.remove(key);
-        if self.index_lasts > 0 && self.by_id.get(&id) == Some(&key) {
-            self.by_id.remove(&id);
-        }
-        value
-    }
-
-    fn find(&mut self, id: i64) -> Option<&T> {
-        if self.index_lasts == 0 {
-            self.by_id = self.entries.iter().map(|(key, (id, _))| (*id, key)).collect();
-        }
-        self.index_lasts = self.entries.capacity();
-        self.by_id.get(&id).map(|key| &self.entries[*key].1)
-    }
-}
-
 pub(super) struct CallTasks {
     pub(super) replies: Replies,
     /// When the session's last turn began.
     pub(super) now: Instant,
     this: Weak<Mutex<Self>>,
+    /// Set if the tasks belong to the runtime that hosts the server.
+    hosted: Option<Arc<OneAtATime>>,
     /// Only its own future removes a task.
     tasks: Slab<Box<Task>>,
     busy: Calls<usize>,
@@ -106,14 +65,16 @@ pub(super) struct CallTasks {
 }
 
 impl CallTasks {
-    pub(super) fn new(replies: Replies) -> Arc<Mutex<Self>> {
+    pub(super) fn new(replies: Replies, hosted: Option<Arc<OneAtATime>>) -> Arc<Mutex<Self>> {
         let (tasks, busy, idle) = Default::default();
-        Arc::new_cyclic(|this| Self { replies, now: Instant::now(), this: this.clone(), tasks, busy, idle }.into())
+        Arc::new_cyclic(|this| {
+            Self { replies, now: Instant::now(), this: this.clone(), hosted, tasks, busy, idle }.into()
+        })
     }
 
     /// Returns true if no call is in flight.
     pub(super) fn is_empty(&self) -> bool {
-        self.busy.entries.is_empty()
+        self.busy.is_empty()
     }
 
     /// Runs a call's handler, and answers if it ends at once. `more` says that other answers follow in this turn.
@@ -128,8 +89,8 @@ impl CallTasks {
         session: &Waker,
     ) {
         let waker = self.idle.back().and_then(|task| self.tasks[*task].waker.as_ref()).unwrap_or(session);
-        let mut ended = None;
-        if let Some(call) = call.start(context, message, &mut ended, &mut Context::from_waker(waker)) {
+        let (unread, mut ended) = (self.replies.pausing(&to), None);
+        if let Some(call) = call.start(context, message, unread, &mut ended, &mut Context::from_waker(waker)) {
             self.keep(call, to);
         } else if let Some(result) = &mut ended {
             self.replies.answer(to, result, more);
@@ -137,14 +98,19 @@ impl CallTasks {
     }
 
     /// Gives a call to the last idle task, or to a new one.
-    fn keep(&mut self, call: Running, to: ReplyTo) {
+    pub(super) fn keep(&mut self, call: Call, to: ReplyTo) {
         self.replies.say_running(&to);
-        let (task, deadline) = (self.idle.pop_back().unwrap_or_else(|| self.spawn()), call.inherited.deadline);
+        let task = self.idle.pop_back().unwrap_or_else(|| self.spawn());
+        let (deadline, is_in_place) = (call.deadline(), matches!(call, Call::InPlace(..)));
         let busy = State::Busy { key: self.busy.insert(to.correlation_id, task), to };
         let Task { waker, slot, state } = &mut *self.tasks[task];
         slot.put(call);
         // An idle task runs again when its time is over, and a new one at once. Only an earlier deadline needs the timer now.
         let (State::Idle { until }, Some(waker)) = (std::mem::replace(state, busy), waker) else { return };
+        if !is_in_place {
+            // Nothing has the task's waker yet.
+            return self.poll_for(task);
+        }
         let (on, cx) = (&self.replies.streams.dispatcher, &mut Context::from_waker(waker));
         if deadline.is_expired(until) && slot.poll_deadline(deadline, on, cx).is_ready() {
             waker.wake_by_ref();
@@ -155,31 +121,68 @@ impl CallTasks {
         let (task, this) = (self.tasks.insert(Box::default()), self.this.clone());
         let poll =
             move |cx: &mut Context<'_>| this.upgrade().map_or(Poll::Ready(()), |this| this.lock().poll(task, cx));
-        self.replies.server.handlers.spawn(std::future::poll_fn(poll));
+        if let Some((runtime, hosted)) = self.replies.server.handlers.host().zip(self.hosted.clone()) {
+            runtime.spawn(hosted.run(poll));
+        } else if let Err(error) = spawn_local(std::future::poll_fn(poll)) {
+            log!(error, %error, "a session runs outside its dispatcher");
+        }
         task
     }
 
-    fn poll(&mut self, task: usize, cx: &mut Context<'_>) -> Poll<()> {
-        let Task { waker, slot, state } = &mut *self.tasks[task];
-        waker.get_or_insert_with(|| cx.waker().clone());
-        if let State::Busy { to, .. } = state {
-            // Streams have backpressure of their own.
-            let unread = self.replies.unread.as_ref().filter(|_| to.stream.is_none());
-            let mut ended = None;
-            if unread.is_none_or(|unread| slot.poll_capacity(unread, cx).is_ready()) {
-                slot.poll_handler(&mut ended, cx);
-            }
-            if ended.is_none() {
-                ready!(slot.poll_deadline(Deadline::NEVER, &self.replies.streams.dispatcher, cx));
-                ended = Some(Err(slot.expire(&self.replies.server)));
-            }
-            if let (Some(result), Some(to)) = (&mut ended, self.release(task)) {
-                self.replies.answer(to, result, more_tasks());
-            }
+    /// Notes the waker of a new task.
+    #[inline(never)]
+    fn begin(&mut self, task: usize, waker: &Waker) {
+        let own = &mut *self.tasks[task];
+        own.waker = Some(waker.clone());
+        if self.replies.server.handlers.workers().is_some() {
+            own.slot.result_waker =
+                Some(Arc::new(Answerer { tasks: self.this.clone(), task, waker: waker.clone() }).into());
         }
-        if let Task { slot, state: State::Idle { until }, .. } = &mut *self.tasks[task] {
-            ready!(slot.poll_deadline(Deadline::at(*until), &self.replies.streams.dispatcher, cx));
-            self.idle.retain(|idle| *idle != task);
+    }
+
+    /// Polls the call of a task, if it has one, and answers it if it ends.
+    #[inline]
+    fn poll_call(&mut self, task: usize, cx: &mut Context<'_>) {
+        let Task { slot, state: State::Busy { to, .. }, .. } = &mut *self.tasks[task] else { return };
+        let mut ended = None;
+        slot.advance(self.replies.pausing(to), &mut ended, cx);
+        if ended.is_none() {
+            let Poll::Ready(status) = slot.poll_expired(&self.replies.server, &self.replies.streams.dispatcher, cx)
+            else {
+                return;
+            };
+            ended = Some(Err(status));
+        }
+        if let (Some(result), Some(to)) = (&mut ended, self.release(task)) {
+            self.replies.answer(to, result, more_tasks());
+        }
+    }
+
+    /// Does the same in place of the task, which is woken only if it has to end or to set its timer.
+    #[inline(never)]
+    fn poll_for(&mut self, task: usize) {
+        let Some(waker) = self.tasks[task].waker.clone() else { return };
+        self.poll_call(task, &mut Context::from_waker(&waker));
+        let Task { slot, state, .. } = &*self.tasks[task];
+        match state {
+            State::Busy { .. } => {}
+            State::Idle { until } if slot.wakes_by(*until) => {}
+            State::Idle { .. } | State::Ending => waker.wake(),
+        }
+    }
+
+    fn poll(&mut self, task: usize, cx: &mut Context<'_>) -> Poll<()> {
+        if self.tasks[task].waker.is_none() {
+            self.begin(task, cx.waker());
+        }
+        self.poll_call(task, cx);
+        match &mut *self.tasks[task] {
+            Task { state: State::Busy { .. }, .. } => return Poll::Pending,
+            Task { slot, state: State::Idle { until }, .. } => {
+                ready!(slot.poll_deadline(Deadline::at(*until), &self.replies.streams.dispatcher, cx));
+                self.idle.retain(|idle| *idle != task);
+            }
+            Task { state: State::Ending, .. } => {}
         }
         self.tasks.remove(task);
         if self.tasks.is_empty() {
@@ -228,26 +231,26 @@ impl CallTasks {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// Lets the worker that has ended a call send its response, which saves waking the dispatcher. A worker never waits for the
+/// connection: if that is in use, the call's task answers.
+struct Answerer {
+    tasks: Weak<Mutex<CallTasks>>,
+    task: usize,
+    waker: Waker,
+}
 
-    #[test]
-    fn calls_are_found_however_seldom_they_are_cancelled() {
-        let mut random = fastrand::Rng::with_seed(1);
-        let (mut calls, mut keys, mut builds) = (Calls::default(), HashMap::new(), 0);
-        for step in 0..20_000 {
-            let id = random.i64(0..40);
-            match keys.remove(&id) {
-                Some(key) => assert_eq!(calls.remove(key), -id),
-                None => _ = keys.insert(id, calls.insert(id, -id)),
-            }
-            if random.u32(..if step < 10_000 { 200 } else { 4 }) == 0 {
-                builds += u32::from(calls.index_lasts == 0);
-                (0..40).for_each(|id| assert_eq!(calls.find(id).copied(), keys.get(&id).map(|_| -id)));
-            }
-            assert!(calls.by_id.len() <= keys.len());
+impl Wake for Answerer {
+    fn wake(self: Arc<Self>) {
+        let Some(tasks) = self.tasks.upgrade() else { return };
+        let has_result = |tasks: &CallTasks| tasks.tasks.get(self.task).is_some_and(|task| task.slot.has_result());
+        let Some(mut tasks) = tasks.try_lock().filter(|tasks| has_result(tasks)) else {
+            return self.waker.wake_by_ref();
+        };
+        let server = tasks.replies.server.clone();
+        let _runtime = server.handlers.enter();
+        // This drops what the application has left in the reply.
+        if runtime::guard(&server, || tasks.poll_for(self.task)).is_err() {
+            self.waker.wake_by_ref();
         }
-        assert!((10..100).contains(&builds), "the index is dropped only between rare cancellations: {builds}");
     }
 }

@@ -1,0 +1,18 @@
+//! What ucrpc's other crates need from this one. It is not an API: any release may change or remove it.
+
+use crate::server::{Calls, Monitor};
+
+/// Returns true if the server has a pool of workers.
+pub fn has_workers(calls: &Calls) -> bool {
+    calls.has_workers()
+}
+
+/// Runs slow work on a worker of the server, or in place if it has none.
+pub async fn run_on_workers<T: Send + 'static>(calls: &Calls, work: impl FnOnce() -> T + Send + 'static) -> T {
+    calls.run_on_workers(work).await
+}
+
+/// Waits for as long as all workers of the server are stuck in handlers.
+pub async fn workers_respond(server: &Monitor) {
+    server.workers_respond().await;
+}

@@ -1,0 +1,90 @@
+//! The end of a call: interceptors, the log and the metrics.
+
+use std::error::Error;
+use std::time::Instant;
+
+use super::called::Called;
+use super::handlers::Site;
+use super::observe::Observed;
+use super::shared::ServerInner;
+use super::stopwatch::Stopwatch;
+use crate::call::{Reply, compress_early};
+use crate::codec::CompressType;
+use crate::{Code, Status};
+
+/// How a call ends. An error means that there is no reply: the handler has panicked, or the server has dropped it.
+pub(super) type CallResult = Result<Reply, Status>;
+
+/// What has to happen at the end of a call.
+pub(super) struct Ending {
+    pub(super) called: Called,
+    pub(super) observed: Option<Box<Observed>>,
+    /// `None` unless latencies are measured, or interceptors see the call.
+    pub(super) begun: Option<Instant>,
+}
+
+impl Ending {
+    /// Runs the interceptors on the result of a call. `handler_ran` says whether its handler had started.
+    #[inline]
+    pub(super) fn finish(&self, server: &ServerInner, result: &mut CallResult, handler_ran: bool) {
+        if let (Ok(reply), Some(observed)) = (&mut *result, &self.observed) {
+            observed.reply(server, reply);
+        }
+        match result {
+            Ok(Reply { result: Err(status), .. }) | Err(status) => {
+                status.set_after_handler(handler_ran);
+                self.report(server, Err(status), true);
+            }
+            Ok(_) if self.begun.is_none() => {}
+            // Other protocols count a success with its `Delivery`.
+            Ok(reply) => self.report(server, Ok(()), !reply.context.has_heading()),
+        }
+    }
+
+    /// Tells the log, the metrics and the interceptors how the call has ended.
+    pub(super) fn report(&self, server: &ServerInner, result: Result<(), &Status>, is_counted: bool) {
+        if let Some((status, cause)) = result.err().and_then(|status| Some((status, status.source()?))) {
+            // The caller does not get the cause.
+            if let Some(left_out) = server.failed_handlers.due(self.called) {
+                log!(warn, method = %self.called, %status, cause, left_out, "a handler failed");
+            }
+        }
+        let Some(latency) = self.begun.map(|begun| begun.elapsed()) else { return };
+        if let Some(latencies) = server.latencies.as_ref().filter(|_| is_counted) {
+            latencies.record(self.called, latency, result.err().map(super::latency::counted_code));
+        }
+        if let Some(observed) = &self.observed {
+            observed.end(server, result, latency);
+        }
+    }
+}
+
+/// On a concurrent server, compresses a response in brpc's protocol on the thread that has run its handler, and as part of its
+/// method's time. So a method whose responses take long to compress moves to the pool, where no connection's lock is held.
+#[inline]
+pub(super) fn compress(server: &ServerInner, called: Called, site: Site, result: &mut CallResult) {
+    #[inline(never)]
+    fn timed(server: &ServerInner, called: Called, site: Site, reply: &mut Reply) {
+        if !reply.context.has_heading() && reply.context.stream().is_none() {
+            let stopwatch = Stopwatch::start(server);
+            compress_early(reply);
+            stopwatch.stop(server, called, site);
+        }
+    }
+    match result {
+        Ok(reply) if server.handlers.workers().is_some() && reply.context.response.compress != CompressType::None => {
+            timed(server, called, site, reply);
+        }
+        _ => {}
+    }
+}
+
+/// Why a call ends whose caller has cancelled it.
+pub(super) fn given_up() -> Status {
+    Status::cancelled("the caller gave up")
+}
+
+/// Why a call ends when the server's grace period is over.
+pub(super) fn shut_down() -> Status {
+    Status::new(Code::ELOGOFF, "the server stopped before the call ended").after_handler(true)
+}

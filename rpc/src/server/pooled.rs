@@ -1,0 +1,169 @@
+//! A call whose handler is a task of a pool.
+//!
+//! The call stays in its [slot](super::slot::CallSlot), so its deadline and its cancellation take effect while the handler blocks.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Instant;
+
+use tokio::task::JoinHandle;
+use ucrpc_transport::lock::Mutex;
+
+use super::ending::{self, CallResult, Ending};
+use super::handlers::{Pool, Site};
+use super::limits::Taken;
+use super::running::Running;
+use super::runtime;
+use super::shared::ServerInner;
+use super::stats::count;
+use super::unread::{Pause, Unread};
+use crate::call::{CallContext, Deadline, Reply};
+use crate::{Code, Status};
+
+/// The end of a call belongs to whichever side takes it first: the worker that has the result, or the slot.
+type SharedEnding = Arc<Mutex<Option<Ending>>>;
+
+/// The slot's side. Dropping it cancels the task, without waiting for a poll that is under way.
+pub(super) struct Pooled {
+    pub(super) server: Arc<ServerInner>,
+    pub(super) deadline: Deadline,
+    task: Task,
+    ending: SharedEnding,
+    /// Under `handlers_on` alone, a call frees its place when it ends, even if its handler still blocks.
+    taken: Option<Taken>,
+}
+
+enum Task {
+    OfWorkers(async_task::Task<Outcome>),
+    OfRuntime(JoinHandle<Outcome>),
+}
+
+impl Pooled {
+    /// Hands a handler to the pool. Workers do not poll it while its client has too much `unread`.
+    pub(super) fn spawn(mut running: Running, ending: Ending, unread: Option<&Arc<Unread>>, since: Instant) -> Self {
+        let (server, deadline) = (running.server.clone(), running.inherited.deadline);
+        count(&server.counters.pooled);
+        running.move_to_pool(since);
+        let taken = running.taken.take_if(|_| !server.handlers.is_concurrent());
+        let ending = Arc::new(Mutex::new(Some(ending)));
+        let mut job = Job { running, on_workers: None };
+        let task = match server.handlers.pool() {
+            Some(Pool::Workers(workers)) => {
+                let unread = unread.cloned();
+                job.on_workers = Some(OnWorkers { ending: ending.clone(), unread, pause: Pause::default() });
+                Task::OfWorkers(workers.spawn(job))
+            }
+            Some(Pool::Runtime(runtime)) => Task::OfRuntime(runtime.spawn(job)),
+            None => unreachable!("only a server with a pool moves calls"),
+        };
+        Self { server, deadline, task, ending, taken }
+    }
+
+    /// Returns true if a worker has left the result.
+    pub(super) fn is_finished(&self) -> bool {
+        matches!(&self.task, Task::OfWorkers(task) if task.is_finished())
+    }
+
+    /// Polls for the result, which the interceptors have seen.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<CallResult> {
+        let mut result = match &mut self.task {
+            Task::OfWorkers(task) => ready!(Pin::new(task).poll(cx)).into_result(),
+            Task::OfRuntime(task) => match ready!(Pin::new(task).poll(cx)).map(Outcome::into_result) {
+                Ok(Err(late)) if late.code() == Code::ERPCTIMEDOUT => reply_with(late),
+                Ok(result) => result,
+                Err(_) => reply_with(Status::new(Code::ELOGOFF, "the server's tokio runtime was shut down")),
+            },
+        };
+        self.free_place();
+        if let Some(ending) = self.take_ending() {
+            ending.finish(&self.server, &mut result, true);
+        }
+        Poll::Ready(result)
+    }
+
+    /// `None` if a worker has ended the call.
+    pub(super) fn take_ending(&self) -> Option<Ending> {
+        self.ending.lock().take()
+    }
+
+    fn free_place(&mut self) {
+        if let Some(taken) = self.taken.take() {
+            self.server.admission.leave(&taken);
+        }
+    }
+}
+
+impl Drop for Pooled {
+    fn drop(&mut self) {
+        if let Task::OfRuntime(task) = &self.task {
+            task.abort();
+        }
+        self.free_place();
+    }
+}
+
+/// Under `handlers_on`, interceptors see a failure of the pool as a reply.
+fn reply_with(status: Status) -> CallResult {
+    Ok(Reply { result: Err(status), context: CallContext::default() })
+}
+
+/// The pool's side. A shutdown waits for all references to the server, and so for a cancelled job, which is dropped a little later.
+struct Job {
+    running: Running,
+    /// `None` under `handlers_on`, whose interceptors run on the dispatcher.
+    on_workers: Option<OnWorkers>,
+}
+
+struct OnWorkers {
+    ending: SharedEnding,
+    unread: Option<Arc<Unread>>,
+    pause: Pause,
+}
+
+impl Future for Job {
+    type Output = Outcome;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Outcome> {
+        let Self { running, on_workers } = &mut *self;
+        let (server, mut ended) = (running.server.clone(), None);
+        let runtime = server.handlers.enter();
+        if let Some(OnWorkers { unread, pause, .. }) = on_workers {
+            // A busy dispatcher may be late with its timer. It then answers the call, and cancels this job.
+            if running.inherited.deadline.is_expired(Instant::now()) {
+                return Poll::Pending;
+            }
+            ready!(unread.as_ref().map_or(Poll::Ready(()), |unread| pause.poll(unread, cx)));
+        }
+        running.poll(&mut ended, cx);
+        let Some(result) = &mut ended else { return Poll::Pending };
+        if let Some(ending) = on_workers.as_ref().and_then(|own| own.ending.lock().take()) {
+            ending.finish(&server, result, true);
+            ending::compress(&server, running.called, Site::Pool, result);
+        }
+        drop(runtime);
+        Poll::Ready(Outcome { result: ended, server })
+    }
+}
+
+/// The result of a job. If the call was cancelled meanwhile, any thread may drop it, and must survive what the application has left
+/// in it.
+struct Outcome {
+    result: Option<CallResult>,
+    server: Arc<ServerInner>,
+}
+
+impl Outcome {
+    fn into_result(mut self) -> CallResult {
+        self.result.take().expect("a job ends with a result")
+    }
+}
+
+impl Drop for Outcome {
+    fn drop(&mut self) {
+        if let Some(result) = self.result.take() {
+            let _runtime = self.server.handlers.enter();
+            let _ = runtime::guard(&self.server, || drop(result));
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! What a call of a concurrent server waits for before it can start: a worker that decompresses its message, and a place.
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+
+use super::called::Called;
+use super::limits::{Exceeded, Taken};
+use super::shared::ServerInner;
+use super::unpack::{self, Explain};
+use crate::Status;
+use crate::codec::CompressType;
+
+/// A call's place, and its message after decompression.
+pub(super) type Prepared = (Taken, Bytes);
+
+pub(super) type Preparing = Pin<Box<dyn Future<Output = Result<Prepared, Status>> + Send>>;
+
+/// The request of a call that has no place.
+pub(super) struct Waiting {
+    server: Arc<ServerInner>,
+    message: Bytes,
+    attachment_len: usize,
+    /// What the server counts for it.
+    bytes: usize,
+    /// Dropped when the wait is over.
+    _over: Option<oneshot::Sender<()>>,
+}
+
+/// Says that too many calls wait for a place. The protocol must take no more from this connection until `over` is ready, or else
+/// refuse the call.
+pub(super) struct QueueFull {
+    pub(super) exceeded: Exceeded,
+    pub(super) over: oneshot::Receiver<()>,
+}
+
+impl Waiting {
+    pub(super) fn new(server: Arc<ServerInner>, message: Bytes, attachment_len: usize) -> (Self, Option<QueueFull>) {
+        let bytes = message.len() + attachment_len;
+        let channel = server.admission.enqueue(bytes).map(|exceeded| {
+            let (tell, over) = oneshot::channel();
+            (tell, QueueFull { exceeded, over })
+        });
+        let (tell, full) = channel.unzip();
+        (Self { server, message, attachment_len, bytes, _over: tell }, full)
+    }
+
+    /// Decompresses the message if it is compressed `how`, and waits for a place.
+    pub(super) async fn prepare(self, called: Called, how: CompressType, explain: Explain) -> Result<Prepared, Status> {
+        let server = &self.server;
+        // The permit stands for the decompressed bytes until they count with their call.
+        let (message, _permit) = match how {
+            CompressType::None => (self.message.clone(), None),
+            _ => {
+                let unpacked = unpack::on_workers(server, how, self.message.clone(), explain).await;
+                unpacked.map(|(message, permit)| (message, Some(permit))).map_err(|status| server.refusal(status))?
+            }
+        };
+        let place =
+            server.admission.wait(called.service.name, called.method, message.len() + self.attachment_len).await;
+        let taken = place.map_err(|exceeded| server.refused(server.admission.refusal(exceeded)))?;
+        Ok((taken, message))
+    }
+}
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        self.server.admission.dequeue(self.bytes);
+    }
+}

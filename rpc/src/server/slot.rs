@@ -1,0 +1,166 @@
+//! Drives a call that did not end at once: starts it, polls it, moves it to the pool, expires it and cancels it. Every protocol and
+//! every kind of server uses this.
+
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::Instant;
+
+use ucrpc_transport::Dispatcher;
+
+use super::dispatch::Call;
+use super::ending::{self, CallResult, given_up, shut_down};
+use super::pooled::Pooled;
+use super::shared::ServerInner;
+use super::stats::count;
+use super::unread::{Pause, Unread};
+use crate::Status;
+use crate::alarm::Alarm;
+use crate::call::Deadline;
+use crate::call::shutdown::ServerPhase;
+
+/// Holds one call at a time until it ends, expires or is cancelled. Dropping the slot cancels its call.
+///
+/// A slot can be used again. Its timer stays armed between calls, so most calls then neither set nor cancel one.
+#[derive(Default)]
+pub(super) struct CallSlot {
+    call: Option<Call>,
+    pause: Pause,
+    alarm: Alarm,
+    /// If this is set, the pool wakes it instead of the slot's task when it has a result.
+    pub(super) result_waker: Option<Waker>,
+}
+
+impl CallSlot {
+    /// Takes a call. The slot must be empty.
+    #[inline]
+    pub(super) fn put(&mut self, call: Call) {
+        self.call = Some(call);
+    }
+
+    /// Returns true if the call has not started.
+    pub(super) fn is_queued(&self) -> bool {
+        matches!(self.call, Some(Call::Queued(_)))
+    }
+
+    /// Returns true if a worker has left the result, so that [`Self::advance`] runs no handler.
+    pub(super) fn has_result(&self) -> bool {
+        matches!(&self.call, Some(Call::Pooled(call)) if call.is_finished())
+    }
+
+    /// Takes the call as far as it can go, unless the client has too much `unread`. If the call ends, `ended` gets its result, and
+    /// the slot is empty.
+    #[inline]
+    pub(super) fn advance(
+        &mut self,
+        unread: Option<&Arc<Unread>>,
+        ended: &mut Option<CallResult>,
+        cx: &mut Context<'_>,
+    ) {
+        if unread.is_some_and(|unread| self.pause.poll(unread, cx).is_pending()) {
+            return;
+        }
+        match &mut self.call {
+            Some(Call::InPlace(call, ending)) if !call.server.handlers.is_pooled(call.called) => {
+                call.poll(ended, cx);
+                if let Some(result) = ended {
+                    ending.finish(&call.server, result, true);
+                    ending::compress(&call.server, call.called, call.site, result);
+                    self.call = None;
+                }
+            }
+            _ => self.advance_elsewhere(unread, ended, cx),
+        }
+    }
+
+    /// Does the same for a call whose next poll is not simply in place.
+    #[inline(never)]
+    fn advance_elsewhere(
+        &mut self,
+        unread: Option<&Arc<Unread>>,
+        ended: &mut Option<CallResult>,
+        cx: &mut Context<'_>,
+    ) {
+        self.call = match self.call.take() {
+            Some(Call::Queued(call)) => call.start(unread, ended, cx),
+            Some(Call::InPlace(call, ending)) => {
+                Some(Call::Pooled(Pooled::spawn(call, ending, unread, Instant::now())))
+            }
+            other => other,
+        };
+        if let Some(Call::Pooled(call)) = &mut self.call {
+            let waker = self.result_waker.as_ref().unwrap_or(cx.waker());
+            if let Poll::Ready(result) = call.poll(&mut Context::from_waker(waker)) {
+                *ended = Some(result);
+                self.call = None;
+            }
+        }
+    }
+
+    /// Call this when the call has to wait. If its deadline has passed, it ends, and this returns the answer to its caller.
+    #[inline]
+    pub(super) fn poll_expired(&mut self, server: &ServerInner, on: &Dispatcher, cx: &mut Context<'_>) -> Poll<Status> {
+        if let Some(Call::Queued(call)) = &mut self.call {
+            call.book();
+        }
+        self.poll_deadline(Deadline::NEVER, on, cx).map(|()| self.expire(server))
+    }
+
+    /// Ready at the deadline of the call, which interceptors may have changed. In an empty slot, `otherwise` applies.
+    #[inline]
+    pub(super) fn poll_deadline(&mut self, otherwise: Deadline, on: &Dispatcher, cx: &mut Context<'_>) -> Poll<()> {
+        let deadline = self.call.as_ref().map_or(otherwise, Call::deadline);
+        self.alarm.poll(on, deadline.instant(), cx)
+    }
+
+    /// Returns true if the timer wakes the slot's task by this time.
+    pub(super) fn wakes_by(&self, at: Instant) -> bool {
+        self.alarm.is_due_by(at)
+    }
+
+    #[cold]
+    fn expire(&mut self, server: &ServerInner) -> Status {
+        let has_started = !self.is_queued();
+        let status = server.expired().after_handler(has_started);
+        self.abort(&status);
+        if has_started { status } else { server.refusal(status) }
+    }
+
+    /// Drops the call, if there is one.
+    pub(super) fn cancel(&mut self, why: &Status) {
+        if let Some(call) = self.call.as_ref().filter(|_| !self.is_queued()) {
+            count(&call.server().counters.cancelled);
+        }
+        self.abort(why);
+    }
+
+    fn abort(&mut self, status: &Status) {
+        // A paused call that is not polled any more would keep the wake-up of the next one.
+        self.pause = Pause::default();
+        let Some(call) = self.call.take() else { return };
+        let server = call.server().clone();
+        let _runtime = server.handlers.enter();
+        let ending = match call {
+            Call::Queued(_) => None,
+            Call::InPlace(running, ending) => {
+                drop(running);
+                Some(ending)
+            }
+            Call::Pooled(pooled) => {
+                let ending = pooled.take_ending();
+                drop(pooled);
+                ending
+            }
+        };
+        if let Some(ending) = ending {
+            ending.report(&server, Err(status), true);
+        }
+    }
+}
+
+impl Drop for CallSlot {
+    fn drop(&mut self) {
+        let Some(call) = &self.call else { return };
+        let is_stopped = call.server().life.phase() == ServerPhase::Stopped;
+        self.cancel(&if is_stopped { shut_down() } else { given_up() });
+    }
+}

@@ -1,0 +1,138 @@
+//! The one clock that times handlers. Its readings decide which methods are slow, feed overload control, end a dispatcher's turn, and
+//! cause the warning about a handler that holds its dispatcher.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use rustix::time::{ClockId, Timespec, clock_gettime};
+
+use super::called::Called;
+use super::handlers::Site;
+use super::overload;
+use super::shared::ServerInner;
+use super::stats::count;
+
+/// How long a handler may hold its dispatcher without a warning.
+const HOLD: Duration = Duration::from_millis(10);
+
+/// Reporting time takes a lock, so a dispatcher collects this many nanoseconds first. No tick of the coarse clock is shorter.
+const REPORT_AFTER: u64 = 1_000_000;
+
+thread_local!(static UNREPORTED: Cell<u64> = const { Cell::new(0) });
+
+/// The start of a poll.
+#[derive(Clone, Copy)]
+pub(super) struct Stopwatch {
+    clock: ClockId,
+    began: Timespec,
+}
+
+impl Stopwatch {
+    /// Starts to time a poll of one of the server's handlers.
+    #[inline]
+    pub(super) fn start(server: &ServerInner) -> Self {
+        Self::with(server.handlers.clock)
+    }
+
+    /// Starts the coarse clock. It is exact to a tick of the kernel, at most 10 ms, and takes a quarter of the exact clock's time.
+    /// Over many polls, the sum of its readings is right even if each poll is much shorter than a tick.
+    #[inline]
+    pub(super) fn coarse() -> Self {
+        Self::with(ClockId::MonotonicCoarse)
+    }
+
+    #[inline]
+    fn with(clock: ClockId) -> Self {
+        Self { clock, began: clock_gettime(clock) }
+    }
+
+    /// The time so far.
+    #[inline]
+    pub(super) fn elapsed(self) -> Duration {
+        Duration::from_nanos(self.nanos())
+    }
+
+    #[inline]
+    fn nanos(self) -> u64 {
+        let now = clock_gettime(self.clock);
+        ((now.tv_sec - self.began.tv_sec) * 1_000_000_000 + (now.tv_nsec - self.began.tv_nsec)) as u64
+    }
+
+    /// Ends a poll of a handler. Returns the time to charge to its call, which is zero for most quick polls, and right on average.
+    #[inline]
+    pub(super) fn stop(self, server: &ServerInner, called: Called, site: Site) -> Duration {
+        match self.nanos() {
+            0 => Duration::ZERO,
+            nanos => account(nanos, server, called, site),
+        }
+    }
+}
+
+#[inline(never)]
+fn account(nanos: u64, server: &ServerInner, called: Called, site: Site) -> Duration {
+    if let Some(slowness) = server.handlers.slowness(called) {
+        slowness.record(nanos);
+    }
+    let unreported = UNREPORTED.get() + nanos;
+    if unreported < REPORT_AFTER && site != Site::Pool {
+        UNREPORTED.set(unreported);
+        return Duration::ZERO;
+    }
+    UNREPORTED.set(0);
+    let time = Duration::from_nanos(unreported);
+    report(time, Duration::from_nanos(nanos), server, called, site);
+    time
+}
+
+/// Reports the `time` of several polls, of which the last has `held` its thread for so long.
+#[cold]
+fn report(time: Duration, held: Duration, server: &ServerInner, called: Called, site: Site) {
+    server.handlers.executor(site).add_work(time);
+    if site == Site::Pool {
+        return;
+    }
+    overload::note_slow_poll();
+    ucrpc_transport::took_long();
+    if held <= HOLD {
+        return;
+    }
+    count(&server.counters.slow);
+    let without_cpu = waited_for_cpu();
+    if let Some(left_out) = server.slow_handlers.due(called) {
+        let verdict = verdict(held, without_cpu, server.handlers.is_concurrent());
+        log!(warn, method = %called, ms = held.as_millis(), left_out, "{verdict}");
+    }
+}
+
+/// Blames the handler only if the thread's waits for a CPU cannot explain the time.
+fn verdict(held: Duration, without_cpu: Option<Duration>, is_concurrent: bool) -> &'static str {
+    let is_to_blame = without_cpu.is_some_and(|waited| held.saturating_sub(waited) > HOLD);
+    match (is_to_blame, is_concurrent) {
+        (true, false) => {
+            "a handler held its dispatcher, and all other calls waited: use `concurrent(true)`, spawn_blocking, or `handlers_on`"
+        }
+        (true, true) => {
+            "a handler held its dispatcher, and all other calls waited: if that recurs, its method moves to the pool"
+        }
+        (false, _) => "all other calls waited: either the machine had no free CPU, or a handler held its dispatcher",
+    }
+}
+
+/// How long this thread has waited for a CPU since it last asked. Asking before each handler would cost too much.
+fn waited_for_cpu() -> Option<Duration> {
+    thread_local!(static BEFORE: Cell<u64> = const { Cell::new(0) });
+    let nanos: u64 = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?.split(' ').nth(1)?.parse().ok()?;
+    Some(Duration::from_nanos(nanos.saturating_sub(BEFORE.replace(nanos))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_handler_is_not_blamed_for_a_busy_machine() {
+        let ms = Duration::from_millis;
+        let blamed = |waited: Option<u64>| verdict(ms(40), waited.map(ms), false).contains("`concurrent(true)`");
+        assert_eq!([Some(2), Some(35), Some(900), None].map(blamed), [true, false, false, false]);
+    }
+}

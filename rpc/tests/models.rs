@@ -1,0 +1,125 @@
+//! Checks with loom all interleavings of the two places where a concurrent server's threads wait for each other.
+
+#![allow(dead_code, reason = "the models use only a part of each file")]
+
+#[path = "../src/server/limits/counter.rs"]
+mod counter;
+#[path = "../src/server/workers/queue.rs"]
+mod queue;
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use loom::future::block_on;
+use loom::thread::{self, JoinHandle};
+
+use self::counter::Counter;
+use self::queue::{Popped, Queue};
+use self::sync::{Arc, AtomicU64, Condvar, Mutex};
+
+/// What both files are made of here.
+mod sync {
+    use std::future::poll_fn;
+    use std::task::{Poll, Waker};
+
+    pub(super) use loom::sync::atomic::AtomicU64;
+    pub(super) use loom::sync::{Arc, Condvar, Mutex, MutexGuard};
+
+    /// As tokio's: `notify_waiters` completes the futures that exist, even those that were not polled.
+    #[derive(Default)]
+    pub(super) struct Notify(Mutex<(usize, Vec<Waker>)>);
+
+    impl Notify {
+        pub(super) fn notify_waiters(&self) {
+            let (calls, wakers) = &mut *self.0.lock().unwrap();
+            *calls += 1;
+            wakers.drain(..).for_each(Waker::wake);
+        }
+
+        pub(super) fn notified(&self) -> impl Future<Output = ()> {
+            let before = self.0.lock().unwrap().0;
+            poll_fn(move |cx| {
+                let (calls, wakers) = &mut *self.0.lock().unwrap();
+                wakers.push(cx.waker().clone());
+                if *calls == before { Poll::Pending } else { Poll::Ready(()) }
+            })
+        }
+    }
+}
+
+fn model(check: fn()) {
+    let mut builder = loom::model::Builder::new();
+    builder.preemption_bound = Some(3);
+    builder.check(check);
+}
+
+/// loom fails if a waiter sleeps for ever.
+#[test]
+fn no_waiter_misses_a_subtraction() {
+    model(|| {
+        let counter = Arc::new(Counter::default());
+        counter.add(2);
+        let waiters = [1, 0].map(|enough| {
+            let counter = counter.clone();
+            thread::spawn(move || block_on(counter.until(|value| (value <= enough).then_some(()))))
+        });
+        counter.sub(1);
+        counter.sub(1);
+        waiters.into_iter().for_each(|waiter| waiter.join().unwrap());
+        assert_eq!(counter.get(), 0);
+    });
+}
+
+/// The limits of methods and the calls that await have counters of their own.
+#[test]
+fn a_waiter_sees_what_came_before_a_subtraction() {
+    model(|| {
+        let shared = Arc::new((Counter::default(), AtomicU64::new(0)));
+        let own = shared.clone();
+        let waiter = thread::spawn(move || block_on(own.0.until(|_| (own.1.load(Relaxed) == 1).then_some(()))));
+        shared.1.store(1, Relaxed);
+        shared.0.sub(0);
+        waiter.join().unwrap();
+    });
+}
+
+type Job = Box<dyn FnOnce() + Send>;
+
+/// A thread of the pool, which waits for those that it has started.
+fn start(queue: Arc<Queue<Job>>) -> JoinHandle<()> {
+    thread::spawn(move || {
+        let (own, mut started) = (Arc::new(Condvar::new()), Vec::new());
+        while let Some(Popped { job, starts_thread }) = queue.pop(&own) {
+            started.extend(starts_thread.then(|| start(queue.clone())));
+            job();
+        }
+        started.into_iter().for_each(|thread| thread.join().unwrap());
+    })
+}
+
+/// The first job blocks until the second has run, so that one must get a thread of its own. loom also fails if a job is not
+/// dropped, because each holds an `Arc`.
+#[test]
+fn a_blocked_job_holds_up_no_other_and_all_threads_end() {
+    model(|| {
+        let (queue, done) = (Arc::new(Queue::<Job>::new(2)), Arc::new((Mutex::new(0), Condvar::new())));
+        let first = start(queue.clone());
+        let wait_for = |done: &(Mutex<u32>, Condvar), jobs| {
+            let mut count = done.0.lock().unwrap();
+            while *count < jobs {
+                count = done.1.wait(count).unwrap();
+            }
+        };
+        for after in [1, 0] {
+            let done = done.clone();
+            queue.push(Box::new(move || {
+                wait_for(&done, after);
+                *done.0.lock().unwrap() += 1;
+                done.1.notify_all();
+            }));
+        }
+        wait_for(&done, 2);
+        queue.close();
+        first.join().unwrap();
+        assert_eq!((queue.usage().threads, *done.0.lock().unwrap()), (0, 2));
+    });
+}

@@ -1,0 +1,222 @@
+//! Slow methods run on the pool, and quick ones in place.
+
+use std::{
+    sync::atomic::Ordering::SeqCst,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use futures_util::{StreamExt, future::join_all};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use ucrpc::{Code, CompressType, Deadline, ServerInterceptor, Streaming};
+
+use super::service::{Scene, Step::*, is_from_pool, request, workers};
+use crate::{
+    case::{EchoRequest, Over},
+    serving::until,
+};
+
+pub async fn blocked_handlers_delay_no_other_call_of_their_connection(over: &'static Over) {
+    let scene = Scene::new(over).await;
+    let blocked = scene.start_both(8, &request(Block, 0));
+    scene.until_blocked(8).await;
+    for _ in 0..100 {
+        scene.call_other_method().await;
+        scene.client.echo(request(Work, 0)).await.unwrap();
+        scene.grpc.echo(request(Work, 0)).await.unwrap();
+    }
+    scene.finish(blocked).await;
+}
+
+pub async fn handlers_that_block_after_an_await_delay_no_other_call(over: &'static Over) {
+    let scene = Scene::new(over).await;
+    scene.until_in_place().await;
+    while !is_from_pool(&scene.client.echo(request(AwaitAndWork, 5)).await.unwrap()) {}
+    let blocked = scene.start_both(8, &request(AwaitAndBlock, 1));
+    scene.until_blocked(8).await;
+    scene.call_other_method().await;
+    scene.finish(blocked).await;
+}
+
+pub async fn a_method_moves_to_the_pool_and_returns_by_itself(over: &'static Over) {
+    let scene = Scene::new(over).await;
+    assert!(is_from_pool(&scene.client.echo(request(Work, 0)).await.unwrap()), "nothing is known of the method");
+    for _ in 0..2 {
+        scene.until_in_place().await;
+        for _ in 0..2 {
+            scene.client.echo(request(Work, 6)).await.unwrap();
+        }
+        assert!(is_from_pool(&scene.grpc.echo(request(Work, 6)).await.unwrap()), "two slow calls are enough");
+    }
+}
+
+pub async fn a_waiting_handler_moves_when_its_method_turns_slow(over: &'static Over) {
+    let scene = Scene::new(over).await;
+    let mut waiting = Vec::new();
+    // A busy machine can send the method back to the pool at any time, so this goes on until a call has started in place.
+    loop {
+        scene.until_in_place().await;
+        let (pooled, started) = (scene.server.stats().pooled, scene.state.started.load(SeqCst));
+        waiting.extend(scene.start_both(2, &request(Await, 0)));
+        until("both have started", || scene.state.started.load(SeqCst) == started + 2).await;
+        if scene.server.stats().pooled == pooled {
+            break;
+        }
+    }
+    for _ in 0..5 {
+        scene.client.echo(request(Work, 6)).await.unwrap();
+    }
+    scene.state.open();
+    for call in waiting {
+        assert!(is_from_pool(&call.await.unwrap().unwrap()));
+    }
+}
+
+/// Gives the calls with this metadata a deadline that only the server knows.
+struct Shortens;
+
+impl ServerInterceptor for Shortens {
+    fn request(&self, cx: &mut ucrpc::CallContext) -> Result<(), ucrpc::Status> {
+        if cx.metadata().get("short").is_some() {
+            cx.limit_deadline(Deadline::after(Instant::now(), Duration::from_millis(20)));
+        }
+        Ok(())
+    }
+}
+
+pub async fn deadlines_and_cancellations_take_effect_while_all_workers_block(over: &'static Over) {
+    let scene = Scene::with(over, |server| server.interceptor(Shortens)).await;
+    let mut blocked = scene.start_both(workers(), &request(Block, 0));
+    scene.until_blocked(workers()).await;
+    let of_brpc = scene.client.echo(request(Work, 0)).metadata("short", "").await.unwrap_err();
+    let of_grpc = scene.grpc.echo(request(Work, 0)).metadata("short", "").await.unwrap_err();
+    assert_eq!([of_brpc.code(), of_grpc.code()], [Code::ERPCTIMEDOUT; 2]);
+    let queued = scene.start_both(2, &request(Work, 0));
+    until("four calls are in the queue", || scene.server.stats().queued == 4).await;
+    queued.iter().for_each(|call| call.abort());
+    blocked.drain(..2).for_each(|call| call.abort());
+    until("two queued and two blocked calls are cancelled", || scene.server.stats().cancelled == 4).await;
+    scene.finish(blocked).await;
+    assert_eq!(scene.state.started.load(SeqCst), workers(), "no handler starts after its call has ended");
+    assert_eq!(scene.server.stats().expired, 2);
+}
+
+async fn page(port: u16, path: &'static str) -> String {
+    let (mut socket, mut text) = (tokio::net::TcpStream::connect(("127.0.0.1", port)).await.unwrap(), String::new());
+    let request = format!("GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n");
+    socket.write_all(request.as_bytes()).await.unwrap();
+    socket.read_to_string(&mut text).await.unwrap();
+    text
+}
+
+pub async fn the_pages_show_a_pool_that_is_stuck(over: &'static Over) {
+    let scene = Scene::new(over).await;
+    let (port, all) = (scene.server.address().host_port().unwrap().port, workers());
+    let mut blocked = scene.start_both(all - 1, &request(Block, 0));
+    scene.until_blocked(all - 1).await;
+    assert!(page(port, "/livez").await.starts_with("HTTP/1.1 200"), "one worker is free");
+    blocked.extend(scene.start_both(1 + 2 * all, &request(Block, 0)));
+    until("the others wait", || {
+        scene.state.blocked.load(SeqCst) == all && scene.server.stats().queued == 2 * all as u64
+    })
+    .await;
+    let (status, metrics) = (page(port, "/status").await, page(port, "/metrics").await);
+    assert!(status.contains(&format!("{} calls of slow methods wait for one of {all} workers", 2 * all)), "{status}");
+    assert!(metrics.contains(&format!("\nucrpc_server_busy_workers {all}\n")), "{metrics}");
+    // Clients share an answer for 100 ms.
+    tokio::time::sleep(Duration::from_millis(110)).await;
+    let live = tokio::spawn(page(port, "/livez"));
+    until("the check is in the queue", || scene.server.stats().queued > 2 * all as u64).await;
+    assert!(!live.is_finished());
+    scene.finish(blocked).await;
+    assert!(live.await.unwrap().starts_with("HTTP/1.1 200"));
+}
+
+fn text(len: usize) -> Bytes {
+    (0..len).map(|at| b'a' + (at * at / 97 % 23) as u8).collect()
+}
+
+pub async fn large_compressed_messages_delay_no_other_call(over: &'static Over) {
+    let scene = Scene::with(over, |server| server.interceptor(Shortens)).await;
+    let large = EchoRequest { payload: text(300_000), ..request(Compress, 0) };
+    // With all workers blocked, the requests cannot even be decompressed. The frame behind them is read all the same.
+    let blocked = scene.start_both(workers(), &request(Block, 0));
+    scene.until_blocked(workers()).await;
+    let calls = [
+        tokio::spawn(scene.client.echo(large.clone()).compress(CompressType::Gzip).into_future()),
+        tokio::spawn(scene.grpc.echo(large.clone()).compress(CompressType::Gzip).into_future()),
+    ];
+    until("both wait", || scene.server.stats().queued >= 3).await;
+    let refused = scene.client.echo(request(Work, 0)).metadata("short", "").await.unwrap_err();
+    assert!(refused.message().contains("before the handler ended"), "{refused}");
+    scene.state.open();
+    for call in calls {
+        let response = call.await.unwrap().unwrap();
+        assert!(response.payload == large.payload && is_from_pool(&response));
+    }
+    scene.finish(blocked).await;
+    // The handler is quick, and only the compression of its response is slow.
+    scene.until_in_place().await;
+    while !is_from_pool(&scene.client.echo(large.clone()).await.unwrap()) {}
+}
+
+pub async fn a_panic_on_the_pool_fails_only_its_call(over: &'static Over) {
+    let scene = Scene::new(over).await;
+    for call in scene.start_both(2 * workers(), &request(Panic, 0)) {
+        assert_eq!(call.await.unwrap().unwrap_err().code(), Code::EINTERNAL);
+    }
+    let blocked = scene.start_both(workers(), &request(Block, 0));
+    scene.until_blocked(workers()).await;
+    scene.finish(blocked).await;
+    assert_eq!(scene.server.stats().panicked, 2 * workers() as u64);
+}
+
+/// With `UCRPC_LONG`, this is the soak of the pool. The method is slow and quick by turns, and callers drop calls or give them
+/// too little time.
+pub async fn calls_of_all_kinds_end_once_with_the_right_bytes(over: &'static Over) {
+    let time = Duration::from_secs(if std::env::var_os("UCRPC_LONG").is_some() { 60 } else { 2 });
+    let scene = Scene::with(over, |server| server.measure_latency(true).interceptor(Shortens)).await;
+    let (begun, block) = (Instant::now(), text(1 << 20));
+    let caller = async |seed| {
+        let mut random = fastrand::Rng::with_seed(seed);
+        while begun.elapsed() < time {
+            let ms = u32::from(begun.elapsed().as_millis() % 1000 < 300 && random.bool());
+            let step = [Work, Work, Work, AwaitAndWork, Compress][random.usize(..5)];
+            let mut slice =
+                |most: usize| block.slice(random.usize(..100)..).slice(..random.usize(..most) >> random.usize(..16));
+            let (request, attachment) =
+                (EchoRequest { payload: slice(100_000), ..request(step, ms) }, slice(1_000_000));
+            let call = scene.client.echo(request.clone()).attachment(attachment.clone());
+            match random.u8(..10) {
+                0 => _ = tokio::time::timeout(Duration::from_micros(random.u64(..2000)), call).await,
+                1 => match call.timeout(Duration::from_millis(2)).await {
+                    Ok(response) => assert!(response.payload == request.payload),
+                    Err(status) => assert!([Code::ERPCTIMEDOUT, Code::ELIMIT].contains(&status.code()), "{status}"),
+                },
+                2 => assert!(scene.grpc.echo(request.clone()).await.unwrap().payload == request.payload),
+                3 => {
+                    let messages = Streaming::iter([Ok(request.clone()), Ok(request.clone())]);
+                    let answers = match random.bool() {
+                        true => scene.client.chat(messages).await.unwrap().collect::<Vec<_>>().await,
+                        false => scene.grpc.chat(messages).await.unwrap().collect().await,
+                    };
+                    let is_right = |answer: Result<crate::case::EchoResponse, _>| {
+                        answer.is_ok_and(|it| it.payload == request.payload)
+                    };
+                    assert_eq!(answers.into_iter().map(is_right).collect::<Vec<_>>(), [true; 2]);
+                }
+                _ => {
+                    let response = call.await.unwrap();
+                    assert!(response.payload == request.payload && *response.attachment() == attachment);
+                }
+            }
+        }
+    };
+    join_all((0..16).map(caller)).await;
+    scene.finish(Vec::new()).await;
+    let (monitor, stats) = (scene.server.monitor(), scene.server.stats());
+    let ended = || monitor.latencies().iter().map(|method| method.count()).sum::<u64>();
+    until("each call that has started is counted once", || ended() == scene.server.stats().started).await;
+    assert!(stats.pooled > 0 && stats.panicked == 0, "{stats:?}");
+    assert!(monitor.dispatchers().iter().all(|dispatcher| dispatcher.stats().wake_detector_hits == 0));
+}
