@@ -17,7 +17,7 @@ use super::running::Running;
 use super::runtime;
 use super::shared::ServerInner;
 use super::stats::count;
-use super::unread::{Pause, Unread};
+use super::unread::{Finished, Pause, Unread};
 use crate::call::{CallContext, Deadline, Reply};
 use crate::{Code, Status};
 
@@ -40,7 +40,7 @@ enum Task {
 }
 
 impl Pooled {
-    /// Hands a handler to the pool. Workers do not poll it while its client has too much `unread`.
+    /// Hands a handler to the pool. Workers do not poll it while results pile up because its client has too much `unread`.
     pub(super) fn spawn(mut running: Running, ending: Ending, unread: Option<&Arc<Unread>>, since: Instant) -> Self {
         let (server, deadline) = (running.server.clone(), running.inherited.deadline);
         count(&server.counters.pooled);
@@ -133,7 +133,7 @@ impl Future for Job {
             if running.inherited.deadline.is_expired(Instant::now()) {
                 return Poll::Pending;
             }
-            ready!(unread.as_ref().map_or(Poll::Ready(()), |unread| pause.poll(unread, cx)));
+            ready!(unread.as_ref().map_or(Poll::Ready(()), |unread| pause.poll_on_worker(unread, cx)));
         }
         running.poll(&mut ended, cx);
         let Some(result) = &mut ended else { return Poll::Pending };
@@ -141,8 +141,17 @@ impl Future for Job {
             ending.finish(&server, result, true);
             ending::compress(&server, running.called, Site::Pool, result);
         }
+        let unread = on_workers.as_mut().and_then(|own| own.unread.take());
+        let finished = unread.map(|unread| unread.add_finished(size(result)));
         drop(runtime);
-        Poll::Ready(Outcome { result: ended, server })
+        Poll::Ready(Outcome { result: ended, server, _finished: finished })
+    }
+}
+
+fn size(result: &CallResult) -> usize {
+    match result {
+        Ok(Reply { result: Ok(message), context }) => message.len() + context.response.attachment.len(),
+        Ok(Reply { result: Err(status), .. }) | Err(status) => status.message().len() + status.metadata().bytes(),
     }
 }
 
@@ -151,6 +160,7 @@ impl Future for Job {
 struct Outcome {
     result: Option<CallResult>,
     server: Arc<ServerInner>,
+    _finished: Option<Finished>,
 }
 
 impl Outcome {

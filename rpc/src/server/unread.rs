@@ -3,6 +3,8 @@
 //! When a connection has its share of the server's limit, its handlers are paused until the client has read more. Paused
 //! handlers may hold locks that other clients need. So if the client does not read, they go on, and their responses are
 //! refused.
+//!
+//! A call that is paused does not take its handler's result from the pool. So workers pause when such results pile up.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -21,6 +23,10 @@ use crate::{Code, Status};
 /// A client that has read no response for this long is not waited for.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Workers poll no handler of a connection while it has not taken this many bytes of their results. It is as much as its send
+/// queue holds.
+const MAX_FINISHED: usize = 16 << 20;
+
 /// The unread responses of one connection.
 pub(crate) struct Unread {
     server: Arc<ServerInner>,
@@ -30,12 +36,24 @@ pub(crate) struct Unread {
     read_at: Mutex<Instant>,
     /// Wakes one paused handler, which wakes the next if there is room.
     room: Notify,
+    /// Bytes of the results that workers have left.
+    finished: AtomicUsize,
+    /// As `room`, for the handlers that those hold up.
+    taken: Notify,
 }
 
 impl Unread {
     pub(crate) fn new(server: Arc<ServerInner>, dispatcher: Dispatcher) -> Arc<Self> {
         let (bytes, read_at) = (AtomicUsize::new(0), Mutex::new(Instant::now()));
-        Arc::new(Self { server, dispatcher, bytes, read_at, room: Notify::new() })
+        Arc::new(Self {
+            server,
+            dispatcher,
+            bytes,
+            read_at,
+            room: Notify::new(),
+            finished: AtomicUsize::new(0),
+            taken: Notify::new(),
+        })
     }
 
     #[inline]
@@ -103,6 +121,36 @@ impl Unread {
             }
         }
     }
+
+    /// Counts a worker's result until the guard is dropped.
+    pub(crate) fn add_finished(self: Arc<Self>, bytes: usize) -> Finished {
+        self.finished.fetch_add(bytes, Ordering::Relaxed);
+        Finished { unread: self, bytes }
+    }
+
+    fn has_many_finished(&self) -> bool {
+        self.finished.load(Ordering::Relaxed) >= MAX_FINISHED
+    }
+
+    async fn wait_until_taken(self: Arc<Self>) {
+        while self.has_many_finished() {
+            self.taken.notified().await;
+        }
+        self.taken.notify_one();
+    }
+}
+
+/// A result that a worker has left for its connection.
+pub(crate) struct Finished {
+    unread: Arc<Unread>,
+    bytes: usize,
+}
+
+impl Drop for Finished {
+    fn drop(&mut self) {
+        self.unread.finished.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.unread.taken.notify_one();
+    }
 }
 
 impl Drop for Unread {
@@ -119,8 +167,21 @@ impl Pause {
     /// Ready if the handler may be polled.
     #[inline]
     pub(crate) fn poll(&mut self, unread: &Arc<Unread>, cx: &mut Context<'_>) -> Poll<()> {
-        if self.0.is_some() || unread.is_full() {
-            ready!(self.0.get_or_insert_with(|| Box::pin(unread.clone().wait())).as_mut().poll(cx));
+        self.poll_while(unread.is_full(), || unread.clone().wait(), cx)
+    }
+
+    /// Ready if a worker may poll the handler.
+    pub(crate) fn poll_on_worker(&mut self, unread: &Arc<Unread>, cx: &mut Context<'_>) -> Poll<()> {
+        self.poll_while(unread.has_many_finished(), || unread.clone().wait_until_taken(), cx)
+    }
+
+    #[inline]
+    fn poll_while<F>(&mut self, must_wait: bool, wait: impl FnOnce() -> F, cx: &mut Context<'_>) -> Poll<()>
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        if self.0.is_some() || must_wait {
+            ready!(self.0.get_or_insert_with(|| Box::pin(wait())).as_mut().poll(cx));
             self.0 = None;
         }
         Poll::Ready(())

@@ -134,8 +134,11 @@ pub async fn a_client_that_never_reads_is_bounded_and_does_not_prevent_a_shutdow
     open.send_replace(true);
     connect(&server).await.echo(EchoRequest::default()).await.expect("another client is served");
     until("all handlers have ended", || server.stats().running == 0).await;
+    // A pool may have finished 16 responses for each of them, and one on each worker, that are not refused yet.
+    let waiting = if server.stats().workers == 0 { 0 } else { 2 * (16 + server.stats().workers) };
+    assert!(server.stats().limited + waiting >= 400 - 32 - 2 * 32, "{:?}", server.stats());
     // The two share the limit. Each also has the transport's queue of 16 MiB, and what its sockets take.
-    assert!(server.stats().limited >= 400 - 32 - 2 * 32, "{:?}", server.stats());
+    until("the other responses are refused", || server.stats().limited >= 400 - 32 - 2 * 32).await;
     let errors: Vec<_> = (0..200).filter_map(|_| read_error(&mut resumed)).collect();
     assert!(!errors.is_empty() && errors.iter().all(|text| text.contains("max_running_bytes")), "{errors:?}");
     tokio::time::timeout(LONG, server.shutdown(std::time::Duration::ZERO)).await.expect("the server stops");
