@@ -97,7 +97,7 @@ fn explain(protocol: &str, status: &Status) {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let server = Server::builder().service(GreeterServer::new(Hello)).protocol(Http::new().grpc(true));
+    let server = Server::builder().concurrent(true).service(GreeterServer::new(Hello)).protocol(Http::new().grpc(true));
     let server = server.listen("auto://127.0.0.1:0").start()?;
 
     let client = GreeterClient::connect(server.address()).await?;

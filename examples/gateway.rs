@@ -60,7 +60,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         return Err("usage: gateway ADDRESS SERVER...".into());
     };
     let cluster = arguments.fold(Channel::builder(first), |channel, server| channel.address(server)).connect_lazy()?;
-    let server = Server::builder().fallback(Gateway { cluster }).listen(outside).start()?;
+    let server = Server::builder().concurrent(true).fallback(Gateway { cluster }).listen(outside).start()?;
     println!("listening {}", server.address());
     tokio::signal::ctrl_c().await?;
     server.shutdown(std::time::Duration::from_secs(10)).await;

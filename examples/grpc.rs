@@ -41,7 +41,7 @@ async fn post(address: &str, path: &str, json: &str) -> Result<String, Box<dyn E
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let server = Server::builder().protocol(Http::new().grpc(true).reflection(true).json(true));
+    let server = Server::builder().concurrent(true).protocol(Http::new().grpc(true).reflection(true).json(true));
     let server = server.service(GreeterServer::new(Hello)).listen("auto://127.0.0.1:0").start()?;
     let address = format!("127.0.0.1:{}", server.address().host_port().ok_or("the server has no port")?.port);
     let request = HelloRequest { name: "world".into() };

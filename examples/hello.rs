@@ -23,7 +23,8 @@ impl Greeter for Hello {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     // With port 0, the system chooses a free port. The server runs until it is dropped.
-    let server = Server::builder().service(GreeterServer::new(Hello)).listen("auto://127.0.0.1:0").start()?;
+    let server =
+        Server::builder().concurrent(true).service(GreeterServer::new(Hello)).listen("auto://127.0.0.1:0").start()?;
 
     let client = GreeterClient::connect(server.address()).await?;
     let reply = client.greet(HelloRequest { name: "world".into() }).await?;

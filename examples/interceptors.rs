@@ -67,7 +67,7 @@ impl Greeter for Hello {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let server = Server::builder().interceptor(Translate).service(GreeterServer::new(Hello));
+    let server = Server::builder().concurrent(true).interceptor(Translate).service(GreeterServer::new(Hello));
     let server = server.listen("auto://127.0.0.1:0").start()?;
 
     for language in ["fr", "la"] {

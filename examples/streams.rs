@@ -49,7 +49,8 @@ impl Words for Editor {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let server = Server::builder().service(WordsServer::new(Editor)).listen("auto://127.0.0.1:0").start()?;
+    let server =
+        Server::builder().concurrent(true).service(WordsServer::new(Editor)).listen("auto://127.0.0.1:0").start()?;
     let client = WordsClient::connect(server.address()).await?;
 
     // The server streams.

@@ -48,7 +48,7 @@ fn tls_for(name: &str, authority: &Authority) -> Result<Tls, Box<dyn Error>> {
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let authority = authority()?;
-    let server = Server::builder().tls(tls_for("greeter.example", &authority)?);
+    let server = Server::builder().concurrent(true).tls(tls_for("greeter.example", &authority)?);
     let server = server.service(GreeterServer::new(Hello)).listen("auto://127.0.0.1:0").start()?;
 
     let greet = async |tls: Tls| {

@@ -140,7 +140,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     global::set_tracer_provider(provider.clone());
     global::set_text_map_propagator(TraceContextPropagator::new());
 
-    let server = Server::builder().interceptor(ServerSpans).service(GreeterServer::new(Hello));
+    let server = Server::builder().concurrent(true).interceptor(ServerSpans).service(GreeterServer::new(Hello));
     let server = server.listen("auto://127.0.0.1:0").start()?;
     let client = GreeterClient::new(Channel::builder(server.address()).interceptor(SendContext).connect().await?);
 

@@ -76,7 +76,7 @@ async fn main() -> Result<(), Failure> {
     match &arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         ["serve", address, file] => {
             let service = WeightsServer::new(Weights(map(file)?));
-            let server = Server::builder().service(service).listen(*address).start()?;
+            let server = Server::builder().concurrent(true).service(service).listen(*address).start()?;
             println!("listening {}", server.address());
             tokio::signal::ctrl_c().await?;
             server.shutdown(Duration::from_secs(10)).await;

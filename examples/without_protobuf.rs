@@ -86,7 +86,7 @@ impl CalculatorClient {
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let server = Server::builder().service(CalculatorServer).listen("auto://127.0.0.1:0").start()?;
+    let server = Server::builder().concurrent(true).service(CalculatorServer).listen("auto://127.0.0.1:0").start()?;
     let client = CalculatorClient(Channel::connect(server.address()).await?);
 
     for divisor in [5, 0] {

@@ -124,6 +124,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 async fn serve(address: &str, dir: PathBuf, tokens: Tokens, peers: &[String]) -> Result<(), Box<dyn Error>> {
     let replica = Replica::new(Disk::open(dir)?, peers, tokens.of_replicas())?;
     let server = Server::builder()
+        .concurrent(true)
         .service(BlockStoreServer::new(replica))
         .authenticate(move |token| tokens.owner(token))
         .listen(address)

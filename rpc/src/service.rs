@@ -54,8 +54,8 @@ impl ServiceDescriptor {
     }
 }
 
-/// A running handler. The server first polls it on the dispatcher's thread, and later perhaps on another one. Dropping
-/// it cancels the call.
+/// A running handler. The server first polls it on the dispatcher's thread unless it has a pool, and later perhaps on
+/// another one. Dropping it cancels the call.
 pub type ReplyFuture = Pin<Box<dyn Future<Output = Reply> + Send>>;
 
 /// A set of methods that take and return serialized messages. Generated code implements it, and gateways may, too.
@@ -68,7 +68,8 @@ pub trait Service: Send + Sync + 'static {
         self.descriptor().method(name)
     }
 
-    /// Starts a call. `message` is already decompressed. Neither this nor the future may block.
+    /// Starts a call. `message` is already decompressed. Neither this nor the future may block, unless the server is
+    /// [concurrent](crate::server::ServerBuilder::concurrent).
     fn call(&self, method: MethodId, context: CallContext, message: Bytes) -> ReplyFuture;
 
     /// The service's `.proto` file and all that it imports, as a serialized `FileDescriptorSet`. JSON and gRPC's

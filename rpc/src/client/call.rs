@@ -86,7 +86,7 @@ pub trait RawCaller: Clone + Send + Sync + 'static {
 ///
 /// - On `auto://`, calls on the faster connection can overtake those that are still on TCP. Await
 ///   [`Channel::connected`](crate::Channel::connected) first, and again after `set_credentials`.
-/// - Retries, hedged requests and servers with `handlers_on` keep no order.
+/// - Retries, hedged requests and servers with `concurrent(true)` or `handlers_on` keep no order.
 /// - While the channel connects, streams keep no order.
 #[derive(Debug)]
 #[must_use = "a call does nothing unless it is awaited or `blocking` is called"]

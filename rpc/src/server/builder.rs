@@ -186,7 +186,8 @@ impl ServerBuilder {
         self.place.is_some() || self.runtime.is_some()
     }
 
-    /// Runs handlers on the threads of a tokio runtime instead of the dispatcher. For services that block a lot.
+    /// Runs handlers on the threads of a tokio runtime instead of the dispatcher. [`Self::concurrent`] also lets handlers block,
+    /// and costs quick methods nothing.
     ///
     /// Without this, handlers run on the dispatcher, and may use the tokio runtime in which the server was started:
     /// timers, sockets, `spawn` and `spawn_blocking`.

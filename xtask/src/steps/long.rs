@@ -40,6 +40,13 @@ pub(super) const STEPS: &[Step] = &[
         ..STEP
     },
     Step {
+        name: "cores",
+        about: "a concurrent server uses all CPUs of a virtual machine with eight",
+        needs: &[UCX, VERBS, GUEST_TOOLS, GUEST_KERNEL, IPROUTE],
+        lines: &["bash xtask/scripts/cores.sh"],
+        ..STEP
+    },
+    Step {
         name: "raft-guest",
         about: "ucblk loses no answered write in a power cut, and runs over verbs, in virtual machines",
         needs: &[UCX, VERBS, GUEST_TOOLS, GUEST_KERNEL, IPROUTE, DISK_TOOLS],
@@ -79,6 +86,7 @@ pub(super) const STEPS: &[Step] = &[
             "UCRPC_UCX_LIBRARY=$(sh xtask/scripts/wheels.sh)/1.22/libucx/lib UCRPC_BACKENDS=ucx-tcp UCRPC_CYCLES=10000 \
              cargo test --release -p ucrpc --test contract -- --test-threads=1 cycles",
             "UCRPC_LONG=1 cargo test --release -p ucrpc --test ordinary -- --test-threads=1 callers_of_all_kinds",
+            "UCRPC_LONG=1 cargo test --release -p ucrpc --test ordinary -- --test-threads=1 calls_of_all_kinds",
         ],
         ..STEP
     },
