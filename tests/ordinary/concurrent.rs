@@ -13,6 +13,7 @@ pub const CASES: &[Case] = cases![
     handlers_that_block_after_an_await_delay_no_other_call: &[CONCURRENT_TCP],
     a_method_moves_to_the_pool_and_returns_by_itself: &[CONCURRENT_TCP],
     a_waiting_handler_moves_when_its_method_turns_slow: &[CONCURRENT_TCP],
+    a_waiting_handler_returns_when_its_method_turns_quick: &[CONCURRENT_TCP, CONCURRENT_SHM],
     deadlines_and_cancellations_take_effect_while_all_workers_block: CONCURRENT,
     the_pages_show_a_pool_that_is_stuck: &[CONCURRENT_TCP],
     large_compressed_messages_delay_no_other_call: &[CONCURRENT_TCP, CONCURRENT_SHM],

@@ -84,8 +84,12 @@ impl<'a> Answer<'a> {
         if !(self.is_gzip && len > COMPRESS_IN_PLACE && has_workers(self.calls)) {
             return frame(self.is_gzip);
         }
-        let _held = self.calls.hold_response(len)?;
-        Box::pin(run_on_workers(self.calls, || frame(true))).await
+        let held = self.calls.hold_response(len)?;
+        let compress = move || {
+            let _held = held;
+            frame(true)
+        };
+        Box::pin(run_on_workers(self.calls, compress)).await
     }
 
     fn body(&mut self) -> Result<&mut h2::SendStream<Bytes>, Status> {

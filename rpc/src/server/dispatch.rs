@@ -315,7 +315,7 @@ impl Admitted<'_> {
             return None;
         }
         let (taken, booking) = (self.taken.take(), self.booking.take().map(|booking| *booking));
-        let running = Running { server: server.clone(), called, site: Site::Pool, handler, inherited, taken, booking };
+        let running = Running { server: server.clone(), called, site: in_place, handler, inherited, taken, booking };
         Some(Call::Pooled(Pooled::spawn(running, ending, unread, read)))
     }
 }
@@ -344,6 +344,7 @@ pub(super) struct Queued {
 enum Preparation {
     UnderWay(Preparing),
     Done(Place),
+    Failed(Status),
 }
 
 /// Frees the place unless it was taken out.
@@ -367,6 +368,16 @@ impl Queued {
         }
     }
 
+    /// Goes on with the wait for a place. Even a call that may not start must do that, because others wait behind it.
+    pub(super) fn prepare(&mut self, cx: &mut Context<'_>) {
+        let Preparation::UnderWay(preparing) = &mut self.preparation else { return };
+        self.preparation = match preparing.as_mut().poll(cx) {
+            Poll::Pending => return,
+            Poll::Ready(Ok(prepared)) => Preparation::Done(Place(self.server.clone(), Some(prepared))),
+            Poll::Ready(Err(status)) => Preparation::Failed(status),
+        };
+    }
+
     /// As [`Admitted::start`]. Returns the call as it is if it still has to wait.
     pub(super) fn start(
         mut self: Box<Self>,
@@ -374,12 +385,14 @@ impl Queued {
         ended: &mut Option<CallResult>,
         cx: &mut Context<'_>,
     ) -> Option<Call> {
+        self.prepare(cx);
         let (taken, message) = match &mut self.preparation {
+            Preparation::UnderWay(_) => return Some(Call::Queued(self)),
             Preparation::Done(place) => place.1.take()?,
-            Preparation::UnderWay(preparing) => match preparing.as_mut().poll(cx) {
-                Poll::Pending => return Some(Call::Queued(self)),
-                Poll::Ready(prepared) => prepared.map_err(|status| *ended = Some(Err(status))).ok()?,
-            },
+            Preparation::Failed(status) => {
+                *ended = Some(Err(status.clone()));
+                return None;
+            }
         };
         let Self { server, method, context, read, is_packed, booking, .. } = *self;
         let call = Admitted { server: &server, method: &method, taken: Some(taken), read, booking };

@@ -108,7 +108,7 @@ impl Monitor {
     /// See [`crate::__private::workers_respond`].
     pub(crate) async fn workers_respond(&self) {
         if let Some(workers) = self.server.handlers.workers() {
-            workers.responds().await;
+            workers.responds(self.place.home()).await;
         }
     }
 

@@ -1,6 +1,7 @@
 //! A call whose handler is a task of a pool.
 //!
 //! The call stays in its [slot](super::slot::CallSlot), so its deadline and its cancellation take effect while the handler blocks.
+//! Workers give a handler back when its method has become quick, so that a long stream does not stay with them for ever.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -34,6 +35,14 @@ pub(super) struct Pooled {
     taken: Option<Taken>,
 }
 
+/// How a call leaves the pool.
+pub(super) enum Leaves {
+    /// The interceptors have seen the result.
+    Ended(CallResult),
+    /// The handler was woken, and must be polled in place.
+    Running(Running, Ending),
+}
+
 enum Task {
     OfWorkers(async_task::Task<Outcome>),
     OfRuntime(JoinHandle<Outcome>),
@@ -44,14 +53,21 @@ impl Pooled {
     pub(super) fn spawn(mut running: Running, ending: Ending, unread: Option<&Arc<Unread>>, since: Instant) -> Self {
         let (server, deadline) = (running.server.clone(), running.inherited.deadline);
         count(&server.counters.pooled);
+        let in_place = running.site;
         running.move_to_pool(since);
         let taken = running.taken.take_if(|_| !server.handlers.is_concurrent());
         let ending = Arc::new(Mutex::new(Some(ending)));
-        let mut job = Job { running, on_workers: None };
+        let mut job = Job { running: Some(running), on_workers: None };
         let task = match server.handlers.pool() {
             Some(Pool::Workers(workers)) => {
                 let unread = unread.cloned();
-                job.on_workers = Some(OnWorkers { ending: ending.clone(), unread, pause: Pause::default() });
+                job.on_workers = Some(OnWorkers {
+                    ending: ending.clone(),
+                    unread,
+                    pause: Pause::default(),
+                    was_polled: false,
+                    in_place,
+                });
                 Task::OfWorkers(workers.spawn(job))
             }
             Some(Pool::Runtime(runtime)) => Task::OfRuntime(runtime.spawn(job)),
@@ -60,18 +76,26 @@ impl Pooled {
         Self { server, deadline, task, ending, taken }
     }
 
-    /// Returns true if a worker has left the result.
+    /// Returns true if a worker is done with the call.
     pub(super) fn is_finished(&self) -> bool {
         matches!(&self.task, Task::OfWorkers(task) if task.is_finished())
     }
 
-    /// Polls for the result, which the interceptors have seen.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<CallResult> {
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Leaves> {
         let mut result = match &mut self.task {
-            Task::OfWorkers(task) => ready!(Pin::new(task).poll(cx)).into_result(),
-            Task::OfRuntime(task) => match ready!(Pin::new(task).poll(cx)).map(Outcome::into_result) {
-                Ok(Err(late)) if late.code() == Code::ERPCTIMEDOUT => reply_with(late),
-                Ok(result) => result,
+            Task::OfWorkers(task) => match ready!(Pin::new(task).poll(cx)) {
+                Outcome::Ended(ended) => ended.into_result(),
+                Outcome::Quick(running) => {
+                    let ending = self.take_ending().expect("only the end of a call takes it");
+                    return Poll::Ready(Leaves::Running(running, ending));
+                }
+            },
+            Task::OfRuntime(task) => match ready!(Pin::new(task).poll(cx)) {
+                Ok(Outcome::Ended(ended)) => match ended.into_result() {
+                    Err(late) if late.code() == Code::ERPCTIMEDOUT => reply_with(late),
+                    result => result,
+                },
+                Ok(Outcome::Quick(_)) => unreachable!("only workers give handlers back"),
                 Err(_) => reply_with(Status::new(Code::ELOGOFF, "the server's tokio runtime was shut down")),
             },
         };
@@ -79,7 +103,7 @@ impl Pooled {
         if let Some(ending) = self.take_ending() {
             ending.finish(&self.server, &mut result, true);
         }
-        Poll::Ready(result)
+        Poll::Ready(Leaves::Ended(result))
     }
 
     /// `None` if a worker has ended the call.
@@ -110,7 +134,8 @@ fn reply_with(status: Status) -> CallResult {
 
 /// The pool's side. A shutdown waits for all references to the server, and so for a cancelled job, which is dropped a little later.
 struct Job {
-    running: Running,
+    /// `None` after it was given back.
+    running: Option<Running>,
     /// `None` under `handlers_on`, whose interceptors run on the dispatcher.
     on_workers: Option<OnWorkers>,
 }
@@ -119,21 +144,39 @@ struct OnWorkers {
     ending: SharedEnding,
     unread: Option<Arc<Unread>>,
     pause: Pause,
+    /// The first poll is on the pool in any case, because it may parse a large message.
+    was_polled: bool,
+    in_place: Site,
+}
+
+impl Job {
+    fn give_back(&mut self) -> Option<Running> {
+        let in_place = self.on_workers.as_ref().filter(|own| own.was_polled)?.in_place;
+        let mut running = self.running.take_if(|running| !running.server.handlers.is_pooled(running.called))?;
+        running.site = in_place;
+        // A quick method adds nothing to the backlog.
+        running.booking = None;
+        Some(running)
+    }
 }
 
 impl Future for Job {
     type Output = Outcome;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Outcome> {
-        let Self { running, on_workers } = &mut *self;
+        if let Some(running) = self.give_back() {
+            return Poll::Ready(Outcome::Quick(running));
+        }
+        let Self { running: Some(running), on_workers } = &mut *self else { return Poll::Pending };
         let (server, mut ended) = (running.server.clone(), None);
         let runtime = server.handlers.enter();
-        if let Some(OnWorkers { unread, pause, .. }) = on_workers {
+        if let Some(OnWorkers { unread, pause, was_polled, .. }) = on_workers {
             // A busy dispatcher may be late with its timer. It then answers the call, and cancels this job.
             if running.inherited.deadline.is_expired(Instant::now()) {
                 return Poll::Pending;
             }
             ready!(unread.as_ref().map_or(Poll::Ready(()), |unread| pause.poll_on_worker(unread, cx)));
+            *was_polled = true;
         }
         running.poll(&mut ended, cx);
         let Some(result) = &mut ended else { return Poll::Pending };
@@ -144,7 +187,7 @@ impl Future for Job {
         let unread = on_workers.as_mut().and_then(|own| own.unread.take());
         let finished = unread.map(|unread| unread.add_finished(size(result)));
         drop(runtime);
-        Poll::Ready(Outcome { result: ended, server, _finished: finished })
+        Poll::Ready(Outcome::Ended(Ended { result: ended, server, _finished: finished }))
     }
 }
 
@@ -155,21 +198,26 @@ fn size(result: &CallResult) -> usize {
     }
 }
 
+enum Outcome {
+    Ended(Ended),
+    Quick(Running),
+}
+
 /// The result of a job. If the call was cancelled meanwhile, any thread may drop it, and must survive what the application has left
 /// in it.
-struct Outcome {
+struct Ended {
     result: Option<CallResult>,
     server: Arc<ServerInner>,
     _finished: Option<Finished>,
 }
 
-impl Outcome {
+impl Ended {
     fn into_result(mut self) -> CallResult {
         self.result.take().expect("a job ends with a result")
     }
 }
 
-impl Drop for Outcome {
+impl Drop for Ended {
     fn drop(&mut self) {
         if let Some(result) = self.result.take() {
             let _runtime = self.server.handlers.enter();

@@ -9,7 +9,7 @@ use ucrpc_transport::Dispatcher;
 
 use super::dispatch::Call;
 use super::ending::{self, CallResult, given_up, shut_down};
-use super::pooled::Pooled;
+use super::pooled::{Leaves, Pooled};
 use super::shared::ServerInner;
 use super::stats::count;
 use super::unread::{Pause, Unread};
@@ -26,7 +26,7 @@ pub(super) struct CallSlot {
     call: Option<Call>,
     pause: Pause,
     alarm: Alarm,
-    /// If this is set, the pool wakes it instead of the slot's task when it has a result.
+    /// If this is set, the pool wakes it instead of the slot's task when it is done with the call.
     pub(super) result_waker: Option<Waker>,
 }
 
@@ -42,7 +42,7 @@ impl CallSlot {
         matches!(self.call, Some(Call::Queued(_)))
     }
 
-    /// Returns true if a worker has left the result, so that [`Self::advance`] runs no handler.
+    /// Returns true if a worker is done with the call, so that [`Self::advance`] runs no handler.
     pub(super) fn has_result(&self) -> bool {
         matches!(&self.call, Some(Call::Pooled(call)) if call.is_finished())
     }
@@ -57,6 +57,9 @@ impl CallSlot {
         cx: &mut Context<'_>,
     ) {
         if unread.is_some_and(|unread| self.pause.poll(unread, cx).is_pending()) {
+            if let Some(Call::Queued(call)) = &mut self.call {
+                call.prepare(cx);
+            }
             return;
         }
         match &mut self.call {
@@ -89,9 +92,17 @@ impl CallSlot {
         };
         if let Some(Call::Pooled(call)) = &mut self.call {
             let waker = self.result_waker.as_ref().unwrap_or(cx.waker());
-            if let Poll::Ready(result) = call.poll(&mut Context::from_waker(waker)) {
-                *ended = Some(result);
-                self.call = None;
+            match call.poll(&mut Context::from_waker(waker)) {
+                Poll::Pending => {}
+                Poll::Ready(Leaves::Ended(result)) => {
+                    *ended = Some(result);
+                    self.call = None;
+                }
+                Poll::Ready(Leaves::Running(call, ending)) => {
+                    self.call = Some(Call::InPlace(call, ending));
+                    // This may be the worker's thread.
+                    cx.waker().wake_by_ref();
+                }
             }
         }
     }

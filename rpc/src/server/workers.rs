@@ -8,9 +8,10 @@ mod sync;
 
 use std::io;
 use std::sync::{Arc, Condvar};
+use std::time::{Duration, Instant};
 
 use async_task::{Runnable, ScheduleInfo, Task, WithInfo};
-use ucrpc_transport::DispatcherConfig;
+use ucrpc_transport::{Dispatcher, DispatcherConfig};
 
 pub(super) use self::queue::Usage;
 use self::queue::{Popped, Queue};
@@ -20,6 +21,9 @@ pub(super) const NAME: &str = "ucrpc-worker";
 
 /// How many threads a pool may have in addition to one for each core. So many handlers can block while the others use all cores.
 const EXTRA_THREADS: usize = 8;
+
+/// How often a health check looks at a pool whose threads are all busy.
+const CHECK_AGAIN: Duration = Duration::from_millis(10);
 
 /// Dropping this ends the threads when their queue is empty. A future that may be woken later must keep its pool alive.
 pub(super) struct Workers(Arc<Queue<Runnable>>);
@@ -50,11 +54,18 @@ impl Workers {
         task
     }
 
-    /// Ready as soon as any thread is between two polls, however long the queue is.
-    pub(super) async fn responds(&self) {
-        let (job, task) = async_task::spawn(async {}, drop);
-        self.0.push_first(job);
-        task.await;
+    /// Waits until any thread is idle or has taken another job, however long the queue is. It uses the timers of `on`.
+    pub(super) async fn responds(&self, on: &Dispatcher) {
+        let before = self.usage();
+        let is_stuck = |now: Usage| now.busy == now.threads && now.popped == before.popped;
+        while is_stuck(self.usage()) {
+            let due = Instant::now() + CHECK_AGAIN;
+            on.sleep_until(due).await;
+            // The timers of a dispatcher that stops do not wait any more.
+            if Instant::now() < due {
+                return;
+            }
+        }
     }
 
     pub(super) fn usage(&self) -> Usage {

@@ -72,6 +72,22 @@ pub async fn a_waiting_handler_moves_when_its_method_turns_slow(over: &'static O
     }
 }
 
+/// Otherwise a stream that has begun on the pool would stay there. A busy machine can send the method back to the pool at any time,
+/// so this goes on until that has not happened.
+pub async fn a_waiting_handler_returns_when_its_method_turns_quick(over: &'static Over) {
+    loop {
+        let scene = Scene::new(over).await;
+        let waiting = scene.start_both(2, &request(Await, 0));
+        until("both have started", || scene.state.started.load(SeqCst) == 2).await;
+        assert_eq!(scene.server.stats().pooled, 2);
+        scene.until_in_place().await;
+        scene.state.open();
+        if join_all(waiting).await.into_iter().all(|end| !is_from_pool(&end.unwrap().unwrap())) {
+            return scene.finish(Vec::new()).await;
+        }
+    }
+}
+
 /// Gives the calls with this metadata a deadline that only the server knows.
 struct Shortens;
 
@@ -126,7 +142,7 @@ pub async fn the_pages_show_a_pool_that_is_stuck(over: &'static Over) {
     // Clients share an answer for 100 ms.
     tokio::time::sleep(Duration::from_millis(110)).await;
     let live = tokio::spawn(page(port, "/livez"));
-    until("the check is in the queue", || scene.server.stats().queued > 2 * all as u64).await;
+    tokio::time::sleep(Duration::from_millis(300)).await;
     assert!(!live.is_finished());
     scene.finish(blocked).await;
     assert!(live.await.unwrap().starts_with("HTTP/1.1 200"));

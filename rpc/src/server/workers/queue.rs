@@ -24,6 +24,7 @@ struct State<T> {
     idle: Vec<Arc<Condvar>>,
     /// Those that are about to start count too.
     threads: usize,
+    popped: u64,
     is_closed: bool,
 }
 
@@ -40,12 +41,14 @@ pub(crate) struct Usage {
     pub(crate) threads: usize,
     pub(crate) busy: usize,
     pub(crate) queued: usize,
+    /// How many jobs the threads have taken so far.
+    pub(crate) popped: u64,
 }
 
 impl<T> Queue<T> {
     /// The caller starts the first thread.
     pub(super) fn new(max_threads: usize) -> Self {
-        let state = State { jobs: VecDeque::new(), idle: Vec::new(), threads: 1, is_closed: false };
+        let state = State { jobs: VecDeque::new(), idle: Vec::new(), threads: 1, popped: 0, is_closed: false };
         Self { max_threads, state: Mutex::new(state) }
     }
 
@@ -57,27 +60,16 @@ impl<T> Queue<T> {
     pub(super) fn push(&self, job: T) {
         let mut state = self.lock();
         state.jobs.push_back(job);
-        Self::wake_one(state);
-    }
-
-    /// Adds a job ahead of all others.
-    pub(super) fn push_first(&self, job: T) {
-        let mut state = self.lock();
-        state.jobs.push_front(job);
-        Self::wake_one(state);
-    }
-
-    /// As [`Self::push`], for a thread of the pool that calls [`Self::pop`] next. It need not wake another one.
-    pub(super) fn push_again(&self, job: T) {
-        self.lock().jobs.push_back(job);
-    }
-
-    fn wake_one(mut state: MutexGuard<'_, State<T>>) {
         let idle = state.idle.pop();
         drop(state);
         if let Some(thread) = idle {
             thread.notify_one();
         }
+    }
+
+    /// As [`Self::push`], for a thread of the pool that calls [`Self::pop`] next. It need not wake another one.
+    pub(super) fn push_again(&self, job: T) {
+        self.lock().jobs.push_back(job);
     }
 
     /// Waits on the thread's `own` condition variable for the next job. The thread must end if there is none.
@@ -86,6 +78,7 @@ impl<T> Queue<T> {
         loop {
             if let Some(job) = state.jobs.pop_front() {
                 let starts_thread = state.idle.is_empty() && state.threads < self.max_threads;
+                state.popped += 1;
                 state.threads += usize::from(starts_thread);
                 return Some(Popped { job, starts_thread });
             }
@@ -117,6 +110,11 @@ impl<T> Queue<T> {
 
     pub(super) fn usage(&self) -> Usage {
         let state = self.lock();
-        Usage { threads: state.threads, busy: state.threads - state.idle.len(), queued: state.jobs.len() }
+        Usage {
+            threads: state.threads,
+            busy: state.threads - state.idle.len(),
+            queued: state.jobs.len(),
+            popped: state.popped,
+        }
     }
 }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, process::Command};
 
 /// The crates of a plain service. Each new one makes the build of every user longer.
-const PLAIN: &str = "anyhow atomic-waker bitflags block-buffer bytes cfg-if cmov const-oid cpufeatures crc32c \
+const PLAIN: &str = "anyhow async-task atomic-waker bitflags block-buffer bytes cfg-if cmov const-oid cpufeatures crc32c \
     crossbeam-queue crossbeam-utils crypto-common ctutils digest either errno fastrand flate2 \
     futures-core futures-sink getrandom hmac hybrid-array itertools libc libloading linux-raw-sys \
     log lz4_flex md-5 memchr mio once_cell pin-project-lite proc-macro2 prost prost-derive prost-types \
