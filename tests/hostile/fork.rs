@@ -1,6 +1,11 @@
-//! A forked process has the memory and the sockets of its parent, but not the threads. Each test runs alone, so that
-//! no other one holds a lock at the fork.
+//! A forked process has the memory of its parent, but not the threads. Each test runs alone, so that no other one holds
+//! a lock at the fork.
 
+mod bytes;
+mod sockets;
+
+use std::os::fd::OwnedFd;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Resource, Rlimit, WaitOptions, getrlimit, setrlimit, waitpid};
@@ -11,6 +16,78 @@ use ucrpc::transport::{Dispatcher, DispatcherConfig};
 use ucrpc::{Channel, Code, Server};
 
 use crate::bed::is_alone;
+
+/// Enough for anything on a busy machine.
+const LONG: Duration = Duration::from_secs(20);
+
+/// A forked process that waits until it is started.
+struct Child {
+    pid: Pid,
+    start: Option<OwnedFd>,
+}
+
+impl Child {
+    /// The parent drops `check`, and with it its copy of what that owns.
+    fn fork(check: impl FnOnce()) -> Self {
+        let (wait, start) = rustix::pipe::pipe().unwrap();
+        let pid = fork(|| {
+            rustix::io::read(&wait, &mut [0]).unwrap();
+            check();
+        });
+        Self { pid, start: Some(start) }
+    }
+
+    fn start(&mut self) {
+        if let Some(start) = self.start.take() {
+            rustix::io::write(start, b"!").unwrap();
+        }
+    }
+
+    /// Lets the child run its check, and fails if that does.
+    fn finish(mut self) {
+        self.start();
+        let (_, status) = waitpid(Some(self.pid), WaitOptions::empty()).unwrap().unwrap();
+        assert_eq!(status.exit_status(), Some(0), "the child: {status:?}");
+    }
+}
+
+/// Runs `check` in a child, which ends with 1 if it panics. A child that hangs, or that nobody starts, dies of a signal.
+fn fork(check: impl FnOnce()) -> Pid {
+    // SAFETY: the child runs what the test is about, and ends without running anything else of the parent's.
+    unsafe {
+        let child = libc::fork();
+        assert!(child >= 0, "{}", std::io::Error::last_os_error());
+        Pid::from_raw(child).unwrap_or_else(|| {
+            libc::alarm(3 * LONG.as_secs() as u32);
+            libc::_exit(i32::from(catch_unwind(AssertUnwindSafe(check)).is_err()))
+        })
+    }
+}
+
+/// Goes on with `rest` in a child, while this process ends without closing anything.
+fn orphan(rest: impl FnOnce()) -> ! {
+    let mut rest = Some(rest);
+    fork(|| rest.take().unwrap()());
+    // SAFETY: ends the process.
+    unsafe { libc::_exit(0) }
+}
+
+/// Like [`is_alone`], and lets UCX use these transports there.
+fn is_alone_with_ucx(transports: &str) -> bool {
+    let is_alone = is_alone();
+    if is_alone {
+        // SAFETY: the only other thread waits for this test.
+        unsafe { std::env::set_var("UCX_TLS", transports) };
+    }
+    is_alone
+}
+
+/// A channel whose connection no faster one will replace.
+fn connect(server: &Server) -> Channel {
+    let channel = Channel::builder(server.address()).timeout(LONG).connect_lazy().unwrap();
+    channel.block_on(channel.connected()).unwrap();
+    channel
+}
 
 /// Calls a service that the server does not have. The error shows that the server has received the call.
 fn ask(channel: &Channel) -> Code {

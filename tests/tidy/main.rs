@@ -37,6 +37,8 @@ const UNSAFE_TESTS: &[(&str, &str)] = &[
     ("tests/hostile/fork.rs", "forks"),
     ("tests/ordinary/registration.rs", "maps memory read-only"),
     ("tests/released/3d846d6/src/signatures/ucx_sys.rs", "has the signatures of unsafe functions, and never runs"),
+    ("tests/released/89063b0/src/signatures/hidden.rs", "has the signatures of unsafe functions, and never runs"),
+    ("tests/released/89063b0/src/signatures/ucx_sys.rs", "has the signatures of unsafe functions, and never runs"),
     ("tests/two_process/peer/perish.rs", "dies of memory that nobody can read"),
 ];
 

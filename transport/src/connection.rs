@@ -397,7 +397,7 @@ impl Sender {
             return Err(end.clone());
         }
         let (inner, outer) = ReadyPipe::new().map_err(|e| Error::from_io("readiness pipe", &e))?;
-        shared.add_pipe(inner)?;
+        shared.add_pipe(inner.into())?;
         shared.dispatcher.command(command::Command::Pipe { shared: shared.clone() });
         Ok(outer)
     }

@@ -102,8 +102,14 @@ impl Listener {
     /// Another descriptor of the listening TCP socket, for its options. The port stays taken until both are closed.
     ///
     /// # Errors
-    /// If the listener has ended or has no TCP socket, or if descriptors have run out.
+    /// If the listener has ended or has no TCP socket, if it was inherited through a fork, or if descriptors have run out.
     pub fn try_clone_socket(&self) -> Result<net::TcpListener> {
+        if self.shared.home().is_left_behind() {
+            return Err(Error::new(
+                ErrorKind::Stopped,
+                "a forked child has no listeners: clone the socket before the fork",
+            ));
+        }
         let is_tcp = self.local_address().host_port().is_some();
         let port = self
             .port

@@ -2,7 +2,7 @@
 
 use std::{fmt, future::Future};
 
-use crate::{Dispatcher, DispatcherConfig, Result, driver::run::Runner};
+use crate::{Dispatcher, DispatcherConfig, Result, driver::run::Runner, memory::fork::Resident};
 
 /// A dispatcher that runs on the caller's thread, in [`LocalDispatcher::block_on`]. So a call involves no other thread.
 ///
@@ -24,6 +24,7 @@ use crate::{Dispatcher, DispatcherConfig, Result, driver::run::Runner};
 /// ```
 pub struct LocalDispatcher {
     runner: Runner,
+    _resident: Resident,
 }
 
 impl LocalDispatcher {
@@ -32,7 +33,7 @@ impl LocalDispatcher {
     /// # Errors
     /// If descriptors have run out, or if the CPU to pin to does not exist.
     pub fn new(config: DispatcherConfig) -> Result<Self> {
-        Ok(Self { runner: Runner::new(config, None)? })
+        Ok(Self { runner: Runner::new(config, None)?, _resident: Resident::new() })
     }
 
     /// A handle for any thread.

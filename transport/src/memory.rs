@@ -21,7 +21,8 @@
 //! `application` is memory that the application registers once. `adopted` makes it a region, and has it registered.
 //!
 //! [`keep`] copies data that would otherwise pin more than its own size. `budget` counts the mappings of shared memory,
-//! `locked` the memory that RDMA devices pin, and `counters` the registrations and the copies.
+//! `locked` the memory that RDMA devices pin, and `counters` the registrations and the copies. `fork` decides what a forked child
+//! inherits.
 
 pub(crate) mod adopted;
 mod aligned;
@@ -29,6 +30,7 @@ mod application;
 pub(crate) mod budget;
 mod cache;
 mod counters;
+pub(crate) mod fork;
 mod free;
 pub mod gather;
 pub mod keep;
@@ -39,6 +41,7 @@ mod quota;
 mod reclaim;
 mod region;
 mod registration;
+pub(crate) mod remap;
 pub mod small;
 pub mod spare;
 #[cfg(all(test, not(loom)))]

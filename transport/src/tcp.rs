@@ -50,6 +50,7 @@ use socket2::{SockFilter, SockRef};
 use crate::{
     error::{Error, Result},
     framing::Framer,
+    memory::fork::Uninherited,
 };
 
 pub(crate) use dial::{Progress, connected, dial_tcp, dial_unix};
@@ -71,9 +72,9 @@ pub(crate) enum Mode {
 #[derive(Debug)]
 pub(crate) enum Stream {
     /// TCP over IPv4 or IPv6.
-    Tcp(TcpStream),
+    Tcp(Uninherited<TcpStream>),
     /// A Unix stream socket.
-    Unix(UnixStream),
+    Unix(Uninherited<UnixStream>),
     /// One of the others, after a TLS handshake.
     Tls(Box<secure::TlsStream>),
 }
@@ -84,7 +85,8 @@ impl Stream {
     /// # Errors
     /// The system's error if descriptors have run out.
     pub(crate) fn pair() -> Result<(Self, Self)> {
-        let (a, b) = UnixStream::pair().map_err(|error| Error::from_io("making a pair of sockets", &error))?;
+        let (a, b) = Uninherited::open_pair(UnixStream::pair)
+            .map_err(|error| Error::from_io("making a pair of sockets", &error))?;
         Ok((Self::Unix(a), Self::Unix(b)))
     }
 
@@ -111,9 +113,9 @@ impl Stream {
     }
 
     /// The descriptor of a Unix socket. It keeps its number, so a poller goes on watching it.
-    pub(crate) fn into_unix(self) -> Option<OwnedFd> {
+    pub(crate) fn into_unix(self) -> Option<Uninherited<OwnedFd>> {
         match self {
-            Self::Unix(socket) => Some(socket.into()),
+            Self::Unix(socket) => Some(socket.map(OwnedFd::from)),
             Self::Tcp(_) | Self::Tls(_) => None,
         }
     }
@@ -166,8 +168,8 @@ impl Stream {
 
     fn read_vectored(&self, bufs: &mut [IoSliceMut<'_>]) -> io::Result<usize> {
         retry(|| match self {
-            Self::Tcp(s) => (&*s).read_vectored(bufs),
-            Self::Unix(s) => (&*s).read_vectored(bufs),
+            Self::Tcp(s) => (&**s).read_vectored(bufs),
+            Self::Unix(s) => (&**s).read_vectored(bufs),
             Self::Tls(tls) => tls.read(bufs),
         })
     }
@@ -200,11 +202,12 @@ impl AsRawFd for Stream {
     }
 }
 
+/// For the application, whose children inherit the socket.
 impl From<Stream> for OwnedFd {
     fn from(stream: Stream) -> Self {
         match stream {
-            Stream::Tcp(s) => s.into(),
-            Stream::Unix(s) => s.into(),
+            Stream::Tcp(s) => s.into_inner().into(),
+            Stream::Unix(s) => s.into_inner().into(),
             Stream::Tls(tls) => tls.socket.into(),
         }
     }

@@ -17,6 +17,7 @@ use crate::{
         io::{Io, Source, Timer},
         receive,
     },
+    memory::fork::Uninherited,
     open::{Opened, terms::granted},
     proto::connection::{Action, Agreed},
     shared::connection::{Phase, Shared},
@@ -265,7 +266,7 @@ impl Core {
         }
     }
 
-    fn add_pipe(&mut self, key: Key, mut pipe: ReadyPipe) {
+    fn add_pipe(&mut self, key: Key, mut pipe: Uninherited<ReadyPipe>) {
         // If the connection has ended, dropping the inner end of the pipe signals the error.
         let Some(conn) = self.conns.get_mut(key).filter(|c| c.core.proto.leaves_at().is_none()) else { return };
         let source = self.io.sources.insert(Source::Pipe(key));

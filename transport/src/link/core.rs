@@ -17,6 +17,7 @@ use crate::{
     event::{pipe::ReadyPipe, poller::Key, timer::TimerId},
     framing::Framer,
     link::{io::Io, stall::Progress},
+    memory::fork::Uninherited,
     plan::{Decision, PendingId},
     proto::{connection::Connection, header::Credit},
     queue::{Receiver, Sender},
@@ -44,7 +45,7 @@ pub(crate) struct ConnCore {
     pub(crate) undecided: Weak<Decision>,
     /// The longest frame that may be copied straight to the wire, bytes.
     pub(crate) max_small: u64,
-    pub(crate) pipes: Vec<(ReadyPipe, Key)>,
+    pub(crate) pipes: Vec<(Uninherited<ReadyPipe>, Key)>,
     pub(crate) timer: Option<TimerId>,
     /// Whether a listener on this side accepted the connection.
     pub(crate) is_accepted: bool,

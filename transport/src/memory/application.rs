@@ -12,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{PAGE, adopted::Adopted, free::FreeRanges, region::Region};
+use super::{PAGE, adopted::Adopted, fork, free::FreeRanges, region::Region};
 use crate::{Error, ErrorKind, Result, lock::Mutex, outcome::Completion};
 
 /// Memory that is registered with the RDMA devices once, however many transfers use it.
@@ -53,6 +53,7 @@ struct Inner {
     /// It comes before the owner, because the registration must end first.
     adopted: Adopted,
     memory: NonNull<[u8]>,
+    /// Use [`MemoryRegion::with_state`].
     state: Mutex<State>,
     _owner: Owner,
 }
@@ -221,24 +222,33 @@ impl MemoryRegion {
         Err(Error::new(ErrorKind::Invalid, text))
     }
 
+    /// A forked child that drops a buffer must find the lock free.
+    fn with_state<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let _delay = fork::delay();
+        change(&mut self.0.state.lock())
+    }
+
     fn try_lend(&self, want: &Want) -> Result<RegionBuf> {
         self.check(want)?;
-        let cut = want.cut(&mut self.0.state.lock().free);
+        let cut = self.with_state(|state| want.cut(&mut state.free));
         let busy = || Error::new(ErrorKind::Busy, "this memory of the region is in use: try again later");
         cut.map(|cut| RegionBuf { region: self.clone(), cut }).ok_or_else(busy)
     }
 
     async fn wait_for(&self, want: Want) -> Result<RegionBuf> {
         self.check(&want)?;
-        let (outcome, _waiting) = {
-            let mut state = self.0.state.lock();
+        let found = self.with_state(|state| {
             if let Some(cut) = want.cut(&mut state.free) {
-                return Ok(RegionBuf { region: self.clone(), cut });
+                return Ok(cut);
             }
             let ((done, outcome), arrival) = (Completion::new("nobody waits for the buffer"), state.arrivals);
             state.arrivals += 1;
             state.waiters.insert(arrival, (want, done));
-            (outcome, Waiting { region: self, arrival })
+            Err((outcome, Waiting { region: self, arrival }))
+        });
+        let (outcome, _waiting) = match found {
+            Ok(cut) => return Ok(RegionBuf { region: self.clone(), cut }),
+            Err(waiting) => waiting,
         };
         poll_fn(|cx| {
             outcome.waker.register(cx.waker());
@@ -249,19 +259,18 @@ impl MemoryRegion {
 
     /// Takes a range back, and lends its memory to those who wait for it.
     fn give_back(&self, range: Range<usize>) {
-        let mut state = self.0.state.lock();
-        let State { free, waiters, .. } = &mut *state;
-        free.give(range);
-        let mut cuts = Vec::new();
-        for (arrival, (want, _)) in &*waiters {
-            cuts.extend(want.cut(free).map(|cut| (*arrival, cut)));
-            if free.bytes() == 0 {
-                break;
+        let served: Vec<_> = self.with_state(|State { free, waiters, .. }| {
+            free.give(range);
+            let mut cuts = Vec::new();
+            for (arrival, (want, _)) in &*waiters {
+                cuts.extend(want.cut(free).map(|cut| (*arrival, cut)));
+                if free.bytes() == 0 {
+                    break;
+                }
             }
-        }
-        let served: Vec<_> = cuts.into_iter().filter_map(|(at, cut)| Some((waiters.remove(&at)?.1, cut))).collect();
-        // Waking a task may drop it, and the buffers that it has.
-        drop(state);
+            cuts.into_iter().filter_map(|(at, cut)| Some((waiters.remove(&at)?.1, cut))).collect()
+        });
+        // Waking a task may drop it, and the buffers that it has. So the lock has been released.
         served.into_iter().for_each(|(done, cut)| done.complete(Ok(RegionBuf { region: self.clone(), cut })));
     }
 }
@@ -281,7 +290,7 @@ struct Waiting<'a> {
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         // The waiter is dropped after the lock has been released.
-        let _waiter = self.region.0.state.lock().waiters.remove(&self.arrival);
+        let _waiter = self.region.with_state(|state| state.waiters.remove(&self.arrival));
     }
 }
 

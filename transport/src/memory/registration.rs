@@ -16,6 +16,7 @@ use std::{
 };
 
 use super::{
+    fork,
     per_process::PerProcess,
     region::{Handle, Pinning, Region},
 };
@@ -78,7 +79,8 @@ pub(super) fn handle(region: &Arc<Region>, registrar: &dyn Registrar, purpose: U
     let is_new = asked.is_none();
     loop {
         // The region is mapped for as long as `REGISTERED` has it.
-        pinning.handle = registrar.register(region.memory()).map(Handle::from);
+        let memory = region.memory();
+        pinning.handle = fork::register_inheritable(memory, || registrar.register(memory)).map(Handle::from);
         if let Some(handle) = pinning.handle.clone() {
             pinning.is_for_kept = !is_new && purpose != Use::Buffer;
             drop(pinning);

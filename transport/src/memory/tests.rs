@@ -202,6 +202,46 @@ impl Registrar for Device {
     }
 }
 
+/// Registers as libibverbs does.
+#[cfg(not(miri))]
+struct HidesFromChildren;
+
+#[cfg(not(miri))]
+impl Registrar for HidesFromChildren {
+    fn register(&self, memory: std::ptr::NonNull<[u8]>) -> Option<Box<dyn Any + Send + Sync>> {
+        // SAFETY: this only says what `fork` does with the mapping.
+        unsafe { rustix::mm::madvise(memory.as_ptr().cast(), memory.len(), rustix::mm::Advice::LinuxDontFork) }
+            .unwrap();
+        Some(Box::new(()))
+    }
+
+    fn id(&self) -> usize {
+        0
+    }
+}
+
+/// This needs Linux 5.12.
+#[test]
+#[cfg(not(miri))]
+fn a_forked_child_reads_what_has_arrived_in_a_registered_region() {
+    use rustix::process::{Pid, WaitOptions, waitpid};
+    if !is_alone("a_forked_child_reads_what_has_arrived_in_a_registered_region") {
+        return;
+    }
+    let pool = without_classes(u64::MAX);
+    pool.set_registrar(Arc::new(HidesFromChildren));
+    let mut buf = pool.get(LARGE, Purpose::Receive).unwrap();
+    assert!(buf.registration().is_some());
+    buf.fill(7);
+    let received = buf.freeze();
+    // SAFETY: the child only reads memory, and ends.
+    let child = Pid::from_raw(unsafe { libc::fork() }).unwrap_or_else(|| {
+        // SAFETY: nothing runs after this.
+        unsafe { libc::_exit(i32::from(received.iter().any(|byte| *byte != 7))) }
+    });
+    assert_eq!(waitpid(Some(child), WaitOptions::empty()).unwrap().unwrap().1.exit_status(), Some(0));
+}
+
 #[test]
 fn kept_data_gives_up_its_registration_and_transfers_do_not() {
     if !is_alone("kept_data_gives_up_its_registration_and_transfers_do_not") {

@@ -67,7 +67,7 @@ impl Opening {
             // With `shm://`, the permissions of the socket's file decide who may take part.
             let other_users = matches!(self.address, Address::Shm(_));
             let bells = shm::Supply::after(socket.as_fd()) == shm::Supply::Plenty;
-            let mut ours = shm::Opening::new(socket, shm::Terms { memory, other_users, bells })?;
+            let mut ours = shm::Opening::on(socket, shm::Terms { memory, other_users, bells })?;
             if self.role == Role::Dial {
                 ours.show()?;
             }

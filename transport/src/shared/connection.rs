@@ -18,6 +18,7 @@ use crate::{
     config::ConnectionConfig,
     event::{pipe::ReadyPipe, poller::Key},
     lock::Mutex,
+    memory::fork::Uninherited,
     outcome::Completion,
     plan::{Announcer, FetchReply, PendingId},
     queue::{self, Announce, Limits},
@@ -88,7 +89,7 @@ pub(crate) struct Shared {
     pub(crate) step: crate::lock::Mutex<&'static str>,
     /// Readiness pipes that the dispatcher has not taken yet. It does not know the connection while the name is being
     /// resolved.
-    pipes: Mutex<Vec<ReadyPipe>>,
+    pipes: Mutex<Vec<Uninherited<ReadyPipe>>>,
     /// The socket of a byte stream, until the application takes it.
     socket: Mutex<Option<Socket>>,
 }
@@ -208,7 +209,7 @@ impl Shared {
     ///
     /// # Errors
     /// The error that ended the connection.
-    pub(crate) fn add_pipe(&self, pipe: ReadyPipe) -> Result<()> {
+    pub(crate) fn add_pipe(&self, pipe: Uninherited<ReadyPipe>) -> Result<()> {
         self.pipes.lock().push(pipe);
         // Check for the end after the push. Whoever ends the connection sets the error first and takes the pipes
         // afterwards.
@@ -219,7 +220,7 @@ impl Shared {
     }
 
     /// Takes the readiness pipes that are still waiting for the dispatcher.
-    pub(crate) fn take_pipes(&self) -> Vec<ReadyPipe> {
+    pub(crate) fn take_pipes(&self) -> Vec<Uninherited<ReadyPipe>> {
         std::mem::take(&mut *self.pipes.lock())
     }
 

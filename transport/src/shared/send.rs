@@ -238,7 +238,7 @@ mod tests {
         let (connection, half) = connection::pair(local.handle().shared, ConnectionConfig::default());
         let (ours, theirs) = mio::net::UnixStream::pair().expect("pair");
         let numbering = Numbering::new(Key { index: 1, generation: 1 }, None);
-        let send = SendHalf::new(numbering, Arc::new(Stream::Unix(ours)), true);
+        let send = SendHalf::new(numbering, Arc::new(Stream::Unix(ours.into())), true);
         let send = Arc::new(Mutex::new(send));
         assert!(half.shared.direct.set(send.clone()).is_ok());
         half.shared.advance(Phase::Open);

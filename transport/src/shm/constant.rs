@@ -4,13 +4,13 @@ use std::{
     collections::BTreeMap,
     ops::{Deref, DerefMut},
     os::fd::BorrowedFd,
-    sync::{Arc, PoisonError, RwLock, RwLockWriteGuard, Weak},
+    sync::{Arc, PoisonError, RwLock, Weak},
 };
 
 use bytes::Bytes;
 
 use super::segment::{ConstantSegment, Draft};
-use crate::{Error, Result};
+use crate::{Error, Result, memory::fork};
 
 /// A buffer for data that is sent often: a cached block, or the weights of a model.
 ///
@@ -36,6 +36,8 @@ use crate::{Error, Result};
 /// small ones, because each takes a descriptor. Within two seconds, a connection can send from 64 of them, and from twice as many
 /// bytes as [`max_message`](crate::ConnectionConfig::max_message) allows. It copies the rest. The memory returns to the system up to
 /// four seconds after the last `Bytes` and their last reader are gone.
+///
+/// A forked child gets a copy of a buffer that is not frozen yet, so each `fork` takes as long as copying those.
 pub struct SharedBuf {
     draft: Draft,
     len: usize,
@@ -59,7 +61,7 @@ impl SharedBuf {
     pub fn freeze(self) -> Result<Bytes> {
         let segment = self.draft.seal().map_err(|e| Error::from_io("sealing a shared buffer", &e))?;
         let constant = Arc::new(Constant(segment));
-        all().insert(constant.address(), Arc::downgrade(&constant));
+        change_all(|all| all.insert(constant.address(), Arc::downgrade(&constant)));
         Ok(Bytes::from_owner(Owner(constant)).slice(..self.len))
     }
 }
@@ -84,11 +86,15 @@ impl std::fmt::Debug for SharedBuf {
     }
 }
 
-/// The frozen buffers of this process by address. `Bytes` do not say who owns them.
-static ALL: RwLock<BTreeMap<usize, Weak<Constant>>> = RwLock::new(BTreeMap::new());
+/// The frozen buffers of this process by address. `Bytes` do not say who owns them. A forked child uses the lock too, so it
+/// is taken only under [`fork::delay`].
+static ALL: RwLock<Constants> = RwLock::new(BTreeMap::new());
 
-fn all() -> RwLockWriteGuard<'static, BTreeMap<usize, Weak<Constant>>> {
-    ALL.write().unwrap_or_else(PoisonError::into_inner)
+type Constants = BTreeMap<usize, Weak<Constant>>;
+
+fn change_all<T>(change: impl FnOnce(&mut Constants) -> T) -> T {
+    let _delay = fork::delay();
+    change(&mut ALL.write().unwrap_or_else(PoisonError::into_inner))
 }
 
 /// A frozen buffer.
@@ -99,6 +105,7 @@ impl Constant {
     pub(super) fn find(bytes: &[u8]) -> Option<(Arc<Self>, usize)> {
         let start = bytes.as_ptr() as usize;
         let constant = {
+            let _delay = fork::delay();
             let all = ALL.read().unwrap_or_else(PoisonError::into_inner);
             all.range(..=start).next_back()?.1.upgrade()?
         };
@@ -123,7 +130,7 @@ impl Constant {
 impl Drop for Constant {
     fn drop(&mut self) {
         // The address is free for others only after this.
-        all().remove(&self.address());
+        change_all(|all| all.remove(&self.address()));
     }
 }
 

@@ -1,7 +1,11 @@
 //! The peer's buffers on the receiving side: mapped once, and lent to the application or copied out.
+//!
+//! The peer writes to a buffer again when we have released it, and a forked child would see that. So before a fork, each lent
+//! buffer is replaced with a private copy, at the same address. That happens once for a loan, however many forks follow.
 
 use std::{
     mem::MaybeUninit,
+    ops::Range,
     os::fd::OwnedFd,
     sync::{
         Arc, OnceLock, Weak,
@@ -13,7 +17,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::{
     pool::{SLOTS, Use},
-    segment::{self, PeerSegment},
+    segment::{self, PeerSegment, SharedPages},
     sides::Sides,
     sleep::{Caller, News},
     words,
@@ -23,6 +27,7 @@ use crate::{
     memory::{
         LARGE, PAGE, Pool,
         budget::{LENT_MAPPINGS, LENT_SLACK, MAPPINGS, Share},
+        fork::{self, Unshare},
         keep,
     },
     queue::Process,
@@ -125,8 +130,9 @@ impl Loans {
             sides: Arc::downgrade(&self.sides),
             lent: self.lent.clone(),
             weight: 0.into(),
-            unused: mapped.memory.len() - len,
+            used: at..at + len,
             slack: OnceLock::new(),
+            at_fork: OnceLock::new(),
             limit: self.limit / 2,
             process: self.process,
         };
@@ -151,11 +157,20 @@ struct Loan {
     lent: Arc<AtomicUsize>,
     /// Its bytes in `lent`. 0 until the application has it.
     weight: AtomicUsize,
-    /// The bytes of the buffer that the frame does not use. They count once the application has it.
-    unused: usize,
+    /// Where the frame lies in the buffer.
+    used: Range<usize>,
+    /// The other bytes of the buffer. They count once the application has it.
     slack: OnceLock<Share>,
+    at_fork: OnceLock<AtFork>,
     limit: usize,
     process: Process,
+}
+
+/// What the first fork has done with a loan.
+enum AtFork {
+    Copied(SharedPages),
+    /// No copy could be made, so a child reads the peer's pages. The buffer is never released, and goes on counting as lent.
+    Shared,
 }
 
 impl Loan {
@@ -169,20 +184,22 @@ impl Loan {
 
     /// Counts it as lent, unless that would leave the peer too few buffers to go on, or exceed a budget of the process. The
     /// peer never waits for a constant one.
-    fn lend(&self) -> bool {
+    fn lend(self: &Arc<Self>) -> bool {
         if self.memory().is_constant() {
             return self.mapped().may_be_kept();
         }
-        if !self.trusted {
+        if !self.trusted || !self.process.is_this() {
             return false;
         }
         if self.weight.load(Ordering::Relaxed) > 0 {
             return true;
         }
-        let Some(slack) = LENT_SLACK.take(self.unused).filter(|_| self.mapped().may_be_kept()) else { return false };
+        let unused = self.memory().len() - self.used.len();
+        let Some(slack) = LENT_SLACK.take(unused).filter(|_| self.mapped().may_be_kept()) else { return false };
         // Half of the bytes, and half of the numbers.
         let weight = self.memory().len().max(self.limit.div_ceil(SLOTS / 2));
-        if self.lent.fetch_add(weight, Ordering::Relaxed) + weight > self.limit {
+        let fits = self.lent.fetch_add(weight, Ordering::Relaxed) + weight <= self.limit;
+        if !(fits && fork::unshare_before_next(Arc::<Self>::downgrade(self))) {
             self.lent.fetch_sub(weight, Ordering::Relaxed);
             return false;
         }
@@ -195,12 +212,29 @@ impl Loan {
     }
 }
 
+impl Unshare for Loan {
+    fn unshare(&self) {
+        // SAFETY: only a trusted peer's buffer gets here. It does not write before the release, and has one frame in the buffer.
+        let copy = || unsafe { self.memory().unshare(self.used.clone()) };
+        self.at_fork.get_or_init(|| copy().map_or(AtFork::Shared, AtFork::Copied));
+    }
+}
+
 impl Drop for Loan {
     fn drop(&mut self) {
-        // Do this first: the peer may free the buffer as soon as it knows.
-        self.mapped = None;
         if !self.process.is_this() {
             // A forked child has copies of our references. Those of its parent are still in use.
+            return;
+        }
+        let is_reusable = match self.at_fork.take() {
+            None => true,
+            // SAFETY: they are this buffer's pages, and all that borrowed from it have held this loan.
+            Some(AtFork::Copied(pages)) => unsafe { self.memory().share_again(pages) }.is_ok(),
+            Some(AtFork::Shared) => false,
+        };
+        // Do this first: the peer may free the buffer as soon as it knows.
+        self.mapped = None;
+        if !is_reusable {
             return;
         }
         self.lent.fetch_sub(*self.weight.get_mut(), Ordering::Relaxed);

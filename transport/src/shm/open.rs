@@ -15,7 +15,7 @@ use super::{
     socket::{Heard, Note, Socket},
     words::CONTROL,
 };
-use crate::{Error, ErrorKind, Result};
+use crate::{Error, ErrorKind, Result, memory::fork::Uninherited};
 
 /// The version that both sides must have. Change it with the layout of the memory or of the records.
 const VERSION: u32 = 2;
@@ -60,6 +60,11 @@ impl Opening {
     /// [`ErrorKind::Refused`] if the peer is another user and `other_users` is `false`. [`ErrorKind::System`] if memory or
     /// descriptors are missing, or on kernels before 5.1.
     pub fn new(socket: OwnedFd, terms: Terms) -> Result<Self> {
+        Self::on(socket.into(), terms)
+    }
+
+    /// Does the same with a socket that a dispatcher has opened.
+    pub(crate) fn on(socket: Uninherited<OwnedFd>, terms: Terms) -> Result<Self> {
         let system = |error: io::Error| Error::from_io("sharing memory", &error);
         let socket = Socket::new(socket);
         let peer = socket.peer().map_err(system)?;

@@ -7,6 +7,7 @@
 use std::{
     io,
     mem::{ManuallyDrop, MaybeUninit},
+    ops::Range,
     os::fd::{AsFd, BorrowedFd, OwnedFd},
     ptr::{self, NonNull},
     sync::atomic::{AtomicUsize, Ordering},
@@ -17,7 +18,7 @@ use rustix::{
         FallocateFlags, MemfdFlags, SealFlags, fallocate, fcntl_add_seals, fcntl_get_seals, fstat, fstatfs, ftruncate,
     },
     io::Errno,
-    mm::{Advice, MapFlags, ProtFlags},
+    mm::{Advice, MapFlags, MprotectFlags, ProtFlags},
 };
 
 use super::{
@@ -29,7 +30,10 @@ use crate::{
     memory::{
         adopted::Adopted,
         budget::{MAPPINGS, Share},
+        fork::{self, LeftOut},
+        remap,
     },
+    queue::Process,
 };
 
 /// The owner seals its segment with these.
@@ -55,6 +59,7 @@ struct Mapping {
     base: NonNull<u8>,
     len: usize,
     counted: Option<Share>,
+    process: Process,
 }
 
 // SAFETY: a mapping belongs to the process, not to a thread. Every access goes through the methods of the two kinds of
@@ -76,8 +81,32 @@ impl Mapping {
     fn with(fd: &OwnedFd, len: usize, access: ProtFlags, flags: MapFlags) -> io::Result<Self> {
         // SAFETY: the kernel chooses an address that is free.
         let base = unsafe { rustix::mm::mmap(ptr::null_mut(), len, access, flags, fd, 0)? };
-        let base = NonNull::new(base.cast()).ok_or(Errno::NOMEM)?;
-        Ok(Self { base, len, counted: Some(MAPPINGS.count(1)) })
+        Ok(Self::owning(NonNull::new(base.cast()).ok_or(Errno::NOMEM)?, len))
+    }
+
+    /// Maps zeros that belong to this process alone.
+    fn anonymous(len: usize) -> io::Result<Self> {
+        let access = ProtFlags::READ | ProtFlags::WRITE;
+        // SAFETY: the kernel chooses an address that is free.
+        let base = unsafe { rustix::mm::mmap_anonymous(ptr::null_mut(), len, access, MapFlags::PRIVATE)? };
+        Ok(Self::owning(NonNull::new(base.cast()).ok_or(Errno::NOMEM)?, len))
+    }
+
+    fn owning(base: NonNull<u8>, len: usize) -> Self {
+        Self { base, len, counted: Some(MAPPINGS.count(1)), process: Process::this() }
+    }
+
+    /// Moves these pages to the address of `other`, which then owns them instead of its own.
+    ///
+    /// # Safety
+    /// The bytes that anybody reads in `other` are the same in both.
+    unsafe fn replace(mut self, other: &Self) -> io::Result<()> {
+        assert_eq!(self.len, other.len);
+        // SAFETY: `self` is a whole mapping and is not borrowed. By contract, the readers of `other` notice nothing.
+        unsafe { remap::move_over(self.base, other.base, self.len)? };
+        drop(self.counted.take());
+        std::mem::forget(self);
+        Ok(())
     }
 
     /// The address of `len` bytes from `at` on.
@@ -102,7 +131,7 @@ fn outside(at: usize, len: usize, size: usize) -> ! {
 /// Returns a mapping to the system.
 ///
 /// # Safety
-/// It is one of [`Mapping::with`], and nobody uses it any more.
+/// It is that of a [`Mapping`], and nobody uses it any more.
 unsafe fn unmap(base: usize, len: usize) {
     // SAFETY: by contract.
     let unmapped = unsafe { rustix::mm::munmap(ptr::with_exposed_provenance_mut(base), len) };
@@ -112,7 +141,8 @@ unsafe fn unmap(base: usize, len: usize) {
 impl Drop for Mapping {
     fn drop(&mut self) {
         let (base, len) = (self.base.as_ptr().expose_provenance(), self.len);
-        if len >= LARGE {
+        // Starting a thread takes locks, which a forked child may find taken for ever.
+        if len >= LARGE && self.process.is_this() {
             let elsewhere = move || {
                 // SAFETY: whoever borrowed from the mapping is gone. If this runs, the call below does not.
                 unsafe { unmap(base, len) };
@@ -175,6 +205,8 @@ pub(super) fn take_pages(fd: &OwnedFd, at: usize, len: usize) -> io::Result<()> 
 
 /// Memory for this process alone, which becomes a [`ConstantSegment`].
 pub(super) struct Draft {
+    /// It comes first, because it must end before the others.
+    left_out: LeftOut,
     mapping: Mapping,
     fd: OwnedFd,
 }
@@ -183,11 +215,15 @@ impl Draft {
     pub(super) fn create(len: usize) -> io::Result<Self> {
         let fd = memfd(len)?;
         take_pages(&fd, 0, len)?;
+        let delay = fork::delay();
         let mapping = Mapping::new(&fd, len, ProtFlags::READ | ProtFlags::WRITE)?;
-        // The copy of a forked child would keep us from sealing the bytes.
+        // The same mapping in a forked child would keep us from sealing the bytes.
         // SAFETY: this only says what `fork` does with the mapping.
         unsafe { rustix::mm::madvise(mapping.base.as_ptr().cast(), len, Advice::LinuxDontFork)? };
-        Ok(Self { mapping, fd })
+        drop(delay);
+        // SAFETY: the mapping has all of the file, and the draft drops this value before either.
+        let left_out = unsafe { LeftOut::new(NonNull::slice_from_raw_parts(mapping.base, len), fd.as_fd()) };
+        Ok(Self { left_out, mapping, fd })
     }
 
     pub(super) fn bytes(&self) -> &[u8] {
@@ -201,7 +237,14 @@ impl Draft {
     }
 
     pub(super) fn seal(self) -> io::Result<ConstantSegment> {
-        let Self { mut mapping, fd } = self;
+        if self.left_out.is_copy() {
+            // The file is still the parent's draft.
+            let mut own = Self::create(self.mapping.len)?;
+            own.bytes_mut().copy_from_slice(self.bytes());
+            return own.seal();
+        }
+        let Self { left_out, mut mapping, fd } = self;
+        drop(left_out);
         let len = mapping.len;
         drop(mapping.counted.take());
         // The kernel refuses the seal as long as somebody could write.
@@ -308,7 +351,41 @@ impl PeerSegment {
         // SAFETY: `at` checked the range; the caller vouches that the bytes stay as they are.
         unsafe { std::slice::from_raw_parts(from, len) }
     }
+
+    /// Replaces the peer's pages with a private copy of the bytes in `used`, at the same address. The others then read as zeros.
+    ///
+    /// # Errors
+    /// If memory or mappings are missing. Nothing has changed then.
+    ///
+    /// # Safety
+    /// The peer does not write to these bytes meanwhile, and nobody has borrowed any others.
+    pub(super) unsafe fn unshare(&self, used: Range<usize>) -> io::Result<SharedPages> {
+        let Mapping { base, len, .. } = self.mapping;
+        // SAFETY: this is one mapping.
+        let shared = Mapping::owning(unsafe { remap::duplicate(base, len)? }, len);
+        let copy = Mapping::anonymous(len)?;
+        // SAFETY: `at` checks both ranges, and nobody else has the new mapping. After the copy, the used bytes are the same in both.
+        unsafe {
+            copy_out(self.mapping.at(used.start, used.len()), copy.at(used.start, used.len()), used.len());
+            // Like the pages that it replaces. Writable memory could be registered with an RDMA device, and stay pinned.
+            rustix::mm::mprotect(copy.base.as_ptr().cast(), len, MprotectFlags::READ)?;
+            copy.replace(&self.mapping)?;
+        }
+        Ok(SharedPages(shared))
+    }
+
+    /// Undoes [`PeerSegment::unshare`].
+    ///
+    /// # Safety
+    /// The pages are this segment's, and nobody has borrowed from it.
+    pub(super) unsafe fn share_again(&self, pages: SharedPages) -> io::Result<()> {
+        // SAFETY: by contract.
+        unsafe { pages.0.replace(&self.mapping) }
+    }
 }
+
+/// The peer's pages of a segment, while a copy has their place.
+pub(super) struct SharedPages(Mapping);
 
 #[inline]
 fn word(mapping: &Mapping, at: usize) -> *mut u64 {

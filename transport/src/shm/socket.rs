@@ -19,7 +19,7 @@ use rustix::{
 };
 
 use super::segment::close_elsewhere;
-use crate::{Error, ErrorKind, Result};
+use crate::{Error, ErrorKind, Result, memory::fork::Uninherited};
 
 /// Bytes of a note.
 const NOTE: usize = 16;
@@ -123,10 +123,10 @@ pub(super) enum Heard {
 
 /// A connected Unix stream socket.
 #[derive(Debug)]
-pub(super) struct Socket(OwnedFd);
+pub(super) struct Socket(Uninherited<OwnedFd>);
 
 impl Socket {
-    pub(super) fn new(connected: OwnedFd) -> Self {
+    pub(super) fn new(connected: Uninherited<OwnedFd>) -> Self {
         Self(connected)
     }
 

@@ -10,6 +10,7 @@ use super::{SocketOptions, Stream};
 use crate::{
     config::MakeSocket,
     error::{Error, ErrorKind, Result},
+    memory::fork::Uninherited,
 };
 
 /// The state of a connect.
@@ -19,6 +20,11 @@ pub(crate) enum Progress {
     Connected,
     /// The stream is still connecting. A writable edge will report the result.
     Connecting,
+}
+
+/// Makes a non-blocking stream socket.
+pub(super) fn new_socket(domain: Domain, protocol: Option<Protocol>) -> io::Result<Uninherited<Socket>> {
+    Uninherited::open(|| Socket::new(domain, Type::STREAM.nonblocking(), protocol))
 }
 
 /// Starts to connect. Register the stream for writing, then call [`connected`] at each edge.
@@ -31,15 +37,15 @@ pub(crate) fn dial_tcp(address: SocketAddr, options: &SocketOptions, make: Optio
             Some(make) => {
                 let socket = Socket::from(make(address)?);
                 socket.set_nonblocking(true)?;
-                socket
+                Uninherited::from(socket)
             }
-            None => Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), Some(Protocol::TCP))?,
+            None => new_socket(Domain::for_address(address), Some(Protocol::TCP))?,
         };
         let options_of = SockRef::from(&socket);
         options.set_buffers(&options_of)?;
         options.set_tcp(&options_of)?;
         start(&socket, &address.into())?;
-        Ok(Stream::Tcp(TcpStream::from_std(socket.into())))
+        Ok(Stream::Tcp(socket.map(|socket| TcpStream::from_std(socket.into()))))
     };
     start().map_err(|e: io::Error| Error::from_io(&format!("connecting to {address}"), &e))
 }
@@ -51,10 +57,10 @@ pub(crate) fn dial_tcp(address: SocketAddr, options: &SocketOptions, make: Optio
 /// queue has room again, so a caller that wants to wait must retry after a pause.
 pub(crate) fn dial_unix(path: &Path, options: &SocketOptions) -> Result<Stream> {
     let dial = || {
-        let socket = Socket::new(Domain::UNIX, Type::STREAM.nonblocking(), None)?;
+        let socket = new_socket(Domain::UNIX, None)?;
         options.set_buffers(&SockRef::from(&socket))?;
         start(&socket, &SockAddr::unix(path)?)?;
-        Ok(Stream::Unix(UnixStream::from_std(socket.into())))
+        Ok(Stream::Unix(socket.map(|socket| UnixStream::from_std(socket.into()))))
     };
     dial().map_err(|e: io::Error| {
         if e.kind() == io::ErrorKind::WouldBlock {

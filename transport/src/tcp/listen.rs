@@ -19,9 +19,14 @@ use rustix::{
 };
 use socket2::{Domain, Protocol, SockAddr, SockRef, Socket, Type};
 
-use super::{SocketOptions, Stream, dial::shown, retry};
+use super::{
+    SocketOptions, Stream,
+    dial::{new_socket, shown},
+    retry,
+};
 use crate::error::{Error, ErrorKind, Result};
 use crate::lock::Mutex;
+use crate::memory::fork::Uninherited;
 
 /// Errors from accept(2) that concern only the first client in the queue. The next client may be fine.
 const PEERS_OWN: [Errno; 11] = [
@@ -68,15 +73,15 @@ enum ListenSocket {
 pub(crate) struct Port {
     /// The file of a Unix socket. It goes first: while the socket is open, no other file can get its inode.
     file: Mutex<Option<SocketFile>>,
-    socket: Mutex<OwnedFd>,
+    socket: Mutex<Uninherited<OwnedFd>>,
 }
 
 impl Port {
-    fn new(socket: impl Into<OwnedFd>) -> Arc<Self> {
-        Arc::new(Self { file: Mutex::new(None), socket: Mutex::new(socket.into()) })
+    fn new(socket: Uninherited<impl AsRawFd + Into<OwnedFd>>) -> Arc<Self> {
+        Arc::new(Self { file: Mutex::new(None), socket: Mutex::new(socket.map(Into::into)) })
     }
 
-    pub(crate) fn socket(&self) -> MutexGuard<'_, OwnedFd> {
+    pub(crate) fn socket(&self) -> MutexGuard<'_, Uninherited<OwnedFd>> {
         self.socket.lock()
     }
 
@@ -126,7 +131,7 @@ impl Listener {
     /// [`ErrorKind::Invalid`] if the address is in use, does not belong to this host, or is not permitted.
     pub(crate) fn bind_tcp(address: SocketAddr, only_v6: bool, backlog: u32, options: SocketOptions) -> Result<Self> {
         let bind = || {
-            let socket = Socket::new(Domain::for_address(address), Type::STREAM.nonblocking(), Some(Protocol::TCP))?;
+            let socket = new_socket(Domain::for_address(address), Some(Protocol::TCP))?;
             if address.is_ipv6() {
                 socket.set_only_v6(only_v6)?;
             }
@@ -147,7 +152,7 @@ impl Listener {
     /// [`ErrorKind::System`] if it can't be put into non-blocking mode.
     pub(crate) fn adopt(socket: std::net::TcpListener, options: SocketOptions) -> Result<Self> {
         socket.set_nonblocking(true).map_err(|e| Error::from_io("preparing the listener", &e))?;
-        Ok(Self { socket: ListenSocket::Tcp(Port::new(socket)), options })
+        Ok(Self { socket: ListenSocket::Tcp(Port::new(Uninherited::from(socket))), options })
     }
 
     /// Listens on a Unix socket. Replaces the file of a listener that no longer exists, but not that of a living one,
@@ -161,7 +166,7 @@ impl Listener {
             return Err(Error::new(ErrorKind::Invalid, "the path of a unix socket is empty"));
         }
         let failed = |e: io::Error| cannot_listen(&shown(path), &e);
-        let socket = Socket::new(Domain::UNIX, Type::STREAM.nonblocking(), None).map_err(failed)?;
+        let socket = new_socket(Domain::UNIX, None).map_err(failed)?;
         options.set_buffers(&SockRef::from(&socket)).map_err(failed)?;
         let address = SockAddr::unix(path).map_err(failed)?;
         match socket.bind(&address) {
@@ -217,10 +222,13 @@ impl Listener {
     }
 
     fn accept_one(&self) -> io::Result<Stream> {
-        let accept = |port: &Port| accept_with(&*port.socket(), SocketFlags::NONBLOCK | SocketFlags::CLOEXEC);
+        let accept = |port: &Port| {
+            let socket = port.socket();
+            Uninherited::open(|| Ok(accept_with(&*socket, SocketFlags::NONBLOCK | SocketFlags::CLOEXEC)?))
+        };
         Ok(match &self.socket {
-            ListenSocket::Tcp(port) => Stream::Tcp(TcpStream::from_std(accept(port)?.into())),
-            ListenSocket::Unix(port, _) => Stream::Unix(UnixStream::from_std(accept(port)?.into())),
+            ListenSocket::Tcp(port) => Stream::Tcp(accept(port)?.map(|fd| TcpStream::from_std(fd.into()))),
+            ListenSocket::Unix(port, _) => Stream::Unix(accept(port)?.map(|fd| UnixStream::from_std(fd.into()))),
         })
     }
 

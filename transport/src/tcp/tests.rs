@@ -37,7 +37,7 @@ fn hang_up(theirs: impl AsFd, ours: &Stream) {
 fn unix_pair() -> (Stream, unix::net::UnixStream) {
     let (ours, theirs) = unix::net::UnixStream::pair().unwrap();
     ours.set_nonblocking(true).unwrap();
-    (Stream::Unix(UnixStream::from_std(ours)), theirs)
+    (Stream::Unix(UnixStream::from_std(ours).into()), theirs)
 }
 
 fn tcp_pair() -> (Stream, net::TcpStream) {
@@ -47,7 +47,7 @@ fn tcp_pair() -> (Stream, net::TcpStream) {
     let (ours, _) = listener.accept().unwrap();
     ours.set_nonblocking(true).unwrap();
     ours.set_nodelay(true).unwrap();
-    (Stream::Tcp(TcpStream::from_std(ours)), theirs)
+    (Stream::Tcp(TcpStream::from_std(ours).into()), theirs)
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

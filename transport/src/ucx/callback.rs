@@ -22,6 +22,10 @@ use super::{
 /// two allocations and a return. Copying 2 KiB takes about 30 ns.
 const COPY_MAX: usize = 2048;
 
+/// The same with RDMA devices, whose receive buffers have this many bytes and are missing in a forked child. UCX assembles a
+/// longer message in ordinary memory.
+const COPY_MAX_WITH_RDMA: usize = 8256;
+
 /// Longer messages than this, in bytes, can't be genuine: no machine could hold one.
 const MAX_LENGTH: usize = 1 << 40;
 
@@ -61,7 +65,7 @@ pub(super) unsafe extern "C" fn on_message(
         }
     }
     let lendable = param.recv_attr & u64::from(sys::UCP_AM_RECV_ATTR_FLAG_DATA) != 0;
-    if lendable && length > COPY_MAX && core.lent.get() < LENT_MAX {
+    if lendable && length > COPY_MAX && may_lend(core, length) {
         if let Some(data) = NonNull::new(data.cast::<u8>()) {
             core.lent.set(core.lent.get() + 1);
             // SAFETY: FLAG_DATA is set and we answer INPROGRESS.
@@ -75,6 +79,11 @@ pub(super) unsafe extern "C" fn on_message(
     let data = crate::small::copy(unsafe { bytes(data, length) });
     core.push(Item::Message { header, data, from });
     ucs_status_t::UCS_OK
+}
+
+fn may_lend(core: &Core, length: usize) -> bool {
+    let is_inheritable = length > COPY_MAX_WITH_RDMA || core.context.registry().is_none();
+    is_inheritable && core.lent.get() + core.forked.borrow().len() < LENT_MAX
 }
 
 /// # Safety

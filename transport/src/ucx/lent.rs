@@ -8,7 +8,7 @@ use std::{ptr::NonNull, sync::Arc};
 use crossbeam_queue::SegQueue;
 use ucx_sys::{Ucx, ucp_worker_h};
 
-use crate::lock::Mutex;
+use crate::{lock::Mutex, memory::fork::Epoch};
 
 /// A descriptor: the data pointer that UCX passed to the message handler.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,6 +24,8 @@ unsafe impl Sync for Desc {}
 pub(super) enum Return {
     /// The data of an eager message.
     Eager(Desc),
+    /// The same, if a forked child may still read it. Over shared memory, the child would see the descriptor's next message.
+    Forked(Desc),
     /// An announcement that nobody fetched. UCX then tells the sender that its send is done.
     Announced(Desc),
     /// A connection request that nobody accepted, by its number.
@@ -86,6 +88,7 @@ impl Returns {
 pub(super) struct Lent {
     data: Desc,
     len: usize,
+    since: Epoch,
     returns: Arc<Returns>,
 }
 
@@ -94,7 +97,7 @@ impl Lent {
     /// `data` was given to the message handler with `UCP_AM_RECV_ATTR_FLAG_DATA` and `len`, and the handler answers
     /// `UCS_INPROGRESS`. The worker is not destroyed before this value has come back through `returns`.
     pub(super) unsafe fn new(data: NonNull<u8>, len: usize, returns: Arc<Returns>) -> Self {
-        Self { data: Desc(data), len, returns }
+        Self { data: Desc(data), len, since: Epoch::now(), returns }
     }
 }
 
@@ -108,7 +111,11 @@ impl AsRef<[u8]> for Lent {
 
 impl Drop for Lent {
     fn drop(&mut self) {
-        self.returns.queue.push(Return::Eager(self.data));
+        if !self.since.has_forked() {
+            self.returns.queue.push(Return::Eager(self.data));
+        } else if !self.since.is_inherited() {
+            self.returns.queue.push(Return::Forked(self.data));
+        }
     }
 }
 

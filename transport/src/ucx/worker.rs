@@ -26,7 +26,7 @@ use super::{
     endpoint::Table,
     event::{Event, SmallHeader},
     ids::{EndpointId, WorkerId},
-    lent::{Rendezvous, Return, Returns},
+    lent::{Desc, Rendezvous, Return, Returns},
     op::{Op, Ops},
     registry::Registry,
     status,
@@ -113,6 +113,8 @@ pub(super) struct Core {
     pub(super) sends: Cell<usize>,
     pub(super) fetches: Cell<usize>,
     pub(super) lent: Cell<usize>,
+    /// Descriptors that were lent during a fork. They are released only at the worker's end, and count against the limit for lent ones.
+    pub(super) forked: RefCell<Vec<Desc>>,
     pub(super) announced: Cell<usize>,
     pub(super) dropped: Cell<u64>,
     /// How many endpoints wait to be closed.
@@ -179,6 +181,7 @@ impl Worker {
             sends: Cell::new(0),
             fetches: Cell::new(0),
             lent: Cell::new(0),
+            forked: RefCell::default(),
             announced: Cell::new(0),
             dropped: Cell::new(0),
             closing: Cell::new(0),
@@ -385,9 +388,14 @@ impl Worker {
         let core = self.core();
         while let Some(item) = core.returns.pop() {
             // Returned memory does not count as work: nobody waits for it, and nobody was woken for it.
-            count += u32::from(!matches!(item, Return::Eager(_)));
+            count += u32::from(!matches!(item, Return::Eager(_) | Return::Forked(_)));
             let (desc, counter) = match item {
                 Return::Eager(desc) => (desc, &core.lent),
+                Return::Forked(desc) => {
+                    core.lent.set(core.lent.get() - 1);
+                    core.forked.borrow_mut().push(desc);
+                    continue;
+                }
                 Return::Announced(desc) => (desc, &core.announced),
                 Return::Request(number) => {
                     self.reject_number(number);
@@ -513,6 +521,10 @@ impl Worker {
         }
         let core = self.core();
         core.returns.close();
+        for desc in core.forked.take() {
+            // SAFETY: lent by this worker, and its one owner is gone. Without another progress, UCX does not use it again.
+            unsafe { core.ucx.ucp_am_data_release(core.handle, desc.0.as_ptr().cast()) };
+        }
         // SAFETY: no lent memory is left. The remaining endpoints were never connected, and their slots outlive this
         // call. Nobody signals the worker any more, and `ended` ensures that this happens only once.
         unsafe { core.ucx.ucp_worker_destroy(core.handle) };

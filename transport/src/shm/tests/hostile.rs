@@ -290,7 +290,7 @@ fn a_stranger_on_the_socket_gets_no_further_than_the_hello() {
     assert_eq!(refused(&|to| to.shutdown(std::net::Shutdown::Write).expect("a socket")), ErrorKind::Reset);
     let newer = |to: &mut UnixStream| {
         let (_own, fd) = OwnSegment::create(CONTROL).expect("a segment");
-        let socket = socket::Socket::new(to.try_clone().expect("a descriptor").into());
+        let socket = socket::Socket::new(std::os::fd::OwnedFd::from(to.try_clone().expect("a descriptor")).into());
         let hello = Note::Hello { version: 9, mapped: 0 };
         assert!(socket.send(hello, &[fd.as_fd()]).expect("a socket"));
     };

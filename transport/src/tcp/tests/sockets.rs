@@ -117,7 +117,7 @@ fn a_socket_connected_to_itself_is_an_error() {
     socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into()).unwrap();
     socket.connect(&socket.local_addr().unwrap()).unwrap();
     socket.set_nonblocking(true).unwrap();
-    let stream = Stream::Tcp(TcpStream::from_std(socket.into()));
+    let stream = Stream::Tcp(TcpStream::from_std(socket.into()).into());
     assert_eq!(connected(&stream).unwrap_err().kind(), ErrorKind::Refused);
 }
 
