@@ -25,6 +25,7 @@ fn child() {
     match role.split_once(' ') {
         Some((_, address)) => echo(&address_of(address)),
         None if role == "survive" => survive(),
+        None if role == "fork" => fork_with_a_loan(),
         None => run_short(),
     }
 }
@@ -131,8 +132,14 @@ fn a_killed_process_leaves_neither_descriptors_nor_mappings_with_its_peer() {
     assert!(status.success(), "{status}");
 }
 
+/// It runs alone, because a fork copies what other tests have borrowed, and lets them borrow nothing meanwhile.
 #[test]
 fn a_forked_child_does_not_release_what_its_parent_still_reads() {
+    let status = start("fork").wait().expect("our child");
+    assert!(status.success(), "{status}");
+}
+
+fn fork_with_a_loan() {
     let [mut one, mut other] = pair();
     assert!(one.push(&[], &frame(1, 0, 100_000)));
     one.writer.publish();
