@@ -7,22 +7,39 @@
 //!
 //! The cost of a call depends on how many calls each thread finds when it wakes up. To make that the same on a busy machine,
 //! all threads run on one CPU under `SCHED_FIFO`, where a thread runs until it sleeps. That needs root or `ulimit -r 1`.
+//! The rows with the [default wait policy](Waits::Default) also get a simulated clock, which needs a C compiler.
 
 mod program;
 
 use std::{
     env, fs,
     process::{Command, ExitCode},
+    time::Duration,
 };
 
-use rustix::thread::{CpuSet, sched_getcpu, sched_setaffinity};
+use rustix::{
+    process::{Signal, getpid, kill_process},
+    thread::{CpuSet, sched_getcpu, sched_setaffinity},
+};
 use ucrpc::{Bytes, DispatcherConfig, LocalDispatcher, WaitPolicy, raw::Place, transport::spawn_local};
 
 use crate::program::{Caller, Shape};
 
 /// `SHAPE/TRANSPORT/CALLS IN FLIGHT/BYTES`, and the instructions of a call. `ucx` is UCX's posix lane. `local` is
-/// the bare shape without tokio: the server and the callers share one `LocalDispatcher`.
-const ROWS: [(&str, u64); 18] = [
+/// the bare shape without tokio: the server and the callers share one `LocalDispatcher`. `default` is the bare shape with
+/// the default wait policy. For later comparisons, release 89063b0 took this many in the rows `default`:
+///
+/// | calls in flight | `tcp` | `shm` | `ucx` |
+/// |---|---:|---:|---:|
+/// | 64 | 7,470 | 7,550 | 8,260 |
+/// | 1 | 11,460 | 11,400 | 16,820 |
+const ROWS: [(&str, u64); 24] = [
+    ("default/tcp/64/64", 7_470),
+    ("default/shm/64/64", 7_550),
+    ("default/ucx/64/64", 8_260),
+    ("default/tcp/1/64", 11_460),
+    ("default/shm/1/64", 11_400),
+    ("default/ucx/1/64", 16_820),
     ("local/tcp/32/64", 6_590),
     ("local/ucx/32/64", 7_140),
     ("bare/tcp/64/64", 8_120),
@@ -55,6 +72,26 @@ const CALLS: usize = 2048;
 /// The argument with which this program runs itself under valgrind.
 const RUN: &str = "--run";
 
+/// With the default wait policy, the client's dispatcher may wake up for at most one in this many round trips. Without
+/// borrowing, it wakes up for each of them.
+const TRIPS_PER_WAKE_UP: usize = 4;
+
+/// How the dispatchers of a row wait. Spinning would count time, and not work.
+#[derive(Clone, Copy, PartialEq)]
+enum Waits {
+    /// They sleep at once, and no caller borrows a loop.
+    Event,
+    /// Callers borrow their dispatcher's loop, and yield the CPU to the server when they find no response. The server's
+    /// dispatcher has the same policy without time to spin. `clock.c` keeps valgrind's slowness from changing these decisions.
+    Default,
+}
+
+impl Waits {
+    fn of(row: &str) -> Self {
+        if row.starts_with("default/") || row.starts_with("concurrent/") { Self::Default } else { Self::Event }
+    }
+}
+
 fn main() -> ExitCode {
     let args: Vec<String> = env::args().skip(1).collect();
     let mut rows: Vec<&str> = args.iter().map(String::as_str).collect();
@@ -72,15 +109,20 @@ fn main() -> ExitCode {
     for row in rows {
         let counted = count(row, is_fifo);
         let tolerance = if row.starts_with("stream/") { STREAM_TOLERANCE } else { TOLERANCE };
-        let verdict = match ROWS.iter().find(|(name, _)| *name == row) {
-            Some((_, known)) if counted * 100 > known * (100 + tolerance) => {
+        let known = match row.strip_prefix("concurrent/") {
+            // The option may cost a quick call no more than the tolerance.
+            Some(rest) => Some(count(&format!("default/{rest}"), is_fifo)),
+            None => ROWS.iter().find(|(name, _)| *name == row).map(|(_, known)| *known),
+        };
+        let verdict = match known {
+            Some(known) if counted * 100 > known * (100 + tolerance) => {
                 has_grown = true;
                 format!(" of {known:>6}  GROWN")
             }
-            Some((_, known)) if counted * 100 < known * (100 - tolerance) => {
+            Some(known) if counted * 100 < known * (100 - tolerance) => {
                 format!(" of {known:>6}  less: lower the number in benches/instructions")
             }
-            Some((_, known)) => format!(" of {known:>6}"),
+            Some(known) => format!(" of {known:>6}"),
             None => String::new(),
         };
         println!("{row:<24} {counted:>6}{verdict}");
@@ -91,6 +133,17 @@ fn main() -> ExitCode {
 
 fn this_program() -> String {
     env::current_exe().expect("this program has a path").display().to_string()
+}
+
+/// Compiles the simulated clock, and returns the path of its library.
+fn build_clock() -> String {
+    let source = format!("{}.clock.c", this_program());
+    let library = format!("{}.clock.so", this_program());
+    fs::write(&source, include_str!("../clock.c")).expect("the clock's source can be written");
+    let flags = ["-O2", "-Wall", "-Wextra", "-shared", "-fPIC"];
+    let status = Command::new("cc").args(flags).args([&source, "-o", &library]).status();
+    assert!(status.is_ok_and(|status| status.success()), "`cc` does not compile {source}");
+    library
 }
 
 /// Runs a row under valgrind, and returns the instructions of one call.
@@ -106,6 +159,9 @@ fn count(row: &str, is_fifo: bool) -> u64 {
     command.env("GLIBC_TUNABLES", "glibc.cpu.x86_rep_movsb_threshold=0x10000000");
     // A sender spins while UCX's queue is full, and by default that holds fewer messages than are in flight.
     command.env("UCX_TLS", "posix").env("UCX_POSIX_FIFO_SIZE", "256");
+    if Waits::of(row) == Waits::Default {
+        command.env("LD_PRELOAD", build_clock());
+    }
     let status = command.status().unwrap_or_else(|error| panic!("valgrind does not run: {error}"));
     assert!(status.success(), "{row} has failed");
     // The first dump has the start and the warm-up, and the second what happened between the marks.
@@ -135,16 +191,18 @@ fn run(row: &str) -> ! {
     if shape == "local" {
         run_on_one_thread(transport, in_flight, &payload);
     }
-    let shape: Shape = shape.parse().expect("a shape");
+    let shape = if shape == "default" { Shape::Bare } else { shape.parse().expect("a shape") };
+    let waits = Waits::of(row);
 
     // With one CPU, each runtime has one worker, and each of the default sets has one dispatcher.
     let mut cpu = CpuSet::new();
     cpu.set(sched_getcpu());
     sched_setaffinity(None, &cpu).expect("this thread may stay on its CPU");
-    for set in [Place::process(), Place::channels()] {
-        // Spinning would count time, and not work.
-        set.expect("the dispatchers start").any().set_wait_policy(WaitPolicy::Event);
-    }
+    let [serving, calling] =
+        [Place::process(), Place::channels()].map(|set| set.expect("the dispatchers start").any().clone());
+    // All rows connect with this policy, so that the default one learns nothing from the real clock.
+    serving.set_wait_policy(WaitPolicy::Event);
+    calling.set_wait_policy(WaitPolicy::Event);
     if shape == Shape::Usual {
         tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     }
@@ -152,11 +210,23 @@ fn run(row: &str) -> ! {
     let server = of_server.block_on(async { program::serve(shape, transport, None) });
     of_client.block_on(async {
         let caller = Caller::connect(shape, transport, &server.address().to_string(), None).await;
-        let mut callers = vec![caller; in_flight];
-        for calls in [CALLS / 2, CALLS] {
-            callers = call(callers, &payload, calls / in_flight).await;
-            mark();
+        if waits == Waits::Default {
+            kill_process(getpid(), Signal::USR1).expect("the simulated clock starts");
+            serving.set_wait_policy(WaitPolicy::Adaptive { spin: Duration::ZERO });
+            calling.set_wait_policy(WaitPolicy::default());
         }
+        let mut callers = vec![caller; in_flight];
+        callers = call(callers, &payload, CALLS / 2 / in_flight).await;
+        let sleeps_before = calling.stats().sleeps;
+        let trips = CALLS / in_flight;
+        mark();
+        let _connected = call(callers, &payload, trips).await;
+        mark();
+        let wake_ups = (calling.stats().sleeps - sleeps_before) as usize;
+        assert!(
+            waits == Waits::Event || wake_ups <= trips / TRIPS_PER_WAKE_UP,
+            "the callers have not kept the loop: its thread woke up {wake_ups} times in {trips} round trips"
+        );
         std::process::exit(0)
     })
 }

@@ -10,8 +10,8 @@ use std::{
 
 use tokio::sync::{Mutex, mpsc, oneshot};
 use ucrpc::{
-    Bytes, CallContext, Channel, ClientInterceptor, Dispatcher, Server, ServerInterceptor, SharedBuf, Status,
-    Streaming,
+    Bytes, CallContext, Channel, ClientInterceptor, Dispatcher, Server, ServerBuilder, ServerInterceptor, SharedBuf,
+    Status, Streaming,
     raw::{client::RawCall, streaming::StreamSender},
 };
 
@@ -48,6 +48,8 @@ pub(crate) enum Shape {
     Measured,
     /// The response has an attachment of [`BLOCK`] bytes from a `SharedBuf`, as a cache of blocks would have it.
     Block,
+    /// The server declares that its calls are independent.
+    Concurrent,
 }
 
 impl FromStr for Shape {
@@ -62,7 +64,10 @@ impl FromStr for Shape {
             "stream" => Ok(Self::Stream),
             "measured" => Ok(Self::Measured),
             "block" => Ok(Self::Block),
-            _ => Err(format!("{name} is none of bare, usual, waiting, attachment, stream, measured and block")),
+            "concurrent" => Ok(Self::Concurrent),
+            _ => Err(format!(
+                "{name} is none of bare, usual, waiting, attachment, stream, measured, block and concurrent"
+            )),
         }
     }
 }
@@ -95,7 +100,7 @@ struct Service {
 impl Echo for Service {
     async fn echo(&self, cx: &mut CallContext, request: Payload) -> Result<Payload, Status> {
         match self.shape {
-            Shape::Bare | Shape::Stream | Shape::Measured => {}
+            Shape::Bare | Shape::Stream | Shape::Measured | Shape::Concurrent => {}
             Shape::Block => cx.set_attachment(self.block.clone()),
             Shape::Usual => {
                 cx.metadata().get("tenant").ok_or_else(|| Status::not_found("the call names no tenant"))?;
@@ -119,9 +124,27 @@ impl Echo for Service {
     }
 }
 
-/// Starts a server on the loopback interface, on the dispatcher `on` or on the default ones.
+/// Prepares a server on the loopback interface, which has no service yet.
 ///
 /// The transport is `tcp`, `ucx`, `auto`, or `shm`, which is `auto` once it has changed to shared memory.
+pub(crate) fn listen(shape: Shape, transport: &str) -> ServerBuilder {
+    let scheme = if transport == "shm" { "auto" } else { transport };
+    let server = Server::builder().listen(format!("{scheme}://127.0.0.1:0"));
+    assert!(shape != Shape::Concurrent, "this ucrpc has no concurrent servers");
+    server
+}
+
+/// Repeats `call` until the channel uses the transport to be measured.
+pub(crate) async fn wait_for_transport(channel: &Channel, transport: &str, call: impl AsyncFn()) {
+    let expected = if transport == "shm" { "shared memory" } else { transport };
+    let start = Instant::now();
+    while transport != "auto" && !channel.transports().iter().any(|name| name.starts_with(expected)) {
+        assert!(start.elapsed() < TIMEOUT, "the channel uses {:?}, and not {expected}", channel.transports());
+        call().await;
+    }
+}
+
+/// Starts the echo server, on the dispatcher `on` or on the default ones.
 pub(crate) fn serve(shape: Shape, transport: &str, on: Option<&Dispatcher>) -> Server {
     let (task, mut questions) = mpsc::unbounded_channel::<oneshot::Sender<()>>();
     if shape == Shape::Waiting {
@@ -133,8 +156,7 @@ pub(crate) fn serve(shape: Shape, transport: &str, on: Option<&Dispatcher>) -> S
     }
     let block = (shape == Shape::Block).then(|| SharedBuf::new(BLOCK).and_then(SharedBuf::freeze).expect("memory"));
     let service = EchoServer::new(Service { shape, calls: Mutex::new(0), task, block: block.unwrap_or_default() });
-    let scheme = if transport == "shm" { "auto" } else { transport };
-    let mut server = Server::builder().service(service).listen(format!("{scheme}://127.0.0.1:0"));
+    let mut server = listen(shape, transport).service(service);
     if let Some(on) = on {
         server = server.on(on);
     }
@@ -168,20 +190,18 @@ impl Caller {
             channel = channel.interceptor(CountCalls::default());
         }
         let channel = channel.connect().await.expect("the channel connects");
-        let expected = if transport == "shm" { "shared memory" } else { transport };
-        let start = Instant::now();
-        while transport != "auto" && !channel.transports().iter().any(|name| name.starts_with(expected)) {
-            assert!(start.elapsed() < TIMEOUT, "the channel uses {:?}, and not {expected}", channel.transports());
-            _ = EchoClient::new(channel.clone()).echo(Payload::default()).await;
-        }
-        Self { shape, client: EchoClient::new(channel), stream: None }
+        let client = EchoClient::new(channel.clone());
+        wait_for_transport(&channel, transport, async || _ = client.echo(Payload::default()).await).await;
+        Self { shape, client, stream: None }
     }
 
     /// Sends the payload, and returns the length of its echo.
     pub(crate) async fn echo(&mut self, payload: Bytes) -> Result<usize, Status> {
         let request = |bytes| Payload { bytes };
         Ok(match self.shape {
-            Shape::Bare | Shape::Waiting | Shape::Measured => self.client.echo(request(payload)).await?.bytes.len(),
+            Shape::Bare | Shape::Waiting | Shape::Measured | Shape::Concurrent => {
+                self.client.echo(request(payload)).await?.bytes.len()
+            }
             Shape::Block => {
                 let response = self.client.echo(request(payload)).await?;
                 assert_eq!(response.attachment().len(), BLOCK);
