@@ -1,6 +1,7 @@
 //! The goals for speed: ucrpc's calls between two processes, next to other libraries and to bare sockets in the same rounds.
 //!
-//! `cargo bench --bench rpc -- [--rounds N] [--millis N] [--svg FOLDER] [FILTER..]`. docs/benchmarks.md explains the rows.
+//! `cargo bench --bench rpc -- [--rounds N] [--millis N] [--svg FOLDER] [--sides SIDE,..] [FILTER|LOAD..]`.
+//! docs/benchmarks.md explains the rows.
 
 #[path = "rpc/charts.rs"]
 mod charts;
@@ -12,6 +13,8 @@ mod report;
 mod rows;
 #[path = "rpc/run.rs"]
 mod run;
+#[path = "rpc/traffic.rs"]
+mod traffic;
 mod util;
 
 use std::{
@@ -37,16 +40,19 @@ fn main() {
         tool: tool.clone().unwrap_or_else(|| root.join("target/release/ucrpc")),
         before: named("UCRPC_BENCH_BEFORE"),
         other: named("UCRPC_BENCH_OTHER"),
+        brpc: env::var("UCRPC_BENCH_BRPC").ok(),
     };
     let mut rows = programs.rows();
     rows.retain(|row| options.selects(&row.case.name));
+    let has_echo = !rows.is_empty();
+    rows.extend(traffic::rows(&programs, &options));
     assert!(!rows.is_empty(), "no row has such a name");
-    build(&peers, &[]);
+    build(&peers, if has_echo { &[] } else { &["--no-default-features"] });
     let mut sides = rows.iter().flat_map(|row| &row.case.sides);
     if tool.is_none() && sides.any(|side| matches!(side.run.program, Program::Perf(..))) {
         build(root, &["-p", "ucrpc-cli", "--no-default-features"]);
     }
-    let machine = options.start("rpc: echo between two processes of one host");
+    let machine = options.start("rpc: calls between two processes of one host");
     println!("pinned   only in the rows \"tuned\" and \"waiting\", and in those that say \"one core\"");
     report::run(&mut rows, &options);
     if let Some(folder) = &options.svg {

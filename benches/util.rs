@@ -11,19 +11,26 @@ pub(crate) struct Options {
     /// How long each measurement takes, without its warm-up.
     pub(crate) time: Duration,
     /// Words of which a row's name must contain one. Empty selects all rows.
-    filters: Vec<String>,
+    pub(crate) filters: Vec<String>,
+    /// The sides of the rows with real traffic. Empty selects all.
+    pub(crate) sides: Vec<String>,
     /// The folder for charts.
     pub(crate) svg: Option<PathBuf>,
 }
 
 impl Options {
-    /// Parses `[--rounds N] [--millis N] [--svg FOLDER] [FILTER..]`.
+    /// Parses `[--rounds N] [--millis N] [--svg FOLDER] [--sides SIDE,..] [FILTER..]`.
     pub(crate) fn from_args() -> Self {
-        let mut options = Self { rounds: 5, time: Duration::from_millis(200), filters: Vec::new(), svg: None };
+        let mut options =
+            Self { rounds: 5, time: Duration::from_millis(200), filters: Vec::new(), sides: Vec::new(), svg: None };
         let mut args = std::env::args().skip(1);
         while let Some(arg) = args.next() {
             if arg == "--svg" {
                 options.svg = Some(args.next().expect("--svg needs a folder").into());
+                continue;
+            }
+            if arg == "--sides" {
+                options.sides = args.next().expect("--sides needs names").split(',').map(str::to_owned).collect();
                 continue;
             }
             let mut number = |what: &str| -> u64 {

@@ -10,6 +10,23 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     config.bytes(["."]);
     tonic_prost_build::configure().compile_fds_with_config(files, config)?;
 
+    ucrpc_build::compile_protos(&["proto/traffic.proto"], &["proto"])?;
+    // tonic's service for real traffic uses the messages that were just generated. Its file has the same name as theirs.
+    let folder = std::path::Path::new(&std::env::var("OUT_DIR")?).join("tonic");
+    std::fs::create_dir_all(&folder)?;
+    tonic_prost_build::configure()
+        .out_dir(folder)
+        .extern_path(".ucrpc.traffic.Job", "crate::work::Job")
+        .extern_path(".ucrpc.traffic.Done", "crate::work::Done")
+        .compile_fds(protox::compile(["proto/traffic.proto"], ["proto"])?)?;
+
+    #[cfg(feature = "echo-only")]
+    generate_volo_and_capnp()?;
+    Ok(())
+}
+
+#[cfg(feature = "echo-only")]
+fn generate_volo_and_capnp() -> Result<(), Box<dyn std::error::Error>> {
     volo_build::Builder::thrift().add_service("proto/peers.thrift").write()?;
 
     let out = std::env::var("OUT_DIR")?;

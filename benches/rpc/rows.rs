@@ -10,11 +10,11 @@ use crate::{
 };
 
 pub(crate) const SIZES: [usize; 4] = [64, 4 << 10, 64 << 10, 1 << 20];
-const P50: Figure = ("p50_us", " us");
-const RATE: Figure = ("rate", "/s");
+pub(crate) const P50: Figure = ("p50_us", " us");
+pub(crate) const RATE: Figure = ("rate", "/s");
 const IDLE: Figure = ("idle", " KiB");
 
-const ONE: Load = Load { what: "ping", size: 64, connections: 1, in_flight: 1 };
+pub(crate) const ONE: Load = Load { what: "ping", size: 64, connections: 1, in_flight: 1 };
 const MANY: Load = Load { what: "rate", in_flight: 64, ..ONE };
 const WIDE: Load = Load { connections: 8, in_flight: 8, ..MANY };
 const IDLE_CONNECTIONS: Load = Load { what: "idle", connections: 1000, ..ONE };
@@ -32,6 +32,8 @@ pub(crate) struct Programs {
     pub(crate) before: Option<PathBuf>,
     /// One more program with the command line of `benches/peers`.
     pub(crate) other: Option<PathBuf>,
+    /// A server for real traffic that speaks brpc's protocol: the path of its program, or its address.
+    pub(crate) brpc: Option<String>,
 }
 
 impl Programs {

@@ -16,12 +16,25 @@ use crate::quota::Quota;
 pub(crate) enum Program {
     /// An executable with the command line of `benches/peers`, and its argument `PEER`.
     Peer(PathBuf, String),
+    /// Real traffic: such an executable as the client, its argument `PEER`, its server, and a load such as `slow:5000`.
+    Traffic { file: PathBuf, client: String, server: Server, mix: String },
     /// This `ucrpc` tool's `perf`, and the scheme of its address.
     Perf(PathBuf, &'static str),
     /// Bare `tcp` or `unix` sockets. Each connection has processes of its own.
     Sockets(&'static str),
     /// `ucx_perftest` over shared memory.
     Perftest,
+}
+
+/// The server under real traffic.
+#[derive(Clone, PartialEq)]
+pub(crate) enum Server {
+    /// The client's executable, with this argument `PEER`.
+    Peer(String),
+    /// A program without arguments that prints its address.
+    Program(PathBuf),
+    /// The address of one that runs already.
+    Running(String),
 }
 
 /// What the client does.
@@ -70,6 +83,15 @@ impl Run {
             Program::Peer(file, peer) => self.pair(file, &format!("serve {peer}"), cpus, time, |address| {
                 format!("{what} {peer} {address} {size} {} {connections} {in_flight}", time.as_millis())
             }),
+            Program::Traffic { file, client, server, mix } => {
+                let client = |address: &str| format!("traffic {client} {address} {mix} {}", time.as_millis());
+                let mut pair = match server {
+                    Server::Peer(peer) => return self.pair(file, &format!("serve-traffic {peer}"), cpus, time, client),
+                    Server::Program(server) => start(Command::new(server), |address| command(file, &client(address)))?,
+                    Server::Running(address) => Pair::without_server(&mut command(file, &client(address)))?,
+                };
+                figures(&pair.client.answer(time * 2)?)
+            }
             Program::Perf(file, scheme) => {
                 let serve = format!("perf server --child --listen {scheme}://127.0.0.1:0");
                 let load = format!("--size {size} --conns {connections} --depth {in_flight}");
@@ -110,11 +132,7 @@ impl Run {
             };
             command
         };
-        let mut pair = Pair::start(&mut command(serve, cpus.server), |address, server| {
-            let mut client = command(&client(address), cpus.client);
-            client.env("UCRPC_BENCH_SERVER", server.id().to_string());
-            client
-        })?;
+        let mut pair = start(command(serve, cpus.server), |address| command(&client(address), cpus.client))?;
         let is_over = AtomicBool::new(false);
         let printed = std::thread::scope(|scope| {
             if self.cores == Cores::Neighbour {
@@ -132,6 +150,22 @@ impl Run {
         });
         figures(&printed?)
     }
+}
+
+/// Starts a server, and then a client that knows its address and its process.
+fn start(mut server: Command, client: impl FnOnce(&str) -> Command) -> Result<Pair, String> {
+    Pair::start(&mut server, |address, server| {
+        let mut client = client(address);
+        client.env("UCRPC_BENCH_SERVER", server.id().to_string());
+        client
+    })
+}
+
+/// Spaces separate the arguments.
+fn command(file: &Path, words: &str) -> Command {
+    let mut command = Command::new(file);
+    command.args(words.split(' '));
+    command
 }
 
 /// Measures all connections at once. Only their rates can be added.

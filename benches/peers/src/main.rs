@@ -1,23 +1,30 @@
-//! The same echo over ucrpc and other libraries. `cargo bench --bench rpc` runs it, and README.md has its command line.
+//! The same services over ucrpc and other libraries. `cargo bench --bench rpc` runs it, and README.md has its command line.
 
+mod alarm;
 mod echo;
+#[cfg(feature = "echo-only")]
 mod echo_capnp;
+#[cfg(feature = "echo-only")]
 mod echo_iceoryx2;
 mod echo_tarpc;
 mod echo_tonic;
 mod echo_ucrpc;
+#[cfg(feature = "echo-only")]
 mod echo_volo;
 mod load;
+mod mix;
 #[path = "../../instructions/src/program.rs"]
 mod program;
+mod traffic;
+mod work;
+mod work_tarpc;
+mod work_tonic;
+mod work_ucrpc;
 
 use std::time::{Duration, Instant};
 
 use measure::Figures;
-use tokio::{
-    runtime::Builder,
-    task::{LocalSet, spawn_local},
-};
+use tokio::{runtime::Builder, task::LocalSet};
 use tracing_subscriber::{filter::Targets, prelude::*};
 use ucrpc::{Dispatcher, DispatcherConfig, LocalDispatcher, WaitPolicy};
 
@@ -45,11 +52,27 @@ fn main() {
     start_logging(shape);
     let run = async |on| {
         let peer = Peer { library: part(0, ""), shape, transport: part(3, "tcp"), on };
-        let [address, numbers @ ..] = rest else { return peer.serve().await };
-        let numbers: Vec<usize> = numbers.iter().map(|number| number.parse().expect("a number")).collect();
-        let [size, millis, connections, in_flight] = numbers[..] else { panic!("four numbers, not {numbers:?}") };
-        let load = Load { what, begun, size, time: Duration::from_millis(millis as u64), connections, in_flight };
-        println!("{}", serde_json::to_string(&peer.measure(address, &load).await).expect("numbers"));
+        let figures = match (what.as_str(), rest) {
+            ("serve-traffic", []) => return peer.serve_traffic().await,
+            (_, []) => return peer.serve().await,
+            ("traffic", [address, mix, millis]) => {
+                let time = Duration::from_millis(millis.parse().expect("a number"));
+                peer.measure_traffic(address, mix, time).await.unwrap_or_else(|error| {
+                    eprintln!("{error}");
+                    std::process::exit(1)
+                })
+            }
+            (_, [address, numbers @ ..]) => {
+                let numbers: Vec<usize> = numbers.iter().map(|number| number.parse().expect("a number")).collect();
+                let [size, millis, connections, in_flight] = numbers[..] else {
+                    panic!("four numbers, not {numbers:?}")
+                };
+                let load =
+                    Load { what, begun, size, time: Duration::from_millis(millis as u64), connections, in_flight };
+                peer.measure(address, &load).await
+            }
+        };
+        println!("{}", serde_json::to_string(&figures).expect("numbers"));
     };
     let tokio = |mut builder: Builder| builder.enable_all().build().expect("a runtime");
     match part(1, "current-thread") {
@@ -86,12 +109,34 @@ impl Peer<'_> {
         let is_usual = self.shape == Shape::Usual;
         match self.library {
             "ucrpc" => echo_ucrpc::serve(self.shape, self.transport, self.on.as_ref()).await,
+            #[cfg(feature = "echo-only")]
             "capnp" => echo_capnp::serve().await,
+            #[cfg(feature = "echo-only")]
             "iceoryx2" => echo_iceoryx2::serve(),
             "tarpc" => echo_tarpc::serve().await,
             "tonic" => echo_tonic::serve(is_usual).await,
+            #[cfg(feature = "echo-only")]
             "volo" => echo_volo::serve().await,
             other => panic!("unknown library: {other}"),
+        }
+    }
+
+    async fn serve_traffic(&self) {
+        match self.library {
+            "ucrpc" => work_ucrpc::serve(self.shape, self.transport).await,
+            "tarpc" => work_tarpc::serve().await,
+            "tonic" => work_tonic::serve().await,
+            other => panic!("{other} has no service for real traffic"),
+        }
+    }
+
+    async fn measure_traffic(&self, address: &str, mix: &str, time: Duration) -> Result<Figures, String> {
+        let mix = mix.parse()?;
+        match self.library {
+            "ucrpc" => traffic::measure(work_ucrpc::connect(address, self.transport).await, mix, time).await,
+            "tarpc" => traffic::measure(work_tarpc::connect(address).await, mix, time).await,
+            "tonic" => traffic::measure(work_tonic::connect(address).await, mix, time).await,
+            other => Err(format!("{other} has no client for real traffic")),
         }
     }
 
@@ -103,10 +148,13 @@ impl Peer<'_> {
                 load.run(ucrpc, |task| ucrpc::transport::spawn_local(task.run()).expect("a dispatcher")).await
             }
             "ucrpc" => load.run(ucrpc, |task| tokio::spawn(task.run())).await,
-            "capnp" => load.run(|| echo_capnp::connect(address), |task| spawn_local(task.run())).await,
+            #[cfg(feature = "echo-only")]
+            "capnp" => load.run(|| echo_capnp::connect(address), |task| tokio::task::spawn_local(task.run())).await,
+            #[cfg(feature = "echo-only")]
             "iceoryx2" => echo_iceoryx2::ping(address, load.size, load.time),
             "tarpc" => load.run(|| echo_tarpc::connect(address, is_usual), |task| tokio::spawn(task.run())).await,
             "tonic" => load.run(|| echo_tonic::connect(address, is_usual), |task| tokio::spawn(task.run())).await,
+            #[cfg(feature = "echo-only")]
             "volo" => load.run(|| echo_volo::connect(address, is_usual), |task| tokio::spawn(task.run())).await,
             other => panic!("unknown library: {other}"),
         }
