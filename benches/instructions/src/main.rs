@@ -60,6 +60,9 @@ const ROWS: [(&str, u64); 24] = [
     ("attachment/tcp/64/4096", 16_560),
 ];
 
+/// Rows without a number: a quick call on a concurrent server is compared with the row `default` of the same run.
+const CONCURRENT_ROWS: [&str; 3] = ["concurrent/tcp/64/64", "concurrent/shm/64/64", "concurrent/ucx/64/64"];
+
 /// How much a row may grow, per cent. Small changes of the compiler and of libc stay below it.
 const TOLERANCE: u64 = 3;
 
@@ -97,7 +100,7 @@ fn main() -> ExitCode {
     let mut rows: Vec<&str> = args.iter().map(String::as_str).collect();
     match rows[..] {
         [RUN, row] => run(row),
-        [] => rows.extend(ROWS.map(|(row, _)| row)),
+        [] => rows.extend(ROWS.map(|(row, _)| row).into_iter().chain(CONCURRENT_ROWS)),
         _ => {}
     }
     let is_fifo = Command::new("chrt").args(["--fifo", "1", "true"]).output().is_ok_and(|chrt| chrt.status.success());

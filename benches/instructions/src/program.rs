@@ -12,7 +12,7 @@ use tokio::sync::{Mutex, mpsc, oneshot};
 use ucrpc::{
     Bytes, CallContext, Channel, ClientInterceptor, Dispatcher, Server, ServerBuilder, ServerInterceptor, SharedBuf,
     Status, Streaming,
-    raw::{client::RawCall, streaming::StreamSender},
+    raw::{Place, client::RawCall, streaming::StreamSender},
 };
 
 mod proto {
@@ -27,6 +27,9 @@ use proto::{
 
 /// Long enough for a busy machine and valgrind.
 const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How often a new channel is asked whether it has changed its transport.
+const LOOK_AGAIN: Duration = Duration::from_millis(1);
 
 const BLOCK: usize = 1 << 20;
 
@@ -129,18 +132,19 @@ impl Echo for Service {
 /// The transport is `tcp`, `ucx`, `auto`, or `shm`, which is `auto` once it has changed to shared memory.
 pub(crate) fn listen(shape: Shape, transport: &str) -> ServerBuilder {
     let scheme = if transport == "shm" { "auto" } else { transport };
-    let server = Server::builder().listen(format!("{scheme}://127.0.0.1:0"));
-    assert!(shape != Shape::Concurrent, "this ucrpc has no concurrent servers");
-    server
+    Server::builder().listen(format!("{scheme}://127.0.0.1:0")).concurrent(shape == Shape::Concurrent)
 }
 
-/// Repeats `call` until the channel uses the transport to be measured.
-pub(crate) async fn wait_for_transport(channel: &Channel, transport: &str, call: impl AsyncFn()) {
+/// Waits until the channel uses the transport to be measured. `on` is its dispatcher, unless it has the default ones.
+///
+/// It makes no calls meanwhile: under valgrind, they would teach a concurrent server that their method is slow.
+pub(crate) async fn wait_for_transport(channel: &Channel, transport: &str, on: Option<&Dispatcher>) {
     let expected = if transport == "shm" { "shared memory" } else { transport };
     let start = Instant::now();
     while transport != "auto" && !channel.transports().iter().any(|name| name.starts_with(expected)) {
         assert!(start.elapsed() < TIMEOUT, "the channel uses {:?}, and not {expected}", channel.transports());
-        call().await;
+        let default = || Place::channels().expect("the dispatchers run").any().clone();
+        on.cloned().unwrap_or_else(default).sleep_until(Instant::now() + LOOK_AGAIN).await;
     }
 }
 
@@ -190,9 +194,8 @@ impl Caller {
             channel = channel.interceptor(CountCalls::default());
         }
         let channel = channel.connect().await.expect("the channel connects");
-        let client = EchoClient::new(channel.clone());
-        wait_for_transport(&channel, transport, async || _ = client.echo(Payload::default()).await).await;
-        Self { shape, client, stream: None }
+        wait_for_transport(&channel, transport, on).await;
+        Self { shape, client: EchoClient::new(channel), stream: None }
     }
 
     /// Sends the payload, and returns the length of its echo.

@@ -46,9 +46,8 @@ pub(crate) async fn serve(shape: Shape, transport: &str) {
 
 pub(crate) async fn connect(address: &str, transport: &str) -> WorkClient {
     let channel = Channel::builder(address).timeout(TIMEOUT).connect().await.expect("the channel connects");
-    let client = WorkClient::new(channel.clone());
-    program::wait_for_transport(&channel, transport, async || _ = client.run(Job::default()).await).await;
-    client
+    program::wait_for_transport(&channel, transport, None).await;
+    WorkClient::new(channel)
 }
 
 impl work::Client for WorkClient {
