@@ -25,6 +25,7 @@ use super::queued::{Prepared, Preparing, QueueFull, Waiting};
 use super::running::{Running, poll_into};
 use super::shared::ServerInner;
 use super::stats::count;
+use super::stopwatch::Stopwatch;
 use super::unread::Unread;
 use super::{runtime, traced, unpack};
 use crate::call::shutdown::ServerPhase;
@@ -112,7 +113,7 @@ impl ServerInner {
             Ok(taken) => Some(taken),
             Err(exceeded) => self.check_may_wait(method.called, bytes, exceeded).map(|()| None)?,
         };
-        Ok(Admitted { server: self, method, taken, read, booking: None })
+        Ok(Admitted { server: self, method, taken, read })
     }
 
     /// Refuses a call that has found no place, unless it may wait for one.
@@ -184,8 +185,6 @@ pub(super) struct Admitted<'a> {
     /// `None` if the call must wait for a place.
     taken: Option<Taken>,
     read: Instant,
-    /// Only a call that has waited for its start has one yet. The box keeps the others small.
-    booking: Option<Box<Booking>>,
 }
 
 impl Admitted<'_> {
@@ -229,14 +228,16 @@ impl Admitted<'_> {
         cx: &mut Context<'_>,
     ) -> Option<Call> {
         let is_pooled = self.server.handlers.is_pooled(self.method.called);
-        self.start_on(is_pooled, &mut Some((context, message)), unread, ended, cx)
+        self.start_on(is_pooled, None, &mut Some((context, message)), unread, ended, cx)
     }
 
-    /// The steps below only borrow the request. Owning it would cost several moves.
+    /// Only a call that has waited for its start has a `booking` yet. The steps below only borrow the request, because owning it
+    /// would cost several moves.
     #[inline(always)]
     fn start_on(
         mut self,
         is_pooled: bool,
+        mut booking: Option<Booking>,
         request: &mut Option<(CallContext, Bytes)>,
         unread: Option<&Arc<Unread>>,
         ended: &mut Option<CallResult>,
@@ -259,7 +260,7 @@ impl Admitted<'_> {
         }
         count(&server.counters.started);
         if is_pooled {
-            return self.start_on_pool(request.take()?, ending, unread, ended);
+            return self.start_on_pool(request.take()?, ending, booking, unread, ended);
         }
         let (inherited, mut handler) = (context.inherited(), None);
         let call = || {
@@ -267,13 +268,14 @@ impl Admitted<'_> {
             let future = traced::call(&**service, called.method, context, message, server.info_spans);
             poll_into(handler.insert(future), ended, cx);
         };
-        let (result, time) = runtime::guard_handler(server, called, in_place, || inherited.enter(call));
-        if let Err(status) = result {
+        let stopwatch = Stopwatch::start(server);
+        if let Err(status) = runtime::guard_handler(server, called, true, || inherited.enter(call)) {
             *ended = Some(Err(status));
         }
+        let time = stopwatch.stop(server, called, in_place);
         let Some(result) = ended else {
             let book = || server.handlers.executor(in_place).book(called.key(), read, inherited.deadline.instant());
-            let mut booking = self.booking.take().map(|booking| *booking).or_else(book);
+            let mut booking = booking.or_else(book);
             booking.iter_mut().for_each(|booking| booking.polled(time, false));
             let taken = self.taken.take();
             let mut running =
@@ -281,7 +283,9 @@ impl Admitted<'_> {
             running.note_awaiting();
             return Some(Call::InPlace(running, ending));
         };
-        self.booking.iter_mut().for_each(|booking| booking.polled(time, true));
+        if let Some(mut booking) = booking.take() {
+            booking.polled(time, true);
+        }
         if let Some(handler) = handler {
             runtime::discard(server, handler);
         }
@@ -297,6 +301,7 @@ impl Admitted<'_> {
         mut self,
         (context, message): (CallContext, Bytes),
         ending: Ending,
+        booking: Option<Booking>,
         unread: Option<&Arc<Unread>>,
         ended: &mut Option<CallResult>,
     ) -> Option<Call> {
@@ -307,21 +312,24 @@ impl Admitted<'_> {
         if server.handlers.workers().is_some() {
             // A service may do its work before it returns the future.
             handler = Some(Box::pin(async move { call().await }));
-        } else if let (Err(status), _) =
-            runtime::guard_handler(server, called, in_place, || handler = Some(inherited.enter(call)))
-        {
-            drop(self);
-            ending.finish(server, ended.insert(Err(status)), true);
-            return None;
+        } else {
+            let stopwatch = Stopwatch::start(server);
+            let called_service = runtime::guard_handler(server, called, true, || handler = Some(inherited.enter(call)));
+            stopwatch.stop(server, called, in_place);
+            if let Err(status) = called_service {
+                drop(self);
+                ending.finish(server, ended.insert(Err(status)), true);
+                return None;
+            }
         }
-        let (taken, booking) = (self.taken.take(), self.booking.take().map(|booking| *booking));
+        let taken = self.taken.take();
         let running = Running { server: server.clone(), called, site: in_place, handler, inherited, taken, booking };
         Some(Call::Pooled(Pooled::spawn(running, ending, unread, read)))
     }
 }
 
 impl Drop for Admitted<'_> {
-    #[inline]
+    #[inline(always)]
     fn drop(&mut self) {
         if let Some(taken) = &self.taken {
             self.server.admission.leave(taken);
@@ -337,7 +345,7 @@ pub(super) struct Queued {
     read: Instant,
     /// A message that was too large to decompress in place is not parsed there either.
     is_packed: bool,
-    booking: Option<Box<Booking>>,
+    booking: Option<Booking>,
     preparation: Preparation,
 }
 
@@ -364,7 +372,7 @@ impl Queued {
         if self.booking.is_none() {
             let executor = self.server.handlers.executor(self.server.site(&self.method));
             let deadline = self.context.deadline().instant();
-            self.booking = executor.book(self.method.called.key(), self.read, deadline).map(Box::new);
+            self.booking = executor.book(self.method.called.key(), self.read, deadline);
         }
     }
 
@@ -395,13 +403,13 @@ impl Queued {
             }
         };
         let Self { server, method, context, read, is_packed, booking, .. } = *self;
-        let call = Admitted { server: &server, method: &method, taken: Some(taken), read, booking };
-        if let Some(late) = call.booking.as_ref().filter(|booking| booking.is_too_late()) {
+        let call = Admitted { server: &server, method: &method, taken: Some(taken), read };
+        if let Some(late) = booking.as_ref().filter(|booking| booking.is_too_late()) {
             *ended = Some(Err(server.overloaded(read.elapsed(), Duration::ZERO, late.timeout())));
             return None;
         }
         let is_pooled = is_packed || server.handlers.is_pooled(method.called);
-        call.start_on(is_pooled, &mut Some((context, message)), unread, ended, cx)
+        call.start_on(is_pooled, booking, &mut Some((context, message)), unread, ended, cx)
     }
 }
 

@@ -25,7 +25,7 @@ pub(super) struct Ending {
 
 impl Ending {
     /// Runs the interceptors on the result of a call. `handler_ran` says whether its handler had started.
-    #[inline]
+    #[inline(always)]
     pub(super) fn finish(&self, server: &ServerInner, result: &mut CallResult, handler_ran: bool) {
         if let (Ok(reply), Some(observed)) = (&mut *result, &self.observed) {
             observed.reply(server, reply);

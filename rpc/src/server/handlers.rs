@@ -121,6 +121,7 @@ impl Handlers {
     }
 
     /// The accounts of a site, as this thread sees it.
+    #[inline]
     pub(super) fn executor(&self, site: Site) -> Arc<Executor> {
         match (site, &self.pool, &self.hosts) {
             (Site::Pool, Some((_, executor)), _) | (Site::Host, _, Some((_, executor))) => executor.clone(),

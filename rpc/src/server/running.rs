@@ -11,6 +11,7 @@ use super::limits::Taken;
 use super::overload::Booking;
 use super::runtime;
 use super::shared::ServerInner;
+use super::stopwatch::Stopwatch;
 use crate::call::Inherited;
 use crate::service::ReplyFuture;
 
@@ -38,7 +39,7 @@ pub(super) struct Running {
 
 impl Running {
     /// Polls the handler. If the call ends, `ended` gets its result, and its place is free.
-    #[inline]
+    #[inline(always)]
     pub(super) fn poll(&mut self, ended: &mut Option<CallResult>, cx: &mut Context<'_>) {
         let Self { server, called, site, handler: Some(handler), inherited, booking, .. } = self else { return };
         if booking.as_ref().is_some_and(Booking::is_too_late) {
@@ -46,10 +47,13 @@ impl Running {
             return self.free();
         }
         let poll = || inherited.enter(|| poll_into(handler, ended, cx));
-        let (result, time) = runtime::guard_handler(server, *called, *site, poll);
-        if let Err(status) = result {
+        // On the application's own pool, handlers may block for as long as they like.
+        let is_watched = *site != Site::Pool || server.handlers.workers().is_some();
+        let stopwatch = Stopwatch::start(server);
+        if let Err(status) = runtime::guard_handler(server, *called, is_watched, poll) {
             *ended = Some(Err(status));
         }
+        let time = stopwatch.stop(server, *called, *site);
         if let Some(booking) = booking {
             booking.polled(time, ended.is_some());
         }

@@ -2,13 +2,10 @@
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::time::Duration;
 
 use super::called::Called;
-use super::handlers::Site;
 use super::shared::ServerInner;
 use super::stats::count;
-use super::stopwatch::Stopwatch;
 use super::watchdog;
 use crate::service::ReplyFuture;
 use crate::{Code, Status};
@@ -19,20 +16,16 @@ pub(crate) fn guard<R>(server: &ServerInner, step: impl FnOnce() -> R) -> Result
     catch_unwind(AssertUnwindSafe(step)).map_err(|panic| panicked(server, None, &*panic))
 }
 
-/// The same for a poll of a handler, whose method the log names. Also returns the [time](Stopwatch::stop) of the poll.
+/// The same for a poll of a handler, whose method the log names: after a panic, and if it `is_watched`, also while it is stuck.
 #[inline(always)]
 pub(super) fn guard_handler(
     server: &ServerInner,
     called: Called,
-    site: Site,
+    is_watched: bool,
     poll: impl FnOnce(),
-) -> (Result<(), Status>, Duration) {
-    // On the application's own pool, handlers may block for as long as they like.
-    let is_watched = site != Site::Pool || server.handlers.workers().is_some();
-    let stopwatch = Stopwatch::start(server);
-    let result = watchdog::watch(is_watched.then_some(called), || catch_unwind(AssertUnwindSafe(poll)));
-    let result = result.map_err(|panic| panicked(server, Some(called), &*panic));
-    (result, stopwatch.stop(server, called, site))
+) -> Result<(), Status> {
+    watchdog::watch(is_watched.then_some(called), || catch_unwind(AssertUnwindSafe(poll)))
+        .map_err(|panic| panicked(server, Some(called), &*panic))
 }
 
 /// Drops a handler. A panic in its destructors must not harm other calls.

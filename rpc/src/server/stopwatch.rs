@@ -49,22 +49,21 @@ impl Stopwatch {
     /// The time so far.
     #[inline]
     pub(super) fn elapsed(self) -> Duration {
-        Duration::from_nanos(self.nanos())
+        self.nanos().map_or(Duration::ZERO, Duration::from_nanos)
     }
 
+    /// Most readings of the coarse clock are equal, and need no arithmetic.
     #[inline]
-    fn nanos(self) -> u64 {
+    fn nanos(self) -> Option<u64> {
         let now = clock_gettime(self.clock);
-        ((now.tv_sec - self.began.tv_sec) * 1_000_000_000 + (now.tv_nsec - self.began.tv_nsec)) as u64
+        let nanos = || (now.tv_sec - self.began.tv_sec) * 1_000_000_000 + (now.tv_nsec - self.began.tv_nsec);
+        (now != self.began).then(|| nanos() as u64)
     }
 
     /// Ends a poll of a handler. Returns the time to charge to its call, which is zero for most quick polls, and right on average.
     #[inline]
     pub(super) fn stop(self, server: &ServerInner, called: Called, site: Site) -> Duration {
-        match self.nanos() {
-            0 => Duration::ZERO,
-            nanos => account(nanos, server, called, site),
-        }
+        self.nanos().map_or(Duration::ZERO, |nanos| account(nanos, server, called, site))
     }
 }
 

@@ -76,6 +76,7 @@ pub(super) struct Abandoned {
 
 impl Work {
     /// What a call needs on average.
+    #[inline]
     pub(super) fn cost(&self) -> Duration {
         self.sampled / self.samples.max(1)
     }
@@ -86,6 +87,7 @@ impl Work {
     }
 
     /// Adds what a call has needed to the average.
+    #[inline]
     pub(super) fn sample(&mut self, mut worked: Duration) {
         if self.samples >= MIN_SAMPLES / 2 && worked > TWO_TICKS {
             worked = worked.min((OUTLIER * self.cost()).max(TWO_TICKS));
@@ -113,6 +115,7 @@ pub(super) struct Backlog {
 
 impl Backlog {
     /// The index of a call's class, which is added if it is new.
+    #[inline]
     pub(super) fn class(&mut self, method: MethodKey, timeout: Duration) -> usize {
         let class = Class { method, magnitude: magnitude(timeout) };
         *self.indices.entry(class).or_insert_with(|| {
@@ -121,6 +124,7 @@ impl Backlog {
         })
     }
 
+    #[inline]
     pub(super) fn mark(&self, at: Instant) -> Mark {
         Mark { at, worked: self.worked }
     }

@@ -12,6 +12,10 @@ use super::thread::latest;
 /// little before the deadline on this side.
 const MISSED: f64 = 0.75;
 
+/// Unless handlers have worked for a call's timeout divided by this, they cannot have been [`BUSY`] until it was [`MISSED`]. So
+/// most calls need not read the clock.
+const LEAST_WORK: u32 = 4;
+
 /// The caller's deadline is earlier than ours by the work of so many other calls: the request waits for one before it is read, the
 /// handler for one before it is polled, and the response for one before it is sent.
 const TRANSIT_CALLS: u32 = 3;
@@ -124,9 +128,8 @@ impl Drop for Booking {
                 executor.set(state, Some(Overload { max_backlog: None, ..overload }));
             }
         }
-        // Less work than this since the call's start cannot prove overload, so most calls need not read the clock.
-        let worked = state.backlog.worked - self.begun.worked;
-        if worked.is_zero() || worked < self.timeout.mul_f64(BUSY * MISSED) {
+        let worked = || state.backlog.worked - self.begun.worked;
+        if state.backlog.worked == self.begun.worked || worked() < self.timeout / LEAST_WORK {
             return;
         }
         let now = Instant::now();

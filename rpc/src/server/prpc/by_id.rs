@@ -27,6 +27,7 @@ impl<T> Calls<T> {
         self.entries.is_empty()
     }
 
+    #[inline]
     pub(super) fn insert(&mut self, id: i64, value: T) -> usize {
         let key = self.entries.insert((id, value));
         match self.index_lasts {
@@ -38,6 +39,7 @@ impl<T> Calls<T> {
         key
     }
 
+    #[inline]
     pub(super) fn remove(&mut self, key: usize) -> T {
         let (id, value) = self.entries.remove(key);
         if self.index_lasts > 0 && self.by_id.get(&id) == Some(&key) {

@@ -453,11 +453,7 @@ impl Turn<'_> {
             Ok(call) if call.has_place() && compression == CompressType::None => {
                 self.tasks.start(call, context, message, to, self.frames.left() > 0, self.cx.waker());
             }
-            Ok(call) => {
-                let (call, full) = call.queue(context, message, compression);
-                self.tasks.keep(call, to);
-                return full;
-            }
+            Ok(call) => return self.tasks.queue(call, context, message, compression, to),
             Err(status) => self.tasks.replies.refuse(to, &status),
         }
         None

@@ -21,8 +21,10 @@ use super::replies::{Replies, ReplyTo};
 use crate::Status;
 use crate::call::shutdown::ServerPhase;
 use crate::call::{CallContext, Deadline};
+use crate::codec::CompressType;
 use crate::server::dispatch::{Admitted, Call};
 use crate::server::ending::given_up;
+use crate::server::queued::QueueFull;
 use crate::server::runtime;
 use crate::server::slot::CallSlot;
 
@@ -97,8 +99,24 @@ impl CallTasks {
         }
     }
 
+    /// Keeps a call that cannot start yet.
+    #[cold]
+    pub(super) fn queue(
+        &mut self,
+        call: Admitted<'_>,
+        context: CallContext,
+        message: Bytes,
+        how: CompressType,
+        to: ReplyTo,
+    ) -> Option<QueueFull> {
+        let (call, full) = call.queue(context, message, how);
+        self.keep(call, to);
+        full
+    }
+
     /// Gives a call to the last idle task, or to a new one.
-    pub(super) fn keep(&mut self, call: Call, to: ReplyTo) {
+    #[inline(always)]
+    fn keep(&mut self, call: Call, to: ReplyTo) {
         self.replies.say_running(&to);
         let task = self.idle.pop_back().unwrap_or_else(|| self.spawn());
         let (deadline, is_in_place) = (call.deadline(), matches!(call, Call::InPlace(..)));
@@ -141,7 +159,7 @@ impl CallTasks {
     }
 
     /// Polls the call of a task, if it has one, and answers it if it ends.
-    #[inline]
+    #[inline(always)]
     fn poll_call(&mut self, task: usize, cx: &mut Context<'_>) {
         let Task { slot, state: State::Busy { to, .. }, .. } = &mut *self.tasks[task] else { return };
         let mut ended = None;
@@ -192,6 +210,7 @@ impl CallTasks {
     }
 
     /// Frees the task of a call that has ended, and returns where its answer goes.
+    #[inline]
     fn release(&mut self, task: usize) -> Option<ReplyTo> {
         let state = &mut self.tasks[task].state;
         let State::Busy { key, to } = std::mem::take(state) else { return None };
