@@ -111,11 +111,14 @@ fn a_blocked_job_holds_up_no_other_and_all_threads_end() {
         };
         for after in [1, 0] {
             let done = done.clone();
-            queue.push(Box::new(move || {
-                wait_for(&done, after);
-                *done.0.lock().unwrap() += 1;
-                done.1.notify_all();
-            }));
+            queue.push(
+                0,
+                Box::new(move || {
+                    wait_for(&done, after);
+                    *done.0.lock().unwrap() += 1;
+                    done.1.notify_all();
+                }),
+            );
         }
         wait_for(&done, 2);
         queue.close();

@@ -15,6 +15,8 @@ pub const CASES: &[Case] = cases![
     a_waiting_handler_moves_when_its_method_turns_slow: &[CONCURRENT_TCP],
     a_waiting_handler_returns_when_its_method_turns_quick: &[CONCURRENT_TCP, CONCURRENT_SHM],
     deadlines_and_cancellations_take_effect_while_all_workers_block: CONCURRENT,
+    calls_that_no_worker_has_started_may_go_elsewhere: &[CONCURRENT_TCP, CONCURRENT_SHM],
+    a_flood_of_one_method_delays_another_only_until_a_worker_is_free: &[CONCURRENT_TCP],
     the_pages_show_a_pool_that_is_stuck: &[CONCURRENT_TCP],
     large_compressed_messages_delay_no_other_call: &[CONCURRENT_TCP, CONCURRENT_SHM],
     a_panic_on_the_pool_fails_only_its_call: &[CONCURRENT_TCP],

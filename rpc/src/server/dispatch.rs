@@ -20,7 +20,7 @@ use super::handlers::Site;
 use super::limits::{Exceeded, Taken};
 use super::observe::Observed;
 use super::overload::{self, Booking, OVERLOADED};
-use super::pooled::Pooled;
+use super::pooled::{Pooled, Progress};
 use super::queued::{Prepared, Preparing, QueueFull, Waiting};
 use super::running::{Running, poll_into};
 use super::shared::ServerInner;
@@ -324,7 +324,8 @@ impl Admitted<'_> {
         }
         let taken = self.taken.take();
         let running = Running { server: server.clone(), called, site: in_place, handler, inherited, taken, booking };
-        Some(Call::Pooled(Pooled::spawn(running, ending, unread, read)))
+        let progress = Progress { ending: Some(ending), has_started: server.handlers.workers().is_none() };
+        Some(Call::Pooled(Pooled::spawn(running, progress, unread, read)))
     }
 }
 

@@ -22,15 +22,20 @@ use super::unread::{Finished, Pause, Unread};
 use crate::call::{CallContext, Deadline, Reply};
 use crate::{Code, Status};
 
-/// The end of a call belongs to whichever side takes it first: the worker that has the result, or the slot.
-type SharedEnding = Arc<Mutex<Option<Ending>>>;
+/// What the slot and the pool must agree on.
+pub(super) struct Progress {
+    /// The end of a call belongs to whichever side takes it first: the worker that has the result, or the slot.
+    pub(super) ending: Option<Ending>,
+    /// No handler starts after the slot has taken the end. So if this is false then, the caller may go elsewhere.
+    pub(super) has_started: bool,
+}
 
 /// The slot's side. Dropping it cancels the task, without waiting for a poll that is under way.
 pub(super) struct Pooled {
     pub(super) server: Arc<ServerInner>,
     pub(super) deadline: Deadline,
     task: Task,
-    ending: SharedEnding,
+    progress: Arc<Mutex<Progress>>,
     /// Under `handlers_on` alone, a call frees its place when it ends, even if its handler still blocks.
     taken: Option<Taken>,
 }
@@ -50,30 +55,35 @@ enum Task {
 
 impl Pooled {
     /// Hands a handler to the pool. Workers do not poll it while results pile up because its client has too much `unread`.
-    pub(super) fn spawn(mut running: Running, ending: Ending, unread: Option<&Arc<Unread>>, since: Instant) -> Self {
-        let (server, deadline) = (running.server.clone(), running.inherited.deadline);
+    pub(super) fn spawn(
+        mut running: Running,
+        progress: Progress,
+        unread: Option<&Arc<Unread>>,
+        since: Instant,
+    ) -> Self {
+        let (server, called, deadline) = (running.server.clone(), running.called, running.inherited.deadline);
         count(&server.counters.pooled);
         let in_place = running.site;
         running.move_to_pool(since);
         let taken = running.taken.take_if(|_| !server.handlers.is_concurrent());
-        let ending = Arc::new(Mutex::new(Some(ending)));
+        let progress = Arc::new(Mutex::new(progress));
         let mut job = Job { running: Some(running), on_workers: None };
         let task = match server.handlers.pool() {
             Some(Pool::Workers(workers)) => {
                 let unread = unread.cloned();
                 job.on_workers = Some(OnWorkers {
-                    ending: ending.clone(),
+                    progress: progress.clone(),
                     unread,
                     pause: Pause::default(),
                     was_polled: false,
                     in_place,
                 });
-                Task::OfWorkers(workers.spawn(job))
+                Task::OfWorkers(workers.spawn(Some(called), job))
             }
             Some(Pool::Runtime(runtime)) => Task::OfRuntime(runtime.spawn(job)),
             None => unreachable!("only a server with a pool moves calls"),
         };
-        Self { server, deadline, task, ending, taken }
+        Self { server, deadline, task, progress, taken }
     }
 
     /// Returns true if a worker is done with the call.
@@ -86,7 +96,7 @@ impl Pooled {
             Task::OfWorkers(task) => match ready!(Pin::new(task).poll(cx)) {
                 Outcome::Ended(ended) => ended.into_result(),
                 Outcome::Quick(running) => {
-                    let ending = self.take_ending().expect("only the end of a call takes it");
+                    let ending = self.take().ending.expect("only the end of a call takes it");
                     return Poll::Ready(Leaves::Running(running, ending));
                 }
             },
@@ -100,15 +110,16 @@ impl Pooled {
             },
         };
         self.free_place();
-        if let Some(ending) = self.take_ending() {
+        if let Some(ending) = self.take().ending {
             ending.finish(&self.server, &mut result, true);
         }
         Poll::Ready(Leaves::Ended(result))
     }
 
-    /// `None` if a worker has ended the call.
-    pub(super) fn take_ending(&self) -> Option<Ending> {
-        self.ending.lock().take()
+    /// Takes the end of the call, unless a worker has.
+    pub(super) fn take(&self) -> Progress {
+        let mut progress = self.progress.lock();
+        Progress { ending: progress.ending.take(), has_started: progress.has_started }
     }
 
     fn free_place(&mut self) {
@@ -141,7 +152,7 @@ struct Job {
 }
 
 struct OnWorkers {
-    ending: SharedEnding,
+    progress: Arc<Mutex<Progress>>,
     unread: Option<Arc<Unread>>,
     pause: Pause,
     /// The first poll is on the pool in any case, because it may parse a large message.
@@ -168,20 +179,30 @@ impl Future for Job {
             return Poll::Ready(Outcome::Quick(running));
         }
         let Self { running: Some(running), on_workers } = &mut *self else { return Poll::Pending };
-        let (server, mut ended) = (running.server.clone(), None);
+        let (server, mut ended, mut has_started) = (running.server.clone(), None, true);
         let runtime = server.handlers.enter();
-        if let Some(OnWorkers { unread, pause, was_polled, .. }) = on_workers {
+        if let Some(OnWorkers { progress, unread, pause, was_polled, .. }) = on_workers {
             // A busy dispatcher may be late with its timer. It then answers the call, and cancels this job.
             if running.inherited.deadline.is_expired(Instant::now()) {
                 return Poll::Pending;
             }
             ready!(unread.as_ref().map_or(Poll::Ready(()), |unread| pause.poll_on_worker(unread, cx)));
-            *was_polled = true;
+            if !std::mem::replace(was_polled, true) {
+                let is_in_time = !running.is_too_late();
+                let Progress { ending: Some(_), has_started: shared } = &mut *progress.lock() else {
+                    return Poll::Pending;
+                };
+                *shared |= is_in_time;
+                has_started = *shared;
+            }
         }
-        running.poll(&mut ended, cx);
+        match has_started {
+            true => running.poll(&mut ended, cx),
+            false => ended = Some(Err(running.shed())),
+        }
         let Some(result) = &mut ended else { return Poll::Pending };
-        if let Some(ending) = on_workers.as_ref().and_then(|own| own.ending.lock().take()) {
-            ending.finish(&server, result, true);
+        if let Some(ending) = on_workers.as_ref().and_then(|own| own.progress.lock().ending.take()) {
+            ending.finish(&server, result, has_started);
             ending::compress(&server, running.called, Site::Pool, result);
         }
         let unread = on_workers.as_mut().and_then(|own| own.unread.take());

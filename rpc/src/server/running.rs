@@ -8,12 +8,14 @@ use super::called::Called;
 use super::ending::CallResult;
 use super::handlers::Site;
 use super::limits::Taken;
-use super::overload::Booking;
+use super::overload::{Booking, OVERLOADED};
 use super::runtime;
 use super::shared::ServerInner;
+use super::stats::count;
 use super::stopwatch::Stopwatch;
 use crate::call::Inherited;
 use crate::service::ReplyFuture;
+use crate::{Code, Status};
 
 /// Polls a handler, and leaves its reply in `ended`, which must be empty. A reply is large, and returning it through all callers
 /// would move it many times.
@@ -58,6 +60,18 @@ impl Running {
             booking.polled(time, ended.is_some());
         }
         if ended.is_some() { self.free() } else { self.note_awaiting() }
+    }
+
+    pub(super) fn is_too_late(&self) -> bool {
+        self.booking.as_ref().is_some_and(Booking::is_too_late)
+    }
+
+    /// Ends a call that has waited too long for its first poll. Returns the answer, which lets its caller go elsewhere.
+    #[cold]
+    pub(super) fn shed(&mut self) -> Status {
+        self.free();
+        count(&self.server.counters.limited);
+        Status::new(Code::ELIMIT, format!("{OVERLOADED}: the call has waited for a worker for most of its timeout"))
     }
 
     /// Call this after a poll that has not ended the call.

@@ -9,7 +9,7 @@ use ucrpc_transport::Dispatcher;
 
 use super::dispatch::Call;
 use super::ending::{self, CallResult, given_up, shut_down};
-use super::pooled::{Leaves, Pooled};
+use super::pooled::{Leaves, Pooled, Progress};
 use super::shared::ServerInner;
 use super::stats::count;
 use super::unread::{Pause, Unread};
@@ -86,7 +86,8 @@ impl CallSlot {
         self.call = match self.call.take() {
             Some(Call::Queued(call)) => call.start(unread, ended, cx),
             Some(Call::InPlace(call, ending)) => {
-                Some(Call::Pooled(Pooled::spawn(call, ending, unread, Instant::now())))
+                let progress = Progress { ending: Some(ending), has_started: true };
+                Some(Call::Pooled(Pooled::spawn(call, progress, unread, Instant::now())))
             }
             other => other,
         };
@@ -130,41 +131,42 @@ impl CallSlot {
 
     #[cold]
     fn expire(&mut self, server: &ServerInner) -> Status {
-        let has_started = !self.is_queued();
-        let status = server.expired().after_handler(has_started);
-        self.abort(&status);
-        if has_started { status } else { server.refusal(status) }
+        let is_queued = self.is_queued();
+        let status = server.expired().after_handler(!is_queued);
+        let has_started = self.abort(&status);
+        if is_queued { server.refusal(status) } else { status.after_handler(has_started) }
     }
 
-    /// Drops the call, if there is one.
-    pub(super) fn cancel(&mut self, why: &Status) {
+    /// Drops the call, if there is one. Returns true if its handler had started.
+    pub(super) fn cancel(&mut self, why: &Status) -> bool {
         if let Some(call) = self.call.as_ref().filter(|_| !self.is_queued()) {
             count(&call.server().counters.cancelled);
         }
-        self.abort(why);
+        self.abort(why)
     }
 
-    fn abort(&mut self, status: &Status) {
+    fn abort(&mut self, status: &Status) -> bool {
         // A paused call that is not polled any more would keep the wake-up of the next one.
         self.pause = Pause::default();
-        let Some(call) = self.call.take() else { return };
+        let Some(call) = self.call.take() else { return false };
         let server = call.server().clone();
         let _runtime = server.handlers.enter();
-        let ending = match call {
-            Call::Queued(_) => None,
+        let Progress { ending, has_started } = match call {
+            Call::Queued(_) => Progress { ending: None, has_started: false },
             Call::InPlace(running, ending) => {
                 drop(running);
-                Some(ending)
+                Progress { ending: Some(ending), has_started: true }
             }
             Call::Pooled(pooled) => {
-                let ending = pooled.take_ending();
+                let progress = pooled.take();
                 drop(pooled);
-                ending
+                progress
             }
         };
         if let Some(ending) = ending {
             ending.report(&server, Err(status), true);
         }
+        has_started
     }
 }
 

@@ -86,7 +86,7 @@ pub(super) async fn on_workers(
     let (workers, permits) = server.handlers.workers().zip(server.unpacking.clone()).expect("the server has workers");
     let permit = permits.acquire_owned().await.expect("nobody closes the semaphore");
     let limit = server.admission.max_bytes.min(server.max_message as u64) as usize;
-    let (result, permit) = workers.spawn(async move { (how.decompress(message, limit), permit) }).await;
+    let (result, permit) = workers.spawn(None, async move { (how.decompress(message, limit), permit) }).await;
     result.map(|message| (message, permit)).map_err(|error| failure(server, limit, &error, explain))
 }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 use ucrpc_transport::{Dispatcher, lock::Mutex};
 
 use super::called::Called;
+use super::workers::STUCK_AFTER;
 use crate::place::{Shared, of_this_process};
 use crate::service::{MethodId, ServiceDescriptor};
 
@@ -21,7 +22,7 @@ const PERIOD: Duration = Duration::from_millis(500);
 const FIRST_REPORT: u32 = 2;
 
 /// The same on a worker of a concurrent server, which is meant for long polls.
-const FIRST_REPORT_ON_POOL: u32 = 16;
+const FIRST_REPORT_ON_POOL: u32 = (STUCK_AFTER.as_millis() / PERIOD.as_millis()) as u32;
 
 /// The bit that the watchdog sets. It is free in the address of a descriptor, because that is aligned.
 const SEEN: u64 = 1;

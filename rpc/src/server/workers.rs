@@ -1,4 +1,4 @@
-//! The pool of a concurrent server: threads that poll futures from one queue, in the order in which they became ready.
+//! The pool of a concurrent server: threads that poll futures from one queue, in which the methods take turns.
 //!
 //! It is no runtime of tokio, because handlers use the application's runtime from here. `block_in_place` would then move a worker
 //! of ours to a blocking thread of that runtime, which could never shut down.
@@ -15,6 +15,7 @@ use ucrpc_transport::{Dispatcher, DispatcherConfig};
 
 pub(super) use self::queue::Usage;
 use self::queue::{Popped, Queue};
+use super::called::Called;
 
 /// The name of the threads.
 pub(super) const NAME: &str = "ucrpc-worker";
@@ -22,8 +23,11 @@ pub(super) const NAME: &str = "ucrpc-worker";
 /// How many threads a pool may have in addition to one for each core. So many handlers can block while the others use all cores.
 const EXTRA_THREADS: usize = 8;
 
-/// How often a health check looks at a pool whose threads are all busy.
-const CHECK_AGAIN: Duration = Duration::from_millis(10);
+/// A worker is stuck if one poll lasts this long. A shorter one is what the pool is for.
+pub(super) const STUCK_AFTER: Duration = Duration::from_secs(8);
+
+/// How often a health check looks at a pool whose threads are all stuck.
+const CHECK_AGAIN: Duration = Duration::from_millis(100);
 
 /// Dropping this ends the threads when their queue is empty. A future that may be woken later must keep its pool alive.
 pub(super) struct Workers(Arc<Queue<Runnable>>);
@@ -41,24 +45,26 @@ impl Workers {
         Ok(Self(queue))
     }
 
-    /// Runs a future. Dropping the task cancels it. A panic in a poll passes to whoever awaits the task, and the future's
-    /// destructor must not panic.
-    pub(super) fn spawn<T: Send + 'static>(&self, future: impl Future<Output = T> + Send + 'static) -> Task<T> {
-        let queue = self.0.clone();
+    /// Runs the handler of a method, or other work such as decompression. Dropping the task cancels it. A panic in a poll passes to
+    /// whoever awaits the task, and the future's destructor must not panic.
+    pub(super) fn spawn<T: Send + 'static>(
+        &self,
+        called: Option<Called>,
+        future: impl Future<Output = T> + Send + 'static,
+    ) -> Task<T> {
+        let (queue, lane) = (self.0.clone(), called.map_or(0, |called| called.index as usize + 1));
         let schedule = move |job, info: ScheduleInfo| match info.woken_while_running {
-            true => queue.push_again(job),
-            false => queue.push(job),
+            true => queue.push_again(lane, job),
+            false => queue.push(lane, job),
         };
         let (job, task) = async_task::Builder::new().propagate_panic(true).spawn(|()| future, WithInfo(schedule));
-        self.0.push(job);
+        self.0.push(lane, job);
         task
     }
 
-    /// Waits until any thread is idle or has taken another job, however long the queue is. It uses the timers of `on`.
+    /// Waits for as long as all threads are stuck. It uses the timers of `on`.
     pub(super) async fn responds(&self, on: &Dispatcher) {
-        let before = self.usage();
-        let is_stuck = |now: Usage| now.busy == now.threads && now.popped == before.popped;
-        while is_stuck(self.usage()) {
+        while self.0.all_busy_since().is_some_and(|since| since.elapsed() >= STUCK_AFTER) {
             let due = Instant::now() + CHECK_AGAIN;
             on.sleep_until(due).await;
             // The timers of a dispatcher that stops do not wait any more.

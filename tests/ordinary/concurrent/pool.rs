@@ -107,6 +107,7 @@ pub async fn deadlines_and_cancellations_take_effect_while_all_workers_block(ove
     let of_brpc = scene.client.echo(request(Work, 0)).metadata("short", "").await.unwrap_err();
     let of_grpc = scene.grpc.echo(request(Work, 0)).metadata("short", "").await.unwrap_err();
     assert_eq!([of_brpc.code(), of_grpc.code()], [Code::ERPCTIMEDOUT; 2]);
+    assert!(of_brpc.did_not_run(), "{of_brpc:?}");
     let queued = scene.start_both(2, &request(Work, 0));
     until("four calls are in the queue", || scene.server.stats().queued == 4).await;
     queued.iter().for_each(|call| call.abort());
@@ -115,6 +116,38 @@ pub async fn deadlines_and_cancellations_take_effect_while_all_workers_block(ove
     scene.finish(blocked).await;
     assert_eq!(scene.state.started.load(SeqCst), workers(), "no handler starts after its call has ended");
     assert_eq!(scene.server.stats().expired, 2);
+}
+
+pub async fn calls_that_no_worker_has_started_may_go_elsewhere(over: &'static Over) {
+    let scene = Scene::new(over).await;
+    let blocked: Vec<_> = (0..workers()).map(|_| scene.start(request(Block, 0))).collect();
+    scene.until_blocked(workers()).await;
+    let queued: Vec<_> = (0..5).map(|_| scene.start(request(Work, 0))).collect();
+    until("five wait", || scene.server.stats().queued == 5).await;
+    let callers = async {
+        for (calls, did_not_run) in [(blocked, false), (queued, true)] {
+            for call in calls {
+                let status = call.await.unwrap().unwrap_err();
+                assert_eq!(status.did_not_run(), did_not_run, "{status:?}");
+            }
+        }
+        scene.state.open();
+    };
+    tokio::join!(scene.server.shutdown(Duration::ZERO), callers);
+    assert_eq!(scene.state.started.load(SeqCst), workers());
+}
+
+/// The other method is new, so it runs on the pool too. In one queue for all, it would come last.
+pub async fn a_flood_of_one_method_delays_another_only_until_a_worker_is_free(over: &'static Over) {
+    let scene = Scene::new(over).await;
+    let mut calls = scene.start_both(workers() - 1, &request(Block, 0));
+    scene.until_blocked(workers() - 1).await;
+    let flood: Vec<_> = (0..500).map(|_| scene.start(request(Work, 20))).collect();
+    until("the flood has arrived", || scene.server.stats().pooled == 500 + calls.len() as u64).await;
+    scene.call_other_method().await;
+    assert!(scene.server.stats().queued > 0);
+    calls.extend(flood);
+    scene.finish(calls).await;
 }
 
 async fn page(port: u16, path: &'static str) -> String {
@@ -136,11 +169,14 @@ pub async fn the_pages_show_a_pool_that_is_stuck(over: &'static Over) {
         scene.state.blocked.load(SeqCst) == all && scene.server.stats().queued == 2 * all as u64
     })
     .await;
+    // Clients share an answer for 100 ms.
+    tokio::time::sleep(Duration::from_millis(110)).await;
+    assert!(page(port, "/livez").await.starts_with("HTTP/1.1 200"), "all workers are only busy");
     let (status, metrics) = (page(port, "/status").await, page(port, "/metrics").await);
     assert!(status.contains(&format!("{} calls of slow methods wait for one of {all} workers", 2 * all)), "{status}");
     assert!(metrics.contains(&format!("\nucrpc_server_busy_workers {all}\n")), "{metrics}");
-    // Clients share an answer for 100 ms.
-    tokio::time::sleep(Duration::from_millis(110)).await;
+    // A worker counts as stuck after 8 s.
+    tokio::time::sleep(Duration::from_millis(8100)).await;
     let live = tokio::spawn(page(port, "/livez"));
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert!(!live.is_finished());

@@ -225,11 +225,12 @@ impl CallTasks {
         Some(to)
     }
 
-    fn cancel_task(&mut self, task: usize, why: &Status) -> Option<ReplyTo> {
+    /// Returns where the answer goes, and whether the handler had started.
+    fn cancel_task(&mut self, task: usize, why: &Status) -> Option<(ReplyTo, bool)> {
         let Task { waker, slot, .. } = &mut *self.tasks[task];
-        slot.cancel(why);
+        let has_started = slot.cancel(why);
         waker.iter().for_each(Waker::wake_by_ref);
-        self.release(task)
+        Some((self.release(task)?, has_started))
     }
 
     /// Drops the handler of a call whose caller has given up.
@@ -240,9 +241,9 @@ impl CallTasks {
     /// Drops all handlers, and ends all tasks. With `answers`, which is for a shutdown, the callers are told `why`.
     pub(super) fn cancel_all(&mut self, why: &Status, answers: bool) {
         for task in self.tasks.iter().map(|(task, _)| task).collect::<Vec<_>>() {
-            if let Some(to) = self.cancel_task(task, why).filter(|_| answers) {
+            if let Some((to, has_started)) = self.cancel_task(task, why).filter(|_| answers) {
                 // The server itself ends here, and brpc's client is right to go elsewhere.
-                self.replies.refuse_with(to, why);
+                self.replies.refuse_with(to, &why.clone().after_handler(has_started));
             }
             self.tasks[task].state = State::Ending;
         }

@@ -1,17 +1,22 @@
 //! The queue of a pool, and the rules by which its threads wake, start and end.
 //!
+//! Each method has a lane, and the lanes take turns. So a flood of one method delays the call of another only until a thread is free.
+//!
 //! A job wakes the thread that became idle last, whose caches are warm. A thread that takes a job and leaves none idle starts
 //! the next one. So whoever pushes never waits for a thread to start, and all threads inherit the CPUs and the priority of the first.
 //! `tests/models.rs` checks this file with loom.
 
 use std::collections::VecDeque;
 use std::sync::PoisonError;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::sync::{Arc, Condvar, Mutex, MutexGuard};
 
 /// A thread that has been idle for this long ends, unless it is the only idle one.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// An empty lane keeps memory for so many jobs.
+const IDLE_CAPACITY: usize = 64;
 
 pub(super) struct Queue<T> {
     max_threads: usize,
@@ -19,13 +24,45 @@ pub(super) struct Queue<T> {
 }
 
 struct State<T> {
-    jobs: VecDeque<T>,
+    jobs: Lanes<T>,
     /// What each idle thread waits on.
     idle: Vec<Arc<Condvar>>,
     /// Those that are about to start count too.
     threads: usize,
-    popped: u64,
+    last_pop: Instant,
     is_closed: bool,
+}
+
+struct Lanes<T> {
+    all: Vec<VecDeque<T>>,
+    /// The lanes that have jobs, in the order of their turns.
+    turns: VecDeque<usize>,
+    len: usize,
+}
+
+impl<T> Lanes<T> {
+    fn push(&mut self, lane: usize, job: T) {
+        if lane >= self.all.len() {
+            self.all.resize_with(lane + 1, VecDeque::new);
+        }
+        if self.all[lane].is_empty() {
+            self.turns.push_back(lane);
+        }
+        self.all[lane].push_back(job);
+        self.len += 1;
+    }
+
+    fn pop(&mut self) -> Option<T> {
+        let lane = self.turns.pop_front()?;
+        let jobs = &mut self.all[lane];
+        let job = jobs.pop_front();
+        match jobs.is_empty() {
+            true => jobs.shrink_to(IDLE_CAPACITY),
+            false => self.turns.push_back(lane),
+        }
+        self.len -= 1;
+        job
+    }
 }
 
 /// A job for the thread that has asked.
@@ -41,14 +78,13 @@ pub(crate) struct Usage {
     pub(crate) threads: usize,
     pub(crate) busy: usize,
     pub(crate) queued: usize,
-    /// How many jobs the threads have taken so far.
-    pub(crate) popped: u64,
 }
 
 impl<T> Queue<T> {
     /// The caller starts the first thread.
     pub(super) fn new(max_threads: usize) -> Self {
-        let state = State { jobs: VecDeque::new(), idle: Vec::new(), threads: 1, popped: 0, is_closed: false };
+        let jobs = Lanes { all: Vec::new(), turns: VecDeque::new(), len: 0 };
+        let state = State { jobs, idle: Vec::new(), threads: 1, last_pop: Instant::now(), is_closed: false };
         Self { max_threads, state: Mutex::new(state) }
     }
 
@@ -56,10 +92,10 @@ impl<T> Queue<T> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds a job behind all others.
-    pub(super) fn push(&self, job: T) {
+    /// Adds a job behind the others of its lane.
+    pub(super) fn push(&self, lane: usize, job: T) {
         let mut state = self.lock();
-        state.jobs.push_back(job);
+        state.jobs.push(lane, job);
         let idle = state.idle.pop();
         drop(state);
         if let Some(thread) = idle {
@@ -68,17 +104,17 @@ impl<T> Queue<T> {
     }
 
     /// As [`Self::push`], for a thread of the pool that calls [`Self::pop`] next. It need not wake another one.
-    pub(super) fn push_again(&self, job: T) {
-        self.lock().jobs.push_back(job);
+    pub(super) fn push_again(&self, lane: usize, job: T) {
+        self.lock().jobs.push(lane, job);
     }
 
     /// Waits on the thread's `own` condition variable for the next job. The thread must end if there is none.
     pub(super) fn pop(&self, own: &Arc<Condvar>) -> Option<Popped<T>> {
         let (mut state, mut has_timed_out) = (self.lock(), false);
         loop {
-            if let Some(job) = state.jobs.pop_front() {
+            if let Some(job) = state.jobs.pop() {
                 let starts_thread = state.idle.is_empty() && state.threads < self.max_threads;
-                state.popped += 1;
+                state.last_pop = Instant::now();
                 state.threads += usize::from(starts_thread);
                 return Some(Popped { job, starts_thread });
             }
@@ -86,8 +122,6 @@ impl<T> Queue<T> {
                 state.threads -= 1;
                 return None;
             }
-            // Give back the memory of a burst.
-            state.jobs.shrink_to(self.max_threads);
             state.idle.push(own.clone());
             let (locked, waited) = own.wait_timeout(state, IDLE_TIMEOUT).unwrap_or_else(PoisonError::into_inner);
             state = locked;
@@ -108,13 +142,14 @@ impl<T> Queue<T> {
         state.idle.drain(..).for_each(|thread| thread.notify_one());
     }
 
+    /// Since when each thread has had its current job. `None` if any is idle.
+    pub(super) fn all_busy_since(&self) -> Option<Instant> {
+        let state = self.lock();
+        state.idle.is_empty().then_some(state.last_pop)
+    }
+
     pub(super) fn usage(&self) -> Usage {
         let state = self.lock();
-        Usage {
-            threads: state.threads,
-            busy: state.threads - state.idle.len(),
-            queued: state.jobs.len(),
-            popped: state.popped,
-        }
+        Usage { threads: state.threads, busy: state.threads - state.idle.len(), queued: state.jobs.len }
     }
 }
