@@ -6,12 +6,14 @@
 mod disk;
 mod handshake;
 mod limits;
+mod orphans;
 #[cfg(test)]
 mod tests;
 mod transmission;
 mod wire;
 
 use std::io;
+use std::os::fd::{AsFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,19 +51,28 @@ pub async fn serve(listener: Listener, disk: Arc<impl Disk>, stop: impl Future<O
     match listener {
         Listener::Unix(listener) => {
             let incoming = stream::poll_fn(move |cx| listener.poll_accept(cx).map_ok(|(socket, _)| socket).map(Some));
-            serve_sockets(incoming, disk, stop).await;
+            serve_sockets(incoming.map(with_duplicate), disk, stop).await;
         }
         Listener::Tcp(listener) => {
             let incoming = stream::poll_fn(move |cx| listener.poll_accept(cx).map(Some))
                 .map(|accepted| accepted.and_then(|(socket, _)| socket.set_nodelay(true).map(|()| socket)));
-            serve_sockets(incoming, disk, stop).await;
+            serve_sockets(incoming.map(with_duplicate), disk, stop).await;
         }
     }
     Ok(())
 }
 
+/// A socket, and a duplicate of its descriptor unless it is a pipe of the tests.
+type Accepted<S> = (S, Option<OwnedFd>);
+
+fn with_duplicate<S: AsFd>(socket: io::Result<S>) -> io::Result<Accepted<S>> {
+    let socket = socket?;
+    let duplicate = socket.as_fd().try_clone_to_owned()?;
+    Ok((socket, Some(duplicate)))
+}
+
 async fn serve_sockets<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
-    mut incoming: impl Stream<Item = io::Result<S>> + Unpin,
+    mut incoming: impl Stream<Item = io::Result<Accepted<S>>> + Unpin,
     disk: Arc<impl Disk>,
     stop: impl Future<Output = ()>,
 ) {
@@ -101,14 +112,18 @@ async fn make_room(connections: &mut JoinSet<()>) -> bool {
     connections.len() < MAX_CONNECTIONS || timeout(2 * HANDSHAKE_TIME, connections.join_next()).await.is_ok()
 }
 
-async fn connection(mut socket: impl AsyncRead + AsyncWrite + Unpin, disk: Arc<impl Disk>, shared: Arc<Shared>) {
+async fn connection(
+    (mut socket, duplicate): Accepted<impl AsyncRead + AsyncWrite + Unpin>,
+    disk: Arc<impl Disk>,
+    shared: Arc<Shared>,
+) {
     let export = wire::Export { name: disk.name(), size: disk.size() };
     let outcome = tokio::select! {
         () = shared.stopped() => return,
         outcome = timeout(HANDSHAKE_TIME, handshake::negotiate(&mut socket, export)) => outcome,
     };
     match outcome {
-        Ok(Ok(true)) => transmission::run(socket, disk, shared).await,
+        Ok(Ok(true)) => transmission::run(socket, duplicate, disk, shared).await,
         Ok(Ok(false)) => {}
         Ok(Err(error)) => transmission::log_end(&error),
         Err(_) => tracing::warn!("closing an NBD connection: the handshake took more than {HANDSHAKE_TIME:?}"),

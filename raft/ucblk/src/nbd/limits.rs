@@ -8,7 +8,9 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::sleep;
 
-/// Each connection has a file descriptor and a read buffer. Clients with multi-conn open about one for each core.
+use super::orphans::{Connection, Orphans};
+
+/// Each connection has two file descriptors and a read buffer. Clients with multi-conn open about one for each core.
 pub const MAX_CONNECTIONS: usize = 128;
 /// The options of one handshake. Common clients send fewer than ten.
 pub const MAX_OPTIONS: usize = 64;
@@ -24,8 +26,9 @@ pub const MAX_TOTAL_REQUESTS: u32 = 4 * MAX_REQUESTS;
 pub const MAX_TOTAL_BYTES: u32 = MAX_TOTAL_REQUESTS * MIN_COST;
 /// Every request counts as at least this many bytes, so that one semaphore limits both requests and bytes.
 const MIN_COST: u32 = MAX_BYTES / MAX_REQUESTS;
-/// The time to send one payload or to read one batch of replies. It applies only while the total budget is used up,
-/// because a virtual machine whose process was suspended should not lose its disk unless others suffer.
+/// The time to send one payload or to read one batch of replies. It applies only while the total budget is used up
+/// or others wait for the connection's requests, because a virtual machine whose process was suspended should
+/// not lose its disk unless others suffer.
 pub const STALL_TIME: Duration = Duration::from_secs(30);
 /// How long, in sum, a stopping server waits for one client to read replies.
 pub const STOP_TIME: Duration = Duration::from_secs(5);
@@ -37,11 +40,16 @@ pub const LINGER_TIME: Duration = Duration::from_secs(1);
 pub struct Shared {
     total: Arc<Semaphore>,
     stop: watch::Sender<bool>,
+    pub orphans: Orphans,
 }
 
 impl Shared {
     pub fn new() -> Self {
-        Self { total: Arc::new(Semaphore::new(MAX_TOTAL_BYTES as usize)), stop: watch::Sender::new(false) }
+        Self {
+            total: Arc::new(Semaphore::new(MAX_TOTAL_BYTES as usize)),
+            stop: watch::Sender::new(false),
+            orphans: Orphans::default(),
+        }
     }
 
     pub fn stop(&self) {
@@ -57,10 +65,10 @@ impl Shared {
     }
 
     /// Returns when a transfer that begins now has been too slow, as [`STALL_TIME`] defines it.
-    pub async fn stalled(&self) {
+    pub async fn stalled(&self, connection: &Connection) {
         sleep(STALL_TIME).await;
         // The semaphore gives free permits to its first waiter, so none are available while anyone waits.
-        while self.total.available_permits() > 0 {
+        while self.total.available_permits() > 0 && !self.orphans.has(connection) {
             sleep(Duration::from_secs(1)).await;
         }
     }

@@ -288,6 +288,63 @@ async fn the_server_outlasts_the_writes_of_a_client_that_has_gone() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn requests_wait_for_the_changes_of_a_client_that_has_gone() {
+    let server = Server::start();
+    let (mut dead, mut successor) = (server.client().await, server.client().await);
+    server.disk.open.send_replace(false);
+    dead.put(&[header(WRITE, 0, 0, 1), vec![1]].concat()).await;
+    drop(dead);
+    settle().await;
+    successor.put(&[header(WRITE, 0, 0, 1), vec![2]].concat()).await;
+    pass(2 * STALL_TIME).await;
+    assert_eq!(server.disk.calls(), 1);
+    server.disk.open.send_replace(true);
+    assert_eq!((successor.reply().await, successor.read(0, 1).await), ((0, 0), vec![2]));
+}
+
+/// The first client has sent more than its connection may run, so the server has not read as far as the end of its socket.
+async fn after_a_hang_up(requests: Vec<u8>, closes: bool) -> Vec<(u16, u64, u64)> {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("nbd");
+    let listener = Listener::Unix(UnixListener::bind(&path).unwrap());
+    let disk = Memory::new();
+    let connect = async || Client(UnixStream::connect(&path).await.unwrap()).greet(3).await.go().await;
+    let clients = async {
+        let (mut first, mut successor) = (connect().await, connect().await);
+        disk.open.send_replace(false);
+        first.put(&requests).await;
+        while disk.calls() < MAX_REQUESTS as usize / 4 {
+            tokio::task::yield_now().await;
+        }
+        tokio::io::AsyncWriteExt::shutdown(&mut first.0).await.unwrap();
+        let _first = (!closes).then_some(first);
+        // Both arrive together, so the answer to the flush shows that the server has seen the write.
+        successor.put(&[header(FLUSH, 0, 0, 0), header(WRITE, 0, 7, 1), vec![2]].concat()).await;
+        assert_eq!(successor.reply().await, (0, 0));
+        tokio::task::yield_now().await;
+        disk.open.send_replace(true);
+        if !closes {
+            tokio::time::pause();
+        }
+        assert_eq!(successor.reply().await, (0, 7));
+    };
+    serve(listener, disk.clone(), clients).await.unwrap();
+    disk.begun.lock().unwrap().clone()
+}
+
+#[tokio::test]
+async fn requests_wait_for_changes_that_a_dead_client_has_left_in_its_socket() {
+    let calls = after_a_hang_up(header(TRIM, 0, 7, 1).repeat(2 * MAX_REQUESTS as usize), true).await;
+    assert_eq!(calls.last(), Some(&(WRITE, 7, 1)));
+}
+
+#[tokio::test]
+async fn a_client_that_has_hung_up_and_reads_no_replies_does_not_stop_the_others() {
+    let calls = after_a_hang_up(header(READ, 0, STORED, MIB).repeat(MAX_REQUESTS as usize), false).await;
+    assert_eq!(calls.last(), Some(&(WRITE, 7, 1)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_stop_answers_what_is_under_way_and_begins_nothing() {
     let mut server = Server::start();
     let (mut client, mut filler, mut silent) = (server.client().await, server.client().await, server.dial());

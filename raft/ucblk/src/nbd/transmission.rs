@@ -4,6 +4,7 @@
 //! request's share of the budget travels with its reply, which bounds the queue of replies.
 
 use std::io::{self, ErrorKind, IoSlice};
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
@@ -13,7 +14,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::disk::{self, Disk, Failure, MAX_PIECE, Outcome};
 use super::limits::{Budget, LINGER_TIME, STALL_TIME, STOP_TIME, Share, Shared};
-use super::wire::{self, Action};
+use super::orphans::{Connection, Reader};
+use super::wire::{self, Action, Operation};
 
 /// One system call fetches about 30 writes of 4 KiB. Longer payloads mostly bypass the buffer.
 const READ_BUFFER: usize = 128 << 10;
@@ -39,7 +41,14 @@ impl Reply {
 }
 
 /// Serves requests. Returns when the connection is closed and all its calls of the disk have ended.
-pub async fn run(socket: impl AsyncRead + AsyncWrite, disk: Arc<impl Disk>, shared: Arc<Shared>) {
+pub async fn run(
+    socket: impl AsyncRead + AsyncWrite,
+    duplicate: Option<OwnedFd>,
+    disk: Arc<impl Disk>,
+    shared: Arc<Shared>,
+) {
+    let source = shared.orphans.enter(duplicate);
+    let connection = source.connection.clone();
     let budget = Budget::new(&shared);
     let (reader, mut writer) = tokio::io::split(socket);
     let mut reader = BufReader::with_capacity(READ_BUFFER, reader);
@@ -48,7 +57,7 @@ pub async fn run(socket: impl AsyncRead + AsyncWrite, disk: Arc<impl Disk>, shar
         tokio::select! {
             biased;
             () = shared.stopped() => {}
-            result = read_requests(&mut reader, &disk, &shared, &budget, sender) => {
+            result = read_requests(&mut reader, &disk, &shared, &budget, source, sender) => {
                 result.unwrap_or_else(|error| log_end(&error));
             }
         }
@@ -59,7 +68,7 @@ pub async fn run(socket: impl AsyncRead + AsyncWrite, disk: Arc<impl Disk>, shar
     let written = tokio::select! {
         // Replies go first because they free memory. They cannot starve the reader, which is their only source.
         biased;
-        result = write_replies(&mut writer, receiver, &shared) => result,
+        result = write_replies(&mut writer, receiver, &shared, &connection) => result,
         never = reading => never,
     };
     match written {
@@ -85,10 +94,7 @@ async fn discard(reader: &mut (impl AsyncBufRead + Unpin)) -> io::Result<u64> {
 }
 
 fn too_slow(what: &str) -> io::Error {
-    io::Error::new(
-        ErrorKind::TimedOut,
-        format!("the client did not {what} in {STALL_TIME:?}, and others need its memory"),
-    )
+    io::Error::new(ErrorKind::TimedOut, format!("the client did not {what} in {STALL_TIME:?}, and others wait for it"))
 }
 
 async fn read_requests(
@@ -96,6 +102,7 @@ async fn read_requests(
     disk: &Arc<impl Disk>,
     shared: &Arc<Shared>,
     budget: &Budget,
+    source: Reader<'_>,
     replies: UnboundedSender<Reply>,
 ) -> io::Result<()> {
     let size = disk.size();
@@ -111,16 +118,20 @@ async fn read_requests(
                 _ = replies.send(Reply::new(request.cookie, outcome, budget.take(0).await));
             }
             Action::Run(operation) => {
+                // This comes before the budget, which closed connections may need for their unread requests.
+                source.turn().await;
                 let share = budget.take(disk::cost(operation, request.len)).await;
                 let payload = tokio::select! {
                     biased;
                     payload = read_payload(reader, request.payload) => payload?,
-                    () = shared.stalled() => return Err(too_slow("send the data of a write")),
+                    () = shared.stalled(&source.connection) => return Err(too_slow("send the data of a write")),
                 };
                 let (disk, shared, replies) = (disk.clone(), shared.clone(), replies.clone());
+                let work = (operation != Operation::Read).then(|| source.work.clone());
                 tokio::spawn(async move {
                     let give_up = || shared.is_stopped() || replies.is_closed();
                     let outcome = disk::execute(&*disk, operation, request, payload, give_up).await;
+                    drop(work);
                     _ = replies.send(Reply::new(request.cookie, outcome, share));
                 });
             }
@@ -149,6 +160,7 @@ async fn write_replies(
     writer: &mut (impl AsyncWrite + Unpin),
     mut replies: UnboundedReceiver<Reply>,
     shared: &Shared,
+    connection: &Connection,
 ) -> io::Result<()> {
     let (mut batch, mut failures, mut patience) = (Vec::new(), 0, STOP_TIME);
     while let Some(first) = replies.recv().await {
@@ -172,7 +184,7 @@ async fn write_replies(
         tokio::select! {
             biased;
             result = write_batch(writer, &batch) => result?,
-            () = shared.stalled() => return Err(too_slow("read its replies")),
+            () = shared.stalled(connection) => return Err(too_slow("read its replies")),
             () = out_of_patience => return Err(io::Error::other("the server stops, and the client has unread replies")),
         }
         patience = waiting_since.map_or(patience, |since| patience.saturating_sub(since.elapsed()));

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::TryStreamExt;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
@@ -101,7 +102,7 @@ impl Server {
     pub fn start() -> Self {
         let (disk, (incoming, mut queue), (stop, stopped)) =
             (Memory::new(), mpsc::unbounded_channel(), oneshot::channel());
-        let sockets = futures_util::stream::poll_fn(move |cx| queue.poll_recv(cx));
+        let sockets = futures_util::stream::poll_fn(move |cx| queue.poll_recv(cx)).map_ok(|pipe| (pipe, None));
         let task = tokio::spawn(serve_sockets(sockets, disk.clone(), async { _ = stopped.await }));
         // The clock is paused, so this ends a test that hangs, at once and with a failure.
         let abort = task.abort_handle();
