@@ -81,6 +81,9 @@ enum Command {
         /// The new node's address.
         #[arg(value_parser = parse_address)]
         new: String,
+        /// Copies this node's replicas without comparing them with the others first.
+        #[arg(long, value_name = "ADDRESS", value_parser = parse_address)]
+        from: Option<String>,
     },
 }
 
@@ -124,7 +127,9 @@ async fn run(arguments: Arguments, access: Access) -> Result<()> {
         Command::Status { watch: false } => status::status(&cluster).await,
         Command::Status { watch: true } => status::watch(&cluster).await,
         Command::Verify { volume } => verify::verify(&cluster, &volume).await,
-        Command::Replace { old, new } => replace::replace(&cluster, &parse_address(&old).unwrap_or(old), &new).await,
+        Command::Replace { old, new, from } => {
+            replace::replace(&cluster, &parse_address(&old).unwrap_or(old), &new, from.as_deref()).await
+        }
     }
 }
 

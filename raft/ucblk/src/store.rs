@@ -3,6 +3,7 @@
 //! ```text
 //! node                 the format, the cluster's name and the node's id, as text
 //! volumes/ID/log/      raft-log's files
+//! volumes/ID/log.end   how far the log has been synced
 //! volumes/ID/data.N    the raw, sparse image
 //! volumes/ID/state     the last checkpoint
 //! ```
@@ -13,6 +14,7 @@ pub(crate) mod file;
 pub(crate) mod fuzz;
 pub(crate) mod image;
 pub(crate) mod log;
+mod mark;
 mod record;
 pub(crate) mod snapshot;
 mod state;

@@ -3,16 +3,18 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
+use ucrpc::Code;
 
 use super::text::{say, size};
+use super::verify::compare;
 use crate::cluster::{Cluster, Found, PATIENCE};
-use crate::proto::{Member, MemberChange, ReplicaInfo, Role, VolumeId};
+use crate::proto::{Member, MemberChange, NodeInfo, ReplicaInfo, Role, VolumeId};
 
 /// The command gives up if the new replica makes no progress for this long.
 const STALLED: Duration = Duration::from_secs(120);
 
-/// `old` is a node's address or id, and `new` an address.
-pub async fn replace(cluster: &Cluster, old: &str, new: &str) -> Result<()> {
+/// `old` is a node's address or id, and `new` an address. `from` is the address of a node whose replicas are copied without a comparison.
+pub async fn replace(cluster: &Cluster, old: &str, new: &str, from: Option<&str>) -> Result<()> {
     let survey = cluster.survey().await.answered()?;
     let target = cluster.describe(new).await.with_context(|| format!("the new node {new} does not answer"))?;
     let answering =
@@ -37,7 +39,7 @@ pub async fn replace(cluster: &Cluster, old: &str, new: &str) -> Result<()> {
         let changed = match leaving {
             Some(voter) if members.is_voter(voter.replica) => {
                 moved += 1;
-                move_replica(cluster, &found, voter, new, target.node).await
+                move_replica(cluster, &found, voter, (new, &target), from).await
             }
             Some(learner) => cancel(cluster, &found, learner).await,
             None => Ok(()),
@@ -80,14 +82,48 @@ async fn cancel(cluster: &Cluster, found: &Found<'_>, learner: &Member) -> Resul
     Ok(())
 }
 
-async fn move_replica(cluster: &Cluster, found: &Found<'_>, old: &Member, address: &str, node: u64) -> Result<()> {
+/// A new replica gets the leader's image, with any damage. It would then outvote the good replica in `verify`.
+async fn choose_source(cluster: &Cluster, found: &Found<'_>, old: &Member, from: Option<&str>) -> Result<()> {
+    let source = match from {
+        Some(address) => address,
+        None => {
+            let comparison = compare(cluster, found).await?;
+            if comparison.differing.is_empty() {
+                return Ok(());
+            }
+            let survivors: Vec<_> = comparison.compared.iter().filter(|replica| **replica != old.replica).collect();
+            let only_old_differs = comparison.differing.iter().all(|(a, b)| [a, b].contains(&&old.replica));
+            ensure!(
+                only_old_differs && survivors.len() > 1,
+                "its replicas differ, so nothing was copied; find out which node has the right data, and name it with --from"
+            );
+            found.replica(*survivors[0]).context("a replica has gone")?.0
+        }
+    };
+    let leads = |(address, _, info): &(&str, u64, &ReplicaInfo)| *address == source && info.role() == Role::Leader;
+    match cluster.node(source)?.lead(VolumeId { volume: found.volume.id }).await {
+        Err(status) if status.code() == Code::ENOMETHOD && found.replicas.iter().any(leads) => Ok(()),
+        led => led.map(drop).with_context(|| format!("{source} cannot become the leader, whose image is copied")),
+    }
+}
+
+async fn move_replica(
+    cluster: &Cluster,
+    found: &Found<'_>,
+    old: &Member,
+    (address, target): (&str, &NodeInfo),
+    from: Option<&str>,
+) -> Result<()> {
     let (leader, volume, name, members) =
         (cluster.leader(found)?, found.volume.id, &found.volume.name, found.members());
     // In the middle of a change of voters, there are two sets, and the new replica is in the second.
     let is_another = |other: &Member| {
-        other.node == node && other.replica != old.replica && members.voters[0].replicas.contains(&other.replica)
+        other.node == target.node && other.replica != old.replica && members.voters[0].replicas.contains(&other.replica)
     };
     ensure!(!members.members.iter().any(is_another), "{address} has another of its replicas");
+    if target.replicas.iter().all(|info| info.replica != old.replica) {
+        choose_source(cluster, found, old, from).await?;
+    }
     let reserved = cluster
         .node(address)?
         .reserve(found.volume.clone())

@@ -1,12 +1,13 @@
 //! `verify`: compares the replicas of a volume while it is in use.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use futures_util::future::join_all;
 
 use super::text::{say, size};
-use crate::cluster::{Cluster, PATIENCE};
+use crate::cluster::{Cluster, Found, PATIENCE};
 use crate::machine::MAX_CHECKSUM;
 use crate::proto::change::Kind;
 use crate::proto::{Change, Checksum, ChecksumRequest, Proposal};
@@ -14,11 +15,38 @@ use crate::proto::{Change, Checksum, ChecksumRequest, Proposal};
 /// A replica that is further behind than this is left out.
 const CATCH_UP: Duration = Duration::from_secs(20);
 
+/// What a comparison has found. Replicas are named by their ids.
+#[derive(Default)]
+pub(super) struct Comparison {
+    /// The replicas that were compared to the end.
+    pub(super) compared: Vec<u64>,
+    skipped: usize,
+    /// The pairs of replicas that differ somewhere, in both orders.
+    pub(super) differing: BTreeSet<(u64, u64)>,
+}
+
 /// Fails if the replicas differ, or if one could not be compared.
 pub async fn verify(cluster: &Cluster, name: &str) -> Result<()> {
     let survey = cluster.survey().await.answered()?;
     let found = survey.find(name)?;
-    let (leader, members, volume) = (cluster.leader(&found)?, found.members(), found.volume.id);
+    let Comparison { compared, skipped, differing } = compare(cluster, &found).await?;
+    let agrees = |id: u64| compared.iter().any(|other| *other != id && !differing.contains(&(id, *other)));
+    let is_witness = |id: &u64| !agrees(*id) || found.replica(*id).is_none_or(|(_, info)| !info.is_copy);
+    let advice = if compared.iter().any(|id| agrees(*id)) && compared.iter().all(is_witness) {
+        "on the node whose checksums stand alone, move the replica's folder away, and then use `replace`"
+    } else {
+        "no two agree that were written independently, so look at the data in these ranges before you remove a replica"
+    };
+    ensure!(differing.is_empty(), "the replicas of {name} differ; {advice}");
+    ensure!(skipped == 0, "no difference was found, but not all replicas of {name} could be compared");
+    say(format!("all {} replicas of {name} have the same {}", compared.len(), size(found.volume.size)));
+    Ok(())
+}
+
+/// Compares the voters that answer, and prints the ranges that differ. It fails if fewer than two remain.
+pub(super) async fn compare(cluster: &Cluster, found: &Found<'_>) -> Result<Comparison> {
+    let name = &found.volume.name;
+    let (leader, members, volume) = (cluster.leader(found)?, found.members(), found.volume.id);
     let (mut replicas, mut skipped) = (Vec::new(), 0);
     let mut skip = |address: &str, why: &str| {
         say(format!("{address} is left out: {why}"));
@@ -26,28 +54,27 @@ pub async fn verify(cluster: &Cluster, name: &str) -> Result<()> {
     };
     for member in members.members.iter().filter(|member| members.is_voter(member.replica)) {
         match found.replica(member.replica) {
-            Some((address, info)) if info.failure.is_empty() => {
-                replicas.push((address, cluster.node(address)?, info.generation))
-            }
+            Some((address, info)) if info.failure.is_empty() => replicas.push((address, cluster.node(address)?, info)),
             Some((address, info)) => skip(address, &info.failure),
             None => skip(&member.address, "it does not answer, or has lost its replica"),
         }
     }
-    let (mut offset, mut differences) = (0, 0);
+    let mut differing = BTreeSet::new();
+    let mut offset = 0;
     while offset < found.volume.size {
         ensure!(replicas.len() > 1, "fewer than two replicas of {name} can be compared");
         let len = MAX_CHECKSUM.min(found.volume.size - offset);
         let change = Some(Change { kind: Some(Kind::Checksum(Checksum { offset, len })) });
         let index = leader.propose(Proposal { volume, change }).timeout(PATIENCE).await.context("cannot verify")?.index;
-        let ask = replicas.iter().map(|(_, node, generation)| {
-            node.get_checksum(ChecksumRequest { volume, index, generation: *generation })
+        let ask = replicas.iter().map(|(_, node, info)| {
+            node.get_checksum(ChecksumRequest { volume, index, generation: info.generation })
                 .timeout(CATCH_UP)
                 .into_future()
         });
         let (mut answers, mut sums) = (join_all(ask).await.into_iter(), Vec::new());
-        replicas.retain(|(address, ..)| match answers.next().expect("each replica was asked") {
+        replicas.retain(|(address, _, info)| match answers.next().expect("each replica was asked") {
             Ok(sum) => {
-                sums.push((*address, sum.into_message()));
+                sums.push(((*address, info.replica), sum.into_message()));
                 true
             }
             Err(status) => {
@@ -56,17 +83,15 @@ pub async fn verify(cluster: &Cluster, name: &str) -> Result<()> {
             }
         });
         if sums.iter().any(|(_, sum)| sum.crc32c != sums[0].1.crc32c) {
-            differences += 1;
-            let sums: Vec<_> = sums.iter().map(|(address, sum)| format!("{:08x} at {address}", sum.crc32c)).collect();
+            for ((_, replica), sum) in &sums {
+                let others = sums.iter().filter(|(_, other)| other.crc32c != sum.crc32c);
+                differing.extend(others.map(|((_, other), _)| (*replica, *other)));
+            }
+            let sums: Vec<_> =
+                sums.iter().map(|((address, _), sum)| format!("{:08x} at {address}", sum.crc32c)).collect();
             say(format!("bytes {offset} to {} differ: {}", offset + len - 1, sums.join(", ")));
         }
         offset = sums.iter().map(|(_, sum)| sum.next_data).min().unwrap_or(0).max(offset + len);
     }
-    ensure!(
-        differences == 0,
-        "the replicas of {name} differ; on the node whose checksums stand alone, move the replica's folder away, and then use `replace`"
-    );
-    ensure!(skipped == 0, "no difference was found, but not all replicas of {name} could be compared");
-    say(format!("all {} replicas of {name} have the same {}", replicas.len(), size(found.volume.size)));
-    Ok(())
+    Ok(Comparison { compared: replicas.iter().map(|(.., info)| info.replica).collect(), skipped, differing })
 }

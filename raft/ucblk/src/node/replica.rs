@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
+use openraft::raft::TransferLeaderRequest;
 use openraft::{ChangeMembers, LogIdOptionExt, Raft, RaftMetrics, ReadPolicy, ServerState};
 use tokio::sync::Semaphore;
 use ucrpc::Status;
@@ -159,6 +160,7 @@ impl Replica {
             generation: live.image.generation,
             transfers: home.transfers.load(Ordering::Relaxed),
             receiving: *home.receiving.lock().unwrap(),
+            is_copy: live.image.is_copy(),
         }
     }
 
@@ -257,6 +259,18 @@ impl Replica {
         tracing::info!("the replica {old:016x} of {} is no member any more", self.identity().name);
         let learners: BTreeSet<u64> = self.raft.learner_ids().collect();
         if learners.is_empty() { Ok(()) } else { self.change_members(ChangeMembers::RemoveNodes(learners)).await }
+    }
+
+    /// Starts an election as if the leader had handed over, so the others vote although they have a leader. It is as safe as any election.
+    pub(super) async fn lead(&self) -> Result<(), Status> {
+        let metrics = self.metrics();
+        if metrics.state == ServerState::Follower && metrics.current_leader.is_some() {
+            let request = TransferLeaderRequest::new(metrics.vote, metrics.id, self.log.last());
+            let _ = self.raft.handle_transfer_leader(request).await;
+        }
+        let timeout = Duration::from_millis(2 * self.raft.config().election_timeout_max);
+        let leads = self.raft.wait(Some(timeout)).state(ServerState::Leader, "lead").await;
+        leads.map(drop).map_err(|_| Status::unavailable("the replica has not won the election"))
     }
 
     /// Passes the leadership to the follower with the most entries, so that clients need not wait for an election.

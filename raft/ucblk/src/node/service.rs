@@ -81,6 +81,10 @@ impl node_server::Node for Service {
     async fn get_checksum(&self, _cx: &mut CallContext, request: ChecksumRequest) -> Result<ChecksumReply, Status> {
         self.replicas.get(request.volume)?.checksum(request).await
     }
+
+    async fn lead(&self, _cx: &mut CallContext, request: VolumeId) -> Result<Empty, Status> {
+        self.replicas.get(request.volume)?.lead().await.map(|()| Empty {})
+    }
 }
 
 impl volume_server::Volume for Service {

@@ -16,6 +16,7 @@ use crate::types::{Entry, Payload};
 pub fn fuzz(data: &[u8]) {
     let (volume, crc) = (Identity { size: 1 << 30, ..Identity::default() }, crc32c::crc32c(data).to_le_bytes());
     let _ = (parse_identity(data), state::decode(data), parse_piece(&volume, data), Stored::<Payload>::decode(data));
+    let _ = super::mark::decode(data);
     if let Ok((offset, bytes)) = parse_piece(&volume, &[&crc, data].concat()) {
         assert!(offset + bytes.len() as u64 <= volume.size);
     }

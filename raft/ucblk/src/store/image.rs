@@ -62,6 +62,11 @@ impl Image {
         }
     }
 
+    /// Returns true if it came from another replica, and false if it was built from the log alone.
+    pub(crate) fn is_copy(&self) -> bool {
+        self.number > 0
+    }
+
     pub(super) fn keep(&self, is_kept: bool) {
         self.is_kept.store(is_kept, Ordering::Relaxed);
     }

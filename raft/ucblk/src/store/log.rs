@@ -151,8 +151,8 @@ impl Shared {
 
 impl Log {
     pub(crate) async fn open(folder: &Path, file_bytes: usize) -> io::Result<Self> {
-        let path = folder.join("log");
-        let wal = blocking(move || Wal::open(&path, file_bytes)).await?;
+        let folder = folder.to_owned();
+        let wal = blocking(move || Wal::open(&folder, file_bytes)).await?;
         let (vote, purged, last) = (wal.vote(), wal.purged(), wal.last());
         let memory =
             Memory { written: last.next_index(), vote, purged, last, file_bytes: wal.bytes(), ..Memory::default() };
@@ -174,6 +174,10 @@ impl Log {
             return Err(crate::types::damaged("the file `state` is older than the start of the log"));
         }
         Ok(())
+    }
+
+    pub(crate) fn last(&self) -> Option<LogId> {
+        self.shared.memory.lock().unwrap().last
     }
 
     /// The size of the files.

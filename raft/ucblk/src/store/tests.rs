@@ -161,7 +161,9 @@ async fn the_log_agrees_with_a_list_across_restarts() {
 #[tokio::test]
 async fn a_damaged_log_is_refused_and_left_alone_and_a_torn_one_loses_only_its_end() {
     let (folder, mut log, _) = create().await;
-    log.blocking_append((0..3).map(|index| write(id(1, index), 0, vec![7; 40]))).await.unwrap();
+    log.blocking_append((0..2).map(|index| write(id(1, index), 0, vec![7; 40]))).await.unwrap();
+    let mark = std::fs::read(folder.path().join("log.end")).unwrap();
+    log.blocking_append([write(id(1, 2), 0, vec![7; 40])]).await.unwrap();
     log.close().await;
     let name = list(&folder.path().join("log")).unwrap().into_iter().find(|name| name.ends_with(".wal")).unwrap();
     let path = folder.path().join("log").join(name);
@@ -176,8 +178,48 @@ async fn a_damaged_log_is_refused_and_left_alone_and_a_torn_one_loses_only_its_e
     std::fs::write(&path, []).unwrap();
     assert!(Log::open(folder.path(), FILE_BYTES).await.err().unwrap().to_string().contains("missing"));
     std::fs::write(&path, &whole[..whole.len() - 20]).unwrap();
+    // A write that a power cut has torn was never synced, so the mark is before it.
+    std::fs::write(folder.path().join("log.end"), mark).unwrap();
     let mut log = Log::open(folder.path(), FILE_BYTES).await.unwrap();
     assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(id(1, 1)));
+}
+
+/// A log of several files, and their paths from the oldest to the newest.
+async fn long_log() -> (TempDir, Vec<std::path::PathBuf>) {
+    let (folder, mut log, _) = create().await;
+    for index in 0..10 {
+        log.blocking_append([write(id(1, index), 0, vec![7; 50_000])]).await.unwrap();
+    }
+    log.close().await;
+    let path = folder.path().join("log");
+    let mut files: Vec<_> =
+        list(&path).unwrap().iter().filter(|name| name.ends_with(".wal")).map(|name| path.join(name)).collect();
+    files.sort();
+    assert_eq!(files.len(), 4);
+    (folder, files)
+}
+
+#[tokio::test]
+async fn a_log_that_has_lost_any_part_is_refused_each_time() {
+    let refuses = async |folder: TempDir, why: &str| {
+        for _ in 0..2 {
+            let error = Log::open(folder.path(), FILE_BYTES).await.err().expect(why).to_string();
+            assert!(error.contains(why), "{error}");
+        }
+    };
+    for (file, why) in [(0, "lost its oldest file"), (1, "Gap"), (2, "Gap"), (3, "lost its last")] {
+        let (folder, files) = long_log().await;
+        std::fs::remove_file(&files[file]).unwrap();
+        refuses(folder, why).await;
+    }
+    for kept in [0, 10, 1000, 50_000] {
+        let (folder, files) = long_log().await;
+        std::fs::File::options().write(true).open(&files[3]).unwrap().set_len(kept).unwrap();
+        refuses(folder, "lost its last").await;
+    }
+    let (folder, files) = long_log().await;
+    std::fs::write(&files[3], vec![0; files[3].metadata().unwrap().len() as usize]).unwrap();
+    refuses(folder, "lost its last").await;
 }
 
 #[tokio::test]
@@ -243,7 +285,9 @@ fn parsers_refuse_every_change_of_their_input() {
     let mut record = Vec::new();
     Stored(write(id(1, 1), 0, vec![1; 9]).payload).encode(&mut record).unwrap();
     type Accepts = fn(&[u8]) -> bool;
-    let inputs: [(Vec<u8>, Accepts); 3] = [
+    drop(super::mark::Mark::open(folder.path()).unwrap());
+    let inputs: [(Vec<u8>, Accepts); 4] = [
+        (std::fs::read(folder.path().join("log.end")).unwrap(), |bytes| super::mark::decode(bytes).is_ok()),
         (std::fs::read(folder.path().join("node")).unwrap(), |bytes| parse_identity(bytes).is_ok()),
         (state::encode(&proto::State { volume: Some(identity()), ..Default::default() }), |bytes| {
             state::decode(bytes).is_ok()

@@ -57,7 +57,7 @@ pub(crate) struct Live {
 impl Volume {
     /// Writes the files of an empty replica.
     pub(crate) fn create(folder: &Path, volume: Identity) -> io::Result<()> {
-        Wal::create(&folder.join("log"))?;
+        Wal::create(folder)?;
         let image = Image::create(folder, 0, volume.size)?;
         image.keep(true);
         image.sync()?;

@@ -6,11 +6,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::LogIdOptionExt;
 use raft_log::RaftLog;
 use raft_log::api::raft_log_writer::RaftLogWriter;
+use raft_log::codeq::Span;
 use tokio::sync::oneshot;
 
 use super::file::{at, list};
+use super::mark::Mark;
 use super::record::Stored;
 use crate::types::{Entry, LogId, MAX_IO, Payload, Types, Vote, damaged, data_len};
 
@@ -37,11 +40,19 @@ impl raft_log::Types for Types {
     }
 }
 
-pub(crate) struct Synced(oneshot::Sender<io::Result<()>>);
+/// What raft-log's thread does after a sync. It moves the mark before anybody learns of the sync.
+pub(crate) struct Synced {
+    mark: Arc<Mark>,
+    end: u64,
+    /// A second sync for each write would double its time. So after a power cut, the mark may lack the last appends to the newest file.
+    syncs_mark: bool,
+    tell: oneshot::Sender<io::Result<()>>,
+}
 
 impl raft_log::Callback for Synced {
     fn send(self, result: io::Result<()>) {
-        let _ = self.0.send(result);
+        let marked = result.and_then(|()| self.mark.advance(self.end));
+        let _ = self.tell.send(marked.and_then(|()| if self.syncs_mark { self.mark.sync() } else { Ok(()) }));
     }
 }
 
@@ -57,42 +68,74 @@ pub(super) enum Edit {
 pub(super) struct Wal {
     log: RaftLog<Types>,
     path: PathBuf,
+    mark: Arc<Mark>,
+    /// The offsets of the open file, which count all bytes that the log has ever had.
+    open_file: Range<u64>,
     file_bytes: usize,
     /// A lower bound of the bytes that fit into the open file, where each record counts with [`RECORD_OVERHEAD`].
     room: usize,
 }
 
+/// The offset at which the newest file with content ends.
+fn end_of_files(path: &Path) -> io::Result<u64> {
+    let end = |name: &String| {
+        let start = raft_log::chunked_wal::Config::parse_chunk_file_name(name).ok()?;
+        let len = path.join(name).metadata().ok()?.len();
+        (len > 0).then(|| start.saturating_add(len))
+    };
+    list(path)?.iter().filter_map(end).max().ok_or_else(|| at(path)(damaged("the log's files are missing")))
+}
+
+fn check_end(path: &Path, end: u64, synced: u64) -> io::Result<()> {
+    if end < synced {
+        return Err(at(path)(damaged(format!("the log has lost its last {} bytes", synced - end))));
+    }
+    Ok(())
+}
+
+fn load(path: &Path, file_bytes: usize) -> io::Result<RaftLog<Types>> {
+    let mut config = raft_log::Config::new(path.to_str().ok_or_else(|| at(path)(damaged("the path is not UTF-8")))?);
+    // The default would add 1 ms to each write. `Log` collects the entries that arrive during a sync.
+    config.wal.flush_batch_wait = Some(Duration::ZERO);
+    (config.wal.chunk_max_size, config.wal.chunk_max_records) = (Some(file_bytes), Some(FILE_RECORDS));
+    config.wal.read_buffer_size = Some(MAX_IO);
+    // raft-log cannot read from the open file. After a truncation it may evict that file's entries, unless they all fit.
+    (config.log_cache_capacity, config.log_cache_max_items) = (Some(file_bytes + 2 * MAX_IO), Some(FILE_RECORDS + 2));
+    RaftLog::open(Arc::new(config)).map_err(at(path))
+}
+
 impl Wal {
-    pub(super) fn create(path: &Path) -> io::Result<()> {
-        std::fs::create_dir(path).map_err(at(path))?;
-        Self::load(path, MAX_IO).map(drop)
+    /// Makes the log in a replica's folder.
+    pub(super) fn create(folder: &Path) -> io::Result<()> {
+        let path = folder.join("log");
+        std::fs::create_dir(&path).map_err(at(&path))?;
+        Self::start(folder, load(&path, MAX_IO)?, MAX_IO).map(drop)
     }
 
-    /// A log without files is refused. A replica that has forgotten its vote and its entries must not take part in an election.
-    pub(super) fn open(path: &Path, file_bytes: usize) -> io::Result<Self> {
-        let has_content =
-            |name: &String| name.ends_with(".wal") && path.join(name).metadata().is_ok_and(|file| file.len() > 0);
-        if !list(path)?.iter().any(has_content) {
-            return Err(at(path)(damaged("the log's files are missing")));
+    /// A log that has lost any part is refused. A replica that has forgotten a vote or entries must not take part in an election.
+    pub(super) fn open(folder: &Path, file_bytes: usize) -> io::Result<Self> {
+        let path = folder.join("log");
+        let synced = Mark::read(folder)?;
+        check_end(&path, end_of_files(&path)?, synced)?;
+        let log = load(&path, file_bytes)?;
+        // raft-log cuts off an end that has become zeroes, and begins a new file there. So a record must end at the mark.
+        let open = log.stat().open_chunk;
+        let is_new_file = open.records_count == 1 && open.global_end != synced;
+        check_end(&path, if is_new_file { open.global_start } else { open.global_end }, synced)?;
+        // raft-log notices a gap between two files, but not that the oldest is missing.
+        let [first, end] = [log.log_state().purged(), log.log_state().last()].map(|id| id.map(|id| id.0).next_index());
+        if first < end && log.read(first, first + 1).next().is_none() {
+            return Err(at(&path)(damaged("the log has lost its oldest file")));
         }
-        Self::load(path, file_bytes)
+        Self::start(folder, log, file_bytes)
     }
 
-    fn load(path: &Path, file_bytes: usize) -> io::Result<Self> {
-        let mut config =
-            raft_log::Config::new(path.to_str().ok_or_else(|| at(path)(damaged("the path is not UTF-8")))?);
-        // The default would add 1 ms to each write. `Log` collects the entries that arrive during a sync.
-        config.wal.flush_batch_wait = Some(Duration::ZERO);
-        (config.wal.chunk_max_size, config.wal.chunk_max_records) = (Some(file_bytes), Some(FILE_RECORDS));
-        config.wal.read_buffer_size = Some(MAX_IO);
-        // raft-log cannot read from the open file. After a truncation it may evict that file's entries, unless they all fit.
-        (config.log_cache_capacity, config.log_cache_max_items) =
-            (Some(file_bytes + 2 * MAX_IO), Some(FILE_RECORDS + 2));
-        let log = RaftLog::open(Arc::new(config)).map_err(at(path))?;
-        let mut wal = Self { log, path: path.to_owned(), file_bytes, room: 0 };
+    fn start(folder: &Path, log: RaftLog<Types>, file_bytes: usize) -> io::Result<Self> {
+        let mark = Arc::new(Mark::open(folder)?);
+        let mut wal = Self { log, path: folder.join("log"), mark, open_file: 0..0, file_bytes, room: 0 };
         // A process that was killed may have left entries that are readable, but not yet on the disk.
         drop(wal.write(Vec::new())?);
-        wal.log.wait_worker_idle().map_err(at(path))?;
+        wal.log.wait_worker_idle().map_err(at(&wal.path))?;
         Ok(wal)
     }
 
@@ -148,36 +191,37 @@ impl Wal {
     pub(super) fn write(&mut self, edits: Vec<Edit>) -> io::Result<impl Future<Output = io::Result<()>> + use<>> {
         let room = Self::short(&edits).and_then(|len| self.room.checked_sub(len)).filter(|room| *room > 0);
         let (tell, told) = oneshot::channel();
-        let made = edits.into_iter().try_for_each(|edit| self.edit(edit));
-        if let Err(error) = made.and_then(|()| self.log.flush(true, Some(Synced(tell)))) {
-            // If raft-log's thread has ended, it knows why.
-            return Err(at(&self.path)(self.log.wait_worker_idle().err().unwrap_or(error)));
-        }
+        let has_vote = edits.iter().any(|edit| matches!(edit, Edit::Vote(_)));
+        let file_before = self.open_file.start;
+        edits.into_iter().try_for_each(|edit| self.edit(edit)).map_err(|error| self.failure(error))?;
         self.room = room.unwrap_or_else(|| {
             let open = self.log.stat().open_chunk;
+            self.open_file = open.global_start..open.global_end;
             let records = FILE_RECORDS.saturating_sub(open.records_count as usize);
             self.file_bytes.saturating_sub(open.size as usize).min(records * RECORD_OVERHEAD)
         });
+        let syncs_mark = has_vote || self.open_file.start != file_before;
+        let synced = Synced { mark: self.mark.clone(), end: self.open_file.end, syncs_mark, tell };
+        self.log.flush(true, Some(synced)).map_err(|error| self.failure(error))?;
         Ok(async { told.await.map_err(io::Error::other)? })
     }
 
-    /// Explains a sync that has failed.
+    /// Explains an edit or a sync that has failed. If raft-log's thread has ended, it knows why.
     pub(super) fn failure(&self, error: io::Error) -> io::Error {
         at(&self.path)(self.log.wait_worker_idle().err().unwrap_or(error))
     }
 
     fn edit(&mut self, edit: Edit) -> io::Result<()> {
-        match edit {
-            Edit::Append(entries) => self
-                .log
-                .append(entries.into_iter().map(|entry| (Stored(entry.log_id), Stored(entry.payload))))
-                .map(drop),
-            Edit::Vote(vote) => self.log.save_vote(Stored(vote)).map(drop),
-            Edit::Truncate(from) if self.last().is_some_and(|last| last.index >= from) => {
-                self.log.truncate(from).map(drop)
+        let last_record = match edit {
+            Edit::Append(entries) => {
+                self.log.append(entries.into_iter().map(|entry| (Stored(entry.log_id), Stored(entry.payload))))?
             }
-            Edit::Truncate(_) => Ok(()),
-            Edit::Purge(last) => self.log.purge(Stored(last)).map(drop),
-        }
+            Edit::Vote(vote) => self.log.save_vote(Stored(vote))?,
+            Edit::Truncate(from) if self.last().is_some_and(|last| last.index >= from) => self.log.truncate(from)?,
+            Edit::Truncate(_) => return Ok(()),
+            Edit::Purge(last) => self.log.purge(Stored(last))?,
+        };
+        self.open_file.end = last_record.end().0;
+        Ok(())
     }
 }

@@ -1,6 +1,6 @@
 //! Nodes in processes of their own, on loopback addresses that no other test has.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
@@ -17,6 +17,9 @@ use ucblk::proto::volume_client::VolumeClient;
 use ucblk::proto::{ReplicaInfo, Role, VolumeId};
 
 pub const UCBLK: &str = env!("CARGO_BIN_EXE_ucblk");
+
+/// The `ucblk` of the release 89063b0, which `xtask/scripts/raft-released.sh` builds.
+pub const RELEASED: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/../released/89063b0/ucblk");
 
 pub const BLOCK: u64 = 4096;
 
@@ -92,6 +95,10 @@ pub struct Bed {
     pub options: Vec<String>,
     /// Runs the nodes in this test program, which lets [`Self::cut_off`] work.
     pub can_cut: bool,
+    /// The nodes that start as [`RELEASED`].
+    pub released: BTreeSet<usize>,
+    /// The program for commands and exports.
+    pub tool: &'static str,
     /// What clients present. It must be in the file `client.token`, too.
     pub token: Option<&'static str>,
     pub root: PathBuf,
@@ -115,6 +122,8 @@ impl Bed {
             members: [0, 1, 2],
             options: options.split_whitespace().map(str::to_owned).collect(),
             can_cut: false,
+            released: BTreeSet::new(),
+            tool: UCBLK,
             token: None,
             root: root.to_owned(),
             prefix: format!("{scheme}://127.{}.{}.{}:740", fastrand::u8(1..), fastrand::u8(..), fastrand::u8(1..255)),
@@ -147,12 +156,30 @@ impl Bed {
         std::fs::read_dir(self.dir(node).join("volumes")).unwrap().next().unwrap().unwrap().path()
     }
 
+    /// The newest image of a node's only replica.
+    pub fn image(&self, node: usize) -> PathBuf {
+        let files = std::fs::read_dir(self.folder(node)).unwrap().map(|file| file.unwrap().path());
+        let number = |path: &Path| path.extension()?.to_str()?.parse::<u64>().ok();
+        files.max_by_key(|path| number(path)).unwrap()
+    }
+
+    /// Writes 256 KiB at `offset` until no running node has the first file of its log.
+    pub async fn purge_logs(&self, disk: &OpenVolume, offset: u64) {
+        let has_first = |node: &usize| self.folder(*node).join("log/r-00_000_000_000_000_000_000.wal").exists();
+        eventually("the log is purged", async || {
+            disk.write(offset, filled(1, 1 << 18)).await.unwrap();
+            (!self.nodes.keys().any(has_first)).then_some(())
+        })
+        .await;
+    }
+
     pub fn log(&self, node: usize) -> String {
         std::fs::read_to_string(self.root.join(format!("log{node}"))).unwrap_or_default()
     }
 
     pub fn serve(&self, node: usize) -> Command {
-        let mut command = Command::new(if self.can_cut { std::env::current_exe().unwrap() } else { UCBLK.into() });
+        let today = if self.can_cut { std::env::current_exe().unwrap() } else { UCBLK.into() };
+        let mut command = Command::new(if self.released.contains(&node) { RELEASED.into() } else { today });
         command.args(["serve", "--listen", &self.address(node), "--node-token-file", "node.token", "--with-parent"]);
         command.arg("--dir").arg(self.dir(node)).args(&self.options).current_dir(&self.root);
         command.env("UCBLK_TEST_NODE", self.address(node));
@@ -201,7 +228,7 @@ impl Bed {
     }
 
     pub fn command(&self, line: &str) -> Command {
-        let mut command = Command::new(UCBLK);
+        let mut command = Command::new(self.tool);
         command.args(line.split_whitespace()).current_dir(&self.root);
         command.env("UCBLK_NODES", self.cluster().addresses.join(","));
         command.envs(self.token.map(|_| ("UCBLK_TOKEN_FILE", "client.token")));

@@ -9,6 +9,7 @@ mod cut;
 mod files;
 mod guest;
 mod history;
+mod losses;
 mod rules;
 mod syncs;
 mod tools;
@@ -60,6 +61,9 @@ fn main() -> ExitCode {
         files::a_directory_that_is_not_the_nodes_is_refused,
         files::a_damaged_replica_is_left_alone_and_replaced,
         files::the_released_directory_opens_whole,
+        losses::a_replica_without_its_newest_log_file_does_not_vote,
+        losses::replace_copies_no_damage,
+        losses::a_damaged_leader_is_replaced_from_the_others,
     ];
     let with_tools = cases![
         files::a_full_disk_stops_one_replica,

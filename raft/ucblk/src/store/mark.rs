@@ -1,0 +1,59 @@
+//! The file `log.end`, which says how far the log has been synced. raft-log alone takes a log without its newest file, or with a shortened
+//! one, for a log that ends earlier.
+//!
+//! It has an offset in 8 bytes and their CRC32C in 4, both little-endian. Offsets count all bytes that the log has ever had, as the names
+//! of its files do. The mark may be behind the log, for example after a release that does not know it has run, but never ahead.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use super::file::{at, replace};
+use crate::types::damaged;
+
+const NAME: &str = "log.end";
+
+pub(super) struct Mark {
+    file: File,
+    path: PathBuf,
+}
+
+fn encode(end: u64) -> Vec<u8> {
+    let end = end.to_le_bytes();
+    [&end[..], &crc32c::crc32c(&end).to_le_bytes()].concat()
+}
+
+pub(super) fn decode(bytes: &[u8]) -> io::Result<u64> {
+    let end = bytes.first_chunk().map(|end| u64::from_le_bytes(*end));
+    end.filter(|end| encode(*end) == bytes).ok_or_else(|| damaged("the file is damaged"))
+}
+
+impl Mark {
+    /// The offset that the log in a replica's folder must reach. It is 0 if there is no mark yet.
+    pub(super) fn read(folder: &Path) -> io::Result<u64> {
+        let path = folder.join(NAME);
+        match std::fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(0),
+            bytes => bytes.and_then(|bytes| decode(&bytes)).map_err(at(&path)),
+        }
+    }
+
+    /// Makes the file if there is none.
+    pub(super) fn open(folder: &Path) -> io::Result<Self> {
+        let path = folder.join(NAME);
+        if !path.exists() {
+            replace(folder, NAME, &encode(0))?;
+        }
+        Ok(Self { file: File::options().write(true).open(&path).map_err(at(&path))?, path })
+    }
+
+    /// Call it only after the log has been synced up to `end`. The write lies within one sector, so a power cut does not tear it.
+    pub(super) fn advance(&self, end: u64) -> io::Result<()> {
+        self.file.write_all_at(&encode(end), 0).map_err(at(&self.path))
+    }
+
+    pub(super) fn sync(&self) -> io::Result<()> {
+        self.file.sync_data().map_err(at(&self.path))
+    }
+}
