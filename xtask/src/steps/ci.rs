@@ -214,13 +214,14 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "raft",
-        about: "ucrpc-openraft and ucblk: lints, histories under faults, damaged files, fio, QEMU and ext4",
-        needs: &[UCX, ROOT, CURL, DISK_TOOLS],
+        about: "ucrpc-openraft and ucblk: lints, histories under faults, damaged files, the release, fio, QEMU and ext4",
+        needs: &[UCX, ROOT, CURL, DISK_TOOLS, HISTORY],
         builds: &[
             "cd raft && cargo fmt --check",
             "cd raft && cargo clippy --locked --workspace --all-targets -- -D warnings",
             "cd raft && RUSTDOCFLAGS='-D warnings' cargo doc --no-deps --lib",
             "cd raft && cargo test --no-run",
+            "sh xtask/scripts/raft-released.sh",
         ],
         lines: &["cd raft && cargo test --no-fail-fast -- --include-ignored --test-threads=3"],
         long: &["cd raft && UCRPC_LONG=1 cargo test --no-fail-fast -- --include-ignored --test-threads=3"],

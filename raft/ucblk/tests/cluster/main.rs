@@ -10,6 +10,7 @@ mod files;
 mod guest;
 mod history;
 mod losses;
+mod released;
 mod rules;
 mod syncs;
 mod tools;
@@ -73,6 +74,9 @@ fn main() -> ExitCode {
         tools::fio_and_qemu_verify_while_leaders_die,
         tools::ext4_stays_clean_while_leaders_die,
         commands::tls_admits_only_certificates,
+        released::its_export_and_commands_use_todays_nodes,
+        released::todays_export_and_commands_use_its_nodes,
+        released::a_rolling_upgrade_keeps_the_data("auto"),
     ];
     trials.extend(with_tools.into_iter().map(|trial| trial.with_ignored_flag(true)));
     libtest_mimic::run(&Arguments::from_args(), trials).exit_code()

@@ -1,0 +1,111 @@
+//! Today's `ucblk` together with that of the release 89063b0. These cases need `xtask/scripts/raft-released.sh` and QEMU's tools.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+
+use crate::bed::{Bed, RELEASED, UCBLK, eventually, output, shell};
+
+const QEMU_IO: &str = "qemu-io -f raw 'nbd+unix:///v?socket=v.sock'";
+
+fn bed(scheme: &str, released: &[usize], tool: &'static str) -> Bed {
+    assert!(std::path::Path::new(RELEASED).exists(), "run xtask/scripts/raft-released.sh first");
+    let mut bed = Bed::new(scheme, "--checkpoint 1M");
+    bed.released.extend(released);
+    bed.tool = tool;
+    bed
+}
+
+/// The commands of qemu-io that check what the round before has written, and write other data, zeroes and a hole.
+fn round(number: u64) -> String {
+    let pattern = |round: u64| if round == 0 { 0 } else { 1 + round % 255 };
+    let (old, new) = (pattern(number), pattern(number + 1));
+    format!(
+        "{QEMU_IO} -c 'read -P {old} 0 512k' -c 'read -P {old} 3000001 77' -c 'read -P 0 1M 1M' \
+         -c 'write -P {new} 0 512k' -c 'write -P {new} 3000001 77' -c 'write -P {new} 1M 128k' \
+         -c 'write -z 1M 64k' -c 'discard 1088k 64k' -c flush"
+    )
+}
+
+/// Runs `work` while a client of the export checks and writes data. `work` gets a count of the client's rounds.
+async fn under_load(bed: &mut Bed, work: impl AsyncFnOnce(&mut Bed, &AtomicU64)) {
+    let root = bed.root.clone();
+    let rounds = AtomicU64::new(0);
+    let is_done = AtomicBool::new(false);
+    let client = async {
+        while !is_done.load(SeqCst) {
+            let (is_ok, text) = output(shell(&root, &round(rounds.load(SeqCst)))).await;
+            assert!(is_ok && !text.contains("failed"), "round {rounds:?}: {text}");
+            rounds.fetch_add(1, SeqCst);
+            crate::bed::sleep(50).await;
+        }
+    };
+    let work = async {
+        work(bed, &rounds).await;
+        advance(&rounds, 2).await;
+        is_done.store(true, SeqCst);
+    };
+    tokio::join!(client, work);
+}
+
+async fn advance(rounds: &AtomicU64, by: u64) {
+    let goal = rounds.load(SeqCst) + by;
+    eventually("the client advances", async || (rounds.load(SeqCst) >= goal).then_some(())).await;
+}
+
+/// The leader dies, and a node of the other release takes its place, for which it gets an image.
+async fn lose_the_leader(mut bed: Bed) {
+    bed = bed.with_volume("4M").await;
+    let export = bed.export().await;
+    under_load(&mut bed, async |bed, rounds| {
+        let has_first = |node| bed.folder(node).join("log/r-00_000_000_000_000_000_000.wal").exists();
+        eventually("the log is purged", async || (!(0..3).any(has_first)).then_some(())).await;
+        let dead = bed.leader().await;
+        bed.kill(dead);
+        advance(rounds, 2).await;
+        if !bed.released.contains(&bed.leader().await) {
+            bed.released.insert(3);
+        }
+        bed.start(&[3]).await;
+        bed.run(&format!("replace {} {}", bed.address(dead), bed.address(3))).await;
+        bed.members = bed.members.map(|node| if node == dead { 3 } else { node });
+        assert!(bed.replica(3).await.transfers > 0);
+    })
+    .await;
+    bed.becomes_well().await;
+    assert!(export.terminate().await);
+    bed.assert_equal_images().await;
+    bed.run("delete v").await;
+}
+
+pub async fn its_export_and_commands_use_todays_nodes() {
+    lose_the_leader(bed("tcp", &[], RELEASED)).await;
+}
+
+pub async fn todays_export_and_commands_use_its_nodes() {
+    lose_the_leader(bed("tcp", &[0, 1, 2], UCBLK)).await;
+}
+
+/// Upgrades one node after the other as the manual says, and then takes one back. Today's `status` judges each mixed cluster.
+pub async fn a_rolling_upgrade_keeps_the_data(scheme: &str) {
+    let mut bed = bed(scheme, &[0, 1, 2], RELEASED).with_volume("4M").await;
+    let export = bed.export().await;
+    bed.tool = UCBLK;
+    under_load(&mut bed, async |bed, rounds| {
+        for node in [0, 1, 2, 0] {
+            advance(rounds, 2).await;
+            assert!(bed.nodes.remove(&node).unwrap().terminate().await);
+            advance(rounds, 2).await;
+            if !bed.released.remove(&node) {
+                bed.released.insert(node);
+            }
+            bed.start(&[node]).await;
+            bed.becomes_well().await;
+        }
+    })
+    .await;
+    assert!(export.terminate().await);
+    // The release has moved the log on, and knows nothing of the files that today's nodes keep next to it.
+    bed.kill(0);
+    bed.released.clear();
+    bed.start(&[0]).await;
+    bed.assert_equal_images().await;
+}

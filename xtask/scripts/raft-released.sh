@@ -1,0 +1,29 @@
+#!/bin/sh
+# Builds the ucblk of the release 89063b0 from the history, as raft/target/released/89063b0/ucblk. The tests run it as a peer.
+set -eu
+cd "$(dirname "$0")/../.."
+release=89063b0
+target=${CARGO_TARGET_DIR:-$PWD/raft/target}
+home=$target/released/$release
+test -x "$home/ucblk" && exit
+
+rm -rf "$home"
+mkdir -p "$home/source"
+git archive "$release" | tar -x -C "$home/source"
+# Cargo would take today's build of ucblk for the release's, because their names, versions and relative paths are equal.
+# A wrapper with a path of its own keeps them apart.
+wrapper=$home/rustc-wrapper
+printf '#!/bin/sh\nexec "$@" -C debuginfo=0 -C strip=debuginfo\n' >"$wrapper"
+chmod +x "$wrapper"
+
+# Other people's crates come from today's build, if their features agree. `--examples` selects those of the tests.
+# The release's own ucrpc is built without optimization, which takes a fraction of the time.
+set --
+for package in ucrpc ucrpc-rpc ucrpc-transport ucx-sys ucrpc-build; do
+    set -- "$@" --config "profile.dev.package.$package.opt-level=0"
+done
+cd "$home/source/raft"
+CARGO_BUILD_BUILD_DIR=$target CARGO_TARGET_DIR=$home/out RUSTC_WORKSPACE_WRAPPER=$wrapper CARGO_INCREMENTAL=0 \
+    cargo build --locked --bins --examples "$@"
+cp "$home/out/debug/ucblk" "$home/ucblk.new"
+mv "$home/ucblk.new" "$home/ucblk"
