@@ -24,6 +24,7 @@ pub fn session(mut bytes: &[u8]) -> usize {
                 runs += 1;
             }
             Action::Reply(error) => assert!([0, wire::EINVAL, wire::ENOSPC].contains(&error)),
+            Action::Flush => assert_eq!(header[6..8], [0, 3]),
             Action::Disconnect => break,
         }
     }

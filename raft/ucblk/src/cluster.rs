@@ -50,6 +50,11 @@ impl Cluster {
         Self { addresses, access, nodes: Mutex::default() }
     }
 
+    /// A view that begins with other nodes, and has connections of its own.
+    pub(crate) fn at(&self, addresses: Vec<String>) -> Self {
+        Self::new(addresses, self.access.clone())
+    }
+
     /// The client of one node.
     pub fn node(&self, address: &str) -> Result<NodeClient, Status> {
         let mut nodes = self.nodes.lock().unwrap();

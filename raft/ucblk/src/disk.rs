@@ -1,22 +1,26 @@
-//! A volume's one owner. It numbers its writes, so that it may repeat them at a new leader.
+//! A volume's one owner. It numbers its writes, so that it may repeat them until a leader answers.
+
+mod outage;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::{Mutex, OnceLock};
-use std::time::Duration;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use tokio::sync::Semaphore;
-use ucrpc::{Response, Status};
+use tokio::sync::{Semaphore, watch};
+use tokio::time::sleep;
+use ucrpc::{Code, Response, Status};
 use ucrpc_openraft::Leader;
 
 use crate::cluster::{Cluster, Found, PATIENCE};
 use crate::machine::WRITE_WINDOW;
 use crate::nbd::Disk;
+use crate::pending::Pending;
 use crate::proto::change::Kind;
 use crate::proto::volume_client::VolumeClient;
-use crate::proto::{Change, Close, Identity, Open, Outcome, Proposal, ReadRequest, VolumeId, Write};
+use crate::proto::{Change, Close, Identity, Member, Open, Outcome, Proposal, ReadRequest, VolumeId, Write};
 use crate::types::unique;
 
 const FENCED: &str = "another client has taken the volume over";
@@ -27,16 +31,26 @@ const UNDER_WAY: usize = 32 << 20;
 /// How long a volume whose I/O has failed tries to close. There is probably no leader to wait for.
 const CLOSE_AFTER_FAILURE: Duration = Duration::from_secs(3);
 
+/// The errors that are a leader's last word on a request: it is malformed, the disks are full, or no replica can read the data.
+const ANSWERS: [Code; 3] = [Code::EINVAL, Code::EDQUOT, Code::EIO];
+
+/// The pause before a request is repeated after any other error, which may come at once, as that for a wrong token does.
+const PAUSE: Duration = Duration::from_millis(200);
+
 /// An open volume.
 pub struct OpenVolume {
     leader: VolumeClient<Leader>,
     volume: Identity,
     epoch: u64,
+    /// As the leader has last named them.
+    members: Mutex<Vec<Member>>,
     numbers: Mutex<Numbers>,
     reads: Semaphore,
     writes: Semaphore,
+    waiting: Pending,
+    time_limit: Option<Duration>,
     /// Once it is set, all I/O fails.
-    failure: OnceLock<String>,
+    failure: watch::Sender<Option<String>>,
 }
 
 #[derive(Default)]
@@ -58,15 +72,17 @@ impl OpenVolume {
     /// Makes this process the owner. That needs `take_over` if the last owner has not closed the volume.
     pub async fn open(cluster: &Cluster, found: &Found<'_>, take_over: bool) -> Result<Self> {
         let (leader, volume) = (cluster.leader(found)?, found.volume.clone());
-        let [reads, writes] = [UNDER_WAY; 2].map(Semaphore::new);
         let this = Self {
             leader,
             volume,
             epoch: unique(),
+            members: found.members().members.into(),
             numbers: Mutex::default(),
-            reads,
-            writes,
-            failure: OnceLock::new(),
+            reads: Semaphore::new(UNDER_WAY),
+            writes: Semaphore::new(UNDER_WAY),
+            waiting: Pending::default(),
+            time_limit: None,
+            failure: watch::Sender::new(None),
         };
         let (name, cannot) = (&this.volume.name, || format!("cannot open {}", this.volume.name));
         let info =
@@ -79,52 +95,69 @@ impl OpenVolume {
         );
         let owner =
             format!("process {} on {}", std::process::id(), rustix::system::uname().nodename().to_string_lossy());
-        let opened = this.propose(Kind::Open(Open { from: last.epoch, epoch: this.epoch, owner }), Bytes::new()).await;
+        let open = this.proposal(Kind::Open(Open { from: last.epoch, epoch: this.epoch, owner }));
+        let opened = this.leader.propose(open).timeout(PATIENCE).await;
         ensure!(!opened.with_context(cannot)?.is_fenced, "another client has just opened {name}");
         Ok(this)
     }
 
+    /// With a limit, a read that has no answer in time fails. After such a write all I/O fails, because it may still take effect.
+    pub fn with_time_limit(self, time_limit: Option<Duration>) -> Self {
+        Self { time_limit, ..self }
+    }
+
     /// Lets the next client open the volume. Writes that are still under way then have no effect.
     pub async fn close(&self) -> Result<()> {
-        let timeout = if self.failure.get().is_some() { CLOSE_AFTER_FAILURE } else { PATIENCE };
-        let change = Some(Change { kind: Some(Kind::Close(Close { epoch: self.epoch })) });
-        let closed = self.leader.propose(Proposal { volume: self.volume.id, change }).timeout(timeout).await;
+        let timeout = if self.check().is_err() { CLOSE_AFTER_FAILURE } else { PATIENCE };
+        let closed =
+            self.leader.propose(self.proposal(Kind::Close(Close { epoch: self.epoch }))).timeout(timeout).await;
         let closed = closed.with_context(|| {
             format!("cannot close {}, so if it still exists, its next owner needs --take-over", self.volume.name)
         })?;
         ensure!(!closed.is_fenced, FENCED);
-        self.failure.get().map_or(Ok(()), |why| Err(anyhow::anyhow!("{why}")))
+        Ok(self.check()?)
     }
 
-    /// Learns of new members and of a new owner while it is polled. It never ends.
-    pub async fn watch(&self) {
-        loop {
-            tokio::time::sleep(Duration::from_secs(2)).await;
-            let Ok(info) = self.leader.inspect(VolumeId { volume: self.volume.id }).await else { continue };
-            for member in info.members.iter().flat_map(|members| &members.members) {
-                let _ = self.leader.caller().add(&member.address);
+    /// Makes all I/O fail, for a reason that the first caller gives.
+    pub(crate) fn fail(&self, why: &str) -> io::Error {
+        if self.failure.borrow().is_none() {
+            tracing::error!("all I/O of {} fails from now on: {}", self.volume.name, why.escape_debug());
+        }
+        self.failure.send_modify(|first| _ = first.get_or_insert_with(|| why.to_owned()));
+        io::Error::other(self.failure.borrow().clone().unwrap_or_default())
+    }
+
+    fn proposal(&self, kind: Kind) -> Proposal {
+        Proposal { volume: self.volume.id, change: Some(Change { kind: Some(kind) }) }
+    }
+
+    /// Repeats a call until it has an answer, the volume has failed, or the time limit is over. `call` gets the timeout of an attempt.
+    async fn until_answered<T, F: Future<Output = Result<T, Status>>>(
+        &self,
+        call: impl Fn(Duration) -> F,
+    ) -> Result<T, Status> {
+        let _waiting = self.waiting.begin();
+        let began = Instant::now();
+        let left = || self.time_limit.unwrap_or(Duration::MAX).saturating_sub(began.elapsed());
+        let attempts = async {
+            loop {
+                match call(left().min(PATIENCE)).await {
+                    Err(status) if !ANSWERS.contains(&status.code()) && left() > PAUSE => sleep(PAUSE).await,
+                    result => return result,
+                }
             }
-            if info.ownership.as_ref().is_some_and(|now| now.epoch != self.epoch) {
-                self.fail(FENCED);
-            }
+        };
+        let mut failure = self.failure.subscribe();
+        tokio::select! {
+            biased;
+            result = attempts => result,
+            _ = failure.wait_for(Option::is_some) => Err(Status::unavailable("the volume has failed")),
         }
     }
 
-    async fn propose(&self, kind: Kind, data: Bytes) -> Result<Response<Outcome>, Status> {
-        let proposal = Proposal { volume: self.volume.id, change: Some(Change { kind: Some(kind) }) };
-        self.leader.propose(proposal).attachment(data).timeout(PATIENCE).await
-    }
-
-    fn fail(&self, why: &str) -> io::Error {
-        let first = self.failure.get_or_init(|| {
-            tracing::error!("all I/O of {} fails from now on: {}", self.volume.name, why.escape_debug());
-            why.to_owned()
-        });
-        io::Error::other(first.clone())
-    }
-
-    fn check(&self) -> io::Result<()> {
-        self.failure.get().map_or(Ok(()), |why| Err(io::Error::other(why.clone())))
+    async fn send(&self, write: Write, data: Bytes) -> Result<Response<Outcome>, Status> {
+        let call = || self.leader.propose(self.proposal(Kind::Write(write))).attachment(data.clone());
+        self.until_answered(|timeout| call().timeout(timeout).into_future()).await
     }
 
     /// The next write's number and the lowest one without an answer, unless they are too far apart.
@@ -144,16 +177,27 @@ impl OpenVolume {
             self.check()?;
             match self.take_number() {
                 Some(numbers) => break numbers,
-                None => tokio::time::sleep(Duration::from_millis(5)).await,
+                None => sleep(Duration::from_millis(5)).await,
             }
         };
         let unanswered = Unanswered(self);
-        match self.propose(Kind::Write(Write { epoch: self.epoch, number, done, offset, zeroes }), data).await {
+        let write = Write { epoch: self.epoch, number, done, offset, zeroes };
+        let mut answer = self.send(write, data).await;
+        let is_full = answer.as_ref().is_err_and(|status| status.code() == Code::EDQUOT);
+        if is_full {
+            // An earlier copy may still be on its way. An empty write uses the number up, so that the copy cannot overwrite a later write.
+            answer = self.send(write, Bytes::new()).await;
+        }
+        match answer {
             Ok(outcome) if outcome.is_fenced => Err(self.fail(FENCED)),
             Ok(_) => {
                 std::mem::forget(unanswered);
                 self.numbers.lock().unwrap().unanswered.remove(&number);
-                Ok(())
+                if is_full {
+                    Err(io::Error::new(io::ErrorKind::StorageFull, "the nodes' disks are full"))
+                } else {
+                    Ok(())
+                }
             }
             Err(status) => Err(self.fail(&format!("a write has failed, and may still take effect: {status}"))),
         }
@@ -169,15 +213,21 @@ impl Disk for OpenVolume {
         self.volume.size
     }
 
+    fn check(&self) -> io::Result<()> {
+        self.failure.borrow().clone().map_or(Ok(()), |why| Err(io::Error::other(why)))
+    }
+
     async fn read(&self, offset: u64, len: u32) -> io::Result<Bytes> {
         let _under_way = self.reads.acquire_many(len.min(UNDER_WAY as u32)).await;
         self.check()?;
         let request = ReadRequest { volume: self.volume.id, epoch: self.epoch, offset, len };
-        let reply = self.leader.read(request).timeout(PATIENCE).await.map_err(io::Error::other)?;
+        let reply = self.until_answered(|timeout| self.leader.read(request).timeout(timeout).into_future()).await;
+        self.check()?;
+        let reply = reply.map_err(io::Error::other)?;
         if reply.is_fenced {
             return Err(self.fail(FENCED));
         }
-        self.check().map(|()| reply.raw.attachment)
+        Ok(reply.raw.attachment)
     }
 
     async fn write(&self, offset: u64, data: Bytes) -> io::Result<()> {

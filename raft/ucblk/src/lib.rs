@@ -10,6 +10,7 @@ pub mod disk;
 mod machine;
 pub mod nbd;
 pub mod node;
+mod pending;
 mod store;
 mod types;
 

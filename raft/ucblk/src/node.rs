@@ -2,12 +2,16 @@
 //!
 //! raft and the network share one thread, because each hop between threads would put one to sleep. File work goes to other threads.
 
+mod chores;
 mod guard;
+mod host;
+mod peers;
 mod replica;
 mod replicas;
 mod retention;
 mod service;
 mod settings;
+mod space;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,7 +52,7 @@ pub async fn serve(options: ServeOptions, access: Access, stop: impl Future<Outp
                 options.dir.display(),
                 server.address()
             );
-            stop.await;
+            tokio::select! { () = stop => {}, () = chores::run(&replicas) => {} }
             replicas.hand_over().await;
             server.shutdown(GRACE).await;
             Ok(())

@@ -4,13 +4,15 @@ use std::net::SocketAddr;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use futures_util::FutureExt;
 use rustix::fs::Mode;
 use tokio::net::{TcpListener, UnixListener};
 
 use super::text::say;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, PATIENCE};
 use crate::disk::OpenVolume;
 use crate::nbd::{self, Listener};
 
@@ -28,6 +30,9 @@ pub struct ExportOptions {
     /// Opens a volume that was not closed. If its owner is still running, all its I/O fails from then on.
     #[arg(long)]
     take_over: bool,
+    /// Fails a request that has no answer in this time, and after such a write all I/O [default: requests wait].
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
+    timeout: Option<u64>,
 }
 
 /// Removes a socket's file when the export ends.
@@ -81,15 +86,18 @@ pub async fn export(cluster: &Cluster, options: ExportOptions, stop: impl Future
             (Listener::Unix(listener), format!("nbd+unix:///{name}?socket={socket}"), Some(SocketFile(path)))
         }
     };
-    let mut stop = std::pin::pin!(stop);
+    let stop = stop.shared();
+    let time_limit = options.timeout.map(Duration::from_secs);
     let volume = tokio::select! {
-        volume = OpenVolume::open(cluster, &found, options.take_over) => Arc::new(volume?),
-        () = &mut stop => bail!("interrupted while waiting for the leader of {name}"),
+        volume = OpenVolume::open(cluster, &found, options.take_over) => Arc::new(volume?.with_time_limit(time_limit)),
+        () = stop.clone() => bail!("interrupted while waiting for the leader of {name}"),
     };
     say(format!("{name} is at {uri}"));
     let served = tokio::select! {
-        served = nbd::serve(listener, volume.clone(), stop) => served,
-        () = volume.watch() => Ok(()),
+        served = nbd::serve(listener, volume.clone(), stop.clone()) => served,
+        () = volume.watch(cluster) => Ok(()),
+        // The connections are closed by now, so the clients get no error, and may repeat their requests at the next export.
+        () = stop.then(|()| tokio::time::sleep(PATIENCE)) => Err(volume.fail("it has stopped while requests were waiting")),
     };
     let closed = volume.close().await;
     served.context("the export has failed").and(closed)

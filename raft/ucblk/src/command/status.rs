@@ -52,7 +52,10 @@ fn print(survey: &Survey, earlier: &BTreeMap<u64, u64>) -> bool {
         Err(status) => [address.clone(), "-".to_owned(), "-".to_owned(), format!("does not answer: {status}")],
     });
     table(["NODE", "ID", "CLUSTER", "CONNECTIONS"], nodes.collect());
-    let (mut rows, mut is_well) = (Vec::new(), survey.0.iter().all(|(_, info)| info.is_ok()));
+    let mut rows = Vec::new();
+    let troubles: Vec<_> =
+        survey.nodes().into_iter().flat_map(|(address, info)| troubles(survey, address, info)).collect();
+    let mut is_well = troubles.is_empty() && survey.0.iter().all(|(_, info)| info.is_ok());
     for found in survey.volumes() {
         is_well &= replicas(&found, earlier.get(&found.volume.id).copied().unwrap_or(0), &mut rows);
     }
@@ -60,7 +63,27 @@ fn print(survey: &Survey, earlier: &BTreeMap<u64, u64>) -> bool {
         say("");
         table(["VOLUME", "NODE", "ROLE", "TERM", "APPLIED", "IMAGE", "LOG", ""], rows);
     }
+    let remarks: Vec<_> = troubles.into_iter().chain(survey.volumes().iter().filter_map(wait)).collect();
+    if !remarks.is_empty() {
+        say("");
+        remarks.iter().for_each(say);
+    }
     is_well
+}
+
+/// Why a node could not stand in for another. A node of 89063b0 reports nothing of this.
+fn troubles(survey: &Survey, address: &str, info: &NodeInfo) -> Vec<String> {
+    let is_down = |peer: &String| survey.0.iter().any(|(other, info)| other == peer && info.is_err());
+    let cuts =
+        info.unreachable.iter().filter(|peer| !is_down(peer)).map(|peer| format!("{address} cannot reach {peer}"));
+    let is_full = info.room == Some(0) && !info.replicas.is_empty();
+    cuts.chain(is_full.then(|| format!("{address} has no room for new data"))).collect()
+}
+
+fn wait(found: &Found<'_>) -> Option<String> {
+    let seconds =
+        found.replicas.iter().map(|(.., info)| info.owner_wait_seconds).max().filter(|seconds| *seconds > 0)?;
+    Some(format!("the export of {} has been waiting for {seconds} s", found.volume.name))
 }
 
 /// Each replica should have applied `goal` entries.
@@ -76,6 +99,7 @@ fn replicas(found: &Found<'_>, goal: u64, rows: &mut Vec<[String; 8]>) -> bool {
         let is_member = members.members.iter().any(|member| member.replica == info.replica);
         let note = match info.receiving {
             _ if info.role() == Role::Failed => info.failure.clone(),
+            _ if info.is_stalled => "its disk has stalled".to_owned(),
             Some(bytes) => format!("has received {} of the image", size(bytes)),
             None if !is_member => "is no member".to_owned(),
             None if found.best().is_some_and(|best| best.silent.contains(&info.replica)) => {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 
-use super::wire::{EIO, ENOSPC, ESHUTDOWN, Operation, Request};
+use super::wire::{EIO, ENOSPC, Operation, Request};
 
 /// The most bytes that one call of [`Disk::read`] or [`Disk::write`] gets.
 pub const MAX_PIECE: u32 = 1 << 20;
@@ -29,6 +29,8 @@ pub trait Disk: Send + Sync + 'static {
     fn name(&self) -> &str;
     /// The size in bytes, a multiple of 512.
     fn size(&self) -> u64;
+    /// Fails if all I/O fails from now on. It serves flush.
+    fn check(&self) -> io::Result<()>;
     /// Reads exactly `len` bytes, at most [`MAX_PIECE`].
     fn read(&self, offset: u64, len: u32) -> impl Future<Output = io::Result<Bytes>> + Send;
     /// Writes at most [`MAX_PIECE`] bytes. Zeroes must take space like any other data, because `NO_HOLE` relies on it.
@@ -71,30 +73,38 @@ pub fn cost(operation: Operation, len: u32) -> u32 {
 }
 
 /// Runs a request. `payload` is cut at [`MAX_PIECE`]. A long fill ends early when `give_up` returns true.
+///
+/// It then has no outcome, and must get no reply. QEMU repeats a request after a broken connection, but passes `ESHUTDOWN` on to its guest.
 pub async fn execute(
     disk: &impl Disk,
     operation: Operation,
     Request { offset, len, .. }: Request,
     payload: Vec<Bytes>,
     give_up: impl Fn() -> bool,
-) -> Outcome {
+) -> Option<Outcome> {
     let pieces = cut(offset, len, MAX_PIECE);
-    match operation {
-        Operation::Read => return all(pieces.map(|(offset, len)| read(disk, offset, len))).await,
+    let changed = match operation {
+        Operation::Read => return Some(all(pieces.map(|(offset, len)| read(disk, offset, len))).await),
         Operation::Write => {
-            all(pieces.zip(payload).map(|((offset, _), data)| write(disk, offset, data))).await?;
+            all(pieces.zip(payload).map(|((offset, _), data)| write(disk, offset, data))).await.map(drop)
         }
-        Operation::Zero => guarded(async { disk.zero(offset, len.into()).await }).await?,
-        Operation::Fill => {
-            for (start, len) in cut(offset, len, FILL_WINDOW) {
-                if start != offset && give_up() {
-                    return Err(Failure::Refused(ESHUTDOWN));
-                }
-                all(cut(start, len, MAX_PIECE).map(|(at, len)| write(disk, at, ZEROES.slice(..len as usize)))).await?;
-            }
+        Operation::Zero => guarded(async { disk.zero(offset, len.into()).await }).await,
+        Operation::Fill => fill(disk, offset, len, give_up).await?,
+    };
+    Some(changed.map(|()| Vec::new()))
+}
+
+async fn fill(disk: &impl Disk, offset: u64, len: u32, give_up: impl Fn() -> bool) -> Option<Result<(), Failure>> {
+    for (start, len) in cut(offset, len, FILL_WINDOW) {
+        if start != offset && give_up() {
+            return None;
+        }
+        let writes = cut(start, len, MAX_PIECE).map(|(at, len)| write(disk, at, ZEROES.slice(..len as usize)));
+        if let Err(failure) = all(writes).await {
+            return Some(Err(failure));
         }
     }
-    Ok(Vec::new())
+    Some(Ok(()))
 }
 
 async fn read(disk: &impl Disk, offset: u64, len: u32) -> io::Result<Bytes> {

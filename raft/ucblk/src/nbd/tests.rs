@@ -184,6 +184,9 @@ async fn a_failure_of_the_disk_fails_one_request_after_its_other_pieces_end() {
     }
     assert_eq!((server.disk.calls(), *server.disk.ended.lock().unwrap()), (6, 6));
     assert_eq!((client.ask(READ, 0, SHORT, 2).await, client.read(0, 1).await), (5, vec![0]));
+    assert_eq!(client.ask(FLUSH, 0, 0, 0).await, 0);
+    *server.disk.has_failed.lock().unwrap() = true;
+    assert_eq!(client.ask(FLUSH, 0, 0, 0).await, 5);
 }
 
 /// Five clients each send twice what a connection may have under way. The disk sees the limits, and all get answers.
@@ -362,7 +365,7 @@ async fn a_stop_answers_what_is_under_way_and_begins_nothing() {
     server.disk.open.send_replace(true);
     pass(STOP_TIME - SECOND).await;
     assert_eq!((client.reply().await, client.rest().await), ((0, 0), MIB as usize));
-    assert_eq!(filler.reply().await, (108, STORED));
+    assert_eq!(filler.rest().await, 0, "an unfinished request gets no reply, so the client repeats it");
     server.task.await.unwrap();
     assert_eq!(server.disk.calls(), 1 + 8);
 }

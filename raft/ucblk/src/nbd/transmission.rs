@@ -117,6 +117,10 @@ async fn read_requests(
                 let outcome = if error == 0 { Ok(Vec::new()) } else { Err(Failure::Refused(error)) };
                 _ = replies.send(Reply::new(request.cookie, outcome, budget.take(0).await));
             }
+            Action::Flush => {
+                let outcome = disk.check().map(|()| Vec::new()).map_err(Failure::Disk);
+                _ = replies.send(Reply::new(request.cookie, outcome, budget.take(0).await));
+            }
             Action::Run(operation) => {
                 // This comes before the budget, which closed connections may need for their unread requests.
                 source.turn().await;
@@ -132,7 +136,9 @@ async fn read_requests(
                     let give_up = || shared.is_stopped() || replies.is_closed();
                     let outcome = disk::execute(&*disk, operation, request, payload, give_up).await;
                     drop(work);
-                    _ = replies.send(Reply::new(request.cookie, outcome, share));
+                    if let Some(outcome) = outcome {
+                        _ = replies.send(Reply::new(request.cookie, outcome, share));
+                    }
                 });
             }
         }

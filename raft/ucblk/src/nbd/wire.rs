@@ -18,8 +18,6 @@ pub const EIO: u32 = 5;
 pub const EINVAL: u32 = 22;
 /// The disk is full, or a write goes past its end.
 pub const ENOSPC: u32 = 28;
-/// The server stopped before the request was complete.
-pub const ESHUTDOWN: u32 = 108;
 
 const CLIENT_FIXED_NEWSTYLE: u32 = 1;
 const CLIENT_NO_ZEROES: u32 = 2;
@@ -182,6 +180,8 @@ pub enum Action {
     Run(Operation),
     /// Skip the payload, and reply with this error number, or with zero for success.
     Reply(u32),
+    /// Reply with success, unless the disk has failed for good.
+    Flush,
     /// Answer the earlier requests, and close the connection.
     Disconnect,
 }
@@ -221,7 +221,7 @@ pub fn parse_request(header: &[u8; 28], size: u64) -> io::Result<Request> {
         (CMD_TRIM, 0) => run(Operation::Zero, EINVAL),
         (CMD_WRITE_ZEROES, 0) => run(Operation::Zero, ENOSPC),
         (CMD_WRITE_ZEROES, FLAG_NO_HOLE) => run(Operation::Fill, ENOSPC),
-        (CMD_FLUSH, 0) => Action::Reply(0),
+        (CMD_FLUSH, 0) => Action::Flush,
         (CMD_DISC, _) => Action::Disconnect,
         _ => Action::Reply(EINVAL),
     };

@@ -1,11 +1,14 @@
 //! One replica: a member of a volume's raft group, and what it does as the leader.
 
+mod health;
+pub(super) mod upkeep;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Duration, Instant};
 
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
@@ -13,10 +16,10 @@ use openraft::raft::TransferLeaderRequest;
 use openraft::{ChangeMembers, LogIdOptionExt, Raft, RaftMetrics, ReadPolicy, ServerState};
 use tokio::sync::Semaphore;
 use ucrpc::Status;
-use ucrpc_openraft::{Network, redirect_read, redirect_write};
+use ucrpc_openraft::{redirect_read, redirect_write};
 
+use super::host::Host;
 use super::retention;
-use super::settings::Settings;
 use crate::machine::{check, check_range};
 use crate::proto::{
     ChecksumReply, ChecksumRequest, Identity, Member, Outcome, ReadRequest, ReplicaInfo, Role, VolumeInfo,
@@ -33,17 +36,19 @@ const WRITE_BYTES: usize = 16 << 20;
 /// The voters, and the learners of replacements that were interrupted.
 const MAX_MEMBERS: usize = 16;
 
-/// How often a replica looks at its log and its role.
-const UPKEEP: Duration = Duration::from_millis(100);
-
 pub(super) struct Replica {
     pub(super) raft: Raft<Types, Volume>,
     pub(super) volume: Volume,
     log: Log,
+    host: Arc<Host>,
     writes: Semaphore,
     is_slowed: AtomicBool,
     /// The rate of writes while the log is long because of a transfer.
     slow: Pace,
+    /// Why the replica stops, if raft does not know.
+    failure: OnceLock<String>,
+    /// When the owner has last reported that it waits, and for how many seconds.
+    owner_wait: Mutex<Option<(Instant, u64)>>,
 }
 
 fn address(peer: &Peer) -> String {
@@ -51,14 +56,10 @@ fn address(peer: &Peer) -> String {
 }
 
 impl Replica {
-    /// `pace` limits the snapshots that it sends.
-    pub(super) async fn open(
-        folder: PathBuf,
-        id: u64,
-        settings: &Settings,
-        network: &Network<Types>,
-        pace: Arc<Pace>,
-    ) -> io::Result<Arc<Self>> {
+    /// The caller starts its [`upkeep::Upkeep`].
+    pub(super) async fn open(folder: PathBuf, id: u64, host: Arc<Host>) -> io::Result<Self> {
+        let Host { settings, network, .. } = &*host;
+        let pace = host.pace.clone();
         // A client's requests must not wait for longer than their timeout, so there is a least rate.
         let (slow, path) = (Pace::new((pace.rate / 16).max(4 << 20)), folder.clone());
         let volume = blocking(move || Volume::open(&path, id, pace)).await?;
@@ -79,10 +80,17 @@ impl Replica {
                 return Err(error);
             }
         };
-        let replica =
-            Arc::new(Self { raft, volume, log, writes: Semaphore::new(WRITE_BYTES), is_slowed: false.into(), slow });
-        tokio::spawn(Self::upkeep(Arc::downgrade(&replica), settings.checkpoint));
-        Ok(replica)
+        Ok(Self {
+            raft,
+            volume,
+            log,
+            host,
+            writes: Semaphore::new(WRITE_BYTES),
+            is_slowed: false.into(),
+            slow,
+            failure: OnceLock::new(),
+            owner_wait: Mutex::default(),
+        })
     }
 
     pub(super) async fn close(&self) {
@@ -99,44 +107,19 @@ impl Replica {
         self.raft.metrics().borrow_watched().clone()
     }
 
-    /// Makes checkpoints, purges the log, and logs what an operator wants to know. It ends when raft stops.
-    async fn upkeep(this: Weak<Self>, checkpoint: u64) {
-        // The first entries after the checkpoint before the last, and after the last.
-        let (mut older, mut newer, mut was_leader) = (0, 0, false);
-        while let Some(this) = this.upgrade() {
-            let (metrics, name) = (this.metrics(), &this.identity().name);
-            if let Err(error) = &metrics.running_state {
-                if *error != openraft::errors::Fatal::Stopped {
-                    tracing::error!("the replica of {name} has stopped until this node restarts: {error}");
-                }
-                return;
-            }
-            if metrics.state.is_leader() && !was_leader {
-                tracing::info!("this node leads {name} in term {}", metrics.current_term);
-            }
-            was_leader = metrics.state.is_leader();
-            if metrics.snapshot.next_index() > newer {
-                (older, newer) = (newer, metrics.snapshot.next_index());
-            }
-            let plan = retention::plan(older, retention::first_needed(&metrics), this.log.bytes(), checkpoint);
-            if !this.is_slowed.swap(plan.slows_writes, Ordering::Relaxed) && plan.slows_writes {
-                tracing::warn!("writes to {name} are slowed down until a replica has caught up");
-            }
-            if plan.purge_below > metrics.purged.next_index() {
-                let _ = this.raft.trigger().purge_log(plan.purge_below - 1).await;
-            }
-            if this.volume.live().unsaved_bytes >= checkpoint {
-                let _ = this.raft.trigger().snapshot().await;
-            }
-            drop(this);
-            tokio::time::sleep(UPKEEP).await;
-        }
+    /// The voters and the learners, without this replica.
+    pub(super) fn other_members(&self) -> Vec<(u64, Peer)> {
+        let RaftMetrics { id, membership_config, .. } = self.metrics();
+        let others = membership_config.nodes().filter(|(replica, _)| **replica != id);
+        others.map(|(replica, peer)| (*replica, peer.clone())).collect()
     }
 
     pub(super) fn describe(&self) -> ReplicaInfo {
         let (metrics, home) = (self.metrics(), self.volume.home());
+        let stopped = metrics.running_state.as_ref().err().map(ToString::to_string);
+        let failure = self.failure.get().cloned().or(stopped);
         let role = match metrics.state {
-            _ if metrics.running_state.is_err() => Role::Failed,
+            _ if failure.is_some() => Role::Failed,
             _ if metrics.membership_config.nodes().next().is_none() => Role::Empty,
             ServerState::Learner => Role::Learner,
             ServerState::Follower => Role::Follower,
@@ -150,7 +133,7 @@ impl Replica {
             replica: metrics.id,
             role: role.into(),
             silent: retention::silent(&metrics, Duration::from_millis(self.raft.config().election_timeout_max + 1000)),
-            failure: metrics.running_state.err().map(|error| error.to_string()).unwrap_or_default(),
+            failure: failure.unwrap_or_default(),
             term: metrics.current_term,
             applied: metrics.last_applied.next_index(),
             members: Some(metrics.membership_config.membership().into()),
@@ -161,6 +144,8 @@ impl Replica {
             transfers: home.transfers.load(Ordering::Relaxed),
             receiving: *home.receiving.lock().unwrap(),
             is_copy: live.image.is_copy(),
+            is_stalled: self.is_stalled(),
+            owner_wait_seconds: self.owner_wait_seconds(),
         }
     }
 
@@ -185,8 +170,13 @@ impl Replica {
             .map_err(Status::invalid_argument)?;
         let image = self.volume.live().image.clone();
         self.confirm().await?;
-        let failed = |error: io::Error| Status::new(ucrpc::Code::EIO, error.to_string());
-        let data = self.volume.read(image.clone(), request.offset, request.len as usize).await.map_err(failed)?;
+        let data = match self.volume.read(image.clone(), request.offset, request.len as usize).await {
+            Ok(data) => data,
+            Err(error) => return Err(self.read_has_failed(error).await),
+        };
+        if let Some(failure) = self.failure.get() {
+            return Err(Status::unavailable(failure.clone()));
+        }
         // The owner is checked last, so that the data cannot be the next owner's.
         let live = self.volume.live();
         if !Arc::ptr_eq(&image, &live.image) {
@@ -205,6 +195,10 @@ impl Replica {
         if self.raft.is_leader() {
             self.log.has_room().await;
         }
+        let _admitted = match self.raft.is_leader() && !command.data.is_empty() {
+            true => Some(self.host.space.admit(len as u64, || self.other_voters()).await?),
+            false => None,
+        };
         self.raft
             .client_write(command)
             .await
@@ -264,7 +258,7 @@ impl Replica {
     /// Starts an election as if the leader had handed over, so the others vote although they have a leader. It is as safe as any election.
     pub(super) async fn lead(&self) -> Result<(), Status> {
         let metrics = self.metrics();
-        if metrics.state == ServerState::Follower && metrics.current_leader.is_some() {
+        if metrics.state == ServerState::Follower && metrics.current_leader.is_some() && !self.is_stalled() {
             let request = TransferLeaderRequest::new(metrics.vote, metrics.id, self.log.last());
             let _ = self.raft.handle_transfer_leader(request).await;
         }
@@ -275,13 +269,18 @@ impl Replica {
 
     /// Passes the leadership to the follower with the most entries, so that clients need not wait for an election.
     pub(super) async fn hand_over(&self) {
+        let others: Vec<_> = self.raft.voter_ids().filter(|replica| replica != self.raft.node_id()).collect();
+        self.hand_over_to(&others).await;
+    }
+
+    /// As [`Self::hand_over`], among these voters.
+    pub(super) async fn hand_over_to(&self, others: &[u64]) {
         let metrics = self.metrics();
         let Some((matched, heard)) = metrics.replication.zip(metrics.heartbeat) else { return };
-        let others = metrics.membership_config.voter_ids().filter(|replica| *replica != metrics.id);
         let progress = |replica: &u64| {
             (matched.get(replica).copied(), heard.get(replica).copied().flatten().map(|at| at.into_inner()))
         };
-        if let Some(best) = others.max_by_key(progress) {
+        if let Some(best) = others.iter().copied().max_by_key(progress) {
             let _ = self.raft.trigger().transfer_leader(best).await;
             let timeout = Duration::from_millis(2 * self.raft.config().election_timeout_max);
             let _ = self.raft.wait(Some(timeout)).current_leader(best, "hand over").await;

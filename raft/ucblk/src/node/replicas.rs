@@ -11,8 +11,12 @@ use ucrpc::raw::call::RawResponse;
 use ucrpc::{ClientInterceptor, Code, Status};
 use ucrpc_openraft::{Groups, Network};
 
+use super::host::Host;
+use super::peers::Peers;
 use super::replica::Replica;
+use super::replica::upkeep::Upkeep;
 use super::settings::{Settings, check_volume_size, parse_name};
+use super::space::Space;
 use crate::access::Access;
 use crate::proto::{Identity, ReplicaInfo, Role};
 use crate::store::directory::Directory;
@@ -52,10 +56,8 @@ impl Slot {
 
 pub(super) struct Replicas {
     pub(super) directory: Arc<Directory>,
-    settings: Settings,
-    network: Network<Types>,
+    pub(super) host: Arc<Host>,
     groups: Groups<Types, Volume>,
-    pace: Arc<Pace>,
     slots: RwLock<BTreeMap<u64, Slot>>,
     /// Held while a replica is created or removed.
     changing: tokio::sync::Mutex<()>,
@@ -94,14 +96,20 @@ fn failed(error: io::Error) -> Status {
 impl Replicas {
     pub(super) async fn open(path: &Path, settings: Settings, access: Access) -> io::Result<Self> {
         let directory = Arc::new(Directory::open(path, &settings.cluster)?);
+        let peers = Arc::new(Peers::new(access.clone()));
         let dial = move |peer: &Peer| {
             let refusals = Refusals { address: peer.address.clone(), logged: Mutex::default() };
             access.dial(&peer.address).timeout(APPEND_TIMEOUT).interceptor(refusals)
         };
         let name = format!("{} (protocol {PROTOCOL})", settings.cluster);
-        let (network, groups, pace) =
-            (Network::new(&name, dial), Groups::new(&name), Arc::new(Pace::new(settings.transfer_rate)));
-        let this = Self { directory, settings, network, groups, pace, slots: RwLock::default(), changing: ().into() };
+        let host = Arc::new(Host {
+            network: Network::new(&name, dial),
+            pace: Arc::new(Pace::new(settings.transfer_rate)),
+            space: Space::new(directory.clone(), peers.clone()),
+            peers,
+            settings,
+        });
+        let this = Self { directory, host, groups: Groups::new(&name), slots: RwLock::default(), changing: ().into() };
         for id in this.directory.volumes()? {
             if let Err(error) = this.start(id).await {
                 tracing::error!("a replica stays unused, and its files are left as they are: {error}");
@@ -116,10 +124,11 @@ impl Replicas {
 
     async fn start(&self, id: u64) -> io::Result<u64> {
         let folder = self.directory.folder(id);
-        let opened = Replica::open(folder.clone(), id, &self.settings, &self.network, self.pace.clone()).await;
+        let opened = Replica::open(folder.clone(), id, self.host.clone()).await.map(Arc::new);
         let slot = match &opened {
             Ok(replica) => {
                 self.groups.insert(id, replica.raft.clone(), replica.volume.home().clone());
+                tokio::spawn(Upkeep::default().run(Arc::downgrade(replica)));
                 Slot::Running(replica.clone())
             }
             Err(error) => {
@@ -151,7 +160,7 @@ impl Replicas {
         self.slots.read().unwrap().values().map(Slot::describe).collect()
     }
 
-    fn running(&self) -> Vec<Arc<Replica>> {
+    pub(super) fn running(&self) -> Vec<Arc<Replica>> {
         let running = |slot: &Slot| if let Slot::Running(replica) = slot { Some(replica.clone()) } else { None };
         self.slots.read().unwrap().values().filter_map(running).collect()
     }
@@ -194,6 +203,26 @@ impl Replicas {
             replica.close().await;
         }
         blocking(move || directory.remove(volume)).await.map_err(failed)
+    }
+
+    /// Opens the replicas that a full disk has stopped again, if there is room now.
+    pub(super) async fn restart_after_full_disk(&self) {
+        // openraft keeps only the text of an error.
+        let no_space = io::Error::from(rustix::io::Errno::NOSPC).to_string();
+        let _changing = self.changing.lock().await;
+        let slots = self.slots.read().unwrap().clone();
+        for (id, slot) in slots {
+            if !slot.describe().failure.contains(&no_space) || self.directory.room().is_tight {
+                continue;
+            }
+            if let Slot::Running(replica) = slot {
+                replica.close().await;
+            }
+            match self.start(id).await {
+                Ok(_) => tracing::info!("the disk has room, so the replica of the volume {id:016x} runs again"),
+                Err(error) => tracing::error!("a replica stays unused: {error}"),
+            }
+        }
     }
 
     /// Prepares a stop.

@@ -50,6 +50,8 @@ impl node_server::Node for Service {
             replicas: self.replicas.describe(),
             connections: connections.iter().map(|connection| connection.transport.to_string()).collect(),
             peer_calls: self.peer_calls.load(Ordering::Relaxed),
+            room: Some(self.replicas.directory.room().bytes),
+            unreachable: self.replicas.host.peers.unreachable(),
         })
     }
 
@@ -84,6 +86,11 @@ impl node_server::Node for Service {
 
     async fn lead(&self, _cx: &mut CallContext, request: VolumeId) -> Result<Empty, Status> {
         self.replicas.get(request.volume)?.lead().await.map(|()| Empty {})
+    }
+
+    async fn report_wait(&self, _cx: &mut CallContext, wait: Wait) -> Result<Empty, Status> {
+        self.replicas.get(wait.volume)?.note_owner_wait(wait.seconds);
+        Ok(Empty {})
     }
 }
 

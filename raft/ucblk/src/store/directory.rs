@@ -13,12 +13,24 @@ use crate::types::{damaged, unique};
 /// A folder has this suffix while it is created or deleted, so that a crash never leaves half of a replica.
 const UNFINISHED: &str = "unfinished";
 
+/// New data leaves a sixteenth of a disk free, up to this much. It is for trims, checkpoints and the writes under way.
+const MAX_RESERVE: u64 = 256 << 20;
+const RESERVE_SHARE: u64 = 16;
+
+/// The free space of a node's disk.
+pub(crate) struct Room {
+    /// What new data may take. It is `u64::MAX` if the file system does not say.
+    pub(crate) bytes: u64,
+    /// That is less than the reserve.
+    pub(crate) is_tight: bool,
+}
+
 #[derive(Debug)]
 pub(crate) struct Directory {
     volumes: PathBuf,
     pub(crate) cluster: String,
     pub(crate) node: u64,
-    _lock: File,
+    lock: File,
 }
 
 fn identity(cluster: &str, node: u64) -> String {
@@ -67,7 +79,17 @@ impl Directory {
         }
         DirBuilder::new().recursive(true).mode(0o700).create(&volumes).map_err(at(&volumes))?;
         sync_directory(path)?;
-        Ok(Self { volumes, cluster: stored, node, _lock: lock })
+        Ok(Self { volumes, cluster: stored, node, lock })
+    }
+
+    /// Does not wait for the disk.
+    pub(crate) fn room(&self) -> Room {
+        let Some(disk) = rustix::fs::fstatvfs(&self.lock).ok().filter(|disk| disk.f_blocks > 0) else {
+            return Room { bytes: u64::MAX, is_tight: false };
+        };
+        let reserve = (disk.f_blocks.saturating_mul(disk.f_frsize) / RESERVE_SHARE).min(MAX_RESERVE);
+        let bytes = disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(reserve);
+        Room { bytes, is_tight: bytes < reserve }
     }
 
     pub(crate) fn folder(&self, volume: u64) -> PathBuf {

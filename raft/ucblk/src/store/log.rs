@@ -8,6 +8,7 @@ use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use openraft::storage::{IOFlushed, RaftLogStorage};
@@ -17,6 +18,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::file::blocking;
 use super::wal::{Edit, Wal};
+use crate::pending::Pending;
 use crate::types::{Entry, LogId, Types, Vote, weight};
 
 /// Entries stay in memory until they are written and this many bytes have followed them. That covers the writes under way.
@@ -40,6 +42,7 @@ struct Shared {
     wal: Mutex<Option<Wal>>,
     /// The weight of the entries that are not synced yet.
     backlog: watch::Sender<usize>,
+    writing: Pending,
 }
 
 #[derive(Default)]
@@ -135,6 +138,7 @@ impl Shared {
         while jobs.recv_many(&mut batch, usize::MAX).await > 0 {
             let (edits, waiting): (_, Vec<_>) = batch.drain(..).map(|job| (job.edit, job.synced)).unzip();
             if result.is_ok() {
+                let _writing = self.writing.begin();
                 result = self.write(edits).await;
             }
             if result.is_err() {
@@ -156,7 +160,12 @@ impl Log {
         let (vote, purged, last) = (wal.vote(), wal.purged(), wal.last());
         let memory =
             Memory { written: last.next_index(), vote, purged, last, file_bytes: wal.bytes(), ..Memory::default() };
-        let shared = Arc::new(Shared { memory: memory.into(), wal: Some(wal).into(), backlog: watch::Sender::new(0) });
+        let shared = Arc::new(Shared {
+            memory: memory.into(),
+            wal: Some(wal).into(),
+            backlog: watch::Sender::new(0),
+            writing: Pending::default(),
+        });
         let (jobs, receiver) = mpsc::unbounded_channel();
         tokio::spawn(shared.clone().run(receiver));
         Ok(Self { shared, jobs })
@@ -178,6 +187,11 @@ impl Log {
 
     pub(crate) fn last(&self) -> Option<LogId> {
         self.shared.memory.lock().unwrap().last
+    }
+
+    /// For how long the log has been waiting for the disk.
+    pub(crate) fn disk_wait(&self) -> Duration {
+        self.shared.writing.longest()
     }
 
     /// The size of the files.

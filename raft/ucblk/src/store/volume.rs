@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use futures_util::{Stream, TryStreamExt};
 use openraft::RaftSnapshotBuilder;
@@ -18,6 +19,7 @@ use super::snapshot::{Home, Pace, Snapshot};
 use super::state;
 use super::wal::Wal;
 use crate::machine::{Effect, Machine};
+use crate::pending::Pending;
 use crate::proto::{ChecksumReply, Identity, State};
 use crate::types::{LogId, Types, damaged, unique, weight};
 
@@ -40,7 +42,11 @@ struct Shared {
     live: Mutex<Live>,
     /// Held while `state` is replaced, by a checkpoint or by a snapshot from the leader. It is false after [`Volume::close`].
     may_save: Mutex<bool>,
+    /// Held while entries change the image. It is false after [`Volume::close`].
+    may_apply: Mutex<bool>,
     readers: Semaphore,
+    /// Reads and batches of entries, which clients wait for. A checkpoint may take long on a healthy disk.
+    accesses: Pending,
 }
 
 pub(crate) struct Live {
@@ -84,7 +90,9 @@ impl Volume {
             replica,
             live: live.into(),
             may_save: true.into(),
+            may_apply: true.into(),
             readers: Semaphore::new(READERS),
+            accesses: Pending::default(),
         })))
     }
 
@@ -99,10 +107,19 @@ impl Volume {
             .try_for_each(|name| std::fs::remove_file(folder.join(name)).map_err(at(folder)))
     }
 
-    /// A checkpoint can outlive raft. It must not write into the folder after that has been deleted and made again.
+    /// A checkpoint and a batch of entries can outlive raft. They must not write into the folder after that has been opened again.
     pub(crate) async fn close(&self) {
         let volume = self.clone();
-        let _ = tokio::task::spawn_blocking(move || *volume.0.may_save.lock().unwrap() = false).await;
+        let close = move || {
+            *volume.0.may_apply.lock().unwrap() = false;
+            *volume.0.may_save.lock().unwrap() = false;
+        };
+        let _ = tokio::task::spawn_blocking(close).await;
+    }
+
+    /// For how long a read or a batch of entries has been waiting for the disk.
+    pub(crate) fn disk_wait(&self) -> Duration {
+        self.0.accesses.longest()
     }
 
     pub(crate) fn home(&self) -> &Arc<Home> {
@@ -122,7 +139,9 @@ impl Volume {
             return Ok(data);
         }
         let _reader = self.0.readers.acquire().await;
+        let access = self.0.accesses.begin();
         blocking(move || {
+            let _access = access;
             let mut data = vec![0; len];
             image.read(offset, &mut data).map(|()| data)
         })
@@ -130,6 +149,11 @@ impl Volume {
     }
 
     fn carry_out(&self, effects: Vec<Effect>) -> io::Result<()> {
+        let _access = self.0.accesses.begin();
+        let may_apply = self.0.may_apply.lock().unwrap();
+        if !*may_apply {
+            return Err(io::Error::other("the replica is closed"));
+        }
         let image = self.live().image.clone();
         effects.into_iter().try_for_each(|effect| match effect {
             Effect::Write { offset, data } => image.write(offset, &data),

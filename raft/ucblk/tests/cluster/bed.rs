@@ -215,8 +215,14 @@ impl Bed {
 
     /// Fails all calls between this node and the others. Clients still reach it.
     pub fn cut_off(&self, node: Option<usize>) {
+        self.cut(node.as_slice());
+    }
+
+    /// Fails the calls that all of these nodes take part in. Without any, it fails none.
+    pub fn cut(&self, nodes: &[usize]) {
         assert!(self.can_cut);
-        std::fs::write(self.root.join("cut.new"), node.map(|node| self.address(node)).unwrap_or_default()).unwrap();
+        let addresses: Vec<_> = nodes.iter().map(|node| self.address(*node)).collect();
+        std::fs::write(self.root.join("cut.new"), addresses.join(" ")).unwrap();
         std::fs::rename(self.root.join("cut.new"), self.root.join("cut")).unwrap();
     }
 
@@ -250,6 +256,12 @@ impl Bed {
 
     pub async fn becomes_well(&self) {
         eventually("`status` exits with 0", async || output(self.command("status")).await.0.then_some(())).await;
+    }
+
+    /// Waits until `status` has this text, and returns true if it has exited with 0.
+    pub async fn status_says(&self, text: &str) -> bool {
+        let says = async || Some(output(self.command("status")).await).filter(|(_, said)| said.contains(text));
+        eventually(&format!("`status` says {text:?}"), says).await.0
     }
 
     /// Takes the volume `v` over.

@@ -1,4 +1,4 @@
-//! In a node's process: fails its calls to other nodes while the file `cut` names either side.
+//! In a node's process: fails its calls to other nodes while the file `cut` names either side, or both with a space between them.
 
 use std::sync::{LazyLock, Mutex};
 use std::time::Duration;
@@ -20,7 +20,7 @@ struct Link([String; 2]);
 
 impl ClientInterceptor for Link {
     fn request(&self, _: &mut RawCall) -> Result<(), Status> {
-        if self.0.contains(&CUT.lock().unwrap()) {
+        if CUT.lock().unwrap().split(' ').all(|side| self.0.iter().any(|end| end == side)) {
             Err(Status::unavailable("the test has cut this link"))
         } else {
             Ok(())

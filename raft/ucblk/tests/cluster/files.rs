@@ -86,7 +86,7 @@ impl Drop for Mount {
 pub async fn a_full_disk_stops_one_replica() {
     let bed = Bed::new("tcp", "");
     bed.sh("mkdir node0; mount -t tmpfs -o size=6M tmpfs node0").await;
-    let mut bed = bed.with_volume("16M").await;
+    let bed = bed.with_volume("16M").await;
     let (_mount, disk) = (Mount(bed.dir(0)), bed.open().await);
     for at in 0..16 {
         disk.write(at << 20, filled(at + 1, 1 << 20)).await.unwrap();
@@ -99,8 +99,6 @@ pub async fn a_full_disk_stops_one_replica() {
     assert_eq!(bed.run("list").await.lines().count(), 2, "half of a volume stays");
 
     bed.sh("mount -o remount,size=100M node0").await;
-    assert!(bed.nodes.remove(&0).unwrap().terminate().await);
-    bed.start(&[0]).await;
     bed.assert_equal_images().await;
     assert_eq!(read(&disk, 15 << 8).await.unwrap(), 16);
 }

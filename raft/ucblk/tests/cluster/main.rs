@@ -12,6 +12,7 @@ mod history;
 mod losses;
 mod released;
 mod rules;
+mod sick;
 mod syncs;
 mod tools;
 
@@ -65,8 +66,15 @@ fn main() -> ExitCode {
         losses::a_replica_without_its_newest_log_file_does_not_vote,
         losses::replace_copies_no_damage,
         losses::a_damaged_leader_is_replaced_from_the_others,
+        sick::requests_outlast_a_long_outage,
+        sick::deletion_ends_the_wait,
+        sick::a_follower_leads_for_an_owner_that_cannot_reach_the_leader,
+        sick::a_read_error_stops_the_replica_and_reaches_no_client,
+        sick::status_notices_followers_that_cannot_reach_each_other,
     ];
     let with_tools = cases![
+        sick::a_leader_whose_disk_hangs_hands_over,
+        sick::full_disks_refuse_only_new_data,
         files::a_full_disk_stops_one_replica,
         syncs::no_write_is_answered_without_a_sync,
         syncs::a_checkpoint_syncs_before_it_renames,

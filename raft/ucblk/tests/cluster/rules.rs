@@ -124,7 +124,8 @@ pub async fn an_old_owner_is_fenced() {
 
 pub async fn an_unanswered_write_fails_all_io() {
     let mut bed = Bed::new("tcp", "").with_volume("1M").await;
-    let (disk, followers) = (bed.open().await, bed.others(bed.leader().await));
+    let disk = bed.open().await.with_time_limit(Some(std::time::Duration::from_secs(2)));
+    let followers = bed.others(bed.leader().await);
     followers.iter().for_each(|node| bed.kill(*node));
     let error = write(&disk, 0, 1).await.unwrap_err().to_string();
     assert!(error.contains("may still take effect"), "{error}");

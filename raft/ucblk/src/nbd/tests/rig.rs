@@ -37,12 +37,20 @@ pub struct Memory {
     pub open: watch::Sender<bool>,
     pub begun: Mutex<Vec<(u16, u64, u64)>>,
     pub ended: Mutex<usize>,
+    pub has_failed: Mutex<bool>,
 }
 
 impl Memory {
     pub fn new() -> Arc<Self> {
         let (bytes, blank) = (Mutex::new(vec![0; STORED as usize]), vec![0; MIB as usize].into());
-        Arc::new(Self { bytes, blank, open: watch::Sender::new(true), begun: Mutex::default(), ended: Mutex::new(0) })
+        Arc::new(Self {
+            bytes,
+            blank,
+            open: watch::Sender::new(true),
+            begun: Mutex::default(),
+            ended: Mutex::new(0),
+            has_failed: false.into(),
+        })
     }
 
     pub fn calls(&self) -> usize {
@@ -70,6 +78,10 @@ impl Disk for Memory {
 
     fn size(&self) -> u64 {
         SIZE
+    }
+
+    fn check(&self) -> io::Result<()> {
+        if *self.has_failed.lock().unwrap() { Err(ErrorKind::Other.into()) } else { Ok(()) }
     }
 
     async fn read(&self, offset: u64, len: u32) -> io::Result<Bytes> {

@@ -1,0 +1,159 @@
+//! Outages, sick nodes and full disks make a client wait, and end no volume.
+
+use std::io::ErrorKind;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use ucblk::access::Access;
+use ucblk::cluster::{Cluster, PATIENCE};
+use ucblk::disk::OpenVolume;
+use ucblk::nbd::Disk;
+use ucblk::proto::Role;
+use ucrpc::raw::client::RawCall;
+use ucrpc::{ClientInterceptor, Status};
+
+use crate::bed::{Bed, eventually, filled, read, shell, write};
+use crate::commands::PATIENT;
+use crate::files::Mount;
+
+/// Runs `work` as the export would, and fails if it hangs.
+async fn watched<T>(disk: &OpenVolume, cluster: &Cluster, work: impl Future<Output = T>) -> T {
+    tokio::select! {
+        result = tokio::time::timeout(Duration::from_secs(150), work) => result.expect("it hangs"),
+        () = disk.watch(cluster) => unreachable!(),
+    }
+}
+
+pub async fn requests_outlast_a_long_outage() {
+    let mut bed = Bed::new("tcp", "").with_volume("1M").await;
+    let (disk, cluster) = (bed.open().await, bed.cluster());
+    write(&disk, 1, 7).await.unwrap();
+    [0, 1].into_iter().for_each(|node| bed.kill(node));
+    let outage = async {
+        let longer_than_a_call = tokio::time::sleep(PATIENCE + Duration::from_secs(2));
+        assert!(!bed.status_says("the export of v has been waiting").await);
+        longer_than_a_call.await;
+        bed.start(&[0, 1]).await;
+    };
+    let work = async { tokio::join!(write(&disk, 0, 1), read(&disk, 1), outage) };
+    let (written, found, ()) = watched(&disk, &cluster, work).await;
+    written.unwrap();
+    assert_eq!((found.unwrap(), read(&disk, 0).await.unwrap()), (7, 1));
+}
+
+pub async fn deletion_ends_the_wait() {
+    let bed = Bed::new("tcp", "").with_volume("1M").await;
+    let disk = bed.open().await;
+    bed.run("delete v --force").await;
+    let error = watched(&disk, &bed.cluster(), write(&disk, 0, 1)).await.unwrap_err();
+    assert!(error.to_string().contains("has been deleted") && disk.check().is_err(), "{error}");
+}
+
+pub async fn a_follower_leads_for_an_owner_that_cannot_reach_the_leader() {
+    static UNREACHABLE: OnceLock<String> = OnceLock::new();
+    struct Link(String);
+    impl ClientInterceptor for Link {
+        fn request(&self, _: &mut RawCall) -> Result<(), Status> {
+            if UNREACHABLE.get() == Some(&self.0) {
+                Err(Status::unavailable("the test has cut this link"))
+            } else {
+                Ok(())
+            }
+        }
+    }
+    let bed = Bed::new("tcp", PATIENT).with_volume("1M").await;
+    let access = Access { adjust: Some(|to, channel| channel.interceptor(Link(to.to_owned()))), ..Access::default() };
+    let cluster = Cluster::new(bed.cluster().addresses, access);
+    let disk = OpenVolume::open(&cluster, &cluster.survey().await.find("v").unwrap(), false).await.unwrap();
+    let leader = bed.leader().await;
+    UNREACHABLE.set(bed.address(leader)).unwrap();
+    watched(&disk, &cluster, write(&disk, 0, 1)).await.unwrap();
+    assert_ne!(bed.leader().await, leader);
+}
+
+pub async fn a_read_error_stops_the_replica_and_reaches_no_client() {
+    let bed = Bed::new("tcp", PATIENT).with_volume("1M").await;
+    let disk = bed.open().await;
+    write(&disk, 100, 7).await.unwrap();
+    let shorten = async |node| bed.sh(&format!("truncate -s 4096 {}", bed.image(node).display())).await;
+    let first = bed.leader().await;
+    shorten(first).await;
+    assert_eq!(read(&disk, 100).await.unwrap(), 7);
+    bed.refuses("status", "a read has failed").await;
+    eventually("the log says why", async || bed.log(first).contains("a read has failed").then_some(())).await;
+
+    // The last two are needed for a quorum, so the second error ends only its own read.
+    shorten(bed.leader().await).await;
+    assert!(read(&disk, 100).await.is_err());
+    assert_eq!(read(&disk, 0).await.unwrap(), 0);
+}
+
+pub async fn status_notices_followers_that_cannot_reach_each_other() {
+    let mut bed = Bed::new("tcp", PATIENT);
+    bed.can_cut = true;
+    let bed = bed.with_volume("1M").await;
+    bed.becomes_well().await;
+    let followers = bed.others(bed.leader().await);
+    bed.cut(&followers);
+    assert!(
+        !bed.status_says(&format!("{} cannot reach {}", bed.address(followers[0]), bed.address(followers[1]))).await
+    );
+    bed.cut(&[]);
+    bed.becomes_well().await;
+}
+
+/// Gives each node a file system of its own. `mount` is a line of shell for the folder `$d`.
+async fn on_own_disks(bed: &Bed, mount: &str) -> [Mount; 3] {
+    let mounts = [0, 1, 2].map(|node| Mount(bed.dir(node)));
+    bed.sh(&format!("PATH=$PATH:/usr/sbin; for d in node0 node1 node2; do mkdir $d; {mount}; done")).await;
+    mounts
+}
+
+/// Needs root and loop devices.
+pub async fn a_leader_whose_disk_hangs_hands_over() {
+    /// A process that waits for a frozen file system cannot be killed.
+    struct Frozen(std::path::PathBuf);
+    impl Drop for Frozen {
+        fn drop(&mut self) {
+            let _ = shell(&self.0, "PATH=$PATH:/usr/sbin fsfreeze -u .").status();
+        }
+    }
+    let mut bed = Bed::new("tcp", "--election-timeout 300");
+    let _mounts = on_own_disks(&bed, "truncate -s 32M $d.fs; mkfs.ext4 -q $d.fs; mount -o loop $d.fs $d").await;
+    bed.start_all().await;
+    bed.run("create v 1M").await;
+    let (disk, leader) = (bed.open().await, bed.leader().await);
+    let frozen = Frozen(bed.dir(leader));
+    bed.sh(&format!("PATH=$PATH:/usr/sbin fsfreeze -f node{leader}")).await;
+    watched(&disk, &bed.cluster(), write(&disk, 0, 1)).await.unwrap();
+    assert_eq!(read(&disk, 0).await.unwrap(), 1);
+    assert!(!bed.status_says("its disk has stalled").await);
+    drop(frozen);
+    bed.becomes_well().await;
+    bed.assert_equal_images().await;
+}
+
+/// Needs root.
+pub async fn full_disks_refuse_only_new_data() {
+    let mut bed = Bed::new("tcp", "--checkpoint 4M");
+    let _mounts = on_own_disks(&bed, "mount -t tmpfs -o size=64M tmpfs $d").await;
+    bed.start_all().await;
+    bed.run("create v 1G").await;
+    let disk = bed.open().await;
+    // The most demanding honest client has more under way than the disks can take.
+    let fill = join_all((0..80).map(|at| disk.write(at << 20, filled(at + 1, 1 << 20))));
+    let results = watched(&disk, &bed.cluster(), fill).await;
+    let refused: Vec<_> = results.iter().filter_map(|result| result.as_ref().err()).collect();
+    assert!((1..60).contains(&refused.len()), "{refused:?}");
+    assert!(refused.iter().all(|error| error.kind() == ErrorKind::StorageFull), "{refused:?}");
+    for (at, _) in (0..).zip(&results).filter(|(_, result)| result.is_ok()) {
+        assert_eq!(read(&disk, at << 8).await.unwrap(), at + 1);
+    }
+    disk.zero(0, 1 << 30).await.unwrap();
+    eventually("there is room again", async || write(&disk, 0, 1).await.ok()).await;
+    bed.becomes_well().await;
+    for node in bed.members {
+        assert_ne!(bed.replica(node).await.role(), Role::Failed);
+    }
+}
