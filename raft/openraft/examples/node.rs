@@ -28,11 +28,12 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let id: u64 = env::var("NODE")?.parse()?;
     let nodes: BTreeMap<u64, _> = (1..).zip(env::var("NODES")?.split(',').map(BasicNode::new)).collect();
     let address = nodes.get(&id).ok_or("NODE must be a position in NODES, from 1")?.addr.clone();
-    let config = Config { enable_leader_restore: Some(false), ..Config::default() }.validate()?;
+    // A node that restarts has lost its log. Leave `allow_log_reversion` out once yours is on a disk.
+    let config = Config { enable_leader_restore: Some(false), allow_log_reversion: Some(true), ..Config::default() };
 
     let network = Network::<Types>::new("demo", |node| Channel::builder(&node.addr));
     let memory = Memory::default();
-    let raft = Raft::new(id, Arc::new(config), network.group(0), memory.clone(), memory).await?;
+    let raft = Raft::new(id, Arc::new(config.validate()?), network.group(0), memory.clone(), memory).await?;
     raft.initialize(nodes).await?;
     let groups = Groups::new("demo");
     groups.insert(0, raft.clone(), 64 << 20); // A snapshot may have 64 MiB.

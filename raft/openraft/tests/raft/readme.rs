@@ -86,6 +86,11 @@ fn three_processes_of_the_readme_commit_and_survive_their_leader() {
     if env::var_os("RAFT_TEST_CHILD").is_some() {
         // The node ends with the test's process, even if that is killed.
         std::thread::spawn(|| std::process::exit(io::stdin().lines().count() as i32));
+        // openraft's task would end alone, and the others would go on without this node.
+        std::panic::set_hook(Box::new(|panic| {
+            eprintln!("{panic}");
+            std::process::exit(1);
+        }));
         return main().unwrap();
     }
     let nodes = [(); 3].map(|()| format!("auto://127.0.0.1:{}", ports::free_port())).join(",");
@@ -100,6 +105,12 @@ fn three_processes_of_the_readme_commit_and_survive_their_leader() {
         (id, process)
     };
     let mut processes = BTreeMap::from([1, 2, 3].map(start));
+    let leader = common_entry(&lines, 3, 0);
+    // A follower that restarts has forgotten entries that the leader has seen it accept.
+    let follower = leader % 3 + 1;
+    processes.remove(&follower).unwrap();
+    processes.extend([start(follower)]);
+    lines.try_iter().for_each(drop);
     let leader = common_entry(&lines, 3, 0);
     processes.remove(&leader).unwrap();
     common_entry(&lines, 2, leader);
