@@ -1,13 +1,14 @@
 //! The command line.
 
 use std::io::Write;
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use crate::access::{Access, AccessOptions, Adjust};
 use crate::cluster::Cluster;
 use crate::command::export::{ExportOptions, export};
 use crate::command::local::{self, ClusterOptions};
-use crate::command::{replace, status, text, verify, volumes};
+use crate::command::{replace, salvage, status, text, verify, volumes};
 use crate::node::{self, ServeOptions, check_volume_size, parse_name, parse_size};
 use anyhow::Result;
 use clap::{Parser, Subcommand};
@@ -47,7 +48,7 @@ enum Command {
         /// Up to 64 letters, digits, '-', '_' and '.'.
         #[arg(value_parser = parse_name)]
         name: String,
-        /// A multiple of 512, such as 10G. The volume takes only the space that is written.
+        /// A multiple of 512, such as 10G or 1.5T. The volume takes only the space that is written.
         #[arg(value_parser = |text: &str| parse_size(text).and_then(check_volume_size))]
         size: u64,
     },
@@ -85,6 +86,15 @@ enum Command {
         #[arg(long, value_name = "ADDRESS", value_parser = parse_address)]
         from: Option<String>,
     },
+    /// Writes a raw image of a volume from the directory of one stopped node, for when the other two are lost.
+    Salvage {
+        /// The node's directory, which is not changed.
+        dir: PathBuf,
+        /// The volume's name or id.
+        volume: String,
+        /// The new file.
+        file: PathBuf,
+    },
 }
 
 /// Gives each address one spelling, because members are compared by it.
@@ -92,13 +102,22 @@ fn parse_address(text: &str) -> Result<String, ucrpc::transport::Error> {
     text.trim().parse::<Address>().map(|address| address.to_string())
 }
 
-/// Catches SIGINT and SIGTERM from now on. The future is ready at the first, and the second ends the process.
+/// Returns true if the process was started with SIGHUP ignored, as `nohup` does.
+fn ignores_hang_ups() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    mask.is_none_or(|mask| mask & (1 << (Signal::HUP.as_raw() - 1)) != 0)
+}
+
+/// Catches SIGINT, SIGTERM and SIGHUP from now on. The future is ready at the first signal. A second one ends the process, except for
+/// SIGHUP, which a terminal that closes may send twice.
 fn stop_signal() -> Result<impl Future<Output = ()>> {
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let mut hang_up = if ignores_hang_ups() { None } else { Some(signal(SignalKind::hangup())?) };
     let (tell, told) = tokio::sync::oneshot::channel();
     tokio::spawn(async move {
         let mut next = async || tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {} };
-        next().await;
+        tokio::select! { () = next() => {}, Some(()) = async { hang_up.as_mut()?.recv().await } => {} }
         let _ = tell.send(());
         next().await;
         std::process::exit(130);
@@ -126,6 +145,7 @@ async fn run(arguments: Arguments, access: Access) -> Result<()> {
         Command::Nbd(options) => export(&cluster, options, stop_signal()?).await,
         Command::Status { watch: false } => status::status(&cluster).await,
         Command::Status { watch: true } => status::watch(&cluster).await,
+        Command::Salvage { dir, volume, file } => salvage::salvage(&dir, &volume, &file),
         Command::Verify { volume } => verify::verify(&cluster, &volume).await,
         Command::Replace { old, new, from } => {
             replace::replace(&cluster, &parse_address(&old).unwrap_or(old), &new, from.as_deref()).await
@@ -147,7 +167,9 @@ pub fn main(adjust: Option<Adjust>) -> ExitCode {
     let is_server = matches!(arguments.command, Command::Serve { .. } | Command::Nbd(_));
     let default = if is_server { "warn,ucblk=info,openraft=off,ucrpc_rpc::server::hold=off" } else { "error" };
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| default.into());
-    tracing_subscriber::fmt().with_env_filter(filter).with_target(false).with_writer(std::io::stderr).init();
+    let log = tracing_subscriber::fmt().with_env_filter(filter).with_target(false).with_writer(std::io::stderr);
+    // Its report of a failed write would panic once the terminal has closed.
+    log.log_internal_errors(false).init();
     match start(arguments, adjust) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

@@ -3,6 +3,7 @@
 pub mod export;
 pub mod local;
 pub mod replace;
+pub mod salvage;
 pub mod status;
 pub mod text;
 pub mod verify;

@@ -6,6 +6,7 @@ mod chores;
 mod guard;
 mod host;
 mod peers;
+mod queue;
 mod replica;
 mod replicas;
 mod retention;

@@ -16,6 +16,8 @@ pub(crate) mod image;
 pub(crate) mod log;
 mod mark;
 mod record;
+pub(crate) mod room;
+pub(crate) mod salvage;
 pub(crate) mod snapshot;
 mod state;
 pub(crate) mod volume;

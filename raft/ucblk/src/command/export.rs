@@ -1,6 +1,6 @@
 //! `nbd`: exports a volume.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,11 +21,14 @@ use crate::nbd::{self, Listener};
 pub struct ExportOptions {
     /// The volume's name or id.
     volume: String,
-    /// The Unix socket, which only this user can connect to [default: VOLUME.sock].
+    /// The Unix socket, which by default only this user can connect to [default: VOLUME.sock].
     #[arg(long, value_name = "PATH")]
     socket: Option<PathBuf>,
-    /// A TCP address on loopback instead, such as 127.0.0.1:10809. Every user of this host can connect to it.
-    #[arg(long, value_name = "IP:PORT", conflicts_with = "socket")]
+    /// The socket's permissions in octal, such as 660 for a QEMU in its group. Whoever may write to it can read and write the volume.
+    #[arg(long, value_name = "MODE", default_value = "600", value_parser = parse_mode, conflicts_with = "tcp")]
+    socket_mode: Mode,
+    /// A TCP address on loopback instead, such as localhost:10809. Every user of this host can connect to it.
+    #[arg(long, value_name = "HOST:PORT", value_parser = resolve, conflicts_with = "socket")]
     tcp: Option<SocketAddr>,
     /// Opens a volume that was not closed. If its owner is still running, all its I/O fails from then on.
     #[arg(long)]
@@ -33,6 +36,16 @@ pub struct ExportOptions {
     /// Fails a request that has no answer in this time, and after such a write all I/O [default: requests wait].
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
     timeout: Option<u64>,
+}
+
+fn parse_mode(text: &str) -> Result<Mode, String> {
+    let bits = u32::from_str_radix(text, 8).ok().filter(|bits| *bits <= 0o777);
+    bits.map(Mode::from_raw_mode).ok_or_else(|| "write three octal digits, such as 660".to_owned())
+}
+
+/// Prefers IPv4, which every host has on loopback.
+fn resolve(text: &str) -> std::io::Result<SocketAddr> {
+    text.to_socket_addrs()?.min_by_key(SocketAddr::is_ipv6).ok_or_else(|| std::io::Error::other("it has no address"))
 }
 
 /// Removes a socket's file when the export ends.
@@ -45,15 +58,20 @@ impl Drop for SocketFile {
 }
 
 /// Replaces the socket of an export that was killed, but no other file.
-fn bind(path: &Path) -> std::io::Result<UnixListener> {
+fn bind(path: &Path, mode: Mode) -> std::io::Result<UnixListener> {
     let is_refused = || {
         std::os::unix::net::UnixStream::connect(path)
             .is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
     };
-    if path.symlink_metadata().is_ok_and(|file| file.file_type().is_socket()) && is_refused() {
+    if path.symlink_metadata().is_ok_and(|file| file.file_type().is_socket()) {
+        if !is_refused() {
+            let advice =
+                "a running process listens there; stop it, or give another --socket to take the volume from it";
+            return Err(std::io::Error::new(std::io::ErrorKind::AddrInUse, advice));
+        }
         std::fs::remove_file(path)?;
     }
-    let mask = rustix::process::umask(Mode::from_raw_mode(0o177));
+    let mask = rustix::process::umask(Mode::from_raw_mode(0o777).difference(mode));
     let listener = UnixListener::bind(path);
     rustix::process::umask(mask);
     listener
@@ -77,7 +95,8 @@ pub async fn export(cluster: &Cluster, options: ExportOptions, stop: impl Future
         }
         None => {
             let path = options.socket.unwrap_or_else(|| format!("{}.sock", options.volume).into());
-            let listener = bind(&path).with_context(|| format!("cannot listen on {}", path.display()))?;
+            let listener =
+                bind(&path, options.socket_mode).with_context(|| format!("cannot listen on {}", path.display()))?;
             let escape = |byte: &u8| match *byte {
                 plain if plain.is_ascii_alphanumeric() || b"/-_.".contains(&plain) => char::from(plain).to_string(),
                 other => format!("%{other:02X}"),

@@ -116,12 +116,18 @@ async fn move_replica(
 ) -> Result<()> {
     let (leader, volume, name, members) =
         (cluster.leader(found)?, found.volume.id, &found.volume.name, found.members());
+    let is_alive = |voter: &&u64| found.replica(**voter).is_some_and(|(_, info)| info.role() != Role::Failed);
+    let has_moved = target.replicas.iter().any(|info| info.replica == old.replica);
+    ensure!(
+        has_moved || members.voters[0].replicas.iter().filter(is_alive).count() > 1,
+        "fewer than two of its replicas run; if the others are lost for good, `ucblk salvage` gets the data out of the last"
+    );
     // In the middle of a change of voters, there are two sets, and the new replica is in the second.
     let is_another = |other: &Member| {
         other.node == target.node && other.replica != old.replica && members.voters[0].replicas.contains(&other.replica)
     };
     ensure!(!members.members.iter().any(is_another), "{address} has another of its replicas");
-    if target.replicas.iter().all(|info| info.replica != old.replica) {
+    if !has_moved {
         choose_source(cluster, found, old, from).await?;
     }
     let reserved = cluster
@@ -153,8 +159,12 @@ async fn catch_up(cluster: &Cluster, name: &str, member: &Member, goal: u64) -> 
     loop {
         let replicas =
             cluster.describe(&member.address).await.context("the new node does not answer any more")?.replicas;
+        // A node receives one image at a time.
+        if replicas.iter().any(|info| info.replica != member.replica && info.receiving.is_some()) {
+            progressed = Instant::now();
+        }
         let info = replicas.into_iter().find(|info| info.replica == member.replica);
-        let ReplicaInfo { applied, receiving, failure, .. } = info.unwrap_or_default();
+        let ReplicaInfo { applied, receiving, failure, lacking, .. } = info.unwrap_or_default();
         ensure!(failure.is_empty(), "the new replica has failed: {failure}");
         if applied >= goal {
             return Ok(());
@@ -162,6 +172,7 @@ async fn catch_up(cluster: &Cluster, name: &str, member: &Member, goal: u64) -> 
         if (applied, receiving.unwrap_or(0)) > best {
             (best, progressed) = ((applied, receiving.unwrap_or(0)), Instant::now());
         } else if progressed.elapsed() > STALLED {
+            ensure!(lacking == 0, "the new node needs {} more room", size(lacking));
             bail!("the new replica makes no progress; the leader's log says why");
         }
         if printed.elapsed() > Duration::from_secs(3) {

@@ -105,6 +105,9 @@ fn replicas(found: &Found<'_>, goal: u64, rows: &mut Vec<[String; 8]>) -> bool {
             None if found.best().is_some_and(|best| best.silent.contains(&info.replica)) => {
                 "does not answer its leader, whose log says why".to_owned()
             }
+            None if info.applied < goal && info.lacking > 0 => {
+                format!("needs {} more room to receive the image", size(info.lacking))
+            }
             None if !members.is_voter(info.replica) => "is the target of an unfinished `replace`".to_owned(),
             None if info.applied < goal => "is catching up".to_owned(),
             None => String::new(),

@@ -2,19 +2,16 @@
 
 use std::sync::Arc;
 
-use ucrpc_openraft::Network;
-
 use super::peers::Peers;
+use super::queue::QueuedNetwork;
 use super::settings::Settings;
 use super::space::Space;
-use crate::store::snapshot::Pace;
-use crate::types::Types;
+use crate::store::snapshot::Transfers;
 
 pub(super) struct Host {
     pub(super) settings: Settings,
-    pub(super) network: Network<Types>,
-    /// Limits the snapshots that the node sends.
-    pub(super) pace: Arc<Pace>,
+    pub(super) network: QueuedNetwork,
+    pub(super) transfers: Arc<Transfers>,
     pub(super) peers: Arc<Peers>,
     pub(super) space: Space,
 }

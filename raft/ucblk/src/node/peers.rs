@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use ucrpc::Backoff;
+use ucrpc::{Backoff, Response};
 
 use crate::access::Access;
 use crate::proto::node_client::NodeClient;
@@ -37,7 +37,11 @@ struct Known {
 enum Answer {
     NotAsked,
     Missing,
-    Given(Arc<NodeInfo>),
+    /// It has answered all calls from `since` on.
+    Given {
+        info: Arc<NodeInfo>,
+        since: Instant,
+    },
 }
 
 impl Peers {
@@ -77,7 +81,9 @@ impl Peers {
         let ask = |(address, client): (String, NodeClient)| async move {
             let answer = client.describe(Empty {}).await;
             if let Some(known) = self.known.lock().unwrap().get_mut(&address) {
-                known.answer = answer.map_or(Answer::Missing, |info| Answer::Given(Arc::new(info.into_message())));
+                let since = if let Answer::Given { since, .. } = known.answer { since } else { began };
+                let given = |info: Response<NodeInfo>| Answer::Given { info: Arc::new(info.into_message()), since };
+                known.answer = answer.map_or(Answer::Missing, given);
             }
         };
         join_all(clients.into_iter().map(ask)).await;
@@ -87,7 +93,7 @@ impl Peers {
     /// What a node has said in the last round.
     pub(super) fn node(&self, address: &str) -> Option<Arc<NodeInfo>> {
         match &self.known.lock().unwrap().get(address)?.answer {
-            Answer::Given(info) => Some(info.clone()),
+            Answer::Given { info, .. } => Some(info.clone()),
             Answer::NotAsked | Answer::Missing => None,
         }
     }
@@ -97,9 +103,16 @@ impl Peers {
         self.node(address)?.replicas.iter().find(|info| info.replica == replica).cloned()
     }
 
+    pub(super) fn has_answered_for(&self, address: &str, time: Duration) -> bool {
+        let known = self.known.lock().unwrap();
+        known
+            .get(address)
+            .is_some_and(|known| matches!(known.answer, Answer::Given { since, .. } if since.elapsed() >= time))
+    }
+
     /// The least room that a node has reported.
     pub(super) fn least_room(&self) -> Option<u64> {
-        let room = |known: &Known| if let Answer::Given(info) = &known.answer { info.room } else { None };
+        let room = |known: &Known| if let Answer::Given { info, .. } = &known.answer { info.room } else { None };
         self.known.lock().unwrap().values().filter_map(room).min()
     }
 

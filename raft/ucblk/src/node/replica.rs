@@ -1,12 +1,13 @@
 //! One replica: a member of a volume's raft group, and what it does as the leader.
 
+mod balance;
 mod health;
 pub(super) mod upkeep;
 
 use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -45,6 +46,8 @@ pub(super) struct Replica {
     is_slowed: AtomicBool,
     /// The rate of writes while the log is long because of a transfer.
     slow: Pace,
+    /// A client has asked this replica to lead in this term, so it keeps the leadership.
+    asked_term: AtomicU64,
     /// Why the replica stops, if raft does not know.
     failure: OnceLock<String>,
     /// When the owner has last reported that it waits, and for how many seconds.
@@ -59,14 +62,15 @@ impl Replica {
     /// The caller starts its [`upkeep::Upkeep`].
     pub(super) async fn open(folder: PathBuf, id: u64, host: Arc<Host>) -> io::Result<Self> {
         let Host { settings, network, .. } = &*host;
-        let pace = host.pace.clone();
+        let transfers = host.transfers.clone();
         // A client's requests must not wait for longer than their timeout, so there is a least rate.
-        let (slow, path) = (Pace::new((pace.rate / 16).max(4 << 20)), folder.clone());
-        let volume = blocking(move || Volume::open(&path, id, pace)).await?;
+        let (slow, path) = (Pace::new((settings.transfer_rate / 16).max(4 << 20)), folder.clone());
+        let volume = blocking(move || Volume::open(&path, id, transfers)).await?;
         let (log, whole) = (Log::open(&folder, settings.log_file_bytes()).await?, volume.clone());
         let config = Arc::new(settings.raft().validate().map_err(io::Error::other)?);
         let started = async {
             let checkpoint = volume.live().machine.meta.last_log_id;
+            volume.live().replays_to = log.last();
             log.check_reaches(checkpoint).map_err(at(&folder))?;
             blocking(move || whole.remove_other_images()).await?;
             Raft::new(volume.replica(), config, network.group(id), log.clone(), volume.clone())
@@ -88,6 +92,7 @@ impl Replica {
             writes: Semaphore::new(WRITE_BYTES),
             is_slowed: false.into(),
             slow,
+            asked_term: 0.into(),
             failure: OnceLock::new(),
             owner_wait: Mutex::default(),
         })
@@ -145,6 +150,7 @@ impl Replica {
             receiving: *home.receiving.lock().unwrap(),
             is_copy: live.image.is_copy(),
             is_stalled: self.is_stalled(),
+            lacking: home.lacking.load(Ordering::Relaxed),
             owner_wait_seconds: self.owner_wait_seconds(),
         }
     }
@@ -196,7 +202,7 @@ impl Replica {
             self.log.has_room().await;
         }
         let _admitted = match self.raft.is_leader() && !command.data.is_empty() {
-            true => Some(self.host.space.admit(len as u64, || self.other_voters()).await?),
+            true => Some(self.host.space.admit(len as u64, &self.log, || self.other_voters()).await?),
             false => None,
         };
         self.raft
@@ -258,6 +264,7 @@ impl Replica {
     /// Starts an election as if the leader had handed over, so the others vote although they have a leader. It is as safe as any election.
     pub(super) async fn lead(&self) -> Result<(), Status> {
         let metrics = self.metrics();
+        self.asked_term.store(metrics.current_term + u64::from(!metrics.state.is_leader()), Ordering::Relaxed);
         if metrics.state == ServerState::Follower && metrics.current_leader.is_some() && !self.is_stalled() {
             let request = TransferLeaderRequest::new(metrics.vote, metrics.id, self.log.last());
             let _ = self.raft.handle_transfer_leader(request).await;

@@ -13,6 +13,7 @@ use ucrpc_openraft::{Groups, Network};
 
 use super::host::Host;
 use super::peers::Peers;
+use super::queue::QueuedNetwork;
 use super::replica::Replica;
 use super::replica::upkeep::Upkeep;
 use super::settings::{Settings, check_volume_size, parse_name};
@@ -21,7 +22,7 @@ use crate::access::Access;
 use crate::proto::{Identity, ReplicaInfo, Role};
 use crate::store::directory::Directory;
 use crate::store::file::blocking;
-use crate::store::snapshot::Pace;
+use crate::store::snapshot::Transfers;
 use crate::store::volume::Volume;
 use crate::types::{Peer, Types};
 
@@ -103,8 +104,8 @@ impl Replicas {
         };
         let name = format!("{} (protocol {PROTOCOL})", settings.cluster);
         let host = Arc::new(Host {
-            network: Network::new(&name, dial),
-            pace: Arc::new(Pace::new(settings.transfer_rate)),
+            network: QueuedNetwork::new(Network::new(&name, dial)),
+            transfers: Arc::new(Transfers::new(settings.transfer_rate)),
             space: Space::new(directory.clone(), peers.clone()),
             peers,
             settings,

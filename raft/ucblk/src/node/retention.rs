@@ -15,6 +15,9 @@ const SILENCE: Duration = Duration::from_secs(30);
 /// When the log has the size of this many checkpoints because of a follower, writes are slowed down. At twice that, it is purged.
 const HOLD: u64 = 32;
 
+/// A shorter log is not worth a checkpoint of its own, even if its volume is idle or its disk nearly full.
+pub(super) const SHORT_LOG: u64 = 1 << 20;
+
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Plan {
     /// Entries below this index may go.

@@ -74,15 +74,29 @@ impl Settings {
     }
 }
 
-/// Reads a number of bytes, such as `4096`, `512M` or `10GiB`. All units are powers of 1024.
+/// Reads a number of bytes, such as `4096`, `512M`, `1.5G`, `10Gi` or `10GiB`. All units are powers of 1024.
 pub fn parse_size(text: &str) -> Result<u64, String> {
-    let unit = text.trim_start_matches(|c: char| c.is_ascii_digit());
-    let names = |letter: &str| ["", "iB"].iter().any(|rest| unit.eq_ignore_ascii_case(&format!("{letter}{rest}")));
+    let advice = || "write a number, perhaps with K, M, G or T, which are powers of 1024".to_owned();
+    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()));
+    let (letter, rest) = unit.split_at_checked(unit.len().min(1)).ok_or_else(advice)?;
     let power =
-        if unit.is_empty() { Some(0) } else { ["K", "M", "G", "T"].into_iter().position(names).map(|at| at + 1) };
-    let number = text[..text.len() - unit.len()].parse::<u64>().ok();
-    let size = number.zip(power).and_then(|(number, power)| number.checked_mul(1 << (10 * power)));
-    size.ok_or_else(|| "write a whole number, perhaps with K, M, G or T, which are powers of 1024".to_owned())
+        ["", "K", "M", "G", "T"].iter().position(|name| name.eq_ignore_ascii_case(letter)).ok_or_else(advice)?;
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let digits = u128::from(format!("{whole}{fraction}").parse::<u64>().map_err(|_| advice())?);
+    let divisor = 10_u128.checked_pow(fraction.len() as u32).ok_or_else(advice)?;
+    match rest.to_ascii_lowercase().as_str() {
+        "" | "i" | "ib" if (digits << (10 * power)) % divisor != 0 => {
+            Err(format!("{text} is no whole number of bytes"))
+        }
+        "" | "i" | "ib" => u64::try_from((digits << (10 * power)) / divisor).map_err(|_| advice()),
+        "b" => {
+            let decimal = digits * 1000_u128.pow(power as u32) / divisor;
+            Err(format!(
+                "{text} is ambiguous: write {number}{letter} for powers of 1024, or {decimal} for powers of 1000"
+            ))
+        }
+        _ => Err(advice()),
+    }
 }
 
 /// Checks the size of a volume.
@@ -102,4 +116,23 @@ pub fn parse_name(text: &str) -> Result<String, String> {
         return Ok(text.to_owned());
     }
     Err("a name has 1 to 64 ASCII letters, digits, '-', '_' and '.', and begins with a letter or a digit".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::parse_size;
+
+    #[test]
+    fn sizes_are_exact_or_refused() {
+        let good =
+            [("4096", 4096), ("1.5G", 3 << 29), (".5k", 512), ("10Gi", 10 << 30), ("10gib", 10 << 30), ("2T", 2 << 40)];
+        for (text, bytes) in good {
+            assert_eq!(parse_size(text), Ok(bytes), "{text}");
+        }
+        for text in ["", ".", "G", "1.1G", "1.5", "1.2.3G", "-1", "1 G", "1i", "1Gé", "1é", "1P", "16777216T", "1e3"]
+        {
+            assert!(parse_size(text).is_err(), "{text}");
+        }
+        assert!(parse_size("10GB").unwrap_err().contains("write 10G for powers of 1024, or 10000000000 for"));
+    }
 }

@@ -5,13 +5,15 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ucrpc::{Code, Status};
 
 use super::peers::Peers;
+use super::retention::SHORT_LOG;
 use crate::proto::Role;
 use crate::store::directory::Directory;
+use crate::store::log::Log;
 use crate::types::Peer;
 
 /// A byte goes to the log and to the image, and the leaders on three nodes may count on the same room.
@@ -19,6 +21,9 @@ const COST: u64 = 2 * 3;
 
 /// The pause before the disks are asked again, while earlier writes may take the rest of the room.
 const PAUSE: Duration = Duration::from_millis(10);
+
+/// How long a write waits for logs to be freed. That takes a checkpoint and three steps of a second each.
+const RELEASE_TIME: Duration = Duration::from_secs(15);
 
 pub(super) struct Space {
     directory: Arc<Directory>,
@@ -40,24 +45,42 @@ impl Drop for Admitted<'_> {
     }
 }
 
+/// The disk of a voter that works.
+#[derive(Clone, Copy)]
+struct Disk {
+    room: u64,
+    /// What it gets back if it gives up its logs, as it does when it is nearly full.
+    logs: u64,
+}
+
 #[derive(Debug, PartialEq)]
 enum Verdict {
     Fits,
-    /// The writes under way decide.
+    /// The writes under way decide, or the logs that are about to be freed.
     Unsure,
     Full,
     NoQuorum,
 }
 
-/// `rooms` has an item for each voter, which is `None` if that does not work. `spent` is what writes may have taken of each.
-fn judge(rooms: &[Option<u64>], spent: u64) -> Verdict {
-    let is_quorum = |least: u64| rooms.iter().flatten().filter(|room| **room >= least).count() > rooms.len() / 2;
+/// `disks` has an item for each voter, which is `None` if that does not work. `spent` is what writes may have taken of each.
+///
+/// Equal disks differ by their logs. A quorum that is only so much ahead waits for the third disk, which it would otherwise overrun.
+fn judge(disks: &[Option<Disk>], spent: u64, counts_on_logs: bool) -> Verdict {
+    let working = || disks.iter().flatten();
+    let is_quorum = |least: u64| working().filter(|disk| disk.room >= least).count() > disks.len() / 2;
+    // Logs are kept for a voter that does not work.
+    let short = working().filter(|disk| disk.room <= spent && counts_on_logs && disks.iter().all(Option::is_some));
+    let expected = short.map(|disk| disk.logs).max().unwrap_or(0);
     match () {
-        () if is_quorum(spent.saturating_add(1)) => Verdict::Fits,
-        () if is_quorum(1) => Verdict::Unsure,
+        () if is_quorum(spent.saturating_add(expected).saturating_add(1)) => Verdict::Fits,
+        () if is_quorum(1) || expected > 0 => Verdict::Unsure,
         () if is_quorum(0) => Verdict::Full,
         () => Verdict::NoQuorum,
     }
+}
+
+fn releasable(log_bytes: u64) -> u64 {
+    if log_bytes < SHORT_LOG { 0 } else { log_bytes }
 }
 
 impl Space {
@@ -74,30 +97,37 @@ impl Space {
         self.seen.fetch_max(ended, Relaxed);
     }
 
+    pub(super) fn is_tight(&self) -> bool {
+        self.directory.room().is_tight
+    }
+
     fn spent(&self) -> u64 {
         self.admitted.load(Relaxed).saturating_sub(self.seen.load(Relaxed)).saturating_mul(COST)
     }
 
-    fn room_of(&self, (replica, peer): &(u64, Peer)) -> Option<u64> {
+    fn disk_of(&self, (replica, peer): &(u64, Peer)) -> Option<Disk> {
         self.peers.replica(&peer.address, *replica).filter(|info| info.role() != Role::Failed)?;
+        let node = self.peers.node(&peer.address)?;
+        let logs = node.replicas.iter().map(|info| releasable(info.log_bytes)).fold(0, u64::saturating_add);
         // A node of 89063b0 does not report its room.
-        Some(self.peers.node(&peer.address)?.room.unwrap_or(u64::MAX))
+        Some(Disk { room: node.room.unwrap_or(u64::MAX), logs })
     }
 
     /// `others` returns the volume's other voters. It is called only if some disk is nearly full.
     pub(super) async fn admit(
         &self,
         bytes: u64,
+        log: &Log,
         others: impl Fn() -> Vec<(u64, Peer)>,
     ) -> Result<Admitted<'_>, Status> {
-        let mut has_looked = false;
+        let mut first_look: Option<Instant> = None;
         while self.least.load(Relaxed) <= self.spent() {
             let others = others();
-            let own = Some(self.directory.room().bytes);
-            let rooms: Vec<_> = others.iter().map(|voter| self.room_of(voter)).chain([own]).collect();
-            match judge(&rooms, self.spent()) {
+            let own = Disk { room: self.directory.room().bytes, logs: releasable(log.bytes()) };
+            let disks: Vec<_> = others.iter().map(|voter| self.disk_of(voter)).chain([Some(own)]).collect();
+            match judge(&disks, self.spent(), first_look.is_none_or(|at| at.elapsed() < RELEASE_TIME)) {
                 Verdict::Fits => break,
-                _ if !has_looked => {}
+                _ if first_look.is_none() => {}
                 // raft makes the write wait.
                 Verdict::NoQuorum => break,
                 Verdict::Unsure => tokio::time::sleep(PAUSE).await,
@@ -105,7 +135,7 @@ impl Space {
             }
             self.peers.learn(others.iter().map(|(_, peer)| &peer.address));
             self.look().await;
-            has_looked = true;
+            first_look.get_or_insert_with(Instant::now);
         }
         self.admitted.fetch_add(bytes, Relaxed);
         Ok(Admitted(self, bytes))
@@ -118,11 +148,24 @@ mod tests {
 
     #[test]
     fn a_write_needs_room_on_a_quorum() {
-        assert_eq!(judge(&[Some(0), Some(11), Some(11)], 10), Verdict::Fits);
-        assert_eq!(judge(&[None, Some(1), Some(1)], 0), Verdict::Fits);
-        assert_eq!(judge(&[Some(0), Some(10), Some(99)], 10), Verdict::Unsure);
-        assert_eq!(judge(&[Some(0), Some(0), Some(99)], 10), Verdict::Full);
-        assert_eq!(judge(&[None, Some(0), Some(99)], 0), Verdict::Full);
-        assert_eq!(judge(&[None, None, Some(0)], 0), Verdict::NoQuorum);
+        let judge = |rooms: [Option<u64>; 3], spent| {
+            judge(&rooms.map(|room| room.map(|room| Disk { room, logs: 0 })), spent, true)
+        };
+        assert_eq!(judge([Some(0), Some(11), Some(11)], 10), Verdict::Fits);
+        assert_eq!(judge([None, Some(1), Some(1)], 0), Verdict::Fits);
+        assert_eq!(judge([Some(0), Some(10), Some(99)], 10), Verdict::Unsure);
+        assert_eq!(judge([Some(0), Some(0), Some(99)], 10), Verdict::Full);
+        assert_eq!(judge([None, Some(0), Some(99)], 0), Verdict::Full);
+        assert_eq!(judge([None, None, Some(0)], 0), Verdict::NoQuorum);
+    }
+
+    #[test]
+    fn a_write_waits_for_logs_only_if_they_make_the_difference() {
+        let disks = |rooms: [u64; 3]| rooms.map(|room| Some(Disk { room, logs: 20 }));
+        assert_eq!(judge(&disks([0, 20, 20]), 0, true), Verdict::Unsure);
+        assert_eq!(judge(&disks([0, 21, 21]), 0, true), Verdict::Fits);
+        assert_eq!(judge(&disks([0, 20, 20]), 0, false), Verdict::Fits);
+        assert_eq!(judge(&disks([0, 0, 0]), 0, true), Verdict::Unsure);
+        assert_eq!(judge(&disks([0, 0, 0]), 0, false), Verdict::Full);
     }
 }

@@ -8,22 +8,21 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FlockOperation, flock};
 
 use super::file::{FORMAT, at, check_format, list, replace, sync_directory};
+use super::room::Room;
 use crate::types::{damaged, unique};
+
+/// Keeps other processes of ucblk out of a directory until the result is closed.
+pub(super) fn lock(path: &Path) -> io::Result<File> {
+    let lock = File::open(path).map_err(at(path))?;
+    flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(|error| match error {
+        rustix::io::Errno::WOULDBLOCK => at(path)(io::Error::other("another ucblk is using this directory")),
+        error => at(path)(error.into()),
+    })?;
+    Ok(lock)
+}
 
 /// A folder has this suffix while it is created or deleted, so that a crash never leaves half of a replica.
 const UNFINISHED: &str = "unfinished";
-
-/// New data leaves a sixteenth of a disk free, up to this much. It is for trims, checkpoints and the writes under way.
-const MAX_RESERVE: u64 = 256 << 20;
-const RESERVE_SHARE: u64 = 16;
-
-/// The free space of a node's disk.
-pub(crate) struct Room {
-    /// What new data may take. It is `u64::MAX` if the file system does not say.
-    pub(crate) bytes: u64,
-    /// That is less than the reserve.
-    pub(crate) is_tight: bool,
-}
 
 #[derive(Debug)]
 pub(crate) struct Directory {
@@ -52,11 +51,8 @@ impl Directory {
     pub(crate) fn open(path: &Path, cluster: &str) -> io::Result<Self> {
         let refused = |why: String| at(path)(io::Error::other(why));
         DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(at(path))?;
-        let (lock, file, volumes) = (File::open(path).map_err(at(path))?, path.join("node"), path.join("volumes"));
-        flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(|error| match error {
-            rustix::io::Errno::WOULDBLOCK => refused("another ucblk is using this directory".to_owned()),
-            error => at(path)(error.into()),
-        })?;
+        let lock = lock(path)?;
+        let [file, volumes] = ["node", "volumes"].map(|name| path.join(name));
         let (stored, node) = match fs::read(&file) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 if let Some(name) = list(path)?.iter().find(|name| !["lost+found", "node.new"].contains(&name.as_str()))
@@ -84,12 +80,7 @@ impl Directory {
 
     /// Does not wait for the disk.
     pub(crate) fn room(&self) -> Room {
-        let Some(disk) = rustix::fs::fstatvfs(&self.lock).ok().filter(|disk| disk.f_blocks > 0) else {
-            return Room { bytes: u64::MAX, is_tight: false };
-        };
-        let reserve = (disk.f_blocks.saturating_mul(disk.f_frsize) / RESERVE_SHARE).min(MAX_RESERVE);
-        let bytes = disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(reserve);
-        Room { bytes, is_tight: bytes < reserve }
+        Room::of(&self.lock)
     }
 
     pub(crate) fn folder(&self, volume: u64) -> PathBuf {

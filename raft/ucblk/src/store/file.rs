@@ -13,9 +13,10 @@ pub(crate) fn check_format(format: u32) -> io::Result<()> {
     match format {
         FORMAT => Ok(()),
         newer if newer > FORMAT => {
-            Err(damaged(format!("it has format {newer}, and this ucblk reads only {FORMAT}: upgrade ucblk")))
+            let advice = "upgrade ucblk, unless no later release has written the file, which is then damaged";
+            Err(damaged(format!("it has format {newer}, and this ucblk reads only {FORMAT}: {advice}")))
         }
-        _ => Err(damaged(format!("it has format {format}, which no release of ucblk has written"))),
+        _ => Err(damaged(format!("it has format {format}, which no release of ucblk has written, so it is damaged"))),
     }
 }
 

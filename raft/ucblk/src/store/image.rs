@@ -1,6 +1,6 @@
 //! A volume's content: one raw, sparse file. Its methods block, except where they say otherwise.
 
-use std::fs::File;
+use std::fs::{File, OpenOptions};
 use std::io::{self, IoSliceMut};
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -37,11 +37,23 @@ pub(super) fn is_zero(bytes: &[u8]) -> bool {
     bytes.chunks(BLOCK).all(|block| block == &[0; BLOCK][..block.len()])
 }
 
+/// Cuts data into runs of blocks, and tells of each whether it is all zeroes.
+pub(super) fn runs(data: &[u8]) -> impl Iterator<Item = (Range<usize>, bool)> {
+    let mut end = 0;
+    std::iter::from_fn(move || {
+        let start = end;
+        let are_zero = is_zero(data[start..].chunks(BLOCK).next()?);
+        end +=
+            data[start..].chunks(BLOCK).take_while(|block| is_zero(block) == are_zero).map(<[u8]>::len).sum::<usize>();
+        Some((start..end, are_zero))
+    })
+}
+
 impl Image {
-    fn new(folder: &Path, number: u64, size: u64, is_new: bool) -> io::Result<Self> {
+    fn new(folder: &Path, number: u64, size: u64, options: &mut OpenOptions) -> io::Result<Self> {
         let path = folder.join(format!("data.{number}"));
-        let file = Some(File::options().read(true).write(true).create_new(is_new).open(&path).map_err(at(&path))?);
-        Ok(Self { file, path, size, number, generation: unique(), access: RwLock::new(()), is_kept: (!is_new).into() })
+        let file = Some(options.read(true).open(&path).map_err(at(&path))?);
+        Ok(Self { file, path, size, number, generation: unique(), access: RwLock::new(()), is_kept: true.into() })
     }
 
     fn file(&self) -> &File {
@@ -49,16 +61,26 @@ impl Image {
     }
 
     pub(super) fn create(folder: &Path, number: u64, size: u64) -> io::Result<Self> {
-        let image = Self::new(folder, number, size, true)?;
+        let image = Self::new(folder, number, size, File::options().write(true).create_new(true))?;
+        image.keep(false);
         image.file().set_len(size).map_err(at(&image.path))?;
         Ok(image)
     }
 
     pub(super) fn open(folder: &Path, number: u64, size: u64) -> io::Result<Self> {
-        let image = Self::new(folder, number, size, false)?;
-        match image.file().metadata().map_err(at(&image.path))?.len() {
-            len if len == size => Ok(image),
-            len => Err(at(&image.path)(damaged(format!("the file has {len} bytes, and the volume {size}")))),
+        let image = Self::new(folder, number, size, File::options().write(true))?;
+        image.check_size().map(|()| image)
+    }
+
+    pub(super) fn open_to_read(folder: &Path, number: u64, size: u64) -> io::Result<Self> {
+        let image = Self::new(folder, number, size, &mut File::options())?;
+        image.check_size().map(|()| image)
+    }
+
+    fn check_size(&self) -> io::Result<()> {
+        match self.file().metadata().map_err(at(&self.path))?.len() {
+            len if len == self.size => Ok(()),
+            len => Err(at(&self.path)(damaged(format!("the file has {len} bytes, and the volume {}", self.size)))),
         }
     }
 
@@ -114,13 +136,29 @@ impl Image {
         Ok(())
     }
 
-    /// Up to [`MAX_IO`] bytes of a range, beginning at the first one that is allocated.
-    pub(super) fn next_piece(&self, range: Range<u64>) -> io::Result<Option<Range<u64>>> {
-        let seek = |to| match rustix::fs::seek(self.file(), to) {
+    fn seek(&self, to: SeekFrom) -> io::Result<u64> {
+        match rustix::fs::seek(self.file(), to) {
             Err(Errno::NXIO) => Ok(self.size),
             found => found.map_err(|error| at(&self.path)(error.into())),
-        };
-        let start = seek(SeekFrom::Data(range.start))?;
+        }
+    }
+
+    /// The first allocated range from `offset` on. If there is none, it is empty and lies at the end of the image.
+    pub(super) fn next_extent(&self, offset: u64) -> io::Result<Range<u64>> {
+        let _access = self.access.read().unwrap();
+        let start = self.seek(SeekFrom::Data(offset))?;
+        Ok(start..self.seek(SeekFrom::Hole(start))?)
+    }
+
+    /// Writes the blocks of `data` that are not all zeroes.
+    pub(super) fn write_sparsely(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        let mut full = runs(data).filter(|(_, is_zero)| !is_zero);
+        full.try_for_each(|(run, _)| self.write(offset + run.start as u64, &data[run]))
+    }
+
+    /// Up to [`MAX_IO`] bytes of a range, beginning at the first one that is allocated.
+    pub(super) fn next_piece(&self, range: Range<u64>) -> io::Result<Option<Range<u64>>> {
+        let start = self.seek(SeekFrom::Data(range.start))?;
         if start >= range.end {
             return Ok(None);
         }

@@ -110,7 +110,7 @@ impl Shared {
                     written = entries.last().map(|entry| entry.log_id.index + 1).or(written);
                 }
                 Edit::Truncate(from) => written = Some(*from),
-                Edit::Vote(_) | Edit::Purge(_) => {}
+                Edit::Vote(_) | Edit::Purge(_) | Edit::Shrink => {}
             }
         }
         let write = |wal: &mut Wal, edits| Ok((wal.write(edits)?, wal.bytes()));
@@ -132,14 +132,32 @@ impl Shared {
         Ok(())
     }
 
+    async fn shrink(self: &Arc<Self>) -> io::Result<()> {
+        let shared = self.clone();
+        let file_bytes = blocking(move || {
+            let mut wal = shared.wal.lock().unwrap();
+            let shrunk = wal.take().ok_or_else(closed)?.shrink()?;
+            Ok(wal.insert(shrunk).bytes())
+        });
+        let file_bytes = file_bytes.await?;
+        let mut memory = self.memory.lock().unwrap();
+        memory.file_bytes = file_bytes;
+        memory.entries.shrink_to_fit();
+        Ok(())
+    }
+
     /// The first error is final, because nobody knows what a failed sync has left on the disk.
     async fn run(self: Arc<Self>, mut jobs: mpsc::UnboundedReceiver<Job>) {
         let (mut batch, mut result) = (Vec::new(), Ok(()));
         while jobs.recv_many(&mut batch, usize::MAX).await > 0 {
-            let (edits, waiting): (_, Vec<_>) = batch.drain(..).map(|job| (job.edit, job.synced)).unzip();
+            let (edits, waiting): (Vec<_>, Vec<_>) = batch.drain(..).map(|job| (job.edit, job.synced)).unzip();
             if result.is_ok() {
                 let _writing = self.writing.begin();
+                let shrinks = edits.iter().any(|edit| matches!(edit, Edit::Shrink));
                 result = self.write(edits).await;
+                if shrinks && result.is_ok() {
+                    result = self.shrink().await;
+                }
             }
             if result.is_err() {
                 self.backlog.send_replace(0);
@@ -187,6 +205,11 @@ impl Log {
 
     pub(crate) fn last(&self) -> Option<LogId> {
         self.shared.memory.lock().unwrap().last
+    }
+
+    /// Starts to free the newest file and the buffers, which a purge keeps. After a failure, the next edit fails.
+    pub(crate) fn shrink(&self) {
+        let _ = self.start(Edit::Shrink, IOFlushed::noop());
     }
 
     /// For how long the log has been waiting for the disk.

@@ -4,9 +4,11 @@
 //! only overwrite, and it answers reads only as a leader that has applied them all.
 //!
 //! The first piece has the form of the file `state`. Each other one has a CRC32C of its rest in 4 bytes, an offset in 8 bytes, both
-//! little-endian, and data.
+//! little-endian, and data. Blocks of zeroes in it become holes, unless it has nothing else. So zeroes that were written stay allocated.
 
+use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -18,7 +20,8 @@ use tokio::time::Instant;
 use ucrpc_openraft::{Pieces, SnapshotData};
 
 use super::file::blocking;
-use super::image::{Image, is_zero};
+use super::image::{Image, is_zero, runs};
+use super::room::Room;
 use super::state;
 use crate::machine::{Machine, check_range};
 use crate::proto::{Identity, State};
@@ -40,19 +43,35 @@ pub(crate) struct Snapshot {
 pub(crate) struct Home {
     pub(crate) volume: Identity,
     pub(super) folder: PathBuf,
-    pub(super) pace: Arc<Pace>,
+    pub(super) shared: Arc<Transfers>,
     /// The highest N of a file `data.N` so far.
     pub(super) last_image: AtomicU64,
     /// Snapshots that have begun to arrive.
     pub(crate) transfers: AtomicU64,
+    /// The bytes of room that were missing for the last one.
+    pub(crate) lacking: AtomicU64,
     /// The bytes so far, while one arrives.
     pub(crate) receiving: Mutex<Option<u64>>,
 }
 
+/// What the transfers of a node share.
+pub(crate) struct Transfers {
+    /// Limits the images that it sends.
+    pace: Pace,
+    /// Locked while an image arrives. Two at once would count on the same room.
+    intake: tokio::sync::Mutex<()>,
+}
+
+impl Transfers {
+    pub(crate) fn new(rate: u64) -> Self {
+        Self { pace: Pace::new(rate), intake: ().into() }
+    }
+}
+
 /// Keeps its users together below a number of bytes per second.
 pub(crate) struct Pace {
-    pub(crate) rate: u64,
-    free_at: Mutex<Instant>,
+    rate: u64,
+    free_at: tokio::sync::Mutex<Instant>,
 }
 
 impl Pace {
@@ -60,28 +79,69 @@ impl Pace {
         Self { rate, free_at: Instant::now().into() }
     }
 
+    /// A wait that is cancelled costs the others nothing.
     pub(crate) async fn wait(&self, bytes: usize) {
-        let turn = {
-            let mut free_at = self.free_at.lock().unwrap();
-            let turn = Instant::now().max(*free_at);
-            *free_at = turn + Duration::from_secs_f64(bytes as f64 / self.rate as f64);
-            turn
-        };
-        tokio::time::sleep_until(turn).await;
+        let called = Instant::now();
+        let mut free_at = self.free_at.lock().await;
+        let turn = called.max(*free_at);
+        if turn > Instant::now() {
+            tokio::time::sleep_until(turn).await;
+        }
+        *free_at = turn + Duration::from_secs_f64(bytes as f64 / self.rate as f64);
     }
 }
 
-/// Reads the next piece from `offset` on, and returns it with its end. Zeroes at its end are left out.
-fn read_piece(image: &Image, offset: u64, size: u64) -> io::Result<Option<(Bytes, u64)>> {
-    let Some(range) = image.next_piece(offset..size)? else { return Ok(None) };
-    let mut piece = vec![0; HEAD + (range.end - range.start) as usize];
-    image.read(range.start, &mut piece[HEAD..])?;
-    let zeroes: usize = piece[HEAD..].rchunks(4096).take_while(|block| is_zero(block)).map(<[u8]>::len).sum();
-    piece.truncate(piece.len() - zeroes);
-    piece[4..HEAD].copy_from_slice(&range.start.to_le_bytes());
+/// Fills in the head of a piece.
+fn seal(offset: u64, mut piece: Vec<u8>) -> Bytes {
+    piece[4..HEAD].copy_from_slice(&offset.to_le_bytes());
     let crc = crc32c::crc32c(&piece[4..]);
     piece[..4].copy_from_slice(&crc.to_le_bytes());
-    Ok(Some((piece.into(), range.end)))
+    piece.into()
+}
+
+/// Cuts an image into pieces.
+struct Cutter {
+    image: Arc<Image>,
+    rest: Range<u64>,
+    /// The last allocated range that was looked up. Finding its end is slow in a large file.
+    extent: Range<u64>,
+}
+
+impl Cutter {
+    /// The next piece of data without the zeroes at its end, and then one for each allocated range of zeroes in it.
+    fn next(&mut self) -> io::Result<Option<Vec<Bytes>>> {
+        let Some(range) = self.image.next_piece(self.rest.clone())? else { return Ok(None) };
+        self.rest.start = range.end;
+        let mut piece = vec![0; HEAD + (range.end - range.start) as usize];
+        self.image.read(range.start, &mut piece[HEAD..])?;
+        let mut pieces = Vec::new();
+        let mut len = 0;
+        for (run, is_zero) in runs(&piece[HEAD..]) {
+            match is_zero {
+                true => self.add_zeroes(range.start + run.start as u64..range.start + run.end as u64, &mut pieces)?,
+                false => len = run.end,
+            }
+        }
+        piece.truncate(HEAD + len);
+        pieces.insert(0, seal(range.start, piece));
+        Ok(Some(pieces))
+    }
+
+    fn add_zeroes(&mut self, mut run: Range<u64>, pieces: &mut Vec<Bytes>) -> io::Result<()> {
+        while !run.is_empty() {
+            if run.start >= self.extent.end {
+                self.extent = self.image.next_extent(run.start)?;
+            }
+            let part = run.start.max(self.extent.start)..run.end.min(self.extent.end);
+            // A file system that cannot find holes reports all of a sparse file as allocated.
+            if part.is_empty() || self.extent.end - self.extent.start > self.image.allocated() {
+                break;
+            }
+            pieces.push(seal(part.start, vec![0; HEAD + (part.end - part.start) as usize]));
+            run.start = part.end;
+        }
+        Ok(())
+    }
 }
 
 /// The offset and the data of a piece.
@@ -94,17 +154,24 @@ pub(super) fn parse_piece<'a>(volume: &Identity, piece: &'a [u8]) -> io::Result<
     Ok((offset, data))
 }
 
-/// Leaves holes where the piece has zeroes.
 fn write_piece(image: &Image, volume: &Identity, piece: &[u8]) -> io::Result<()> {
-    let (mut offset, mut data) = parse_piece(volume, piece)?;
-    while let Some(is_hole) = data.chunks(4096).next().map(is_zero) {
-        let len = data.chunks(4096).take_while(|block| is_zero(block) == is_hole).map(<[u8]>::len).sum();
-        if !is_hole {
-            image.write(offset, &data[..len])?;
+    let (offset, data) = parse_piece(volume, piece)?;
+    if is_zero(data) { image.write(offset, data) } else { image.write_sparsely(offset, data) }
+}
+
+impl Home {
+    /// Fails unless `bytes` more fit into the folder. A transfer that filled the disk would stop the node's other replicas.
+    fn check_room(&self, folder: &File, bytes: u64) -> io::Result<()> {
+        let lacking = bytes.saturating_sub(Room::of(folder).bytes);
+        self.lacking.store(lacking, Ordering::Relaxed);
+        if lacking > 0 {
+            return Err(io::Error::other(format!(
+                "the image of {} needs {lacking} more bytes of room",
+                self.volume.name
+            )));
         }
-        (offset, data) = (offset + len as u64, &data[len..]);
+        Ok(())
     }
-    Ok(())
 }
 
 /// Ends the display of a transfer, also if its future is dropped.
@@ -121,15 +188,26 @@ impl SnapshotData for Snapshot {
 
     fn into_pieces(self) -> Pieces {
         let Self { machine, image, home } = self;
-        let first = State { volume: Some(home.volume.clone()), machine: Some((&machine).into()), ..State::default() };
-        let rest = stream::try_unfold(0, move |offset| {
-            let (image, size, pace) = (image.clone(), home.volume.size, home.pace.clone());
+        let first = State {
+            volume: Some(home.volume.clone()),
+            machine: Some((&machine).into()),
+            image_bytes: Some(image.allocated()),
+            ..State::default()
+        };
+        let cutter = Cutter { image, rest: 0..home.volume.size, extent: 0..0 };
+        let batches = stream::try_unfold(cutter, move |mut cutter| {
+            let shared = home.shared.clone();
             async move {
-                let next = blocking(move || read_piece(&image, offset, size)).await?;
-                pace.wait(next.as_ref().map_or(0, |(piece, _)| piece.len())).await;
-                Ok(next)
+                let Some((pieces, cutter)) =
+                    blocking(move || Ok(cutter.next()?.map(|pieces| (pieces, cutter)))).await?
+                else {
+                    return io::Result::Ok(None);
+                };
+                shared.pace.wait(pieces.iter().map(Bytes::len).sum()).await;
+                Ok(Some((stream::iter(pieces).map(Ok), cutter)))
             }
         });
+        let rest = batches.try_flatten();
         stream::iter([Ok(state::encode(&first).into())]).chain(rest).boxed()
     }
 
@@ -138,12 +216,19 @@ impl SnapshotData for Snapshot {
         if first.volume.as_ref() != Some(&home.volume) {
             return Err(damaged("the snapshot is of another volume"));
         }
-        tracing::info!("receiving the image of {}", home.volume.name);
-        home.transfers.fetch_add(1, Ordering::Relaxed);
+        // A node of 89063b0 does not say how much it sends, and would repeat a refused transfer without a pause.
+        let intake = first.image_bytes.map(|_| home.shared.intake.try_lock());
+        let _intake = intake.transpose().map_err(|_| io::Error::other("the node is receiving another image"))?;
+        let path = home.folder.clone();
+        let folder = blocking(move || File::open(path)).await?;
+        home.check_room(&folder, first.image_bytes.unwrap_or(0))?;
         let (number, here) = (home.last_image.fetch_add(1, Ordering::Relaxed) + 1, home.clone());
         let image = Arc::new(blocking(move || Image::create(&here.folder, number, here.volume.size)).await?);
+        tracing::info!("receiving the image of {}", home.volume.name);
+        home.transfers.fetch_add(1, Ordering::Relaxed);
         let (_receiving, mut bytes) = (Receiving(home), 0);
         while let Some(piece) = pieces.try_next().await? {
+            home.check_room(&folder, piece.len() as u64)?;
             let (image, here, before) = (image.clone(), home.clone(), bytes);
             bytes += piece.len() as u64;
             *home.receiving.lock().unwrap() = Some(bytes);

@@ -18,7 +18,7 @@ use super::directory::{Directory, parse_identity};
 use super::file::list;
 use super::log::Log;
 use super::record::Stored;
-use super::snapshot::{Pace, Snapshot, parse_piece};
+use super::snapshot::{Snapshot, Transfers, parse_piece};
 use super::state;
 use super::volume::Volume;
 use crate::proto::change::Kind;
@@ -32,7 +32,7 @@ fn identity() -> Identity {
 }
 
 async fn open(folder: &Path) -> io::Result<(Log, Volume)> {
-    let volume = Volume::open(folder, 1, Arc::new(Pace::new(u64::MAX)))?;
+    let volume = Volume::open(folder, 1, Arc::new(Transfers::new(u64::MAX)))?;
     Ok((Log::open(folder, FILE_BYTES).await?, volume))
 }
 
@@ -265,6 +265,38 @@ async fn a_snapshot_that_is_written_to_while_it_is_sent_is_repaired_by_the_log()
         tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
     panic!("old images stay: {:?}", images());
+}
+
+#[tokio::test]
+async fn a_transfer_keeps_written_zeroes_allocated_and_holes_free() {
+    let ((_a, _, mut sender), (_b, _, receiver)) = (create().await, create().await);
+    let open = entry(id(1, 0), Kind::Open(Open { from: 0, epoch: 1, owner: String::new() }), Vec::new());
+    let mixed = [vec![0; 64 << 10], vec![1; 64 << 10], vec![0; 64 << 10]].concat();
+    let writes = [(0, mixed), (512 << 10, vec![0; 1 << 20]), (7 << 20, vec![0; 64 << 10])];
+    let writes = (1..).zip(writes).map(|(index, (offset, data))| write(id(1, index), offset, data));
+    apply(&mut sender, &[open].into_iter().chain(writes).collect::<Vec<_>>()).await;
+    let snapshot = sender.get_snapshot_builder().await.build_snapshot().await.unwrap().snapshot;
+    let received = Snapshot::from_pieces(receiver.home(), snapshot.into_pieces()).await.unwrap();
+    let extents = [0, 192 << 10, 1536 << 10].map(|offset| received.image.next_extent(offset).unwrap());
+    assert_eq!(extents, [0..192 << 10, 512 << 10..1536 << 10, 7 << 20..7232 << 10]);
+}
+
+#[tokio::test]
+async fn a_log_that_has_shrunk_keeps_its_vote_and_its_other_entries() {
+    let (folder, mut log, _) = create().await;
+    log.save_vote(&Vote::new(3, 1)).await.unwrap();
+    log.blocking_append([write(id(1, 0), 0, vec![7; 50_000])]).await.unwrap();
+    log.purge(id(1, 0)).await.unwrap();
+    for (index, most) in [(1, 1000), (2, 2000)] {
+        log.shrink();
+        log.save_vote(&Vote::new(3, 1)).await.unwrap();
+        log.blocking_append([write(id(1, index), 0, vec![7; 8])]).await.unwrap();
+        assert!(log.bytes() < most, "{}", log.bytes());
+    }
+    log.close().await;
+    let mut log = Log::open(folder.path(), FILE_BYTES).await.unwrap();
+    assert_eq!(log.read_vote().await.unwrap(), Some(Vote::new(3, 1)));
+    assert_eq!(log.try_get_log_entries(..).await.unwrap().len(), 2);
 }
 
 #[tokio::test]

@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 use super::file::{at, blocking, list};
 use super::image::Image;
 use super::log::BATCH_BYTES;
-use super::snapshot::{Home, Pace, Snapshot};
+use super::snapshot::{Home, Snapshot, Transfers};
 use super::state;
 use super::wal::Wal;
 use crate::machine::{Effect, Machine};
@@ -58,6 +58,8 @@ pub(crate) struct Live {
     /// The weight of the entries since the last checkpoint began.
     pub(crate) unsaved_bytes: u64,
     pub(crate) checksums: VecDeque<(u64, ChecksumReply)>,
+    /// The last entry that the log had when the replica was opened. Nobody can ask for the checksums up to it any more.
+    pub(crate) replays_to: Option<LogId>,
 }
 
 impl Volume {
@@ -67,7 +69,7 @@ impl Volume {
         let image = Image::create(folder, 0, volume.size)?;
         image.keep(true);
         image.sync()?;
-        state::write(folder, &State { volume: Some(volume), replica: unique(), image: 0, machine: None })
+        state::write(folder, &State { volume: Some(volume), replica: unique(), ..State::default() })
     }
 
     /// The volume and the replica that a folder has, if its `state` can be read.
@@ -75,16 +77,31 @@ impl Volume {
         state::read(folder).ok().and_then(|state| Some((state.volume?, state.replica)))
     }
 
-    /// Changes no file. `pace` limits the snapshots that it sends.
-    pub(crate) fn open(folder: &Path, id: u64, pace: Arc<Pace>) -> io::Result<Self> {
-        let State { volume, replica, image, machine } = state::read(folder)?;
+    /// Changes no file.
+    pub(crate) fn open(folder: &Path, id: u64, shared: Arc<Transfers>) -> io::Result<Self> {
+        let State { volume, replica, image, machine, .. } = state::read(folder)?;
         let volume =
             volume.filter(|volume| volume.id == id).ok_or_else(|| at(folder)(damaged("it has another volume")))?;
         let (image, machine) =
             (Arc::new(Image::open(folder, image, volume.size)?), Machine::from(machine.unwrap_or_default()));
         let (folder, last_image) = (folder.to_owned(), image.number.into());
-        let home = Arc::new(Home { volume, folder, pace, last_image, transfers: 0.into(), receiving: None.into() });
-        let live = Live { saved: machine.clone(), machine, image, unsaved_bytes: 0, checksums: VecDeque::new() };
+        let home = Arc::new(Home {
+            volume,
+            folder,
+            shared,
+            last_image,
+            lacking: 0.into(),
+            transfers: 0.into(),
+            receiving: None.into(),
+        });
+        let live = Live {
+            saved: machine.clone(),
+            machine,
+            image,
+            unsaved_bytes: 0,
+            checksums: VecDeque::new(),
+            replays_to: None,
+        };
         Ok(Self(Arc::new(Shared {
             home,
             replica,
@@ -182,7 +199,8 @@ impl Volume {
         if is_received {
             super::file::sync_directory(&home.folder)?;
         }
-        state::write(&home.folder, &State { volume, replica, image: image.number, machine: Some((&machine).into()) })?;
+        let state = State { volume, replica, image: image.number, machine: Some((&machine).into()), image_bytes: None };
+        state::write(&home.folder, &state)?;
         let mut live = self.live();
         if is_received {
             std::mem::replace(&mut live.image, image).keep(false);
@@ -231,8 +249,10 @@ impl RaftStateMachine<Types> for Volume {
                 has_more = next.is_some();
                 if let Some((entry, responder)) = next {
                     bytes += weight(&entry);
-                    let (outcome, effect) = self.live().machine.apply(entry);
-                    effects.extend(effect);
+                    let mut live = self.live();
+                    let is_replayed = Some(entry.log_id) <= live.replays_to;
+                    let (outcome, effect) = live.machine.apply(entry);
+                    effects.extend(effect.filter(|effect| !(is_replayed && matches!(effect, Effect::Checksum { .. }))));
                     answers.extend(responder.map(|responder| (responder, outcome)));
                 }
             }

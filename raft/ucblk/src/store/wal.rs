@@ -63,6 +63,8 @@ pub(super) enum Edit {
     /// Removes the entries from this index on.
     Truncate(u64),
     Purge(LogId),
+    /// Asks for [`Wal::shrink`] after the batch.
+    Shrink,
 }
 
 pub(super) struct Wal {
@@ -84,6 +86,12 @@ fn end_of_files(path: &Path) -> io::Result<u64> {
         (len > 0).then(|| start.saturating_add(len))
     };
     list(path)?.iter().filter_map(end).max().ok_or_else(|| at(path)(damaged("the log's files are missing")))
+}
+
+/// Fails if the files in a replica's folder end before its mark. It changes nothing.
+pub(super) fn check_files(folder: &Path) -> io::Result<()> {
+    let path = folder.join("log");
+    check_end(&path, end_of_files(&path)?, Mark::read(folder)?)
 }
 
 fn check_end(path: &Path, end: u64, synced: u64) -> io::Result<()> {
@@ -116,7 +124,7 @@ impl Wal {
     pub(super) fn open(folder: &Path, file_bytes: usize) -> io::Result<Self> {
         let path = folder.join("log");
         let synced = Mark::read(folder)?;
-        check_end(&path, end_of_files(&path)?, synced)?;
+        check_files(folder)?;
         let log = load(&path, file_bytes)?;
         // raft-log cuts off an end that has become zeroes, and begins a new file there. So a record must end at the mark.
         let open = log.stat().open_chunk;
@@ -137,6 +145,19 @@ impl Wal {
         drop(wal.write(Vec::new())?);
         wal.log.wait_worker_idle().map_err(at(&wal.path))?;
         Ok(wal)
+    }
+
+    /// Begins a new file, so that the open one goes if all its entries are purged, and frees raft-log's buffers.
+    pub(super) fn shrink(self) -> io::Result<Self> {
+        let Self { log, path, file_bytes, .. } = self;
+        drop(log);
+        // raft-log closes a file only when it is full, which under this limit it is after any record.
+        let folder = path.parent().expect("the log is in a replica's folder");
+        let mut tiny = Self::start(folder, load(&path, 1)?, 1)?;
+        drop(tiny.write(tiny.vote().map(Edit::Vote).into_iter().collect())?);
+        tiny.log.wait_worker_idle().map_err(at(&path))?;
+        drop(tiny);
+        Self::open(folder, file_bytes)
     }
 
     pub(super) fn vote(&self) -> Option<Vote> {
@@ -218,7 +239,7 @@ impl Wal {
             }
             Edit::Vote(vote) => self.log.save_vote(Stored(vote))?,
             Edit::Truncate(from) if self.last().is_some_and(|last| last.index >= from) => self.log.truncate(from)?,
-            Edit::Truncate(_) => return Ok(()),
+            Edit::Truncate(_) | Edit::Shrink => return Ok(()),
             Edit::Purge(last) => self.log.purge(Stored(last))?,
         };
         self.open_file.end = last_record.end().0;

@@ -14,7 +14,7 @@ use ucrpc::raw::call::MethodName;
 use ucrpc::raw::client::Call;
 use ucrpc::{Channel, Code};
 
-use crate::bed::{Bed, Process, eventually, filled, output, read, sleep, write};
+use crate::bed::{Bed, Process, UCBLK, eventually, filled, output, read, shell, sleep, write};
 
 /// With this, no stall of a busy machine causes an election.
 pub const PATIENT: &str = "--election-timeout 3000";
@@ -266,4 +266,44 @@ pub async fn a_hundred_volumes_share_three_connections() {
         );
         assert!(node.connections.len() <= 2 * 3 + 1, "{:?}", node.connections);
     }
+}
+
+pub async fn the_export_listens_as_asked_and_closes_on_a_hang_up() {
+    let bed = Bed::new("tcp", "").with_volume("1.5M").await;
+    let start = async |line: &str| {
+        let line = format!("exec {line} >said");
+        let mut command = shell(&bed.root, &line);
+        let export = Process::start(command.env("UCBLK_NODES", bed.address(0)));
+        let said = async || std::fs::read_to_string(bed.root.join("said")).ok().filter(|said| said.contains("is at"));
+        let said = eventually("it is exported", said).await;
+        bed.sh("rm said").await;
+        (export, said)
+    };
+    let (mut export, _) = start(&format!("env --default-signal=HUP {UCBLK} nbd v --socket-mode 660")).await;
+    assert_eq!(bed.sh("stat -c %a v.sock").await, "660\n");
+    bed.refuses("nbd v --take-over", "give another --socket").await;
+    export.signal(Signal::HUP);
+    assert!(eventually("the export ends", async || export.0.try_wait().unwrap()).await.success());
+
+    let (export, said) = start(&format!("env --ignore-signal=HUP {UCBLK} nbd v --tcp localhost:0")).await;
+    assert!(said.contains("nbd://127.0.0.1:"), "{said}");
+    export.signal(Signal::HUP);
+    bed.becomes_well().await;
+    assert!(bed.run("list").await.contains("process"), "an export under nohup has ended");
+    assert!(export.terminate().await);
+}
+
+pub async fn leaders_spread_again_after_a_restart() {
+    let mut bed = Bed::new("tcp", PATIENT);
+    bed.start_all().await;
+    bed.create_many(9).await;
+    let leaders = async |bed: &Bed, node| {
+        let replicas = bed.cluster().describe(&bed.address(node)).await.unwrap().replicas;
+        replicas.iter().filter(|info| info.role() == Role::Leader).count()
+    };
+    let counts = join_all(bed.members.map(|node| leaders(&bed, node))).await;
+    let busiest = bed.members.into_iter().max_by_key(|node| counts[*node]).unwrap();
+    assert!(bed.nodes.remove(&busiest).unwrap().terminate().await);
+    bed.start(&[busiest]).await;
+    eventually("it leads again", async || (leaders(&bed, busiest).await > 0).then_some(())).await;
 }

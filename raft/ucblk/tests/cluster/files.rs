@@ -5,7 +5,7 @@ use std::path::Path;
 use ucblk::nbd::Disk;
 use ucblk::proto::Role;
 
-use crate::bed::{Bed, eventually, filled, output, read, shell, write};
+use crate::bed::{Bed, eventually, filled, output, read, shell, sleep, write};
 
 /// The checksums of all files below a path.
 async fn fingerprint(bed: &Bed, path: &Path) -> String {
@@ -48,10 +48,13 @@ pub async fn a_damaged_replica_is_left_alone_and_replaced() {
     bed.sh(&format!("cp -a {at} whole")).await;
     for (damage, why) in [
         (format!(r"printf '\2' | {poke} of=state seek=8"), "state: it has format 2"),
+        (format!(r"printf '\4' | {poke} of=state seek=9"), "which is then damaged"),
         (format!("printf XX | {poke} of=state seek=20"), "state: the file is damaged"),
         ("rm state".to_owned(), "state: No such file"),
         ("rm data.0".to_owned(), "data.0: No such file"),
         ("truncate -s 512 data.0".to_owned(), "data.0: the file has 512 bytes"),
+        ("truncate -s -100 log/*.wal".to_owned(), "the log has lost its last 100 bytes"),
+        (": >log.end".to_owned(), "log.end: the file is damaged"),
         ("rm log/*.wal".to_owned(), "the log's files are missing"),
         (format!("printf XX | {poke} of=$(ls log/*.wal) seek=9000"), "/log: "),
     ] {
@@ -71,6 +74,82 @@ pub async fn a_damaged_replica_is_left_alone_and_replaced() {
     bed.start(&[0]).await;
     bed.run(&replace).await;
     bed.assert_equal_images().await;
+}
+
+pub async fn salvage_gets_the_data_out_of_the_last_node() {
+    let mut bed = Bed::new("tcp", "--checkpoint 1M").with_volume("2M").await;
+    let disk = bed.open().await;
+    write(&disk, 0, 1).await.unwrap();
+    bed.purge_logs(&disk, 1 << 20).await;
+    write(&disk, 1, 2).await.unwrap();
+    disk.zero(1 << 20, 100).await.unwrap();
+    let last = bed.leader().await;
+    let lost = bed.others(last)[0];
+    bed.others(last).into_iter().for_each(|node| bed.kill(node));
+    std::fs::remove_dir_all(bed.dir(lost)).unwrap();
+    bed.start(&[lost]).await;
+    bed.refuses(&format!("replace {0} {0}", bed.address(lost)), "ucblk salvage").await;
+    bed.refuses(&format!("salvage node{last} v out"), "another ucblk is using").await;
+    bed.kill(last);
+
+    // As after a power cut, only the log has the last write. A checkpoint may have covered it, so the test asks.
+    let image = bed.image(last);
+    bed.sh(&format!("cp {} expected", image.display())).await;
+    let said = bed.run(&format!("salvage node{last} v whole")).await;
+    if !said.contains("with 0 entries") {
+        bed.sh(&format!("printf XXXX | dd of={} bs=1 seek=1048576 conv=notrunc status=none", image.display())).await;
+    }
+    let before = fingerprint(&bed, &bed.dir(last)).await;
+    bed.run(&format!("salvage node{last} v out")).await;
+    bed.refuses(&format!("salvage node{last} v out"), "the file exists").await;
+    bed.refuses(&format!("salvage node{last} w other"), "0 readable replicas").await;
+    assert_eq!(fingerprint(&bed, &bed.dir(last)).await, before);
+    bed.sh("cmp expected whole; cmp expected out; test ! -e out.unfinished").await;
+
+    bed.sh(&format!("truncate -s -1 $(ls {}/log/*.wal | tail -1)", bed.folder(last).display())).await;
+    bed.refuses(&format!("salvage node{last} v short"), "may lack answered writes").await;
+    bed.sh("cmp -n 8192 expected short").await;
+}
+
+pub async fn a_restart_repeats_no_verify() {
+    let mut bed = Bed::new("tcp", "").with_volume("64M").await;
+    // The data bypasses the log, so that a restart has nothing else to read.
+    for node in bed.members {
+        bed.sh(&format!("dd if=/dev/zero of={} bs=1M count=8 conv=notrunc", bed.image(node).display())).await;
+    }
+    for _ in 0..3 {
+        bed.run("verify v").await;
+    }
+    bed.nodes.clear();
+    bed.start_all().await;
+    bed.open().await;
+    let io = std::fs::read_to_string(format!("/proc/{}/io", bed.nodes[&bed.leader().await].0.id())).unwrap();
+    let bytes: u64 = io.lines().find_map(|line| line.strip_prefix("rchar: ")).unwrap().parse().unwrap();
+    assert!(bytes < 8 << 20, "the leader has read {bytes} bytes");
+    bed.assert_equal_images().await;
+}
+
+pub async fn an_idle_volume_gives_up_its_log_once_all_have_it() {
+    let mut bed = Bed::new("tcp", "").with_volume("1M").await;
+    bed.kill(2);
+    let disk = bed.open().await;
+    for value in 1..=4 {
+        disk.write(0, filled(value, 1 << 20)).await.unwrap();
+    }
+    // The volume counts as idle before this is over.
+    sleep(14_000).await;
+    bed.start(&[2]).await;
+    let is_short = async || {
+        let kib = bed.sh("du -skc node?/volumes/*/log | tail -1 | cut -f1").await;
+        let has_caught_up = bed.replica(2).await.applied > 4;
+        (has_caught_up && kib.trim().parse::<u64>().is_ok_and(|kib| kib < 100)).then_some(())
+    };
+    eventually("the logs are short", is_short).await;
+    assert_eq!(bed.replica(2).await.transfers, 0);
+    write(&disk, 1, 5).await.unwrap();
+    bed.nodes.clear();
+    bed.start_all().await;
+    assert_eq!((read(&disk, 0).await.unwrap(), read(&disk, 1).await.unwrap()), (4, 5));
 }
 
 /// Unmounts a file system when the case ends.

@@ -15,6 +15,7 @@ mod rules;
 mod sick;
 mod syncs;
 mod tools;
+mod transfers;
 
 use std::process::ExitCode;
 
@@ -63,6 +64,12 @@ fn main() -> ExitCode {
         files::a_directory_that_is_not_the_nodes_is_refused,
         files::a_damaged_replica_is_left_alone_and_replaced,
         files::the_released_directory_opens_whole,
+        files::salvage_gets_the_data_out_of_the_last_node,
+        files::a_restart_repeats_no_verify,
+        files::an_idle_volume_gives_up_its_log_once_all_have_it,
+        commands::the_export_listens_as_asked_and_closes_on_a_hang_up,
+        commands::leaders_spread_again_after_a_restart,
+        transfers::many_images_arrive_one_at_a_time,
         losses::a_replica_without_its_newest_log_file_does_not_vote,
         losses::replace_copies_no_damage,
         losses::a_damaged_leader_is_replaced_from_the_others,
@@ -74,6 +81,7 @@ fn main() -> ExitCode {
     ];
     let with_tools = cases![
         sick::a_leader_whose_disk_hangs_hands_over,
+        transfers::an_image_waits_for_room,
         sick::full_disks_refuse_only_new_data,
         files::a_full_disk_stops_one_replica,
         syncs::no_write_is_answered_without_a_sync,

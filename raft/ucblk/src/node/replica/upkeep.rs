@@ -2,16 +2,22 @@
 
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use openraft::{LogIdOptionExt, RaftMetrics};
 
 use super::Replica;
-use crate::node::retention;
-use crate::types::Types;
+use crate::node::retention::{self, SHORT_LOG};
+use crate::types::{Peer, Types};
 
 /// How often a replica looks at its log, its disk and its role.
 const PERIOD: Duration = Duration::from_millis(100);
+
+/// A volume gives up its log after this long without an entry.
+const IDLE: Duration = Duration::from_secs(10);
+
+/// The pause between two steps of giving up a log. The other nodes are asked no more often.
+const RELEASE_PERIOD: Duration = Duration::from_secs(1);
 
 /// What the task remembers between two looks.
 #[derive(Default)]
@@ -21,6 +27,9 @@ pub(in crate::node) struct Upkeep {
     newer: u64,
     was_leader: bool,
     was_stalled: bool,
+    /// The number of applied entries, and since when it has been that.
+    applied: Option<(u64, Instant)>,
+    released: Option<Instant>,
 }
 
 impl Upkeep {
@@ -46,6 +55,7 @@ impl Upkeep {
             self.was_leader = metrics.state.is_leader();
             self.watch_disk(&replica).await;
             self.trim_log(&replica, &metrics).await;
+            self.release_log(&replica, &metrics).await;
             drop(replica);
             tokio::time::sleep(PERIOD).await;
         }
@@ -63,6 +73,32 @@ impl Upkeep {
         }
         if is_stalled && self.was_leader {
             replica.step_aside().await;
+        }
+    }
+
+    /// Frees the log of an idle volume, or on a disk that is nearly full. It keeps what a member lacks, also one that is down, because
+    /// that would otherwise need the whole image.
+    async fn release_log(&mut self, replica: &Replica, metrics: &RaftMetrics<Types>) {
+        let applied = metrics.last_applied.next_index();
+        self.applied.take_if(|(before, _)| *before != applied);
+        let is_idle = self.applied.get_or_insert_with(|| (applied, Instant::now())).1.elapsed() >= IDLE;
+        if replica.log.bytes() < SHORT_LOG || self.released.is_some_and(|at| at.elapsed() < RELEASE_PERIOD) {
+            return;
+        }
+        self.released = Some(Instant::now());
+        if !is_idle && !replica.host.space.is_tight() {
+            return;
+        }
+        let theirs =
+            |(id, peer): &(u64, Peer)| replica.host.peers.replica(&peer.address, *id).map_or(0, |info| info.applied);
+        let everywhere = replica.other_members().iter().map(theirs).fold(applied, u64::min);
+        let [saved, purged] = [metrics.snapshot, metrics.purged].map(|id| id.next_index());
+        if purged < saved.min(everywhere) {
+            let _ = replica.raft.trigger().purge_log(saved.min(everywhere) - 1).await;
+        } else if saved < everywhere {
+            let _ = replica.raft.trigger().snapshot().await;
+        } else if purged >= replica.log.last().next_index() {
+            replica.log.shrink();
         }
     }
 

@@ -1,0 +1,140 @@
+//! A node's network for openraft, which sends one image at a time to each other node.
+//!
+//! Transfers share a rate, so many at once would each count as stalled. They wait here, before their timeouts begin.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use futures_util::Stream;
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
+use openraft::RaftNetworkFactory;
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
+use openraft::network::{RPCOption, RaftNetworkV2};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use openraft::type_config::alias::SnapshotOf;
+use ucrpc_openraft::{GroupNetwork, Network, PeerNetwork};
+
+use crate::store::snapshot::Snapshot;
+use crate::types::{Peer, Types, Vote};
+
+/// The pause after a transfer has failed or was refused. openraft's own is short, because it also applies to entries.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// It is locked during a transfer, and serves its waiters in order.
+type Queue = tokio::sync::Mutex<()>;
+
+type Reply<T> = Result<T, RPCError<Types>>;
+
+pub(super) struct QueuedNetwork {
+    network: Network<Types>,
+    /// By the id of the receiving node.
+    queues: Arc<Mutex<BTreeMap<u64, Weak<Queue>>>>,
+}
+
+pub(super) struct Group {
+    network: GroupNetwork<Types, Snapshot>,
+    queues: Arc<Mutex<BTreeMap<u64, Weak<Queue>>>>,
+}
+
+pub(super) struct Link {
+    network: PeerNetwork<Snapshot>,
+    queue: Arc<Queue>,
+}
+
+impl QueuedNetwork {
+    pub(super) fn new(network: Network<Types>) -> Self {
+        Self { network, queues: Arc::default() }
+    }
+
+    pub(super) fn group(&self, volume: u64) -> Group {
+        Group { network: self.network.group(volume), queues: self.queues.clone() }
+    }
+}
+
+impl Group {
+    fn queue(&self, peer: &Peer) -> Arc<Queue> {
+        let mut queues = self.queues.lock().unwrap();
+        queues.retain(|_, queue| queue.strong_count() > 0);
+        let queue = queues.get(&peer.node).and_then(Weak::upgrade).unwrap_or_default();
+        queues.insert(peer.node, Arc::downgrade(&queue));
+        queue
+    }
+}
+
+impl RaftNetworkFactory<Types> for Group {
+    type Network = Link;
+
+    async fn new_client(&mut self, target: u64, peer: &Peer) -> Link {
+        Link { network: self.network.new_client(target, peer).await, queue: self.queue(peer) }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, peer: &Peer) -> Link {
+        Link { network: self.network.new_heartbeat_client(target, peer).await, queue: self.queue(peer) }
+    }
+}
+
+impl RaftNetworkV2<Types> for Link {
+    type SnapshotData = Snapshot;
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: SnapshotOf<Types, Snapshot>,
+        cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
+        option: RPCOption,
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        let transfer = async {
+            let turn = self.queue.lock().await;
+            let sent = self.network.full_snapshot(vote, snapshot, std::future::pending(), option).await;
+            drop(turn);
+            if sent.is_err() {
+                tokio::time::sleep(PAUSE).await;
+            }
+            sent
+        };
+        tokio::select! {
+            closed = cancel => Err(closed.into()),
+            sent = transfer => sent,
+        }
+    }
+
+    async fn append_entries(
+        &mut self,
+        batch: AppendEntriesRequest<Types>,
+        option: RPCOption,
+    ) -> Reply<AppendEntriesResponse<Types>> {
+        self.network.append_entries(batch, option).await
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        batches: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Reply<BoxStream<'s, Reply<StreamAppendResult<Types>>>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
+    {
+        self.network.stream_append(batches, option)
+    }
+
+    async fn vote(&mut self, request: VoteRequest<Types>, option: RPCOption) -> Reply<VoteResponse<Types>> {
+        self.network.vote(request, option).await
+    }
+
+    async fn pre_vote(&mut self, request: VoteRequest<Types>, option: RPCOption) -> Reply<VoteResponse<Types>> {
+        self.network.pre_vote(request, option).await
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<Types>,
+        option: RPCOption,
+    ) -> Reply<TransferLeaderResponse<Types>> {
+        self.network.transfer_leader(request, option).await
+    }
+}
