@@ -1,26 +1,28 @@
 //! Everything that an NBD client sends on one connection.
 
-use super::nbd_wire::{self as wire, Action, Export, Next, Operation};
+use super::nbd_wire::{self as wire, Action, Export, Next, Operation, Terms};
 
 const EXPORT: Export = Export { name: "demo", size: 1 << 30 };
 
 /// Answers to options are well formed, and each request that would run is inside the disk and the limits. Returns how
 /// many requests would run.
 pub fn session(mut bytes: &[u8]) -> usize {
-    if handshake(&mut bytes).is_none() {
-        return 0;
-    }
+    let Some(terms) = handshake(&mut bytes) else { return 0 };
+    assert!(terms.is_structured || !terms.has_allocation);
     let mut runs = 0;
     while let Some(header) = take(&mut bytes) {
-        let Ok(request) = wire::parse_request(header, EXPORT.size) else { break };
-        assert_eq!(wire::reply_header(request.cookie, 0)[8..], header[8..16]);
+        let Ok(request) = wire::parse_request(header, EXPORT.size, terms) else { break };
+        assert_eq!(request.reply_header(0, 0)[8..16], header[8..16]);
         assert_eq!(request.payload, if header[6..8] == [0, 1] { request.len } else { 0 });
         let Some(rest) = bytes.get(request.payload as usize..) else { break };
         bytes = rest;
         match request.action {
             Action::Run(operation) => {
                 assert!(request.len > 0 && u128::from(request.offset) + u128::from(request.len) <= EXPORT.size.into());
-                assert!(request.len <= wire::MAX_PAYLOAD || matches!(operation, Operation::Zero | Operation::Fill));
+                assert!(request.len <= wire::MAX_PAYLOAD || !matches!(operation, Operation::Read | Operation::Write));
+                if let Operation::Map(most) = operation {
+                    assert!(terms.has_allocation && (1..=wire::MAX_EXTENTS).contains(&most));
+                }
                 runs += 1;
             }
             Action::Reply(error) => assert!([0, wire::EINVAL, wire::ENOSPC].contains(&error)),
@@ -37,7 +39,8 @@ fn take<'a, const N: usize>(bytes: &mut &'a [u8]) -> Option<&'a [u8; N]> {
     Some(first)
 }
 
-fn handshake(bytes: &mut &[u8]) -> Option<()> {
+fn handshake(bytes: &mut &[u8]) -> Option<Terms> {
+    let mut terms = Terms::default();
     let padding = wire::parse_client_flags(u32::from_be_bytes(*take(bytes)?)).ok()?;
     loop {
         let (option, len) = wire::parse_option(take(bytes)?).ok()?;
@@ -48,7 +51,7 @@ fn handshake(bytes: &mut &[u8]) -> Option<()> {
             let text = error.to_string();
             assert!(text.len() < 400 && !text.contains(char::is_control), "{text:?}");
         };
-        let (answer, next) = EXPORT.answer(option, data, padding).inspect_err(for_the_log).ok()?;
+        let (answer, next) = EXPORT.answer(option, data, padding, &mut terms).inspect_err(for_the_log).ok()?;
         if option == 1 {
             assert_eq!(answer.len(), if padding { 134 } else { 10 });
         } else {
@@ -56,7 +59,7 @@ fn handshake(bytes: &mut &[u8]) -> Option<()> {
         }
         match next {
             Next::Option => {}
-            Next::Transmission => return Some(()),
+            Next::Transmission => return Some(terms),
             Next::Close => return None,
         }
     }

@@ -16,7 +16,7 @@ use ucrpc_openraft::Leader;
 
 use crate::cluster::{Cluster, Found, PATIENCE};
 use crate::machine::WRITE_WINDOW;
-use crate::nbd::Disk;
+use crate::nbd::{Disk, Extent};
 use crate::pending::Pending;
 use crate::proto::change::Kind;
 use crate::proto::volume_client::VolumeClient;
@@ -160,6 +160,18 @@ impl OpenVolume {
         self.until_answered(|timeout| call().timeout(timeout).into_future()).await
     }
 
+    async fn fetch(&self, request: ReadRequest) -> io::Result<Bytes> {
+        self.check()?;
+        let request = ReadRequest { volume: self.volume.id, epoch: self.epoch, ..request };
+        let reply = self.until_answered(|timeout| self.leader.read(request).timeout(timeout).into_future()).await;
+        self.check()?;
+        let reply = reply.map_err(io::Error::other)?;
+        if reply.is_fenced {
+            return Err(self.fail(FENCED));
+        }
+        Ok(reply.raw.attachment)
+    }
+
     /// The next write's number and the lowest one without an answer, unless they are too far apart.
     fn take_number(&self) -> Option<(u64, u64)> {
         let mut numbers = self.numbers.lock().unwrap();
@@ -219,15 +231,18 @@ impl Disk for OpenVolume {
 
     async fn read(&self, offset: u64, len: u32) -> io::Result<Bytes> {
         let _under_way = self.reads.acquire_many(len.min(UNDER_WAY as u32)).await;
-        self.check()?;
-        let request = ReadRequest { volume: self.volume.id, epoch: self.epoch, offset, len };
-        let reply = self.until_answered(|timeout| self.leader.read(request).timeout(timeout).into_future()).await;
-        self.check()?;
-        let reply = reply.map_err(io::Error::other)?;
-        if reply.is_fenced {
-            return Err(self.fail(FENCED));
+        self.fetch(ReadRequest { offset, len, ..ReadRequest::default() }).await
+    }
+
+    async fn map(&self, offset: u64, len: u32, most: u32) -> io::Result<Vec<Extent>> {
+        let answer = self.fetch(ReadRequest { offset, map_len: len, extents: most, ..ReadRequest::default() }).await?;
+        if answer.is_empty() {
+            // The leader is a node of 89063b0.
+            return Ok(vec![Extent { len, is_hole: false }]);
         }
-        Ok(reply.raw.attachment)
+        let lengths = answer.as_chunks().0.iter().map(|len| u32::from_le_bytes(*len));
+        let extents = lengths.zip([true, false].into_iter().cycle()).map(|(len, is_hole)| Extent { len, is_hole });
+        Ok(extents.filter(|extent| extent.len > 0).collect())
     }
 
     async fn write(&self, offset: u64, data: Bytes) -> io::Result<()> {

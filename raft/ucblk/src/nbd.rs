@@ -1,4 +1,4 @@
-//! An NBD server for one disk, with the fixed newstyle handshake and simple replies.
+//! An NBD server for one disk, with the fixed newstyle handshake, structured replies and block status.
 //!
 //! The protocol is described in `doc/proto.md` of <https://github.com/NetworkBlockDevice/nbd>. The server has no TLS
 //! and no authentication: whoever can connect can read and write the disk.
@@ -22,7 +22,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-pub use disk::{Disk, MAX_PIECE};
+pub use disk::{Disk, Extent, MAX_PIECE};
 use limits::{HANDSHAKE_TIME, MAX_CONNECTIONS, Shared};
 
 /// An `accept` that failed for lack of file descriptors would fail again at once.
@@ -123,8 +123,8 @@ async fn connection(
         outcome = timeout(HANDSHAKE_TIME, handshake::negotiate(&mut socket, export)) => outcome,
     };
     match outcome {
-        Ok(Ok(true)) => transmission::run(socket, duplicate, disk, shared).await,
-        Ok(Ok(false)) => {}
+        Ok(Ok(Some(terms))) => transmission::run(socket, duplicate, terms, disk, shared).await,
+        Ok(Ok(None)) => {}
         Ok(Err(error)) => transmission::log_end(&error),
         Err(_) => tracing::warn!("closing an NBD connection: the handshake took more than {HANDSHAKE_TIME:?}"),
     }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 
-use super::wire::{EIO, ENOSPC, Operation, Request};
+use super::wire::{EIO, ENOSPC, Operation, Request, descriptor};
 
 /// The most bytes that one call of [`Disk::read`] or [`Disk::write`] gets.
 pub const MAX_PIECE: u32 = 1 << 20;
@@ -16,6 +16,15 @@ pub const MAX_PIECE: u32 = 1 << 20;
 const FILL_WINDOW: u32 = 8 * MAX_PIECE;
 
 static ZEROES: LazyLock<Bytes> = LazyLock::new(|| vec![0; MAX_PIECE as usize].into());
+
+/// A part of the disk that is all data or all a hole.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Extent {
+    /// Its length in bytes.
+    pub len: u32,
+    /// It takes no space, and reads as zeroes.
+    pub is_hole: bool,
+}
 
 /// What the server exports.
 ///
@@ -33,6 +42,8 @@ pub trait Disk: Send + Sync + 'static {
     fn check(&self) -> io::Result<()>;
     /// Reads exactly `len` bytes, at most [`MAX_PIECE`].
     fn read(&self, offset: u64, len: u32) -> impl Future<Output = io::Result<Bytes>> + Send;
+    /// Describes the start of a range of any length, in one to `most` extents that follow each other. A hole may be called data.
+    fn map(&self, offset: u64, len: u32, most: u32) -> impl Future<Output = io::Result<Vec<Extent>>> + Send;
     /// Writes at most [`MAX_PIECE`] bytes. Zeroes must take space like any other data, because `NO_HOLE` relies on it.
     fn write(&self, offset: u64, data: Bytes) -> impl Future<Output = io::Result<()>> + Send;
     /// Makes a range of any length read as zeroes, and may free its space. It serves trim and write zeroes.
@@ -55,7 +66,7 @@ impl Failure {
     }
 }
 
-/// The data of the reply, which only a read has.
+/// The data of the reply, which only a read and block status have.
 pub type Outcome = Result<Vec<Bytes>, Failure>;
 
 /// Cuts a range into ranges of `most` bytes and a remainder.
@@ -68,7 +79,7 @@ pub fn cost(operation: Operation, len: u32) -> u32 {
     match operation {
         Operation::Read | Operation::Write => len,
         Operation::Fill => len.min(FILL_WINDOW),
-        Operation::Zero => 0,
+        Operation::Zero | Operation::Map(_) => 0,
     }
 }
 
@@ -88,6 +99,7 @@ pub async fn execute(
         Operation::Write => {
             all(pieces.zip(payload).map(|((offset, _), data)| write(disk, offset, data))).await.map(drop)
         }
+        Operation::Map(most) => return Some(guarded(map(disk, offset, len, most)).await),
         Operation::Zero => guarded(async { disk.zero(offset, len.into()).await }).await,
         Operation::Fill => fill(disk, offset, len, give_up).await?,
     };
@@ -114,6 +126,18 @@ async fn read(disk: &impl Disk, offset: u64, len: u32) -> io::Result<Bytes> {
         return Err(io::Error::other(format!("the disk returned {} bytes instead of {len}", data.len())));
     }
     Ok(data)
+}
+
+async fn map(disk: &impl Disk, offset: u64, len: u32, most: u32) -> io::Result<Vec<Bytes>> {
+    let extents = disk.map(offset, len, most).await?;
+    let total: u64 = extents.iter().map(|extent| u64::from(extent.len)).sum();
+    if !(1..=most as usize).contains(&extents.len())
+        || total > len.into()
+        || extents.iter().any(|extent| extent.len == 0)
+    {
+        return Err(io::Error::other("the disk returned extents that do not fit the request"));
+    }
+    Ok(vec![extents.iter().flat_map(|extent| descriptor(extent.len, extent.is_hole)).collect()])
 }
 
 /// Delays the call until the first poll, so that [`guarded`] covers all of it.

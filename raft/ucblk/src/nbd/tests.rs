@@ -10,7 +10,7 @@ use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::time::Instant;
 
 use super::limits::*;
-use super::wire::{MAX_OPTION_LEN, MAX_PAYLOAD};
+use super::wire::{MAX_EXTENTS, MAX_OPTION_LEN, MAX_PAYLOAD};
 use super::{Listener, serve};
 use rig::*;
 
@@ -23,7 +23,7 @@ async fn options_describe_the_disk_and_bad_ones_leave_the_connection_open() {
     let mut client = server.dial().greet(3).await;
     assert_eq!(client.option(3, b"").await, (1, vec![b"\0\0\0\x04demo".to_vec()]));
     assert_eq!(client.option(3, b"x").await, (ERROR + 3, vec![]));
-    assert_eq!(client.option(8, b"").await, (ERROR + 1, vec![]));
+    assert_eq!(client.option(11, b"").await, (ERROR + 1, vec![]));
     assert_eq!(client.option(7, &info("other", &[])).await, (ERROR + 6, vec![]));
     assert_eq!(client.option(7, &info("demo", &[3])[..11]).await, (ERROR + 3, vec![]));
     let export = vec![0, 0, 0, 0, 0, 2, 0, 0, 0, 0, 1, 0x6d];
@@ -32,6 +32,48 @@ async fn options_describe_the_disk_and_bad_ones_leave_the_connection_open() {
     assert_eq!(client.option(6, &info("", &[99, 1])).await, (1, vec![export, sizes, b"\0\x01demo".to_vec()]));
     assert_eq!(client.option(2, b"ignored").await, (1, vec![]));
     assert_eq!((client.rest().await, server.task.is_finished()), (0, false));
+}
+
+#[tokio::test(start_paused = true)]
+async fn block_status_needs_structured_replies_and_a_selected_context() {
+    let server = Server::start();
+    let mut client = server.dial().greet(3).await;
+    let allocation = queries("demo", &["other:", "base:allocation"]);
+    let context = |id: u8| (1, vec![[&[0, 0, 0, id][..], b"base:allocation"].concat()]);
+    assert_eq!(client.option(10, &allocation).await.0, ERROR + 3);
+    assert_eq!((client.option(8, b"x").await.0, client.option(8, b"").await.0), (ERROR + 3, 1));
+    for list in [&[][..], &["base:"], &["base:allocation"]] {
+        assert_eq!(client.option(9, &queries("", list)).await, context(0));
+    }
+    assert_eq!(client.option(10, &queries("", &["base:"])).await, (1, vec![]));
+    assert_eq!(client.option(10, &allocation[..allocation.len() - 1]).await.0, ERROR + 3);
+    assert_eq!(client.option(10, &allocation).await, context(1));
+    assert_eq!(client.option(10, &queries("other", &["base:allocation"])).await.0, ERROR + 6);
+    assert_eq!(client.go().await.chunk(STATUS, 0, 0, 512).await, (0x8001, vec![0, 0, 0, 22, 0, 0]));
+    assert_eq!(server.client().await.ask(STATUS, 0, 0, 512).await, 22);
+}
+
+#[tokio::test(start_paused = true)]
+async fn structured_replies_carry_data_extents_and_errors() {
+    let server = Server::start();
+    let mut client = server.dial().greet(3).await;
+    client.option(8, b"").await;
+    client.option(10, &queries("", &["base:allocation"])).await;
+    let mut client = client.go().await;
+    let error = |number| (0x8001, vec![0, 0, 0, number, 0, 0]);
+    assert_eq!(client.ask(WRITE, 0, 3, 1).await, 0);
+    assert_eq!(client.chunk(READ, 0, 2, 2).await, (1, vec![0, 0, 0, 0, 0, 0, 0, 2, 0, 1]));
+    assert_eq!(client.chunk(READ, 0, 0, MAX_PAYLOAD).await.1.len(), 8 + MAX_PAYLOAD as usize);
+    assert_eq!(client.chunk(READ, 0, 2, 0).await, (0, vec![]));
+    assert_eq!(client.chunk(READ, 0, BROKEN, 1).await, error(5));
+    assert_eq!(client.chunk(READ, 0, SIZE, 1).await, error(22));
+    let two = [1, 512, 0, 512, 3].map(u32::to_be_bytes).concat();
+    assert_eq!(client.chunk(STATUS, 0, 0, 1024).await, (5, two.clone()));
+    assert_eq!(client.chunk(STATUS, 8, 0, 1024).await, (5, two[..12].into()));
+    assert_eq!(client.chunk(STATUS, 0, 0, u32::MAX).await.1.len(), 4 + 8 * MAX_EXTENTS as usize);
+    assert_eq!(client.chunk(STATUS, 0, 0, 0).await, error(22));
+    assert_eq!(client.chunk(STATUS, 0, SIZE - 1, 2).await, error(22));
+    assert_eq!(client.chunk(STATUS, 0, SHORT, 512).await, error(5));
 }
 
 #[tokio::test(start_paused = true)]

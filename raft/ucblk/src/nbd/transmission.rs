@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::disk::{self, Disk, Failure, MAX_PIECE, Outcome};
 use super::limits::{Budget, LINGER_TIME, STALL_TIME, STOP_TIME, Share, Shared};
 use super::orphans::{Connection, Reader};
-use super::wire::{self, Action, Operation};
+use super::wire::{self, Action, Operation, Request, Terms};
 
 /// One system call fetches about 30 writes of 4 KiB. Longer payloads mostly bypass the buffer.
 const READ_BUFFER: usize = 128 << 10;
@@ -23,14 +23,15 @@ const READ_BUFFER: usize = 128 << 10;
 const BATCH_BYTES: usize = 1 << 20;
 
 struct Reply {
-    header: [u8; 16],
+    header: Vec<u8>,
     outcome: Outcome,
     _share: Share,
 }
 
 impl Reply {
-    fn new(cookie: u64, outcome: Outcome, share: Share) -> Self {
-        let header = wire::reply_header(cookie, outcome.as_ref().err().map_or(0, Failure::number));
+    fn new(request: &Request, outcome: Outcome, share: Share) -> Self {
+        let len: usize = outcome.iter().flatten().map(Bytes::len).sum();
+        let header = request.reply_header(outcome.as_ref().err().map_or(0, Failure::number), len as u32);
         Self { header, outcome, _share: share }
     }
 
@@ -44,6 +45,7 @@ impl Reply {
 pub async fn run(
     socket: impl AsyncRead + AsyncWrite,
     duplicate: Option<OwnedFd>,
+    terms: Terms,
     disk: Arc<impl Disk>,
     shared: Arc<Shared>,
 ) {
@@ -57,7 +59,7 @@ pub async fn run(
         tokio::select! {
             biased;
             () = shared.stopped() => {}
-            result = read_requests(&mut reader, &disk, &shared, &budget, source, sender) => {
+            result = read_requests(&mut reader, terms, &disk, &shared, &budget, source, sender) => {
                 result.unwrap_or_else(|error| log_end(&error));
             }
         }
@@ -99,6 +101,7 @@ fn too_slow(what: &str) -> io::Error {
 
 async fn read_requests(
     reader: &mut (impl AsyncBufRead + Unpin),
+    terms: Terms,
     disk: &Arc<impl Disk>,
     shared: &Arc<Shared>,
     budget: &Budget,
@@ -109,17 +112,17 @@ async fn read_requests(
     loop {
         let mut header = [0; 28];
         reader.read_exact(&mut header).await?;
-        let request = wire::parse_request(&header, size)?;
+        let request = wire::parse_request(&header, size, terms)?;
         match request.action {
             Action::Disconnect => return Ok(()),
             Action::Reply(error) => {
                 discard(&mut (&mut *reader).take(request.payload.into())).await?;
                 let outcome = if error == 0 { Ok(Vec::new()) } else { Err(Failure::Refused(error)) };
-                _ = replies.send(Reply::new(request.cookie, outcome, budget.take(0).await));
+                _ = replies.send(Reply::new(&request, outcome, budget.take(0).await));
             }
             Action::Flush => {
                 let outcome = disk.check().map(|()| Vec::new()).map_err(Failure::Disk);
-                _ = replies.send(Reply::new(request.cookie, outcome, budget.take(0).await));
+                _ = replies.send(Reply::new(&request, outcome, budget.take(0).await));
             }
             Action::Run(operation) => {
                 // This comes before the budget, which closed connections may need for their unread requests.
@@ -131,13 +134,13 @@ async fn read_requests(
                     () = shared.stalled(&source.connection) => return Err(too_slow("send the data of a write")),
                 };
                 let (disk, shared, replies) = (disk.clone(), shared.clone(), replies.clone());
-                let work = (operation != Operation::Read).then(|| source.work.clone());
+                let work = (!matches!(operation, Operation::Read | Operation::Map(_))).then(|| source.work.clone());
                 tokio::spawn(async move {
                     let give_up = || shared.is_stopped() || replies.is_closed();
                     let outcome = disk::execute(&*disk, operation, request, payload, give_up).await;
                     drop(work);
                     if let Some(outcome) = outcome {
-                        _ = replies.send(Reply::new(request.cookie, outcome, share));
+                        _ = replies.send(Reply::new(&request, outcome, share));
                     }
                 });
             }

@@ -34,6 +34,9 @@ use crate::types::{Command, MAX_IO, Peer, Types, peers};
 /// Bytes of one volume's writes that are being replicated. Others wait in their calls.
 const WRITE_BYTES: usize = 16 << 20;
 
+/// The extents in one answer. Each takes a system call, during which writes wait.
+const MAX_EXTENTS: u32 = 1024;
+
 /// The voters, and the learners of replacements that were interrupted.
 const MAX_MEMBERS: usize = 16;
 
@@ -174,9 +177,15 @@ impl Replica {
     pub(super) async fn read(&self, request: ReadRequest) -> Result<Option<Vec<u8>>, Status> {
         check_range(self.identity(), request.offset, request.len.into(), MAX_IO as u64)
             .map_err(Status::invalid_argument)?;
+        let ReadRequest { offset, len, map_len, extents, .. } = request;
+        check_range(self.identity(), offset, map_len.into(), u64::MAX).map_err(Status::invalid_argument)?;
         let image = self.volume.live().image.clone();
         self.confirm().await?;
-        let data = match self.volume.read(image.clone(), request.offset, request.len as usize).await {
+        let result = match u64::from(map_len) {
+            0 => self.volume.read(image.clone(), offset, len as usize).await,
+            len => self.volume.map(image.clone(), offset..offset + len, extents.clamp(1, MAX_EXTENTS) as usize).await,
+        };
+        let data = match result {
             Ok(data) => data,
             Err(error) => return Err(self.read_has_failed(error).await),
         };

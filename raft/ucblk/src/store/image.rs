@@ -150,6 +150,21 @@ impl Image {
         Ok(start..self.seek(SeekFrom::Hole(start))?)
     }
 
+    /// The lengths of up to `most` holes and allocated ranges in turn. The first is a hole, which does not count if it is empty.
+    pub(super) fn map(&self, range: Range<u64>, most: usize) -> io::Result<Vec<u64>> {
+        let _access = self.access.read().unwrap();
+        let mut lengths = Vec::new();
+        let mut offset = range.start;
+        while offset < range.end && lengths.len() < most + usize::from(lengths.first() == Some(&0)) {
+            let is_hole = lengths.len().is_multiple_of(2);
+            let end = self.seek(if is_hole { SeekFrom::Data(offset) } else { SeekFrom::Hole(offset) })?.min(range.end);
+            lengths.push(end - offset);
+            offset = end;
+        }
+        // What a shortened file has lost would pass for a hole.
+        self.check_size().map(|()| lengths)
+    }
+
     /// Writes the blocks of `data` that are not all zeroes.
     pub(super) fn write_sparsely(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         let mut full = runs(data).filter(|(_, is_zero)| !is_zero);

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -155,12 +156,25 @@ impl Volume {
         if let Some(data) = (len <= SHORT_READ).then(|| image.try_read(offset, len)).flatten() {
             return Ok(data);
         }
+        self.access(move || {
+            let mut data = vec![0; len];
+            image.read(offset, &mut data).map(|()| data)
+        })
+        .await
+    }
+
+    /// The answer to a `ReadRequest` for extents. `range` is shorter than 4 GiB.
+    pub(crate) async fn map(&self, image: Arc<Image>, range: Range<u64>, most: usize) -> io::Result<Vec<u8>> {
+        let lengths = self.access(move || image.map(range, most)).await?;
+        Ok(lengths.into_iter().flat_map(|len| (len as u32).to_le_bytes()).collect())
+    }
+
+    async fn access<T: Send + 'static>(&self, work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
         let _reader = self.0.readers.acquire().await;
         let access = self.0.accesses.begin();
         blocking(move || {
             let _access = access;
-            let mut data = vec![0; len];
-            image.read(offset, &mut data).map(|()| data)
+            work()
         })
         .await
     }

@@ -88,6 +88,7 @@ fn main() -> ExitCode {
         syncs::a_checkpoint_syncs_before_it_renames,
         syncs::a_slow_disk_causes_no_election,
         tools::fio_and_qemu_verify_while_leaders_die,
+        tools::qemu_and_libnbd_skip_the_holes,
         tools::ext4_stays_clean_while_leaders_die,
         commands::tls_admits_only_certificates,
         released::its_export_and_commands_use_todays_nodes,

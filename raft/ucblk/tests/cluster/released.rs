@@ -70,9 +70,12 @@ async fn lose_the_leader(mut bed: Bed) {
         assert!(bed.replica(3).await.transfers > 0);
     })
     .await;
+    // A copy relies on block status, if the export offers it.
+    bed.sh("qemu-img convert -f raw -O raw 'nbd+unix:///v?socket=v.sock' copy").await;
     bed.becomes_well().await;
     assert!(export.terminate().await);
     bed.assert_equal_images().await;
+    bed.sh(&format!("cmp copy {}", bed.image(3).display())).await;
     bed.run("delete v").await;
 }
 

@@ -43,7 +43,7 @@ impl Raw {
     }
 
     fn first_block(&self, epoch: u64) -> ReadRequest {
-        ReadRequest { volume: self.1, epoch, offset: 0, len: 8 }
+        ReadRequest { volume: self.1, epoch, len: 8, ..ReadRequest::default() }
     }
 
     async fn read(&self, epoch: u64) -> Option<u64> {
@@ -159,6 +159,9 @@ pub async fn bad_requests_stop_no_replica() {
             Code::EINVAL
         );
     }
+
+    let beyond = ReadRequest { offset: 1, map_len: 64 << 20, ..raw.first_block(1) };
+    assert_eq!(raw.0.read(beyond).await.unwrap_err().code(), Code::EINVAL);
 
     // The most demanding honest client: four times the bytes that may be under way, up to the last one.
     let disk = bed.open().await;

@@ -62,3 +62,20 @@ pub async fn ext4_stays_clean_while_leaders_die() {
     bed.assert_equal_images().await;
     bed.sh(&format!("e2fsck -fn {}/data.*", bed.folder(0).display())).await;
 }
+
+/// Without block status, each tool would read a terabyte.
+pub async fn qemu_and_libnbd_skip_the_holes() {
+    let bed = Bed::new("tcp", "").with_volume("1T").await;
+    let _export = bed.export().await;
+    let writes = "-c 'write -P 1 0 64k' -c 'write -P 2 900G 3M' -c 'discard 921601M 1M'";
+    bed.sh(&format!("qemu-io -f raw {writes} '{URI}'; truncate -s 1T expected; qemu-io -f raw {writes} expected"))
+        .await;
+    let map = bed.sh(&format!("nbdinfo --map '{URI}' | awk '$3 == 0 {{ print $1, $2 }}'")).await;
+    let start = 900_u64 << 30;
+    assert_eq!(map, format!("0 65536\n{start} 1048576\n{} 1048576\n", start + (2 << 20)));
+    bed.sh(&format!("qemu-img convert -f raw -O raw '{URI}' copy; qemu-img compare -f raw -F raw expected copy")).await;
+
+    // The part that a shortened image has lost is no hole.
+    bed.sh(&format!("truncate -s 1M {}", bed.image(bed.leader().await).display())).await;
+    bed.sh(&format!("qemu-img compare -f raw -F raw expected '{URI}'")).await;
+}

@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 
-use super::super::{Disk, MAX_PIECE, serve_sockets};
+use super::super::{Disk, Extent, MAX_PIECE, serve_sockets};
 
 pub const MIB: u32 = 1 << 20;
 pub const SIZE: u64 = 8 << 30;
@@ -29,6 +29,7 @@ pub const DISCONNECT: u16 = 2;
 pub const FLUSH: u16 = 3;
 pub const TRIM: u16 = 4;
 pub const ZERO: u16 = 6;
+pub const STATUS: u16 = 7;
 
 pub struct Memory {
     bytes: Mutex<Vec<u8>>,
@@ -87,6 +88,12 @@ impl Disk for Memory {
     async fn read(&self, offset: u64, len: u32) -> io::Result<Bytes> {
         let data = self.call(READ, offset, len.into(), |range| Bytes::copy_from_slice(range)).await?;
         Ok(data.unwrap_or_else(|| self.blank.slice(..len as usize - usize::from(offset == SHORT))))
+    }
+
+    /// Data and holes of 512 bytes take turns.
+    async fn map(&self, offset: u64, len: u32, most: u32) -> io::Result<Vec<Extent>> {
+        let count = if offset == SHORT { 0 } else { most.min(len / 512) };
+        Ok((0..count).map(|number| Extent { len: 512, is_hole: number % 2 == 1 }).collect())
     }
 
     async fn write(&self, offset: u64, data: Bytes) -> io::Result<()> {
@@ -155,6 +162,13 @@ pub fn info(name: &str, types: &[u16]) -> Vec<u8> {
     data
 }
 
+pub fn queries(name: &str, queries: &[&str]) -> Vec<u8> {
+    let string = |text: &str| [&(text.len() as u32).to_be_bytes(), text.as_bytes()].concat();
+    let mut data = [string(name), (queries.len() as u32).to_be_bytes().into()].concat();
+    data.extend(queries.iter().flat_map(|query| string(query)));
+    data
+}
+
 /// The cookie is the offset.
 pub fn header(command: u16, flags: u16, offset: u64, len: u32) -> Vec<u8> {
     let (flags, command, offset) = (flags.to_be_bytes(), command.to_be_bytes(), offset.to_be_bytes());
@@ -199,7 +213,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
             assert_eq!(self.0.read_u32().await.unwrap(), option);
             let (kind, len) = (self.0.read_u32().await.unwrap(), self.0.read_u32().await.unwrap());
             let body = self.get(len).await;
-            if kind != if option == 3 { 2 } else { 3 } {
+            if ![2, 3, 4].contains(&kind) {
                 return (kind, bodies);
             }
             bodies.push(body);
@@ -219,6 +233,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     pub async fn reply(&mut self) -> (u32, u64) {
         assert_eq!(self.0.read_u32().await.unwrap(), 0x67446698);
         (self.0.read_u32().await.unwrap(), self.0.read_u64().await.unwrap())
+    }
+
+    /// Returns the type and the data of a structured reply that has one chunk.
+    pub async fn chunk(&mut self, command: u16, flags: u16, offset: u64, len: u32) -> (u16, Vec<u8>) {
+        self.put(&header(command, flags, offset, len)).await;
+        assert_eq!(self.get(6).await, [0x66, 0x8e, 0x33, 0xef, 0, 1]);
+        let kind = self.0.read_u16().await.unwrap();
+        assert_eq!(self.0.read_u64().await.unwrap(), offset);
+        let len = self.0.read_u32().await.unwrap();
+        (kind, self.get(len).await)
     }
 
     /// Returns the error. A write's payload is all ones.
