@@ -10,6 +10,7 @@ mod queue;
 mod replica;
 mod replicas;
 mod retention;
+mod scrub;
 mod service;
 mod settings;
 mod space;
@@ -53,7 +54,7 @@ pub async fn serve(options: ServeOptions, access: Access, stop: impl Future<Outp
                 options.dir.display(),
                 server.address()
             );
-            tokio::select! { () = stop => {}, () = chores::run(&replicas) => {} }
+            tokio::select! { () = stop => {}, () = chores::run(&replicas) => {}, () = scrub::run(&replicas) => {} }
             replicas.hand_over().await;
             server.shutdown(GRACE).await;
             Ok(())

@@ -5,6 +5,7 @@
 //! volumes/ID/log/      raft-log's files
 //! volumes/ID/log.end   how far the log has been synced
 //! volumes/ID/data.N    the raw, sparse image
+//! volumes/ID/sums.N    the checksums of its blocks
 //! volumes/ID/state     the last checkpoint
 //! ```
 
@@ -16,9 +17,11 @@ pub(crate) mod image;
 pub(crate) mod log;
 mod mark;
 mod record;
+pub(crate) mod repair;
 pub(crate) mod room;
 pub(crate) mod salvage;
 pub(crate) mod snapshot;
+mod sparse;
 mod state;
 pub(crate) mod volume;
 mod wal;

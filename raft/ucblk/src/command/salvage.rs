@@ -7,7 +7,7 @@ use anyhow::{Context, Result, bail};
 use super::text::say;
 use crate::store::salvage::Salvaged;
 
-/// Writes a raw image to the new file `to`. It fails after that if the replica has lost the end of its log.
+/// Writes a raw image to the new file `to`. It fails after that if the replica has lost the end of its log, or has a damaged block.
 pub fn salvage(directory: &Path, volume: &str, to: &Path) -> Result<()> {
     let Salvaged { entries, loss } =
         crate::store::salvage::salvage(directory, volume, to).with_context(|| format!("cannot salvage {volume}"))?;

@@ -109,11 +109,17 @@ fn replicas(found: &Found<'_>, goal: u64, rows: &mut Vec<[String; 8]>) -> bool {
                 format!("needs {} more room to receive the image", size(info.lacking))
             }
             None if !members.is_voter(info.replica) => "is the target of an unfinished `replace`".to_owned(),
+            None if info.damaged_pieces > 0 => "has damaged blocks that are not repaired yet".to_owned(),
             None if info.applied < goal => "is catching up".to_owned(),
             None => String::new(),
         };
         is_well &= note.is_empty();
-        rows.push(row(address, info, note));
+        let lacks_sums = note.is_empty() && info.unsummed > 0;
+        rows.push(row(
+            address,
+            info,
+            if lacks_sums { format!("{} have no checksums yet", size(info.unsummed)) } else { note },
+        ));
     }
     for member in members.members.iter().filter(|member| found.replicas.iter().all(|(_, node, _)| *node != member.node))
     {

@@ -15,12 +15,18 @@ use crate::proto::{Change, Checksum, ChecksumRequest, Proposal};
 /// A replica that is further behind than this is left out.
 const CATCH_UP: Duration = Duration::from_secs(20);
 
+/// A range with a damaged block is compared again this often, with a pause in which its replica can repair it.
+const REPEATS: u32 = 10;
+const REPAIR_TIME: Duration = Duration::from_millis(700);
+
 /// What a comparison has found. Replicas are named by their ids.
 #[derive(Default)]
 pub(super) struct Comparison {
     /// The replicas that were compared to the end.
     pub(super) compared: Vec<u64>,
     skipped: usize,
+    /// The ranges with blocks that do not match their own checksums.
+    damaged: usize,
     /// The pairs of replicas that differ somewhere, in both orders.
     pub(super) differing: BTreeSet<(u64, u64)>,
 }
@@ -29,7 +35,7 @@ pub(super) struct Comparison {
 pub async fn verify(cluster: &Cluster, name: &str) -> Result<()> {
     let survey = cluster.survey().await.answered()?;
     let found = survey.find(name)?;
-    let Comparison { compared, skipped, differing } = compare(cluster, &found).await?;
+    let Comparison { compared, skipped, damaged, differing } = compare(cluster, &found).await?;
     let agrees = |id: u64| compared.iter().any(|other| *other != id && !differing.contains(&(id, *other)));
     let is_witness = |id: &u64| !agrees(*id) || found.replica(*id).is_none_or(|(_, info)| !info.is_copy);
     let advice = if compared.iter().any(|id| agrees(*id)) && compared.iter().all(is_witness) {
@@ -37,6 +43,7 @@ pub async fn verify(cluster: &Cluster, name: &str) -> Result<()> {
     } else {
         "no two agree that were written independently, so look at the data in these ranges before you remove a replica"
     };
+    ensure!(damaged == 0, "{name} has damaged blocks; if no replica has a good copy, write them again");
     ensure!(differing.is_empty(), "the replicas of {name} differ; {advice}");
     ensure!(skipped == 0, "no difference was found, but not all replicas of {name} could be compared");
     say(format!("all {} replicas of {name} have the same {}", compared.len(), size(found.volume.size)));
@@ -61,6 +68,8 @@ pub(super) async fn compare(cluster: &Cluster, found: &Found<'_>) -> Result<Comp
     }
     let mut differing = BTreeSet::new();
     let mut offset = 0;
+    let mut repeats = 0;
+    let mut damaged = 0;
     while offset < found.volume.size {
         ensure!(replicas.len() > 1, "fewer than two replicas of {name} can be compared");
         let len = MAX_CHECKSUM.min(found.volume.size - offset);
@@ -82,6 +91,19 @@ pub(super) async fn compare(cluster: &Cluster, found: &Found<'_>) -> Result<Comp
                 false
             }
         });
+        if let Some(((address, _), _)) = sums.iter().find(|(_, sum)| sum.is_damaged) {
+            if [0, REPEATS].contains(&repeats) {
+                let what = if repeats == 0 { "repairs" } else { "cannot repair" };
+                say(format!("{address} {what} a damaged block in bytes {offset} to {}", offset + len - 1));
+            }
+            if repeats < REPEATS {
+                repeats += 1;
+                tokio::time::sleep(REPAIR_TIME).await;
+                continue;
+            }
+            damaged += 1;
+        }
+        repeats = 0;
         if sums.iter().any(|(_, sum)| sum.crc32c != sums[0].1.crc32c) {
             for ((_, replica), sum) in &sums {
                 let others = sums.iter().filter(|(_, other)| other.crc32c != sum.crc32c);
@@ -93,5 +115,5 @@ pub(super) async fn compare(cluster: &Cluster, found: &Found<'_>) -> Result<Comp
         }
         offset = sums.iter().map(|(_, sum)| sum.next_data).min().unwrap_or(0).max(offset + len);
     }
-    Ok(Comparison { compared: replicas.iter().map(|(.., info)| info.replica).collect(), skipped, differing })
+    Ok(Comparison { compared: replicas.iter().map(|(.., info)| info.replica).collect(), skipped, damaged, differing })
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use ucrpc::{Backoff, Response};
+use ucrpc::{Backoff, Response, Status};
 
 use crate::access::Access;
 use crate::proto::node_client::NodeClient;
@@ -88,6 +88,13 @@ impl Peers {
         };
         join_all(clients.into_iter().map(ask)).await;
         *asked = began;
+    }
+
+    /// Its calls have a timeout of a few seconds.
+    pub(super) fn client(&self, address: &String) -> Result<NodeClient, Status> {
+        self.learn([address]);
+        let client = self.known.lock().unwrap().get(address).map(|known| known.client.clone());
+        client.ok_or_else(|| Status::unavailable("the node has too many peers"))
     }
 
     /// What a node has said in the last round.

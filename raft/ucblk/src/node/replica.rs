@@ -2,6 +2,7 @@
 
 mod balance;
 mod health;
+pub(super) mod repair;
 pub(super) mod upkeep;
 
 use std::collections::BTreeSet;
@@ -153,6 +154,8 @@ impl Replica {
             receiving: *home.receiving.lock().unwrap(),
             is_copy: live.image.is_copy(),
             is_stalled: self.is_stalled(),
+            damaged_pieces: live.image.damaged().len() as u64,
+            unsummed: home.volume.size - live.image.summed(),
             lacking: home.lacking.load(Ordering::Relaxed),
             owner_wait_seconds: self.owner_wait_seconds(),
         }
@@ -181,13 +184,15 @@ impl Replica {
         check_range(self.identity(), offset, map_len.into(), u64::MAX).map_err(Status::invalid_argument)?;
         let image = self.volume.live().image.clone();
         self.confirm().await?;
-        let result = match u64::from(map_len) {
-            0 => self.volume.read(image.clone(), offset, len as usize).await,
-            len => self.volume.map(image.clone(), offset..offset + len, extents.clamp(1, MAX_EXTENTS) as usize).await,
-        };
-        let data = match result {
-            Ok(data) => data,
-            Err(error) => return Err(self.read_has_failed(error).await),
+        let data = match u64::from(map_len) {
+            0 => self.read_intact(&image, offset, len as usize).await?,
+            len => {
+                match self.volume.map(image.clone(), offset..offset + len, extents.clamp(1, MAX_EXTENTS) as usize).await
+                {
+                    Ok(map) => map,
+                    Err(error) => return Err(self.read_has_failed(error).await),
+                }
+            }
         };
         if let Some(failure) = self.failure.get() {
             return Err(Status::unavailable(failure.clone()));

@@ -84,6 +84,12 @@ impl node_server::Node for Service {
         self.replicas.get(request.volume)?.checksum(request).await
     }
 
+    async fn get_piece(&self, cx: &mut CallContext, request: PieceRequest) -> Result<PieceReply, Status> {
+        let (reply, data) = self.replicas.get(request.volume)?.piece(request).await?;
+        cx.set_attachment(data);
+        Ok(reply)
+    }
+
     async fn lead(&self, _cx: &mut CallContext, request: VolumeId) -> Result<Empty, Status> {
         self.replicas.get(request.volume)?.lead().await.map(|()| Empty {})
     }

@@ -9,7 +9,7 @@ use openraft::LogIdOptionExt;
 
 use super::directory::lock;
 use super::file::{at, list, sync_directory};
-use super::image::Image;
+use super::image::{Image, Rest};
 use super::log::BATCH_BYTES;
 use super::state;
 use super::wal::{Wal, check_files};
@@ -20,7 +20,7 @@ use crate::types::{MAX_IO, damaged};
 pub(crate) struct Salvaged {
     /// The entries that were applied after the checkpoint.
     pub(crate) entries: u64,
-    /// Why the end of the log may be missing.
+    /// Why the image may be wrong: the log has lost its end, or a block is damaged.
     pub(crate) loss: Option<io::Error>,
 }
 
@@ -53,49 +53,52 @@ pub(crate) fn salvage(directory: &Path, name: &str, to: &Path) -> io::Result<Sal
     draft.push(".unfinished");
     let draft = PathBuf::from(draft);
     DirBuilder::new().mode(0o700).create(&draft).map_err(at(&draft))?;
-    let image = draft.join("data.0");
-    let entries = build(&folder, state, &draft).and_then(|entries| {
+    let image = draft.join(format!("data.{}", state.image));
+    let salvaged = build(&folder, state, &draft).and_then(|salvaged| {
         fs::set_permissions(&image, fs::Permissions::from_mode(0o600))?;
         fs::rename(&image, to).map_err(at(to))?;
-        sync_directory(&draft.join("..")).map(|()| entries)
+        sync_directory(&draft.join("..")).map(|()| salvaged)
     });
     fs::remove_dir_all(&draft).map_err(at(&draft))?;
-    Ok(Salvaged { entries: entries?, loss: check_files(&folder).err() })
+    salvaged
 }
 
-fn build(folder: &Path, state: State, draft: &Path) -> io::Result<u64> {
+fn build(folder: &Path, state: State, draft: &Path) -> io::Result<Salvaged> {
     let size = state.volume.map_or(0, |volume| volume.size);
-    let source = Image::open_to_read(folder, state.image, size)?;
     let mut machine = Machine::from(state.machine.unwrap_or_default());
     let first = machine.meta.last_log_id.next_index();
     let wal = copy_log(folder, draft, first).map_err(|error| {
         let image = folder.join(format!("data.{}", state.image));
         damaged(format!("{error}; {} is a raw image, but may lack the writes since its checkpoint", image.display()))
     })?;
-    let image = Image::create(draft, 0, size)?;
-    image.keep(true);
-    let mut buffer = vec![0; MAX_IO];
-    let mut offset = 0;
-    while let Some(piece) = source.next_piece(offset..size)? {
-        let data = &mut buffer[..(piece.end - piece.start) as usize];
-        source.read(piece.start, data)?;
-        image.write_sparsely(piece.start, data)?;
-        offset = piece.end;
-    }
+    let image = Image::open_copy(folder, draft, state.image, size, state.summed)?;
     loop {
         let next = machine.meta.last_log_id.next_index();
         let entries = wal.read(next..u64::MAX, BATCH_BYTES)?;
         if entries.is_empty() {
-            return image.sync().map(|()| next - first);
+            image.sync()?;
+            return Ok(Salvaged {
+                entries: next - first,
+                loss: check_files(folder).and(check_blocks(&image, size)).err(),
+            });
         }
         for entry in entries {
             match machine.apply(entry).1 {
-                Some(Effect::Write { offset, data }) => image.write(offset, &data)?,
-                Some(Effect::Zero(range)) => image.zero(range)?,
+                Some(Effect::Write { offset, data }) => image.write(offset, &data, Rest::Trusted)?,
+                Some(Effect::Zero(range)) => image.zero(range, Rest::Trusted)?,
                 Some(Effect::Checksum { .. }) | None => {}
             }
         }
     }
+}
+
+fn check_blocks(image: &Image, size: u64) -> io::Result<()> {
+    let mut offset = image.next_used(0)?;
+    while offset < size {
+        image.read(image.piece(offset))?;
+        offset = image.next_used(image.piece(offset).end)?;
+    }
+    Ok(())
 }
 
 /// raft-log writes to a log that it opens. The copy has no mark, so a log that has lost its end gives what it has.

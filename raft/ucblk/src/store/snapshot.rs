@@ -20,8 +20,9 @@ use tokio::time::Instant;
 use ucrpc_openraft::{Pieces, SnapshotData};
 
 use super::file::blocking;
-use super::image::{Image, is_zero, runs};
+use super::image::{Image, Rest};
 use super::room::Room;
+use super::sparse::{is_zero, runs};
 use super::state;
 use crate::machine::{Machine, check_range};
 use crate::proto::{Identity, State};
@@ -112,8 +113,7 @@ impl Cutter {
     fn next(&mut self) -> io::Result<Option<Vec<Bytes>>> {
         let Some(range) = self.image.next_piece(self.rest.clone())? else { return Ok(None) };
         self.rest.start = range.end;
-        let mut piece = vec![0; HEAD + (range.end - range.start) as usize];
-        self.image.read(range.start, &mut piece[HEAD..])?;
+        let mut piece = [&[0; HEAD][..], &self.image.read(range.clone())?].concat();
         let mut pieces = Vec::new();
         let mut len = 0;
         for (run, is_zero) in runs(&piece[HEAD..]) {
@@ -156,7 +156,7 @@ pub(super) fn parse_piece<'a>(volume: &Identity, piece: &'a [u8]) -> io::Result<
 
 fn write_piece(image: &Image, volume: &Identity, piece: &[u8]) -> io::Result<()> {
     let (offset, data) = parse_piece(volume, piece)?;
-    if is_zero(data) { image.write(offset, data) } else { image.write_sparsely(offset, data) }
+    if is_zero(data) { image.write(offset, data, Rest::Checked) } else { image.write_sparsely(offset, data) }
 }
 
 impl Home {

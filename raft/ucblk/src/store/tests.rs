@@ -1,6 +1,7 @@
 //! The log and the volume without a cluster.
 
 use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -16,8 +17,10 @@ use ucrpc_openraft::SnapshotData;
 
 use super::directory::{Directory, parse_identity};
 use super::file::list;
+use super::image::{Image, Rest};
 use super::log::Log;
 use super::record::Stored;
+use super::repair::{Copy, Outcome, mend};
 use super::snapshot::{Snapshot, Transfers, parse_piece};
 use super::state;
 use super::volume::Volume;
@@ -279,6 +282,55 @@ async fn a_transfer_keeps_written_zeroes_allocated_and_holes_free() {
     let received = Snapshot::from_pieces(receiver.home(), snapshot.into_pieces()).await.unwrap();
     let extents = [0, 192 << 10, 1536 << 10].map(|offset| received.image.next_extent(offset).unwrap());
     assert_eq!(extents, [0..192 << 10, 512 << 10..1536 << 10, 7 << 20..7232 << 10]);
+}
+
+/// The size is no multiple of a block, and changes have any alignment.
+#[test]
+fn the_image_agrees_with_an_array_and_notices_each_flipped_bit() {
+    const SIZE: u64 = 5 * 4096 + 512;
+    let folder = tempfile::tempdir().unwrap();
+    let image = Image::create(folder.path(), 0, SIZE).unwrap();
+    let file = std::fs::File::options().write(true).open(folder.path().join("data.0")).unwrap();
+    let mut model = vec![0; SIZE as usize];
+    let mut rng = fastrand::Rng::with_seed(48);
+    for _ in 0..2000 {
+        let mut place = || [rng.u64(..=SIZE), rng.u64(..6) * 4096, SIZE][rng.usize(..3)];
+        let ends = [place(), place()];
+        let range = ends[0].min(ends[1])..ends[0].max(ends[1]);
+        let part = range.start as usize..range.end as usize;
+        // A flipped bit outside the change must stay visible, also in a block that the change touches.
+        let flipped = Some(rng.u64(..SIZE)).filter(|at| !range.contains(at));
+        flipped.iter().for_each(|at| file.write_all_at(&[model[*at as usize] ^ (1 << (at % 8))], *at).unwrap());
+        if rng.bool() {
+            model[part.clone()].fill(rng.u8(..));
+            image.write(range.start, &model[part.clone()], Rest::Checked).unwrap();
+        } else {
+            model[part.clone()].fill(0);
+            image.zero(range.clone(), Rest::Checked).unwrap();
+        }
+        if let Some(at) = flipped {
+            assert!(image.read(at..at + 1).is_err() && image.try_read(at..at + 1).is_none());
+            let mut newer = model.clone();
+            newer[at as usize] ^= 0xff;
+            let copy = |data: &[u8]| Copy { data: Bytes::copy_from_slice(data), bad: Vec::new() };
+            assert_eq!(mend(&image, 0, &[copy(&newer), copy(&[])]).unwrap().left, [at / 4096 * 4096]);
+            assert_eq!(mend(&image, 0, &[copy(&newer), copy(&model)]).unwrap(), Outcome { mended: 1, left: vec![] });
+        }
+        assert!(image.read(0..SIZE).unwrap() == model && image.read(range).unwrap() == model[part]);
+        assert!(image.damaged().is_empty());
+    }
+}
+
+/// A power cut has kept the data of a write, and lost its checksum.
+#[tokio::test]
+async fn a_replay_makes_blocks_and_checksums_agree() {
+    let (folder, _, mut volume) = create().await;
+    let open = entry(id(1, 0), Kind::Open(Open { from: 0, epoch: 1, owner: String::new() }), Vec::new());
+    let file = std::fs::File::options().write(true).open(folder.path().join("data.0")).unwrap();
+    file.write_all_at(&[7; 9000], 100).unwrap();
+    volume.live().replays_to = Some(id(1, 1));
+    apply(&mut volume, &[open, write(id(1, 1), 100, vec![7; 9000])]).await;
+    assert_eq!(content(&volume).await[99..101], [0, 7]);
 }
 
 #[tokio::test]

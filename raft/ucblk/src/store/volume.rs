@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures_util::{Stream, TryStreamExt};
@@ -13,9 +13,10 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
 use tokio::sync::Semaphore;
 
-use super::file::{at, blocking, list};
-use super::image::Image;
+use super::file::{at, blocking, list, sync_directory};
+use super::image::{Image, PIECE, Rest};
 use super::log::BATCH_BYTES;
+use super::repair::{self, Copy, Outcome};
 use super::snapshot::{Home, Snapshot, Transfers};
 use super::state;
 use super::wal::Wal;
@@ -59,7 +60,7 @@ pub(crate) struct Live {
     /// The weight of the entries since the last checkpoint began.
     pub(crate) unsaved_bytes: u64,
     pub(crate) checksums: VecDeque<(u64, ChecksumReply)>,
-    /// The last entry that the log had when the replica was opened. Nobody can ask for the checksums up to it any more.
+    /// The last entry that the log had when the replica was opened.
     pub(crate) replays_to: Option<LogId>,
 }
 
@@ -70,7 +71,10 @@ impl Volume {
         let image = Image::create(folder, 0, volume.size)?;
         image.keep(true);
         image.sync()?;
-        state::write(folder, &State { volume: Some(volume), replica: unique(), ..State::default() })
+        state::write(
+            folder,
+            &State { summed: volume.size, volume: Some(volume), replica: unique(), ..State::default() },
+        )
     }
 
     /// The volume and the replica that a folder has, if its `state` can be read.
@@ -78,13 +82,13 @@ impl Volume {
         state::read(folder).ok().and_then(|state| Some((state.volume?, state.replica)))
     }
 
-    /// Changes no file.
+    /// Changes no file, except that it starts `sums.N` for an image without checksums.
     pub(crate) fn open(folder: &Path, id: u64, shared: Arc<Transfers>) -> io::Result<Self> {
-        let State { volume, replica, image, machine, .. } = state::read(folder)?;
+        let State { volume, replica, image, machine, summed, .. } = state::read(folder)?;
         let volume =
             volume.filter(|volume| volume.id == id).ok_or_else(|| at(folder)(damaged("it has another volume")))?;
         let (image, machine) =
-            (Arc::new(Image::open(folder, image, volume.size)?), Machine::from(machine.unwrap_or_default()));
+            (Arc::new(Image::open(folder, image, volume.size, summed)?), Machine::from(machine.unwrap_or_default()));
         let (folder, last_image) = (folder.to_owned(), image.number.into());
         let home = Arc::new(Home {
             volume,
@@ -117,8 +121,10 @@ impl Volume {
     /// Deletes what an interrupted transfer has left.
     pub(crate) fn remove_other_images(&self) -> io::Result<()> {
         let (folder, own) = (&self.home().folder, self.live().image.number);
-        let is_other =
-            |name: &&String| name.strip_prefix("data.").and_then(|n| n.parse().ok()).is_some_and(|n: u64| n != own);
+        let is_other = |name: &&String| {
+            let number = name.strip_prefix("data.").or(name.strip_prefix("sums."));
+            number.and_then(|n| n.parse().ok()).is_some_and(|n: u64| n != own)
+        };
         list(folder)?
             .iter()
             .filter(is_other)
@@ -148,19 +154,33 @@ impl Volume {
         self.0.replica
     }
 
-    pub(crate) fn live(&self) -> std::sync::MutexGuard<'_, Live> {
+    pub(crate) fn live(&self) -> MutexGuard<'_, Live> {
         self.0.live.lock().unwrap()
     }
 
     pub(crate) async fn read(&self, image: Arc<Image>, offset: u64, len: usize) -> io::Result<Vec<u8>> {
-        if let Some(data) = (len <= SHORT_READ).then(|| image.try_read(offset, len)).flatten() {
+        let range = offset..offset + len as u64;
+        if let Some(data) = (len <= SHORT_READ).then(|| image.try_read(range.clone())).flatten() {
             return Ok(data);
         }
-        self.access(move || {
-            let mut data = vec![0; len];
-            image.read(offset, &mut data).map(|()| data)
-        })
-        .await
+        self.access(move || image.read(range)).await
+    }
+
+    /// The piece at `offset` as it is, and the offsets of its damaged blocks.
+    pub(crate) async fn inspect(&self, image: Arc<Image>, offset: u64) -> io::Result<(Vec<u8>, Vec<u64>)> {
+        self.access(move || image.inspect(image.piece(offset))).await
+    }
+
+    /// The offset of the first piece from `offset` on that is not all a hole, or else that of the last piece.
+    pub(crate) async fn next_used(&self, image: Arc<Image>, offset: u64) -> io::Result<u64> {
+        let last = self.home().volume.size - 1;
+        self.access(move || image.next_used(offset)).await.map(|used| used.min(last - last % PIECE))
+    }
+
+    /// See [`repair::mend`].
+    pub(crate) async fn mend(&self, image: Arc<Image>, offset: u64, copies: Vec<Copy>) -> io::Result<Outcome> {
+        let volume = self.clone();
+        self.access(move || volume.may_apply().and_then(|_open| repair::mend(&image, offset, &copies))).await
     }
 
     /// The answer to a `ReadRequest` for extents. `range` is shorter than 4 GiB.
@@ -179,16 +199,21 @@ impl Volume {
         .await
     }
 
-    fn carry_out(&self, effects: Vec<Effect>) -> io::Result<()> {
+    fn may_apply(&self) -> io::Result<MutexGuard<'_, bool>> {
+        Some(self.0.may_apply.lock().unwrap())
+            .filter(|may| **may)
+            .ok_or_else(|| io::Error::other("the replica is closed"))
+    }
+
+    fn carry_out(&self, effects: Vec<(Effect, Rest)>) -> io::Result<()> {
         let _access = self.0.accesses.begin();
-        let may_apply = self.0.may_apply.lock().unwrap();
-        if !*may_apply {
-            return Err(io::Error::other("the replica is closed"));
-        }
+        let _open = self.may_apply()?;
         let image = self.live().image.clone();
-        effects.into_iter().try_for_each(|effect| match effect {
-            Effect::Write { offset, data } => image.write(offset, &data),
-            Effect::Zero(range) => image.zero(range),
+        effects.into_iter().try_for_each(|(effect, rest)| match effect {
+            Effect::Write { offset, data } => image.write(offset, &data, rest),
+            Effect::Zero(range) => image.zero(range, rest),
+            // The entry is replayed, so nobody can ask for its result.
+            Effect::Checksum { .. } if rest == Rest::Trusted => Ok(()),
             Effect::Checksum { index, range } => image.checksum(range).map(|sum| {
                 let checksums = &mut self.live().checksums;
                 checksums.truncate(CHECKSUMS - 1);
@@ -199,6 +224,7 @@ impl Volume {
 
     /// Makes `state` name this snapshot, unless a newer one has been installed meanwhile.
     fn save(&self, Snapshot { machine, image, home }: Snapshot, is_received: bool) -> io::Result<()> {
+        let summed = image.summed();
         image.sync()?;
         let may_save = self.0.may_save.lock().unwrap();
         if !*may_save {
@@ -209,12 +235,10 @@ impl Volume {
         }
         // If the rename fails halfway, `state` may name either image.
         image.keep(true);
-        let (volume, replica) = (Some(home.volume.clone()), self.replica());
         if is_received {
-            super::file::sync_directory(&home.folder)?;
+            sync_directory(&home.folder)?;
         }
-        let state = State { volume, replica, image: image.number, machine: Some((&machine).into()), image_bytes: None };
-        state::write(&home.folder, &state)?;
+        self.write_state(&machine, &image, summed)?;
         let mut live = self.live();
         if is_received {
             std::mem::replace(&mut live.image, image).keep(false);
@@ -222,6 +246,33 @@ impl Volume {
         }
         live.saved = machine;
         Ok(())
+    }
+
+    fn write_state(&self, machine: &Machine, image: &Image, summed: u64) -> io::Result<()> {
+        let state = State {
+            volume: Some(self.home().volume.clone()),
+            replica: self.replica(),
+            image: image.number,
+            machine: Some(machine.into()),
+            image_bytes: None,
+            summed,
+        };
+        state::write(&self.home().folder, &state)
+    }
+
+    /// Records how far the image has checksums. An idle volume has no checkpoints that would.
+    pub(crate) async fn save_summed(&self) -> io::Result<()> {
+        let volume = self.clone();
+        let image = self.live().image.clone();
+        blocking(move || {
+            let summed = image.summed();
+            image.sync()?;
+            let may_save = volume.0.may_save.lock().unwrap();
+            let saved =
+                Some(volume.live()).filter(|live| Arc::ptr_eq(&image, &live.image)).map(|live| live.saved.clone());
+            saved.filter(|_| *may_save).map_or(Ok(()), |saved| volume.write_state(&saved, &image, summed))
+        })
+        .await
     }
 
     fn snapshot(&self, machine: &Machine, image: &Arc<Image>) -> SnapshotOf<Types, Snapshot> {
@@ -264,9 +315,9 @@ impl RaftStateMachine<Types> for Volume {
                 if let Some((entry, responder)) = next {
                     bytes += weight(&entry);
                     let mut live = self.live();
-                    let is_replayed = Some(entry.log_id) <= live.replays_to;
+                    let rest = if Some(entry.log_id) <= live.replays_to { Rest::Trusted } else { Rest::Checked };
                     let (outcome, effect) = live.machine.apply(entry);
-                    effects.extend(effect.filter(|effect| !(is_replayed && matches!(effect, Effect::Checksum { .. }))));
+                    effects.extend(effect.map(|effect| (effect, rest)));
                     answers.extend(responder.map(|responder| (responder, outcome)));
                 }
             }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
@@ -160,7 +161,25 @@ impl Bed {
     pub fn image(&self, node: usize) -> PathBuf {
         let files = std::fs::read_dir(self.folder(node)).unwrap().map(|file| file.unwrap().path());
         let number = |path: &Path| path.extension()?.to_str()?.parse::<u64>().ok();
-        files.max_by_key(|path| number(path)).unwrap()
+        files.filter(|path| path.file_stem().unwrap() == "data").max_by_key(|path| number(path)).unwrap()
+    }
+
+    /// Flips a bit of a node's image, as a disk would.
+    pub fn flip(&self, node: usize, offset: u64, bit: u8) {
+        flip(&self.image(node), offset, bit);
+    }
+
+    /// Flips a bit and makes its block's checksum match, as a release without checksums would have copied it.
+    pub fn forge(&self, node: usize, offset: u64) {
+        self.flip(node, offset, 0);
+        let mut block = [0; BLOCK as usize];
+        File::open(self.image(node)).unwrap().read_exact_at(&mut block, offset / BLOCK * BLOCK).unwrap();
+        let sums = File::options().write(true).open(self.sums(node)).unwrap();
+        sums.write_all_at(&(!crc32c::crc32c_append(!0, &block)).to_le_bytes(), offset / BLOCK * 4).unwrap();
+    }
+
+    pub fn sums(&self, node: usize) -> PathBuf {
+        self.folder(node).join("sums").with_extension(self.image(node).extension().unwrap())
     }
 
     /// Writes 256 KiB at `offset` until no running node has the first file of its log.
@@ -341,6 +360,13 @@ impl Bed {
         .await;
         self.sh(&format!("cmp {a} {b}; cmp {a} {c}")).await;
     }
+}
+
+pub fn flip(path: &Path, offset: u64, bit: u8) {
+    let file = File::options().read(true).write(true).open(path).unwrap();
+    let mut byte = [0];
+    file.read_exact_at(&mut byte, offset).unwrap();
+    file.write_all_at(&[byte[0] ^ (1 << bit)], offset).unwrap();
 }
 
 pub fn shell(directory: &Path, line: &str) -> Command {

@@ -192,7 +192,10 @@ pub async fn verify_finds_a_flipped_bit() {
     let image = File::options().write(true).open(bed.folder(1).join("data.0")).unwrap();
     image.write_all_at(&[0; 8192], 700 << 30).unwrap();
     bed.run("verify v").await;
-    image.write_all_at(&[4], (900 << 30) + 5).unwrap();
+    bed.flip(1, (800 << 30) + 5, 2);
+    assert!(bed.run("verify v").await.contains("all 3 replicas"));
+    assert!(bed.log(1).contains("repaired 1 damaged blocks"));
+    bed.forge(1, (900 << 30) + 5);
     let report = bed.refuses("verify v", "differ").await;
     assert!(report.starts_with(&format!("bytes {} to", 900_u64 << 30)) && report.lines().count() == 2, "{report}");
     bed.kill(1);

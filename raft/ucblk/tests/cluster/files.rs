@@ -52,6 +52,7 @@ pub async fn a_damaged_replica_is_left_alone_and_replaced() {
         (format!("printf XX | {poke} of=state seek=20"), "state: the file is damaged"),
         ("rm state".to_owned(), "state: No such file"),
         ("rm data.0".to_owned(), "data.0: No such file"),
+        ("rm sums.0".to_owned(), "sums.0: No such file"),
         ("truncate -s 512 data.0".to_owned(), "data.0: the file has 512 bytes"),
         ("truncate -s -100 log/*.wal".to_owned(), "the log has lost its last 100 bytes"),
         (": >log.end".to_owned(), "log.end: the file is damaged"),
@@ -106,6 +107,8 @@ pub async fn salvage_gets_the_data_out_of_the_last_node() {
     assert_eq!(fingerprint(&bed, &bed.dir(last)).await, before);
     bed.sh("cmp expected whole; cmp expected out; test ! -e out.unfinished").await;
 
+    bed.flip(last, 600 << 10, 0);
+    bed.refuses(&format!("salvage node{last} v rotten"), "does not match its checksum").await;
     bed.sh(&format!("truncate -s -1 $(ls {}/log/*.wal | tail -1)", bed.folder(last).display())).await;
     bed.refuses(&format!("salvage node{last} v short"), "may lack answered writes").await;
     bed.sh("cmp -n 8192 expected short").await;

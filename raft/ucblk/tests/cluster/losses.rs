@@ -1,7 +1,5 @@
 //! Damage that would lose answered writes if it went unnoticed.
 
-use std::os::unix::fs::FileExt;
-
 use ucblk::nbd::Disk;
 use ucblk::proto::Role;
 
@@ -36,16 +34,11 @@ async fn with_purged_logs() -> Bed {
     bed
 }
 
-fn damage(bed: &Bed, node: usize) {
-    let image = std::fs::File::options().write(true).open(bed.image(node)).unwrap();
-    image.write_all_at(&[3], 100).unwrap();
-}
-
 pub async fn replace_copies_no_damage() {
     let mut bed = with_purged_logs().await;
     let leader = bed.leader().await;
     let [lost, good] = bed.others(leader)[..] else { unreachable!() };
-    damage(&bed, leader);
+    bed.forge(leader, 100);
     bed.kill(lost);
     std::fs::remove_dir_all(bed.dir(lost)).unwrap();
     bed.start(&[lost]).await;
@@ -65,7 +58,7 @@ pub async fn replace_copies_no_damage() {
 pub async fn a_damaged_leader_is_replaced_from_the_others() {
     let mut bed = with_purged_logs().await;
     let leader = bed.leader().await;
-    damage(&bed, leader);
+    bed.forge(leader, 100);
     bed.start(&[3]).await;
     bed.run(&format!("replace {} {}", bed.address(leader), bed.address(3))).await;
     bed.members = bed.members.map(|node| if node == leader { 3 } else { node });

@@ -11,6 +11,7 @@ mod guest;
 mod history;
 mod losses;
 mod released;
+mod rot;
 mod rules;
 mod sick;
 mod syncs;
@@ -74,6 +75,9 @@ fn main() -> ExitCode {
         losses::replace_copies_no_damage,
         losses::a_damaged_leader_is_replaced_from_the_others,
         sick::requests_outlast_a_long_outage,
+        rot::a_thousand_flipped_bits_are_repaired,
+        rot::only_a_block_without_a_good_copy_fails,
+        rot::the_scrub_and_a_transfer_find_what_nobody_reads,
         sick::deletion_ends_the_wait,
         sick::a_follower_leads_for_an_owner_that_cannot_reach_the_leader,
         sick::a_read_error_stops_the_replica_and_reaches_no_client,
@@ -91,6 +95,7 @@ fn main() -> ExitCode {
         tools::qemu_and_libnbd_skip_the_holes,
         tools::ext4_stays_clean_while_leaders_die,
         commands::tls_admits_only_certificates,
+        rot::first_checksums_need_another_replicas_word,
         released::its_export_and_commands_use_todays_nodes,
         released::todays_export_and_commands_use_its_nodes,
         released::a_rolling_upgrade_keeps_the_data("auto"),

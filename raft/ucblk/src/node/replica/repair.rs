@@ -1,0 +1,111 @@
+//! How a replica gets good copies of its damaged blocks, and serves its own to the others.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use openraft::LogIdOptionExt;
+use ucrpc::{Code, Status};
+
+use super::Replica;
+use crate::proto::{PieceReply, PieceRequest};
+use crate::store::image::{Image, Mismatch, PIECE};
+use crate::store::repair::Copy;
+use crate::types::Peer;
+
+/// A copy does not fit if its block has just been written again. So a read tries this often, with a pause for the write to arrive here.
+const ATTEMPTS: usize = 5;
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// How a repair has ended.
+#[derive(Clone, Copy, PartialEq)]
+pub(in crate::node) enum Repair {
+    Done,
+    /// A replica that may have a good copy does not answer.
+    Later,
+    /// A block is damaged on all replicas.
+    Lost,
+    /// Other replicas may be intact, but their copies do not fit, or they are too old to send any.
+    Unfit,
+}
+
+impl Replica {
+    /// Answers another replica.
+    pub(in crate::node) async fn piece(&self, request: PieceRequest) -> Result<(PieceReply, Vec<u8>), Status> {
+        if !request.offset.is_multiple_of(PIECE) || request.offset >= self.identity().size {
+            return Err(Status::invalid_argument("the volume has no piece at this offset"));
+        }
+        let applied = self.raft.wait(None).applied_index_at_least(request.applied.checked_sub(1), "piece").await;
+        applied.map_err(|error| Status::unavailable(error.to_string()))?;
+        let image = self.volume.live().image.clone();
+        let piece = self.volume.inspect(image, request.offset).await;
+        piece.map(|(data, bad)| (PieceReply { bad }, data)).map_err(|error| Status::new(Code::EIO, error.to_string()))
+    }
+
+    /// Returns false until the log has been replayed. Before that, a crash may have left blocks without their checksums.
+    pub(in crate::node) fn is_settled(&self) -> bool {
+        let metrics = self.metrics();
+        metrics.running_state.is_ok()
+            && metrics.last_applied.is_some()
+            && metrics.last_applied >= self.volume.live().replays_to
+    }
+
+    /// Mends the piece at `offset` with the copies of the other voters, or gives it its first checksums.
+    pub(in crate::node) async fn repair(&self, image: &Arc<Image>, offset: u64) -> io::Result<Repair> {
+        let applied = self.volume.live().machine.meta.last_log_id.next_index();
+        let request = PieceRequest { volume: self.identity().id, offset, applied };
+        let ask = async |(_, peer): (u64, Peer)| {
+            let reply = self.host.peers.client(&peer.address)?.get_piece(request).await?;
+            Ok::<_, Status>(Copy { data: reply.attachment().clone(), bad: reply.into_message().bad })
+        };
+        let answers = join_all(self.other_voters().into_iter().map(ask)).await;
+        let is_one_silent =
+            answers.iter().any(|answer| answer.as_ref().is_err_and(|status| status.code() != Code::ENOMETHOD));
+        let bad: Vec<_> =
+            answers.iter().map(|answer| answer.as_ref().map_or(Vec::new(), |copy| copy.bad.clone())).collect();
+        let outcome = self.volume.mend(image.clone(), offset, answers.into_iter().flatten().collect()).await?;
+        if outcome.mended > 0 {
+            let name = &self.identity().name;
+            tracing::warn!(
+                "repaired {} damaged blocks of {name} in the MiB at byte {offset}; check the disk",
+                outcome.mended
+            );
+        }
+        Ok(match () {
+            () if outcome.left.is_empty() => Repair::Done,
+            () if is_one_silent => Repair::Later,
+            () if outcome.left.iter().all(|block| bad.iter().all(|theirs| theirs.contains(block))) => Repair::Lost,
+            () => Repair::Unfit,
+        })
+    }
+
+    /// Reads data for a client, and repairs what is damaged first.
+    pub(super) async fn read_intact(&self, image: &Arc<Image>, offset: u64, len: usize) -> Result<Vec<u8>, Status> {
+        // A repair may leave damage in its piece that this read does not touch, so the next read decides.
+        let mut last: Option<(u64, Repair)> = None;
+        let mut attempts = 0;
+        loop {
+            let error = match self.volume.read(image.clone(), offset, len).await {
+                Ok(data) => return Ok(data),
+                Err(error) => error,
+            };
+            let Some(Mismatch(block)) = error.get_ref().and_then(|cause| cause.downcast_ref()) else {
+                return Err(self.read_has_failed(error).await);
+            };
+            let piece = block - block % PIECE;
+            match last.filter(|(before, _)| *before == piece).map(|(_, repair)| repair) {
+                Some(Repair::Lost) => return Err(Status::new(Code::EIO, format!("{error}, on all replicas"))),
+                Some(Repair::Later) => return Err(Status::unavailable(error.to_string())),
+                Some(_) if attempts >= ATTEMPTS => return Err(self.read_has_failed(error).await),
+                Some(_) => tokio::time::sleep(PAUSE).await,
+                None => {}
+            }
+            attempts += 1;
+            match self.repair(image, piece).await {
+                Ok(repair) => last = Some((piece, repair)),
+                Err(error) => return Err(self.read_has_failed(error).await),
+            }
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! A sparse file of a fixed size. Its methods block, except where they say otherwise.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, IoSliceMut};
+use std::ops::Range;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use rustix::fs::{FallocateFlags, SeekFrom};
+use rustix::io::{Errno, ReadWriteFlags};
+
+use super::file::at;
+use crate::types::{MAX_IO, damaged};
+
+/// The unit of holes and of checksums.
+pub(super) const BLOCK: usize = 4096;
+
+pub(super) struct SparseFile {
+    /// `None` only while it is dropped.
+    file: Option<File>,
+    path: PathBuf,
+    pub(super) size: u64,
+    /// The file is deleted with the last reference, unless `state` names it.
+    is_kept: AtomicBool,
+}
+
+pub(super) fn is_zero(bytes: &[u8]) -> bool {
+    bytes.chunks(BLOCK).all(|block| block == &[0; BLOCK][..block.len()])
+}
+
+/// Cuts data into runs of blocks, and tells of each whether it is all zeroes.
+pub(super) fn runs(data: &[u8]) -> impl Iterator<Item = (Range<usize>, bool)> {
+    let mut end = 0;
+    std::iter::from_fn(move || {
+        let start = end;
+        let are_zero = is_zero(data[start..].chunks(BLOCK).next()?);
+        let run = data[start..].chunks(BLOCK).take_while(|block| is_zero(block) == are_zero);
+        end += run.map(<[u8]>::len).sum::<usize>();
+        Some((start..end, are_zero))
+    })
+}
+
+impl SparseFile {
+    fn new(path: PathBuf, size: u64, options: &mut OpenOptions) -> io::Result<Self> {
+        let file = Some(options.read(true).open(&path).map_err(at(&path))?);
+        Ok(Self { file, path, size, is_kept: true.into() })
+    }
+
+    fn file(&self) -> &File {
+        self.file.as_ref().expect("the file is not being dropped")
+    }
+
+    /// Makes a file that is all one hole, and is not kept.
+    pub(super) fn create(path: PathBuf, size: u64) -> io::Result<Self> {
+        let this = Self::new(path, size, File::options().write(true).create_new(true))?;
+        this.keep(false);
+        this.file().set_len(size).map_err(at(&this.path))?;
+        Ok(this)
+    }
+
+    /// As [`Self::create`], but it empties a file that exists, and keeps it.
+    pub(super) fn reset(path: PathBuf, size: u64) -> io::Result<Self> {
+        let this = Self::new(path, size, File::options().write(true).create(true).truncate(true))?;
+        this.file().set_len(size).map_err(at(&this.path))?;
+        Ok(this)
+    }
+
+    pub(super) fn open(path: PathBuf, size: u64) -> io::Result<Self> {
+        let this = Self::new(path, size, File::options().write(true))?;
+        this.check_size().map(|()| this)
+    }
+
+    /// Copies a file that is only read, and leaves holes for its zeroes.
+    pub(super) fn copy(from: PathBuf, to: PathBuf, size: u64) -> io::Result<()> {
+        let source = Self::new(from, size, &mut File::options())?;
+        source.check_size()?;
+        let copy = Self::reset(to, size)?;
+        let mut offset = 0;
+        while let Some(piece) = source.next_piece(offset..size)? {
+            let data = source.read(piece.clone())?;
+            let mut full = runs(&data).filter(|(_, is_zero)| !is_zero);
+            full.try_for_each(|(run, _)| copy.write(piece.start + run.start as u64, &data[run]))?;
+            offset = piece.end;
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_size(&self) -> io::Result<()> {
+        match self.file().metadata().map_err(at(&self.path))?.len() {
+            len if len == self.size => Ok(()),
+            len => Err(at(&self.path)(damaged(format!("the file has {len} bytes instead of {}", self.size)))),
+        }
+    }
+
+    pub(super) fn keep(&self, is_kept: bool) {
+        self.is_kept.store(is_kept, Ordering::Relaxed);
+    }
+
+    /// Does not wait for the disk.
+    pub(super) fn allocated(&self) -> u64 {
+        self.file().metadata().map_or(0, |file| file.blocks() * 512)
+    }
+
+    pub(super) fn sync(&self) -> io::Result<()> {
+        self.file().sync_all().map_err(at(&self.path))
+    }
+
+    /// Does not block, and returns `None` unless all of the range is in the page cache.
+    pub(super) fn try_read(&self, range: Range<u64>) -> Option<Vec<u8>> {
+        let mut data = vec![0; (range.end - range.start) as usize];
+        let read =
+            rustix::io::preadv2(self.file(), &mut [IoSliceMut::new(&mut data)], range.start, ReadWriteFlags::NOWAIT);
+        (read == Ok(data.len())).then_some(data)
+    }
+
+    pub(super) fn read(&self, range: Range<u64>) -> io::Result<Vec<u8>> {
+        let mut data = vec![0; (range.end - range.start) as usize];
+        self.file().read_exact_at(&mut data, range.start).map_err(at(&self.path))?;
+        Ok(data)
+    }
+
+    pub(super) fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.file().write_all_at(data, offset).map_err(at(&self.path))
+    }
+
+    pub(super) fn zero(&self, range: Range<u64>) -> io::Result<()> {
+        if range.is_empty() {
+            return Ok(());
+        }
+        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        let punched = rustix::fs::fallocate(self.file(), flags, range.start, range.end - range.start);
+        if punched != Err(Errno::OPNOTSUPP) {
+            return punched.map_err(|error| at(&self.path)(error.into()));
+        }
+        let (zeroes, mut offset) = (vec![0; MAX_IO], range.start);
+        while let Some(piece) = self.next_piece(offset..range.end)? {
+            self.write(piece.start, &zeroes[..(piece.end - piece.start) as usize])?;
+            offset = piece.end;
+        }
+        Ok(())
+    }
+
+    /// It returns the size if there is no such place.
+    pub(super) fn seek(&self, to: SeekFrom) -> io::Result<u64> {
+        match rustix::fs::seek(self.file(), to) {
+            Err(Errno::NXIO) => Ok(self.size),
+            found => found.map_err(|error| at(&self.path)(error.into())),
+        }
+    }
+
+    /// Up to [`MAX_IO`] bytes of a range, beginning at the first one that is allocated.
+    pub(super) fn next_piece(&self, range: Range<u64>) -> io::Result<Option<Range<u64>>> {
+        let start = self.seek(SeekFrom::Data(range.start))?;
+        // SEEK_HOLE would walk all of a large file's extents for each piece. Reading a hole costs little.
+        Ok((start < range.end).then(|| start..range.end.min(start + MAX_IO as u64)))
+    }
+}
+
+impl Drop for SparseFile {
+    /// Freeing a large file that was deleted takes seconds, and happens when it is closed.
+    fn drop(&mut self) {
+        let (file, path) = (self.file.take(), (!*self.is_kept.get_mut()).then(|| self.path.clone()));
+        let close = move || {
+            // If the file has no name any more, its replica was deleted, and the path may be a new replica's.
+            let has_name = file.as_ref().and_then(|file| file.metadata().ok()).is_some_and(|file| file.nlink() > 0);
+            let _ = path.filter(|_| has_name).map(std::fs::remove_file);
+        };
+        match tokio::runtime::Handle::try_current() {
+            Ok(runtime) => drop(runtime.spawn_blocking(close)),
+            Err(_) => close(),
+        }
+    }
+}

@@ -1,0 +1,153 @@
+//! Bits that flip in images reach no client, are not copied, and are repaired.
+
+use ucblk::disk::OpenVolume;
+use ucblk::nbd::Disk;
+
+use crate::bed::{BLOCK, Bed, RELEASED, UCBLK, eventually, filled, flip, read, write};
+use crate::commands::PATIENT;
+
+const MIB: u64 = 1 << 20;
+
+async fn fill(disk: &OpenVolume, mebibytes: u64) {
+    for at in 0..mebibytes {
+        disk.write(at * MIB, filled(at + 1, MIB)).await.unwrap();
+    }
+}
+
+async fn check(disk: &OpenVolume, mebibytes: u64) {
+    for at in 0..mebibytes {
+        assert!(disk.read(at * MIB, MIB as u32).await.unwrap() == filled(at + 1, MIB), "MiB {at} is wrong");
+    }
+}
+
+/// Compares the files themselves, because `verify` would cause a repair.
+async fn images_become_equal(bed: &Bed) {
+    eventually("the images are equal", async || {
+        let [a, b, c] = bed.members.map(|node| std::fs::read(bed.image(node)).ok());
+        (a.is_some() && a == b && a == c).then_some(())
+    })
+    .await;
+}
+
+async fn all_have_applied(bed: &Bed) {
+    let applied = bed.replica(bed.leader().await).await.applied;
+    for node in bed.members {
+        eventually("it has applied all", async || (bed.replica(node).await.applied >= applied).then_some(())).await;
+    }
+}
+
+pub async fn a_thousand_flipped_bits_are_repaired() {
+    let bed = Bed::new("tcp", PATIENT).with_volume("8M").await;
+    let disk = bed.open().await;
+    fill(&disk, 8).await;
+    all_have_applied(&bed).await;
+    let mut rng = fastrand::Rng::with_seed(48);
+    for _ in 0..1000 {
+        // Each block is spared on one replica.
+        let offset = rng.u64(..8 * MIB);
+        bed.flip((offset / BLOCK + rng.u64(1..3)) as usize % 3, offset, rng.u8(..8));
+    }
+    check(&disk, 8).await;
+    bed.assert_equal_images().await;
+    assert!(bed.members.iter().all(|node| bed.log(*node).contains("damaged blocks of v")));
+    bed.becomes_well().await;
+}
+
+pub async fn only_a_block_without_a_good_copy_fails() {
+    let mut bed = Bed::new("tcp", PATIENT).with_volume("1M").await;
+    let disk = bed.open().await;
+    fill(&disk, 1).await;
+    all_have_applied(&bed).await;
+    let leader = bed.leader().await;
+    flip(&bed.sums(leader), 0, 3);
+    assert_eq!(read(&disk, 0).await.unwrap(), 1, "a damaged checksum is no damaged block");
+
+    bed.members.iter().for_each(|node| bed.flip(*node, BLOCK, 0));
+    bed.flip(leader, 2 * BLOCK, 0);
+    assert!(read(&disk, 1).await.unwrap_err().to_string().contains("on all replicas"));
+    assert_eq!(read(&disk, 2).await.unwrap(), 1);
+    bed.refuses("status", "has damaged blocks").await;
+    write(&disk, 1, 1).await.unwrap();
+    bed.becomes_well().await;
+
+    // The only good copy is on a node that is down. The block is in a checkpoint or in the log, so the node has it when it returns.
+    let [absent, damaged] = bed.others(leader)[..] else { unreachable!() };
+    bed.kill(absent);
+    [leader, damaged].iter().for_each(|node| bed.flip(*node, 3 * BLOCK, 0));
+    let back = async {
+        eventually("the damage is known", async || (bed.replica(leader).await.damaged_pieces > 0).then_some(())).await;
+        bed.start(&[absent]).await;
+    };
+    assert_eq!(tokio::join!(read(&disk, 3), back).0.unwrap(), 1);
+}
+
+pub async fn the_scrub_and_a_transfer_find_what_nobody_reads() {
+    let mut bed = Bed::new("tcp", "--election-timeout 1000 --checkpoint 1M").with_volume("4M").await;
+    bed.becomes_well().await;
+    bed.nodes.clear();
+    bed.start(&[0, 1]).await;
+    let disk = bed.open().await;
+    fill(&disk, 2).await;
+    // The later writes put the first ones into a checkpoint, so no replay mends them.
+    for _ in 0..4 {
+        disk.write(3 * MIB, filled(1, MIB)).await.unwrap();
+        crate::bed::sleep(150).await;
+    }
+    bed.purge_logs(&disk, 3 * MIB).await;
+    let leader = bed.leader().await;
+    bed.flip(leader, 100, 0);
+    bed.start(&[2]).await;
+    eventually("the image has arrived", async || bed.replica(2).await.is_copy.then_some(())).await;
+    assert_eq!(std::fs::read(bed.image(2)).unwrap()[100], 0, "the damage was copied");
+
+    let follower = 1 - leader;
+    bed.kill(follower);
+    bed.flip(follower, 200, 0);
+    bed.start(&[follower]).await;
+    images_become_equal(&bed).await;
+}
+
+/// Needs the release. One of its replicas is damaged before the upgrade, which its first checksums must not confirm.
+pub async fn first_checksums_need_another_replicas_word() {
+    let mut bed = Bed::new("tcp", "--checkpoint 1M");
+    bed.released.extend([0, 1, 2]);
+    bed.tool = RELEASED;
+    let mut bed = bed.with_volume("10G").await;
+    bed.tool = UCBLK;
+    let disk = bed.open().await;
+    write(&disk, 0, 1).await.unwrap();
+    bed.purge_logs(&disk, 5 << 30).await;
+    bed.nodes.clear();
+    bed.flip(0, 100, 0);
+    bed.released.clear();
+    bed.start_all().await;
+    let is_summed = async |bed: &Bed, node| {
+        eventually("it has checksums", async || bed.log(node).contains("has checksums now").then_some(())).await
+    };
+    is_summed(&bed, 1).await;
+    is_summed(&bed, 2).await;
+    eventually("the log says why", async || bed.log(0).contains("no other replica confirms").then_some(())).await;
+    assert_eq!(bed.replica(0).await.unsummed, 10 << 30);
+    bed.refuses("verify v", "differ").await;
+    bed.flip(0, 100, 0);
+    is_summed(&bed, 0).await;
+
+    // The release writes without checksums, with and without a checkpoint that would mark them as outdated.
+    for (value, has_checkpoint) in [(2, false), (3, true)] {
+        bed.kill(0);
+        bed.released.insert(0);
+        bed.start(&[0]).await;
+        disk.write(8, filled(value, 8)).await.unwrap();
+        for _ in 0..if has_checkpoint { 3 } else { 0 } {
+            disk.write(6 << 30, filled(value, MIB)).await.unwrap();
+        }
+        bed.becomes_well().await;
+        bed.kill(0);
+        bed.released.clear();
+        bed.start(&[0]).await;
+        eventually("it has checksums", async || (bed.replica(0).await.unsummed == 0).then_some(())).await;
+        bed.becomes_well().await;
+        eventually("`verify` passes", async || crate::bed::output(bed.command("verify v")).await.0.then_some(())).await;
+    }
+    assert!(!bed.log(0).contains("damaged"), "{}", bed.log(0));
+}
