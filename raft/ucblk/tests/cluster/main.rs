@@ -1,7 +1,7 @@
 //! ucblk as processes: its commands, its promises under faults, and its files.
 //!
 //! Cases that need root or other programs are ignored by default, and `cargo xtask test raft` runs them. `UCRPC_LONG=1` makes the
-//! histories longer, and `UCBLK_SEED` repeats the faults of a run.
+//! histories longer and adds cases, and `UCBLK_SEED` repeats the faults of a run.
 
 mod bed;
 mod commands;
@@ -83,7 +83,7 @@ fn main() -> ExitCode {
         sick::a_read_error_stops_the_replica_and_reaches_no_client,
         sick::status_notices_followers_that_cannot_reach_each_other,
     ];
-    let with_tools = cases![
+    let mut with_tools = cases![
         sick::a_leader_whose_disk_hangs_hands_over,
         transfers::an_image_waits_for_room,
         sick::full_disks_refuse_only_new_data,
@@ -100,6 +100,13 @@ fn main() -> ExitCode {
         released::todays_export_and_commands_use_its_nodes,
         released::a_rolling_upgrade_keeps_the_data("auto"),
     ];
+    if std::env::var_os("UCRPC_LONG").is_some() {
+        with_tools.extend(cases![
+            sick::an_export_that_stops_during_an_outage_fails_no_request,
+            released::a_rolling_upgrade_keeps_the_data("tcp"),
+            released::a_rolling_upgrade_keeps_the_data("ucx"),
+        ]);
+    }
     trials.extend(with_tools.into_iter().map(|trial| trial.with_ignored_flag(true)));
     libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
 }

@@ -13,7 +13,7 @@ use ucblk::proto::Role;
 use ucrpc::raw::client::RawCall;
 use ucrpc::{ClientInterceptor, Status};
 
-use crate::bed::{Bed, eventually, filled, read, shell, write};
+use crate::bed::{Bed, eventually, filled, output, read, shell, write};
 use crate::commands::PATIENT;
 use crate::files::Mount;
 
@@ -156,4 +156,20 @@ pub async fn full_disks_refuse_only_new_data() {
     for node in bed.members {
         assert_ne!(bed.replica(node).await.role(), Role::Failed);
     }
+}
+
+/// Needs QEMU's tools. The client has the options that the manual gives a virtual machine.
+pub async fn an_export_that_stops_during_an_outage_fails_no_request() {
+    let mut bed = Bed::new("tcp", "").with_volume("1M").await;
+    let export = bed.export().await;
+    [0, 1].into_iter().for_each(|node| bed.kill(node));
+    let disk = "driver=raw,file.driver=nbd,file.server.type=unix,file.server.path=v.sock,file.reconnect-delay=120";
+    let line = format!("qemu-io --image-opts {disk} -c 'write -P 7 0 4k' -c 'read -P 7 0 4k'");
+    let client = tokio::spawn(output(shell(&bed.root, &line)));
+    bed.status_says("the export of v has been waiting").await;
+    assert!(!export.terminate().await, "it cannot have closed the volume");
+    bed.start(&[0, 1]).await;
+    let _export = bed.export().await;
+    let (is_ok, text) = client.await.unwrap();
+    assert!(is_ok && !text.contains("failed"), "{text}");
 }

@@ -59,7 +59,10 @@ pub async fn a_slow_disk_causes_no_election() {
     let (disk, leader) = (bed.open().await, bed.leader().await);
     let term = bed.replica(leader).await.term;
     let slow = "fsync,fdatasync,pwrite64";
-    let strace = strace(&bed, leader, &format!("-e trace={slow} -e inject={slow}:delay_enter=4500ms")).await;
+    // With all files, the delays of one batch would add up to a stall, at which a leader hands over.
+    let files = ["data.0", "log", "log/r-00_000_000_000_000_000_000.wal"];
+    let files = files.map(|file| format!("-P {}", bed.folder(leader).join(file).display())).join(" ");
+    let strace = strace(&bed, leader, &format!("{files} -e trace={slow} -e inject={slow}:delay_enter=4500ms")).await;
     // The first begins a new file of the log, and a checkpoint.
     disk.write(0, filled(1, 1 << 20)).await.unwrap();
     write(&disk, 0, 2).await.unwrap();
