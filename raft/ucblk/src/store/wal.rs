@@ -44,7 +44,7 @@ impl raft_log::Types for Types {
 pub(crate) struct Synced {
     mark: Arc<Mark>,
     end: u64,
-    /// A second sync for each write would double its time. So after a power cut, the mark may lack the last appends to the newest file.
+    /// A second sync for each write would double its time. So after a power cut, the mark may lack the last records of the newest file.
     syncs_mark: bool,
     tell: oneshot::Sender<io::Result<()>>,
 }
@@ -212,7 +212,6 @@ impl Wal {
     pub(super) fn write(&mut self, edits: Vec<Edit>) -> io::Result<impl Future<Output = io::Result<()>> + use<>> {
         let room = Self::short(&edits).and_then(|len| self.room.checked_sub(len)).filter(|room| *room > 0);
         let (tell, told) = oneshot::channel();
-        let has_vote = edits.iter().any(|edit| matches!(edit, Edit::Vote(_)));
         let file_before = self.open_file.start;
         edits.into_iter().try_for_each(|edit| self.edit(edit)).map_err(|error| self.failure(error))?;
         self.room = room.unwrap_or_else(|| {
@@ -221,7 +220,7 @@ impl Wal {
             let records = FILE_RECORDS.saturating_sub(open.records_count as usize);
             self.file_bytes.saturating_sub(open.size as usize).min(records * RECORD_OVERHEAD)
         });
-        let syncs_mark = has_vote || self.open_file.start != file_before;
+        let syncs_mark = self.open_file.start != file_before;
         let synced = Synced { mark: self.mark.clone(), end: self.open_file.end, syncs_mark, tell };
         self.log.flush(true, Some(synced)).map_err(|error| self.failure(error))?;
         Ok(async { told.await.map_err(io::Error::other)? })

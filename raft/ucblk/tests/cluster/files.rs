@@ -82,6 +82,10 @@ pub async fn salvage_gets_the_data_out_of_the_last_node() {
     let disk = bed.open().await;
     write(&disk, 0, 1).await.unwrap();
     bed.purge_logs(&disk, 1 << 20).await;
+    // No checkpoint covers the next two changes.
+    bed.nodes.clear();
+    bed.options.clear();
+    bed.start_all().await;
     write(&disk, 1, 2).await.unwrap();
     disk.zero(1 << 20, 100).await.unwrap();
     let last = bed.leader().await;
@@ -93,19 +97,15 @@ pub async fn salvage_gets_the_data_out_of_the_last_node() {
     bed.refuses(&format!("salvage node{last} v out"), "another ucblk is using").await;
     bed.kill(last);
 
-    // As after a power cut, only the log has the last write. A checkpoint may have covered it, so the test asks.
-    let image = bed.image(last);
-    bed.sh(&format!("cp {} expected", image.display())).await;
-    let said = bed.run(&format!("salvage node{last} v whole")).await;
-    if !said.contains("with 0 entries") {
-        bed.sh(&format!("printf XXXX | dd of={} bs=1 seek=1048576 conv=notrunc status=none", image.display())).await;
-    }
+    // As after a power cut, only the log has these changes.
+    bed.sh(&format!("cp {} expected", bed.image(last).display())).await;
+    [4096, 1 << 20].into_iter().for_each(|offset| bed.flip(last, offset, 0));
     let before = fingerprint(&bed, &bed.dir(last)).await;
     bed.run(&format!("salvage node{last} v out")).await;
     bed.refuses(&format!("salvage node{last} v out"), "the file exists").await;
     bed.refuses(&format!("salvage node{last} w other"), "0 readable replicas").await;
     assert_eq!(fingerprint(&bed, &bed.dir(last)).await, before);
-    bed.sh("cmp expected whole; cmp expected out; test ! -e out.unfinished").await;
+    bed.sh("cmp expected out; test ! -e out.unfinished").await;
 
     bed.flip(last, 600 << 10, 0);
     bed.refuses(&format!("salvage node{last} v rotten"), "does not match its checksum").await;

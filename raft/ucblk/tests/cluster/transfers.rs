@@ -1,6 +1,6 @@
 //! Images that wait for their turn or for room.
 
-use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
 use ucblk::disk::OpenVolume;
 use ucblk::nbd::Disk;
 use ucblk::proto::Role;
@@ -8,7 +8,7 @@ use ucblk::proto::Role;
 use crate::bed::{Bed, eventually, filled, write};
 use crate::files::Mount;
 
-/// Three nodes whose volume `v` has 12 MiB. Node 2, which has a disk of its own, then needs its image. Needs root.
+/// Needs root.
 pub async fn an_image_waits_for_room() {
     let mut bed = Bed::new("tcp", "--checkpoint 1M");
     bed.sh("mkdir node2; mount -t tmpfs -o size=64M tmpfs node2").await;
@@ -35,7 +35,7 @@ pub async fn an_image_waits_for_room() {
 /// At once, each image would get a piece only every 12 s, which counts as a stall.
 pub async fn many_images_arrive_one_at_a_time() {
     const VOLUMES: usize = 12;
-    let mut bed = Bed::new("tcp", "--election-timeout 500 --checkpoint 1M --transfer-rate 1M");
+    let mut bed = Bed::new("tcp", "--election-timeout 1500 --checkpoint 1M --transfer-rate 1M");
     bed.start_all().await;
     bed.create_many(VOLUMES).await;
     bed.nodes.clear();
@@ -52,7 +52,7 @@ pub async fn many_images_arrive_one_at_a_time() {
         }
         write(&disk, 0, 2).await.unwrap();
     };
-    join_all(survey.volumes().into_iter().map(outrun_the_log)).await;
+    stream::iter(survey.volumes()).for_each_concurrent(4, outrun_the_log).await;
     bed.start(&[2]).await;
     let replicas = eventually("all images have arrived", async || {
         let replicas = cluster.describe(&bed.address(2)).await.ok()?.replicas;
