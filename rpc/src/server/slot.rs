@@ -131,9 +131,8 @@ impl CallSlot {
 
     #[cold]
     fn expire(&mut self, server: &ServerInner) -> Status {
-        let is_queued = self.is_queued();
-        let status = server.expired().after_handler(!is_queued);
-        let has_started = self.abort(&status);
+        let (is_queued, status) = (self.is_queued(), server.expired());
+        let has_started = self.abort(&status.clone().after_handler(true));
         if is_queued { server.refusal(status) } else { status.after_handler(has_started) }
     }
 

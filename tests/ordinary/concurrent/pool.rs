@@ -107,7 +107,7 @@ pub async fn deadlines_and_cancellations_take_effect_while_all_workers_block(ove
     let of_brpc = scene.client.echo(request(Work, 0)).metadata("short", "").await.unwrap_err();
     let of_grpc = scene.grpc.echo(request(Work, 0)).metadata("short", "").await.unwrap_err();
     assert_eq!([of_brpc.code(), of_grpc.code()], [Code::ERPCTIMEDOUT; 2]);
-    assert!(of_brpc.did_not_run(), "{of_brpc:?}");
+    assert_eq!(of_brpc.origin(), ucrpc::Origin::Server, "its handler has not started");
     let queued = scene.start_both(2, &request(Work, 0));
     until("four calls are in the queue", || scene.server.stats().queued == 4).await;
     queued.iter().for_each(|call| call.abort());

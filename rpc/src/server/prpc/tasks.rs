@@ -243,7 +243,12 @@ impl CallTasks {
         for task in self.tasks.iter().map(|(task, _)| task).collect::<Vec<_>>() {
             if let Some((to, has_started)) = self.cancel_task(task, why).filter(|_| answers) {
                 // The server itself ends here, and brpc's client is right to go elsewhere.
-                self.replies.refuse_with(to, &why.clone().after_handler(has_started));
+                match has_started {
+                    true => self.replies.refuse_with(to, why),
+                    false => self
+                        .replies
+                        .refuse_with(to, &Status::new(why.code(), "the server stopped before the call started")),
+                }
             }
             self.tasks[task].state = State::Ending;
         }
