@@ -202,7 +202,8 @@ impl Admitted<'_> {
         message: Bytes,
         how: CompressType,
     ) -> (Call, Option<QueueFull>) {
-        let (server, method, is_packed) = (self.server.clone(), self.method.clone(), how != CompressType::None);
+        let (server, method) = (self.server.clone(), self.method.clone());
+        let is_packed = how != CompressType::None;
         // A compressed message takes its place again when its size is known.
         let (preparation, full) = match self.taken.take_if(|_| !is_packed) {
             Some(taken) => (Preparation::Done(Place(server.clone(), Some((taken, message)))), None),
@@ -306,7 +307,9 @@ impl Admitted<'_> {
         ended: &mut Option<CallResult>,
     ) -> Option<Call> {
         let Self { server, method: &Method { called, in_place, .. }, read, .. } = self;
-        let (service, info_spans, inherited) = (self.method.service.clone(), server.info_spans, context.inherited());
+        let service = self.method.service.clone();
+        let info_spans = server.info_spans;
+        let inherited = context.inherited();
         let call = move || traced::call(&*service, called.method, context, message, info_spans);
         let mut handler: Option<ReplyFuture> = None;
         if server.handlers.workers().is_some() {

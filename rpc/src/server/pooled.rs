@@ -61,7 +61,9 @@ impl Pooled {
         unread: Option<&Arc<Unread>>,
         since: Instant,
     ) -> Self {
-        let (server, called, deadline) = (running.server.clone(), running.called, running.inherited.deadline);
+        let server = running.server.clone();
+        let called = running.called;
+        let deadline = running.inherited.deadline;
         count(&server.counters.pooled);
         let in_place = running.site;
         running.move_to_pool(since);
@@ -179,7 +181,9 @@ impl Future for Job {
             return Poll::Ready(Outcome::Quick(running));
         }
         let Self { running: Some(running), on_workers } = &mut *self else { return Poll::Pending };
-        let (server, mut ended, mut has_started) = (running.server.clone(), None, true);
+        let server = running.server.clone();
+        let mut ended = None;
+        let mut has_started = true;
         let runtime = server.handlers.enter();
         if let Some(OnWorkers { progress, unread, pause, was_polled, .. }) = on_workers {
             // A busy dispatcher may be late with its timer. It then answers the call, and cancels this job.
