@@ -18,8 +18,11 @@ const SLOW_LEVEL: u64 = 5_000_000;
 /// A full bucket outlasts up to 10,000 quick polls, and so bridges the gaps between rare slow ones.
 const CAPACITY: u64 = 5 * SLOW_LEVEL;
 
-/// A method begins on the pool, and leaves it after at most this many quick polls. So one that is always slow never holds a dispatcher.
+/// A method begins on the pool, and needs this many quick polls to leave it. So one that is always slow never holds a dispatcher.
 const PROBATION: u64 = 16;
+
+/// One such poll in a bucket's number. They count above the level, so a first call that fills a cache is an outlier like any other.
+const POLL_OWED: u64 = 1 << 32;
 
 /// The bucket of one method. While it is empty, quick polls only read it, so dispatchers do not contend for its cache line.
 #[derive(Debug)]
@@ -28,7 +31,7 @@ pub(super) struct Slowness(AtomicU64);
 
 impl Default for Slowness {
     fn default() -> Self {
-        Self(AtomicU64::new(SLOW_LEVEL + PROBATION * LEAK))
+        Self(AtomicU64::new(PROBATION * POLL_OWED))
     }
 }
 
@@ -41,12 +44,14 @@ impl Slowness {
     /// Counts a poll.
     #[inline]
     pub(super) fn record(&self, nanos: u64) {
-        _ = self.0.fetch_update(Relaxed, Relaxed, |level| {
+        _ = self.0.fetch_update(Relaxed, Relaxed, |now| {
+            let level = now % POLL_OWED;
+            let owed = now - level;
             let next = match nanos {
-                0..=SLOW_POLL => level.saturating_sub(nanos.max(LEAK)),
-                _ => CAPACITY.min(level + nanos.min(SLOW_LEVEL)),
+                0..=SLOW_POLL => owed.saturating_sub(POLL_OWED) + level.saturating_sub(nanos.max(LEAK)),
+                _ => owed + CAPACITY.min(level + nanos.min(SLOW_LEVEL)),
             };
-            (next != level).then_some(next)
+            (next != now).then_some(next)
         });
     }
 }
@@ -72,6 +77,13 @@ mod tests {
     #[test]
     fn a_method_begins_on_the_pool_and_leaves_it_if_it_is_quick() {
         assert_eq!(polls_to_return(&Slowness::default()), 16);
+    }
+
+    #[test]
+    fn a_slow_first_call_does_not_keep_a_quick_method_on_the_pool() {
+        let method = Slowness::default();
+        method.record(100 * MS);
+        assert_eq!(polls_to_return(&method), 16);
     }
 
     #[test]

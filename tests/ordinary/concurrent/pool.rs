@@ -214,7 +214,7 @@ pub async fn large_compressed_messages_delay_no_other_call(over: &'static Over) 
 
 pub async fn a_panic_on_the_pool_fails_only_its_call(over: &'static Over) {
     let scene = Scene::new(over).await;
-    for call in scene.start_both(2 * workers(), &request(Panic, 0)) {
+    for call in scene.start_both(2 * workers(), &request(Panic, 1)) {
         assert_eq!(call.await.unwrap().unwrap_err().code(), Code::EINTERNAL);
     }
     let blocked = scene.start_both(workers(), &request(Block, 0));

@@ -37,6 +37,7 @@ pub enum Step {
     /// Works in `block_in_place`, and awaits a task of the runtime.
     UseRuntime,
     Compress,
+    /// Works for `sleep_ms` first.
     Panic,
 }
 
@@ -93,7 +94,10 @@ impl Echo for Service {
             }
             UseRuntime => tokio::task::block_in_place(|| tokio::spawn(tokio::time::sleep(time))).await.unwrap(),
             Compress => cx.response.compress = CompressType::Gzip,
-            Panic => panic!("as asked"),
+            Panic => {
+                std::thread::sleep(time);
+                panic!("as asked")
+            }
         }
         let (attachment, thread) = (cx.take_attachment(), std::thread::current());
         cx.set_attachment(attachment);
