@@ -39,7 +39,7 @@ impl Call {
     pub(crate) const QUICK: Self =
         Self { method: Method::Run, request_bytes: SMALL, response_bytes: SMALL, compute_us: 0, block_us: 0 };
 
-    /// Whether the call itself asks for much time. What counts is how it delays the others.
+    /// Returns true for a slow or large call. The percentiles leave those out, because they show how the others are delayed.
     pub(crate) fn is_heavy(self) -> bool {
         self.compute_us > 0 || self.block_us > 0 || self.request_bytes.max(self.response_bytes) > LARGEST_QUICK
     }

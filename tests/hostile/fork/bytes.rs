@@ -237,7 +237,9 @@ fn parent_and_child_each_have_their_own_shared_buffer() {
             buffer.fill(b'A');
             Some(buffer)
         };
-        let (mut draft, dropped, frozen) = (new(), new().unwrap(), new().unwrap().freeze().unwrap());
+        let mut draft = new();
+        let dropped = new().unwrap();
+        let frozen = new().unwrap().freeze().unwrap();
         let child = Child::fork(|| {
             assert!(has_only(&dropped, b'A') && has_only(&frozen, b'A'));
             drop((dropped, frozen));

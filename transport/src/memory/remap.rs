@@ -17,7 +17,7 @@ pub(crate) unsafe fn duplicate(base: NonNull<u8>, len: usize) -> io::Result<NonN
     unsafe { mremap(base, 0, len, libc::MREMAP_MAYMOVE, ptr::null_mut()) }
 }
 
-/// Moves a mapping to `place`, where it replaces what was there. No other thread can find the place empty in between.
+/// Atomically replaces the mapping at `place` with the one at `base`, so no other thread finds that address unmapped.
 ///
 /// # Safety
 /// `len` bytes from `base` on are one mapping, which nobody uses. Whoever uses `len` bytes from `place` on can cope with the change.

@@ -53,7 +53,9 @@ pub async fn verify(cluster: &Cluster, name: &str) -> Result<()> {
 /// Compares the voters that answer, and prints the ranges that differ. It fails if fewer than two remain.
 pub(super) async fn compare(cluster: &Cluster, found: &Found<'_>) -> Result<Comparison> {
     let name = &found.volume.name;
-    let (leader, members, volume) = (cluster.leader(found)?, found.members(), found.volume.id);
+    let leader = cluster.leader(found)?;
+    let members = found.members();
+    let volume = found.volume.id;
     let (mut replicas, mut skipped) = (Vec::new(), 0);
     let mut skip = |address: &str, why: &str| {
         say(format!("{address} is left out: {why}"));

@@ -64,7 +64,9 @@ mod tests {
     #[test]
     fn calls_are_found_however_seldom_they_are_cancelled() {
         let mut random = fastrand::Rng::with_seed(1);
-        let (mut calls, mut keys, mut builds) = (Calls::default(), HashMap::new(), 0);
+        let mut calls = Calls::default();
+        let mut keys = HashMap::new();
+        let mut builds = 0;
         for step in 0..20_000 {
             let id = random.i64(0..40);
             match keys.remove(&id) {
