@@ -12,5 +12,6 @@ pub(crate) mod panics;
 pub(crate) mod pieces;
 pub(crate) mod placed;
 pub(crate) mod poor;
+pub(crate) mod ring_half;
 pub(crate) mod send;
 pub(crate) mod tasks;

@@ -202,7 +202,7 @@ counters! {
         refused,
         /// Bodies that the peer refused.
         refused_by_peer,
-        /// Frames that the caller's own thread wrote to the socket.
+        /// Frames that the caller's own thread wrote to the socket, or to shared memory.
         written_by_caller,
         /// Last round-trip time of a keepalive ping, microseconds.
         ping_us,

@@ -31,9 +31,10 @@ use crate::{
     proto::header::{self, FrameHeader, Kind, MAX_HEADER, MIN_HEADER},
     shared::{
         connection::Outgoing,
+        ring_half::{Parked, RingHalf},
         send::{Budget, Numbering},
     },
-    shm::{Payload, Push, Reader, Received, Shared, Writer},
+    shm::{Payload, Push, Reader, Received, Shared},
     small,
 };
 
@@ -58,13 +59,14 @@ enum Held {
 
 /// The state of a connection over shared memory.
 pub(crate) struct ShmLink {
-    writer: Writer,
+    /// `None` while it is `parked`. Use [`Self::half`].
+    half: Option<Box<RingHalf>>,
+    pub(crate) parked: Parked,
     reader: Reader,
     /// The source of the bell, if there is one.
     bell: Option<Key>,
     /// The source of the socket.
     socket: Key,
-    numbering: Numbering,
     /// How many bytes of a large frame to copy in one turn.
     piece: usize,
     /// Control frames for which the ring has no room.
@@ -85,19 +87,13 @@ pub(crate) struct ShmLink {
 }
 
 impl ShmLink {
-    pub(crate) fn new(
-        (writer, reader): (Writer, Reader),
-        bell: Option<Key>,
-        socket: Key,
-        numbering: Numbering,
-        piece: usize,
-    ) -> Self {
+    pub(crate) fn new(half: RingHalf, reader: Reader, bell: Option<Key>, socket: Key, piece: usize) -> Self {
         Self {
-            writer,
+            half: Some(Box::new(half)),
+            parked: Parked::default(),
             reader,
             bell,
             socket,
-            numbering,
             piece,
             controls: VecDeque::new(),
             blocked: None,
@@ -125,6 +121,22 @@ impl ShmLink {
     /// The dispatcher no longer looks at the rings in every turn, because the connection is armed.
     pub(crate) fn unwatch(&mut self) {
         self.is_watched = false;
+        if self.blocked.is_none() && self.controls.is_empty() && self.half.is_some() {
+            *self.parked.lock() = self.half.take();
+        }
+    }
+
+    /// The sending half, which this takes back if it is parked.
+    #[inline]
+    fn half(&mut self) -> &mut RingHalf {
+        self.half.get_or_insert_with(|| unpark(&self.parked))
+    }
+
+    fn with_numbering<R>(&self, read: impl FnOnce(&Numbering) -> R) -> R {
+        match &self.half {
+            Some(half) => read(&half.numbering),
+            None => read(&self.parked.lock().as_ref().expect("the half is in one of its two places").numbering),
+        }
     }
 
     /// Asks the peer to ring the bell when there is something to do. Returns `false` if there is something already.
@@ -135,10 +147,11 @@ impl ShmLink {
         // Nothing rings for a frame that waits for the system.
         let waiting = self.controls.front().or(self.blocked.as_ref().filter(|_| !self.delayed));
         let waiting = waiting.map(|(_, out)| &out.frame);
+        let writer = &mut self.half.get_or_insert_with(|| unpark(&self.parked)).writer;
         if self.held.is_some() {
-            return self.reader.arm_for_room(&mut self.writer, waiting);
+            return self.reader.arm_for_room(writer, waiting);
         }
-        self.reader.arm(&mut self.writer, waiting)
+        self.reader.arm(writer, waiting)
     }
 
     /// Says which core this thread runs on. Returns whether the peer was last seen on the same one.
@@ -158,7 +171,7 @@ impl ShmLink {
         if !self.controls.is_empty() || (self.blocked.is_some() && !self.delayed) {
             worked = self.send_waiting(core, io)?;
         }
-        self.writer.publish();
+        self.half().writer.publish();
         if self.held.is_some() || self.reader.has_news() {
             worked |= self.receive(core, io)?;
         }
@@ -169,7 +182,7 @@ impl ShmLink {
     fn trim(&mut self, now: Instant) {
         if self.trimmed.is_none_or(|last| now.saturating_duration_since(last) >= TRIM) {
             self.trimmed = Some(now);
-            self.writer.trim();
+            self.half().writer.trim();
         }
     }
 
@@ -178,7 +191,8 @@ impl ShmLink {
     fn push(&mut self, core: &mut ConnCore, io: &mut Io, (header, out): Numbered) -> Result<Option<Numbered>> {
         let mut bytes = [0; MAX_HEADER];
         let len = header.encode(&mut bytes);
-        let pushed = self.writer.push_some(&bytes[..len], &out.frame, self.piece)?;
+        let piece = self.piece;
+        let pushed = self.half().writer.push_some(&bytes[..len], &out.frame, piece)?;
         self.partly = matches!(pushed, Push::Partly);
         match pushed {
             Push::Done => {
@@ -258,8 +272,8 @@ impl ShmLink {
         let (header, Received { head, body, .. }) = (header::decode_exact(frame.header())?, frame);
         receive::check_key(core, &header)?;
         if let Some(credit) = header.credit {
-            self.numbering.proto.give(credit)?;
-            if self.numbering.is_stalled() {
+            self.half().numbering.proto.give(credit)?;
+            if self.half().numbering.is_stalled() {
                 core.make_ready(io);
             }
         }
@@ -357,20 +371,25 @@ impl ShmLink {
     }
 }
 
+#[inline(never)]
+fn unpark(parked: &Parked) -> Box<RingHalf> {
+    parked.lock().take().expect("the half is in one of its two places")
+}
+
 impl Outlet for ShmLink {
     fn has_room(&mut self) -> Result<bool> {
         Ok(self.blocked.is_none())
     }
 
     fn numbering(&mut self) -> &mut Numbering {
-        &mut self.numbering
+        &mut self.half().numbering
     }
 
     /// Copies a frame into shared memory, or keeps it until there is room.
     #[inline]
     fn put(&mut self, core: &mut ConnCore, io: &mut Io, out: Outgoing, _: u64) -> Result<()> {
         // The record says where the head ends.
-        let header = self.numbering.proto.header(None, core.credit_due());
+        let header = self.half().numbering.proto.header(None, core.credit_due());
         self.blocked = self.push(core, io, (header, out))?;
         Ok(())
     }
@@ -384,18 +403,11 @@ impl Backend for ShmLink {
     }
 
     fn send_small(&mut self, core: &mut ConnCore, io: &mut Io, head: &[u8], more: bool) -> Result<bool> {
-        if self.blocked.is_some()
-            || !self.writer.has_room(head.len())?
-            || !self.numbering.admit(&core.shared, head.len() as u64)
-        {
+        if self.blocked.is_some() || !self.half().push_small(&core.shared, head)? {
             return Ok(false);
         }
-        let mut header = [0; MAX_HEADER];
-        // Credit goes in frames of its own, which cost no system call here.
-        self.numbering.proto.header(None, None).encode(&mut header);
-        self.writer.push_small(&header[..MIN_HEADER], head);
         if !more {
-            self.writer.publish();
+            self.half().writer.publish();
         }
         self.watch(core.key, io);
         Ok(true)
@@ -409,7 +421,7 @@ impl Backend for ShmLink {
             self.send_waiting(core, io)?;
         }
         send_queued(self, core, io)?;
-        self.writer.publish();
+        self.half().writer.publish();
         // The connection's timer leads here, too.
         self.trim(io.now);
         Ok(())
@@ -422,16 +434,18 @@ impl Backend for ShmLink {
         self.controls.push_back((header, Outgoing { frame: small::copy(payload).into(), done: None }));
         self.watch(core.key, io);
         self.send_waiting(core, io)?;
-        self.writer.publish();
+        self.half().writer.publish();
         Ok(())
     }
 
     fn all_sent(&self) -> Option<u32> {
-        (self.blocked.is_none() && !self.numbering.is_stalled()).then(|| self.numbering.proto.count())
+        self.with_numbering(|numbering| {
+            (self.blocked.is_none() && !numbering.is_stalled()).then(|| numbering.proto.count())
+        })
     }
 
     fn waits_for_credit(&self) -> bool {
-        self.numbering.is_stalled()
+        self.with_numbering(Numbering::is_stalled)
     }
 
     fn waits_for_pool(&self) -> bool {
@@ -473,6 +487,6 @@ impl Backend for ShmLink {
         }
         (self.blocked, self.held) = (None, None);
         self.controls.clear();
-        self.numbering.drop_stalled();
+        self.half().numbering.drop_stalled();
     }
 }

@@ -20,7 +20,8 @@ use crate::{
     },
     shared::{
         info::{ConnectionInfo, PeerProcess, Transport},
-        send::Numbering,
+        ring_half::RingHalf,
+        send::{Direct, Numbering},
     },
     shm,
     tcp::Stream,
@@ -92,13 +93,10 @@ impl Opening {
         self.stage = Stage::Done;
         let (peer, local) = self.tcp_socket.take().map_or((None, None), |tcp_socket| tcp_socket.leave(io));
         let numbering = Numbering::new(terms.key, Some(terms.credit));
-        let link = Link::Shm(Box::new(ShmLink::new(
-            (writer, reader),
-            bell,
-            socket,
-            numbering,
-            io.shared.config.turn_bytes.max(1),
-        )));
+        let link =
+            ShmLink::new(RingHalf { writer, numbering }, reader, bell, socket, io.shared.config.turn_bytes.max(1));
+        let _ = core.shared.direct.set(Direct::Ring(link.parked.clone()));
+        let link = Link::Shm(Box::new(link));
         let info = ConnectionInfo {
             transport: Transport::SharedMemory,
             fallback_reason: None,

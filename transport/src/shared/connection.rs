@@ -79,8 +79,7 @@ pub(crate) struct Shared {
     pub(crate) tell_frames: AtomicU32,
     pub(crate) tell_bytes: AtomicU64,
     pub(crate) counters: ConnectionCounters,
-    /// The sending half of a TCP connection. The application's threads may use it directly.
-    pub(crate) direct: OnceLock<Arc<Mutex<send::SendHalf>>>,
+    pub(crate) direct: OnceLock<send::Direct>,
     /// Small writes that wait, if the connection is used as a stream of bytes.
     pub(crate) pieces: OnceLock<Pieces>,
     /// How long closing may take, if the application has set that for this connection alone.

@@ -7,6 +7,7 @@ use crate::{
     Error, ErrorKind, Result,
     event::poller::Key,
     gather::LARGE,
+    lock::Mutex,
     outcome::Completion,
     proto::{
         connection::Sending,
@@ -16,6 +17,7 @@ use crate::{
     shared::{
         connection::{self, Outgoing, Phase, Shared},
         pieces::Pieces,
+        ring_half,
     },
     tcp::{Stream, Writer},
 };
@@ -196,15 +198,25 @@ impl SendHalf {
     }
 }
 
-/// Sends on the caller's own thread, if the connection is an idle stream. The order is kept, because the dispatcher
-/// takes frames from the queue only while it holds the same lock.
+/// The sending half of a connection, as the application's threads may use it.
+pub(crate) enum Direct {
+    Stream(Arc<Mutex<SendHalf>>),
+    Ring(ring_half::Parked),
+}
+
+/// Sends on the caller's own thread, if the transport allows that now. Otherwise the frame stays in `outgoing`.
 pub(crate) fn by_caller(shared: &connection::Shared, outgoing: &mut Option<Outgoing>, len: u64) {
-    let Some(direct) = shared.direct.get() else { return };
     // A forked child has a copy of the parent's socket, and must not use it.
-    if shared.dispatcher.is_left_behind() {
-        return;
+    match shared.direct.get().filter(|_| !shared.dispatcher.is_left_behind()) {
+        Some(Direct::Stream(half)) => write_if_idle(half, shared, outgoing, len),
+        Some(Direct::Ring(parked)) => ring_half::by_caller(parked, shared, outgoing),
+        None => {}
     }
-    let Some(mut half) = direct.try_lock() else { return };
+}
+
+/// The order is kept, because the dispatcher takes frames from the queue only while it holds the same lock.
+fn write_if_idle(half: &Mutex<SendHalf>, shared: &connection::Shared, outgoing: &mut Option<Outgoing>, len: u64) {
+    let Some(mut half) = half.try_lock() else { return };
     // Check the phase under the lock. Whoever says goodbye or ends the connection counts the sent frames under
     // the same lock.
     let open = shared.phase() == Phase::Open && !half.closed;
@@ -229,7 +241,6 @@ mod tests {
     use crate::DispatcherConfig;
     use crate::Frame;
     use crate::LocalDispatcher;
-    use crate::lock::Mutex;
     use crate::proto::header::{PREFIX, decode_prefix};
     use crate::shared::connection::DriverHalf;
 
@@ -240,7 +251,7 @@ mod tests {
         let numbering = Numbering::new(Key { index: 1, generation: 1 }, None);
         let send = SendHalf::new(numbering, Arc::new(Stream::Unix(ours.into())), true);
         let send = Arc::new(Mutex::new(send));
-        assert!(half.shared.direct.set(send.clone()).is_ok());
+        assert!(half.shared.direct.set(Direct::Stream(send.clone())).is_ok());
         half.shared.advance(Phase::Open);
         (connection.into(), half, send, theirs)
     }
