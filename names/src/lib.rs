@@ -20,13 +20,68 @@
 //! | `nacos://[USER:PASSWORD@]HOSTS/SERVICE[?groupName=..&namespaceId=..]` | the instances that are enabled and healthy |
 //! | `remotefile://HOSTS/PATH` | the lines of a page, fetched every 5 s |
 //!
-//! `HOSTS` is `host:port`, or several with commas, which are tried in turn. Special characters are written as in a URL:
-//! `%40` for `@`. All channels of a process to one name share a thread and its connection, which uses no proxy. While the name
-//! service is down, they keep their servers.
+//! `HOSTS` is `host:port`, or several with commas. When one fails or does not answer within 2 s, the next is asked. Write special
+//! characters as in a URL: `%40` for `@`, and `%2F` for a `/` in a password. All channels of a process to one name share a thread and
+//! its connection, which uses no proxy. While the name service is down, they keep their servers. While a login is refused, the pauses
+//! between attempts grow to 30 s. `docs/name-services.md` in the repository is the guide.
 //!
-//! For TLS, enable the feature `tls`, add `+https` to the scheme, and name the authority of the service's certificate:
-//! `etcd+https://HOSTS/PREFIX?tls_ca=/etc/etcd/ca.crt`. `tls_cert` and `tls_key` name a client certificate. Without TLS,
-//! passwords and tokens travel in the clear. `docs/name-services.md` in the repository is the manual.
+//! # Credentials, tags and weights
+//!
+//! | service | credentials | tag | weight |
+//! |---|---|---|---|
+//! | etcd | `USER:PASSWORD@host` | the entry's tag, or the `Metadata` | the entry's weight, or the field `w` or `weight` of the `Metadata` |
+//! | Consul | `TOKEN@host`, or else the variable `CONSUL_HTTP_TOKEN` | all `Tags` in their order, and then the `Meta` | `Weights.Passing` |
+//! | Nacos 1 to 3 | `USER:PASSWORD@host` | the metadata | 100 times the weight in Nacos |
+//!
+//! Each field of the metadata becomes a word `key=value` in the tag. In etcd and Nacos, a field named `tag` contributes only its
+//! value. A numeric tag in Consul or Nacos is not read as a weight, and neither is a JSON number as etcd's `Metadata`. A `w=` in
+//! Consul's first tag or in Nacos's metadata multiplies the weight.
+//!
+//! # TLS
+//!
+//! Without TLS, passwords and tokens travel in the clear. Enable the feature `tls`, and add `+https` to the scheme, as in
+//! `etcd+https://HOSTS/PREFIX?tls_ca=/etc/etcd/ca.crt`.
+//!
+//! | option | value |
+//! |---|---|
+//! | `tls_ca` | the file with the certificate authority (CA) that has signed the service's certificate. It is required, because the system's CAs are not trusted. |
+//! | `tls_cert`, `tls_key` | the files of a client certificate |
+//! | `tls_name` | the name that the service's certificate must have, if that is not the host |
+//!
+//! This works for all four services, and `etcds://` and `consuls://` mean the same. Consul's default port is then 8501. The files
+//! are read and renewed as for a channel.
+//!
+//! # etcd
+//!
+//! A value is an [entry](ucrpc_rpc::cluster::Endpoint), or JSON as gRPC uses it:
+//! `{"Addr": "10.0.0.7:8000", "Metadata": {"zone": "b"}}`. The prefix is what follows the slash after the hosts, so keys below `/services/store/` need
+//! `etcd://etcd1:2379//services/store`. ucrpc uses the JSON gateway of etcd 3.4 or later. If etcd 3.4 is started with a
+//! configuration file, that must have `enable-grpc-gateway: true`.
+//!
+//! With several hosts, a watch that has been silent for 3 s is checked with a read. If a member is frozen or cut off from the
+//! others, the channel therefore moves to another one after about 5 s.
+//!
+//! # Consul
+//!
+//! The query goes to Consul as you write it, as in `?dc=east&tag=prod`. Any server may answer unless you add `consistent`. With
+//! `warning=true`, instances whose checks only warn stay in the list, with the weight `Weights.Warning`.
+//!
+//! An answer from a server that has no leader, or has not heard from it for 10 s, counts as a failure of that host. Such a list
+//! is used only if no host has a current one, and if it is newer than the channel's. With several hosts, a query blocks for 5 s
+//! instead of 30 s, so the channel leaves a frozen host after about 7 s, and one that is cut off from the leader after about
+//! 15 s.
+//!
+//! Consul hides what a token may not read, so the token needs `service:read` and `node:read`. The error for an empty list says so
+//! where that may be the cause.
+//!
+//! # Nacos
+//!
+//! `groupName` and `namespaceId` select the service. `clusters=east,west` limits it to these clusters of Nacos, and the default
+//! is all. If Nacos does not run below `/nacos`, give its path as `contextPath=/other`. The channel uses the API of Nacos 1 and
+//! 2, and that of Nacos 3 if the old one is switched off.
+//!
+//! brpc's spelling `nacos://serviceName=store&groupName=g` means that service at the hosts in the variable `UCRPC_NACOS_ADDRESS`,
+//! which has the form `[USER:PASSWORD@]host:8848`.
 
 #![forbid(unsafe_code)]
 

@@ -28,7 +28,9 @@ pub struct Registration(Option<(Sender<()>, JoinHandle<()>)>);
 /// server, and perhaps a tag: see [`Endpoint`].
 ///
 /// A thread renews the entry's lease. If the process dies, etcd removes the entry after `ttl`, counted in whole seconds. If
-/// the lease runs out or the entry is deleted while the process lives, the thread enters the server again within 5 s.
+/// the lease runs out or the entry is deleted while the process lives, the thread enters the server again within 5 s, and logs
+/// that. So deleting the key does not take a running server out of service. For that, drop the registration, or put `w=0`
+/// into the value, which the server leaves alone.
 ///
 /// # Errors
 ///

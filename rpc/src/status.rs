@@ -348,6 +348,8 @@ impl Status {
     }
 
     /// Where the failure comes from.
+    ///
+    /// It is [`Origin::Handler`] whenever the handler had started, even if the server has cut it off.
     pub fn origin(&self) -> Origin {
         self.origin
     }
@@ -373,6 +375,9 @@ impl Status {
     /// Returns true if the channel knows that no attempt of the call has reached a handler: there was no connection, it ended before
     /// the request left, or the server refused the call. Such a call may be sent elsewhere even if it must not run twice. After a timeout
     /// or a broken connection, the answer is false, because nobody knows.
+    ///
+    /// A [`RawCaller`](crate::client::RawCaller) that chooses among channels in this way gets a call for each of them from
+    /// [`RawCall::duplicate`](crate::client::RawCall::duplicate).
     pub fn did_not_run(&self) -> bool {
         !self.handler_ran() && self.extra.as_ref().is_some_and(|extra| extra.is_unstarted)
     }

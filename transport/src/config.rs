@@ -149,6 +149,9 @@ pub(crate) struct Chosen {
 }
 
 /// Configuration of a connection. Each side has its own. The two sides agree on common values in the handshake.
+///
+/// Unlike the connections of a channel, one that you open yourself to an `auto://` address uses the fastest transport at once,
+/// unless [`tcp_first`](Self::tcp_first) is set.
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct ConnectionConfig {

@@ -35,6 +35,37 @@ use crate::{
 ///
 /// Dropping the handles does not stop the dispatcher, because connections and listeners go on without them. Call
 /// [`Dispatcher::shutdown`] for that.
+///
+/// # Starting UCX
+///
+/// A dispatcher starts UCX when its first connection needs it, on a separate thread.
+///
+/// | connection | how long each side waits for its UCX |
+/// |---|---|
+/// | `auto://`, with the defaults of channels and servers | 15 s |
+/// | `auto://`, if you have set `connect_timeout` or a `Keepalive`, or use connections without RPC | up to half of `connect_timeout`, which is 5 s by default |
+/// | `ucx://`, which has no fallback | until the attempt to connect times out |
+///
+/// Two steps do block the dispatcher's thread:
+///
+/// - If the process first needs UCX for `ucx://` or with `Lanes::All`, the dispatcher loads the library itself. That happens only
+///   once.
+/// - If one of the dispatcher's own tasks listens on `ucx+cm://`, `listen` blocks until UCX has started.
+///
+/// From UCX 1.21 on, ucrpc passes most of its defaults for UCX's settings directly to its own UCX contexts. The defaults for
+/// signals, logging and memory hooks become environment variables of the process instead, because UCX reads them while it is
+/// being loaded. With an older UCX, the defaults for single transports become variables too. Child processes inherit these
+/// variables, and ucrpc can set them even while other threads read the environment.
+///
+/// # Ports that come and go
+///
+/// If the RDMA ports have changed, a new connection gets another UCX context and worker.
+///
+/// - A worker stays, with its locked memory, for as long as it has connections. If another worker does not fit under the limit on
+///   locked memory, new connections cannot use a port that has come up, and they use TCP after a port has gone down.
+/// - The pool's regions are registered only with the first context. Other contexts register each of its buffers on its own,
+///   through UCX's cache. A `MemoryRegion` is registered once more for each context that transfers it.
+/// - A process keeps at most 16 contexts, one for each set of ports that it has seen.
 #[derive(Clone)]
 pub struct Dispatcher {
     pub(crate) shared: Arc<Shared>,

@@ -34,9 +34,51 @@ use crate::{Address, Error, ErrorKind, Result};
 /// # Ok::<(), ucrpc_transport::Error>(())
 /// ```
 ///
-/// When the files change, new connections use them within a second. Open connections stay as they are. If a new file
-/// cannot be used, the old one stays in use, and a warning is logged. That includes a certificate that peers would refuse, such as
-/// an expired one.
+/// If another part of your program uses rustls with `aws-lc-rs`, always install a default provider. ucrpc adds ring as a second one,
+/// and rustls does not choose between two.
+///
+/// # Certificates and keys
+///
+/// | | supported | not supported |
+/// |---|---|---|
+/// | keys | ECDSA on P-256 and P-384; Ed25519; RSA with 2048, 3072 or 4096 bits | P-521, Ed448, DSA, RSA-PSS keys, shorter RSA keys |
+/// | signatures of authorities | ECDSA on P-256 and P-384 with SHA-256 or SHA-384; Ed25519; RSA with SHA-256 to SHA-512, also with PSS padding whose salt is as long as the hash | SHA-1, MD5, ECDSA with SHA-512 |
+/// | key formats | PKCS #8, PKCS #1 and SEC1, also without the public key, as Java writes them | keys with a password |
+/// | file formats | PEM, and a single certificate or key in DER | PKCS #12, PKCS #7 and Java key stores |
+///
+/// This table is for ring. If you install another provider, its algorithms apply.
+///
+/// PEM may be in UTF-16, indented or quoted as in YAML and JSON, or joined without line breaks. A block behind a `#` is a
+/// comment. The certificates of a chain may be in any order. OpenSSL's `TRUSTED CERTIFICATE` counts only for the uses that it
+/// lists.
+///
+/// A certificate that peers would refuse, such as an expired one, is accepted at startup, with a warning. That also applies to
+/// the self-signed certificate that `openssl req -x509` makes by default: ucrpc's clients refuse it even if they trust it, so
+/// create it with `-addext basicConstraints=CA:FALSE`.
+///
+/// # Renewal
+///
+/// When the files change, new connections use them within a second. Open connections stay as they are. If the new certificate or
+/// key has one of the following faults, and the old pair does not, ucrpc logs a warning and keeps using the old pair:
+///
+/// - The key does not match, or a file is damaged.
+/// - The certificate or its intermediate has expired, or is not valid yet. In the latter case, it is used as soon as it becomes
+///   valid.
+/// - It lacks the intermediate certificate that the old one had for the same issuer.
+/// - It is an authority's certificate, has an unsupported signature, or lacks a `subjectAltName` or the key usage for this side's
+///   role.
+///
+/// Once the old certificate has expired, any pair that can be read replaces it.
+///
+/// Each file of authorities is reloaded on its own, so an authority that you remove is distrusted even while another file cannot
+/// be used.
+///
+/// # Cost
+///
+/// A separate thread computes all handshakes of the process, so that they do not delay calls.
+/// [`max_handshakes`](crate::ListenConfig::max_handshakes) limits their number, and
+/// [`connect_timeout`](crate::ConnectionConfig::connect_timeout) their duration. Sessions are not resumed. A connection whose
+/// peer does not read holds up to 128 KiB of ciphertext.
 #[derive(Clone)]
 pub struct Tls(pub(crate) Arc<Settings>);
 
@@ -128,6 +170,10 @@ impl fmt::Debug for Tls {
 }
 
 /// What happened to the clients of a server with TLS.
+///
+/// `ucrpc-http` exports these values as `ucrpc_tls_certificate_expires_seconds`, `ucrpc_tls_renewal_failing` and
+/// `ucrpc_tls_handshakes_total`. The last has a label `result`, which is `ok`, `failed`, or `no_tls` for clients that were
+/// refused because they did not use TLS.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TlsStats {

@@ -35,8 +35,12 @@ use self::{exchange::Exchange, link::Link, target::Target};
 /// gone silent.
 ///
 /// Give it to a generated client: `EchoClient::new(GrpcChannel::connect("node7:50051").await?)`. Calls may be awaited on
-/// any executor. A call that the server has provably not begun is sent again, unless more than 2 MiB of a stream of
-/// requests had left by then. No other call is.
+/// any executor. A call is sent up to three times if the server has certainly not started it, as after a GOAWAY, and no other
+/// call is repeated. For that, the channel keeps the first 2 MiB of a stream of requests until the server responds.
+///
+/// Deadlines and interceptors work as in [`Channel`](ucrpc_rpc::Channel), except for [the timeout](GrpcChannelBuilder::timeout) of streams.
+/// A single response has both headers and trailers in `metadata()`, and an error has the trailers. A stream has `headers()` from its
+/// first message on, and `trailers()` after its end.
 ///
 /// gRPC has no attachments and no checksums, and of the compressions only gzip. A call that asks for more fails with
 /// [`EINVAL`](ucrpc_rpc::Code::EINVAL).

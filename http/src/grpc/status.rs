@@ -28,6 +28,10 @@ const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 /// let status = GrpcCode::FailedPrecondition.status("the bucket is not empty");
 /// assert_eq!(GrpcCode::of(&status), GrpcCode::FailedPrecondition);
 /// ```
+///
+/// In ucrpc's protocol these five travel as `EINTERNAL` with the metadata `grpc-status`, and load balancers do not count them
+/// against the server. With JSON, `Aborted` becomes the HTTP status 409, `FailedPrecondition` and `OutOfRange` become 400, and
+/// `Unknown` and `DataLoss` become 500.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum GrpcCode {
     /// The caller gave up.

@@ -283,6 +283,25 @@ impl CallContext {
 
     /// Takes the request's attachment and leaves an empty one.
     ///
+    /// # Data that you keep
+    ///
+    /// These rules hold for all attachments, responses and `bytes` fields that a client or a server receives.
+    ///
+    /// - **Kept data costs about its own size.** Data of 16 KiB or more is stored in a buffer that is at most 25 % larger.
+    /// - **A short field does not keep a large frame alive.** A field or an attachment shares the memory of its frame if it makes
+    ///   up at least half of the frame. For one of 16 KiB or more, a sixteenth of the frame is enough. All others are copied. The
+    ///   parts of a frame of up to 4 KiB are never copied, so each may keep 4 KiB alive. A `Bytes::slice` that you take yourself
+    ///   keeps its whole source alive.
+    /// - **Dropped data is returned to the system.** Each dispatcher caches up to 256 MiB of free buffers for 2 to 4 s. Unless
+    ///   traffic is heavy, allocating a buffer of 3 MiB or more releases cached buffers of other large sizes. Memory that is
+    ///   registered for RDMA stays for 30 s after its last transfer.
+    /// - **Short data is returned by the allocator.** Data below 16 KiB comes from the global allocator. With glibc, ucrpc calls
+    ///   `malloc_trim` once the program has dropped more than half of its data, and at least 256 MiB.
+    /// - **An attachment whose length is a multiple of 4 KiB is page-aligned**, so you can write it to a file that was opened
+    ///   with `O_DIRECT`. Over UCX, the alignment costs a copy below the rendezvous threshold. The rule does not apply on
+    ///   `ucx+cm://`, nor to a slice of the peer's `SharedBuf`, which is read in place. For other lengths and alignments, pass an
+    ///   `AlignedBuf` to `receive_attachment` or `receive_into`.
+    ///
     /// # Panics
     ///
     /// As [`Self::attachment`].

@@ -160,6 +160,9 @@ impl ChannelBuilder {
 
     /// Says which servers are near, for example those of one zone. [`Balance::P2c`] prefers them until they are loaded.
     /// Default: those on this host.
+    ///
+    /// Servers at `unix://` and `mem://` addresses count as being on this host. A server at a `tcp://` address does not, because
+    /// a proxy may listen there.
     pub fn near(mut self, is_near: impl Fn(&Endpoint) -> bool + Send + Sync + 'static) -> Self {
         self.policy.near = Some(Box::new(is_near));
         self

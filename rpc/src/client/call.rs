@@ -176,6 +176,9 @@ impl<C, Req, Resp> Call<C, Req, Resp> {
     }
 
     /// Sets the call's place in a trace in W3C's form. brpc's ids are derived from it.
+    ///
+    /// W3C's `traceparent` and `tracestate` travel as metadata, and brpc's `trace_id` is the low half of W3C's trace id. Over
+    /// HTTP, brpc's ids are the headers `x-bd-trace-id`, `x-bd-span-id`, `x-bd-parent-span-id`, `log-id` and `x-request-id`.
     pub fn trace_parent(self, parent: TraceParent) -> Self {
         self.metadata(TraceParent::KEY, parent.to_string())
     }
@@ -204,6 +207,8 @@ impl<C, Req, Resp> Call<C, Req, Resp> {
     ///
     /// This blocks the thread, so do not use it in async code. In a handler on a dispatcher's thread it would stop
     /// everything that the dispatcher does.
+    ///
+    /// On a dispatcher of the call's [`Channel`](crate::Channel), it panics, because that thread would wait for itself.
     ///
     /// # Errors
     ///

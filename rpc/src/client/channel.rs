@@ -27,6 +27,19 @@ pub enum ConnectionType {
 /// Calls may be awaited on any executor. On the channel's own dispatcher (in
 /// [`ucrpc_transport::LocalDispatcher::block_on`], local tasks and handlers) a call involves no other thread. The
 /// connections close after the last clone and the last call are dropped.
+///
+/// # Callers read their own answers
+///
+/// With the default dispatchers, a task that awaits a call runs the event loop of its channel on its own thread.
+///
+/// - A waiting task spins for at most the `spin` time of the wait policy. A task that makes one call after another yields to the
+///   other tasks of its thread every 25 us.
+/// - While it spins, it offers its core to other threads. If answers take longer than the spin, or another thread often keeps the
+///   core, the dispatcher's thread reads the next answers and wakes their tasks.
+/// - If a task blocks its thread, the dispatcher's thread takes the loop back within 2 ms. The other calls of that dispatcher can
+///   be delayed by that long. If this happens often, the dispatcher's thread keeps the loop for a while.
+/// - Callers do not run the loop if the channel uses dispatchers of your own (`ChannelBuilder::on`), or if the policy is
+///   `WaitPolicy::Event` or `Busy`.
 #[derive(Clone)]
 pub struct Channel {
     pub(super) inner: Arc<ChannelInner>,

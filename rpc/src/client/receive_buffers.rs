@@ -15,7 +15,7 @@ use crate::wire::{Limits, Step, parse};
 
 impl<C: RawCaller, Req: Message, Resp: Message + Default> Call<C, Req, Resp> {
     /// Makes the call, and receives the response's attachment into a list of buffers, which are filled one after the other.
-    /// Their number does not add copies.
+    /// Their number does not add copies. They need not come from a region, and a list counts as one attachment for all limits.
     ///
     /// Returns the response without its attachment, and all buffers, each shortened to the bytes that it got. Interceptors and
     /// layers may see the response without its attachment, too.

@@ -3,6 +3,10 @@
 use crate::wire::RpcMeta;
 
 /// How a frame's message is protected against corruption.
+///
+/// A request with a wrong checksum fails with [`EREQUEST`](crate::Code::EREQUEST) before its handler runs, and a response fails
+/// with [`ERESPONSE`](crate::Code::ERESPONSE). The connection stays open, and by default the call is not retried. A checksum can
+/// cost a copy if you receive an attachment into your own buffers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ChecksumType {

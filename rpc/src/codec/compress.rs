@@ -13,6 +13,9 @@ use thiserror::Error;
 use crate::wire::MessageBuf;
 
 /// How a frame's message is compressed. Attachments are never compressed.
+///
+/// A message is compressed on the thread that sends it, which for a response is normally the server's dispatcher. After
+/// decompression, it may be as large as the receiver's [`max_message`](crate::server::ServerBuilder::max_message).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum CompressType {

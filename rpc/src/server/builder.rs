@@ -37,6 +37,24 @@ const GRACE: Duration = Duration::from_secs(20);
 /// Configures a server: its services, addresses and limits.
 ///
 /// [`Self::start`] reports mistakes, such as an invalid address or a service that was added twice.
+///
+/// # Load shedding
+///
+/// A server counts as overloaded once a call has missed its deadline while more work was queued than fits into that call's
+/// timeout, and while the threads of its handlers were at least half busy. The state ends about two timeouts after the load has
+/// fallen. Each dispatcher and each pool of workers is judged by itself. An overloaded server sheds load in two ways, for every
+/// protocol and every choice of threads:
+///
+/// - It refuses a call with [`ELIMIT`](crate::Code::ELIMIT) if the call has waited, or would wait, for about half of its timeout.
+///   The handler has not started then, so the channel can try another server. If handlers compute before their first `await`,
+///   they hold up the dispatcher, and the refusal is sent only after that wait. A call without a deadline is never refused in
+///   this way.
+/// - It drops a handler that cannot finish in time and still has most of its work to do. The call fails with
+///   [`ERPCTIMEDOUT`](crate::Code::ERPCTIMEDOUT).
+///
+/// A gRPC client queues the calls that exceed its connection's limit, and the server cannot see how long they have waited there.
+/// For gRPC and JSON, the server therefore also counts as overloaded if callers keep cancelling a fifth of their calls while at
+/// least 128 are running.
 #[must_use = "nothing is served before `start` or `serve`"]
 pub struct ServerBuilder {
     inner: ServerInner,
@@ -263,6 +281,15 @@ impl ServerBuilder {
     ///
     /// If this is more than the default, frames may be as long, so that no other setting is needed. It also limits the
     /// messages of a [`Streaming`](crate::Streaming), in both directions, but never below 16 MiB, which is their default.
+    ///
+    /// # Compressed requests
+    ///
+    /// If a request exceeds 64 KiB before or after decompression, a helper thread of its dispatcher decompresses it, so that only
+    /// its own connection waits. Decoding the result still occupies the dispatcher, so such requests may take only half of its
+    /// time. For example, if one took 100 ms to decode, the dispatcher serves only other calls for the next 100 ms.
+    ///
+    /// A [concurrent server](Self::concurrent) does both on its workers, and goes on reading the connection. It decompresses one
+    /// such request on each core, but only as many as fit into half of `max_running_bytes` at the size of `max_message`.
     pub fn max_message(mut self, bytes: usize) -> Self {
         self.inner.max_message = bytes;
         self.inner.streaming = StreamConfig::for_messages(bytes);
@@ -375,7 +402,7 @@ impl ServerBuilder {
     /// Opens the `tracing` span of every handler at the level `info`, so that its log lines name the call. Default: off. The span
     /// is then at `info` only for a call that carries a trace, and otherwise at `debug`. Its target is `ucrpc::call`.
     ///
-    /// A subscriber formats a span even if the handler logs nothing, and that costs more than a small call.
+    /// A subscriber formats a span even if the handler logs nothing, and that costs more than a small call: about 12,000 instructions.
     pub fn info_spans(mut self, on: bool) -> Self {
         self.inner.info_spans = on;
         self
@@ -492,7 +519,8 @@ impl ServerBuilder {
     }
 
     /// Serves until `stop` is ready, whatever its output is. Then the server takes no new calls, lets running calls end
-    /// within [`Self::grace`], and returns: see [`Server::shutdown`].
+    /// within [`Self::grace`], and returns: see [`Server::shutdown`]. A handler that blocks beyond the grace period delays that by
+    /// up to 2 s, and then keeps its service until it returns.
     ///
     /// ```no_run
     /// # use ucrpc_rpc::Server;
@@ -501,6 +529,16 @@ impl ServerBuilder {
     /// # Ok(())
     /// # }
     /// ```
+    ///
+    /// # Clients that are just connecting
+    ///
+    /// A server that stops gracefully still serves the connections in its accept queue, and gives handshakes two seconds to
+    /// finish. A new client has 100 ms to send its first bytes, or two seconds with TLS.
+    ///
+    /// After that, the server closes the connections that have never sent anything. A client may send its first request at that
+    /// very moment. The server's host then does not acknowledge the request, so the channel knows that the call has not run, and
+    /// retries it. A TCP proxy acknowledges the request itself, so behind one, such a call fails unless it is idempotent. Clients
+    /// on `auto://` are not affected, because they send a hello as soon as they connect.
     ///
     /// # Errors
     ///

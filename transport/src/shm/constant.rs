@@ -38,6 +38,9 @@ use crate::{Error, Result, memory::fork};
 /// four seconds after the last `Bytes` and their last reader are gone.
 ///
 /// A forked child gets a copy of a buffer that is not frozen yet, so each `fork` takes as long as copying those.
+///
+/// When it is sent over RDMA for the second time, it is registered like a [`MemoryRegion`](crate::MemoryRegion), so that its
+/// slices share one registration. That gives the process a pinned copy of all its pages, in addition to the shared ones.
 pub struct SharedBuf {
     draft: Draft,
     len: usize,

@@ -58,10 +58,10 @@ impl GrpcChannelBuilder {
 
     /// Pings the server when calls are open and it has been silent for `interval`, which is at least 100 ms. If it then stays
     /// silent for `timeout`, the connection ends and its calls fail. The server must permit this: by default, gRPC's own
-    /// servers end a connection that pings more often than every 5 minutes.
+    /// servers end a connection that pings more often than every 5 minutes. Use it for streams that are quiet for long.
     ///
-    /// Without this setting, the channel moves new calls to another connection when the server has ignored a call for about
-    /// 15 s, but calls that are running wait until their deadline.
+    /// Without this setting, the channel moves new calls to another connection when the server has ignored a call and a ping for
+    /// about 15 s, if one can be opened. But calls that are running wait until their deadline.
     pub fn keepalive(mut self, interval: Duration, timeout: Duration) -> Self {
         self.keepalive = Some(Keepalive { interval: interval.max(Duration::from_millis(100)), timeout });
         self
