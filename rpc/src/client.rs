@@ -16,7 +16,7 @@ mod receive_buffers;
 mod retry;
 mod stats;
 pub(crate) mod stream_caller;
-mod streaming_call;
+pub(crate) mod streaming_call;
 mod table;
 mod unsent;
 

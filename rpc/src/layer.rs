@@ -2,6 +2,10 @@
 
 mod interceptor;
 #[cfg(feature = "tower")]
+mod layered_streams;
+#[cfg(feature = "tower")]
+mod opener;
+#[cfg(feature = "tower")]
 pub mod tower;
 
 pub use self::interceptor::{EndedCall, Intercepted, ServerInterceptor};

@@ -26,6 +26,7 @@ mod echo;
 mod ending;
 mod hostile;
 mod identity;
+mod layered;
 mod limits;
 mod proxy;
 mod recorded;
@@ -77,7 +78,7 @@ const TABLE: &[(&[&[Case]], RunsOver)] = &[
         scaled(["tcp", "shm"].contains(&at.name), true)
     }),
     (&[tls::ON_PORTS], |at| ["tcp", "auto-shm", "auto-ucx"].contains(&at.name)),
-    (&[hostile::CASES, recorded::CASES, codes::CASES], |at| at.name == "tcp"),
+    (&[hostile::CASES, recorded::CASES, codes::CASES, layered::OVER_GRPC], |at| at.name == "tcp"),
     // A proxy can cut these. UCX's own traffic does not pass through it, so `two_process` cuts its links.
     (&[stress::ON_SOCKETS, whole::ON_SOCKETS], |at| ["tcp", "unix"].contains(&at.transport)),
     (&[resilience::ON_AUTO], |at| at.transports().len() > 1),
@@ -94,6 +95,7 @@ const EVERYWHERE: &[&[Case]] = &[
     identity::CASES,
     ending::CASES,
     streaming::CASES,
+    layered::CASES,
     streams::CASES,
     windows::CASES,
     resilience::CASES,

@@ -1,5 +1,6 @@
 //! What a client sends with a message.
 
+use std::any::Any;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::thread::LocalKey;
@@ -58,6 +59,8 @@ pub struct RareOptions {
     pub(crate) routing: RoutingHint,
     /// Takes the place of `receive_into`.
     pub(crate) receive_into_list: Option<SharedList>,
+    /// Travels through tower's layers with the call of a streaming method: see `layer/opener.rs`, which knows its type.
+    pub(crate) opener: Option<Arc<dyn Any + Send + Sync>>,
 }
 
 /// Which servers of a cluster may take a call.
@@ -103,6 +106,7 @@ impl CallOptions {
                 stream: self.stream.clone(),
                 receive_into: None,
                 receive_into_list: None,
+                opener: self.opener.clone(),
                 ..*self.extras
             });
         }
@@ -158,6 +162,7 @@ impl StaticDefault for RareOptions {
             max_attempts: None,
             routing: RoutingHint { among: Among::All, code: None },
             receive_into_list: None,
+            opener: None,
         };
         &UNSET
     }
@@ -184,8 +189,10 @@ impl StaticDefault for RareOptions {
             max_attempts,
             routing,
             receive_into_list,
+            opener,
         } = self;
         metadata.clear();
+        *opener = None;
         (*attachment, *compress, *checksum, *checksum_attachment) = Default::default();
         (*log_id, *trace, *request_id, *stream) = Default::default();
         (*receive_into, *hedge_after, *max_attempts, *routing, *receive_into_list) = Default::default();

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
+#[cfg(feature = "tower")]
+use ucrpc_transport::lock::Mutex;
 use ucrpc_transport::queue::spare::Spares;
 
 use super::attempts::{CallState, Opens, UnsentCall};
@@ -25,7 +27,13 @@ pub struct ChannelCall {
     /// The box is empty while `unsent` has the state. Only the destructor takes the box.
     state: Option<Box<Option<CallState>>>,
     unsent: Option<Box<UnsentCall>>,
+    /// Takes the place of the other two for a streaming method below tower's layers. The lock only keeps this type `Sync`.
+    #[cfg(feature = "tower")]
+    streaming: Option<Box<Mutex<StreamingFuture>>>,
 }
+
+#[cfg(feature = "tower")]
+type StreamingFuture = Pin<Box<dyn Future<Output = Result<RawResponse, Status>> + Send>>;
 
 impl ChannelCall {
     #[inline]
@@ -35,7 +43,18 @@ impl ChannelCall {
         let state = boxed.get_or_insert_with(|| CallState::new(channel, call, started));
         state.begin(opens);
         let unsent = if state.is_sent_by_others() { boxed.take().map(UnsentCall::new) } else { None };
-        Self { state: Some(boxed), unsent }
+        Self {
+            state: Some(boxed),
+            unsent,
+            #[cfg(feature = "tower")]
+            streaming: None,
+        }
+    }
+
+    /// Gives the call of a streaming method the type that a channel returns as a tower service.
+    #[cfg(feature = "tower")]
+    pub(crate) fn streaming(call: StreamingFuture) -> Self {
+        Self { state: None, unsent: None, streaming: Some(Box::new(Mutex::new(call))) }
     }
 
     #[inline]
@@ -64,10 +83,14 @@ impl Future for ChannelCall {
     #[inline]
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         loop {
-            match self.state() {
-                Some(state) => return state.poll(cx),
-                None => ready!(self.poll_unsent(cx)),
+            if let Some(state) = self.state() {
+                return state.poll(cx);
             }
+            #[cfg(feature = "tower")]
+            if let Some(streaming) = &self.streaming {
+                return streaming.lock().as_mut().poll(cx);
+            }
+            ready!(self.poll_unsent(cx));
         }
     }
 }

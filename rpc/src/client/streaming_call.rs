@@ -5,12 +5,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
-use bytes::Bytes;
 use futures_core::Stream;
 use prost::Message;
 
 use super::attempts::Opens;
-use super::call::Call;
+use super::call::{Call, RawCall};
 use super::channel::Channel;
 use super::open_stream::OpenStream;
 use crate::alarm::Alarm;
@@ -35,13 +34,8 @@ where
     type IntoFuture = StreamingCall<Streaming<T>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let opening = open(self, false, MessageBuf::encode).map(|(_, opening)| opening);
-        Box::pin(async move {
-            let (response, replies, _) = opening?.await?;
-            // There are no requests, so dropping the replies is a regular end.
-            replies.reader.stream().lock().finished = true;
-            Ok(replies.decode(response))
-        })
+        let opening = self.into_raw().map(|(channel, call)| Opened::open(channel, call, false));
+        Box::pin(async move { Ok(opening?.await?.receive()) })
     }
 }
 
@@ -55,44 +49,11 @@ where
     type IntoFuture = StreamingCall<Response<Resp>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let opening = open(self, true, |_, names| MessageBuf::encode(&Req::default(), names));
+        let opening = open_for_requests(self, true);
         Box::pin(async move {
             let (requests, opening) = opening?;
-            let (first, mut replies, writer) = opening.await?;
-            let stream = writer.stream().clone();
-            let mut sending = pin!(send_requests(writer, requests));
-            let (mut sent, opened) = (None, Instant::now());
-            let end = std::future::poll_fn(|cx| {
-                let progress = if sent.is_none() { sending.as_mut().poll(cx) } else { Poll::Pending };
-                if let Poll::Ready(result) = progress {
-                    if result.is_ok() && !stream.tells_end() {
-                        // Only a close tells brpc's server that it has everything.
-                        stream.close();
-                    }
-                    sent = Some(result);
-                }
-                match replies.check_deadline(cx) {
-                    Ok(()) => replies.reader.poll_end(cx),
-                    Err(late) => Poll::Ready(StreamEnd::Broken(late)),
-                }
-            })
-            .await;
-            let (message, mut raw) = match (end, sent) {
-                (_, Some(Err(Unsent::Failed(status)))) => return Err(status),
-                (StreamEnd::Broken(status), _) => return Err(status),
-                (StreamEnd::Said(last), _) => {
-                    let mut last = stream.decode_end(last)?;
-                    (std::mem::take(&mut last.message), last.with_stats(first.stats))
-                }
-                // brpc's server answered before it had the requests.
-                (StreamEnd::Closed, Some(Ok(()))) => (first.message.clone(), first),
-                (StreamEnd::Closed, _) => {
-                    return Err(Status::new(Code::ECLOSE, "the server closed the stream before it had all requests"));
-                }
-            };
-            raw.message = Bytes::new();
-            raw.stats.latency += opened.elapsed();
-            Ok(Response { message: decode_response_message(message)?, raw })
+            let mut raw = opening.await?.upload(requests).await?;
+            Ok(Response { message: decode_response_message(std::mem::take(&mut raw.message))?, raw })
         })
     }
 }
@@ -107,43 +68,113 @@ where
     type IntoFuture = StreamingCall<Streaming<T>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let opening = open(self, false, |_, names| MessageBuf::encode(&Req::default(), names));
+        let opening = open_for_requests(self, false);
         Box::pin(async move {
             let (requests, opening) = opening?;
-            let (response, replies, writer) = opening.await?;
-            let dispatcher = writer.stream().dispatcher().clone();
-            let sending = async move { drop(send_requests(writer, requests).await) };
-            // The producer may use tokio if the caller does.
-            match tokio::runtime::Handle::try_current() {
-                Ok(runtime) => drop(runtime.spawn(sending)),
-                Err(_) => dispatcher.spawn_task(move || sending),
-            }
-            Ok(replies.decode(response))
+            Ok(opening.await?.exchange(requests))
         })
     }
 }
 
-/// The response that has opened a stream, and the stream's halves.
-type Opened = (RawResponse, Replies, StreamWriter);
+impl<C, Req: Message + Default, Resp> Call<C, Streaming<Req>, Resp> {
+    /// Separates the requests from the call that opens their stream. That call has a default message, because brpc's servers
+    /// parse one.
+    pub(crate) fn into_opening(self) -> Result<(C, Streaming<Req>, RawCall), Status> {
+        self.serialize(|_, names| MessageBuf::encode(&Req::default(), names))
+    }
+}
 
-/// Starts a call. Returns its request, and a future that is ready when its stream is open.
-fn open<Req, Resp>(
-    call: Call<Channel, Req, Resp>,
+/// Starts a call. Returns its requests, and a future that is ready when its stream is open.
+fn open_for_requests<Req: Message + Default, Resp>(
+    call: Call<Channel, Streaming<Req>, Resp>,
     is_upload: bool,
-    encode: fn(&Req, usize) -> MessageBuf,
-) -> Result<(Req, StreamingCall<Opened>), Status> {
-    let (channel, request, call) = call.serialize(encode)?;
-    let deadline = call.options.deadline;
-    let paused =
-        channel.inner.paused_deadline(deadline, call.options.started.unwrap_or_else(Instant::now)).unwrap_or_default();
-    let opens = Opens { config: channel.inner.streaming, is_upload };
-    let call = OpenStream::start(channel, call, opens);
-    let opening = async move {
-        let (response, stream) = call.await?;
-        let (reader, writer) = stream.split();
-        Ok((response, Replies { reader, deadline: deadline.instant(), alarm: Alarm::default(), paused }, writer))
-    };
-    Ok((request, Box::pin(opening)))
+) -> Result<(Streaming<Req>, StreamingCall<Opened>), Status> {
+    let (channel, requests, call) = call.into_opening()?;
+    Ok((requests, Opened::open(channel, call, is_upload)))
+}
+
+/// The response that has opened a stream, and the stream's halves. Dropping it cancels the call.
+pub(crate) struct Opened {
+    pub(crate) response: RawResponse,
+    replies: Replies,
+    writer: StreamWriter,
+}
+
+impl Opened {
+    /// Starts a call. The future is ready when its stream is open.
+    pub(crate) fn open(channel: Channel, call: RawCall, is_upload: bool) -> StreamingCall<Self> {
+        let deadline = call.options.deadline;
+        let started = call.options.started.unwrap_or_else(Instant::now);
+        let paused = channel.inner.paused_deadline(deadline, started).unwrap_or_default();
+        let opens = Opens { config: channel.inner.streaming, is_upload };
+        let call = OpenStream::start(channel, call, opens);
+        Box::pin(async move {
+            let (response, stream) = call.await?;
+            let (reader, writer) = stream.split();
+            let replies = Replies { reader, deadline: deadline.instant(), alarm: Alarm::default(), paused };
+            Ok(Self { response, replies, writer })
+        })
+    }
+
+    /// Continues a call in which the server streams.
+    pub(crate) fn receive<T: Message + Default + 'static>(self) -> Streaming<T> {
+        drop(self.writer);
+        // There are no requests, so dropping the replies is a regular end.
+        self.replies.reader.stream().lock().finished = true;
+        self.replies.decode(self.response)
+    }
+
+    /// Continues a call in which the client streams, up to its response.
+    pub(crate) async fn upload<Req: Message>(self, requests: Streaming<Req>) -> Result<RawResponse, Status> {
+        let Self { response: first, mut replies, writer } = self;
+        let stream = writer.stream().clone();
+        let mut sending = pin!(send_requests(writer, requests));
+        let (mut sent, opened) = (None, Instant::now());
+        let end = std::future::poll_fn(|cx| {
+            let progress = if sent.is_none() { sending.as_mut().poll(cx) } else { Poll::Pending };
+            if let Poll::Ready(result) = progress {
+                if result.is_ok() && !stream.tells_end() {
+                    // Only a close tells brpc's server that it has everything.
+                    stream.close();
+                }
+                sent = Some(result);
+            }
+            match replies.check_deadline(cx) {
+                Ok(()) => replies.reader.poll_end(cx),
+                Err(late) => Poll::Ready(StreamEnd::Broken(late)),
+            }
+        })
+        .await;
+        let mut raw = match (end, sent) {
+            (_, Some(Err(Unsent::Failed(status)))) => return Err(status),
+            (StreamEnd::Broken(status), _) => return Err(status),
+            (StreamEnd::Said(last), _) => stream.decode_end(last)?.with_stats(first.stats),
+            // brpc's server answered before it had the requests.
+            (StreamEnd::Closed, Some(Ok(()))) => first,
+            (StreamEnd::Closed, _) => {
+                return Err(Status::new(Code::ECLOSE, "the server closed the stream before it had all requests"));
+            }
+        };
+        raw.stats.latency += opened.elapsed();
+        Ok(raw)
+    }
+
+    /// Continues a call in which both sides stream.
+    pub(crate) fn exchange<Req, T>(self, requests: Streaming<Req>) -> Streaming<T>
+    where
+        Req: Message + 'static,
+        T: Message + Default + 'static,
+    {
+        let Self { response, replies, writer } = self;
+        let dispatcher = writer.stream().dispatcher().clone();
+        let sending = async move { drop(send_requests(writer, requests).await) };
+        // The producer may use tokio if the caller does.
+        match tokio::runtime::Handle::try_current() {
+            Ok(runtime) => drop(runtime.spawn(sending)),
+            Err(_) => dispatcher.spawn_task(move || sending),
+        }
+        replies.decode(response)
+    }
 }
 
 /// What the server sends. Dropping it cancels the call.

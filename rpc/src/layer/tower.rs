@@ -25,6 +25,7 @@ use bytes::Bytes;
 use tower_service::Service as TowerService;
 use ucrpc_transport::lock::Mutex;
 
+use super::opener::Opener;
 use crate::call::{CallContext, RawResponse, Reply};
 use crate::client::ChannelCall;
 use crate::client::{RawCall, RawCaller};
@@ -44,8 +45,11 @@ impl TowerService<RawCall> for Channel {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, call: RawCall) -> ChannelCall {
-        RawCaller::call(self, call)
+    fn call(&mut self, mut call: RawCall) -> ChannelCall {
+        match Opener::take_from(&mut call) {
+            Some(opener) => ChannelCall::streaming(opener.start(self.clone(), call)),
+            None => RawCaller::call(self, call),
+        }
     }
 }
 
@@ -53,6 +57,24 @@ impl TowerService<RawCall> for Channel {
 /// service.
 ///
 /// An error that is not a [`Status`] becomes [`Code::EINTERNAL`] with the error's text, unless a layer maps it.
+///
+/// # Streams
+///
+/// Methods that are declared with `stream` work if the stack ends in a [`Channel`]. The layers see one [`RawCall`], whose
+/// `options.stream` is set, and one response. They do not see the messages of a stream. As with tonic, a layer such as a
+/// timeout or a concurrency limit therefore covers a call until awaiting it returns:
+///
+/// | who streams | the layers see this response |
+/// |---|---|
+/// | the server, or both sides | the one that opens the stream |
+/// | only the client | the server's answer to the requests |
+///
+/// A layer may send a call again with [`RawCall::duplicate`]. The caller then reads the stream that was opened last. If only
+/// the client streams, its requests can be sent only once, so another attempt fails with [`Code::EINVAL`] if an earlier one
+/// has opened its stream.
+///
+/// A layer must pass on the call's `options`, and cannot answer by itself if the caller expects a stream. Such a call fails
+/// with [`Code::EINVAL`], and so does a streaming method on a stack that does not end in a `Channel`.
 pub struct Layered<T> {
     service: Arc<Mutex<T>>,
 }
