@@ -1,5 +1,6 @@
 //! What ucrpc's other crates need from this one. It is not an API: any release may change or remove it.
 
+use crate::call::CallOptions;
 use crate::server::{Calls, Monitor};
 
 /// Returns true if the server has a pool of workers.
@@ -15,4 +16,9 @@ pub async fn run_on_workers<T: Send + 'static>(calls: &Calls, work: impl FnOnce(
 /// Waits for as long as all workers of the server are stuck in handlers.
 pub async fn workers_respond(server: &Monitor) {
     server.workers_respond().await;
+}
+
+/// Returns true for the call of a streaming method that has come through tower's layers. Only a `Channel` can make it.
+pub fn streams_through_layers(options: &CallOptions) -> bool {
+    options.opener.is_some()
 }

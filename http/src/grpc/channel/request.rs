@@ -22,7 +22,9 @@ use crate::{
 pub(super) fn check(options: &CallOptions) -> Result<bool, Status> {
     let text = match options.compress {
         _ if !options.attachment.is_empty() => "gRPC has no attachments: use a `bytes` field",
-        _ if options.stream.is_some() => "only a `Channel` can open this stream: call the `GrpcChannel` without layers",
+        _ if ucrpc_rpc::__private::streams_through_layers(options) => {
+            "only a `Channel` can open this stream: call the `GrpcChannel` without layers"
+        }
         _ if options.checksum != ChecksumType::None => "gRPC has no checksums",
         how @ (CompressType::None | CompressType::Gzip) => return Ok(how == CompressType::Gzip),
         _ => "gRPC compresses only with gzip",
