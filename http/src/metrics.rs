@@ -24,7 +24,7 @@ use crate::table::{Column, Layout, Page, Table};
 pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// The values that go up and down. All others count.
-const GAUGES: [&str; 16] = [
+const GAUGES: [&str; 17] = [
     "busy_workers",
     "connections",
     "handshakes",
@@ -34,6 +34,7 @@ const GAUGES: [&str; 16] = [
     "running",
     "running_bytes",
     "sources",
+    "side_connections",
     "tasks",
     "timers",
     "ucx_endpoints",

@@ -14,6 +14,8 @@ mod plain;
 mod reader;
 mod receive_buffers;
 mod retry;
+mod send_queue;
+mod side;
 mod stats;
 pub(crate) mod stream_caller;
 pub(crate) mod streaming_call;

@@ -45,6 +45,7 @@ mod place;
 pub mod server;
 pub mod service;
 mod setters;
+mod side;
 mod status;
 pub mod streaming;
 mod streams;

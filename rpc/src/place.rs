@@ -133,7 +133,7 @@ fn default_set(count: usize, config: DispatcherConfig) -> Result<Dispatchers> {
 }
 
 /// Returns true in the process that has started the first set. Any other one was forked from it.
-fn may_use_ucx() -> bool {
+pub(crate) fn may_use_ucx() -> bool {
     static FIRST: AtomicU32 = AtomicU32::new(0);
     let process = std::process::id();
     FIRST.compare_exchange(0, process, Ordering::Relaxed, Ordering::Relaxed).err().unwrap_or(process) == process

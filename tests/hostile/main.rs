@@ -4,9 +4,12 @@
 
 mod bed;
 mod bombs;
+#[path = "../util/certs.rs"]
+mod certs;
 mod deadlines;
 mod fork;
 mod panics;
+mod sides;
 mod unfinished;
 mod unread;
 #[path = "../util/wait.rs"]

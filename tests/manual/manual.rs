@@ -104,7 +104,8 @@ fn a_rust_block_is_found_however_it_is_fenced() {
 #[test]
 fn each_guide_begins_with_a_program_that_runs() {
     let pages = page::all();
-    for guide in ["docs/rpc.md", "docs/cluster.md", "docs/memory.md"] {
+    let guides = "rpc streams interceptors threads retries overload cluster name-services memory compression grpc";
+    for guide in guides.split(' ').map(|name| format!("docs/{name}.md")) {
         let page = pages.iter().find(|page| page.path == guide).expect("the guide exists");
         assert!(page.compiled_blocks().next().is_some_and(|block| block.is_program), "{guide}");
     }

@@ -10,13 +10,18 @@
 mod callers;
 mod calls;
 mod case;
+#[path = "../util/certs.rs"]
+mod certs;
 #[path = "../util/child.rs"]
 mod child;
 mod concurrent;
 mod handlers;
 mod memory;
 mod registration;
+#[path = "../util/scale.rs"]
+mod scale;
 mod serving;
+mod sides;
 
 use std::{process::ExitCode, time::Duration};
 
@@ -32,6 +37,7 @@ const CASES: &[&[Case]] = &[
     memory::CASES,
     registration::CASES,
     serving::CASES,
+    sides::CASES,
 ];
 
 fn main() -> ExitCode {

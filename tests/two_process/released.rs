@@ -88,16 +88,19 @@ fn programs(release: &'static Release) -> Vec<Trial> {
     // Empty messages take the longest. What a side knows of the other comes from calls over TCP, and otherwise from the
     // handshake, so they need one path of each kind.
     let paths = [
-        (here("tcp", "tcp", &[NO_UCX], "tcp"), &["attachments", "streams", "empty-streams"][..]),
+        (here("tcp", "tcp", &[NO_UCX], "tcp"), &["attachments", "streams", "empty-streams", "offers"][..]),
         (here("unix", "unix", &[NO_UCX], "unix"), TRAFFIC),
         (here("shm", "shm", &[NO_UCX], "shared memory"), WITH_SILENCE),
-        (here("auto", "auto", &[NO_UCX], "shared memory"), &["attachments", "streams", "empty-streams", "silence"]),
+        (
+            here("auto", "auto", &[NO_UCX], "shared memory"),
+            &["attachments", "streams", "empty-streams", "silence", "offers"],
+        ),
         (here("ucx-posix", "ucx", &[("UCX_TLS", "posix")], "posix"), WITH_SILENCE),
         (here("ucx-cm", "ucx+cm", &[("UCX_TLS", "tcp")], "ucx"), WITH_SILENCE),
     ];
     // Only UCX has messages of its own for lists and for bursts of small frames.
     let over_ucx = [
-        (here("ucx-posix", "ucx", &[("UCX_TLS", "posix")], "posix"), &["lists", "bursts"][..]),
+        (here("ucx-posix", "ucx", &[("UCX_TLS", "posix")], "posix"), &["lists", "bursts", "offers"][..]),
         (here("ucx-tcp", "ucx", &[("UCX_TLS", "tcp")], "tcp/"), &["lists", "bursts"]),
     ];
     let trials = paths.iter().chain(&over_ucx).flat_map(|(path, checks)| {
@@ -119,7 +122,7 @@ fn each_calls_the_other(release: &Release, path: &Path, check: &str) -> Outcome 
             false => format!("{}:0", path.listen),
         };
         let (mut server, mut client) = (Peer::start(USER, server), Peer::start(USER, client));
-        let serving = server.ask(&format!("serve {address}"), "serving");
+        let serving = server.ask(&format!("serve {check} {address}"), "serving");
         client.say(&format!("check {check} {}", serving.get("addr")));
         (server, client)
     };

@@ -1,7 +1,12 @@
 //! What ucrpc's other crates need from this one. It is not an API: any release may change or remove it.
 
+use std::os::fd::AsFd;
+
+use rustix::event::{EventfdFlags, eventfd};
+
 pub use crate::growing::Growing;
-use crate::{Dispatcher, DispatcherConfig, Listener, Pool, Result};
+pub use crate::stats::SideTraffic;
+use crate::{ConnectionConfig, Dispatcher, DispatcherConfig, Listener, Pool, Result, Sender};
 
 /// Starts a dispatcher that takes its buffers from `pool`, within that pool's quotas.
 ///
@@ -25,4 +30,31 @@ pub fn grow_with(listener: &Listener, more: impl Fn(usize) -> Option<Dispatcher>
 /// How many dispatchers can certainly have a UCX worker within the limit of locked memory. `None` if that is no concern.
 pub fn max_ucx_dispatchers() -> Option<usize> {
     crate::ucx::workers_that_fit()
+}
+
+/// Makes a client's connection a side connection, which its server gives to a dispatcher for large messages.
+pub fn as_side(mut config: ConnectionConfig) -> ConnectionConfig {
+    config.is_side = true;
+    config
+}
+
+/// Lets a listener take side connections. `choose` returns the dispatcher for each.
+pub fn take_sides(listener: &Listener, choose: impl Fn() -> Option<Dispatcher> + Send + Sync + 'static) {
+    listener.take_sides(Box::new(move || choose().map(|dispatcher| dispatcher.shared)));
+}
+
+/// The counters for the side connections of `main`.
+pub fn side_traffic(main: &Sender) -> &SideTraffic {
+    &main.shared().side_traffic
+}
+
+/// How many connections a dispatcher has, without those that are about to be replaced.
+pub fn connections(dispatcher: &Dispatcher) -> usize {
+    dispatcher.shared.staying.get()
+}
+
+/// The share of its file descriptors that the process uses, from 0 to 1.
+pub fn descriptors_used() -> f64 {
+    let Ok(newest) = eventfd(0, EventfdFlags::CLOEXEC) else { return 1.0 };
+    crate::shm::descriptors(newest.as_fd()).map_or(0.0, |(used, limit)| used as f64 / limit as f64)
 }

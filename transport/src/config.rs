@@ -229,6 +229,8 @@ pub struct ConnectionConfig {
     pub(crate) answer_timeout: Option<Duration>,
     /// How long opening may take if the peer's host answers.
     pub(crate) paused_connect_timeout: Option<Duration>,
+    /// The connection that this side dials is a side connection: see `open/side.rs`.
+    pub(crate) is_side: bool,
     pub(crate) chosen: Chosen,
 }
 
@@ -291,6 +293,7 @@ impl Default for ConnectionConfig {
             rendezvous_from: None,
             tls: None,
             answer_timeout: None,
+            is_side: false,
             paused_connect_timeout: None,
             chosen: Chosen::default(),
         }

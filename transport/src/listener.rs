@@ -16,7 +16,7 @@ use crate::{
     shared::{
         command::Command,
         dispatcher::Placement,
-        listener::{self, CmListen, ListenSocket, ListenerShared, MorePlaces, ShmInvite},
+        listener::{self, CmListen, ListenSocket, ListenerShared, MorePlaces, ShmInvite, SidePlace},
     },
     tcp,
 };
@@ -129,6 +129,11 @@ impl Listener {
     /// See [`crate::__private::grow_with`].
     pub(crate) fn grow_with(&self, more: MorePlaces) {
         let _ = self.shared.more_places.set(more);
+    }
+
+    /// See [`crate::__private::take_sides`].
+    pub(crate) fn take_sides(&self, choose: SidePlace) {
+        let _ = self.shared.choose_side_place.set(choose);
     }
 
     /// Refuses new clients, and frees the address a moment later. [`Self::accept`] still returns the clients that have

@@ -19,6 +19,7 @@ mod raw;
 mod refused;
 mod secure;
 mod share;
+mod side;
 mod slow;
 pub(crate) mod socket;
 pub(crate) mod terms;
@@ -307,6 +308,9 @@ impl Opening {
     fn on_bytes(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<Step> {
         loop {
             if self.role == Role::Accept && matches!(self.stage, Stage::Greeting) {
+                if let Some(step) = self.accept_side(core) {
+                    return Ok(step);
+                }
                 if let Some(step) = self.accept_tls(core, io)? {
                     return Ok(step);
                 }

@@ -74,6 +74,7 @@ pub use loans::Shared;
 pub use open::{Answer, Opening, Terms};
 pub use record::MAX_HEADER;
 pub use socket::Peer;
+pub(crate) use supply::descriptors;
 pub use supply::{Supply, largest};
 
 /// Bytes of the ring of one direction. A larger one makes 64 calls of 64 bytes at most a tenth faster.

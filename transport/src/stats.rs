@@ -208,3 +208,34 @@ counters! {
         ping_us,
     }
 }
+
+/// What has passed over the side connections of a connection. Monitoring shows it as part of that connection's traffic.
+#[derive(Debug, Default)]
+pub struct SideTraffic {
+    frames_sent: Counter,
+    bytes_sent: Counter,
+    frames_received: Counter,
+    bytes_received: Counter,
+}
+
+impl SideTraffic {
+    /// Counts a frame of `len` bytes. Only one thread may do so at a time.
+    pub fn sent(&self, len: u64) {
+        self.frames_sent.add(1);
+        self.bytes_sent.add(len);
+    }
+
+    /// As [`Self::sent`].
+    pub fn received(&self, len: u64) {
+        self.frames_received.add(1);
+        self.bytes_received.add(len);
+    }
+
+    pub(crate) fn add_to(&self, mut stats: ConnectionStats) -> ConnectionStats {
+        stats.frames_sent += self.frames_sent.get();
+        stats.bytes_sent += self.bytes_sent.get();
+        stats.frames_received += self.frames_received.get();
+        stats.bytes_received += self.bytes_received.get();
+        stats
+    }
+}

@@ -100,7 +100,7 @@ pub struct ChannelBuilder {
     failed: Option<Error>,
     place: Option<Place>,
     wait_policy: Option<WaitPolicy>,
-    connections: ConnectionType,
+    connections: Option<ConnectionType>,
     budget: BudgetConfig,
     settings: Settings,
 }
@@ -115,7 +115,7 @@ impl ChannelBuilder {
             failed: None,
             place: None,
             wait_policy: None,
-            connections: ConnectionType::Shared(1),
+            connections: None,
             budget: BudgetConfig::default(),
             settings: Settings {
                 max_message: MAX_MESSAGE_SIZE,
@@ -217,7 +217,7 @@ impl ChannelBuilder {
 
     /// Sets how calls use connections. Default: they all share one.
     pub fn connections(mut self, connections: ConnectionType) -> Self {
-        self.connections = connections;
+        self.connections = Some(connections);
         self
     }
 
@@ -336,11 +336,12 @@ impl ChannelBuilder {
             return Err(error);
         }
         let source = self.source()?;
+        let has_sides = self.place.is_none() && self.connections.is_none();
         let place = self.place.map_or_else(Place::channels, Ok)?;
         if let Some(policy) = self.wait_policy {
             place.set_wait_policy(policy);
         }
-        let (each, is_pooled) = match self.connections {
+        let (each, is_pooled) = match self.connections.unwrap_or(ConnectionType::Shared(1)) {
             ConnectionType::Shared(count) => (count, false),
             ConnectionType::Pooled(count) => (count, true),
         };
@@ -355,6 +356,7 @@ impl ChannelBuilder {
         let (mut settings, now) = (self.settings, Instant::now());
         settings.limits = settings.limits.with_room_for(settings.max_message);
         settings.connection = connection_config(&settings.connection, &settings.limits).for_calls();
+        settings.side_config = has_sides.then(|| Arc::new(settings.connection.clone()));
         let inner = Arc::new(ChannelInner {
             timeout_ms: settings.timeout.and_then(|timeout| Deadline::after(now, timeout).to_wire(now).ok()?),
             settings,

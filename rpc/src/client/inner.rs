@@ -39,6 +39,8 @@ pub(super) struct ChannelInner {
 #[derive(Default)]
 pub(super) struct Settings {
     pub(super) connection: ConnectionConfig,
+    /// The same for side connections. `None` if the program has chosen its connections or dispatchers itself.
+    pub(super) side_config: Option<Arc<ConnectionConfig>>,
     pub(super) limits: Limits,
     pub(super) max_message: usize,
     pub(super) max_streams: usize,
@@ -81,7 +83,8 @@ impl ChannelInner {
         connection: &Connection,
         buffers: Arc<ReceiveBuffers>,
     ) -> Arc<Conn> {
-        let streams = Streams::new(connection.sender(), self.limits, self.max_streams);
+        let streams =
+            Streams::new(connection.sender(), self.sides(on, connection, &buffers), self.limits, self.max_streams);
         Conn::new(on, connection, streams, self.max_message, buffers, self.counters.clone())
     }
 

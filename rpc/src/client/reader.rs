@@ -7,12 +7,14 @@ use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
 use bytes::Bytes;
-use ucrpc_transport::{Body, Connection, Frames, Portable};
+use ucrpc_transport::{Body, Connection, Frame, Frames, Portable};
 
 use super::connection::Conn;
+use super::send_queue::Lane;
 use super::table::Answer;
 use crate::alarm::Alarm;
 use crate::call::{Decoded, decode_parts};
+use crate::side::{Sides, is_control};
 use crate::streams::{Backpressure, OpeningEnd, StreamCore, decode_head, split_payload};
 use crate::wire::{Incoming, Layout, Meta, Signal, StreamFrameKind, StreamFrameMeta};
 use crate::{Code, Status};
@@ -39,14 +41,10 @@ impl Portable for Reader {
             return;
         }
         for _ in 0..FRAMES_PER_TURN {
-            let (head, body) = if let Some(head) = frames.pop_head() {
-                (head, Some(Bytes::new()))
+            let handled = if let Some(head) = frames.pop_head() {
+                self.on_frame(head, Bytes::new())
             } else if let Some(frame) = (frames.left() > 0).then(|| frames.pop()).flatten() {
-                if let Body::InList(len) = frame.body {
-                    self.conn.on_listed(&frame.head, len as usize);
-                    continue;
-                }
-                (frame.head, frame.body.into_bytes())
+                self.on_any_frame(frame)
             } else {
                 // The last answer may have come.
                 if self.conn.retired.load(Ordering::Acquire) {
@@ -54,13 +52,7 @@ impl Portable for Reader {
                 }
                 return;
             };
-            let body = body.ok_or_else(|| bad_response("the body of a frame was not fetched"));
-            if let Err(status) = body.and_then(|body| self.on_frame(head, body)) {
-                self.conn.sender.abort();
-                self.end = Some(status);
-                return cx.waker().wake_by_ref();
-            }
-            if self.backpressure.poll(&self.conn.streams, cx).is_pending() {
+            if !self.goes_on(handled, cx) {
                 return;
             }
         }
@@ -76,6 +68,10 @@ impl Portable for Reader {
         if frames.left() > 0 {
             self.read(frames, cx);
         }
+        if let Some(sides) = self.conn.streams.sides.clone().filter(|sides| sides.is_used()) {
+            self.read_sides(&sides, cx);
+            sides.poll(cx);
+        }
         self.end = self.end.take().or_else(|| frames.end().map(Status::from));
         if self.end.is_some() {
             return Poll::Ready(());
@@ -83,13 +79,11 @@ impl Portable for Reader {
         if self.conn.sender.is_peer_paused() != self.is_paused {
             self.on_pause();
         }
-        let (armed, has_line) = {
-            let calls = self.conn.calls();
-            (calls.armed(), calls.has_line())
-        };
-        if has_line {
-            self.conn.send_line(cx);
-        }
+        let calls = self.conn.calls();
+        let armed = calls.armed();
+        let lanes = [Lane::Main, Lane::Side].map(|lane| calls.queue.has_frames(lane).then_some(lane));
+        drop(calls);
+        lanes.into_iter().flatten().for_each(|lane| self.conn.send_queued(lane, cx));
         if self.alarm.poll(&self.conn.dispatcher, armed, cx).is_ready() {
             let due = self.conn.calls().expire(Instant::now());
             due.into_iter().for_each(Waker::wake);
@@ -111,8 +105,44 @@ impl Reader {
         connection.dispatcher().spawn_task(move || connection.split().1.serve_portable(reader));
     }
 
-    /// Handles a frame. An error closes the connection.
+    /// Reads the frames that have arrived on side connections.
+    fn read_sides(&mut self, sides: &Sides, cx: &mut Context<'_>) {
+        if self.end.is_some() || self.backpressure.poll(&self.conn.streams, cx).is_pending() {
+            return;
+        }
+        for _ in 0..FRAMES_PER_TURN {
+            let Some(frame) = sides.poll_frame(cx) else { return };
+            let handled = self.on_any_frame(frame);
+            if !self.goes_on(handled, cx) {
+                return;
+            }
+        }
+        cx.waker().wake_by_ref();
+    }
+
+    /// Returns true if the next frame may be read after this one. An error closes the connection.
     #[inline]
+    fn goes_on(&mut self, handled: Result<(), Status>, cx: &mut Context<'_>) -> bool {
+        if let Err(status) = handled {
+            self.conn.sender.abort();
+            self.end = Some(status);
+            cx.waker().wake_by_ref();
+            return false;
+        }
+        self.backpressure.poll(&self.conn.streams, cx).is_ready()
+    }
+
+    /// Handles a frame that may have a body.
+    #[inline(never)]
+    fn on_any_frame(&mut self, Frame { head, body }: Frame) -> Result<(), Status> {
+        if let Body::InList(len) = body {
+            self.conn.on_listed(&head, len as usize);
+            return Ok(());
+        }
+        self.on_frame(head, body.into_bytes().ok_or_else(|| bad_response("the body of a frame was not fetched"))?)
+    }
+
+    #[inline(always)]
     fn on_frame(&mut self, head: Bytes, body: Bytes) -> Result<(), Status> {
         let (conn, len) = (&*self.conn, (head.len() + body.len()) as u64);
         let mut meta = Meta::default();
@@ -158,7 +188,8 @@ impl Reader {
     }
 
     fn poll_retired(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.closing.is_none() && self.conn.streams.len() == 0 && self.conn.calls().end_if_idle() {
+        let is_idle = self.closing.is_none() && self.conn.streams.len() == 0 && self.conn.calls().end_if_idle();
+        if is_idle && self.conn.streams.poll_sides_closed(cx).is_ready() {
             let sender = self.conn.sender.clone();
             self.closing = Some(Box::pin(async move { drop(sender.close().await) }));
         }
@@ -193,6 +224,10 @@ impl Conn {
         }
         if meta.response.is_none() && meta.signal != Signal::None {
             match meta.signal {
+                Signal::Hello if is_control(meta) => {
+                    let (message, _) = split_payload(head.clone(), body, layout);
+                    self.streams.sides.iter().for_each(|sides| sides.on_control(message.clone()));
+                }
                 Signal::GoAway => self.retired.store(true, Ordering::Release),
                 Signal::Hello => self.calls().set_running(id),
                 _ => {}

@@ -3,13 +3,12 @@
 //! Under one lock, an attempt is in exactly one state: waiting, done, or gone. So it ends exactly once, whichever comes
 //! first: its response, its caller giving up, or the end of the connection.
 
-use std::collections::BTreeMap;
 use std::task::{Context, Waker};
 use std::time::Instant;
 
 use bytes::Bytes;
-use ucrpc_transport::Frame;
 
+use super::send_queue::{Lane, SendQueue};
 use crate::alarm::Deadlines;
 use crate::call::Decoded;
 use crate::{Code, Status};
@@ -43,6 +42,8 @@ struct Slot {
     bytes: u64,
     /// The last id in this place of which the server has said that its handler runs.
     running: i64,
+    /// The last id in this place whose request took a side connection.
+    on_side: i64,
 }
 
 impl Slot {
@@ -60,13 +61,7 @@ pub(super) struct CallTable {
     entered: u64,
     /// Attempts without an answer.
     waiting: usize,
-    /// Requests that wait for room in the transport. Ids grow, so the first has waited longest. The connection's reader sends
-    /// them in this order. If each caller tried by itself, the last to be woken would never find room. And if they took
-    /// turns, a caller that does not poll its call would hold up the others.
-    ///
-    /// A cancel waits under the id of its call, and the reset of a stream under the negative id of that stream. `None` keeps the
-    /// place of the frame that the reader is sending, so that no other thread overtakes it.
-    line: BTreeMap<i64, Option<Frame>>,
+    pub(super) queue: SendQueue,
     /// Attempts that were given up before it was known whether the server understands a cancel.
     uncancelled: Vec<i64>,
     deadlines: Deadlines,
@@ -81,18 +76,9 @@ pub(super) struct Entered {
     /// Attempts without an answer, including this one.
     pub(super) waiting: usize,
     /// Frames wait for room in the transport, and the request must not overtake them.
-    pub(super) has_line: bool,
+    pub(super) must_queue: bool,
     /// The reader has to set its timer to an earlier time.
     pub(super) rearm: bool,
-}
-
-/// How far the request of an attempt had come.
-pub(super) enum Request {
-    /// Drop it after the table's lock is free, because it may contain memory with a destructor of the application's.
-    Unsent(Frame),
-    /// The reader is handing it to the transport.
-    BeingSent,
-    Sent,
 }
 
 /// What a look at an attempt finds.
@@ -132,7 +118,8 @@ impl CallTable {
         let slot = &mut self.slots[place];
         (slot.id, slot.wake_at) = (id, wake_at);
         self.waiting += 1;
-        Ok(Some(Entered { id, waiting: self.waiting, has_line: self.has_line(), rearm: self.arm(place, wake_at) }))
+        let must_queue = self.queue.has_frames(Lane::Main);
+        Ok(Some(Entered { id, waiting: self.waiting, must_queue, rearm: self.arm(place, wake_at) }))
     }
 
     #[cold]
@@ -164,6 +151,14 @@ impl CallTable {
 
     pub(super) fn is_running(&self, id: i64) -> bool {
         self.slots[Self::place(id)].running == id
+    }
+
+    pub(super) fn set_on_side(&mut self, id: i64) {
+        self.slots[Self::place(id)].on_side = id;
+    }
+
+    pub(super) fn is_on_side(&self, id: i64) -> bool {
+        self.slots[Self::place(id)].on_side == id
     }
 
     /// Completes the attempt that waits for this id. Returns the waker of its caller, and where to put the answer.
@@ -221,51 +216,6 @@ impl CallTable {
         std::mem::take(&mut self.uncancelled)
     }
 
-    /// Returns true if there is a line of frames that wait for room in the transport. A new request then joins its end.
-    #[inline]
-    pub(super) fn has_line(&self) -> bool {
-        !self.line.is_empty()
-    }
-
-    pub(super) fn join_line(&mut self, id: i64, frame: Frame) {
-        self.line.insert(id, Some(frame));
-    }
-
-    pub(super) fn resets_in_line(&self) -> usize {
-        self.line.range(..0).count()
-    }
-
-    /// Whether an attempt's request is still waiting to be sent.
-    pub(super) fn is_in_line(&self, id: i64) -> bool {
-        self.line.contains_key(&id)
-    }
-
-    /// Takes an attempt's request out of the line, if it still waits there.
-    pub(super) fn take_unsent(&mut self, id: i64) -> Option<Frame> {
-        self.line.get(&id)?.as_ref()?;
-        self.line.remove(&id)?
-    }
-
-    /// Takes an attempt out of the line, because its caller has given up.
-    pub(super) fn leave_line(&mut self, id: i64) -> Request {
-        self.line.remove(&id).map_or(Request::Sent, |request| request.map_or(Request::BeingSent, Request::Unsent))
-    }
-
-    /// Takes the frame that has waited longest. It keeps its place until [`Self::after_sending`].
-    pub(super) fn next_in_line(&mut self) -> Option<(i64, Frame)> {
-        self.line.iter_mut().find_map(|(id, frame)| Some((*id, frame.take()?)))
-    }
-
-    /// Frees the place of that frame, or puts it back if it is `unsent`. It comes back if its caller has given up meanwhile.
-    pub(super) fn after_sending(&mut self, id: i64, unsent: Option<Frame>) -> Option<Frame> {
-        match self.line.get_mut(&id) {
-            Some(place @ None) if unsent.is_some() => *place = unsent,
-            Some(None) => drop(self.line.remove(&id)),
-            Some(Some(_)) | None => return unsent,
-        }
-        None
-    }
-
     /// When to call [`Self::expire`].
     pub(super) fn armed(&self) -> Option<Instant> {
         self.deadlines.armed()
@@ -315,19 +265,6 @@ impl CallTable {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_request_keeps_its_place_while_it_is_being_sent() {
-        let mut table = CallTable::default();
-        table.join_line(1, Frame::from(&b"request"[..]));
-        let (id, request) = table.next_in_line().expect("a request");
-        assert!(table.has_line(), "a new request would overtake it");
-        assert!(matches!(table.leave_line(id), Request::BeingSent));
-        table.join_line(id, Frame::from(&b"cancel"[..]));
-        assert!(table.after_sending(id, Some(request)).is_some(), "its caller has given up");
-        assert_eq!(table.next_in_line().expect("the cancel").1.head, "cancel");
-        assert!(table.after_sending(id, None).is_none() && !table.has_line());
-    }
 
     #[test]
     fn a_table_that_ends_while_idle_takes_no_more_attempts() {

@@ -26,6 +26,7 @@ use crate::call::{Identity, Peer};
 use crate::layer::ServerInterceptor;
 use crate::place::{IntoAddress, Place};
 use crate::service::{MethodId, RegisterError, ServiceDescriptor};
+use crate::side::{SideDispatchers, Tokens};
 use crate::streaming::StreamConfig;
 use crate::streams::connection_config;
 use crate::wire::Limits;
@@ -446,7 +447,10 @@ impl ServerBuilder {
         self.prepare_handlers()?;
         let spreads = self.is_concurrent && self.place.is_none();
         let place = self.place.map_or_else(Place::process, Ok)?;
-        let spread = spreads.then(|| Spread::new(&place, self.measure_latency));
+        self.inner.tokens = spreads.then(SideDispatchers::of_servers).transpose()?.map(Tokens::new);
+        self.inner.linger = self.listen.connection.linger;
+        let sides = self.inner.tokens.as_ref().map(|tokens| tokens.dispatchers.clone());
+        let spread = sides.map(|sides| Spread::new(&place, sides, self.measure_latency));
         self.inner.spread.clone_from(&spread);
         if let Some(policy) = self.wait_policy.filter(|_| self.runtime.is_none()) {
             place.set_wait_policy(policy);

@@ -163,13 +163,18 @@ async fn accept(monitor: Monitor, protocols: Protocols, mut ticket: Ticket, list
                     return Poll::Ready(());
                 }
                 Poll::Ready(Ok(connection)) => {
-                    let (ticket, server, place) = (server.life.enroll(), server.clone(), connection.dispatcher());
+                    let on = connection.dispatcher();
+                    if let Some(tokens) = server.tokens.clone().filter(|tokens| tokens.dispatchers.contains(&on)) {
+                        on.clone().spawn_task(move || tokens.admit(connection, on));
+                        continue;
+                    }
+                    let (ticket, server) = (server.life.enroll(), server.clone());
                     let framing = connection.info().and_then(|info| info.framing);
                     match protocols.iter().find(|(name, _)| Some(*name) == framing) {
-                        None => place.spawn_task(move || prpc::serve(server, ticket, connection)),
+                        None => on.spawn_task(move || prpc::serve(server, ticket, connection)),
                         Some((_, other)) => {
                             let (other, monitor) = (other.clone(), monitor.clone());
-                            place.spawn_task(move || protocol::serve(other, ticket, connection, monitor));
+                            on.spawn_task(move || protocol::serve(other, ticket, connection, monitor));
                         }
                     }
                 }

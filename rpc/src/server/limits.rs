@@ -230,6 +230,11 @@ impl Admission {
         (unread + more) as u64 <= left
     }
 
+    /// Returns true while unread responses take less than a quarter of their limit.
+    pub(crate) fn has_few_unread(&self) -> bool {
+        self.unread.load(Ordering::Relaxed) < self.max_bytes / 4
+    }
+
     /// The number of running calls.
     pub(crate) fn running(&self) -> u64 {
         self.load.get() / CALL

@@ -4,6 +4,7 @@ use std::collections::HashSet;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::Semaphore;
@@ -25,6 +26,7 @@ use crate::call::{Identity, Peer};
 use crate::codec::MAX_MESSAGE_SIZE;
 use crate::layer::ServerInterceptor;
 use crate::service::{MethodId, Registry};
+use crate::side::Tokens;
 use crate::streaming::StreamConfig;
 use crate::wire::Limits;
 
@@ -52,6 +54,10 @@ pub(crate) struct ServerInner {
     pub(super) unpacking: Option<Arc<Semaphore>>,
     /// `None` if the server's dispatchers are fixed.
     pub(super) spread: Option<Arc<Spread>>,
+    /// `None` if the server offers no side connections.
+    pub(super) tokens: Option<Arc<Tokens>>,
+    /// How long closing a connection may take.
+    pub(super) linger: Duration,
     pub(crate) interceptors: Vec<Arc<dyn ServerInterceptor>>,
     pub(crate) authenticator: Option<Arc<Authenticator>>,
     pub(super) naming: Option<Box<Naming>>,
@@ -113,6 +119,8 @@ impl ServerInner {
             workers: pool.threads as u64,
             busy_workers: pool.busy as u64,
             queued: pool.queued as u64 + self.admission.queued(),
+            side_connections: self.tokens.as_deref().map_or(0, Tokens::open),
+            refused_side_connections: self.tokens.as_deref().map_or(0, Tokens::refused),
             ..self.counters.snapshot()
         }
     }

@@ -1,25 +1,29 @@
-//! The dispatchers of a concurrent server: those of [`Place::process`], and more as clients connect.
+//! The dispatchers of a concurrent server: those of [`Place::process`], more as clients connect, and those for side connections.
 //!
 //! All concurrent servers of a process share the additional ones. Each of them uses the buffer pool of one of the first, so the
 //! process's quotas stay what they are. No more start than can have a UCX worker within the limit of locked memory.
 
 use std::sync::Arc;
 
-use ucrpc_transport::__private::{Growing, grow_with, max_ucx_dispatchers};
-use ucrpc_transport::{Dispatcher, Listener};
+use ucrpc_transport::__private::{Growing, grow_with, max_ucx_dispatchers, take_sides};
+use ucrpc_transport::{Dispatcher, Listener, lock::Mutex};
 
 use crate::place::{self, Place};
+use crate::side::SideDispatchers;
 
 pub(super) struct Spread {
     dispatchers: Growing<Dispatcher>,
+    /// Lets one thread at a time add to them.
+    adding: Mutex<()>,
+    sides: Arc<SideDispatchers>,
     max: usize,
     measures_load: bool,
 }
 
 impl Spread {
-    pub(super) fn new(first: &Place, measures_load: bool) -> Arc<Self> {
+    pub(super) fn new(first: &Place, sides: Arc<SideDispatchers>, measures_load: bool) -> Arc<Self> {
         let max = max_ucx_dispatchers().unwrap_or(usize::MAX).min(place::cores());
-        Arc::new(Self { dispatchers: Growing::new(first.all()), max, measures_load })
+        Arc::new(Self { dispatchers: Growing::new(first.all()), adding: Mutex::default(), sides, max, measures_load })
     }
 
     pub(super) fn all(&self) -> &[Dispatcher] {
@@ -30,6 +34,15 @@ impl Spread {
     pub(super) fn include(self: &Arc<Self>, listener: &Listener) {
         let this = self.clone();
         grow_with(listener, move |index| this.get(index));
+        let this = self.clone();
+        take_sides(listener, move || this.sides.choose().inspect(|dispatcher| this.add(dispatcher)));
+    }
+
+    fn add(&self, dispatcher: &Dispatcher) {
+        let _adding = self.adding.lock();
+        if self.all().iter().all(|known| known.id() != dispatcher.id()) {
+            self.dispatchers.add(self.all().len(), dispatcher.clone());
+        }
     }
 
     /// The dispatcher with this index, which starts if it is the next one.
@@ -42,7 +55,7 @@ impl Spread {
         if self.measures_load {
             dispatcher.measure_load();
         }
-        self.dispatchers.add(index, dispatcher.clone());
+        self.add(&dispatcher);
         Some(dispatcher)
     }
 }

@@ -40,6 +40,10 @@ counters! {
         busy_workers,
         /// Calls of a concurrent server that wait for a worker, or for a place within its limits.
         queued,
+        /// Open side connections, on which a concurrent server and its clients exchange large messages.
+        side_connections,
+        /// Connections that came as side connections and showed no valid token, as happens behind a load balancer.
+        refused_side_connections,
     }
 }
 

@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
-use super::core::{StreamCore, StreamEnd, StreamState, Streams};
+use super::core::{StreamCore, StreamEnd, StreamState};
 use super::reading::Reading;
 use super::received::Holder;
+use super::table::Streams;
 use crate::wire::Segments;
 use crate::{Code, Status};
 

@@ -5,6 +5,7 @@ use std::task::{Context, Poll, ready};
 
 use ucrpc_transport::{Frame, SendError, Sender};
 
+use crate::side::Path;
 use crate::wire::Limits;
 
 /// More than the header and the meta of a stream's frame ever have.
@@ -15,6 +16,8 @@ const STREAM_HEAD: usize = 256;
 /// An error returns one frame, which is lost. After the connection's end, every frame fails in this way.
 pub(crate) struct Outbox {
     pub(crate) sender: Sender,
+    /// Set if frames may take side connections.
+    path: Option<Path>,
     waiting: VecDeque<Frame>,
     /// Bytes of the frames that wait, from when the transport had no room until all are sent.
     stuck: usize,
@@ -22,8 +25,8 @@ pub(crate) struct Outbox {
 
 impl Outbox {
     /// An empty outbox. It allocates nothing.
-    pub(crate) fn new(sender: Sender) -> Self {
-        Self { sender, waiting: VecDeque::new(), stuck: 0 }
+    pub(crate) fn new(sender: Sender, path: Option<Path>) -> Self {
+        Self { sender, path, waiting: VecDeque::new(), stuck: 0 }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -76,7 +79,12 @@ impl Outbox {
             if stuck > 0 {
                 self.stuck -= size(&frame);
             }
-            match if more { self.sender.send_deferred(frame) } else { self.sender.try_send(frame) } {
+            let sent = match &mut self.path {
+                Some(path) => path.send(frame, more),
+                None if more => self.sender.send_deferred(frame),
+                None => self.sender.try_send(frame),
+            };
+            match sent {
                 Err(SendError::Full(frame)) => {
                     self.waiting.push_front(frame);
                     self.stuck = if stuck > 0 { stuck } else { self.waiting.iter().map(size).sum() };
@@ -92,14 +100,17 @@ impl Outbox {
     pub(crate) fn poll_flush(&mut self, more: bool, cx: &mut Context<'_>) -> Poll<Result<(), SendError>> {
         while !self.flush(more)? {
             // If the connection has ended, the next flush says so.
-            drop(ready!(self.sender.poll_ready(cx)));
+            ready!(self.poll_room(cx));
         }
         Poll::Ready(Ok(()))
     }
 
     /// Ready when the transport has room, or the connection has ended.
     pub(crate) fn poll_room(&self, cx: &mut Context<'_>) -> Poll<()> {
-        self.sender.poll_ready(cx).map(drop)
+        match &self.path {
+            Some(path) => path.poll_ready(cx),
+            None => self.sender.poll_ready(cx).map(drop),
+        }
     }
 }
 

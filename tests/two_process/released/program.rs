@@ -227,6 +227,11 @@ async fn check(name: &str, address: &str) -> String {
     let client = EchoClient::new(channel.clone());
     match name {
         "attachments" => attachments(&client).await,
+        // A concurrent server offers side connections, which a client of a release must ignore.
+        "offers" => {
+            attachments(&client).await;
+            streams(&client, 2..SHAPES.len()).await;
+        }
         "lists" => lists(&client).await,
         "bursts" => bursts(&client).await,
         "empty-streams" => streams(&client, 0..1).await,
@@ -237,14 +242,25 @@ async fn check(name: &str, address: &str) -> String {
     channel.connection_infos().first().expect("a connection").transport.to_string()
 }
 
+/// Stands in for the builder's own method in the releases that lack it.
+#[allow(dead_code, reason = "a method of the type itself comes first")]
+trait Concurrent: Sized {
+    fn concurrent(self, _: bool) -> Self {
+        self
+    }
+}
+
+impl<T> Concurrent for T {}
+
 #[tokio::main]
 pub(crate) async fn main() {
     println!("@up");
     let mut servers = Vec::new();
     for line in std::io::stdin().lines().map_while(Result::ok) {
         match line.split_whitespace().collect::<Vec<_>>()[..] {
-            ["serve", address] => {
+            ["serve", check, address] => {
                 let server = Server::builder().service(EchoServer::new(Store::default())).listen(address);
+                let server = server.concurrent(check == "offers");
                 let server = server.start().expect("a server");
                 println!("@serving\taddr={}", server.address());
                 servers.push(server);

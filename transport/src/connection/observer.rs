@@ -40,9 +40,10 @@ impl Observer {
         (self.shared.phase() < Phase::Open).then(|| *self.shared.step.lock())
     }
 
-    /// Does the same as [`Sender::stats`].
+    /// Does the same as [`Sender::stats`]. For a client of a concurrent server, frames and bytes include those of its side
+    /// connections.
     pub fn stats(&self) -> ConnectionStats {
-        self.shared.counters.snapshot()
+        self.shared.side_traffic.add_to(self.shared.counters.snapshot())
     }
 
     /// Does the same as [`Sender::stalled`].

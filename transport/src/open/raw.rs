@@ -36,6 +36,22 @@ impl Opening {
         core.config.byte_stream && self.session().is_none()
     }
 
+    /// Ends the opening, and gives its socket to the dispatcher `elsewhere`, or else to the application.
+    pub(super) fn give_socket(
+        &mut self,
+        core: &ConnCore,
+        elsewhere: Option<Arc<dispatcher::Shared>>,
+        framer: Option<&dyn Framer>,
+        terms: Option<Terms>,
+        reason: Option<FallbackReason>,
+    ) -> Step {
+        self.stage = Stage::Done;
+        let (Some(stream), Some(source)) = (self.stream.take(), self.source.take()) else { return Step::Wait };
+        let info = self.stream_info(core, &stream, framer, terms, reason);
+        let ahead = std::mem::take(&mut self.inbox).freeze();
+        Step::Raw(Box::new(RawSocket { stream, source, ahead, info, elsewhere }))
+    }
+
     pub(crate) fn open_stream(
         &mut self,
         core: &ConnCore,
@@ -43,17 +59,15 @@ impl Opening {
         terms: Option<Terms>,
         reason: Option<FallbackReason>,
     ) -> Step {
-        self.stage = Stage::Done;
-        let gives_socket = self.gives_socket(core);
-        let (Some(stream), Some(source)) = (self.stream.take(), self.source.take()) else { return Step::Wait };
         let reason = self.fallback.clone().or(reason);
         self.faster_possible |= reason.as_ref().is_some_and(negotiate::may_pass);
-        let info = self.stream_info(core, &stream, framer.as_deref(), terms, reason);
         let elsewhere = core.elsewhere(framer.as_deref());
-        if gives_socket || elsewhere.is_some() {
-            let ahead = std::mem::take(&mut self.inbox).freeze();
-            return Step::Raw(Box::new(RawSocket { stream, source, ahead, info, elsewhere }));
+        if self.gives_socket(core) || elsewhere.is_some() {
+            return self.give_socket(core, elsewhere, framer.as_deref(), terms, reason);
         }
+        self.stage = Stage::Done;
+        let (Some(stream), Some(source)) = (self.stream.take(), self.source.take()) else { return Step::Wait };
+        let info = self.stream_info(core, &stream, framer.as_deref(), terms, reason);
         let native = framer.is_none();
         if !native {
             core.watch_by_kernel(&stream);

@@ -30,7 +30,7 @@ use crate::{
         pieces::Pieces,
         send,
     },
-    stats::ConnectionCounters,
+    stats::{ConnectionCounters, SideTraffic},
 };
 
 /// What the handles know of a connection's life, and what they ask for. It only advances.
@@ -79,6 +79,7 @@ pub(crate) struct Shared {
     pub(crate) tell_frames: AtomicU32,
     pub(crate) tell_bytes: AtomicU64,
     pub(crate) counters: ConnectionCounters,
+    pub(crate) side_traffic: SideTraffic,
     pub(crate) direct: OnceLock<send::Direct>,
     /// Small writes that wait, if the connection is used as a stream of bytes.
     pub(crate) pieces: OnceLock<Pieces>,
@@ -138,6 +139,7 @@ impl Shared {
             tell_frames: AtomicU32::new((config.recv_window_frames / 8).max(1)),
             tell_bytes: AtomicU64::new((config.recv_window_bytes / 8).max(1)),
             counters: ConnectionCounters::default(),
+            side_traffic: SideTraffic::default(),
             direct: OnceLock::new(),
             pieces: OnceLock::new(),
             linger: OnceLock::new(),

@@ -68,6 +68,9 @@ impl ShmInvite {
 /// Returns the dispatcher with this index, if a listener may have so many.
 pub(crate) type MorePlaces = Box<dyn Fn(usize) -> Option<Arc<dispatcher::Shared>> + Send + Sync>;
 
+/// Returns the dispatcher for the next side connection.
+pub(crate) type SidePlace = Box<dyn Fn() -> Option<Arc<dispatcher::Shared>> + Send + Sync>;
+
 /// The state that a listener's handle shares with its dispatchers.
 pub(crate) struct ListenerShared {
     pub(crate) address: Address,
@@ -80,6 +83,9 @@ pub(crate) struct ListenerShared {
     pub(crate) more_places: OnceLock<MorePlaces>,
     /// The dispatcher for connections that can wait.
     pub(crate) background: OnceLock<Arc<dispatcher::Shared>>,
+    pub(crate) choose_side_place: OnceLock<SidePlace>,
+    /// The dispatchers that have got side connections.
+    side_places: Mutex<Vec<Arc<dispatcher::Shared>>>,
     placement: Placement,
     turn: AtomicUsize,
     accepted: SegQueue<AppHalf>,
@@ -112,6 +118,8 @@ impl ListenerShared {
             places: Growing::new(places),
             more_places: OnceLock::new(),
             background: OnceLock::new(),
+            choose_side_place: OnceLock::new(),
+            side_places: Mutex::default(),
             placement,
             turn: AtomicUsize::new(0),
             accepted: SegQueue::new(),
@@ -158,6 +166,16 @@ impl ListenerShared {
         }
     }
 
+    /// The dispatcher for a side connection, if the listener takes those.
+    pub(crate) fn side_place(&self) -> Option<Arc<dispatcher::Shared>> {
+        let place = self.choose_side_place.get()?()?;
+        let mut known = self.side_places.lock();
+        if known.iter().all(|known| known.id != place.id) {
+            known.push(place.clone());
+        }
+        Some(place)
+    }
+
     /// Each of the dispatchers in turn.
     pub(crate) fn next_in_turn(&self) -> &Arc<dispatcher::Shared> {
         let places = self.places();
@@ -183,7 +201,9 @@ impl ListenerShared {
     /// Tells all dispatchers that the listener takes no new clients.
     pub(crate) fn drain(self: &Arc<Self>) {
         if self.drains_since.set(Instant::now()).is_ok() {
-            self.places().iter().for_each(|place| place.command(Command::Drain { listener: self.clone() }));
+            for place in self.places().iter().chain(&*self.side_places.lock()) {
+                place.command(Command::Drain { listener: self.clone() });
+            }
         }
     }
 

@@ -25,15 +25,20 @@ pub fn largest() -> u64 {
     getrlimit(Resource::Fsize).current.unwrap_or(u64::MAX)
 }
 
+/// How many descriptors are in use after `newest` was opened, and how many may be. `None` without a limit.
+pub(crate) fn descriptors(newest: BorrowedFd<'_>) -> Option<(u64, u64)> {
+    let limit = getrlimit(Resource::Nofile).current?;
+    // Linux 6.2 and newer say here how many there are. On others, the number of a new one tells almost as much, because it is
+    // the lowest that is free.
+    let counted = rustix::fs::stat("/proc/self/fd").map_or(0, |folder| folder.st_size as u64);
+    Some((counted.max(newest.as_raw_fd() as u64), limit))
+}
+
 impl Supply {
     /// What is left after `newest` was opened.
     #[must_use]
     pub fn after(newest: BorrowedFd<'_>) -> Self {
-        let Some(limit) = getrlimit(Resource::Nofile).current else { return Self::Plenty };
-        // Linux 6.2 and newer say here how many there are. On others, the number of a new one tells almost as much, because it is
-        // the lowest that is free.
-        let counted = rustix::fs::stat("/proc/self/fd").map_or(0, |folder| folder.st_size as u64);
-        Self::of(counted.max(newest.as_raw_fd() as u64), limit)
+        descriptors(newest).map_or(Self::Plenty, |(used, limit)| Self::of(used, limit))
     }
 
     fn of(used: u64, limit: u64) -> Self {

@@ -46,7 +46,7 @@ impl Attempt {
     }
 
     pub(super) fn is_unsent(&self) -> bool {
-        self.conn().calls().is_in_line(self.id)
+        self.conn().calls().queue.contains(self.id)
     }
 
     /// Lets the response's attachment arrive in the caller's memory.
@@ -72,7 +72,7 @@ impl Attempt {
     /// Takes the request out of the wait queue, if it was never sent. The table's lock is free when the caller drops it, because it
     /// may contain memory with a destructor of the application's.
     pub(super) fn take_unsent(&self) -> Option<Frame> {
-        self.conn().calls().take_unsent(self.id)
+        self.conn().calls().queue.take_unsent(self.id)
     }
 
     /// Leaves the table without telling the server, which has not heard of the attempt.

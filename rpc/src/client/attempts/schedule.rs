@@ -222,7 +222,7 @@ impl CallState {
         let status = Error::new(ErrorKind::TimedOut, "the server is paused or busy").into();
         if self.retry(status, unsent.is_some()).is_err() {
             if let Some(request) = unsent {
-                conn.send_later(id, request);
+                conn.requeue(id, request);
             }
             return false;
         }

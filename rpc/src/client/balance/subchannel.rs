@@ -227,7 +227,7 @@ impl Subchannel {
         self.lock().taken
     }
 
-    fn is_sparing(&self) -> bool {
+    pub(crate) fn is_sparing(&self) -> bool {
         self.membership.as_ref().is_some_and(|of| of.events.is_sparing.load(Ordering::Relaxed))
     }
 

@@ -105,7 +105,8 @@ impl Arrivals {
     }
 
     fn served(&self, frames: &Frames) -> u64 {
-        self.handled(frames) - self.refused
+        // The refused ones include those of side connections.
+        self.handled(frames).saturating_sub(self.refused)
     }
 
     /// Asks the server to admit the call that was taken last.

@@ -12,10 +12,15 @@ use crate::call::{CallContext, Reply, encode_error, encode_signal, encode_succes
 use crate::server::ending::CallResult;
 use crate::server::shared::ServerInner;
 use crate::server::unread::Unread;
+use crate::side::{LARGE, Path, Role, Sides};
 use crate::streams::{Accepted, Offered, Outbox, PROBE_ID, StreamCore, Streams, decode_head, too_large};
 use crate::wire::stream::response_frame;
 use crate::wire::{Head, MessageBuf, Meta, Segments, Signal};
 use crate::{Code, Status};
+
+/// While large responses wait for a side connection, the session goes on reading requests, which may be small calls. It stops when
+/// this many bytes wait: eight responses of 8 MiB.
+const MAX_LARGE_BACKLOG: usize = 64 << 20;
 
 /// Where a reply goes.
 pub(super) struct ReplyTo {
@@ -37,7 +42,9 @@ pub(super) struct Replies {
     pub(super) server: Arc<ServerInner>,
     pub(super) streams: Arc<Streams>,
     outbox: Outbox,
-    /// The responses in the outbox, as the server has counted them. Most connections never lack room, and have none,
+    /// The responses that take side connections, from the first one on.
+    large: Option<Box<Outbox>>,
+    /// The responses in both outboxes, as the server has counted them. Most connections never lack room, and have none,
     /// unless workers need it to pause their handlers.
     pub(super) unread: Option<Arc<Unread>>,
     /// The session is reading requests. Their responses wait until [`Self::poll_flush`], and go out together.
@@ -54,15 +61,31 @@ pub(super) struct Replies {
 
 impl Replies {
     pub(super) fn new(server: Arc<ServerInner>, sender: Sender, is_ucrpc: bool) -> Self {
-        let (streams, outbox) = (Streams::new(sender.clone(), server.limits, server.max_streams), Outbox::new(sender));
+        let role = server.tokens.clone().map(Role::Server);
+        let sides = role.and_then(|role| Sides::new(sender.clone(), role, server.linger));
+        let streams = Streams::new(sender.clone(), sides, server.limits, server.max_streams);
+        let outbox = Outbox::new(sender, None);
         let unread = server.handlers.workers().map(|_| Unread::new(server.clone(), streams.dispatcher.clone()));
-        let (collecting, gates, hello_due) = Default::default();
-        Self { server, streams, outbox, unread, collecting, gates, is_ucrpc, hello_due, is_introduced: is_ucrpc }
+        Self {
+            server,
+            streams,
+            outbox,
+            large: None,
+            unread,
+            collecting: false,
+            gates: Vec::new(),
+            is_ucrpc,
+            hello_due: false,
+            is_introduced: is_ucrpc,
+        }
     }
 
-    /// Sends what was collected or has waited for room. Ready when nothing waits any more.
+    /// Sends what was collected or has waited for room. Ready when nothing waits for the main connection.
     pub(super) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.collecting = false;
+        if self.large.is_some() {
+            self.poll_large(cx);
+        }
         // If the connection has ended, the next flush empties the outbox.
         while !self.flush(false) && self.outbox.poll_room(cx).is_ready() {}
         self.count_unread();
@@ -71,6 +94,44 @@ impl Replies {
         }
         self.gates.drain(..).for_each(Accepted::open);
         Poll::Ready(())
+    }
+
+    #[inline(never)]
+    fn poll_large(&mut self, cx: &mut Context<'_>) {
+        while !self.flush_large() && self.large.as_ref().is_some_and(|large| large.poll_room(cx).is_ready()) {}
+    }
+
+    /// As [`Self::flush`], for the large responses.
+    fn flush_large(&mut self) -> bool {
+        loop {
+            match self.large.as_mut().map_or(Ok(true), |large| large.flush(true)) {
+                Ok(is_empty) => return is_empty,
+                Err(SendError::TooLarge(frame, _)) => self.replace(&frame),
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// Sends a response that is part of no stream.
+    #[inline]
+    fn push_response(&mut self, frame: Frame) {
+        if frame.len() >= LARGE { self.push_large(frame) } else { self.push(frame) }
+    }
+
+    #[inline(never)]
+    fn push_large(&mut self, frame: Frame) {
+        let is_alone = self.is_flushed();
+        let fits = |_: &_| self.outbox.sender.refuses(&frame).is_none();
+        let sides = self.streams.sides.as_ref().filter(fits);
+        let Some(sides) = sides.filter(|sides| sides.takes(frame.len(), is_alone)) else { return self.push(frame) };
+        let new = || Box::new(Outbox::new(self.outbox.sender.clone(), Some(Path::unordered(sides.clone()))));
+        let large = self.large.get_or_insert_with(new);
+        let had_backlog = !large.is_empty();
+        large.push(frame);
+        if !self.flush_large() || had_backlog || self.has_backlog() {
+            self.count_unread();
+            self.streams.wake_task();
+        }
     }
 
     /// Sends what the transport has room for. True if nothing is left.
@@ -112,7 +173,8 @@ impl Replies {
 
     #[inline]
     fn count_unread(&mut self) {
-        let (now, before) = (self.outbox.stuck(), self.unread.as_ref().map_or(0, |unread| unread.bytes()));
+        let now = self.outbox.stuck() + self.large_backlog();
+        let before = self.unread.as_ref().map_or(0, |unread| unread.bytes());
         if now > before {
             self.unread().add(now - before);
         } else if now < before {
@@ -133,6 +195,24 @@ impl Replies {
     #[inline]
     pub(super) fn has_backlog(&self) -> bool {
         !self.outbox.is_empty()
+    }
+
+    #[inline]
+    fn large_backlog(&self) -> usize {
+        self.large.as_ref().map_or(0, |large| large.stuck())
+    }
+
+    /// Returns true if no response waits for any connection.
+    pub(super) fn is_flushed(&self) -> bool {
+        !self.has_backlog() && self.large_backlog() == 0
+    }
+
+    /// Returns true if the session must read no requests until the client has read more large responses. Those may wait only while
+    /// the server is far from its limit, so that backpressure reaches an honest client before any refusal does.
+    #[inline]
+    pub(super) fn has_too_many_large(&self) -> bool {
+        let bytes = self.large_backlog();
+        bytes > 0 && (bytes > MAX_LARGE_BACKLOG || !self.server.admission.has_few_unread())
     }
 
     fn signal(&mut self) -> Signal {
@@ -211,7 +291,7 @@ impl Replies {
     #[inline]
     fn respond(&mut self, to: ReplyTo, head: Head, attachment: Segments, accepted: Option<i64>) -> bool {
         let Some(stream) = to.stream else {
-            self.push(head.into_frame(attachment));
+            self.push_response(head.into_frame(attachment));
             return true;
         };
         let data = head.into_segments(&attachment);

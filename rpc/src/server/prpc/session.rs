@@ -26,6 +26,7 @@ use crate::server::queued::QueueFull;
 use crate::server::shared::ServerInner;
 use crate::server::stats::count;
 use crate::server::unpack;
+use crate::side::{LARGE, LARGE_IN_STREAM, Sides, is_control};
 use crate::streams::{Backpressure, Offered, OpeningEnd, StreamHost, decode_head, split_payload};
 use crate::wire::{Incoming, Layout, Meta, Signal, WireError};
 use crate::{Code, Status};
@@ -73,6 +74,7 @@ struct Session {
     arrivals: Arrivals,
     backpressure: Backpressure,
     gate: Gate,
+    side_turn: SideTurn,
     /// No frame has arrived completely, so the client may still turn out to be ucrpc.
     is_new: bool,
     told: bool,
@@ -88,6 +90,15 @@ enum Gate {
     NotAsked,
     Open,
     Refused(Box<Status>),
+}
+
+/// Whether the next frame comes from a side connection. They take turns with the main one, so that neither starves.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SideTurn {
+    /// They have no frame, and will wake the task.
+    Idle,
+    Next,
+    AfterMain,
 }
 
 /// A request that was parked, what it has waited for, and when it was read.
@@ -121,6 +132,7 @@ pub(crate) fn serve(server: Arc<ServerInner>, ticket: Ticket, connection: Connec
         arrivals: Arrivals::default(),
         backpressure: Backpressure::default(),
         gate: if server.authenticator.is_some() { Gate::NotAsked } else { Gate::Open },
+        side_turn: SideTurn::Idle,
         is_new: !is_native,
         told: false,
         closing: None,
@@ -159,9 +171,14 @@ impl Portable for Served {
         let (session, tasks) = (&mut self.session, &mut *self.tasks.lock());
         session.ticket.note(cx);
         tasks.replies.streams.set_task(cx.waker());
-        if tasks.replies.poll_flush(cx).is_ready() && (frames.left() > 0 || session.holds_a_request()) {
+        let has_sides = session.sides(&tasks.replies).is_some_and(|sides| sides.is_used());
+        if has_sides && session.side_turn == SideTurn::Idle {
+            session.side_turn = SideTurn::Next;
+        }
+        if tasks.replies.poll_flush(cx).is_ready() && (frames.left() > 0 || session.holds_a_request() || has_sides) {
             session.read(frames, tasks, cx);
         }
+        session.sides(&tasks.replies).inspect(|sides| sides.poll(cx));
         if session.is_broken || (frames.end().is_some() && !session.holds_a_request()) {
             return Poll::Ready(());
         }
@@ -182,7 +199,7 @@ impl Session {
         let (now, mut count) = (ucrpc_transport::turn_began(), 0);
         (tasks.now, tasks.replies.collecting, self.unpacked) = (now, true, 0);
         let turn = &mut Turn { frames, tasks, cx: Context::from_waker(cx.waker()) };
-        while self.read_one(turn) && !self.is_broken {
+        while !turn.tasks.replies.has_too_many_large() && self.read_one(turn) && !self.is_broken {
             count += 1;
             let is_long = busy_since(now).is_some_and(|busy| busy > LONG_TURN);
             if is_long {
@@ -197,8 +214,12 @@ impl Session {
                 break;
             }
         }
+        let was_held_up = turn.tasks.replies.has_too_many_large();
         // If something still waits, this also makes sure that the session is woken when there is room.
         let _ = turn.tasks.replies.poll_flush(cx);
+        if was_held_up && !turn.tasks.replies.has_too_many_large() {
+            cx.waker().wake_by_ref();
+        }
         if self.is_broken || (count > 0 && (mem::take(&mut self.is_new) || self.told || self.closing.is_some())) {
             cx.waker().wake_by_ref();
         }
@@ -207,7 +228,7 @@ impl Session {
     /// Handles the next frame. Returns false if there is none, or it has to wait.
     #[inline]
     fn read_one(&mut self, turn: &mut Turn<'_>) -> bool {
-        if self.holds_a_request() || self.backpressure.is_on() {
+        if self.holds_a_request() || self.backpressure.is_on() || self.side_turn != SideTurn::Idle {
             return self.read_any(turn);
         }
         let Some(head) = turn.frames.pop_head() else { return turn.frames.left() > 0 && self.read_any(turn) };
@@ -229,9 +250,29 @@ impl Session {
         if self.backpressure.poll(&turn.tasks.replies.streams, &mut turn.cx).is_pending() {
             return false;
         }
-        let Some((Frame { head, mut body }, at)) = self.arrivals.pop(turn.frames, turn.tasks.now) else { return false };
+        let Some((Frame { head, mut body }, at)) = self.next_frame(turn) else { return false };
         self.on_frame(head, (!matches!(body, Body::Empty)).then_some(&mut body), at, turn);
         true
+    }
+
+    /// Takes the next frame of the main connection or of a side connection, and says when it was read.
+    fn next_frame(&mut self, turn: &mut Turn<'_>) -> Option<(Frame, Instant)> {
+        let main_has_more = turn.frames.left() > 0 || self.arrivals.has_read_ahead();
+        if self.side_turn == SideTurn::AfterMain && main_has_more {
+            self.side_turn = SideTurn::Next;
+        } else if self.side_turn != SideTurn::Idle {
+            let frame = self.sides(&turn.tasks.replies).and_then(|sides| sides.poll_frame(&mut turn.cx));
+            self.side_turn = if frame.is_some() { SideTurn::AfterMain } else { SideTurn::Idle };
+            if let Some(frame) = frame {
+                return Some((frame, turn.tasks.now));
+            }
+        }
+        self.arrivals.pop(turn.frames, turn.tasks.now)
+    }
+
+    /// The side connections, if the client understands them and has been let in.
+    fn sides<'a>(&self, replies: &'a Replies) -> Option<&'a Arc<Sides>> {
+        replies.streams.sides.as_ref().filter(|_| replies.is_ucrpc && matches!(self.gate, Gate::Open))
     }
 
     /// Handles a frame. A request is refused, started, or parked.
@@ -253,6 +294,9 @@ impl Session {
             Ok(Incoming::Call(layout)) if meta.request.is_some() => layout,
             other => return self.on_other(other, &meta, &head, take(body), turn.tasks),
         };
+        if layout.frame_len() >= LARGE {
+            self.sides(replies).inspect(|sides| sides.note_large());
+        }
         let (server, to) = (&self.server, reply_to(&meta, replies));
         let method = match self.methods.find(server, &meta) {
             Ok(method) => method,
@@ -311,7 +355,7 @@ impl Session {
         body: Body,
         tasks: &mut CallTasks,
     ) {
-        let streams = &tasks.replies.streams;
+        let (streams, sides) = (&tasks.replies.streams, self.sides(&tasks.replies));
         let status = match incoming {
             _ if matches!(body, Body::Pending(_)) => {
                 return self.disconnect(&"the application's planner left a body at the client");
@@ -319,6 +363,7 @@ impl Session {
             Err(error) => return self.disconnect(&error),
             Ok(Incoming::Stream(stream)) => {
                 let (_, data) = split_payload(head.clone(), body.into_bytes().unwrap_or_default(), stream.layout);
+                sides.filter(|_| data.len() as u64 >= LARGE_IN_STREAM).inspect(|sides| sides.note_large());
                 // A server makes no calls, so no stream brings it a response.
                 if let Some(OpeningEnd::Dropped(..)) = streams.on_frame(&stream.meta, data) {
                     streams.disown(&stream.meta);
@@ -337,6 +382,10 @@ impl Session {
                 meta.request.map(|_| status)
             }
             Ok(Incoming::Call(_)) if meta.signal == Signal::Cancel => return tasks.cancel(meta.correlation_id),
+            Ok(Incoming::Call(layout)) if sides.is_some() && is_control(meta) => {
+                let (message, _) = split_payload(head.clone(), body.into_bytes().unwrap_or_default(), layout);
+                return sides.into_iter().for_each(|sides| sides.on_control(message.clone()));
+            }
             Ok(Incoming::Call(_)) if meta.response.is_some() || meta.signal != Signal::None => None,
             Ok(Incoming::Call(_)) => Some(Status::new(Code::EREQUEST, "the frame has no request")),
         };
@@ -413,13 +462,14 @@ impl Session {
             tasks.cancel_all(&shut_down(), true);
         }
         let (is_idle, replies) = (tasks.is_empty() && !self.holds_a_request(), &mut tasks.replies);
-        let is_idle = is_idle && !replies.has_backlog() && replies.streams.len() == 0;
+        let is_idle = is_idle && replies.is_flushed() && replies.streams.len() == 0;
         // A client that understands signals closes the connection itself after its last response. This way it loses no
         // calls.
         if phase == ServerPhase::Stopped || (phase == ServerPhase::Draining && !is_ucrpc && is_idle) {
             // A client that has stopped reading its responses must not keep the server from stopping.
-            let until = replies.has_backlog().then(|| replies.unread().patient_until());
-            if until.is_none() || self.alarm.poll(&replies.streams.dispatcher, until, cx).is_ready() {
+            let until = (!replies.is_flushed()).then(|| replies.unread().patient_until());
+            let is_over = until.is_none() || self.alarm.poll(&replies.streams.dispatcher, until, cx).is_ready();
+            if is_over && (self.sides(replies).is_none() || replies.streams.poll_sides_closed(cx).is_ready()) {
                 self.close();
             }
         }

@@ -1,0 +1,52 @@
+//! How a channel dials a side connection: to the same server as the main one, over the same transport.
+
+use std::sync::Arc;
+
+use ucrpc_transport::__private::as_side;
+use ucrpc_transport::{Address, Connection, ConnectionConfig, ConnectionInfo, Dispatcher, Transport};
+
+use super::balance::Subchannel;
+use super::inner::ChannelInner;
+use super::receive_buffers::ReceiveBuffers;
+use crate::side::{Dial, Role, SideDispatchers, Sides};
+
+impl ChannelInner {
+    /// The side connections of a new connection. `None` if it can have none.
+    pub(super) fn sides(
+        &self,
+        subchannel: &Arc<Subchannel>,
+        main: &Connection,
+        buffers: &Arc<ReceiveBuffers>,
+    ) -> Option<Arc<Sides>> {
+        let config = self.side_config.clone()?;
+        if matches!(subchannel.endpoint.address, Address::UcxCm(_)) {
+            return None;
+        }
+        let (subchannel, buffers, linger) = (subchannel.clone(), buffers.clone(), config.linger);
+        let dial: Dial = Box::new(move |main, on| dial(&subchannel, &config, &buffers, main, on));
+        Sides::new(main.sender(), Role::Client(SideDispatchers::of_channels().ok()?, dial), linger)
+    }
+}
+
+fn dial(
+    subchannel: &Subchannel,
+    config: &ConnectionConfig,
+    buffers: &Arc<ReceiveBuffers>,
+    main: &ConnectionInfo,
+    on: &dyn Fn() -> Option<Dispatcher>,
+) -> Option<Connection> {
+    // A faster connection is about to replace this one, or a long list has no descriptors to spare.
+    if (main.faster_possible && main.fallback_reason.is_none()) || subchannel.is_sparing() {
+        return None;
+    }
+    let endpoint = &subchannel.endpoint;
+    let mut config = config.clone().tcp_first(main.transport == Transport::Tcp);
+    config.planner = Some(buffers.clone());
+    // The name may have other addresses, but the certificate is still checked against it.
+    let named = endpoint.address.host_port().filter(|at| at.literal().is_none()).map(|at| &*at.host);
+    if let Some(host) = endpoint.host.as_deref().or(named) {
+        config.tls = config.tls.map(|tls| if tls.expected().is_some() { tls } else { tls.expect(host) });
+    }
+    let address = main.peer.map_or_else(|| endpoint.address.clone(), |peer| endpoint.address.with_socket_addr(peer));
+    Some(on()?.connect(address, as_side(config)).into_connection())
+}

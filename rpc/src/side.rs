@@ -1,0 +1,30 @@
+//! Side connections, which carry the large frames of a connection, so that small ones do not wait behind them.
+//!
+//! A side connection is only another path for frames. It has no calls, streams, identity or limits of its own: the task that reads
+//! the main connection reads its side connections too, and treats their frames alike. Their copies, encryption and system calls
+//! happen on [dispatchers of their own](dispatchers).
+//!
+//! A concurrent server offers one when it sees a large frame, and the client joins it with the offer's token. [`Sides`] has that
+//! protocol for both ends, [`Path`] chooses a connection for each frame of an outbox, and `docs/wire-format.md` has the bytes.
+//! This layer imports neither the client nor the server.
+
+mod connection;
+mod control;
+mod dispatchers;
+mod growth;
+mod path;
+mod set;
+mod tokens;
+mod traffic;
+
+pub(crate) use self::control::is_control;
+pub(crate) use self::dispatchers::SideDispatchers;
+pub(crate) use self::path::Path;
+pub(crate) use self::set::{Dial, Role, Sides};
+pub(crate) use self::tokens::Tokens;
+
+/// A frame is large from this many bytes on. Copying one takes about as long as handing it to another thread.
+pub(crate) const LARGE: u64 = 128 << 10;
+
+/// The same for the frames of a stream, which come in a row. The stream moves when such frames add up to [`LARGE`].
+pub(crate) const LARGE_IN_STREAM: u64 = 32 << 10;

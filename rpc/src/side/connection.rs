@@ -1,0 +1,173 @@
+//! One side connection, and how each of its two directions ends.
+//!
+//! Whatever ends it, each side says on the main connection how many frames it has sent, and the other confirms that it has handled
+//! them. So an idle or broken side connection goes away without an effect on any call, unless a frame was really lost.
+
+use std::collections::VecDeque;
+use std::pin::pin;
+use std::task::{Context, Poll};
+use std::time::Instant;
+
+use ucrpc_transport::{Connection, Frame, SendError};
+
+use super::control::Control;
+
+/// Frames were lost, so the main connection must end. Nobody knows which calls they belonged to.
+pub(super) struct Lost;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Sending {
+    /// The client waits until then for the server to accept its token.
+    Joining {
+        until: Instant,
+    },
+    Open,
+    Stopped,
+    /// The peer has handled all frames.
+    Done,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Receiving {
+    /// The client reads nothing yet, because it may have reached another server.
+    Joining,
+    Open,
+    /// The connection has ended, and the peer has not said yet how many frames it had sent.
+    Broken,
+    /// The peer has stopped after so many frames.
+    Draining {
+        expected: u64,
+    },
+    Done,
+}
+
+pub(super) struct Side {
+    pub(super) number: u64,
+    pub(super) connection: Connection,
+    /// The server has accepted its token.
+    pub(super) has_joined: bool,
+    sending: Sending,
+    receiving: Receiving,
+    sent: u64,
+    received: u64,
+}
+
+/// The control messages that wait to be sent.
+pub(super) type Unsent = VecDeque<Control>;
+
+impl Side {
+    /// The client's end, whose token is on its way.
+    pub(super) fn dialled(number: u64, connection: Connection, until: Instant) -> Self {
+        let (sending, receiving) = (Sending::Joining { until }, Receiving::Joining);
+        Self { number, connection, has_joined: false, sending, receiving, sent: 0, received: 0 }
+    }
+
+    /// The server's end.
+    pub(super) fn joined(number: u64, connection: Connection) -> Self {
+        let (sending, receiving) = (Sending::Open, Receiving::Open);
+        Self { number, connection, has_joined: true, sending, receiving, sent: 0, received: 0 }
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.sending == Sending::Open
+    }
+
+    pub(super) fn sent(&self) -> u64 {
+        self.sent
+    }
+
+    /// Returns true if the peer has handled every frame that this side will ever put here.
+    pub(super) fn is_delivered(&self) -> bool {
+        self.sending == Sending::Done
+    }
+
+    pub(super) fn is_over(&self) -> bool {
+        self.is_delivered() && self.receiving == Receiving::Done
+    }
+
+    /// Queues a frame on an open side connection. It never writes on this thread, which may serve small calls.
+    pub(super) fn send(&mut self, frame: Frame) -> Result<(), SendError> {
+        self.connection.send_deferred(frame).inspect(|()| self.sent += 1)
+    }
+
+    /// Sends no more frames here. Returns false if that was so before.
+    pub(super) fn stop(&mut self, unsent: &mut Unsent) -> bool {
+        let was_sending = matches!(self.sending, Sending::Joining { .. } | Sending::Open);
+        if was_sending {
+            self.sending = Sending::Stopped;
+            unsent.push_back(Control::Stop { side: self.number, sent: self.sent });
+        }
+        was_sending
+    }
+
+    /// Stops if the server has not accepted the token in time.
+    pub(super) fn expire(&mut self, now: Instant, unsent: &mut Unsent) {
+        if matches!(self.sending, Sending::Joining { until } if until <= now) {
+            self.stop(unsent);
+        }
+    }
+
+    pub(super) fn on_joined(&mut self) {
+        self.has_joined = true;
+        if matches!(self.sending, Sending::Joining { .. }) {
+            self.sending = Sending::Open;
+        }
+        if self.receiving == Receiving::Joining {
+            self.receiving = Receiving::Open;
+        }
+    }
+
+    pub(super) fn on_stop(&mut self, expected: u64, unsent: &mut Unsent) -> Result<(), Lost> {
+        self.stop(unsent);
+        match self.receiving {
+            Receiving::Draining { .. } | Receiving::Done => {}
+            _ if expected <= self.received => self.confirm(unsent),
+            Receiving::Open => self.receiving = Receiving::Draining { expected },
+            Receiving::Joining | Receiving::Broken => return Err(Lost),
+        }
+        Ok(())
+    }
+
+    pub(super) fn on_done(&mut self) {
+        if self.sending == Sending::Stopped {
+            self.sending = Sending::Done;
+        }
+    }
+
+    fn confirm(&mut self, unsent: &mut Unsent) {
+        self.receiving = Receiving::Done;
+        unsent.push_back(Control::Done { side: self.number });
+    }
+
+    /// Takes the next frame. The caller must handle it before it reads the main connection again.
+    pub(super) fn poll_frame(&mut self, unsent: &mut Unsent, cx: &mut Context<'_>) -> Poll<Result<Frame, Lost>> {
+        let next = match self.receiving {
+            Receiving::Broken | Receiving::Done => return Poll::Pending,
+            Receiving::Joining => pin!(self.connection.closed()).poll(cx).map(Err),
+            Receiving::Open | Receiving::Draining { .. } => self.connection.poll_recv(cx),
+        };
+        match (std::task::ready!(next), self.receiving) {
+            (Ok(frame), receiving) => {
+                self.received += 1;
+                if receiving == (Receiving::Draining { expected: self.received }) {
+                    self.confirm(unsent);
+                    // A turn that is not the task's own may have taken this frame.
+                    cx.waker().wake_by_ref();
+                }
+                Poll::Ready(Ok(frame))
+            }
+            (Err(_), Receiving::Draining { .. }) => Poll::Ready(Err(Lost)),
+            (Err(error), receiving) => {
+                if self.stop(unsent) {
+                    log!(debug, %error, joined = self.has_joined, "a side connection ended");
+                    cx.waker().wake_by_ref();
+                }
+                // If the server has accepted the token after all, its frames may still be there to read.
+                if receiving == Receiving::Open {
+                    self.receiving = Receiving::Broken;
+                }
+                Poll::Pending
+            }
+        }
+    }
+}

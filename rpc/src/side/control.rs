@@ -1,0 +1,138 @@
+//! The messages with which the two ends open and close side connections.
+//!
+//! Each is the message of a lone Hello with the correlation id 0, which a client of any release ignores.
+
+use bytes::Bytes;
+use prost::Message;
+use ucrpc_transport::{Body, Frame};
+
+use crate::wire::{Limits, MessageBuf, RpcMeta, Signal, Step, parse};
+
+/// Random bytes that let one connection join a certain main connection.
+pub(super) type Token = [u8; 16];
+
+/// All but [`Self::Join`] travel on the main connection. The server numbers the side connections of each main one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Control {
+    /// The server invites the client to open a side connection.
+    Offer { side: u64, token: Token },
+    /// The client's first frame on a side connection.
+    Join { token: Token },
+    /// The server has accepted the token.
+    Joined { side: u64 },
+    /// The client asks for another offer.
+    More,
+    /// Asks for [`Self::Passed`] with this number, which grows.
+    Fence(u64),
+    /// All frames before the fence with this number have been handled.
+    Passed(u64),
+    /// The sender has put so many frames on a side connection, and puts no more there.
+    Stop { side: u64, sent: u64 },
+    /// All of those frames have been handled.
+    Done { side: u64 },
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Fields {
+    #[prost(uint32, tag = "1")]
+    kind: u32,
+    #[prost(uint64, tag = "2")]
+    side: u64,
+    #[prost(uint64, tag = "3")]
+    count: u64,
+    #[prost(bytes = "bytes", tag = "4")]
+    token: Bytes,
+}
+
+/// Returns true if a frame with this meta may have a control message.
+pub(crate) fn is_control(meta: &RpcMeta<'_>) -> bool {
+    meta.signal == Signal::Hello && meta.correlation_id == 0 && meta.request.is_none() && meta.response.is_none()
+}
+
+impl Control {
+    fn fields(self) -> Fields {
+        let of = |kind, side, count, token: &[u8]| Fields { kind, side, count, token: Bytes::copy_from_slice(token) };
+        match self {
+            Self::Offer { side, token } => of(1, side, 0, &token),
+            Self::Join { token } => of(2, 0, 0, &token),
+            Self::Joined { side } => of(3, side, 0, &[]),
+            Self::More => of(4, 0, 0, &[]),
+            Self::Fence(number) => of(5, 0, number, &[]),
+            Self::Passed(number) => of(6, 0, number, &[]),
+            Self::Stop { side, sent } => of(7, side, sent, &[]),
+            Self::Done { side } => of(8, side, 0, &[]),
+        }
+    }
+
+    /// `None` for a message that is invalid, or of a later release.
+    pub(super) fn decode(message: Bytes) -> Option<Self> {
+        let Fields { kind, side, count, token } = Fields::decode(message).ok()?;
+        let token = Token::try_from(&token[..]).ok();
+        Some(match kind {
+            1 => Self::Offer { side, token: token? },
+            2 => Self::Join { token: token? },
+            3 => Self::Joined { side },
+            4 => Self::More,
+            5 => Self::Fence(count),
+            6 => Self::Passed(count),
+            7 => Self::Stop { side, sent: count },
+            8 => Self::Done { side },
+            _ => return None,
+        })
+    }
+
+    /// The control message of a frame that nobody has decoded yet.
+    pub(super) fn of_frame(frame: &Frame) -> Option<Self> {
+        let Ok(Step::Prpc(prpc)) = parse(&frame.head, &Limits::DEFAULT) else { return None };
+        let is_whole = matches!(frame.body, Body::Empty) && prpc.layout.frame_len() == frame.len();
+        (is_whole && is_control(&prpc.meta))
+            .then(|| frame.head.slice(prpc.layout.message_at()..))
+            .and_then(Self::decode)
+    }
+
+    pub(super) fn to_frame(self) -> Frame {
+        let meta = RpcMeta { signal: Signal::Hello, ..RpcMeta::default() };
+        // A few bytes fit every limit.
+        let head = MessageBuf::encode(&self.fields(), 0).into_head(&meta, 0, &Limits::DEFAULT);
+        Frame::from(head.map(|head| head.bytes).unwrap_or_default())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stop_has_the_bytes_of_the_manual() {
+        let frame = Control::Stop { side: 1, sent: 300 }.to_frame();
+        assert_eq!(frame.head[..], *b"PRPC\0\0\0\x0c\0\0\0\x05\x20\0\xf8\x7f\x01\x08\x07\x10\x01\x18\xac\x02");
+    }
+
+    #[test]
+    fn every_message_comes_back_and_no_damaged_one_panics() {
+        let mut random = fastrand::Rng::with_seed(45);
+        for _ in 0..2000 {
+            let (side, count) = (random.u64(..), random.u64(..) >> random.u32(..64));
+            let token = random.u128(..).to_le_bytes();
+            let all = [
+                Control::Offer { side, token },
+                Control::Join { token },
+                Control::Joined { side },
+                Control::More,
+                Control::Fence(count),
+                Control::Passed(count),
+                Control::Stop { side, sent: count },
+                Control::Done { side },
+            ];
+            for control in all {
+                let frame = control.to_frame();
+                assert_eq!(Control::of_frame(&frame), Some(control));
+                let mut damaged = frame.head.to_vec();
+                let at = random.usize(..damaged.len());
+                assert_eq!(Control::of_frame(&damaged[..at].to_vec().into()), None);
+                damaged[at] = random.u8(..);
+                _ = Control::of_frame(&damaged.into());
+            }
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! Chooses the connection for each frame of an outbox.
+//!
+//! Calls of a concurrent server are independent, so their large frames take any side connection. The frames of a stream must stay in
+//! order. So a stream changes its connection only when the peer has confirmed all that it has sent on the former one.
+
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use ucrpc_transport::{Frame, SendError};
+
+use super::set::Sides;
+use super::{LARGE, LARGE_IN_STREAM};
+
+pub(crate) struct Path {
+    sides: Arc<Sides>,
+    route: Route,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Route {
+    /// Any open side connection, or else the main one.
+    Unordered,
+    /// A stream on the main connection, and the bytes of its large frames.
+    Main { large: u64 },
+    /// A stream that waits until the peer has passed a fence.
+    Moving { side: u64, fence: u64 },
+    /// A stream on a side connection. If that stops, the stream waits for the peer's confirmation, and returns.
+    Side(u64),
+}
+
+impl Route {
+    pub(super) const MAIN: Self = Self::Main { large: 0 };
+}
+
+impl Path {
+    pub(crate) fn unordered(sides: Arc<Sides>) -> Self {
+        Self { sides, route: Route::Unordered }
+    }
+
+    pub(crate) fn of_stream(sides: Arc<Sides>) -> Self {
+        Self { sides, route: Route::MAIN }
+    }
+
+    /// Sends a frame. [`SendError::Full`] also means that the stream is changing its connection.
+    pub(crate) fn send(&mut self, frame: Frame, more: bool) -> Result<(), SendError> {
+        if let Route::Main { large } = &mut self.route {
+            if frame.len() >= LARGE_IN_STREAM {
+                *large += frame.len();
+                if *large >= LARGE {
+                    self.route = self.sides.move_stream(frame.len()).unwrap_or(self.route);
+                }
+            }
+        }
+        match self.route {
+            Route::Main { .. } if more => self.sides.main.send_deferred(frame),
+            Route::Main { .. } => self.sides.main.try_send(frame),
+            _ => self.sides.send(&mut self.route, frame),
+        }
+    }
+
+    /// Ready when it is worth sending again.
+    pub(crate) fn poll_ready(&self, cx: &mut Context<'_>) -> Poll<()> {
+        match self.route {
+            Route::Main { .. } => self.sides.main.poll_ready(cx).map(drop),
+            route => self.sides.poll_ready(route, cx),
+        }
+    }
+}

@@ -1,0 +1,290 @@
+//! The side connections of one main connection, on a client or a server.
+//!
+//! Any thread may send on them. Everything else happens in the task that reads the main connection, which calls
+//! [`Sides::poll_frame`] and [`Sides::poll`]. Other locks may be held while this one is taken, but not the reverse, except for the
+//! server's table of tokens.
+
+mod opening;
+mod sending;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use ucrpc_transport::__private::side_traffic;
+use ucrpc_transport::lock::{Mutex, MutexGuard};
+use ucrpc_transport::{Connection, ConnectionInfo, Dispatcher, Frame, SendError, Sender};
+
+use self::opening::Offer;
+use super::connection::{Lost, Side, Unsent};
+use super::control::Control;
+use super::dispatchers::SideDispatchers;
+use super::growth::Usage;
+use super::tokens::Tokens;
+use super::traffic::Traffic;
+use crate::alarm::Alarm;
+
+/// Opens another connection to the peer of the main one, on this dispatcher. `None` if the channel wants none now.
+pub(crate) type Dial =
+    Box<dyn Fn(&ConnectionInfo, &dyn Fn() -> Option<Dispatcher>) -> Option<Connection> + Send + Sync>;
+
+pub(crate) enum Role {
+    Server(Arc<Tokens>),
+    Client(Arc<SideDispatchers>, Dial),
+}
+
+pub(crate) struct Sides {
+    pub(super) main: Sender,
+    role: Role,
+    /// How long closing may take.
+    linger: Duration,
+    /// `None` until the first large frame or offer, so that other connections need no memory for it.
+    state: Mutex<Option<Box<State>>>,
+    /// Wakes the task.
+    task: std::sync::OnceLock<Waker>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Running,
+    /// The main connection closes after its side connections, or at this time.
+    Closing {
+        until: Instant,
+    },
+    /// The main connection has ended.
+    Ended,
+}
+
+struct State {
+    phase: Phase,
+    sides: Vec<Side>,
+    /// On a server, the offer that the client has not taken yet. On a client, the one that it has not tried yet.
+    offer: Option<Offer>,
+    /// The number of the last offer.
+    offers: u64,
+    /// A server should make an offer.
+    is_wanted: bool,
+    /// Attempts to open one that have failed in a row, and the earliest time for the next.
+    failures: u32,
+    retry_at: Instant,
+    last_large: Instant,
+    traffic: Traffic,
+    /// The last reading of the periodic review, and when the next is due.
+    usage: Option<Usage>,
+    review_at: Instant,
+    alarm: Alarm,
+    unsent: Unsent,
+    /// The number of the last fence that this side has sent, and of the last that the peer has passed.
+    fences: u64,
+    passed: u64,
+    /// Outboxes that wait for one of those to change, or for a side connection to open or end.
+    waiters: Vec<Waker>,
+}
+
+impl State {
+    fn new() -> Box<Self> {
+        let now = Instant::now();
+        Box::new(Self {
+            phase: Phase::Running,
+            sides: Vec::new(),
+            offer: None,
+            offers: 0,
+            is_wanted: false,
+            failures: 0,
+            retry_at: now,
+            last_large: now,
+            traffic: Traffic::default(),
+            usage: None,
+            review_at: now,
+            alarm: Alarm::default(),
+            unsent: Unsent::new(),
+            fences: 0,
+            passed: 0,
+            waiters: Vec::new(),
+        })
+    }
+
+    fn side(&mut self, number: u64) -> Option<&mut Side> {
+        self.sides.iter_mut().find(|side| side.number == number)
+    }
+
+    fn stop_all(&mut self) {
+        for side in &mut self.sides {
+            side.stop(&mut self.unsent);
+        }
+    }
+}
+
+/// Unlocks the state, and lets the outboxes that wait look at it again.
+fn wake_waiters(mut state: MutexGuard<'_, Option<Box<State>>>) {
+    let waiters = state.as_mut().map(|state| std::mem::take(&mut state.waiters));
+    drop(state);
+    waiters.into_iter().flatten().for_each(Waker::wake);
+}
+
+impl Sides {
+    /// `None` if the main connection's transport cannot have side connections.
+    pub(crate) fn new(main: Sender, role: Role, linger: Duration) -> Option<Arc<Self>> {
+        let sides = Self { main, role, linger, state: Mutex::default(), task: Default::default() };
+        sides.dispatchers().serve(sides.main.transport()?).then(|| Arc::new(sides))
+    }
+
+    fn dispatchers(&self) -> &SideDispatchers {
+        match &self.role {
+            Role::Server(tokens) => &tokens.dispatchers,
+            Role::Client(dispatchers, _) => dispatchers,
+        }
+    }
+
+    /// Returns false until the first large frame or offer.
+    pub(crate) fn is_used(&self) -> bool {
+        self.state.lock().is_some()
+    }
+
+    /// Registers the task of the main connection. Only the first call has an effect.
+    pub(crate) fn set_task(&self, waker: &Waker) {
+        self.task.get_or_init(|| waker.clone());
+    }
+
+    fn wake_task(&self) {
+        self.task.get().into_iter().for_each(Waker::wake_by_ref);
+    }
+
+    /// Handles the message of a frame that [is a control frame](super::is_control). An invalid one is ignored.
+    pub(crate) fn on_control(&self, message: Bytes) {
+        let Some(control) = Control::decode(message) else { return };
+        let mut locked = self.state.lock();
+        let state = locked.get_or_insert_with(State::new);
+        let mut result = Ok(());
+        match control {
+            Control::Offer { .. } | Control::Join { .. } | Control::More => self.on_opening(state, control),
+            Control::Joined { side } => state.side(side).into_iter().for_each(Side::on_joined),
+            Control::Fence(number) => {
+                // The last answer says all, so a peer cannot make them pile up.
+                state.unsent.retain(|unsent| !matches!(unsent, Control::Passed(_)));
+                state.unsent.push_back(Control::Passed(number));
+            }
+            Control::Passed(number) => state.passed = state.passed.max(number),
+            Control::Stop { side, sent } => match state.sides.iter_mut().find(|own| own.number == side) {
+                Some(side) => result = side.on_stop(sent, &mut state.unsent),
+                None => self.on_declined(state, side),
+            },
+            Control::Done { side } => state.side(side).into_iter().for_each(Side::on_done),
+        }
+        wake_waiters(locked);
+        result.unwrap_or_else(|lost| self.abort(lost));
+        self.wake_task();
+    }
+
+    #[cold]
+    fn abort(&self, _: Lost) {
+        let peer = self.main.info().map(ConnectionInfo::remote);
+        log!(warn, peer, "a side connection broke and lost frames, so its main connection is closed too");
+        self.main.abort();
+        self.end();
+    }
+
+    /// Takes the next frame that has arrived on a side connection. Handle it before the main connection's next one.
+    pub(crate) fn poll_frame(&self, cx: &mut Context<'_>) -> Option<Frame> {
+        let mut locked = self.state.lock();
+        let State { sides, unsent, last_large, .. } = &mut **locked.as_mut()?;
+        let poll = |(at, side): (usize, &mut Side)| match side.poll_frame(unsent, cx) {
+            Poll::Ready(next) => Some((at, next)),
+            Poll::Pending => None,
+        };
+        match sides.iter_mut().enumerate().find_map(poll)? {
+            (at, Ok(frame)) => {
+                // The others come first next time.
+                sides[at..].rotate_left(1);
+                *last_large = Instant::now();
+                side_traffic(&self.main).received(frame.len());
+                Some(frame)
+            }
+            (_, Err(lost)) => {
+                drop(locked);
+                self.abort(lost);
+                None
+            }
+        }
+    }
+
+    /// Opens and closes side connections, and sends control messages.
+    pub(crate) fn poll(self: &Arc<Self>, cx: &mut Context<'_>) {
+        let mut locked = self.state.lock();
+        let Some(state) = locked.as_mut().filter(|state| state.phase != Phase::Ended) else { return };
+        let now = Instant::now();
+        let over = self.remove_ended(state, now);
+        self.review(state, now);
+        let retry_at = self.open(state, now);
+        self.send_controls(state, cx);
+        let review_at = (!state.sides.is_empty()).then_some(state.review_at);
+        let closes_at = match state.phase {
+            Phase::Closing { until } => Some(until),
+            Phase::Running | Phase::Ended => None,
+        };
+        let due = [retry_at, review_at, closes_at].into_iter().flatten().filter(|at| *at > now).min();
+        // The timers of a dispatcher that stops do not wait any more.
+        if state.alarm.poll(&self.main.dispatcher(), due, cx).is_ready() && due.is_some_and(|at| at <= Instant::now()) {
+            cx.waker().wake_by_ref();
+        }
+        drop((locked, over));
+    }
+
+    fn send_controls(&self, state: &mut State, cx: &mut Context<'_>) {
+        while let Some(control) = state.unsent.front() {
+            // If the main connection has ended, nobody needs the message.
+            if !matches!(self.main.try_send(control.to_frame()), Err(SendError::Full(_))) {
+                state.unsent.pop_front();
+                state.traffic.expect_frame();
+            } else if self.main.poll_ready(cx).is_pending() {
+                return;
+            }
+        }
+    }
+
+    /// Ready when the main connection may close, because the peer has handled all frames of the side connections. Streams that return
+    /// from those must be `flushed` too. If that takes too long, the main connection is aborted.
+    pub(crate) fn poll_close(self: &Arc<Self>, flushed: bool, cx: &mut Context<'_>) -> Poll<()> {
+        let mut locked = self.state.lock();
+        let Some(state) = locked.as_mut() else { return Poll::Ready(()) };
+        let now = Instant::now();
+        match state.phase {
+            Phase::Running if state.sides.is_empty() && (flushed || state.fences == 0) => {}
+            Phase::Running => {
+                // A century is as good as for ever, and does not overflow the clock.
+                state.phase = Phase::Closing { until: now + self.linger.min(Duration::from_secs(u32::MAX.into())) };
+                state.stop_all();
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+            Phase::Closing { .. } if state.sides.is_empty() && state.unsent.is_empty() && flushed => {}
+            Phase::Closing { until } if now < until => return Poll::Pending,
+            Phase::Closing { .. } => self.main.abort(),
+            Phase::Ended => {}
+        }
+        drop(locked);
+        self.end();
+        Poll::Ready(())
+    }
+
+    /// Drops all side connections, because the main one is over.
+    pub(crate) fn end(&self) {
+        let mut locked = self.state.lock();
+        let Some(state) = locked.as_mut() else { return };
+        state.phase = Phase::Ended;
+        state.alarm = Alarm::default();
+        self.drop_offer(state);
+        let sides = std::mem::take(&mut state.sides);
+        self.count_closed(sides.len());
+        wake_waiters(locked);
+        sides.iter().for_each(|side| side.connection.abort());
+    }
+
+    fn count_closed(&self, count: usize) {
+        if let Role::Server(tokens) = &self.role {
+            tokens.open.fetch_sub(count as u64, Relaxed);
+        }
+    }
+}

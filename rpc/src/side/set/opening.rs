@@ -1,0 +1,186 @@
+//! When side connections open and close.
+//!
+//! The server sees every large frame, so it offers the first one, and closes them when they are idle. Either end asks for more, or
+//! closes them when it runs short of descriptors.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use ucrpc_transport::__private::descriptors_used;
+use ucrpc_transport::Connection;
+
+use super::{Dial, Phase, Role, Sides, State, wake_waiters};
+use crate::side::connection::Side;
+use crate::side::control::{Control, Token};
+use crate::side::dispatchers::MAX_SIDES;
+use crate::side::growth::Usage;
+use crate::side::tokens::Tokens;
+
+/// The server closes side connections after this time without a large frame.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a client waits for its side connection to open and be accepted. UCX may have to start on both sides.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// How often idleness, descriptors and load are checked while there are side connections.
+const REVIEW: Duration = Duration::from_millis(250);
+
+/// The backoff after a failure doubles between these. Behind a load balancer, one of the first attempts may well succeed.
+const FIRST_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
+
+/// None opens while the process uses more than this share of its descriptors.
+const OPENS_BELOW: f64 = 0.5;
+
+/// All close when it uses more than this share, so that main connections find the rest.
+const CLOSES_ABOVE: f64 = 0.75;
+
+#[derive(Clone, Copy)]
+pub(super) struct Offer {
+    side: u64,
+    token: Token,
+}
+
+impl State {
+    fn back_off(&mut self, now: Instant) {
+        let backoff = FIRST_BACKOFF.saturating_mul(2_u32.saturating_pow(self.failures)).min(MAX_BACKOFF);
+        self.failures = self.failures.saturating_add(1);
+        self.retry_at = now + backoff;
+    }
+}
+
+impl Sides {
+    /// Notes a large frame on the main connection of a server.
+    pub(crate) fn note_large(&self) {
+        self.note_large_at(self.state.lock().get_or_insert_with(State::new), Instant::now());
+    }
+
+    pub(super) fn note_large_at(&self, state: &mut State, now: Instant) {
+        state.last_large = now;
+        if matches!(self.role, Role::Server(_)) && state.sides.is_empty() && state.offer.is_none() {
+            state.is_wanted = true;
+            self.wake_task();
+        }
+    }
+
+    pub(super) fn on_opening(&self, state: &mut State, control: Control) {
+        match (control, &self.role) {
+            (Control::More, Role::Server(_)) => state.is_wanted = !state.sides.is_empty(),
+            (Control::Offer { side, token }, Role::Client(..)) if side > state.offers => {
+                state.offers = side;
+                state.offer = Some(Offer { side, token });
+            }
+            _ => {}
+        }
+    }
+
+    /// The client has given up before its connection joined. That connection must not join later.
+    pub(super) fn on_declined(&self, state: &mut State, side: u64) {
+        if matches!(self.role, Role::Server(_)) && state.offer.is_some_and(|offer| offer.side == side) {
+            self.drop_offer(state);
+            state.unsent.extend([Control::Stop { side, sent: 0 }, Control::Done { side }]);
+        }
+    }
+
+    pub(super) fn drop_offer(&self, state: &mut State) {
+        if let (Some(offer), Role::Server(tokens)) = (state.offer.take(), &self.role) {
+            tokens.revoke(&offer.token);
+        }
+    }
+
+    /// Takes the connection that has shown `token`. Returns false if that is not on offer any more.
+    pub(in crate::side) fn adopt(&self, token: &Token, connection: Connection) -> bool {
+        let mut locked = self.state.lock();
+        let (Some(state), Role::Server(tokens)) = (locked.as_mut(), &self.role) else { return false };
+        let offer = state.offer.filter(|offer| offer.token == *token && state.phase == Phase::Running);
+        let Some(Offer { side, .. }) = offer else { return false };
+        self.drop_offer(state);
+        tokens.open.fetch_add(1, Relaxed);
+        state.sides.push(Side::joined(side, connection));
+        state.unsent.push_back(Control::Joined { side });
+        state.last_large = Instant::now();
+        wake_waiters(locked);
+        self.wake_task();
+        true
+    }
+
+    /// Makes or takes an offer, if one is due. Returns when to try again, if it is too early.
+    pub(super) fn open(self: &Arc<Self>, state: &mut State, now: Instant) -> Option<Instant> {
+        let is_due = match self.role {
+            Role::Server(_) => state.is_wanted && state.offer.is_none(),
+            Role::Client(..) => state.offer.is_some(),
+        };
+        // A peer that reads no control messages must not cause more of them.
+        if !is_due || state.phase != Phase::Running || state.sides.len() >= MAX_SIDES || !state.unsent.is_empty() {
+            return None;
+        }
+        if now < state.retry_at {
+            return Some(state.retry_at);
+        }
+        let has_begun = descriptors_used() < OPENS_BELOW
+            && match &self.role {
+                Role::Server(tokens) => self.offer(state, tokens).is_some(),
+                Role::Client(_, dial) => self.dial(state, dial, now).is_some(),
+            };
+        // The next large frame asks again.
+        state.is_wanted = false;
+        (!has_begun).then(|| {
+            state.back_off(now);
+            state.retry_at
+        })
+    }
+
+    fn offer(self: &Arc<Self>, state: &mut State, tokens: &Tokens) -> Option<()> {
+        let token = tokens.issue(self)?;
+        state.offers += 1;
+        state.offer = Some(Offer { side: state.offers, token });
+        state.unsent.push_back(Control::Offer { side: state.offers, token });
+        Some(())
+    }
+
+    fn dial(&self, state: &mut State, dial: &Dial, now: Instant) -> Option<()> {
+        let connection = dial(self.main.info()?, &|| self.dispatchers().choose())?;
+        let Offer { side, token } = state.offer.take()?;
+        // If this fails, the connection has ended, and reading says so.
+        _ = connection.send_deferred(Control::Join { token }.to_frame());
+        state.sides.push(Side::dialled(side, connection, now + JOIN_TIMEOUT));
+        // The task has to watch the new connection.
+        self.wake_task();
+        Some(())
+    }
+
+    /// Takes out the side connections that are over.
+    pub(super) fn remove_ended(&self, state: &mut State, now: Instant) -> Vec<Side> {
+        let mut over = Vec::new();
+        while let Some(at) = state.sides.iter().position(Side::is_over) {
+            let side = state.sides.remove(at);
+            if side.has_joined {
+                state.failures = 0;
+            }
+            state.back_off(now);
+            over.push(side);
+        }
+        self.count_closed(over.len());
+        over
+    }
+
+    /// Closes side connections that are idle or take scarce descriptors, and asks for another one if that would help.
+    pub(super) fn review(&self, state: &mut State, now: Instant) {
+        if state.sides.is_empty() || now < state.review_at {
+            return;
+        }
+        state.review_at = now + REVIEW;
+        state.sides.iter_mut().for_each(|side| side.expire(now, &mut state.unsent));
+        let is_server = matches!(self.role, Role::Server(_));
+        if (is_server && now >= state.last_large + IDLE_TIMEOUT) || descriptors_used() > CLOSES_ABOVE {
+            return state.stop_all();
+        }
+        let busy = state.sides.iter().map(|side| side.connection.dispatcher().busy_time().unwrap_or_default());
+        let (usage, own) = (Usage::new(now, busy), self.dispatchers());
+        let is_busy = state.usage.replace(usage).is_some_and(|earlier| usage.wants_more(&earlier, own.cores));
+        if is_busy && state.sides.len() < own.max && state.sides.iter().all(Side::is_open) && state.unsent.is_empty() {
+            if is_server { state.is_wanted = true } else { state.unsent.push_back(Control::More) }
+        }
+    }
+}

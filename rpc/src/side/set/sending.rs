@@ -1,0 +1,135 @@
+//! Sends frames on side connections, from any thread.
+
+use std::task::{Context, Poll};
+use std::time::Instant;
+
+use ucrpc_transport::__private::side_traffic;
+use ucrpc_transport::{Frame, SendError};
+
+use super::{Phase, Sides, State};
+use crate::side::connection::Side;
+use crate::side::control::Control;
+use crate::side::path::Route;
+
+/// Where the next frame of a route goes.
+enum Next {
+    Main,
+    /// The side connection at this index.
+    Side(usize),
+    /// Nowhere, until the peer has confirmed the frames before it.
+    Wait,
+}
+
+impl State {
+    /// The open side connection with the fewest queued bytes. Among equals, it is the one that has had the fewest frames.
+    fn least_loaded(&self) -> Option<usize> {
+        let open = self.sides.iter().enumerate().filter(|(_, side)| side.is_open());
+        open.min_by_key(|(_, side)| (side.connection.queued().1, side.sent())).map(|(at, _)| at)
+    }
+
+    /// Advances a route as far as the peer's confirmations allow.
+    fn next(&self, route: &mut Route) -> Next {
+        match *route {
+            Route::Unordered => self.least_loaded().map_or(Next::Main, Next::Side),
+            Route::Main { .. } => Next::Main,
+            Route::Moving { fence, .. } if self.passed < fence && self.phase != Phase::Ended => Next::Wait,
+            Route::Moving { side, .. } | Route::Side(side) => {
+                let at = self.sides.iter().position(|own| own.number == side && !own.is_delivered());
+                *route = at.map_or(Route::MAIN, |_| Route::Side(side));
+                at.map_or(Next::Main, |at| if self.sides[at].is_open() { Next::Side(at) } else { Next::Wait })
+            }
+        }
+    }
+}
+
+impl Sides {
+    /// Notes a large frame that this side is about to send, and returns true if it should take a side connection. `is_alone` says
+    /// that no other call of the connection is under way.
+    pub(crate) fn takes(&self, len: u64, is_alone: bool) -> bool {
+        let mut locked = self.state.lock();
+        let state = locked.get_or_insert_with(State::new);
+        let takes = self.choose(state, len, is_alone).is_some();
+        if !takes {
+            state.traffic.expect_frame();
+        }
+        takes
+    }
+
+    fn choose(&self, state: &mut State, len: u64, is_alone: bool) -> Option<usize> {
+        let now = Instant::now();
+        self.note_large_at(state, now);
+        let is_alone = is_alone && self.main.queued().0 == 0;
+        let wants_side = state.traffic.wants_side(len, is_alone, self.main.stats().frames_sent, now);
+        state.least_loaded().filter(|_| wants_side)
+    }
+
+    /// As [`Self::takes`], for a stream on the main connection. If it moves, this sends a fence behind its frames.
+    pub(in crate::side) fn move_stream(&self, len: u64) -> Option<Route> {
+        let mut locked = self.state.lock();
+        let state = locked.get_or_insert_with(State::new);
+        let chosen = self.choose(state, len, true);
+        // That is the fence, or else the stream's frame.
+        state.traffic.expect_frame();
+        let side = &mut state.sides[chosen?];
+        self.main.try_send(Control::Fence(state.fences + 1).to_frame()).ok()?;
+        state.fences += 1;
+        Some(Route::Moving { side: side.number, fence: state.fences })
+    }
+
+    /// Sends the large frame of a call on any side connection, or else on the main one.
+    pub(crate) fn send_unordered(&self, frame: Frame) -> Result<(), SendError> {
+        self.send(&mut Route::Unordered, frame)
+    }
+
+    pub(in crate::side) fn send(&self, route: &mut Route, mut frame: Frame) -> Result<(), SendError> {
+        let mut locked = self.state.lock();
+        let state = locked.get_or_insert_with(State::new);
+        loop {
+            let (at, len) = match state.next(route) {
+                Next::Side(at) => (at, frame.len()),
+                Next::Wait => return Err(SendError::Full(frame)),
+                Next::Main => break,
+            };
+            frame = match state.sides[at].send(frame) {
+                Err(SendError::Closed(frame, _)) => frame,
+                Err(error) => return Err(error),
+                Ok(()) => {
+                    state.last_large = Instant::now();
+                    side_traffic(&self.main).sent(len);
+                    return Ok(());
+                }
+            };
+            state.sides[at].stop(&mut state.unsent);
+            self.wake_task();
+        }
+        drop(locked);
+        self.main.send_deferred(frame)
+    }
+
+    /// Sends a small frame behind those that each side connection has now. Returns false if one of them is full.
+    pub(crate) fn send_on_each(&self, frame: impl Fn() -> Frame) -> bool {
+        let mut locked = self.state.lock();
+        let open = locked.iter_mut().flat_map(|state| &mut state.sides).filter(|side| side.is_open());
+        open.map(|side: &mut Side| side.send(frame())).filter(|sent| matches!(sent, Err(SendError::Full(_)))).count()
+            == 0
+    }
+
+    /// Ready when it is worth calling [`Self::send_unordered`] again.
+    pub(crate) fn poll_capacity(&self, cx: &mut Context<'_>) -> Poll<()> {
+        self.poll_ready(Route::Unordered, cx)
+    }
+
+    pub(in crate::side) fn poll_ready(&self, mut route: Route, cx: &mut Context<'_>) -> Poll<()> {
+        let mut locked = self.state.lock();
+        let state = locked.get_or_insert_with(State::new);
+        let capacity = match state.next(&mut route) {
+            Next::Main => self.main.poll_ready(cx).map(drop),
+            Next::Side(at) => state.sides[at].connection.poll_ready(cx).map(drop),
+            Next::Wait => Poll::Pending,
+        };
+        if capacity.is_pending() && !state.waiters.iter().any(|waiter| waiter.will_wake(cx.waker())) {
+            state.waiters.push(cx.waker().clone());
+        }
+        capacity
+    }
+}

@@ -1,0 +1,88 @@
+//! The tokens that a server has offered, and the check of a connection that shows one.
+//!
+//! A main connection has at most one token at a time, which ends with it. So a client cannot collect them.
+
+use std::collections::HashMap;
+use std::mem::discriminant;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use ucrpc_transport::{Connection, ConnectionInfo, Dispatcher, lock::Mutex};
+
+use super::control::{Control, Token};
+use super::dispatchers::SideDispatchers;
+use super::set::Sides;
+use crate::alarm::until;
+
+/// How long a connection that has opened may take to show its token.
+const TOKEN_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(crate) struct Tokens {
+    pub(crate) dispatchers: Arc<SideDispatchers>,
+    /// Its hash function has a secret key, so the time of a lookup says nothing about the tokens.
+    offered: Mutex<HashMap<Token, Weak<Sides>>>,
+    /// The side connections that are open.
+    pub(super) open: AtomicU64,
+    /// Connections that came as side connections and did not join.
+    refused: AtomicU64,
+}
+
+impl Tokens {
+    pub(crate) fn new(dispatchers: Arc<SideDispatchers>) -> Arc<Self> {
+        Arc::new(Self { dispatchers, offered: Mutex::default(), open: AtomicU64::new(0), refused: AtomicU64::new(0) })
+    }
+
+    pub(crate) fn open(&self) -> u64 {
+        self.open.load(Relaxed)
+    }
+
+    pub(crate) fn refused(&self) -> u64 {
+        self.refused.load(Relaxed)
+    }
+
+    /// Makes a token for `sides`. `None` if the system has no random numbers.
+    pub(super) fn issue(&self, sides: &Arc<Sides>) -> Option<Token> {
+        let mut token = Token::default();
+        getrandom::fill(&mut token).ok()?;
+        self.offered.lock().insert(token, Arc::downgrade(sides));
+        Some(token)
+    }
+
+    pub(super) fn revoke(&self, token: &Token) {
+        self.offered.lock().remove(token);
+    }
+
+    /// Gives a new side connection to the main connection that its token names, or closes it. It uses the timers of `on`.
+    pub(crate) async fn admit(self: Arc<Self>, mut connection: Connection, on: Dispatcher) {
+        let first = until(&on, Some(Instant::now() + TOKEN_TIMEOUT), connection.recv()).await;
+        let (sender, token) = (connection.sender(), first.and_then(|frame| Control::of_frame(&frame.ok()?)));
+        let joined = match token {
+            Some(Control::Join { token }) => self.join(&token, connection),
+            _ => Err("it has shown no token"),
+        };
+        if let Err(reason) = joined {
+            log!(debug, peer = sender.info().map(ConnectionInfo::remote), reason, "a side connection is refused");
+            self.refused.fetch_add(1, Relaxed);
+            sender.abort();
+        }
+    }
+
+    fn join(&self, token: &Token, connection: Connection) -> Result<(), &'static str> {
+        const UNKNOWN: &str = "its token is not from this server, or was used before";
+        let sides = self.offered.lock().get(token).and_then(Weak::upgrade).ok_or(UNKNOWN)?;
+        if !sides.main.info().zip(connection.info()).is_some_and(|(main, side)| is_same_peer(main, side)) {
+            return Err("its address, process, certificate or transport is not that of the main connection");
+        }
+        if sides.adopt(token, connection) { Ok(()) } else { Err(UNKNOWN) }
+    }
+}
+
+/// A side connection on a slower transport would be no gain, so that must be the same too.
+fn is_same_peer(main: &ConnectionInfo, side: &ConnectionInfo) -> bool {
+    let host = |info: &ConnectionInfo| info.peer.map(|address| address.ip());
+    discriminant(&main.transport) == discriminant(&side.transport)
+        && host(main) == host(side)
+        && main.process == side.process
+        && main.tls.as_ref().map(|tls| &tls.certificate) == side.tls.as_ref().map(|tls| &tls.certificate)
+}

@@ -1,0 +1,29 @@
+//! Side connections. A proxy holds, cuts and misleads them, so no case depends on how fast a transfer is.
+
+mod chaos;
+mod life;
+mod proxy;
+mod scene;
+mod traffic;
+
+use self::{chaos::*, life::*, traffic::*};
+use crate::case::{CONCURRENT, CONCURRENT_SHM, CONCURRENT_TCP, CONCURRENT_UCX, Case, VERBS, cases};
+
+pub const CASES: &[Case] = cases![
+    a_client_and_its_side_connection_are_one_peer: &[CONCURRENT_TCP, CONCURRENT_SHM, CONCURRENT_UCX, VERBS],
+    small_calls_pass_large_ones_that_are_stuck: &[CONCURRENT_TCP],
+    small_calls_pass_large_ones_that_are_stuck_inside_tls: &[CONCURRENT_TCP],
+    small_calls_pass_an_attachment_that_waits_for_its_handler: CONCURRENT,
+    a_cancel_follows_its_large_request: &[CONCURRENT_TCP],
+    a_burst_of_large_responses_meets_backpressure_and_no_limit: &[CONCURRENT_TCP, CONCURRENT_SHM],
+    only_default_channels_of_concurrent_servers_open_one: &[CONCURRENT_TCP],
+    a_refused_side_connection_costs_only_the_gain: &[CONCURRENT_TCP],
+    a_cut_side_connection_fails_calls_only_if_frames_were_lost: &[CONCURRENT_TCP],
+    an_idle_side_connection_closes_and_its_stream_goes_on: &[CONCURRENT_SHM],
+    side_connections_leave_scarce_descriptors_to_main_ones: &[CONCURRENT_TCP, CONCURRENT_SHM],
+    a_graceful_stop_loses_no_large_call: CONCURRENT,
+    a_dropped_channel_delivers_the_end_of_its_stream: &[CONCURRENT_TCP],
+    calls_end_once_while_side_connections_come_and_go: CONCURRENT,
+    without_locked_memory_for_it_no_side_connection_opens: &[VERBS],
+    busy_side_connections_get_more_threads: &[],
+];

@@ -1,0 +1,191 @@
+//! When side connections open and close.
+
+use std::fs::File;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::{Duration, Instant};
+
+use futures_util::future::try_join_all;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use ucrpc::raw::ConnectionType;
+use ucrpc::raw::streaming::StreamConfig;
+use ucrpc::{Code, Dispatcher, DispatcherConfig, Streaming};
+
+use super::scene::*;
+use crate::case::{EchoRequest, Over};
+use crate::serving::{LONG, until};
+
+/// Makes enough large calls for a side connection to open, if one does.
+async fn large_calls(scene: &Scene) {
+    for seed in 0..20 {
+        echo(scene.client.clone(), seed, LARGE).await.unwrap();
+    }
+}
+
+pub async fn only_default_channels_of_concurrent_servers_open_one(over: &'static Over) {
+    let own = || Dispatcher::spawn(DispatcherConfig::default()).unwrap();
+    let scenes = [
+        Scene::with(over, |server| server.concurrent(false), |channel| channel).await,
+        Scene::with(over, |server| server.on(own()), |channel| channel).await,
+        Scene::with(over, |server| server, |channel| channel.on(own())).await,
+        Scene::with(over, |server| server, |channel| channel.connections(ConnectionType::Shared(1))).await,
+    ];
+    for scene in &scenes {
+        large_calls(scene).await;
+        stream_down(scene.client.clone(), 10).await.unwrap();
+        let strays = scene.client.caller().stats();
+        assert_eq!((scene.proxy.sides.load(SeqCst), strays.stray_frames, strays.stray_responses), (0, 0, 0));
+    }
+    let scene = Scene::with(over, |server| server, |channel| channel).await;
+    try_join_all((0..100).map(|seed| echo(scene.client.clone(), seed, 100_000))).await.unwrap();
+    assert_eq!(scene.proxy.sides.load(SeqCst), 0, "those calls are not large");
+}
+
+/// A load balancer may lead it to a server that does not know the token, or to one that knows no side connections.
+pub async fn a_refused_side_connection_costs_only_the_gain(over: &'static Over) {
+    let scene = Scene::with(over, |server| server, |channel| channel).await;
+    let (other, plain) =
+        (serve(over, &Arc::default(), |it| it), serve(over, &Arc::default(), |it| it.concurrent(false)));
+    let begun = Instant::now();
+    for (wrong, attempts) in [(&other, 2), (&plain, 4)] {
+        scene.proxy.sides_to.store(port(wrong), SeqCst);
+        while scene.proxy.sides.load(SeqCst) < attempts {
+            echo(scene.client.clone(), 0, LARGE).await.unwrap();
+        }
+    }
+    assert!(begun.elapsed() > Duration::from_millis(100 + 200 + 400), "the client backs off");
+    assert!(other.stats().refused_side_connections > 0 && other.stats().connections + other.stats().started == 0);
+    scene.proxy.sides_to.store(port(&scene.server), SeqCst);
+    scene.open_side().await;
+    let stats = scene.client.caller().stats();
+    assert_eq!((stats.connects, stats.failed_connects, stats.failed, stats.retries), (1, 0, 0, 0));
+}
+
+pub async fn a_cut_side_connection_fails_calls_only_if_frames_were_lost(over: &'static Over) {
+    let scene = Scene::new(over).await;
+    let start = || tokio::spawn(scene.client.echo(gated()).max_attempts(1).into_future());
+    let running = start();
+    echo(scene.client.clone(), 0, LARGE).await.unwrap();
+    scene.proxy.cut.notify_waiters();
+    until("the server has closed it", || scene.sides() == 0).await;
+    scene.open_side().await;
+    assert!(!running.is_finished() && scene.client.caller().stats().connects == 1);
+
+    for request in [EchoRequest::default(), EchoRequest { sleep_ms: LARGE as u32, ..EchoRequest::default() }] {
+        let attachment = content(0, if request.sleep_ms == 0 { LARGE } else { 0 });
+        let held = scene.proxy.held.load(SeqCst);
+        scene.proxy.holds.send_replace(true);
+        let lost = tokio::spawn(scene.client.echo(request).attachment(attachment).max_attempts(1).into_future());
+        scene.until_held(held + 1).await;
+        scene.proxy.cut.notify_waiters();
+        let status = lost.await.unwrap().unwrap_err();
+        assert!(is_connection_error(status.code()), "{status}");
+        scene.proxy.holds.send_replace(false);
+        until("the main connection has ended", || scene.server.connection_infos().is_empty()).await;
+        scene.open_side().await;
+    }
+    assert!(is_connection_error(running.await.unwrap().unwrap_err().code()));
+}
+
+pub fn is_connection_error(code: Code) -> bool {
+    [Code::ECLOSE, Code::ECONNRESET, Code::EEOF, Code::EFAILEDSOCKET].contains(&code)
+}
+
+fn descriptors() -> usize {
+    std::fs::read_dir("/proc/self/fd").unwrap().count()
+}
+
+pub async fn an_idle_side_connection_closes_and_its_stream_goes_on(over: &'static Over) {
+    let scene = Scene::new(over).await;
+    let (mut requests, all) = Streaming::channel(1);
+    let mut replies = scene.client.chat(all).await.unwrap();
+    let mut exchange = async |numbers: std::ops::Range<usize>| {
+        for number in numbers {
+            requests.send(message(number)).await.unwrap();
+            assert!(replies.next().await.unwrap().unwrap().payload == nth(number));
+        }
+    };
+    exchange(0..10).await;
+    let (with_side, connects) = (descriptors(), scene.client.caller().stats().connects);
+    while scene.sides() > 0 {
+        echo(scene.client.clone(), 0, 10).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    until("its descriptors are free", || descriptors() + 2 <= with_side).await;
+    exchange(10..20).await;
+    scene.open_side().await;
+    exchange(20..30).await;
+    assert_eq!(scene.client.caller().stats().connects, connects);
+}
+
+/// Uses `percent` of the process's descriptors until the files are dropped.
+pub fn occupy_descriptors(percent: usize) -> Vec<File> {
+    const LIMIT: usize = 1000;
+    setrlimit(Resource::Nofile, Rlimit { current: Some(LIMIT as u64), ..getrlimit(Resource::Nofile) }).unwrap();
+    (descriptors()..LIMIT * percent / 100).map(|_| File::open("/dev/null").unwrap()).collect()
+}
+
+pub async fn side_connections_leave_scarce_descriptors_to_main_ones(over: &'static Over) {
+    let scene = Scene::new(over).await;
+    let (more_than_half, most) = (occupy_descriptors(60), occupy_descriptors(80));
+    while scene.sides() > 0 {
+        echo(scene.client.clone(), 0, LARGE).await.unwrap();
+    }
+    drop(most);
+    large_calls(&scene).await;
+    assert_eq!((scene.sides(), scene.proxy.sides.load(SeqCst)), (0, 1));
+    drop(more_than_half);
+    scene.open_side().await;
+}
+
+pub async fn a_graceful_stop_loses_no_large_call(over: &'static Over) {
+    let scene = Scene::new(over).await;
+    let start = |seed| tokio::spawn(scene.client.echo(gated()).attachment(content(seed, 4 * MIB)).into_future());
+    let calls: Vec<_> = (0..12).map(start).collect();
+    let mut stream = scene.client.list(EchoRequest { sleep_ms: 20, ..EchoRequest::default() }).await.unwrap();
+    until("all handlers run", || scene.state.waited.load(SeqCst) == calls.len()).await;
+    let finish = async {
+        scene.server.monitor().stopping().await;
+        scene.state.gate.send_replace(true);
+        for number in 0..20 {
+            assert!(stream.next().await.unwrap().unwrap().payload == nth(number));
+        }
+        assert!(stream.next().await.is_none());
+    };
+    tokio::join!(scene.server.shutdown(Duration::MAX), finish);
+    for (seed, call) in calls.into_iter().enumerate() {
+        assert!(*call.await.unwrap().unwrap().attachment() == content(seed, 4 * MIB));
+    }
+    assert_eq!(scene.sides(), 0);
+}
+
+/// The main connection must not close while the last messages are on the side connection.
+pub async fn a_dropped_channel_delivers_the_end_of_its_stream(over: &'static Over) {
+    let scene = Scene::new(over).await;
+    let Scene { client, proxy, state, server } = scene;
+    let call =
+        ucrpc::raw::client::Call::<_, _, EchoRequest>::new(client.caller().clone(), JOIN, EchoRequest::default());
+    let (_, mut stream) = call.timeout(LONG).open_stream(StreamConfig::default()).await.unwrap();
+    proxy.holds.send_replace(true);
+    for number in 0..3 {
+        stream.send(prost::Message::encode_to_vec(&message(number))).await.unwrap();
+    }
+    until("the proxy holds them", || proxy.held.load(SeqCst) == 1).await;
+    stream.close();
+    drop(client);
+    tokio::time::sleep(Duration::from_millis(200)).await;
+    assert_eq!(server.connection_infos().len(), 1);
+    proxy.holds.send_replace(false);
+    until("the handler has all messages", || state.joined.load(SeqCst) == 3).await;
+    until("the connection has closed", || server.connection_infos().is_empty()).await;
+}
+
+const JOIN: ucrpc::raw::call::MethodName = ucrpc::raw::call::MethodName::from_static("ucrpc.example.Echo", "Join");
+
+/// The limit has room for the workers of the two main dispatchers, and no more.
+pub async fn without_locked_memory_for_it_no_side_connection_opens(over: &'static Over) {
+    crate::registration::limit_locked_memory(Some(200));
+    let scene = Scene::with(over, |server| server, |channel| channel).await;
+    large_calls(&scene).await;
+    assert_eq!((scene.proxy.sides.load(SeqCst), scene.client.caller().transports()), (0, vec!["ucx"]));
+}

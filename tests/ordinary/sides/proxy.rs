@@ -1,0 +1,81 @@
+//! A TCP proxy that treats side connections differently from main ones.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering::SeqCst};
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Notify, watch};
+
+pub struct Proxy {
+    pub port: u16,
+    /// The port that main connections lead to, and the same for side connections.
+    pub mains_to: AtomicU16,
+    pub sides_to: AtomicU16,
+    /// How many side connections have come.
+    pub sides: AtomicUsize,
+    /// While this is true, side connections pass no bytes.
+    pub holds: watch::Sender<bool>,
+    /// How many directions of them have bytes that are held.
+    pub held: AtomicUsize,
+    /// Closes all side connections.
+    pub cut: Notify,
+}
+
+impl Proxy {
+    pub async fn start(to: u16) -> Arc<Self> {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let proxy = Arc::new(Self {
+            port: listener.local_addr().unwrap().port(),
+            mains_to: to.into(),
+            sides_to: to.into(),
+            sides: 0.into(),
+            holds: watch::Sender::new(false),
+            held: 0.into(),
+            cut: Notify::new(),
+        });
+        let own = proxy.clone();
+        tokio::spawn(async move {
+            loop {
+                // Some cases run out of descriptors on purpose.
+                if let Ok((client, _)) = listener.accept().await {
+                    tokio::spawn(own.clone().serve(client));
+                }
+            }
+        });
+        proxy
+    }
+
+    async fn serve(self: Arc<Self>, mut client: TcpStream) -> std::io::Result<()> {
+        let (mut first, cut) = ([0; 4], self.cut.notified());
+        client.read_exact(&mut first).await?;
+        let is_side = first == *b"UCRS";
+        self.sides.fetch_add(is_side.into(), SeqCst);
+        let port = if is_side { &self.sides_to } else { &self.mains_to };
+        let mut server = TcpStream::connect(("127.0.0.1", port.load(SeqCst))).await?;
+        server.set_nodelay(true)?;
+        client.set_nodelay(true)?;
+        server.write_all(&first).await?;
+        let (client, server) = (client.into_split(), server.into_split());
+        let both =
+            async { tokio::try_join!(self.copy(client.0, server.1, is_side), self.copy(server.0, client.1, is_side)) };
+        tokio::select! {
+            copied = both => copied.map(drop),
+            () = cut, if is_side => Ok(()),
+        }
+    }
+
+    async fn copy(&self, mut from: OwnedReadHalf, mut to: OwnedWriteHalf, is_side: bool) -> std::io::Result<()> {
+        let mut buffer = vec![0; 256 << 10];
+        while let len @ 1.. = from.read(&mut buffer).await? {
+            if is_side && *self.holds.borrow() {
+                self.held.fetch_add(1, SeqCst);
+                _ = self.holds.subscribe().wait_for(|holds| !holds).await;
+                self.held.fetch_sub(1, SeqCst);
+            }
+            to.write_all(&buffer[..len]).await?;
+        }
+        Ok(())
+    }
+}

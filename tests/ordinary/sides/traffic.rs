@@ -1,0 +1,130 @@
+//! What travels on a side connection, and what it does not hold up.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+
+use futures_util::future::{join_all, try_join_all};
+use ucrpc::{Channel, Dispatcher, Tls};
+
+use super::scene::*;
+use crate::case::echo_client::EchoClient;
+use crate::case::{EchoRequest, Over};
+use crate::certs::Authority;
+use crate::serving::{LONG, until};
+
+fn side_dispatchers(server: &ucrpc::Server) -> Vec<Dispatcher> {
+    server.monitor().dispatchers().iter().filter(|on| on.name().starts_with("ucrpc-side")).cloned().collect()
+}
+
+pub async fn a_client_and_its_side_connection_are_one_peer(over: &'static Over) {
+    let logins = AtomicUsize::new(0);
+    let authenticate = move |_: &[u8]| Ok(logins.fetch_add(1, SeqCst));
+    let scene =
+        Scene::with(over, |server| server.authenticate(authenticate), |channel| channel.credentials("key")).await;
+    let (client, peer) = (&scene.client, echo(scene.client.clone(), 0, 10).await.unwrap());
+    until("the connection that `auto://` began with has gone", || scene.server.connection_infos().len() == 1).await;
+    let (accepted, connects) = (scene.server.stats().connections, client.caller().stats().connects);
+    scene.open_side().await;
+    let (side, connection) =
+        (side_dispatchers(&scene.server).remove(0), scene.server.monitor().connections().remove(0));
+    let (turns, before) = (side.stats().turns_with_work, connection.stats());
+    for seed in 0..10 {
+        assert_eq!(echo(client.clone(), seed, LARGE).await.unwrap(), peer);
+    }
+    assert!(side.stats().turns_with_work >= turns + 10, "another thread has moved the bytes");
+    let after = connection.stats();
+    assert!(
+        after.bytes_received - before.bytes_received > 20 * MIB as u64 && after.frames_sent >= before.frames_sent + 10
+    );
+    stream_up(client.clone(), 30).await.unwrap();
+    stream_down(client.clone(), 30).await.unwrap();
+    let (stats, channel) = (scene.server.stats(), client.caller());
+    assert_eq!((stats.connections, scene.server.connection_infos().len(), stats.bad_frames), (accepted, 1, 0));
+    assert_eq!((channel.stats().connects, channel.transports()), (connects, vec![over.transport]));
+    let Scene { server, client, .. } = scene;
+    drop(client);
+    until("both have closed", || server.stats().side_connections == 0 && side.stats().connections == 0).await;
+}
+
+async fn pass_stuck_ones(scene: Scene) {
+    scene.open_side().await;
+    scene.proxy.holds.send_replace(true);
+    let client = || scene.client.clone();
+    // More than the queues of the transport take, in both directions.
+    let echoes: Vec<_> = (0..5).map(|seed| tokio::spawn(echo(client(), seed, 8 * MIB))).collect();
+    let mut others: Vec<_> = (0..5).map(|_| tokio::spawn(download(client(), 8 * MIB))).collect();
+    others.extend([tokio::spawn(stream_up(client(), 20)), tokio::spawn(stream_down(client(), 20))]);
+    scene.until_held(2).await;
+    for seed in 0..300 {
+        echo(client(), seed, 4096).await.unwrap();
+        stream_down(client(), 1).await.unwrap();
+    }
+    assert!(!echoes.iter().any(|call| call.is_finished()) && !others.iter().any(|call| call.is_finished()));
+    scene.proxy.holds.send_replace(false);
+    join_all(echoes).await.into_iter().for_each(|call| drop(call.unwrap().unwrap()));
+    join_all(others).await.into_iter().for_each(|call| call.unwrap().unwrap());
+}
+
+pub async fn small_calls_pass_large_ones_that_are_stuck(over: &'static Over) {
+    pass_stuck_ones(Scene::with(over, |server| server, |channel| channel).await).await;
+}
+
+/// The server's certificate has only the name that the client was given, and not the address that the side connection dials.
+pub async fn small_calls_pass_large_ones_that_are_stuck_inside_tls(over: &'static Over) {
+    let authority = Authority::new("test");
+    let tls = || {
+        let own = authority.issue_with(&[], |params| params.subject_alt_names.truncate(1));
+        Tls::from_pem(&own.certificate, &own.key).unwrap().trust_pem(authority.pem()).unwrap()
+    };
+    pass_stuck_ones(Scene::with(over, |server| server.tls(tls()), |channel| channel.tls(tls())).await).await;
+}
+
+/// Except over UCX, nothing behind such an attachment is read.
+pub async fn small_calls_pass_an_attachment_that_waits_for_its_handler(over: &'static Over) {
+    let scene = Scene::with(over, |server| server.attachments_on_demand("ucrpc.example.Echo", "Echo"), |it| it).await;
+    scene.open_side().await;
+    let request = EchoRequest { payload: "on demand".into(), ..gated() };
+    let large = tokio::spawn(scene.client.echo(request).attachment(content(1, LARGE)).into_future());
+    until("its handler waits", || scene.state.waited.load(SeqCst) == 1).await;
+    download(scene.client.clone(), 10).await.unwrap();
+    scene.state.gate.send_replace(true);
+    assert!(*large.await.unwrap().unwrap().attachment() == content(1, LARGE));
+}
+
+pub async fn a_cancel_follows_its_large_request(over: &'static Over) {
+    let scene = Scene::new(over).await;
+    scene.proxy.holds.send_replace(true);
+    let calls: Vec<_> =
+        (0..8).map(|seed| scene.client.echo(gated()).attachment(content(seed, 8 * MIB)).into_future()).collect();
+    scene.until_held(1).await;
+    drop(calls);
+    // The cancels on the main connection have overtaken their requests.
+    echo(scene.client.clone(), 0, 10).await.unwrap();
+    scene.proxy.holds.send_replace(false);
+    echo(scene.client.clone(), 0, LARGE).await.unwrap();
+    until("no handler is left", || scene.server.stats().running == 0).await;
+    let cancelled = scene.server.stats().cancelled;
+    assert!((1..8).contains(&cancelled), "some were sent, and the others never left the client: {cancelled}");
+}
+
+pub async fn a_burst_of_large_responses_meets_backpressure_and_no_limit(over: &'static Over) {
+    let scene = Scene::with(over, |server| server.max_running_bytes(64 << 20), |channel| channel).await;
+    scene.open_side().await;
+    try_join_all((0..300).map(|more| download(scene.client.clone(), LARGE + more))).await.unwrap();
+    assert_eq!((scene.server.stats().limited, scene.sides()), (0, 1));
+}
+
+/// `cargo xtask test cores` runs this in a guest with eight virtual CPUs.
+pub async fn busy_side_connections_get_more_threads(over: &'static Over) {
+    let server = serve(over, &Arc::default(), |server| server);
+    let client = EchoClient::new(Channel::builder(server.address()).timeout(LONG).connect().await.unwrap());
+    let working = || side_dispatchers(&server).iter().filter(|on| on.stats().turns_with_work > 200).count();
+    let caller = async |_| {
+        while working() < 2 {
+            let response = client.echo(EchoRequest::default()).attachment(content(0, 8 * MIB)).await.unwrap();
+            assert_eq!(response.attachment().len(), 8 * MIB);
+        }
+    };
+    join_all((0..8).map(caller)).await;
+    println!("{} side connections, on {} threads that have moved data", server.stats().side_connections, working());
+}
