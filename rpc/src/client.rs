@@ -18,7 +18,6 @@ mod stats;
 pub(crate) mod stream_caller;
 mod streaming_call;
 mod table;
-mod unsent;
 
 pub use self::balance::{CombinedCall, Group, Parallel, Part, ServerHealth, ServerState};
 pub use self::builder::ChannelBuilder;

@@ -25,6 +25,7 @@ mod subchannel;
 mod subchannels;
 #[cfg(test)]
 mod tests;
+mod tracked;
 mod wait_queue;
 
 pub(super) use self::choice::Outcome;
@@ -42,4 +43,4 @@ pub use self::resolver::{Feed, Resolver, feed, shared_watch, watch};
 pub use self::ring::Hash;
 pub(super) use self::subchannel::{GONE, Picked, Subchannel};
 pub(super) use self::subchannels::{Search, Subchannels};
-pub(super) use self::wait_queue::WaitQueue;
+pub(super) use self::wait_queue::{Pick, Unsent, WaitQueue};

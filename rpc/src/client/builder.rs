@@ -344,10 +344,10 @@ impl ChannelBuilder {
         if each == 0 {
             return Err(Error::new(ErrorKind::Invalid, "a channel needs at least one connection"));
         }
-        let line = is_pooled.then(Arc::<WaitQueue>::default);
+        let queue = Arc::new(WaitQueue::new(is_pooled));
         let (subchannels, endpoints) = match self.addresses.as_slice() {
-            [only] => (Subchannels::new(&Endpoint::new(only.clone()), each, line, None), None),
-            _ => (Subchannels::none(line), Some(EndpointSet::new(self.policy.balance))),
+            [only] => (Subchannels::new(&Endpoint::new(only.clone()), each, &queue, None), None),
+            _ => (Subchannels::none(is_pooled), Some(EndpointSet::new(self.policy.balance))),
         };
         let (mut settings, now) = (self.settings, Instant::now());
         settings.limits = settings.limits.with_room_for(settings.max_message);
@@ -358,7 +358,7 @@ impl ChannelBuilder {
             place,
             subchannels,
             endpoints,
-            unsent: Default::default(),
+            queue,
             budget: Budget::new(self.budget),
             counters: Arc::default(),
         });
@@ -394,7 +394,7 @@ impl ChannelBuilder {
     /// As [`Self::connect_lazy`], or the reason why no connection could be opened.
     pub async fn connect(self) -> Result<Channel, Status> {
         let channel = self.connect_lazy()?;
-        channel.open(false).await?;
+        channel.inner.open(Deadline::NEVER, false).await?;
         Ok(channel)
     }
 }

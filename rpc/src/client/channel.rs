@@ -39,12 +39,7 @@ impl Channel {
     ///
     /// The reason why none could be opened.
     pub async fn connected(&self) -> Result<(), Status> {
-        self.open(true).await
-    }
-
-    /// Waits until a connection is open. With `for_stream`, it is one that no faster one will replace.
-    pub(super) async fn open(&self, for_stream: bool) -> Result<(), Status> {
-        self.inner.wait(Deadline::NEVER, |waiter, cx| self.inner.poll_open(waiter, for_stream, cx)).await
+        self.inner.open(Deadline::NEVER, true).await
     }
 
     /// Replaces the credentials of this channel and its clones, for example before a token expires.

@@ -24,7 +24,7 @@ thread_local! {
 pub struct ChannelCall {
     /// The box is empty while `unsent` has the state. Only the destructor takes the box.
     state: Option<Box<Option<CallState>>>,
-    unsent: Option<Box<UnsentCall>>,
+    unsent: Option<UnsentCall>,
 }
 
 impl ChannelCall {

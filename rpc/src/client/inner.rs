@@ -8,13 +8,12 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use ucrpc_transport::{Connection, ConnectionConfig, lock::Mutex};
 
-use super::balance::{EndpointSet, Subchannel, Subchannels};
+use super::balance::{EndpointSet, Picked, Subchannel, Subchannels, WaitQueue};
 use super::connection::Conn;
 use super::interceptor::Interceptors;
 use super::receive_buffers::ReceiveBuffers;
 use super::retry::{Backoff, Budget, RetryPolicy};
 use super::stats::Counters;
-use super::unsent::Unsent;
 use crate::call::{CallOptions, Deadline, Inherited};
 use crate::place::Place;
 use crate::streaming::StreamConfig;
@@ -25,10 +24,10 @@ use crate::wire::Limits;
 pub(super) struct ChannelInner {
     pub(super) settings: Settings,
     pub(super) place: Place,
-    /// The connections of a channel to one address. A cluster has only its wait queue here.
+    /// The connections of a channel to one address. A cluster has none here.
     pub(super) subchannels: Subchannels,
     pub(super) endpoints: Option<EndpointSet>,
-    pub(super) unsent: Unsent,
+    pub(super) queue: Arc<WaitQueue<Picked>>,
     /// The timeout as it goes on the wire, unless it is zero or endless.
     pub(super) timeout_ms: Option<i32>,
     pub(super) budget: Budget,
@@ -157,6 +156,6 @@ impl ChannelInner {
 
 impl Drop for ChannelInner {
     fn drop(&mut self) {
-        self.subchannels.close();
+        self.subchannels.shut_down();
     }
 }

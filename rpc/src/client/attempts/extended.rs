@@ -28,7 +28,7 @@ pub(super) struct Extended {
     pub(super) number: u64,
     /// The call has neither had a connection nor failed to get one.
     pub(super) is_new: bool,
-    /// It waits for a connection, and may be in the channel's wait queue.
+    /// It may be in the channel's wait queue, and has to leave that at its end.
     pub(super) is_queued: bool,
     pub(super) search: Search,
     /// When to stop waiting for the response. The deadline in the options of a stream may be later, and covers all of it.

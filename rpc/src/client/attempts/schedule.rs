@@ -11,9 +11,8 @@ use super::extended::Opens;
 use super::state::{CallState, Timing};
 use crate::alarm::Alarm;
 use crate::call::Decoded;
-use crate::client::balance::{EndpointSet, GONE, Outcome, Picked, Search};
+use crate::client::balance::{EndpointSet, GONE, Outcome, Pick, Picked, Search};
 use crate::client::connection::NotSent;
-use crate::client::unsent::Pick;
 use crate::{Code, Deadline, Status, nested};
 
 impl CallState {
@@ -39,19 +38,18 @@ impl CallState {
         self.attempt.iter().chain(self.extended.iter().flat_map(|extended| &extended.hedge))
     }
 
-    /// Returns true if the call has found no connection, and is left to [the one that opens](crate::client::unsent). A call of a
+    /// Returns true if the call has found no connection, and is left to [the one that opens](super::waiting). A call of a
     /// pool is not, because it would keep that connection from the calls that are polled.
     #[inline]
     pub(in crate::client) fn is_sent_by_others(&self) -> bool {
-        self.extended.as_ref().is_some_and(|extended| extended.is_new) && self.channel.subchannels.wait_queue.is_none()
+        self.extended.as_ref().is_some_and(|extended| extended.is_new) && !self.channel.subchannels.is_pooled
     }
 
     /// Sends the request of such a call. False if it still waits for a connection.
-    pub(super) fn begin_late(&mut self, pick: Pick<'_>) -> bool {
+    pub(super) fn begin_late(&mut self, pick: Pick<'_, Picked>) -> bool {
         let (now, extended) = (Instant::now(), self.extended());
         if extended.is_new && !extended.deadline.is_expired(now) {
             let Some(picked) = pick(extended.search.for_stream, &self.call.options) else { return false };
-            self.leave_queue();
             self.extended().search.add(picked.tried);
             let sent = self.send_at(picked, now).or_else(|why| self.after_not_sent(why));
             sent.unwrap_or_else(|status| self.end_early(status));
@@ -292,7 +290,7 @@ impl CallState {
         }
         let text = match (failure, (self.stats.attempts == 0).then(|| channel.while_opening())) {
             (Some(failure), _) => format!("no answer within {waited}; before: {failure}"),
-            (None, Some(opening)) if opening.is_empty() && channel.subchannels.wait_queue.is_some() => format!(
+            (None, Some(opening)) if opening.is_empty() && channel.queue.is_pooled => format!(
                 "no connection within {waited}: with `ConnectionType::Pooled`, a call needs a free one, and must be polled to get it"
             ),
             (None, Some(opening)) => format!("no connection within {waited}{opening}"),
@@ -313,7 +311,7 @@ impl CallState {
     pub(super) fn leave_queue(&mut self) {
         if let Some(extended) = self.extended.as_mut().filter(|extended| extended.is_queued) {
             extended.is_queued = false;
-            self.channel.stop_waiting(extended.number);
+            self.channel.queue.leave(extended.number);
         }
     }
 }

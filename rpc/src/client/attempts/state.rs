@@ -112,7 +112,7 @@ impl CallState {
             let mut search = Search::new(false);
             self.first_pick.into_iter().for_each(|tried| search.add(tried));
             Box::new(Extended {
-                number: self.channel.next_waiter(),
+                number: self.channel.queue.next_number(),
                 search,
                 deadline: self.call.options.deadline,
                 ..Extended::default()

@@ -1,7 +1,7 @@
-//! Keeps a cluster up to date: takes new lists, opens connections, and makes the snapshot that calls read.
+//! Keeps a cluster up to date: takes new lists, says which subchannels should be connected, and makes the snapshot that calls read.
 //!
-//! It is one task on the channel's home dispatcher. It opens nothing before the first call, and has no timer while there are
-//! no calls.
+//! It is one task on the channel's home dispatcher. It wants no connection before the first call, and has no timer while there
+//! are no calls. The subchannels dial and back off by themselves.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -16,13 +16,14 @@ use rustc_hash::FxHashMap;
 use super::choice::{Candidate, Choice, Load, TICK};
 use super::endpoint_set::{EndpointSet, EndpointSnapshot, SharedEndpoint, Snapshot, View};
 use super::events::{DiscoveryEvents, Membership};
-use super::health::{ServerState, nearness};
+use super::health::ServerState;
 use super::limit::{Limit, SMALL};
 use super::names::Source;
 use super::policy::Policy;
 use super::ring::{Ring, name_of};
 use super::subchannel::GONE;
 use super::subchannels::Subchannels;
+use super::tracked::{Standing, TrackedEndpoint};
 use crate::alarm::Alarm;
 use crate::call::Among;
 use crate::client::inner::ChannelInner;
@@ -35,14 +36,8 @@ const SNAPSHOT_INTERVAL: Duration = Duration::from_millis(1);
 /// Connections that are being opened at once, unless calls wait for them. While no server is open, each tick adds as many.
 const MAX_OPENING: usize = 32;
 
-/// A connection that takes longer to open holds up neither other connections nor calls that can go elsewhere.
-const OPENING_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// The discovery task ticks for this long after the last call. By then, all latencies count as old.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The pause after a server has said that it stops. It may still accept a connection, and would close that under a call.
-const RECONNECT_DELAY: Duration = Duration::from_millis(200);
 
 /// How long a burst of calls waits for more servers after the first has opened. The next tick ends the wait.
 const GATHER_TIMEOUT: Duration = Duration::from_millis(50);
@@ -52,30 +47,6 @@ const HINT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often a long list connects to some other servers, so that all get calls in the course of time.
 const ROTATION: Duration = Duration::from_secs(3);
-
-/// A server, with what only the discovery task knows of it.
-struct TrackedEndpoint {
-    server: EndpointSnapshot,
-    /// It is down, paused or slow to connect, so a subset needs another one.
-    is_gone: bool,
-    /// The user's function calls it near.
-    is_chosen: bool,
-    transport: &'static str,
-    /// When the discovery task last began to connect.
-    dialled: Option<Instant>,
-    /// When it last cut short the pause after a failure to connect.
-    retried: Option<Instant>,
-    /// When its last connection ended in order.
-    left: Option<Instant>,
-    /// Connections in a row that ended soon after that. The next one waits, as after failures to connect.
-    short_lives: u32,
-    /// The last attempt to connect has failed, and the channel has had calls ever since.
-    has_failed: bool,
-    /// The attempts that had begun at the last look.
-    begun: u64,
-    /// When its connection was last used. A new one counts as used a little later, so that it stays for its first call.
-    used: Instant,
-}
 
 pub(crate) struct DiscoveryTask {
     inner: Weak<ChannelInner>,
@@ -241,14 +212,14 @@ impl DiscoveryTask {
     fn select(&mut self, inner: &ChannelInner) {
         let key = |entry: &Endpoint| (entry.address.clone(), entry.tag.clone());
         let mut before: HashMap<_, _> = self.servers.drain(..).map(|at| (key(&at.server.shared.entry), at)).collect();
-        let is_gone = |entry: &Endpoint| before.get(&key(entry)).is_some_and(|tracked| tracked.is_gone);
+        let is_gone = |entry: &Endpoint| before.get(&key(entry)).is_some_and(TrackedEndpoint::is_gone);
         for entry in self.policy.select(self.list.as_deref().unwrap_or_default(), is_gone) {
             let mut tracked = before.remove(&key(&entry)).unwrap_or_else(|| self.track(inner, &entry));
             tracked.server.weight = entry.weight;
             self.servers.push(tracked);
         }
         for TrackedEndpoint { server, .. } in before.into_values() {
-            server.subchannels().close();
+            server.subchannels().shut_down();
             self.leaving.push(EndpointSnapshot { only: None, ..server });
         }
         self.is_relisted = true;
@@ -257,31 +228,18 @@ impl DiscoveryTask {
     fn track(&mut self, inner: &ChannelInner, entry: &Endpoint) -> TrackedEndpoint {
         let load = Arc::<Load>::default();
         let membership = Membership { load: load.clone(), events: self.events.clone() };
-        let subchannels = Subchannels::new(entry, self.each, inner.subchannels.wait_queue.clone(), Some(&membership));
+        let subchannels = Subchannels::new(entry, self.each, &inner.queue, Some(&membership));
         let (partition, is_wanted) = (entry.partition(), false.into());
         let shared = Arc::new(SharedEndpoint { entry: entry.clone(), partition, subchannels, load, is_wanted });
-        let is_near = || self.policy.near.as_ref().is_some_and(|is_near| is_near(entry));
-        let is_chosen = catch_unwind(AssertUnwindSafe(is_near)).unwrap_or(false);
+        let is_near =
+            self.policy.near.as_ref().map(|near| catch_unwind(AssertUnwindSafe(|| near(entry))).unwrap_or(false));
         self.last_id = self.last_id.wrapping_add(1);
-        let (server, dialled, retried) = (EndpointSnapshot::new(self.last_id, shared), None, None);
-        TrackedEndpoint {
-            server,
-            is_gone: false,
-            is_chosen,
-            transport: "",
-            dialled,
-            retried,
-            left: None,
-            short_lives: 0,
-            has_failed: false,
-            begun: 0,
-            used: self.ticked,
-        }
+        TrackedEndpoint::new(EndpointSnapshot::new(self.last_id, shared), is_near, self.ticked)
     }
 
     /// Returns true if the limit has changed. A pool counts as one connection, because it opens more only for concurrent calls.
     fn update_limit(&mut self, inner: &ChannelInner) -> bool {
-        self.limit.update(self.servers.len(), if inner.subchannels.wait_queue.is_some() { 1 } else { self.each })
+        self.limit.update(self.servers.len(), if inner.queue.is_pooled { 1 } else { self.each })
     }
 
     /// Looks at all servers, connects to those that need it, and publishes a snapshot.
@@ -297,7 +255,7 @@ impl DiscoveryTask {
         self.leaving.retain(|server| server.shared.load.in_flight() > 0);
         self.is_unsettled |= !self.leaving.is_empty();
         let before = endpoints.snapshot();
-        self.retry_others(&before, now);
+        self.retry_others(&before);
         self.update_limit(inner);
         let is_long = self.limit.servers.is_some();
         self.events.is_sparing.store(is_long || !self.is_awake && self.servers.len() > SMALL, Ordering::Relaxed);
@@ -327,7 +285,7 @@ impl DiscoveryTask {
             refusal: self.refusal.clone(),
             limit: self.limit.servers,
         };
-        if is_long && self.servers.iter().all(|tracked| tracked.has_failed) {
+        if is_long && self.servers.iter().all(|tracked| tracked.standing == Standing::Failed) {
             // They are never all down at once, because they are dialled one after the other.
             snapshot.whole.down = self.servers.iter().find_map(|tracked| tracked.server.subchannels().best()?.cause);
         }
@@ -335,7 +293,8 @@ impl DiscoveryTask {
         snapshot.whole.open.upkeep(0);
         inner.counters.tables.fetch_add(1, Ordering::Relaxed);
         endpoints.publish(snapshot);
-        inner.unsent.send(&|for_stream, options| inner.pick_first(for_stream, options));
+        inner.queue.wake(..);
+        inner.queue.send(&|for_stream, options| inner.pick_first(for_stream, options));
     }
 
     /// Returns true while most servers are still opening, so that the first one would get all waiting calls.
@@ -343,7 +302,7 @@ impl DiscoveryTask {
         let listed = || self.servers.iter().map(|tracked| &tracked.server);
         let opening = listed().filter(|server| server.is_due && server.state == ServerState::Connecting).count();
         let open = listed().filter(|server| server.is_open()).count();
-        (1..opening.min(inner.unsent.len())).contains(&open)
+        (1..opening.min(inner.queue.unsent().len())).contains(&open)
             && now < *self.gathers_since.get_or_insert(now) + GATHER_TIMEOUT
     }
 
@@ -351,39 +310,12 @@ impl DiscoveryTask {
     fn refresh(&mut self, now: Instant) -> bool {
         let mut has_changed = false;
         for tracked in &mut self.servers {
-            let TrackedEndpoint { server, is_gone, is_chosen, transport, retried, left, has_failed, .. } = tracked;
-            let SharedEndpoint { subchannels, load, entry, .. } = &*server.shared;
-            let Some(best) = subchannels.best() else { continue };
-            self.wants_hint |= best.state != server.state && (server.is_open() || best.state == ServerState::Down);
-            let was_paused = std::mem::replace(&mut server.is_paused, best.conn.is_some() && subchannels.is_paused());
-            self.wants_hint |= server.is_paused && !was_paused;
-            let has_closed = best.cause.as_ref().is_none_or(|cause| cause.code() == Code::ECLOSE);
-            if server.is_open() && best.state.wants_connection() && has_closed {
-                *left = Some(now);
-            }
-            let current = best.conn.as_ref().map_or("", |conn| conn.transport);
-            if std::mem::replace(transport, current) != current || (was_paused && !server.is_paused) {
-                load.forget();
-            }
-            server.near = match self.policy.near {
-                Some(_) => is_chosen.then_some("the channel's `near` says so"),
-                None if !self.is_relisted && !server.is_open() && best.conn.is_none() => server.near,
-                None => nearness(&entry.address, best.conn.as_ref().and_then(|conn| conn.sender.info())),
-            };
-            let began = (best.state == ServerState::Connecting).then_some(best.since);
-            let is_opening =
-                began.or(retried.filter(|_| best.is_retrying)).is_some_and(|at| now < at + OPENING_TIMEOUT);
-            self.is_unsettled |= is_opening;
-            (server.state, server.is_due) = (best.state, is_opening || best.state.wants_connection());
-            server.only = best.conn.filter(|_| self.each == 1 && subchannels.wait_queue.is_none());
-            let is_gone_now = if server.is_open() { server.is_paused } else { *is_gone || !server.is_due };
-            has_changed |= std::mem::replace(is_gone, is_gone_now) != is_gone_now;
-            let is_down = server.state == ServerState::Down;
-            *has_failed = self.is_awake && if is_down { !server.is_due } else { *has_failed && !server.is_open() };
-            if std::mem::replace(&mut tracked.begun, load.begun()) != tracked.begun {
-                tracked.used = now;
-            } else if !server.is_open() {
-                tracked.used = now + OPENING_TIMEOUT;
+            let was_gone = tracked.is_gone();
+            self.wants_hint |= tracked.refresh(self.is_relisted, now);
+            self.is_unsettled |= tracked.server.is_due && !tracked.server.state.wants_connection();
+            has_changed |= tracked.is_gone() != was_gone;
+            if !self.is_awake {
+                tracked.forget_failure();
             }
         }
         has_changed
@@ -391,38 +323,38 @@ impl DiscoveryTask {
 
     /// When the last open server goes, of all or of a partition, those that were down may be back. Calls wait for one more
     /// attempt to connect, instead of failing with the result of an old one.
-    fn retry_others(&mut self, before: &Snapshot, now: Instant) {
+    fn retry_others(&mut self, before: &Snapshot) {
         let open = self.servers.iter().filter(|tracked| tracked.server.is_open());
         let open: HashSet<_> = open.map(|tracked| tracked.server.shared.partition).collect();
         let had_open = |among| before.view(among).is_some_and(|view| !view.open.all().is_empty());
-        for TrackedEndpoint { server, retried, has_failed, .. } in &mut self.servers {
-            let has_lost = |(index, of)| !open.contains(&Some((index, of))) && had_open(Among::Partition { index, of });
-            let is_needed = open.is_empty() && had_open(Among::All) || server.shared.partition.is_some_and(has_lost);
-            *has_failed &= !is_needed;
-            if is_needed && server.subchannels().all.iter().filter(|one| one.retry_now()).count() > 0 {
-                (*retried, server.is_due, self.is_unsettled) = (Some(now), true, true);
+        let has_lost = |(index, of)| !open.contains(&Some((index, of))) && had_open(Among::Partition { index, of });
+        for tracked in &mut self.servers {
+            if open.is_empty() && had_open(Among::All) || tracked.server.shared.partition.is_some_and(has_lost) {
+                tracked.forget_failure();
+                if tracked.server.subchannels().all.iter().filter(|one| one.retry_now()).count() > 0 {
+                    tracked.server.is_due = true;
+                    self.is_unsettled = true;
+                }
             }
         }
     }
 
-    /// Connects to the servers that calls wait for, then to near ones, and to the others in random order.
+    /// Asks for connections to the servers that calls wait for, then to near ones, and to the others in random order.
     fn connect(&mut self, inner: &Arc<ChannelInner>, now: Instant) {
         let any_open = self.servers.iter().any(|tracked| tracked.server.is_open());
         let (mut idle, mut spare) = (Vec::new(), MAX_OPENING);
-        for (place, tracked) in self.servers.iter_mut().enumerate() {
-            let is_wanted = tracked.server.shared.is_wanted.swap(false, Ordering::Relaxed);
-            if !tracked.server.state.wants_connection() {
-                let counts = tracked.server.is_due && (any_open || tracked.dialled.is_some_and(|at| now < at + TICK));
-                spare = spare.saturating_sub((counts && tracked.server.state == ServerState::Connecting).into());
-                continue;
-            }
-            // Calls wait while no server is open, so the pause stays short then.
-            let pause = inner.backoff.delay(if any_open { tracked.short_lives } else { 1 });
-            let flaps = tracked.short_lives > 0 && tracked.dialled.is_some_and(|at| now - at < pause);
-            tracked.server.is_due = !flaps && (!any_open || tracked.left.is_none_or(|at| now - at >= RECONNECT_DELAY));
-            self.is_unsettled |= !tracked.server.is_due || self.limit.servers.is_none();
-            if tracked.server.is_due || is_wanted {
-                idle.push((!is_wanted, tracked.has_failed, tracked.server.near.is_none(), self.rng.u32(..), place));
+        for (place, TrackedEndpoint { server, standing, .. }) in self.servers.iter_mut().enumerate() {
+            let is_wanted = server.shared.is_wanted.swap(false, Ordering::Relaxed);
+            if server.state.wants_connection() {
+                server.is_due = !server.subchannels().all[0].is_backing_off(&inner.backoff, any_open, now);
+                self.is_unsettled |= !server.is_due || self.limit.servers.is_none();
+                if server.is_due || is_wanted {
+                    let has_failed = *standing == Standing::Failed;
+                    idle.push((!is_wanted, has_failed, server.near.is_none(), self.rng.u32(..), place));
+                }
+            } else if server.state == ServerState::Connecting && server.is_due {
+                let counts = any_open || server.subchannels().best().is_some_and(|best| best.since >= self.ticked);
+                spare = spare.saturating_sub(counts.into());
             }
         }
         let wanted = idle.iter().filter(|(is_optional, ..)| !is_optional).count();
@@ -436,12 +368,9 @@ impl DiscoveryTask {
         }
         idle.sort_unstable();
         for (.., place) in idle {
-            let tracked = &mut self.servers[place];
-            let long = inner.backoff.max.saturating_add(OPENING_TIMEOUT);
-            let was_short = tracked.dialled.replace(now).is_some_and(|at| now - at < long);
-            tracked.short_lives = if was_short { tracked.short_lives.saturating_add(1) } else { 0 };
-            tracked.server.subchannels().all[0].warm_up(inner, false);
-            tracked.server.state = ServerState::Connecting;
+            let server = &mut self.servers[place].server;
+            server.subchannels().all[0].connect(inner, false);
+            server.state = ServerState::Connecting;
         }
     }
 
@@ -474,11 +403,11 @@ impl DiscoveryTask {
             |server: &EndpointSnapshot| server.shared.load.in_flight() > 0 || server.subchannels().streams() > 0;
         open.retain(|tracked| excess > 0 && tracked.used <= now && !is_busy(&tracked.server));
         open.sort_by_key(|tracked| tracked.used);
-        for TrackedEndpoint { server, dialled, short_lives, .. } in open.into_iter().take(excess) {
-            server.subchannels().all.iter().filter_map(|one| one.open()).for_each(|conn| conn.retire());
-            // The server has not left, so a call may have it back at once.
-            (server.state, server.only, server.is_due) = (ServerState::Leaving, None, true);
-            (*dialled, *short_lives) = (None, 0);
+        for TrackedEndpoint { server, .. } in open.into_iter().take(excess) {
+            server.subchannels().all.iter().for_each(|one| one.disconnect());
+            server.state = ServerState::Leaving;
+            server.only = None;
+            server.is_due = true;
         }
     }
 
@@ -527,10 +456,11 @@ fn schemes(parts: &BTreeMap<(u32, u32), View>, is_long: bool) -> Vec<(u32, u64)>
 impl Drop for DiscoveryTask {
     /// The channel is gone, or its dispatcher.
     fn drop(&mut self) {
-        self.servers.iter().for_each(|tracked| tracked.server.subchannels().close());
-        let inner = self.inner.upgrade();
-        if let Some(endpoints) = inner.as_ref().and_then(|inner| inner.endpoints.as_ref()) {
+        self.servers.iter().for_each(|tracked| tracked.server.subchannels().shut_down());
+        let Some(inner) = self.inner.upgrade() else { return };
+        if let Some(endpoints) = &inner.endpoints {
             endpoints.publish(Snapshot::empty(Some(Status::new(Code::ECLOSE, GONE))));
+            inner.queue.wake(..);
         }
     }
 }

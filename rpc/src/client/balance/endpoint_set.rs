@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
-use std::task::Context;
 
 use fastrand::Rng;
 use rustc_hash::FxHashMap;
@@ -16,7 +15,6 @@ use super::policy::Balance;
 use super::ring::Ring;
 use super::subchannel::{Connector, Found, Picked};
 use super::subchannels::{Search, Subchannels};
-use super::wait_queue::WaitQueue;
 use crate::call::{Among, RoutingHint};
 use crate::client::connection::Conn;
 use crate::{Code, Status};
@@ -119,14 +117,12 @@ pub(crate) struct EndpointSet {
     snapshot: RwLock<Arc<Snapshot>>,
     pub(crate) balance: Balance,
     pub(crate) events: Arc<DiscoveryEvents>,
-    /// The calls that wait for the next snapshot.
-    pub(crate) waiters: WaitQueue,
 }
 
 impl EndpointSet {
     pub(crate) fn new(balance: Balance) -> Self {
         let snapshot = RwLock::new(Arc::new(Snapshot::empty(None)));
-        Self { snapshot, balance, events: Arc::default(), waiters: WaitQueue::default() }
+        Self { snapshot, balance, events: Arc::default() }
     }
 
     pub(crate) fn snapshot(&self) -> Arc<Snapshot> {
@@ -136,13 +132,12 @@ impl EndpointSet {
     pub(crate) fn publish(&self, snapshot: Snapshot) {
         let snapshot = Arc::new(snapshot);
         let _before = std::mem::replace(&mut *self.snapshot.write().unwrap_or_else(PoisonError::into_inner), snapshot);
-        self.waiters.wake_all();
     }
 
-    /// The snapshot. The next one wakes the call, unless it leaves [`Self::waiters`].
-    pub(crate) fn watch(&self, call: u64, cx: &Context<'_>) -> Arc<Snapshot> {
+    /// The snapshot, for a call. Calls keep the discovery task awake.
+    #[inline]
+    pub(crate) fn snapshot_for_call(&self) -> Arc<Snapshot> {
         self.events.notify_call();
-        self.waiters.join(call, cx.waker());
         self.snapshot()
     }
 
@@ -209,8 +204,7 @@ impl EndpointSet {
     /// Picks an open connection to a server that the call has not tried.
     #[inline(never)]
     pub(crate) fn pick(&self, inner: &dyn Connector, search: &mut Search, routing: &RoutingHint) -> Option<Picked> {
-        self.events.notify_call();
-        let snapshot = self.snapshot();
+        let snapshot = self.snapshot_for_call();
         let server = match routing.among {
             Among::Server(id) => snapshot.endpoint(id).filter(|_| !search.has_tried(id)),
             among => self.choose(inner, snapshot.view(among)?, search, routing.code),
@@ -277,19 +271,13 @@ impl EndpointSet {
     }
 
     /// A connection for one more attempt, or why there is none. Servers that the call has not tried come first.
-    pub(crate) fn find(
-        &self,
-        inner: &dyn Connector,
-        snapshot: &Snapshot,
-        search: &mut Search,
-        routing: &RoutingHint,
-        cx: &Context<'_>,
-    ) -> Found {
+    pub(crate) fn find(&self, inner: &dyn Connector, search: &mut Search, routing: &RoutingHint, waiter: u64) -> Found {
+        let snapshot = &*self.snapshot_for_call();
         let ask = |server: &EndpointSnapshot, search: &mut Search| {
             if self.want(snapshot, server) {
                 return Found::Opening;
             }
-            let found = server.subchannels().find(inner, &mut search.anew(), cx);
+            let found = server.subchannels().find(inner, &mut search.anew(), waiter);
             if let Found::Open(open) = found { Found::Open(self.begin(open, server, search, routing)) } else { found }
         };
         if let Among::Server(id) = routing.among {

@@ -10,11 +10,11 @@ use ucrpc_transport::lock::Mutex;
 use super::choice::Load;
 
 /// Permits to open the faster connection that replaces one of a long list. Each takes up to eight descriptors meanwhile.
-pub(crate) struct Upgrades(pub(crate) Arc<Semaphore>);
+pub(crate) struct Upgrades(pub(crate) Semaphore);
 
 impl Default for Upgrades {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(8)))
+        Self(Semaphore::new(8))
     }
 }
 

@@ -111,8 +111,7 @@ impl Group {
             return other;
         }
         let open = async |member: &'a Member| {
-            let inner = &member.server.1.inner;
-            let _ = inner.wait(deadline, |waiter, cx| inner.poll_open(waiter, false, cx)).await;
+            let _ = member.server.1.inner.open(deadline, false).await;
             member
         };
         let untried = choice.all().iter().filter(|member| !tried.contains(&member.server.0));

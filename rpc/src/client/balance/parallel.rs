@@ -112,8 +112,8 @@ impl Parallel {
             let only = self.part(Among::All, inner.subchannels.all.first().map(|first| first.endpoint.clone()));
             return if self.is_partitioned { Err(incomplete) } else { Ok(vec![only]) };
         };
-        let poll = |waiter, cx: &Context<'_>| {
-            let snapshot = endpoints.watch(waiter, cx);
+        let poll = |_| {
+            let snapshot = endpoints.snapshot_for_call();
             let parts = self.parts_of(&snapshot);
             let why = if snapshot.whole.listed.is_empty() { snapshot.whole.down.as_ref() } else { Some(&incomplete) };
             // Until a set of partitions is open, nobody knows which one works.

@@ -2,11 +2,10 @@
 //! how its attempts ended.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
-use super::endpoint_set::without_server;
+use super::endpoint_set::{EndpointSet, without_server};
 use super::subchannel::{Found, GONE, Picked};
 use super::subchannels::Search;
 use crate::alarm::Alarm;
@@ -18,19 +17,19 @@ impl ChannelInner {
     /// Picks an open connection for the first attempt of a call.
     #[inline(always)]
     pub(crate) fn pick_first(self: &Arc<Self>, for_stream: bool, options: &CallOptions) -> Option<Picked> {
-        match (self.subchannels.all.as_slice(), &self.subchannels.wait_queue, &self.endpoints) {
-            ([only], None, _) => only.pick(for_stream),
-            (_, None, Some(endpoints)) => endpoints.pick_first(self, for_stream, &options.routing),
+        match (self.subchannels.all.as_slice(), self.subchannels.is_pooled, &self.endpoints) {
+            ([only], false, _) => only.pick(for_stream),
+            (_, false, Some(endpoints)) => endpoints.pick_first(self, for_stream, &options.routing),
             // Only new calls advance the turn. If hedges did too, each call would start with the same connection.
-            (_, None, None) => self.subchannels.pick_next(self, &mut Search::new(for_stream)),
-            (_, Some(_), _) => self.pick_another(&mut Search::new(for_stream), options),
+            (_, false, None) => self.subchannels.pick_next(self, &mut Search::new(for_stream)),
+            (_, true, _) => self.pick_another(&mut Search::new(for_stream), options),
         }
     }
 
     /// Picks an open connection that no other call waits for. It is not where the call's last attempt went, and if possible
     /// not where an earlier one did.
     pub(crate) fn pick_another(self: &Arc<Self>, search: &mut Search, options: &CallOptions) -> Option<Picked> {
-        if self.subchannels.wait_queue.as_ref().is_some_and(|wait_queue| !wait_queue.is_empty()) {
+        if self.subchannels.is_pooled && self.queue.next_turn().is_some() {
             return None;
         }
         let pick = |search: &mut Search| match &self.endpoints {
@@ -43,7 +42,7 @@ impl ChannelInner {
     /// Picks a connection, and waits until there is one. Prefers open connections that the call has not tried. An error
     /// says why a server cannot be reached.
     ///
-    /// `call` is the call's number. A call that gives up while it waits has to [leave the queue](Self::stop_waiting).
+    /// `call` is the call's number. A call that gives up while it waits has to leave the channel's queue.
     pub(crate) fn poll_pick(
         self: &Arc<Self>,
         call: u64,
@@ -51,38 +50,39 @@ impl ChannelInner {
         options: &CallOptions,
         cx: &mut Context<'_>,
     ) -> Poll<Result<Picked, Status>> {
-        if self.subchannels.wait_queue.as_ref().is_some_and(|wait_queue| !wait_queue.join(call, cx.waker())) {
+        self.queue.join(call, cx.waker());
+        if self.queue.is_pooled && !self.queue.take_turn(call) {
             return Poll::Pending;
         }
         let found = match &self.endpoints {
-            Some(endpoints) => endpoints.find(self, &endpoints.watch(call, cx), search, &options.routing, cx),
-            None => self.subchannels.find(self, search, cx),
+            Some(endpoints) => endpoints.find(self, search, &options.routing, call),
+            None => self.subchannels.find(self, search, call),
         };
         let result = match found {
             Found::Open(picked) => Ok(picked),
             Found::Down(status) => Err(status),
             Found::Taken => return Poll::Pending,
             Found::Opening => {
-                self.subchannels.wait_queue.iter().for_each(|wait_queue| wait_queue.leave(call));
+                // Later calls of a pool may be able to use another connection.
+                self.queue.pass_turn(call);
                 return Poll::Pending;
             }
         };
-        self.stop_waiting(call);
+        self.queue.leave(call);
         Poll::Ready(result)
     }
 
-    /// Ready when any connection is open, or none can be opened.
-    pub(crate) fn poll_open(
-        self: &Arc<Self>,
-        waiter: u64,
-        for_stream: bool,
-        cx: &Context<'_>,
-    ) -> Poll<Result<(), Status>> {
-        let snapshot = self.endpoints.as_ref().map(|endpoints| endpoints.watch(waiter, cx));
+    /// Waits until any connection is open, or none can be opened. With `for_stream`, it is one that no faster one will replace.
+    pub(crate) async fn open(self: &Arc<Self>, deadline: Deadline, for_stream: bool) -> Result<(), Status> {
+        self.wait(deadline, |waiter| self.poll_open(waiter, for_stream)).await
+    }
+
+    fn poll_open(self: &Arc<Self>, waiter: u64, for_stream: bool) -> Poll<Result<(), Status>> {
+        let snapshot = self.endpoints.as_ref().map(EndpointSet::snapshot_for_call);
         let servers = snapshot.iter().flat_map(|snapshot| snapshot.whole.open.all());
         let mut last = without_server(self, snapshot.as_ref().and_then(|snapshot| snapshot.whole.down.as_ref()));
         for subchannel in self.subchannels.all.iter().chain(servers.flat_map(|open| &open.server.subchannels().all)) {
-            match subchannel.find(self, for_stream, cx) {
+            match subchannel.find(self, for_stream, waiter) {
                 Found::Open(_) | Found::Taken => return Poll::Ready(Ok(())),
                 _ if snapshot.is_some() => {}
                 Found::Opening => return Poll::Pending,
@@ -96,39 +96,41 @@ impl ChannelInner {
     pub(crate) fn is_ready(self: &Arc<Self>) -> bool {
         let Some(endpoints) = &self.endpoints else {
             let is_open = self.subchannels.any_open();
-            self.subchannels.all.first().filter(|_| !is_open).inspect(|first| first.warm_up(self, false));
+            self.subchannels.all.first().filter(|_| !is_open).inspect(|first| first.connect(self, false));
             return is_open;
         };
-        endpoints.events.notify_call();
-        !endpoints.snapshot().whole.open.all().is_empty()
+        !endpoints.snapshot_for_call().whole.open.all().is_empty()
     }
 
-    /// Waits until `poll` is ready, at most until the deadline, or else for the channel's timeout. `poll` gets a number to
-    /// wait under.
+    /// Waits in the channel's queue until `poll` is ready, at most until the deadline, or else for the channel's timeout. `poll`
+    /// gets the number in the queue.
     pub(crate) async fn wait<T>(
         &self,
         deadline: Deadline,
-        mut poll: impl FnMut(u64, &Context<'_>) -> Poll<Result<T, Status>>,
+        mut poll: impl FnMut(u64) -> Poll<Result<T, Status>>,
     ) -> Result<T, Status> {
         struct Waiter<'a>(&'a ChannelInner, u64);
         impl Drop for Waiter<'_> {
             fn drop(&mut self) {
-                self.0.stop_waiting(self.1);
+                self.0.queue.leave(self.1);
             }
         }
-        let waiter = Waiter(self, self.next_waiter());
+        let waiter = Waiter(self, self.queue.next_number());
         let (until, mut alarm) = (self.limit(deadline, Instant::now()).instant(), Alarm::default());
         let late = |()| match until {
             // The timers of a dispatcher that has stopped fire at once.
             Some(until) if Instant::now() < until => Err(Status::new(Code::ECLOSE, GONE)),
             _ => Err(Status::new(Code::ERPCTIMEDOUT, format!("no connection in time{}", self.while_opening()))),
         };
-        std::future::poll_fn(|cx| match poll(waiter.1, cx) {
-            Poll::Pending if nested::parks_thread(cx) && self.place.home().is_current() => {
-                Poll::Ready(Err(nested::deadlock()))
+        std::future::poll_fn(|cx| {
+            self.queue.join(waiter.1, cx.waker());
+            match poll(waiter.1) {
+                Poll::Pending if nested::parks_thread(cx) && self.place.home().is_current() => {
+                    Poll::Ready(Err(nested::deadlock()))
+                }
+                Poll::Pending => alarm.poll(self.place.home(), until, cx).map(late),
+                ready => ready,
             }
-            Poll::Pending => alarm.poll(self.place.home(), until, cx).map(late),
-            ready => ready,
         })
         .await
     }
@@ -137,17 +139,6 @@ impl ChannelInner {
     #[inline]
     pub(crate) fn limit(&self, deadline: Deadline, started: Instant) -> Deadline {
         deadline.or_timeout(started, self.timeout)
-    }
-
-    /// A number for one that may have to wait for a connection. The lowest is served first.
-    pub(crate) fn next_waiter(&self) -> u64 {
-        self.subchannels.waiters.fetch_add(1, Ordering::Relaxed)
-    }
-
-    /// A call no longer waits for a connection.
-    pub(crate) fn stop_waiting(&self, call: u64) {
-        self.subchannels.wait_queue.iter().for_each(|wait_queue| wait_queue.leave(call));
-        self.endpoints.iter().for_each(|endpoints| _ = endpoints.waiters.remove(call));
     }
 
     /// Whether another subchannel may reach the server after one has failed to. A cluster has asked all its servers by then.

@@ -55,7 +55,7 @@ fn describe(subchannel: &Subchannel, endpoint: Option<&EndpointSnapshot>, is_rin
         (ServerState::Open, _) => {}
         (_, Some(cause)) => why.push(without_repeats(&cause.to_string())),
         (ServerState::Idle, _) => why.push("no call has needed it yet".to_owned()),
-        (ServerState::Leaving, _) if now.is_closed => why.push("the list has dropped it".to_owned()),
+        (ServerState::Leaving, _) if subchannel.is_down() => why.push("the list has dropped it".to_owned()),
         (ServerState::Leaving, _) => why.push("its connection takes no more calls".to_owned()),
         _ => {}
     }

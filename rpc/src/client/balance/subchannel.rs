@@ -1,22 +1,38 @@
-//! A subchannel is a place for one connection to a server. It opens the connection when a call needs one, opens it again
-//! after a loss, and keeps trying while the server cannot be reached.
+//! A subchannel is a place for one connection to a server. It connects when a call or a cluster asks for that, and keeps trying
+//! while the server cannot be reached. Its states are gRPC's:
+//!
+//! | from | to | when |
+//! |---|---|---|
+//! | idle | connecting | somebody asks for a connection |
+//! | connecting, transient failure | ready | the connection has opened |
+//! | connecting, transient failure | transient failure | an attempt to connect has failed |
+//! | transient failure | idle | the backoff is over, in a cluster that dials only on demand |
+//! | ready | ready | a faster connection has replaced the open one, or cannot be opened |
+//! | ready | connecting | the connection takes no more calls, and somebody asks for one |
+//! | ready | idle | the connection has ended |
+//! | any | shutdown | the channel or its dispatcher is gone, or the list has dropped the server |
 
 mod connect;
+mod reconnect;
+#[cfg(test)]
+mod tests;
 
+use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, MutexGuard};
-use std::task::{Context, Waker};
+use std::task::Waker;
 use std::time::{Duration, Instant};
 
-use rustc_hash::FxHashMap;
 use ucrpc_transport::{Observer, lock::Mutex};
 
+use self::reconnect::Reconnect;
 use super::choice::Outcome;
 use super::endpoint::Endpoint;
 use super::events::Membership;
 use super::health::{Health, ServerState};
 use super::wait_queue::WaitQueue;
 use crate::client::connection::Conn;
+use crate::client::retry::Backoff;
 use crate::{Code, Status};
 
 pub(crate) const GONE: &str =
@@ -25,7 +41,7 @@ pub(crate) const GONE: &str =
 /// What a subchannel needs from its channel.
 pub(crate) trait Connector {
     /// Starts the task that opens the subchannel's connection.
-    fn connect(&self, subchannel: &Arc<Subchannel>, for_stream: bool);
+    fn spawn_dialler(&self, subchannel: &Arc<Subchannel>, for_stream: bool);
 
     /// Whether calls wait for a server that cannot be reached.
     fn waits_for_ready(&self) -> bool;
@@ -34,83 +50,83 @@ pub(crate) trait Connector {
     fn max_streams(&self) -> usize;
 }
 
-enum Phase {
-    Idle,
-    Connecting,
-    Open(Arc<Conn>),
-    /// The server cannot be reached. The subchannel's task keeps trying.
-    Down(Status),
-    Closed,
+// With a tag of its own, each call finds `Ready` by comparing one byte.
+#[repr(u8)]
+enum State {
+    /// With the reason why the last connection has ended or could not be opened.
+    Idle(Option<Status>),
+    /// With the same reason.
+    Connecting(Option<Status>),
+    /// The connection may stop taking calls at any time. The subchannel is told only when it has ended.
+    Ready(Arc<Conn>, Upgrade),
+    /// The dialler keeps trying. `retried` says when it was told to [skip its backoff](Subchannel::retry_now).
+    TransientFailure {
+        cause: Status,
+        retried: Option<Instant>,
+    },
+    Shutdown,
 }
 
-/// Calls that wait for the connection to open, each with its place in their order. The key identifies a waker, so that a call
-/// which looks again is found quickly among 100,000 others.
-#[derive(Default)]
-struct Waiters(FxHashMap<(usize, usize), (usize, Waker)>);
-
-impl Waiters {
-    fn add(&mut self, waker: &Waker) {
-        let (identity, place) = ((waker.data().addr(), std::ptr::from_ref(waker.vtable()).addr()), self.0.len());
-        self.0.entry(identity).or_insert_with(|| (place, waker.clone()));
-    }
-
-    fn wake(self) {
-        let mut all: Vec<_> = self.0.into_values().collect();
-        all.sort_unstable_by_key(|(place, _)| *place);
-        all.into_iter().for_each(|(_, waker)| waker.wake());
-    }
-}
-
-struct State {
-    phase: Phase,
-    since: Instant,
-    /// Why the last connection ended, until there is a new one.
-    loss: Option<Status>,
-    /// A faster connection will replace the open one.
-    is_temporary: bool,
-    /// The task skips its pause, because a stream waits for the faster connection or a cluster has no other server.
-    connect_now: bool,
-    /// One call has the connection to itself.
-    taken: bool,
-    waiters: Waiters,
-    /// Wakes the subchannel's task while it waits before the next attempt.
-    task: Option<Waker>,
-    /// The connection that is being opened.
-    opening: Option<Observer>,
+/// Whether a faster connection is about to replace the open one. Streams wait for that, because they may stay for long.
+#[derive(Clone, Copy, PartialEq)]
+enum Upgrade {
+    None,
+    Planned,
+    /// A stream waits, so the dialler skips its pause.
+    Urgent,
 }
 
 impl State {
-    fn enter(&mut self, phase: Phase) -> Phase {
-        if std::mem::discriminant(&phase) != std::mem::discriminant(&self.phase) {
-            self.since = Instant::now();
-        }
-        if matches!(phase, Phase::Open(_) | Phase::Closed) {
-            self.loss = None;
-        }
-        std::mem::replace(&mut self.phase, phase)
-    }
-
-    fn has(&self, conn: &Arc<Conn>) -> bool {
-        matches!(&self.phase, Phase::Open(current) if Arc::ptr_eq(current, conn))
-    }
-
     /// The connection, if it is good for another call, or even for a stream. Nothing else decides that.
     #[inline]
     fn usable(&self, for_stream: bool) -> Option<&Arc<Conn>> {
-        match &self.phase {
-            Phase::Open(conn) if conn.takes_calls() && !(for_stream && self.is_temporary) => Some(conn),
+        match self {
+            Self::Ready(conn, upgrade) if conn.takes_calls() && (!for_stream || *upgrade == Upgrade::None) => {
+                Some(conn)
+            }
             _ => None,
         }
     }
+
+    fn has(&self, conn: &Arc<Conn>) -> bool {
+        matches!(self, Self::Ready(current, _) if Arc::ptr_eq(current, conn))
+    }
+
+    /// Returns true if a cluster would learn nothing from a change to `next`.
+    fn is_like(&self, next: &Self) -> bool {
+        match (self, next) {
+            (_, Self::Ready(conn, _)) => self.has(conn),
+            (Self::TransientFailure { cause, retried: None }, Self::TransientFailure { cause: next, .. }) => {
+                cause == next
+            }
+            _ => false,
+        }
+    }
+}
+
+/// What a subchannel's lock guards.
+struct Core {
+    state: State,
+    since: Instant,
+    reconnect: Reconnect,
+    /// In a pool, a call has the subchannel to itself. That lasts until its attempt ends, whatever happens to the connection.
+    is_taken: bool,
+    /// The part of the channel's queue that has all calls which wait for the next change of the state.
+    waiters: Option<RangeInclusive<u64>>,
+    /// Wakes the dialler while it waits before its next attempt.
+    dialler: Option<Waker>,
+    /// The connection that the dialler is opening.
+    opening: Option<Observer>,
 }
 
 pub(crate) struct Subchannel {
     pub(crate) endpoint: Endpoint,
     /// Its place among the server's subchannels.
     pub(crate) number: u32,
-    state: Mutex<State>,
-    /// Calls that wait for a connection to themselves. `None` where calls share connections.
-    wait_queue: Option<Arc<WaitQueue>>,
+    core: Mutex<Core>,
+    queue: Arc<WaitQueue<Picked>>,
+    /// A copy of the queue's, which saves the fast path a load.
+    is_pooled: bool,
     pub(crate) health: Health,
     pub(crate) membership: Option<Membership>,
     /// In a cluster, it has carried a stream.
@@ -124,9 +140,8 @@ pub(crate) struct SubchannelSnapshot {
     pub(crate) conn: Option<Arc<Conn>>,
     /// Why there is no connection.
     pub(crate) cause: Option<Status>,
-    pub(crate) is_closed: bool,
-    /// It is down, and has been told to [try again](Subchannel::retry_now).
-    pub(crate) is_retrying: bool,
+    /// When a connection was asked for, if no attempt to connect has ended since.
+    pub(crate) requested: Option<Instant>,
 }
 
 /// What a subchannel has for a call right now.
@@ -144,27 +159,55 @@ impl Subchannel {
     pub(crate) fn new(
         endpoint: Endpoint,
         number: u32,
-        wait_queue: Option<Arc<WaitQueue>>,
+        queue: &Arc<WaitQueue<Picked>>,
         membership: Option<Membership>,
     ) -> Arc<Self> {
-        let state = State {
-            phase: Phase::Idle,
+        let core = Core {
+            state: State::Idle(None),
             since: Instant::now(),
-            loss: None,
-            is_temporary: false,
-            connect_now: false,
-            taken: false,
-            waiters: Waiters::default(),
-            task: None,
+            reconnect: Reconnect::default(),
+            is_taken: false,
+            waiters: None,
+            dialler: None,
             opening: None,
         };
-        let (health, has_streamed) = Default::default();
-        Arc::new(Self { endpoint, number, membership, state: Mutex::new(state), wait_queue, health, has_streamed })
+        Arc::new(Self {
+            endpoint,
+            number,
+            core: Mutex::new(core),
+            queue: queue.clone(),
+            is_pooled: queue.is_pooled,
+            health: Health::default(),
+            membership,
+            has_streamed: AtomicBool::new(false),
+        })
     }
 
     #[inline]
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
+    fn lock(&self) -> MutexGuard<'_, Core> {
+        self.core.lock()
+    }
+
+    /// Makes every transition, and tells those that wait for it. None leads out of `Shutdown`.
+    fn enter(&self, mut core: MutexGuard<'_, Core>, next: State) {
+        if matches!(core.state, State::Shutdown) {
+            return;
+        }
+        if std::mem::discriminant(&next) != std::mem::discriminant(&core.state) {
+            core.since = Instant::now();
+        }
+        let is_news = !core.state.is_like(&next);
+        let waiters = core.waiters.take_if(|_| !matches!(next, State::Connecting(..)));
+        let before = std::mem::replace(&mut core.state, next);
+        drop(core);
+        if is_news {
+            if let State::Ready(conn, _) = before {
+                conn.retire();
+            }
+            self.notify_discovery();
+        }
+        waiters.into_iter().for_each(|numbers| self.queue.wake(numbers));
+        self.wake_task();
     }
 
     /// What the connection that is being opened waits for.
@@ -175,7 +218,7 @@ impl Subchannel {
 
     /// The open connection, if there is one. It may be taken.
     pub(crate) fn open(&self) -> Option<Arc<Conn>> {
-        self.lock().usable(false).cloned()
+        self.lock().state.usable(false).cloned()
     }
 
     /// The open connection for one more attempt, unless another call has it to itself. With `for_stream`, it is one that
@@ -186,45 +229,41 @@ impl Subchannel {
     }
 
     #[inline]
-    fn take(&self, state: &mut State, for_stream: bool) -> Option<Picked> {
-        if state.taken {
+    fn take(&self, core: &mut Core, for_stream: bool) -> Option<Picked> {
+        if core.is_taken {
             return None;
         }
-        let picked = Picked::new(state.usable(for_stream)?, self.number);
-        state.taken = self.wait_queue.is_some();
+        let picked = Picked::new(core.state.usable(for_stream)?, self.number);
+        core.is_taken = self.is_pooled;
         Some(picked)
     }
 
-    /// An attempt is done with the connection.
-    #[inline]
-    pub(crate) fn put_back(&self) {
-        if let Some(wait_queue) = &self.wait_queue {
-            self.pass_on(wait_queue);
-        }
-    }
-
+    /// An attempt is done with a pooled connection.
     #[inline(never)]
-    fn pass_on(&self, wait_queue: &WaitQueue) {
-        self.lock().taken = false;
-        wait_queue.wake_first();
+    fn put_back(&self) {
+        self.lock().is_taken = false;
+        self.queue.wake_next();
     }
 
     pub(crate) fn snapshot(&self) -> SubchannelSnapshot {
-        let subchannel = self.lock();
-        let (conn, is_closed) = (subchannel.usable(false).cloned(), matches!(subchannel.phase, Phase::Closed));
-        let (state, cause) = match &subchannel.phase {
-            Phase::Idle => (ServerState::Idle, subchannel.loss.clone()),
-            Phase::Connecting => (ServerState::Connecting, subchannel.loss.clone()),
-            Phase::Open(_) if conn.is_some() => (ServerState::Open, None),
-            Phase::Open(_) | Phase::Closed => (ServerState::Leaving, None),
-            Phase::Down(status) => (ServerState::Down, Some(status.clone())),
+        let core = self.lock();
+        let conn = core.state.usable(false).cloned();
+        let (state, cause, requested) = match &core.state {
+            State::Idle(cause) => (ServerState::Idle, cause.clone(), None),
+            State::Connecting(cause) => (ServerState::Connecting, cause.clone(), Some(core.since)),
+            State::Ready(..) if conn.is_some() => (ServerState::Open, None, None),
+            State::Ready(..) | State::Shutdown => (ServerState::Leaving, None, None),
+            State::TransientFailure { cause, retried } => (ServerState::Down, Some(cause.clone()), *retried),
         };
-        let is_retrying = state == ServerState::Down && subchannel.connect_now;
-        SubchannelSnapshot { state, since: subchannel.since, conn, cause, is_closed, is_retrying }
+        SubchannelSnapshot { state, since: core.since, conn, cause, requested }
     }
 
     pub(crate) fn is_taken(&self) -> bool {
-        self.lock().taken
+        self.lock().is_taken
+    }
+
+    pub(crate) fn is_down(&self) -> bool {
+        matches!(self.lock().state, State::TransientFailure { .. } | State::Shutdown)
     }
 
     fn is_sparing(&self) -> bool {
@@ -235,121 +274,83 @@ impl Subchannel {
         self.membership.iter().for_each(|membership| membership.events.notify_change());
     }
 
-    /// Starts to connect, unless that is in progress or has just failed. Wakes nobody at the end.
-    pub(crate) fn warm_up(self: &Arc<Self>, inner: &dyn Connector, for_stream: bool) {
-        {
-            let mut state = self.lock();
-            match &state.phase {
-                Phase::Open(_) if state.usable(false).is_some() => return,
-                Phase::Idle | Phase::Open(_) => drop(state.enter(Phase::Connecting)),
-                Phase::Connecting | Phase::Down(_) | Phase::Closed => return,
-            }
-        }
-        inner.connect(self, for_stream);
-    }
-
-    pub(crate) fn is_down(&self) -> bool {
-        matches!(self.lock().phase, Phase::Down(_) | Phase::Closed)
-    }
-
-    /// The connection for one more attempt, or why there is none. Connects if nobody does.
-    pub(crate) fn find(self: &Arc<Self>, inner: &dyn Connector, for_stream: bool, cx: &Context<'_>) -> Found {
-        let (start, upgrader) = {
-            let mut state = self.lock();
-            if state.taken {
-                return Found::Taken;
-            }
-            if let Some(picked) = self.take(&mut state, for_stream) {
-                return Found::Open(picked);
-            }
-            let start = match &state.phase {
-                Phase::Down(status) if !inner.waits_for_ready() => return Found::Down(status.clone()),
-                Phase::Closed => return Found::Down(Status::new(Code::ECLOSE, GONE)),
-                Phase::Open(_) if state.usable(false).is_some() => {
-                    state.connect_now = true;
-                    false
-                }
-                Phase::Idle | Phase::Open(_) => true,
-                Phase::Connecting | Phase::Down(_) => false,
-            };
-            if start {
-                state.enter(Phase::Connecting);
-            }
-            state.waiters.add(cx.waker());
-            (start, if state.connect_now { state.task.take() } else { None })
+    /// Returns true if the last connection has ended so recently that only a call which needs this server should open another.
+    /// `has_other` says that another server is open.
+    pub(crate) fn is_backing_off(&self, backoff: &Backoff, has_other: bool, now: Instant) -> bool {
+        let mut core = self.lock();
+        let closed = match &core.state {
+            State::Ready(conn, _) if !conn.takes_calls() => Some(now),
+            State::Idle(Some(cause)) if cause.code() == Code::ECLOSE => Some(core.since),
+            State::Shutdown => return true,
+            _ => None,
         };
-        if start {
-            inner.connect(self, for_stream);
+        core.reconnect.closed = core.reconnect.closed.or(closed);
+        core.reconnect.is_backing_off(backoff, has_other, now)
+    }
+
+    /// Starts to connect, unless a connection takes calls or the dialler is at work.
+    pub(crate) fn connect(self: &Arc<Self>, inner: &dyn Connector, for_stream: bool) {
+        let core = self.lock();
+        let cause = match &core.state {
+            State::Idle(cause) => cause.clone(),
+            State::Ready(conn, _) if !conn.takes_calls() => None,
+            _ => return,
+        };
+        self.enter(core, State::Connecting(cause));
+        inner.spawn_dialler(self, for_stream);
+    }
+
+    /// The connection for one more attempt, or why there is none. Connects if nobody does. `waiter` is the call's number in the
+    /// channel's queue.
+    pub(crate) fn find(self: &Arc<Self>, inner: &dyn Connector, for_stream: bool, waiter: u64) -> Found {
+        let mut core = self.lock();
+        if core.is_taken {
+            return Found::Taken;
         }
-        upgrader.into_iter().for_each(Waker::wake);
+        if let Some(picked) = self.take(&mut core, for_stream) {
+            return Found::Open(picked);
+        }
+        match &mut core.state {
+            State::TransientFailure { cause, .. } if !inner.waits_for_ready() => return Found::Down(cause.clone()),
+            State::Shutdown => return Found::Down(Status::new(Code::ECLOSE, GONE)),
+            State::Ready(_, upgrade @ Upgrade::Planned) => *upgrade = Upgrade::Urgent,
+            _ => {}
+        }
+        let (first, last) = core.waiters.take().map_or((waiter, waiter), RangeInclusive::into_inner);
+        core.waiters = Some(first.min(waiter)..=last.max(waiter));
+        drop(core);
+        self.connect(inner, for_stream);
+        if for_stream {
+            self.wake_task();
+        }
         Found::Opening
     }
 
-    fn set(&self, phase: Phase) {
-        self.replace(self.lock(), None, phase, false);
-    }
-
-    /// Changes the phase, unless the subchannel is closed, or expected to have a connection that it no longer has. `is_temporary` says that a
-    /// faster connection follows. Returns whether the phase was changed.
-    fn replace(
-        &self,
-        mut state: MutexGuard<'_, State>,
-        expected: Option<&Arc<Conn>>,
-        phase: Phase,
-        is_temporary: bool,
-    ) -> bool {
-        if matches!(state.phase, Phase::Closed) || expected.is_some_and(|conn| !state.has(conn)) {
-            drop(state);
-            return false;
-        }
-        state.is_temporary = is_temporary;
-        let is_same = !std::mem::take(&mut state.connect_now)
-            && matches!((&state.phase, &phase), (Phase::Down(old), Phase::Down(new)) if old == new);
-        let (before, waiters, task) = (state.enter(phase), std::mem::take(&mut state.waiters), state.task.take());
-        drop(state);
-        if let Phase::Open(conn) = before {
-            conn.retire();
-        }
-        if !is_same {
-            self.notify_discovery();
-        }
-        waiters.wake();
-        task.into_iter().for_each(Waker::wake);
-        true
-    }
-
-    /// No faster connection can be opened at the moment, so streams take the open one.
-    fn settle_for(&self, conn: &Arc<Conn>) -> bool {
-        let waiters = {
-            let mut state = self.lock();
-            if !state.has(conn) {
-                return false;
-            }
-            (state.is_temporary, state.connect_now) = (false, false);
-            std::mem::take(&mut state.waiters)
-        };
-        waiters.wake();
-        true
-    }
-
-    /// The channel is gone, or its list has dropped the server.
-    pub(crate) fn close(&self) {
-        self.set(Phase::Closed);
-    }
-
-    /// Ends the pause before the next attempt to connect, if the server could not be reached. Returns whether that is so.
+    /// Ends the backoff, if the server could not be reached. Returns whether that is so.
     pub(crate) fn retry_now(&self) -> bool {
-        let mut state = self.lock();
-        let is_down = matches!(state.phase, Phase::Down(_));
-        state.connect_now |= is_down;
-        drop(state);
+        match &mut self.lock().state {
+            State::TransientFailure { retried, .. } => *retried = Some(Instant::now()),
+            _ => return false,
+        }
         self.wake_task();
-        is_down
+        true
     }
 
+    /// Lets the dialler check whether its pause is over.
     pub(crate) fn wake_task(&self) {
-        let task = self.lock().task.take();
-        task.into_iter().for_each(Waker::wake);
+        let dialler = self.lock().dialler.take();
+        dialler.into_iter().for_each(Waker::wake);
+    }
+
+    /// Closes the connection after its last call. The server has not left, so no backoff follows.
+    pub(crate) fn disconnect(&self) {
+        self.lock().reconnect = Reconnect::default();
+        self.open().inspect(|conn| conn.retire());
+    }
+
+    /// The channel or its dispatcher is gone, or its list has dropped the server.
+    pub(crate) fn shut_down(&self) {
+        self.enter(self.lock(), State::Shutdown);
     }
 
     /// A connection has ended. The next call that needs one connects again.
@@ -358,9 +359,10 @@ impl Subchannel {
             // Otherwise the socket stays until the server closes its side, which only the last data of a stream needs.
             conn.sender.abort();
         }
-        // A call may have noticed that before, and started another task.
-        if self.replace(self.lock(), Some(conn), Phase::Idle, false) {
-            self.lock().loss = Some(why);
+        let core = self.lock();
+        // A call may have noticed that before, and started another dialler.
+        if core.state.has(conn) {
+            self.enter(core, State::Idle(Some(why)));
         }
     }
 }
@@ -408,6 +410,8 @@ impl Drop for Picked {
         if self.is_timed.is_some() {
             self.report_cancelled();
         }
-        self.conn.subchannel.put_back();
+        if self.conn.subchannel.is_pooled {
+            self.conn.subchannel.put_back();
+        }
     }
 }

@@ -1,8 +1,7 @@
 //! The subchannels to one server, and how a call searches among them.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::task::Context;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::endpoint::Endpoint;
 use super::events::Membership;
@@ -59,28 +58,22 @@ impl Search {
 pub(crate) struct Subchannels {
     pub(crate) all: Vec<Arc<Subchannel>>,
     turn: AtomicUsize,
-    pub(crate) waiters: AtomicU64,
-    /// `None` if calls share connections.
-    pub(crate) wait_queue: Option<Arc<WaitQueue>>,
+    /// Each call needs a connection to itself.
+    pub(crate) is_pooled: bool,
 }
 
 impl Subchannels {
-    pub(crate) fn new(
-        to: &Endpoint,
-        count: usize,
-        wait_queue: Option<Arc<WaitQueue>>,
-        membership: Option<&Membership>,
-    ) -> Self {
-        let subchannel = |number| Subchannel::new(to.clone(), number, wait_queue.clone(), membership.cloned());
-        Self { all: (0..).take(count).map(subchannel).collect(), ..Self::none(wait_queue) }
+    pub(crate) fn new(to: &Endpoint, count: usize, queue: &Arc<WaitQueue<Picked>>, of: Option<&Membership>) -> Self {
+        let subchannel = |number| Subchannel::new(to.clone(), number, queue, of.cloned());
+        Self { all: (0..).take(count).map(subchannel).collect(), ..Self::none(queue.is_pooled) }
     }
 
-    pub(crate) fn none(wait_queue: Option<Arc<WaitQueue>>) -> Self {
-        Self { all: Vec::new(), turn: AtomicUsize::new(0), waiters: AtomicU64::new(0), wait_queue }
+    pub(crate) fn none(is_pooled: bool) -> Self {
+        Self { all: Vec::new(), turn: AtomicUsize::new(0), is_pooled }
     }
 
-    pub(crate) fn close(&self) {
-        self.all.iter().for_each(|subchannel| subchannel.close());
+    pub(crate) fn shut_down(&self) {
+        self.all.iter().for_each(|subchannel| subchannel.shut_down());
     }
 
     /// The subchannel that says most about the server: the first in the order of the states.
@@ -105,13 +98,13 @@ impl Subchannels {
     /// Whether a call can have a connection, perhaps after opening it.
     #[inline(never)]
     pub(crate) fn any_free(&self) -> bool {
-        self.wait_queue.is_none() || self.all.iter().any(|subchannel| !subchannel.is_taken() && !subchannel.is_down())
+        !self.is_pooled || self.all.iter().any(|subchannel| !subchannel.is_taken() && !subchannel.is_down())
     }
 
     /// All subchannels, starting with the one whose turn it is. Shared connections take turns. A pool prefers its first
     /// connections, so that it opens no more than needed.
     fn in_turn(&self) -> impl Iterator<Item = &Arc<Subchannel>> {
-        let first = if self.wait_queue.is_some() { 0 } else { self.turn.load(Ordering::Relaxed) % self.all.len() };
+        let first = if self.is_pooled { 0 } else { self.turn.load(Ordering::Relaxed) % self.all.len() };
         self.all[first..].iter().chain(&self.all[..first])
     }
 
@@ -128,9 +121,9 @@ impl Subchannels {
                 search.add(subchannel.number);
                 return Some(picked);
             }
-            if self.wait_queue.is_none() {
+            if !self.is_pooled {
                 // Open it for later calls.
-                subchannel.warm_up(inner, search.for_stream);
+                subchannel.connect(inner, search.for_stream);
             }
         }
         None
@@ -138,14 +131,14 @@ impl Subchannels {
 
     /// Asks all subchannels for a connection. Those that reach the server come first, and among them those that the call has not
     /// tried.
-    pub(crate) fn find(&self, inner: &dyn Connector, search: &mut Search, cx: &Context<'_>) -> Found {
+    pub(crate) fn find(&self, inner: &dyn Connector, search: &mut Search, waiter: u64) -> Found {
         if let Some(picked) = self.pick_open(inner, search) {
             return Found::Open(picked);
         }
         let mut order: Vec<_> = self.in_turn().collect();
         order.sort_by_cached_key(|subchannel| (subchannel.is_down(), search.has_tried(subchannel.number)));
         for subchannel in order {
-            match subchannel.find(inner, search.for_stream, cx) {
+            match subchannel.find(inner, search.for_stream, waiter) {
                 Found::Taken => {}
                 Found::Opening => return Found::Opening,
                 found => {

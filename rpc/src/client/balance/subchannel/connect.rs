@@ -1,19 +1,19 @@
-//! The task that opens the connection of a subchannel.
+//! The dialler: the task that opens the connection of a subchannel, and backs off while the server cannot be reached.
 //!
 //! On `auto://`, the first connection opens over TCP, so that the first calls need not wait for shared memory or UCX. If
 //! something faster is possible, another connection replaces it a moment later. Streams wait for that one, because they
 //! may stay for long. A connection that is on TCP because a resource was missing is replaced in the same way, as soon as there
 //! is enough. So is one whose RDMA did not work.
 
+use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, MutexGuard, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use tokio::sync::OwnedSemaphorePermit;
 use ucrpc_transport::{Address, Connection, Dispatcher, ErrorKind, FallbackReason};
 
-use super::{Connector, Phase, Picked, Subchannel};
+use super::{Connector, Core, Picked, State, Subchannel, Upgrade};
 use crate::Status;
 use crate::alarm::Alarm;
 use crate::client::connection::Conn;
@@ -43,13 +43,19 @@ const BROKEN: Backoff = Backoff { first: Duration::from_secs(30), max: Duration:
 const PORT_DOWN: Backoff = Backoff { first: Duration::from_secs(20), max: Duration::from_secs(20), jitter: 0.2 };
 
 impl Connector for Arc<ChannelInner> {
-    fn connect(&self, subchannel: &Arc<Subchannel>, for_stream: bool) {
-        let (config, receive_buffers) = self.new_config(subchannel, !for_stream);
+    fn spawn_dialler(&self, subchannel: &Arc<Subchannel>, for_stream: bool) {
+        subchannel.lock().reconnect.note_dial(&self.backoff, Instant::now());
+        let (config, buffers) = self.new_config(subchannel, !for_stream);
         let connection = self.place.connect(&subchannel.endpoint.address, config).into_connection();
         let dispatcher = connection.dispatcher();
-        let task = Task { subchannel: subchannel.clone(), inner: Self::downgrade(self), upgrade: None, over: false };
-        dispatcher.spawn_task(move || task.run(connection, receive_buffers));
-        subchannel.notify_discovery();
+        let dialler = Dialler {
+            subchannel: subchannel.clone(),
+            inner: Self::downgrade(self),
+            dispatcher: dispatcher.clone(),
+            current: None,
+            is_done: false,
+        };
+        dispatcher.spawn_task(move || dialler.run(Dial { connection, buffers }));
     }
 
     fn waits_for_ready(&self) -> bool {
@@ -61,225 +67,228 @@ impl Connector for Arc<ChannelInner> {
     }
 }
 
-impl Subchannel {
-    /// Returns false if the channel or the `temporary` connection is gone. The next change wakes the task.
-    fn goes_on(&self, temporary: Option<&Arc<Conn>>, cx: &Context<'_>) -> bool {
-        let mut state = self.lock();
-        let goes_on = !matches!(state.phase, Phase::Closed) && temporary.is_none_or(|conn| state.has(conn));
-        if goes_on {
-            state.task = Some(cx.waker().clone());
-        }
-        goes_on
-    }
-
-    /// Lets calls use a new connection, as [`Self::replace`] does. If it is the first, the calls that have waited for it are
-    /// sent before any other call can find it.
-    fn publish(&self, inner: &ChannelInner, before: Option<&Arc<Conn>>, conn: &Arc<Conn>, is_temporary: bool) -> bool {
-        // `set_credentials` does not see the connection yet.
-        let credentials = inner.credentials();
-        let is_stale = || inner.credentials() != credentials;
-        let picked = || Picked::new(conn, self.number);
-        let state = loop {
-            // In a cluster, the discovery task chooses their servers.
-            if before.is_some() || self.membership.is_some() {
-                break self.lock();
-            }
-            let added = inner.unsent.added();
-            inner.unsent.send(&|for_stream, _| (!((is_temporary && for_stream) || is_stale())).then(picked));
-            // A call that is added later looks at this subchannel again.
-            let state = self.lock();
-            if inner.unsent.added() == added {
-                break state;
-            }
-        };
-        if is_stale() {
-            conn.retire();
-        }
-        let is_published = self.replace(state, before, Phase::Open(conn.clone()), is_temporary);
-        if !is_published {
-            conn.retire();
-        }
-        is_published
-    }
+/// A connection that calls do not use yet.
+struct Dial {
+    connection: Connection,
+    buffers: Arc<ReceiveBuffers>,
 }
 
-/// Opens a subchannel's connection, and the faster one that replaces it. Runs on the connection's dispatcher.
-struct Task {
+/// One that has opened.
+struct Opened {
+    dial: Dial,
+    faster_possible: bool,
+    /// The pauses before another attempt, if its RDMA did not work and may work later.
+    broken: Option<Backoff>,
+}
+
+/// Runs on the dispatcher of its first connection. Its methods return `None` when it has nothing left to do.
+struct Dialler {
     subchannel: Arc<Subchannel>,
     inner: Weak<ChannelInner>,
-    upgrade: Option<OwnedSemaphorePermit>,
-    over: bool,
+    dispatcher: Dispatcher,
+    /// The connection that it has given to the subchannel, and tries to replace with a faster one.
+    current: Option<Arc<Conn>>,
+    is_done: bool,
 }
 
-impl Task {
-    async fn run(mut self, mut connection: Connection, mut receive_buffers: Arc<ReceiveBuffers>) {
-        let dispatcher = connection.dispatcher();
-        let (mut failures, mut was_broken) = (0, false);
-        // The connection over TCP that a faster one will replace.
-        let mut temporary = None;
+impl Dialler {
+    async fn run(mut self, first: Dial) {
+        let mut next = self.connect(first).await;
+        while let Some(opened) = next {
+            next = self.publish_and_upgrade(opened).await;
+        }
+        self.is_done = true;
+    }
+
+    /// Dials until a connection opens.
+    async fn connect(&self, mut dial: Dial) -> Option<Opened> {
+        let mut failures = 0;
         loop {
-            self.subchannel.lock().opening = Some(connection.sender().observer());
-            let opened = self.opened(&mut connection, &mut receive_buffers, temporary.is_none()).await;
-            (self.subchannel.lock().opening, self.upgrade) = (None, None);
-            let Some(inner) = self.inner.upgrade() else { break };
-            inner.count_connect(opened.is_ok());
-            let is_broken = connection.fallback_reason().is_some_and(may_mend);
-            let broken = if connection.fallback_reason().is_some_and(is_port_down) { PORT_DOWN } else { BROKEN };
-            let at = match opened {
-                // The new connection is no faster than the open one.
-                Ok(faster_possible) if temporary.is_some() && (faster_possible || is_broken && was_broken) => {
-                    failures += 1;
-                    if !temporary.as_ref().is_some_and(|conn| self.subchannel.settle_for(conn)) {
-                        break;
-                    }
-                    drop((inner, connection));
-                    Instant::now() + if is_broken { broken } else { MISSING }.delay(failures)
-                }
-                Ok(faster_possible) => {
-                    let conn = inner.new_conn(&self.subchannel, &connection, receive_buffers);
-                    Reader::spawn(conn.clone(), connection);
-                    if !self.subchannel.publish(&inner, temporary.as_ref(), &conn, faster_possible) {
-                        break;
-                    }
-                    drop(inner);
-                    self.send_streams();
-                    temporary = Some(conn);
-                    if !faster_possible && !is_broken {
-                        break;
-                    }
-                    (failures, was_broken) = (u32::from(is_broken), is_broken);
-                    let head_start = if self.subchannel.is_sparing() { LONG_HEAD_START } else { HEAD_START };
-                    Instant::now() + if is_broken { broken.delay(failures) } else { head_start }
-                }
-                Err(status) => {
-                    failures += 1;
-                    match &temporary {
-                        Some(conn) if !self.subchannel.settle_for(conn) => break,
-                        Some(_) => {}
-                        None => self.subchannel.set(Phase::Down(status)),
-                    }
-                    let delay = inner.backoff.delay(if self.subchannel.is_sparing() {
-                        failures.max(ONLY_FAILURE)
-                    } else {
-                        failures
-                    });
-                    drop((inner, connection));
-                    Instant::now() + delay
-                }
+            let cause = match self.open(dial).await {
+                Ok(opened) => return Some(opened),
+                Err(cause) => cause,
             };
-            self.send_streams();
-            if !self.next_turn(&dispatcher, at, temporary.as_ref()).await {
-                break;
+            failures += 1;
+            self.subchannel.enter(self.lock()?, State::TransientFailure { cause: cause.clone(), retried: None });
+            self.pause(self.backoff(failures)?).await?;
+            if self.subchannel.is_sparing() {
+                self.subchannel.enter(self.lock()?, State::Idle(Some(cause)));
+                return None;
             }
-            if temporary.is_none() && self.subchannel.lock().connect_now {
+            if self.is_urgent() {
                 failures = 0;
             }
-            let Some(inner) = self.inner.upgrade() else { break };
-            let config = inner.new_config(&self.subchannel, temporary.is_none());
-            receive_buffers = config.1;
-            connection = dispatcher.connect(&self.subchannel.endpoint.address, config.0).into_connection();
+            dial = self.dial(&self.subchannel.endpoint.address, true)?;
         }
-        self.over = true;
     }
 
-    /// Waits for the next attempt to connect. False if there is none: a sparing cluster dials a server that is down itself.
-    async fn next_turn(&mut self, dispatcher: &Dispatcher, at: Instant, temporary: Option<&Arc<Conn>>) -> bool {
-        let goes_on = self.pause(dispatcher, at, temporary).await;
-        let Some(cluster) = self.subchannel.membership.as_ref().filter(|_| goes_on && self.subchannel.is_sparing())
-        else {
-            return goes_on;
+    /// Lets calls use a connection. If it is not the fastest possible, this dials until a faster one opens.
+    async fn publish_and_upgrade(&mut self, Opened { dial, faster_possible, broken }: Opened) -> Option<Opened> {
+        let inner = self.inner.upgrade()?;
+        let conn = inner.new_conn(&self.subchannel, &dial.connection, dial.buffers);
+        Reader::spawn(conn.clone(), dial.connection);
+        self.publish(inner, &conn, if faster_possible { Upgrade::Planned } else { Upgrade::None })?;
+        let mut failures = u32::from(broken.is_some());
+        let mut delay = match broken {
+            Some(backoff) => backoff.delay(failures),
+            None if !faster_possible => return None,
+            None if self.subchannel.is_sparing() => LONG_HEAD_START,
+            None => HEAD_START,
         };
-        if let Some(conn) = temporary {
-            let mut permit = pin!(cluster.events.upgrades.0.clone().acquire_owned());
-            let permit = std::future::poll_fn(|cx| {
-                // A connection that has ended keeps its descriptor for as long as this task holds it.
-                if self.subchannel.goes_on(Some(conn), cx) {
-                    permit.as_mut().poll(cx).map(Result::ok)
-                } else {
-                    None.into()
-                }
-            });
-            self.upgrade = permit.await;
-            return self.upgrade.is_some() && conn.takes_calls();
-        }
-        let mut state = self.subchannel.lock();
-        if let Phase::Down(status) = &state.phase {
-            state.loss = Some(status.clone());
-        }
-        self.subchannel.replace(state, None, Phase::Idle, false);
-        false
-    }
-
-    /// Sends the calls that have waited for a connection that stays, if the subchannel now has one.
-    fn send_streams(&self) {
-        if let Some(inner) = self.inner.upgrade().filter(|_| self.subchannel.membership.is_none()) {
-            inner.unsent.send(&|for_stream, _| self.subchannel.pick(for_stream));
+        loop {
+            self.pause(delay).await?;
+            failures += 1;
+            delay = match self.open_faster(&conn).await? {
+                Ok(new) => match new.broken {
+                    Some(backoff) if new.faster_possible || broken.is_some() => backoff.delay(failures),
+                    None if new.faster_possible => MISSING.delay(failures),
+                    _ => return Some(new),
+                },
+                Err(_) => self.backoff(failures)?,
+            };
+            // Streams wait for one attempt only.
+            self.publish(self.inner.upgrade()?, &conn, Upgrade::None)?;
         }
     }
 
-    /// Waits until the connection is open, and returns whether a faster one is possible. With `any`, a server that does not
-    /// answer ucrpc's handshake gets another connection without it.
-    async fn opened(
-        &self,
-        connection: &mut Connection,
-        receive_buffers: &mut Arc<ReceiveBuffers>,
-        any: bool,
-    ) -> Result<bool, Status> {
+    /// Makes one attempt to replace `conn`. A long list allows only a few of them at once.
+    async fn open_faster(&self, conn: &Conn) -> Option<Result<Opened, Status>> {
+        let _permit = match self.subchannel.membership.as_ref().filter(|_| self.subchannel.is_sparing()) {
+            Some(cluster) => {
+                let mut permit = pin!(cluster.events.upgrades.0.acquire());
+                Some(self.wait(|cx| permit.as_mut().poll(cx)).await.filter(|_| conn.takes_calls())?)
+            }
+            None => None,
+        };
+        Some(self.open(self.dial(&self.subchannel.endpoint.address, false)?).await)
+    }
+
+    fn dial(&self, address: &Address, tcp_first: bool) -> Option<Dial> {
+        let (config, buffers) = self.inner.upgrade()?.new_config(&self.subchannel, tcp_first);
+        Some(Dial { connection: self.dispatcher.connect(address, config).into_connection(), buffers })
+    }
+
+    /// Waits for the result of an attempt to connect, and counts it.
+    async fn open(&self, mut dial: Dial) -> Result<Opened, Status> {
+        self.subchannel.lock().opening = Some(dial.connection.sender().observer());
         // One that has ended already is no use for calls.
-        let opened = connection.opened().await.and_then(|()| connection.error().cloned().map_or(Ok(()), Err));
-        let Err(error) = opened else { return Ok(connection.info().is_some_and(|info| info.faster_possible)) };
-        let inner = self.inner.upgrade().filter(|_| any && error.kind() == ErrorKind::Reset);
-        if let (Some(inner), Address::Auto(at)) = (inner, &self.subchannel.endpoint.address) {
-            let (config, plain_receive_buffers) = inner.new_config(&self.subchannel, false);
-            let (credentials, limits) = (inner.credentials(), inner.limits);
-            drop(inner);
-            let mut plain = connection.dispatcher().connect(Address::Tcp(at.clone()), config).into_connection();
-            if let Some(is_ucrpc) = plain::ask(&mut plain, credentials.as_deref(), &limits).await {
-                // `set_credentials` does not see this connection yet.
-                if self.inner.upgrade().is_some_and(|inner| inner.credentials() != credentials) {
-                    return Err(error.into());
-                }
-                (*connection, *receive_buffers) = (plain, plain_receive_buffers);
-                return is_ucrpc;
+        let faster_possible = match dial.connection.opened().await.err().or_else(|| dial.connection.error().cloned()) {
+            None => Ok(dial.connection.info().is_some_and(|info| info.faster_possible)),
+            Some(error) if error.kind() == ErrorKind::Reset && self.current.is_none() => {
+                self.open_plain(&mut dial).await.unwrap_or_else(|| Err(error.into()))
             }
-        }
-        Err(error.into())
+            Some(error) => Err(error.into()),
+        };
+        self.subchannel.lock().opening = None;
+        self.inner.upgrade().inspect(|inner| inner.count_connect(faster_possible.is_ok()));
+        let broken = dial.connection.fallback_reason().and_then(backoff_for);
+        Ok(Opened { dial, faster_possible: faster_possible?, broken })
     }
 
-    /// Waits until `at` and the first answer on `temporary`, or until a connection is needed now. False if the channel or
-    /// that connection is gone.
-    async fn pause(&self, dispatcher: &Dispatcher, at: Instant, temporary: Option<&Arc<Conn>>) -> bool {
+    /// On `auto://`, replaces `dial` with a connection without ucrpc's handshake. Returns whether a faster one is possible, or `None`
+    /// if that has not helped.
+    async fn open_plain(&self, dial: &mut Dial) -> Option<Result<bool, Status>> {
+        let Address::Auto(at) = &self.subchannel.endpoint.address else { return None };
+        let (credentials, limits) = self.inner.upgrade().map(|inner| (inner.credentials(), inner.limits))?;
+        let mut plain = self.dial(&Address::Tcp(at.clone()), false)?;
+        let is_ucrpc = plain::ask(&mut plain.connection, credentials.as_deref(), &limits).await?;
+        *dial = plain;
+        // `set_credentials` does not see this connection yet.
+        (self.inner.upgrade()?.credentials() == credentials).then_some(is_ucrpc)
+    }
+
+    /// Makes the subchannel ready with `conn`, and sends the calls that have waited for it. In a cluster, the discovery task sends
+    /// them, because it chooses their servers.
+    fn publish(&mut self, inner: Arc<ChannelInner>, conn: &Arc<Conn>, upgrade: Upgrade) -> Option<()> {
+        let subchannel = &self.subchannel;
+        // `set_credentials` does not see a new connection yet.
+        let credentials = inner.credentials();
+        let is_stale = || inner.credentials() != credentials;
+        let core = if self.current.is_none() && subchannel.membership.is_none() {
+            let fits = |for_stream: bool| (!for_stream || upgrade == Upgrade::None) && !is_stale();
+            let picked = || Picked::new(conn, subchannel.number);
+            inner.queue.send_and_lock(&|for_stream, _| fits(for_stream).then(picked), || self.lock())
+        } else {
+            self.lock()
+        };
+        if core.is_none() || is_stale() {
+            conn.retire();
+        }
+        let mut core = core?;
+        core.reconnect.closed = None;
+        subchannel.enter(core, State::Ready(conn.clone(), upgrade));
+        if subchannel.membership.is_none() {
+            inner.queue.send(&|for_stream, _| subchannel.pick(for_stream));
+        }
+        self.current = Some(conn.clone());
+        Some(())
+    }
+
+    /// Locks the subchannel, unless it has shut down or has lost the current connection.
+    fn lock(&self) -> Option<MutexGuard<'_, Core>> {
+        Some(self.subchannel.lock()).filter(|core| match &self.current {
+            Some(conn) => core.state.has(conn),
+            None => !matches!(core.state, State::Shutdown),
+        })
+    }
+
+    /// Returns true if somebody waits for the next attempt to connect.
+    fn is_urgent(&self) -> bool {
+        let core = self.subchannel.lock();
+        matches!(core.state, State::Ready(_, Upgrade::Urgent) | State::TransientFailure { retried: Some(_), .. })
+    }
+
+    /// The pause after so many failures in a row.
+    fn backoff(&self, failures: u32) -> Option<Duration> {
+        let least = if self.subchannel.is_sparing() { ONLY_FAILURE } else { 0 };
+        Some(self.inner.upgrade()?.backoff.delay(failures.max(least)))
+    }
+
+    /// Waits for `delay` and for the first answer on the current connection, unless the next attempt is urgent.
+    async fn pause(&self, delay: Duration) -> Option<()> {
+        let until = Instant::now() + delay;
         let mut alarm = Alarm::default();
-        std::future::poll_fn(|cx| {
-            let goes_on = self.subchannel.goes_on(temporary, cx);
-            if !goes_on || self.subchannel.lock().connect_now {
-                return Poll::Ready(goes_on);
+        self.wait(|cx| {
+            if self.is_urgent() {
+                return Poll::Ready(());
             }
-            ready!(alarm.poll(dispatcher, Some(at), cx));
+            ready!(alarm.poll(&self.dispatcher, Some(until), cx));
             // UCX holds up the dispatcher while it starts.
             let is_first = |conn: &Arc<Conn>| !conn.is_settled() && conn.calls().waiting() > 0;
-            if temporary.is_some_and(is_first) { Poll::Pending } else { Poll::Ready(true) }
+            if self.current.as_ref().is_some_and(is_first) { Poll::Pending } else { Poll::Ready(()) }
+        })
+        .await
+    }
+
+    /// Waits until `poll` is ready. It gives up as soon as [`Self::lock`] fails, because a connection that has ended keeps its
+    /// descriptor for as long as the dialler holds it.
+    async fn wait<T>(&self, mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>) -> Option<T> {
+        poll_fn(|cx| {
+            let Some(mut core) = self.lock() else { return Poll::Ready(None) };
+            core.dialler = Some(cx.waker().clone());
+            drop(core);
+            poll(cx).map(Some)
         })
         .await
     }
 }
 
-impl Drop for Task {
+impl Drop for Dialler {
     fn drop(&mut self) {
         // If a caller's waker panicked, the next call notices that the connection has ended, and connects again.
-        if !self.over && !std::thread::panicking() {
+        if !self.is_done && !std::thread::panicking() {
             // The dispatcher has ended.
-            self.subchannel.set(Phase::Closed);
+            self.subchannel.shut_down();
         }
     }
 }
 
-/// Whether RDMA may work later without a restart of either side.
-fn may_mend(reason: &FallbackReason) -> bool {
-    matches!(reason, FallbackReason::Unreachable(_) | FallbackReason::ProofTimedOut(_) | FallbackReason::Failed(_))
-}
-
-/// Returns true if either side has no RDMA port that is up. The handshake has no code for that, but every release words it alike.
-fn is_port_down(reason: &FallbackReason) -> bool {
-    matches!(reason, FallbackReason::Unreachable(text) if text.starts_with("the rdma port "))
+/// The pauses between attempts to get RDMA, if it may work later without a restart of either side.
+fn backoff_for(reason: &FallbackReason) -> Option<Backoff> {
+    match reason {
+        // Either side has no RDMA port that is up. The handshake has no code for that, but every release words it alike.
+        FallbackReason::Unreachable(text) if text.starts_with("the rdma port ") => Some(PORT_DOWN),
+        FallbackReason::Unreachable(_) | FallbackReason::ProofTimedOut(_) | FallbackReason::Failed(_) => Some(BROKEN),
+        _ => None,
+    }
 }
