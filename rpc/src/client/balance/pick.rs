@@ -29,7 +29,7 @@ impl ChannelInner {
     /// Picks an open connection that no other call waits for. It is not where the call's last attempt went, and if possible
     /// not where an earlier one did.
     pub(crate) fn pick_another(self: &Arc<Self>, search: &mut Search, options: &CallOptions) -> Option<Picked> {
-        if self.subchannels.is_pooled && self.queue.next_turn().is_some() {
+        if self.subchannels.is_pooled && self.queue.has_turns() {
             return None;
         }
         let pick = |search: &mut Search| match &self.endpoints {

@@ -73,8 +73,9 @@ impl<C> WaitQueue<C> {
 
     /// Lets a call wait for a free connection of a pool. Returns true if no earlier call waits for one.
     pub(crate) fn take_turn(&self, number: u64) -> bool {
-        self.turns.lock().insert(number);
-        self.next_turn() == Some(number)
+        let mut turns = self.turns.lock();
+        turns.insert(number);
+        turns.first() == Some(&number)
     }
 
     /// Lets later calls of a pool go ahead of this one.
@@ -84,16 +85,15 @@ impl<C> WaitQueue<C> {
         }
     }
 
-    /// The call that gets the next free connection of a pool.
-    pub(crate) fn next_turn(&self) -> Option<u64> {
-        self.turns.lock().first().copied()
+    /// Returns true if a call waits for a free connection of a pool.
+    pub(crate) fn has_turns(&self) -> bool {
+        !self.turns.lock().is_empty()
     }
 
-    /// Wakes that call.
+    /// Wakes the first such call.
     pub(crate) fn wake_next(&self) {
-        if let Some(next) = self.next_turn() {
-            self.wake(next..=next);
-        }
+        let next = self.turns.lock().first().copied();
+        next.into_iter().for_each(|number| self.wake(number..=number));
     }
 
     /// Adds a new call, for [`Self::send`] to send.
