@@ -20,7 +20,6 @@ mod stats;
 pub(crate) mod stream_caller;
 pub(crate) mod streaming_call;
 mod table;
-mod unsent;
 
 pub use self::balance::{CombinedCall, Group, Parallel, Part, ServerHealth, ServerState};
 pub use self::builder::ChannelBuilder;

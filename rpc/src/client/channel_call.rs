@@ -26,7 +26,7 @@ thread_local! {
 pub struct ChannelCall {
     /// The box is empty while `unsent` has the state. Only the destructor takes the box.
     state: Option<Box<Option<CallState>>>,
-    unsent: Option<Box<UnsentCall>>,
+    unsent: Option<UnsentCall>,
     /// Takes the place of the other two for a streaming method below tower's layers. The lock only keeps this type `Sync`.
     #[cfg(feature = "tower")]
     streaming: Option<Box<Mutex<StreamingFuture>>>,
