@@ -27,6 +27,9 @@ const LOADS: [(&str, u32, Figure); 11] = [
     ("download", 4, P90),
 ];
 
+/// Other ways in which ucrpc's client can send the heavy calls. Their sides run only if `--sides` names them.
+const LAYOUTS: [&str; 3] = ["two", "many", "streams"];
+
 /// A client and its server.
 struct Side {
     name: String,
@@ -44,8 +47,9 @@ pub(crate) fn rows(programs: &Programs, options: &Options) -> Vec<Row> {
     let named = |name: &String| {
         all.iter().find(|side| side.name == *name).unwrap_or_else(|| panic!("the side {name} is none of {names:?}"))
     };
+    let usual = all.iter().filter(|side| !LAYOUTS.iter().any(|layout| side.name.ends_with(layout)));
     let sides: Vec<&Side> =
-        if options.sides.is_empty() { all.iter().collect() } else { options.sides.iter().map(named).collect() };
+        if options.sides.is_empty() { usual.collect() } else { options.sides.iter().map(named).collect() };
     let mut rows = Vec::new();
     for (name, number, figure) in LOADS {
         let is_this_load = |word: &&String| word.split_once(':').is_some_and(|(load, n)| load == name && !n.is_empty());
@@ -77,6 +81,11 @@ fn sides(programs: &Programs) -> Vec<Side> {
         let server = |shape| Server::Peer(ucrpc(shape, transport));
         sides.push(side(&format!("{transport}+concurrent"), &client, server("concurrent")));
         sides.push(side(transport, &client, server("bare")));
+        for layout in LAYOUTS.iter().filter(|_| transport != "grpc") {
+            let client = format!("{client},{layout}");
+            sides.push(side(&format!("{transport}+concurrent+{layout}"), &client, server("concurrent")));
+            sides.push(side(&format!("{transport}+{layout}"), &client, server("bare")));
+        }
         if let Some(file) = programs.before.clone() {
             sides.push(Side { file, ..side(&format!("{transport}+before"), &client, server("bare")) });
         }

@@ -16,6 +16,7 @@ mod mix;
 #[path = "../../instructions/src/program.rs"]
 mod program;
 mod traffic;
+mod transfer;
 mod work;
 mod work_tarpc;
 mod work_tonic;
@@ -30,11 +31,12 @@ use ucrpc::{Dispatcher, DispatcherConfig, LocalDispatcher, WaitPolicy};
 
 use crate::{load::Load, program::Shape};
 
-/// `LIBRARY[,RUNTIME[,SHAPE[,TRANSPORT]]]`.
+/// `LIBRARY[,RUNTIME[,SHAPE[,TRANSPORT[,LAYOUT]]]]`.
 struct Peer<'a> {
     library: &'a str,
     shape: Shape,
     transport: &'a str,
+    layout: &'a str,
     /// With the runtime `dispatcher`, the one that runs on this thread.
     on: Option<Dispatcher>,
 }
@@ -51,7 +53,7 @@ fn main() {
     let shape = part(2, "bare").parse().expect("a shape");
     start_logging(shape);
     let run = async |on| {
-        let peer = Peer { library: part(0, ""), shape, transport: part(3, "tcp"), on };
+        let peer = Peer { library: part(0, ""), shape, transport: part(3, "tcp"), layout: part(4, "one"), on };
         let figures = match (what.as_str(), rest) {
             ("serve-traffic", []) => return peer.serve_traffic().await,
             (_, []) => return peer.serve().await,
@@ -133,7 +135,9 @@ impl Peer<'_> {
     async fn measure_traffic(&self, address: &str, mix: &str, time: Duration) -> Result<Figures, String> {
         let mix = mix.parse()?;
         match self.library {
-            "ucrpc" => traffic::measure(work_ucrpc::connect(address, self.transport).await, mix, time).await,
+            "ucrpc" => {
+                traffic::measure(work_ucrpc::connect(address, self.transport, self.layout).await?, mix, time).await
+            }
             "tarpc" => traffic::measure(work_tarpc::connect(address).await, mix, time).await,
             "tonic" => traffic::measure(work_tonic::connect(address).await, mix, time).await,
             other => Err(format!("{other} has no client for real traffic")),

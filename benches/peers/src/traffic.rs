@@ -47,7 +47,10 @@ struct Caller<C> {
 impl<C: Client> Caller<C> {
     /// Makes a call, and times it from when it was `due`.
     async fn call(&mut self, call: Call, due: Instant) {
-        let response = self.client.call(call.method, call.job()).await;
+        let response = match call.is_heavy() {
+            true => self.client.call_heavy(call.method, call.job()).await,
+            false => self.client.call(call.method, call.job()).await,
+        };
         let latency = due.elapsed();
         let tallies = &mut *self.tallies.lock().expect("no panic");
         match response.map(|done| done.data.len()) {

@@ -27,6 +27,11 @@ pub(crate) enum Method {
 pub(crate) trait Client: Clone + Send + 'static {
     /// Makes a call. An error is the library's text.
     fn call(&mut self, method: Method, job: Job) -> impl Future<Output = Result<Done, String>> + Send;
+
+    /// The same for a slow or large call, which a client may send another way.
+    fn call_heavy(&mut self, method: Method, job: Job) -> impl Future<Output = Result<Done, String>> + Send {
+        self.call(method, job)
+    }
 }
 
 /// Returns this many bytes without a copy. The first call of a process takes milliseconds, and belongs to the warm-up.
