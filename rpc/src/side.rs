@@ -1,8 +1,7 @@
 //! Side connections, which carry the large frames of a connection, so that small ones do not wait behind them.
 //!
-//! A side connection is only another path for frames. It has no calls, streams, identity or limits of its own: the task that reads
-//! the main connection reads its side connections too, and treats their frames alike. Their copies, encryption and system calls
-//! happen on [dispatchers of their own](dispatchers).
+//! A side connection is only another path for frames. It has no calls, streams, identity or limits of its own, and its frames are
+//! treated like those of the main connection. Its copies, encryption and system calls happen on [dispatchers of their own](dispatchers).
 //!
 //! A concurrent server offers one when it sees a large frame, and the client joins it with the offer's token. [`Sides`] has that
 //! protocol for both ends, [`Path`] chooses a connection for each frame of an outbox, and `docs/wire-format.md` has the bytes.

@@ -1,9 +1,11 @@
 //! Reads the frames of a channel's connection, completes its attempts, and runs their timer.
 
+use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -14,7 +16,7 @@ use super::send_queue::Lane;
 use super::table::Answer;
 use crate::alarm::Alarm;
 use crate::call::{Decoded, decode_parts};
-use crate::side::{Sides, is_control};
+use crate::side::is_control;
 use crate::streams::{Backpressure, OpeningEnd, StreamCore, decode_head, split_payload};
 use crate::wire::{Incoming, Layout, Meta, Signal, StreamFrameKind, StreamFrameMeta};
 use crate::{Code, Status};
@@ -42,9 +44,9 @@ impl Portable for Reader {
         }
         for _ in 0..FRAMES_PER_TURN {
             let handled = if let Some(head) = frames.pop_head() {
-                self.on_frame(head, Bytes::new())
+                self.conn.on_frame(head, Bytes::new(), &mut self.backpressure)
             } else if let Some(frame) = (frames.left() > 0).then(|| frames.pop()).flatten() {
-                self.on_any_frame(frame)
+                self.conn.on_any_frame(frame, &mut self.backpressure)
             } else {
                 // The last answer may have come.
                 if self.conn.retired.load(Ordering::Acquire) {
@@ -52,7 +54,12 @@ impl Portable for Reader {
                 }
                 return;
             };
-            if !self.goes_on(handled, cx) {
+            if let Err(status) = handled {
+                self.conn.sender.abort();
+                self.end = Some(status);
+                return cx.waker().wake_by_ref();
+            }
+            if self.backpressure.poll(&self.conn.streams, cx).is_pending() {
                 return;
             }
         }
@@ -68,9 +75,9 @@ impl Portable for Reader {
         if frames.left() > 0 {
             self.read(frames, cx);
         }
-        if let Some(sides) = self.conn.streams.sides.clone().filter(|sides| sides.is_used()) {
-            self.read_sides(&sides, cx);
-            sides.poll(cx);
+        if let Some((number, on)) = self.conn.streams.sides.as_ref().and_then(|sides| sides.poll(cx)) {
+            let conn = self.conn.clone();
+            on.spawn_task(move || read_side(conn, number));
         }
         self.end = self.end.take().or_else(|| frames.end().map(Status::from));
         if self.end.is_some() {
@@ -103,77 +110,6 @@ impl Reader {
         let (alarm, backpressure) = Default::default();
         let reader = Self { conn, alarm, closing: None, backpressure, is_paused: false, end: None };
         connection.dispatcher().spawn_task(move || connection.split().1.serve_portable(reader));
-    }
-
-    /// Reads the frames that have arrived on side connections.
-    fn read_sides(&mut self, sides: &Sides, cx: &mut Context<'_>) {
-        if self.end.is_some() || self.backpressure.poll(&self.conn.streams, cx).is_pending() {
-            return;
-        }
-        for _ in 0..FRAMES_PER_TURN {
-            let Some(frame) = sides.poll_frame(cx) else { return };
-            let handled = self.on_any_frame(frame);
-            if !self.goes_on(handled, cx) {
-                return;
-            }
-        }
-        cx.waker().wake_by_ref();
-    }
-
-    /// Returns true if the next frame may be read after this one. An error closes the connection.
-    #[inline]
-    fn goes_on(&mut self, handled: Result<(), Status>, cx: &mut Context<'_>) -> bool {
-        if let Err(status) = handled {
-            self.conn.sender.abort();
-            self.end = Some(status);
-            cx.waker().wake_by_ref();
-            return false;
-        }
-        self.backpressure.poll(&self.conn.streams, cx).is_ready()
-    }
-
-    /// Handles a frame that may have a body.
-    #[inline(never)]
-    fn on_any_frame(&mut self, Frame { head, body }: Frame) -> Result<(), Status> {
-        if let Body::InList(len) = body {
-            self.conn.on_listed(&head, len as usize);
-            return Ok(());
-        }
-        self.on_frame(head, body.into_bytes().ok_or_else(|| bad_response("the body of a frame was not fetched"))?)
-    }
-
-    #[inline(always)]
-    fn on_frame(&mut self, head: Bytes, body: Bytes) -> Result<(), Status> {
-        let (conn, len) = (&*self.conn, (head.len() + body.len()) as u64);
-        let mut meta = Meta::default();
-        let incoming = decode_head(&head, body.len(), &conn.limits, &mut meta).map_err(bad_response)?;
-        let (id, is_success) =
-            (meta.correlation_id, meta.is_bare() && meta.request.is_none() && meta.response.is_some());
-        match incoming {
-            Incoming::Call(layout)
-                if is_success && layout.message_len as usize <= conn.max_message && conn.is_settled() =>
-            {
-                drop(meta);
-                let (message, attachment) = split_payload(head, body, layout);
-                let attachment = conn.receive_buffers.copy_in(id, attachment);
-                conn.complete(id, Answer::Decoded(Ok(Decoded::new(message, attachment))), len);
-            }
-            Incoming::Call(layout) => conn.on_call_frame(&meta, &head, body, layout),
-            Incoming::Stream(strm) => {
-                drop(meta);
-                let (_, data) = split_payload(head, body, strm.layout);
-                conn.on_opening_end(conn.streams.on_frame(&strm.meta, data), len);
-                self.backpressure.check(&conn.streams);
-            }
-            Incoming::Refused(refused) => {
-                let status = refused.to_status(Code::ERESPONSE, "response", "client", &conn.dispatcher);
-                match &refused.stream {
-                    Some(stream) => conn.on_opening_end(conn.streams.refuse(stream, status), len),
-                    None => conn.complete(id, Answer::Decoded(Err(status)), len),
-                }
-            }
-        }
-        Ok(())
     }
 
     /// The server has paused, or goes on. A cluster avoids it meanwhile, and its calls may move to other servers.
@@ -212,7 +148,77 @@ impl Drop for Reader {
     }
 }
 
+/// Reads a side connection on its own dispatcher, so that a large response does not interrupt whoever runs the main one.
+fn read_side(conn: Arc<Conn>, number: u64) -> impl Future<Output = ()> {
+    let mut backpressure = Backpressure::default();
+    poll_fn(move |cx| {
+        let Some(sides) = &conn.streams.sides else { return Poll::Ready(()) };
+        for _ in 0..FRAMES_PER_TURN {
+            ready!(backpressure.poll(&conn.streams, cx));
+            let Some(frame) = ready!(sides.poll_frame(Some(number), cx)) else { return Poll::Ready(()) };
+            // A caller's waker may panic. Nobody would read on then, so the connection ends, as with a panic in its own reader.
+            let handled = catch_unwind(AssertUnwindSafe(|| conn.on_any_frame(frame, &mut backpressure)));
+            if !matches!(handled, Ok(Ok(()))) {
+                conn.sender.abort();
+                return Poll::Ready(());
+            }
+            // The last answer may have come.
+            if conn.retired.load(Ordering::Acquire) {
+                conn.streams.wake_task();
+            }
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    })
+}
+
 impl Conn {
+    /// Handles a frame that may have a body.
+    #[inline(never)]
+    fn on_any_frame(&self, Frame { head, body }: Frame, backpressure: &mut Backpressure) -> Result<(), Status> {
+        if let Body::InList(len) = body {
+            self.on_listed(&head, len as usize);
+            return Ok(());
+        }
+        let body = body.into_bytes().ok_or_else(|| bad_response("the body of a frame was not fetched"))?;
+        self.on_frame(head, body, backpressure)
+    }
+
+    /// Handles a frame. An error closes the connection.
+    #[inline(always)]
+    fn on_frame(&self, head: Bytes, body: Bytes, backpressure: &mut Backpressure) -> Result<(), Status> {
+        let len = (head.len() + body.len()) as u64;
+        let mut meta = Meta::default();
+        let incoming = decode_head(&head, body.len(), &self.limits, &mut meta).map_err(bad_response)?;
+        let id = meta.correlation_id;
+        let is_success = meta.is_bare() && meta.request.is_none() && meta.response.is_some();
+        match incoming {
+            Incoming::Call(layout)
+                if is_success && layout.message_len as usize <= self.max_message && self.is_settled() =>
+            {
+                drop(meta);
+                let (message, attachment) = split_payload(head, body, layout);
+                let attachment = self.receive_buffers.copy_in(id, attachment);
+                self.complete(id, Answer::Decoded(Ok(Decoded::new(message, attachment))), len);
+            }
+            Incoming::Call(layout) => self.on_call_frame(&meta, &head, body, layout),
+            Incoming::Stream(strm) => {
+                drop(meta);
+                let (_, data) = split_payload(head, body, strm.layout);
+                self.on_opening_end(self.streams.on_frame(&strm.meta, data), len);
+                backpressure.check(&self.streams);
+            }
+            Incoming::Refused(refused) => {
+                let status = refused.to_status(Code::ERESPONSE, "response", "client", &self.dispatcher);
+                match &refused.stream {
+                    Some(stream) => self.on_opening_end(self.streams.refuse(stream, status), len),
+                    None => self.complete(id, Answer::Decoded(Err(status)), len),
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Handles a signal, or a response that is an error or has more than a message and an attachment.
     #[inline(never)]
     fn on_call_frame(&self, meta: &Meta<'_>, head: &Bytes, body: Bytes, layout: Layout) {

@@ -121,8 +121,9 @@ impl Side {
         self.stop(unsent);
         match self.receiving {
             Receiving::Draining { .. } | Receiving::Done => {}
-            _ if expected <= self.received => self.confirm(unsent),
+            // The reader may be handling the last frame just now, so it confirms by itself.
             Receiving::Open => self.receiving = Receiving::Draining { expected },
+            Receiving::Joining | Receiving::Broken if expected <= self.received => self.confirm(unsent),
             Receiving::Joining | Receiving::Broken => return Err(Lost),
         }
         Ok(())
@@ -139,28 +140,26 @@ impl Side {
         unsent.push_back(Control::Done { side: self.number });
     }
 
-    /// Takes the next frame. The caller must handle it before it reads the main connection again.
+    /// Takes the next frame. The caller must handle it before it calls this again.
     pub(super) fn poll_frame(&mut self, unsent: &mut Unsent, cx: &mut Context<'_>) -> Poll<Result<Frame, Lost>> {
         let next = match self.receiving {
             Receiving::Broken | Receiving::Done => return Poll::Pending,
+            Receiving::Draining { expected } if expected <= self.received => {
+                self.confirm(unsent);
+                return Poll::Pending;
+            }
             Receiving::Joining => pin!(self.connection.closed()).poll(cx).map(Err),
             Receiving::Open | Receiving::Draining { .. } => self.connection.poll_recv(cx),
         };
         match (std::task::ready!(next), self.receiving) {
-            (Ok(frame), receiving) => {
+            (Ok(frame), _) => {
                 self.received += 1;
-                if receiving == (Receiving::Draining { expected: self.received }) {
-                    self.confirm(unsent);
-                    // A turn that is not the task's own may have taken this frame.
-                    cx.waker().wake_by_ref();
-                }
                 Poll::Ready(Ok(frame))
             }
             (Err(_), Receiving::Draining { .. }) => Poll::Ready(Err(Lost)),
             (Err(error), receiving) => {
                 if self.stop(unsent) {
                     log!(debug, %error, joined = self.has_joined, "a side connection ended");
-                    cx.waker().wake_by_ref();
                 }
                 // If the server has accepted the token after all, its frames may still be there to read.
                 if receiving == Receiving::Open {

@@ -1,8 +1,7 @@
 //! The side connections of one main connection, on a client or a server.
 //!
-//! Any thread may send on them. Everything else happens in the task that reads the main connection, which calls
-//! [`Sides::poll_frame`] and [`Sides::poll`]. Other locks may be held while this one is taken, but not the reverse, except for the
-//! server's table of tokens.
+//! Any thread may send on them and read them. They open and close in the task that reads the main connection, which calls
+//! [`Sides::poll`]. Other locks may be held while this one is taken, but not the reverse, except for the server's table of tokens.
 
 mod opening;
 mod sending;
@@ -79,7 +78,7 @@ struct State {
     /// The number of the last fence that this side has sent, and of the last that the peer has passed.
     fences: u64,
     passed: u64,
-    /// Outboxes that wait for one of those to change, or for a side connection to open or end.
+    /// Outboxes and readers that wait for a control message, or for a side connection to open or end.
     waiters: Vec<Waker>,
 }
 
@@ -110,6 +109,12 @@ impl State {
         self.sides.iter_mut().find(|side| side.number == number)
     }
 
+    fn wait(&mut self, cx: &Context<'_>) {
+        if !self.waiters.iter().any(|waiter| waiter.will_wake(cx.waker())) {
+            self.waiters.push(cx.waker().clone());
+        }
+    }
+
     fn stop_all(&mut self) {
         for side in &mut self.sides {
             side.stop(&mut self.unsent);
@@ -117,7 +122,7 @@ impl State {
     }
 }
 
-/// Unlocks the state, and lets the outboxes that wait look at it again.
+/// Unlocks the state, and lets those that wait look at it again.
 fn wake_waiters(mut state: MutexGuard<'_, Option<Box<State>>>) {
     let waiters = state.as_mut().map(|state| std::mem::take(&mut state.waiters));
     drop(state);
@@ -186,38 +191,61 @@ impl Sides {
         self.end();
     }
 
-    /// Takes the next frame that has arrived on a side connection. Handle it before the main connection's next one.
-    pub(crate) fn poll_frame(&self, cx: &mut Context<'_>) -> Option<Frame> {
+    /// Takes the next frame of the side connection with the number `only`, or of any. Handle it before you call this again, and let
+    /// only one task read each side connection. It is `None` if there is no such connection.
+    pub(crate) fn poll_frame(&self, only: Option<u64>, cx: &mut Context<'_>) -> Poll<Option<Frame>> {
         let mut locked = self.state.lock();
-        let State { sides, unsent, last_large, .. } = &mut **locked.as_mut()?;
-        let poll = |(at, side): (usize, &mut Side)| match side.poll_frame(unsent, cx) {
-            Poll::Ready(next) => Some((at, next)),
-            Poll::Pending => None,
-        };
-        match sides.iter_mut().enumerate().find_map(poll)? {
-            (at, Ok(frame)) => {
-                // The others come first next time.
-                sides[at..].rotate_left(1);
-                *last_large = Instant::now();
-                side_traffic(&self.main).received(frame.len());
-                Some(frame)
+        let Some(state) = locked.as_deref_mut() else { return Poll::Ready(None) };
+        let (controls, mut next) = (state.unsent.len(), Poll::Ready(None));
+        for (at, side) in state.sides.iter_mut().enumerate().filter(|(_, side)| only.is_none_or(|n| n == side.number)) {
+            next = side.poll_frame(&mut state.unsent, cx).map(|frame| Some((at, frame)));
+            if next.is_ready() {
+                break;
             }
-            (_, Err(lost)) => {
+        }
+        if state.unsent.len() > controls {
+            self.wake_task();
+        }
+        match next {
+            Poll::Ready(Some((at, Ok(frame)))) => {
+                // The others come first next time.
+                state.sides[at..].rotate_left(1);
+                self.note_received(state, frame.len());
+                Poll::Ready(Some(frame))
+            }
+            Poll::Ready(Some((_, Err(lost)))) => {
                 drop(locked);
                 self.abort(lost);
-                None
+                Poll::Ready(None)
+            }
+            Poll::Ready(None) => Poll::Ready(None),
+            Poll::Pending => {
+                state.wait(cx);
+                Poll::Pending
             }
         }
     }
 
-    /// Opens and closes side connections, and sends control messages.
-    pub(crate) fn poll(self: &Arc<Self>, cx: &mut Context<'_>) {
+    fn note_received(&self, state: &mut State, len: u64) {
+        state.last_large = Instant::now();
+        side_traffic(&self.main).received(len);
+        // Only the client knows how many calls it has under way. If each end followed the other, they would never return.
+        if matches!(self.role, Role::Server(_)) {
+            state.traffic.note_others(state.last_large);
+        }
+    }
+
+    /// Opens and closes side connections, and sends control messages. If a client has dialled one, this returns its number and its
+    /// dispatcher, because it needs a reader.
+    pub(crate) fn poll(self: &Arc<Self>, cx: &mut Context<'_>) -> Option<(u64, Dispatcher)> {
         let mut locked = self.state.lock();
-        let Some(state) = locked.as_mut().filter(|state| state.phase != Phase::Ended) else { return };
+        let state = locked.as_mut().filter(|state| state.phase != Phase::Ended)?;
         let now = Instant::now();
         let over = self.remove_ended(state, now);
         self.review(state, now);
+        let count = state.sides.len();
         let retry_at = self.open(state, now);
+        let dialled = state.sides.get(count).map(|side| (side.number, side.connection.dispatcher()));
         self.send_controls(state, cx);
         let review_at = (!state.sides.is_empty()).then_some(state.review_at);
         let closes_at = match state.phase {
@@ -229,7 +257,12 @@ impl Sides {
         if state.alarm.poll(&self.main.dispatcher(), due, cx).is_ready() && due.is_some_and(|at| at <= Instant::now()) {
             cx.waker().wake_by_ref();
         }
-        drop((locked, over));
+        if over.is_empty() {
+            drop(locked)
+        } else {
+            wake_waiters(locked)
+        }
+        dialled
     }
 
     fn send_controls(&self, state: &mut State, cx: &mut Context<'_>) {

@@ -178,7 +178,7 @@ impl Portable for Served {
         if tasks.replies.poll_flush(cx).is_ready() && (frames.left() > 0 || session.holds_a_request() || has_sides) {
             session.read(frames, tasks, cx);
         }
-        session.sides(&tasks.replies).inspect(|sides| sides.poll(cx));
+        session.sides(&tasks.replies).and_then(|sides| sides.poll(cx));
         if session.is_broken || (frames.end().is_some() && !session.holds_a_request()) {
             return Poll::Ready(());
         }
@@ -261,11 +261,12 @@ impl Session {
         if self.side_turn == SideTurn::AfterMain && main_has_more {
             self.side_turn = SideTurn::Next;
         } else if self.side_turn != SideTurn::Idle {
-            let frame = self.sides(&turn.tasks.replies).and_then(|sides| sides.poll_frame(&mut turn.cx));
-            self.side_turn = if frame.is_some() { SideTurn::AfterMain } else { SideTurn::Idle };
-            if let Some(frame) = frame {
+            let polled = self.sides(&turn.tasks.replies).map(|sides| sides.poll_frame(None, &mut turn.cx));
+            if let Some(Poll::Ready(Some(frame))) = polled {
+                self.side_turn = SideTurn::AfterMain;
                 return Some((frame, turn.tasks.now));
             }
+            self.side_turn = SideTurn::Idle;
         }
         self.arrivals.pop(turn.frames, turn.tasks.now)
     }

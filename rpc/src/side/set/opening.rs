@@ -145,8 +145,6 @@ impl Sides {
         // If this fails, the connection has ended, and reading says so.
         _ = connection.send_deferred(Control::Join { token }.to_frame());
         state.sides.push(Side::dialled(side, connection, now + JOIN_TIMEOUT));
-        // The task has to watch the new connection.
-        self.wake_task();
         Some(())
     }
 

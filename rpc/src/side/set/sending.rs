@@ -127,8 +127,8 @@ impl Sides {
             Next::Side(at) => state.sides[at].connection.poll_ready(cx).map(drop),
             Next::Wait => Poll::Pending,
         };
-        if capacity.is_pending() && !state.waiters.iter().any(|waiter| waiter.will_wake(cx.waker())) {
-            state.waiters.push(cx.waker().clone());
+        if capacity.is_pending() {
+            state.wait(cx);
         }
         capacity
     }
