@@ -2,7 +2,7 @@
 //!
 //! Usually only the dispatcher touches sockets and UCX. There are three exceptions. A future that is polled on the
 //! dispatcher's own thread acts on its connections directly (see `driver::current`), any thread may write to an idle TCP
-//! connection, and the callers of a channel may borrow the loop (see `driver::borrow`).
+//! connection or ring, and the callers of a channel may borrow the loop (see `driver::borrow`).
 
 pub(crate) mod connecting;
 mod observer;

@@ -215,7 +215,9 @@ impl ChannelBuilder {
         self
     }
 
-    /// Sets how calls use connections. Default: they all share one.
+    /// Sets how calls use connections. Default: they all share one, to which a
+    /// [concurrent](crate::server::ServerBuilder::concurrent) server may add side connections for large messages. A channel that calls
+    /// this or [`Self::on`] opens none of those.
     pub fn connections(mut self, connections: ConnectionType) -> Self {
         self.connections = Some(connections);
         self

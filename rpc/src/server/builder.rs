@@ -167,6 +167,17 @@ impl ServerBuilder {
     /// - Only handlers that await cause a refusal by [`Self::max_concurrency`] and the other limits. A call waits for the others.
     /// - With [`Self::handlers_on`], that runtime is the pool, and all handlers run there.
     /// - Without [`Self::on`] and [`Self::on_runtime`], further dispatchers start as clients connect, up to one for each core.
+    ///
+    /// # Side connections
+    ///
+    /// Without those two, the server also offers ucrpc's clients a side connection for frames of 128 KiB or more. A stream moves there
+    /// when its frames of 32 KiB or more add up to that, which costs it one round trip, and stays until the side connection closes.
+    ///
+    /// Frames of up to about 1 MiB stay on the main connection while it carries nothing else and they come one at a time, because
+    /// that saves two thread switches. So the first small call after a second of such traffic may wait for one of them.
+    ///
+    /// A side connection does not count in [`ServerStats::connections`](super::ServerStats::connections) or in the lists of
+    /// connections, and its bytes count as those of the main one. `mem://` and `ucx+cm://` have none.
     pub fn concurrent(mut self, concurrent: bool) -> Self {
         self.is_concurrent = concurrent;
         self

@@ -10,7 +10,7 @@ use ucrpc_transport::{Dispatcher, DispatcherConfig, Result, Transport, WaitPolic
 
 use crate::place::{self, Place, Shared, of_this_process};
 
-/// The most side connections of one main connection, and the most dispatchers of a set. Four threads fill 100 Gb/s over TCP.
+/// The most side connections of one main connection. It is also the most dispatchers that a process's channels have.
 pub(super) const MAX_SIDES: usize = 4;
 
 pub(crate) struct SideDispatchers {
@@ -18,9 +18,9 @@ pub(crate) struct SideDispatchers {
     /// Lends its pools.
     main: Place,
     pub(super) cores: usize,
-    /// Half of the cores are left to the handlers and to small calls.
-    pub(super) max: usize,
-    /// The limit of locked memory allows workers here even if every core gets a dispatcher for main connections.
+    /// The most threads of this set.
+    max: usize,
+    /// The limit of locked memory allows their UCX workers even if every core gets a dispatcher for main connections.
     has_ucx: bool,
     started: Mutex<Vec<Dispatcher>>,
 }
@@ -28,18 +28,26 @@ pub(crate) struct SideDispatchers {
 impl SideDispatchers {
     pub(crate) fn of_servers() -> Result<Arc<Self>> {
         static SHARED: Shared<Arc<SideDispatchers>> = Shared::new(None);
-        of_this_process(&SHARED, || Ok(Self::new("ucrpc-side", Place::process()?, place::cores())))
+        of_this_process(&SHARED, || Ok(Self::new("ucrpc-side", Place::process()?, usize::MAX)))
     }
 
     pub(crate) fn of_channels() -> Result<Arc<Self>> {
         static SHARED: Shared<Arc<SideDispatchers>> = Shared::new(None);
-        of_this_process(&SHARED, || Ok(Self::new("ucrpc-cl-side", Place::channels()?, place::cores())))
+        of_this_process(&SHARED, || Ok(Self::new("ucrpc-cl-side", Place::channels()?, MAX_SIDES)))
     }
 
-    fn new(name: &'static str, main: Place, cores: usize) -> Arc<Self> {
-        let max = (cores / 2).clamp(1, MAX_SIDES);
-        let has_ucx = place::may_use_ucx() && max_ucx_dispatchers().is_none_or(|workers| workers >= cores + max);
+    /// A set has at most as many threads as the main connections can have, which is `most` or one for each core.
+    fn new(name: &'static str, main: Place, most: usize) -> Arc<Self> {
+        let cores = place::cores();
+        let spare_workers = max_ucx_dispatchers().map_or(usize::MAX, |workers| workers.saturating_sub(cores));
+        let has_ucx = place::may_use_ucx() && spare_workers > 0;
+        let max = most.min(cores).min(if has_ucx { spare_workers } else { usize::MAX });
         Arc::new(Self { name, main, cores, max, has_ucx, started: Mutex::default() })
+    }
+
+    /// How many side connections one main connection asks for at most. It leaves half of the cores to the rest of the process.
+    pub(super) fn max_for_one(&self) -> usize {
+        self.max.min(self.cores / 2).min(MAX_SIDES)
     }
 
     /// Returns true if a main connection over `transport` can have side connections here.

@@ -177,7 +177,11 @@ impl Sides {
         let busy = state.sides.iter().map(|side| side.connection.dispatcher().busy_time().unwrap_or_default());
         let (usage, own) = (Usage::new(now, busy), self.dispatchers());
         let is_busy = state.usage.replace(usage).is_some_and(|earlier| usage.wants_more(&earlier, own.cores));
-        if is_busy && state.sides.len() < own.max && state.sides.iter().all(Side::is_open) && state.unsent.is_empty() {
+        if is_busy
+            && state.sides.len() < own.max_for_one()
+            && state.sides.iter().all(Side::is_open)
+            && state.unsent.is_empty()
+        {
             if is_server { state.is_wanted = true } else { state.unsent.push_back(Control::More) }
         }
     }
