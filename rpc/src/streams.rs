@@ -11,11 +11,10 @@ mod outbox;
 mod parts;
 mod reading;
 mod received;
-mod table;
 
 pub(crate) use self::backpressure::Backpressure;
 pub(crate) use self::calls::Offered;
-pub(crate) use self::core::{OpeningEnd, Owner, StreamCore, StreamEnd};
+pub(crate) use self::core::{OpeningEnd, Owner, StreamCore, StreamEnd, Streams};
 pub(crate) use self::flow::UnsentBytes;
 pub use self::framer::PrpcFramer;
 pub(crate) use self::host::{Accepted, Opening, StreamHost};
@@ -23,4 +22,3 @@ pub(crate) use self::outbox::Outbox;
 pub(crate) use self::parts::{
     PROBE_ID, connection_config, decode_frame, decode_head, split_payload, too_large, transport_name,
 };
-pub(crate) use self::table::Streams;

@@ -229,7 +229,7 @@ pub struct ConnectionConfig {
     pub(crate) answer_timeout: Option<Duration>,
     /// How long opening may take if the peer's host answers.
     pub(crate) paused_connect_timeout: Option<Duration>,
-    /// The connection that this side dials is a side connection: see `open/side.rs`.
+    /// The connection that this side dials is a side connection: see `open/mark.rs`.
     pub(crate) is_side: bool,
     pub(crate) chosen: Chosen,
 }

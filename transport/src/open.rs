@@ -12,6 +12,7 @@ mod deadlines;
 mod detect;
 mod handshake;
 mod invite;
+mod mark;
 mod offer;
 mod parked;
 mod prove;

@@ -16,9 +16,8 @@ use ucrpc_transport::__private::side_traffic;
 use ucrpc_transport::lock::{Mutex, MutexGuard};
 use ucrpc_transport::{Connection, ConnectionInfo, Dispatcher, Frame, SendError, Sender};
 
-use self::opening::Offer;
 use super::connection::{Lost, Side, Unsent};
-use super::control::Control;
+use super::control::{Control, Token};
 use super::dispatchers::SideDispatchers;
 use super::growth::Usage;
 use super::tokens::Tokens;
@@ -54,6 +53,12 @@ enum Phase {
     },
     /// The main connection has ended.
     Ended,
+}
+
+#[derive(Clone, Copy)]
+struct Offer {
+    side: u64,
+    token: Token,
 }
 
 struct State {

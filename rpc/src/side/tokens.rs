@@ -12,16 +12,23 @@ use ucrpc_transport::{Connection, ConnectionInfo, Dispatcher, lock::Mutex};
 
 use super::control::{Control, Token};
 use super::dispatchers::SideDispatchers;
-use super::set::Sides;
 use crate::alarm::until;
 
 /// How long a connection that has opened may take to show its token.
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// What a token stands for.
+pub(super) trait MainConnection: Send + Sync {
+    fn info(&self) -> Option<&ConnectionInfo>;
+
+    /// Takes the connection that has shown `token`. Returns false if that is not on offer any more.
+    fn adopt(&self, token: &Token, connection: Connection) -> bool;
+}
+
 pub(crate) struct Tokens {
     pub(crate) dispatchers: Arc<SideDispatchers>,
     /// Its hash function has a secret key, so the time of a lookup says nothing about the tokens.
-    offered: Mutex<HashMap<Token, Weak<Sides>>>,
+    offered: Mutex<HashMap<Token, Weak<dyn MainConnection>>>,
     /// The side connections that are open.
     pub(super) open: AtomicU64,
     /// Connections that came as side connections and did not join.
@@ -41,11 +48,11 @@ impl Tokens {
         self.refused.load(Relaxed)
     }
 
-    /// Makes a token for `sides`. `None` if the system has no random numbers.
-    pub(super) fn issue(&self, sides: &Arc<Sides>) -> Option<Token> {
+    /// Makes a token for `main`. `None` if the system has no random numbers.
+    pub(super) fn issue(&self, main: Weak<dyn MainConnection>) -> Option<Token> {
         let mut token = Token::default();
         getrandom::fill(&mut token).ok()?;
-        self.offered.lock().insert(token, Arc::downgrade(sides));
+        self.offered.lock().insert(token, main);
         Some(token)
     }
 
@@ -70,11 +77,11 @@ impl Tokens {
 
     fn join(&self, token: &Token, connection: Connection) -> Result<(), &'static str> {
         const UNKNOWN: &str = "its token is not from this server, or was used before";
-        let sides = self.offered.lock().get(token).and_then(Weak::upgrade).ok_or(UNKNOWN)?;
-        if !sides.main.info().zip(connection.info()).is_some_and(|(main, side)| is_same_peer(main, side)) {
+        let main = self.offered.lock().get(token).and_then(Weak::upgrade).ok_or(UNKNOWN)?;
+        if !main.info().zip(connection.info()).is_some_and(|(main, side)| is_same_peer(main, side)) {
             return Err("its address, process, certificate or transport is not that of the main connection");
         }
-        if sides.adopt(token, connection) { Ok(()) } else { Err(UNKNOWN) }
+        if main.adopt(token, connection) { Ok(()) } else { Err(UNKNOWN) }
     }
 }
 

@@ -6,7 +6,7 @@
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use super::table::Streams;
+use super::core::Streams;
 use crate::alarm::Alarm;
 
 /// How often a waiting connection looks for room. The readers have the whole limit to work on meanwhile.

@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
-use super::core::{StreamCore, StreamEnd, StreamState};
+use super::core::{StreamCore, StreamEnd, StreamState, Streams};
 use super::reading::Reading;
 use super::received::Holder;
-use super::table::Streams;
 use crate::wire::Segments;
 use crate::{Code, Status};
 

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use ucrpc_transport::lock::Mutex;
 
 use super::calls::Offered;
-use super::core::{Owner, StreamCore};
-use super::table::Streams;
+use super::core::{Owner, StreamCore, Streams};
 use crate::call::{CallContext, ResponseParts, encode_success};
 use crate::wire::stream::{INVALID_STREAM_ID, StreamConfig};
 use crate::wire::{MessageBuf, StreamSettings};

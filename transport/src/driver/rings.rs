@@ -188,6 +188,34 @@ mod tests {
         assert!(trips.iter().all(|trips| *trips >= PIECES / 8), "{trips:?} round trips during {PIECES} pieces");
     }
 
+    /// The dispatcher sends the large frames, and sleeps or not in between. Both ways must share one order, one credit and one goodbye.
+    #[test]
+    fn frames_that_another_thread_writes_to_the_ring_keep_their_order() {
+        let spawn = || Dispatcher::spawn(DispatcherConfig::default().ucx(false).wait(WaitPolicy::Event));
+        let (near, far) = (spawn().expect("a dispatcher"), spawn().expect("a dispatcher"));
+        let mut listener = listen(&far, "direct", ConnectionConfig::default().recv_window_frames(8));
+        let client = near.connect(listener.local_address(), ConnectionConfig::default()).into_connection();
+        let mut server = listener.blocking_accept().expect("a client");
+        let reader = std::thread::spawn(move || {
+            let numbers = std::iter::from_fn(|| server.blocking_recv().ok()).map(|frame| frame.head);
+            let count =
+                numbers.zip(0_u64..).inspect(|(head, number)| assert_eq!(head[..], number.to_le_bytes())).count();
+            (count as u64, server.error().map(crate::Error::kind))
+        });
+        let mut sent = 0_u64;
+        while sent < 3000 || client.stats().written_by_caller < 100 {
+            let body = vec![0; if sent % 7 == 0 { 20_000 } else { 0 }];
+            client.blocking_send(Frame::new(sent.to_le_bytes().to_vec(), body)).expect("sent");
+            sent += 1;
+            if sent % 20 == 1 {
+                std::thread::sleep(std::time::Duration::from_micros(500));
+            }
+        }
+        crate::park_on(client.close()).expect("an orderly end");
+        assert_eq!(reader.join().expect("all in order"), (sent, Some(crate::ErrorKind::PeerClosed)));
+        [near, far].iter().for_each(Dispatcher::shutdown);
+    }
+
     const CONNECTIONS: usize = 300;
 
     #[test]

@@ -24,7 +24,7 @@ use crate::{
         io::{Io, Source},
     },
     memory::budget::MAPPINGS,
-    open::{Opening, Stage, Step, side},
+    open::{Opening, Stage, Step, mark},
     proto::{
         hello::{self, ClientHello, Fallback, Message, Want},
         negotiate::{self, FOR_NOW, SHARED_MEMORY},
@@ -108,7 +108,7 @@ impl Opening {
         // Half of the time is for TCP, in case that nobody opens.
         self.deadline = io.after(self.deadline.saturating_duration_since(io.now) / 2);
         let stream = Arc::new(tcp::dial_unix(&invite.path(), &SocketOptions::default())?);
-        side::mark(core, &stream)?;
+        mark::write(core, &stream)?;
         let source = io.sources.insert(Source::Socket(core.key));
         if let Err(error) = io.poller.add(&*stream, source) {
             io.sources.remove(source);

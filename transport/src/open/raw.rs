@@ -14,7 +14,7 @@ use crate::{
     shared::{
         dispatcher,
         info::{ConnectionInfo, PeerProcess, Transport},
-        send::{Direct, Numbering},
+        send::Numbering,
     },
     tcp::{Mode, ReadLimits, Reader, Stream},
 };
@@ -88,7 +88,7 @@ impl Opening {
             }
         }
         core.report_within(link.window);
-        let _ = core.shared.direct.set(Direct::Stream(link.half.clone()));
+        let _ = core.shared.direct.set(link.half.clone());
         let peer_interval = terms.and_then(Terms::interval);
         let link = Link::Tcp(Box::new(link));
         Step::Open(Box::new(Opened { link, info, native, peer, peer_interval }))

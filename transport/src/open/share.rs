@@ -21,7 +21,7 @@ use crate::{
     shared::{
         info::{ConnectionInfo, PeerProcess, Transport},
         ring_half::RingHalf,
-        send::{Direct, Numbering},
+        send::Numbering,
     },
     shm,
     tcp::Stream,
@@ -95,7 +95,7 @@ impl Opening {
         let numbering = Numbering::new(terms.key, Some(terms.credit));
         let link =
             ShmLink::new(RingHalf { writer, numbering }, reader, bell, socket, io.shared.config.turn_bytes.max(1));
-        let _ = core.shared.direct.set(Direct::Ring(link.parked.clone()));
+        let _ = core.shared.direct.set(link.parked.clone());
         let link = Link::Shm(Box::new(link));
         let info = ConnectionInfo {
             transport: Transport::SharedMemory,

@@ -13,7 +13,7 @@ use crate::{
         core::ConnCore,
         io::{Io, Source},
     },
-    open::{Opening, Role, Stage, Step, side, terms::local},
+    open::{Opening, Role, Stage, Step, mark, terms::local},
     proto::negotiate::Policy,
     shared::listener,
     tcp::{self, SocketOptions, Stream},
@@ -116,7 +116,7 @@ impl Opening {
                     let Attempt { stream, source, address } = self.attempts.remove(index);
                     self.postpone_attempts(io);
                     self.next_try = io.after(STAGGER);
-                    let marked = side::mark(core, &stream);
+                    let marked = mark::write(core, &stream);
                     (self.stream, self.source, self.current) = (Some(stream), Some(source), address);
                     marked?;
                     return match core.config.tls.clone() {

@@ -80,7 +80,7 @@ pub(crate) struct Shared {
     pub(crate) tell_bytes: AtomicU64,
     pub(crate) counters: ConnectionCounters,
     pub(crate) side_traffic: SideTraffic,
-    pub(crate) direct: OnceLock<send::Direct>,
+    pub(crate) direct: OnceLock<Arc<dyn send::Direct>>,
     /// Small writes that wait, if the connection is used as a stream of bytes.
     pub(crate) pieces: OnceLock<Pieces>,
     /// How long closing may take, if the application has set that for this connection alone.

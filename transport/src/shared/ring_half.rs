@@ -11,7 +11,7 @@ use crate::{
     proto::header::{MAX_HEADER, MIN_HEADER},
     shared::{
         connection::{Outgoing, Phase, Shared},
-        send::Numbering,
+        send::{Direct, Numbering},
     },
     shm::Writer,
 };
@@ -41,23 +41,25 @@ impl RingHalf {
 
 /// Sends a small frame on the caller's own thread, if the half is parked. The order is kept, because the dispatcher takes frames from
 /// the queue only while it has the half.
-pub(crate) fn by_caller(parked: &Parked, shared: &Shared, outgoing: &mut Option<Outgoing>) {
-    // In a byte stream, an empty frame stands for small writes, which only the dispatcher may take.
-    let is_small = |out: &&Outgoing| out.frame.body.is_empty() && !out.frame.head.is_empty();
-    let Some(out) = outgoing.as_ref().filter(is_small) else { return };
-    let Some(mut parked) = parked.try_lock() else { return };
-    // Whoever says goodbye counts the sent frames under the same lock.
-    let Some(half) = parked.as_mut().filter(|_| shared.phase() == Phase::Open && shared.queue.is_empty()) else {
-        return;
-    };
-    // The dispatcher finds an error again, when it sends this frame.
-    if half.push_small(shared, &out.frame.head) != Ok(true) {
-        return;
-    }
-    half.writer.publish();
-    shared.counters.written_by_caller.add(1);
-    drop(parked);
-    if let Some(done) = outgoing.take().and_then(|out| out.done) {
-        done.complete(Ok(()));
+impl Direct for Mutex<Option<Box<RingHalf>>> {
+    fn send(&self, shared: &Shared, outgoing: &mut Option<Outgoing>, _: u64) {
+        // In a byte stream, an empty frame stands for small writes, which only the dispatcher may take.
+        let is_small = |out: &&Outgoing| out.frame.body.is_empty() && !out.frame.head.is_empty();
+        let Some(out) = outgoing.as_ref().filter(is_small) else { return };
+        let Some(mut parked) = self.try_lock() else { return };
+        // Whoever says goodbye counts the sent frames under the same lock.
+        let Some(half) = parked.as_mut().filter(|_| shared.phase() == Phase::Open && shared.queue.is_empty()) else {
+            return;
+        };
+        // The dispatcher finds an error again, when it sends this frame.
+        if half.push_small(shared, &out.frame.head) != Ok(true) {
+            return;
+        }
+        half.writer.publish();
+        shared.counters.written_by_caller.add(1);
+        drop(parked);
+        if let Some(done) = outgoing.take().and_then(|out| out.done) {
+            done.complete(Ok(()));
+        }
     }
 }

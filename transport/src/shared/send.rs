@@ -17,7 +17,6 @@ use crate::{
     shared::{
         connection::{self, Outgoing, Phase, Shared},
         pieces::Pieces,
-        ring_half,
     },
     tcp::{Stream, Writer},
 };
@@ -199,38 +198,38 @@ impl SendHalf {
 }
 
 /// The sending half of a connection, as the application's threads may use it.
-pub(crate) enum Direct {
-    Stream(Arc<Mutex<SendHalf>>),
-    Ring(ring_half::Parked),
+pub(crate) trait Direct: Send + Sync {
+    /// Sends a frame of `len` bytes if that is possible now and keeps the order. Otherwise the frame stays in `outgoing`.
+    fn send(&self, shared: &Shared, outgoing: &mut Option<Outgoing>, len: u64);
 }
 
-/// Sends on the caller's own thread, if the transport allows that now. Otherwise the frame stays in `outgoing`.
-pub(crate) fn by_caller(shared: &connection::Shared, outgoing: &mut Option<Outgoing>, len: u64) {
+/// Sends on the caller's own thread, if the transport allows that.
+pub(crate) fn by_caller(shared: &Shared, outgoing: &mut Option<Outgoing>, len: u64) {
     // A forked child has a copy of the parent's socket, and must not use it.
-    match shared.direct.get().filter(|_| !shared.dispatcher.is_left_behind()) {
-        Some(Direct::Stream(half)) => write_if_idle(half, shared, outgoing, len),
-        Some(Direct::Ring(parked)) => ring_half::by_caller(parked, shared, outgoing),
-        None => {}
+    if let Some(direct) = shared.direct.get().filter(|_| !shared.dispatcher.is_left_behind()) {
+        direct.send(shared, outgoing, len);
     }
 }
 
 /// The order is kept, because the dispatcher takes frames from the queue only while it holds the same lock.
-fn write_if_idle(half: &Mutex<SendHalf>, shared: &connection::Shared, outgoing: &mut Option<Outgoing>, len: u64) {
-    let Some(mut half) = half.try_lock() else { return };
-    // Check the phase under the lock. Whoever says goodbye or ends the connection counts the sent frames under
-    // the same lock.
-    let open = shared.phase() == Phase::Open && !half.closed;
-    if !open || !shared.queue.is_empty() || !half.is_idle() || !half.numbering.admit(shared, len) {
-        return;
-    }
-    let Some(outgoing) = outgoing.take() else { return };
-    shared.counters.written_by_caller.add(1);
-    half.push(outgoing, None);
-    // What is left goes when the socket becomes writable. The dispatcher finds an error again.
-    if let Err(error) = half.flush() {
-        half.was_reset |= error.os_error() != Some(libc::EPIPE);
-        drop(half);
-        shared.announce();
+impl Direct for Mutex<SendHalf> {
+    fn send(&self, shared: &Shared, outgoing: &mut Option<Outgoing>, len: u64) {
+        let Some(mut half) = self.try_lock() else { return };
+        // Check the phase under the lock. Whoever says goodbye or ends the connection counts the sent frames under
+        // the same lock.
+        let open = shared.phase() == Phase::Open && !half.closed;
+        if !open || !shared.queue.is_empty() || !half.is_idle() || !half.numbering.admit(shared, len) {
+            return;
+        }
+        let Some(outgoing) = outgoing.take() else { return };
+        shared.counters.written_by_caller.add(1);
+        half.push(outgoing, None);
+        // What is left goes when the socket becomes writable. The dispatcher finds an error again.
+        if let Err(error) = half.flush() {
+            half.was_reset |= error.os_error() != Some(libc::EPIPE);
+            drop(half);
+            shared.announce();
+        }
     }
 }
 
@@ -251,7 +250,7 @@ mod tests {
         let numbering = Numbering::new(Key { index: 1, generation: 1 }, None);
         let send = SendHalf::new(numbering, Arc::new(Stream::Unix(ours.into())), true);
         let send = Arc::new(Mutex::new(send));
-        assert!(half.shared.direct.set(Direct::Stream(send.clone())).is_ok());
+        assert!(half.shared.direct.set(send.clone()).is_ok());
         half.shared.advance(Phase::Open);
         (connection.into(), half, send, theirs)
     }

@@ -8,14 +8,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use ucrpc_transport::__private::descriptors_used;
-use ucrpc_transport::Connection;
+use ucrpc_transport::{Connection, ConnectionInfo};
 
-use super::{Dial, Phase, Role, Sides, State, wake_waiters};
+use super::{Dial, Offer, Phase, Role, Sides, State, wake_waiters};
 use crate::side::connection::Side;
 use crate::side::control::{Control, Token};
 use crate::side::dispatchers::MAX_SIDES;
 use crate::side::growth::Usage;
-use crate::side::tokens::Tokens;
+use crate::side::tokens::{MainConnection, Tokens};
 
 /// The server closes side connections after this time without a large frame.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,12 +36,6 @@ const OPENS_BELOW: f64 = 0.5;
 /// All close when it uses more than this share, so that main connections find the rest.
 const CLOSES_ABOVE: f64 = 0.75;
 
-#[derive(Clone, Copy)]
-pub(super) struct Offer {
-    side: u64,
-    token: Token,
-}
-
 impl State {
     fn back_off(&mut self, now: Instant) {
         let backoff = FIRST_BACKOFF.saturating_mul(2_u32.saturating_pow(self.failures)).min(MAX_BACKOFF);
@@ -58,7 +52,7 @@ impl Sides {
 
     pub(super) fn note_large_at(&self, state: &mut State, now: Instant) {
         state.last_large = now;
-        if matches!(self.role, Role::Server(_)) && state.sides.is_empty() && state.offer.is_none() {
+        if matches!(self.role, Role::Server(_)) && !state.sides.iter().any(Side::is_open) && state.offer.is_none() {
             state.is_wanted = true;
             self.wake_task();
         }
@@ -89,22 +83,6 @@ impl Sides {
         }
     }
 
-    /// Takes the connection that has shown `token`. Returns false if that is not on offer any more.
-    pub(in crate::side) fn adopt(&self, token: &Token, connection: Connection) -> bool {
-        let mut locked = self.state.lock();
-        let (Some(state), Role::Server(tokens)) = (locked.as_mut(), &self.role) else { return false };
-        let offer = state.offer.filter(|offer| offer.token == *token && state.phase == Phase::Running);
-        let Some(Offer { side, .. }) = offer else { return false };
-        self.drop_offer(state);
-        tokens.open.fetch_add(1, Relaxed);
-        state.sides.push(Side::joined(side, connection));
-        state.unsent.push_back(Control::Joined { side });
-        state.last_large = Instant::now();
-        wake_waiters(locked);
-        self.wake_task();
-        true
-    }
-
     /// Makes or takes an offer, if one is due. Returns when to try again, if it is too early.
     pub(super) fn open(self: &Arc<Self>, state: &mut State, now: Instant) -> Option<Instant> {
         let is_due = match self.role {
@@ -132,7 +110,7 @@ impl Sides {
     }
 
     fn offer(self: &Arc<Self>, state: &mut State, tokens: &Tokens) -> Option<()> {
-        let token = tokens.issue(self)?;
+        let token = tokens.issue(Arc::<Self>::downgrade(self))?;
         state.offers += 1;
         state.offer = Some(Offer { side: state.offers, token });
         state.unsent.push_back(Control::Offer { side: state.offers, token });
@@ -171,7 +149,10 @@ impl Sides {
         state.review_at = now + REVIEW;
         state.sides.iter_mut().for_each(|side| side.expire(now, &mut state.unsent));
         let is_server = matches!(self.role, Role::Server(_));
-        if (is_server && now >= state.last_large + IDLE_TIMEOUT) || descriptors_used() > CLOSES_ABOVE {
+        // On a slow link, frames may wait for longer than that.
+        let is_idle =
+            now >= state.last_large + IDLE_TIMEOUT && state.sides.iter().all(|side| side.connection.queued().0 == 0);
+        if (is_server && is_idle) || descriptors_used() > CLOSES_ABOVE {
             return state.stop_all();
         }
         let busy = state.sides.iter().map(|side| side.connection.dispatcher().busy_time().unwrap_or_default());
@@ -184,5 +165,26 @@ impl Sides {
         {
             if is_server { state.is_wanted = true } else { state.unsent.push_back(Control::More) }
         }
+    }
+}
+
+impl MainConnection for Sides {
+    fn info(&self) -> Option<&ConnectionInfo> {
+        self.main.info()
+    }
+
+    fn adopt(&self, token: &Token, connection: Connection) -> bool {
+        let mut locked = self.state.lock();
+        let (Some(state), Role::Server(tokens)) = (locked.as_mut(), &self.role) else { return false };
+        let offer = state.offer.filter(|offer| offer.token == *token && state.phase == Phase::Running);
+        let Some(Offer { side, .. }) = offer else { return false };
+        self.drop_offer(state);
+        tokens.open.fetch_add(1, Relaxed);
+        state.sides.push(Side::joined(side, connection));
+        state.unsent.push_back(Control::Joined { side });
+        state.last_large = Instant::now();
+        wake_waiters(locked);
+        self.wake_task();
+        true
     }
 }
