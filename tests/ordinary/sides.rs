@@ -7,10 +7,13 @@ mod scene;
 mod traffic;
 
 use self::{chaos::*, life::*, traffic::*};
-use crate::case::{CONCURRENT, CONCURRENT_SHM, CONCURRENT_TCP, CONCURRENT_UCX, Case, VERBS, cases};
+use crate::case::{CONCURRENT, CONCURRENT_SHM, CONCURRENT_TCP, CONCURRENT_UCX, Case, Over, VERBS, cases};
+
+/// Default dispatchers would share memory on `auto://`. So the scene uses `ucx://` in a guest, and UCX may use only its device.
+const RC: Over = Over { environment: &[("UCX_TLS", "rc_verbs,ud_verbs")], ..VERBS };
 
 pub const CASES: &[Case] = cases![
-    a_client_and_its_side_connection_are_one_peer: &[CONCURRENT_TCP, CONCURRENT_SHM, CONCURRENT_UCX, VERBS],
+    a_client_and_its_side_connection_are_one_peer: &[CONCURRENT_TCP, CONCURRENT_SHM, CONCURRENT_UCX, RC],
     small_calls_pass_large_ones_that_are_stuck: &[CONCURRENT_TCP],
     small_calls_pass_large_ones_that_are_stuck_inside_tls: &[CONCURRENT_TCP],
     small_calls_pass_an_attachment_that_waits_for_its_handler: CONCURRENT,
@@ -24,6 +27,6 @@ pub const CASES: &[Case] = cases![
     a_graceful_stop_loses_no_large_call: CONCURRENT,
     a_dropped_channel_delivers_the_end_of_its_stream: &[CONCURRENT_TCP],
     calls_end_once_while_side_connections_come_and_go: CONCURRENT,
-    without_locked_memory_for_it_no_side_connection_opens: &[VERBS],
+    without_locked_memory_for_it_no_side_connection_opens: &[RC],
     busy_side_connections_get_more_threads: &[],
 ];

@@ -11,7 +11,7 @@ use ucrpc::{CallContext, Channel, ChannelBuilder, Server, ServerBuilder, Status,
 use super::proxy::Proxy;
 use crate::case::echo_client::EchoClient;
 use crate::case::echo_server::{Echo, EchoServer};
-use crate::case::{EchoRequest, EchoResponse, Over};
+use crate::case::{EchoRequest, EchoResponse, Over, UCX, VERBS};
 use crate::serving::{LONG, until};
 
 pub const MIB: usize = 1 << 20;
@@ -90,7 +90,8 @@ impl Echo for Service {
 
 pub fn serve(over: &Over, state: &Arc<State>, settings: impl FnOnce(ServerBuilder) -> ServerBuilder) -> Server {
     let server = Server::builder().service(EchoServer::new(Service(state.clone()))).concurrent(true);
-    settings(server).listen(over.listen).start().unwrap()
+    let address = if over.name == VERBS.name { UCX.listen } else { over.listen };
+    settings(server).listen(address).start().unwrap()
 }
 
 pub fn port(server: &Server) -> u16 {
