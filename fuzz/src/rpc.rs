@@ -5,6 +5,7 @@
 use std::time::Instant;
 
 use bytes::Bytes;
+use ucrpc_rpc::__private::reencode_control;
 use ucrpc_rpc::call::MethodName;
 use ucrpc_rpc::codec::{CompressType, decode_request, decode_response};
 use ucrpc_rpc::wire::stream::{Stream, StreamConfig};
@@ -27,6 +28,9 @@ pub const TARGETS: [Target; 4] = [("prpc", prpc), ("strm", strm), ("meta", meta)
 pub fn prpc(data: &[u8]) {
     let limits = Limits::DEFAULT;
     cut(data, &limits);
+    if let Some(control) = reencode_control(data) {
+        assert_eq!(reencode_control(&control), Some(control));
+    }
     let Ok(step) = parse(data, &limits) else { return };
     match step {
         Step::NeedMore(total) => assert!(total > data.len() && total <= 12 + limits.max_meta_size as usize),

@@ -22,3 +22,8 @@ pub async fn workers_respond(server: &Monitor) {
 pub fn streams_through_layers(options: &CallOptions) -> bool {
     options.opener.is_some()
 }
+
+/// For the fuzzer: decodes a control frame of side connections, and encodes it again. `None` if the bytes are no such frame.
+pub fn reencode_control(frame: &[u8]) -> Option<bytes::Bytes> {
+    crate::side::reencode(frame)
+}

@@ -16,7 +16,7 @@ mod set;
 mod tokens;
 mod traffic;
 
-pub(crate) use self::control::is_control;
+pub(crate) use self::control::{is_control, reencode};
 pub(crate) use self::dispatchers::SideDispatchers;
 pub(crate) use self::path::Path;
 pub(crate) use self::set::{Dial, Role, Sides};

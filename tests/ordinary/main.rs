@@ -47,7 +47,7 @@ fn main() -> ExitCode {
         let (over, case) = name.split_once('/').expect("transport/case");
         let over = EVERYWHERE.iter().chain([&VERBS]).find(|known| known.name == over).expect("a known transport");
         let case = cases().find(|known| known.name == case).expect("a known case");
-        child::end_after(Duration::from_secs(if in_guest { 900 } else { 150 }));
+        child::end_after(Duration::from_secs(if in_guest { 900 } else { scale::scaled(150, 900) }));
         (case.run)(over);
         return ExitCode::SUCCESS;
     }

@@ -49,6 +49,11 @@ pub(crate) fn is_control(meta: &RpcMeta<'_>) -> bool {
     meta.signal == Signal::Hello && meta.correlation_id == 0 && meta.request.is_none() && meta.response.is_none()
 }
 
+/// Encodes the control message of a frame again, if it has one.
+pub(crate) fn reencode(frame: &[u8]) -> Option<Bytes> {
+    Control::of_frame(&frame.to_vec().into()).map(|control| control.to_frame().head)
+}
+
 impl Control {
     fn fields(self) -> Fields {
         let of = |kind, side, count, token: &[u8]| Fields { kind, side, count, token: Bytes::copy_from_slice(token) };

@@ -247,6 +247,8 @@ impl Sides {
         let state = locked.as_mut().filter(|state| state.phase != Phase::Ended)?;
         let now = Instant::now();
         let over = self.remove_ended(state, now);
+        // Waiters are woken at each review too, so that the wakers of tasks that have gone do not pile up.
+        let wakes = !over.is_empty() || (!state.sides.is_empty() && now >= state.review_at);
         self.review(state, now);
         let count = state.sides.len();
         let retry_at = self.open(state, now);
@@ -262,10 +264,8 @@ impl Sides {
         if state.alarm.poll(&self.main.dispatcher(), due, cx).is_ready() && due.is_some_and(|at| at <= Instant::now()) {
             cx.waker().wake_by_ref();
         }
-        if over.is_empty() {
-            drop(locked)
-        } else {
-            wake_waiters(locked)
+        if wakes {
+            wake_waiters(locked);
         }
         dialled
     }
