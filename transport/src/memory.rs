@@ -46,6 +46,7 @@ pub mod small;
 pub mod spare;
 #[cfg(all(test, not(loom)))]
 mod tests;
+mod waiters;
 
 pub use aligned::AlignedBuf;
 pub use application::{MemoryRegion, RegionBuf};

@@ -1,7 +1,6 @@
 //! Memory that the application registers once, and the buffers that it cuts from it.
 
 use std::{
-    collections::BTreeMap,
     fmt,
     future::poll_fn,
     ops::{Deref, DerefMut, Range},
@@ -12,7 +11,13 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{PAGE, adopted::Adopted, fork, free::FreeRanges, region::Region};
+use super::{
+    adopted::Adopted,
+    fork,
+    free::FreeRanges,
+    region::Region,
+    waiters::{Arrival, Cut, Waiters, Want},
+};
 use crate::{Error, ErrorKind, Result, lock::Mutex, outcome::Completion};
 
 /// Memory that is registered with the RDMA devices once, however many transfers use it.
@@ -96,39 +101,7 @@ impl AsMut<[u8]> for Anonymous {
 struct State {
     /// Offsets in the region.
     free: FreeRanges,
-    /// By the order of their arrival.
-    waiters: BTreeMap<u64, (Want, Completion<RegionBuf>)>,
-    arrivals: u64,
-}
-
-#[derive(Clone)]
-enum Want {
-    Range(Range<usize>),
-    Length(usize),
-}
-
-/// A range that has left the free ones. Its buffer has the first `len` bytes.
-struct Cut {
-    range: Range<usize>,
-    len: usize,
-}
-
-impl Want {
-    fn cut(&self, free: &mut FreeRanges) -> Option<Cut> {
-        let (range, len) = match *self {
-            Self::Range(ref range) => (range.clone(), range.len()),
-            Self::Length(0) => (0..0, 0),
-            Self::Length(len) => {
-                // The rest of the last page goes with the buffer. No other one could begin there.
-                let fit = |free: Range<usize>| {
-                    let start = free.start.next_multiple_of(PAGE);
-                    (start + len <= free.end).then(|| start..(start + len).next_multiple_of(PAGE).min(free.end))
-                };
-                (free.at_least(len).find_map(fit)?, len)
-            }
-        };
-        (len == 0 || free.take(&range)).then_some(Cut { range, len })
-    }
+    waiters: Waiters<Completion<RegionBuf>>,
 }
 
 impl MemoryRegion {
@@ -247,9 +220,8 @@ impl MemoryRegion {
             if let Some(cut) = want.cut(&mut state.free) {
                 return Ok(cut);
             }
-            let ((done, outcome), arrival) = (Completion::new("nobody waits for the buffer"), state.arrivals);
-            state.arrivals += 1;
-            state.waiters.insert(arrival, (want, done));
+            let (done, outcome) = Completion::new("nobody waits for the buffer");
+            let arrival = state.waiters.push(want, done);
             Err((outcome, Waiting { region: self, arrival }))
         });
         let (outcome, _waiting) = match found {
@@ -265,16 +237,9 @@ impl MemoryRegion {
 
     /// Takes a range back, and lends its memory to those who wait for it.
     fn give_back(&self, range: Range<usize>) {
-        let served: Vec<_> = self.with_state(|State { free, waiters, .. }| {
-            free.give(range);
-            let mut cuts = Vec::new();
-            for (arrival, (want, _)) in &*waiters {
-                cuts.extend(want.cut(free).map(|cut| (*arrival, cut)));
-                if free.bytes() == 0 {
-                    break;
-                }
-            }
-            cuts.into_iter().filter_map(|(at, cut)| Some((waiters.remove(&at)?.1, cut))).collect()
+        let served = self.with_state(|State { free, waiters }| {
+            let grown = free.give(range);
+            waiters.serve(free, &grown)
         });
         // Waking a task may drop it, and the buffers that it has. So the lock has been released.
         served.into_iter().for_each(|(done, cut)| done.complete(Ok(RegionBuf { region: self.clone(), cut })));
@@ -290,13 +255,13 @@ impl fmt::Debug for MemoryRegion {
 /// Removes a waiter whose future is dropped.
 struct Waiting<'a> {
     region: &'a MemoryRegion,
-    arrival: u64,
+    arrival: Arrival,
 }
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         // The waiter is dropped after the lock has been released.
-        let _waiter = self.region.with_state(|state| state.waiters.remove(&self.arrival));
+        let _waiter = self.region.with_state(|state| state.waiters.remove(self.arrival));
     }
 }
 
@@ -356,5 +321,41 @@ impl AsRef<[u8]> for RegionBuf {
 impl fmt::Debug for RegionBuf {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "RegionBuf({} bytes at {})", self.cut.len, self.cut.range.start)
+    }
+}
+
+#[cfg(all(test, not(loom)))]
+mod tests {
+    use std::{
+        pin::Pin,
+        task::{Context, Waker},
+        time::Duration,
+    };
+
+    use rustix::time::{ClockId, clock_gettime};
+
+    use super::*;
+
+    /// None of these requests fills the region, and no two fit together. A walk over all for each buffer would take minutes.
+    #[test]
+    #[cfg_attr(miri, ignore = "needs the thread's CPU time")]
+    fn serving_many_waiters_takes_linear_time() {
+        const WAITERS: usize = 20_000;
+        let cpu_time = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).expect("not negative");
+        let (region, cx) = (&MemoryRegion::new(1 << 20).expect("memory"), &mut Context::from_waker(Waker::noop()));
+        let ask = async |number: usize| match number % 3 {
+            0 => region.alloc(1_000_000).await,
+            1 => region.alloc(1_000_000 - number).await,
+            _ => region.take(5..1_000_000).await,
+        };
+        let first = region.try_alloc(1_000_000).expect("room");
+        let mut waiting: Vec<Pin<Box<_>>> = (0..WAITERS).map(|number| Box::pin(ask(number))).collect();
+        assert!(waiting.iter_mut().all(|request| request.as_mut().poll(cx).is_pending()));
+        let began = cpu_time();
+        drop(first);
+        for (number, mut request) in waiting.into_iter().enumerate() {
+            assert!(matches!(request.as_mut().poll(cx), Poll::Ready(Ok(_))), "request {number} is the oldest");
+            assert!(cpu_time() - began < Duration::from_secs(10), "only {number} requests have been served");
+        }
     }
 }
