@@ -15,7 +15,7 @@ use rustix::event::{EventfdFlags, eventfd};
 const EVENTS: usize = 1024;
 
 /// The key of an event source: an index into the driver's table, and the generation of that entry.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Key {
     pub(crate) index: u32,
     pub(crate) generation: u32,

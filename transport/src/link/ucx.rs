@@ -442,7 +442,7 @@ impl Backend for UcxLink {
 /// forever.
 pub(crate) fn fail_operations(core: &ConnCore, io: &mut Io, ep: EndpointId) {
     let (Some(engine), end) = (io.engine_of(ep), end_of(core)) else { return };
-    engine.ops.iter_mut().filter(|(_, op)| op.connection() == core.key).for_each(|(_, op)| op.fail(&end));
+    engine.fail_ops(core.key, &end);
 }
 
 fn end_of(core: &ConnCore) -> Error {
@@ -461,7 +461,7 @@ pub(crate) fn start_send(
     let engine = io.engine_of(ep).ok_or_else(gone)?;
     // The slot is filled afterwards, because events are never handled within a call of UCX.
     if matches!(send(&mut engine.worker, engine.ops.vacant_key() as u64)?, Sent::Pending) {
-        return Ok(Some(engine.ops.insert(UcxOp::Send { connection: core.key, done }) as u64));
+        return Ok(Some(engine.add_op(UcxOp::Send { connection: core.key, done })));
     }
     done.into_iter().for_each(|done| done.complete(Ok(())));
     Ok(None)
@@ -471,7 +471,7 @@ pub(crate) fn start_send(
 pub(crate) fn start_fetch(io: &mut Io, ep: EndpointId, rndv: Rendezvous, buf: RecvBuf, op: UcxOp) -> Result<()> {
     let engine = io.engine_of(ep).ok_or_else(gone)?;
     engine.worker.fetch(rndv, buf, engine.ops.vacant_key() as u64).map_err(|(error, _)| error)?;
-    engine.ops.insert(op);
+    engine.add_op(op);
     Ok(())
 }
 

@@ -10,7 +10,10 @@
 //! A worker whose RDMA ports are no longer those that are up is retired as well. If it still has connections when the ports
 //! change back, it is recalled, so a port that goes up and down costs a dispatcher two workers.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use slab::Slab;
@@ -82,6 +85,11 @@ impl UcxOp {
         }
     }
 
+    /// Returns true if the application waits for the operation.
+    fn is_awaited(&self) -> bool {
+        matches!(self, Self::Send { done: Some(_), .. } | Self::FetchFor { .. })
+    }
+
     /// Tells whoever waits for the operation that it has failed.
     pub(crate) fn fail(&mut self, error: &Error) {
         match self {
@@ -104,6 +112,8 @@ pub(crate) struct ManagedWorker {
     pub(crate) worker: ucx::Worker,
     pub(crate) pairing: Pairing,
     pub(crate) ops: Slab<UcxOp>,
+    /// The connections and tokens of those that are awaited, so that the end of a connection visits only its own.
+    awaited: BTreeSet<(Key, u64)>,
     /// Whether peers may reach the worker over shared memory.
     has_memory: bool,
     has_sockets: bool,
@@ -136,6 +146,7 @@ impl ManagedWorker {
             worker,
             pairing: Pairing::default(),
             ops: Slab::new(),
+            awaited: BTreeSet::new(),
             has_memory: context.has_memory(),
             has_sockets: context.has_sockets(),
             source,
@@ -149,6 +160,22 @@ impl ManagedWorker {
             asked: None,
             useless_edges: 0,
             heard: 0,
+        }
+    }
+
+    /// Keeps an operation that the application may wait for, and returns its token.
+    #[inline]
+    pub(crate) fn add_op(&mut self, op: UcxOp) -> u64 {
+        if op.is_awaited() {
+            self.awaited.insert((op.connection(), self.ops.vacant_key() as u64));
+        }
+        self.ops.insert(op) as u64
+    }
+
+    /// Tells everyone who waits for an operation of this connection that it has failed.
+    pub(crate) fn fail_ops(&mut self, connection: Key, error: &Error) {
+        for (_, token) in self.awaited.range((connection, 0)..=(connection, u64::MAX)) {
+            self.ops[*token as usize].fail(error);
         }
     }
 
@@ -351,7 +378,12 @@ impl Io {
     /// Takes the operation that a worker's event has completed.
     #[inline]
     pub(crate) fn take_op(&mut self, worker: WorkerId, token: u64) -> Option<UcxOp> {
-        self.engine(worker)?.ops.try_remove(token as usize)
+        let engine = self.engine(worker)?;
+        let op = engine.ops.try_remove(token as usize)?;
+        if op.is_awaited() {
+            engine.awaited.remove(&(op.connection(), token));
+        }
+        Some(op)
     }
 
     /// Whether it will soon be known if the worker for new connections still receives. Openings that ask this are
