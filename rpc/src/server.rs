@@ -11,6 +11,7 @@ mod handlers;
 mod histogram;
 mod hosts;
 mod identify;
+mod impatient;
 mod latency;
 mod limits;
 mod monitor;

@@ -17,6 +17,7 @@ mod child;
 mod concurrent;
 mod handlers;
 mod memory;
+mod on_demand;
 mod registration;
 #[path = "../util/scale.rs"]
 mod scale;
@@ -35,6 +36,7 @@ const CASES: &[&[Case]] = &[
     concurrent::CASES,
     handlers::CASES,
     memory::CASES,
+    on_demand::CASES,
     registration::CASES,
     serving::CASES,
     sides::CASES,

@@ -5,6 +5,7 @@ use std::os::fd::AsFd;
 use rustix::event::{EventfdFlags, eventfd};
 
 pub use crate::growing::Growing;
+pub use crate::plan::Patience;
 pub use crate::stats::SideTraffic;
 use crate::{ConnectionConfig, Dispatcher, DispatcherConfig, Listener, Pool, Result, Sender};
 

@@ -7,6 +7,7 @@ use std::{
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
+    time::{Duration, Instant},
 };
 
 use bytes::{Bytes, BytesMut};
@@ -73,7 +74,7 @@ where
 }
 
 /// Identifies an announced body within its connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct PendingId(pub(crate) u32);
 
 /// What a [`PendingBody`] shares with its connection. Whoever is first decides about the body.
@@ -84,27 +85,43 @@ pub(crate) struct Decision {
 }
 
 enum State {
-    Open,
+    Open(Open),
     Taken,
-    /// The connection fetches the body into the pool, to read on.
-    Buffered(Arc<Outcome<Body>>),
+    /// The connection has moved the body out of its way, to read on. The application gets this in place of a fetch.
+    Moved(Arc<Outcome<Body>>),
+}
+
+/// Why a connection may not wait for a decision.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Open {
+    /// From this time on, the application prefers a copy to holding up later frames.
+    pub(crate) patient_until: Option<Instant>,
+    /// Since this time, the connection cannot send without credit that arrives behind the body.
+    pub(crate) needs_credit_since: Option<Instant>,
 }
 
 impl Decision {
     pub(crate) fn new(id: PendingId, len: u64) -> Arc<Self> {
-        Arc::new(Self { id, len, state: Mutex::new(State::Open) })
+        Arc::new(Self { id, len, state: Mutex::new(State::Open(Open::default())) })
     }
 
-    pub(crate) fn is_open(&self) -> bool {
-        matches!(*self.state.lock(), State::Open)
+    fn is_open(&self) -> bool {
+        self.update(|_| {}).is_some()
     }
 
-    /// Makes a fetch into `buf`, from which the application gets the body later. `None` if it has decided already.
-    pub(crate) fn buffer(&self, buf: RecvBuf) -> Option<FetchReply> {
-        let mut state = Some(self.state.lock()).filter(|state| matches!(**state, State::Open))?;
+    /// Changes an open decision, and returns the result. `None` if the body has been decided.
+    pub(crate) fn update(&self, change: impl FnOnce(&mut Open)) -> Option<Open> {
+        let State::Open(open) = &mut *self.state.lock() else { return None };
+        change(open);
+        Some(*open)
+    }
+
+    /// Decides in place of the application, whose fetch will get what this is completed with. `None` if it has decided already.
+    pub(crate) fn take_over(&self) -> Option<Completion<Body>> {
+        let mut state = Some(self.state.lock()).filter(|state| matches!(**state, State::Open(_)))?;
         let (done, outcome) = Completion::new(NOT_FETCHED);
-        *state = State::Buffered(outcome);
-        Some(FetchReply { target: Some(buf.into()), done })
+        *state = State::Moved(outcome);
+        Some(done)
     }
 
     fn take(&self) -> State {
@@ -119,8 +136,38 @@ pub(crate) trait Announcer: Send + Sync {
     /// Fetches or refuses an announced body. Always answers `reply`.
     fn decide(&self, id: PendingId, reply: FetchReply);
 
+    /// Lets the dispatcher look at the connection.
+    fn wake(&self);
+
     /// The dispatcher's pool.
     fn pool(&self) -> &Pool;
+}
+
+/// Limits how long later frames wait for the decision about a [`PendingBody`]. By default there is no limit.
+pub struct Patience {
+    decision: Arc<Decision>,
+    announcer: Arc<dyn Announcer>,
+}
+
+impl Patience {
+    /// That of `body`.
+    pub fn of(body: &PendingBody) -> Self {
+        Self { decision: body.decision.clone(), announcer: body.announcer.clone() }
+    }
+
+    /// If the body is undecided `after` this time and holds up its connection, it moves into memory of the transport as soon as the
+    /// receive quota has room. A fetch then copies it from there.
+    pub fn end(&self, after: Duration) {
+        if self.decision.update(|open| open.patient_until = Instant::now().checked_add(after)).is_some() {
+            self.announcer.wake();
+        }
+    }
+}
+
+impl fmt::Debug for Patience {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Patience")
+    }
 }
 
 /// A body that the peer has announced and that has not been fetched: see [`RecvPlan::Later`].
@@ -196,10 +243,10 @@ impl PendingBody {
     /// Refuses the body. Over rendezvous it is never transferred; elsewhere it is thrown away.
     pub fn refuse(self) {}
 
-    /// Fetches the body into `target`, or refuses it if there is none. A body that the connection has already moved into the pool is
-    /// copied from there, or returned as it is if there is no `target`.
+    /// Fetches the body into `target`, or refuses it if there is none. A body that the connection has already moved is copied
+    /// from its new place, or returned as it is if there is no `target`.
     fn start(&self, target: Option<Target>) -> Fetch {
-        if let State::Buffered(outcome) = self.decision.take() {
+        if let State::Moved(outcome) = self.decision.take() {
             return Fetch { outcome, copy_to: target };
         }
         let (done, outcome) = Completion::new(NOT_FETCHED);
@@ -229,6 +276,13 @@ pub(crate) struct FetchReply {
     pub(crate) done: Completion<Body>,
 }
 
+impl FetchReply {
+    /// Makes a link let go of a body. Nobody waits for the answer.
+    pub(crate) fn refusal() -> Self {
+        Self { target: None, done: Completion::new(NOT_FETCHED).0 }
+    }
+}
+
 fn failed(error: Error) -> Fetch {
     let (done, outcome) = Completion::new("");
     done.complete(Err(error));
@@ -239,7 +293,7 @@ fn failed(error: Error) -> Fetch {
 #[must_use = "futures do nothing unless awaited"]
 pub struct Fetch {
     outcome: Arc<Outcome<Body>>,
-    /// The application's memory, if the body arrives in the pool first.
+    /// The application's memory, if the connection has moved the body elsewhere.
     copy_to: Option<Target>,
 }
 
@@ -249,11 +303,19 @@ impl Future for Fetch {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         self.outcome.waker.register(cx.waker());
         let Some(mut result) = self.outcome.result.lock().take() else { return Poll::Pending };
-        if let (Some(mut target), Ok(Body::Buf(buffered))) = (self.copy_to.take(), &result) {
-            target.write(buffered);
+        if let (Some(mut target), Ok(moved)) = (self.copy_to.take(), &result) {
+            target.write(match moved {
+                Body::Buf(buf) => buf,
+                Body::Bytes(lent) => lent,
+                _ => &[],
+            });
             result = Ok(Body::arrived_in(target));
         }
-        let mut result = result.map(|body| if let Body::Buf(buf) = body { buf } else { BytesMut::new().into() });
+        let mut result = result.map(|body| match body {
+            Body::Buf(buf) => buf,
+            Body::Bytes(lent) => BytesMut::from(lent).into(),
+            _ => BytesMut::new().into(),
+        });
         result.iter_mut().for_each(RecvBuf::leave_quota);
         Poll::Ready(result)
     }

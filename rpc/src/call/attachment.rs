@@ -1,10 +1,16 @@
 //! The attachment of a request, which may still be at the client.
 
+use std::time::Duration;
+
 use bytes::Bytes;
-use ucrpc_transport::{PendingBody, RecvBuf, RecvList};
+use ucrpc_transport::{__private::Patience, PendingBody, RecvBuf, RecvList};
 
 use super::list::{cut_to, fill};
 use crate::{Code, Status};
+
+/// How long a connection waits for a handler that has neither asked for its attachment nor awaited anything, because it waits for a
+/// thread or for its place, or computes. A busy runtime starts a task well within this time, and a longer wait costs more than a copy.
+const START_PATIENCE: Duration = Duration::from_millis(50);
 
 /// The attachment of a request, as its handler sees it.
 #[derive(Debug)]
@@ -39,10 +45,16 @@ impl Attachment {
 
     /// For a method that receives attachments on demand.
     pub(crate) fn on_demand(self) -> Self {
+        self.patience().inspect(|patience| patience.end(START_PATIENCE));
         match self {
             Self::Here(bytes) if !bytes.is_empty() => Self::Short(bytes),
             other => other,
         }
+    }
+
+    /// Limits how long the connection waits for the handler, if the attachment is still at the client.
+    pub(crate) fn patience(&self) -> Option<Patience> {
+        if let Self::AtClient(body) = self { Some(Patience::of(body)) } else { None }
     }
 
     /// The bytes, for a method that does not receive them on demand.

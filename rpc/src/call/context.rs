@@ -226,6 +226,10 @@ impl CallContext {
         }
     }
 
+    pub(crate) fn request_attachment(&self) -> &Attachment {
+        &self.attachment
+    }
+
     pub(crate) fn headed(method: MethodName, heading: Heading, peer: Arc<Peer>) -> Self {
         let Heading { protocol, credentials, deadline, metadata, log_id, trace, request_id, is_under_way: _ } = heading;
         let parts = ContextParts {
@@ -317,14 +321,8 @@ impl CallContext {
     /// the client until the handler calls this, and comes straight into the buffer: over RDMA by rendezvous, else read
     /// from the socket.
     ///
-    /// Until a handler of such a method calls this, everything else on a connection over TCP or shared memory waits behind its
-    /// attachment. That includes the cancellation of its own call, so only the deadline ends such a wait. Do not wait for a
-    /// buffer if that can take long, or if only a later request could free one.
-    ///
-    /// The client's flow-control messages wait behind the attachment, too, and the server may need them to send further
-    /// responses. In that case the server stops waiting for the handler, and reads the attachment into its own memory. The
-    /// handler then gets a copy. This memory counts against the `receive_quota`, so keep the quota well above your largest
-    /// attachment.
+    /// A handler of such a method may await something else first, such as a free buffer. That can cost a copy, and memory of the
+    /// receive quota: `attachments_on_demand` has the rules.
     ///
     /// ```
     /// # use ucrpc_rpc::{CallContext, Status};
@@ -339,7 +337,8 @@ impl CallContext {
     /// # Errors
     ///
     /// [`Code::EMSGSIZE`](crate::Code::EMSGSIZE) if the buffer is too short. The attachment can still be received then.
-    /// Otherwise the error that ended the connection.
+    /// [`Code::ELIMIT`](crate::Code::ELIMIT) if the server had to drop it for lack of receive quota. Otherwise the error that
+    /// ended the connection.
     ///
     /// # Cancel safety
     ///

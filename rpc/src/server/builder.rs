@@ -249,8 +249,17 @@ impl ServerBuilder {
     /// [`receive_attachment`](crate::CallContext::receive_attachment), so that they come straight into its buffer. Add
     /// the service first.
     ///
-    /// Handlers of the method must not use `attachment` and `take_attachment`, which need the bytes at once. They should
-    /// call `receive_attachment` first: on TCP, later requests of the connection wait behind the attachment.
+    /// Handlers of the method must not use `attachment` and `take_attachment`, which need the bytes at once.
+    ///
+    /// Over TCP and shared memory, all later frames of a connection are behind such an attachment, and over UCX they are behind 48
+    /// of them. So the server moves the attachment out of their way if its handler awaits something else first, or has not asked
+    /// for it within 50 ms, or if the server cannot send responses without the client's flow-control messages. Over shared
+    /// memory, the attachment then usually stays in the client's buffer, which costs nothing. Otherwise it goes into the server's
+    /// pool, counts against the [`receive_quota`](ucrpc_transport::PoolConfig::receive_quota), and is copied once more.
+    ///
+    /// While that would fill more than three quarters of the quota, the connection waits for the handler, and so does the
+    /// cancellation of its call. Only for the sake of flow control is the rest of the quota used. If that has no room either for 2 s,
+    /// the attachment is dropped, and `receive_attachment` fails with [`Code::ELIMIT`](crate::Code::ELIMIT).
     pub fn attachments_on_demand(mut self, service: &str, method: &str) -> Self {
         if let Some((service, id)) = self.find(service, method) {
             self.inner.on_demand.insert((service, id));

@@ -17,6 +17,7 @@ use bytes::Bytes;
 use super::called::Called;
 use super::ending::{self, CallResult, Ending};
 use super::handlers::Site;
+use super::impatient::Impatient;
 use super::limits::{Exceeded, Taken};
 use super::observe::Observed;
 use super::overload::{self, Booking, OVERLOADED};
@@ -79,7 +80,8 @@ impl ServerInner {
         // A service may look up methods with its own code, which may panic.
         let (service, method) = runtime::guard(self, || self.registry.resolve(service, method))??;
         let called = self.methods.called(service.descriptor(), method);
-        Ok(Method { service: service.clone(), called, in_place: Site::Dispatcher })
+        let service = if self.is_on_demand(called) { Arc::new(Impatient(service.clone())) } else { service.clone() };
+        Ok(Method { service, called, in_place: Site::Dispatcher })
     }
 
     /// Where the next call of a method runs.

@@ -56,7 +56,7 @@ impl Conn {
             }
             return Ok(None);
         };
-        receive::make_way_for_credit(core, io, &mut **link)?;
+        receive::make_way(core, io, &mut **link)?;
         if phase == Phase::Closing && core.proto.is_open() {
             // Do this before counting frames for the goodbye. The handle that asks may not have done it yet.
             core.queue.close();

@@ -2,6 +2,8 @@
 
 use std::time::Instant;
 
+use bytes::Bytes;
+
 use crate::{
     Error, ErrorKind, Result,
     event::poller::Edge,
@@ -58,6 +60,14 @@ pub(crate) trait Backend {
     /// means nothing then.
     fn is_paused(&self) -> bool {
         false
+    }
+    /// Whether no further data frame can arrive before a body that the application has postponed is decided.
+    fn waits_for_decision(&self) -> bool {
+        self.is_paused()
+    }
+    /// The bytes of the postponed body that the link has paused at, if they can stay where they are while it reads on.
+    fn lend(&mut self) -> Option<Bytes> {
+        None
     }
 
     /// The error for a peer that closed its socket and had not said goodbye.

@@ -1,6 +1,9 @@
 //! The part of receiving that all transports share: limits, credit, receive plans and control frames.
 
-use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
+use std::{
+    panic::AssertUnwindSafe,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 
@@ -14,7 +17,7 @@ use crate::{
         io::{Io, Timer},
     },
     memory::Purpose,
-    plan::{Announcement, Decision, PendingBody, PendingId, RecvPlan},
+    plan::{Announcement, Decision, FetchReply, PendingBody, PendingId, RecvPlan},
     proto::{
         connection::Heard,
         header::{Credit, FrameHeader, Kind},
@@ -35,6 +38,14 @@ pub(crate) enum Placed {
 
 /// How long a body waits before it asks the pool again, if the quota was used up.
 const QUOTA_RETRY: Duration = Duration::from_millis(2);
+
+/// How long a body that finds no memory may hold up credit. An application that has not decided by then is taken to be waiting for
+/// the sends that need this credit.
+const DEADLOCK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Bodies that move only to let later frames pass leave one part in so many of the receive quota free. That is enough for the largest
+/// frame, if the quota is as large as `PoolConfig::receive_quota` advises.
+const RESERVED_PART: u64 = 4;
 
 /// Checks that a frame names the connection on which it arrived. Anything else is a protocol violation by the peer.
 #[inline]
@@ -118,19 +129,66 @@ pub(crate) fn place(core: &mut ConnCore, io: &mut Io, seq: u32, head: &Bytes, bo
     })
 }
 
-/// Moves an undecided body into the pool if it holds up the credit that this side needs to go on sending. The application may be
-/// waiting for those sends before it decides, as a server does that reads no request while its responses back up.
+/// Moves an undecided body out of the way of the frames behind it, in two cases:
+///
+/// - The application's [patience](crate::plan::Patience) has ended.
+/// - The body holds up the credit that this side needs to go on sending. The application may be waiting for those sends before it
+///   decides, as a server does that reads no request while its responses back up.
 #[inline]
-pub(crate) fn make_way_for_credit(core: &mut ConnCore, io: &mut Io, link: &mut dyn Backend) -> Result<()> {
-    let is_in_the_way = |decision: &Arc<Decision>| link.is_paused() && link.waits_for_credit() && decision.is_open();
-    let Some(decision) = core.undecided.upgrade().filter(is_in_the_way) else { return Ok(()) };
-    match pool_buf(io, decision.len) {
-        Some(buf) => decision.buffer(buf).map_or(Ok(()), |reply| link.fetch(core, io, decision.id, reply)),
-        None => {
-            retry_later(core, io);
-            Ok(())
-        }
-    }
+pub(crate) fn make_way(core: &mut ConnCore, io: &mut Io, link: &mut dyn Backend) -> Result<()> {
+    let Some(decision) = core.undecided.upgrade().filter(|_| link.waits_for_decision()) else { return Ok(()) };
+    move_if_due(core, io, link, &decision)
+}
+
+#[inline(never)]
+fn move_if_due(core: &mut ConnCore, io: &mut Io, link: &mut dyn Backend, decision: &Decision) -> Result<()> {
+    let (now, needs_credit) = (Instant::now(), link.is_paused() && link.waits_for_credit());
+    let open = decision.update(|open| {
+        open.needs_credit_since = needs_credit.then(|| open.needs_credit_since.unwrap_or(now));
+    });
+    let Some(due) = open.and_then(|open| open.needs_credit_since.or(open.patient_until)) else { return Ok(()) };
+    let Some(overdue) = now.checked_duration_since(due) else {
+        io.sooner(&mut core.timer, due, Timer::Connection(core.key));
+        return Ok(());
+    };
+    // Other protocols than that of calls may ask for a buffer of the pool, and have no way to fail a single frame.
+    let is_for_calls = can_skip(core);
+    let outcome = if let Some(lent) = is_for_calls.then(|| link.lend()).flatten() {
+        Ok(Body::Bytes(lent))
+    } else if let Some(buf) = if needs_credit { pool_buf(io, decision.len) } else { spare_buf(io, decision.len) } {
+        let Some(done) = decision.take_over() else { return Ok(()) };
+        return link.fetch(core, io, decision.id, FetchReply { target: Some(buf.into()), done });
+    } else if needs_credit && is_for_calls && is_hopeless(io, decision.len) && overdue >= DEADLOCK_TIMEOUT {
+        Err(no_room_to_move(io, decision.len))
+    } else {
+        retry_again(core, io, overdue.div_duration_f32(QUOTA_RETRY).log2() as u32);
+        return Ok(());
+    };
+    let Some(done) = decision.take_over() else { return Ok(()) };
+    done.complete(outcome);
+    link.fetch(core, io, decision.id, FetchReply::refusal())
+}
+
+/// Gets a pool buffer for a body that could also wait, if that leaves the [reserved part](RESERVED_PART) of the quota to others.
+fn spare_buf(io: &Io, len: u64) -> Option<RecvBuf> {
+    let quota = io.shared.pool.quota(Purpose::Receive);
+    let fits = |more: u64| io.shared.pool.stats().receive_in_use.saturating_add(more) <= quota - quota / RESERVED_PART;
+    // The buffer may count as more than its length.
+    fits(len).then(|| pool_buf(io, len))?.filter(|_| fits(0))
+}
+
+/// Notes that a body has found no memory. Returns true if waiting for some is of no use.
+fn is_hopeless(io: &Io, len: u64) -> bool {
+    len > io.shared.pool.quota(Purpose::Receive) || io.shared.pool.is_exhausted(len as usize, io.now)
+}
+
+fn no_room_to_move(io: &Io, len: u64) -> Error {
+    let quota = io.shared.pool.quota(Purpose::Receive);
+    let text = format!(
+        "an attachment of {len} bytes was dropped, because it held up its connection and found no room in the receive quota of \
+         {quota}: raise PoolConfig::receive_quota, or receive the attachment sooner"
+    );
+    Error::new(ErrorKind::Busy, text)
 }
 
 /// Returns true if the protocol can refuse a single frame when it gets the head alone.

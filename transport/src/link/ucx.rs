@@ -9,7 +9,10 @@ mod parts;
 mod small;
 pub(crate) mod workers;
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -123,7 +126,7 @@ pub(crate) struct UcxLink {
     /// Their bytes, including heads that are still being fetched.
     pub(crate) early_heads: u64,
     /// Bodies that the application has not fetched or refused yet, with the numbers of their frames.
-    pub(crate) held: Vec<(PendingId, u32, Held)>,
+    pub(crate) held: BTreeMap<PendingId, (u32, Held)>,
 }
 
 impl UcxLink {
@@ -156,7 +159,7 @@ impl UcxLink {
             headless: Vec::new(),
             heads: VecDeque::new(),
             early_heads: 0,
-            held: Vec::new(),
+            held: BTreeMap::new(),
         }
     }
 
@@ -377,9 +380,13 @@ impl Backend for UcxLink {
         !self.no_room.is_empty() && self.fetches < self.max_fetches
     }
 
+    /// Each postponed rendezvous is a send in progress at the peer.
+    fn waits_for_decision(&self) -> bool {
+        self.held.len() >= MAX_INFLIGHT as usize
+    }
+
     fn fetch(&mut self, core: &mut ConnCore, io: &mut Io, id: PendingId, mut reply: FetchReply) -> Result<()> {
-        let Some(index) = self.held.iter().position(|(held, ..)| *held == id) else { return Ok(()) };
-        let (_, seq, held) = self.held.swap_remove(index);
+        let Some((seq, held)) = self.held.remove(&id) else { return Ok(()) };
         if !matches!((&held, &reply.target), (Held::Remote(_), Some(_))) {
             core.proto.on_fetched();
         }

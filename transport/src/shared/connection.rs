@@ -311,6 +311,10 @@ impl Announcer for Shared {
         }
     }
 
+    fn wake(&self) {
+        self.announce();
+    }
+
     fn pool(&self) -> &Pool {
         &self.dispatcher.pool
     }

@@ -194,7 +194,7 @@ impl UcxLink {
                 self.start_fetch(io, seq, rndv, target, UcxOp::Fetch { connection, seq, head })
             }
             (Placed::Later(id, frame), body) => {
-                self.held.push((id, seq, body));
+                self.held.insert(id, (seq, body));
                 deliver(core, seq, frame)
             }
             (Placed::Nowhere(frame), body) => {
