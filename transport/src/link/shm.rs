@@ -468,6 +468,15 @@ impl Backend for ShmLink {
         Ok(())
     }
 
+    fn lend(&mut self) -> Option<Bytes> {
+        let Some(Held::Undecided(_, body)) = &mut self.held else { return None };
+        *body = match std::mem::replace(body, Payload::Here(Bytes::new())) {
+            Payload::There(body) => body.lend().map_or_else(Payload::There, Payload::Here),
+            here => here,
+        };
+        if let Payload::Here(bytes) = body { Some(bytes.clone()) } else { None }
+    }
+
     /// The peer has new buffers, or is gone.
     fn on_socket(&mut self, core: &mut ConnCore, io: &mut Io, _: &Edge) -> Result<()> {
         self.reader.listen()?;
