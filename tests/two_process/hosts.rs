@@ -48,7 +48,7 @@ fn text_of(host: Host, v6: bool) -> String {
 }
 
 /// Sends frames of all sizes back and forth over one connection. Returns the report of its opening.
-fn talk(client: &mut Peer, address: &str, lane: &str) -> Line {
+pub(crate) fn talk(client: &mut Peer, address: &str, lane: &str) -> Line {
     let opened = client.connect(&format!("{address} mode=ping {PATIENT}"));
     assert!(opened.get("transport").starts_with(lane), "{address}: {opened:?}");
     let id = opened.get("id").to_owned();
@@ -59,7 +59,7 @@ fn talk(client: &mut Peer, address: &str, lane: &str) -> Line {
     opened
 }
 
-fn end(mut client: Peer, mut server: Peer) -> Outcome {
+pub(crate) fn end(mut client: Peer, mut server: Peer) -> Outcome {
     client.check_balance();
     server.check_balance();
     client.quit();

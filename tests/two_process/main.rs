@@ -16,6 +16,7 @@ mod block_on;
 mod calls;
 mod cards;
 mod connect;
+mod containers;
 #[path = "../util/counters.rs"]
 mod counters;
 mod crowds;
@@ -98,6 +99,7 @@ fn main() -> ExitCode {
         trials.extend(hostile::trials());
         trials.extend(connect::trials());
         trials.extend(hosts::trials());
+        trials.extend(containers::trials());
         trials.extend(suite::trials());
         trials.extend(released::trials());
         trials.extend(future::trials());

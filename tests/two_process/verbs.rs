@@ -10,7 +10,9 @@ use std::{process::Command, time::Duration};
 use libtest_mimic::Trial;
 
 use crate::{
-    Outcome, far,
+    Outcome,
+    containers::{self, IPC, PID},
+    far,
     process::{Env, Line, Peer, now_us},
     suite,
 };
@@ -97,6 +99,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         // With two guests, `guests/unplugged` tests this.
         if !far::two_guests() {
             add(format!("verbs/blocked/{}", backend.name), Box::new(move || blocked(backend)));
+            add(format!("verbs/container/{}", backend.name), Box::new(move || container(backend)));
             add(format!("verbs/link-down/{}", backend.name), Box::new(move || link_down(backend)));
         }
         add(format!("verbs/removed-device/{}", backend.name), Box::new(move || removed_in_use(backend)));
@@ -208,6 +211,33 @@ fn cut(backend: &Verbs, mode: &str) -> Outcome {
     drop(link);
     let (id, _) = connect(backend, &mut client, &mut server, &address, mode);
     finish(client, server, &id);
+    Ok(())
+}
+
+/// A process of the host talks to one in a container, as the client and as the server. Both also have UCX's transports for one host,
+/// whose addresses are longer in a container. Soft-RoCE needs the first network namespace.
+fn container(backend: &Verbs) -> Outcome {
+    let tls = format!("{},posix,sysv,cma", backend.tls.1);
+    let env = |device| [("UCX_TLS", &*tls), device, SLACK[0], SLACK[1]];
+    let mut peers =
+        [Peer::start("host", &env(ON_RXE0)), containers::start("container", &[PID, IPC], None, &env(on_own()))];
+    for scheme in ["ucx", "auto"] {
+        let [client, server] = &mut peers;
+        let address = server.listen(&format!("{scheme}://{SERVER}:0 mode=echo {UNWATCHED}"));
+        let opened = client.connect(&format!("{address} mode=ping {UNWATCHED}"));
+        for line in [&opened, &server.expect("accepted")] {
+            assert!(line.get("transport").contains(backend.lane), "{line:?}");
+        }
+        let id = opened.get("id");
+        while client.expect_of("echoed", id).number("count") < 3 {}
+        client.say(&format!("close {id}"));
+        assert_eq!(client.expect_of("closed", id).get("ok"), "true");
+        peers.reverse();
+    }
+    for mut peer in peers {
+        peer.check_balance_within(20_000);
+        peer.quit();
+    }
     Ok(())
 }
 

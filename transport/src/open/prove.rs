@@ -21,7 +21,7 @@ use crate::{
         info::{ConnectionInfo, Transport},
         send::Numbering,
     },
-    ucx::{EndpointId, WorkerId},
+    ucx::{EndpointId, WorkerId, usable_address},
 };
 
 impl Opening {
@@ -172,7 +172,8 @@ pub(crate) fn connect(
     let failed = |reason: FallbackReason| Error::new(ErrorKind::NoUcx, reason.to_string());
     let gone = || failed(FallbackReason::Failed("the ucx worker has ended meanwhile: connect again".into()));
     let engine = engine.and_then(|id| io.engine(id)).ok_or_else(gone)?;
-    let ep = engine.pairing.dial(&mut engine.worker, &info.worker_address, number)?;
+    let address = usable_address(engine.worker.address(), &info.worker_address, &info.settings);
+    let ep = engine.pairing.dial(&mut engine.worker, &address, number)?;
     io.own_endpoint(ep, core.key);
     Ok(ep)
 }
@@ -185,7 +186,8 @@ pub(crate) fn connect_back(
     client: &Response,
 ) -> Result<(EndpointId, u16), FallbackReason> {
     let engine = io.engine(worker).ok_or_else(|| unusable(&ucx::workers::gone()))?;
-    let made = engine.pairing.accept(&mut engine.worker, &client.ucx.worker_address, client.least_endpoint);
+    let address = usable_address(engine.worker.address(), &client.ucx.worker_address, &client.ucx.settings);
+    let made = engine.pairing.accept(&mut engine.worker, &address, client.least_endpoint);
     let (ep, number) = made.map_err(|error| unusable(&error))?;
     io.own_endpoint(ep, core.key);
     Ok((ep, number))

@@ -10,7 +10,7 @@ use crate::{
     open::trust::{self, Trusted},
     proto::{
         header::Credit,
-        hello::{Accept, ClientHello, LaneSets, UcxInfo},
+        hello::{Accept, ClientHello, LaneSets, MAX_TEXT, UcxInfo},
         negotiate::{Ability, Local, Policy},
     },
     shared::connection::MAX_DELIVERED,
@@ -102,7 +102,11 @@ pub(crate) fn ucx_info(worker: &ucx::Worker) -> Result<UcxInfo, FallbackReason> 
     let info = UcxInfo {
         version: (part(major), part(minor), part(patch)),
         fingerprint: context.fingerprint(),
-        settings: context.settings().to_owned(),
+        settings: if context.has_memory() {
+            ucx::with_namespaces(context.settings(), MAX_TEXT)
+        } else {
+            context.settings().to_owned()
+        },
         worker_address,
     };
     if !info.fits() {

@@ -415,7 +415,9 @@ fn version(info: &UcxInfo) -> String {
 /// The settings as text, shortened so that two of them fit into a reason, and the fingerprint, which distinguishes
 /// shortened ones.
 fn settings(info: &UcxInfo) -> String {
-    format!("{} [{:016x}]", clip(&info.settings, MAX_TEXT / 2 - 32), info.fingerprint)
+    // The last word names the process, and need not agree.
+    let settings = info.settings.split(" process=").next().unwrap_or_default();
+    format!("{} [{:016x}]", clip(settings, MAX_TEXT / 2 - 32), info.fingerprint)
 }
 
 fn check_features(local: &Local, theirs: (u64, u64), our_name: &str, their_name: &str) -> Result<(), String> {

@@ -37,11 +37,35 @@ const HAS_ENDPOINT: u8 = 0x40;
 const NUM_PATHS: u8 = 0x40;
 const SYS_DEVICE: u8 = 0x20;
 
-/// UCX's checksum of the name "posix" (CRC-16/X-25). In the address of a posix interface, the first four bits of the
-/// last byte say how to reach its memory.
+/// UCX's checksum of the name "posix" (CRC-16/X-25). The address of such an interface begins with the 64-bit id of a segment, whose
+/// top four bits are flags. [`POSIX_PID_NAMESPACE`] says that the id of a namespace follows, and the others how to reach the segment.
 const POSIX: u16 = 0xd3a7;
+const POSIX_FLAGS_AT: usize = 7;
+const POSIX_PID_NAMESPACE: u8 = 0x10;
+const POSIX_WAY: u8 = 0xe0;
 
-/// The same for "dc_mlx5". Its interface address has 5 bytes, and 2 more if the last of them has [`DC_FLUSH_KEY`]. That key
+/// The same for "cma". Its address begins with a 32-bit process id, whose top bit says that the id of a namespace follows.
+const CMA: u16 = 0x8b47;
+const CMA_FLAGS_AT: usize = 3;
+const CMA_PID_NAMESPACE: u8 = 0x80;
+
+/// The lengths of these two addresses in the first PID namespace, and in any other. The id of a namespace has 64 bits up to UCX 1.21,
+/// where that of cma also needs padding, and 32 bits from 1.22 on. UCX only compares it with its own.
+const POSIX_LEN: usize = 8;
+const POSIX_LENS_IN_NAMESPACE: [usize; 2] = [16, 12];
+const CMA_LEN: usize = 4;
+const CMA_LENS_IN_NAMESPACE: [usize; 2] = [16, 8];
+
+/// The checksums of all transports that go through memory: those two, "sysv", "xpmem" and "knem".
+const IN_MEMORY: [u16; 5] = [POSIX, CMA, 0x538d, 0x83dd, 0x1377];
+
+/// That of "self", which reaches no other worker.
+const SELF: u16 = 0x7563;
+
+/// That of no transport. UCX skips such an entry.
+const UNKNOWN: u16 = 0;
+
+/// The checksum of "dc_mlx5". Its interface address has 5 bytes, and 2 more if the last of them has [`DC_FLUSH_KEY`]. That key
 /// comes with `UCP_FEATURE_RMA`, which a peer may use although we do not.
 const DC: u16 = 0x397e;
 const DC_FLUSH_KEY: u8 = 1 << 3;
@@ -67,17 +91,26 @@ struct Shape {
 /// The format of a transport's part of an address.
 #[derive(Debug, PartialEq, Eq)]
 struct Interface {
-    /// Its length without optional parts.
-    len: usize,
+    /// Its length without optional parts. `None` if its flags announce a part that it does not have.
+    len: Option<usize>,
     /// How to reach a shared-memory segment. One way is a file under `/proc` that the peer names.
     way: Option<u8>,
 }
 
 impl Interface {
     fn of(entry: &Entry<'_>) -> Self {
-        let way = entry.interface.last().filter(|_| entry.name == POSIX).map(|byte| byte & 0xf0);
-        let has_key = entry.name == DC && entry.interface.get(4).is_some_and(|flags| flags & DC_FLUSH_KEY != 0);
-        Self { len: entry.interface.len() - if has_key { 2 } else { 0 }, way }
+        let (whole, flags) = (entry.interface.len(), |at: usize| entry.interface.get(at).copied().unwrap_or(0));
+        let len = match entry.name {
+            POSIX if flags(POSIX_FLAGS_AT) & POSIX_PID_NAMESPACE != 0 => {
+                POSIX_LENS_IN_NAMESPACE.contains(&whole).then_some(POSIX_LEN)
+            }
+            CMA if flags(CMA_FLAGS_AT) & CMA_PID_NAMESPACE != 0 => {
+                CMA_LENS_IN_NAMESPACE.contains(&whole).then_some(CMA_LEN)
+            }
+            DC if flags(4) & DC_FLUSH_KEY != 0 => Some(whole - 2),
+            _ => Some(whole),
+        };
+        Self { len, way: (entry.name == POSIX).then(|| flags(POSIX_FLAGS_AT) & POSIX_WAY) }
     }
 }
 
@@ -134,10 +167,25 @@ impl Checker {
     }
 }
 
+/// A copy of a peer's `address` in which UCX finds no transport that goes through memory. `None` if the address is malformed, or has no
+/// other transport in common with our `own`. The peer comes to the same result.
+pub(super) fn without_memory(own: &[u8], address: &[u8]) -> Option<Vec<u8>> {
+    let (ours, theirs) = (parse(own)?.entries, parse(address)?.entries);
+    let (in_memory, others): (Vec<_>, Vec<_>) = theirs.iter().partition(|entry| IN_MEMORY.contains(&entry.name));
+    others.iter().find(|entry| entry.name != SELF && ours.iter().any(|own| own.name == entry.name))?;
+    let mut copy = address.to_vec();
+    for entry in in_memory {
+        *copy[address.len() - entry.to_end..].first_chunk_mut()? = UNKNOWN.to_le_bytes();
+    }
+    Some(copy)
+}
+
 /// A transport on a device.
 struct Entry<'a> {
     /// UCX's checksum of the transport's name.
     name: u16,
+    /// How many bytes of the address there are from the name on.
+    to_end: usize,
     device: &'a [u8],
     interface: &'a [u8],
 }
@@ -248,6 +296,7 @@ fn plausible(attributes: &[u8]) -> bool {
 
 /// Reads one transport of a device. Returns `true` if it was the last one.
 fn transport<'a>(at: &mut Cursor<'a>, device: &'a [u8], parsed: &mut Parsed<'a>) -> Option<bool> {
+    let to_end = at.rest.len();
     let name = u16::from_le_bytes(*at.take(2)?.first_chunk()?);
     // Version 1: overhead, bandwidth, latency (floats), priority and flags. Version 2: the same in 8 bytes.
     let attributes = at.take(if at.extended { 8 } else { 16 })?;
@@ -261,7 +310,7 @@ fn transport<'a>(at: &mut Cursor<'a>, device: &'a [u8], parsed: &mut Parsed<'a>)
     if flags & HAS_ENDPOINT != 0 {
         return None;
     }
-    parsed.entries.push(Entry { name, device, interface });
+    parsed.entries.push(Entry { name, to_end, device, interface });
     Some(flags & LAST != 0)
 }
 

@@ -60,6 +60,47 @@ fn a_segment_must_be_reached_in_the_same_way_as_our_own() {
     assert!(Checker::new(&named(7, 0xc0), Lanes::All).check(&named(7, 0x00)).is_ok());
 }
 
+/// An address with one device that has these transports.
+fn with_transports(transports: &[(&str, &[u8])]) -> Vec<u8> {
+    const FIRST_ENTRY: usize = 9 + 2 + 8;
+    let mut bytes = small(&[1; 8], &[])[..FIRST_ENTRY].to_vec();
+    for (index, (name, interface)) in transports.iter().enumerate() {
+        let mut entry = small(&[1; 8], interface).split_off(FIRST_ENTRY);
+        entry[..2].copy_from_slice(&checksum(name).to_le_bytes());
+        if index + 1 < transports.len() {
+            entry[2 + 16] &= !LAST;
+        }
+        bytes.extend(entry);
+    }
+    bytes
+}
+
+#[test]
+fn the_id_of_a_pid_namespace_is_accepted_exactly_where_a_flag_announces_it() {
+    let posix = |flags: u8, more| with_transports(&[("posix", &[&[9; 7][..], &[flags], &vec![0xf0; more]].concat())]);
+    let cma = |flags: u8, more| with_transports(&[("cma", &[&[9; 3][..], &[flags], &vec![0xf0; more]].concat())]);
+    let of_posix = ([posix(0xc0, 0), posix(0xd0, 8), posix(0xd0, 4)], [posix(0xd0, 0), posix(0xc0, 8), posix(0x10, 8)]);
+    let of_cma = ([cma(0, 0), cma(0x80, 12), cma(0x80, 4)], [cma(0x80, 0), cma(0, 12), cma(0x80, 8)]);
+    for (good, bad) in [of_posix, of_cma] {
+        for checker in good.iter().map(|own| Checker::new(own, Lanes::All)) {
+            assert!(good.iter().all(|address| checker.check(address).is_ok()));
+            assert!(bad.iter().all(|address| checker.check(address).is_err()));
+        }
+    }
+}
+
+#[test]
+fn memory_is_hidden_only_if_another_transport_remains() {
+    assert_eq!(["posix", "cma", "sysv", "xpmem", "knem"].map(checksum), IN_MEMORY);
+    let of =
+        |names: &[&'static str]| with_transports(&names.iter().map(|name| (*name, &[1; 8][..])).collect::<Vec<_>>());
+    let (all, local) = (of(&["self", "sysv", "tcp", "posix"]), of(&["self", "sysv"]));
+    let hidden = without_memory(&all, &all).expect("tcp remains");
+    let names: Vec<_> = parse(&hidden).expect("well-formed").entries.iter().map(|entry| entry.name).collect();
+    assert_eq!(names, [SELF, UNKNOWN, checksum("tcp"), UNKNOWN]);
+    assert_eq!([without_memory(&all, &local), without_memory(&local, &all)], [None, None]);
+}
+
 #[test]
 fn rdma_device_addresses_are_checked() {
     let good = small(&[0, 7, 0], &[1, 2, 3]);
@@ -114,6 +155,7 @@ proptest! {
         let checker = Checker::new(&tcp(), Lanes::All);
         let _ = checker.check(&bytes);
         let _ = ib::is_sound(&bytes);
+        let _ = without_memory(&tcp(), &bytes);
     }
 
     #[test]
