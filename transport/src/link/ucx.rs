@@ -9,7 +9,10 @@ mod parts;
 mod small;
 pub(crate) mod workers;
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -123,7 +126,7 @@ pub(crate) struct UcxLink {
     /// Their bytes, including heads that are still being fetched.
     pub(crate) early_heads: u64,
     /// Bodies that the application has not fetched or refused yet, with the numbers of their frames.
-    pub(crate) held: Vec<(PendingId, u32, Held)>,
+    pub(crate) held: BTreeMap<PendingId, (u32, Held)>,
 }
 
 impl UcxLink {
@@ -156,7 +159,7 @@ impl UcxLink {
             headless: Vec::new(),
             heads: VecDeque::new(),
             early_heads: 0,
-            held: Vec::new(),
+            held: BTreeMap::new(),
         }
     }
 
@@ -377,9 +380,13 @@ impl Backend for UcxLink {
         !self.no_room.is_empty() && self.fetches < self.max_fetches
     }
 
+    /// Each postponed rendezvous is a send in progress at the peer.
+    fn waits_for_decision(&self) -> bool {
+        self.held.len() >= MAX_INFLIGHT as usize
+    }
+
     fn fetch(&mut self, core: &mut ConnCore, io: &mut Io, id: PendingId, mut reply: FetchReply) -> Result<()> {
-        let Some(index) = self.held.iter().position(|(held, ..)| *held == id) else { return Ok(()) };
-        let (_, seq, held) = self.held.swap_remove(index);
+        let Some((seq, held)) = self.held.remove(&id) else { return Ok(()) };
         if !matches!((&held, &reply.target), (Held::Remote(_), Some(_))) {
             core.proto.on_fetched();
         }
@@ -442,7 +449,7 @@ impl Backend for UcxLink {
 /// forever.
 pub(crate) fn fail_operations(core: &ConnCore, io: &mut Io, ep: EndpointId) {
     let (Some(engine), end) = (io.engine_of(ep), end_of(core)) else { return };
-    engine.ops.iter_mut().filter(|(_, op)| op.connection() == core.key).for_each(|(_, op)| op.fail(&end));
+    engine.fail_ops(core.key, &end);
 }
 
 fn end_of(core: &ConnCore) -> Error {
@@ -461,7 +468,7 @@ pub(crate) fn start_send(
     let engine = io.engine_of(ep).ok_or_else(gone)?;
     // The slot is filled afterwards, because events are never handled within a call of UCX.
     if matches!(send(&mut engine.worker, engine.ops.vacant_key() as u64)?, Sent::Pending) {
-        return Ok(Some(engine.ops.insert(UcxOp::Send { connection: core.key, done }) as u64));
+        return Ok(Some(engine.add_op(UcxOp::Send { connection: core.key, done })));
     }
     done.into_iter().for_each(|done| done.complete(Ok(())));
     Ok(None)
@@ -471,7 +478,7 @@ pub(crate) fn start_send(
 pub(crate) fn start_fetch(io: &mut Io, ep: EndpointId, rndv: Rendezvous, buf: RecvBuf, op: UcxOp) -> Result<()> {
     let engine = io.engine_of(ep).ok_or_else(gone)?;
     engine.worker.fetch(rndv, buf, engine.ops.vacant_key() as u64).map_err(|(error, _)| error)?;
-    engine.ops.insert(op);
+    engine.add_op(op);
     Ok(())
 }
 
