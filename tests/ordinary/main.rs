@@ -7,6 +7,7 @@
 
 #![allow(unreachable_pub, reason = "a test program has no public interface")]
 
+mod buffers;
 mod callers;
 mod calls;
 mod case;
@@ -30,6 +31,7 @@ use libtest_mimic::{Arguments, Trial};
 use self::case::{Case, EVERYWHERE, VERBS};
 
 const CASES: &[&[Case]] = &[
+    buffers::CASES,
     callers::CASES,
     calls::CASES,
     concurrent::CASES,

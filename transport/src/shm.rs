@@ -4,8 +4,8 @@
 //!
 //! - Each side writes only its own memory, which the other side can only read (`segment`, `words`). So a process that dies
 //!   or misbehaves damages only what it sends.
-//! - Small frames go through a ring (`ring`). Large ones lie in buffers, which are reused (`pool`, `loans`). Bytes that the
-//!   application has put into shared memory are read where they are (`constant`).
+//! - Small frames go through a ring (`ring`). Large ones lie in buffers, which are reused (`pool`, `filling`, `loans`). Bytes
+//!   that the application has put into shared memory are read where they are (`constant`).
 //! - A side that sleeps says so, and is woken through an event descriptor or the socket (`sleep`, `sides`).
 //! - A Unix socket says who the peer is, carries descriptors, and reports the peer's death (`socket`).
 //!
@@ -51,6 +51,7 @@
 mod channel;
 mod constant;
 mod copy;
+mod filling;
 mod loans;
 mod open;
 mod pool;
@@ -72,6 +73,7 @@ pub use channel::{Payload, Push, Reader, Received, Writer};
 pub use constant::SharedBuf;
 pub use loans::Shared;
 pub use open::{Answer, Opening, Terms};
+pub(crate) use record::INLINE;
 pub use record::MAX_HEADER;
 pub use socket::Peer;
 pub(crate) use supply::descriptors;

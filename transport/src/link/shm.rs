@@ -22,7 +22,7 @@ use crate::{
         Backend,
         backend::{Outlet, send_first, send_queued},
         core::ConnCore,
-        io::Io,
+        io::{Io, Timer},
         receive::{self, Placed},
         shm::landing::{Landing, Whose},
     },
@@ -34,7 +34,7 @@ use crate::{
         ring_half::{Parked, RingHalf},
         send::{Budget, Numbering},
     },
-    shm::{Payload, Push, Reader, Received, Shared},
+    shm::{INLINE, Payload, Push, Reader, Received, Shared},
     small,
 };
 
@@ -83,7 +83,8 @@ pub(crate) struct ShmLink {
     /// Whether the dispatcher looks at the rings in every turn, and how many looks in a row have found nothing.
     is_watched: bool,
     pub(crate) idle: u32,
-    trimmed: Option<Instant>,
+    /// When to look for unused buffers, while there may be any.
+    trim_at: Option<Instant>,
 }
 
 impl ShmLink {
@@ -103,7 +104,7 @@ impl ShmLink {
             starved: 0,
             is_watched: false,
             idle: 0,
-            trimmed: None,
+            trim_at: None,
         }
     }
 
@@ -171,7 +172,9 @@ impl ShmLink {
         if !self.controls.is_empty() || (self.blocked.is_some() && !self.delayed) {
             worked = self.send_waiting(core, io)?;
         }
-        self.half().writer.publish();
+        let writer = &mut self.half().writer;
+        writer.publish();
+        writer.free_spent();
         if self.held.is_some() || self.reader.has_news() {
             worked |= self.receive(core, io)?;
         }
@@ -180,9 +183,16 @@ impl ShmLink {
 
     /// Gives memory back that no frame has needed for a while.
     fn trim(&mut self, now: Instant) {
-        if self.trimmed.is_none_or(|last| now.saturating_duration_since(last) >= TRIM) {
-            self.trimmed = Some(now);
-            self.half().writer.trim();
+        let writer = &mut self.half().writer;
+        writer.trim();
+        self.trim_at = writer.has_buffers().then(|| now + TRIM);
+    }
+
+    /// Sets the timer for [`Self::trim`] if a frame has taken the first buffer.
+    fn plan_trim(&mut self, core: &mut ConnCore, io: &mut Io) {
+        if self.trim_at.is_none() && self.half().writer.has_buffers() {
+            let at = *self.trim_at.insert(io.after(TRIM));
+            io.sooner(&mut core.timer, at, Timer::Connection(core.key));
         }
     }
 
@@ -194,6 +204,9 @@ impl ShmLink {
         let piece = self.piece;
         let pushed = self.half().writer.push_some(&bytes[..len], &out.frame, piece)?;
         self.partly = matches!(pushed, Push::Partly);
+        if out.frame.len() > INLINE as u64 {
+            self.plan_trim(core, io);
+        }
         match pushed {
             Push::Done => {
                 if let Some(done) = out.done {
@@ -422,9 +435,18 @@ impl Backend for ShmLink {
         }
         send_queued(self, core, io)?;
         self.half().writer.publish();
-        // The connection's timer leads here, too.
-        self.trim(io.now);
         Ok(())
+    }
+
+    fn on_time(&mut self, _: &mut ConnCore, io: &mut Io) -> Result<()> {
+        if self.trim_at.is_none_or(|at| at <= io.now) {
+            self.trim(io.now);
+        }
+        Ok(())
+    }
+
+    fn next_deadline(&self, _: &ConnCore) -> Option<Instant> {
+        self.trim_at
     }
 
     fn control(&mut self, core: &mut ConnCore, io: &mut Io, header: FrameHeader, payload: &[u8]) -> Result<()> {

@@ -1,7 +1,9 @@
-//! Budgets for what all connections of the process share: its memory mappings.
+//! Budgets for what all connections of the process share: its memory mappings, and its [idle] buffers of shared memory.
 //!
 //! Linux allows a process `vm.max_map_count` mappings, and each buffer of shared memory is one. At the limit, every `mmap`
 //! fails, also the allocator's.
+
+pub(crate) mod idle;
 
 use std::sync::{
     LazyLock,

@@ -11,8 +11,9 @@ use bytes::{Buf, Bytes};
 use super::{
     RING,
     constant::Constant,
+    filling::Filling,
     loans::{Loans, Shared},
-    pool::{Filling, Grant, Growth, Pool, obstacle},
+    pool::{Grant, Growth, SharedPool, obstacle},
     record::{INLINE, MAX_HEADER, REFERENCE, REFERRING, Reference, WHOLE, constant_body, label, needs, piece, pieces},
     ring::{Record, RingReader, RingWriter, WORD, violation},
     segment::{OwnSegment, PeerSegment, close_elsewhere},
@@ -47,8 +48,8 @@ pub enum Push {
     Later(Error),
 }
 
-impl From<Grant> for Push {
-    fn from(grant: Grant) -> Self {
+impl<T> From<Grant<T>> for Push {
+    fn from(grant: Grant<T>) -> Self {
         match grant {
             // It can be filled.
             Grant::Buffer(_) => Self::Partly,
@@ -63,15 +64,14 @@ pub struct Writer {
     sides: Arc<Sides>,
     ring: RingWriter<Arc<OwnSegment>, Arc<PeerSegment>>,
     caller: Caller,
-    pool: Pool,
+    pool: Arc<SharedPool>,
     /// A large frame that is copied piece by piece.
     filling: Option<Filling>,
 }
 
 impl Writer {
-    pub(super) fn new(sides: Arc<Sides>, limit: usize) -> Self {
+    pub(super) fn new(sides: Arc<Sides>, pool: Arc<SharedPool>) -> Self {
         let ring = RingWriter::new(sides.mine.clone(), sides.peer.clone());
-        let pool = Pool::new(sides.peer.clone(), limit);
         Self { sides, ring, caller: Caller::default(), pool, filling: None }
     }
 
@@ -139,12 +139,13 @@ impl Writer {
         (constant, at): (&Arc<Constant>, usize),
         most: usize,
     ) -> Result<Push> {
-        let slot = match self.pool.share(constant, &self.sides.socket)? {
-            Grant::Buffer(slot) => slot,
+        let grant = self.pool.lock().share(constant)?;
+        let used = match grant {
+            Grant::Buffer(used) => used,
             Grant::Full => return self.push_copied(header, frame, record, frame.body.len() as usize, most),
             Grant::Later(error) => return Ok(Push::Later(error)),
         };
-        let reference = Reference { used: self.pool.refer(slot), at: at as u64, len: frame.body.len(), head: 0 };
+        let reference = Reference { used, at: at as u64, len: frame.body.len(), head: 0 };
         self.push_reference(header, record, reference, &frame.head);
         Ok(Push::Done)
     }
@@ -153,29 +154,25 @@ impl Writer {
     fn push_copied(&mut self, header: &[u8], frame: &Frame, record: usize, buffer: usize, most: usize) -> Result<Push> {
         let mut filling = match self.filling.take() {
             Some(filling) => filling,
-            None => match self.pool.get(buffer, self.growth(), &self.sides.socket)? {
-                Grant::Buffer(slot) => self.pool.begin(slot, buffer),
+            None => match self.pool.get(buffer, self.growth())? {
+                Grant::Buffer(filling) => filling,
                 other => return Ok(other.into()),
             },
         };
         let (in_record, in_buffer) = frame.head.split_at(if frame.head.len() > INLINE { 0 } else { frame.head.len() });
         let part = |number: usize| number.checked_sub(1).map_or(Some(in_buffer), |number| piece(&frame.body, number));
-        let filled = self.pool.fill(&mut filling, part, most);
-        let used = match filled {
+        let finished = match filling.fill(part, most) {
             Ok(()) if !filling.is_done() => {
                 self.filling = Some(filling);
                 return Ok(Push::Partly);
             }
-            filled => filled.and_then(|()| self.pool.finish(&filling, &self.sides.socket)),
+            filled => filled.and_then(|()| self.pool.lock().finish(&filling)),
         };
-        let used = match used {
-            Ok(used) => used,
-            Err(error) => {
-                self.filling = Some(filling);
-                return obstacle(&error).map(Push::from);
-            }
-        };
-        let reference = Reference { used, at: 0, len: buffer as u64, head: in_buffer.len() as u32 };
+        if let Err(error) = finished {
+            self.filling = Some(filling);
+            return obstacle::<()>(&error).map(Push::from);
+        }
+        let reference = Reference { used: filling.used, at: 0, len: buffer as u64, head: in_buffer.len() as u32 };
         self.push_reference(header, record, reference, in_record);
         Ok(Push::Done)
     }
@@ -214,21 +211,33 @@ impl Writer {
         let (record, buffer) = needs(MAX_HEADER, frame);
         let has_room = self.ring.has_room_after_fence(record)?;
         let has_buffer = || {
-            let constant = constant_body(frame).and_then(|(constant, _)| self.pool.place(&constant));
-            constant.is_some() || self.pool.has(buffer, self.growth())
+            let constant = constant_body(frame);
+            let pool = self.pool.lock();
+            constant.is_some_and(|(constant, _)| pool.place(&constant).is_some()) || pool.has(buffer, self.growth())
         };
         Ok(has_room && (buffer == 0 || self.filling.is_some() || has_buffer()))
     }
 
     /// Returns memory to the system that no frame has needed since the last call. Call this every few seconds.
     pub fn trim(&mut self) {
-        self.pool.trim(&self.sides.socket);
+        self.pool.lock().trim();
         self.sides.report_mappings();
+    }
+
+    /// Whether a later [`Writer::trim`] may find something to return.
+    pub(crate) fn has_buffers(&self) -> bool {
+        !self.pool.lock().is_empty()
+    }
+
+    /// Returns the buffers to the system that will not be reused, if the peer has released them.
+    #[inline]
+    pub(crate) fn free_spent(&self) {
+        self.pool.free_spent();
     }
 
     /// The parts that a hostile peer can write to as it likes, and the buffers.
     #[cfg(test)]
-    pub(super) fn insides(&self) -> (&Arc<Sides>, &Pool) {
+    pub(super) fn insides(&self) -> (&Arc<Sides>, &SharedPool) {
         (&self.sides, &self.pool)
     }
 }
@@ -480,8 +489,10 @@ impl Reader {
     fn arm_for(&mut self, writer: &mut Writer, waiting: Option<&Frame>, receives: bool) -> Result<bool> {
         writer.publish();
         self.give_back();
-        self.sleeper.arm(&self.sides.mine, waiting.is_some());
+        self.sleeper.arm(&self.sides.mine, waiting.is_some() || writer.pool.has_spent());
         let mut idle = self.ring.is_empty_after_fence()? || !receives;
+        // After the fence, so the peer rings for each release that this misses.
+        writer.free_spent();
         if let Some(frame) = waiting {
             idle &= !writer.has_room_after_fence(frame)?;
         }

@@ -16,7 +16,8 @@ use std::{
 use bytes::{Bytes, BytesMut};
 
 use super::{
-    pool::{SLOTS, Use},
+    pool::SLOTS,
+    record::Use,
     segment::{self, PeerSegment, SharedPages},
     sides::Sides,
     sleep::{Caller, News},
@@ -26,7 +27,7 @@ use crate::{
     Error, ErrorKind, Result,
     memory::{
         LARGE, PAGE, Pool,
-        budget::{LENT_MAPPINGS, LENT_SLACK, MAPPINGS, Share},
+        budget::{LENT_MAPPINGS, LENT_SLACK, MAPPINGS, Share, idle::IDLE_BYTES},
         fork::{self, Unshare},
         keep,
     },
@@ -232,6 +233,11 @@ impl Drop for Loan {
             Some(AtFork::Copied(pages)) => unsafe { self.memory().share_again(pages) }.is_ok(),
             Some(AtFork::Shared) => false,
         };
+        // The peer will free such a buffer, but our next large frame may begin before its note arrives.
+        if is_reusable && self.memory().len() > IDLE_BYTES {
+            // SAFETY: only a trusted peer's buffer is ever unshared. It has this one loan, which has shared it again.
+            unsafe { self.memory().page_out() };
+        }
         // Do this first: the peer may free the buffer as soon as it knows.
         self.mapped = None;
         if !is_reusable {

@@ -10,12 +10,16 @@ use rustix::event::{EventfdFlags, eventfd};
 
 use super::{
     Peer, Reader, Writer,
+    pool::SharedPool,
     segment::{OwnSegment, PeerSegment, close_elsewhere},
     sides::Sides,
     socket::{Heard, Note, Socket},
     words::CONTROL,
 };
-use crate::{Error, ErrorKind, Result, memory::fork::Uninherited};
+use crate::{
+    Error, ErrorKind, Result,
+    memory::{budget::idle::IdleBudget, fork::Uninherited},
+};
 
 /// The version that both sides must have. Change it with the layout of the memory or of the records.
 const VERSION: u32 = 2;
@@ -43,6 +47,7 @@ pub struct Opening {
     wake: Option<OwnedFd>,
     trusted: bool,
     memory: usize,
+    budget: &'static IdleBudget,
 }
 
 /// What the peer has said.
@@ -77,7 +82,8 @@ impl Opening {
         // A peer that is not trusted wakes us through the socket.
         let bell = || eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK);
         let wake = (trusted && terms.bells).then(bell).transpose().map_err(|e| system(e.into()))?;
-        Ok(Self { socket, mine: Arc::new(mine), hidden: Some(fd), wake, trusted, memory: terms.memory })
+        let budget = IdleBudget::of_process();
+        Ok(Self { socket, mine: Arc::new(mine), hidden: Some(fd), wake, trusted, memory: terms.memory, budget })
     }
 
     /// Shows the peer our segment, once.
@@ -107,6 +113,12 @@ impl Opening {
     #[cfg(test)]
     pub(super) fn distrust(&mut self) {
         self.trusted = false;
+    }
+
+    /// Keeps the connection's buffers apart from those of other tests.
+    #[cfg(test)]
+    pub(super) fn count_against(&mut self, budget: &'static IdleBudget) {
+        self.budget = budget;
     }
 
     /// The peer's answer. `None` if it has not arrived: ask again when the socket has an edge.
@@ -149,10 +161,11 @@ impl Opening {
         };
         let peer = Arc::new(PeerSegment::open(answer.segment, CONTROL)?);
         self.show()?;
-        let Self { socket, mine, wake, trusted, memory, .. } = self;
+        let Self { socket, mine, wake, trusted, memory, budget, .. } = self;
         let limit = usize::try_from(answer.memory).map_or(memory, |theirs| memory.min(theirs));
         let sides = Arc::new(Sides { mine, peer, socket, bell, trusted });
-        let (writer, mut reader) = (Writer::new(sides.clone(), limit), Reader::new(sides, limit, wake));
+        let writer = Writer::new(sides.clone(), SharedPool::new(sides.clone(), limit, budget));
+        let mut reader = Reader::new(sides, limit, wake);
         // More may have arrived with the answer, and no other edge will announce it.
         reader.listen()?;
         Ok((writer, reader))

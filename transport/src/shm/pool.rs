@@ -5,21 +5,39 @@
 //! in a record. The peer counts in its own segment how many uses it has finished: releasing takes no message, and any of its
 //! threads can do it.
 //!
+//! Idle buffers count against a budget of the process. The thread that enforces it may be another connection's, so the pool has a lock.
+//!
 //! An application can also send constant bytes that are in shared memory already. They get a number like a buffer.
 
 use std::{
     io,
     os::fd::{AsFd, BorrowedFd, OwnedFd},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use super::{
     constant::Constant,
-    segment::{OwnSegment, PeerSegment, take_pages},
+    filling::Filling,
+    record::Use,
+    segment::OwnSegment,
+    sides::Sides,
     socket::{Note, Socket},
     words::{Theirs, Word},
 };
-use crate::{Error, ErrorKind, Result};
+use crate::{
+    Error, ErrorKind, Result,
+    lock::{Mutex, MutexGuard},
+    memory::{
+        PAGE,
+        budget::{
+            Share,
+            idle::{Buffers, IdleBudget, IdleBuffer},
+        },
+    },
+};
 
 /// Buffers of one direction.
 pub(super) const SLOTS: usize = 256;
@@ -27,14 +45,18 @@ pub(super) const SLOTS: usize = 256;
 const SMALLEST: usize = 16 << 10;
 /// How many buffers of a size take turns. With one, each side waits for the other's cache. With many, they fill the cache.
 const IN_TURN: usize = 2;
+/// Bytes of the largest buffer that takes turns. A larger one does not stay in a core's own cache, so a second would gain nothing.
+const CACHED: usize = 2 << 20;
 
 /// How many of the buffers may be constant bytes of the application, which the peer's application may keep for ever.
 pub(super) const CONSTANTS: usize = SLOTS / 4;
 
 struct Buffer {
     memory: Memory,
-    /// The descriptor of a new buffer, until the peer has it. The pages are taken from the system as the buffer is filled.
-    hidden: Option<OwnedFd>,
+    /// Whether the peer has been told of it.
+    is_known: bool,
+    /// It takes no further frame, and is freed as soon as the peer has released it.
+    is_spent: bool,
     serial: u32,
     /// The number of its last use; 0 before the first.
     used: u64,
@@ -42,7 +64,7 @@ struct Buffer {
 
 enum Memory {
     /// For frames that are copied into it.
-    Own(OwnSegment),
+    Own { segment: Arc<OwnSegment>, _counted: Share },
     /// Of the application.
     Constant(Arc<Constant>),
 }
@@ -50,43 +72,22 @@ enum Memory {
 impl Memory {
     fn len(&self) -> usize {
         match self {
-            Self::Own(segment) => segment.len(),
+            Self::Own { segment, .. } => segment.len(),
             Self::Constant(constant) => constant.bytes().len(),
         }
     }
 }
 
-/// What the peer needs to find the bytes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Use {
-    pub(super) slot: u8,
-    pub(super) serial: u32,
-}
-
-/// A frame that is copied into a buffer, piece by piece.
-pub(super) struct Filling {
-    slot: u8,
-    used: Use,
-    /// The next byte comes from here: the number of the part, and the place in it.
-    from: (usize, usize),
-    /// Bytes that are copied, of how many.
-    done: usize,
-    len: usize,
-    /// Bytes of the buffer that have pages, of how many.
-    paged: usize,
-    size: usize,
-}
-
-impl Filling {
-    pub(super) fn is_done(&self) -> bool {
-        self.done == self.len && self.paged == self.size
+impl Buffer {
+    /// Whether later frames may be copied into it.
+    fn is_reusable(&self) -> bool {
+        matches!(self.memory, Memory::Own { .. }) && !self.is_spent
     }
 }
 
 /// The answer to a request for a buffer.
-pub(super) enum Grant {
-    /// A free buffer.
-    Buffer(u8),
+pub(super) enum Grant<T> {
+    Buffer(T),
     /// The peer holds too many.
     Full,
     /// The system has no memory or descriptor for it at the moment.
@@ -107,51 +108,109 @@ pub(super) enum Choice {
     Make,
 }
 
-/// The buffers that this side writes.
-pub(super) struct Pool {
-    peer: Arc<PeerSegment>,
-    buffers: Vec<Option<Buffer>>,
-    /// How often each number was used.
-    given: Vec<u64>,
-    /// Bytes of all buffers for copies, and how many they may become. Constant bytes may become as many.
-    total: usize,
-    limit: usize,
-    /// All uses so far.
-    uses: u64,
-    serials: u32,
-    /// The last use before the last [`Pool::trim`].
-    trimmed: u64,
+/// A [`Pool`] as its connection and the process's budget share it.
+pub(super) struct SharedPool {
+    pool: Mutex<Pool>,
+    budget: &'static IdleBudget,
+    /// False if no buffer is spent. Only the connection's own thread uses it, so it orders nothing.
+    has_spent: AtomicBool,
 }
 
-impl Pool {
-    pub(super) fn new(peer: Arc<PeerSegment>, limit: usize) -> Self {
-        Self { peer, buffers: Vec::new(), given: Vec::new(), total: 0, limit, uses: 0, serials: 0, trimmed: 0 }
+impl SharedPool {
+    pub(super) fn new(sides: Arc<Sides>, limit: usize, budget: &'static IdleBudget) -> Arc<Self> {
+        let (buffers, given) = (Vec::new(), Vec::new());
+        let pool = Pool { sides, budget, buffers, given, total: 0, limit, serials: 0, trimmed: 0 };
+        let shared = Arc::new(Self { pool: pool.into(), budget, has_spent: false.into() });
+        budget.watch(Arc::<Self>::downgrade(&shared));
+        shared
     }
 
-    /// Bytes of the largest frame. The peer's application may keep half of our buffers for ever, so it is the other half.
-    fn largest(&self) -> usize {
-        self.limit / 2
+    pub(super) fn lock(&self) -> MutexGuard<'_, Pool> {
+        self.pool.lock()
     }
 
     /// Finds a buffer for `len` bytes, or makes one.
     ///
     /// # Errors
     /// [`ErrorKind::Limit`] if none can ever be so large; of the socket.
-    pub(super) fn get(&mut self, len: usize, growth: Growth, socket: &Socket) -> Result<Grant> {
+    pub(super) fn get(&self, len: usize, growth: Growth) -> Result<Grant<Filling>> {
+        self.free_spent();
+        let grant = self.lock().get(len, growth)?;
+        if matches!(&grant, Grant::Buffer(filling) if filling.hidden.is_some()) {
+            self.has_spent.store(self.lock().has_spent(), Ordering::Relaxed);
+            self.budget.enforce();
+        }
+        Ok(grant)
+    }
+
+    /// Whether a buffer is to be freed as soon as the peer releases it.
+    #[inline]
+    pub(super) fn has_spent(&self) -> bool {
+        self.has_spent.load(Ordering::Relaxed)
+    }
+
+    /// Frees those that the peer has released.
+    #[inline]
+    pub(super) fn free_spent(&self) {
+        if self.has_spent() {
+            let mut pool = self.lock();
+            pool.free_where(|buffer| buffer.is_spent);
+            self.has_spent.store(pool.has_spent(), Ordering::Relaxed);
+        }
+    }
+
+    /// Buffers, free ones among them, and bytes of all.
+    #[cfg(test)]
+    pub(super) fn counts(&self) -> (usize, usize, usize) {
+        let pool = self.lock();
+        let free = pool.buffers().filter(|(slot, _)| pool.is_free(*slot)).count();
+        (pool.buffers().count(), free, pool.total)
+    }
+}
+
+impl Buffers for SharedPool {
+    fn list_idle(&self, into: &mut Vec<IdleBuffer>) {
+        into.extend(self.lock().idle().map(|(_, buffer)| IdleBuffer { used: buffer.used, len: buffer.memory.len() }));
+    }
+
+    fn free_idle(&self, until: u64) {
+        self.lock().free_where(|buffer| buffer.is_reusable() && buffer.used <= until);
+    }
+}
+
+/// The buffers that this side writes.
+pub(super) struct Pool {
+    sides: Arc<Sides>,
+    budget: &'static IdleBudget,
+    buffers: Vec<Option<Buffer>>,
+    /// How often each number was used.
+    given: Vec<u64>,
+    /// Bytes of all buffers for copies, and how many they may become. Constant bytes may become as many.
+    total: usize,
+    limit: usize,
+    serials: u32,
+    /// The last use before the last [`Pool::trim`].
+    trimmed: u64,
+}
+
+impl Pool {
+    /// Bytes of the largest frame. The peer's application may keep half of our buffers for ever, so it is the other half.
+    fn largest(&self) -> usize {
+        self.limit / 2
+    }
+
+    fn get(&mut self, len: usize, growth: Growth) -> Result<Grant<Filling>> {
         if len > self.largest() {
             let text = format!("a frame of {len} bytes is too large for {} bytes of shared memory", self.limit);
             return Err(Error::new(ErrorKind::Limit, text));
         }
         match self.choose(len, growth) {
             None => Ok(Grant::Full),
-            Some(Choice::Take(slot)) => Ok(Grant::Buffer(slot)),
-            Some(Choice::Make) => self.make(self.size(len), growth, socket).or_else(|error| {
+            Some(Choice::Take(slot)) => Ok(Grant::Buffer(self.begin(slot, None, len))),
+            Some(Choice::Make) => self.make(len, growth).or_else(|error| {
                 // Any buffer will do before the frame has to wait.
-                let large = |(slot, buffer): &(u8, &Buffer)| {
-                    matches!(buffer.memory, Memory::Own(_)) && buffer.memory.len() >= len && self.is_free(*slot)
-                };
-                let other = self.buffers().find(large).map(|(slot, _)| slot);
-                other.map_or_else(|| obstacle(&error), |slot| Ok(Grant::Buffer(slot)))
+                let other = self.idle().find(|(_, buffer)| buffer.memory.len() >= len).map(|(slot, _)| slot);
+                other.map_or_else(|| obstacle(&error), |slot| Ok(Grant::Buffer(self.begin(slot, None, len))))
             }),
         }
     }
@@ -160,14 +219,18 @@ impl Pool {
     ///
     /// # Errors
     /// Of the socket.
-    pub(super) fn share(&mut self, constant: &Arc<Constant>, socket: &Socket) -> Result<Grant> {
+    pub(super) fn share(&mut self, constant: &Arc<Constant>) -> Result<Grant<Use>> {
         match self.place(constant) {
             None => Ok(Grant::Full),
-            Some(Choice::Take(slot)) => Ok(Grant::Buffer(slot)),
+            Some(Choice::Take(slot)) => Ok(Grant::Buffer(self.refer(slot))),
             Some(Choice::Make) => {
                 let (place, serial) = (self.next_place(), self.serials.wrapping_add(1));
-                match announce(place as u8, serial, constant.bytes().len(), constant.descriptor(), socket) {
-                    Ok(()) => Ok(Grant::Buffer(self.add(Memory::Constant(constant.clone()), None))),
+                match announce(place as u8, serial, constant.bytes().len(), constant.descriptor(), &self.sides.socket) {
+                    Ok(()) => {
+                        let slot = self.add(Memory::Constant(constant.clone()));
+                        self.granted(slot).is_known = true;
+                        Ok(Grant::Buffer(self.refer(slot)))
+                    }
                     Err(error) => obstacle(&error),
                 }
             }
@@ -194,52 +257,73 @@ impl Pool {
         self.choose(len, growth).is_some()
     }
 
-    /// A free buffer of about this size, if there are enough to use them in turn. Otherwise a new one; at the limit, buffers of
-    /// other sizes that are free make way for it.
+    /// A free buffer of about this size, unless a second one is worth making to use them in turn. Otherwise a new one; at the limit,
+    /// buffers of other sizes that are free make way for it.
     fn choose(&self, len: usize, growth: Growth) -> Option<Choice> {
         let size = self.size(len);
-        let own = || self.buffers().filter(|(_, buffer)| matches!(buffer.memory, Memory::Own(_)));
-        let free = own().filter(|(slot, _)| self.is_free(*slot));
-        let fits = |(_, buffer): &(u8, &Buffer)| (len..=4 * size).contains(&buffer.memory.len());
-        let next = free.clone().filter(fits).take(IN_TURN).min_by_key(|(_, buffer)| buffer.used);
+        let fits =
+            |(_, buffer): &(u8, &Buffer)| buffer.is_reusable() && (len..=4 * size).contains(&buffer.memory.len());
+        let in_turn = if size <= CACHED { IN_TURN } else { 1 };
+        let next = self.idle().filter(fits).take(in_turn).min_by_key(|(_, buffer)| buffer.used);
         let grows = growth == Growth::Add && self.total + size <= self.limit && self.buffers().count() < SLOTS;
+        let wants_turns = || self.buffers().filter(fits).count() < in_turn && self.budget.has_room(size);
         match next {
-            Some((slot, _)) if !grows || own().filter(fits).count() >= IN_TURN => Some(Choice::Take(slot)),
+            Some((slot, _)) if !(grows && wants_turns()) => Some(Choice::Take(slot)),
             _ if grows => Some(Choice::Make),
             _ => {
-                let free: usize = free.map(|(_, buffer)| buffer.memory.len()).sum();
+                let free: usize = self.idle().map(|(_, buffer)| buffer.memory.len()).sum();
                 (free > 0 && self.total - free + size <= self.limit).then_some(Choice::Make)
             }
         }
+    }
+
+    /// The buffers that wait for reuse.
+    fn idle(&self) -> impl Iterator<Item = (u8, &Buffer)> {
+        self.buffers().filter(|(slot, buffer)| buffer.is_reusable() && self.is_free(*slot))
+    }
+
+    fn has_spent(&self) -> bool {
+        self.buffers().any(|(_, buffer)| buffer.is_spent)
+    }
+
+    fn granted(&mut self, slot: u8) -> &mut Buffer {
+        self.buffers[slot as usize].as_mut().expect("the buffer has been granted")
     }
 
     fn buffers(&self) -> impl Iterator<Item = (u8, &Buffer)> + Clone {
         (0..=u8::MAX).zip(&self.buffers).filter_map(|(slot, buffer)| Some((slot, buffer.as_ref()?)))
     }
 
-    /// Whatever the peer writes there: if it is the right number, it has no claim to the bytes any more.
+    /// Whatever the peer writes there: if it is the right number, it has no claim to the bytes any more. It may write that number
+    /// while we still fill the buffer.
     fn is_free(&self, slot: u8) -> bool {
-        self.peer.load(Word::Released(slot)) == self.given[slot as usize]
+        let memory = self.buffers[slot as usize].as_ref().map(|buffer| &buffer.memory);
+        let is_being_filled = matches!(memory, Some(Memory::Own { segment, .. }) if Arc::strong_count(segment) > 1);
+        !is_being_filled && self.sides.peer.load(Word::Released(slot)) == self.given[slot as usize]
     }
 
-    /// The size of a new buffer for `len` bytes: up to an eighth more, so that frames of about one size share their buffers.
+    /// The size of a new buffer for `len` bytes: up to a quarter more, so that frames of about one size share their buffers. One
+    /// that exceeds the whole budget takes only this frame.
     fn size(&self, len: usize) -> usize {
-        let step = (len.next_power_of_two() / 8).max(SMALLEST);
+        let step = if len > self.budget.limit() { PAGE } else { (len.next_power_of_two() / 8).max(SMALLEST) };
         len.next_multiple_of(step).min(self.largest())
     }
 
-    fn make(&mut self, size: usize, growth: Growth, socket: &Socket) -> io::Result<Grant> {
+    fn make(&mut self, len: usize, growth: Growth) -> io::Result<Grant<Filling>> {
+        let size = self.size(len);
         let most = if growth == Growth::Add { SLOTS } else { self.buffers().count() };
         while self.total + size > self.limit || self.buffers().count() == most {
-            let idle = self.buffers().filter(|(slot, _)| self.is_free(*slot));
-            match idle.min_by_key(|(_, buffer)| buffer.used).map(|(slot, _)| slot) {
-                Some(slot) => self.forget(slot, socket)?,
+            let free = self.buffers().filter(|(slot, _)| self.is_free(*slot));
+            match free.min_by_key(|(_, buffer)| buffer.used).map(|(slot, _)| slot) {
+                Some(slot) => self.forget(slot)?,
                 None => return Ok(Grant::Full),
             }
         }
-        let (memory, fd) = OwnSegment::create(size)?;
+        let (segment, fd) = OwnSegment::create(size)?;
         self.total += size;
-        Ok(Grant::Buffer(self.add(Memory::Own(memory), Some(fd))))
+        let slot = self.add(Memory::Own { segment: Arc::new(segment), _counted: self.budget.count(size) });
+        self.granted(slot).is_spent = size > self.budget.limit();
+        Ok(Grant::Buffer(self.begin(slot, Some(fd), len)))
     }
 
     fn next_place(&self) -> usize {
@@ -247,111 +331,76 @@ impl Pool {
     }
 
     /// Gives memory a number.
-    fn add(&mut self, memory: Memory, hidden: Option<OwnedFd>) -> u8 {
+    fn add(&mut self, memory: Memory) -> u8 {
         let place = self.next_place();
         if place == self.buffers.len() {
             self.buffers.push(None);
             self.given.push(0);
         }
         self.serials = self.serials.wrapping_add(1);
-        self.buffers[place] = Some(Buffer { memory, hidden, serial: self.serials, used: 0 });
+        self.buffers[place] = Some(Buffer { memory, is_known: false, is_spent: false, serial: self.serials, used: 0 });
         place as u8
     }
 
-    fn forget(&mut self, slot: u8, socket: &Socket) -> io::Result<()> {
-        let is_known = self.buffers[slot as usize].as_ref().is_some_and(|buffer| buffer.hidden.is_none());
-        if is_known && !socket.send(Note::Gone { slot }, &[])? {
+    fn forget(&mut self, slot: u8) -> io::Result<()> {
+        let is_known = self.buffers[slot as usize].as_ref().is_some_and(|buffer| buffer.is_known);
+        if is_known && !self.sides.socket.send(Note::Gone { slot }, &[])? {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        if let Some(Buffer { memory: Memory::Own(segment), .. }) = self.buffers[slot as usize].take() {
+        if let Some(Buffer { memory: Memory::Own { segment, .. }, .. }) = self.buffers[slot as usize].take() {
             self.total -= segment.len();
         }
         Ok(())
     }
 
-    /// Begins to copy `len` bytes into a buffer that [`Pool::get`] has just granted. Nobody else gets it from now on.
-    pub(super) fn begin(&mut self, slot: u8, len: usize) -> Filling {
+    /// Begins to copy `len` bytes into a buffer. Nobody else gets it from now on.
+    fn begin(&mut self, slot: u8, hidden: Option<OwnedFd>, len: usize) -> Filling {
         let used = self.refer(slot);
-        let buffer = self.buffers[slot as usize].as_ref().expect("the buffer was just granted");
-        let size = buffer.memory.len();
-        let paged = if buffer.hidden.is_some() { 0 } else { size };
-        Filling { slot, used, from: (0, 0), done: 0, len, paged, size }
-    }
-
-    /// Copies up to `most` more bytes of the numbered parts.
-    ///
-    /// # Errors
-    /// The system has no memory at the moment.
-    pub(super) fn fill<'a>(
-        &mut self,
-        filling: &mut Filling,
-        part: impl Fn(usize) -> Option<&'a [u8]>,
-        most: usize,
-    ) -> io::Result<()> {
-        let buffer = self.buffers[filling.slot as usize].as_ref();
-        let Some(Buffer { memory: Memory::Own(segment), hidden, .. }) = buffer else {
-            panic!("the buffer is being filled")
+        let Buffer { memory: Memory::Own { segment, .. }, is_spent, .. } = self.granted(slot) else {
+            panic!("frames are copied only into our own buffers")
         };
-        if let Some(fd) = hidden.as_ref().filter(|_| filling.paged < filling.size) {
-            let more = most.min(filling.size - filling.paged);
-            take_pages(fd, filling.paged, more)?;
-            filling.paged += more;
-        }
-        let end = filling.done.saturating_add(most).min(filling.len).min(filling.paged);
-        while filling.done < end {
-            let (number, at) = filling.from;
-            let bytes = part(number).expect("the parts are as long as the frame");
-            let piece = &bytes[at..bytes.len().min(at + end - filling.done)];
-            // SAFETY: the pool has its buffers for itself and is borrowed by `&mut`; the peer has released this one, and its next
-            // record about it comes after the last piece.
-            unsafe { segment.write(filling.done, piece) };
-            filling.done += piece.len();
-            let next = at + piece.len();
-            filling.from = if next == bytes.len() { (number + 1, 0) } else { (number, next) };
-        }
-        Ok(())
+        Filling::new(used, segment.clone(), hidden, len, *is_spent)
     }
 
     /// The frame is in the buffer. Tells the peer about a new one.
     ///
     /// # Errors
     /// Of the socket.
-    pub(super) fn finish(&mut self, filling: &Filling, socket: &Socket) -> io::Result<Use> {
-        let buffer = self.buffers[filling.slot as usize].as_mut().expect("the buffer is being filled");
-        if let Some(fd) = &buffer.hidden {
-            announce(filling.slot, buffer.serial, filling.size, fd.as_fd(), socket)?;
-            buffer.hidden = None;
+    pub(super) fn finish(&mut self, filling: &Filling) -> io::Result<()> {
+        let Use { slot, serial } = filling.used;
+        if let Some(fd) = &filling.hidden {
+            announce(slot, serial, self.granted(slot).memory.len(), fd.as_fd(), &self.sides.socket)?;
+            self.granted(slot).is_known = true;
         }
-        Ok(filling.used)
+        Ok(())
     }
 
     /// The peer may read the buffer one more time.
-    pub(super) fn refer(&mut self, slot: u8) -> Use {
-        self.uses += 1;
+    fn refer(&mut self, slot: u8) -> Use {
         self.given[slot as usize] += 1;
-        let buffer = self.buffers[slot as usize].as_mut().expect("the buffer was just granted");
-        buffer.used = self.uses;
-        Use { slot, serial: buffer.serial }
+        self.granted(slot).used = self.budget.next_use();
+        Use { slot, serial: self.granted(slot).serial }
     }
 
-    /// Gives back buffers that were not used since the last call.
-    pub(super) fn trim(&mut self, socket: &Socket) {
-        for slot in 0..self.buffers.len() {
-            let slot = slot as u8;
-            let idle = |buffer: &Buffer| buffer.used <= self.trimmed && self.is_free(slot);
-            if self.buffers[slot as usize].as_ref().is_some_and(idle) && self.forget(slot, socket).is_err() {
+    /// Frees those of these buffers that the peer has released.
+    fn free_where(&mut self, may_go: impl Fn(&Buffer) -> bool) {
+        for slot in (0..=u8::MAX).take(self.buffers.len()) {
+            let goes = self.buffers[slot as usize].as_ref().is_some_and(&may_go) && self.is_free(slot);
+            if goes && self.forget(slot).is_err() {
                 // The socket is full, or the connection is at its end: another time.
                 return;
             }
         }
-        self.trimmed = self.uses;
     }
 
-    /// Buffers, free ones among them, and bytes of all.
-    #[cfg(test)]
-    pub(super) fn counts(&self) -> (usize, usize, usize) {
-        let free = self.buffers().filter(|(slot, _)| self.is_free(*slot)).count();
-        (self.buffers().count(), free, self.total)
+    /// Gives back buffers that were not used since the last call.
+    pub(super) fn trim(&mut self) {
+        let trimmed = std::mem::replace(&mut self.trimmed, self.budget.next_use());
+        self.free_where(|buffer| buffer.used <= trimmed);
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.buffers().next().is_none()
     }
 }
 
@@ -362,7 +411,7 @@ fn announce(slot: u8, serial: u32, len: usize, fd: BorrowedFd<'_>, socket: &Sock
 }
 
 /// Whether the error is a reason to wait.
-pub(super) fn obstacle(error: &io::Error) -> Result<Grant> {
+pub(super) fn obstacle<T>(error: &io::Error) -> Result<Grant<T>> {
     let described = Error::from_io("sharing memory for a large frame", error);
     match error.kind() {
         // The peer is dead. That is for whoever reads the socket: something may still be there to be received.

@@ -4,13 +4,13 @@
 
 use std::sync::Arc;
 
-use super::{constant::Constant, pool::Use};
+use super::constant::Constant;
 use crate::{Body, Frame};
 
 /// Bytes of the longest header.
 pub const MAX_HEADER: usize = 32;
 /// Bytes of the largest frame that goes through the ring. Above that, a lent buffer is faster than two copies.
-pub(super) const INLINE: usize = 8 << 10;
+pub(crate) const INLINE: usize = 8 << 10;
 /// Bytes of a reference to a buffer.
 pub(super) const REFERENCE: usize = 32;
 
@@ -18,6 +18,13 @@ pub(super) const REFERENCE: usize = 32;
 pub(super) const WHOLE: u8 = 1;
 /// The record has a reference, the header and perhaps the head. The rest lies in a buffer.
 pub(super) const REFERRING: u8 = 2;
+
+/// What the peer needs to find a buffer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Use {
+    pub(super) slot: u8,
+    pub(super) serial: u32,
+}
 
 /// Where the bytes of a large frame are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -28,6 +28,7 @@ use super::{
 use crate::{
     Error, ErrorKind, Result,
     memory::{
+        PAGE,
         adopted::Adopted,
         budget::{MAPPINGS, Share},
         fork::{self, LeftOut},
@@ -109,6 +110,17 @@ impl Mapping {
         Ok(())
     }
 
+    /// Removes a range of a shared mapping from this process's resident memory. The bytes stay in the file.
+    ///
+    /// # Safety
+    /// The mapping is `MAP_SHARED`. A private one would lose its bytes.
+    unsafe fn page_out(&self, range: Range<usize>) {
+        let start = range.start - range.start % PAGE;
+        let len = range.end - start;
+        // SAFETY: `at` checks the range, and by contract nobody sees other bytes afterwards. A failure only leaves them resident.
+        let _ = unsafe { rustix::mm::madvise(self.at(start, len).cast(), len, Advice::LinuxDontNeed) };
+    }
+
     /// The address of `len` bytes from `at` on.
     ///
     /// # Panics
@@ -173,6 +185,12 @@ impl OwnSegment {
 
     pub(super) fn len(&self) -> usize {
         self.0.len
+    }
+
+    /// This process is done with these bytes. They stay for the peer.
+    pub(super) fn page_out(&self, range: Range<usize>) {
+        // SAFETY: `create` makes a shared mapping.
+        unsafe { self.0.page_out(range) };
     }
 
     /// The address of the word at byte `at`, for atomic accesses.
@@ -372,6 +390,17 @@ impl PeerSegment {
             copy.replace(&self.mapping)?;
         }
         Ok(SharedPages(shared))
+    }
+
+    /// This process is done with the bytes.
+    ///
+    /// # Safety
+    /// The segment is not [unshared](PeerSegment::unshare).
+    pub(super) unsafe fn page_out(&self) {
+        if !self.constant {
+            // SAFETY: the mapping was made shared, and by contract still is.
+            unsafe { self.mapping.page_out(0..self.mapping.len) };
+        }
     }
 
     /// Undoes [`PeerSegment::unshare`].

@@ -1,5 +1,6 @@
 //! The layers one by one, frames between two halves of one process, and what needs two processes has them.
 
+mod budget;
 mod constants;
 mod frames;
 mod hostile;
@@ -20,6 +21,7 @@ use super::*;
 use crate::{
     Frame,
     event::poller::{Key, Poller},
+    memory::budget::idle::{IDLE_BYTES, IdleBudget},
 };
 
 /// Longer than any machine needs for a wake-up.
@@ -54,11 +56,28 @@ fn finish(mut opening: Opening) -> End {
 
 /// Both ends of a connection. Without trust, each takes the other for another user.
 fn pair_with(trusted: bool) -> [End; 2] {
+    let budget = budget_of(|| IDLE_BYTES);
+    pair_on(TERMS, |end| {
+        end.count_against(budget);
+        if !trusted {
+            end.distrust();
+        }
+    })
+}
+
+/// A budget that other tests do not use.
+fn budget_of(limit: fn() -> usize) -> &'static IdleBudget {
+    // Leak checkers find the budgets here.
+    static ALL: std::sync::Mutex<Vec<&'static IdleBudget>> = std::sync::Mutex::new(Vec::new());
+    let budget = Box::leak(Box::new(IdleBudget::new(limit)));
+    ALL.lock().expect("no panic").push(budget);
+    budget
+}
+
+fn pair_on(terms: Terms, prepare: impl FnMut(&mut Opening)) -> [End; 2] {
     let (one, other) = UnixStream::pair().expect("a socket pair");
-    let mut ends = [one, other].map(|socket| Opening::new(socket.into(), TERMS).expect("shared memory"));
-    if !trusted {
-        ends.iter_mut().for_each(Opening::distrust);
-    }
+    let mut ends = [one, other].map(|socket| Opening::new(socket.into(), terms).expect("shared memory"));
+    ends.iter_mut().for_each(prepare);
     ends.iter_mut().for_each(|end| end.show().expect("shared memory"));
     ends.map(finish)
 }
