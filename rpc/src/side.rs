@@ -11,6 +11,7 @@ mod connection;
 mod control;
 mod dispatchers;
 mod growth;
+mod idleness;
 mod path;
 mod set;
 mod tokens;

@@ -16,7 +16,7 @@ use super::send_queue::Lane;
 use super::table::Answer;
 use crate::alarm::Alarm;
 use crate::call::{Decoded, decode_parts};
-use crate::side::is_control;
+use crate::side::{LARGE, is_control};
 use crate::streams::{Backpressure, OpeningEnd, StreamCore, decode_head, split_payload};
 use crate::wire::{Incoming, Layout, Meta, Signal, StreamFrameKind, StreamFrameMeta};
 use crate::{Code, Status};
@@ -76,6 +76,7 @@ impl Portable for Reader {
             self.read(frames, cx);
         }
         if let Some((number, on)) = self.conn.streams.sides.as_ref().and_then(|sides| sides.poll(cx)) {
+            self.conn.calls().move_large(LARGE);
             let conn = self.conn.clone();
             on.spawn_task(move || read_side(conn, number));
         }

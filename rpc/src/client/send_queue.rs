@@ -39,6 +39,18 @@ impl SendQueue {
         self.0.insert((lane, id), Some(frame));
     }
 
+    /// Moves the requests of at least `len` bytes to the side lane, and returns their ids.
+    pub(super) fn move_large(&mut self, len: u64) -> Vec<i64> {
+        let main = self.0.range((Lane::Main, 0)..=(Lane::Main, i64::MAX));
+        let ids: Vec<i64> =
+            main.filter(|(_, frame)| frame.as_ref().is_some_and(|it| it.len() >= len)).map(|(key, _)| key.1).collect();
+        for id in &ids {
+            let frame = self.0.remove(&(Lane::Main, *id)).flatten();
+            self.0.insert((Lane::Side, *id), frame);
+        }
+        ids
+    }
+
     pub(super) fn resets(&self) -> usize {
         self.0.range(..(Lane::Main, 0)).count()
     }

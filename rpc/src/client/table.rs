@@ -157,6 +157,11 @@ impl CallTable {
         self.slots[Self::place(id)].on_side = id;
     }
 
+    /// Lets the requests of at least `len` bytes that wait for the main connection take a side connection.
+    pub(super) fn move_large(&mut self, len: u64) {
+        self.queue.move_large(len).into_iter().for_each(|id| self.set_on_side(id));
+    }
+
     pub(super) fn is_on_side(&self, id: i64) -> bool {
         self.slots[Self::place(id)].on_side == id
     }

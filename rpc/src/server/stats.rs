@@ -42,7 +42,7 @@ counters! {
         queued,
         /// Open side connections, on which a concurrent server and its clients exchange large messages.
         side_connections,
-        /// Connections that came as side connections and showed no valid token, as happens behind a load balancer.
+        /// Connections that came as side connections and showed no valid token in time. Behind a load balancer, that is usual.
         refused_side_connections,
     }
 }

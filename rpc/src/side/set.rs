@@ -20,6 +20,7 @@ use super::connection::{Lost, Side, Unsent};
 use super::control::{Control, Token};
 use super::dispatchers::SideDispatchers;
 use super::growth::Usage;
+use super::idleness::Idleness;
 use super::tokens::Tokens;
 use super::traffic::Traffic;
 use crate::alarm::Alarm;
@@ -73,7 +74,7 @@ struct State {
     /// Attempts to open one that have failed in a row, and the earliest time for the next.
     failures: u32,
     retry_at: Instant,
-    last_large: Instant,
+    idleness: Idleness,
     traffic: Traffic,
     /// The last reading of the periodic review, and when the next is due.
     usage: Option<Usage>,
@@ -98,7 +99,7 @@ impl State {
             is_wanted: false,
             failures: 0,
             retry_at: now,
-            last_large: now,
+            idleness: Idleness::new(now),
             traffic: Traffic::default(),
             usage: None,
             review_at: now,
@@ -232,11 +233,12 @@ impl Sides {
     }
 
     fn note_received(&self, state: &mut State, len: u64) {
-        state.last_large = Instant::now();
+        let now = Instant::now();
+        state.idleness.note(len, now);
         side_traffic(&self.main).received(len);
         // Only the client knows how many calls it has under way. If each end followed the other, they would never return.
         if matches!(self.role, Role::Server(_)) {
-            state.traffic.note_others(state.last_large);
+            state.traffic.note_others(now);
         }
     }
 
@@ -253,7 +255,7 @@ impl Sides {
         let count = state.sides.len();
         let retry_at = self.open(state, now);
         let dialled = state.sides.get(count).map(|side| (side.number, side.connection.dispatcher()));
-        self.send_controls(state, cx);
+        while !self.send_controls(state) && self.main.poll_ready(cx).is_ready() {}
         let review_at = (!state.sides.is_empty()).then_some(state.review_at);
         let closes_at = match state.phase {
             Phase::Closing { until } => Some(until),
@@ -270,16 +272,17 @@ impl Sides {
         dialled
     }
 
-    fn send_controls(&self, state: &mut State, cx: &mut Context<'_>) {
+    /// Sends the control messages that wait. Returns false if the main connection has no capacity for them.
+    fn send_controls(&self, state: &mut State) -> bool {
         while let Some(control) = state.unsent.front() {
             // If the main connection has ended, nobody needs the message.
-            if !matches!(self.main.try_send(control.to_frame()), Err(SendError::Full(_))) {
-                state.unsent.pop_front();
-                state.traffic.expect_frame();
-            } else if self.main.poll_ready(cx).is_pending() {
-                return;
+            if matches!(self.main.try_send(control.to_frame()), Err(SendError::Full(_))) {
+                return false;
             }
+            state.unsent.pop_front();
+            state.traffic.expect_frame();
         }
+        true
     }
 
     /// Ready when the main connection may close, because the peer has handled all frames of the side connections. Streams that return

@@ -1,7 +1,7 @@
 //! A TCP proxy that treats side connections differently from main ones.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicUsize, Ordering::SeqCst};
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -15,6 +15,10 @@ pub struct Proxy {
     pub sides_to: AtomicU16,
     /// How many side connections have come.
     pub sides: AtomicUsize,
+    /// The bytes that main connections have passed.
+    pub on_main: AtomicUsize,
+    /// Makes them pass at most 64 KiB in each millisecond.
+    pub is_slow: AtomicBool,
     /// While this is true, side connections pass no bytes.
     pub holds: watch::Sender<bool>,
     /// How many directions of them have bytes that are held.
@@ -31,6 +35,8 @@ impl Proxy {
             mains_to: to.into(),
             sides_to: to.into(),
             sides: 0.into(),
+            on_main: 0.into(),
+            is_slow: false.into(),
             holds: watch::Sender::new(false),
             held: 0.into(),
             cut: Notify::new(),
@@ -67,12 +73,18 @@ impl Proxy {
     }
 
     async fn copy(&self, mut from: OwnedReadHalf, mut to: OwnedWriteHalf, is_side: bool) -> std::io::Result<()> {
-        let mut buffer = vec![0; 256 << 10];
+        let mut buffer = vec![0; 64 << 10];
         while let len @ 1.. = from.read(&mut buffer).await? {
             if is_side && *self.holds.borrow() {
                 self.held.fetch_add(1, SeqCst);
                 _ = self.holds.subscribe().wait_for(|holds| !holds).await;
                 self.held.fetch_sub(1, SeqCst);
+            }
+            if !is_side {
+                self.on_main.fetch_add(len, SeqCst);
+                if self.is_slow.load(SeqCst) {
+                    tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+                }
             }
             to.write_all(&buffer[..len]).await?;
         }

@@ -60,6 +60,7 @@ impl Echo for Service {
         let attachment = match (cx.attachment_len(), request.sleep_ms as usize) {
             (0, len) => content(len, len),
             (len, _) if request.payload == "on demand" => cx.receive_attachment(vec![0; len]).await?.freeze(),
+            _ if request.payload == "no echo" => Bytes::new(),
             _ => cx.take_attachment(),
         };
         cx.set_attachment(attachment);

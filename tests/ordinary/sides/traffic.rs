@@ -91,6 +91,20 @@ pub async fn small_calls_pass_an_attachment_that_waits_for_its_handler(over: &'s
     assert!(*large.await.unwrap().unwrap().attachment() == content(1, LARGE));
 }
 
+/// No call waits for the side connection, but those that wait for the main one take it when it has opened.
+pub async fn a_first_burst_moves_when_the_side_connection_opens(over: &'static Over) {
+    const CALLS: usize = 40;
+    for (up, down) in [(8 * MIB, 0), (0, 8 * MIB)] {
+        let scene = Scene::with(over, |server| server, |channel| channel).await;
+        scene.proxy.is_slow.store(true, SeqCst);
+        let request = EchoRequest { sleep_ms: down as u32, payload: "no echo".into(), ..EchoRequest::default() };
+        let calls = (0..CALLS).map(|_| scene.client.echo(request.clone()).attachment(content(0, up)).into_future());
+        try_join_all(calls.map(|call| async { call.await.map(drop) })).await.unwrap();
+        let on_main = scene.proxy.on_main.load(SeqCst) / (8 * MIB);
+        assert!((1..CALLS / 2).contains(&on_main), "{on_main} large frames have taken the main connection");
+    }
+}
+
 pub async fn a_cancel_follows_its_large_request(over: &'static Over) {
     let scene = Scene::new(over).await;
     scene.proxy.holds.send_replace(true);

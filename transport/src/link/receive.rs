@@ -39,8 +39,8 @@ pub(crate) enum Placed {
 /// How long a body waits before it asks the pool again, if the quota was used up.
 const QUOTA_RETRY: Duration = Duration::from_millis(2);
 
-/// How long a body that finds no memory may hold up credit. An application that has not decided by then is taken to be waiting for
-/// the sends that need this credit.
+/// How long a body that finds no memory may hold up credit, if its request has not even been read. The server is then waiting for the
+/// sends that need this credit. A handler that has begun may still ask for the body, so only its deadline ends that wait.
 const DEADLOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Bodies that move only to let later frames pass leave one part in so many of the receive quota free. That is enough for the largest
@@ -153,12 +153,14 @@ fn move_if_due(core: &mut ConnCore, io: &mut Io, link: &mut dyn Backend, decisio
     };
     // Other protocols than that of calls may ask for a buffer of the pool, and have no way to fail a single frame.
     let is_for_calls = can_skip(core);
+    let is_unread = open.is_some_and(|open| open.patient_until.is_none());
     let outcome = if let Some(lent) = is_for_calls.then(|| link.lend()).flatten() {
         Ok(Body::Bytes(lent))
     } else if let Some(buf) = if needs_credit { pool_buf(io, decision.len) } else { spare_buf(io, decision.len) } {
         let Some(done) = decision.take_over() else { return Ok(()) };
         return link.fetch(core, io, decision.id, FetchReply { target: Some(buf.into()), done });
-    } else if needs_credit && is_for_calls && is_hopeless(io, decision.len) && overdue >= DEADLOCK_TIMEOUT {
+    } else if needs_credit && is_for_calls && is_unread && is_hopeless(io, decision.len) && overdue >= DEADLOCK_TIMEOUT
+    {
         Err(no_room_to_move(io, decision.len))
     } else {
         retry_again(core, io, overdue.div_duration_f32(QUOTA_RETRY).log2() as u32);

@@ -83,11 +83,12 @@ impl Replies {
     /// Sends what was collected or has waited for room. Ready when nothing waits for the main connection.
     pub(super) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.collecting = false;
+        // If the connection has ended, the next flush empties the outbox.
+        while !self.flush(false) && self.outbox.poll_room(cx).is_ready() {}
+        // They come second, because they take the main connection too while no side connection is open.
         if self.large.is_some() {
             self.poll_large(cx);
         }
-        // If the connection has ended, the next flush empties the outbox.
-        while !self.flush(false) && self.outbox.poll_room(cx).is_ready() {}
         self.count_unread();
         if self.has_backlog() {
             return Poll::Pending;
@@ -99,6 +100,8 @@ impl Replies {
     #[inline(never)]
     fn poll_large(&mut self, cx: &mut Context<'_>) {
         while !self.flush_large() && self.large.as_ref().is_some_and(|large| large.poll_room(cx).is_ready()) {}
+        // One that was too large has left its error in the other outbox.
+        while !self.flush(false) && self.outbox.poll_room(cx).is_ready() {}
     }
 
     /// As [`Self::flush`], for the large responses.

@@ -296,7 +296,7 @@ impl Session {
             other => return self.on_other(other, &meta, &head, take(body), turn.tasks),
         };
         if layout.frame_len() >= LARGE {
-            self.sides(replies).inspect(|sides| sides.note_large());
+            self.sides(replies).inspect(|sides| sides.note_large(layout.frame_len()));
         }
         let (server, to) = (&self.server, reply_to(&meta, replies));
         let method = match self.methods.find(server, &meta) {
@@ -364,7 +364,9 @@ impl Session {
             Err(error) => return self.disconnect(&error),
             Ok(Incoming::Stream(stream)) => {
                 let (_, data) = split_payload(head.clone(), body.into_bytes().unwrap_or_default(), stream.layout);
-                sides.filter(|_| data.len() as u64 >= LARGE_IN_STREAM).inspect(|sides| sides.note_large());
+                sides
+                    .filter(|_| data.len() as u64 >= LARGE_IN_STREAM)
+                    .inspect(|sides| sides.note_large(data.len() as u64));
                 // A server makes no calls, so no stream brings it a response.
                 if let Some(OpeningEnd::Dropped(..)) = streams.on_frame(&stream.meta, data) {
                     streams.disown(&stream.meta);

@@ -17,9 +17,6 @@ use crate::side::dispatchers::MAX_SIDES;
 use crate::side::growth::Usage;
 use crate::side::tokens::{MainConnection, Tokens};
 
-/// The server closes side connections after this time without a large frame.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-
 /// How long a client waits for its side connection to open and be accepted. UCX may have to start on both sides.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -46,12 +43,12 @@ impl State {
 
 impl Sides {
     /// Notes a large frame on the main connection of a server.
-    pub(crate) fn note_large(&self) {
-        self.note_large_at(self.state.lock().get_or_insert_with(State::new), Instant::now());
+    pub(crate) fn note_large(&self, len: u64) {
+        self.note_large_at(self.state.lock().get_or_insert_with(State::new), len, Instant::now());
     }
 
-    pub(super) fn note_large_at(&self, state: &mut State, now: Instant) {
-        state.last_large = now;
+    pub(super) fn note_large_at(&self, state: &mut State, len: u64, now: Instant) {
+        state.idleness.note(len, now);
         if matches!(self.role, Role::Server(_)) && !state.sides.iter().any(Side::is_open) && state.offer.is_none() {
             state.is_wanted = true;
             self.wake_task();
@@ -149,9 +146,8 @@ impl Sides {
         state.review_at = now + REVIEW;
         state.sides.iter_mut().for_each(|side| side.expire(now, &mut state.unsent));
         let is_server = matches!(self.role, Role::Server(_));
-        // On a slow link, frames may wait for longer than that.
-        let is_idle =
-            now >= state.last_large + IDLE_TIMEOUT && state.sides.iter().all(|side| side.connection.queued().0 == 0);
+        let has_queued = self.main.queued().0 > 0 || state.sides.iter().any(|side| side.connection.queued().0 > 0);
+        let is_idle = state.idleness.is_idle(now) && !has_queued;
         if (is_server && is_idle) || descriptors_used() > CLOSES_ABOVE {
             return state.stop_all();
         }
@@ -182,7 +178,7 @@ impl MainConnection for Sides {
         tokens.open.fetch_add(1, Relaxed);
         state.sides.push(Side::joined(side, connection));
         state.unsent.push_back(Control::Joined { side });
-        state.last_large = Instant::now();
+        state.idleness.note(0, Instant::now());
         wake_waiters(locked);
         self.wake_task();
         true

@@ -6,7 +6,7 @@ use std::time::Instant;
 use ucrpc_transport::__private::side_traffic;
 use ucrpc_transport::{Frame, SendError};
 
-use super::{Phase, Sides, State};
+use super::{Phase, Role, Sides, State};
 use crate::side::connection::Side;
 use crate::side::control::Control;
 use crate::side::path::Route;
@@ -43,31 +43,32 @@ impl State {
 }
 
 impl Sides {
-    /// Notes a large frame that this side is about to send, and returns true if it should take a side connection. `is_alone` says
-    /// that no other call of the connection is under way.
+    /// Notes a large frame that this side is about to send, and returns true if it should go to [`Self::send_unordered`]. That is so even
+    /// while no side connection is open, because one may open while the frame waits. `is_alone` says that no other call of the
+    /// connection is under way.
     pub(crate) fn takes(&self, len: u64, is_alone: bool) -> bool {
         let mut locked = self.state.lock();
         let state = locked.get_or_insert_with(State::new);
-        let takes = self.choose(state, len, is_alone).is_some();
+        // Only an offer tells a client that its server does not rely on the order of calls.
+        let takes = self.wants_side(state, len, is_alone) && (matches!(self.role, Role::Server(_)) || state.offers > 0);
         if !takes {
             state.traffic.expect_frame();
         }
         takes
     }
 
-    fn choose(&self, state: &mut State, len: u64, is_alone: bool) -> Option<usize> {
+    fn wants_side(&self, state: &mut State, len: u64, is_alone: bool) -> bool {
         let now = Instant::now();
-        self.note_large_at(state, now);
+        self.note_large_at(state, len, now);
         let is_alone = is_alone && self.main.queued().0 == 0;
-        let wants_side = state.traffic.wants_side(len, is_alone, self.main.stats().frames_sent, now);
-        state.least_loaded().filter(|_| wants_side)
+        state.traffic.wants_side(len, is_alone, self.main.stats().frames_sent, now)
     }
 
     /// As [`Self::takes`], for a stream on the main connection. If it moves, this sends a fence behind its frames.
     pub(in crate::side) fn move_stream(&self, len: u64) -> Option<Route> {
         let mut locked = self.state.lock();
         let state = locked.get_or_insert_with(State::new);
-        let chosen = self.choose(state, len, true);
+        let chosen = self.wants_side(state, len, true).then(|| state.least_loaded()).flatten();
         // That is the fence, or else the stream's frame.
         state.traffic.expect_frame();
         let side = &mut state.sides[chosen?];
@@ -94,7 +95,7 @@ impl Sides {
                 Err(SendError::Closed(frame, _)) => frame,
                 Err(error) => return Err(error),
                 Ok(()) => {
-                    state.last_large = Instant::now();
+                    state.idleness.note(len, Instant::now());
                     side_traffic(&self.main).sent(len);
                     return Ok(());
                 }
@@ -102,8 +103,12 @@ impl Sides {
             state.sides[at].stop(&mut state.unsent);
             self.wake_task();
         }
-        drop(locked);
-        self.main.send_deferred(frame)
+        // Large frames must not take all capacity from the messages that would open a side connection for them.
+        if !self.send_controls(state) {
+            return Err(SendError::Full(frame));
+        }
+        let sent = self.main.send_deferred(frame);
+        sent.inspect(|()| state.traffic.expect_frame())
     }
 
     /// Sends a small frame behind those that each side connection has now. Returns false if one of them is full.
