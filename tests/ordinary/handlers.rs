@@ -1,12 +1,13 @@
 //! Handlers that work or block, and processes that pause.
 
 mod busy;
+mod idle;
 mod paused;
 mod service;
 mod spread;
 
-use self::{busy::*, paused::*, spread::*};
-use crate::case::{Case, SHM, TCP, TRANSPORTS, UCX, cases};
+use self::{busy::*, idle::*, paused::*, spread::*};
+use crate::case::{Case, ON_RUNTIME, SHM, TCP, TRANSPORTS, UCX, cases};
 
 pub const CASES: &[Case] = cases![
     a_blocked_dispatcher_keeps_its_clients_and_gets_new_ones: &[SHM, UCX],
@@ -21,8 +22,15 @@ pub const CASES: &[Case] = cases![
     a_frame_may_pause_for_longer_than_ten_seconds: &[TCP],
     a_stopped_server_is_dropped_if_the_program_says_so: &[SHM, UCX],
     a_cluster_avoids_a_stopped_server: &[SHM],
+    idle_connections_rest: &[TCP, SHM, UCX, ON_RUNTIME],
+    connections_that_need_a_heartbeat_keep_it: &[TCP, SHM],
+    a_call_after_a_rest_notices_a_stopped_server: &[SHM, UCX],
+    a_stopped_idle_client_does_not_delay_a_shutdown: TRANSPORTS,
+    a_shutdown_loses_no_response_of_a_stopped_client: TRANSPORTS,
+    frames_for_a_stopped_server_cause_few_wake_ups: &[UCX],
     clients_spread_over_the_dispatchers: &[TCP, SHM],
     clients_that_move_to_ucx_spread_over_the_dispatchers: &[UCX],
     stoppable_server: &[],
     stoppable_client: &[],
+    client_of_one_call: &[],
 ];

@@ -1,6 +1,6 @@
 //! The link between two hosts is cut. Both sides notice it, and can connect again when it is repaired.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use libtest_mimic::Trial;
 
@@ -55,7 +55,36 @@ pub(crate) fn trials() -> Vec<Trial> {
     ] {
         trials.push(needs::netns(&format!("cut/calls-{name}/{scheme}"), move || not_a_pause(scheme, fault)));
     }
+    for scheme in ["tcp", "auto"] {
+        trials.push(needs::netns(&format!("cut/calls-after-a-rest/{scheme}"), move || after_a_rest(scheme)));
+    }
     trials
+}
+
+/// Both sides watch their peer again as soon as a call waits on a connection that was idle.
+fn after_a_rest(scheme: &str) -> Outcome {
+    let net = Net::new();
+    let mut server = Peer::start_in(Some(&net.host(Host::A)), "server", &[NO_UCX]);
+    let address = server.ask(&format!("serve {scheme}://10.77.0.1:0 {PATIENT}"), "serving").get("addr").to_owned();
+    let mut client = Peer::start_in(Some(&net.host(Host::B)), "client", &[NO_UCX]);
+    client.say(&format!("calls {address} check=lost-after-rest {PATIENT}"));
+    let mut wait_for = |count: &str, value: u64| {
+        let began = Instant::now();
+        while server.ask("served", "served").number(count) != value {
+            assert!(began.elapsed() < Duration::from_secs(60), "{count} never became {value}");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    };
+    wait_for("started", 2);
+    set(&net, Cut::Silent, true);
+    let since = Instant::now();
+    wait_for("running", 0);
+    assert_eq!(client.expect("called").get("ok"), "true", "{}", client.log());
+    let took = since.elapsed();
+    println!("both sides have given up {took:.1?} after the cut");
+    // The kernel's keepalive of a resting connection would take half a minute.
+    assert!(took < Duration::from_secs(10));
+    Ok(())
 }
 
 /// The calls of a `tcp://` channel, which has no heartbeat, end as soon as those of others.

@@ -1,12 +1,12 @@
 //! What ucrpc's other crates need from this one. It is not an API: any release may change or remove it.
 
-use std::os::fd::AsFd;
+use std::{os::fd::AsFd, sync::atomic::Ordering::Relaxed};
 
 use rustix::event::{EventfdFlags, eventfd};
 
 pub use crate::growing::Growing;
 pub use crate::stats::SideTraffic;
-use crate::{ConnectionConfig, Dispatcher, DispatcherConfig, Listener, Pool, Result, Sender};
+use crate::{ConnectionConfig, Dispatcher, DispatcherConfig, Listener, Pool, Result, Sender, shared::connection::Rest};
 
 /// Starts a dispatcher that takes its buffers from `pool`, within that pool's quotas.
 ///
@@ -46,6 +46,33 @@ pub fn take_sides(listener: &Listener, choose: impl Fn() -> Option<Dispatcher> +
 /// The counters for the side connections of `main`.
 pub fn side_traffic(main: &Sender) -> &SideTraffic {
     &main.shared().side_traffic
+}
+
+/// Says that no call or stream waits on a connection. If the dispatcher has woken the protocol's task to offer a rest, it then stops
+/// watching the peer, until a frame arrives or [`end_rest`] is called.
+#[inline]
+pub fn allow_rest(sender: &Sender) {
+    let shared = sender.shared();
+    if shared.rest() == Rest::Offered && shared.change_rest(Rest::Offered, Rest::Allowed) {
+        shared.announce();
+    }
+}
+
+/// Says that something waits for the peer. A lock must order this after the [`allow_rest`] that it is to undo.
+#[inline]
+pub fn end_rest(sender: &Sender) {
+    let shared = sender.shared();
+    if shared.rest() == Rest::Allowed {
+        shared.set_rest(Rest::No);
+        shared.announce();
+    }
+}
+
+/// Lets the dispatcher close a connection of a stopping server, once the peer is silent and all frames have left this host's queues.
+pub fn dismiss(sender: &Sender) {
+    if !sender.shared().is_dismissed.swap(true, Relaxed) {
+        sender.shared().announce();
+    }
 }
 
 /// How many connections a dispatcher has, without those that are about to be replaced.

@@ -180,6 +180,9 @@ pub struct ConnectionConfig {
     /// the proof has taken more than this.
     pub prove_timeout: Duration,
     /// How to detect a peer that has stopped answering. With `None`, only the end of the socket reveals it.
+    ///
+    /// Unless it is set, servers and channels to a single address stop pinging on a connection that has had no call or stream for
+    /// some seconds, until the next one begins.
     pub keepalive: Option<Keepalive>,
     /// With a value, a peer stays connected beyond the keepalive's deadline if it is only paused or busy: its host answers,
     /// and its process does not. It is given up if frames wait for it in this side's memory for so long. A lost host and a
@@ -231,6 +234,8 @@ pub struct ConnectionConfig {
     pub(crate) paused_connect_timeout: Option<Duration>,
     /// The connection that this side dials is a side connection: see `open/side.rs`.
     pub(crate) is_side: bool,
+    /// The connection may rest, and a shutdown need not wait for its silent peer: see `driver/conn/idle.rs`.
+    pub(crate) adapts_to_idleness: bool,
     pub(crate) chosen: Chosen,
 }
 
@@ -249,7 +254,8 @@ impl ConnectionConfig {
     #[must_use]
     pub fn for_calls(mut self) -> Self {
         let default = Self::default();
-        if !self.chosen.keepalive && self.keepalive == default.keepalive {
+        self.adapts_to_idleness = !self.chosen.keepalive && self.keepalive == default.keepalive;
+        if self.adapts_to_idleness {
             self.pause_timeout.get_or_insert(PAUSE_TIMEOUT);
         }
         let Some(pause) = self.pause_timeout else { return self };
@@ -294,6 +300,7 @@ impl Default for ConnectionConfig {
             tls: None,
             answer_timeout: None,
             is_side: false,
+            adapts_to_idleness: false,
             paused_connect_timeout: None,
             chosen: Chosen::default(),
         }

@@ -7,6 +7,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
 use bytes::Bytes;
+use ucrpc_transport::__private::allow_rest;
 use ucrpc_transport::{Body, Connection, Frame, Frames, Portable};
 
 use super::connection::Conn;
@@ -82,6 +83,10 @@ impl Portable for Reader {
         let calls = self.conn.calls();
         let armed = calls.armed();
         let lanes = [Lane::Main, Lane::Side].map(|lane| calls.queue.has_frames(lane).then_some(lane));
+        // Under the table's lock, so that the next attempt to enter ends the rest.
+        if calls.waiting() == 0 && self.may_rest() {
+            allow_rest(&self.conn.sender);
+        }
         drop(calls);
         lanes.into_iter().flatten().for_each(|lane| self.conn.send_queued(lane, cx));
         if self.alarm.poll(&self.conn.dispatcher, armed, cx).is_ready() {
@@ -174,6 +179,12 @@ impl Reader {
             }
         }
         Ok(())
+    }
+
+    /// Returns true if only calls would need to know that the server is lost. A cluster needs to know that, and of a pause, before
+    /// it chooses the server for a call.
+    fn may_rest(&self) -> bool {
+        self.conn.subchannel.membership.is_none() && self.conn.streams.len() == 0
     }
 
     /// The server has paused, or goes on. A cluster avoids it meanwhile, and its calls may move to other servers.

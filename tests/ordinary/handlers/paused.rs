@@ -26,12 +26,12 @@ fn pid(peer: &Peer) -> Pid {
 }
 
 /// Returns when all threads of the process have stopped.
-fn stop(peer: &Peer) {
+pub(super) fn stop(peer: &Peer) {
     kill_process(pid(peer), Signal::STOP).unwrap();
     assert!(waitpid(Some(pid(peer)), WaitOptions::UNTRACED).unwrap().unwrap().1.stopped());
 }
 
-fn resume(peer: &Peer) {
+pub(super) fn resume(peer: &Peer) {
     kill_process(pid(peer), Signal::CONT).unwrap();
 }
 

@@ -105,6 +105,7 @@ impl Program {
                     "failures" => check_failures(&client),
                     "stream" => drop(check_stream(&client)),
                     "given-up" => give_up(&client),
+                    "lost-after-rest" => lose_after_rest(&client),
                     "comes-back" => {
                         assert_eq!(transport_of(&channel), "tcp");
                         report("on-tcp", &[]);
@@ -265,6 +266,13 @@ impl Storm {
 /// The transport of a channel's connection.
 fn transport_of(channel: &Channel) -> String {
     channel.connection_infos().first().map_or_else(|| "none".to_owned(), |info| info.transport.to_string())
+}
+
+/// Leaves the connection idle until it rests. Then makes a call that ends only because the test cuts the link.
+fn lose_after_rest(client: &EchoClient) {
+    std::thread::sleep(Duration::from_secs(7));
+    let call = client.echo(EchoRequest { sleep_ms: LONG.as_millis() as u32, ..request(bytes_of(2, 9)) });
+    assert_eq!(call.blocking().expect_err("the host is lost").code(), Code::ETIMEDOUT);
 }
 
 /// Drops one call, lets one time out, and makes a third one, which succeeds.

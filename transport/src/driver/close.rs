@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Instant};
 use crate::{
     Error, ErrorKind, Result,
     driver::{
-        conn::{Conn, State},
+        conn::{Conn, State, idle},
         core::Core,
     },
     event::{
@@ -63,6 +63,8 @@ impl Conn {
             let linger = core.shared.linger.get().copied().unwrap_or(core.config.linger);
             core.proto.close(Instant::now(), linger); // `io.now` may be old.
         }
+        idle::close_if_silent(core, link, io.now);
+        idle::follow_rest(core, link, io.now);
         if core.proto.is_draining() && core.queue.is_empty() {
             link.all_sent().into_iter().for_each(|sent| core.proto.on_all_sent(sent));
         }
@@ -82,7 +84,15 @@ impl Conn {
         if core.proto.leaves_at().is_some() {
             return Ok(());
         }
-        core.make_ready(io);
+        // A turn with work would make the thread spin again, for a UCX worker that is busy with this peer's frames.
+        let only_looks = core.proto.is_peer_paused() && matches!(link, Link::Ucx(link) if link.no_room.is_empty());
+        if !only_looks {
+            core.make_ready(io);
+        }
+        if core.is_resting() {
+            return Ok(());
+        }
+        idle::offer_rest(core, io.now);
         core.watch(&mut **link);
         link.on_time(core, io)?;
         if let Some(id) = core.proto.on_time(io.now, link.is_paused())? {

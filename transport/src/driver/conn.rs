@@ -1,5 +1,7 @@
 //! A connection in its dispatcher's table, opening or open.
 
+pub(super) mod idle;
+
 use std::time::{Duration, Instant};
 
 use crate::{
@@ -115,7 +117,7 @@ impl Conn {
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         match &self.state {
             State::Opening(opening) => self.dismissed_at().into_iter().chain([opening.next_deadline()]).min(),
-            State::Open(link) => self.core.proto.leaves_at().or_else(|| {
+            State::Open(link) => self.core.proto.leaves_at().or(self.core.idle.upkeep_at).or_else(|| {
                 let times = [
                     self.core.proto.next_deadline(link.is_paused()),
                     self.core.look_at,

@@ -30,6 +30,18 @@ use crate::{
     },
 };
 
+/// What the dispatcher knows about a connection's idleness: see `driver/conn/idle.rs`.
+pub(crate) struct Idle {
+    /// How many data frames had moved, in both directions, when the timer last fired.
+    pub(crate) frames: u64,
+    /// When that number last changed, or a rest was last offered.
+    pub(crate) since: Instant,
+    /// The only timer of a connection that rests. `None` if it does not.
+    pub(crate) upkeep_at: Option<Instant>,
+    /// When a stopping server dismissed a peer that has no heartbeat.
+    pub(crate) dismissed_at: Option<Instant>,
+}
+
 /// The state that every connection has, whatever transport carries it.
 pub(crate) struct ConnCore {
     pub(crate) key: Key,
@@ -61,6 +73,7 @@ pub(crate) struct ConnCore {
     pub(crate) progress: Progress,
     /// When the stall watchdog looks next, for connections that have no heartbeat.
     pub(crate) look_at: Option<Instant>,
+    pub(crate) idle: Idle,
     /// Whether the connection is already in `Io::ready`.
     pub(crate) is_ready: bool,
     /// More has happened than that whole frames have arrived, so the driver must look at the state and the timers.
@@ -97,6 +110,7 @@ impl ConnCore {
             is_probed_by_kernel: false,
             progress: Progress::default(),
             look_at: None,
+            idle: Idle { frames: 0, since: now, upkeep_at: None, dismissed_at: None },
             is_ready: false,
             is_unsettled: false,
             inbox: None,
@@ -146,12 +160,22 @@ impl ConnCore {
         }
     }
 
-    /// Notes that the peer has sent something, and so is alive.
+    /// Notes that the peer has sent something, and so is alive. That may end a rest.
     #[inline]
     pub(crate) fn heard(&mut self, io: &mut Io) {
-        if self.proto.heard(io.now) {
+        if self.proto.heard(io.now) || self.is_resting() {
             self.make_ready(io);
         }
+    }
+
+    #[inline]
+    pub(crate) fn is_resting(&self) -> bool {
+        self.idle.upkeep_at.is_some()
+    }
+
+    /// Wakes the task of a reader on the dispatcher's thread, although it may have no frames.
+    pub(crate) fn wake_task(&self) {
+        self.inbox.iter().for_each(|inbox| inbox.waker.borrow().wake_by_ref());
     }
 
     /// Puts the connection at the end of the dispatcher's ready list.

@@ -68,7 +68,7 @@ impl ConnCore {
         if self.shared.is_peer_paused.swap(is_paused, Relaxed) != is_paused {
             let text = if is_paused { "the peer is paused or busy: the connection waits" } else { "the peer is back" };
             log!(info, peer = self.remote(), connection = ?self.key, "{text}");
-            self.inbox.iter().for_each(|inbox| inbox.waker.borrow().wake_by_ref());
+            self.wake_task();
         }
     }
 }

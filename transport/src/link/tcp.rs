@@ -5,6 +5,8 @@ pub(crate) mod answers;
 use std::{sync::Arc, time::Instant};
 
 use bytes::Bytes;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use socket2::SockRef;
 
 use crate::{
     Body, ConnectionConfig, Error, ErrorKind, Frame, RecvBuf, Result,
@@ -116,6 +118,23 @@ impl TcpLink {
         };
         (!self.native && has_sent && is_unheard)
             .then(|| Error::new(ErrorKind::Refused, "the peer closed the connection before it received anything"))
+    }
+
+    /// Returns true if a frame has begun to arrive.
+    pub(crate) fn is_mid_frame(&self) -> bool {
+        self.reader.is_mid_frame()
+    }
+
+    /// Returns true if the kernel holds bytes for which the peer has no room. They would be lost if the peer wrote to a closed socket.
+    pub(crate) fn kernel_has_unsent(&self) -> bool {
+        let socket = SockRef::from(&*self.stream);
+        // A Unix socket has no such option, and no such bytes.
+        let Ok(usual) = socket.tcp_notsent_lowat() else { return false };
+        // With this limit, a socket is writable only if it has sent everything.
+        let is_writable = socket.set_tcp_notsent_lowat(1).is_ok()
+            && poll(&mut [PollFd::new(&*self.stream, PollFlags::OUT)], Some(&Timespec::default())) == Ok(1);
+        _ = socket.set_tcp_notsent_lowat(usual);
+        !is_writable
     }
 
     /// Reads until the socket is empty or the turn's budget is spent. Returns whether any data arrived.

@@ -46,6 +46,15 @@ pub(crate) enum Phase {
     Aborted,
 }
 
+/// Whether a connection may stop watching its peer: see `driver/conn/idle.rs`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub(crate) enum Rest {
+    No,
+    Offered,
+    Allowed,
+}
+
 /// A frame on its way to the dispatcher.
 pub(crate) struct Outgoing {
     pub(crate) frame: Frame,
@@ -61,6 +70,10 @@ pub(crate) struct Shared {
     phase: AtomicU8,
     stall: AtomicU8,
     pub(crate) is_peer_paused: AtomicBool,
+    /// A [`Rest`]. Whoever changes it for the dispatcher announces the connection, which orders the two.
+    rest: AtomicU8,
+    /// The server is stopping, and has nothing more to send here.
+    pub(crate) is_dismissed: AtomicBool,
     end: OnceLock<Error>,
     pub(crate) info: OnceLock<ConnectionInfo>,
     /// Length of the last frame that found the queue full. `ready` waits until such a frame would fit.
@@ -127,6 +140,8 @@ impl Shared {
             phase: AtomicU8::new(Phase::Opening as u8),
             stall: AtomicU8::new(0),
             is_peer_paused: AtomicBool::new(false),
+            rest: AtomicU8::new(Rest::No as u8),
+            is_dismissed: AtomicBool::new(false),
             end: OnceLock::new(),
             info: OnceLock::new(),
             refused_len: AtomicU64::new(1),
@@ -239,6 +254,24 @@ impl Shared {
 
     pub(crate) fn stall(&self) -> Option<Stall> {
         Stall::ALL.into_iter().find(|stall| *stall as u8 == self.stall.load(Ordering::Relaxed))
+    }
+
+    #[inline]
+    pub(crate) fn rest(&self) -> Rest {
+        match self.rest.load(Ordering::Relaxed) {
+            0 => Rest::No,
+            1 => Rest::Offered,
+            _ => Rest::Allowed,
+        }
+    }
+
+    pub(crate) fn set_rest(&self, rest: Rest) {
+        self.rest.store(rest as u8, Ordering::Relaxed);
+    }
+
+    /// Returns false, and changes nothing, if the state is not `from`.
+    pub(crate) fn change_rest(&self, from: Rest, to: Rest) -> bool {
+        self.rest.compare_exchange(from as u8, to as u8, Ordering::Relaxed, Ordering::Relaxed).is_ok()
     }
 
     /// Asks for [`Phase::Closing`] or [`Phase::Aborted`].

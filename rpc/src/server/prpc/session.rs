@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes};
+use ucrpc_transport::__private::{allow_rest, dismiss, end_rest};
 use ucrpc_transport::lock::{Mutex, MutexGuard};
 use ucrpc_transport::{Body, Connection, Frame, Frames, Portable, Sender};
 
@@ -463,8 +464,9 @@ impl Session {
         }
         let (is_idle, replies) = (tasks.is_empty() && !self.holds_a_request(), &mut tasks.replies);
         let is_idle = is_idle && replies.is_flushed() && replies.streams.len() == 0;
-        // A client that understands signals closes the connection itself after its last response. This way it loses no
-        // calls.
+        self.report_idleness(is_idle, phase, replies, cx);
+        // A client that understands signals closes the connection itself after its last response, unless it is stopped. This
+        // way it loses no calls.
         if phase == ServerPhase::Stopped || (phase == ServerPhase::Draining && !is_ucrpc && is_idle) {
             // A client that has stopped reading its responses must not keep the server from stopping.
             let until = (!replies.is_flushed()).then(|| replies.unread().patient_until());
@@ -474,6 +476,22 @@ impl Session {
             }
         }
         self.closing.as_mut().map_or(Poll::Pending, |closing| closing.as_mut().poll(cx))
+    }
+
+    /// Lets an idle connection rest, and keeps its client from delaying a shutdown if that is stopped.
+    fn report_idleness(&self, is_idle: bool, phase: ServerPhase, replies: &Replies, cx: &mut Context<'_>) {
+        if is_idle && phase == ServerPhase::Running {
+            return allow_rest(&self.sender);
+        }
+        end_rest(&self.sender);
+        if !is_idle || phase == ServerPhase::Running {
+            return;
+        }
+        // Responses may wait on a side connection, so those get their time to linger.
+        let has_sides = self.sides(replies).is_some_and(|sides| sides.is_used());
+        if !has_sides || (self.sender.is_peer_paused() && replies.streams.poll_sides_closed(cx).is_ready()) {
+            dismiss(&self.sender);
+        }
     }
 
     #[inline]

@@ -27,6 +27,11 @@ impl Answers {
         Self { asks_at: interval.and_then(|interval| now.checked_add(interval)), unanswered: None }
     }
 
+    /// Forgets what the kernel has said, because nobody has asked it for a while.
+    pub(crate) fn forget(&mut self) {
+        self.unanswered = None;
+    }
+
     /// Asks the kernel if it is time.
     ///
     /// # Errors
