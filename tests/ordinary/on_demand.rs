@@ -34,6 +34,7 @@ pub const CASES: &[Case] = cases![
     a_handler_that_asks_at_once_needs_no_memory_of_the_pool: TRANSPORTS,
     waiting_attachments_leave_a_part_of_the_quota_to_other_calls: &[TCP],
     attachments_above_the_quota_pass_through_a_small_region: TRANSPORTS,
+    a_handler_that_asks_late_gets_an_attachment_that_holds_up_credit: &[SHM],
     an_attachment_that_holds_up_credit_and_finds_no_memory_fails_alone: &[SHM],
 ];
 
@@ -120,6 +121,7 @@ struct Scene {
     server: Server,
     state: Arc<State>,
     client: EchoClient,
+    client_on: Dispatcher,
 }
 
 impl Scene {
@@ -137,10 +139,11 @@ impl Scene {
         let server = on.into_iter().fold(server, ServerBuilder::on);
         let server = server.attachments_on_demand("Echo", "Echo").listen(over.listen).start().unwrap();
         // A channel with a dispatcher of its own opens no side connections, so all calls share one connection.
-        let channel = Channel::builder(server.address()).on(Dispatcher::spawn(setup.client).unwrap());
+        let client_on = Dispatcher::spawn(setup.client).unwrap();
+        let channel = Channel::builder(server.address()).on(&client_on);
         let channel = channel.transport(setup.connection).timeout(LONG).connect().await.unwrap();
         channel.connected().await.unwrap();
-        Self { server, state, client: EchoClient::new(channel) }
+        Self { server, state, client: EchoClient::new(channel), client_on }
     }
 
     /// Starts a call whose handler waits until the gate has reached `level`, and checks its response.
@@ -216,17 +219,43 @@ async fn attachments_above_the_quota_pass_through_a_small_region(over: &'static 
 }
 
 /// `auto://` uses TCP here, with credit. Over shared memory, the attachment would stay in the client's buffer.
-async fn an_attachment_that_holds_up_credit_and_finds_no_memory_fails_alone(over: &'static Over) {
+async fn with_little_credit_and_quota(over: &'static Over) -> Scene {
     let client = DispatcherConfig::default().shared_memory(false);
     let connection = ConnectionConfig::default().recv_window_frames(2);
-    let scene = Scene::new(over, Setup { quota: Some(MIB), client, connection, ..Setup::default() }).await;
-    let small: Vec<_> = (0..20).map(|_| scene.echo(1, Bytes::new())).collect();
+    Scene::new(over, Setup { quota: Some(MIB), client, connection, ..Setup::default() }).await
+}
+
+async fn a_handler_that_asks_late_gets_an_attachment_that_holds_up_credit(over: &'static Over) {
+    let scene = with_little_credit_and_quota(over).await;
+    let mut calls: Vec<_> = (0..20).map(|_| scene.echo(1, Bytes::new())).collect();
     scene.until_waiting(20).await;
-    let large = scene.echo(2, pattern(2 * MIB, 1));
+    calls.push(scene.echo(2, pattern(2 * MIB, 1)));
     scene.until_waiting(21).await;
+    scene.open(1, []).await;
+    // Longer than an attachment may wait whose handler has not begun.
+    tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+    scene.open(2, calls).await;
+}
+
+/// The server reads no request while its responses wait for credit, which arrives behind the attachment.
+async fn an_attachment_that_holds_up_credit_and_finds_no_memory_fails_alone(over: &'static Over) {
+    const MORE_THAN_THE_SEND_QUEUE: usize = 1200;
+    let scene = with_little_credit_and_quota(over).await;
+    let small: Vec<_> = (0..MORE_THAN_THE_SEND_QUEUE).map(|_| scene.echo(1, Bytes::new())).collect();
+    scene.until_waiting(small.len()).await;
+    let (resume, paused) = std::sync::mpsc::channel::<()>();
+    let (has_paused, until_paused) = tokio::sync::oneshot::channel();
+    scene.client_on.spawn_task(move || async move {
+        _ = has_paused.send(());
+        _ = paused.recv();
+    });
+    until_paused.await.unwrap();
+    scene.open(1, []).await;
+    until("all responses wait", || scene.server.stats().running == 0).await;
+    let large = scene.client.echo(EchoRequest::default()).attachment(pattern(2 * MIB, 1)).into_future();
+    drop(resume);
     scene.open(1, small).await;
-    scene.open(2, []).await;
-    let status = large.await.unwrap().unwrap_err();
+    let status = large.await.unwrap_err();
     assert!(status.code() == Code::ELIMIT && status.message().contains("receive_quota"), "{status}");
     scene.open(2, [scene.echo(0, pattern(2 * MIB, 2))]).await;
 }

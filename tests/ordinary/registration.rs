@@ -12,8 +12,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use ucrpc::{AlignedBuf, Bytes, Channel, Dispatcher, DispatcherConfig, Server, SharedBuf, raw::wire::Segments};
 
-pub use self::bed::limit_locked_memory;
-use self::bed::{Client, Far, MIB, Store, ask, device_sends, far, pattern, pinned, server};
+use self::bed::{Client, Far, MIB, Store, ask, device_sends, far, limit_locked_memory, pattern, pinned, server};
 use self::{depot::depot, late::*, regions::*};
 use crate::case::{
     Case, EchoRequest, Over, SHM, TCP, UCX, VERBS, cases, echo_client::EchoClient, echo_server::EchoServer,

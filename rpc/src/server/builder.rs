@@ -270,7 +270,7 @@ impl ServerBuilder {
     ///
     /// While that would fill more than three quarters of the quota, the connection waits for the handler, and so does the
     /// cancellation of its call. Only for the sake of flow control is the rest of the quota used. If that has no room either for 2 s,
-    /// the attachment is dropped, and `receive_attachment` fails with [`Code::ELIMIT`](crate::Code::ELIMIT).
+    /// and the handler cannot start before responses have left, the attachment is dropped, and `receive_attachment` fails with [`Code::ELIMIT`](crate::Code::ELIMIT).
     pub fn attachments_on_demand(mut self, service: &str, method: &str) -> Self {
         if let Some((service, id)) = self.find(service, method) {
             self.inner.on_demand.insert((service, id));

@@ -154,6 +154,11 @@ impl Sides {
         self.state.lock().is_some()
     }
 
+    /// Returns true if there is no side connection now.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.state.lock().as_ref().is_none_or(|state| state.sides.is_empty())
+    }
+
     /// Registers the task of the main connection. Only the first call has an effect.
     pub(crate) fn set_task(&self, waker: &Waker) {
         self.task.get_or_init(|| waker.clone());

@@ -90,7 +90,8 @@ impl Conn {
             core.make_ready(io);
         }
         if core.is_resting() {
-            return Ok(());
+            // Shared memory returns the buffers that the peer has released meanwhile.
+            return if matches!(link, Link::Shm(_)) { link.on_time(core, io) } else { Ok(()) };
         }
         idle::offer_rest(core, io.now);
         core.watch(&mut **link);

@@ -491,7 +491,7 @@ impl Session {
             return;
         }
         // Responses may wait on a side connection, so those get their time to linger.
-        let has_sides = self.sides(replies).is_some_and(|sides| sides.is_used());
+        let has_sides = self.sides(replies).is_some_and(|sides| !sides.is_empty());
         if !has_sides || (self.sender.is_peer_paused() && replies.streams.poll_sides_closed(cx).is_ready()) {
             dismiss(&self.sender);
         }
