@@ -19,6 +19,7 @@ mod concurrent;
 mod handlers;
 mod memory;
 mod on_demand;
+mod parity;
 mod registration;
 #[path = "../util/scale.rs"]
 mod scale;
@@ -39,6 +40,7 @@ const CASES: &[&[Case]] = &[
     handlers::CASES,
     memory::CASES,
     on_demand::CASES,
+    parity::CASES,
     registration::CASES,
     serving::CASES,
     sides::CASES,

@@ -35,6 +35,7 @@ const UNSAFE_ROOMS: &[&str] = &[
 const UNSAFE_TESTS: &[(&str, &str)] = &[
     ("examples/weights.rs", "maps a file, which another process could change"),
     ("tests/hostile/fork.rs", "forks"),
+    ("tests/ordinary/parity/system.rs", "forks, uses up the mappings, and installs a seccomp filter"),
     ("tests/ordinary/registration.rs", "maps memory read-only"),
     ("tests/released/3d846d6/src/signatures/ucx_sys.rs", "has the signatures of unsafe functions, and never runs"),
     ("tests/released/89063b0/src/signatures/hidden.rs", "has the signatures of unsafe functions, and never runs"),

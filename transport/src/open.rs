@@ -259,6 +259,7 @@ impl Opening {
             required_features: required,
             supported_features: required
                 | feature(local.ucx.is_ok(), crate::proto::batch::FEATURE | crate::proto::part::FEATURE)
+                | feature(shares, negotiate::SOCKET_PIECES)
                 | feature(self.may_be_invited(io), negotiate::SHARED_MEMORY)
                 | feature(self.is_tcp_first(core), negotiate::TCP_FIRST),
             ucx: local.ucx.and_then(|ability| self.tls_allows_ucx(core).map(|()| ability)),

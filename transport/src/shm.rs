@@ -6,6 +6,7 @@
 //!   or misbehaves damages only what it sends.
 //! - Small frames go through a ring (`ring`). Large ones lie in buffers, which are reused (`pool`, `filling`, `loans`). Bytes
 //!   that the application has put into shared memory are read where they are (`constant`).
+//! - Without a descriptor or a mapping for a buffer, its bytes go through the socket (`pieces`).
 //! - A side that sleeps says so, and is woken through an event descriptor or the socket (`sleep`, `sides`).
 //! - A Unix socket says who the peer is, carries descriptors, and reports the peer's death (`socket`).
 //!
@@ -54,6 +55,7 @@ mod copy;
 mod filling;
 mod loans;
 mod open;
+mod pieces;
 mod pool;
 mod record;
 mod ring;
@@ -63,13 +65,14 @@ mod sleep;
 mod socket;
 mod supply;
 mod words;
+mod writer;
 
 #[cfg(test)]
 mod models;
 #[cfg(all(test, not(loom)))]
 mod tests;
 
-pub use channel::{Payload, Push, Reader, Received, Writer};
+pub use channel::{Payload, Reader, Received};
 pub use constant::SharedBuf;
 pub use loans::Shared;
 pub use open::{Answer, Opening, Terms};
@@ -78,6 +81,7 @@ pub use record::MAX_HEADER;
 pub use socket::Peer;
 pub(crate) use supply::descriptors;
 pub use supply::{Supply, largest};
+pub use writer::{Push, Writer};
 
 /// Bytes of the ring of one direction. A larger one makes 64 calls of 64 bytes at most a tenth faster.
 const RING: usize = 64 << 10;

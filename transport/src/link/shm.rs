@@ -15,7 +15,7 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    Error, ErrorKind, Frame, Result,
+    Body, Error, ErrorKind, Frame, RecvBuf, Result,
     buffer::Target,
     event::poller::{Edge, Key},
     link::{
@@ -26,7 +26,7 @@ use crate::{
         receive::{self, Placed},
         shm::landing::{Landing, Whose},
     },
-    memory::keep,
+    memory::{Pool, keep},
     plan::{FetchReply, PendingId},
     proto::header::{self, FrameHeader, Kind, MAX_HEADER, MIN_HEADER},
     shared::{
@@ -53,6 +53,8 @@ enum Held {
     Undecided(PendingId, Payload),
     /// The pool has no memory for it.
     Starved { head: Bytes, body: Shared },
+    /// The head must come through the socket, and the system has no memory for it.
+    Headless { seq: u32, head: Shared, body: Payload },
     /// It is being copied, one piece in each turn.
     Landing(Landing),
 }
@@ -142,7 +144,7 @@ impl ShmLink {
 
     /// Asks the peer to ring the bell when there is something to do. Returns `false` if there is something already.
     pub(crate) fn arm(&mut self) -> Result<bool> {
-        if self.partly || matches!(self.held, Some(Held::Landing(_))) {
+        if self.partly || matches!(self.held, Some(Held::Landing(Landing { due: None, .. }))) {
             return Ok(false);
         }
         // Nothing rings for a frame that waits for the system.
@@ -250,7 +252,7 @@ impl ShmLink {
     #[inline(never)]
     fn receive(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<bool> {
         let mut budget = Budget::of(&core.shared);
-        let mut worked = self.held.is_some() && self.land(core, &mut budget);
+        let mut worked = self.held.is_some() && self.land(core, io, &mut budget)?;
         while self.held.is_none() && !budget.is_spent() {
             let Some(record) = self.reader.next()? else {
                 if self.reader.has_ended() {
@@ -291,25 +293,38 @@ impl ShmLink {
             }
         }
         if header.kind != Kind::Data {
+            if matches!(&head, Payload::There(head) if !head.is_mapped()) {
+                return Err(Error::new(ErrorKind::Protocol, "the peer sent a control frame outside of its ring"));
+            }
             return receive::control(core, io, self, (header.kind, header.seq), &head.into_bytes());
         }
         receive::admit_parts(core, head.len(), body.len() as u64)?;
         core.proto.in_order(header.seq)?;
-        let head = head.into_bytes();
+        match head {
+            Payload::There(head) if !head.is_mapped() => {
+                self.held = Some(Held::Headless { seq: header.seq, head, body });
+                self.retry_headless(core, io)
+            }
+            head => self.on_head(core, io, header.seq, head.into_bytes(), body),
+        }
+    }
+
+    /// Goes on with a data frame whose head is here.
+    fn on_head(&mut self, core: &mut ConnCore, io: &mut Io, seq: u32, head: Bytes, body: Payload) -> Result<()> {
         match body {
             // The planner need not be asked about a short body that it has no plans for.
             Payload::Here(body) if body.is_empty() || !core.config.has_plans() => {
                 core.hand_over(Frame::new(head, keep::aligned(body)));
                 Ok(())
             }
-            body => self.on_body(core, io, header.seq, head, body),
+            body => self.on_body(core, io, seq, head, body),
         }
     }
 
     /// Puts a body where the receive plan wants it.
     fn on_body(&mut self, core: &mut ConnCore, io: &mut Io, seq: u32, head: Bytes, body: Payload) -> Result<()> {
         match (receive::place(core, io, seq, &head, body.len() as u64)?, body) {
-            (Placed::Into(target), body) => self.copy(core, body, target, Whose::Receiver(head)),
+            (Placed::Into(target), body) => self.copy(core, io, body, target, Whose::Receiver(head))?,
             (Placed::Nowhere(frame), _) => frame.into_iter().for_each(|frame| core.hand_over(frame)),
             (Placed::Later(id, frame), body) => {
                 self.held = Some(Held::Undecided(id, body));
@@ -324,7 +339,7 @@ impl ShmLink {
                     Ok(body) => core.hand_over(Frame { head, body: body.into() }),
                     Err(body) => {
                         self.held = Some(Held::Starved { head, body });
-                        self.retry_starved(core, io);
+                        self.retry_starved(core, io)?;
                     }
                 }
             }
@@ -333,39 +348,86 @@ impl ShmLink {
     }
 
     /// Copies a body into its memory, a large one piece by piece.
-    fn copy(&mut self, core: &mut ConnCore, body: Payload, mut target: Target, whose: Whose) {
+    fn copy(
+        &mut self,
+        core: &mut ConnCore,
+        io: &mut Io,
+        body: Payload,
+        mut target: Target,
+        whose: Whose,
+    ) -> Result<()> {
         match body {
             Payload::Here(bytes) => {
                 target.write(&bytes);
-                whose.give(core, target);
+                self.give(core, io, target, whose)
             }
             Payload::There(body) => {
-                self.held = Some(Held::Landing(Landing { body, target, whose }));
-                self.land(core, &mut Budget::of(&core.shared));
+                self.held = Some(Held::Landing(Landing::new(body, target, whose)));
+                self.land(core, io, &mut Budget::of(&core.shared)).map(drop)
             }
         }
     }
 
     /// Copies the next piece of a large body. Returns whether there was one.
-    fn land(&mut self, core: &mut ConnCore, budget: &mut Budget) -> bool {
-        let Some(Held::Landing(landing)) = &mut self.held else { return false };
-        if landing.go_on(budget) {
+    fn land(&mut self, core: &mut ConnCore, io: &mut Io, budget: &mut Budget) -> Result<bool> {
+        let Some(Held::Landing(landing)) = &mut self.held else { return Ok(false) };
+        let moved = landing.go_on(core, io, &mut self.reader, budget)?;
+        if landing.target.left() == 0 {
             if let Some(Held::Landing(Landing { target, whose, .. })) = self.held.take() {
-                whose.give(core, target);
+                self.give(core, io, target, whose)?;
                 core.wake_reader();
             }
         }
-        true
+        Ok(moved)
+    }
+
+    /// Passes on bytes that have been copied.
+    fn give(&mut self, core: &mut ConnCore, io: &mut Io, target: Target, whose: Whose) -> Result<()> {
+        let arrived = Body::arrived_in(target);
+        match whose {
+            Whose::Receiver(head) => core.hand_over(Frame { head, body: arrived }),
+            Whose::Fetcher(reply) => reply.done.complete(Ok(arrived)),
+            Whose::Head { seq, body } => {
+                let head = arrived.into_bytes().expect("a head arrives in one buffer");
+                self.on_head(core, io, seq, head, body)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks for the head that waits for memory, if there is some now. Like a head that is mapped, it counts against no quota.
+    fn retry_headless(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
+        let Some(Held::Headless { head, .. }) = &self.held else { return Ok(()) };
+        let Some(buf) = Pool::uncounted(head.len()) else {
+            self.starved = self.starved.saturating_add(1);
+            receive::retry_again(core, io, self.starved);
+            return Ok(());
+        };
+        self.starved = 0;
+        let Some(Held::Headless { seq, head, body }) = self.held.take() else { return Ok(()) };
+        self.copy(core, io, Payload::There(head), RecvBuf::Pool(buf).into(), Whose::Head { seq, body })
+    }
+
+    /// When the piece is due that the socket is to bring.
+    fn piece_due(&self) -> Option<Instant> {
+        if let Some(Held::Landing(landing)) = &self.held { landing.due } else { None }
+    }
+
+    /// Reads the socket, and does what is possible afterwards.
+    fn listen(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
+        self.reader.listen()?;
+        self.watch(core.key, io);
+        self.look(core, io).map(drop)
     }
 
     /// Copies the body that waits for memory of the pool, if there is some now.
-    fn retry_starved(&mut self, core: &mut ConnCore, io: &mut Io) {
-        let Some(Held::Starved { body, .. }) = &self.held else { return };
+    fn retry_starved(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
+        let Some(Held::Starved { body, .. }) = &self.held else { return Ok(()) };
         match receive::pool_buf(io, body.len() as u64) {
             Some(buf) => {
                 self.starved = 0;
                 if let Some(Held::Starved { head, body }) = self.held.take() {
-                    self.copy(core, Payload::There(body), buf.into(), Whose::Receiver(head));
+                    self.copy(core, io, Payload::There(body), buf.into(), Whose::Receiver(head))?;
                 }
             }
             None if receive::is_shortage(core, io, body.len()) => {
@@ -381,6 +443,7 @@ impl ShmLink {
                 receive::retry_again(core, io, self.starved);
             }
         }
+        Ok(())
     }
 }
 
@@ -428,7 +491,8 @@ impl Backend for ShmLink {
 
     fn pump(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
         self.watch(core.key, io);
-        self.retry_starved(core, io);
+        self.retry_headless(core, io)?;
+        self.retry_starved(core, io)?;
         self.delayed = false;
         if !self.partly {
             self.send_waiting(core, io)?;
@@ -438,15 +502,23 @@ impl Backend for ShmLink {
         Ok(())
     }
 
-    fn on_time(&mut self, _: &mut ConnCore, io: &mut Io) -> Result<()> {
+    fn on_time(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
         if self.trim_at.is_none_or(|at| at <= io.now) {
             self.trim(io.now);
+        }
+        let is_late = |link: &Self, now| link.piece_due().is_some_and(|due| due <= now);
+        if is_late(self, io.now) {
+            // It may be this process that was paused.
+            self.listen(core, io)?;
+        }
+        if is_late(self, io.now) {
+            return Err(landing::stalled(core));
         }
         Ok(())
     }
 
     fn next_deadline(&self, _: &ConnCore) -> Option<Instant> {
-        self.trim_at
+        self.trim_at.into_iter().chain(self.piece_due()).min()
     }
 
     fn control(&mut self, core: &mut ConnCore, io: &mut Io, header: FrameHeader, payload: &[u8]) -> Result<()> {
@@ -481,7 +553,7 @@ impl Backend for ShmLink {
                 core.make_ready(io);
                 if let Some(target) = reply.target.take() {
                     self.watch(core.key, io);
-                    self.copy(core, body, target, Whose::Fetcher(reply));
+                    self.copy(core, io, body, target, Whose::Fetcher(reply))?;
                 }
             }
             // The body was already decided.
@@ -499,11 +571,9 @@ impl Backend for ShmLink {
         if let Payload::Here(bytes) = body { Some(bytes.clone()) } else { None }
     }
 
-    /// The peer has new buffers, or is gone.
+    /// The peer has new buffers, asks for bytes or sends them, or is gone.
     fn on_socket(&mut self, core: &mut ConnCore, io: &mut Io, _: &Edge) -> Result<()> {
-        self.reader.listen()?;
-        self.watch(core.key, io);
-        self.look(core, io).map(drop)
+        self.listen(core, io)
     }
 
     fn is_paused(&self) -> bool {

@@ -4,6 +4,7 @@
 //! fails, also the allocator's.
 
 pub(crate) mod idle;
+mod others;
 
 use std::sync::{
     LazyLock,
@@ -18,8 +19,17 @@ static MAX_MAPPINGS: LazyLock<usize> = LazyLock::new(|| {
     text.trim().parse().unwrap_or(DEFAULT_MAX_MAPPINGS)
 });
 
+/// Mappings that shared memory leaves free for the allocator and for threads, each of which takes about six.
+const SPARE_MAPPINGS: usize = 1024;
+
 /// All mappings of shared memory. Above this budget, connections make do with the buffers that they have, and new ones use TCP.
-pub(crate) static MAPPINGS: Budget = Budget::new(|| *MAX_MAPPINGS / 2);
+pub(crate) static MAPPINGS: Budget =
+    Budget::new(|| (*MAX_MAPPINGS / 2).min(MAX_MAPPINGS.saturating_sub(others::count() + SPARE_MAPPINGS)));
+
+/// Adapts [`MAPPINGS`] to what the rest of the process has mapped. Most calls only read the clock.
+pub(crate) fn review_mappings() {
+    others::recount(MAPPINGS.used.load(Ordering::Relaxed));
+}
 
 /// The mappings of peers' buffers that the application has got bytes of. It may keep them beyond their connection, so they get
 /// at most half of [`MAPPINGS`].

@@ -18,6 +18,7 @@ use crate::{
         Opened, Opening, Role, Stage, Step,
         terms::{Terms, granted},
     },
+    proto::negotiate::SOCKET_PIECES,
     shared::{
         info::{ConnectionInfo, PeerProcess, Transport},
         ring_half::RingHalf,
@@ -69,6 +70,9 @@ impl Opening {
             let other_users = matches!(self.address, Address::Shm(_));
             let bells = shm::Supply::after(socket.as_fd()) == shm::Supply::Plenty;
             let mut ours = shm::Opening::on(socket, shm::Terms { memory, other_users, bells })?;
+            if sharing.terms.supported_features & SOCKET_PIECES != 0 {
+                ours.allow_pieces();
+            }
             if self.role == Role::Dial {
                 ours.show()?;
             }

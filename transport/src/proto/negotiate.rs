@@ -45,6 +45,9 @@ pub const BYTE_STREAM: u64 = 2;
 /// In a ClientHello: open over TCP now, whatever else is possible. In an Accept: something faster is possible.
 pub const TCP_FIRST: u64 = 4;
 
+/// Over shared memory, this side sends the bytes of a buffer through the socket on request, and asks for those that it cannot map.
+pub(crate) const SOCKET_PIECES: u64 = 64;
+
 /// Which transports this side's address or configuration allows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Policy {

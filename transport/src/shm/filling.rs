@@ -2,10 +2,7 @@
 
 use std::{io, os::fd::OwnedFd, sync::Arc};
 
-use super::{
-    record::Use,
-    segment::{OwnSegment, take_pages},
-};
+use super::{record::Use, segment::OwnSegment};
 
 /// A frame on its way into a buffer.
 pub(super) struct Filling {
@@ -38,11 +35,11 @@ impl Filling {
     /// Copies up to `most` more bytes of the numbered parts.
     ///
     /// # Errors
-    /// The system has no memory at the moment.
+    /// The system gives no pages for a new buffer.
     pub(super) fn fill<'a>(&mut self, part: impl Fn(usize) -> Option<&'a [u8]>, most: usize) -> io::Result<()> {
         if let Some(fd) = self.hidden.as_ref().filter(|_| self.paged < self.segment.len()) {
             let more = most.min(self.segment.len() - self.paged);
-            take_pages(fd, self.paged, more)?;
+            self.segment.take_pages(fd, self.paged..self.paged + more)?;
             self.paged += more;
         }
         let start = self.done;

@@ -16,6 +16,7 @@ use std::{
 use bytes::{Bytes, BytesMut};
 
 use super::{
+    pieces::{Asked, MAX_ASKED},
     pool::SLOTS,
     record::Use,
     segment::{self, PeerSegment, SharedPages},
@@ -34,9 +35,11 @@ use crate::{
     queue::Process,
 };
 
-/// A mapped buffer of the peer.
+/// A buffer of the peer.
 struct Mapped {
-    memory: PeerSegment,
+    /// `None` if the bytes come as [pieces](super::pieces).
+    memory: Option<PeerSegment>,
+    len: usize,
     serial: u32,
     /// Set when the application first gets bytes of it.
     lent: OnceLock<Share>,
@@ -67,15 +70,16 @@ impl Loans {
         Self { sides, mapped: Vec::new(), total: [0; 2], limit, lent: Arc::default(), process: Process::this() }
     }
 
-    /// The peer has made a buffer.
+    /// The peer has made a buffer. Without `fd`, or if that cannot be mapped, its bytes have to be asked for.
     ///
     /// # Errors
     /// If the peer has no right to this buffer, or to one of this size.
-    pub(super) fn add(&mut self, slot: u8, serial: u32, len: u64, fd: OwnedFd) -> Result<()> {
+    pub(super) fn add(&mut self, slot: u8, serial: u32, len: u64, fd: Option<OwnedFd>) -> Result<()> {
         let place = slot as usize;
-        let constant = segment::is_constant(&fd);
+        let constant = fd.as_ref().is_some_and(segment::is_constant);
         let total = &mut self.total[usize::from(constant)];
-        let room = self.limit - *total;
+        // A buffer that is not mapped takes nothing here, and may be of either kind.
+        let room = if fd.is_some() { self.limit - *total } else { self.limit };
         let len = usize::try_from(len).ok().filter(|len| (1..=room).contains(len));
         let len = len.ok_or_else(|| violation("makes us map more than we allow"))?;
         if self.mapped.len() <= place {
@@ -84,13 +88,16 @@ impl Loans {
         if self.mapped[place].is_some() {
             return Err(violation("gives one number to two buffers"));
         }
-        let memory = PeerSegment::open_filled(fd, len)?;
+        let memory = match fd.map(|fd| PeerSegment::open_filled(fd, len)).transpose() {
+            Err(error) if error.kind() != ErrorKind::Protocol && self.sides.has_pieces => None,
+            opened => opened?,
+        };
         // The peer has the descriptor, too. It would be counted as one kind and given back as the other.
-        if memory.is_constant() != constant {
+        if memory.as_ref().is_some_and(|memory| memory.is_constant() != constant) {
             return Err(violation("seals a buffer after sending it"));
         }
-        self.mapped[place] = Some(Arc::new(Mapped { memory, serial, lent: OnceLock::new() }));
-        *total += len;
+        *total += memory.as_ref().map_or(0, PeerSegment::len);
+        self.mapped[place] = Some(Arc::new(Mapped { memory, len, serial, lent: OnceLock::new() }));
         self.sides.report_mappings();
         Ok(())
     }
@@ -99,7 +106,9 @@ impl Loans {
     pub(super) fn remove(&mut self, slot: u8) -> Result<()> {
         let mapped = self.mapped.get_mut(slot as usize).and_then(Option::take);
         let mapped = mapped.ok_or_else(|| violation("lets go of a buffer that it does not have"))?;
-        self.total[usize::from(mapped.memory.is_constant())] -= mapped.memory.len();
+        if let Some(memory) = &mapped.memory {
+            self.total[usize::from(memory.is_constant())] -= memory.len();
+        }
         // An honest peer waits until we are done with it. A hostile one could make us hold more and more.
         if Arc::strong_count(&mapped) > 1 {
             return Err(violation("lets go of a buffer that we still read"));
@@ -121,7 +130,7 @@ impl Loans {
         let mapped = self.find(of).ok_or_else(|| violation("names a buffer that it has not made"))?;
         let inside = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
         let (head, at, len) = (head as usize, inside(at), inside(len));
-        if at > mapped.memory.len() || len > mapped.memory.len() - at || head > len {
+        if at > mapped.len || len > mapped.len - at || head > len {
             return Err(violation("names bytes that are not in its buffer"));
         }
         let loan = Loan {
@@ -180,12 +189,19 @@ impl Loan {
     }
 
     fn memory(&self) -> &PeerSegment {
-        &self.mapped().memory
+        self.mapped().memory.as_ref().expect("bytes that are not mapped are neither lent nor copied")
+    }
+
+    fn is_mapped(&self) -> bool {
+        self.mapped().memory.is_some()
     }
 
     /// Counts it as lent, unless that would leave the peer too few buffers to go on, or exceed a budget of the process. The
     /// peer never waits for a constant one.
     fn lend(self: &Arc<Self>) -> bool {
+        if !self.is_mapped() {
+            return false;
+        }
         if self.memory().is_constant() {
             return self.mapped().may_be_kept();
         }
@@ -234,7 +250,7 @@ impl Drop for Loan {
             Some(AtFork::Shared) => false,
         };
         // The peer will free such a buffer, but our next large frame may begin before its note arrives.
-        if is_reusable && self.memory().len() > IDLE_BYTES {
+        if is_reusable && self.is_mapped() && self.memory().len() > IDLE_BYTES {
             // SAFETY: only a trusted peer's buffer is ever unshared. It has this one loan, which has shared it again.
             unsafe { self.memory().page_out() };
         }
@@ -272,9 +288,20 @@ impl Shared {
         self.len == 0
     }
 
+    /// Returns false if they can only be [pulled](super::Reader::pull). That takes a peer with which the handshake has agreed on it.
+    pub(crate) fn is_mapped(&self) -> bool {
+        self.loan.is_mapped()
+    }
+
+    /// The next request for the bytes from `at` on.
+    pub(super) fn range_from(&self, at: usize) -> Asked {
+        Asked { slot: self.loan.of.slot, at: (self.at + at) as u64, len: (self.len - at).min(MAX_ASKED) as u32 }
+    }
+
     /// Returns true if they are a body that must be copied in order to begin on a page. Constant bytes are read where they are.
     pub(crate) fn is_misaligned(&self) -> bool {
-        keep::is_whole_pages(self.len as u64) && self.at % PAGE != 0 && !self.loan.memory().is_constant()
+        let is_constant = self.is_mapped() && self.loan.memory().is_constant();
+        keep::is_whole_pages(self.len as u64) && self.at % PAGE != 0 && !is_constant
     }
 
     /// Copies the bytes to the beginning of `into`.

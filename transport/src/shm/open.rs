@@ -13,7 +13,7 @@ use super::{
     pool::SharedPool,
     segment::{OwnSegment, PeerSegment, close_elsewhere},
     sides::Sides,
-    socket::{Heard, Note, Socket},
+    socket::{self, Heard, Note, Socket},
     words::CONTROL,
 };
 use crate::{
@@ -46,6 +46,7 @@ pub struct Opening {
     hidden: Option<OwnedFd>,
     wake: Option<OwnedFd>,
     trusted: bool,
+    has_pieces: bool,
     memory: usize,
     budget: &'static IdleBudget,
 }
@@ -83,7 +84,22 @@ impl Opening {
         let bell = || eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK);
         let wake = (trusted && terms.bells).then(bell).transpose().map_err(|e| system(e.into()))?;
         let budget = IdleBudget::of_process();
-        Ok(Self { socket, mine: Arc::new(mine), hidden: Some(fd), wake, trusted, memory: terms.memory, budget })
+        Ok(Self {
+            socket,
+            mine: Arc::new(mine),
+            hidden: Some(fd),
+            wake,
+            trusted,
+            has_pieces: false,
+            memory: terms.memory,
+            budget,
+        })
+    }
+
+    /// Both sides have agreed that the bytes of a buffer may go through the socket. The reader's user must then be ready for
+    /// [unmapped](super::Shared::is_mapped) bytes.
+    pub(crate) fn allow_pieces(&mut self) {
+        self.has_pieces = true;
     }
 
     /// Shows the peer our segment, once.
@@ -129,6 +145,7 @@ impl Opening {
     pub fn answer(&self) -> Result<Option<Answer>> {
         let (error, fds) = match self.socket.receive()? {
             Heard::Nothing => return Ok(None),
+            Heard::Truncated(_) => return Err(socket::no_descriptor()),
             Heard::End => return Err(Error::new(ErrorKind::Reset, "the peer went away before it shared memory")),
             Heard::Note(Note::Hello { version: VERSION, mapped }, [Some(segment), bell]) => {
                 return Ok(Some(Answer { memory: mapped, segment, bell }));
@@ -161,11 +178,12 @@ impl Opening {
         };
         let peer = Arc::new(PeerSegment::open(answer.segment, CONTROL)?);
         self.show()?;
-        let Self { socket, mine, wake, trusted, memory, budget, .. } = self;
+        let Self { socket, mine, wake, trusted, has_pieces, memory, budget, .. } = self;
         let limit = usize::try_from(answer.memory).map_or(memory, |theirs| memory.min(theirs));
-        let sides = Arc::new(Sides { mine, peer, socket, bell, trusted });
-        let writer = Writer::new(sides.clone(), SharedPool::new(sides.clone(), limit, budget));
-        let mut reader = Reader::new(sides, limit, wake);
+        let sides = Arc::new(Sides { mine, peer, socket, bell, trusted, has_pieces });
+        let pool = SharedPool::new(sides.clone(), limit, budget);
+        let writer = Writer::new(sides.clone(), pool.clone());
+        let mut reader = Reader::new(sides, pool, limit, wake);
         // More may have arrived with the answer, and no other edge will announce it.
         reader.listen()?;
         Ok((writer, reader))

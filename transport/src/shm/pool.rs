@@ -21,10 +21,12 @@ use std::{
 use super::{
     constant::Constant,
     filling::Filling,
+    pieces::{self, Asked, MAX_ASKED, Unshared},
     record::Use,
+    ring::violation,
     segment::OwnSegment,
     sides::Sides,
-    socket::{Note, Socket},
+    socket::{self, MAX_PIECE, Note},
     words::{Theirs, Word},
 };
 use crate::{
@@ -67,6 +69,8 @@ enum Memory {
     Own { segment: Arc<OwnSegment>, _counted: Share },
     /// Of the application.
     Constant(Arc<Constant>),
+    /// One frame, which the peer must ask for.
+    Unshared(Unshared),
 }
 
 impl Memory {
@@ -74,6 +78,24 @@ impl Memory {
         match self {
             Self::Own { segment, .. } => segment.len(),
             Self::Constant(constant) => constant.bytes().len(),
+            Self::Unshared(frame) => frame.len(),
+        }
+    }
+
+    fn is_being_filled(&self) -> bool {
+        matches!(self, Self::Own { segment, .. } if Arc::strong_count(segment) > 1)
+    }
+
+    /// Its share of [`Pool::total`].
+    fn counted(&self) -> usize {
+        if matches!(self, Self::Constant(_)) { 0 } else { self.len() }
+    }
+
+    fn read(&mut self, at: usize, into: &mut [u8]) {
+        match self {
+            Self::Own { segment, .. } => Arc::get_mut(segment).expect("it is not being filled").read(at, into),
+            Self::Constant(constant) => into.copy_from_slice(&constant.bytes()[at..][..into.len()]),
+            Self::Unshared(frame) => frame.read(at, into),
         }
     }
 }
@@ -143,6 +165,55 @@ impl SharedPool {
         Ok(grant)
     }
 
+    /// Keeps a frame for which there is no shared buffer, until the peer has asked for its bytes.
+    ///
+    /// # Errors
+    /// Of the socket.
+    pub(super) fn hold(&self, frame: Unshared) -> io::Result<Grant<Use>> {
+        let mut pool = self.lock();
+        if !pool.make_room(frame.len(), Growth::Add)? {
+            return Ok(Grant::Full);
+        }
+        let slot = pool.add_announced(Memory::Unshared(frame))?;
+        pool.granted(slot).is_spent = true;
+        self.has_spent.store(true, Ordering::Relaxed);
+        Ok(Grant::Buffer(pool.refer(slot)))
+    }
+
+    /// Sends what the peer has asked for. Returns the rest for which the socket has no room.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Protocol`] if the peer breaks the rules; of the socket.
+    pub(super) fn answer(&self, mut asked: Asked) -> Result<Option<Asked>> {
+        let mut pool = self.lock();
+        let sides = pool.sides.clone();
+        // A peer that closes releases a buffer without waiting for the answer.
+        let buffer = pool.buffers.get(asked.slot as usize).and_then(Option::as_ref);
+        if buffer.is_none_or(|buffer| buffer.memory.is_being_filled()) || pool.is_free(asked.slot) {
+            return Ok(None);
+        }
+        let buffer = pool.granted(asked.slot);
+        let is_inside = asked.at.checked_add(asked.len.into()).is_some_and(|end| end <= buffer.memory.len() as u64);
+        if !buffer.is_known || !is_inside || asked.len as usize > MAX_ASKED {
+            return Err(violation("asks for bytes that it may not have"));
+        }
+        // The peer may be able to map the next one.
+        buffer.is_spent = true;
+        self.has_spent.store(true, Ordering::Relaxed);
+        let mut piece = [0; MAX_PIECE];
+        let most = sides.socket.piece_len();
+        while asked.len > 0 {
+            let piece = &mut piece[..most.min(asked.len as usize)];
+            buffer.memory.read(asked.at as usize, piece);
+            if !pieces::is_sent(sides.socket.send_piece(piece))? {
+                return Ok(Some(asked));
+            }
+            asked.at += piece.len() as u64;
+            asked.len -= piece.len() as u32;
+        }
+        Ok(None)
+    }
+
     /// Whether a buffer is to be freed as soon as the peer releases it.
     #[inline]
     pub(super) fn has_spent(&self) -> bool {
@@ -210,7 +281,9 @@ impl Pool {
             Some(Choice::Make) => self.make(len, growth).or_else(|error| {
                 // Any buffer will do before the frame has to wait.
                 let other = self.idle().find(|(_, buffer)| buffer.memory.len() >= len).map(|(slot, _)| slot);
-                other.map_or_else(|| obstacle(&error), |slot| Ok(Grant::Buffer(self.begin(slot, None, len))))
+                let has_pieces = self.sides.has_pieces;
+                other
+                    .map_or_else(|| shortage(&error, has_pieces), |slot| Ok(Grant::Buffer(self.begin(slot, None, len))))
             }),
         }
     }
@@ -223,17 +296,10 @@ impl Pool {
         match self.place(constant) {
             None => Ok(Grant::Full),
             Some(Choice::Take(slot)) => Ok(Grant::Buffer(self.refer(slot))),
-            Some(Choice::Make) => {
-                let (place, serial) = (self.next_place(), self.serials.wrapping_add(1));
-                match announce(place as u8, serial, constant.bytes().len(), constant.descriptor(), &self.sides.socket) {
-                    Ok(()) => {
-                        let slot = self.add(Memory::Constant(constant.clone()));
-                        self.granted(slot).is_known = true;
-                        Ok(Grant::Buffer(self.refer(slot)))
-                    }
-                    Err(error) => obstacle(&error),
-                }
-            }
+            Some(Choice::Make) => match self.add_announced(Memory::Constant(constant.clone())) {
+                Ok(slot) => Ok(Grant::Buffer(self.refer(slot))),
+                Err(error) => obstacle(&error),
+            },
         }
     }
 
@@ -242,7 +308,7 @@ impl Pool {
         let (mut count, mut total) = (0, constant.bytes().len());
         for (slot, buffer) in self.buffers() {
             if let Memory::Constant(known) = &buffer.memory {
-                if Arc::ptr_eq(known, constant) {
+                if Arc::ptr_eq(known, constant) && !buffer.is_spent {
                     return Some(Choice::Take(slot));
                 }
                 (count, total) = (count + 1, total + known.bytes().len());
@@ -297,8 +363,8 @@ impl Pool {
     /// Whatever the peer writes there: if it is the right number, it has no claim to the bytes any more. It may write that number
     /// while we still fill the buffer.
     fn is_free(&self, slot: u8) -> bool {
-        let memory = self.buffers[slot as usize].as_ref().map(|buffer| &buffer.memory);
-        let is_being_filled = matches!(memory, Some(Memory::Own { segment, .. }) if Arc::strong_count(segment) > 1);
+        let is_being_filled =
+            self.buffers[slot as usize].as_ref().is_some_and(|buffer| buffer.memory.is_being_filled());
         !is_being_filled && self.sides.peer.load(Word::Released(slot)) == self.given[slot as usize]
     }
 
@@ -309,18 +375,25 @@ impl Pool {
         len.next_multiple_of(step).min(self.largest())
     }
 
-    fn make(&mut self, len: usize, growth: Growth) -> io::Result<Grant<Filling>> {
-        let size = self.size(len);
+    /// Frees buffers until one of `size` bytes fits the connection's limits. Returns false if the peer holds too many.
+    fn make_room(&mut self, size: usize, growth: Growth) -> io::Result<bool> {
         let most = if growth == Growth::Add { SLOTS } else { self.buffers().count() };
         while self.total + size > self.limit || self.buffers().count() == most {
             let free = self.buffers().filter(|(slot, _)| self.is_free(*slot));
             match free.min_by_key(|(_, buffer)| buffer.used).map(|(slot, _)| slot) {
                 Some(slot) => self.forget(slot)?,
-                None => return Ok(Grant::Full),
+                None => return Ok(false),
             }
         }
+        Ok(true)
+    }
+
+    fn make(&mut self, len: usize, growth: Growth) -> io::Result<Grant<Filling>> {
+        let size = self.size(len);
+        if !self.make_room(size, growth)? {
+            return Ok(Grant::Full);
+        }
         let (segment, fd) = OwnSegment::create(size)?;
-        self.total += size;
         let slot = self.add(Memory::Own { segment: Arc::new(segment), _counted: self.budget.count(size) });
         self.granted(slot).is_spent = size > self.budget.limit();
         Ok(Grant::Buffer(self.begin(slot, Some(fd), len)))
@@ -337,9 +410,20 @@ impl Pool {
             self.buffers.push(None);
             self.given.push(0);
         }
+        self.total += memory.counted();
         self.serials = self.serials.wrapping_add(1);
         self.buffers[place] = Some(Buffer { memory, is_known: false, is_spent: false, serial: self.serials, used: 0 });
         place as u8
+    }
+
+    /// Gives memory that has its bytes already a number, and tells the peer.
+    fn add_announced(&mut self, memory: Memory) -> io::Result<u8> {
+        let fd = if let Memory::Constant(constant) = &memory { Some(constant.descriptor()) } else { None };
+        let used = Use { slot: self.next_place() as u8, serial: self.serials.wrapping_add(1) };
+        announce(used, memory.len(), fd, &self.sides)?;
+        let slot = self.add(memory);
+        self.granted(slot).is_known = true;
+        Ok(slot)
     }
 
     fn forget(&mut self, slot: u8) -> io::Result<()> {
@@ -347,10 +431,19 @@ impl Pool {
         if is_known && !self.sides.socket.send(Note::Gone { slot }, &[])? {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        if let Some(Buffer { memory: Memory::Own { segment, .. }, .. }) = self.buffers[slot as usize].take() {
-            self.total -= segment.len();
-        }
+        self.remove(slot);
         Ok(())
+    }
+
+    fn remove(&mut self, slot: u8) {
+        self.total -= self.buffers[slot as usize].take().map_or(0, |buffer| buffer.memory.counted());
+    }
+
+    /// Gives up a new buffer, of which the peer has not heard.
+    pub(super) fn abandon(&mut self, filling: &Filling) {
+        debug_assert!(filling.hidden.is_some());
+        self.given[filling.used.slot as usize] -= 1;
+        self.remove(filling.used.slot);
     }
 
     /// Begins to copy `len` bytes into a buffer. Nobody else gets it from now on.
@@ -367,9 +460,9 @@ impl Pool {
     /// # Errors
     /// Of the socket.
     pub(super) fn finish(&mut self, filling: &Filling) -> io::Result<()> {
-        let Use { slot, serial } = filling.used;
+        let slot = filling.used.slot;
         if let Some(fd) = &filling.hidden {
-            announce(slot, serial, self.granted(slot).memory.len(), fd.as_fd(), &self.sides.socket)?;
+            announce(filling.used, self.granted(slot).memory.len(), Some(fd.as_fd()), &self.sides)?;
             self.granted(slot).is_known = true;
         }
         Ok(())
@@ -404,10 +497,19 @@ impl Pool {
     }
 }
 
-/// Tells the peer about a buffer.
-fn announce(slot: u8, serial: u32, len: usize, fd: BorrowedFd<'_>, socket: &Socket) -> io::Result<()> {
-    let sent = socket.send(Note::Buffer { slot, serial, len: len as u64 }, &[fd])?;
+/// Tells the peer about a buffer. The system limits the descriptors that are on their way, so the note may have to go without.
+fn announce(Use { slot, serial }: Use, len: usize, fd: Option<BorrowedFd<'_>>, sides: &Sides) -> io::Result<()> {
+    let note = Note::Buffer { slot, serial, len: len as u64 };
+    let sent = match sides.socket.send(note, fd.as_slice()) {
+        Ok(false) | Err(_) if fd.is_some() && sides.has_pieces => sides.socket.send(note, &[])?,
+        sent => sent?,
+    };
     if sent { Ok(()) } else { Err(io::ErrorKind::WouldBlock.into()) }
+}
+
+/// What follows if no buffer could be made. With pieces, no cause ends the connection.
+fn shortage<T>(error: &io::Error, has_pieces: bool) -> Result<Grant<T>> {
+    obstacle(error).or_else(|fatal| if has_pieces { Ok(Grant::Later(fatal)) } else { Err(fatal) })
 }
 
 /// Whether the error is a reason to wait.
@@ -415,7 +517,7 @@ pub(super) fn obstacle<T>(error: &io::Error) -> Result<Grant<T>> {
     let described = Error::from_io("sharing memory for a large frame", error);
     match error.kind() {
         // The peer is dead. That is for whoever reads the socket: something may still be there to be received.
-        io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset => Ok(Grant::Full),
+        _ if socket::is_peer_gone(error) => Ok(Grant::Full),
         io::ErrorKind::OutOfMemory | io::ErrorKind::StorageFull | io::ErrorKind::WouldBlock => {
             Ok(Grant::Later(described))
         }

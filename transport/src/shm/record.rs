@@ -66,6 +66,11 @@ pub(super) fn needs(header: usize, frame: &Frame) -> (usize, usize) {
     }
 }
 
+/// How many bytes of a large frame's head its record has: all or none.
+pub(super) fn head_in_record(frame: &Frame) -> usize {
+    if frame.head.len() > INLINE { 0 } else { frame.head.len() }
+}
+
 #[inline]
 pub(super) fn label(kind: u8, header: usize, head: usize) -> u32 {
     u32::from(kind) | (header as u32) << 8 | (head as u32) << 16

@@ -5,6 +5,7 @@
 //! the memory away under a read, which would end the process with SIGBUS.
 
 use std::{
+    ffi::c_void,
     io,
     mem::{ManuallyDrop, MaybeUninit},
     ops::Range,
@@ -28,9 +29,8 @@ use super::{
 use crate::{
     Error, ErrorKind, Result,
     memory::{
-        PAGE,
         adopted::Adopted,
-        budget::{MAPPINGS, Share},
+        budget::{self, MAPPINGS, Share},
         fork::{self, LeftOut},
         remap,
     },
@@ -80,6 +80,7 @@ impl Mapping {
     }
 
     fn with(fd: &OwnedFd, len: usize, access: ProtFlags, flags: MapFlags) -> io::Result<Self> {
+        budget::review_mappings();
         // SAFETY: the kernel chooses an address that is free.
         let base = unsafe { rustix::mm::mmap(ptr::null_mut(), len, access, flags, fd, 0)? };
         Ok(Self::owning(NonNull::new(base.cast()).ok_or(Errno::NOMEM)?, len))
@@ -110,12 +111,27 @@ impl Mapping {
         Ok(())
     }
 
+    /// Takes pages for a range of this writable mapping of `fd`. If a sandbox denies `fallocate`, page faults take them, in a way
+    /// that reports a shortage instead of raising SIGBUS.
+    fn take_pages(&self, fd: &OwnedFd, range: Range<usize>) -> io::Result<()> {
+        take_pages(fd, range.start, range.len()).or_else(|error| {
+            if matches!(error.kind(), io::ErrorKind::OutOfMemory | io::ErrorKind::StorageFull) {
+                return Err(error);
+            }
+            let start = range.start - range.start % rustix::param::page_size();
+            let len = range.end - start;
+            // SAFETY: `at` checks the range, and this changes no byte.
+            let populated = unsafe { rustix::mm::madvise(self.at(start, len).cast(), len, Advice::LinuxPopulateWrite) };
+            populated.map_err(|_| error)
+        })
+    }
+
     /// Removes a range of a shared mapping from this process's resident memory. The bytes stay in the file.
     ///
     /// # Safety
     /// The mapping is `MAP_SHARED`. A private one would lose its bytes.
     unsafe fn page_out(&self, range: Range<usize>) {
-        let start = range.start - range.start % PAGE;
+        let start = range.start - range.start % rustix::param::page_size();
         let len = range.end - start;
         // SAFETY: `at` checks the range, and by contract nobody sees other bytes afterwards. A failure only leaves them resident.
         let _ = unsafe { rustix::mm::madvise(self.at(start, len).cast(), len, Advice::LinuxDontNeed) };
@@ -150,24 +166,49 @@ unsafe fn unmap(base: usize, len: usize) {
     debug_assert!(unmapped.is_ok());
 }
 
+/// Has a new thread call [`unmap`]. Returns false if there is none to be had.
+///
+/// It is not a thread of the standard library, which aborts the process if it finds no mapping for its signal stack.
+///
+/// # Safety
+/// As for [`unmap`].
+unsafe fn unmap_elsewhere(base: usize, len: usize) -> bool {
+    extern "C" fn run(range: *mut c_void) -> *mut c_void {
+        // SAFETY: it is the box that was made below, and the caller has vouched for its range.
+        unsafe {
+            let range = Box::from_raw(range.cast::<Range<usize>>());
+            unmap(range.start, range.len());
+        }
+        UNMAPPING.fetch_sub(1, Ordering::Relaxed);
+        ptr::null_mut()
+    }
+    if UNMAPPING.fetch_add(1, Ordering::Relaxed) < UNMAPPERS {
+        let range = Box::into_raw(Box::new(base..base + len));
+        let mut thread = MaybeUninit::uninit();
+        // SAFETY: if the thread starts, it owns the box and its id has been written. Otherwise the box is still ours.
+        unsafe {
+            if libc::pthread_create(thread.as_mut_ptr(), ptr::null(), run, range.cast()) == 0 {
+                libc::pthread_detach(thread.assume_init());
+                return true;
+            }
+            drop(Box::from_raw(range));
+        }
+    }
+    UNMAPPING.fetch_sub(1, Ordering::Relaxed);
+    false
+}
+
 impl Drop for Mapping {
     fn drop(&mut self) {
         let (base, len) = (self.base.as_ptr().expose_provenance(), self.len);
         // Starting a thread takes locks, which a forked child may find taken for ever.
-        if len >= LARGE && self.process.is_this() {
-            let elsewhere = move || {
-                // SAFETY: whoever borrowed from the mapping is gone. If this runs, the call below does not.
-                unsafe { unmap(base, len) };
-                UNMAPPING.fetch_sub(1, Ordering::Relaxed);
-            };
-            let thread = std::thread::Builder::new().name("ucrpc-unmap".into());
-            if UNMAPPING.fetch_add(1, Ordering::Relaxed) < UNMAPPERS && thread.spawn(elsewhere).is_ok() {
-                return;
+        let prefers_thread = len >= LARGE && self.process.is_this();
+        // SAFETY: whoever borrowed from the mapping is gone, and only one of the two calls unmaps it.
+        unsafe {
+            if !(prefers_thread && unmap_elsewhere(base, len)) {
+                unmap(base, len);
             }
-            UNMAPPING.fetch_sub(1, Ordering::Relaxed);
         }
-        // SAFETY: whoever borrowed from the mapping is gone.
-        unsafe { unmap(base, len) };
     }
 }
 
@@ -185,6 +226,20 @@ impl OwnSegment {
 
     pub(super) fn len(&self) -> usize {
         self.0.len
+    }
+
+    /// Takes pages from the system for a range of this segment, whose descriptor is `fd`.
+    pub(super) fn take_pages(&self, fd: &OwnedFd, range: Range<usize>) -> io::Result<()> {
+        self.0.take_pages(fd, range)
+    }
+
+    /// Copies bytes from `at` on.
+    ///
+    /// # Panics
+    /// If they are not all inside.
+    pub(super) fn read(&mut self, at: usize, into: &mut [u8]) {
+        // SAFETY: `at` checks the range, and no reference points into a segment. Nobody writes, because `self` is borrowed by `&mut`.
+        unsafe { copy_out(self.0.at(at, into.len()), into.as_mut_ptr(), into.len()) };
     }
 
     /// This process is done with these bytes. They stay for the peer.
@@ -232,13 +287,13 @@ pub(super) struct Draft {
 impl Draft {
     pub(super) fn create(len: usize) -> io::Result<Self> {
         let fd = memfd(len)?;
-        take_pages(&fd, 0, len)?;
         let delay = fork::delay();
         let mapping = Mapping::new(&fd, len, ProtFlags::READ | ProtFlags::WRITE)?;
         // The same mapping in a forked child would keep us from sealing the bytes.
         // SAFETY: this only says what `fork` does with the mapping.
         unsafe { rustix::mm::madvise(mapping.base.as_ptr().cast(), len, Advice::LinuxDontFork)? };
         drop(delay);
+        mapping.take_pages(&fd, 0..len)?;
         // SAFETY: the mapping has all of the file, and the draft drops this value before either.
         let left_out = unsafe { LeftOut::new(NonNull::slice_from_raw_parts(mapping.base, len), fd.as_fd()) };
         Ok(Self { left_out, mapping, fd })
@@ -307,11 +362,14 @@ impl PeerSegment {
     /// Maps a descriptor that the peer has sent.
     ///
     /// # Errors
-    /// [`ErrorKind::Protocol`] if it is not a sealed `memfd` of `len` bytes, [`ErrorKind::System`] if it can't be mapped.
+    /// [`ErrorKind::Protocol`] if it is not a sealed `memfd` of `len` bytes, [`ErrorKind::System`] if it can't be examined or mapped.
     pub(super) fn open(fd: OwnedFd, len: usize) -> Result<Self> {
-        if let Err(text) = check(&fd, len) {
-            close_elsewhere(fd);
-            return Err(Error::new(ErrorKind::Protocol, text));
+        if let Err(error) = check(&fd, len) {
+            // A memfd has seals, and closing it waits for nobody.
+            if error.kind() == ErrorKind::Protocol {
+                close_elsewhere(fd);
+            }
+            return Err(error);
         }
         let constant = is_constant(&fd);
         let map = if constant { Mapping::constant } else { Mapping::new };
@@ -445,19 +503,21 @@ pub(super) fn is_constant(fd: &OwnedFd) -> bool {
 }
 
 /// Whether a descriptor of the peer may be mapped and read.
-fn check(fd: &OwnedFd, len: usize) -> Result<(), String> {
+fn check(fd: &OwnedFd, len: usize) -> Result<()> {
+    let refuse = |text: String| Error::new(ErrorKind::Protocol, text);
+    let denied = |errno: Errno| Error::from_io("examining the peer's shared memory", &errno.into());
     // First the seals: only a memfd has any. Asking about another file could wait for whoever serves it.
-    let seals = fcntl_get_seals(fd).map_err(|e| format!("the peer sent a descriptor that is not a memfd: {e}"))?;
+    let seals =
+        fcntl_get_seals(fd).map_err(|e| refuse(format!("the peer sent a descriptor that is not a memfd: {e}")))?;
     if !seals.contains(SealFlags::SHRINK) || !seals.intersects(HOLDS_PAGES) {
-        return Err("the peer's shared memory is not sealed against losing pages".into());
+        return Err(refuse("the peer's shared memory is not sealed against losing pages".into()));
     }
-    let size = fstat(fd).map_err(|e| format!("the peer's shared memory can't be examined: {e}"))?.st_size;
+    let size = fstat(fd).map_err(denied)?.st_size;
     if u64::try_from(size) != Ok(len as u64) {
-        return Err(format!("the peer's shared memory has {size} bytes instead of {len}"));
+        return Err(refuse(format!("the peer's shared memory has {size} bytes instead of {len}")));
     }
-    let system = fstatfs(fd).map_err(|e| format!("the peer's shared memory can't be examined: {e}"))?.f_type;
-    if system as u64 == HUGETLBFS {
-        return Err("the peer's shared memory consists of huge pages, which can be missing".into());
+    if fstatfs(fd).map_err(denied)?.f_type as u64 == HUGETLBFS {
+        return Err(refuse("the peer's shared memory consists of huge pages, which can be missing".into()));
     }
     Ok(())
 }

@@ -7,7 +7,7 @@ use super::{
     socket::{Note, Socket},
     words::{Mine, Theirs, Word},
 };
-use crate::memory::budget::MAPPINGS;
+use crate::memory::budget::{self, MAPPINGS};
 
 /// Both sides of a connection.
 pub(super) struct Sides {
@@ -19,11 +19,17 @@ pub(super) struct Sides {
     pub(super) bell: Option<OwnedFd>,
     /// Whether the peer runs as our user.
     pub(super) trusted: bool,
+    /// Whether both sides know [`pieces`](super::pieces).
+    pub(super) has_pieces: bool,
 }
 
 impl Sides {
     /// Tells the peer whether this process is short of mappings.
     pub(super) fn report_mappings(&self) {
+        if MAPPINGS.is_exceeded() {
+            // The shortage may be over.
+            budget::review_mappings();
+        }
         self.mine.store(Word::FewMappings, MAPPINGS.is_exceeded().into());
     }
 

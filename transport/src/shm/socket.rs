@@ -2,7 +2,7 @@
 //! peer's death.
 //!
 //! Any connected Unix stream socket will do. Both sides send notes of one length, so that a read finds a whole one or none.
-//! No message of the application goes this way.
+//! Bytes of the application go this way only as [pieces](super::pieces).
 
 use std::{
     io::{self, IoSlice, IoSliceMut},
@@ -14,7 +14,7 @@ use rustix::{
     io::Errno,
     net::{
         RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, ReturnFlags, SendAncillaryBuffer, SendAncillaryMessage,
-        SendFlags, recvmsg, sendmsg,
+        SendFlags, recvmsg, sendmsg, sockopt,
     },
 };
 
@@ -23,6 +23,8 @@ use crate::{Error, ErrorKind, Result, memory::fork::Uninherited};
 
 /// Bytes of a note.
 const NOTE: usize = 16;
+/// Bytes of the longest piece that we send. Linux puts up to 32 KiB into one packet, which is sent and seen whole or not at all.
+pub(super) const MAX_PIECE: usize = 16 << 10;
 /// The most descriptors that come with a note.
 const FDS: usize = 2;
 /// The number that the kernel shows for users whom our user namespace does not know, unless the system is configured
@@ -74,12 +76,16 @@ pub(super) fn is_one_user(uid: u32, uid_map: impl FnOnce() -> String) -> bool {
 pub(super) enum Note {
     /// The first one. With it come the segment and, for a peer that is trusted, the event descriptor that wakes us.
     Hello { version: u32, mapped: u64 },
-    /// A new buffer. Its memory comes with the note.
+    /// A new buffer. Its memory comes with the note, unless the peer must ask for the bytes.
     Buffer { slot: u8, serial: u32, len: u64 },
     /// The buffer with this number has gone.
     Gone { slot: u8 },
     /// The bell, for a peer whose event descriptor we do not trust.
     Ring,
+    /// The sender of this note has not mapped a buffer, and asks for a range of it.
+    Ask { slot: u8, at: u64, len: u32 },
+    /// So many bytes of that range follow the note.
+    Piece { len: u32 },
 }
 
 impl Note {
@@ -89,6 +95,8 @@ impl Note {
             Self::Buffer { slot, serial, len } => (2, slot, serial, len),
             Self::Gone { slot } => (3, slot, 0, 0),
             Self::Ring => (4, 0, 0, 0),
+            Self::Ask { slot, at, len } => (5, slot, len, at),
+            Self::Piece { len } => (6, 0, len, 0),
         };
         let mut bytes = [0; NOTE];
         (bytes[0], bytes[1]) = (kind, slot);
@@ -105,6 +113,8 @@ impl Note {
             2 => Some(Self::Buffer { slot, serial: number, len: value }),
             3 => Some(Self::Gone { slot }),
             4 => Some(Self::Ring),
+            5 => Some(Self::Ask { slot, at: value, len: number }),
+            6 => Some(Self::Piece { len: number }),
             _ => None,
         }
     }
@@ -117,6 +127,8 @@ pub(super) enum Heard {
     Nothing,
     /// A note and its descriptors.
     Note(Note, [Option<OwnedFd>; FDS]),
+    /// A note whose descriptors this process could not take.
+    Truncated(Note),
     /// The peer has closed the socket, or is dead.
     End,
 }
@@ -137,6 +149,20 @@ impl Socket {
 
     /// Sends a note with descriptors; false if the socket has no room for it now.
     pub(super) fn send(&self, note: Note, fds: &[BorrowedFd<'_>]) -> io::Result<bool> {
+        self.send_with(note, fds, &[])
+    }
+
+    /// The longest piece that fits into one packet. Linux allows those half of the send buffer, less some overhead.
+    pub(super) fn piece_len(&self) -> usize {
+        sockopt::socket_send_buffer_size(&self.0).map_or(MAX_PIECE, |size| MAX_PIECE.min(size / 4))
+    }
+
+    /// Sends up to [`Socket::piece_len`] bytes; false if the socket has no room for them now.
+    pub(super) fn send_piece(&self, bytes: &[u8]) -> io::Result<bool> {
+        self.send_with(Note::Piece { len: bytes.len() as u32 }, &[], bytes)
+    }
+
+    fn send_with(&self, note: Note, fds: &[BorrowedFd<'_>], piece: &[u8]) -> io::Result<bool> {
         debug_assert!(fds.len() <= FDS);
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FDS))];
         let mut control = SendAncillaryBuffer::new(&mut space);
@@ -146,12 +172,11 @@ impl Socket {
         }
         let bytes = note.encode();
         let flags = SendFlags::DONTWAIT | SendFlags::NOSIGNAL;
-        match rustix::io::retry_on_intr(|| sendmsg(&self.0, &[IoSlice::new(&bytes)], &mut control, flags)) {
-            Ok(sent) => {
-                // The kernel never splits so few bytes.
-                debug_assert_eq!(sent, NOTE);
-                Ok(true)
-            }
+        match rustix::io::retry_on_intr(|| {
+            sendmsg(&self.0, &[IoSlice::new(&bytes), IoSlice::new(piece)], &mut control, flags)
+        }) {
+            Ok(sent) if sent == NOTE + piece.len() => Ok(true),
+            Ok(_) => Err(io::Error::other("the system has split a note")),
             // Too many descriptors are on their way: the peer has to take some out first.
             Err(Errno::AGAIN | Errno::TOOMANYREFS) => Ok(false),
             Err(error) => Err(error.into()),
@@ -161,8 +186,7 @@ impl Socket {
     /// Takes the next note.
     ///
     /// # Errors
-    /// The system's errors, [`ErrorKind::Protocol`] if it is not a note, and [`ErrorKind::Limit`] if this process cannot take
-    /// its descriptors.
+    /// The system's errors, and [`ErrorKind::Protocol`] if it is not a note.
     pub(super) fn receive(&self) -> Result<Heard> {
         let mut bytes = [0; NOTE];
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FDS))];
@@ -189,16 +213,40 @@ impl Socket {
             return Ok(Heard::End);
         }
         let note = if received.bytes == NOTE { Note::decode(&bytes) } else { None };
-        let error = match note {
-            _ if received.flags.contains(ReturnFlags::CTRUNC) => {
-                Error::new(ErrorKind::Limit, "no descriptor is left for the peer's shared memory: raise `ulimit -n`")
-            }
+        let heard = match note {
+            Some(note) if received.flags.contains(ReturnFlags::CTRUNC) => Ok(Heard::Truncated(note)),
             Some(note) => return Ok(Heard::Note(note, fds)),
-            None => Error::new(ErrorKind::Protocol, "the peer sent an unknown message on the socket of shared memory"),
+            None => {
+                Err(Error::new(ErrorKind::Protocol, "the peer sent an unknown message on the socket of shared memory"))
+            }
         };
         fds.into_iter().flatten().for_each(close_elsewhere);
-        Err(error)
+        heard
     }
+
+    /// Takes the bytes that have come with a [`Note::Piece`].
+    pub(super) fn receive_piece(&self, into: &mut [u8]) -> Result<()> {
+        let len = into.len();
+        let mut control = RecvAncillaryBuffer::default();
+        let receive = || recvmsg(&self.0, &mut [IoSliceMut::new(into)], &mut control, RecvFlags::DONTWAIT);
+        match rustix::io::retry_on_intr(receive) {
+            Ok(received) if received.bytes == len => Ok(()),
+            Ok(_) | Err(Errno::AGAIN) => {
+                Err(Error::new(ErrorKind::Protocol, "the peer sent half a piece (shared memory)"))
+            }
+            Err(error) => Err(Error::from_io("reading the socket of shared memory", &error.into())),
+        }
+    }
+}
+
+/// The error for a [`Heard::Truncated`] whose descriptor this side cannot do without.
+pub(super) fn no_descriptor() -> Error {
+    Error::new(ErrorKind::Limit, "no descriptor is left for the peer's shared memory: raise `ulimit -n`")
+}
+
+/// Whether sending has failed because the peer is dead, or has closed the socket.
+pub(super) fn is_peer_gone(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset)
 }
 
 impl AsFd for Socket {

@@ -6,8 +6,10 @@ mod frames;
 mod hostile;
 mod mappings;
 mod oracle;
+mod pieces;
 mod processes;
 mod segments;
+mod shortage;
 
 use std::{
     os::unix::net::UnixStream,

@@ -131,7 +131,7 @@ fn tamper(peer: &End, at: usize, value: u64) {
     unsafe { AtomicU64::from_ptr(word) }.store(value, Ordering::Relaxed);
 }
 
-fn assert_refused(result: Result<impl Sized>, why: &str) {
+pub(super) fn assert_refused(result: Result<impl Sized>, why: &str) {
     let error = result.err().unwrap_or_else(|| panic!("nobody minds: {why}"));
     assert!(error.kind() == ErrorKind::Protocol && error.text().contains(why), "{error} instead of {why}");
 }

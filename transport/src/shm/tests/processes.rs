@@ -26,11 +26,14 @@ fn child() {
         Some((_, address)) => echo(&address_of(address)),
         None if role == "survive" => survive(),
         None if role == "fork" => fork_with_a_loan(),
+        None if role == "no-descriptors" => super::shortage::without_descriptors(),
+        None if role == "no-mappings" => super::shortage::without_mappings(),
+        None if role == "stall" => super::shortage::with_a_stalled_sender(),
         None => run_short(),
     }
 }
 
-fn start(role: &str) -> Child {
+pub(super) fn start(role: &str) -> Child {
     let mut command = Command::new(std::env::current_exe().expect("the test binary"));
     command.args(["--exact", "shm::tests::processes::child", "--ignored", "--nocapture"]).env(ROLE, role);
     command.stdout(Stdio::null()).spawn().expect("the child starts")
@@ -160,7 +163,7 @@ fn fork_with_a_loan() {
     assert_eq!(free(&one), 1);
 }
 
-/// Sends a large frame while this process can open no descriptor.
+/// Sends a large frame while this process can open no descriptor, to a peer that does not know pieces.
 fn run_short() {
     use rustix::process::{Resource, getrlimit, setrlimit};
     let [mut one, mut other] = pair();
