@@ -6,10 +6,11 @@ use std::process::ExitCode;
 
 use crate::access::{Access, AccessOptions, Adjust};
 use crate::cluster::Cluster;
+use crate::command::create::{CreateOptions, create};
 use crate::command::export::{ExportOptions, export};
 use crate::command::local::{self, ClusterOptions};
-use crate::command::{replace, salvage, status, text, verify, volumes};
-use crate::node::{self, ServeOptions, check_volume_size, parse_name, parse_size};
+use crate::command::{replace, salvage, snapshot, status, text, verify, volumes};
+use crate::node::{self, ServeOptions};
 use anyhow::Result;
 use clap::{Parser, Subcommand};
 use rustix::process::{Resource, Signal};
@@ -44,13 +45,13 @@ enum Command {
         with_parent: bool,
     },
     /// Creates a volume on three nodes.
-    Create {
-        /// Up to 64 letters, digits, '-', '_' and '.'.
-        #[arg(value_parser = parse_name)]
-        name: String,
-        /// A multiple of 512, such as 10G or 1.5T. The volume takes only the space that is written.
-        #[arg(value_parser = |text: &str| parse_size(text).and_then(check_volume_size))]
-        size: u64,
+    Create(CreateOptions),
+    /// Writes a raw image of a volume as it is now. Its writers go on meanwhile.
+    Snapshot {
+        /// The volume's name or id.
+        volume: String,
+        /// The new file.
+        file: PathBuf,
     },
     /// Lists the volumes.
     List,
@@ -139,7 +140,8 @@ async fn run(arguments: Arguments, access: Access) -> Result<()> {
             );
             node::serve(options, access, stop_signal()?).await
         }
-        Command::Create { name, size } => volumes::create(&cluster, &name, size).await,
+        Command::Create(options) => create(&cluster, options, stop_signal).await,
+        Command::Snapshot { volume, file } => snapshot::snapshot(&cluster, &volume, &file, stop_signal()?).await,
         Command::List => volumes::list(&cluster).await,
         Command::Delete { volume, force } => volumes::delete(&cluster, &volume, force).await,
         Command::Nbd(options) => export(&cluster, options, stop_signal()?).await,

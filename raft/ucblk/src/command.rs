@@ -1,9 +1,11 @@
 //! The commands of `ucblk`, except for `serve`.
 
+pub mod create;
 pub mod export;
 pub mod local;
 pub mod replace;
 pub mod salvage;
+pub mod snapshot;
 pub mod status;
 pub mod text;
 pub mod verify;

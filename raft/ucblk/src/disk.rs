@@ -71,6 +71,11 @@ impl Drop for Unanswered<'_> {
 impl OpenVolume {
     /// Makes this process the owner. That needs `take_over` if the last owner has not closed the volume.
     pub async fn open(cluster: &Cluster, found: &Found<'_>, take_over: bool) -> Result<Self> {
+        Self::open_as(cluster, found, take_over, "process").await
+    }
+
+    /// As [`Self::open`]. People see `role` before the id of the process.
+    pub(crate) async fn open_as(cluster: &Cluster, found: &Found<'_>, take_over: bool, role: &str) -> Result<Self> {
         let (leader, volume) = (cluster.leader(found)?, found.volume.clone());
         let this = Self {
             leader,
@@ -94,7 +99,7 @@ impl OpenVolume {
             last.owner
         );
         let owner =
-            format!("process {} on {}", std::process::id(), rustix::system::uname().nodename().to_string_lossy());
+            format!("{role} {} on {}", std::process::id(), rustix::system::uname().nodename().to_string_lossy());
         let open = this.proposal(Kind::Open(Open { from: last.epoch, epoch: this.epoch, owner }));
         let opened = this.leader.propose(open).timeout(PATIENCE).await;
         ensure!(!opened.with_context(cannot)?.is_fenced, "another client has just opened {name}");

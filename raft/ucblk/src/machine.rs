@@ -7,7 +7,7 @@ use bytes::Bytes;
 use openraft::type_config::alias::{SnapshotMetaOf, StoredMembershipOf};
 
 use crate::proto::change::Kind;
-use crate::proto::{self, Identity, Outcome, Ownership, Write};
+use crate::proto::{self, Outcome, Ownership, Write};
 use crate::types::{Command, Entry, MAX_IO, Payload, Types};
 
 /// A write's number is less than this above its `done`, which bounds the numbers that a replica remembers.
@@ -85,27 +85,27 @@ impl Machine {
     }
 }
 
-pub(crate) fn check_range(volume: &Identity, offset: u64, len: u64, longest: u64) -> Result<(), String> {
+pub(crate) fn check_range(size: u64, offset: u64, len: u64, longest: u64) -> Result<(), String> {
     if len > longest {
         return Err(format!("{len} bytes exceed the limit of {longest}"));
     }
     match offset.checked_add(len) {
-        Some(end) if end <= volume.size => Ok(()),
-        _ => Err(format!("{len} bytes at {offset} lie outside the volume, which has {}", volume.size)),
+        Some(end) if end <= size => Ok(()),
+        _ => Err(format!("{len} bytes at {offset} lie outside the volume, which has {size}")),
     }
 }
 
 /// The leader calls this before it proposes a command. Once in the log, a command that cannot be applied would stop every replica.
-pub(crate) fn check(volume: &Identity, command: &Command) -> Result<(), String> {
+pub(crate) fn check(size: u64, command: &Command) -> Result<(), String> {
     let len = command.data.len() as u64;
     match &command.change.kind {
         Some(Kind::Write(write)) if write.number.checked_sub(write.done).is_none_or(|ahead| ahead >= WRITE_WINDOW) => {
             Err(format!("a write's number must be 0 to {} above the number of finished writes", WRITE_WINDOW - 1))
         }
-        Some(Kind::Write(write)) if write.zeroes == 0 => check_range(volume, write.offset, len, MAX_IO as u64),
+        Some(Kind::Write(write)) if write.zeroes == 0 => check_range(size, write.offset, len, MAX_IO as u64),
         _ if len > 0 => Err("only a write has data".to_owned()),
-        Some(Kind::Write(write)) => check_range(volume, write.offset, write.zeroes, u64::MAX),
-        Some(Kind::Checksum(sum)) => check_range(volume, sum.offset, sum.len, MAX_CHECKSUM),
+        Some(Kind::Write(write)) => check_range(size, write.offset, write.zeroes, u64::MAX),
+        Some(Kind::Checksum(sum)) => check_range(size, sum.offset, sum.len, MAX_CHECKSUM),
         Some(Kind::Open(open)) if open.owner.len() > MAX_OWNER => {
             Err(format!("an owner has at most {MAX_OWNER} bytes"))
         }

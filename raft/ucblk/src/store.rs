@@ -11,11 +11,13 @@
 
 pub(crate) mod directory;
 pub(crate) mod file;
+pub(crate) mod frozen;
 #[cfg(fuzzing)]
 pub(crate) mod fuzz;
 pub(crate) mod image;
 pub(crate) mod log;
 mod mark;
+mod patch;
 mod record;
 pub(crate) mod repair;
 pub(crate) mod room;

@@ -1,71 +1,11 @@
-//! `create`, `list` and `delete`.
+//! `list` and `delete`.
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use futures_util::future::join_all;
 
 use super::text::{say, size, table};
-use crate::cluster::{Cluster, PATIENCE};
+use crate::cluster::Cluster;
 use crate::disk::OpenVolume;
-use crate::proto::{Identity, InitializeRequest, Member, Role, VolumeId};
-use crate::types::unique;
-
-/// Makes a volume on the command's three nodes.
-pub async fn create(cluster: &Cluster, name: &str, bytes: u64) -> Result<()> {
-    ensure!(cluster.addresses.len() == 3, "a volume lives on three nodes: give exactly three with --nodes");
-    let (answers, mut nodes) =
-        (join_all(cluster.addresses.iter().map(|address| cluster.describe(address))).await, Vec::new());
-    for (address, info) in cluster.addresses.iter().zip(answers) {
-        nodes.push((
-            address,
-            info.with_context(|| format!("all three nodes must answer, but {address} does not; check --nodes"))?,
-        ));
-    }
-    // Of two commands that race for a name, one wins if both ask in the same order.
-    nodes.sort_by_key(|(_, info)| info.node);
-    for pair in nodes.windows(2) {
-        let ((a, first), (b, second)) = (&pair[0], &pair[1]);
-        ensure!(first.node != second.node, "{a} and {b} are the same node");
-        ensure!(
-            first.cluster == second.cluster,
-            "{a} belongs to the cluster {}, and {b} to {}",
-            first.cluster,
-            second.cluster
-        );
-    }
-    let mut existing = nodes.iter().flat_map(|(_, info)| &info.replicas).flat_map(|replica| &replica.volume);
-    ensure!(existing.all(|volume| volume.name != name), "there is already a volume named {name}");
-
-    let (volume, mut members) = (Identity { id: unique(), name: name.to_owned(), size: bytes }, Vec::new());
-    let id = VolumeId { volume: volume.id };
-    for (address, _) in &nodes {
-        match cluster.node(address)?.reserve(volume.clone()).await {
-            Ok(member) => members.push(Member { address: (*address).clone(), ..member.into_message() }),
-            Err(status) => {
-                for (reserved, _) in &nodes[..=members.len()] {
-                    let _ = cluster.node(reserved)?.remove(id).await;
-                }
-                bail!("{address} cannot make a replica: {status}");
-            }
-        }
-    }
-    // The node that starts the group becomes its first leader, so that choice spreads the load.
-    let first = cluster.node(nodes[(volume.id % 3) as usize].0)?;
-    let unfinished = || {
-        format!(
-            "{name} exists, but has no leader; check that the nodes reach each other at these addresses, or delete it with --force"
-        )
-    };
-    first.initialize(InitializeRequest { volume: volume.id, members }).await.with_context(unfinished)?;
-    let survey = cluster.survey().await;
-    cluster
-        .leader(&survey.find(&format!("{:016x}", volume.id))?)?
-        .inspect(id)
-        .timeout(PATIENCE)
-        .await
-        .with_context(unfinished)?;
-    say(format!("created {name} with {}", size(bytes)));
-    Ok(())
-}
+use crate::proto::{Member, Role, VolumeId};
 
 /// Prints a line for each volume.
 pub async fn list(cluster: &Cluster) -> Result<()> {

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use tokio::sync::Semaphore;
+
 use super::peers::Peers;
 use super::queue::QueuedNetwork;
 use super::settings::Settings;
@@ -12,6 +14,8 @@ pub(super) struct Host {
     pub(super) settings: Settings,
     pub(super) network: QueuedNetwork,
     pub(super) transfers: Arc<Transfers>,
+    /// A permit for each snapshot that a client is reading.
+    pub(super) snapshots: Arc<Semaphore>,
     pub(super) peers: Arc<Peers>,
     pub(super) space: Space,
 }

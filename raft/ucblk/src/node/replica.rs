@@ -3,6 +3,7 @@
 mod balance;
 mod health;
 pub(super) mod repair;
+mod snapshot;
 pub(super) mod upkeep;
 
 use std::collections::BTreeSet;
@@ -178,10 +179,10 @@ impl Replica {
 
     /// Returns `None` if the reader does not own the volume.
     pub(super) async fn read(&self, request: ReadRequest) -> Result<Option<Vec<u8>>, Status> {
-        check_range(self.identity(), request.offset, request.len.into(), MAX_IO as u64)
+        check_range(self.identity().size, request.offset, request.len.into(), MAX_IO as u64)
             .map_err(Status::invalid_argument)?;
         let ReadRequest { offset, len, map_len, extents, .. } = request;
-        check_range(self.identity(), offset, map_len.into(), u64::MAX).map_err(Status::invalid_argument)?;
+        check_range(self.identity().size, offset, map_len.into(), u64::MAX).map_err(Status::invalid_argument)?;
         let image = self.volume.live().image.clone();
         self.confirm().await?;
         let data = match u64::from(map_len) {
@@ -206,7 +207,7 @@ impl Replica {
     }
 
     pub(super) async fn propose(&self, command: Command) -> Result<Outcome, Status> {
-        check(self.identity(), &command).map_err(Status::invalid_argument)?;
+        check(self.identity().size, &command).map_err(Status::invalid_argument)?;
         let len = command.data.len().max(4096);
         let _under_way = self.writes.acquire_many(len as u32).await;
         if self.is_slowed.load(Ordering::Relaxed) {

@@ -29,6 +29,9 @@ use crate::types::{Peer, Types};
 /// Each replica has a thread, a few files and tens of megabytes of recent entries.
 const MAX_REPLICAS: usize = 1024;
 
+/// The snapshots that a node sends at a time. They share the rate of transfers, whose pieces must not wait for 10 s.
+const MAX_SNAPSHOTS: usize = 4;
+
 /// The version of what nodes put into openraft's messages. Nodes with different ones refuse each other.
 const PROTOCOL: u32 = 1;
 
@@ -106,6 +109,7 @@ impl Replicas {
         let host = Arc::new(Host {
             network: QueuedNetwork::new(Network::new(&name, dial)),
             transfers: Arc::new(Transfers::new(settings.transfer_rate)),
+            snapshots: Arc::new(tokio::sync::Semaphore::new(MAX_SNAPSHOTS)),
             space: Space::new(directory.clone(), peers.clone()),
             peers,
             settings,

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use openraft::errors::{InitializeError, RaftError};
-use ucrpc::{Address, CallContext, Server, Status};
+use ucrpc::{Address, CallContext, Server, Status, Streaming};
 
 use super::replicas::Replicas;
 use crate::proto::*;
@@ -88,6 +88,15 @@ impl node_server::Node for Service {
         let (reply, data) = self.replicas.get(request.volume)?.piece(request).await?;
         cx.set_attachment(data);
         Ok(reply)
+    }
+
+    async fn snapshot(
+        &self,
+        cx: &mut CallContext,
+        request: SnapshotRequest,
+    ) -> Result<Streaming<SnapshotPart>, Status> {
+        let parts = self.replicas.get(request.volume)?.snapshot(request).await?;
+        Ok(Streaming::new(parts).until_stopping(cx))
     }
 
     async fn lead(&self, _cx: &mut CallContext, request: VolumeId) -> Result<Empty, Status> {

@@ -20,6 +20,9 @@ pub fn fuzz(data: &[u8]) {
     if let Ok((offset, bytes)) = parse_piece(&volume, &[&crc, data].concat()) {
         assert!(offset + bytes.len() as u64 <= volume.size);
     }
+    if let Ok(patch) = proto::Patch::unseal(volume.size, &[&crc, data].concat().into()) {
+        assert!(patch.runs.iter().all(|run| run.offset + run.hole.max(run.data.len() as u64) <= volume.size));
+    }
     let state = state::decode(&[b"ucblkvol", &FORMAT.to_le_bytes()[..], &crc, data].concat()).unwrap_or_default();
     let mut machine = Machine::from(state.machine.unwrap_or_default());
     assert_eq!(Machine::from(proto::Machine::from(&machine)), machine);
@@ -27,7 +30,7 @@ pub fn fuzz(data: &[u8]) {
         let lengths = [(message.len() as u32).to_le_bytes(), [0; 4]].concat();
         let record = [&lengths, &crc32c::crc32c(&lengths).to_le_bytes()[..], message].concat();
         let Ok(Stored(payload)) = Stored::<Payload>::decode(&record[..]) else { continue };
-        if matches!(&payload, Payload::Normal(command) if check(&volume, command).is_err()) {
+        if matches!(&payload, Payload::Normal(command) if check(volume.size, command).is_err()) {
             continue;
         }
         match machine.apply(Entry { log_id: proto::LogId::default().into(), payload }).1 {

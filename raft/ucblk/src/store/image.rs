@@ -124,6 +124,16 @@ impl Image {
         self.sums.keep(is_kept);
     }
 
+    /// Does not block.
+    pub(crate) fn size(&self) -> u64 {
+        self.data.size
+    }
+
+    /// What a shortened file has lost would pass for a hole.
+    pub(super) fn check_size(&self) -> io::Result<()> {
+        self.data.check_size()
+    }
+
     /// Does not wait for the disk.
     pub(crate) fn allocated(&self) -> u64 {
         self.data.allocated()
@@ -273,8 +283,7 @@ impl Image {
             lengths.push(end.min(range.end) - offset);
             offset = end;
         }
-        // What a shortened file has lost would pass for a hole.
-        self.data.check_size().map(|()| lengths)
+        self.check_size().map(|()| lengths)
     }
 
     /// Up to [`MAX_IO`] bytes of a range, beginning at the first one that is allocated.

@@ -58,7 +58,7 @@ pub(crate) struct Home {
 /// What the transfers of a node share.
 pub(crate) struct Transfers {
     /// Limits the images that it sends.
-    pace: Pace,
+    pub(crate) pace: Pace,
     /// Locked while an image arrives. Two at once would count on the same room.
     intake: tokio::sync::Mutex<()>,
 }
@@ -150,7 +150,7 @@ pub(super) fn parse_piece<'a>(volume: &Identity, piece: &'a [u8]) -> io::Result<
     let (offset, data) =
         checked.and_then(|(_, rest)| rest.split_first_chunk()).ok_or_else(|| damaged("a piece is damaged"))?;
     let offset = u64::from_le_bytes(*offset);
-    check_range(volume, offset, data.len() as u64, MAX_IO as u64).map_err(damaged)?;
+    check_range(volume.size, offset, data.len() as u64, MAX_IO as u64).map_err(damaged)?;
     Ok((offset, data))
 }
 
@@ -160,6 +160,11 @@ fn write_piece(image: &Image, volume: &Identity, piece: &[u8]) -> io::Result<()>
 }
 
 impl Home {
+    /// Makes an empty image, which is deleted with its last reference unless it is kept. It blocks.
+    pub(super) fn new_image(&self, size: u64) -> io::Result<Image> {
+        Image::create(&self.folder, self.last_image.fetch_add(1, Ordering::Relaxed) + 1, size)
+    }
+
     /// Fails unless `bytes` more fit into the folder. A transfer that filled the disk would stop the node's other replicas.
     fn check_room(&self, folder: &File, bytes: u64) -> io::Result<()> {
         let lacking = bytes.saturating_sub(Room::of(folder).bytes);
@@ -222,8 +227,8 @@ impl SnapshotData for Snapshot {
         let path = home.folder.clone();
         let folder = blocking(move || File::open(path)).await?;
         home.check_room(&folder, first.image_bytes.unwrap_or(0))?;
-        let (number, here) = (home.last_image.fetch_add(1, Ordering::Relaxed) + 1, home.clone());
-        let image = Arc::new(blocking(move || Image::create(&here.folder, number, here.volume.size)).await?);
+        let here = home.clone();
+        let image = Arc::new(blocking(move || here.new_image(here.volume.size)).await?);
         tracing::info!("receiving the image of {}", home.volume.name);
         home.transfers.fetch_add(1, Ordering::Relaxed);
         let (_receiving, mut bytes) = (Receiving(home), 0);

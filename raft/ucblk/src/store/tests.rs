@@ -25,7 +25,7 @@ use super::snapshot::{Snapshot, Transfers, parse_piece};
 use super::state;
 use super::volume::Volume;
 use crate::proto::change::Kind;
-use crate::proto::{self, Change, Identity, Open, Write};
+use crate::proto::{self, Change, Identity, Open, Patch, Write};
 use crate::types::{Command, Entry, LogId, Payload, Types, Vote};
 
 const FILE_BYTES: usize = 128 << 10;
@@ -284,6 +284,65 @@ async fn a_transfer_keeps_written_zeroes_allocated_and_holes_free() {
     assert_eq!(extents, [0..192 << 10, 512 << 10..1536 << 10, 7 << 20..7232 << 10]);
 }
 
+fn open_entry() -> Entry {
+    entry(id(1, 0), Kind::Open(Open { from: 0, epoch: 1, owner: String::new() }), Vec::new())
+}
+
+/// Writes and trims of any alignment, with the indexes from 1 on.
+fn random_changes(seed: u64, count: u64) -> Vec<Entry> {
+    let mut rng = fastrand::Rng::with_seed(seed);
+    let change = |index| {
+        let offset = rng.u64(..identity().size);
+        let len = (1 << rng.u8(..20)).min(identity().size - offset);
+        match rng.u8(..4) {
+            0 => entry(
+                id(1, index),
+                Kind::Write(Write { epoch: 1, number: index, done: index, offset, zeroes: len }),
+                vec![],
+            ),
+            _ => write(id(1, index), offset, vec![rng.u8(..); len as usize]),
+        }
+    };
+    (1..=count).map(change).collect()
+}
+
+#[tokio::test]
+async fn frozen_images_keep_their_content_while_entries_change_it() {
+    for seed in 0..6 {
+        let (_folder, _, mut volume) = create().await;
+        apply(&mut volume, &[open_entry()]).await;
+        let generation = volume.live().image.generation;
+        let mut readers = Vec::new();
+        for (round, batch) in random_changes(seed, 360).chunks(30).enumerate() {
+            apply(&mut volume, batch).await;
+            if round < 3 {
+                let frozen = volume.freeze(generation, identity().size).await.unwrap();
+                readers.push((frozen, content(&volume).await, vec![0; identity().size as usize]));
+                continue;
+            }
+            for (frozen, _, copy) in &mut readers {
+                for run in volume.read_frozen(frozen.clone()).await.unwrap().unwrap_or_default().runs {
+                    copy[run.offset as usize..][..run.data.len()].copy_from_slice(&run.data);
+                }
+            }
+        }
+        assert!(readers.iter().all(|(_, expected, copy)| expected == copy), "seed {seed}");
+    }
+}
+
+#[tokio::test]
+async fn damage_fails_a_frozen_image_and_no_entry() {
+    let (folder, _, mut volume) = create().await;
+    apply(&mut volume, &[open_entry(), write(id(1, 1), 0, vec![1; 4096])]).await;
+    let generation = volume.live().image.generation;
+    let frozen = volume.freeze(generation, identity().size).await.unwrap();
+    std::fs::File::options().write(true).open(folder.path().join("data.0")).unwrap().write_all_at(&[3], 9).unwrap();
+    assert!(volume.read_frozen(frozen.clone()).await.is_err());
+    apply(&mut volume, &[write(id(1, 2), 0, vec![2; 4096])]).await;
+    assert!(volume.read_frozen(frozen).await.is_err());
+    assert_eq!(content(&volume).await[9], 2);
+}
+
 /// The size is no multiple of a block, and changes have any alignment.
 #[test]
 fn the_image_agrees_with_an_array_and_notices_each_flipped_bit() {
@@ -370,7 +429,10 @@ fn parsers_refuse_every_change_of_their_input() {
     Stored(write(id(1, 1), 0, vec![1; 9]).payload).encode(&mut record).unwrap();
     type Accepts = fn(&[u8]) -> bool;
     drop(super::mark::Mark::open(folder.path()).unwrap());
-    let inputs: [(Vec<u8>, Accepts); 4] = [
+    let inputs: [(Vec<u8>, Accepts); 5] = [
+        (Patch::filling(5, Bytes::from_static(b"data")).seal().into(), |bytes| {
+            Patch::unseal(9, &Bytes::copy_from_slice(bytes)).is_ok()
+        }),
         (std::fs::read(folder.path().join("log.end")).unwrap(), |bytes| super::mark::decode(bytes).is_ok()),
         (std::fs::read(folder.path().join("node")).unwrap(), |bytes| parse_identity(bytes).is_ok()),
         (state::encode(&proto::State { volume: Some(identity()), ..Default::default() }), |bytes| {

@@ -1,10 +1,11 @@
 //! openraft's state machine: applies entries to the image, and makes checkpoints.
 
 use std::collections::VecDeque;
+use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use futures_util::{Stream, TryStreamExt};
@@ -14,6 +15,7 @@ use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf, StoredMembershipO
 use tokio::sync::Semaphore;
 
 use super::file::{at, blocking, list, sync_directory};
+use super::frozen::Frozen;
 use super::image::{Image, PIECE, Rest};
 use super::log::BATCH_BYTES;
 use super::repair::{self, Copy, Outcome};
@@ -22,7 +24,7 @@ use super::state;
 use super::wal::Wal;
 use crate::machine::{Effect, Machine};
 use crate::pending::Pending;
-use crate::proto::{ChecksumReply, Identity, State};
+use crate::proto::{ChecksumReply, Identity, Patch, State};
 use crate::types::{LogId, Types, damaged, unique, weight};
 
 /// The checksums that a replica remembers. `verify` asks for one at a time.
@@ -46,6 +48,8 @@ struct Shared {
     may_save: Mutex<bool>,
     /// Held while entries change the image. It is false after [`Volume::close`].
     may_apply: Mutex<bool>,
+    /// What clients are reading as snapshots.
+    frozen: Mutex<Vec<Weak<Frozen>>>,
     readers: Semaphore,
     /// Reads and batches of entries, which clients wait for. A checkpoint may take long on a healthy disk.
     accesses: Pending,
@@ -113,6 +117,7 @@ impl Volume {
             live: live.into(),
             may_save: true.into(),
             may_apply: true.into(),
+            frozen: Mutex::default(),
             readers: Semaphore::new(READERS),
             accesses: Pending::default(),
         })))
@@ -189,6 +194,30 @@ impl Volume {
         Ok(lengths.into_iter().flat_map(|len| (len as u32).to_le_bytes()).collect())
     }
 
+    /// Keeps the image as it is between two batches, if it has this generation and this size.
+    pub(crate) async fn freeze(&self, generation: u64, size: u64) -> io::Result<Arc<Frozen>> {
+        let volume = self.clone();
+        blocking(move || {
+            let _open = volume.may_apply()?;
+            let image = volume.live().image.clone();
+            if image.generation != generation || image.size() != size {
+                return Err(io::Error::other("it has restarted, or its image was replaced or resized meanwhile"));
+            }
+            let home = volume.home();
+            let frozen = Arc::new(Frozen::new(image, home.new_image(size)?, File::open(&home.folder)?));
+            let mut all = volume.0.frozen.lock().unwrap();
+            all.retain(|other| other.strong_count() > 0);
+            all.push(Arc::downgrade(&frozen));
+            Ok(frozen)
+        })
+        .await
+    }
+
+    /// See [`Frozen::next`].
+    pub(crate) async fn read_frozen(&self, frozen: Arc<Frozen>) -> io::Result<Option<Patch>> {
+        self.access(move || frozen.next()).await
+    }
+
     async fn access<T: Send + 'static>(&self, work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
         let _reader = self.0.readers.acquire().await;
         let access = self.0.accesses.begin();
@@ -209,6 +238,9 @@ impl Volume {
         let _access = self.0.accesses.begin();
         let _open = self.may_apply()?;
         let image = self.live().image.clone();
+        for frozen in self.0.frozen.lock().unwrap().iter().filter_map(Weak::upgrade) {
+            effects.iter().for_each(|(effect, _)| frozen.prepare_for(effect));
+        }
         effects.into_iter().try_for_each(|(effect, rest)| match effect {
             Effect::Write { offset, data } => image.write(offset, &data, rest),
             Effect::Zero(range) => image.zero(range, rest),

@@ -14,6 +14,7 @@ mod released;
 mod rot;
 mod rules;
 mod sick;
+mod snapshots;
 mod syncs;
 mod tools;
 mod transfers;
@@ -78,6 +79,9 @@ fn main() -> ExitCode {
         rot::a_thousand_flipped_bits_are_repaired,
         rot::only_a_block_without_a_good_copy_fails,
         rot::the_scrub_and_a_transfer_find_what_nobody_reads,
+        snapshots::a_snapshot_under_writes_is_a_state_that_the_volume_had,
+        snapshots::files_and_volumes_stay_sparse_and_no_half_copy_stays,
+        snapshots::a_node_refuses_an_image_that_may_be_ahead_and_too_many_snapshots,
         sick::deletion_ends_the_wait,
         sick::a_follower_leads_for_an_owner_that_cannot_reach_the_leader,
         sick::a_read_error_stops_the_replica_and_reaches_no_client,
@@ -94,6 +98,7 @@ fn main() -> ExitCode {
         tools::fio_and_qemu_verify_while_leaders_die,
         tools::qemu_and_libnbd_skip_the_holes,
         tools::ext4_stays_clean_while_leaders_die,
+        snapshots::ext4_under_fio_is_clean_after_its_journal,
         commands::tls_admits_only_certificates,
         rot::first_checksums_need_another_replicas_word,
         released::its_export_and_commands_use_todays_nodes,
