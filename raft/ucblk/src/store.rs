@@ -9,6 +9,7 @@
 //! volumes/ID/state     the last checkpoint
 //! ```
 
+pub(crate) mod delta;
 pub(crate) mod directory;
 pub(crate) mod file;
 pub(crate) mod frozen;
@@ -25,6 +26,7 @@ pub(crate) mod salvage;
 pub(crate) mod snapshot;
 mod sparse;
 mod state;
+mod transfer;
 pub(crate) mod volume;
 mod wal;
 

@@ -13,6 +13,9 @@ use crate::proto::{Member, MemberChange, NodeInfo, ReplicaInfo, Role, VolumeId};
 /// The command gives up if the new replica makes no progress for this long.
 const STALLED: Duration = Duration::from_secs(120);
 
+/// A transfer that resumes counts its bytes from 0 again. That passes for progress this often.
+const RESUMPTIONS: u64 = 10;
+
 /// `old` is a node's address or id, and `new` an address. `from` is the address of a node whose replicas are copied without a comparison.
 pub async fn replace(cluster: &Cluster, old: &str, new: &str, from: Option<&str>) -> Result<()> {
     let survey = cluster.survey().await.answered()?;
@@ -155,7 +158,7 @@ async fn move_replica(
 }
 
 async fn catch_up(cluster: &Cluster, name: &str, member: &Member, goal: u64) -> Result<()> {
-    let (mut best, mut progressed, mut printed) = ((0, 0), Instant::now(), Instant::now());
+    let (mut best, mut progressed, mut printed) = ((0, 0, 0), Instant::now(), Instant::now());
     loop {
         let replicas =
             cluster.describe(&member.address).await.context("the new node does not answer any more")?.replicas;
@@ -164,13 +167,15 @@ async fn catch_up(cluster: &Cluster, name: &str, member: &Member, goal: u64) -> 
             progressed = Instant::now();
         }
         let info = replicas.into_iter().find(|info| info.replica == member.replica);
-        let ReplicaInfo { applied, receiving, failure, lacking, .. } = info.unwrap_or_default();
+        let ReplicaInfo { applied, receiving, failure, lacking, transfers, .. } = info.unwrap_or_default();
         ensure!(failure.is_empty(), "the new replica has failed: {failure}");
         if applied >= goal {
             return Ok(());
         }
-        if (applied, receiving.unwrap_or(0)) > best {
-            (best, progressed) = ((applied, receiving.unwrap_or(0)), Instant::now());
+        let progress = (applied, transfers.min(RESUMPTIONS), receiving.unwrap_or(0));
+        if progress > best {
+            best = progress;
+            progressed = Instant::now();
         } else if progressed.elapsed() > STALLED {
             ensure!(lacking == 0, "the new node needs {} more room", size(lacking));
             bail!("the new replica makes no progress; the leader's log says why");

@@ -1,4 +1,4 @@
-//! A node's network for openraft, which sends one image at a time to each other node.
+//! A node's network for openraft, which sends one image at a time to each other node, and only the differences if that node can take them.
 //!
 //! Transfers share a rate, so many at once would each count as stalled. They wait here, before their timeouts begin.
 
@@ -6,24 +6,32 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use futures_util::Stream;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
+use futures_util::{FutureExt, Stream};
 use openraft::RaftNetworkFactory;
-use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkV2};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::SnapshotOf;
+use ucrpc::{Code, Status};
 use ucrpc_openraft::{GroupNetwork, Network, PeerNetwork};
 
+use super::peers::Peers;
+use crate::proto::HashRequest;
+use crate::store::delta::Base;
 use crate::store::snapshot::Snapshot;
+use crate::store::volume::intake::MAX_HASHED;
 use crate::types::{Peer, Types, Vote};
 
 /// The pause after a transfer has failed or was refused. openraft's own is short, because it also applies to entries.
 const PAUSE: Duration = Duration::from_secs(1);
+
+/// As long as a transfer may stall.
+const HASH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// It is locked during a transfer, and serves its waiters in order.
 type Queue = tokio::sync::Mutex<()>;
@@ -32,37 +40,60 @@ type Reply<T> = Result<T, RPCError<Types>>;
 
 pub(super) struct QueuedNetwork {
     network: Network<Types>,
+    peers: Arc<Peers>,
     /// By the id of the receiving node.
     queues: Arc<Mutex<BTreeMap<u64, Weak<Queue>>>>,
 }
 
 pub(super) struct Group {
     network: GroupNetwork<Types, Snapshot>,
+    peers: Arc<Peers>,
+    volume: u64,
     queues: Arc<Mutex<BTreeMap<u64, Weak<Queue>>>>,
 }
 
 pub(super) struct Link {
     network: PeerNetwork<Snapshot>,
     queue: Arc<Queue>,
+    peers: Arc<Peers>,
+    address: String,
+    volume: u64,
+}
+
+impl Link {
+    /// Returns `None` if the receiver needs a whole image.
+    async fn base(&self) -> Result<Option<Base>, Status> {
+        let (node, volume) = (self.peers.client(&self.address)?, self.volume);
+        let ask = move |offset, pieces| node.get_hashes(HashRequest { volume, offset, pieces }).timeout(HASH_TIMEOUT);
+        let revision = match ask(0, 0).await {
+            Err(status) if [Code::ENOMETHOD, Code::EIO].contains(&status.code()) => return Ok(None),
+            reply => reply?.revision,
+        };
+        let ask = move |offset| {
+            let reply = ask(offset, MAX_HASHED).into_future();
+            reply.map(|reply| reply.map(|reply| reply.into_message()).map_err(std::io::Error::other)).boxed()
+        };
+        Ok(Some(Base { revision, ask: Arc::new(ask) }))
+    }
 }
 
 impl QueuedNetwork {
-    pub(super) fn new(network: Network<Types>) -> Self {
-        Self { network, queues: Arc::default() }
+    pub(super) fn new(network: Network<Types>, peers: Arc<Peers>) -> Self {
+        Self { network, peers, queues: Arc::default() }
     }
 
     pub(super) fn group(&self, volume: u64) -> Group {
-        Group { network: self.network.group(volume), queues: self.queues.clone() }
+        Group { network: self.network.group(volume), peers: self.peers.clone(), volume, queues: self.queues.clone() }
     }
 }
 
 impl Group {
-    fn queue(&self, peer: &Peer) -> Arc<Queue> {
+    fn link(&self, network: PeerNetwork<Snapshot>, peer: &Peer) -> Link {
         let mut queues = self.queues.lock().unwrap();
         queues.retain(|_, queue| queue.strong_count() > 0);
         let queue = queues.get(&peer.node).and_then(Weak::upgrade).unwrap_or_default();
         queues.insert(peer.node, Arc::downgrade(&queue));
-        queue
+        Link { network, queue, peers: self.peers.clone(), address: peer.address.clone(), volume: self.volume }
     }
 }
 
@@ -70,11 +101,13 @@ impl RaftNetworkFactory<Types> for Group {
     type Network = Link;
 
     async fn new_client(&mut self, target: u64, peer: &Peer) -> Link {
-        Link { network: self.network.new_client(target, peer).await, queue: self.queue(peer) }
+        let network = self.network.new_client(target, peer).await;
+        self.link(network, peer)
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, peer: &Peer) -> Link {
-        Link { network: self.network.new_heartbeat_client(target, peer).await, queue: self.queue(peer) }
+        let network = self.network.new_heartbeat_client(target, peer).await;
+        self.link(network, peer)
     }
 }
 
@@ -84,13 +117,19 @@ impl RaftNetworkV2<Types> for Link {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: SnapshotOf<Types, Snapshot>,
+        mut snapshot: SnapshotOf<Types, Snapshot>,
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let transfer = async {
             let turn = self.queue.lock().await;
-            let sent = self.network.full_snapshot(vote, snapshot, std::future::pending(), option).await;
+            let sent = match self.base().await {
+                Ok(base) => {
+                    snapshot.snapshot.base = base;
+                    self.network.full_snapshot(vote, snapshot, std::future::pending(), option).await
+                }
+                Err(status) => Err(Unreachable::new(&status).into()),
+            };
             drop(turn);
             if sent.is_err() {
                 tokio::time::sleep(PAUSE).await;

@@ -150,10 +150,11 @@ impl Replica {
             ownership: Some(live.machine.ownership.clone()),
             image_bytes: live.image.allocated(),
             log_bytes: self.log.bytes(),
-            generation: live.image.generation,
+            generation: live.image.generation(),
+            received: home.received.load(Ordering::Relaxed),
             transfers: home.transfers.load(Ordering::Relaxed),
             receiving: *home.receiving.lock().unwrap(),
-            is_copy: live.image.is_copy(),
+            is_copy: live.is_copy(),
             is_stalled: self.is_stalled(),
             damaged_pieces: live.image.damaged().len() as u64,
             unsummed: home.volume.size - live.image.summed(),
@@ -184,6 +185,7 @@ impl Replica {
         let ReadRequest { offset, len, map_len, extents, .. } = request;
         check_range(self.identity().size, offset, map_len.into(), u64::MAX).map_err(Status::invalid_argument)?;
         let image = self.volume.live().image.clone();
+        let generation = image.generation();
         self.confirm().await?;
         let data = match u64::from(map_len) {
             0 => self.read_intact(&image, offset, len as usize).await?,
@@ -200,8 +202,8 @@ impl Replica {
         }
         // The owner is checked last, so that the data cannot be the next owner's.
         let live = self.volume.live();
-        if !Arc::ptr_eq(&image, &live.image) {
-            return Err(Status::unavailable("the replica has installed a snapshot"));
+        if live.image.generation() != generation {
+            return Err(Status::unavailable("the replica has received a snapshot"));
         }
         Ok(live.machine.is_owned_by(request.epoch).then_some(data))
     }
@@ -235,7 +237,7 @@ impl Replica {
         let found = live
             .checksums
             .iter()
-            .find(|(index, _)| *index == request.index && live.image.generation == request.generation);
+            .find(|(index, _)| *index == request.index && live.image.generation() == request.generation);
         found.map(|(_, sum)| *sum).ok_or_else(|| Status::not_found("it has restarted or received a snapshot meanwhile"))
     }
 

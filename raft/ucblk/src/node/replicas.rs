@@ -107,7 +107,7 @@ impl Replicas {
         };
         let name = format!("{} (protocol {PROTOCOL})", settings.cluster);
         let host = Arc::new(Host {
-            network: QueuedNetwork::new(Network::new(&name, dial)),
+            network: QueuedNetwork::new(Network::new(&name, dial), peers.clone()),
             transfers: Arc::new(Transfers::new(settings.transfer_rate)),
             snapshots: Arc::new(tokio::sync::Semaphore::new(MAX_SNAPSHOTS)),
             space: Space::new(directory.clone(), peers.clone()),
@@ -132,7 +132,7 @@ impl Replicas {
         let opened = Replica::open(folder.clone(), id, self.host.clone()).await.map(Arc::new);
         let slot = match &opened {
             Ok(replica) => {
-                self.groups.insert(id, replica.raft.clone(), replica.volume.home().clone());
+                self.groups.insert(id, replica.raft.clone(), replica.volume.clone());
                 tokio::spawn(Upkeep::default().run(Arc::downgrade(replica)));
                 Slot::Running(replica.clone())
             }

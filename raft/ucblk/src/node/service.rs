@@ -4,10 +4,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use openraft::errors::{InitializeError, RaftError};
-use ucrpc::{Address, CallContext, Server, Status, Streaming};
+use ucrpc::{Address, CallContext, Code, Server, Status, Streaming};
 
 use super::replicas::Replicas;
 use crate::proto::*;
+use crate::store::image::PIECE;
 use crate::types::{Command, peers};
 
 const MAX_ADDRESS: usize = 300;
@@ -88,6 +89,14 @@ impl node_server::Node for Service {
         let (reply, data) = self.replicas.get(request.volume)?.piece(request).await?;
         cx.set_attachment(data);
         Ok(reply)
+    }
+
+    async fn get_hashes(&self, _cx: &mut CallContext, request: HashRequest) -> Result<HashReply, Status> {
+        if !request.offset.is_multiple_of(PIECE) {
+            return Err(Status::invalid_argument("no piece begins at this offset"));
+        }
+        let hashes = self.replicas.get(request.volume)?.volume.hashes(request).await;
+        hashes.map_err(|error| Status::new(Code::EIO, error.to_string()))
     }
 
     async fn snapshot(

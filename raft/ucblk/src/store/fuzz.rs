@@ -15,9 +15,10 @@ use crate::types::{Entry, Payload};
 /// check must stay inside the volume.
 pub fn fuzz(data: &[u8]) {
     let (volume, crc) = (Identity { size: 1 << 30, ..Identity::default() }, crc32c::crc32c(data).to_le_bytes());
-    let _ = (parse_identity(data), state::decode(data), parse_piece(&volume, data), Stored::<Payload>::decode(data));
+    let _ =
+        (parse_identity(data), state::decode(data), parse_piece(volume.size, data), Stored::<Payload>::decode(data));
     let _ = super::mark::decode(data);
-    if let Ok((offset, bytes)) = parse_piece(&volume, &[&crc, data].concat()) {
+    if let Ok((offset, bytes)) = parse_piece(volume.size, &[&crc, data].concat()) {
         assert!(offset + bytes.len() as u64 <= volume.size);
     }
     if let Ok(patch) = proto::Patch::unseal(volume.size, &[&crc, data].concat().into()) {

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, RwLock};
+use std::sync::{Mutex, OnceLock, RwLock};
 use std::{fmt, io};
 
 use rustix::fs::SeekFrom;
@@ -32,8 +32,10 @@ pub(crate) struct Image {
     sums: SparseFile,
     /// The N of `data.N`.
     pub(super) number: u64,
-    /// Differs each time that an image is opened or received.
-    pub(crate) generation: u64,
+    /// Differs each time that an image is opened, and with each piece that it receives.
+    generation: AtomicU64,
+    /// False if the file system reports holes as allocated.
+    finds_holes: OnceLock<bool>,
     /// Linux lets a read see half of a write, and a block and its checksum must change together.
     access: RwLock<()>,
     /// The blocks below this offset have checksums. That is all of them, unless a release without checksums has had the image.
@@ -83,7 +85,16 @@ fn paths(folder: &Path, number: u64) -> [PathBuf; 2] {
 impl Image {
     fn new(data: SparseFile, sums: SparseFile, number: u64, summed: u64) -> Self {
         let summed = summed.min(data.size).into();
-        Self { data, sums, number, generation: unique(), access: RwLock::new(()), summed, damaged: Mutex::default() }
+        Self {
+            data,
+            sums,
+            number,
+            generation: unique().into(),
+            finds_holes: OnceLock::new(),
+            access: RwLock::new(()),
+            summed,
+            damaged: Mutex::default(),
+        }
     }
 
     pub(super) fn create(folder: &Path, number: u64, size: u64) -> io::Result<Self> {
@@ -114,9 +125,19 @@ impl Image {
         Self::open(to, number, size, if has_sums { summed } else { 0 })
     }
 
-    /// Returns true if it came from another replica, and false if it was built from the log alone.
+    /// Returns true if the file came from another replica, and false if it was made for an empty replica.
     pub(crate) fn is_copy(&self) -> bool {
         self.number > 0
+    }
+
+    /// Does not block.
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation.load(Ordering::SeqCst)
+    }
+
+    /// Call it before the image gets data that may be ahead of the applied entries.
+    pub(super) fn renew_generation(&self) {
+        self.generation.fetch_add(1, Ordering::SeqCst);
     }
 
     pub(super) fn keep(&self, is_kept: bool) {
@@ -270,6 +291,24 @@ impl Image {
         let _access = self.access.read().unwrap();
         let start = self.data.seek(SeekFrom::Data(offset))?;
         Ok(start..self.data.seek(SeekFrom::Hole(start))?)
+    }
+
+    /// Tells of each block of `data`, which was read at `offset`, whether it is a hole.
+    pub(super) fn holes(&self, offset: u64, data: &[u8]) -> io::Result<Vec<bool>> {
+        let is_dense = || self.allocated() >= self.size();
+        let has_hole = || self.data.seek(SeekFrom::Hole(0)).is_ok_and(|hole| hole < self.size());
+        let finds_holes = *self.finds_holes.get_or_init(|| is_dense() || has_hole());
+        let mut next_data = 0;
+        let is_hole = |(at, block): (u64, &[u8])| {
+            if !is_zero(block) || !finds_holes {
+                return Ok(is_zero(block));
+            }
+            if next_data <= at {
+                next_data = self.data.seek(SeekFrom::Data(at))?;
+            }
+            Ok(next_data >= at + block.len() as u64)
+        };
+        (offset..).step_by(BLOCK).zip(data.chunks(BLOCK)).map(is_hole).collect()
     }
 
     /// The lengths of up to `most` holes and allocated ranges in turn. The first is a hole, which does not count if it is empty.

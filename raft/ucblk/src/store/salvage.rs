@@ -20,7 +20,7 @@ use crate::types::{MAX_IO, damaged};
 pub(crate) struct Salvaged {
     /// The entries that were applied after the checkpoint.
     pub(crate) entries: u64,
-    /// Why the image may be wrong: the log has lost its end, or a block is damaged.
+    /// Why the image may be wrong: the log has lost its end, a transfer is unfinished, or a block is damaged.
     pub(crate) loss: Option<io::Error>,
 }
 
@@ -77,10 +77,10 @@ fn build(folder: &Path, state: State, draft: &Path) -> io::Result<Salvaged> {
         let entries = wal.read(next..u64::MAX, BATCH_BYTES)?;
         if entries.is_empty() {
             image.sync()?;
-            return Ok(Salvaged {
-                entries: next - first,
-                loss: check_files(folder).and(check_blocks(&image, size)).err(),
-            });
+            let mixed =
+                (next < state.patched_to).then(|| damaged("an unfinished transfer has overwritten parts of it"));
+            let loss = mixed.or_else(|| check_files(folder).and(check_blocks(&image, size)).err());
+            return Ok(Salvaged { entries: next - first, loss });
         }
         for entry in entries {
             match machine.apply(entry).1 {

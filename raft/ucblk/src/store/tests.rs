@@ -1,5 +1,7 @@
 //! The log and the volume without a cluster.
 
+mod patches;
+
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -90,7 +92,7 @@ impl RaftStateMachine<Types> for Received {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<Types>, snapshot: Snapshot) -> io::Result<()> {
-        let snapshot = Snapshot::from_pieces(self.0.home(), snapshot.into_pieces()).await?;
+        let snapshot = Snapshot::from_pieces(&self.0, snapshot.into_pieces()).await?;
         self.0.install_snapshot(meta, snapshot).await
     }
 
@@ -250,8 +252,8 @@ async fn a_snapshot_that_is_written_to_while_it_is_sent_is_repaired_by_the_log()
     assert_eq!(later.len(), 0);
     let replay = |pieces: &[Bytes]| stream::iter(pieces.to_vec()).map(Ok);
     let broken = replay(&sent[..2]).chain(stream::iter([Err(io::Error::other("cut off"))]));
-    assert!(Snapshot::from_pieces(receiver.home(), broken.boxed()).await.is_err());
-    let received = Snapshot::from_pieces(receiver.home(), replay(&sent).boxed()).await.unwrap();
+    assert!(Snapshot::from_pieces(&receiver, broken.boxed()).await.is_err());
+    let received = Snapshot::from_pieces(&receiver, replay(&sent).boxed()).await.unwrap();
     receiver.install_snapshot(&snapshot.meta, received).await.unwrap();
     assert!(content(&receiver).await != content(&sender).await, "the test did not write during the transfer");
     apply(&mut receiver, &entries[40..]).await;
@@ -279,7 +281,7 @@ async fn a_transfer_keeps_written_zeroes_allocated_and_holes_free() {
     let writes = (1..).zip(writes).map(|(index, (offset, data))| write(id(1, index), offset, data));
     apply(&mut sender, &[open].into_iter().chain(writes).collect::<Vec<_>>()).await;
     let snapshot = sender.get_snapshot_builder().await.build_snapshot().await.unwrap().snapshot;
-    let received = Snapshot::from_pieces(receiver.home(), snapshot.into_pieces()).await.unwrap();
+    let received = Snapshot::from_pieces(&receiver, snapshot.into_pieces()).await.unwrap();
     let extents = [0, 192 << 10, 1536 << 10].map(|offset| received.image.next_extent(offset).unwrap());
     assert_eq!(extents, [0..192 << 10, 512 << 10..1536 << 10, 7 << 20..7232 << 10]);
 }
@@ -311,7 +313,7 @@ async fn frozen_images_keep_their_content_while_entries_change_it() {
     for seed in 0..6 {
         let (_folder, _, mut volume) = create().await;
         apply(&mut volume, &[open_entry()]).await;
-        let generation = volume.live().image.generation;
+        let generation = volume.live().image.generation();
         let mut readers = Vec::new();
         for (round, batch) in random_changes(seed, 360).chunks(30).enumerate() {
             apply(&mut volume, batch).await;
@@ -334,7 +336,7 @@ async fn frozen_images_keep_their_content_while_entries_change_it() {
 async fn damage_fails_a_frozen_image_and_no_entry() {
     let (folder, _, mut volume) = create().await;
     apply(&mut volume, &[open_entry(), write(id(1, 1), 0, vec![1; 4096])]).await;
-    let generation = volume.live().image.generation;
+    let generation = volume.live().image.generation();
     let frozen = volume.freeze(generation, identity().size).await.unwrap();
     std::fs::File::options().write(true).open(folder.path().join("data.0")).unwrap().write_all_at(&[3], 9).unwrap();
     assert!(volume.read_frozen(frozen.clone()).await.is_err());
@@ -438,7 +440,9 @@ fn parsers_refuse_every_change_of_their_input() {
         (state::encode(&proto::State { volume: Some(identity()), ..Default::default() }), |bytes| {
             state::decode(bytes).is_ok()
         }),
-        ([&crc32c::crc32c(&piece).to_le_bytes()[..], &piece].concat(), |bytes| parse_piece(&identity(), bytes).is_ok()),
+        ([&crc32c::crc32c(&piece).to_le_bytes()[..], &piece].concat(), |bytes| {
+            parse_piece(identity().size, bytes).is_ok()
+        }),
     ];
     let mut rng = fastrand::Rng::with_seed(7);
     let mut mutated = |valid: &[u8]| {

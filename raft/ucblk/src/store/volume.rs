@@ -1,5 +1,7 @@
 //! openraft's state machine: applies entries to the image, and makes checkpoints.
 
+pub(crate) mod intake;
+
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
@@ -9,9 +11,9 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use futures_util::{Stream, TryStreamExt};
-use openraft::RaftSnapshotBuilder;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
+use openraft::{LogIdOptionExt, RaftSnapshotBuilder};
 use tokio::sync::Semaphore;
 
 use super::file::{at, blocking, list, sync_directory};
@@ -66,6 +68,25 @@ pub(crate) struct Live {
     pub(crate) checksums: VecDeque<(u64, ChecksumReply)>,
     /// The last entry that the log had when the replica was opened.
     pub(crate) replays_to: Option<LogId>,
+    /// Changes before a batch of entries or a transfer changes the image.
+    revision: u64,
+    /// A transfer has given the image the effects of so many entries.
+    complete_to: u64,
+    /// See `State::patched_to`.
+    patched_to: u64,
+}
+
+impl Live {
+    /// Returns the new revision.
+    fn revise(&mut self) -> u64 {
+        self.revision = self.revision.wrapping_add(1);
+        self.revision
+    }
+
+    /// Returns true if another replica's image was copied to this one, with any damage that no checksum shows.
+    pub(crate) fn is_copy(&self) -> bool {
+        self.image.is_copy() || (1..=self.machine.meta.last_log_id.next_index()).contains(&self.patched_to)
+    }
 }
 
 impl Volume {
@@ -88,7 +109,7 @@ impl Volume {
 
     /// Changes no file, except that it starts `sums.N` for an image without checksums.
     pub(crate) fn open(folder: &Path, id: u64, shared: Arc<Transfers>) -> io::Result<Self> {
-        let State { volume, replica, image, machine, summed, .. } = state::read(folder)?;
+        let State { volume, replica, image, machine, summed, patched_to, .. } = state::read(folder)?;
         let volume =
             volume.filter(|volume| volume.id == id).ok_or_else(|| at(folder)(damaged("it has another volume")))?;
         let (image, machine) =
@@ -101,6 +122,7 @@ impl Volume {
             last_image,
             lacking: 0.into(),
             transfers: 0.into(),
+            received: 0.into(),
             receiving: None.into(),
         });
         let live = Live {
@@ -110,6 +132,9 @@ impl Volume {
             unsaved_bytes: 0,
             checksums: VecDeque::new(),
             replays_to: None,
+            revision: unique(),
+            complete_to: 0,
+            patched_to,
         };
         Ok(Self(Arc::new(Shared {
             home,
@@ -200,7 +225,7 @@ impl Volume {
         blocking(move || {
             let _open = volume.may_apply()?;
             let image = volume.live().image.clone();
-            if image.generation != generation || image.size() != size {
+            if image.generation() != generation || image.size() != size {
                 return Err(io::Error::other("it has restarted, or its image was replaced or resized meanwhile"));
             }
             let home = volume.home();
@@ -234,10 +259,21 @@ impl Volume {
             .ok_or_else(|| io::Error::other("the replica is closed"))
     }
 
-    fn carry_out(&self, effects: Vec<(Effect, Rest)>) -> io::Result<()> {
+    fn carry_out(&self, effects: Vec<(LogId, Effect)>) -> io::Result<()> {
         let _access = self.0.accesses.begin();
         let _open = self.may_apply()?;
-        let image = self.live().image.clone();
+        let mut live = self.live();
+        live.revise();
+        let rest = |id| if Some(id) <= live.replays_to { Rest::Trusted } else { Rest::Checked };
+        let new = effects.into_iter().filter(|(id, _)| id.index >= live.complete_to);
+        let effects = new.map(|(id, effect)| (effect, rest(id))).collect();
+        let image = live.image.clone();
+        drop(live);
+        self.change(&image, effects)
+    }
+
+    /// The caller holds `may_apply`.
+    fn change(&self, image: &Image, effects: Vec<(Effect, Rest)>) -> io::Result<()> {
         for frozen in self.0.frozen.lock().unwrap().iter().filter_map(Weak::upgrade) {
             effects.iter().for_each(|(effect, _)| frozen.prepare_for(effect));
         }
@@ -255,14 +291,15 @@ impl Volume {
     }
 
     /// Makes `state` name this snapshot, unless a newer one has been installed meanwhile.
-    fn save(&self, Snapshot { machine, image, home }: Snapshot, is_received: bool) -> io::Result<()> {
+    fn save(&self, Snapshot { machine, image, home, .. }: Snapshot, is_received: bool) -> io::Result<()> {
         let summed = image.summed();
         image.sync()?;
         let may_save = self.0.may_save.lock().unwrap();
         if !*may_save {
             return Err(io::Error::other("the replica is closed"));
         }
-        if !is_received && !Arc::ptr_eq(&image, &self.live().image) {
+        let is_live = Arc::ptr_eq(&image, &self.live().image);
+        if !is_received && (!is_live || machine.meta.last_log_id < self.live().saved.meta.last_log_id) {
             return Ok(());
         }
         // If the rename fails halfway, `state` may name either image.
@@ -272,8 +309,12 @@ impl Volume {
         }
         self.write_state(&machine, &image, summed)?;
         let mut live = self.live();
-        if is_received {
+        if !is_live {
             std::mem::replace(&mut live.image, image).keep(false);
+            live.revise();
+            live.complete_to = 0;
+        }
+        if is_received {
             (live.machine, live.unsaved_bytes) = (machine.clone(), 0);
         }
         live.saved = machine;
@@ -286,8 +327,9 @@ impl Volume {
             replica: self.replica(),
             image: image.number,
             machine: Some(machine.into()),
-            image_bytes: None,
             summed,
+            patched_to: self.live().patched_to,
+            ..State::default()
         };
         state::write(&self.home().folder, &state)
     }
@@ -295,20 +337,22 @@ impl Volume {
     /// Records how far the image has checksums. An idle volume has no checkpoints that would.
     pub(crate) async fn save_summed(&self) -> io::Result<()> {
         let volume = self.clone();
+        blocking(move || volume.rewrite_state()).await
+    }
+
+    /// Writes the last checkpoint again, with what is known of the image now.
+    fn rewrite_state(&self) -> io::Result<()> {
         let image = self.live().image.clone();
-        blocking(move || {
-            let summed = image.summed();
-            image.sync()?;
-            let may_save = volume.0.may_save.lock().unwrap();
-            let saved =
-                Some(volume.live()).filter(|live| Arc::ptr_eq(&image, &live.image)).map(|live| live.saved.clone());
-            saved.filter(|_| *may_save).map_or(Ok(()), |saved| volume.write_state(&saved, &image, summed))
-        })
-        .await
+        let summed = image.summed();
+        image.sync()?;
+        let may_save = self.0.may_save.lock().unwrap();
+        let saved = Some(self.live()).filter(|live| Arc::ptr_eq(&image, &live.image)).map(|live| live.saved.clone());
+        saved.filter(|_| *may_save).map_or(Ok(()), |saved| self.write_state(&saved, &image, summed))
     }
 
     fn snapshot(&self, machine: &Machine, image: &Arc<Image>) -> SnapshotOf<Types, Snapshot> {
-        let snapshot = Snapshot { machine: machine.clone(), image: image.clone(), home: self.home().clone() };
+        let snapshot =
+            Snapshot { machine: machine.clone(), image: image.clone(), home: self.home().clone(), base: None };
         SnapshotOf::<Types, _> { meta: machine.meta.clone(), snapshot }
     }
 }
@@ -346,10 +390,9 @@ impl RaftStateMachine<Types> for Volume {
                 has_more = next.is_some();
                 if let Some((entry, responder)) = next {
                     bytes += weight(&entry);
-                    let mut live = self.live();
-                    let rest = if Some(entry.log_id) <= live.replays_to { Rest::Trusted } else { Rest::Checked };
-                    let (outcome, effect) = live.machine.apply(entry);
-                    effects.extend(effect.map(|effect| (effect, rest)));
+                    let id = entry.log_id;
+                    let (outcome, effect) = self.live().machine.apply(entry);
+                    effects.extend(effect.map(|effect| (id, effect)));
                     answers.extend(responder.map(|responder| (responder, outcome)));
                 }
             }

@@ -71,6 +71,8 @@ fn main() -> ExitCode {
         files::an_idle_volume_gives_up_its_log_once_all_have_it,
         commands::the_export_listens_as_asked_and_closes_on_a_hang_up,
         commands::leaders_spread_again_after_a_restart,
+        transfers::a_node_that_returns_gets_only_what_it_has_missed("32M"),
+        transfers::a_transfer_resumes_after_both_sides_have_died,
         transfers::many_images_arrive_one_at_a_time,
         losses::a_replica_without_its_newest_log_file_does_not_vote,
         losses::replace_copies_no_damage,
@@ -89,6 +91,7 @@ fn main() -> ExitCode {
     ];
     let mut with_tools = cases![
         sick::a_leader_whose_disk_hangs_hands_over,
+        transfers::a_node_returns_without_room_for_a_second_image,
         transfers::an_image_waits_for_room,
         sick::full_disks_refuse_only_new_data,
         files::a_full_disk_stops_one_replica,
@@ -110,6 +113,7 @@ fn main() -> ExitCode {
             sick::an_export_that_stops_during_an_outage_fails_no_request,
             released::a_rolling_upgrade_keeps_the_data("tcp"),
             released::a_rolling_upgrade_keeps_the_data("ucx"),
+            transfers::a_node_that_returns_gets_only_what_it_has_missed("1G"),
         ]);
     }
     trials.extend(with_tools.into_iter().map(|trial| trial.with_ignored_flag(true)));

@@ -1,0 +1,146 @@
+//! Transfers that change an image in place.
+
+use futures_util::FutureExt;
+
+use super::*;
+use crate::proto::HashRequest;
+use crate::store::delta::Base;
+use crate::store::salvage::salvage;
+
+type Checkpoint = SnapshotOf<Types, Snapshot>;
+
+/// The first one opens the volume.
+fn entries(seed: u64) -> Vec<Entry> {
+    [vec![open_entry()], random_changes(seed, 399)].concat()
+}
+
+async fn with_entries(entries: &[Entry]) -> (TempDir, Volume) {
+    let (folder, _, mut volume) = create().await;
+    apply(&mut volume, entries).await;
+    (folder, volume)
+}
+
+async fn checkpoint(volume: &mut Volume) -> Checkpoint {
+    volume.get_snapshot_builder().await.build_snapshot().await.unwrap()
+}
+
+async fn patches(checkpoint: &Checkpoint, receiver: &Volume) -> ucrpc_openraft::Pieces {
+    let receiver = receiver.clone();
+    let revision = receiver.hashes(HashRequest::default()).await.unwrap().revision;
+    let ask = move |offset| {
+        let receiver = receiver.clone();
+        async move { receiver.hashes(HashRequest { volume: 1, offset, pieces: 3 }).await }.boxed()
+    };
+    Snapshot { base: Some(Base { revision, ask: Arc::new(ask) }), ..checkpoint.snapshot.clone() }.into_pieces()
+}
+
+async fn cut_off(checkpoint: &Checkpoint, receiver: &Volume, pieces: usize) {
+    let broken = patches(checkpoint, receiver).await.take(pieces).chain(stream::iter([Err(io::Error::other("cut"))]));
+    assert!(Snapshot::from_pieces(receiver, broken.boxed()).await.is_err());
+}
+
+async fn assert_equal(a: &Volume, b: &Volume) {
+    assert!(content(a).await == content(b).await);
+    assert_eq!(a.live().machine, b.live().machine);
+}
+
+#[tokio::test]
+async fn an_interrupted_transfer_is_completed_by_the_log_or_by_the_next_one() {
+    for seed in 0..8 {
+        let entries = entries(seed);
+        let (_a, mut sender) = with_entries(&entries[..200]).await;
+        let (folder, mut receiver) = with_entries(&entries[..100]).await;
+        checkpoint(&mut receiver).await;
+        let sent = checkpoint(&mut sender).await;
+        apply(&mut sender, &entries[200..300]).await;
+        cut_off(&sent, &receiver, 2 + seed as usize / 2).await;
+        apply(&mut sender, &entries[300..]).await;
+        receiver.close().await;
+        receiver = Volume::open(folder.path(), 1, Arc::new(Transfers::new(u64::MAX))).unwrap();
+        if seed % 2 == 0 {
+            apply(&mut receiver, &entries[100..200]).await;
+        } else {
+            let received = Snapshot::from_pieces(&receiver, patches(&sent, &receiver).await).await.unwrap();
+            receiver.install_snapshot(&sent.meta, received).await.unwrap();
+            let holes = |volume: &Volume| volume.live().image.map(0..identity().size, 9999).unwrap();
+            assert_eq!(holes(&receiver), holes(&sender));
+        }
+        apply(&mut receiver, &entries[200..]).await;
+        assert_equal(&sender, &receiver).await;
+        assert_eq!(receiver.live().image.number, 0);
+    }
+}
+
+#[tokio::test]
+async fn an_entry_fails_a_transfer_under_way_and_is_skipped_after_its_end() {
+    let entries = entries(1);
+    let (_a, mut sender) = with_entries(&entries).await;
+    let (_b, mut receiver) = with_entries(&entries[..100]).await;
+    let sent = checkpoint(&mut sender).await;
+    let count = patches(&sent, &receiver).await.count().await;
+    for (at, entry) in [0, 3, count].into_iter().zip(&entries[100..]) {
+        let mut pieces: Vec<_> = patches(&sent, &receiver).await.collect().await;
+        let later = pieces.split_off(at);
+        let (mut volume, entry) = (receiver.clone(), entry.clone());
+        let interruption = stream::once(async move {
+            apply(&mut volume, &[entry]).await;
+            stream::iter(later)
+        });
+        let failed = Snapshot::from_pieces(&receiver, stream::iter(pieces).chain(interruption.flatten()).boxed()).await;
+        assert!(failed.err().unwrap().to_string().contains("has changed"), "at piece {at}");
+    }
+    let received = Snapshot::from_pieces(&receiver, patches(&sent, &receiver).await).await.unwrap();
+    apply(&mut receiver, &entries[103..200]).await;
+    receiver.install_snapshot(&sent.meta, received).await.unwrap();
+    assert_equal(&sender, &receiver).await;
+}
+
+#[tokio::test]
+async fn neither_an_older_transfer_nor_an_older_checkpoint_takes_a_replica_back() {
+    let entries = entries(2);
+    let (_a, mut sender) = with_entries(&entries).await;
+    let (_b, mut deposed) = with_entries(&entries[..200]).await;
+    let (folder, mut receiver) = with_entries(&entries[..100]).await;
+    let mut late = receiver.get_snapshot_builder().await;
+    let (new, old) = (checkpoint(&mut sender).await, checkpoint(&mut deposed).await);
+    let received = Snapshot::from_pieces(&receiver, patches(&new, &receiver).await).await.unwrap();
+    Snapshot::from_pieces(&receiver, patches(&old, &receiver).await).await.unwrap();
+    receiver.install_snapshot(&new.meta, received).await.unwrap();
+    late.build_snapshot().await.unwrap();
+    assert_eq!(state::read(folder.path()).unwrap().machine.unwrap().applied.unwrap().index, 399);
+    assert_equal(&sender, &receiver).await;
+    Snapshot::from_pieces(&sender, patches(&old, &sender).await).await.unwrap();
+    assert_equal(&sender, &receiver).await;
+}
+
+#[tokio::test]
+async fn only_blocks_that_differ_are_sent_also_if_their_checksums_are_equal() {
+    let with_crc = |byte| [vec![byte; 4092], crc32c::crc32c(&[byte; 4092]).to_le_bytes().into()].concat();
+    assert_eq!(crate::store::image::sum(&with_crc(1)), crate::store::image::sum(&with_crc(2)));
+    let entries =
+        [open_entry(), write(id(1, 1), 0, with_crc(1).repeat(256)), write(id(1, 2), 8192, with_crc(2).repeat(2))];
+    let (_a, mut sender) = with_entries(&entries).await;
+    let (folder, mut receiver) = with_entries(&entries[..2]).await;
+    let sums = std::fs::File::options().write(true).open(folder.path().join("sums.0")).unwrap();
+    [40, 4000].into_iter().for_each(|at| sums.write_all_at(b"rot", at).unwrap());
+    let sent = checkpoint(&mut sender).await;
+    let generation = receiver.live().image.generation();
+    let received = Snapshot::from_pieces(&receiver, patches(&sent, &receiver).await).await.unwrap();
+    receiver.install_snapshot(&sent.meta, received).await.unwrap();
+    assert_eq!(receiver.home().received.load(std::sync::atomic::Ordering::Relaxed) / 4096, 3);
+    assert_ne!(receiver.live().image.generation(), generation);
+    assert_equal(&sender, &receiver).await;
+}
+
+#[tokio::test]
+async fn salvage_reports_an_image_that_a_transfer_has_left_mixed() {
+    let root = tempfile::tempdir().unwrap();
+    let folder = root.path().join("volumes/0000000000000001");
+    std::fs::create_dir_all(&folder).unwrap();
+    Volume::create(&folder, identity()).unwrap();
+    let receiver = Volume::open(&folder, 1, Arc::new(Transfers::new(u64::MAX))).unwrap();
+    let (_a, mut sender) = with_entries(&entries(3)).await;
+    cut_off(&checkpoint(&mut sender).await, &receiver, 3).await;
+    let loss = salvage(root.path(), "v", &root.path().join("image")).unwrap().loss;
+    assert!(loss.unwrap().to_string().contains("unfinished transfer"));
+}
