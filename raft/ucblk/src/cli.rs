@@ -10,7 +10,8 @@ use crate::command::create::{CreateOptions, create};
 use crate::command::export::{ExportOptions, export};
 use crate::command::local::{self, ClusterOptions};
 use crate::command::{replace, salvage, snapshot, status, text, verify, volumes};
-use crate::node::{self, ServeOptions};
+use crate::machine::check_volume_size;
+use crate::node::{self, ServeOptions, parse_size};
 use anyhow::Result;
 use clap::{Parser, Subcommand};
 use rustix::process::{Resource, Signal};
@@ -52,6 +53,14 @@ enum Command {
         volume: String,
         /// The new file.
         file: PathBuf,
+    },
+    /// Makes a volume larger, which may be in use. All its nodes must answer.
+    Resize {
+        /// The volume's name or id.
+        volume: String,
+        /// The new size, a multiple of 512.
+        #[arg(value_parser = |text: &str| parse_size(text).and_then(check_volume_size))]
+        size: u64,
     },
     /// Lists the volumes.
     List,
@@ -142,6 +151,7 @@ async fn run(arguments: Arguments, access: Access) -> Result<()> {
         }
         Command::Create(options) => create(&cluster, options, stop_signal).await,
         Command::Snapshot { volume, file } => snapshot::snapshot(&cluster, &volume, &file, stop_signal()?).await,
+        Command::Resize { volume, size } => volumes::resize(&cluster, &volume, size).await,
         Command::List => volumes::list(&cluster).await,
         Command::Delete { volume, force } => volumes::delete(&cluster, &volume, force).await,
         Command::Nbd(options) => export(&cluster, options, stop_signal()?).await,

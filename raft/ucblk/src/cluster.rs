@@ -156,7 +156,7 @@ impl Survey {
             {
                 let found =
                     volumes.entry(volume.id).or_insert_with(|| Found { volume: volume.clone(), replicas: Vec::new() });
-                if found.volume.name.is_empty() {
+                if found.volume.size < volume.size {
                     found.volume = volume.clone();
                 }
                 found.replicas.push((address, node.node, replica));

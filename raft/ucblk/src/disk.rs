@@ -20,7 +20,9 @@ use crate::nbd::{Disk, Extent};
 use crate::pending::Pending;
 use crate::proto::change::Kind;
 use crate::proto::volume_client::VolumeClient;
-use crate::proto::{Change, Close, Identity, Member, Open, Outcome, Proposal, ReadRequest, VolumeId, Write};
+use crate::proto::{
+    Change, Close, Identity, Member, Open, Outcome, Proposal, ReadRequest, VolumeId, VolumeInfo, Write,
+};
 use crate::types::unique;
 
 const FENCED: &str = "another client has taken the volume over";
@@ -77,7 +79,7 @@ impl OpenVolume {
     /// As [`Self::open`]. People see `role` before the id of the process.
     pub(crate) async fn open_as(cluster: &Cluster, found: &Found<'_>, take_over: bool, role: &str) -> Result<Self> {
         let (leader, volume) = (cluster.leader(found)?, found.volume.clone());
-        let this = Self {
+        let mut this = Self {
             leader,
             volume,
             epoch: unique(),
@@ -89,10 +91,12 @@ impl OpenVolume {
             time_limit: None,
             failure: watch::Sender::new(None),
         };
-        let (name, cannot) = (&this.volume.name, || format!("cannot open {}", this.volume.name));
+        let (name, cannot) = (&found.volume.name, || format!("cannot open {}", found.volume.name));
         let info =
             this.leader.inspect(VolumeId { volume: this.volume.id }).timeout(PATIENCE).await.with_context(cannot)?;
-        let last = info.into_message().ownership.unwrap_or_default();
+        let VolumeInfo { volume, ownership, .. } = info.into_message();
+        this.volume.size = volume.map_or(this.volume.size, |volume| volume.size);
+        let last = ownership.unwrap_or_default();
         ensure!(
             take_over || !last.is_open,
             "{name} is open, by {}; if that process is gone or must stop, add --take-over",

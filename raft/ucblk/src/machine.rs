@@ -23,6 +23,7 @@ const MAX_OWNER: usize = 200;
 pub(crate) struct Machine {
     pub(crate) meta: SnapshotMetaOf<Types>,
     pub(crate) ownership: Ownership,
+    pub(crate) is_resized: bool,
     done: u64,
     seen: BTreeSet<u64>,
 }
@@ -30,9 +31,17 @@ pub(crate) struct Machine {
 /// What an entry does with the image. None depends on the image's content, so a replay may begin at any earlier entry.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Effect {
-    Write { offset: u64, data: Bytes },
+    Write {
+        offset: u64,
+        data: Bytes,
+    },
     Zero(Range<u64>),
-    Checksum { index: u64, range: Range<u64> },
+    /// It leaves a larger image as it is.
+    Grow(u64),
+    Checksum {
+        index: u64,
+        range: Range<u64>,
+    },
 }
 
 impl Machine {
@@ -61,6 +70,10 @@ impl Machine {
                 Some(Kind::Checksum(sum)) => {
                     (false, Some(Effect::Checksum { index, range: sum.offset..sum.offset + sum.len }))
                 }
+                Some(Kind::Resize(resize)) => {
+                    self.is_resized = true;
+                    (false, Some(Effect::Grow(resize.size)))
+                }
                 Some(Kind::Write(_)) | None => (true, None),
             },
             Payload::Membership(members) => {
@@ -85,6 +98,12 @@ impl Machine {
     }
 }
 
+/// Checks the size of a volume.
+pub fn check_volume_size(size: u64) -> Result<u64, String> {
+    let is_valid = size > 0 && size.is_multiple_of(512) && size <= i64::MAX as u64;
+    if is_valid { Ok(size) } else { Err("the size of a volume is a positive multiple of 512".to_owned()) }
+}
+
 pub(crate) fn check_range(size: u64, offset: u64, len: u64, longest: u64) -> Result<(), String> {
     if len > longest {
         return Err(format!("{len} bytes exceed the limit of {longest}"));
@@ -106,6 +125,7 @@ pub(crate) fn check(size: u64, command: &Command) -> Result<(), String> {
         _ if len > 0 => Err("only a write has data".to_owned()),
         Some(Kind::Write(write)) => check_range(size, write.offset, write.zeroes, u64::MAX),
         Some(Kind::Checksum(sum)) => check_range(size, sum.offset, sum.len, MAX_CHECKSUM),
+        Some(Kind::Resize(resize)) => check_volume_size(resize.size).map(drop),
         Some(Kind::Open(open)) if open.owner.len() > MAX_OWNER => {
             Err(format!("an owner has at most {MAX_OWNER} bytes"))
         }
@@ -123,6 +143,7 @@ impl From<&Machine> for proto::Machine {
             members_since: members.log_id().map(Into::into),
             members: Some(members.membership().into()),
             ownership: Some(machine.ownership.clone()),
+            is_resized: machine.is_resized,
             done: machine.done,
             seen: machine.seen.iter().copied().collect(),
         }
@@ -136,6 +157,7 @@ impl From<proto::Machine> for Machine {
         Self {
             meta: SnapshotMetaOf::<Types> { last_log_id: stored.applied.map(Into::into), last_membership },
             ownership: stored.ownership.unwrap_or_default(),
+            is_resized: stored.is_resized,
             done: stored.done,
             seen: stored.seen.into_iter().collect(),
         }

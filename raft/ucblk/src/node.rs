@@ -27,7 +27,7 @@ use crate::proto::volume_server::VolumeServer;
 use guard::Guard;
 use replicas::Replicas;
 use service::Service;
-pub use settings::{ServeOptions, Settings, check_volume_size, parse_name, parse_size};
+pub use settings::{ServeOptions, Settings, parse_name, parse_size};
 
 /// How long the calls that are running at a stop may take.
 const GRACE: Duration = Duration::from_millis(300);

@@ -1,11 +1,12 @@
-//! `list` and `delete`.
+//! `list`, `resize` and `delete`.
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 
 use super::text::{say, size, table};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, PATIENCE};
 use crate::disk::OpenVolume;
-use crate::proto::{Member, Role, VolumeId};
+use crate::proto::change::Kind;
+use crate::proto::{Change, Member, Proposal, Resize, Role, VolumeId};
 
 /// Prints a line for each volume.
 pub async fn list(cluster: &Cluster) -> Result<()> {
@@ -25,6 +26,21 @@ pub async fn list(cluster: &Cluster) -> Result<()> {
         [volume.name.clone(), format!("{:016x}", volume.id), size(volume.size), size(best.image_bytes), replicas, owner]
     });
     table(["VOLUME", "ID", "SIZE", "USED", "REPLICAS", "OPEN BY"], rows.collect());
+    Ok(())
+}
+
+/// Makes a volume larger. All its nodes must answer.
+pub async fn resize(cluster: &Cluster, name: &str, bytes: u64) -> Result<()> {
+    let survey = cluster.survey().await.answered()?;
+    let found = survey.find(name)?;
+    ensure!(bytes >= found.volume.size, "{name} has {} bytes, and a volume cannot shrink", found.volume.size);
+    if bytes > found.volume.size {
+        // A leader of 89063b0 refuses the change, and says that it needs an upgrade.
+        let change = Some(Change { kind: Some(Kind::Resize(Resize { size: bytes })) });
+        let proposed = cluster.leader(&found)?.propose(Proposal { volume: found.volume.id, change }).timeout(PATIENCE);
+        proposed.await.with_context(|| format!("cannot resize {name}"))?;
+    }
+    say(format!("{name} has {}; an export that is running keeps its size until you restart it", size(bytes)));
     Ok(())
 }
 

@@ -3,6 +3,7 @@
 mod balance;
 mod health;
 pub(super) mod repair;
+mod resize;
 mod snapshot;
 pub(super) mod upkeep;
 
@@ -24,6 +25,7 @@ use ucrpc_openraft::{redirect_read, redirect_write};
 use super::host::Host;
 use super::retention;
 use crate::machine::{check, check_range};
+use crate::proto::change::Kind;
 use crate::proto::{
     ChecksumReply, ChecksumRequest, Identity, Member, Outcome, ReadRequest, ReplicaInfo, Role, VolumeInfo,
 };
@@ -109,8 +111,20 @@ impl Replica {
         self.log.close().await;
     }
 
-    pub(super) fn identity(&self) -> &Identity {
-        &self.volume.home().volume
+    pub(super) fn identity(&self) -> Identity {
+        self.volume.home().identity(self.volume.size())
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.volume.home().name
+    }
+
+    /// Checks a request against the size. A replica that has not applied a resize yet must not refuse what lies in the new part.
+    async fn check_against_size(&self, check: impl Fn(u64) -> Result<(), String>) -> Result<(), Status> {
+        if check(self.volume.size()).is_err() {
+            self.confirm().await?;
+        }
+        check(self.volume.size()).map_err(Status::invalid_argument)
     }
 
     fn metrics(&self) -> RaftMetrics<Types> {
@@ -139,7 +153,7 @@ impl Replica {
         };
         let live = self.volume.live();
         ReplicaInfo {
-            volume: Some(home.volume.clone()),
+            volume: Some(home.identity(live.image.size())),
             replica: metrics.id,
             role: role.into(),
             silent: retention::silent(&metrics, Duration::from_millis(self.raft.config().election_timeout_max + 1000)),
@@ -157,7 +171,7 @@ impl Replica {
             is_copy: live.is_copy(),
             is_stalled: self.is_stalled(),
             damaged_pieces: live.image.damaged().len() as u64,
-            unsummed: home.volume.size - live.image.summed(),
+            unsummed: live.image.size().saturating_sub(live.image.summed()),
             lacking: home.lacking.load(Ordering::Relaxed),
             owner_wait_seconds: self.owner_wait_seconds(),
         }
@@ -180,10 +194,12 @@ impl Replica {
 
     /// Returns `None` if the reader does not own the volume.
     pub(super) async fn read(&self, request: ReadRequest) -> Result<Option<Vec<u8>>, Status> {
-        check_range(self.identity().size, request.offset, request.len.into(), MAX_IO as u64)
-            .map_err(Status::invalid_argument)?;
         let ReadRequest { offset, len, map_len, extents, .. } = request;
-        check_range(self.identity().size, offset, map_len.into(), u64::MAX).map_err(Status::invalid_argument)?;
+        self.check_against_size(|size| {
+            check_range(size, offset, len.into(), MAX_IO as u64)?;
+            check_range(size, offset, map_len.into(), u64::MAX)
+        })
+        .await?;
         let image = self.volume.live().image.clone();
         let generation = image.generation();
         self.confirm().await?;
@@ -209,7 +225,10 @@ impl Replica {
     }
 
     pub(super) async fn propose(&self, command: Command) -> Result<Outcome, Status> {
-        check(self.identity().size, &command).map_err(Status::invalid_argument)?;
+        self.check_against_size(|size| check(size, &command)).await?;
+        if let Some(Kind::Resize(resize)) = &command.change.kind {
+            self.check_resize(resize.size).await?;
+        }
         let len = command.data.len().max(4096);
         let _under_way = self.writes.acquire_many(len as u32).await;
         if self.is_slowed.load(Ordering::Relaxed) {
@@ -255,6 +274,9 @@ impl Replica {
         if members.iter().filter(|other| other.replica != member.replica).count() >= MAX_MEMBERS {
             return Err(Status::resource_exhausted(format!("a volume has at most {MAX_MEMBERS} members")));
         }
+        if self.volume.live().machine.is_resized {
+            self.check_node(&member.address, self.volume.size()).await?;
+        }
         let has_moved = members.iter().any(|old| old.replica == member.replica && old.address != member.address);
         self.change_members(ChangeMembers::SetNodes(peers([member]))).await?;
         if has_moved {
@@ -273,7 +295,7 @@ impl Replica {
             return Err(Status::invalid_argument("the members have changed meanwhile"));
         }
         self.change_members(ChangeMembers::ReplaceAllVoters(voters)).await?;
-        tracing::info!("the replica {old:016x} of {} is no member any more", self.identity().name);
+        tracing::info!("the replica {old:016x} of {} is no member any more", self.name());
         let learners: BTreeSet<u64> = self.raft.learner_ids().collect();
         if learners.is_empty() { Ok(()) } else { self.change_members(ChangeMembers::RemoveNodes(learners)).await }
     }

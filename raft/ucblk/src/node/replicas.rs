@@ -16,9 +16,10 @@ use super::peers::Peers;
 use super::queue::QueuedNetwork;
 use super::replica::Replica;
 use super::replica::upkeep::Upkeep;
-use super::settings::{Settings, check_volume_size, parse_name};
+use super::settings::{Settings, parse_name};
 use super::space::Space;
 use crate::access::Access;
+use crate::machine::check_volume_size;
 use crate::proto::{Identity, ReplicaInfo, Role};
 use crate::store::directory::Directory;
 use crate::store::file::blocking;
@@ -185,7 +186,10 @@ impl Replicas {
                 );
                 return Err(Status::new(Code::EIO, text));
             }
-            Some(info) if info.volume.as_ref() == Some(&volume) => return Ok(info.replica),
+            // The sizes differ if the volume was resized after an interrupted `replace`.
+            Some(info) if info.volume.as_ref().is_some_and(|other| other.id == id && other.name == volume.name) => {
+                return Ok(info.replica);
+            }
             Some(_) => return Err(Status::already_exists(format!("there is another volume named {}", volume.name))),
             None if all.len() >= MAX_REPLICAS => {
                 return Err(Status::resource_exhausted(format!("a node has at most {MAX_REPLICAS} replicas")));
@@ -204,7 +208,7 @@ impl Replicas {
         self.groups.remove(volume);
         let slot = self.slots.write().unwrap().remove(&volume);
         if let Some(Slot::Running(replica)) = slot {
-            tracing::info!("deleting the replica of {}", replica.identity().name);
+            tracing::info!("deleting the replica of {}", replica.name());
             replica.close().await;
         }
         blocking(move || directory.remove(volume)).await.map_err(failed)

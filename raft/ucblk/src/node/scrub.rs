@@ -58,7 +58,7 @@ async fn sum(replicas: &Replicas) {
             if let Err(error) = sum_image(&replica, &pace).await
                 && warned.insert(replica.identity().id)
             {
-                tracing::warn!("a part of {} has no checksums yet: {error}", replica.identity().name);
+                tracing::warn!("a part of {} has no checksums yet: {error}", replica.name());
             }
         }
         sleep(RETRY).await;
@@ -69,7 +69,7 @@ async fn sum(replicas: &Replicas) {
 async fn sum_image(replica: &Replica, pace: &Pace) -> io::Result<()> {
     loop {
         let image = replica.volume.live().image.clone();
-        if image.summed() == replica.identity().size || !replica.is_settled() {
+        if image.summed() == image.size() || !replica.is_settled() {
             return Ok(());
         }
         let offset = replica.volume.next_used(image.clone(), image.summed()).await?;
@@ -78,9 +78,9 @@ async fn sum_image(replica: &Replica, pace: &Pace) -> io::Result<()> {
             let why = "no other replica confirms it; if all nodes are upgraded and this lasts, run `ucblk verify`";
             return Err(io::Error::other(format!("at byte {offset}, {why}")));
         }
-        if image.summed() == replica.identity().size {
+        if image.summed() == image.size() {
             replica.volume.save_summed().await?;
-            tracing::info!("all of {} has checksums now", replica.identity().name);
+            tracing::info!("all of {} has checksums now", replica.name());
         }
     }
 }
@@ -90,7 +90,7 @@ async fn scrub(replicas: &Replicas) {
     sleep(FIRST_REST).await;
     loop {
         // Each pass begins anywhere, so that a node that restarts often does not always check the same data.
-        let mut volumes: Vec<_> = replicas.running().iter().map(|replica| replica.identity().clone()).collect();
+        let mut volumes: Vec<_> = replicas.running().iter().map(|replica| replica.identity()).collect();
         volumes.sort_by_cached_key(|_| unique());
         for volume in volumes {
             let start = unique() % volume.size / PIECE * PIECE;
@@ -109,7 +109,7 @@ async fn scrub_range(replicas: &Replicas, volume: u64, mut range: Range<u64>, pa
         let image = replica.volume.live().image.clone();
         let offset = replica.volume.next_used(image.clone(), range.start).await.unwrap_or(range.start);
         if let Err(error) = replica.volume.inspect(image.clone(), offset).await {
-            tracing::error!("the scrub cannot read {} at byte {offset}: {error}", replica.identity().name);
+            tracing::error!("the scrub cannot read {} at byte {offset}: {error}", replica.name());
             return image.note_damage(offset);
         }
         range.start = offset + PIECE;

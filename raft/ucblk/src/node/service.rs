@@ -108,6 +108,10 @@ impl node_server::Node for Service {
         Ok(Streaming::new(parts).until_stopping(cx))
     }
 
+    async fn check_size(&self, _cx: &mut CallContext, volume: Identity) -> Result<Empty, Status> {
+        self.replicas.get(volume.id)?.check_size(volume.size).await.map(|()| Empty {})
+    }
+
     async fn lead(&self, _cx: &mut CallContext, request: VolumeId) -> Result<Empty, Status> {
         self.replicas.get(request.volume)?.lead().await.map(|()| Empty {})
     }

@@ -99,12 +99,6 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
     }
 }
 
-/// Checks the size of a volume.
-pub fn check_volume_size(size: u64) -> Result<u64, String> {
-    let is_valid = size > 0 && size.is_multiple_of(512) && size <= i64::MAX as u64;
-    if is_valid { Ok(size) } else { Err("the size of a volume is a positive multiple of 512".to_owned()) }
-}
-
 fn at_least_1m(text: &str) -> Result<u64, String> {
     parse_size(text).and_then(|size| if size >= 1 << 20 { Ok(size) } else { Err("the least is 1M".to_owned()) })
 }

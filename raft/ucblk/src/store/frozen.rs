@@ -132,7 +132,7 @@ impl Frozen {
         let added = match effect {
             Effect::Write { offset, data } => copies.add(&self.image, *offset..offset + data.len() as u64),
             Effect::Zero(range) => copies.add_allocated(&self.image, range.clone()),
-            Effect::Checksum { .. } => Ok(()),
+            Effect::Grow(_) | Effect::Checksum { .. } => Ok(()),
         };
         if let Err(error) = added {
             *state = Err(error);

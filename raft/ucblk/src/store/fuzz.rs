@@ -37,7 +37,7 @@ pub fn fuzz(data: &[u8]) {
         match machine.apply(Entry { log_id: proto::LogId::default().into(), payload }).1 {
             Some(Effect::Write { offset, data }) => assert!(offset + data.len() as u64 <= volume.size),
             Some(Effect::Zero(range) | Effect::Checksum { range, .. }) => assert!(range.end <= volume.size),
-            None => {}
+            Some(Effect::Grow(_)) | None => {}
         }
     }
 }

@@ -44,6 +44,11 @@ pub(crate) struct Image {
     damaged: Mutex<BTreeSet<u64>>,
 }
 
+pub(super) struct Synced {
+    pub(super) size: u64,
+    pub(super) summed: u64,
+}
+
 /// What a change of a part of a block assumes about the rest of it.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Rest {
@@ -84,7 +89,7 @@ fn paths(folder: &Path, number: u64) -> [PathBuf; 2] {
 
 impl Image {
     fn new(data: SparseFile, sums: SparseFile, number: u64, summed: u64) -> Self {
-        let summed = summed.min(data.size).into();
+        let summed = summed.min(data.size()).into();
         Self {
             data,
             sums,
@@ -147,12 +152,20 @@ impl Image {
 
     /// Does not block.
     pub(crate) fn size(&self) -> u64 {
-        self.data.size
+        self.data.size()
     }
 
     /// What a shortened file has lost would pass for a hole.
     pub(super) fn check_size(&self) -> io::Result<()> {
         self.data.check_size()
+    }
+
+    /// Returns the size and [`Self::summed`] that are safe to record after this sync.
+    pub(super) fn sync_for_state(&self) -> io::Result<Synced> {
+        let access = self.access.read().unwrap();
+        let synced = Synced { size: self.size(), summed: self.summed() };
+        drop(access);
+        self.sync().map(|()| synced)
     }
 
     /// Does not wait for the disk.
@@ -177,7 +190,7 @@ impl Image {
 
     /// The blocks that a range touches.
     fn widen(&self, range: &Range<u64>) -> Range<u64> {
-        range.start - range.start % BLOCK_BYTES..range.end.next_multiple_of(BLOCK_BYTES).min(self.data.size)
+        range.start - range.start % BLOCK_BYTES..range.end.next_multiple_of(BLOCK_BYTES).min(self.data.size())
     }
 
     /// The offsets of the blocks of `data` that have a checksum and do not match it.
@@ -237,7 +250,7 @@ impl Image {
         let syndrome = |block| if rest == Rest::Checked { self.syndrome(block) } else { Ok(0) };
         let syndromes = edges.iter().map(syndrome).collect::<io::Result<Vec<_>>>()?;
         let start = range.start.next_multiple_of(BLOCK_BYTES).min(range.end);
-        let end = if range.end == self.data.size { range.end } else { range.end - range.end % BLOCK_BYTES };
+        let end = if range.end == self.data.size() { range.end } else { range.end - range.end % BLOCK_BYTES };
         work(start..end.max(start))?;
         edges.iter().zip(syndromes).try_for_each(|(block, syndrome)| {
             let new = sum(&self.data.read(block.clone())?) ^ syndrome;
@@ -255,6 +268,29 @@ impl Image {
 
     pub(super) fn zero(&self, range: Range<u64>, rest: Rest) -> io::Result<()> {
         self.change(range.clone(), rest, |whole| self.data.zero(range).and_then(|()| self.sums.zero(sums_of(&whole))))
+    }
+
+    /// Leaves a larger image as it is.
+    pub(super) fn grow(&self, size: u64, rest: Rest) -> io::Result<()> {
+        let _access = self.access.write().unwrap();
+        let old = self.size();
+        if size <= old {
+            return Ok(());
+        }
+        // The checksum of a short last block must cover the zeroes that it gets.
+        let last = self.widen(&(old - 1..old));
+        let stored = match rest {
+            Rest::Checked => u32::from_le_bytes(self.sums.read(sums_of(&last))?.as_chunks().0[0]),
+            Rest::Trusted => sum(&self.data.read(last.clone())?),
+        };
+        let zeroes = vec![0; (size.min(last.start + BLOCK_BYTES) - old) as usize];
+        self.sums.grow(sums_of(&(0..size)).end)?;
+        self.data.grow(size)?;
+        if !zeroes.is_empty() {
+            self.sums.write(sums_of(&last).start, &(!crc32c::crc32c_append(!stored, &zeroes)).to_le_bytes())?;
+        }
+        let _ = self.summed.compare_exchange(old, size, Ordering::Release, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Lets `work` change the data and the checksums of the piece at `offset`, and writes what it has changed. If it returns true, the
@@ -332,14 +368,14 @@ impl Image {
 
     /// The piece that begins at `offset`.
     pub(crate) fn piece(&self, offset: u64) -> Range<u64> {
-        offset..self.data.size.min(offset + PIECE)
+        offset..self.data.size().min(offset + PIECE)
     }
 
     /// The offset of the first piece from the one at `offset` on that has data or checksums. It is the size if there is none.
     pub(super) fn next_used(&self, offset: u64) -> io::Result<u64> {
         let first_sum = self.sums.seek(SeekFrom::Data(sums_of(&(offset..offset)).start))? / SUM_BYTES * BLOCK_BYTES;
         let first = self.data.seek(SeekFrom::Data(offset))?.min(first_sum);
-        Ok(if first < self.data.size { first - first % PIECE } else { self.data.size })
+        Ok(if first < self.data.size() { first - first % PIECE } else { self.data.size() })
     }
 
     /// The sum leaves out blocks of zeroes, so that it does not depend on what a file system has allocated.

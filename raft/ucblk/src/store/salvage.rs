@@ -79,22 +79,23 @@ fn build(folder: &Path, state: State, draft: &Path) -> io::Result<Salvaged> {
             image.sync()?;
             let mixed =
                 (next < state.patched_to).then(|| damaged("an unfinished transfer has overwritten parts of it"));
-            let loss = mixed.or_else(|| check_files(folder).and(check_blocks(&image, size)).err());
+            let loss = mixed.or_else(|| check_files(folder).and(check_blocks(&image)).err());
             return Ok(Salvaged { entries: next - first, loss });
         }
         for entry in entries {
             match machine.apply(entry).1 {
                 Some(Effect::Write { offset, data }) => image.write(offset, &data, Rest::Trusted)?,
                 Some(Effect::Zero(range)) => image.zero(range, Rest::Trusted)?,
+                Some(Effect::Grow(size)) => image.grow(size, Rest::Trusted)?,
                 Some(Effect::Checksum { .. }) | None => {}
             }
         }
     }
 }
 
-fn check_blocks(image: &Image, size: u64) -> io::Result<()> {
+fn check_blocks(image: &Image) -> io::Result<()> {
     let mut offset = image.next_used(0)?;
-    while offset < size {
+    while offset < image.size() {
         image.read(image.piece(offset))?;
         offset = image.next_used(image.piece(offset).end)?;
     }

@@ -36,7 +36,8 @@ pub(crate) struct Snapshot {
 
 /// What a replica needs to send and to receive snapshots.
 pub(crate) struct Home {
-    pub(crate) volume: Identity,
+    pub(crate) id: u64,
+    pub(crate) name: String,
     pub(super) folder: PathBuf,
     pub(super) shared: Arc<Transfers>,
     /// The highest N of a file `data.N` so far.
@@ -160,8 +161,12 @@ pub(super) fn write_piece(image: &Image, piece: &[u8]) -> io::Result<()> {
 }
 
 impl Home {
+    pub(crate) fn identity(&self, size: u64) -> Identity {
+        Identity { id: self.id, name: self.name.clone(), size }
+    }
+
     /// Makes an empty image, which is deleted with its last reference unless it is kept. It blocks.
-    pub(super) fn new_image(&self, size: u64) -> io::Result<Image> {
+    pub(crate) fn new_image(&self, size: u64) -> io::Result<Image> {
         Image::create(&self.folder, self.last_image.fetch_add(1, Ordering::Relaxed) + 1, size)
     }
 }

@@ -1,11 +1,11 @@
-//! A sparse file of a fixed size. Its methods block, except where they say otherwise.
+//! A sparse file that can only grow. Its methods block, except where they say otherwise.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSliceMut};
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use rustix::fs::{FallocateFlags, SeekFrom};
 use rustix::io::{Errno, ReadWriteFlags};
@@ -20,7 +20,7 @@ pub(super) struct SparseFile {
     /// `None` only while it is dropped.
     file: Option<File>,
     path: PathBuf,
-    pub(super) size: u64,
+    size: AtomicU64,
     /// The file is deleted with the last reference, unless `state` names it.
     is_kept: AtomicBool,
 }
@@ -44,7 +44,7 @@ pub(super) fn runs(data: &[u8]) -> impl Iterator<Item = (Range<usize>, bool)> {
 impl SparseFile {
     fn new(path: PathBuf, size: u64, options: &mut OpenOptions) -> io::Result<Self> {
         let file = Some(options.read(true).open(&path).map_err(at(&path))?);
-        Ok(Self { file, path, size, is_kept: true.into() })
+        Ok(Self { file, path, size: size.into(), is_kept: true.into() })
     }
 
     fn file(&self) -> &File {
@@ -86,10 +86,24 @@ impl SparseFile {
         Ok(())
     }
 
+    /// Does not block.
+    pub(super) fn size(&self) -> u64 {
+        self.size.load(Ordering::Acquire)
+    }
+
+    /// The new part is a hole, whatever an earlier growth has left there.
+    pub(super) fn grow(&self, size: u64) -> io::Result<()> {
+        self.file().set_len(self.size()).and_then(|()| self.file().set_len(size)).map_err(at(&self.path))?;
+        self.size.store(size, Ordering::Release);
+        Ok(())
+    }
+
+    /// The file is longer if it has grown since the checkpoint that names its size.
     pub(super) fn check_size(&self) -> io::Result<()> {
+        let size = self.size();
         match self.file().metadata().map_err(at(&self.path))?.len() {
-            len if len == self.size => Ok(()),
-            len => Err(at(&self.path)(damaged(format!("the file has {len} bytes instead of {}", self.size)))),
+            len if len >= size => Ok(()),
+            len => Err(at(&self.path)(damaged(format!("the file has {len} bytes instead of {size}")))),
         }
     }
 
@@ -144,8 +158,8 @@ impl SparseFile {
     /// It returns the size if there is no such place.
     pub(super) fn seek(&self, to: SeekFrom) -> io::Result<u64> {
         match rustix::fs::seek(self.file(), to) {
-            Err(Errno::NXIO) => Ok(self.size),
-            found => found.map_err(|error| at(&self.path)(error.into())),
+            Err(Errno::NXIO) => Ok(self.size()),
+            found => found.map(|offset| offset.min(self.size())).map_err(|error| at(&self.path)(error.into())),
         }
     }
 

@@ -382,6 +382,26 @@ fn the_image_agrees_with_an_array_and_notices_each_flipped_bit() {
     }
 }
 
+#[test]
+fn a_short_last_block_keeps_its_checksum_and_its_damage_when_the_image_grows() {
+    let folder = tempfile::tempdir().unwrap();
+    let image = Image::create(folder.path(), 0, 512).unwrap();
+    image.keep(true);
+    image.write(0, &[7; 512], Rest::Checked).unwrap();
+    image.grow(1024, Rest::Checked).unwrap();
+    image.write(512, &[8; 512], Rest::Checked).unwrap();
+    assert_eq!(image.read(511..513).unwrap(), [7, 8]);
+
+    // The checkpoint is from before the growth, which the log repeats.
+    let image = Image::open(folder.path(), 0, 512, 512).unwrap();
+    image.grow(1024, Rest::Trusted).unwrap();
+    assert_eq!((image.read(511..513).unwrap(), image.summed()), (vec![7, 0], 1024));
+    std::fs::File::options().write(true).open(folder.path().join("data.0")).unwrap().write_all_at(&[6], 0).unwrap();
+    image.grow(1 << 20, Rest::Checked).unwrap();
+    image.grow(512, Rest::Checked).unwrap();
+    assert!(image.read(0..1).is_err() && image.read(4096..1 << 20).is_ok());
+}
+
 /// A power cut has kept the data of a write, and lost its checksum.
 #[tokio::test]
 async fn a_replay_makes_blocks_and_checksums_agree() {

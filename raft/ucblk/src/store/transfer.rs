@@ -21,7 +21,7 @@ use super::room::Room;
 use super::snapshot::{Cutter, Home, Snapshot, write_piece};
 use super::state;
 use super::volume::Volume;
-use crate::machine::Machine;
+use crate::machine::{Machine, check_volume_size};
 use crate::proto::{Patch, State};
 use crate::types::damaged;
 
@@ -56,7 +56,7 @@ fn check_room(home: &Home, folder: &File, bytes: u64) -> io::Result<()> {
     let lacking = bytes.saturating_sub(Room::of(folder).bytes);
     home.lacking.store(lacking, Ordering::Relaxed);
     if lacking > 0 {
-        return Err(io::Error::other(format!("the image of {} needs {lacking} more bytes of room", home.volume.name)));
+        return Err(io::Error::other(format!("the image of {} needs {lacking} more bytes of room", home.name)));
     }
     Ok(())
 }
@@ -88,7 +88,7 @@ async fn receive<S: Send + 'static>(
     mut state: S,
     write: impl Fn(&mut S, Bytes) -> io::Result<()> + Copy + Send + 'static,
 ) -> io::Result<S> {
-    tracing::info!("receiving the image of {}", home.volume.name);
+    tracing::info!("receiving the image of {}", home.name);
     home.transfers.fetch_add(1, Ordering::Relaxed);
     let _receiving = Receiving(home);
     let mut bytes = 0;
@@ -105,14 +105,19 @@ async fn receive<S: Send + 'static>(
         })
         .await?;
     }
-    tracing::info!("the image of {} has arrived, with {bytes} bytes", home.volume.name);
+    tracing::info!("the image of {} has arrived, with {bytes} bytes", home.name);
     Ok(state)
+}
+
+/// The size of the sender's image.
+fn size_of(first: &State) -> io::Result<u64> {
+    check_volume_size(first.volume.as_ref().map_or(0, |volume| volume.size)).map_err(damaged)
 }
 
 async fn receive_whole(home: &Arc<Home>, folder: File, first: &State, pieces: Pieces) -> io::Result<Arc<Image>> {
     check_room(home, &folder, first.image_bytes.unwrap_or(0))?;
-    let here = home.clone();
-    let image = Arc::new(blocking(move || here.new_image(here.volume.size)).await?);
+    let (here, size) = (home.clone(), size_of(first)?);
+    let image = Arc::new(blocking(move || here.new_image(size)).await?);
     receive(home, &image, pieces, (home.clone(), folder, image.clone()), |(home, folder, image), piece| {
         check_room(home, folder, piece.len() as u64)?;
         write_piece(image, &piece)
@@ -126,8 +131,8 @@ async fn receive_patches(volume: &Volume, folder: File, first: &State, pieces: P
     let own = volume.live().image.clone();
     check_room(home, &folder, first.image_bytes.unwrap_or(0).saturating_sub(own.allocated()))?;
     let entries = Machine::from(first.machine.clone().unwrap_or_default()).meta.last_log_id.next_index();
-    let (here, revision) = (volume.clone(), first.revision());
-    let Some(intake) = blocking(move || here.begin_intake(revision, entries)).await? else {
+    let (here, revision, size) = (volume.clone(), first.revision(), size_of(first)?);
+    let Some(intake) = blocking(move || here.begin_intake(revision, entries, size)).await? else {
         return Ok(own);
     };
     let image = intake.image.clone();
@@ -150,7 +155,7 @@ impl SnapshotData for Snapshot {
         let Self { machine, image, home, base } = self;
         let size = image.size();
         let first = State {
-            volume: Some(home.volume.clone()),
+            volume: Some(home.identity(size)),
             machine: Some((&machine).into()),
             image_bytes: Some(image.allocated()),
             revision: base.as_ref().map(|base| base.revision),
@@ -166,7 +171,7 @@ impl SnapshotData for Snapshot {
     async fn from_pieces(volume: &Volume, mut pieces: Pieces) -> io::Result<Self> {
         let home = volume.home();
         let first = state::decode(&pieces.try_next().await?.unwrap_or_default())?;
-        if first.volume.as_ref() != Some(&home.volume) {
+        if first.volume != Some(home.identity(size_of(&first)?)) {
             return Err(damaged("the snapshot is of another volume"));
         }
         // A node of 89063b0 does not say how much it sends, and would repeat a refused transfer without a pause.

@@ -18,7 +18,7 @@ use tokio::sync::Semaphore;
 
 use super::file::{at, blocking, list, sync_directory};
 use super::frozen::Frozen;
-use super::image::{Image, PIECE, Rest};
+use super::image::{Image, PIECE, Rest, Synced};
 use super::log::BATCH_BYTES;
 use super::repair::{self, Copy, Outcome};
 use super::snapshot::{Home, Snapshot, Transfers};
@@ -116,7 +116,8 @@ impl Volume {
             (Arc::new(Image::open(folder, image, volume.size, summed)?), Machine::from(machine.unwrap_or_default()));
         let (folder, last_image) = (folder.to_owned(), image.number.into());
         let home = Arc::new(Home {
-            volume,
+            id,
+            name: volume.name,
             folder,
             shared,
             last_image,
@@ -180,6 +181,10 @@ impl Volume {
         &self.0.home
     }
 
+    pub(crate) fn size(&self) -> u64 {
+        self.live().image.size()
+    }
+
     pub(crate) fn replica(&self) -> u64 {
         self.0.replica
     }
@@ -203,7 +208,7 @@ impl Volume {
 
     /// The offset of the first piece from `offset` on that is not all a hole, or else that of the last piece.
     pub(crate) async fn next_used(&self, image: Arc<Image>, offset: u64) -> io::Result<u64> {
-        let last = self.home().volume.size - 1;
+        let last = image.size() - 1;
         self.access(move || image.next_used(offset)).await.map(|used| used.min(last - last % PIECE))
     }
 
@@ -280,6 +285,7 @@ impl Volume {
         effects.into_iter().try_for_each(|(effect, rest)| match effect {
             Effect::Write { offset, data } => image.write(offset, &data, rest),
             Effect::Zero(range) => image.zero(range, rest),
+            Effect::Grow(size) => image.grow(size, rest),
             // The entry is replayed, so nobody can ask for its result.
             Effect::Checksum { .. } if rest == Rest::Trusted => Ok(()),
             Effect::Checksum { index, range } => image.checksum(range).map(|sum| {
@@ -292,8 +298,7 @@ impl Volume {
 
     /// Makes `state` name this snapshot, unless a newer one has been installed meanwhile.
     fn save(&self, Snapshot { machine, image, home, .. }: Snapshot, is_received: bool) -> io::Result<()> {
-        let summed = image.summed();
-        image.sync()?;
+        let synced = image.sync_for_state()?;
         let may_save = self.0.may_save.lock().unwrap();
         if !*may_save {
             return Err(io::Error::other("the replica is closed"));
@@ -307,7 +312,7 @@ impl Volume {
         if is_received {
             sync_directory(&home.folder)?;
         }
-        self.write_state(&machine, &image, summed)?;
+        self.write_state(&machine, &image, synced)?;
         let mut live = self.live();
         if !is_live {
             std::mem::replace(&mut live.image, image).keep(false);
@@ -321,9 +326,9 @@ impl Volume {
         Ok(())
     }
 
-    fn write_state(&self, machine: &Machine, image: &Image, summed: u64) -> io::Result<()> {
+    fn write_state(&self, machine: &Machine, image: &Image, Synced { size, summed }: Synced) -> io::Result<()> {
         let state = State {
-            volume: Some(self.home().volume.clone()),
+            volume: Some(self.home().identity(size)),
             replica: self.replica(),
             image: image.number,
             machine: Some(machine.into()),
@@ -343,11 +348,10 @@ impl Volume {
     /// Writes the last checkpoint again, with what is known of the image now.
     fn rewrite_state(&self) -> io::Result<()> {
         let image = self.live().image.clone();
-        let summed = image.summed();
-        image.sync()?;
+        let synced = image.sync_for_state()?;
         let may_save = self.0.may_save.lock().unwrap();
         let saved = Some(self.live()).filter(|live| Arc::ptr_eq(&image, &live.image)).map(|live| live.saved.clone());
-        saved.filter(|_| *may_save).map_or(Ok(()), |saved| self.write_state(&saved, &image, summed))
+        saved.filter(|_| *may_save).map_or(Ok(()), |saved| self.write_state(&saved, &image, synced))
     }
 
     fn snapshot(&self, machine: &Machine, image: &Arc<Image>) -> SnapshotOf<Types, Snapshot> {

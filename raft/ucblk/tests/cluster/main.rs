@@ -11,6 +11,7 @@ mod guest;
 mod history;
 mod losses;
 mod released;
+mod resize;
 mod rot;
 mod rules;
 mod sick;
@@ -77,6 +78,7 @@ fn main() -> ExitCode {
         losses::a_replica_without_its_newest_log_file_does_not_vote,
         losses::replace_copies_no_damage,
         losses::a_damaged_leader_is_replaced_from_the_others,
+        resize::the_size_reaches_replicas_by_the_log_by_a_transfer_and_after_a_crash,
         sick::requests_outlast_a_long_outage,
         rot::a_thousand_flipped_bits_are_repaired,
         rot::only_a_block_without_a_good_copy_fails,
@@ -103,6 +105,8 @@ fn main() -> ExitCode {
         tools::ext4_stays_clean_while_leaders_die,
         snapshots::ext4_under_fio_is_clean_after_its_journal,
         commands::tls_admits_only_certificates,
+        resize::a_size_that_one_file_system_cannot_hold_stops_no_replica,
+        resize::no_node_of_the_release_gets_a_resize,
         rot::first_checksums_need_another_replicas_word,
         released::its_export_and_commands_use_todays_nodes,
         released::todays_export_and_commands_use_its_nodes,

@@ -33,12 +33,12 @@ pub(in crate::node) enum Repair {
 impl Replica {
     /// Answers another replica.
     pub(in crate::node) async fn piece(&self, request: PieceRequest) -> Result<(PieceReply, Vec<u8>), Status> {
-        if !request.offset.is_multiple_of(PIECE) || request.offset >= self.identity().size {
-            return Err(Status::invalid_argument("the volume has no piece at this offset"));
-        }
         let applied = self.raft.wait(None).applied_index_at_least(request.applied.checked_sub(1), "piece").await;
         applied.map_err(|error| Status::unavailable(error.to_string()))?;
         let image = self.volume.live().image.clone();
+        if !request.offset.is_multiple_of(PIECE) || request.offset >= image.size() {
+            return Err(Status::invalid_argument("the volume has no piece at this offset"));
+        }
         let piece = self.volume.inspect(image, request.offset).await;
         piece.map(|(data, bad)| (PieceReply { bad }, data)).map_err(|error| Status::new(Code::EIO, error.to_string()))
     }
@@ -66,7 +66,7 @@ impl Replica {
             answers.iter().map(|answer| answer.as_ref().map_or(Vec::new(), |copy| copy.bad.clone())).collect();
         let outcome = self.volume.mend(image.clone(), offset, answers.into_iter().flatten().collect()).await?;
         if outcome.mended > 0 {
-            let name = &self.identity().name;
+            let name = self.name();
             tracing::warn!(
                 "repaired {} damaged blocks of {name} in the MiB at byte {offset}; check the disk",
                 outcome.mended

@@ -36,7 +36,7 @@ impl Upkeep {
     /// It ends when raft stops.
     pub(in crate::node) async fn run(mut self, replica: Weak<Replica>) {
         while let Some(replica) = replica.upgrade() {
-            let (metrics, name) = (replica.metrics(), &replica.identity().name);
+            let (metrics, name) = (replica.metrics(), replica.name());
             if let Some(failure) = replica.failure.get() {
                 tracing::error!("the replica of {name} stops: {failure}");
                 replica.hand_over().await;
@@ -62,7 +62,7 @@ impl Upkeep {
     }
 
     async fn watch_disk(&mut self, replica: &Replica) {
-        let (is_stalled, name) = (replica.is_stalled(), &replica.identity().name);
+        let (is_stalled, name) = (replica.is_stalled(), replica.name());
         if is_stalled != self.was_stalled {
             self.was_stalled = is_stalled;
             replica.raft.runtime_config().elect(!is_stalled);
@@ -109,7 +109,7 @@ impl Upkeep {
         }
         let plan = retention::plan(self.older, retention::first_needed(metrics), replica.log.bytes(), checkpoint);
         if !replica.is_slowed.swap(plan.slows_writes, Ordering::Relaxed) && plan.slows_writes {
-            tracing::warn!("writes to {} are slowed down until a replica has caught up", replica.identity().name);
+            tracing::warn!("writes to {} are slowed down until a replica has caught up", replica.name());
         }
         if plan.purge_below > metrics.purged.next_index() {
             let _ = replica.raft.trigger().purge_log(plan.purge_below - 1).await;

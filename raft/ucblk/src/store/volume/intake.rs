@@ -63,7 +63,7 @@ impl Volume {
     }
 
     /// Returns `None` if the image has the effects of so many entries already. It blocks.
-    pub(in crate::store) fn begin_intake(&self, revision: u64, entries: u64) -> io::Result<Option<Intake>> {
+    pub(in crate::store) fn begin_intake(&self, revision: u64, entries: u64, size: u64) -> io::Result<Option<Intake>> {
         let open = self.may_apply()?;
         let mut live = self.live();
         if entries <= live.complete_to.max(live.machine.meta.last_log_id.next_index()) {
@@ -74,7 +74,9 @@ impl Volume {
         }
         live.patched_to = live.patched_to.max(entries);
         let intake = Intake { volume: self.clone(), image: live.image.clone(), revision: live.revise(), entries };
-        drop((live, open));
+        drop(live);
+        intake.image.grow(size, Rest::Checked)?;
+        drop(open);
         // `salvage` must know that the image is a mixture.
         self.rewrite_state().map(|()| Some(intake))
     }
