@@ -23,7 +23,11 @@ for package in ucrpc ucrpc-rpc ucrpc-transport ucx-sys ucrpc-build; do
     set -- "$@" --config "profile.dev.package.$package.opt-level=0"
 done
 cd "$home/source/raft"
+# These are the features that hyper adds to today's build. The lock file keeps its versions.
+sed -i -e '/^\[dev-dependencies\]/a futures-core = "0.3"' \
+    -e '/^\[dev-dependencies\]/a smallvec = { version = "1", features = ["const_new"] }' ucblk/Cargo.toml
+sed -i 's/^tokio = { workspace = true, features = \[/&"default", /' ucblk/Cargo.toml
 CARGO_BUILD_BUILD_DIR=$target CARGO_TARGET_DIR=$home/out RUSTC_WORKSPACE_WRAPPER=$wrapper CARGO_INCREMENTAL=0 \
-    cargo build --locked --bins --examples "$@"
+    cargo build --bins --examples "$@"
 cp "$home/out/debug/ucblk" "$home/ucblk.new"
 mv "$home/ucblk.new" "$home/ucblk"

@@ -14,8 +14,14 @@ mod pending;
 mod store;
 mod types;
 
+/// What `raft/fuzz` calls.
 #[cfg(fuzzing)]
-pub use store::fuzz::fuzz;
+pub fn fuzz(data: &[u8]) {
+    store::fuzz::fuzz(data);
+    if let ucrpc::transport::framing::Cut::Frame { head, .. } = node::pages::cut(data, b"token") {
+        assert!(data[..head].windows(5).any(|word| word == b"token"));
+    }
+}
 
 /// The generated messages and services.
 #[allow(missing_docs, clippy::use_self)]

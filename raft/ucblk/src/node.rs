@@ -5,6 +5,7 @@
 mod chores;
 mod guard;
 mod host;
+pub(crate) mod pages;
 mod peers;
 mod queue;
 mod replica;

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use subtle::ConstantTimeEq;
 use ucrpc::{Address, CallContext, ServerBuilder, ServerInterceptor, Service, Status};
 
+use super::pages::Pages;
 use crate::access::Access;
 
 #[derive(PartialEq)]
@@ -43,9 +44,10 @@ impl Guard {
         self.peer_calls.clone()
     }
 
-    /// Adds the check of tokens to a server, and the raft service, which only nodes may call.
+    /// Adds the check of tokens to a server, the pages, and the raft service, which only nodes may call.
     pub(super) fn protect(self, server: ServerBuilder, raft: impl Service) -> ServerBuilder {
         let Self { node_token, client_token, peer_calls } = self;
+        let server = server.protocol(Pages::new(client_token.clone())).measure_latency(true);
         server.service(raft.with_interceptor(OnlyNodes(peer_calls))).authenticate(move |token| {
             let is = |expected: &Bytes| bool::from(token.ct_eq(expected));
             match &client_token {

@@ -1,4 +1,4 @@
-//! What `raft/fuzz` calls.
+//! The part of the fuzz target for files and transfers.
 
 use raft_log::codeq::Decode;
 
@@ -13,7 +13,7 @@ use crate::types::{Entry, Payload};
 
 /// Gives `data` to each parser, as it is and behind a right checksum, which a fuzzer would never find. Entries that pass the leader's
 /// check must stay inside the volume.
-pub fn fuzz(data: &[u8]) {
+pub(crate) fn fuzz(data: &[u8]) {
     let (volume, crc) = (Identity { size: 1 << 30, ..Identity::default() }, crc32c::crc32c(data).to_le_bytes());
     let _ =
         (parse_identity(data), state::decode(data), parse_piece(volume.size, data), Stored::<Payload>::decode(data));

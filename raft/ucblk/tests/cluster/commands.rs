@@ -224,6 +224,38 @@ pub async fn tokens_keep_strangers_and_clients_out() {
     }
 }
 
+/// What a node answers to these requests for pages, which share a connection. Each has its token.
+async fn get(bed: &Bed, requests: &[(&str, &str)]) -> String {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    let mut socket = tokio::net::TcpStream::connect(bed.address(0).split_once("://").unwrap().1).await.unwrap();
+    let mut answers = Vec::new();
+    for (number, (path, token)) in (1..).zip(requests) {
+        let last = if number == requests.len() { "Connection: close\r\n" } else { "" };
+        let head = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n{last}Authorization: Bearer {token}\r\n\r\n");
+        socket.write_all(head.as_bytes()).await.unwrap();
+        let _ = socket.read_buf(&mut answers).await;
+    }
+    let _ = socket.read_to_end(&mut answers).await;
+    String::from_utf8(answers).unwrap()
+}
+
+pub async fn pages_need_what_calls_need() {
+    let mut bed = Bed::new("auto", "");
+    bed.start(&[0]).await;
+    assert!(get(&bed, &[("/metrics", "")]).await.contains("process_resident_memory_bytes"));
+    bed.kill(0);
+    let longest = "t".repeat(4096);
+    std::fs::write(bed.root.join("client.token"), &longest).unwrap();
+    bed.options.push("--token-file=client.token".to_owned());
+    bed.start(&[0]).await;
+    for path in ["/metrics", "/status", "/connections", "/health"] {
+        assert!(get(&bed, &[(path, &longest)]).await.starts_with("HTTP/1.1 200"), "{path}");
+        assert_eq!(get(&bed, &[(path, "")]).await + &get(&bed, &[(path, &longest[1..])]).await, "");
+    }
+    assert_eq!(get(&bed, &[("/health", &longest), ("/health", &longest)]).await.matches("200 OK").count(), 2);
+    assert_eq!(get(&bed, &[("/health", &longest), ("/metrics", "")]).await.matches("200 OK").count(), 1);
+}
+
 /// Needs openssl.
 pub async fn tls_admits_only_certificates() {
     let tls = |name: &str| format!("--tls-ca ca.pem --tls-cert {name}.pem --tls-key {name}.key");
@@ -243,6 +275,15 @@ pub async fn tls_admits_only_certificates() {
     bed.run(&format!("create v 1M {}", tls("node"))).await;
     bed.run(&format!("verify v {}", tls("node"))).await;
     bed.refuses("list", "no node answers").await;
+    assert!(!get(&bed, &[("/metrics", "")]).await.contains("process_"));
+    let port = bed.address(0).replace("auto://", "");
+    let https = |options: &str| {
+        let ask =
+            format!(r"printf 'GET /metrics HTTP/1.0\r\n\r\n' | openssl s_client -quiet -connect {port} {options} || :");
+        let bed = &bed;
+        async move { bed.sh(&ask).await.contains("process_") }
+    };
+    assert!(https("-cert node.pem -key node.key").await && !https("").await);
     bed.refuses(&format!("list {}", tls("stranger")), "no node answers").await;
 }
 

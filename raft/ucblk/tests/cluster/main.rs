@@ -63,6 +63,7 @@ fn main() -> ExitCode {
         commands::addresses_change_and_an_emptied_node_rejoins,
         commands::verify_finds_a_flipped_bit,
         commands::tokens_keep_strangers_and_clients_out,
+        commands::pages_need_what_calls_need,
         commands::a_hundred_volumes_share_three_connections,
         files::a_directory_that_is_not_the_nodes_is_refused,
         files::a_damaged_replica_is_left_alone_and_replaced,
