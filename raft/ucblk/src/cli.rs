@@ -177,7 +177,7 @@ pub fn main(adjust: Option<Adjust>) -> ExitCode {
     let arguments = Arguments::parse();
     // openraft logs each heartbeat that fails, and ucrpc each stall of a busy machine. Commands report unreachable nodes themselves.
     let is_server = matches!(arguments.command, Command::Serve { .. } | Command::Nbd(_));
-    let default = if is_server { "warn,ucblk=info,openraft=off,ucrpc_rpc::server::hold=off" } else { "error" };
+    let default = if is_server { "warn,ucblk=info,openraft=off,ucrpc_rpc::server::stopwatch=off" } else { "error" };
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| default.into());
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_target(false).with_writer(std::io::stderr);
     // Its report of a failed write would panic once the terminal has closed.

@@ -4,6 +4,7 @@ mod balance;
 mod health;
 pub(super) mod repair;
 mod resize;
+mod rest;
 mod snapshot;
 pub(super) mod upkeep;
 
@@ -49,6 +50,7 @@ pub(super) struct Replica {
     pub(super) volume: Volume,
     log: Log,
     host: Arc<Host>,
+    rest: rest::Rest,
     writes: Semaphore,
     is_slowed: AtomicBool,
     /// The rate of writes while the log is long because of a transfer.
@@ -96,6 +98,7 @@ impl Replica {
             volume,
             log,
             host,
+            rest: rest::Rest::default(),
             writes: Semaphore::new(WRITE_BYTES),
             is_slowed: false.into(),
             slow,
@@ -151,12 +154,15 @@ impl Replica {
             ServerState::Leader => Role::Leader,
             ServerState::Shutdown => Role::Failed,
         };
+        let silence = Duration::from_millis(self.raft.config().election_timeout_max + 1000);
         let live = self.volume.live();
         ReplicaInfo {
             volume: Some(home.identity(live.image.size())),
             replica: metrics.id,
             role: role.into(),
-            silent: retention::silent(&metrics, Duration::from_millis(self.raft.config().election_timeout_max + 1000)),
+            silent: if self.has_been_awake_for(silence) { retention::silent(&metrics, silence) } else { Vec::new() },
+            is_idle: self.is_idle(),
+            is_resting: self.is_resting(),
             failure: failure.unwrap_or_default(),
             term: metrics.current_term,
             applied: metrics.last_applied.next_index(),
@@ -179,6 +185,7 @@ impl Replica {
 
     /// Returns when a quorum has confirmed this leader after the call, and everything that was committed before it is applied.
     async fn confirm(&self) -> Result<(), Status> {
+        self.note_client();
         self.raft
             .ensure_linearizable(ReadPolicy::ReadIndex)
             .await
@@ -229,6 +236,7 @@ impl Replica {
         if let Some(Kind::Resize(resize)) = &command.change.kind {
             self.check_resize(resize.size).await?;
         }
+        self.prepare_change().await?;
         let len = command.data.len().max(4096);
         let _under_way = self.writes.acquire_many(len as u32).await;
         if self.is_slowed.load(Ordering::Relaxed) {
@@ -261,6 +269,7 @@ impl Replica {
     }
 
     async fn change_members(&self, change: ChangeMembers<u64, Peer>) -> Result<(), Status> {
+        self.prepare_change().await?;
         self.raft.change_membership(change, false).await.map(drop).map_err(|error| match error {
             RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => {
                 Status::unavailable(error.to_string())
@@ -327,6 +336,7 @@ impl Replica {
             (matched.get(replica).copied(), heard.get(replica).copied().flatten().map(|at| at.into_inner()))
         };
         if let Some(best) = others.iter().copied().max_by_key(progress) {
+            self.wake_leader();
             let _ = self.raft.trigger().transfer_leader(best).await;
             let timeout = Duration::from_millis(2 * self.raft.config().election_timeout_max);
             let _ = self.raft.wait(Some(timeout)).current_leader(best, "hand over").await;

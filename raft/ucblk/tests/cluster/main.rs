@@ -9,6 +9,7 @@ mod cut;
 mod files;
 mod guest;
 mod history;
+mod idle;
 mod losses;
 mod released;
 mod resize;
@@ -76,6 +77,8 @@ fn main() -> ExitCode {
         transfers::a_node_that_returns_gets_only_what_it_has_missed("32M"),
         transfers::a_transfer_resumes_after_both_sides_have_died,
         transfers::many_images_arrive_one_at_a_time,
+        idle::a_resting_volume_sends_no_heartbeats_and_wakes_without_an_election,
+        idle::resting_followers_replace_a_leader("killed"),
         losses::a_replica_without_its_newest_log_file_does_not_vote,
         losses::replace_copies_no_damage,
         losses::a_damaged_leader_is_replaced_from_the_others,
@@ -115,6 +118,8 @@ fn main() -> ExitCode {
     ];
     if std::env::var_os("UCRPC_LONG").is_some() {
         with_tools.extend(cases![
+            idle::resting_followers_replace_a_leader("stopped"),
+            idle::two_hundred_volumes_cost_little,
             sick::an_export_that_stops_during_an_outage_fails_no_request,
             released::a_rolling_upgrade_keeps_the_data("tcp"),
             released::a_rolling_upgrade_keeps_the_data("ucx"),

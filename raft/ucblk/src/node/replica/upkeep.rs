@@ -56,6 +56,11 @@ impl Upkeep {
             self.watch_disk(&replica).await;
             self.trim_log(&replica, &metrics).await;
             self.release_log(&replica, &metrics).await;
+            replica.review_rest(&replica.metrics());
+            if replica.is_resting() {
+                replica.doze().await;
+                continue;
+            }
             drop(replica);
             tokio::time::sleep(PERIOD).await;
         }
