@@ -2,6 +2,7 @@
 
 mod balance;
 mod health;
+mod idleness;
 pub(super) mod repair;
 mod resize;
 mod rest;
@@ -50,7 +51,7 @@ pub(super) struct Replica {
     pub(super) volume: Volume,
     log: Log,
     host: Arc<Host>,
-    rest: rest::Rest,
+    rest: idleness::Rest,
     writes: Semaphore,
     is_slowed: AtomicBool,
     /// The rate of writes while the log is long because of a transfer.
@@ -98,7 +99,7 @@ impl Replica {
             volume,
             log,
             host,
-            rest: rest::Rest::default(),
+            rest: idleness::Rest::default(),
             writes: Semaphore::new(WRITE_BYTES),
             is_slowed: false.into(),
             slow,

@@ -3,12 +3,10 @@
 //! The leader reports that the volume is idle, then the followers rest, and then the leader. Each wakes when its reason has gone. None of
 //! this concerns safety, for which raft needs no timers: a mistake costs an election, or delays one.
 
-use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use openraft::async_runtime::WatchReceiver;
 use openraft::{LogIndexOptionExt, RaftMetrics, ServerState};
-use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use ucrpc::Status;
 
@@ -24,25 +22,6 @@ const PERIOD: Duration = Duration::from_secs(1);
 
 /// A follower stays awake for this long, because the last report of a leader that hangs is still at hand for a few seconds.
 const AWAKE: Duration = Duration::from_secs(5);
-
-#[derive(Default)]
-pub(super) struct Rest {
-    state: Mutex<State>,
-    /// Tells a follower that a client has turned to it, probably because the leader does not answer.
-    doubt: Notify,
-}
-
-#[derive(Default)]
-struct State {
-    is_resting: bool,
-    /// It has rested since it last proposed an entry.
-    has_rested: bool,
-    woken: Option<Instant>,
-    /// At a leader: the term and the number of entries at which all members are, and since when.
-    in_step: Option<((u64, u64), Instant)>,
-    /// At a follower that rests: since when its leader's node has not answered.
-    unheard: Option<Instant>,
-}
 
 impl Replica {
     pub(super) fn is_resting(&self) -> bool {
@@ -141,7 +120,7 @@ impl Replica {
         drop(metrics.borrow_and_update());
         tokio::select! {
             () = sleep(PERIOD) => {}
-            _ = metrics.changed() => {}
+            Ok(()) = metrics.changed() => {}
             () = self.rest.doubt.notified() => {
                 let has_asked = timeout(self.patience(), self.host.peers.refresh()).await.is_ok();
                 if !has_asked || self.leader_report(&self.metrics()).is_none() {
