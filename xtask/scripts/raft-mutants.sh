@@ -29,4 +29,4 @@ mutant rules/a_deposed_leader_answers_no_read node/replica.rs \
 mutant rules/a_repeated_write_takes_effect_once machine.rs 's/is_new.then(/(is_new | true).then(/'
 mutant rules/an_old_owner_is_fenced machine.rs 's/if self.is_owned_by(write.epoch)/if self.ownership.is_open/'
 mutant syncs/no_write_is_answered_without_a_sync store/wal.rs 's/self.log.flush(true,/self.log.flush(false,/'
-mutant syncs/a_checkpoint_syncs_before_it_renames store/volume.rs '/fn save/,/^    }/ s/image.sync()?;//'
+mutant syncs/a_checkpoint_syncs_before_it_renames store/image.rs 's/self.sync().map(|()| synced)/Ok(synced)/'

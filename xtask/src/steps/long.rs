@@ -54,6 +54,17 @@ pub(super) const STEPS: &[Step] = &[
         ..STEP
     },
     Step {
+        name: "raft-faults",
+        about: "a guest verifies ext4 on a volume of ucblk through an upgrade and six faults in a seeded order",
+        needs: &[UCX, ROOT, GUEST_TOOLS, GUEST_KERNEL, IPROUTE, DISK_TOOLS, HISTORY],
+        lines: &[
+            "cd raft && cargo test --no-run",
+            "sh xtask/scripts/raft-released.sh",
+            "cd raft && UCBLK_TEST_GUEST=under-faults cargo test --test cluster",
+        ],
+        ..STEP
+    },
+    Step {
         name: "raft-mutants",
         about: "the test of each safety rule of ucblk fails if the rule is taken out",
         needs: &[ROOT, DISK_TOOLS],

@@ -60,6 +60,7 @@ pub async fn run(part: &str) {
         "before-the-power-cut" => before_the_power_cut().await,
         "after-the-power-cut" => after_the_power_cut().await,
         "verbs" => history::run(Bed::new("ucx", OPTIONS), &[Fault::Kill], 1, "ucx (rc_verbs/rxe0").await,
+        "under-faults" => crate::faults::run().await,
         _ => panic!("there is no part {part}"),
     }
 }

@@ -104,28 +104,37 @@ pub async fn status_notices_followers_that_cannot_reach_each_other() {
 }
 
 /// Gives each node a file system of its own. `mount` is a line of shell for the folder `$d`.
-async fn on_own_disks(bed: &Bed, mount: &str) -> [Mount; 3] {
+pub async fn on_own_disks(bed: &Bed, mount: &str) -> [Mount; 3] {
     let mounts = [0, 1, 2].map(|node| Mount(bed.dir(node)));
     bed.sh(&format!("PATH=$PATH:/usr/sbin; for d in node0 node1 node2; do mkdir $d; {mount}; done")).await;
     mounts
 }
 
+/// Thaws a node's own file system when it is dropped. A process that waits for a frozen one cannot be killed.
+pub struct Frozen(std::path::PathBuf);
+
+impl Frozen {
+    pub async fn new(bed: &Bed, node: usize) -> Self {
+        let frozen = Self(bed.dir(node));
+        bed.sh(&format!("PATH=$PATH:/usr/sbin fsfreeze -f node{node}")).await;
+        frozen
+    }
+}
+
+impl Drop for Frozen {
+    fn drop(&mut self) {
+        let _ = shell(&self.0, "PATH=$PATH:/usr/sbin fsfreeze -u .").status();
+    }
+}
+
 /// Needs root and loop devices.
 pub async fn a_leader_whose_disk_hangs_hands_over() {
-    /// A process that waits for a frozen file system cannot be killed.
-    struct Frozen(std::path::PathBuf);
-    impl Drop for Frozen {
-        fn drop(&mut self) {
-            let _ = shell(&self.0, "PATH=$PATH:/usr/sbin fsfreeze -u .").status();
-        }
-    }
     let mut bed = Bed::new("tcp", "--election-timeout 300");
     let _mounts = on_own_disks(&bed, "truncate -s 32M $d.fs; mkfs.ext4 -q $d.fs; mount -o loop $d.fs $d").await;
     bed.start_all().await;
     bed.run("create v 1M").await;
     let (disk, leader) = (bed.open().await, bed.leader().await);
-    let frozen = Frozen(bed.dir(leader));
-    bed.sh(&format!("PATH=$PATH:/usr/sbin fsfreeze -f node{leader}")).await;
+    let frozen = Frozen::new(&bed, leader).await;
     watched(&disk, &bed.cluster(), write(&disk, 0, 1)).await.unwrap();
     assert_eq!(read(&disk, 0).await.unwrap(), 1);
     assert!(!bed.status_says("its disk has stalled").await);
