@@ -1,6 +1,6 @@
 #!/bin/bash
 # xtask/scripts/raft-guest.sh: cuts the power of a guest in which three nodes of ucblk are writing, and checks in a second guest that
-# no answered write is lost. That guest then kills a leader whose nodes talk over verbs.
+# no answered write is lost. That guest then kills a leader whose nodes talk over verbs, and one below the kernel's own NBD client.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 root=$PWD
@@ -23,6 +23,6 @@ export UCX_TLS=rc UCX_NET_DEVICES=rxe0:1 UCX_RC_VERBS_TIMEOUT=1s UCX_UD_VERBS_TI
 export UCX_IB_RX_QUEUE_LEN=128 UCX_RC_VERBS_RX_QUEUE_LEN=128 UCX_UD_VERBS_RX_QUEUE_LEN=128
 for part; do UCBLK_TEST_GUEST=\$part "$program"; done
 GUEST
-guest() { "$root/xtask/scripts/rdma-vm.sh" --mem 2048 --timeout 300 --share "$share" "$@"; }
+guest() { "$root/xtask/scripts/rdma-vm.sh" --mem 2048 --timeout 600 --share "$share" "$@"; }
 guest --may-crash 0 -- sh "$share/guest" before-the-power-cut
-guest -- sh "$share/guest" after-the-power-cut verbs
+guest -- sh "$share/guest" after-the-power-cut verbs kernel-client

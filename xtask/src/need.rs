@@ -94,6 +94,7 @@ pub(crate) const DISK_TOOLS: Need = debian("fio qemu-utils libnbd-bin fuse3 e2fs
         "fio --version && qemu-img --version && nbdfuse --version && fusermount3 -V && /usr/sbin/e2fsck -V && strace -V",
     )
 });
+pub(crate) const NBD_CLIENT: Need = debian("nbd-client", || works("/usr/sbin/nbd-client --version"));
 pub(crate) const IPERF: Need = debian("iperf3", || works("iperf3 --version"));
 pub(crate) const POSTGRES: Need =
     debian("postgresql", || works("pgbench --version && ls /usr/lib/postgresql/*/bin/initdb"));

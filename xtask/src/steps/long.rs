@@ -2,7 +2,7 @@
 
 use super::step::{STEP, Step};
 use crate::need::{
-    AARCH64_TOOLS, ANY_UCX, CXX, DISK_TOOLS, GUEST_KERNEL, GUEST_TOOLS, HISTORY, IPROUTE, MIRI, OLD_RUST,
+    AARCH64_TOOLS, ANY_UCX, CXX, DISK_TOOLS, GUEST_KERNEL, GUEST_TOOLS, HISTORY, IPROUTE, MIRI, NBD_CLIENT, OLD_RUST,
     OLD_RUST_FOR_AARCH64, PIP, ROOT, UCX, VALGRIND, VERBS,
 };
 
@@ -48,8 +48,8 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "raft-guest",
-        about: "ucblk loses no answered write in a power cut, and runs over verbs, in virtual machines",
-        needs: &[UCX, VERBS, GUEST_TOOLS, GUEST_KERNEL, IPROUTE, DISK_TOOLS],
+        about: "ucblk loses no answered write in a power cut, and runs over verbs and /dev/nbd0, in virtual machines",
+        needs: &[UCX, VERBS, GUEST_TOOLS, GUEST_KERNEL, IPROUTE, DISK_TOOLS, NBD_CLIENT],
         lines: &["bash xtask/scripts/raft-guest.sh"],
         ..STEP
     },

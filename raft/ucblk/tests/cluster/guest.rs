@@ -6,7 +6,7 @@ use std::path::Path;
 use futures_util::future::join_all;
 use ucblk::nbd::Disk;
 
-use crate::bed::{Bed, filled};
+use crate::bed::{Bed, eventually, filled, output, shell};
 use crate::history::{self, Fault};
 
 /// An emulated processor is slow.
@@ -55,11 +55,30 @@ async fn after_the_power_cut() {
     println!("all {} answered writes have survived the power cut", answered.lines().count());
 }
 
+/// The leader dies while fio writes through `/dev/nbd0`.
+async fn kernel_client() {
+    let mut bed = Bed::new("tcp", OPTIONS).with_volume("32M").await;
+    let _export = bed.export().await;
+    bed.sh("PATH=$PATH:/usr/sbin; modprobe nbd; nbd-client -unix v.sock /dev/nbd0 -N v; mkdir mounted").await;
+    bed.sh("PATH=$PATH:/usr/sbin mkfs.ext4 -q /dev/nbd0; mount /dev/nbd0 mounted").await;
+    let leader = bed.leader().await;
+    let before = bed.replica(leader).await.applied;
+    let fio = "fio --name=v --directory=mounted --size=4M --rw=randwrite --bs=16k --direct=1 --verify=crc32c --verify_fatal=1";
+    let fio = tokio::spawn(output(shell(&bed.root, fio)));
+    eventually("fio writes", async || (bed.replica(leader).await.applied > before + 20).then_some(())).await;
+    bed.kill(leader);
+    let (is_ok, text) = fio.await.unwrap();
+    assert!(is_ok, "{text}");
+    bed.sh("PATH=$PATH:/usr/sbin; fstrim mounted; umount mounted; e2fsck -fn /dev/nbd0").await;
+    println!("ext4 on the kernel's NBD client is clean after the death of a leader");
+}
+
 pub async fn run(part: &str) {
     match part {
         "before-the-power-cut" => before_the_power_cut().await,
         "after-the-power-cut" => after_the_power_cut().await,
         "verbs" => history::run(Bed::new("ucx", OPTIONS), &[Fault::Kill], 1, "ucx (rc_verbs/rxe0").await,
+        "kernel-client" => kernel_client().await,
         "under-faults" => crate::faults::run().await,
         _ => panic!("there is no part {part}"),
     }

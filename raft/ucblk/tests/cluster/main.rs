@@ -124,6 +124,7 @@ fn main() -> ExitCode {
             sick::an_export_that_stops_during_an_outage_fails_no_request,
             released::a_rolling_upgrade_keeps_the_data("tcp"),
             released::a_rolling_upgrade_keeps_the_data("ucx"),
+            transfers::a_node_that_returns_gets_only_what_it_has_missed("1G"),
         ]);
     }
     trials.extend(with_tools.into_iter().map(|trial| trial.with_ignored_flag(true)));
