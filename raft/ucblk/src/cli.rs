@@ -6,10 +6,12 @@ use std::process::ExitCode;
 
 use crate::access::{Access, AccessOptions, Adjust};
 use crate::cluster::Cluster;
+use crate::command::create::{CreateOptions, create};
 use crate::command::export::{ExportOptions, export};
 use crate::command::local::{self, ClusterOptions};
-use crate::command::{replace, salvage, status, text, verify, volumes};
-use crate::node::{self, ServeOptions, check_volume_size, parse_name, parse_size};
+use crate::command::{replace, salvage, snapshot, status, text, verify, volumes};
+use crate::machine::check_volume_size;
+use crate::node::{self, ServeOptions, parse_size};
 use anyhow::Result;
 use clap::{Parser, Subcommand};
 use rustix::process::{Resource, Signal};
@@ -44,11 +46,19 @@ enum Command {
         with_parent: bool,
     },
     /// Creates a volume on three nodes.
-    Create {
-        /// Up to 64 letters, digits, '-', '_' and '.'.
-        #[arg(value_parser = parse_name)]
-        name: String,
-        /// A multiple of 512, such as 10G or 1.5T. The volume takes only the space that is written.
+    Create(CreateOptions),
+    /// Writes a raw image of a volume as it is now. Its writers go on meanwhile.
+    Snapshot {
+        /// The volume's name or id.
+        volume: String,
+        /// The new file.
+        file: PathBuf,
+    },
+    /// Makes a volume larger, which may be in use. All its nodes must answer.
+    Resize {
+        /// The volume's name or id.
+        volume: String,
+        /// The new size, a multiple of 512.
         #[arg(value_parser = |text: &str| parse_size(text).and_then(check_volume_size))]
         size: u64,
     },
@@ -139,7 +149,9 @@ async fn run(arguments: Arguments, access: Access) -> Result<()> {
             );
             node::serve(options, access, stop_signal()?).await
         }
-        Command::Create { name, size } => volumes::create(&cluster, &name, size).await,
+        Command::Create(options) => create(&cluster, options, stop_signal).await,
+        Command::Snapshot { volume, file } => snapshot::snapshot(&cluster, &volume, &file, stop_signal()?).await,
+        Command::Resize { volume, size } => volumes::resize(&cluster, &volume, size).await,
         Command::List => volumes::list(&cluster).await,
         Command::Delete { volume, force } => volumes::delete(&cluster, &volume, force).await,
         Command::Nbd(options) => export(&cluster, options, stop_signal()?).await,
@@ -165,7 +177,7 @@ pub fn main(adjust: Option<Adjust>) -> ExitCode {
     let arguments = Arguments::parse();
     // openraft logs each heartbeat that fails, and ucrpc each stall of a busy machine. Commands report unreachable nodes themselves.
     let is_server = matches!(arguments.command, Command::Serve { .. } | Command::Nbd(_));
-    let default = if is_server { "warn,ucblk=info,openraft=off,ucrpc_rpc::server::hold=off" } else { "error" };
+    let default = if is_server { "warn,ucblk=info,openraft=off,ucrpc_rpc::server::stopwatch=off" } else { "error" };
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| default.into());
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_target(false).with_writer(std::io::stderr);
     // Its report of a failed write would panic once the terminal has closed.

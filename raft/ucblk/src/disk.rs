@@ -20,7 +20,9 @@ use crate::nbd::{Disk, Extent};
 use crate::pending::Pending;
 use crate::proto::change::Kind;
 use crate::proto::volume_client::VolumeClient;
-use crate::proto::{Change, Close, Identity, Member, Open, Outcome, Proposal, ReadRequest, VolumeId, Write};
+use crate::proto::{
+    Change, Close, Identity, Member, Open, Outcome, Proposal, ReadRequest, VolumeId, VolumeInfo, Write,
+};
 use crate::types::unique;
 
 const FENCED: &str = "another client has taken the volume over";
@@ -71,8 +73,13 @@ impl Drop for Unanswered<'_> {
 impl OpenVolume {
     /// Makes this process the owner. That needs `take_over` if the last owner has not closed the volume.
     pub async fn open(cluster: &Cluster, found: &Found<'_>, take_over: bool) -> Result<Self> {
+        Self::open_as(cluster, found, take_over, "process").await
+    }
+
+    /// As [`Self::open`]. People see `role` before the id of the process.
+    pub(crate) async fn open_as(cluster: &Cluster, found: &Found<'_>, take_over: bool, role: &str) -> Result<Self> {
         let (leader, volume) = (cluster.leader(found)?, found.volume.clone());
-        let this = Self {
+        let mut this = Self {
             leader,
             volume,
             epoch: unique(),
@@ -84,17 +91,19 @@ impl OpenVolume {
             time_limit: None,
             failure: watch::Sender::new(None),
         };
-        let (name, cannot) = (&this.volume.name, || format!("cannot open {}", this.volume.name));
+        let (name, cannot) = (&found.volume.name, || format!("cannot open {}", found.volume.name));
         let info =
             this.leader.inspect(VolumeId { volume: this.volume.id }).timeout(PATIENCE).await.with_context(cannot)?;
-        let last = info.into_message().ownership.unwrap_or_default();
+        let VolumeInfo { volume, ownership, .. } = info.into_message();
+        this.volume.size = volume.map_or(this.volume.size, |volume| volume.size);
+        let last = ownership.unwrap_or_default();
         ensure!(
             take_over || !last.is_open,
             "{name} is open, by {}; if that process is gone or must stop, add --take-over",
             last.owner
         );
         let owner =
-            format!("process {} on {}", std::process::id(), rustix::system::uname().nodename().to_string_lossy());
+            format!("{role} {} on {}", std::process::id(), rustix::system::uname().nodename().to_string_lossy());
         let open = this.proposal(Kind::Open(Open { from: last.epoch, epoch: this.epoch, owner }));
         let opened = this.leader.propose(open).timeout(PATIENCE).await;
         ensure!(!opened.with_context(cannot)?.is_fenced, "another client has just opened {name}");

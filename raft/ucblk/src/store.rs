@@ -9,13 +9,16 @@
 //! volumes/ID/state     the last checkpoint
 //! ```
 
+pub(crate) mod delta;
 pub(crate) mod directory;
 pub(crate) mod file;
+pub(crate) mod frozen;
 #[cfg(fuzzing)]
 pub(crate) mod fuzz;
 pub(crate) mod image;
 pub(crate) mod log;
 mod mark;
+mod patch;
 mod record;
 pub(crate) mod repair;
 pub(crate) mod room;
@@ -23,6 +26,7 @@ pub(crate) mod salvage;
 pub(crate) mod snapshot;
 mod sparse;
 mod state;
+mod transfer;
 pub(crate) mod volume;
 mod wal;
 

@@ -2,7 +2,7 @@
 
 use super::step::{STEP, Step};
 use crate::need::{
-    AARCH64_TOOLS, ANY_UCX, CXX, DISK_TOOLS, GUEST_KERNEL, GUEST_TOOLS, HISTORY, IPROUTE, MIRI, OLD_RUST,
+    AARCH64_TOOLS, ANY_UCX, CXX, DISK_TOOLS, GUEST_KERNEL, GUEST_TOOLS, HISTORY, IPROUTE, MIRI, NBD_CLIENT, OLD_RUST,
     OLD_RUST_FOR_AARCH64, PIP, ROOT, UCX, VALGRIND, VERBS,
 };
 
@@ -48,9 +48,20 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "raft-guest",
-        about: "ucblk loses no answered write in a power cut, and runs over verbs, in virtual machines",
-        needs: &[UCX, VERBS, GUEST_TOOLS, GUEST_KERNEL, IPROUTE, DISK_TOOLS],
+        about: "ucblk loses no answered write in a power cut, and runs over verbs and /dev/nbd0, in virtual machines",
+        needs: &[UCX, VERBS, GUEST_TOOLS, GUEST_KERNEL, IPROUTE, DISK_TOOLS, NBD_CLIENT],
         lines: &["bash xtask/scripts/raft-guest.sh"],
+        ..STEP
+    },
+    Step {
+        name: "raft-faults",
+        about: "a guest verifies ext4 on a volume of ucblk through an upgrade and six faults in a seeded order",
+        needs: &[UCX, ROOT, GUEST_TOOLS, GUEST_KERNEL, IPROUTE, DISK_TOOLS, HISTORY],
+        lines: &[
+            "cd raft && cargo test --no-run",
+            "sh xtask/scripts/raft-released.sh",
+            "cd raft && UCBLK_TEST_GUEST=under-faults cargo test --test cluster",
+        ],
         ..STEP
     },
     Step {

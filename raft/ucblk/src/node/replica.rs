@@ -2,7 +2,11 @@
 
 mod balance;
 mod health;
+mod idleness;
 pub(super) mod repair;
+mod resize;
+mod rest;
+mod snapshot;
 pub(super) mod upkeep;
 
 use std::collections::BTreeSet;
@@ -23,6 +27,7 @@ use ucrpc_openraft::{redirect_read, redirect_write};
 use super::host::Host;
 use super::retention;
 use crate::machine::{check, check_range};
+use crate::proto::change::Kind;
 use crate::proto::{
     ChecksumReply, ChecksumRequest, Identity, Member, Outcome, ReadRequest, ReplicaInfo, Role, VolumeInfo,
 };
@@ -46,6 +51,7 @@ pub(super) struct Replica {
     pub(super) volume: Volume,
     log: Log,
     host: Arc<Host>,
+    rest: idleness::Rest,
     writes: Semaphore,
     is_slowed: AtomicBool,
     /// The rate of writes while the log is long because of a transfer.
@@ -93,6 +99,7 @@ impl Replica {
             volume,
             log,
             host,
+            rest: idleness::Rest::default(),
             writes: Semaphore::new(WRITE_BYTES),
             is_slowed: false.into(),
             slow,
@@ -108,8 +115,20 @@ impl Replica {
         self.log.close().await;
     }
 
-    pub(super) fn identity(&self) -> &Identity {
-        &self.volume.home().volume
+    pub(super) fn identity(&self) -> Identity {
+        self.volume.home().identity(self.volume.size())
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.volume.home().name
+    }
+
+    /// Checks a request against the size. A replica that has not applied a resize yet must not refuse what lies in the new part.
+    async fn check_against_size(&self, check: impl Fn(u64) -> Result<(), String>) -> Result<(), Status> {
+        if check(self.volume.size()).is_err() {
+            self.confirm().await?;
+        }
+        check(self.volume.size()).map_err(Status::invalid_argument)
     }
 
     fn metrics(&self) -> RaftMetrics<Types> {
@@ -136,12 +155,15 @@ impl Replica {
             ServerState::Leader => Role::Leader,
             ServerState::Shutdown => Role::Failed,
         };
+        let silence = Duration::from_millis(self.raft.config().election_timeout_max + 1000);
         let live = self.volume.live();
         ReplicaInfo {
-            volume: Some(home.volume.clone()),
+            volume: Some(home.identity(live.image.size())),
             replica: metrics.id,
             role: role.into(),
-            silent: retention::silent(&metrics, Duration::from_millis(self.raft.config().election_timeout_max + 1000)),
+            silent: if self.has_been_awake_for(silence) { retention::silent(&metrics, silence) } else { Vec::new() },
+            is_idle: self.is_idle(),
+            is_resting: self.is_resting(),
             failure: failure.unwrap_or_default(),
             term: metrics.current_term,
             applied: metrics.last_applied.next_index(),
@@ -149,13 +171,14 @@ impl Replica {
             ownership: Some(live.machine.ownership.clone()),
             image_bytes: live.image.allocated(),
             log_bytes: self.log.bytes(),
-            generation: live.image.generation,
+            generation: live.image.generation(),
+            received: home.received.load(Ordering::Relaxed),
             transfers: home.transfers.load(Ordering::Relaxed),
             receiving: *home.receiving.lock().unwrap(),
-            is_copy: live.image.is_copy(),
+            is_copy: live.is_copy(),
             is_stalled: self.is_stalled(),
             damaged_pieces: live.image.damaged().len() as u64,
-            unsummed: home.volume.size - live.image.summed(),
+            unsummed: live.image.size().saturating_sub(live.image.summed()),
             lacking: home.lacking.load(Ordering::Relaxed),
             owner_wait_seconds: self.owner_wait_seconds(),
         }
@@ -163,6 +186,7 @@ impl Replica {
 
     /// Returns when a quorum has confirmed this leader after the call, and everything that was committed before it is applied.
     async fn confirm(&self) -> Result<(), Status> {
+        self.note_client();
         self.raft
             .ensure_linearizable(ReadPolicy::ReadIndex)
             .await
@@ -178,11 +202,14 @@ impl Replica {
 
     /// Returns `None` if the reader does not own the volume.
     pub(super) async fn read(&self, request: ReadRequest) -> Result<Option<Vec<u8>>, Status> {
-        check_range(self.identity(), request.offset, request.len.into(), MAX_IO as u64)
-            .map_err(Status::invalid_argument)?;
         let ReadRequest { offset, len, map_len, extents, .. } = request;
-        check_range(self.identity(), offset, map_len.into(), u64::MAX).map_err(Status::invalid_argument)?;
+        self.check_against_size(|size| {
+            check_range(size, offset, len.into(), MAX_IO as u64)?;
+            check_range(size, offset, map_len.into(), u64::MAX)
+        })
+        .await?;
         let image = self.volume.live().image.clone();
+        let generation = image.generation();
         self.confirm().await?;
         let data = match u64::from(map_len) {
             0 => self.read_intact(&image, offset, len as usize).await?,
@@ -199,14 +226,18 @@ impl Replica {
         }
         // The owner is checked last, so that the data cannot be the next owner's.
         let live = self.volume.live();
-        if !Arc::ptr_eq(&image, &live.image) {
-            return Err(Status::unavailable("the replica has installed a snapshot"));
+        if live.image.generation() != generation {
+            return Err(Status::unavailable("the replica has received a snapshot"));
         }
         Ok(live.machine.is_owned_by(request.epoch).then_some(data))
     }
 
     pub(super) async fn propose(&self, command: Command) -> Result<Outcome, Status> {
-        check(self.identity(), &command).map_err(Status::invalid_argument)?;
+        self.check_against_size(|size| check(size, &command)).await?;
+        if let Some(Kind::Resize(resize)) = &command.change.kind {
+            self.check_resize(resize.size).await?;
+        }
+        self.prepare_change().await?;
         let len = command.data.len().max(4096);
         let _under_way = self.writes.acquire_many(len as u32).await;
         if self.is_slowed.load(Ordering::Relaxed) {
@@ -234,11 +265,12 @@ impl Replica {
         let found = live
             .checksums
             .iter()
-            .find(|(index, _)| *index == request.index && live.image.generation == request.generation);
+            .find(|(index, _)| *index == request.index && live.image.generation() == request.generation);
         found.map(|(_, sum)| *sum).ok_or_else(|| Status::not_found("it has restarted or received a snapshot meanwhile"))
     }
 
     async fn change_members(&self, change: ChangeMembers<u64, Peer>) -> Result<(), Status> {
+        self.prepare_change().await?;
         self.raft.change_membership(change, false).await.map(drop).map_err(|error| match error {
             RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => {
                 Status::unavailable(error.to_string())
@@ -251,6 +283,9 @@ impl Replica {
         let members = self.inspect().await?.members.unwrap_or_default().members;
         if members.iter().filter(|other| other.replica != member.replica).count() >= MAX_MEMBERS {
             return Err(Status::resource_exhausted(format!("a volume has at most {MAX_MEMBERS} members")));
+        }
+        if self.volume.live().machine.is_resized {
+            self.check_node(&member.address, self.volume.size()).await?;
         }
         let has_moved = members.iter().any(|old| old.replica == member.replica && old.address != member.address);
         self.change_members(ChangeMembers::SetNodes(peers([member]))).await?;
@@ -270,7 +305,7 @@ impl Replica {
             return Err(Status::invalid_argument("the members have changed meanwhile"));
         }
         self.change_members(ChangeMembers::ReplaceAllVoters(voters)).await?;
-        tracing::info!("the replica {old:016x} of {} is no member any more", self.identity().name);
+        tracing::info!("the replica {old:016x} of {} is no member any more", self.name());
         let learners: BTreeSet<u64> = self.raft.learner_ids().collect();
         if learners.is_empty() { Ok(()) } else { self.change_members(ChangeMembers::RemoveNodes(learners)).await }
     }
@@ -302,6 +337,7 @@ impl Replica {
             (matched.get(replica).copied(), heard.get(replica).copied().flatten().map(|at| at.into_inner()))
         };
         if let Some(best) = others.iter().copied().max_by_key(progress) {
+            self.wake_leader();
             let _ = self.raft.trigger().transfer_leader(best).await;
             let timeout = Duration::from_millis(2 * self.raft.config().election_timeout_max);
             let _ = self.raft.wait(Some(timeout)).current_leader(best, "hand over").await;

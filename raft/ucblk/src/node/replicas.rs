@@ -16,9 +16,10 @@ use super::peers::Peers;
 use super::queue::QueuedNetwork;
 use super::replica::Replica;
 use super::replica::upkeep::Upkeep;
-use super::settings::{Settings, check_volume_size, parse_name};
+use super::settings::{Settings, parse_name};
 use super::space::Space;
 use crate::access::Access;
+use crate::machine::check_volume_size;
 use crate::proto::{Identity, ReplicaInfo, Role};
 use crate::store::directory::Directory;
 use crate::store::file::blocking;
@@ -28,6 +29,9 @@ use crate::types::{Peer, Types};
 
 /// Each replica has a thread, a few files and tens of megabytes of recent entries.
 const MAX_REPLICAS: usize = 1024;
+
+/// The snapshots that a node sends at a time. They share the rate of transfers, whose pieces must not wait for 10 s.
+const MAX_SNAPSHOTS: usize = 4;
 
 /// The version of what nodes put into openraft's messages. Nodes with different ones refuse each other.
 const PROTOCOL: u32 = 1;
@@ -104,8 +108,9 @@ impl Replicas {
         };
         let name = format!("{} (protocol {PROTOCOL})", settings.cluster);
         let host = Arc::new(Host {
-            network: QueuedNetwork::new(Network::new(&name, dial)),
+            network: QueuedNetwork::new(Network::new(&name, dial), peers.clone()),
             transfers: Arc::new(Transfers::new(settings.transfer_rate)),
+            snapshots: Arc::new(tokio::sync::Semaphore::new(MAX_SNAPSHOTS)),
             space: Space::new(directory.clone(), peers.clone()),
             peers,
             settings,
@@ -128,7 +133,7 @@ impl Replicas {
         let opened = Replica::open(folder.clone(), id, self.host.clone()).await.map(Arc::new);
         let slot = match &opened {
             Ok(replica) => {
-                self.groups.insert(id, replica.raft.clone(), replica.volume.home().clone());
+                self.groups.insert(id, replica.raft.clone(), replica.volume.clone());
                 tokio::spawn(Upkeep::default().run(Arc::downgrade(replica)));
                 Slot::Running(replica.clone())
             }
@@ -181,7 +186,10 @@ impl Replicas {
                 );
                 return Err(Status::new(Code::EIO, text));
             }
-            Some(info) if info.volume.as_ref() == Some(&volume) => return Ok(info.replica),
+            // The sizes differ if the volume was resized after an interrupted `replace`.
+            Some(info) if info.volume.as_ref().is_some_and(|other| other.id == id && other.name == volume.name) => {
+                return Ok(info.replica);
+            }
             Some(_) => return Err(Status::already_exists(format!("there is another volume named {}", volume.name))),
             None if all.len() >= MAX_REPLICAS => {
                 return Err(Status::resource_exhausted(format!("a node has at most {MAX_REPLICAS} replicas")));
@@ -200,7 +208,7 @@ impl Replicas {
         self.groups.remove(volume);
         let slot = self.slots.write().unwrap().remove(&volume);
         if let Some(Slot::Running(replica)) = slot {
-            tracing::info!("deleting the replica of {}", replica.identity().name);
+            tracing::info!("deleting the replica of {}", replica.name());
             replica.close().await;
         }
         blocking(move || directory.remove(volume)).await.map_err(failed)

@@ -1,4 +1,4 @@
-//! What `raft/fuzz` calls.
+//! The part of the fuzz target for files and transfers.
 
 use raft_log::codeq::Decode;
 
@@ -13,12 +13,16 @@ use crate::types::{Entry, Payload};
 
 /// Gives `data` to each parser, as it is and behind a right checksum, which a fuzzer would never find. Entries that pass the leader's
 /// check must stay inside the volume.
-pub fn fuzz(data: &[u8]) {
+pub(crate) fn fuzz(data: &[u8]) {
     let (volume, crc) = (Identity { size: 1 << 30, ..Identity::default() }, crc32c::crc32c(data).to_le_bytes());
-    let _ = (parse_identity(data), state::decode(data), parse_piece(&volume, data), Stored::<Payload>::decode(data));
+    let _ =
+        (parse_identity(data), state::decode(data), parse_piece(volume.size, data), Stored::<Payload>::decode(data));
     let _ = super::mark::decode(data);
-    if let Ok((offset, bytes)) = parse_piece(&volume, &[&crc, data].concat()) {
+    if let Ok((offset, bytes)) = parse_piece(volume.size, &[&crc, data].concat()) {
         assert!(offset + bytes.len() as u64 <= volume.size);
+    }
+    if let Ok(patch) = proto::Patch::unseal(volume.size, &[&crc, data].concat().into()) {
+        assert!(patch.runs.iter().all(|run| run.offset + run.hole.max(run.data.len() as u64) <= volume.size));
     }
     let state = state::decode(&[b"ucblkvol", &FORMAT.to_le_bytes()[..], &crc, data].concat()).unwrap_or_default();
     let mut machine = Machine::from(state.machine.unwrap_or_default());
@@ -27,13 +31,13 @@ pub fn fuzz(data: &[u8]) {
         let lengths = [(message.len() as u32).to_le_bytes(), [0; 4]].concat();
         let record = [&lengths, &crc32c::crc32c(&lengths).to_le_bytes()[..], message].concat();
         let Ok(Stored(payload)) = Stored::<Payload>::decode(&record[..]) else { continue };
-        if matches!(&payload, Payload::Normal(command) if check(&volume, command).is_err()) {
+        if matches!(&payload, Payload::Normal(command) if check(volume.size, command).is_err()) {
             continue;
         }
         match machine.apply(Entry { log_id: proto::LogId::default().into(), payload }).1 {
             Some(Effect::Write { offset, data }) => assert!(offset + data.len() as u64 <= volume.size),
             Some(Effect::Zero(range) | Effect::Checksum { range, .. }) => assert!(range.end <= volume.size),
-            None => {}
+            Some(Effect::Grow(_)) | None => {}
         }
     }
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, RwLock};
+use std::sync::{Mutex, OnceLock, RwLock};
 use std::{fmt, io};
 
 use rustix::fs::SeekFrom;
@@ -32,14 +32,21 @@ pub(crate) struct Image {
     sums: SparseFile,
     /// The N of `data.N`.
     pub(super) number: u64,
-    /// Differs each time that an image is opened or received.
-    pub(crate) generation: u64,
+    /// Differs each time that an image is opened, and with each piece that it receives.
+    generation: AtomicU64,
+    /// False if the file system reports holes as allocated.
+    finds_holes: OnceLock<bool>,
     /// Linux lets a read see half of a write, and a block and its checksum must change together.
     access: RwLock<()>,
     /// The blocks below this offset have checksums. That is all of them, unless a release without checksums has had the image.
     summed: AtomicU64,
     /// The offsets of the pieces in which a block does not match its checksum.
     damaged: Mutex<BTreeSet<u64>>,
+}
+
+pub(super) struct Synced {
+    pub(super) size: u64,
+    pub(super) summed: u64,
 }
 
 /// What a change of a part of a block assumes about the rest of it.
@@ -82,8 +89,17 @@ fn paths(folder: &Path, number: u64) -> [PathBuf; 2] {
 
 impl Image {
     fn new(data: SparseFile, sums: SparseFile, number: u64, summed: u64) -> Self {
-        let summed = summed.min(data.size).into();
-        Self { data, sums, number, generation: unique(), access: RwLock::new(()), summed, damaged: Mutex::default() }
+        let summed = summed.min(data.size()).into();
+        Self {
+            data,
+            sums,
+            number,
+            generation: unique().into(),
+            finds_holes: OnceLock::new(),
+            access: RwLock::new(()),
+            summed,
+            damaged: Mutex::default(),
+        }
     }
 
     pub(super) fn create(folder: &Path, number: u64, size: u64) -> io::Result<Self> {
@@ -114,14 +130,42 @@ impl Image {
         Self::open(to, number, size, if has_sums { summed } else { 0 })
     }
 
-    /// Returns true if it came from another replica, and false if it was built from the log alone.
+    /// Returns true if the file came from another replica, and false if it was made for an empty replica.
     pub(crate) fn is_copy(&self) -> bool {
         self.number > 0
+    }
+
+    /// Does not block.
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation.load(Ordering::SeqCst)
+    }
+
+    /// Call it before the image gets data that may be ahead of the applied entries.
+    pub(super) fn renew_generation(&self) {
+        self.generation.fetch_add(1, Ordering::SeqCst);
     }
 
     pub(super) fn keep(&self, is_kept: bool) {
         self.data.keep(is_kept);
         self.sums.keep(is_kept);
+    }
+
+    /// Does not block.
+    pub(crate) fn size(&self) -> u64 {
+        self.data.size()
+    }
+
+    /// What a shortened file has lost would pass for a hole.
+    pub(super) fn check_size(&self) -> io::Result<()> {
+        self.data.check_size()
+    }
+
+    /// Returns the size and [`Self::summed`] that are safe to record after this sync.
+    pub(super) fn sync_for_state(&self) -> io::Result<Synced> {
+        let access = self.access.read().unwrap();
+        let synced = Synced { size: self.size(), summed: self.summed() };
+        drop(access);
+        self.sync().map(|()| synced)
     }
 
     /// Does not wait for the disk.
@@ -146,7 +190,7 @@ impl Image {
 
     /// The blocks that a range touches.
     fn widen(&self, range: &Range<u64>) -> Range<u64> {
-        range.start - range.start % BLOCK_BYTES..range.end.next_multiple_of(BLOCK_BYTES).min(self.data.size)
+        range.start - range.start % BLOCK_BYTES..range.end.next_multiple_of(BLOCK_BYTES).min(self.data.size())
     }
 
     /// The offsets of the blocks of `data` that have a checksum and do not match it.
@@ -206,7 +250,7 @@ impl Image {
         let syndrome = |block| if rest == Rest::Checked { self.syndrome(block) } else { Ok(0) };
         let syndromes = edges.iter().map(syndrome).collect::<io::Result<Vec<_>>>()?;
         let start = range.start.next_multiple_of(BLOCK_BYTES).min(range.end);
-        let end = if range.end == self.data.size { range.end } else { range.end - range.end % BLOCK_BYTES };
+        let end = if range.end == self.data.size() { range.end } else { range.end - range.end % BLOCK_BYTES };
         work(start..end.max(start))?;
         edges.iter().zip(syndromes).try_for_each(|(block, syndrome)| {
             let new = sum(&self.data.read(block.clone())?) ^ syndrome;
@@ -224,6 +268,29 @@ impl Image {
 
     pub(super) fn zero(&self, range: Range<u64>, rest: Rest) -> io::Result<()> {
         self.change(range.clone(), rest, |whole| self.data.zero(range).and_then(|()| self.sums.zero(sums_of(&whole))))
+    }
+
+    /// Leaves a larger image as it is.
+    pub(super) fn grow(&self, size: u64, rest: Rest) -> io::Result<()> {
+        let _access = self.access.write().unwrap();
+        let old = self.size();
+        if size <= old {
+            return Ok(());
+        }
+        // The checksum of a short last block must cover the zeroes that it gets.
+        let last = self.widen(&(old - 1..old));
+        let stored = match rest {
+            Rest::Checked => u32::from_le_bytes(self.sums.read(sums_of(&last))?.as_chunks().0[0]),
+            Rest::Trusted => sum(&self.data.read(last.clone())?),
+        };
+        let zeroes = vec![0; (size.min(last.start + BLOCK_BYTES) - old) as usize];
+        self.sums.grow(sums_of(&(0..size)).end)?;
+        self.data.grow(size)?;
+        if !zeroes.is_empty() {
+            self.sums.write(sums_of(&last).start, &(!crc32c::crc32c_append(!stored, &zeroes)).to_le_bytes())?;
+        }
+        let _ = self.summed.compare_exchange(old, size, Ordering::Release, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Lets `work` change the data and the checksums of the piece at `offset`, and writes what it has changed. If it returns true, the
@@ -262,6 +329,24 @@ impl Image {
         Ok(start..self.data.seek(SeekFrom::Hole(start))?)
     }
 
+    /// Tells of each block of `data`, which was read at `offset`, whether it is a hole.
+    pub(super) fn holes(&self, offset: u64, data: &[u8]) -> io::Result<Vec<bool>> {
+        let is_dense = || self.allocated() >= self.size();
+        let has_hole = || self.data.seek(SeekFrom::Hole(0)).is_ok_and(|hole| hole < self.size());
+        let finds_holes = *self.finds_holes.get_or_init(|| is_dense() || has_hole());
+        let mut next_data = 0;
+        let is_hole = |(at, block): (u64, &[u8])| {
+            if !is_zero(block) || !finds_holes {
+                return Ok(is_zero(block));
+            }
+            if next_data <= at {
+                next_data = self.data.seek(SeekFrom::Data(at))?;
+            }
+            Ok(next_data >= at + block.len() as u64)
+        };
+        (offset..).step_by(BLOCK).zip(data.chunks(BLOCK)).map(is_hole).collect()
+    }
+
     /// The lengths of up to `most` holes and allocated ranges in turn. The first is a hole, which does not count if it is empty.
     pub(super) fn map(&self, range: Range<u64>, most: usize) -> io::Result<Vec<u64>> {
         let _access = self.access.read().unwrap();
@@ -273,8 +358,7 @@ impl Image {
             lengths.push(end.min(range.end) - offset);
             offset = end;
         }
-        // What a shortened file has lost would pass for a hole.
-        self.data.check_size().map(|()| lengths)
+        self.check_size().map(|()| lengths)
     }
 
     /// Up to [`MAX_IO`] bytes of a range, beginning at the first one that is allocated.
@@ -284,14 +368,14 @@ impl Image {
 
     /// The piece that begins at `offset`.
     pub(crate) fn piece(&self, offset: u64) -> Range<u64> {
-        offset..self.data.size.min(offset + PIECE)
+        offset..self.data.size().min(offset + PIECE)
     }
 
     /// The offset of the first piece from the one at `offset` on that has data or checksums. It is the size if there is none.
     pub(super) fn next_used(&self, offset: u64) -> io::Result<u64> {
         let first_sum = self.sums.seek(SeekFrom::Data(sums_of(&(offset..offset)).start))? / SUM_BYTES * BLOCK_BYTES;
         let first = self.data.seek(SeekFrom::Data(offset))?.min(first_sum);
-        Ok(if first < self.data.size { first - first % PIECE } else { self.data.size })
+        Ok(if first < self.data.size() { first - first % PIECE } else { self.data.size() })
     }
 
     /// The sum leaves out blocks of zeroes, so that it does not depend on what a file system has allocated.

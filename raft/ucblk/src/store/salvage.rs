@@ -20,7 +20,7 @@ use crate::types::{MAX_IO, damaged};
 pub(crate) struct Salvaged {
     /// The entries that were applied after the checkpoint.
     pub(crate) entries: u64,
-    /// Why the image may be wrong: the log has lost its end, or a block is damaged.
+    /// Why the image may be wrong: the log has lost its end, a transfer is unfinished, or a block is damaged.
     pub(crate) loss: Option<io::Error>,
 }
 
@@ -77,24 +77,25 @@ fn build(folder: &Path, state: State, draft: &Path) -> io::Result<Salvaged> {
         let entries = wal.read(next..u64::MAX, BATCH_BYTES)?;
         if entries.is_empty() {
             image.sync()?;
-            return Ok(Salvaged {
-                entries: next - first,
-                loss: check_files(folder).and(check_blocks(&image, size)).err(),
-            });
+            let mixed =
+                (next < state.patched_to).then(|| damaged("an unfinished transfer has overwritten parts of it"));
+            let loss = mixed.or_else(|| check_files(folder).and(check_blocks(&image)).err());
+            return Ok(Salvaged { entries: next - first, loss });
         }
         for entry in entries {
             match machine.apply(entry).1 {
                 Some(Effect::Write { offset, data }) => image.write(offset, &data, Rest::Trusted)?,
                 Some(Effect::Zero(range)) => image.zero(range, Rest::Trusted)?,
+                Some(Effect::Grow(size)) => image.grow(size, Rest::Trusted)?,
                 Some(Effect::Checksum { .. }) | None => {}
             }
         }
     }
 }
 
-fn check_blocks(image: &Image, size: u64) -> io::Result<()> {
+fn check_blocks(image: &Image) -> io::Result<()> {
     let mut offset = image.next_used(0)?;
-    while offset < size {
+    while offset < image.size() {
         image.read(image.piece(offset))?;
         offset = image.next_used(image.piece(offset).end)?;
     }

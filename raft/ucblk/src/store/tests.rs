@@ -1,5 +1,7 @@
 //! The log and the volume without a cluster.
 
+mod patches;
+
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -25,7 +27,7 @@ use super::snapshot::{Snapshot, Transfers, parse_piece};
 use super::state;
 use super::volume::Volume;
 use crate::proto::change::Kind;
-use crate::proto::{self, Change, Identity, Open, Write};
+use crate::proto::{self, Change, Identity, Open, Patch, Write};
 use crate::types::{Command, Entry, LogId, Payload, Types, Vote};
 
 const FILE_BYTES: usize = 128 << 10;
@@ -90,7 +92,7 @@ impl RaftStateMachine<Types> for Received {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<Types>, snapshot: Snapshot) -> io::Result<()> {
-        let snapshot = Snapshot::from_pieces(self.0.home(), snapshot.into_pieces()).await?;
+        let snapshot = Snapshot::from_pieces(&self.0, snapshot.into_pieces()).await?;
         self.0.install_snapshot(meta, snapshot).await
     }
 
@@ -250,8 +252,8 @@ async fn a_snapshot_that_is_written_to_while_it_is_sent_is_repaired_by_the_log()
     assert_eq!(later.len(), 0);
     let replay = |pieces: &[Bytes]| stream::iter(pieces.to_vec()).map(Ok);
     let broken = replay(&sent[..2]).chain(stream::iter([Err(io::Error::other("cut off"))]));
-    assert!(Snapshot::from_pieces(receiver.home(), broken.boxed()).await.is_err());
-    let received = Snapshot::from_pieces(receiver.home(), replay(&sent).boxed()).await.unwrap();
+    assert!(Snapshot::from_pieces(&receiver, broken.boxed()).await.is_err());
+    let received = Snapshot::from_pieces(&receiver, replay(&sent).boxed()).await.unwrap();
     receiver.install_snapshot(&snapshot.meta, received).await.unwrap();
     assert!(content(&receiver).await != content(&sender).await, "the test did not write during the transfer");
     apply(&mut receiver, &entries[40..]).await;
@@ -279,9 +281,68 @@ async fn a_transfer_keeps_written_zeroes_allocated_and_holes_free() {
     let writes = (1..).zip(writes).map(|(index, (offset, data))| write(id(1, index), offset, data));
     apply(&mut sender, &[open].into_iter().chain(writes).collect::<Vec<_>>()).await;
     let snapshot = sender.get_snapshot_builder().await.build_snapshot().await.unwrap().snapshot;
-    let received = Snapshot::from_pieces(receiver.home(), snapshot.into_pieces()).await.unwrap();
+    let received = Snapshot::from_pieces(&receiver, snapshot.into_pieces()).await.unwrap();
     let extents = [0, 192 << 10, 1536 << 10].map(|offset| received.image.next_extent(offset).unwrap());
     assert_eq!(extents, [0..192 << 10, 512 << 10..1536 << 10, 7 << 20..7232 << 10]);
+}
+
+fn open_entry() -> Entry {
+    entry(id(1, 0), Kind::Open(Open { from: 0, epoch: 1, owner: String::new() }), Vec::new())
+}
+
+/// Writes and trims of any alignment, with the indexes from 1 on.
+fn random_changes(seed: u64, count: u64) -> Vec<Entry> {
+    let mut rng = fastrand::Rng::with_seed(seed);
+    let change = |index| {
+        let offset = rng.u64(..identity().size);
+        let len = (1 << rng.u8(..20)).min(identity().size - offset);
+        match rng.u8(..4) {
+            0 => entry(
+                id(1, index),
+                Kind::Write(Write { epoch: 1, number: index, done: index, offset, zeroes: len }),
+                vec![],
+            ),
+            _ => write(id(1, index), offset, vec![rng.u8(..); len as usize]),
+        }
+    };
+    (1..=count).map(change).collect()
+}
+
+#[tokio::test]
+async fn frozen_images_keep_their_content_while_entries_change_it() {
+    for seed in 0..6 {
+        let (_folder, _, mut volume) = create().await;
+        apply(&mut volume, &[open_entry()]).await;
+        let generation = volume.live().image.generation();
+        let mut readers = Vec::new();
+        for (round, batch) in random_changes(seed, 360).chunks(30).enumerate() {
+            apply(&mut volume, batch).await;
+            if round < 3 {
+                let frozen = volume.freeze(generation, identity().size).await.unwrap();
+                readers.push((frozen, content(&volume).await, vec![0; identity().size as usize]));
+                continue;
+            }
+            for (frozen, _, copy) in &mut readers {
+                for run in volume.read_frozen(frozen.clone()).await.unwrap().unwrap_or_default().runs {
+                    copy[run.offset as usize..][..run.data.len()].copy_from_slice(&run.data);
+                }
+            }
+        }
+        assert!(readers.iter().all(|(_, expected, copy)| expected == copy), "seed {seed}");
+    }
+}
+
+#[tokio::test]
+async fn damage_fails_a_frozen_image_and_no_entry() {
+    let (folder, _, mut volume) = create().await;
+    apply(&mut volume, &[open_entry(), write(id(1, 1), 0, vec![1; 4096])]).await;
+    let generation = volume.live().image.generation();
+    let frozen = volume.freeze(generation, identity().size).await.unwrap();
+    std::fs::File::options().write(true).open(folder.path().join("data.0")).unwrap().write_all_at(&[3], 9).unwrap();
+    assert!(volume.read_frozen(frozen.clone()).await.is_err());
+    apply(&mut volume, &[write(id(1, 2), 0, vec![2; 4096])]).await;
+    assert!(volume.read_frozen(frozen).await.is_err());
+    assert_eq!(content(&volume).await[9], 2);
 }
 
 /// The size is no multiple of a block, and changes have any alignment.
@@ -319,6 +380,26 @@ fn the_image_agrees_with_an_array_and_notices_each_flipped_bit() {
         assert!(image.read(0..SIZE).unwrap() == model && image.read(range).unwrap() == model[part]);
         assert!(image.damaged().is_empty());
     }
+}
+
+#[test]
+fn a_short_last_block_keeps_its_checksum_and_its_damage_when_the_image_grows() {
+    let folder = tempfile::tempdir().unwrap();
+    let image = Image::create(folder.path(), 0, 512).unwrap();
+    image.keep(true);
+    image.write(0, &[7; 512], Rest::Checked).unwrap();
+    image.grow(1024, Rest::Checked).unwrap();
+    image.write(512, &[8; 512], Rest::Checked).unwrap();
+    assert_eq!(image.read(511..513).unwrap(), [7, 8]);
+
+    // The checkpoint is from before the growth, which the log repeats.
+    let image = Image::open(folder.path(), 0, 512, 512).unwrap();
+    image.grow(1024, Rest::Trusted).unwrap();
+    assert_eq!((image.read(511..513).unwrap(), image.summed()), (vec![7, 0], 1024));
+    std::fs::File::options().write(true).open(folder.path().join("data.0")).unwrap().write_all_at(&[6], 0).unwrap();
+    image.grow(1 << 20, Rest::Checked).unwrap();
+    image.grow(512, Rest::Checked).unwrap();
+    assert!(image.read(0..1).is_err() && image.read(4096..1 << 20).is_ok());
 }
 
 /// A power cut has kept the data of a write, and lost its checksum.
@@ -370,13 +451,18 @@ fn parsers_refuse_every_change_of_their_input() {
     Stored(write(id(1, 1), 0, vec![1; 9]).payload).encode(&mut record).unwrap();
     type Accepts = fn(&[u8]) -> bool;
     drop(super::mark::Mark::open(folder.path()).unwrap());
-    let inputs: [(Vec<u8>, Accepts); 4] = [
+    let inputs: [(Vec<u8>, Accepts); 5] = [
+        (Patch::filling(5, Bytes::from_static(b"data")).seal().into(), |bytes| {
+            Patch::unseal(9, &Bytes::copy_from_slice(bytes)).is_ok()
+        }),
         (std::fs::read(folder.path().join("log.end")).unwrap(), |bytes| super::mark::decode(bytes).is_ok()),
         (std::fs::read(folder.path().join("node")).unwrap(), |bytes| parse_identity(bytes).is_ok()),
         (state::encode(&proto::State { volume: Some(identity()), ..Default::default() }), |bytes| {
             state::decode(bytes).is_ok()
         }),
-        ([&crc32c::crc32c(&piece).to_le_bytes()[..], &piece].concat(), |bytes| parse_piece(&identity(), bytes).is_ok()),
+        ([&crc32c::crc32c(&piece).to_le_bytes()[..], &piece].concat(), |bytes| {
+            parse_piece(identity().size, bytes).is_ok()
+        }),
     ];
     let mut rng = fastrand::Rng::with_seed(7);
     let mut mutated = |valid: &[u8]| {

@@ -1,20 +1,24 @@
 //! openraft's state machine: applies entries to the image, and makes checkpoints.
 
+pub(crate) mod intake;
+
 use std::collections::VecDeque;
+use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use futures_util::{Stream, TryStreamExt};
-use openraft::RaftSnapshotBuilder;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
+use openraft::{LogIdOptionExt, RaftSnapshotBuilder};
 use tokio::sync::Semaphore;
 
 use super::file::{at, blocking, list, sync_directory};
-use super::image::{Image, PIECE, Rest};
+use super::frozen::Frozen;
+use super::image::{Image, PIECE, Rest, Synced};
 use super::log::BATCH_BYTES;
 use super::repair::{self, Copy, Outcome};
 use super::snapshot::{Home, Snapshot, Transfers};
@@ -22,7 +26,7 @@ use super::state;
 use super::wal::Wal;
 use crate::machine::{Effect, Machine};
 use crate::pending::Pending;
-use crate::proto::{ChecksumReply, Identity, State};
+use crate::proto::{ChecksumReply, Identity, Patch, State};
 use crate::types::{LogId, Types, damaged, unique, weight};
 
 /// The checksums that a replica remembers. `verify` asks for one at a time.
@@ -46,6 +50,8 @@ struct Shared {
     may_save: Mutex<bool>,
     /// Held while entries change the image. It is false after [`Volume::close`].
     may_apply: Mutex<bool>,
+    /// What clients are reading as snapshots.
+    frozen: Mutex<Vec<Weak<Frozen>>>,
     readers: Semaphore,
     /// Reads and batches of entries, which clients wait for. A checkpoint may take long on a healthy disk.
     accesses: Pending,
@@ -62,6 +68,25 @@ pub(crate) struct Live {
     pub(crate) checksums: VecDeque<(u64, ChecksumReply)>,
     /// The last entry that the log had when the replica was opened.
     pub(crate) replays_to: Option<LogId>,
+    /// Changes before a batch of entries or a transfer changes the image.
+    revision: u64,
+    /// A transfer has given the image the effects of so many entries.
+    complete_to: u64,
+    /// See `State::patched_to`.
+    patched_to: u64,
+}
+
+impl Live {
+    /// Returns the new revision.
+    fn revise(&mut self) -> u64 {
+        self.revision = self.revision.wrapping_add(1);
+        self.revision
+    }
+
+    /// Returns true if another replica's image was copied to this one, with any damage that no checksum shows.
+    pub(crate) fn is_copy(&self) -> bool {
+        self.image.is_copy() || (1..=self.machine.meta.last_log_id.next_index()).contains(&self.patched_to)
+    }
 }
 
 impl Volume {
@@ -84,19 +109,21 @@ impl Volume {
 
     /// Changes no file, except that it starts `sums.N` for an image without checksums.
     pub(crate) fn open(folder: &Path, id: u64, shared: Arc<Transfers>) -> io::Result<Self> {
-        let State { volume, replica, image, machine, summed, .. } = state::read(folder)?;
+        let State { volume, replica, image, machine, summed, patched_to, .. } = state::read(folder)?;
         let volume =
             volume.filter(|volume| volume.id == id).ok_or_else(|| at(folder)(damaged("it has another volume")))?;
         let (image, machine) =
             (Arc::new(Image::open(folder, image, volume.size, summed)?), Machine::from(machine.unwrap_or_default()));
         let (folder, last_image) = (folder.to_owned(), image.number.into());
         let home = Arc::new(Home {
-            volume,
+            id,
+            name: volume.name,
             folder,
             shared,
             last_image,
             lacking: 0.into(),
             transfers: 0.into(),
+            received: 0.into(),
             receiving: None.into(),
         });
         let live = Live {
@@ -106,6 +133,9 @@ impl Volume {
             unsaved_bytes: 0,
             checksums: VecDeque::new(),
             replays_to: None,
+            revision: unique(),
+            complete_to: 0,
+            patched_to,
         };
         Ok(Self(Arc::new(Shared {
             home,
@@ -113,6 +143,7 @@ impl Volume {
             live: live.into(),
             may_save: true.into(),
             may_apply: true.into(),
+            frozen: Mutex::default(),
             readers: Semaphore::new(READERS),
             accesses: Pending::default(),
         })))
@@ -150,6 +181,10 @@ impl Volume {
         &self.0.home
     }
 
+    pub(crate) fn size(&self) -> u64 {
+        self.live().image.size()
+    }
+
     pub(crate) fn replica(&self) -> u64 {
         self.0.replica
     }
@@ -173,7 +208,7 @@ impl Volume {
 
     /// The offset of the first piece from `offset` on that is not all a hole, or else that of the last piece.
     pub(crate) async fn next_used(&self, image: Arc<Image>, offset: u64) -> io::Result<u64> {
-        let last = self.home().volume.size - 1;
+        let last = image.size() - 1;
         self.access(move || image.next_used(offset)).await.map(|used| used.min(last - last % PIECE))
     }
 
@@ -187,6 +222,30 @@ impl Volume {
     pub(crate) async fn map(&self, image: Arc<Image>, range: Range<u64>, most: usize) -> io::Result<Vec<u8>> {
         let lengths = self.access(move || image.map(range, most)).await?;
         Ok(lengths.into_iter().flat_map(|len| (len as u32).to_le_bytes()).collect())
+    }
+
+    /// Keeps the image as it is between two batches, if it has this generation and this size.
+    pub(crate) async fn freeze(&self, generation: u64, size: u64) -> io::Result<Arc<Frozen>> {
+        let volume = self.clone();
+        blocking(move || {
+            let _open = volume.may_apply()?;
+            let image = volume.live().image.clone();
+            if image.generation() != generation || image.size() != size {
+                return Err(io::Error::other("it has restarted, or its image was replaced or resized meanwhile"));
+            }
+            let home = volume.home();
+            let frozen = Arc::new(Frozen::new(image, home.new_image(size)?, File::open(&home.folder)?));
+            let mut all = volume.0.frozen.lock().unwrap();
+            all.retain(|other| other.strong_count() > 0);
+            all.push(Arc::downgrade(&frozen));
+            Ok(frozen)
+        })
+        .await
+    }
+
+    /// See [`Frozen::next`].
+    pub(crate) async fn read_frozen(&self, frozen: Arc<Frozen>) -> io::Result<Option<Patch>> {
+        self.access(move || frozen.next()).await
     }
 
     async fn access<T: Send + 'static>(&self, work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
@@ -205,13 +264,28 @@ impl Volume {
             .ok_or_else(|| io::Error::other("the replica is closed"))
     }
 
-    fn carry_out(&self, effects: Vec<(Effect, Rest)>) -> io::Result<()> {
+    fn carry_out(&self, effects: Vec<(LogId, Effect)>) -> io::Result<()> {
         let _access = self.0.accesses.begin();
         let _open = self.may_apply()?;
-        let image = self.live().image.clone();
+        let mut live = self.live();
+        live.revise();
+        let rest = |id| if Some(id) <= live.replays_to { Rest::Trusted } else { Rest::Checked };
+        let new = effects.into_iter().filter(|(id, _)| id.index >= live.complete_to);
+        let effects = new.map(|(id, effect)| (effect, rest(id))).collect();
+        let image = live.image.clone();
+        drop(live);
+        self.change(&image, effects)
+    }
+
+    /// The caller holds `may_apply`.
+    fn change(&self, image: &Image, effects: Vec<(Effect, Rest)>) -> io::Result<()> {
+        for frozen in self.0.frozen.lock().unwrap().iter().filter_map(Weak::upgrade) {
+            effects.iter().for_each(|(effect, _)| frozen.prepare_for(effect));
+        }
         effects.into_iter().try_for_each(|(effect, rest)| match effect {
             Effect::Write { offset, data } => image.write(offset, &data, rest),
             Effect::Zero(range) => image.zero(range, rest),
+            Effect::Grow(size) => image.grow(size, rest),
             // The entry is replayed, so nobody can ask for its result.
             Effect::Checksum { .. } if rest == Rest::Trusted => Ok(()),
             Effect::Checksum { index, range } => image.checksum(range).map(|sum| {
@@ -223,14 +297,14 @@ impl Volume {
     }
 
     /// Makes `state` name this snapshot, unless a newer one has been installed meanwhile.
-    fn save(&self, Snapshot { machine, image, home }: Snapshot, is_received: bool) -> io::Result<()> {
-        let summed = image.summed();
-        image.sync()?;
+    fn save(&self, Snapshot { machine, image, home, .. }: Snapshot, is_received: bool) -> io::Result<()> {
+        let synced = image.sync_for_state()?;
         let may_save = self.0.may_save.lock().unwrap();
         if !*may_save {
             return Err(io::Error::other("the replica is closed"));
         }
-        if !is_received && !Arc::ptr_eq(&image, &self.live().image) {
+        let is_live = Arc::ptr_eq(&image, &self.live().image);
+        if !is_received && (!is_live || machine.meta.last_log_id < self.live().saved.meta.last_log_id) {
             return Ok(());
         }
         // If the rename fails halfway, `state` may name either image.
@@ -238,24 +312,29 @@ impl Volume {
         if is_received {
             sync_directory(&home.folder)?;
         }
-        self.write_state(&machine, &image, summed)?;
+        self.write_state(&machine, &image, synced)?;
         let mut live = self.live();
-        if is_received {
+        if !is_live {
             std::mem::replace(&mut live.image, image).keep(false);
+            live.revise();
+            live.complete_to = 0;
+        }
+        if is_received {
             (live.machine, live.unsaved_bytes) = (machine.clone(), 0);
         }
         live.saved = machine;
         Ok(())
     }
 
-    fn write_state(&self, machine: &Machine, image: &Image, summed: u64) -> io::Result<()> {
+    fn write_state(&self, machine: &Machine, image: &Image, Synced { size, summed }: Synced) -> io::Result<()> {
         let state = State {
-            volume: Some(self.home().volume.clone()),
+            volume: Some(self.home().identity(size)),
             replica: self.replica(),
             image: image.number,
             machine: Some(machine.into()),
-            image_bytes: None,
             summed,
+            patched_to: self.live().patched_to,
+            ..State::default()
         };
         state::write(&self.home().folder, &state)
     }
@@ -263,20 +342,21 @@ impl Volume {
     /// Records how far the image has checksums. An idle volume has no checkpoints that would.
     pub(crate) async fn save_summed(&self) -> io::Result<()> {
         let volume = self.clone();
+        blocking(move || volume.rewrite_state()).await
+    }
+
+    /// Writes the last checkpoint again, with what is known of the image now.
+    fn rewrite_state(&self) -> io::Result<()> {
         let image = self.live().image.clone();
-        blocking(move || {
-            let summed = image.summed();
-            image.sync()?;
-            let may_save = volume.0.may_save.lock().unwrap();
-            let saved =
-                Some(volume.live()).filter(|live| Arc::ptr_eq(&image, &live.image)).map(|live| live.saved.clone());
-            saved.filter(|_| *may_save).map_or(Ok(()), |saved| volume.write_state(&saved, &image, summed))
-        })
-        .await
+        let synced = image.sync_for_state()?;
+        let may_save = self.0.may_save.lock().unwrap();
+        let saved = Some(self.live()).filter(|live| Arc::ptr_eq(&image, &live.image)).map(|live| live.saved.clone());
+        saved.filter(|_| *may_save).map_or(Ok(()), |saved| self.write_state(&saved, &image, synced))
     }
 
     fn snapshot(&self, machine: &Machine, image: &Arc<Image>) -> SnapshotOf<Types, Snapshot> {
-        let snapshot = Snapshot { machine: machine.clone(), image: image.clone(), home: self.home().clone() };
+        let snapshot =
+            Snapshot { machine: machine.clone(), image: image.clone(), home: self.home().clone(), base: None };
         SnapshotOf::<Types, _> { meta: machine.meta.clone(), snapshot }
     }
 }
@@ -314,10 +394,9 @@ impl RaftStateMachine<Types> for Volume {
                 has_more = next.is_some();
                 if let Some((entry, responder)) = next {
                     bytes += weight(&entry);
-                    let mut live = self.live();
-                    let rest = if Some(entry.log_id) <= live.replays_to { Rest::Trusted } else { Rest::Checked };
-                    let (outcome, effect) = live.machine.apply(entry);
-                    effects.extend(effect.map(|effect| (effect, rest)));
+                    let id = entry.log_id;
+                    let (outcome, effect) = self.live().machine.apply(entry);
+                    effects.extend(effect.map(|effect| (id, effect)));
                     answers.extend(responder.map(|responder| (responder, outcome)));
                 }
             }

@@ -6,14 +6,18 @@
 mod bed;
 mod commands;
 mod cut;
+mod faults;
 mod files;
 mod guest;
 mod history;
+mod idle;
 mod losses;
 mod released;
+mod resize;
 mod rot;
 mod rules;
 mod sick;
+mod snapshots;
 mod syncs;
 mod tools;
 mod transfers;
@@ -61,6 +65,7 @@ fn main() -> ExitCode {
         commands::addresses_change_and_an_emptied_node_rejoins,
         commands::verify_finds_a_flipped_bit,
         commands::tokens_keep_strangers_and_clients_out,
+        commands::pages_need_what_calls_need,
         commands::a_hundred_volumes_share_three_connections,
         files::a_directory_that_is_not_the_nodes_is_refused,
         files::a_damaged_replica_is_left_alone_and_replaced,
@@ -70,14 +75,22 @@ fn main() -> ExitCode {
         files::an_idle_volume_gives_up_its_log_once_all_have_it,
         commands::the_export_listens_as_asked_and_closes_on_a_hang_up,
         commands::leaders_spread_again_after_a_restart,
+        transfers::a_node_that_returns_gets_only_what_it_has_missed("32M"),
+        transfers::a_transfer_resumes_after_both_sides_have_died,
         transfers::many_images_arrive_one_at_a_time,
+        idle::a_resting_volume_sends_no_heartbeats_and_wakes_without_an_election,
+        idle::resting_followers_replace_a_leader("killed"),
         losses::a_replica_without_its_newest_log_file_does_not_vote,
         losses::replace_copies_no_damage,
         losses::a_damaged_leader_is_replaced_from_the_others,
+        resize::the_size_reaches_replicas_by_the_log_by_a_transfer_and_after_a_crash,
         sick::requests_outlast_a_long_outage,
         rot::a_thousand_flipped_bits_are_repaired,
         rot::only_a_block_without_a_good_copy_fails,
         rot::the_scrub_and_a_transfer_find_what_nobody_reads,
+        snapshots::a_snapshot_under_writes_is_a_state_that_the_volume_had,
+        snapshots::files_and_volumes_stay_sparse_and_no_half_copy_stays,
+        snapshots::a_node_refuses_an_image_that_may_be_ahead_and_too_many_snapshots,
         sick::deletion_ends_the_wait,
         sick::a_follower_leads_for_an_owner_that_cannot_reach_the_leader,
         sick::a_read_error_stops_the_replica_and_reaches_no_client,
@@ -85,6 +98,7 @@ fn main() -> ExitCode {
     ];
     let mut with_tools = cases![
         sick::a_leader_whose_disk_hangs_hands_over,
+        transfers::a_node_returns_without_room_for_a_second_image,
         transfers::an_image_waits_for_room,
         sick::full_disks_refuse_only_new_data,
         files::a_full_disk_stops_one_replica,
@@ -94,7 +108,10 @@ fn main() -> ExitCode {
         tools::fio_and_qemu_verify_while_leaders_die,
         tools::qemu_and_libnbd_skip_the_holes,
         tools::ext4_stays_clean_while_leaders_die,
+        snapshots::ext4_under_fio_is_clean_after_its_journal,
         commands::tls_admits_only_certificates,
+        resize::a_size_that_one_file_system_cannot_hold_stops_no_replica,
+        resize::no_node_of_the_release_gets_a_resize,
         rot::first_checksums_need_another_replicas_word,
         released::its_export_and_commands_use_todays_nodes,
         released::todays_export_and_commands_use_its_nodes,
@@ -102,9 +119,12 @@ fn main() -> ExitCode {
     ];
     if std::env::var_os("UCRPC_LONG").is_some() {
         with_tools.extend(cases![
+            idle::resting_followers_replace_a_leader("stopped"),
+            idle::two_hundred_volumes_cost_little,
             sick::an_export_that_stops_during_an_outage_fails_no_request,
             released::a_rolling_upgrade_keeps_the_data("tcp"),
             released::a_rolling_upgrade_keeps_the_data("ucx"),
+            transfers::a_node_that_returns_gets_only_what_it_has_missed("1G"),
         ]);
     }
     trials.extend(with_tools.into_iter().map(|trial| trial.with_ignored_flag(true)));
