@@ -6,6 +6,7 @@ use rustix::event::{EventfdFlags, eventfd};
 
 pub use crate::growing::Growing;
 pub use crate::plan::Patience;
+pub use crate::shared::wakers::Wakers;
 pub use crate::stats::SideTraffic;
 use crate::{ConnectionConfig, Dispatcher, DispatcherConfig, Listener, Pool, Result, Sender, shared::connection::Rest};
 

@@ -15,3 +15,4 @@ pub(crate) mod poor;
 pub(crate) mod ring_half;
 pub(crate) mod send;
 pub(crate) mod tasks;
+pub(crate) mod wakers;

@@ -12,7 +12,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use ucrpc_transport::__private::side_traffic;
+use ucrpc_transport::__private::{Wakers, side_traffic};
 use ucrpc_transport::lock::{Mutex, MutexGuard};
 use ucrpc_transport::{Connection, ConnectionInfo, Dispatcher, Frame, SendError, Sender};
 
@@ -85,7 +85,7 @@ struct State {
     fences: u64,
     passed: u64,
     /// Outboxes and readers that wait for a control message, or for a side connection to open or end.
-    waiters: Vec<Waker>,
+    waiters: Wakers,
 }
 
 impl State {
@@ -107,18 +107,12 @@ impl State {
             unsent: Unsent::new(),
             fences: 0,
             passed: 0,
-            waiters: Vec::new(),
+            waiters: Wakers::default(),
         })
     }
 
     fn side(&mut self, number: u64) -> Option<&mut Side> {
         self.sides.iter_mut().find(|side| side.number == number)
-    }
-
-    fn wait(&mut self, cx: &Context<'_>) {
-        if !self.waiters.iter().any(|waiter| waiter.will_wake(cx.waker())) {
-            self.waiters.push(cx.waker().clone());
-        }
     }
 
     fn stop_all(&mut self) {
@@ -130,7 +124,7 @@ impl State {
 
 /// Unlocks the state, and lets those that wait look at it again.
 fn wake_waiters(mut state: MutexGuard<'_, Option<Box<State>>>) {
-    let waiters = state.as_mut().map(|state| std::mem::take(&mut state.waiters));
+    let waiters = state.as_mut().map(|state| state.waiters.take());
     drop(state);
     waiters.into_iter().flatten().for_each(Waker::wake);
 }
@@ -231,7 +225,7 @@ impl Sides {
             }
             Poll::Ready(None) => Poll::Ready(None),
             Poll::Pending => {
-                state.wait(cx);
+                state.waiters.add(cx.waker());
                 Poll::Pending
             }
         }

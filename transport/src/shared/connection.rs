@@ -6,7 +6,7 @@ use std::{
         Arc, OnceLock,
         atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering, fence},
     },
-    task::{Context, Poll, Waker},
+    task::{Context, Poll},
     time::Duration,
 };
 
@@ -29,6 +29,7 @@ use crate::{
         panics,
         pieces::Pieces,
         send,
+        wakers::Wakers,
     },
     stats::{ConnectionCounters, SideTraffic},
 };
@@ -83,7 +84,7 @@ pub(crate) struct Shared {
     /// True if the receiver last polled on the dispatcher's thread. Its frames then go to the inbox (`inbox.rs`).
     pub(crate) reads_here: AtomicBool,
     /// Wakers of `opened`, `ready` and `closed`. `waiting` says whether there are any.
-    waiters: Mutex<Vec<Waker>>,
+    waiters: Mutex<Wakers>,
     waiting: AtomicBool,
     /// How many frames and bytes the application has taken so far. Only the receiver writes them.
     pub(crate) consumed_frames: AtomicU64,
@@ -147,7 +148,7 @@ impl Shared {
             refused_len: AtomicU64::new(1),
             reader: AtomicWaker::new(),
             reads_here: AtomicBool::new(false),
-            waiters: Mutex::new(Vec::new()),
+            waiters: Mutex::default(),
             waiting: AtomicBool::new(false),
             consumed_frames: AtomicU64::new(0),
             consumed_bytes: AtomicU64::new(0),
@@ -310,7 +311,7 @@ impl Shared {
             let wakers = {
                 let mut waiters = self.waiters.lock();
                 self.waiting.store(false, Ordering::Relaxed);
-                std::mem::take(&mut *waiters)
+                waiters.take()
             };
             for waker in wakers {
                 // A waker that panics must not keep the others from being woken.
@@ -326,9 +327,7 @@ impl Shared {
         }
         {
             let mut waiters = self.waiters.lock();
-            if !waiters.iter().any(|w| w.will_wake(cx.waker())) {
-                waiters.push(cx.waker().clone());
-            }
+            waiters.add(cx.waker());
             self.waiting.store(true, Ordering::Relaxed);
         }
         fence(Ordering::SeqCst);

@@ -133,7 +133,7 @@ impl Sides {
             Next::Wait => Poll::Pending,
         };
         if capacity.is_pending() {
-            state.wait(cx);
+            state.waiters.add(cx.waker());
         }
         capacity
     }
