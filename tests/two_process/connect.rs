@@ -295,13 +295,13 @@ fn small_files() -> Outcome {
     let opened = client.connect(&addresses[0]);
     assert_eq!((opened.get("transport"), opened.get("reason")), ("tcp", "NoSharedMemory"), "{opened:?}");
     assert!(opened.get("text").contains("ulimit -f"), "{opened:?}");
-    // With `shm://` there is no other way. Frames that fit still go, and one that does not ends its connection.
+    // With `shm://` there is no other way, so a frame that does not fit goes through the socket.
     let opened = client.connect(&addresses[1]);
-    client.say(&format!("bodies {} count=1 size=100000", opened.get("id")));
-    assert_eq!(client.expect("sent").get("ok"), "1");
-    client.say(&format!("bodies {} count=1 size=1000000", opened.get("id")));
-    let ended = client.expect_of("ended", opened.get("id"));
-    assert!(ended.get("text").contains("ulimit -f"), "{ended:?}");
+    for size in [100_000, 1_000_000, 100_000] {
+        client.say(&format!("bodies {} count=200 size={size}", opened.get("id")));
+        assert_eq!(client.expect("sent").get("ok"), "200");
+    }
+    assert!(!client.has_said("ended"), "{}", client.log());
     client.quit();
     server.quit();
     Ok(())
