@@ -4,7 +4,7 @@
 //! fails, also the allocator's.
 
 pub(crate) mod idle;
-mod others;
+pub(crate) mod others;
 
 use std::sync::{
     LazyLock,
@@ -29,6 +29,14 @@ pub(crate) static MAPPINGS: Budget =
 /// Adapts [`MAPPINGS`] to what the rest of the process has mapped. Most calls only read the clock.
 pub(crate) fn review_mappings() {
     others::recount(MAPPINGS.used.load(Ordering::Relaxed));
+}
+
+/// Returns true if [`MAPPINGS`] is exceeded. A process that is short maps nothing new, so only this notices when the shortage is over.
+pub(crate) fn is_still_short_of_mappings() -> bool {
+    if MAPPINGS.is_exceeded() {
+        review_mappings();
+    }
+    MAPPINGS.is_exceeded()
 }
 
 /// The mappings of peers' buffers that the application has got bytes of. It may keep them beyond their connection, so they get

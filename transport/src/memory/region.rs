@@ -184,7 +184,12 @@ impl Drop for Region {
         }
         // SAFETY: the mapping of `map`. Every run and the list of registered regions hold a reference, so nobody uses it.
         let unmapped = unsafe { rustix::mm::munmap(self.base.as_ptr().cast(), self.memory().len()) };
-        debug_assert!(unmapped.is_ok());
+        if let Err(error) = unmapped {
+            // The kernel merges neighbouring mappings. Cutting one out takes another, and the process may have none left.
+            debug_assert_eq!(error, rustix::io::Errno::NOMEM);
+            // SAFETY: the region is still mapped, and nobody uses it or has it registered, as above.
+            unsafe { self.discard(0, self.memory().len()) };
+        }
     }
 }
 

@@ -23,7 +23,7 @@ use crate::{
         core::ConnCore,
         io::{Io, Source},
     },
-    memory::budget::MAPPINGS,
+    memory::budget,
     open::{Opening, Stage, Step, mark},
     proto::{
         hello::{self, ClientHello, Fallback, Message, Want},
@@ -66,7 +66,7 @@ impl Opening {
             format!("`ulimit -f` allows {} bytes, and a message may have {message}", shm::largest())
         } else if shm::Supply::after(stream.as_fd()) == shm::Supply::Short {
             format!("{FOR_NOW}the process has few descriptors left: raise `ulimit -n`")
-        } else if MAPPINGS.is_exceeded() {
+        } else if budget::is_still_short_of_mappings() {
             format!("{FOR_NOW}the process has few memory mappings left: raise `vm.max_map_count`")
         } else {
             return;

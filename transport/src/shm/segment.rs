@@ -163,7 +163,8 @@ fn outside(at: usize, len: usize, size: usize) -> ! {
 unsafe fn unmap(base: usize, len: usize) {
     // SAFETY: by contract.
     let unmapped = unsafe { rustix::mm::munmap(ptr::with_exposed_provenance_mut(base), len) };
-    debug_assert!(unmapped.is_ok());
+    // The kernel merges neighbouring anonymous mappings. Cutting one out takes another, and the process may have none left.
+    debug_assert!(matches!(unmapped, Ok(()) | Err(Errno::NOMEM)));
 }
 
 /// Has a new thread call [`unmap`]. Returns false if there is none to be had.

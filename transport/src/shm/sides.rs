@@ -26,11 +26,7 @@ pub(super) struct Sides {
 impl Sides {
     /// Tells the peer whether this process is short of mappings.
     pub(super) fn report_mappings(&self) {
-        if MAPPINGS.is_exceeded() {
-            // The shortage may be over.
-            budget::review_mappings();
-        }
-        self.mine.store(Word::FewMappings, MAPPINGS.is_exceeded().into());
+        self.mine.store(Word::FewMappings, budget::is_still_short_of_mappings().into());
     }
 
     /// Returns true if either process is short of mappings. A new buffer takes one in both.

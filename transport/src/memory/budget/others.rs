@@ -37,6 +37,13 @@ pub(super) fn recount(ours: usize) {
     }
 }
 
+/// Acts as if a count had found that the process has no mappings left. The next one is due at once if `is_due`, and otherwise never.
+#[cfg(all(test, not(loom)))]
+pub(crate) fn pretend_shortage(is_due: bool) {
+    COUNT.store(*super::MAX_MAPPINGS, Ordering::Relaxed);
+    DUE.store(if is_due { 0 } else { u64::MAX }, Ordering::Relaxed);
+}
+
 /// Allocates nothing, because that may take a mapping.
 fn all_mappings() -> io::Result<usize> {
     let mut maps = File::open("/proc/self/maps")?;

@@ -28,6 +28,7 @@ fn child() {
         None if role == "fork" => fork_with_a_loan(),
         None if role == "no-descriptors" => super::shortage::without_descriptors(),
         None if role == "no-mappings" => super::shortage::without_mappings(),
+        None if role == "recovery" => super::shortage::after_a_shortage_of_mappings(),
         None if role == "stall" => super::shortage::with_a_stalled_sender(),
         None => run_short(),
     }

@@ -16,6 +16,11 @@ fn connections_work_without_descriptors_or_mappings_and_notice_a_stall() {
     }
 }
 
+#[test]
+fn new_connections_share_memory_again_after_a_shortage_of_mappings() {
+    assert!(start("recovery").wait().expect("our child").success());
+}
+
 fn limit(resource: Resource, current: Option<u64>) {
     setrlimit(resource, Rlimit { current, ..getrlimit(resource) }).expect("our own limit");
 }
@@ -67,6 +72,21 @@ fn pass_frames_without(resource: Resource, heads: &[usize]) {
 
 pub(super) fn without_descriptors() {
     pass_frames_without(Resource::Nofile, &[0, 100, 9000, 60_000]);
+}
+
+pub(super) fn after_a_shortage_of_mappings() {
+    let local = LocalDispatcher::new(DispatcherConfig::default().ucx(false).shared_memory(true)).expect("a dispatcher");
+    let on = local.handle();
+    local.block_on(async {
+        let listener = on.listen("auto://127.0.0.1:0", ListenConfig::default()).expect("a listener");
+        let _idle = connect(&on, &on, ConnectionConfig::default()).await;
+        for is_over in [false, true] {
+            crate::memory::budget::others::pretend_shortage(is_over);
+            let client = on.connect(listener.local_address(), ConnectionConfig::default()).await.expect("connected");
+            let transport = client.transport().expect("open");
+            assert_eq!(*transport == crate::Transport::SharedMemory, is_over, "{transport:?}");
+        }
+    });
 }
 
 pub(super) fn without_mappings() {
