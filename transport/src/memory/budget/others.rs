@@ -40,7 +40,7 @@ pub(super) fn recount(ours: usize) {
 /// Acts as if a count had found that the process has no mappings left. The next one is due at once if `is_due`, and otherwise never.
 #[cfg(all(test, not(loom)))]
 pub(crate) fn pretend_shortage(is_due: bool) {
-    COUNT.store(*super::MAX_MAPPINGS, Ordering::Relaxed);
+    COUNT.store(usize::MAX / 2, Ordering::Relaxed);
     DUE.store(if is_due { 0 } else { u64::MAX }, Ordering::Relaxed);
 }
 
