@@ -61,7 +61,7 @@ pub(crate) trait Backend {
     fn is_paused(&self) -> bool {
         false
     }
-    /// Whether no further data frame can arrive before a body that the application has postponed is decided.
+    /// Returns true if further data frames must wait until the application decides on a postponed body.
     fn waits_for_decision(&self) -> bool {
         self.is_paused()
     }

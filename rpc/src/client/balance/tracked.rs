@@ -33,7 +33,7 @@ impl Standing {
 pub(super) struct TrackedEndpoint {
     pub(super) server: EndpointSnapshot,
     pub(super) standing: Standing,
-    /// Whether the user's function calls it near. `None` if the channel has no such function.
+    /// Whether the user's function reports it as nearby. `None` if the channel has no such function.
     is_near: Option<bool>,
     transport: &'static str,
     /// The attempts that had begun at the last refresh.
