@@ -112,7 +112,7 @@ fn without_rdma_tcp_is_measured_and_the_note_says_why() {
     assert_eq!(row.split('|').filter(|cell| cell.trim().starts_with(char::is_numeric)).count(), 5, "{row}");
     let note =
         text.lines().find(|line| line.starts_with("note: ucx: not measured: ")).unwrap_or_else(|| panic!("{text}"));
-    assert_has(note, &["runs over tcp", "UCRPC_UCX_LIBRARY=none"]);
+    assert_has(note, &["runs over tcp", "the policy is tcp only"]);
     assert_has(&text, &["## Rendezvous threshold\n\nnot measured", "## Server\n\nhost "]);
 }
 

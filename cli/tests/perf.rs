@@ -165,7 +165,8 @@ fn the_reason_for_a_fallback_is_reported() {
     let point = &json(&output)[0];
     assert_eq!(point["transport"], "tcp");
     let reason = point["fallback_reason"].as_str().expect("a reason");
-    assert!(reason.contains("UCRPC_UCX_LIBRARY=none"), "{reason}");
+    // On one host, shared memory needs no UCX. So the cause is the server's address.
+    assert!(reason.contains("the policy is tcp only"), "{reason}");
     assert!(stderr(&output).contains(&format!("note: tcp is used: {reason}")), "{}", stderr(&output));
 }
 

@@ -126,15 +126,18 @@ fn write_server(service: &Service, files: Option<&FileDescriptorSet>, buf: &mut 
     let t = if name == "T" { "U" } else { "T" };
     put!(buf, "    /// Serves a `{t}`. Give it to `ServerBuilder::service`. Clones share the same `{t}`.");
     put!(buf, "    #[derive(Debug)]");
-    put!(buf, "    pub struct {name}Server<{t}> {{ inner: ::std::sync::Arc<{t}> }}");
+    put!(buf, "    pub struct {name}Server<{t}> {{ inner: rpc::Implementation<{t}> }}");
     put!(buf, "    impl<{t}: {name}> {name}Server<{t}> {{");
     put!(buf, "        /// Serves `inner`.");
     put!(buf, "        pub fn new(inner: {t}) -> Self {{ Self::from_arc(::std::sync::Arc::new(inner)) }}");
     put!(buf, "        /// Serves `inner` and shares it with its other owners.");
-    put!(buf, "        pub fn from_arc(inner: ::std::sync::Arc<{t}>) -> Self {{ Self {{ inner }} }}");
+    put!(
+        buf,
+        "        pub fn from_arc(inner: ::std::sync::Arc<{t}>) -> Self {{ Self {{ inner: rpc::Implementation::new(inner) }} }}"
+    );
     put!(buf, "    }}");
     put!(buf, "    impl<{t}> ::core::clone::Clone for {name}Server<{t}> {{");
-    put!(buf, "        fn clone(&self) -> Self {{ Self {{ inner: ::std::sync::Arc::clone(&self.inner) }} }}");
+    put!(buf, "        fn clone(&self) -> Self {{ Self {{ inner: ::core::clone::Clone::clone(&self.inner) }} }}");
     put!(buf, "    }}");
     put!(buf, "    impl<{t}: {name}> ::ucrpc::Service for {name}Server<{t}> {{");
     put!(buf, "        fn descriptor(&self) -> &'static rpc::ServiceDescriptor {{ &DESCRIPTOR }}");
@@ -150,7 +153,6 @@ fn write_server(service: &Service, files: Option<&FileDescriptorSet>, buf: &mut 
     put!(buf, "            mut context: ::ucrpc::CallContext,");
     put!(buf, "            message: rpc::Bytes,");
     put!(buf, "        ) -> rpc::ReplyFuture {{");
-    put!(buf, "            let inner = ::std::sync::Arc::clone(&self.inner);");
     put!(buf, "            match method.0 {{");
     for (at, method) in service.methods.iter().enumerate() {
         write_arm(at, method, name, buf);
@@ -205,7 +207,7 @@ fn write_trait(service: &Service, full: &str, buf: &mut String) {
 }
 
 fn write_arm(at: usize, method: &Method, service: &str, buf: &mut String) {
-    put!(buf, "                {at} => rpc::boxed(async move {{");
+    put!(buf, "                {at} => self.inner.call(move |inner| async move {{");
     put!(buf, "                    let result = async {{");
     let call = format!("{service}::{}(&*inner, &mut context, request)", method.name);
     let (_, output) = message_types(method);

@@ -1,5 +1,5 @@
-//! The decoders of frame headers, stream prefixes, batches, parts and control payloads must not panic. Everything that they
-//! accept can be encoded again.
+//! The decoders of frame headers, stream prefixes, batches, parts, control payloads and the notes of shared memory must not
+//! panic. Everything that they accept can be encoded again.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -30,6 +30,7 @@ fuzz_target!(|bytes: &[u8]| {
     if let Some((part, frame, head)) = Part::decode(bytes) {
         assert_eq!(part.encode(&frame, head), bytes);
     }
+    ucrpc_transport::__private::check_notes(bytes);
     if let Ok(id) = control::decode_ping(bytes) {
         assert_eq!(control::encode_ping(id), bytes);
     }

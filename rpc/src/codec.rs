@@ -15,7 +15,9 @@ pub use compress::{CompressError, DecompressError};
 #[doc(hidden)]
 pub use crate::call::decode::{decode_request, decode_request_message, decode_response, decode_response_message};
 #[doc(hidden)]
-pub use crate::call::encode::{AttemptMeta, encode_request, encode_response, encode_response_with};
+pub use crate::call::encode::AttemptMeta;
+#[doc(hidden)]
+pub use crate::compat::{encode_request, encode_response, encode_response_with};
 
 /// The default limit for a decompressed message: 64 MiB, the same as for a whole frame.
 #[doc(hidden)]

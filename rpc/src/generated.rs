@@ -11,6 +11,7 @@ pub use crate::client::{Call, RawCaller};
 pub use crate::codec::decode_request_message;
 pub use crate::place::IntoAddress;
 pub use crate::service::{MethodDescriptor, MethodId, ReplyFuture, ServiceDescriptor, no_such_method};
+pub use crate::shard::Implementation;
 pub use crate::streaming::ServedStream;
 pub use crate::wire::MessageBuf;
 use crate::{CallContext, Code, Status};

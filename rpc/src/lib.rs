@@ -6,7 +6,7 @@
 //! - [`Status`] and [`Code`] say why a call failed. [`call`] has everything that travels with a message.
 //! - [`streaming`] has streams of messages and streams of bytes.
 //! - Gateways and proxies handle serialized messages: they implement [`Service`], and call through
-//!   [`RawCaller`](client::RawCaller).
+//!   [`RawCaller`](client::RawCaller). For streams, they use [`RawMessage`](call::RawMessage) as their message type.
 //! - [`Protocol`] adds another protocol to a server's ports.
 //!
 //! Items that are public but missing from this documentation are internals, such as the frame parser. They keep working
@@ -37,6 +37,7 @@ pub mod call;
 pub mod client;
 pub mod cluster;
 pub mod codec;
+mod compat;
 #[doc(hidden)]
 pub mod generated;
 mod layer;
@@ -45,6 +46,7 @@ mod place;
 pub mod server;
 pub mod service;
 mod setters;
+mod shard;
 mod side;
 mod status;
 pub mod streaming;
@@ -73,5 +75,4 @@ pub use streams::PrpcFramer;
 const _: () = {
     const fn has_auto_traits<T: Send + Sync + Unpin>() {}
     has_auto_traits::<Registry>();
-    has_auto_traits::<streaming::ServedStream>();
 };

@@ -387,7 +387,21 @@ impl fmt::Display for Status {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.code.name(), self.message()) {
             (Some(_), "") => write!(f, "{}", self.code),
-            (Some(_), message) => write!(f, "{}: {message}", self.code),
+            (Some(_), message) => {
+                // An error of the transport begins with its kind, such as "refused" after "connection refused".
+                let repeats = |(kind, _): &(&str, &str)| {
+                    self.code
+                        .description()
+                        .strip_suffix(kind)
+                        .is_some_and(|rest| rest.is_empty() || rest.ends_with("connection "))
+                };
+                write!(
+                    f,
+                    "{}: {}",
+                    self.code,
+                    message.split_once(": ").filter(repeats).map_or(message, |(_, rest)| rest)
+                )
+            }
             (None, "") => write!(f, "error {}", self.code.0),
             (None, message) => write!(f, "error {}: {message}", self.code.0),
         }
@@ -454,5 +468,21 @@ impl From<&TransportError> for Status {
 impl From<TransportError> for Status {
     fn from(error: TransportError) -> Self {
         (&error).into()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_of_the_transport_does_not_say_its_kind_twice() {
+        let text = |kind| Status::from(TransportError::new(kind, "connecting: no")).to_string();
+        assert_eq!(text(ErrorKind::Invalid), "invalid argument: connecting: no");
+        assert_eq!(text(ErrorKind::Refused), "connection refused: connecting: no");
+        assert_eq!(text(ErrorKind::Reset), "connection reset by peer: connecting: no");
+        assert_eq!(text(ErrorKind::PeerClosed), "connection closed by peer: connecting: no");
+        assert_eq!(text(ErrorKind::TimedOut), "connection timed out: connecting: no");
+        assert_eq!(text(ErrorKind::Stopped), "connection closed on purpose: dispatcher stopped: connecting: no");
     }
 }

@@ -56,7 +56,6 @@ pub use self::messages::LateMetadata;
 pub use self::messages::{StreamSender, Streaming};
 pub use self::piped::{Outflow, Streamed};
 pub(crate) use self::piped::{Piped, batches};
-#[doc(hidden)]
 pub use self::serve::ServedStream;
 pub use crate::client::stream_caller::{RawRequests, StreamCaller};
 #[doc(inline)]

@@ -11,6 +11,7 @@ mod outbox;
 mod parts;
 mod reading;
 mod received;
+mod receiving;
 
 pub(crate) use self::backpressure::Backpressure;
 pub(crate) use self::calls::Offered;
@@ -22,3 +23,4 @@ pub(crate) use self::outbox::Outbox;
 pub(crate) use self::parts::{
     PROBE_ID, connection_config, decode_frame, decode_head, split_payload, too_large, transport_name,
 };
+pub(crate) use self::receiving::Next;

@@ -1,9 +1,11 @@
-//! Checks with loom all interleavings of the two places where a concurrent server's threads wait for each other.
+//! Checks with loom all interleavings of the places where a server's threads share permits and jobs.
 
 #![allow(dead_code, reason = "the models use only a part of each file")]
 
 #[path = "../src/server/limits/counter.rs"]
 mod counter;
+#[path = "../src/server/limits/permits.rs"]
+mod permits;
 #[path = "../src/server/workers/queue.rs"]
 mod queue;
 
@@ -13,10 +15,11 @@ use loom::future::block_on;
 use loom::thread::{self, JoinHandle};
 
 use self::counter::Counter;
+use self::permits::{Load, Permits};
 use self::queue::{Popped, Queue};
 use self::sync::{Arc, AtomicU64, Condvar, Mutex};
 
-/// What both files are made of here.
+/// What these files are made of here.
 mod sync {
     use std::future::poll_fn;
     use std::task::{Poll, Waker};
@@ -57,10 +60,10 @@ fn model(check: fn()) {
 fn no_waiter_misses_a_subtraction() {
     model(|| {
         let counter = Arc::new(Counter::default());
-        counter.add(2);
+        counter.add_with(|_| Some(2)).unwrap();
         let waiters = [1, 0].map(|enough| {
             let counter = counter.clone();
-            thread::spawn(move || block_on(counter.until(|value| (value <= enough).then_some(()))))
+            thread::spawn(move || block_on(counter.until(|| (counter.get() <= enough).then_some(()))))
         });
         counter.sub(1);
         counter.sub(1);
@@ -75,10 +78,69 @@ fn a_waiter_sees_what_came_before_a_subtraction() {
     model(|| {
         let shared = Arc::new((Counter::default(), AtomicU64::new(0)));
         let own = shared.clone();
-        let waiter = thread::spawn(move || block_on(own.0.until(|_| (own.1.load(Relaxed) == 1).then_some(()))));
+        let waiter = thread::spawn(move || block_on(own.0.until(|| (own.1.load(Relaxed) == 1).then_some(()))));
         shared.1.store(1, Relaxed);
         shared.0.sub(0);
         waiter.join().unwrap();
+    });
+}
+
+/// So large that a call of one byte lets the shards open.
+const LIMIT: Load = Load { calls: 100, bytes: 4 << 20 };
+const SMALL: Load = Load { calls: 1, bytes: 1 };
+const REST: Load = Load { calls: 1, bytes: LIMIT.bytes - SMALL.bytes };
+const ALL: Load = Load { calls: 1, bytes: LIMIT.bytes };
+
+/// Permits whose two shards are open, and of which shard 0 has a batch.
+fn batched_permits() -> Arc<Permits<2>> {
+    let permits = Permits::default();
+    for _ in 0..2 {
+        permits.take(Some(0), SMALL, LIMIT).unwrap();
+        permits.give(Some(0), SMALL);
+    }
+    Arc::new(permits)
+}
+
+#[test]
+fn calls_that_fit_together_are_admitted_whatever_the_shards_keep() {
+    model(|| {
+        let permits = batched_permits();
+        let call = |permits: &Permits<2>, shard, load| {
+            permits.take(Some(shard), load, LIMIT).expect("both calls fit");
+            permits.give(Some(shard), load);
+        };
+        let own = permits.clone();
+        let other = thread::spawn(move || (0..2).for_each(|_| call(&own, 0, SMALL)));
+        call(&permits, 1, REST);
+        other.join().unwrap();
+        assert_eq!(permits.in_use(), Load::default());
+    });
+}
+
+#[test]
+fn one_of_two_calls_that_do_not_fit_together_is_admitted() {
+    model(|| {
+        let permits = batched_permits();
+        let own = permits.clone();
+        let other = thread::spawn(move || own.take(Some(0), SMALL, LIMIT).is_ok());
+        let has_all = permits.take(Some(1), ALL, LIMIT).is_ok();
+        assert_ne!(has_all, other.join().unwrap());
+        assert_eq!(permits.in_use(), if has_all { ALL } else { SMALL });
+    });
+}
+
+/// The small calls may open the shards again while the large one waits.
+#[test]
+fn a_waiter_gets_the_permits_that_a_shard_was_given() {
+    model(|| {
+        let permits = batched_permits();
+        permits.take(Some(0), SMALL, LIMIT).unwrap();
+        let own = permits.clone();
+        let waiter = thread::spawn(move || block_on(own.until(|| own.take(Some(1), ALL, LIMIT).ok())));
+        let has_second = permits.take(Some(0), SMALL, LIMIT).is_ok();
+        (0..1 + u32::from(has_second)).for_each(|_| permits.give(Some(0), SMALL));
+        waiter.join().unwrap();
+        assert_eq!(permits.in_use(), ALL);
     });
 }
 

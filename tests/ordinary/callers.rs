@@ -14,10 +14,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::{TryStreamExt, future::join_all};
 use tokio::{runtime::Builder, sync::oneshot};
 use ucrpc::{
-    CallContext, Channel, ChannelBuilder, Code, Dispatcher, Server, Status, raw::Place, transport::ListenConfig,
+    CallContext, Channel, ChannelBuilder, Code, Dispatcher, Server, Status, Streaming, raw::Place,
+    transport::ListenConfig,
 };
 
 use crate::case::{
@@ -29,6 +30,7 @@ use crate::registration::bed::{far, patient};
 
 pub const CASES: &[Case] = cases! {
     a_waiting_task_reads_the_answers: TRANSPORTS,
+    the_reader_of_a_stream_reads_its_messages: TRANSPORTS,
     callers_of_all_kinds_get_their_own_answers: &[TCP, SHM, UCX, VERBS],
     a_local_task_stays_on_the_dispatchers_thread: &[TCP],
     a_dispatcher_stops_while_callers_have_its_loop: TRANSPORTS,
@@ -42,6 +44,14 @@ struct Echoes;
 impl Echo for Echoes {
     async fn echo(&self, _: &mut CallContext, request: EchoRequest) -> Result<EchoResponse, Status> {
         Ok(EchoResponse { payload: request.payload })
+    }
+
+    async fn chat(
+        &self,
+        _: &mut CallContext,
+        requests: Streaming<EchoRequest>,
+    ) -> Result<Streaming<EchoResponse>, Status> {
+        Ok(Streaming::new(requests.map_ok(|request| EchoResponse { payload: request.payload })))
     }
 }
 
@@ -86,14 +96,17 @@ fn dispatchers() -> Vec<Dispatcher> {
     all
 }
 
+/// Notes that a thread of tokio has woken it, and not the dispatcher's.
+struct ByCaller(AtomicBool);
+
+impl Wake for ByCaller {
+    fn wake(self: Arc<Self>) {
+        self.0.fetch_or(thread::current().name().is_some_and(|name| name.starts_with("tokio")), Relaxed);
+    }
+}
+
 /// A busy machine makes callers leave the loop to its thread for most of the time, so this only waits until one has not.
 async fn a_waiting_task_reads_the_answers(over: &'static Over) {
-    struct ByCaller(AtomicBool);
-    impl Wake for ByCaller {
-        fn wake(self: Arc<Self>) {
-            self.0.fetch_or(thread::current().name().is_some_and(|name| name.starts_with("tokio")), Relaxed);
-        }
-    }
     let server = serve(over);
     let address = server.address();
     for channel in [Channel::builder(address), Channel::cluster(format!("list://{address}"))] {
@@ -112,6 +125,33 @@ async fn a_waiting_task_reads_the_answers(over: &'static Over) {
         };
         tokio::spawn(task).await.unwrap();
     }
+}
+
+async fn the_reader_of_a_stream_reads_its_messages(over: &'static Over) {
+    let server = serve(over);
+    let client = connect(over, Channel::builder(server.address())).await;
+    let task = async move {
+        let open = async || {
+            let (sender, requests) = Streaming::channel(1);
+            (sender, client.chat(requests).await.unwrap())
+        };
+        let (mut first, mut first_echoes) = open().await;
+        let (mut second, mut second_echoes) = open().await;
+        let (by_caller, begun) = (Arc::new(ByCaller(false.into())), Instant::now());
+        while !by_caller.0.load(Relaxed) {
+            assert!(begun.elapsed() < LONG, "only the dispatcher's thread reads messages");
+            // Only the loop that waits for the second echo can wake the reader of the first.
+            let mut first_echo = Box::pin(first_echoes.next());
+            assert!(first_echo.as_mut().poll(&mut Context::from_waker(&by_caller.clone().into())).is_pending());
+            // A reader may wake itself, to let other tasks run.
+            by_caller.0.store(false, Relaxed);
+            first.send(request(2)).await.unwrap();
+            second.send(request(3)).await.unwrap();
+            assert_eq!(second_echoes.next().await.unwrap().unwrap().payload, request(3).payload);
+            assert_eq!(first_echo.await.unwrap().unwrap().payload, request(2).payload);
+        }
+    };
+    tokio::spawn(task).await.unwrap();
 }
 
 /// With `UCRPC_LONG`, this is the soak of the borrowed loop.

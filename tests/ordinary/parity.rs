@@ -7,7 +7,7 @@ mod conditions;
 mod programs;
 mod system;
 
-use ucrpc::Server;
+use ucrpc::{Code, Server};
 
 use self::{
     conditions::Condition,
@@ -24,6 +24,8 @@ pub const CASES: &[Case] = cases![
     parity_without_descriptors: BOTH,
     parity_with_few_descriptors: BOTH,
     parity_with_few_mappings: BOTH,
+    parity_with_the_last_mappings: &[SHM],
+    parity_when_the_system_has_no_memory: &[TCP, SHM],
     parity_under_a_memory_limit: BOTH,
     parity_under_a_cpu_quota: BOTH,
     parity_under_a_limit_on_files: BOTH,
@@ -61,13 +63,13 @@ impl Remote {
     }
 
     fn impose(&mut self, condition: Condition) {
-        self.process.write_line(&format!("{condition:?}"));
+        self.process.write_line(condition.name);
         assert_eq!(self.process.read_line(), "imposed");
     }
 
     /// Runs the programs on the open connection, and on a new one if TCP can open one.
     async fn run(&self, condition: Condition, whose: &str) {
-        println!("{condition:?} for {whose}");
+        println!("{} for {whose}", condition.name);
         self.session.run_all().await;
         if condition.allows_connecting() {
             self.session.another().await.run_sizes().await;
@@ -90,21 +92,44 @@ async fn compare(over: &Over, condition: Condition) -> [Remote; 2] {
 }
 
 async fn parity_without_descriptors(over: &Over) {
-    compare(over, Condition::NoDescriptors).await;
+    compare(over, conditions::NO_DESCRIPTORS).await;
 }
 
 async fn parity_with_few_descriptors(over: &Over) {
-    compare(over, Condition::FewDescriptors).await;
+    compare(over, conditions::FEW_DESCRIPTORS).await;
 }
 
 async fn parity_with_few_mappings(over: &Over) {
-    compare(over, Condition::FewMappings).await;
+    compare(over, conditions::FEW_MAPPINGS).await;
+}
+
+/// The server's count of its mappings is out of date. Over TCP, these calls take two more.
+async fn parity_with_the_last_mappings(over: &Over) {
+    let mut remote = Remote::start(over).await;
+    remote.impose(conditions::LAST_MAPPINGS);
+    for (message, attachment) in [(0, 1 << 20), (0, 8 << 20), (3 << 20, 10), (10, 0), (0, 5_000_000)] {
+        remote.session.echo(0, message, attachment).await;
+    }
+    remote.session.assert_unbroken(over.transport);
+}
+
+/// A call that cannot be received fails alone, long before its timeout, and its error names the limit.
+async fn parity_when_the_system_has_no_memory(over: &Over) {
+    let mut remote = Remote::start(over).await;
+    remote.impose(conditions::LITTLE_ADDRESS_SPACE);
+    // Only shared memory carries a long message in a frame's head.
+    let long_head = (over.transport == SHM.transport).then_some((3 << 20, 5 << 20));
+    for (message, attachment) in [(0, 8 << 20), (8 << 20, 0)].into_iter().chain(long_head) {
+        let (error, ()) = tokio::join!(remote.session.fail(message, attachment), remote.session.echo(0, 10, 10));
+        assert!(error.code() == Code::ELIMIT && error.message().contains("`ulimit -v`"), "{error}");
+    }
+    assert_eq!(remote.session.transports(), [over.transport]);
 }
 
 /// Making a control group takes privileges. Its limit would end a process at about the peak that this case reads afterwards.
 async fn parity_under_a_memory_limit(over: &Over) {
     const LIMIT: usize = 256 << 20;
-    let [limited, _] = compare(over, Condition::AddressSpace).await;
+    let [limited, _] = compare(over, conditions::ADDRESS_SPACE).await;
     limited.session.run_crowd(24, 8 << 20, 1).await;
     for pid in [limited.process.pid(), std::process::id()] {
         let peak = status_bytes(pid, "VmHWM");
@@ -115,36 +140,36 @@ async fn parity_under_a_memory_limit(over: &Over) {
 async fn parity_under_a_cpu_quota(over: &Over) {
     let remote = Remote::start(over).await;
     let _quota = system::Throttle::start(remote.process.pid());
-    Condition::OneCore.impose();
-    remote.run(Condition::OneCore, "the client of a throttled server").await;
+    conditions::ONE_CORE.impose();
+    remote.run(conditions::ONE_CORE, "the client of a throttled server").await;
     remote.session.assert_unbroken(over.transport);
 }
 
 async fn parity_under_a_limit_on_files(over: &Over) {
-    compare(over, Condition::ShortFiles).await;
+    compare(over, conditions::SHORT_FILES).await;
 }
 
 async fn parity_without_fallocate(over: &Over) {
-    compare(over, Condition::NoFallocate).await;
+    compare(over, conditions::NO_FALLOCATE).await;
 }
 
 async fn parity_without_pages_for_shared_memory(over: &Over) {
-    compare(over, Condition::NoSharedPages).await;
+    compare(over, conditions::NO_SHARED_PAGES).await;
 }
 
 async fn parity_without_any_call_for_shared_memory(over: &Over) {
-    compare(over, Condition::NoSharedMemory).await;
+    compare(over, conditions::NO_SHARED_MEMORY).await;
 }
 
 async fn parity_during_forks(over: &Over) {
-    compare(over, Condition::Forks).await;
+    compare(over, conditions::FORKS).await;
 }
 
 /// Ten times the 32 clients of a large host, within the usual `ulimit -n`.
 async fn parity_with_many_clients(over: &Over) {
     let mut remote = Remote::start(over).await;
-    remote.impose(Condition::UsualDescriptors);
-    Condition::UsualDescriptors.impose();
+    remote.impose(conditions::USUAL_DESCRIPTORS);
+    conditions::USUAL_DESCRIPTORS.impose();
     remote.session.run_crowd(320, 200_000, 320).await;
     remote.session.assert_unbroken(over.transport);
 }

@@ -22,6 +22,7 @@ pub const CASES: &[Case] = cases![
     every_kind_of_memory_can_be_sent: &[UCX, VERBS],
     the_least_limit_that_fits_a_worker_is_enough: &[VERBS],
     bursts_and_kept_messages_fit_into_a_workers_buffers: &[UCX, VERBS],
+    short_messages_wait_behind_those_without_a_buffer: &[VERBS],
     a_peer_may_die_while_memory_is_copied: &[VERBS],
     the_registration_cache_stays_within_the_limit: &[VERBS],
     a_server_keeps_far_more_than_it_may_lock: &[VERBS],
@@ -172,6 +173,26 @@ async fn bursts_and_kept_messages_fit_into_a_workers_buffers(over: &'static Over
     client.assert_one_connection();
     let most = pinned().max(server.pinned());
     assert!(most <= 14 * MIB, "{most} bytes are pinned, more than the budget has");
+}
+
+/// Several connections together want more send buffers than a worker has, and the small calls among theirs need none.
+async fn short_messages_wait_behind_those_without_a_buffer(over: &'static Over) {
+    limit_locked_memory(Some(16));
+    let server = Far::start(over, Some(16), 1);
+    let on = far();
+    let clients = join_all((0..4).map(|_| server.connect_over_ucx(&on))).await;
+    let (short, long) = (Bytes::new(), pattern(12_000, 12));
+    let load = async |client: &Client| {
+        let bursts = join_all((0..150).map(|_| client.echo_intact(&long)));
+        let small_calls = async {
+            for _ in 0..20 {
+                client.echo_intact(&short).await;
+            }
+        };
+        tokio::join!(bursts, small_calls);
+        client.assert_one_connection();
+    };
+    join_all(clients.iter().map(load)).await;
 }
 
 async fn a_peer_may_die_while_memory_is_copied(over: &'static Over) {

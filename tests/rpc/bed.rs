@@ -84,6 +84,8 @@ pub struct Bed {
     pub backend: &'static Backend,
     pub server: Dispatcher,
     pub client: Dispatcher,
+    /// For further dispatchers.
+    pub config: DispatcherConfig,
     next: AtomicU32,
 }
 
@@ -101,7 +103,7 @@ impl Bed {
         let config = |name: &str| usual.clone().name(name.to_owned());
         let server = Dispatcher::spawn(config("server")).expect("server dispatcher");
         let client = Dispatcher::spawn(config("client")).expect("client dispatcher");
-        Self { backend, server, client, next: AtomicU32::new(0) }
+        Self { backend, server, client, config: usual, next: AtomicU32::new(0) }
     }
 
     /// A new address to listen on.
@@ -145,11 +147,15 @@ impl Bed {
     }
 
     pub fn serve(&self, server: ServerBuilder) -> Server {
+        self.serve_on(&self.server, server)
+    }
+
+    pub fn serve_on(&self, dispatcher: &Dispatcher, server: ServerBuilder) -> Server {
         let server = match patient() {
             Some(connection) => server.transport(ListenConfig::default().connection(connection)),
             None => server,
         };
-        server.on(&self.server).listen(self.address()).start().expect("start")
+        server.on(dispatcher).listen(self.address()).start().expect("start")
     }
 
     pub fn channel(&self, server: &Server) -> ChannelBuilder {

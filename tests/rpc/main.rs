@@ -23,12 +23,15 @@ mod codes;
 #[expect(dead_code, reason = "this suite only counts sends")]
 mod counters;
 mod echo;
+mod embedded;
 mod ending;
 mod hostile;
 mod identity;
 mod layered;
 mod limits;
+mod loans;
 mod proxy;
+mod raw;
 mod recorded;
 mod resilience;
 #[path = "../util/scale.rs"]
@@ -78,7 +81,7 @@ const TABLE: &[(&[&[Case]], RunsOver)] = &[
         scaled(["tcp", "shm"].contains(&at.name), true)
     }),
     (&[tls::ON_PORTS], |at| ["tcp", "auto-shm", "auto-ucx"].contains(&at.name)),
-    (&[hostile::CASES, recorded::CASES, codes::CASES, layered::OVER_GRPC], |at| at.name == "tcp"),
+    (&[hostile::CASES, recorded::CASES, codes::CASES, layered::OVER_GRPC, loans::OVER_TLS], |at| at.name == "tcp"),
     // A proxy can cut these. UCX's own traffic does not pass through it, so `two_process` cuts its links.
     (&[stress::ON_SOCKETS, whole::ON_SOCKETS], |at| ["tcp", "unix"].contains(&at.transport)),
     (&[resilience::ON_AUTO], |at| at.transports().len() > 1),
@@ -102,6 +105,9 @@ const EVERYWHERE: &[&[Case]] = &[
     stress::CASES,
     whole::CASES,
     limits::CASES,
+    raw::CASES,
+    loans::CASES,
+    embedded::CASES,
 ];
 
 fn run(name: &str) -> ExitCode {

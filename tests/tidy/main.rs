@@ -2,6 +2,7 @@
 //!
 //! An exception is named in a table here, with its reason. `ARCHITECTURE.md` says what the rooms are for.
 
+mod hidden;
 mod imports;
 
 use std::{
@@ -14,6 +15,8 @@ use std::{
 const FILE_LINES: usize = 600;
 /// Lines of a function.
 const FUNCTION_LINES: usize = 70;
+/// Files of an import cycle. Nobody understands one of them without all the others.
+const CYCLE_FILES: usize = 5;
 
 /// Files that may be longer.
 const LONG_FILES: &[(&str, usize, &str)] = &[];
@@ -30,6 +33,11 @@ const UNSAFE_ROOMS: &[&str] = &[
     "transport/src/shm",
     "transport/src/memory",
     "transport/src/driver/lend.rs",
+    "python/src/memory",
+    "python/src/host.rs",
+    "python/src/logging.rs",
+    "python/src/op.rs",
+    "python/src/reactor.rs",
 ];
 /// Single tests and examples that need it elsewhere.
 const UNSAFE_TESTS: &[(&str, &str)] = &[
@@ -368,6 +376,8 @@ fn import_cycles_only_shrink() {
     let listed = fs::read_to_string(root().join("tests/tidy/cycles.txt")).expect("the list of cycles");
     let listed: Vec<BTreeSet<&str>> =
         listed.split("\n\n").filter(|block| !block.starts_with('#')).map(|block| block.lines().collect()).collect();
+    let large = listed.iter().filter(|cycle| cycle.len() > CYCLE_FILES).map(|cycle| format!("{cycle:?}"));
+    fail(&format!("no import cycle has more than {CYCLE_FILES} files"), &large.collect::<Vec<_>>());
     let crates: BTreeSet<&str> = all.iter().filter_map(|s| Some(s.path.split_once("/src/")?.0)).collect();
     let (mut new, mut in_cycles) = (Vec::new(), BTreeSet::new());
     for name in crates {

@@ -4,7 +4,7 @@ use libtest_mimic::Trial;
 
 use crate::{
     Outcome, needs,
-    negotiation::NO_UCX,
+    negotiation::{NO_UCX, check_fallback},
     netns::{Host, Net},
     process::{Env, Line, Peer, SHARED_MEMORY},
 };
@@ -23,6 +23,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         Trial::test("listen/errors", listen_errors),
         Trial::test("listen/no-descriptors", no_descriptors),
         Trial::test("listen/few-descriptors", few_descriptors),
+        Trial::test("listen/both-sides-name-the-cause-of-tcp", both_sides_name_the_cause),
         Trial::test("listen/small-files", small_files),
     ]
 }
@@ -252,6 +253,23 @@ fn listen_errors() -> Outcome {
     client.expect("echoed");
     client.quit();
     let _ = std::fs::remove_file(path);
+    Ok(())
+}
+
+/// Neither side has UCX, but on one host that is not why they use TCP.
+fn both_sides_name_the_cause() -> Outcome {
+    const ENV: Env<'static> = &[NO_UCX, (SHARED_MEMORY, "1")];
+    let mut server = Peer::start("server", ENV);
+    let mut client = Peer::start("client", ENV);
+    let tcp_only = server.listen("tcp://127.0.0.1:0 mode=echo").replacen("tcp://", "auto://", 1);
+    check_fallback(&mut server, &mut client, &tcp_only, ("PeerHasNone", "tcp only"), ("Disabled", "tcp only"));
+    let auto = server.listen("auto://127.0.0.1:0 mode=echo");
+    client.ask("fds more=4", "fds");
+    let shortage = ("NoSharedMemory", "few descriptors left");
+    check_fallback(&mut server, &mut client, &auto, shortage, shortage);
+    client.ask("fds more=0", "fds");
+    client.quit();
+    server.quit();
     Ok(())
 }
 

@@ -1,14 +1,23 @@
 //! What ucrpc's other crates need from this one. It is not an API: any release may change or remove it.
 
-use std::{os::fd::AsFd, sync::atomic::Ordering::Relaxed};
+use std::{os::fd::AsFd, pin::Pin, sync::atomic::Ordering::Relaxed, task::Context};
 
 use rustix::event::{EventfdFlags, eventfd};
 
 pub use crate::growing::Growing;
+pub use crate::memory::Lent;
 pub use crate::plan::Patience;
 pub use crate::shared::wakers::Wakers;
 pub use crate::stats::SideTraffic;
-use crate::{ConnectionConfig, Dispatcher, DispatcherConfig, Listener, Pool, Result, Sender, shared::connection::Rest};
+use crate::{
+    ConnectionConfig, Dispatcher, DispatcherConfig, Listener, Pool, Result, Sender, Waiting, shared::connection::Rest,
+};
+
+/// Boxes the result of `make`, in the memory of a value that this thread has recycled if that fits.
+#[inline]
+pub fn boxed_with<T>(make: impl FnOnce() -> T) -> Pin<Box<T>> {
+    crate::memory::spare::boxed_with(make)
+}
 
 /// Starts a dispatcher that takes its buffers from `pool`, within that pool's quotas.
 ///
@@ -22,6 +31,11 @@ pub fn spawn_with_pool(config: DispatcherConfig, pool: &Pool) -> Result<Dispatch
 pub fn pools(dispatchers: &[Dispatcher]) -> impl Iterator<Item = &Pool> {
     let is_first = |at: &usize| !dispatchers[..*at].iter().any(|earlier| earlier.pool().is(dispatchers[*at].pool()));
     (0..dispatchers.len()).filter(is_first).map(|at| dispatchers[at].pool())
+}
+
+/// Returns true if the system has denied memory for a frame of this pool, or for a head, which belongs to none.
+pub fn is_denied_memory(pool: &Pool) -> bool {
+    pool.is_denied() || Pool::of_process().is_denied()
 }
 
 /// Lets a listener ask for another dispatcher when each of its own has a connection. `more` gets the number that it has.
@@ -48,6 +62,12 @@ pub fn take_sides(listener: &Listener, choose: impl Fn() -> Option<Dispatcher> +
 /// The counters for the side connections of `main`.
 pub fn side_traffic(main: &Sender) -> &SideTraffic {
     &main.shared().side_traffic
+}
+
+/// Does for the reader of a stream what [`Sender::expect_answer`] and [`Sender::poll_loop`] do for a caller.
+#[inline]
+pub fn poll_loop_for_stream(sender: &Sender, waiting: &mut Waiting, cx: &Context<'_>, is_pending: &dyn Fn() -> bool) {
+    waiting.poll_after_others(sender.shared(), cx, is_pending);
 }
 
 /// Says that no call or stream waits on a connection. If the dispatcher has woken the protocol's task to offer a rest, it then stops
@@ -86,4 +106,9 @@ pub fn connections(dispatcher: &Dispatcher) -> usize {
 pub fn descriptors_used() -> f64 {
     let Ok(newest) = eventfd(0, EventfdFlags::CLOEXEC) else { return 1.0 };
     crate::shm::descriptors(newest.as_fd()).map_or(0.0, |(used, limit)| used as f64 / limit as f64)
+}
+
+/// For fuzzing: reads `input` as the notes on the socket of shared memory. Returns their number, or `None` if the connection would end.
+pub fn check_notes(input: &[u8]) -> Option<usize> {
+    crate::shm::check_notes(input)
 }

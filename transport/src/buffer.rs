@@ -7,11 +7,13 @@ use std::{
     task::{Context, Poll},
 };
 
+use atomic_waker::AtomicWaker;
 use bytes::{Bytes, BytesMut};
 
 use crate::{
-    memory::{AlignedBuf, PoolBuf, RegionBuf},
-    outcome::{Completion, Outcome},
+    lock::{Mutex, MutexGuard},
+    memory::{AlignedBuf, ForeignBuf, PoolBuf, RegionBuf, is_adopted},
+    queue::Process,
 };
 
 /// Memory to receive a body into, or to send it from.
@@ -26,9 +28,21 @@ pub enum RecvBuf {
     Bytes(BytesMut),
     /// A range of a [`crate::MemoryRegion`], which is registered with the device once.
     Region(RegionBuf),
+    /// Memory of any other owner: see [`RecvBuf::from_owner`].
+    Foreign(ForeignBuf),
 }
 
 impl RecvBuf {
+    /// Makes a buffer of the memory of `owner`, for example a mapped file or an array of another language. `as_mut` is called once.
+    ///
+    /// Unlike [`MemoryRegion::from_owner`](crate::MemoryRegion::from_owner), this registers nothing, so it is cheap enough for
+    /// each call. RDMA treats the memory like that of a `Vec`, unless it lies in a region.
+    ///
+    /// `owner` is dropped with the buffer, or with the last `Bytes` made from it. That may happen on a dispatcher's thread.
+    pub fn from_owner(owner: impl AsMut<[u8]> + Send + 'static) -> Self {
+        Self::Foreign(ForeignBuf::new(owner))
+    }
+
     /// Length of the buffer, bytes. A body must fit into it.
     #[inline]
     pub fn len(&self) -> usize {
@@ -49,6 +63,7 @@ impl RecvBuf {
             Self::Aligned(buf) => buf,
             Self::Bytes(buf) => buf,
             Self::Region(buf) => buf,
+            Self::Foreign(buf) => buf,
         }
     }
 
@@ -60,6 +75,7 @@ impl RecvBuf {
             Self::Aligned(buf) => buf,
             Self::Bytes(buf) => buf,
             Self::Region(buf) => buf,
+            Self::Foreign(buf) => buf,
         }
     }
 
@@ -70,6 +86,7 @@ impl RecvBuf {
             Self::Aligned(buf) => buf.truncate(len),
             Self::Bytes(buf) => buf.truncate(len),
             Self::Region(buf) => buf.truncate(len),
+            Self::Foreign(buf) => buf.truncate(len),
         }
     }
 
@@ -97,6 +114,7 @@ impl RecvBuf {
             Self::Aligned(buf) => Bytes::from_owner(buf),
             Self::Bytes(buf) => buf.freeze(),
             Self::Region(buf) => buf.freeze(),
+            Self::Foreign(buf) => Bytes::from_owner(buf),
         }
     }
 }
@@ -149,17 +167,50 @@ impl From<Vec<u8>> for RecvBuf {
 /// Buffers that take one body, one after the other. Dropping the list returns them to their owner, at their full lengths.
 #[derive(Debug)]
 pub struct RecvList {
-    buffers: Vec<RecvBuf>,
+    shared: Arc<SharedList>,
     room: usize,
-    /// Taken only in `drop`.
-    owner: Option<Completion<Vec<RecvBuf>>>,
+    /// UCX may write to the buffers only if one lies in a region.
+    is_revocable: bool,
+}
+
+/// What a list shares with its owner.
+#[derive(Debug)]
+struct SharedList {
+    state: Mutex<ListState>,
+    returned: AtomicWaker,
+    process: Process,
+}
+
+#[derive(Debug)]
+struct ListState {
+    buffers: Vec<RecvBuf>,
+    user: User,
+}
+
+/// Who may write to the buffers of a list.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum User {
+    /// It writes only under the lock.
+    Transport,
+    /// It writes at any time, until the list is dropped.
+    Ucx,
+    Owner,
 }
 
 impl RecvList {
     /// Makes a list, and the future that has its buffers when it has been dropped.
     pub fn lend(buffers: Vec<RecvBuf>) -> (Self, ReturnedList) {
-        let (owner, outcome) = Completion::new("");
-        (Self { room: buffers.iter().map(RecvBuf::len).sum(), buffers, owner: Some(owner) }, ReturnedList(outcome))
+        let room = buffers.iter().map(RecvBuf::len).sum();
+        let state = ListState { buffers, user: User::Transport }.into();
+        let shared = Arc::new(SharedList { state, returned: AtomicWaker::new(), process: Process::this() });
+        (Self { shared: shared.clone(), room, is_revocable: false }, ReturnedList(shared))
+    }
+
+    /// Does the same for an owner that prefers a copy to waiting for UCX: see [`ReturnedList::take_back`].
+    pub fn lend_revocably(buffers: Vec<RecvBuf>) -> (Self, ReturnedList) {
+        let (mut list, returned) = Self::lend(buffers);
+        list.is_revocable = true;
+        (list, returned)
     }
 
     /// Length of all buffers together, bytes.
@@ -170,22 +221,46 @@ impl RecvList {
 
 impl Drop for RecvList {
     fn drop(&mut self) {
-        if let Some(owner) = self.owner.take() {
-            owner.complete(Ok(std::mem::take(&mut self.buffers)));
-        }
+        self.shared.state.lock().user = User::Owner;
+        self.shared.returned.wake();
     }
 }
 
-/// The future that [`RecvList::lend`] returns.
+/// The future that [`RecvList::lend`] returns. Dropping it frees the buffers as soon as possible.
 #[must_use = "futures do nothing unless awaited"]
-pub struct ReturnedList(Arc<Outcome<Vec<RecvBuf>>>);
+pub struct ReturnedList(Arc<SharedList>);
+
+impl ReturnedList {
+    /// Makes the future ready now, unless UCX writes to the buffers. The rest of the body is discarded.
+    pub fn take_back(&self) {
+        if let Some(mut state) = self.lock().filter(|state| state.user == User::Transport) {
+            state.user = User::Owner;
+        }
+    }
+
+    /// Returns `None` if a thread that does not exist in this process had the lock at a fork.
+    fn lock(&self) -> Option<MutexGuard<'_, ListState>> {
+        if self.0.process.is_this() { Some(self.0.state.lock()) } else { self.0.state.try_lock() }
+    }
+
+    fn take(&self) -> Option<Vec<RecvBuf>> {
+        self.lock().filter(|state| state.user == User::Owner).map(|mut state| std::mem::take(&mut state.buffers))
+    }
+}
 
 impl Future for ReturnedList {
     type Output = Vec<RecvBuf>;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        self.0.waker.register(cx.waker());
-        self.0.result.lock().take().map_or(Poll::Pending, |buffers| Poll::Ready(buffers.unwrap_or_default()))
+        self.0.returned.register(cx.waker());
+        self.take().map_or(Poll::Pending, Poll::Ready)
+    }
+}
+
+impl Drop for ReturnedList {
+    fn drop(&mut self) {
+        self.take_back();
+        drop(self.take());
     }
 }
 
@@ -196,11 +271,51 @@ pub(crate) enum Buffers {
 }
 
 impl Buffers {
-    fn all(&mut self) -> &mut [RecvBuf] {
+    fn lock(&mut self) -> Locked<'_> {
         match self {
-            Self::One(buf) => std::slice::from_mut(buf),
-            Self::List(list) => &mut list.buffers,
+            Self::One(buf) => Locked::One(buf),
+            Self::List(list) => Locked::List(list.shared.state.lock()),
         }
+    }
+}
+
+/// Buffers that their owner cannot take back at the moment.
+enum Locked<'a> {
+    One(&'a mut RecvBuf),
+    List(MutexGuard<'a, ListState>),
+}
+
+impl Locked<'_> {
+    /// The buffers from `index` on, or none if their owner has taken them back.
+    fn starting_at(&mut self, index: usize) -> &mut [RecvBuf] {
+        match self {
+            Self::One(buf) => &mut std::slice::from_mut(*buf)[index..],
+            Self::List(state) if state.user == User::Owner => &mut [],
+            Self::List(state) => &mut state.buffers[index..],
+        }
+    }
+}
+
+/// The memory for the bytes of a body that have not arrived. Its owner waits while this exists, so drop it soon.
+pub(crate) struct Missing<'a> {
+    buffers: Locked<'a>,
+    index: usize,
+    /// Bytes that have arrived in the buffer at `index`.
+    skipped: usize,
+    left: usize,
+}
+
+impl Missing<'_> {
+    /// The memory for no more than `most` bytes. No slice is empty, and there is none if the owner has taken the memory back.
+    pub(crate) fn slices(&mut self, most: usize) -> impl Iterator<Item = &mut [u8]> {
+        let (mut skipped, mut left) = (self.skipped, most.min(self.left));
+        let slices = self.buffers.starting_at(self.index).iter_mut().map_while(move |buf| {
+            let rest = &mut buf.as_mut_slice()[std::mem::take(&mut skipped)..];
+            let (len, is_needed) = (rest.len().min(left), left > 0);
+            left -= len;
+            is_needed.then_some(&mut rest[..len])
+        });
+        slices.filter(|slice| !slice.is_empty())
     }
 }
 
@@ -239,22 +354,15 @@ impl Target {
         self.len - self.filled
     }
 
-    /// The memory for the next bytes of the body, but for no more than `most`. No slice is empty.
-    pub(crate) fn missing(&mut self, most: usize) -> impl Iterator<Item = &mut [u8]> {
-        let (mut skipped, mut left) = (self.filled - self.before, most.min(self.left()));
-        let slices = self.buffers.all()[self.index..].iter_mut().map_while(move |buf| {
-            let rest = &mut buf.as_mut_slice()[std::mem::take(&mut skipped)..];
-            let (len, is_needed) = (rest.len().min(left), left > 0);
-            left -= len;
-            is_needed.then_some(&mut rest[..len])
-        });
-        slices.filter(|slice| !slice.is_empty())
+    pub(crate) fn missing(&mut self) -> Missing<'_> {
+        let (skipped, left) = (self.filled - self.before, self.left());
+        Missing { buffers: self.buffers.lock(), index: self.index, skipped, left }
     }
 
     /// Counts bytes that were written to the [missing](Self::missing) memory.
     pub(crate) fn advance(&mut self, len: usize) {
         self.filled += len;
-        for buf in &self.buffers.all()[self.index..] {
+        for buf in self.buffers.lock().starting_at(self.index) {
             if self.before + buf.len() > self.filled {
                 break;
             }
@@ -262,15 +370,41 @@ impl Target {
         }
     }
 
-    /// Takes the next bytes of the body, and returns how many of `bytes` belong to it.
-    pub(crate) fn write(&mut self, bytes: &[u8]) -> usize {
-        let mut taken = 0;
-        for slice in self.missing(bytes.len()) {
-            slice.copy_from_slice(&bytes[taken..][..slice.len()]);
-            taken += slice.len();
+    /// Takes up to `most` more bytes of the body, and returns how many. `copy` fills a slice with those from an offset among them on.
+    /// If the owner has taken the memory back, the bytes are skipped.
+    pub(crate) fn fill(&mut self, most: usize, mut copy: impl FnMut(usize, &mut [u8])) -> usize {
+        let mut at = 0;
+        for slice in self.missing().slices(most) {
+            copy(at, slice);
+            at += slice.len();
         }
+        let taken = most.min(self.left());
         self.advance(taken);
         taken
+    }
+
+    /// Takes the next bytes of the body, and returns how many of `bytes` belong to it.
+    pub(crate) fn write(&mut self, bytes: &[u8]) -> usize {
+        self.fill(bytes.len(), |at, slice| slice.copy_from_slice(&bytes[at..][..slice.len()]))
+    }
+
+    /// Keeps the memory from its owner until this is dropped, so that UCX can write to it. Returns false if the owner does not allow that.
+    pub(crate) fn pin(&mut self) -> bool {
+        let Buffers::List(list) = &self.buffers else { return true };
+        let mut state = list.shared.state.lock();
+        if state.user == User::Transport && (!list.is_revocable || state.buffers.iter().any(|buf| is_adopted(buf))) {
+            state.user = User::Ucx;
+        }
+        state.user == User::Ucx
+    }
+
+    /// Calls `write` while the owner cannot take the memory back, unless it has done so already.
+    pub(crate) fn while_lent(&self, write: impl FnOnce()) {
+        let Buffers::List(list) = &self.buffers else { return write() };
+        let state = list.shared.state.lock();
+        if state.user != User::Owner {
+            write();
+        }
     }
 
     pub(crate) fn is_list(&self) -> bool {
@@ -320,5 +454,48 @@ mod tests {
             prop_assert_eq!(buffers.iter().map(RecvBuf::len).collect::<Vec<_>>(), lengths);
             prop_assert_eq!(buffers.iter().map(RecvBuf::as_slice).collect::<Vec<_>>().concat(), expected);
         }
+    }
+
+    #[test]
+    fn the_rest_of_a_body_is_discarded_when_its_list_is_taken_back() {
+        let (list, mut returned) = RecvList::lend_revocably(vec![vec![0; 2].into(), vec![0; 4].into()]);
+        let mut target = Target::new(Buffers::List(list), 5).expect("it fits");
+        assert_eq!(target.write(&[1; 3]), 3);
+        returned.take_back();
+        assert_eq!(target.write(&[2; 1]), 1);
+        assert_eq!(target.missing().slices(9).count(), 0);
+        assert!(!target.pin());
+        let Poll::Ready(buffers) = Pin::new(&mut returned).poll(&mut Context::from_waker(Waker::noop())) else {
+            panic!("it was taken back")
+        };
+        assert_eq!((target.write(&[2; 3]), target.left()), (1, 0));
+        assert_eq!(buffers.iter().map(RecvBuf::as_slice).collect::<Vec<_>>(), [&[1, 1][..], &[1, 0, 0, 0]]);
+    }
+
+    /// Its bytes would move with it.
+    struct Inline {
+        bytes: [u8; 8],
+        _alive: Arc<()>,
+    }
+
+    impl AsMut<[u8]> for Inline {
+        fn as_mut(&mut self) -> &mut [u8] {
+            &mut self.bytes
+        }
+    }
+
+    #[test]
+    fn foreign_bytes_stay_in_place_and_keep_their_owner_alive() {
+        let alive = Arc::new(());
+        let mut buf = RecvBuf::from_owner(Inline { bytes: [1; 8], _alive: alive.clone() });
+        let place = buf.as_ptr();
+        buf.truncate(3);
+        buf.truncate(5);
+        buf.as_mut_slice()[1] = 2;
+        let frozen = buf.freeze();
+        assert_eq!((&frozen[..], frozen.as_ptr()), (&[1, 2, 1][..], place));
+        assert_eq!(Arc::strong_count(&alive), 2);
+        drop(frozen);
+        assert_eq!(Arc::strong_count(&alive), 1);
     }
 }

@@ -140,7 +140,7 @@ fn default_stack() -> usize {
 /// migration of a virtual machine.
 const PAUSE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Which fields a program has given a value with their setters, even if it is the default.
+/// Which of the fields a program has set whose defaults differ for channels and servers.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Chosen {
     pub(crate) keepalive: bool,
@@ -236,7 +236,8 @@ pub struct ConnectionConfig {
     pub(crate) is_side: bool,
     /// The connection may rest, and a shutdown need not wait for its silent peer: see `driver/conn/idle.rs`.
     pub(crate) adapts_to_idleness: bool,
-    pub(crate) chosen: Chosen,
+    /// The fields whose setters were called, even with the default.
+    pub(crate) by_setter: Chosen,
 }
 
 impl ConnectionConfig {
@@ -253,19 +254,30 @@ impl ConnectionConfig {
     #[doc(hidden)]
     #[must_use]
     pub fn for_calls(mut self) -> Self {
-        let default = Self::default();
-        self.adapts_to_idleness = !self.chosen.keepalive && self.keepalive == default.keepalive;
-        if self.adapts_to_idleness {
+        let chosen = self.chosen();
+        self.adapts_to_idleness = !chosen.keepalive;
+        if !chosen.keepalive {
             self.pause_timeout.get_or_insert(PAUSE_TIMEOUT);
         }
         let Some(pause) = self.pause_timeout else { return self };
-        if !self.chosen.frame_timeout && self.frame_timeout == default.frame_timeout {
+        if !chosen.frame_timeout {
             self.frame_timeout = self.frame_timeout.max(pause);
         }
-        if !self.chosen.connect_timeout && self.connect_timeout == default.connect_timeout {
+        if !chosen.connect_timeout {
             self.paused_connect_timeout = Some(pause);
         }
         self
+    }
+
+    /// What the program has set. The fields are public, so it may also have assigned them, which shows only in another value than
+    /// the default.
+    fn chosen(&self) -> Chosen {
+        let (by_setter, default) = (self.by_setter, Self::default());
+        Chosen {
+            keepalive: by_setter.keepalive || self.keepalive != default.keepalive,
+            frame_timeout: by_setter.frame_timeout || self.frame_timeout != default.frame_timeout,
+            connect_timeout: by_setter.connect_timeout || self.connect_timeout != default.connect_timeout,
+        }
     }
 
     /// Whether the planner must be asked about short bodies, too.
@@ -302,7 +314,7 @@ impl Default for ConnectionConfig {
             is_side: false,
             adapts_to_idleness: false,
             paused_connect_timeout: None,
-            chosen: Chosen::default(),
+            by_setter: Chosen::default(),
         }
     }
 }

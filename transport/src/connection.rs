@@ -35,7 +35,6 @@ use crate::{
         command,
         connection::{AppHalf, Handle, Outgoing, Phase, Shared, too_large},
         info::{ConnectionInfo, Stall, Transport},
-        pieces::Pieces,
     },
     stats::ConnectionStats,
 };
@@ -279,12 +278,7 @@ impl Sender {
 
     /// Polls for room for a frame of `len` bytes.
     pub(crate) fn poll_room(&self, cx: &Context<'_>, len: u64) -> Poll<Result<()>> {
-        let shared = self.shared();
-        let waiting = || shared.pieces.get().map_or(0, Pieces::bytes);
-        shared.wait(cx, || match shared.end() {
-            Some(end) => Some(Err(end.clone())),
-            None => shared.queue.has_room_for(len + waiting()).then_some(Ok(())),
-        })
+        self.shared().wait_to_send(cx, len)
     }
 
     /// Waits until the connection is open. If it has ended since, its reader still gets what had arrived, and then the end.

@@ -14,6 +14,7 @@ pub(crate) mod current;
 pub(crate) mod curve;
 pub(crate) mod dial;
 mod drain;
+pub(crate) mod embed;
 mod events;
 mod evict;
 mod exit;

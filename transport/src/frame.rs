@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use crate::{
     buffer::{RecvBuf, Target},
     error::{Error, ErrorKind},
-    memory::Pool,
+    memory::{Lent, Pool, SendLoan},
 };
 
 /// One message: a small head and a body that may be large.
@@ -104,6 +104,8 @@ pub enum Body {
     /// A body of this length has arrived in the list that the receiver's plan chose, and the list has returned to its owner.
     #[doc(hidden)]
     InList(u64),
+    /// The data of a [`SendLoan`]. Make it with `Body::from`, and read it with [`Body::into_bytes`].
+    Lent(Lent),
 }
 
 impl Body {
@@ -125,6 +127,7 @@ impl Body {
             Self::Buf(buf) => buf.len() as u64,
             Self::Pending(pending) => pending.len(),
             Self::InList(len) => *len,
+            Self::Lent(lent) => lent.len() as u64,
         }
     }
 
@@ -146,7 +149,7 @@ impl Body {
         self.len() == 0
     }
 
-    /// Returns the body as one contiguous `Bytes`. Only [`Body::Segments`] with several pieces are copied. Returns
+    /// Returns the body as one contiguous `Bytes`. Only several [`Body::Segments`] and a [`SendLoan`] are copied. Returns
     /// `None` for a pending body: fetch it first.
     #[inline]
     pub fn into_bytes(self) -> Option<Bytes> {
@@ -161,6 +164,7 @@ impl Body {
                 Some(joined.freeze())
             }
             Self::Buf(buf) => Some(buf.freeze()),
+            Self::Lent(lent) => Some(lent.copy().clone()),
             Self::Pending(_) | Self::InList(_) => None,
         }
     }
@@ -175,6 +179,7 @@ impl fmt::Debug for Body {
             Self::Buf(_) => "Buf",
             Self::Pending(_) => "Pending",
             Self::InList(_) => "InList",
+            Self::Lent(_) => "Lent",
         };
         write!(f, "{kind}({} bytes)", self.len())
     }
@@ -198,6 +203,12 @@ impl From<Vec<Bytes>> for Body {
     #[inline]
     fn from(segments: Vec<Bytes>) -> Self {
         Self::Segments(segments)
+    }
+}
+
+impl From<&SendLoan> for Body {
+    fn from(loan: &SendLoan) -> Self {
+        Some(Self::Lent(Lent::of(loan))).filter(|body| !body.is_empty()).unwrap_or_default()
     }
 }
 

@@ -1,8 +1,15 @@
 //! A dispatcher that the application's own thread drives.
 
-use std::{fmt, future::Future};
+mod tokio;
 
-use crate::{Dispatcher, DispatcherConfig, Result, driver::run::Runner, memory::fork::Resident};
+use std::{fmt, future::Future, os::fd::OwnedFd, rc::Rc, time::Duration};
+
+use crate::{
+    Dispatcher, DispatcherConfig, Error, Result,
+    driver::{embed::Embedded, run::Runner},
+    memory::fork::Resident,
+    queue::Process,
+};
 
 /// A dispatcher that runs on the caller's thread, in [`LocalDispatcher::block_on`]. So a call involves no other thread.
 ///
@@ -22,9 +29,38 @@ use crate::{Dispatcher, DispatcherConfig, Result, driver::run::Runner, memory::f
 /// assert_eq!(echo.head, "hello");
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
+///
+/// # Inside another event loop
+///
+/// Any event loop can run the dispatcher on its own thread, as [`run_on_tokio`](Self::run_on_tokio) does for tokio. It calls
+/// [`turn`](Self::turn) when the [`descriptor`](Self::descriptor) is readable, and when the [`timeout`](Self::timeout) has passed.
+/// The other loop decides how to wait, so the dispatcher's wait policy has no effect.
+///
+/// ```
+/// use rustix::event::{PollFd, PollFlags, poll};
+/// use ucrpc_transport::{DispatcherConfig, LocalDispatcher};
+///
+/// let local = LocalDispatcher::new(DispatcherConfig::default())?;
+/// let descriptor = local.descriptor()?;
+/// let (done, is_done) = std::sync::mpsc::channel();
+/// local.handle().spawn_task(move || async move { _ = done.send(()) });
+/// while is_done.try_recv().is_err() {
+///     let timeout = local.timeout().try_into()?;
+///     poll(&mut [PollFd::new(&descriptor, PollFlags::IN)], Some(&timeout))?;
+///     local.turn();
+/// }
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 pub struct LocalDispatcher {
-    runner: Runner,
-    _resident: Resident,
+    /// Has one owner, except that a forked child may leak it.
+    embedded: Rc<Embedded>,
+    on_fork: OnFork,
+}
+
+/// What a child gets if the dispatcher's thread forks.
+enum OnFork {
+    Inherit { _resident: Resident },
+    StayIn(Process),
 }
 
 impl LocalDispatcher {
@@ -33,12 +69,33 @@ impl LocalDispatcher {
     /// # Errors
     /// If descriptors have run out, or if the CPU to pin to does not exist.
     pub fn new(config: DispatcherConfig) -> Result<Self> {
-        Ok(Self { runner: Runner::new(config, None)?, _resident: Resident::new() })
+        let embedded = Rc::new(Embedded::new(Runner::new(config, None)?));
+        Ok(Self { embedded, on_fork: OnFork::Inherit { _resident: Resident::new() } })
+    }
+
+    /// Keeps the dispatcher out of forked children, as a spawned one is. By default, a child of this thread inherits its sockets and
+    /// may go on running it.
+    ///
+    /// Call this before the dispatcher opens sockets, and on every local dispatcher of the thread. In a child, dropping the
+    /// dispatcher then does nothing, and running it panics.
+    #[must_use]
+    pub fn stay_in_parent(mut self) -> Self {
+        self.on_fork = OnFork::StayIn(Process::this());
+        self
+    }
+
+    fn is_left_behind(&self) -> bool {
+        matches!(self.on_fork, OnFork::StayIn(process) if !process.is_this())
+    }
+
+    fn runnable(&self) -> &Embedded {
+        assert!(!self.is_left_behind(), "this dispatcher has stayed in the parent process: make a new one");
+        &self.embedded
     }
 
     /// A handle for any thread.
     pub fn handle(&self) -> Dispatcher {
-        Dispatcher { shared: self.runner.shared().clone() }
+        Dispatcher { shared: self.embedded.runner().shared().clone() }
     }
 
     /// Runs the dispatcher on this thread until `future` is ready.
@@ -47,28 +104,63 @@ impl LocalDispatcher {
     /// If a dispatcher already runs on this thread, or if `future` panics. The dispatcher can be used again after that.
     /// A panic in a local task ends only that task.
     pub fn block_on<F: Future>(&self, future: F) -> F::Output {
-        self.runner.block_on(future)
+        self.runnable().awake().block_on(future)
     }
 
-    /// Runs the dispatcher inside tokio, on a `LocalSet` or a current-thread runtime, until `future` is ready. tokio
-    /// watches the dispatcher's descriptor, so both share one thread. The dispatcher always waits as with
-    /// [`WaitPolicy::Event`](crate::WaitPolicy::Event).
+    /// Returns a new descriptor that becomes readable when the dispatcher gets work after a call of [`timeout`](Self::timeout). Watch
+    /// it level-triggered, as `poll` does. Never read it: the next turn resets it.
     ///
     /// # Errors
-    /// If tokio cannot watch the dispatcher's descriptor.
+    /// If descriptors have run out.
+    pub fn descriptor(&self) -> Result<OwnedFd> {
+        self.embedded.descriptor().map_err(|e| Error::from_io("duplicating the dispatcher's descriptor", &e))
+    }
+
+    /// Runs one turn of the dispatcher's loop on this thread: input, timers, tasks and handlers, each within its budget. It does not
+    /// wait for input, and may be called at any time. Returns true if it had work, so that another turn is likely to find more.
+    ///
+    /// Calling this again and again is busy polling. Peers and other threads then need no system call to wake the dispatcher.
     ///
     /// # Panics
-    /// Outside a tokio runtime with I/O and time enabled.
+    /// If a dispatcher already runs on this thread.
+    pub fn turn(&self) -> bool {
+        self.runnable().awake().guarded_turn()
+    }
+
+    /// Arms the [`descriptor`](Self::descriptor), and returns how long the thread may wait for it before the next
+    /// [`turn`](Self::turn). That is zero if work is left, and at most [`DispatcherConfig::detector`].
     ///
-    /// # Cancel safety
-    /// Dropping the future pauses the dispatcher. It can be run again.
-    pub async fn run_on_tokio<F: Future>(&self, future: F) -> Result<F::Output> {
-        crate::driver::tokio::run(&self.runner, future).await
+    /// Call this before each wait that follows `turn`, [`enter`](Self::enter) or [`block_on`](Self::block_on). Without it, the
+    /// descriptor does not report all work. Any other use of the dispatcher and its connections leaves the descriptor armed, on
+    /// this thread too.
+    ///
+    /// # Panics
+    /// If a dispatcher already runs on this thread.
+    pub fn timeout(&self) -> Duration {
+        self.runnable().fall_asleep()
+    }
+
+    /// Calls `act` as if it were a task of the dispatcher. Its frames and timers then need no queue and no wake-up, and it may call
+    /// [`spawn_local`](crate::spawn_local). Some frames leave only in the next [`turn`](Self::turn).
+    ///
+    /// # Panics
+    /// If a dispatcher already runs on this thread, or if `act` panics. The dispatcher can be used again after that.
+    pub fn enter<R>(&self, act: impl FnOnce() -> R) -> R {
+        self.runnable().enter(act)
     }
 
     #[cfg(test)]
     pub(crate) fn runner(&self) -> &Runner {
-        &self.runner
+        self.embedded.runner()
+    }
+}
+
+impl Drop for LocalDispatcher {
+    fn drop(&mut self) {
+        if self.is_left_behind() {
+            // Its end would write to the epoll set and the shared memory that the parent still uses.
+            std::mem::forget(self.embedded.clone());
+        }
     }
 }
 

@@ -16,9 +16,11 @@
 //! - `cache` keeps freed runs by size class, because a fresh page costs a fault, which takes longer than receiving into it.
 //! - `reclaim` is the thread that returns what has not been used for a while.
 //! - `quota` counts what peers make us hold. Data leaves the quota when the application takes it.
+//! - `denial` decides how long a frame waits when the system has no memory for it.
 //! - `pool` is the public face of these.
 //!
-//! `application` is memory that the application registers once. `adopted` makes it a region, and has it registered.
+//! `application` is memory that the application registers once. `adopted` makes it a region, and has it registered. `foreign`
+//! is memory of the application that is no region, and `lent` is data that it can take back from a transfer.
 //!
 //! [`keep`] copies data that would otherwise pin more than its own size. `budget` counts the mappings of shared memory,
 //! `locked` the memory that RDMA devices pin, and `counters` the registrations and the copies. `fork` decides what a forked child
@@ -30,10 +32,13 @@ mod application;
 pub(crate) mod budget;
 mod cache;
 mod counters;
+mod denial;
+mod foreign;
 pub(crate) mod fork;
 mod free;
 pub mod gather;
 pub mod keep;
+mod lent;
 pub(crate) mod locked;
 mod per_process;
 mod pool;
@@ -53,9 +58,11 @@ pub use application::{MemoryRegion, RegionBuf};
 pub use cache::SizeClass;
 pub use counters::MemoryStats;
 pub(crate) use counters::counters;
+pub use foreign::ForeignBuf;
+pub use lent::{Lent, SendLoan};
 pub use pool::{Pool, PoolBuf, PoolConfig};
 pub use quota::{PoolStats, Purpose, QuotaExceeded};
-pub(crate) use region::Handle;
+pub(crate) use region::{Handle, is_adopted};
 pub(crate) use registration::{Registrar, unpin_oldest};
 
 /// The unit of pool memory and the alignment of pool buffers, bytes. `O_DIRECT` and DMA engines need it.

@@ -95,21 +95,24 @@ impl ConnectionConfig {
     /// Sets the field `connect_timeout`.
     #[must_use]
     pub fn connect_timeout(mut self, connect_timeout: Duration) -> Self {
-        (self.connect_timeout, self.chosen.connect_timeout) = (connect_timeout, true);
+        self.connect_timeout = connect_timeout;
+        self.by_setter.connect_timeout = true;
         self
     }
 
     /// Sets the field `frame_timeout`.
     #[must_use]
     pub fn frame_timeout(mut self, frame_timeout: Duration) -> Self {
-        (self.frame_timeout, self.chosen.frame_timeout) = (frame_timeout, true);
+        self.frame_timeout = frame_timeout;
+        self.by_setter.frame_timeout = true;
         self
     }
 
     /// Sets the field `keepalive`.
     #[must_use]
     pub fn keepalive(mut self, keepalive: impl Into<Option<Keepalive>>) -> Self {
-        (self.keepalive, self.chosen.keepalive) = (keepalive.into(), true);
+        self.keepalive = keepalive.into();
+        self.by_setter.keepalive = true;
         self
     }
 

@@ -14,5 +14,6 @@ pub(crate) mod placed;
 pub(crate) mod poor;
 pub(crate) mod ring_half;
 pub(crate) mod send;
+mod senders;
 pub(crate) mod tasks;
 pub(crate) mod wakers;

@@ -46,12 +46,13 @@ mod tests;
 mod window;
 mod worker;
 
-pub(crate) use cm::{CmListener, ConnRequest};
+pub(crate) use cm::CmListener;
 pub(crate) use context::Context;
 pub(crate) use event::Event;
 pub(crate) use fifo_health::{Doubt, Verdict, over_memory};
 pub(crate) use ids::{EndpointId, WorkerId};
 pub(crate) use lanes::{possible, workers_that_fit};
+pub(crate) use lent::ConnRequest;
 pub(crate) use lent::Rendezvous;
 pub(crate) use neighbours::{usable_address, with_namespaces};
 pub(crate) use op::{Mode, Payload, Sent};

@@ -33,6 +33,15 @@ fn check(target: &str, name: &str, outcome: &str) {
 #[test]
 fn headers_are_decoded_as_their_files_say() {
     for (name, bytes) in files("transport_header") {
+        if name.contains("-notes-") {
+            let outcome = match ucrpc_transport::__private::check_notes(&bytes) {
+                Some(0) => "more-",
+                Some(_) => "ok-",
+                None => "bad-",
+            };
+            check("transport_header", &name, outcome);
+            continue;
+        }
         let outcome = match header::decode(&bytes) {
             Ok((read, used)) => {
                 let mut out = [0; header::MAX_HEADER];

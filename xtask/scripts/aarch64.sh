@@ -47,6 +47,8 @@ emulate load
 # Left out is what repeats a step thousands of times, and what has deadlines for a real processor. The contract covers the loop.
 slow=(driver:: ucx::tests ::models:: proto::connection _under_load shm::tests::processes tcp::tests::edges never_split_a_frame
     records_with_almost_no_data)
+# The emulator needs mappings of its own, and these take all.
+slow+=(with_the_last_mappings cannot_be_unmapped)
 emulate ucrpc_transport "${slow[@]/#/--skip=}"
 
 promises() { # BACKEND CASE...

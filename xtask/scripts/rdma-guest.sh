@@ -90,7 +90,8 @@ cases() { # PROGRAM BACKEND CASE...
 # so they run one at a time.
 registration() {
     local case all status=0 short='the_least_limit_that_fits_a_worker_is_enough dispatchers_without_room_for_a_worker_use_tcp
-        two_regions_exchange_attachments_without_a_copy large_pieces_go_from_list_to_list_without_a_copy'
+        two_regions_exchange_attachments_without_a_copy large_pieces_go_from_list_to_list_without_a_copy
+        short_messages_wait_behind_those_without_a_buffer'
     all=$("$folder/ordinary" --list | sed -n 's|^verbs/\(.*\): test$|\1|p')
     [ -z "${UCRPC_RDMA_SHORT:-}" ] || all=$short
     for case in ${UCRPC_RDMA_CASES:-$all}; do

@@ -11,7 +11,7 @@ use std::{
 use ucrpc::{Channel, DispatcherConfig, LocalDispatcher, Server, WaitPolicy, transport::ConnectionConfig};
 
 /// How many servers, how many different weights they have, and the most instructions.
-const CASES: [(usize, usize, u64); 3] = [(3, 1, 250), (5_000, 1, 250), (100, 5, 300)];
+const CASES: [(usize, usize, u64); 3] = [(3, 1, 260), (5_000, 1, 260), (100, 5, 300)];
 const PICKS: u32 = 100_000;
 
 fn main() -> ExitCode {

@@ -255,14 +255,15 @@ fn the_connection_to_a_peer_is_described_with_the_reason_for_tcp() {
     server.wait().expect("it ends");
     let finding = said.find("peer", "ok").unwrap_or_else(|| panic!("{:?}", said.findings())).to_string();
     assert!(finding.contains("runs over ucx (sysv") || finding.contains("runs over ucx (posix"), "{finding}");
-    // `auto://` uses UCX for RDMA only, which this machine does not have.
+    // A peer on this host whose address rules out shared memory.
     let dispatcher = Dispatcher::spawn(DispatcherConfig::default()).expect("a dispatcher");
     let address = "tcp://127.0.0.1:0";
     let mut listener = dispatcher.listen(address, ListenConfig::default()).expect("it listens");
     let peer = listener.local_address().host_port().expect("a port").to_string();
     let accepting = std::thread::spawn(move || listener.blocking_accept());
     let text = ask(&peer).expect("peer", "info");
-    assert!(text.contains("runs over tcp: no rdma on this side"), "{text}");
+    assert!(text.contains("runs over tcp: ") && text.contains("the policy is tcp only"), "{text}");
+    assert!(text.contains("let the peer listen on an auto:// address"), "{text}");
     drop(accepting.join());
     dispatcher.shutdown();
     // A server of brpc, which does not know ucrpc's handshake.

@@ -349,7 +349,7 @@ pub mod echo_service_server {
     /// Serves a `T`. Give it to `ServerBuilder::service`. Clones share the same `T`.
     #[derive(Debug)]
     pub struct EchoServiceServer<T> {
-        inner: ::std::sync::Arc<T>,
+        inner: rpc::Implementation<T>,
     }
     impl<T: EchoService> EchoServiceServer<T> {
         /// Serves `inner`.
@@ -358,13 +358,15 @@ pub mod echo_service_server {
         }
         /// Serves `inner` and shares it with its other owners.
         pub fn from_arc(inner: ::std::sync::Arc<T>) -> Self {
-            Self { inner }
+            Self {
+                inner: rpc::Implementation::new(inner),
+            }
         }
     }
     impl<T> ::core::clone::Clone for EchoServiceServer<T> {
         fn clone(&self) -> Self {
             Self {
-                inner: ::std::sync::Arc::clone(&self.inner),
+                inner: ::core::clone::Clone::clone(&self.inner),
             }
         }
     }
@@ -378,122 +380,128 @@ pub mod echo_service_server {
             mut context: ::ucrpc::CallContext,
             message: rpc::Bytes,
         ) -> rpc::ReplyFuture {
-            let inner = ::std::sync::Arc::clone(&self.inner);
             match method.0 {
                 0 => {
-                    rpc::boxed(async move {
-                        let result = async {
-                            let request = rpc::decode_request_message(message)?;
-                            let response = EchoService::echo(
-                                    &*inner,
-                                    &mut context,
-                                    request,
-                                )
-                                .await?;
-                            Ok(rpc::MessageBuf::encode(&response, 0))
-                        }
-                            .await;
-                        rpc::Reply { result, context }
-                    })
+                    self.inner
+                        .call(move |inner| async move {
+                            let result = async {
+                                let request = rpc::decode_request_message(message)?;
+                                let response = EchoService::echo(
+                                        &*inner,
+                                        &mut context,
+                                        request,
+                                    )
+                                    .await?;
+                                Ok(rpc::MessageBuf::encode(&response, 0))
+                            }
+                                .await;
+                            rpc::Reply { result, context }
+                        })
                 }
                 1 => {
-                    rpc::boxed(async move {
-                        let result = async {
-                            let request = rpc::decode_request_message(message)?;
-                            let response = EchoService::ping(
-                                    &*inner,
-                                    &mut context,
-                                    request,
-                                )
-                                .await?;
-                            Ok(rpc::MessageBuf::encode(&response, 0))
-                        }
-                            .await;
-                        rpc::Reply { result, context }
-                    })
+                    self.inner
+                        .call(move |inner| async move {
+                            let result = async {
+                                let request = rpc::decode_request_message(message)?;
+                                let response = EchoService::ping(
+                                        &*inner,
+                                        &mut context,
+                                        request,
+                                    )
+                                    .await?;
+                                Ok(rpc::MessageBuf::encode(&response, 0))
+                            }
+                                .await;
+                            rpc::Reply { result, context }
+                        })
                 }
                 2 => {
-                    rpc::boxed(async move {
-                        let result = async {
-                            let request = rpc::decode_request_message(message)?;
-                            let response = EchoService::new(
-                                    &*inner,
-                                    &mut context,
-                                    request,
-                                )
-                                .await?;
-                            Ok(rpc::MessageBuf::encode(&response, 0))
-                        }
-                            .await;
-                        rpc::Reply { result, context }
-                    })
+                    self.inner
+                        .call(move |inner| async move {
+                            let result = async {
+                                let request = rpc::decode_request_message(message)?;
+                                let response = EchoService::new(
+                                        &*inner,
+                                        &mut context,
+                                        request,
+                                    )
+                                    .await?;
+                                Ok(rpc::MessageBuf::encode(&response, 0))
+                            }
+                                .await;
+                            rpc::Reply { result, context }
+                        })
                 }
                 3 => {
-                    rpc::boxed(async move {
-                        let result = async {
-                            let request = rpc::decode_request_message(message)?;
-                            let response = EchoService::r#type(
-                                    &*inner,
-                                    &mut context,
-                                    request,
-                                )
-                                .await?;
-                            Ok(rpc::MessageBuf::encode(&response, 0))
-                        }
-                            .await;
-                        rpc::Reply { result, context }
-                    })
+                    self.inner
+                        .call(move |inner| async move {
+                            let result = async {
+                                let request = rpc::decode_request_message(message)?;
+                                let response = EchoService::r#type(
+                                        &*inner,
+                                        &mut context,
+                                        request,
+                                    )
+                                    .await?;
+                                Ok(rpc::MessageBuf::encode(&response, 0))
+                            }
+                                .await;
+                            rpc::Reply { result, context }
+                        })
                 }
                 4 => {
-                    rpc::boxed(async move {
-                        let result = async {
-                            let mut stream = rpc::ServedStream::accept::<
-                                super::EchoResponse,
-                            >(&mut context)?;
-                            let request = stream.requests();
-                            let response = stream
-                                .run(EchoService::chat(&*inner, &mut context, request))
-                                .await??;
-                            stream.send(&mut context, response).await
-                        }
-                            .await;
-                        rpc::Reply { result, context }
-                    })
+                    self.inner
+                        .call(move |inner| async move {
+                            let result = async {
+                                let mut stream = rpc::ServedStream::accept::<
+                                    super::EchoResponse,
+                                >(&mut context)?;
+                                let request = stream.requests();
+                                let response = stream
+                                    .run(EchoService::chat(&*inner, &mut context, request))
+                                    .await??;
+                                stream.send(&mut context, response).await
+                            }
+                                .await;
+                            rpc::Reply { result, context }
+                        })
                 }
                 5 => {
-                    rpc::boxed(async move {
-                        let result = async {
-                            let request = rpc::decode_request_message(message)?;
-                            let stream = rpc::ServedStream::accept::<
-                                super::shared::Stamp,
-                            >(&mut context)?;
-                            let response = EchoService::list(
-                                    &*inner,
-                                    &mut context,
-                                    request,
-                                )
-                                .await?;
-                            stream.send(&mut context, response).await
-                        }
-                            .await;
-                        rpc::Reply { result, context }
-                    })
+                    self.inner
+                        .call(move |inner| async move {
+                            let result = async {
+                                let request = rpc::decode_request_message(message)?;
+                                let stream = rpc::ServedStream::accept::<
+                                    super::shared::Stamp,
+                                >(&mut context)?;
+                                let response = EchoService::list(
+                                        &*inner,
+                                        &mut context,
+                                        request,
+                                    )
+                                    .await?;
+                                stream.send(&mut context, response).await
+                            }
+                                .await;
+                            rpc::Reply { result, context }
+                        })
                 }
                 6 => {
-                    rpc::boxed(async move {
-                        let result = async {
-                            let mut stream = rpc::ServedStream::accept::<
-                                super::EchoResponse,
-                            >(&mut context)?;
-                            let request = stream.requests();
-                            let response = stream
-                                .run(EchoService::join(&*inner, &mut context, request))
-                                .await??;
-                            stream.reply(&response)
-                        }
-                            .await;
-                        rpc::Reply { result, context }
-                    })
+                    self.inner
+                        .call(move |inner| async move {
+                            let result = async {
+                                let mut stream = rpc::ServedStream::accept::<
+                                    super::EchoResponse,
+                                >(&mut context)?;
+                                let request = stream.requests();
+                                let response = stream
+                                    .run(EchoService::join(&*inner, &mut context, request))
+                                    .await??;
+                                stream.reply(&response)
+                            }
+                                .await;
+                            rpc::Reply { result, context }
+                        })
                 }
                 _ => rpc::no_such_method(context),
             }
@@ -576,7 +584,7 @@ pub mod http_empty_v2_server {
     /// Serves a `T`. Give it to `ServerBuilder::service`. Clones share the same `T`.
     #[derive(Debug)]
     pub struct HttpEmptyV2Server<T> {
-        inner: ::std::sync::Arc<T>,
+        inner: rpc::Implementation<T>,
     }
     impl<T: HttpEmptyV2> HttpEmptyV2Server<T> {
         /// Serves `inner`.
@@ -585,13 +593,15 @@ pub mod http_empty_v2_server {
         }
         /// Serves `inner` and shares it with its other owners.
         pub fn from_arc(inner: ::std::sync::Arc<T>) -> Self {
-            Self { inner }
+            Self {
+                inner: rpc::Implementation::new(inner),
+            }
         }
     }
     impl<T> ::core::clone::Clone for HttpEmptyV2Server<T> {
         fn clone(&self) -> Self {
             Self {
-                inner: ::std::sync::Arc::clone(&self.inner),
+                inner: ::core::clone::Clone::clone(&self.inner),
             }
         }
     }
@@ -605,7 +615,6 @@ pub mod http_empty_v2_server {
             mut context: ::ucrpc::CallContext,
             message: rpc::Bytes,
         ) -> rpc::ReplyFuture {
-            let inner = ::std::sync::Arc::clone(&self.inner);
             match method.0 {
                 _ => rpc::no_such_method(context),
             }
@@ -713,7 +722,7 @@ pub mod result_server {
     /// Serves a `T`. Give it to `ServerBuilder::service`. Clones share the same `T`.
     #[derive(Debug)]
     pub struct ResultServer<T> {
-        inner: ::std::sync::Arc<T>,
+        inner: rpc::Implementation<T>,
     }
     impl<T: Result> ResultServer<T> {
         /// Serves `inner`.
@@ -722,13 +731,15 @@ pub mod result_server {
         }
         /// Serves `inner` and shares it with its other owners.
         pub fn from_arc(inner: ::std::sync::Arc<T>) -> Self {
-            Self { inner }
+            Self {
+                inner: rpc::Implementation::new(inner),
+            }
         }
     }
     impl<T> ::core::clone::Clone for ResultServer<T> {
         fn clone(&self) -> Self {
             Self {
-                inner: ::std::sync::Arc::clone(&self.inner),
+                inner: ::core::clone::Clone::clone(&self.inner),
             }
         }
     }
@@ -742,19 +753,19 @@ pub mod result_server {
             mut context: ::ucrpc::CallContext,
             message: rpc::Bytes,
         ) -> rpc::ReplyFuture {
-            let inner = ::std::sync::Arc::clone(&self.inner);
             match method.0 {
                 0 => {
-                    rpc::boxed(async move {
-                        let result = async {
-                            let request = rpc::decode_request_message(message)?;
-                            let response = Result::send(&*inner, &mut context, request)
-                                .await?;
-                            Ok(rpc::MessageBuf::encode(&response, 0))
-                        }
-                            .await;
-                        rpc::Reply { result, context }
-                    })
+                    self.inner
+                        .call(move |inner| async move {
+                            let result = async {
+                                let request = rpc::decode_request_message(message)?;
+                                let response = Result::send(&*inner, &mut context, request)
+                                    .await?;
+                                Ok(rpc::MessageBuf::encode(&response, 0))
+                            }
+                                .await;
+                            rpc::Reply { result, context }
+                        })
                 }
                 _ => rpc::no_such_method(context),
             }

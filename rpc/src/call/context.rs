@@ -362,6 +362,15 @@ impl CallContext {
         self.attachment.receive_list(buffers.into_iter().map(Into::into).collect()).await
     }
 
+    /// Like [`receive_attachment_list`](Self::receive_attachment_list), for buffers that their owner can take back at any time.
+    ///
+    /// # Errors
+    ///
+    /// As for `receive_attachment`. The loan still has its buffers then, and also if the future is dropped.
+    pub async fn receive_attachment_into(&mut self, loan: &mut super::RecvLoan) -> Result<Vec<RecvBuf>, Status> {
+        loan.receive(&mut self.attachment).await
+    }
+
     /// The number by which the caller finds this call in logs.
     pub fn log_id(&self) -> Option<i64> {
         self.log_id

@@ -1,12 +1,13 @@
 //! From frames to calls and responses.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use prost::Message;
 use ucrpc_transport::keep::Fields;
 
+use super::pieces::Pieces;
 use super::{CallStats, Decoded, Metadata, RawResponse};
 use crate::codec::{CompressType, verify_checksum};
-use crate::wire::RpcMeta;
+use crate::wire::{RpcMeta, Segments};
 use crate::{Code, Status};
 
 /// Protobuf, the only supported content type.
@@ -82,7 +83,7 @@ fn check(meta: &RpcMeta<'_>, message: &[u8], attachment: &[u8]) -> Result<Compre
 /// [`Code::EREQUEST`] if the bytes are not a valid `M`.
 #[inline]
 pub fn decode_request_message<M: Message + Default>(message: Bytes) -> Result<M, Status> {
-    decode_message(message, Code::EREQUEST, "request")
+    decode_message(Fields::from(message), Code::EREQUEST, "request")
 }
 
 /// Decodes a response's message.
@@ -92,12 +93,30 @@ pub fn decode_request_message<M: Message + Default>(message: Bytes) -> Result<M,
 /// [`Code::ERESPONSE`] if the bytes are not a valid `M`.
 #[inline]
 pub fn decode_response_message<M: Message + Default>(message: Bytes) -> Result<M, Status> {
-    decode_message(message, Code::ERESPONSE, "response")
+    decode_message(Fields::from(message), Code::ERESPONSE, "response")
+}
+
+/// Does the same as [`decode_request_message`] for a message of a stream.
+pub(crate) fn decode_streamed_request<M: Message + Default>(message: Segments) -> Result<M, Status> {
+    decode_pieces(message, Code::EREQUEST, "request")
+}
+
+/// Does the same as [`decode_response_message`] for a message of a stream.
+pub(crate) fn decode_streamed_response<M: Message + Default>(message: Segments) -> Result<M, Status> {
+    decode_pieces(message, Code::ERESPONSE, "response")
 }
 
 #[inline]
-fn decode_message<M: Message + Default>(message: Bytes, code: Code, what: &str) -> Result<M, Status> {
+fn decode_pieces<M: Message + Default>(message: Segments, code: Code, what: &str) -> Result<M, Status> {
+    if message.pieces().len() > 1 {
+        return decode_message(Pieces::new(message.into_vec()), code, what);
+    }
+    decode_message(Fields::from(message.into_bytes()), code, what)
+}
+
+#[inline]
+fn decode_message<M: Message + Default>(message: impl Buf, code: Code, what: &str) -> Result<M, Status> {
     let mut decoded = M::default();
-    decoded.merge(Fields::from(message)).map_err(|error| Status::new(code, format!("cannot parse {what}: {error}")))?;
+    decoded.merge(message).map_err(|error| Status::new(code, format!("cannot parse {what}: {error}")))?;
     Ok(decoded)
 }

@@ -21,10 +21,13 @@ pub(super) fn cut_to(mut list: Vec<RecvBuf>, len: usize) -> Result<Vec<RecvBuf>,
         left -= buffer.len();
     }
     if left > 0 {
-        let text = format!("the attachment has {len} bytes, and the list of buffers {}", len - left);
-        return Err(Status::new(Code::EMSGSIZE, text));
+        return Err(too_long(len, len - left));
     }
     Ok(list)
+}
+
+pub(super) fn too_long(len: usize, room: usize) -> Status {
+    Status::new(Code::EMSGSIZE, format!("the attachment has {len} bytes, and the list of buffers {room}"))
 }
 
 pub(super) fn fill(mut list: Vec<RecvBuf>, attachment: &[u8]) -> Vec<RecvBuf> {
@@ -54,7 +57,7 @@ struct State {
 impl SharedList {
     pub(crate) fn new(buffers: Vec<RecvBuf>) -> (Self, ReturnedList) {
         let (list, returned) = RecvList::lend(buffers);
-        (Self(Arc::new(Mutex::new(State { unused: Some(list), limit: None }))), returned)
+        (list.into(), returned)
     }
 
     pub(crate) fn set_deadline(&self, deadline: Deadline, dispatcher: &Dispatcher) {
@@ -71,7 +74,7 @@ impl SharedList {
     /// The response to another attempt may still be arriving in them. This waits for that until the deadline.
     pub(crate) async fn finish(
         self,
-        mut returned: ReturnedList,
+        mut returned: impl Future<Output = Vec<RecvBuf>> + Unpin,
         attachment: Bytes,
         listed: usize,
     ) -> Result<Vec<RecvBuf>, Status> {
@@ -92,6 +95,12 @@ impl SharedList {
         });
         let len = if attachment.is_empty() { listed } else { attachment.len() };
         Ok(fill(cut_to(list.await?, len)?, &attachment))
+    }
+}
+
+impl From<RecvList> for SharedList {
+    fn from(list: RecvList) -> Self {
+        Self(Arc::new(Mutex::new(State { unused: Some(list), limit: None })))
     }
 }
 

@@ -60,7 +60,7 @@ impl Peer {
         self.connection().map(|connection| &connection.transport)
     }
 
-    /// Everything that is known about the connection, such as why it does not use UCX.
+    /// Everything that is known about the connection, such as why it uses TCP.
     pub fn connection(&self) -> Option<&ConnectionInfo> {
         self.connection.as_ref()?.info()
     }

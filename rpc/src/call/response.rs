@@ -83,7 +83,7 @@ pub struct CallStats {
     pub bytes_sent: u64,
     /// Bytes of the response's frame.
     pub bytes_received: u64,
-    /// The transport that carried the response, as in an address: `tcp`, `ucx`, `unix`, `mem`.
+    /// The transport that carried the response: `tcp`, `shared memory`, `ucx`, `unix` or `mem`.
     pub transport: &'static str,
 }
 

@@ -368,6 +368,7 @@ impl ChannelBuilder {
             queue,
             budget: Budget::new(self.budget),
             counters: Arc::default(),
+            calls: Default::default(),
         });
         if let Some(endpoints) = &inner.endpoints {
             DiscoveryTask::start(&inner, endpoints, source, self.policy, each);

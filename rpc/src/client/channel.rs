@@ -30,7 +30,8 @@ pub enum ConnectionType {
 ///
 /// # Callers read their own answers
 ///
-/// With the default dispatchers, a task that awaits a call runs the event loop of its channel on its own thread.
+/// With the default dispatchers, a task that awaits a call or the next message of a stream runs the event loop of its channel on its
+/// own thread.
 ///
 /// - A waiting task spins for at most the `spin` time of the wait policy. A task that makes one call after another yields to the
 ///   other tasks of its thread every 25 us.
@@ -70,10 +71,10 @@ impl Channel {
     /// The channel's counters.
     pub fn stats(&self) -> ChannelStats {
         let in_flight = self.inner.conns().iter().map(|conn| conn.calls().waiting() as u64).sum();
-        ChannelStats { in_flight, ..self.inner.counters.snapshot() }
+        ChannelStats { calls: self.inner.calls.sum(), in_flight, ..self.inner.counters.snapshot() }
     }
 
-    /// Describes each open connection: its transport, and why it does not use UCX.
+    /// Describes each open connection: its transport, and the reason if that is TCP.
     pub fn connection_infos(&self) -> Vec<ConnectionInfo> {
         self.inner.conns().iter().filter_map(|conn| conn.sender.info().cloned()).collect()
     }

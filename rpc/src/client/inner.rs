@@ -16,11 +16,17 @@ use super::retry::{Backoff, Budget, RetryPolicy};
 use super::stats::Counters;
 use crate::call::{CallOptions, Deadline, Inherited};
 use crate::place::Place;
+use crate::shard::ShardedCounter;
 use crate::streaming::StreamConfig;
 use crate::streams::Streams;
 use crate::testing::{PausedClock, PausedTimer};
 use crate::wire::Limits;
 
+/// A process may have thousands of channels, so their counters have few shards.
+const CALL_SHARDS: usize = 4;
+
+/// Each call changes the count of its `Arc`, and reads most fields. The alignment keeps them in different cache lines.
+#[repr(align(128))]
 pub(super) struct ChannelInner {
     pub(super) settings: Settings,
     pub(super) place: Place,
@@ -31,7 +37,9 @@ pub(super) struct ChannelInner {
     /// The timeout as it goes on the wire, unless it is zero or endless.
     pub(super) timeout_ms: Option<i32>,
     pub(super) budget: Budget,
+    /// Counts what is rare. `calls` is the only counter that every call changes.
     pub(super) counters: Arc<Counters>,
+    pub(super) calls: ShardedCounter<CALL_SHARDS>,
 }
 
 /// What the builder has set.

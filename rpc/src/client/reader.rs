@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::{Context, Poll, Waker, ready};
+use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -13,8 +13,8 @@ use ucrpc_transport::__private::allow_rest;
 use ucrpc_transport::{Body, Connection, Frame, Frames, Portable};
 
 use super::connection::Conn;
+use super::mailbox::{Answer, Mailbox};
 use super::send_queue::Lane;
-use super::table::Answer;
 use crate::alarm::Alarm;
 use crate::call::{Decoded, decode_parts};
 use crate::side::{LARGE, is_control};
@@ -99,7 +99,7 @@ impl Portable for Reader {
         lanes.into_iter().flatten().for_each(|lane| self.conn.send_queued(lane, cx));
         if self.alarm.poll(&self.conn.dispatcher, armed, cx).is_ready() {
             let due = self.conn.calls().expire(Instant::now());
-            due.into_iter().for_each(Waker::wake);
+            due.into_iter().for_each(Mailbox::remind);
             // The next turn handles further deadlines, or sets the alarm.
             cx.waker().wake_by_ref();
         }
@@ -130,8 +130,8 @@ impl Reader {
         self.is_paused = !self.is_paused;
         self.conn.subchannel.notify_discovery();
         if self.is_paused && self.conn.subchannel.membership.is_some() {
-            let wakers = self.conn.calls().take_wakers();
-            wakers.into_iter().for_each(Waker::wake);
+            let mailboxes = self.conn.calls().mailboxes();
+            mailboxes.into_iter().for_each(Mailbox::remind);
         }
     }
 

@@ -10,7 +10,7 @@ use ucrpc_transport::{Announcement, Planner, RecvBuf, RecvPlan, keep, lock::Mute
 
 use super::call::{Call, RawCaller};
 use crate::Status;
-use crate::call::{Response, ResponseMemory, SharedList};
+use crate::call::{RecvLoan, Response, ResponseMemory, SharedList};
 use crate::wire::{Limits, Step, parse};
 
 impl<C: RawCaller, Req: Message, Resp: Message + Default> Call<C, Req, Resp> {
@@ -61,6 +61,13 @@ impl<C: RawCaller, Req: Message, Resp: Message + Default> Call<C, Req, Resp> {
         let mut response = self.await?;
         let (attachment, listed) = (std::mem::take(&mut response.raw.attachment), response.raw.listed as usize);
         Ok((response, list.finish(returned, attachment, listed).await?))
+    }
+
+    /// Receives the response's attachment into buffers that their owner can take back at any time. Pass the response to
+    /// [`RecvLoan::finish`] to get them with the attachment.
+    pub fn receive_into_loan(mut self, loan: &RecvLoan) -> Self {
+        loan.lend_to(&mut self.options);
+        self
     }
 }
 

@@ -3,8 +3,6 @@
 ucrpc_transport::counters! {
     /// Counters of a channel.
     ChannelStats, Counters of std::sync::atomic::AtomicU64 {
-        /// Calls started.
-        calls,
         /// Calls that failed.
         failed,
         /// Attempts after a failed one.
@@ -28,6 +26,8 @@ ucrpc_transport::counters! {
         /// Other invalid frames.
         stray_frames,
     } and {
+        /// Calls started.
+        calls,
         /// Attempts that wait for their answer.
         in_flight,
     }

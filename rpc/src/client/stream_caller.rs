@@ -8,8 +8,8 @@ use prost::Message;
 
 use super::{Call, RawCall, RawCaller, StreamingCall};
 use crate::Status;
+use crate::call::decode::{decode_response_message, decode_streamed_response};
 use crate::call::{RawResponse, Response};
-use crate::codec::decode_response_message;
 use crate::streaming::{Streaming, batches};
 use crate::wire::MessageBuf;
 
@@ -81,7 +81,7 @@ fn decoded<T: Message + Default + 'static>(
     Box::pin(async move {
         let (response, mut messages) = started?.await?;
         let late = messages.late_metadata();
-        let decoded = Streaming::decode(decode_response_message, move |cx| Pin::new(&mut messages).poll_next(cx));
+        let decoded = Streaming::decode(decode_streamed_response, move |cx| Pin::new(&mut messages).poll_next(cx));
         Ok(decoded.with_response(response).with_late_metadata(late))
     })
 }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
-use futures_core::Stream;
 use prost::Message;
 
 use super::attempts::Opens;
@@ -13,8 +12,8 @@ use super::call::{Call, RawCall};
 use super::channel::Channel;
 use super::open_stream::OpenStream;
 use crate::alarm::Alarm;
+use crate::call::decode::{decode_response_message, decode_streamed_response};
 use crate::call::{RawResponse, Response};
-use crate::codec::decode_response_message;
 use crate::streaming::{StreamReader, StreamWriter, Streaming, Unsent};
 use crate::streams::{StreamCore, StreamEnd};
 use crate::testing::PausedTimer;
@@ -216,9 +215,9 @@ impl Replies {
     fn decode<T: Message + Default + 'static>(mut self, response: RawResponse) -> Streaming<T> {
         let next = move |cx: &mut Context<'_>| {
             self.check_deadline(cx)?;
-            Pin::new(&mut self.reader).poll_next(cx)
+            self.reader.poll_pieces(cx)
         };
-        Streaming::decode(decode_response_message, next).with_response(response)
+        Streaming::decode(decode_streamed_response, next).with_response(response)
     }
 }
 

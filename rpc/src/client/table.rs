@@ -1,16 +1,13 @@
 //! The attempts in flight on one connection. Callers enter them, and the connection's reader completes them.
 //!
-//! Under one lock, an attempt is in exactly one state: waiting, done, or gone. So it ends exactly once, whichever comes
-//! first: its response, its caller giving up, or the end of the connection.
+//! An attempt leaves the table exactly once, under its lock, whichever comes first: its response, its caller giving up, or the end
+//! of the connection. Whoever takes it out gets its [`Mailbox`].
 
-use std::task::{Context, Waker};
 use std::time::Instant;
 
-use bytes::Bytes;
-
+use super::deadlines::{Deadlines, Timer};
+use super::mailbox::Mailbox;
 use super::send_queue::{Lane, SendQueue};
-use crate::alarm::Deadlines;
-use crate::call::Decoded;
 use crate::{Code, Status};
 
 /// The low bits of a correlation id are a place in the table. The bits above count the attempts.
@@ -19,54 +16,47 @@ const PLACE_BITS: u32 = 20;
 /// Attempts in flight on one connection.
 const MAX_CALLS: usize = 1 << PLACE_BITS;
 
-/// The answer to an attempt.
-#[derive(Debug)]
-pub(super) enum Answer {
-    /// Decoded by the reader.
-    Decoded(Result<Decoded, Status>),
-    /// A head and a body, compressed or with a checksum. The caller decodes them on its own thread.
-    Packed(Bytes, Bytes),
-    /// The connection ended.
-    Lost(Status),
-}
+/// With this many attempts in flight, only one in so many is a sample of the latency. Each sample writes to memory that all callers share.
+const SAMPLE_ONE_IN: usize = 8;
 
 #[derive(Default)]
 struct Slot {
-    /// 0 while the place is free.
     id: i64,
-    waker: Option<Waker>,
-    /// When its caller wants to be woken if nothing arrives. The timer clears the time when it has come.
-    wake_at: Option<Instant>,
-    answer: Option<Answer>,
-    /// Bytes of the frame that brought the answer.
-    bytes: u64,
+    /// `None` while the place is free.
+    mailbox: Option<Mailbox>,
+    /// When its caller wants to be woken if nothing arrives.
+    timer: Timer,
+    /// While the place is free: the next free one, or the length of the table.
+    next_free: usize,
     /// The last id in this place of which the server has said that its handler runs.
     running: i64,
     /// The last id in this place whose request took a side connection.
     on_side: i64,
 }
 
-impl Slot {
-    #[inline]
-    fn is_waiting(&self) -> bool {
-        self.id != 0 && self.answer.is_none()
+impl AsMut<Timer> for Slot {
+    fn as_mut(&mut self) -> &mut Timer {
+        &mut self.timer
     }
 }
 
+/// The fields that each attempt changes come first, and share a cache line with the table's lock.
 #[derive(Default)]
+#[repr(C)]
 pub(super) struct CallTable {
-    slots: Vec<Slot>,
-    free: Vec<u32>,
+    /// A free place, or the length of the table.
+    first_free: usize,
     /// How many attempts have entered.
     entered: u64,
     /// Attempts without an answer.
     waiting: usize,
-    pub(super) queue: SendQueue,
-    /// Attempts that were given up before it was known whether the server understands a cancel.
-    uncancelled: Vec<i64>,
-    deadlines: Deadlines,
+    slots: Vec<Slot>,
     /// No further attempt can enter.
     ended: bool,
+    pub(super) queue: SendQueue,
+    deadlines: Deadlines,
+    /// Attempts that were given up before it was known whether the server understands a cancel.
+    uncancelled: Vec<i64>,
 }
 
 /// An attempt that has entered the table.
@@ -81,61 +71,56 @@ pub(super) struct Entered {
     pub(super) rearm: bool,
 }
 
-/// What a look at an attempt finds.
-pub(super) enum Polled {
-    Answer(Answer, u64),
-    /// The time to be woken has come without an answer.
-    Due,
-    Pending {
-        /// The reader has to set its timer to an earlier time.
-        rearm: bool,
-    },
+impl Entered {
+    /// Returns true if the attempt's latency should count for the health of its server.
+    #[inline]
+    pub(super) fn is_sample(self) -> bool {
+        self.waiting < SAMPLE_ONE_IN || (self.id >> PLACE_BITS) as usize % SAMPLE_ONE_IN == 0
+    }
 }
 
-#[inline]
-fn register(waker: &mut Option<Waker>, cx: &Context<'_>) {
-    match waker {
-        Some(waker) => waker.clone_from(cx.waker()),
-        None => *waker = Some(cx.waker().clone()),
-    }
+/// What a caller learns when it sets the timer of its attempt again.
+pub(super) enum Rearmed {
+    /// The time has come.
+    Due,
+    /// The reader has to set its own timer to an earlier time.
+    Earlier,
+    Later,
 }
 
 impl CallTable {
     /// Enters an attempt, unless the table has ended. Fails if there are [`MAX_CALLS`] attempts.
     #[inline(always)]
-    pub(super) fn enter(&mut self, wake_at: Option<Instant>) -> Result<Option<Entered>, Status> {
+    pub(super) fn enter(&mut self, mailbox: Mailbox, wake_at: Option<Instant>) -> Result<Option<Entered>, Status> {
         if self.ended {
             return Ok(None);
         }
-        let place = match self.free.pop() {
-            Some(place) => place as usize,
-            None => self.add_slot()?,
-        };
+        let place = self.first_free;
+        if place == self.slots.len() {
+            self.add_slot()?;
+        }
         // The id is positive, and no two of 2^43 attempts in a row share it.
         self.entered += 1;
         let number = (self.entered & ((1 << (63 - PLACE_BITS)) - 1)).max(1);
         let id = (number << PLACE_BITS | place as u64) as i64;
         let slot = &mut self.slots[place];
-        (slot.id, slot.wake_at) = (id, wake_at);
+        slot.id = id;
+        slot.mailbox = Some(mailbox);
+        self.first_free = slot.next_free;
         self.waiting += 1;
-        let must_queue = self.queue.has_frames(Lane::Main);
-        Ok(Some(Entered { id, waiting: self.waiting, must_queue, rearm: self.arm(place, wake_at) }))
+        let rearm = self.deadlines.set(&mut slot.timer, place, wake_at);
+        Ok(Some(Entered { id, waiting: self.waiting, must_queue: self.queue.has_frames(Lane::Main), rearm }))
     }
 
     #[cold]
-    fn add_slot(&mut self) -> Result<usize, Status> {
+    fn add_slot(&mut self) -> Result<(), Status> {
         if self.slots.len() >= MAX_CALLS {
             let text =
                 format!("more than {MAX_CALLS} calls on a connection: open more with `ChannelBuilder::connections`");
             return Err(Status::new(Code::EOVERCROWDED, text));
         }
-        self.slots.push(Slot::default());
-        Ok(self.slots.len() - 1)
-    }
-
-    #[inline]
-    fn arm(&mut self, place: usize, at: Option<Instant>) -> bool {
-        at.is_some_and(|at| self.deadlines.add(at, place))
+        self.slots.push(Slot { next_free: self.slots.len() + 1, ..Slot::default() });
+        Ok(())
     }
 
     fn place(id: i64) -> usize {
@@ -154,7 +139,9 @@ impl CallTable {
     }
 
     pub(super) fn set_on_side(&mut self, id: i64) {
-        self.slots[Self::place(id)].on_side = id;
+        if let Some(slot) = self.slots.get_mut(Self::place(id)).filter(|slot| slot.id == id) {
+            slot.on_side = id;
+        }
     }
 
     /// Lets the requests of at least `len` bytes that wait for the main connection take a side connection.
@@ -166,47 +153,29 @@ impl CallTable {
         self.slots[Self::place(id)].on_side == id
     }
 
-    /// Completes the attempt that waits for this id. Returns the waker of its caller, and where to put the answer.
+    /// Takes out the attempt that waits under this id, if there is one.
     #[inline]
-    pub(super) fn complete(&mut self, id: i64, bytes: u64) -> Option<(Option<Waker>, &mut Option<Answer>)> {
-        let slot = self.slots.get_mut(Self::place(id)).filter(|slot| slot.id == id && slot.is_waiting())?;
-        slot.bytes = bytes;
+    pub(super) fn remove(&mut self, id: i64) -> Option<Mailbox> {
+        let place = Self::place(id);
+        let slot = self.slots.get_mut(place).filter(|slot| slot.id == id)?;
+        let mailbox = slot.mailbox.take()?;
+        slot.timer.cancel();
+        slot.next_free = std::mem::replace(&mut self.first_free, place);
         self.waiting -= 1;
-        Some((slot.waker.take(), &mut slot.answer))
+        Some(mailbox)
     }
 
-    /// Returns true if an attempt has no answer yet. Its caller is running, and so need not be woken.
-    #[inline]
-    pub(super) fn is_awaited_in_place(&mut self, id: i64) -> bool {
-        let slot = &mut self.slots[Self::place(id)];
-        slot.waker = None;
-        slot.is_waiting()
-    }
-
-    /// Takes out an attempt's answer, or registers its caller, to be woken at `wake_at` at the latest.
-    #[inline]
-    pub(super) fn poll(&mut self, id: i64, wake_at: Option<Instant>, cx: &Context<'_>) -> Polled {
-        let slot = &mut self.slots[Self::place(id)];
-        if let Some(answer) = slot.answer.take() {
-            self.free.push(Self::place(std::mem::take(&mut slot.id)) as u32);
-            return Polled::Answer(answer, slot.bytes);
+    /// Sets the timer of an attempt again, unless the attempt has left the table or its time has come.
+    pub(super) fn rearm(&mut self, id: i64, wake_at: Option<Instant>) -> Rearmed {
+        let place = Self::place(id);
+        let slot = &mut self.slots[place];
+        if slot.id != id || slot.mailbox.is_none() {
+            return Rearmed::Later;
         }
-        register(&mut slot.waker, cx);
-        if slot.wake_at.is_none() && wake_at.is_some_and(|at| at <= Instant::now()) {
-            return Polled::Due;
+        if !slot.timer.is_set() && wake_at.is_some_and(|at| at <= Instant::now()) {
+            return Rearmed::Due;
         }
-        let is_new = std::mem::replace(&mut slot.wake_at, wake_at) != wake_at;
-        Polled::Pending { rearm: is_new && self.arm(Self::place(id), wake_at) }
-    }
-
-    /// Removes an attempt whose caller has given up. True if the answer had not arrived.
-    pub(super) fn leave(&mut self, id: i64) -> bool {
-        let Some(slot) = self.slots.get_mut(Self::place(id)).filter(|slot| slot.id == id) else { return false };
-        // This drops what the slot held, under the lock. Nothing in it takes the same lock.
-        let was_waiting = std::mem::take(slot).is_waiting();
-        self.free.push(Self::place(id) as u32);
-        self.waiting -= usize::from(was_waiting);
-        was_waiting
+        if self.deadlines.set(&mut slot.timer, place, wake_at) { Rearmed::Earlier } else { Rearmed::Later }
     }
 
     /// Remembers to cancel an attempt if the server turns out to be ucrpc. A server that never answers cannot make us remember
@@ -226,34 +195,23 @@ impl CallTable {
         self.deadlines.armed()
     }
 
-    /// Returns the wakers of callers whose time has come.
-    pub(super) fn expire(&mut self, now: Instant) -> Vec<Waker> {
-        let mut due = Vec::new();
-        self.deadlines.expire(now, |place, at| {
-            let slot = &mut self.slots[place];
-            if slot.wake_at.take_if(|wake_at| *wake_at == at).is_some() {
-                due.extend(slot.waker.take());
-            }
-        });
-        due
+    /// Returns the mailboxes of callers whose time has come.
+    pub(super) fn expire(&mut self, now: Instant) -> Vec<Mailbox> {
+        let due = self.deadlines.expire(now, &mut self.slots);
+        due.into_iter().filter_map(|place| self.slots[place].mailbox.clone()).collect()
     }
 
-    /// Takes the wakers of all callers that wait.
-    pub(super) fn take_wakers(&mut self) -> Vec<Waker> {
-        self.slots.iter_mut().filter(|slot| slot.is_waiting()).filter_map(|slot| slot.waker.take()).collect()
+    /// The mailboxes of all attempts.
+    pub(super) fn mailboxes(&self) -> Vec<Mailbox> {
+        self.slots.iter().filter_map(|slot| slot.mailbox.clone()).collect()
     }
 
-    /// Ends the table. Every waiting attempt is lost, and no further one can enter.
-    pub(super) fn end(&mut self, status: Status) -> Vec<Waker> {
-        let mut wakers = Vec::new();
-        for slot in self.slots.iter_mut().filter(|slot| slot.is_waiting()) {
-            wakers.extend(slot.waker.take());
-            (slot.answer, slot.bytes) = (Some(Answer::Lost(status.clone())), 0);
-        }
+    /// Takes out all attempts. No further one can enter.
+    pub(super) fn end(&mut self) -> Vec<Mailbox> {
         self.waiting = 0;
         self.deadlines = Deadlines::default();
         self.ended = true;
-        wakers
+        self.slots.iter_mut().filter_map(|slot| slot.mailbox.take()).collect()
     }
 
     /// Ends the table if no attempt waits. Returns whether it has ended.
@@ -271,12 +229,35 @@ impl CallTable {
 mod tests {
     use super::*;
 
+    fn enter(table: &mut CallTable) -> Option<i64> {
+        table.enter(Mailbox::new(), None).unwrap().map(|entered| entered.id)
+    }
+
     #[test]
     fn a_table_that_ends_while_idle_takes_no_more_attempts() {
         let mut table = CallTable::default();
-        let Entered { id, .. } = table.enter(None).unwrap().expect("a place");
+        let id = enter(&mut table).expect("a place");
         assert!(!table.end_if_idle(), "an attempt waits");
-        assert!(table.leave(id) && table.end_if_idle());
-        assert!(matches!(table.enter(None), Ok(None)));
+        assert!(table.remove(id).is_some() && table.end_if_idle());
+        assert_eq!(enter(&mut table), None);
+    }
+
+    #[test]
+    fn an_attempt_leaves_once_and_its_id_does_not_name_the_next_one_in_its_place() {
+        let mut table = CallTable::default();
+        let mut random = fastrand::Rng::with_seed(1);
+        let mut waiting = Vec::new();
+        for _ in 0..10_000 {
+            waiting.extend(enter(&mut table));
+            while waiting.len() > random.usize(..50) {
+                let id = waiting.swap_remove(random.usize(..waiting.len()));
+                assert!(table.remove(id).is_some() && table.remove(id).is_none());
+                let next = enter(&mut table).expect("a place");
+                assert!(table.remove(id).is_none() && table.remove(next).is_some());
+            }
+            assert_eq!(table.waiting(), waiting.len());
+        }
+        assert!(table.slots.len() <= 50, "places are used again");
+        assert_eq!(table.end().len(), waiting.len());
     }
 }

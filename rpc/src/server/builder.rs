@@ -228,6 +228,7 @@ impl ServerBuilder {
 
     /// Limits how many calls run at the same time. The server refuses further calls immediately, with
     /// [`ELIMIT`](crate::Code::ELIMIT). Default: 131,072. A waiting call takes about 1 kB in addition to its request.
+    /// On a [concurrent](Self::concurrent) server, a call waits instead while handlers that compute or block hold the places.
     ///
     /// The default does not protect the first server that returns after an outage, which gets the calls of all. Set it to
     /// what the memory allows.

@@ -24,6 +24,7 @@ use crate::alarm::until;
 use crate::call::{CallContext, Deadline, Heading, Peer, Reply};
 use crate::codec::CompressType;
 use crate::service::{MethodDescriptor, Service};
+use crate::shard::LocalArc;
 use crate::streaming::{Outflow, Piped, Streaming};
 use crate::{Code, Status};
 
@@ -35,7 +36,7 @@ use crate::{Code, Status};
 pub struct Calls(Arc<Client>);
 
 struct Client {
-    server: Arc<ServerInner>,
+    server: LocalArc<ServerInner>,
     peer: Arc<Peer>,
     dispatcher: Dispatcher,
     unread: Arc<Unread>,
@@ -47,7 +48,7 @@ impl Monitor {
         let (all, own) = (self.dispatchers(), connection.dispatcher().id());
         let dispatcher = all.iter().find(|one| one.id() == own).unwrap_or_else(|| self.place.any());
         Calls(Arc::new(Client {
-            server: self.server.clone(),
+            server: LocalArc::new(self.server.clone()),
             peer: Arc::new(Peer::new(&self.server.life, connection)),
             dispatcher: dispatcher.clone(),
             unread: Unread::new(self.server.clone(), dispatcher.clone()),
@@ -136,9 +137,9 @@ impl Calls {
         match unpack::at_once(how, &message, self.max_message()) {
             Some(result) => result.map_err(|error| explain(&error)),
             None if server.handlers.workers().is_some() => {
-                Ok(unpack::on_workers(server, how, message, explain).await?.0)
+                Ok(unpack::on_workers(server.shared(), how, message, explain).await?.0)
             }
-            None => unpack::elsewhere(server, self.dispatcher(), how, message, explain).await,
+            None => unpack::elsewhere(server.shared(), self.dispatcher(), how, message, explain).await,
         }
     }
 
@@ -313,7 +314,7 @@ pub struct Delivery {
 }
 
 struct Success {
-    server: Arc<ServerInner>,
+    server: LocalArc<ServerInner>,
     called: Called,
     took: Duration,
 }

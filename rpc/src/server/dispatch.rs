@@ -3,7 +3,7 @@
 //! Every protocol takes the same steps:
 //!
 //! 1. [`ServerInner::resolve`] finds the method. Then the protocol reads the message.
-//! 2. [`ServerInner::admit`] checks for overload and the limits, and takes a place for the call.
+//! 2. [`admit`](LocalArc::admit) checks for overload and the limits, and takes a place for the call.
 //! 3. [`Admitted::start`] runs the interceptors, and polls the handler once or hands it to the pool. [`Admitted::queue`] leaves
 //!    that for later.
 //! 4. If the call has not ended by then, a [`CallSlot`](super::slot::CallSlot) drives it.
@@ -33,6 +33,7 @@ use crate::call::shutdown::ServerPhase;
 use crate::call::{CallContext, Deadline, MethodName, Reply};
 use crate::codec::CompressType;
 use crate::service::{ReplyFuture, Service};
+use crate::shard::{LocalArc, Shard};
 use crate::{Code, Status};
 
 /// A method of a server.
@@ -95,29 +96,6 @@ impl ServerInner {
         !self.on_demand.is_empty() && self.on_demand.contains(&(called.service.name, called.method))
     }
 
-    /// Admits a call of any protocol, or says why not: the server is overloaded, or a limit is reached.
-    ///
-    /// `read` is when the call's timeout began, and `bytes` the size of its request. `behind` gets how long the call has waited,
-    /// and says how much work waits behind it in its connection.
-    #[inline(always)]
-    pub(super) fn admit<'a>(
-        self: &'a Arc<Self>,
-        method: &'a Method,
-        read: Instant,
-        deadline: Deadline,
-        bytes: usize,
-        behind: impl FnOnce(Duration) -> Duration,
-    ) -> Result<Admitted<'a>, Status> {
-        if overload::needs_check(read) {
-            self.check_overload(method, read, deadline, behind)?;
-        }
-        let taken = match self.admission.enter(method.called.service.name, method.called.method, bytes) {
-            Ok(taken) => Some(taken),
-            Err(exceeded) => self.check_may_wait(method.called, bytes, exceeded).map(|()| None)?,
-        };
-        Ok(Admitted { server: self, method, taken, read })
-    }
-
     /// Refuses a call that has found no place, unless it may wait for one.
     #[cold]
     fn check_may_wait(&self, called: Called, bytes: usize, exceeded: Exceeded) -> Result<(), Status> {
@@ -153,6 +131,31 @@ impl ServerInner {
     }
 }
 
+impl LocalArc<ServerInner> {
+    /// Admits a call of any protocol, or says why not: the server is overloaded, or a limit is reached.
+    ///
+    /// `read` is when the call's timeout began, and `bytes` the size of its request. `behind` gets how long the call has waited,
+    /// and says how much work waits behind it in its connection.
+    #[inline(always)]
+    pub(super) fn admit<'a>(
+        &'a self,
+        method: &'a Method,
+        read: Instant,
+        deadline: Deadline,
+        bytes: usize,
+        behind: impl FnOnce(Duration) -> Duration,
+    ) -> Result<Admitted<'a>, Status> {
+        if overload::needs_check(read) {
+            self.check_overload(method, read, deadline, behind)?;
+        }
+        let taken = match self.admission.enter(method.called.service.name, method.called.method, bytes) {
+            Ok(taken) => Some(taken),
+            Err(exceeded) => self.check_may_wait(method.called, bytes, exceeded).map(|()| None)?,
+        };
+        Ok(Admitted { server: self, method, taken, read })
+    }
+}
+
 /// A call that has not ended. It must go into a [`CallSlot`](super::slot::CallSlot).
 #[must_use]
 pub(super) enum Call {
@@ -162,7 +165,7 @@ pub(super) enum Call {
 }
 
 impl Call {
-    pub(super) fn server(&self) -> &Arc<ServerInner> {
+    pub(super) fn server(&self) -> &LocalArc<ServerInner> {
         match self {
             Self::Queued(call) => &call.server,
             Self::InPlace(call, _) => &call.server,
@@ -182,7 +185,7 @@ impl Call {
 
 /// A call that the server has accepted. Dropping it frees its place.
 pub(super) struct Admitted<'a> {
-    server: &'a Arc<ServerInner>,
+    server: &'a LocalArc<ServerInner>,
     method: &'a Method,
     /// `None` if the call must wait for a place.
     taken: Option<Taken>,
@@ -210,7 +213,7 @@ impl Admitted<'_> {
         let (preparation, full) = match self.taken.take_if(|_| !is_packed) {
             Some(taken) => (Preparation::Done(Place(server.clone(), Some((taken, message)))), None),
             None => {
-                let (waiting, full) = Waiting::new(server.clone(), message, context.attachment_len());
+                let (waiting, full) = Waiting::new(server.shared().clone(), message, context.attachment_len());
                 let preparing = waiting.prepare(method.called, how, unpack::explanation(&context));
                 (Preparation::UnderWay(Box::pin(preparing)), full)
             }
@@ -261,7 +264,7 @@ impl Admitted<'_> {
                 return None;
             }
         }
-        count(&server.counters.started);
+        server.started.add(Shard::of_this_thread(), 1);
         if is_pooled {
             return self.start_on_pool(request.take()?, ending, booking, unread, ended);
         }
@@ -345,7 +348,7 @@ impl Drop for Admitted<'_> {
 
 /// A call that waits for its start: for a place, for its message, or for its protocol's turn.
 pub(super) struct Queued {
-    server: Arc<ServerInner>,
+    server: LocalArc<ServerInner>,
     method: Method,
     context: CallContext,
     read: Instant,
@@ -362,7 +365,7 @@ enum Preparation {
 }
 
 /// Frees the place unless it was taken out.
-struct Place(Arc<ServerInner>, Option<Prepared>);
+struct Place(LocalArc<ServerInner>, Option<Prepared>);
 
 impl Drop for Place {
     fn drop(&mut self) {
@@ -452,7 +455,7 @@ mod tests {
         }
     }
 
-    fn start(server: &Arc<ServerInner>, name: &str) -> Result<(Option<CallResult>, Option<Call>), Status> {
+    fn start(server: &LocalArc<ServerInner>, name: &str) -> Result<(Option<CallResult>, Option<Call>), Status> {
         let method = server.resolve("Three", name)?;
         let context = CallContext::new(method.name((b"Three", name.as_bytes())));
         let message = Bytes::from_static(b"hello");
@@ -467,7 +470,7 @@ mod tests {
         let mut server = ServerInner::new();
         server.registry.add(Arc::new(Three)).unwrap();
         server.admission.max_calls = 1;
-        let server = Arc::new(server);
+        let server = LocalArc::new(Arc::new(server));
         let refused = |name| start(&server, name).err().map(|status| status.code());
         let Ok((Some(Ok(reply)), None)) = start(&server, "Echo") else { panic!("the handler answers at once") };
         assert_eq!(&reply.result.unwrap().freeze()[..], b"hello");

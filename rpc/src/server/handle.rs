@@ -67,7 +67,7 @@ impl Server {
         self.inner.stats()
     }
 
-    /// Describes each open connection: its transport, and why it does not use UCX.
+    /// Describes each open connection: its transport, and the reason if that is TCP.
     pub fn connection_infos(&self) -> Vec<ConnectionInfo> {
         self.inner.life.observers().iter().filter_map(|connection| connection.info().cloned()).collect()
     }

@@ -3,15 +3,15 @@
 //! A bucket is at most 12.5 % wide, from 1 us to 16 s. Recording takes no lock. Threads mostly have counters of their
 //! own, so that they do not compete for cache lines.
 
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
+
+use crate::shard::Sharded;
 
 /// Buckets for each power of two, as a power of two.
 const STEPS: u32 = 3;
 /// The last bucket has everything from 2^24 us (16.8 s) on.
 const BUCKETS: usize = ((24 - STEPS as usize + 1) << STEPS) + 1;
-const SHARDS: usize = 8;
 
 /// The bucket of a duration in microseconds.
 fn bucket(us: u64) -> usize {
@@ -31,6 +31,7 @@ fn end_of(bucket: usize) -> u64 {
     ((bucket - (shift << STEPS) + 1) as u64) << shift
 }
 
+#[repr(align(128))]
 struct Shard {
     buckets: [AtomicU64; BUCKETS],
     nanos: AtomicU64,
@@ -38,20 +39,18 @@ struct Shard {
 
 /// A histogram that any thread adds to. It takes memory from its first use on.
 #[derive(Default)]
-pub(super) struct Recorder([OnceLock<Box<Shard>>; SHARDS]);
+pub(super) struct Recorder(Sharded<Box<Shard>>);
 
 impl Recorder {
     pub(super) fn record(&self, took: Duration) {
-        static NEXT: AtomicUsize = AtomicUsize::new(0);
-        thread_local!(static SHARD: usize = NEXT.fetch_add(1, Relaxed) % SHARDS);
         let new = || Box::new(Shard { buckets: [const { AtomicU64::new(0) }; BUCKETS], nanos: AtomicU64::new(0) });
-        let shard = self.0[SHARD.with(|shard| *shard)].get_or_init(new);
+        let shard = self.0.own(new);
         shard.buckets[bucket(took.as_micros() as u64)].fetch_add(1, Relaxed);
         shard.nanos.fetch_add(took.as_nanos() as u64, Relaxed);
     }
 
     pub(super) fn is_used(&self) -> bool {
-        self.0.iter().any(|shard| shard.get().is_some())
+        self.0.iter().next().is_some()
     }
 
     pub(super) fn snapshot(&self) -> Histogram {
@@ -61,7 +60,7 @@ impl Recorder {
     }
 
     pub(super) fn add_to(&self, all: &mut Histogram) {
-        for shard in self.0.iter().filter_map(OnceLock::get) {
+        for shard in self.0.iter() {
             all.total += Duration::from_nanos(shard.nanos.load(Relaxed));
             all.counts.iter_mut().zip(&shard.buckets).for_each(|(sum, bucket)| *sum += bucket.load(Relaxed));
         }

@@ -5,14 +5,17 @@
 //! until they have ended.
 
 mod counter;
+mod permits;
 mod sync;
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use self::counter::Counter;
+pub(crate) use self::permits::Load;
+use self::permits::Permits;
 use crate::service::MethodId;
+use crate::shard::{SHARDS, Shard, ShardedCounter};
 use crate::{Code, Status};
 
 /// Running calls, by default. A waiting call takes about 1 kB in addition to its request, so this many take 130 MB.
@@ -26,20 +29,17 @@ pub(crate) const MAX_BYTES: u64 = 1 << 30;
 /// what one connection's default window holds, and takes about 1 MB in addition to the requests.
 const MAX_QUEUED: u64 = 1024;
 
-/// One call in a number that counts calls and the bytes of their requests, so that one addition does both.
-const CALL: u64 = 1 << 40;
-
 /// Admits calls up to a total number, a number for each method, and a number of bytes.
 pub(crate) struct Admission {
     pub(crate) max_calls: usize,
     pub(crate) max_bytes: u64,
     /// The calls that have a place.
-    load: Counter,
-    /// Those of them whose handlers have awaited something. Only a concurrent server counts them.
-    awaiting: AtomicU64,
-    /// The calls that wait for a place.
+    permits: Permits<SHARDS>,
+    /// The [`Load`] of those whose handlers have awaited something. Only a concurrent server counts them.
+    awaiting: ShardedCounter,
+    /// The `Load` of the calls that wait for a place.
     queued: AtomicU64,
-    /// Keeps those in order whose methods have no limit. The first one holds it.
+    /// Keeps those in order whose methods have no limit. The first one holds it, so few tasks wait for permits, however many calls do.
     queue: tokio::sync::Mutex<()>,
     /// Bytes of responses that wait for clients that do not read. They may become `max_bytes`, too.
     unread: AtomicU64,
@@ -60,8 +60,8 @@ impl Default for Admission {
         Self {
             max_calls: MAX_CALLS,
             max_bytes: MAX_BYTES,
-            load: Counter::default(),
-            awaiting: AtomicU64::new(0),
+            permits: Permits::default(),
+            awaiting: ShardedCounter::default(),
             queued: AtomicU64::new(0),
             queue: tokio::sync::Mutex::default(),
             unread: AtomicU64::new(0),
@@ -74,8 +74,28 @@ impl Default for Admission {
 #[derive(Debug)]
 pub(crate) struct Taken {
     method: Option<Arc<MethodLimit>>,
+    shard: Shard,
     bytes: u64,
     is_awaiting: bool,
+}
+
+impl Taken {
+    #[inline]
+    fn load(&self) -> Load {
+        one_call(self.bytes as usize)
+    }
+
+    /// Where its permits come from and go to. A shard would keep those that a call of a limited method returns, and not tell the
+    /// next call of that method.
+    #[inline]
+    fn through(&self) -> Option<usize> {
+        self.method.is_none().then_some(self.shard.index())
+    }
+}
+
+#[inline]
+fn one_call(bytes: usize) -> Load {
+    Load { calls: 1, bytes: bytes as u64 }
 }
 
 /// A limit that has no room for a call.
@@ -100,31 +120,26 @@ impl Admission {
     /// Admits a call whose request has `bytes`, or says which limit is reached. Each success needs a [`Self::leave`].
     #[inline(always)]
     pub(crate) fn enter(&self, service: &'static str, method: MethodId, bytes: usize) -> Result<Taken, Exceeded> {
-        let mut taken = Taken { method: None, bytes: bytes as u64, is_awaiting: false };
-        let load = self.load.add(CALL + taken.bytes);
-        if let Err(exceeded) = self.check(load, taken.bytes) {
-            self.leave(&taken);
-            return Err(exceeded);
+        let method = if self.methods.is_empty() { None } else { self.methods.get(&(service, method)).cloned() };
+        let taken = Taken { method, shard: Shard::of_this_thread(), bytes: bytes as u64, is_awaiting: false };
+        self.permits.take(taken.through(), taken.load(), self.limit()).map_err(|load| self.exceeded_by(load))?;
+        match &taken.method {
+            Some(limit) if limit.running.fetch_add(1, Ordering::Relaxed) >= limit.max => {
+                self.leave(&taken);
+                Err(Exceeded::Method(limit.max))
+            }
+            _ => Ok(taken),
         }
-        if self.methods.is_empty() {
-            return Ok(taken);
-        }
-        let Some(limit) = self.methods.get(&(service, method)) else { return Ok(taken) };
-        taken.method = Some(limit.clone());
-        if limit.running.fetch_add(1, Ordering::Relaxed) >= limit.max {
-            self.leave(&taken);
-            return Err(Exceeded::Method(limit.max));
-        }
-        Ok(taken)
     }
 
-    /// Checks whether another call fits next to those in `load`.
-    #[inline(always)]
-    fn check(&self, load: u64, bytes: u64) -> Result<(), Exceeded> {
-        if load / CALL >= self.max_calls as u64 {
-            return Err(Exceeded::Calls);
-        }
-        if load % CALL + bytes > self.max_bytes { Err(Exceeded::Bytes) } else { Ok(()) }
+    #[inline]
+    fn limit(&self) -> Load {
+        Load { calls: self.max_calls as u64, bytes: self.max_bytes }
+    }
+
+    /// The limit that leaves no room for a call next to `load`.
+    fn exceeded_by(&self, load: Load) -> Exceeded {
+        if load.calls >= self.max_calls as u64 { Exceeded::Calls } else { Exceeded::Bytes }
     }
 
     #[inline]
@@ -134,9 +149,9 @@ impl Admission {
             limit.running.fetch_sub(1, Ordering::Relaxed);
         }
         if taken.is_awaiting {
-            self.awaiting.fetch_sub(CALL + taken.bytes, Ordering::Relaxed);
+            self.awaiting.sub(taken.shard, taken.load().word());
         }
-        self.load.sub(CALL + taken.bytes);
+        self.permits.give(taken.through(), taken.load());
     }
 
     /// Notes that a call's handler awaits something, so that others do not wait for its place.
@@ -144,16 +159,19 @@ impl Admission {
         if std::mem::replace(&mut taken.is_awaiting, true) {
             return;
         }
-        self.awaiting.fetch_add(CALL + taken.bytes, Ordering::Relaxed);
+        self.awaiting.add(taken.shard, taken.load().word());
         if let Some(limit) = &taken.method {
             limit.awaiting.fetch_add(1, Ordering::Relaxed);
         }
-        self.load.sub(0);
+        self.permits.give(taken.through(), Load::default());
     }
 
     /// Fails if handlers that await leave no room for a call, whatever the other handlers do.
     pub(crate) fn may_wait(&self, service: &'static str, method: MethodId, bytes: usize) -> Result<(), Exceeded> {
-        self.check(self.awaiting.load(Ordering::Relaxed), bytes as u64)?;
+        let awaiting = Load::of(self.awaiting.sum());
+        if !awaiting.plus(one_call(bytes)).is_within(self.limit()) {
+            return Err(self.exceeded_by(awaiting));
+        }
         match self.methods.get(&(service, method)) {
             Some(limit) if limit.awaiting.load(Ordering::Relaxed) >= limit.max => Err(Exceeded::Method(limit.max)),
             _ => Ok(()),
@@ -164,30 +182,29 @@ impl Admission {
     pub(crate) async fn wait(&self, service: &'static str, method: MethodId, bytes: usize) -> Result<Taken, Exceeded> {
         let limit = self.methods.get(&(service, method));
         let _first = limit.map_or(&self.queue, |limit| &limit.queue).lock().await;
-        let attempt = |load| {
+        let attempt = || {
             if let Err(exceeded) = self.may_wait(service, method, bytes) {
                 return Some(Err(exceeded));
             }
-            // An `enter` that fails wakes all waiters, including this one.
-            self.check(load, bytes as u64).ok()?;
+            // An `enter` that fails at the method's limit returns its permits, which wakes this waiter.
             let has_room = limit.is_none_or(|limit| limit.running.load(Ordering::Relaxed) < limit.max);
             has_room.then(|| self.enter(service, method, bytes).ok()).flatten().map(Ok)
         };
-        self.load.until(attempt).await
+        self.permits.until(attempt).await
     }
 
     /// Counts a call that waits for a place, until [`Self::dequeue`]. Returns the limit of such calls that it exceeds, if any.
     /// Their bytes may become `max_bytes`, too.
     pub(crate) fn enqueue(&self, bytes: usize) -> Option<Exceeded> {
-        let queued = self.queued.fetch_add(CALL + bytes as u64, Ordering::Relaxed);
-        if queued % CALL + bytes as u64 > self.max_bytes {
+        let queued = Load::of(self.queued.fetch_add(one_call(bytes).word(), Ordering::Relaxed));
+        if queued.bytes + bytes as u64 > self.max_bytes {
             return Some(Exceeded::Bytes);
         }
-        (queued / CALL >= MAX_QUEUED).then_some(Exceeded::Calls)
+        (queued.calls >= MAX_QUEUED).then_some(Exceeded::Calls)
     }
 
     pub(crate) fn dequeue(&self, bytes: usize) {
-        self.queued.fetch_sub(CALL + bytes as u64, Ordering::Relaxed);
+        self.queued.fetch_sub(one_call(bytes).word(), Ordering::Relaxed);
     }
 
     /// The answer to a call that exceeds a limit.
@@ -210,12 +227,14 @@ impl Admission {
 
     /// Reserves bytes for a message whose length is not known yet: `most`, or all that are left.
     pub(crate) fn take_bytes(&self, most: usize) -> usize {
-        self.load.add_with(|load| self.max_bytes.saturating_sub(load % CALL).min(most as u64)) as usize
+        let wanted = Load { calls: 0, bytes: self.max_bytes.min(most as u64) };
+        let taken = self.permits.take(Some(Shard::of_this_thread().index()), wanted, self.limit());
+        taken.map_or_else(|_| self.permits.take_rest(wanted.bytes, self.max_bytes), |()| wanted.bytes) as usize
     }
 
     /// Returns bytes that [`Self::take_bytes`] reserved.
     pub(crate) fn give_bytes(&self, bytes: usize) {
-        self.load.sub(bytes as u64);
+        self.permits.give(Some(Shard::of_this_thread().index()), Load { calls: 0, bytes: bytes as u64 });
     }
 
     /// The unread responses of a connection had `before` bytes, and have `now`.
@@ -235,19 +254,14 @@ impl Admission {
         self.unread.load(Ordering::Relaxed) < self.max_bytes / 4
     }
 
-    /// The number of running calls.
-    pub(crate) fn running(&self) -> u64 {
-        self.load.get() / CALL
+    /// The running calls, and the bytes of their requests after decompression.
+    pub(crate) fn running(&self) -> Load {
+        self.permits.in_use()
     }
 
     /// The number of calls that wait for a place.
     pub(crate) fn queued(&self) -> u64 {
-        self.queued.load(Ordering::Relaxed) / CALL
-    }
-
-    /// Bytes of their requests, after decompression.
-    pub(crate) fn bytes(&self) -> u64 {
-        self.load.get() % CALL
+        Load::of(self.queued.load(Ordering::Relaxed)).calls
     }
 }
 
@@ -275,13 +289,13 @@ mod tests {
         assert_eq!(enter("other", 41).unwrap_err(), Exceeded::Bytes);
         let others = [enter("other", 40).unwrap(), enter("other", 0).unwrap()];
         assert_eq!(enter("other", 0).unwrap_err(), Exceeded::Calls);
-        assert_eq!((admission.running(), admission.bytes()), (3, 100), "refused calls take no place");
+        assert_eq!(admission.running(), Load { calls: 3, bytes: 100 }, "refused calls take no place");
         admission.leave(&first);
         assert_eq!(admission.take_bytes(1000), 60, "what is left");
         assert_eq!(admission.take_bytes(1), 0);
         admission.give_bytes(60);
         others.iter().for_each(|other| admission.leave(other));
-        assert_eq!((admission.running(), admission.bytes()), (0, 0));
+        assert_eq!(admission.running(), Load::default());
         assert_eq!(admission.take_bytes(10), 10);
     }
 
@@ -306,7 +320,7 @@ mod tests {
         admission.note_awaiting(&mut third);
         assert_eq!(admission.may_wait("other", METHOD, 0), Err(Exceeded::Calls));
         [limited, third].iter().for_each(|taken| admission.leave(taken));
-        assert_eq!((admission.running(), admission.may_wait("limited", METHOD, 0)), (0, Ok(())));
+        assert_eq!((admission.running().calls, admission.may_wait("limited", METHOD, 0)), (0, Ok(())));
     }
 
     /// A semaphore is the oracle: no more calls than its permits have a place at any time, and every call gets one.
@@ -328,7 +342,37 @@ mod tests {
         std::thread::scope(|scope| {
             [0, 10, 60, 60, 100].into_iter().for_each(|bytes| _ = scope.spawn(move || calls(bytes)))
         });
-        assert_eq!((admission.running(), admission.bytes()), (0, 0));
+        assert_eq!(admission.running(), Load::default());
+    }
+
+    /// Each thread first takes a batch while the load is low. The limit must not count what is left of those.
+    #[test]
+    fn permits_that_other_threads_keep_in_batches_do_not_lower_a_limit() {
+        const LIMIT: usize = 5000;
+        const THREADS: usize = 6;
+        for (max_calls, max_bytes, exceeded) in
+            [(LIMIT, MAX_BYTES, Exceeded::Calls), (MAX_CALLS, (LIMIT as u64) << 14, Exceeded::Bytes)]
+        {
+            let admission = Admission { max_calls, max_bytes, ..Admission::default() };
+            let enter = || admission.enter("any", METHOD, 1 << 14);
+            let warm = std::sync::Barrier::new(THREADS);
+            let fill = |most| {
+                (0..100).for_each(|_| admission.leave(&enter().unwrap()));
+                warm.wait();
+                std::iter::repeat_with(enter).take(most).map_while(Result::ok).collect::<Vec<_>>()
+            };
+            for _ in 0..3 {
+                let taken: Vec<Taken> = std::thread::scope(|scope| {
+                    // Half of the threads leave their batches unused.
+                    let threads = std::array::from_fn::<_, THREADS, _>(|at| scope.spawn(move || fill(at % 2 * LIMIT)));
+                    threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
+                });
+                assert_eq!((taken.len(), admission.running().calls), (LIMIT, LIMIT as u64));
+                assert_eq!(enter().unwrap_err(), exceeded);
+                taken.iter().for_each(|taken| admission.leave(taken));
+                assert_eq!(admission.running(), Load::default());
+            }
+        }
     }
 
     #[test]

@@ -20,6 +20,7 @@ use super::shared::ServerInner;
 use super::stats::count;
 use super::unread::{Finished, Pause, Unread};
 use crate::call::{CallContext, Deadline, Reply};
+use crate::shard::LocalArc;
 use crate::{Code, Status};
 
 /// What the slot and the pool must agree on.
@@ -32,7 +33,7 @@ pub(super) struct Progress {
 
 /// The slot's side. Dropping it cancels the task, without waiting for a poll that is under way.
 pub(super) struct Pooled {
-    pub(super) server: Arc<ServerInner>,
+    pub(super) server: LocalArc<ServerInner>,
     pub(super) deadline: Deadline,
     task: Task,
     progress: Arc<Mutex<Progress>>,
@@ -232,7 +233,7 @@ enum Outcome {
 /// in it.
 struct Ended {
     result: Option<CallResult>,
-    server: Arc<ServerInner>,
+    server: LocalArc<ServerInner>,
     _finished: Option<Finished>,
 }
 

@@ -1,6 +1,5 @@
 //! A handler that has started or is about to, with all that its polls need. It is polled in the same way on every thread.
 
-use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
@@ -15,6 +14,7 @@ use super::stats::count;
 use super::stopwatch::Stopwatch;
 use crate::call::Inherited;
 use crate::service::ReplyFuture;
+use crate::shard::LocalArc;
 use crate::{Code, Status};
 
 /// Polls a handler, and leaves its reply in `ended`, which must be empty. A reply is large, and returning it through all callers
@@ -29,7 +29,7 @@ pub(super) fn poll_into(handler: &mut ReplyFuture, ended: &mut Option<CallResult
 
 /// Dropping this drops the handler, and frees the call's place.
 pub(super) struct Running {
-    pub(super) server: Arc<ServerInner>,
+    pub(super) server: LocalArc<ServerInner>,
     pub(super) called: Called,
     pub(super) site: Site,
     /// `None` after the end.

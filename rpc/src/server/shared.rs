@@ -26,6 +26,7 @@ use crate::call::{Identity, Peer};
 use crate::codec::MAX_MESSAGE_SIZE;
 use crate::layer::ServerInterceptor;
 use crate::service::{MethodId, Registry};
+use crate::shard::ShardedCounter;
 use crate::side::Tokens;
 use crate::streaming::StreamConfig;
 use crate::wire::Limits;
@@ -65,7 +66,9 @@ pub(crate) struct ServerInner {
     pub(super) info_spans: bool,
     pub(super) history: History,
     pub(super) tls: Option<Tls>,
+    /// Counts what is rare. `started` is the only counter that every call changes.
     pub(crate) counters: Counters,
+    pub(super) started: ShardedCounter,
     /// `None` unless they are measured.
     pub(super) latencies: Option<Latencies>,
     pub(super) ready: AtomicBool,
@@ -112,9 +115,11 @@ impl ServerInner {
 
     pub(crate) fn stats(&self) -> ServerStats {
         let pool = self.handlers.workers().map(Workers::usage).unwrap_or_default();
+        let running = self.admission.running();
         ServerStats {
-            running: self.admission.running(),
-            running_bytes: self.admission.bytes(),
+            started: self.started.sum(),
+            running: running.calls,
+            running_bytes: running.bytes,
             tasks: self.life.tasks(),
             workers: pool.threads as u64,
             busy_workers: pool.busy as u64,

@@ -9,8 +9,6 @@ counters! {
     ServerStats, Counters of AtomicU64 {
         /// Connections accepted.
         connections,
-        /// Calls whose handler was started.
-        started,
         /// Calls refused because of a limit.
         limited,
         /// Calls refused because the server was stopping.
@@ -28,6 +26,8 @@ counters! {
         /// Calls whose handler went to the pool of a concurrent server, or to the runtime of `handlers_on`.
         pooled,
     } and {
+        /// Calls whose handler was started.
+        started,
         /// Running calls.
         running,
         /// Bytes of their requests, after decompression.

@@ -8,10 +8,11 @@ use bytes::Bytes;
 use futures_core::Stream;
 use futures_sink::Sink;
 use prost::Message;
+use ucrpc_transport::Waiting;
 
 use super::messages::Streaming;
 use super::time_slice::TimeSlice;
-use crate::streams::{Owner, StreamCore, StreamEnd, UnsentBytes};
+use crate::streams::{Next, Owner, StreamCore, StreamEnd, UnsentBytes};
 use crate::wire::{MessageBuf, Segments};
 use crate::{Status, nested};
 
@@ -24,6 +25,7 @@ const BURST: usize = 32;
 pub struct StreamReader {
     pub(super) owner: Arc<Owner>,
     over: bool,
+    waiting: Waiting,
     slice: TimeSlice,
 }
 
@@ -56,25 +58,19 @@ impl StreamReader {
         let is_stuck = ended.is_pending() && nested::parks_thread(cx) && self.owner.0.dispatcher().is_current();
         if is_stuck { Poll::Ready(StreamEnd::Broken(nested::deadlock())) } else { ended }
     }
-}
 
-impl Stream for StreamReader {
-    type Item = Result<Bytes, Status>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+    /// Takes the next message, with a piece for each of its frames.
+    pub(crate) fn poll_pieces(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Segments, Status>>> {
         if self.over {
             return Poll::Ready(None);
         }
         ready!(self.slice.poll(cx));
-        let mut state = self.owner.0.lock();
-        if let Some(message) = self.owner.0.take_message(&mut state) {
-            drop(state);
-            return Poll::Ready(Some(Ok(message.into_bytes())));
-        }
-        // Under the same lock, or a message could come in between and wake nobody.
-        let ended = state.poll_end(cx);
-        drop(state);
-        let ended = self.slice.after(ended);
+        let Self { owner, waiting, slice, .. } = self;
+        let ended = match slice.after(owner.0.poll_next(waiting, cx)) {
+            Poll::Ready(Next::Message(message)) => return Poll::Ready(Some(Ok(message))),
+            Poll::Ready(Next::End(end)) => Poll::Ready(end),
+            Poll::Pending => Poll::Pending,
+        };
         let end = ready!(self.or_deadlock(ended, cx));
         self.over = true;
         Poll::Ready(match end {
@@ -82,6 +78,14 @@ impl Stream for StreamReader {
             StreamEnd::Said(last) => self.owner.0.decode_end(last).err().map(Err),
             StreamEnd::Broken(status) => Some(Err(status)),
         })
+    }
+}
+
+impl Stream for StreamReader {
+    type Item = Result<Bytes, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        self.poll_pieces(cx).map_ok(Segments::into_bytes)
     }
 }
 
@@ -236,7 +240,12 @@ pub struct ByteStream {
 impl ByteStream {
     pub(crate) fn new(stream: Arc<StreamCore>) -> Self {
         let owner = Arc::new(Owner(stream));
-        let reader = StreamReader { owner: owner.clone(), over: false, slice: TimeSlice::default() };
+        let reader = StreamReader {
+            owner: owner.clone(),
+            over: false,
+            waiting: Waiting::default(),
+            slice: TimeSlice::default(),
+        };
         Self { reader, writer: StreamWriter { owner, pending: None, slice: TimeSlice::default() } }
     }
 

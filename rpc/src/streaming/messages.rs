@@ -4,13 +4,13 @@ use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 
-use bytes::Bytes;
 use futures_core::Stream;
 use tokio::sync::mpsc;
 use ucrpc_transport::Dispatcher;
 
 use super::time_slice::TimeSlice;
 use crate::call::{Metadata, RawResponse};
+use crate::wire::Segments;
 use crate::{CallContext, Code, Status};
 
 type Items<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -129,14 +129,14 @@ impl<T> Streaming<T> {
     }
 
     /// Decodes the messages that a function yields.
-    pub(crate) fn decode(
-        decode: fn(Bytes) -> Result<T, Status>,
-        mut next: impl FnMut(&mut Context<'_>) -> Next<Bytes> + Send + 'static,
+    pub(crate) fn decode<M: Into<Segments>>(
+        decode: fn(Segments) -> Result<T, Status>,
+        mut next: impl FnMut(&mut Context<'_>) -> Next<M> + Send + 'static,
     ) -> Self
     where
         T: 'static,
     {
-        Self::poll_fn(move |cx| Poll::Ready(ready!(next(cx)).map(|bytes| decode(bytes?))))
+        Self::poll_fn(move |cx| Poll::Ready(ready!(next(cx)).map(|message| decode(message?.into()))))
     }
 
     pub(crate) fn with_response(mut self, response: RawResponse) -> Self {

@@ -1,4 +1,4 @@
-//! Serves methods that are declared with `stream`, for generated code.
+//! Serves methods that are declared with `stream`, for generated code and hand-written services.
 //!
 //! In brpc's protocol such a method is an ordinary call, and its response opens a stream. Here the call goes on after
 //! that response, with everything that belongs to a call: its place among the running ones, its deadline, cancellation
@@ -18,13 +18,36 @@ use prost::Message;
 
 use super::{ByteStream, Piped, StreamReader, StreamWriter, Streaming, Unsent};
 use crate::Status;
+use crate::call::decode::decode_streamed_request;
 use crate::call::{CallContext, ResponseParts};
-use crate::codec::decode_request_message;
 use crate::streams::Opening;
 use crate::wire::MessageBuf;
 
-/// The stream of a call whose method is declared with `stream`.
+/// The stream of a call whose method is declared with `stream`, for a [`Service`](crate::Service) that is written by hand.
+///
+/// [Accept](Self::accept) it first. If the client streams, [`run`](Self::run) the handler on the [`requests`](Self::requests).
+/// Then [`reply`](Self::reply) with one message or [`send`](Self::send) many, and return that result in the call's reply. The method's
+/// descriptor must say which sides stream. This method returns each request as it arrives:
+///
+/// ```
+/// use ucrpc_rpc::call::{RawMessage, Reply};
+/// use ucrpc_rpc::{CallContext, service::ReplyFuture, streaming::ServedStream};
+///
+/// fn mirror(mut context: CallContext) -> ReplyFuture {
+///     Box::pin(async move {
+///         let result = async {
+///             let mut stream = ServedStream::accept::<RawMessage>(&mut context)?;
+///             let requests = stream.requests::<RawMessage>();
+///             let responses = stream.run(async { requests }).await?;
+///             stream.send(&mut context, responses).await
+///         };
+///         Reply { result: result.await, context }
+///     })
+/// }
+/// ```
 pub struct ServedStream(Carrier);
+
+debug!(ServedStream);
 
 enum Carrier {
     Brpc(BrpcStream),
@@ -59,15 +82,15 @@ impl ServedStream {
         let requests = match &mut self.0 {
             Carrier::Brpc(stream) => stream.reader.take().map(|mut reader| {
                 let mut response = Some(stream.response.clone());
-                Streaming::decode(decode_request_message, move |cx| {
+                Streaming::decode(decode_streamed_request, move |cx| {
                     response
                         .take()
                         .map_or(Ok(()), |response| response.respond(&reader.owner, ResponseParts::default))?;
-                    Pin::new(&mut reader).poll_next(cx)
+                    reader.poll_pieces(cx)
                 })
             }),
             Carrier::Piped(piped) => piped.take_requests().map(|mut bytes| {
-                Streaming::decode(decode_request_message, move |cx| Pin::new(&mut bytes).poll_next(cx))
+                Streaming::decode(decode_streamed_request, move |cx| Pin::new(&mut bytes).poll_next(cx))
             }),
         };
         requests.unwrap_or_else(|| Streaming::iter([]))

@@ -37,7 +37,7 @@ pub(crate) enum StreamEnd {
 pub(crate) struct StreamState {
     pub(crate) wire: Stream,
     /// This is the server's side.
-    serves: bool,
+    pub(super) serves: bool,
     /// Nothing may be written yet: the server has not sent the response, or the client has not received it.
     pub(super) gated: bool,
     pub(super) received: Received,
@@ -408,7 +408,7 @@ impl StreamState {
 
 /// The streams of one connection.
 pub(crate) struct Streams {
-    sender: Sender,
+    pub(super) sender: Sender,
     pub(crate) dispatcher: Dispatcher,
     /// `None` if the connection cannot have side connections.
     pub(crate) sides: Option<Arc<Sides>>,

@@ -16,7 +16,7 @@ const UNSENT: usize = 16 << 20;
 
 impl StreamCore {
     /// Takes the next message for the application, and tells the peer when that has made enough room.
-    pub(crate) fn take_message(self: &Arc<Self>, state: &mut StreamState) -> Option<Segments> {
+    pub(super) fn take_message(self: &Arc<Self>, state: &mut StreamState) -> Option<Segments> {
         let message = state.received.pop()?;
         state.wire.consume(message.len());
         state.grants.note_taken();

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
-use ucrpc_transport::{ConnectionConfig, Dispatcher, Purpose, Transport, keep, small};
+use ucrpc_transport::{__private, ConnectionConfig, Dispatcher, Pool, Purpose, Transport, keep, small};
 
 use super::framer::PrpcFramer;
 use crate::call::{Decoded, decode_parts};
@@ -95,7 +95,7 @@ impl Refused {
                 format!("the {what} has {size} bytes of metadata and names, and the {side}'s max_meta_size is {limit}")
             }
             Flaw::Invalid(WireError::Length { claimed, actual }) if claimed > actual => {
-                return not_received(what, *claimed, claimed - actual, side, on.pool().quota(Purpose::Receive));
+                return not_received(what, *claimed, claimed - actual, side, on.pool());
             }
             Flaw::Invalid(WireError::Meta(MetaError::TooManyUserFields { limit })) => {
                 format!("the {what} has more entries of metadata than the {side}'s max_user_fields of {limit}")
@@ -109,15 +109,18 @@ impl Refused {
 }
 
 /// The status of a request or response whose `body` the transport has skipped.
-fn not_received(what: &str, size: u64, body: u64, side: &str, quota: u64) -> Status {
+fn not_received(what: &str, size: u64, body: u64, side: &str, pool: &Pool) -> Status {
+    let quota = pool.quota(Purpose::Receive);
     if body > quota {
         let text = format!("the {what} has {size} bytes, which are above the {side}'s receive_quota");
         return Status::new(Code::EMSGSIZE, text);
     }
-    let text = format!(
-        "no memory for the {what} of {size} bytes: unread data of other connections fills the {side}'s receive_quota of {quota}"
-    );
-    Status::new(Code::ELIMIT, text)
+    let why = if __private::is_denied_memory(pool) {
+        format!("the system gives the {side} no more: raise `vm.max_map_count` or `ulimit -v` there")
+    } else {
+        format!("unread data of other connections fills the {side}'s receive_quota of {quota}")
+    };
+    Status::new(Code::ELIMIT, format!("no memory for the {what} of {size} bytes: {why}"))
 }
 
 /// The status of a request or response that is above a limit for whole frames.

@@ -28,6 +28,10 @@ const SHORT: usize = 4 << 10;
 /// For this long, the search for the fullest connection is not repeated after it has found one that is being read.
 const SPARED: Duration = Duration::from_millis(100);
 
+/// That search looks at every stream, so it frees one part in so many of the limit, if need be from several connections. The next
+/// frames then do not repeat it.
+const FREED_PART: u64 = 256;
+
 /// A stream, as its budget sees it.
 pub(super) trait Holder: Send + Sync {
     /// What its unread messages cost.
@@ -91,21 +95,22 @@ impl Budget {
         for stream in &all {
             connections.entry(Arc::as_ptr(stream.reading())).or_default().push((stream.cost(), stream));
         }
-        let fullest = connections.into_values().max_by_key(|streams| streams.iter().map(|(cost, _)| cost).sum::<u64>());
-        let mut streams = fullest.unwrap_or_default();
-        if can_wait && streams.first().is_some_and(|(_, stream)| stream.reading().is_draining(now)) {
-            *self.spared_until.lock() = Some(now + SPARED);
-            return;
-        }
-        streams.sort_unstable_by_key(|(cost, _)| Reverse(*cost));
-        // The search looks at every stream, so it must free enough that the next frame does not repeat it.
-        let mut wanted = limit / 256 + 1;
-        for (cost, stream) in streams {
-            if wanted == 0 || cost == 0 {
-                break;
+        let mut connections: Vec<_> = connections.into_values().collect();
+        connections.sort_by_cached_key(|streams| Reverse(streams.iter().map(|(cost, _)| cost).sum::<u64>()));
+        let mut wanted = limit / FREED_PART + 1;
+        for mut streams in connections {
+            if can_wait && streams.first().is_some_and(|(_, stream)| stream.reading().is_draining(now)) {
+                *self.spared_until.lock() = Some(now + SPARED);
+                return;
             }
-            wanted = wanted.saturating_sub(cost);
-            stream.clone().drop_unread(self.quota);
+            streams.sort_unstable_by_key(|(cost, _)| Reverse(*cost));
+            for (cost, stream) in streams.into_iter().take_while(|(cost, _)| *cost > 0) {
+                stream.clone().drop_unread(self.quota);
+                wanted = wanted.saturating_sub(cost);
+                if wanted == 0 {
+                    return;
+                }
+            }
         }
     }
 }
@@ -201,5 +206,46 @@ impl Drop for Received {
         if let Some(Share { budget, key, .. }) = &self.share {
             budget.streams.lock().remove(*key);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The only stream of its connection, which nobody reads.
+    struct Unread {
+        cost: AtomicU64,
+        reading: Arc<Reading>,
+        budget: Arc<Budget>,
+    }
+
+    impl Holder for Unread {
+        fn cost(&self) -> u64 {
+            self.cost.load(Ordering::Relaxed)
+        }
+
+        fn reading(&self) -> &Arc<Reading> {
+            &self.reading
+        }
+
+        fn drop_unread(self: Arc<Self>, _: u64) {
+            self.budget.used.fetch_sub(self.cost.swap(0, Ordering::Relaxed), Ordering::Relaxed);
+        }
+    }
+
+    #[test]
+    fn one_search_frees_its_part_of_the_limit_however_many_connections_share_it() {
+        const COST: u64 = 1000;
+        let quota = 10 * FREED_PART * COST;
+        let (limit, used) = (AtomicU64::new(quota), AtomicU64::new(quota + COST));
+        let budget = Arc::new(Budget { quota, limit, used, streams: Mutex::default(), spared_until: Mutex::default() });
+        let stream = |_| Arc::new(Unread { cost: COST.into(), reading: Arc::default(), budget: budget.clone() });
+        let streams: Vec<_> = (0..=quota / COST).map(stream).collect();
+        for stream in &streams {
+            budget.streams.lock().insert(Arc::downgrade(stream) as Weak<dyn Holder>);
+        }
+        budget.make_room();
+        assert_eq!(streams.iter().filter(|stream| stream.cost() == 0).count(), 11);
     }
 }

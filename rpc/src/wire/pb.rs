@@ -201,13 +201,16 @@ impl<'a> Reader<'a> {
 /// Returns the varint that `bytes` begin with, and the rest.
 #[inline(always)]
 fn split_varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
-    let mut value = 0_u64;
+    // Adding whole bytes, and taking out their highest bits once at the end, saves a step for each byte.
+    let mut sum = 0_u64;
+    let mut highest_bits = 0_u64;
     for at in 0..MAX_VARINT_LEN {
         let byte = *bytes.get(at).filter(|byte| at < MAX_VARINT_LEN - 1 || **byte <= 1)?;
-        value |= u64::from(byte & 0x7f) << (7 * at);
+        sum = sum.wrapping_add(u64::from(byte) << (7 * at));
         if byte < 0x80 {
-            return Some((value, &bytes[at + 1..]));
+            return Some((sum.wrapping_sub(highest_bits), &bytes[at + 1..]));
         }
+        highest_bits |= 0x80 << (7 * at);
     }
     None
 }

@@ -1,7 +1,7 @@
 //! A payload in one or more pieces.
 
 use bytes::{Bytes, BytesMut};
-use ucrpc_transport::{Body, RecvBuf};
+use ucrpc_transport::{__private::Lent, Body, RecvBuf, SendLoan};
 
 /// An attachment or a stream's message, as one or more buffers. They are sent without copying.
 ///
@@ -15,6 +15,8 @@ enum Repr {
     Empty,
     One(Bytes),
     Many(Vec<Bytes>),
+    /// Never empty. Whoever asks for its pieces gets a copy, because its owner may take the data back.
+    Lent(Lent),
 }
 
 impl Segments {
@@ -30,22 +32,25 @@ impl Segments {
             Repr::Empty => 0,
             Repr::One(bytes) => bytes.len(),
             Repr::Many(pieces) => pieces.iter().map(Bytes::len).sum(),
+            Repr::Lent(lent) => lent.len(),
         }
     }
 
     /// Whether there are no bytes.
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.pieces().iter().all(Bytes::is_empty)
+        // No other variant is made without bytes.
+        matches!(self.0, Repr::Empty)
     }
 
-    /// The pieces.
+    /// The pieces. Those of a [`SendLoan`] are copied into one.
     #[inline]
     pub fn pieces(&self) -> &[Bytes] {
         match &self.0 {
             Repr::Empty => &[],
             Repr::One(bytes) => std::slice::from_ref(bytes),
             Repr::Many(pieces) => pieces,
+            Repr::Lent(lent) => std::slice::from_ref(lent.copy()),
         }
     }
 
@@ -58,6 +63,7 @@ impl Segments {
         self.0 = match std::mem::take(&mut self.0) {
             Repr::Empty => Repr::One(piece),
             Repr::One(first) => Repr::Many(vec![first, piece]),
+            Repr::Lent(lent) => Repr::Many(vec![lent.copy().clone(), piece]),
             Repr::Many(mut pieces) => {
                 pieces.push(piece);
                 Repr::Many(pieces)
@@ -70,6 +76,7 @@ impl Segments {
         match self.0 {
             Repr::Empty => Bytes::new(),
             Repr::One(bytes) => bytes,
+            Repr::Lent(lent) => lent.copy().clone(),
             Repr::Many(mut pieces) if pieces.len() == 1 => pieces.pop().unwrap_or_default(),
             Repr::Many(pieces) => {
                 let mut joined = BytesMut::with_capacity(pieces.iter().map(Bytes::len).sum());
@@ -84,6 +91,7 @@ impl Segments {
         match self.0 {
             Repr::Empty => Vec::new(),
             Repr::One(bytes) => vec![bytes],
+            Repr::Lent(lent) => vec![lent.copy().clone()],
             Repr::Many(pieces) => pieces,
         }
     }
@@ -106,11 +114,20 @@ impl Segments {
 
     /// The pieces as the body of a frame.
     pub(super) fn into_body(self) -> Body {
-        match self.pieces().len() {
-            0 => Body::Empty,
-            1 => Body::from(self.into_bytes()),
-            _ => Body::Segments(self.into_vec()),
+        match self.0 {
+            Repr::Empty => Body::Empty,
+            Repr::One(bytes) => Body::Bytes(bytes),
+            Repr::Many(pieces) if pieces.len() > 1 => Body::Segments(pieces),
+            Repr::Many(_) => Body::from(self.into_bytes()),
+            Repr::Lent(lent) => Body::Lent(lent),
         }
+    }
+}
+
+impl From<&SendLoan> for Segments {
+    fn from(loan: &SendLoan) -> Self {
+        let lent = Lent::of(loan);
+        Self(if lent.len() == 0 { Repr::Empty } else { Repr::Lent(lent) })
     }
 }
 

@@ -485,11 +485,26 @@ impl Iterator for DataFrames {
     fn next(&mut self) -> Option<Self::Item> {
         let mut rest = self.rest.take()?;
         let more = rest.len() > self.max_segment;
-        let data = if more { rest.split_to(self.max_segment) } else { std::mem::take(&mut rest) };
+        let data =
+            if more { rest.split_to(first_frame_len(&rest, self.max_segment)) } else { std::mem::take(&mut rest) };
         self.rest = more.then_some(rest);
         self.meta.has_continuation = Some(more);
         Some((self.meta, data))
     }
+}
+
+/// Where to cut a message that is longer than a frame's `max` bytes. If that length would divide a large piece that fits into a frame,
+/// such as a `bytes` field of 1 MiB, the second frame ends with that piece instead. The receiver then need not join it.
+#[cold]
+fn first_frame_len(message: &Segments, max: usize) -> usize {
+    let mut end = 0;
+    for piece in message.pieces() {
+        end += piece.len();
+        if end > max {
+            return if (max / 2..=max).contains(&piece.len()) { end - max } else { max };
+        }
+    }
+    max
 }
 
 /// The meta of the data frame that carries a response to the client's stream `client`; `server` is the id of the

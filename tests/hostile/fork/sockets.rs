@@ -3,6 +3,7 @@
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -143,5 +144,40 @@ fn a_local_dispatcher_goes_on_in_the_child_of_its_thread() {
         });
         assert_eq!(response.unwrap().message, "served");
     });
+    child.finish();
+}
+
+/// The thread that runs a server forks a worker, as Python's `multiprocessing` does.
+#[test]
+fn a_local_dispatcher_can_stay_in_the_parent() {
+    if !is_alone() {
+        return;
+    }
+    let local = LocalDispatcher::new(DispatcherConfig::default()).unwrap().stay_in_parent();
+    let service = Closures::default().with("first", |context, _| reply(context, b"served"));
+    let server = Server::builder().service(service).on(local.handle()).listen("auto://127.0.0.1:0").start().unwrap();
+    let channel = Channel::builder(server.address()).on(local.handle()).timeout(LONG).connect_lazy().unwrap();
+    local.block_on(channel.connected()).unwrap();
+
+    let mut local = Some(local);
+    Child::fork(|| {
+        let inherited = local.take().unwrap();
+        assert!(catch_unwind(AssertUnwindSafe(|| inherited.turn())).is_err());
+    })
+    .finish();
+    let local = local.unwrap();
+    assert_eq!(local.block_on(channel.call(raw("first", b""))).unwrap().message, "served");
+
+    let port = server.address().host_port().unwrap().port;
+    let (mut ours, mut theirs) = UnixStream::pair().unwrap();
+    let mut child = Child::fork(|| {
+        theirs.write_all(b"!").unwrap();
+        theirs.read_exact(&mut [0]).unwrap();
+    });
+    child.start();
+    ours.read_exact(&mut [0]).expect("the child has replaced its sockets");
+    drop((local, channel, server));
+    TcpListener::bind(("127.0.0.1", port)).unwrap();
+    ours.write_all(b"!").unwrap();
     child.finish();
 }

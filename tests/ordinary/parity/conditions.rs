@@ -10,77 +10,68 @@ use rustix::{
 use super::system;
 use crate::buffers::status_bytes;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Condition {
-    NoDescriptors,
-    FewDescriptors,
-    UsualDescriptors,
-    FewMappings,
-    AddressSpace,
-    OneCore,
-    ShortFiles,
-    NoFallocate,
-    NoSharedPages,
-    NoSharedMemory,
-    Forks,
+/// A state that a process can bring itself into. The parent of a server names it.
+#[derive(Clone, Copy)]
+pub struct Condition {
+    pub name: &'static str,
+    impose: fn(),
 }
 
-use Condition::*;
+/// Defines a constant for each condition, and the list of all.
+macro_rules! conditions {
+    ($($name:ident => $impose:expr,)*) => {
+        $(pub const $name: Condition = Condition { name: stringify!($name), impose: || $impose };)*
+        const ALL: &[Condition] = &[$($name),*];
+    };
+}
 
-const ALL: [Condition; 11] = [
-    NoDescriptors,
-    FewDescriptors,
-    UsualDescriptors,
-    FewMappings,
-    AddressSpace,
-    OneCore,
-    ShortFiles,
-    NoFallocate,
-    NoSharedPages,
-    NoSharedMemory,
-    Forks,
-];
+conditions! {
+    // Descriptors that close later do not help either.
+    NO_DESCRIPTORS => limit(Resource::Nofile, 0),
+    FEW_DESCRIPTORS => leave_descriptors(12),
+    USUAL_DESCRIPTORS => limit(Resource::Nofile, ULIMIT_N),
+    FEW_MAPPINGS => {
+        system::leave_mappings(ENOUGH_MAPPINGS);
+        thread::sleep(COUNT_LASTS);
+    },
+    LAST_MAPPINGS => system::leave_mappings(2),
+    ADDRESS_SPACE => leave_address_space(2 << 30),
+    LITTLE_ADDRESS_SPACE => leave_address_space(4 << 20),
+    ONE_CORE => use_one_core(),
+    SHORT_FILES => limit(Resource::Fsize, 100_000),
+    NO_FALLOCATE => system::deny(&[libc::SYS_fallocate]),
+    NO_SHARED_PAGES => system::deny(&[libc::SYS_fallocate, libc::SYS_madvise]),
+    NO_SHARED_MEMORY => system::deny(&[libc::SYS_memfd_create, libc::SYS_ftruncate, libc::SYS_fstatfs]),
+    FORKS => drop(thread::spawn(|| loop {
+        system::fork_for(Duration::from_millis(20));
+    })),
+}
 
 /// The default of `ulimit -n`.
-const USUAL_DESCRIPTORS: u64 = 1024;
+const ULIMIT_N: u64 = 1024;
 
 /// Enough for the threads and the heap of the programs, but not for one mapping for each value that they keep.
-const FEW_MAPPINGS: usize = 250;
+const ENOUGH_MAPPINGS: usize = 250;
 
 /// So long after a count of its mappings, a process trusts it.
 const COUNT_LASTS: Duration = Duration::from_millis(1100);
 
 impl Condition {
     pub fn named(name: &str) -> Self {
-        ALL.into_iter().find(|condition| format!("{condition:?}") == name).unwrap()
+        *ALL.iter().find(|condition| condition.name == name).unwrap()
     }
 
     pub fn allows_connecting(self) -> bool {
-        self != NoDescriptors
+        self.name != NO_DESCRIPTORS.name
     }
 
     pub fn impose(self) {
-        match self {
-            NoDescriptors => leave_descriptors(0),
-            FewDescriptors => leave_descriptors(12),
-            UsualDescriptors => limit(Resource::Nofile, USUAL_DESCRIPTORS),
-            FewMappings => {
-                system::leave_mappings(FEW_MAPPINGS);
-                thread::sleep(COUNT_LASTS);
-            }
-            AddressSpace => limit(Resource::As, status_bytes(std::process::id(), "VmSize") as u64 + (2 << 30)),
-            OneCore => use_one_core(),
-            ShortFiles => limit(Resource::Fsize, 100_000),
-            NoFallocate => system::deny(&[libc::SYS_fallocate]),
-            NoSharedPages => system::deny(&[libc::SYS_fallocate, libc::SYS_madvise]),
-            NoSharedMemory => system::deny(&[libc::SYS_memfd_create, libc::SYS_ftruncate, libc::SYS_fstatfs]),
-            Forks => drop(thread::spawn(|| {
-                loop {
-                    system::fork_for(Duration::from_millis(20));
-                }
-            })),
-        }
+        (self.impose)();
     }
+}
+
+fn leave_address_space(bytes: u64) {
+    limit(Resource::As, status_bytes(std::process::id(), "VmSize") as u64 + bytes);
 }
 
 fn limit(resource: Resource, value: u64) {
@@ -88,11 +79,7 @@ fn limit(resource: Resource, value: u64) {
 }
 
 fn leave_descriptors(left: usize) {
-    if left == 0 {
-        // Descriptors that close later do not help either.
-        return limit(Resource::Nofile, 0);
-    }
-    limit(Resource::Nofile, USUAL_DESCRIPTORS);
+    limit(Resource::Nofile, ULIMIT_N);
     let mut files: Vec<_> = std::iter::from_fn(|| File::open("/dev/null").ok()).collect();
     files.truncate(files.len() - left);
     files.leak();

@@ -75,6 +75,10 @@ impl Session {
         self.echo(0, 10, 10).await;
     }
 
+    pub fn transports(&self) -> Vec<&'static str> {
+        self.client.caller().transports()
+    }
+
     /// Retries and new connections could hide that a connection has ended.
     pub fn assert_unbroken(&self, transport: &str) {
         let channel = self.client.caller();
@@ -89,9 +93,15 @@ impl Session {
         response.attachment().clone()
     }
 
-    async fn echo(&self, seed: usize, message: usize, attachment: usize) {
+    pub async fn echo(&self, seed: usize, message: usize, attachment: usize) {
         let request = EchoRequest { payload: content(seed, message), ..EchoRequest::default() };
         self.call(request, content(seed + 1, attachment)).await;
+    }
+
+    /// Makes a call that must fail.
+    pub async fn fail(&self, message: usize, attachment: usize) -> Status {
+        let request = EchoRequest { payload: content(0, message), ..EchoRequest::default() };
+        self.client.echo(request).attachment(content(1, attachment)).await.map(drop).unwrap_err()
     }
 
     pub async fn run_all(&self) {

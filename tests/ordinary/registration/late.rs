@@ -60,7 +60,8 @@ pub async fn a_late_transfer_never_touches_a_range_that_is_back(over: &'static O
     assert_eq!(depot.numbers("marked").await, [1], "the attachment has arrived in a range that was back");
 }
 
-/// Marks the whole region as soon as it is back, before the server goes on if possible. Returns true if it was not back by then.
+/// Marks the whole region as soon as it is back, before the server goes on if possible. Returns true if a transfer was interrupted: the
+/// region was not back by then, or it came back with only its beginning written, as a list does from a socket.
 async fn reuse(depot: &Depot, region: &MemoryRegion) -> bool {
     let early = region.try_take(0..region.size()).ok();
     let was_lent = early.is_none();
@@ -68,11 +69,12 @@ async fn reuse(depot: &Depot, region: &MemoryRegion) -> bool {
         Some(buf) => buf,
         None => depot.resume_for(region.take(0..region.size())).await.expect("inside"),
     };
+    let is_half_written = !is_marked(&buf[..LARGE_PIECE]) && is_marked(&buf[buf.len() - LARGE_PIECE..]);
     buf.fill(MARK);
     // Frames arrive in order, so whatever was late has arrived before this answer.
     depot.resume_for(depot.numbers("compared")).await;
     assert!(is_marked(&buf), "a late transfer has written to the range");
-    was_lent
+    was_lent || is_half_written
 }
 
 /// The server is stopped before the request arrives, and compares the attachment afterwards.
@@ -89,7 +91,7 @@ async fn give_up_sending(depot: &Depot, region: &MemoryRegion, end: End) {
             assert_eq!(status.code(), Code::ERPCTIMEDOUT);
         }
     }
-    println!("a request was {end:?}, and its range was still lent: {}", reuse(depot, region).await);
+    println!("a request was {end:?}, and its transfer was interrupted: {}", reuse(depot, region).await);
 }
 
 /// The server stops itself when it has begun to respond. Returns true if the response was arriving when the call ended.
@@ -113,7 +115,7 @@ async fn give_up_receiving(depot: &Depot, region: &MemoryRegion, (end, into): (E
         () = call => {}
         () = dropped, if end == End::Dropped => {}
     }
-    let was_lent = reuse(depot, region).await;
-    println!("a response was {end:?}, and its range was still lent: {was_lent}");
-    was_lent
+    let was_interrupted = reuse(depot, region).await;
+    println!("a response was {end:?}, and its transfer was interrupted: {was_interrupted}");
+    was_interrupted
 }

@@ -163,9 +163,15 @@ pub async fn a_graceful_stop_loses_no_large_call(over: &'static Over) {
 pub async fn a_dropped_channel_delivers_the_end_of_its_stream(over: &'static Over) {
     let scene = Scene::new(over).await;
     let Scene { client, proxy, state, server } = scene;
+    // A stream leaves the main connection only if small frames have come between large ones.
+    echo(client.clone(), 0, LARGE).await.unwrap();
+    for _ in 0..3 {
+        echo(client.clone(), 0, 10).await.unwrap();
+    }
     let call =
         ucrpc::raw::client::Call::<_, _, EchoRequest>::new(client.caller().clone(), JOIN, EchoRequest::default());
-    let (_, mut stream) = call.timeout(LONG).open_stream(StreamConfig::default()).await.unwrap();
+    let (_, mut stream) =
+        call.timeout(LONG).metadata("in-task", "yes").open_stream(StreamConfig::default()).await.unwrap();
     proxy.holds.send_replace(true);
     for number in 0..3 {
         stream.send(prost::Message::encode_to_vec(&message(number))).await.unwrap();

@@ -76,17 +76,23 @@ impl Echo for Service {
         Ok(Streaming::new(all.map_ok(|request| EchoResponse { payload: request.payload })))
     }
 
-    async fn join(&self, _: &mut CallContext, mut all: Streaming<EchoRequest>) -> Result<EchoResponse, Status> {
-        let mut count = 0;
-        while let Some(request) = all.next().await {
-            if request?.payload != nth(count) {
-                return Err(Status::invalid_argument(format!("message {count} is wrong")));
-            }
-            count += 1;
-        }
-        self.0.joined.store(count, SeqCst);
-        Ok(EchoResponse { payload: count.to_string().into() })
+    async fn join(&self, cx: &mut CallContext, all: Streaming<EchoRequest>) -> Result<EchoResponse, Status> {
+        let reading = read_all(all, self.0.clone());
+        // A handler is dropped when its client goes, even if it has messages left to read. A task of its own is not.
+        if cx.metadata().get("in-task").is_some() { tokio::spawn(reading).await.unwrap() } else { reading.await }
     }
+}
+
+async fn read_all(mut all: Streaming<EchoRequest>, state: Arc<State>) -> Result<EchoResponse, Status> {
+    let mut count = 0;
+    while let Some(request) = all.next().await {
+        if request?.payload != nth(count) {
+            return Err(Status::invalid_argument(format!("message {count} is wrong")));
+        }
+        count += 1;
+    }
+    state.joined.store(count, SeqCst);
+    Ok(EchoResponse { payload: count.to_string().into() })
 }
 
 pub fn serve(over: &Over, state: &Arc<State>, settings: impl FnOnce(ServerBuilder) -> ServerBuilder) -> Server {

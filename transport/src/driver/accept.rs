@@ -1,6 +1,7 @@
 //! Listeners: accepting connections, choosing a dispatcher for each, and pausing when there is no room.
 
 use std::{
+    collections::VecDeque,
     sync::{
         Arc,
         atomic::{Ordering, fence},
@@ -18,7 +19,7 @@ use crate::{
         core::ConnCore,
         io::{Io, Source, Timer},
     },
-    open::{Opened, Opening, RawSocket, Role, SILENCE, Step},
+    open::{Opened, Opening, RawSocket, Role, Step},
     shared::{
         command::Command,
         connection::{self, Socket},
@@ -279,22 +280,17 @@ impl Core {
         let Some(conn) = self.conns.get_mut(key) else { return };
         conn.core.placed = placed;
         let State::Opening(opening) = &mut conn.state else { return };
-        let source = self.io.sources.insert(Source::Socket(key));
-        let stream = Arc::new(stream);
-        if let Err(error) = self.io.poller.add(&*stream, source) {
-            self.io.sources.remove(source);
-            return self.end(key, Error::from_io("watching the socket", &error));
+        if let Err(error) = opening.accept(&conn.core, &mut self.io, stream, ahead) {
+            return self.end(key, error);
         }
-        (opening.stream, opening.source) = (Some(stream), Some(source));
-        opening.inbox.extend_from_slice(ahead);
         self.guarded(key, |core| core.on_opening_edge(key, None));
     }
 
     pub(crate) fn new_accepted(&mut self, listener: &Arc<ListenerShared>) -> Key {
         let config = listener.config.connection.clone();
         let deadline = self.io.after(config.connect_timeout);
-        let mut opening = Opening::new(Role::Accept, listener.address.clone(), listener.policy(), deadline);
-        opening.plain_at = config.byte_stream.then(|| self.io.after(SILENCE));
+        let opening =
+            Opening::new(Role::Accept, listener.address.clone(), listener.policy(), deadline, VecDeque::new());
         let (handle, half) = connection::pair(self.io.shared.clone(), config);
         let key = self.adopt(half, opening);
         if let Some(conn) = self.conns.get_mut(key) {
@@ -326,7 +322,7 @@ impl Core {
         if matches!(result, Ok(Step::Wait)) {
             *core.shared.step.lock() = opening.step();
         } else {
-            opening.drop_slow(io);
+            opening.close_slow(io);
         }
         match result {
             Ok(Step::Wait) => self.settle(key, Ok(())),

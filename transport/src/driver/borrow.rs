@@ -80,6 +80,21 @@ impl Waiting {
             None => self.0 = handover(&on.dispatcher).and_then(|handover| begin(handover, on, cx, is_pending)),
         }
     }
+
+    /// Does the same for input that other tasks of this thread may have yet to ask for. So it never spins without yielding first.
+    #[inline]
+    pub(crate) fn poll_after_others(
+        &mut self,
+        on: &connection::Shared,
+        cx: &Context<'_>,
+        is_pending: &dyn Fn() -> bool,
+    ) {
+        if self.0.is_none() {
+            expect_answer(&on.dispatcher);
+            ALONE_UNTIL.set(None);
+        }
+        self.poll(on, cx, is_pending);
+    }
 }
 
 /// Returns `None` if the answer has come.

@@ -46,7 +46,7 @@ impl State {
 
     /// Whether the connection is in its handshake. A client that was parked has not started its handshake.
     pub(crate) fn is_handshake(&self) -> bool {
-        matches!(self, Self::Opening(opening) if !opening.is_parked)
+        matches!(self, Self::Opening(opening) if !opening.is_parked())
     }
 }
 
@@ -61,15 +61,15 @@ impl Conn {
     pub(crate) fn remote(&self) -> Option<String> {
         let State::Opening(opening) = &self.state else { return self.core.remote() };
         if !self.core.is_accepted {
-            return Some(opening.address.to_string());
+            return Some(opening.address().to_string());
         }
-        opening.stream.as_ref()?.addresses().0.map(|address| address.to_string())
+        opening.stream()?.addresses().0.map(|address| address.to_string())
     }
 
     /// The UCX worker that the connection uses, or whose address its peer knows.
     pub(crate) fn worker(&self) -> Option<WorkerId> {
         match &self.state {
-            State::Opening(opening) => opening.endpoint().map(EndpointId::worker).or(opening.engine),
+            State::Opening(opening) => opening.worker(),
             State::Open(link) => link.endpoint().map(EndpointId::worker),
         }
     }
@@ -108,7 +108,7 @@ impl Conn {
         let (State::Opening(opening), Some((_, listener))) = (&self.state, &self.core.accepted) else { return None };
         let last = listener.drains_since()? + LAST_HANDSHAKES;
         // A proxy does not repeat a request that it has written, and its TLS handshake shows that one is on the way.
-        let is_secured = opening.stream.as_ref().is_some_and(|stream| stream.tls().is_some());
+        let is_secured = opening.stream().is_some_and(|stream| stream.tls().is_some());
         let patience = if is_secured { LAST_HANDSHAKES } else { FIRST_BYTES };
         Some(if opening.is_silent() { last.min(self.core.last_frame + patience) } else { last })
     }

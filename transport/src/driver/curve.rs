@@ -12,7 +12,6 @@ use crate::{
     driver::{accept::Listening, conn::State, core::Core, current},
     event::poller::Key,
     link::ucx::workers::ManagedWorker,
-    open::Stage,
     proto::negotiate,
     shared::{
         command::Command,
@@ -138,7 +137,7 @@ impl Core {
         self.io.own_endpoint(ep, key);
         if let Some(conn) = self.conns.get_mut(key) {
             if let State::Opening(opening) = &mut conn.state {
-                opening.stage = Stage::Cm { ep, peer: client };
+                opening.accept_cm(ep, client);
             }
         }
         self.settle(key, Ok(()));

@@ -35,9 +35,9 @@ impl Core {
             return half.shared.finish(Error::new(ErrorKind::Limit, text));
         }
         let deadline = self.io.after(half.config.connect_timeout);
-        let mut opening = Opening::new(Role::Dial, address.clone(), policy(&address), deadline);
-        opening.more = VecDeque::from(resolved);
-        poor::last(&mut opening.more);
+        let (policy, mut addresses) = (policy(&address), VecDeque::from(resolved));
+        poor::last(&mut addresses);
+        let opening = Opening::new(Role::Dial, address, policy, deadline, addresses);
         let key = self.adopt(half, opening);
         self.opening_step(key, Opening::dial);
     }
@@ -66,12 +66,15 @@ impl Core {
 #[cfg(test)]
 mod tests {
     use std::{
+        io::{Read, Write},
         net::TcpListener,
-        task::Poll,
         time::{Duration, Instant},
     };
 
-    use crate::{ConnectionConfig, DispatcherConfig, LocalDispatcher, driver::conn::State, open::Stage};
+    use crate::{
+        ConnectionConfig, DispatcherConfig, LocalDispatcher,
+        proto::hello::{self, Message},
+    };
 
     #[test]
     fn a_timeout_counts_from_its_start_although_the_turn_was_held_up() {
@@ -84,45 +87,27 @@ mod tests {
 
     #[test]
     fn only_a_server_that_says_nothing_is_given_up_early() {
-        let silent = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let address = format!("auto://{}", silent.local_addr().expect("bound"));
-        let local = LocalDispatcher::new(DispatcherConfig::default().ucx(false)).expect("a dispatcher");
-        let (core, on) = (local.runner().parts().1, local.handle());
+        let local =
+            LocalDispatcher::new(DispatcherConfig::default().ucx(false).shared_memory(true)).expect("a dispatcher");
         let config = ConnectionConfig::default()
             .connect_timeout(Duration::from_millis(500))
-            .answer_timeout(Duration::from_millis(20));
-        let error = local.block_on(on.connect(&*address, config.clone())).expect_err("nobody answers");
-        assert!(error.to_string().contains("did not answer the hello"), "{error}");
+            .answer_timeout(Duration::from_millis(100));
+        let error_after = |answer: Vec<u8>| {
+            let server = TcpListener::bind("127.0.0.1:0").expect("a port");
+            let address = format!("auto://{}", server.local_addr().expect("bound"));
+            std::thread::spawn(move || {
+                let (mut socket, _) = server.accept()?;
+                socket.write_all(&answer)?;
+                socket.read_to_end(&mut Vec::new())
+            });
+            local.block_on(local.handle().connect(&*address, config.clone())).expect_err("nothing follows").to_string()
+        };
+        let is_early = |error: &String| error.contains("did not answer the hello");
+        assert!(is_early(&error_after(Vec::new())));
 
-        // This one seems to have answered as soon as the hello was sent. Starting UCX may take it longer.
-        let mut connecting = Box::pin(on.connect(&*address, config.clone()));
-        let error = local.block_on(async {
-            std::future::poll_fn(|cx| {
-                // On a busy machine, the time for an answer may be over before this task runs again.
-                if connecting.as_mut().poll(cx).is_ready() {
-                    connecting.set(on.connect(&*address, config.clone()));
-                }
-                let mut core = core.borrow_mut();
-                let keys = core.conns.keys();
-                let greets = |key: &crate::event::poller::Key| {
-                    let Some(State::Opening(opening)) = core.conns.get_mut(*key).map(|conn| &mut conn.state) else {
-                        return false;
-                    };
-                    let greets = matches!(opening.stage, Stage::Greeting) && opening.plain_at.is_some();
-                    if greets {
-                        opening.stage = Stage::Done;
-                    }
-                    greets
-                };
-                if keys.iter().any(greets) {
-                    return Poll::Ready(());
-                }
-                cx.waker().wake_by_ref();
-                Poll::Pending
-            })
-            .await;
-            connecting.await.expect_err("nothing follows")
-        });
-        assert!(error.to_string().contains("took longer than 500 ms"), "{error}");
+        // The client declines an invitation that leads nowhere, and waits. On a busy machine, even that answer may come too late.
+        let invite = || hello::encode(&Message::ShmInvite([7; hello::INVITE]));
+        let error = (0..50).map(|_| error_after(invite())).find(|error| !is_early(error)).expect("an answer counts");
+        assert!(error.contains("took longer than 500 ms"), "{error}");
     }
 }

@@ -32,7 +32,7 @@ impl Core {
             // Parking sets no timer.
             return self.park(key).then(|| self.settle(key, Ok(()))).is_some();
         }
-        if opening.is_silent() && opening.stream.as_ref().is_some_and(|stream| !stream.close_if_silent()) {
+        if opening.is_silent() && opening.stream().is_some_and(|stream| !stream.close_if_silent()) {
             self.on_opening_edge(key, None);
         } else {
             conn.core.finish(Error::new(ErrorKind::Closed, "the listener has stopped"));

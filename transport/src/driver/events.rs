@@ -183,7 +183,7 @@ impl Core {
         let Some(key) = self.io.owner_of(ep) else { return };
         let Some(conn) = self.conns.get(key) else { return };
         if conn.state.is_opening() {
-            self.opening_step(key, |opening, _, io| opening.on_ucx_failed(io, &error));
+            self.opening_step(key, |opening, core, io| opening.on_ucx_failed(core, io, &error));
         } else {
             let error = conn.end_by_ucx(error);
             self.settle(key, Err(error));

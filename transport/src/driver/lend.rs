@@ -342,8 +342,12 @@ impl Loop for Box<Lent> {
 
     #[inline]
     fn rest(&mut self, follows: bool) -> bool {
+        if follows {
+            // The loop counts as awake until the next leader is done, so that a frame in a queue does not wake the thread.
+            return !needs_thread(&self.shared);
+        }
         self.shared.wake.begin_arming();
-        let is_finished = follows || (self.ready.is_empty() && !self.core.borrow().has_queued_work());
+        let is_finished = self.ready.is_empty() && !self.core.borrow().has_queued_work();
         is_finished && !needs_thread(&self.shared) && self.shared.wake.commit_sleep()
     }
 

@@ -6,6 +6,7 @@ use crate::{
     Error, ErrorKind,
     config::Lanes,
     driver::core::Core,
+    event::poller::Key,
     proto::{control, header::Kind},
     ucx::WorkerId,
 };
@@ -132,7 +133,7 @@ impl Core {
             } else if asks {
                 engine.asked = Some(now);
                 self.ask_over_memory(id);
-            } else if over && !self.conns.values().any(|conn| conn.worker() == Some(id)) {
+            } else if over && !self.is_retired_in_use(index) {
                 let engine = self.io.retired.remove(index);
                 engine.shutdown(&self.io.poller, &mut self.io.sources, now);
             }
@@ -140,6 +141,15 @@ impl Core {
                 self.move_listeners(id);
             }
         }
+    }
+
+    /// Returns true if a connection uses a retired worker. All connections are searched only when the last one found has left it.
+    fn is_retired_in_use(&mut self, index: usize) -> bool {
+        let engine = &mut self.io.retired[index];
+        let id = engine.worker.id();
+        let uses = |key: &Key| self.conns.get(*key).is_some_and(|conn| conn.worker() == Some(id));
+        engine.known_user = engine.known_user.filter(uses).or_else(|| self.conns.keys().into_iter().find(uses));
+        engine.known_user.is_some()
     }
 
     /// Asks the peers over shared memory for a sign of life. Peers without keepalive would otherwise send nothing.

@@ -103,8 +103,8 @@ pub(crate) struct CmLink {
     sending: Vec<(u64, u64)>,
     /// Until when transfers in progress explain the peer's silence.
     excused: Option<Instant>,
-    /// The pool had no memory for the first announced message.
-    no_room: bool,
+    /// For the first announced message.
+    memory: receive::MemoryWait,
 }
 
 impl CmLink {
@@ -125,7 +125,7 @@ impl CmLink {
             fetching: (0, 0),
             sending: Vec::new(),
             excused: None,
-            no_room: false,
+            memory: receive::MemoryWait::STEADY,
         }
     }
 
@@ -239,7 +239,7 @@ impl CmLink {
 
     /// Fetches announced messages, as long as the application has room for them.
     fn fetch_announced(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
-        self.no_room = false;
+        self.memory.end();
         while let Some(first) = self.announced.front() {
             let in_turn = first.sn == self.expected;
             // Messages that wait behind the next one must not block it.
@@ -254,8 +254,7 @@ impl CmLink {
                 // Later messages occupy the quota and can't release it before this one has arrived.
                 None if in_turn && self.parked > 0 => RecvBuf::Bytes(BytesMut::zeroed(len)),
                 None => {
-                    self.no_room = true;
-                    receive::retry_later(core, io);
+                    self.memory.go_on(core, io);
                     break;
                 }
             };
@@ -404,7 +403,7 @@ impl Backend for CmLink {
     }
 
     fn waits_for_pool(&self) -> bool {
-        self.no_room
+        self.memory.is_waiting()
     }
 
     fn fetch(&mut self, _: &mut ConnCore, _: &mut Io, _: PendingId, mut reply: FetchReply) -> Result<()> {

@@ -16,7 +16,7 @@ use crate::{
         core::ConnCore,
         io::{Io, Timer},
     },
-    memory::Purpose,
+    memory::{Pool, Purpose},
     plan::{Announcement, Decision, FetchReply, PendingBody, PendingId, RecvPlan},
     proto::{
         connection::Heard,
@@ -198,10 +198,15 @@ fn can_skip(core: &ConnCore) -> bool {
     core.config.framers.iter().any(|framer| framer.skips_large())
 }
 
-/// Returns true if a body that has just found no memory should be [skipped](skip), because nobody takes the frames that hold the quota.
-/// A connection that has such frames itself waits: that is backpressure.
+/// Returns true if a body that has just found no memory should be [skipped](skip), because nobody takes the frames that hold the quota,
+/// or because the system has none. A connection that has untaken frames itself waits: that is backpressure.
 pub(crate) fn is_shortage(core: &ConnCore, io: &Io, body_len: usize) -> bool {
-    can_skip(core) && core.untaken().0 == 0 && io.shared.pool.is_exhausted(body_len, io.now)
+    is_shortage_in(&io.shared.pool, core, io, body_len)
+}
+
+/// Does the same for memory of any pool.
+pub(crate) fn is_shortage_in(pool: &Pool, core: &ConnCore, io: &Io, len: usize) -> bool {
+    can_skip(core) && core.untaken().0 == 0 && pool.is_exhausted(len, io.now)
 }
 
 /// Returns the frame that the application gets instead of one whose body is not received.
@@ -237,6 +242,58 @@ pub(crate) fn pool_buf(io: &Io, len: u64) -> Option<RecvBuf> {
     io.shared.pool.get(usize::try_from(len).ok()?, Purpose::Receive).ok().map(RecvBuf::Pool)
 }
 
+/// What becomes of a body that needs memory of the pool.
+pub(crate) enum Supply {
+    Buffer(RecvBuf),
+    /// Waiting is of no use: [skip] it.
+    Never,
+    /// The connection will be served again.
+    Later,
+}
+
+/// A link's wait for memory for the data that comes next.
+#[derive(Default)]
+pub(crate) struct MemoryWait {
+    /// How often in a row there was none.
+    refusals: u32,
+    /// The pause between attempts does not grow.
+    is_steady: bool,
+}
+
+impl MemoryWait {
+    /// For UCX, where each body that waits keeps a send in progress at the peer.
+    pub(crate) const STEADY: Self = Self { refusals: 0, is_steady: true };
+
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.refusals > 0
+    }
+
+    /// Asks the pool for `len` bytes. `has_head` says that the application could get the frame's head alone.
+    pub(crate) fn ask(&mut self, core: &mut ConnCore, io: &mut Io, len: u64, has_head: bool) -> Supply {
+        let supply = match pool_buf(io, len) {
+            Some(buf) => Supply::Buffer(buf),
+            None if has_head && is_shortage(core, io, len as usize) => Supply::Never,
+            None => {
+                self.go_on(core, io);
+                return Supply::Later;
+            }
+        };
+        self.end();
+        supply
+    }
+
+    /// Notes that there was no memory, and has the connection served again.
+    pub(crate) fn go_on(&mut self, core: &mut ConnCore, io: &mut Io) {
+        self.refusals = self.refusals.saturating_add(1);
+        retry_again(core, io, if self.is_steady { 0 } else { self.refusals });
+    }
+
+    #[inline]
+    pub(crate) fn end(&mut self) {
+        self.refusals = 0;
+    }
+}
+
 /// Serves the connection again soon.
 pub(crate) fn retry_later(core: &mut ConnCore, io: &mut Io) {
     retry_again(core, io, 0);
@@ -244,7 +301,7 @@ pub(crate) fn retry_later(core: &mut ConnCore, io: &mut Io) {
 
 /// Serves the connection again after it found no memory `times` times in a row. The pause grows, since thousands may be
 /// waiting.
-pub(crate) fn retry_again(core: &mut ConnCore, io: &mut Io, times: u32) {
+fn retry_again(core: &mut ConnCore, io: &mut Io, times: u32) {
     let at = io.after(QUOTA_RETRY * (1 << times.min(6)));
     io.sooner(&mut core.timer, at, Timer::Connection(core.key));
 }

@@ -15,7 +15,7 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    Body, Error, ErrorKind, Frame, RecvBuf, Result,
+    Body, Error, ErrorKind, Frame, Result,
     buffer::Target,
     event::poller::{Edge, Key},
     link::{
@@ -23,10 +23,10 @@ use crate::{
         backend::{Outlet, send_first, send_queued},
         core::ConnCore,
         io::{Io, Timer},
-        receive::{self, Placed},
+        receive::{self, MemoryWait, Placed, Supply},
         shm::landing::{Landing, Whose},
     },
-    memory::{Pool, keep},
+    memory::{LARGE, keep},
     plan::{FetchReply, PendingId},
     proto::header::{self, FrameHeader, Kind, MAX_HEADER, MIN_HEADER},
     shared::{
@@ -53,7 +53,7 @@ enum Held {
     Undecided(PendingId, Payload),
     /// The pool has no memory for it.
     Starved { head: Bytes, body: Shared },
-    /// The head must come through the socket, and the system has no memory for it.
+    /// The head must be copied, and the system has no memory for it.
     Headless { seq: u32, head: Shared, body: Payload },
     /// It is being copied, one piece in each turn.
     Landing(Landing),
@@ -80,8 +80,7 @@ pub(crate) struct ShmLink {
     /// The blocked frame is being copied, one piece at each look.
     partly: bool,
     held: Option<Held>,
-    /// How often in a row the pool had no memory for the held body.
-    starved: u32,
+    memory: MemoryWait,
     /// Whether the dispatcher looks at the rings in every turn, and how many looks in a row have found nothing.
     is_watched: bool,
     pub(crate) idle: u32,
@@ -103,7 +102,7 @@ impl ShmLink {
             delayed: false,
             partly: false,
             held: None,
-            starved: 0,
+            memory: MemoryWait::default(),
             is_watched: false,
             idle: 0,
             trim_at: None,
@@ -300,12 +299,16 @@ impl ShmLink {
         }
         receive::admit_parts(core, head.len(), body.len() as u64)?;
         core.proto.in_order(header.seq)?;
+        let head = match head {
+            Payload::There(head) if !head.is_mapped() || head.len() >= LARGE => head.lend(),
+            head => Ok(head.into_bytes()),
+        };
         match head {
-            Payload::There(head) if !head.is_mapped() => {
+            Ok(head) => self.on_head(core, io, header.seq, head, body),
+            Err(head) => {
                 self.held = Some(Held::Headless { seq: header.seq, head, body });
                 self.retry_headless(core, io)
             }
-            head => self.on_head(core, io, header.seq, head.into_bytes(), body),
         }
     }
 
@@ -391,21 +394,31 @@ impl ShmLink {
                 let head = arrived.into_bytes().expect("a head arrives in one buffer");
                 self.on_head(core, io, seq, head, body)?;
             }
+            Whose::Beginning { skipped } => {
+                let head = arrived.into_bytes().expect("a head arrives in one buffer");
+                let frame = receive::skip(core, head, skipped);
+                core.hand_over(frame);
+            }
         }
         Ok(())
     }
 
-    /// Asks for the head that waits for memory, if there is some now. Like a head that is mapped, it counts against no quota.
+    /// Copies the head that waits for memory, if there is some now. Like a head that is lent, it counts against no quota.
     fn retry_headless(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
         let Some(Held::Headless { head, .. }) = &self.held else { return Ok(()) };
-        let Some(buf) = Pool::uncounted(head.len()) else {
-            self.starved = self.starved.saturating_add(1);
-            receive::retry_again(core, io, self.starved);
+        let len = head.len();
+        let Some(buf) = landing::head_buf(core, io, len) else {
+            self.memory.go_on(core, io);
             return Ok(());
         };
-        self.starved = 0;
-        let Some(Held::Headless { seq, head, body }) = self.held.take() else { return Ok(()) };
-        self.copy(core, io, Payload::There(head), RecvBuf::Pool(buf).into(), Whose::Head { seq, body })
+        self.memory.end();
+        let Some(Held::Headless { seq, mut head, body }) = self.held.take() else { return Ok(()) };
+        let whose = match len - buf.len() {
+            0 => Whose::Head { seq, body },
+            rest => Whose::Beginning { skipped: (rest + body.len()) as u64 },
+        };
+        head.truncate(buf.len());
+        self.copy(core, io, Payload::There(head), buf.into(), whose)
     }
 
     /// When the piece is due that the socket is to bring.
@@ -423,26 +436,18 @@ impl ShmLink {
     /// Copies the body that waits for memory of the pool, if there is some now.
     fn retry_starved(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
         let Some(Held::Starved { body, .. }) = &self.held else { return Ok(()) };
-        match receive::pool_buf(io, body.len() as u64) {
-            Some(buf) => {
-                self.starved = 0;
-                if let Some(Held::Starved { head, body }) = self.held.take() {
-                    self.copy(core, io, Payload::There(body), buf.into(), Whose::Receiver(head))?;
-                }
-            }
-            None if receive::is_shortage(core, io, body.len()) => {
-                self.starved = 0;
-                if let Some(Held::Starved { head, body }) = self.held.take() {
-                    let frame = receive::skip(core, head, body.len() as u64);
-                    core.hand_over(frame);
-                    core.on_frames(io);
-                }
-            }
-            None => {
-                self.starved = self.starved.saturating_add(1);
-                receive::retry_again(core, io, self.starved);
-            }
+        let buf = match self.memory.ask(core, io, body.len() as u64, true) {
+            Supply::Buffer(buf) => Some(buf),
+            Supply::Never => None,
+            Supply::Later => return Ok(()),
+        };
+        let Some(Held::Starved { head, body }) = self.held.take() else { return Ok(()) };
+        if let Some(buf) = buf {
+            return self.copy(core, io, Payload::There(body), buf.into(), Whose::Receiver(head));
         }
+        let frame = receive::skip(core, head, body.len() as u64);
+        core.hand_over(frame);
+        core.on_frames(io);
         Ok(())
     }
 }
@@ -543,7 +548,7 @@ impl Backend for ShmLink {
     }
 
     fn waits_for_pool(&self) -> bool {
-        self.starved > 0
+        self.memory.is_waiting()
     }
 
     fn fetch(&mut self, core: &mut ConnCore, io: &mut Io, id: PendingId, mut reply: FetchReply) -> Result<()> {

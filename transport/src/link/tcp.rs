@@ -16,7 +16,7 @@ use crate::{
         backend::{Outlet, lost, send_queued},
         core::ConnCore,
         io::{self, Io},
-        receive::{self, Placed},
+        receive::{self, MemoryWait, Placed},
         tcp::answers::Answers,
     },
     lock::Mutex,
@@ -47,8 +47,7 @@ pub(crate) struct TcpLink {
     reader: Reader,
     native: bool,
     arriving: Arriving,
-    /// How often in a row the pool had no memory for the data that comes next.
-    starved: u32,
+    memory: MemoryWait,
     /// How many bytes may wait for the application. Foreign protocols have no credit that would stop the peer.
     pub(crate) window: u64,
     unfinished: Unfinished,
@@ -96,7 +95,7 @@ impl TcpLink {
             reader,
             native,
             arriving: Arriving::default(),
-            starved: 0,
+            memory: MemoryWait::default(),
             window: window.unwrap_or(u64::MAX).max(1),
             unfinished: Unfinished::default(),
             unread: true,
@@ -201,7 +200,8 @@ impl TcpLink {
         let is_mid_frame = self.reader.is_mid_frame();
         let has_more = is_mid_frame || self.arriving.granted.is_some() || !self.arriving.controls.is_empty();
         if matches!(end, Ok(ReadEnd::Drained)) && ended == heard && !has_more {
-            (self.unread, self.starved) = (false, 0);
+            self.unread = false;
+            self.memory.end();
             self.unfinished.pause();
             return Ok(heard);
         }
@@ -220,7 +220,9 @@ impl TcpLink {
             receive::control(core, io, self, header, &payload)?;
         }
         let end = end?;
-        self.starved = if end == ReadEnd::Starved { self.starved.saturating_add(1) } else { 0 };
+        if end != ReadEnd::Starved {
+            self.memory.end();
+        }
         match end {
             ReadEnd::Drained => self.unread = false,
             ReadEnd::Budget => self.read_later(core, io),
@@ -231,9 +233,11 @@ impl TcpLink {
                     let frame = receive::skip(core, head, len as u64);
                     core.hand_over(frame);
                     core.on_frames(io);
-                    self.starved = 0;
+                    self.memory.end();
+                    receive::retry_later(core, io);
+                } else {
+                    self.memory.go_on(core, io);
                 }
-                receive::retry_again(core, io, self.starved);
             }
             ReadEnd::Eof { mid_frame: false } if self.half_close.is_some() && core.proto.leaves_at().is_none() => {
                 // Ending our own stream causes another edge, and the read after that ends the connection.
@@ -329,7 +333,7 @@ impl Backend for TcpLink {
     }
 
     fn waits_for_pool(&self) -> bool {
-        self.starved > 0
+        self.memory.is_waiting()
     }
 
     fn fetch(&mut self, core: &mut ConnCore, io: &mut Io, id: PendingId, mut reply: FetchReply) -> Result<()> {
@@ -391,7 +395,7 @@ impl Backend for TcpLink {
     }
 
     fn is_paused(&self) -> bool {
-        self.arriving.waiting.is_some() || self.starved > 0
+        self.arriving.waiting.is_some() || self.memory.is_waiting()
     }
 
     /// Fails if the peer has begun a frame and does not continue it.

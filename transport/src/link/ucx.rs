@@ -119,6 +119,7 @@ pub(crate) struct UcxLink {
     rendezvous_from: u64,
     /// Rendezvous whose bodies wait for memory or for earlier fetches, oldest first.
     pub(crate) no_room: VecDeque<Waiting>,
+    memory: receive::MemoryWait,
     /// Bodies that arrived before their heads.
     pub(crate) headless: Vec<Headless>,
     /// Heads that arrived before their bodies.
@@ -156,6 +157,7 @@ impl UcxLink {
             max_fetches,
             rendezvous_from,
             no_room: VecDeque::new(),
+            memory: receive::MemoryWait::STEADY,
             headless: Vec::new(),
             heads: VecDeque::new(),
             early_heads: 0,
@@ -287,7 +289,7 @@ impl Outlet for UcxLink {
 
     #[inline]
     fn put(&mut self, core: &mut ConnCore, io: &mut Io, out: Outgoing, len: u64) -> Result<()> {
-        let Outgoing { frame, done } = out;
+        let Outgoing { mut frame, done } = out;
         // A tracked frame goes alone, because its completion is that of its message.
         if done.is_none() && self.batch.takes(len as usize) {
             return self.collect(core, io, &frame.head, &frame.body.into_bytes().unwrap_or_default());
@@ -303,6 +305,9 @@ impl Outlet for UcxLink {
             let mode = self.mode(frame.head.len());
             let payload = Payload::Bytes(frame.head);
             return self.own(core, io, &header, &[], (payload, mode), done);
+        }
+        if let Body::Lent(lent) = &frame.body {
+            frame.body = Body::Segments(lent.for_ucx());
         }
         let mode = self.mode(body_len as usize);
         let is_long_list =
@@ -494,6 +499,7 @@ pub(crate) fn gather(io: &Io, body: Body) -> Result<Payload> {
             crate::memory::counters().list_copies.add_shared(1);
             Ok(lists::join(io, &segments))
         }
+        Body::Lent(lent) => Ok(Payload::Bytes(lent.copy().clone())),
         Body::Pending(_) | Body::InList(_) => {
             Err(Error::new(ErrorKind::Invalid, "a pending body can't be sent: fetch it first"))
         }

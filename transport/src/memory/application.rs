@@ -13,6 +13,7 @@ use bytes::Bytes;
 
 use super::{
     adopted::Adopted,
+    foreign::Owner,
     fork,
     free::FreeRanges,
     region::Region,
@@ -74,16 +75,6 @@ unsafe impl Send for Inner {}
 // SAFETY: as above.
 unsafe impl Sync for Inner {}
 
-/// A leaked box. Moving a real one would invalidate pointers into it.
-struct Owner(NonNull<dyn Send>);
-
-impl Drop for Owner {
-    fn drop(&mut self) {
-        // SAFETY: it was leaked from a box, and every buffer keeps the region alive, so nobody borrows from it any more.
-        drop(unsafe { Box::from_raw(self.0.as_ptr()) });
-    }
-}
-
 /// The owner of a region that was allocated.
 struct Anonymous {
     mapping: Region,
@@ -122,10 +113,7 @@ impl MemoryRegion {
     ///
     /// `owner` is dropped when the region and all of its buffers are gone.
     pub fn from_owner(owner: impl AsMut<[u8]> + Send + 'static) -> Self {
-        let mut leaked = NonNull::from(Box::leak(Box::new(owner)));
-        let owner = Owner(leaked);
-        // SAFETY: this is the only use of the owner until it is dropped, so it stays borrowed for that long.
-        let memory = NonNull::from(unsafe { leaked.as_mut() }.as_mut());
+        let (owner, memory) = Owner::new(owner);
         let mut state = State::default();
         state.free.give(0..memory.len());
         // SAFETY: `Inner` drops this value before the owner.

@@ -5,6 +5,7 @@
 
 pub(crate) mod idle;
 pub(crate) mod others;
+pub(crate) mod reserve;
 
 use std::sync::{
     LazyLock,
@@ -31,12 +32,13 @@ pub(crate) fn review_mappings() {
     others::recount(MAPPINGS.used.load(Ordering::Relaxed));
 }
 
-/// Returns true if [`MAPPINGS`] is exceeded. A process that is short maps nothing new, so only this notices when the shortage is over.
+/// Returns true if [`MAPPINGS`] is exceeded, or the [reserve] is spent. A process that is short maps nothing new, so only this notices
+/// when the shortage is over.
 pub(crate) fn is_still_short_of_mappings() -> bool {
     if MAPPINGS.is_exceeded() {
         review_mappings();
     }
-    MAPPINGS.is_exceeded()
+    MAPPINGS.is_exceeded() || !reserve::hold()
 }
 
 /// The mappings of peers' buffers that the application has got bytes of. It may keep them beyond their connection, so they get

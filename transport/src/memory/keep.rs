@@ -89,6 +89,7 @@ impl Buf for Fields {
 
     #[inline]
     fn copy_to_bytes(&mut self, len: usize) -> Bytes {
-        part(self.rest.copy_to_bytes(len), self.whole)
+        let field = if len == self.rest.len() { std::mem::take(&mut self.rest) } else { self.rest.split_to(len) };
+        part(field, self.whole)
     }
 }

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use super::{
     LARGE, MESSAGE_AT, adopted,
     cache::{Cache, Class, SizeClass, default_classes},
+    denial::Denial,
     per_process::PerProcess,
     quota::{Arriving, Charge, PoolStats, Purpose, Quota, QuotaExceeded},
     reclaim,
@@ -48,6 +49,7 @@ impl Default for PoolConfig {
 struct PoolInner {
     cache: Arc<Cache>,
     quota: Quota,
+    denial: Denial,
     registrar: OnceLock<Arc<dyn Registrar>>,
 }
 
@@ -68,7 +70,7 @@ impl Pool {
         let (cache, quota) =
             (Arc::new(Cache::new(&config.classes)), Quota::new(config.receive_quota, config.send_quota));
         reclaim::watch(&cache);
-        Self(Arc::new(PoolInner { cache, quota, registrar: OnceLock::new() }))
+        Self(Arc::new(PoolInner { cache, quota, denial: Denial::default(), registrar: OnceLock::new() }))
     }
 
     /// Lends a buffer of exactly `len` bytes, which begins on a page. Its content is arbitrary: zeroes, or whatever it held
@@ -87,9 +89,14 @@ impl Pool {
     /// Lends a buffer that counts against no quota, for data that the application owns or that another limit bounds. Its pool
     /// belongs to the process, because any thread may need one. Returns `None` if the system has no memory.
     pub(crate) fn uncounted(len: usize) -> Option<PoolBuf> {
-        static POOL: PerProcess<Pool> = PerProcess::new(|| Pool::new(&PoolConfig::default()));
-        let pool = POOL.get();
+        let pool = Self::of_process();
         pool.lend(len, pool.size_of(len, Purpose::Send), None, 0)
+    }
+
+    /// The pool of [`uncounted`](Self::uncounted) buffers.
+    pub(crate) fn of_process() -> &'static Self {
+        static POOL: PerProcess<Pool> = PerProcess::new(|| Pool::new(&PoolConfig::default()));
+        POOL.get()
     }
 
     /// Reserves memory for part of a frame: `have` of its `len` bytes have arrived. It reserves the whole length if all
@@ -125,7 +132,7 @@ impl Pool {
     fn lend(&self, len: usize, size: Size, charge: Option<Charge>, at: usize) -> Option<PoolBuf> {
         let fresh = || {
             self.0.cache.on_miss(size.bytes);
-            Run::new(size.bytes).inspect(|_| reclaim::start())
+            self.0.denial.new_run(size.bytes).inspect(|_| reclaim::start())
         };
         let Some(run) = size.class.and_then(|class| self.0.cache.take(class)).or_else(fresh) else {
             charge.into_iter().for_each(|charge| self.0.quota.release(charge));
@@ -162,7 +169,13 @@ impl Pool {
 
     /// Notes that a body of `len` bytes has found no memory. Returns whether waiting for some is of no use.
     pub(crate) fn is_exhausted(&self, len: usize, now: Instant) -> bool {
-        self.0.quota.is_exhausted(self.size_of(len, Purpose::Receive).bytes as u64, now)
+        let bytes = self.size_of(len, Purpose::Receive).bytes;
+        self.0.denial.is_final(bytes, now) || self.0.quota.is_exhausted(bytes as u64, now)
+    }
+
+    /// Returns true if it is the system that has no memory for a buffer, and not the quota.
+    pub(crate) fn is_denied(&self) -> bool {
+        self.0.denial.lasts()
     }
 
     /// The quota of a purpose, bytes.

@@ -14,7 +14,7 @@ use crate::lock::Mutex;
 
 /// When no frame as large as a waiting one has found memory for this long, waiting is given up. The quota is then held by
 /// frames that nobody takes.
-const SHORTAGE_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const SHORTAGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What a pool buffer is used for. Each purpose has its own quota, so that neither can starve the other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -11,6 +11,7 @@ use std::{
 };
 
 use super::{
+    budget::reserve,
     cache::{CACHED, Cache},
     per_process::PerProcess,
     region, registration,
@@ -45,7 +46,7 @@ pub(super) fn watch(cache: &Arc<Cache>) {
 /// call tries again.
 pub(super) fn start() {
     let mut state = STATE.get().lock();
-    if state.running.is_none() {
+    if state.running.is_none() && reserve::allows_thread() {
         let spawned = thread::Builder::new().name("ucrpc-memory".into()).spawn(run);
         state.running = spawned.ok().map(|handle| handle.thread().clone());
     }

@@ -193,6 +193,11 @@ impl Drop for Region {
     }
 }
 
+/// Returns true if `bytes` lie in a `MemoryRegion`.
+pub(crate) fn is_adopted(bytes: &[u8]) -> bool {
+    !bytes.is_empty() && Region::of(bytes).is_some_and(|region| region.adoption.is_some())
+}
+
 fn system_page() -> usize {
     rustix::param::page_size()
 }

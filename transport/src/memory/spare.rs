@@ -4,7 +4,7 @@
 use std::{
     alloc::{Layout, dealloc},
     cell::RefCell,
-    mem::ManuallyDrop,
+    mem::{ManuallyDrop, MaybeUninit},
     pin::Pin,
 };
 
@@ -30,16 +30,23 @@ impl Drop for Spare {
 /// Does the same as [`Box::pin`].
 #[inline]
 pub fn boxed<T>(value: T) -> Pin<Box<T>> {
+    boxed_with(|| value)
+}
+
+/// Does the same with the result of `make`, which the compiler can then build in place.
+#[inline]
+pub(crate) fn boxed_with<T>(make: impl FnOnce() -> T) -> Pin<Box<T>> {
     // One that does not fit is freed, because it would hide those below it.
-    let memory: *mut T = match SPARE.try_with(|spares| spares.borrow_mut().pop()) {
-        Ok(Some(spare)) if size_of::<T>() > 0 && spare.1 == Layout::new::<T>() => ManuallyDrop::new(spare).0.cast(),
-        _ => Box::into_raw(Box::<T>::new_uninit()).cast(),
+    let mut memory: Box<MaybeUninit<T>> = match SPARE.try_with(|spares| spares.borrow_mut().pop()) {
+        Ok(Some(spare)) if size_of::<T>() > 0 && spare.1 == Layout::new::<T>() => {
+            // SAFETY: the memory has been that of a box with the layout of `T`. It holds no value, and nobody else has it.
+            unsafe { Box::from_raw(ManuallyDrop::new(spare).0.cast()) }
+        }
+        _ => Box::new_uninit(),
     };
-    // SAFETY: the memory has been that of a box with the layout of `T`. It holds no value, and nobody else has it.
-    unsafe {
-        memory.write(value);
-        Box::into_pin(Box::from_raw(memory))
-    }
+    memory.write(make());
+    // SAFETY: the value has just been written.
+    Box::into_pin(unsafe { memory.assume_init() })
 }
 
 /// Drops a value, and keeps its memory for [`boxed`].

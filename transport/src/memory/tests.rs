@@ -529,3 +529,59 @@ fn waiters_get_returned_memory_in_order_and_a_dropped_one_keeps_nothing() {
         }
     });
 }
+
+/// Takes all mappings that the process may have, until they are dropped.
+fn take_all_mappings() -> Vec<budget::reserve::Placeholder> {
+    let mut taken = Vec::with_capacity(1 << 14);
+    for count in [1024, 32, 2] {
+        taken.extend(std::iter::from_fn(|| budget::reserve::Placeholder::new(count)));
+    }
+    taken
+}
+
+#[test]
+fn with_the_last_mappings_a_buffer_starts_no_thread_and_a_later_one_does() {
+    if !is_alone("with_the_last_mappings_a_buffer_starts_no_thread_and_a_later_one_does") {
+        return;
+    }
+    let threads = || std::fs::read_dir("/proc/self/task").unwrap().count();
+    let (pool, before) = (without_classes(u64::MAX), threads());
+    // Enough for a region and a stack, but not for the rest of a thread.
+    let left = budget::reserve::Placeholder::new(4).unwrap();
+    let taken = take_all_mappings();
+    drop(left);
+    let _first = pool.get(LARGE, Purpose::Receive).unwrap();
+    drop(taken);
+    assert_eq!(threads(), before);
+    wait_until(|| pool.get(LARGE, Purpose::Receive).is_ok() && threads() > before);
+}
+
+#[test]
+fn a_region_that_cannot_be_unmapped_returns_its_pages() {
+    if !is_alone("a_region_that_cannot_be_unmapped_returns_its_pages") {
+        return;
+    }
+    // The kernel merges neighbours into one mapping, so unmapping one in the middle takes another.
+    let mut runs: Vec<_> = (0..16).map(|_| region::Run::new(REGION).unwrap()).collect();
+    runs.sort_by_key(|run| run.bytes().as_ptr());
+    let span = |run: &region::Run| (run.region().memory().addr().get(), run.region().memory().len());
+    let touch = |pair: &[region::Run]| span(&pair[0]).0 + span(&pair[0]).1 == span(&pair[1]).0;
+    let first = runs.windows(3).position(|three| three.windows(2).all(touch)).expect("three neighbours");
+    let region = runs.remove(first + 1).region().clone();
+    let memory = region.memory();
+    // SAFETY: the region is mapped, and has no run any more.
+    unsafe { memory.cast::<u8>().write_bytes(1, memory.len()) };
+    let taken = take_all_mappings();
+    // Each of these takes the last mapping, if one is left.
+    let last = [rustix::mm::ProtFlags::READ, rustix::mm::ProtFlags::EXEC].map(|access| {
+        // SAFETY: the kernel chooses an address that is free.
+        unsafe { rustix::mm::mmap_anonymous(std::ptr::null_mut(), PAGE, access, rustix::mm::MapFlags::SHARED) }
+    });
+    drop(region);
+    drop(taken);
+    let mut resident = vec![1_u8; memory.len() / rustix::param::page_size()];
+    // SAFETY: the vector has a byte for each page. The call fails for addresses that are not mapped.
+    let is_mapped = unsafe { libc::mincore(memory.as_ptr().cast(), memory.len(), resident.as_mut_ptr()) } == 0;
+    assert!(is_mapped, "unmapping has not failed, after {last:?}");
+    assert!(resident.iter().all(|page| page & 1 == 0));
+}

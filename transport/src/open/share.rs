@@ -3,21 +3,19 @@
 //! The handshake has taken place on a Unix socket, which now carries descriptors. The client shows its memory first. If
 //! the server did so right after its Accept, the client could read both at once, and the descriptors would be lost.
 
-use std::{os::fd::AsFd, sync::Arc};
+use std::{net::SocketAddr, os::fd::AsFd, sync::Arc};
 
+use super::{
+    opened::{self, Step},
+    setup::Cx,
+    socket::Socket,
+    terms::{Terms, granted},
+};
 use crate::{
     Address, Error, ErrorKind, Result,
     config::ConnectionConfig,
-    link::{
-        Link,
-        core::ConnCore,
-        io::{Io, Source},
-        shm::ShmLink,
-    },
-    open::{
-        Opened, Opening, Role, Stage, Step,
-        terms::{Terms, granted},
-    },
+    event::poller::Key,
+    link::{Link, io::Source, shm::ShmLink},
     proto::negotiate::SOCKET_PIECES,
     shared::{
         info::{ConnectionInfo, PeerProcess, Transport},
@@ -26,95 +24,62 @@ use crate::{
     },
     shm,
     tcp::Stream,
+    tls::TlsInfo,
 };
 
-/// The state after both sides have agreed on shared memory.
-pub(crate) struct Sharing {
+/// This side has made its memory, and waits for the peer's.
+pub(super) struct Sharing {
+    pub(super) ours: shm::Opening,
+    /// The source of the socket.
+    pub(super) source: Key,
     terms: Terms,
-    /// Our memory, once the peer may see it.
-    ours: Option<shm::Opening>,
+    tls: Option<Arc<TlsInfo>>,
 }
 
-impl Opening {
-    /// Whether the connection continues in shared memory after the handshake.
-    pub(crate) fn shares_memory(&self) -> bool {
-        matches!(self.address, Address::Shm(_)) || self.is_invited()
+impl Sharing {
+    pub(super) fn begin(cx: &mut Cx<'_>, tls: Option<Arc<TlsInfo>>, socket: Socket, terms: Terms) -> Result<Self> {
+        let Socket { stream, source, .. } = socket;
+        let ours = make_ours(cx, stream, &terms).inspect_err(|_| _ = cx.io.sources.remove(source))?;
+        Ok(Self { ours, source, terms, tls })
     }
 
-    /// Whether this is the Unix socket of an `auto://` connection.
-    pub(crate) fn is_invited(&self) -> bool {
-        matches!(self.address, Address::Auto(_)) && matches!(self.stream.as_deref(), Some(Stream::Unix(_)))
-    }
-
-    /// Begins to share memory, now that both sides have agreed on it.
-    pub(crate) fn share(&mut self, core: &ConnCore, io: &mut Io, terms: Terms) -> Result<Step> {
-        if !self.inbox.is_empty() {
-            return Err(Error::new(ErrorKind::Protocol, "the peer did not wait for the answer to its handshake"));
-        }
-        self.stage = Stage::Sharing(Box::new(Sharing { terms, ours: None }));
-        self.on_sharing(core, io)
-    }
-
-    /// Continues after an edge of the socket.
-    pub(crate) fn on_sharing(&mut self, core: &ConnCore, io: &mut Io) -> Result<Step> {
-        let Stage::Sharing(sharing) = &mut self.stage else { return Ok(Step::Wait) };
-        if sharing.ours.is_none() {
-            if self.role == Role::Accept && !self.stream.as_ref().is_some_and(|stream| stream.has_data()) {
-                return Ok(Step::Wait);
-            }
-            let socket = self.stream.take().and_then(Arc::into_inner).and_then(Stream::into_unix);
-            let socket =
-                socket.ok_or_else(|| Error::new(ErrorKind::Protocol, "only a Unix socket can share memory"))?;
-            let memory = memory(&core.config, &sharing.terms);
-            // With `shm://`, the permissions of the socket's file decide who may take part.
-            let other_users = matches!(self.address, Address::Shm(_));
-            let bells = shm::Supply::after(socket.as_fd()) == shm::Supply::Plenty;
-            let mut ours = shm::Opening::on(socket, shm::Terms { memory, other_users, bells })?;
-            if sharing.terms.supported_features & SOCKET_PIECES != 0 {
-                ours.allow_pieces();
-            }
-            if self.role == Role::Dial {
-                ours.show()?;
-            }
-            sharing.ours = Some(ours);
-        }
-        let Some(answer) = sharing.ours.as_ref().map_or(Ok(None), shm::Opening::answer)? else {
-            return Ok(Step::Wait);
-        };
-        let terms = sharing.terms;
-        let Some(ours) = sharing.ours.take() else { return Ok(Step::Wait) };
+    /// Opens the connection with the peer's memory. `addresses` are the peer's and this side's, if the two have met over TCP.
+    pub(super) fn finish(
+        self,
+        cx: &mut Cx<'_>,
+        answer: shm::Answer,
+        (peer, local): (Option<SocketAddr>, Option<SocketAddr>),
+    ) -> Result<Step> {
+        let Self { ours, source, terms, tls } = self;
         let process = ours.peer().ok().map(PeerProcess::of);
-        let (writer, reader) = ours.finish(answer)?;
-        let bell = reader.bell().map(|rung| (rung, io.sources.insert(Source::Bell(core.key))));
-        if let Some((rung, source)) = &bell {
-            if let Err(error) = io.poller.add_readable(rung, *source) {
-                io.sources.remove(*source);
-                return Err(Error::from_io("watching shared memory", &error));
-            }
-        }
-        let bell = bell.map(|(_, source)| source);
-        let Some(socket) = self.source.take() else { return Ok(Step::Wait) };
-        self.stage = Stage::Done;
-        let (peer, local) = self.tcp_socket.take().map_or((None, None), |tcp_socket| tcp_socket.leave(io));
-        let numbering = Numbering::new(terms.key, Some(terms.credit));
-        let link =
-            ShmLink::new(RingHalf { writer, numbering }, reader, bell, socket, io.shared.config.turn_bytes.max(1));
-        let _ = core.shared.direct.set(link.parked.clone());
-        let link = Link::Shm(Box::new(link));
-        let info = ConnectionInfo {
-            transport: Transport::SharedMemory,
-            fallback_reason: None,
-            faster_possible: false,
-            peer,
-            process,
-            local,
-            max_message: terms.max_message,
-            max_head: terms.max_head,
-            framing: None,
-            tls: self.tls_info(),
-        };
-        Ok(Step::Open(Box::new(Opened { link, info, native: true, peer: terms.key, peer_interval: terms.interval() })))
+        let watched = ours.finish(answer).and_then(|(writer, reader)| {
+            let watch = |bell| cx.io.watch_readable(&bell, Source::Bell(cx.core.key), "watching shared memory");
+            Ok((reader.bell().map(watch).transpose()?, writer, reader))
+        });
+        let (bell, writer, reader) = watched.inspect_err(|_| _ = cx.io.sources.remove(source))?;
+        let half = RingHalf { writer, numbering: Numbering::new(terms.key, Some(terms.credit)) };
+        let link = ShmLink::new(half, reader, bell, source, cx.io.shared.config.turn_bytes.max(1));
+        let _ = cx.core.shared.direct.set(link.parked.clone());
+        let info = opened::info(Transport::SharedMemory, terms.max_message, terms.max_head);
+        Ok(Step::open(Link::Shm(Box::new(link)), ConnectionInfo { peer, local, process, tls, ..info }, Some(terms)))
     }
+}
+
+fn make_ours(cx: &Cx<'_>, stream: Arc<Stream>, terms: &Terms) -> Result<shm::Opening> {
+    let socket = Arc::into_inner(stream).and_then(Stream::into_unix);
+    let socket = socket.ok_or_else(|| Error::new(ErrorKind::Protocol, "only a Unix socket can share memory"))?;
+    let memory = memory(&cx.core.config, terms);
+    // With `shm://`, the permissions of the socket's file decide who may take part.
+    let other_users = matches!(cx.setup.address, Address::Shm(_));
+    let bells = shm::Supply::after(socket.as_fd()) == shm::Supply::Plenty;
+    let mut ours = shm::Opening::on(socket, shm::Terms { memory, other_users, bells })?;
+    if terms.supported_features & SOCKET_PIECES != 0 {
+        ours.allow_pieces();
+    }
+    if cx.dials() {
+        ours.show()?;
+    }
+    Ok(ours)
 }
 
 /// How much memory either side may use for large frames, bytes. Both sides calculate the same number.

@@ -24,6 +24,8 @@
 //! after the other has proved that it has the same cluster key ([`super::auth`]). Any failure on the way leads to TCP,
 //! with the reason.
 
+use std::borrow::Cow;
+
 use super::{
     auth::{self, ClusterKey, Trust},
     clip,
@@ -47,6 +49,9 @@ pub const TCP_FIRST: u64 = 4;
 
 /// Over shared memory, this side sends the bytes of a buffer through the socket on request, and asks for those that it cannot map.
 pub(crate) const SOCKET_PIECES: u64 = 64;
+
+/// The reason of a side whose policy is [`Policy::TcpOnly`]. All releases send this text.
+const TCP_ONLY: FallbackReason = FallbackReason::Disabled(Cow::Borrowed("the policy is tcp only"));
 
 /// Which transports this side's address or configuration allows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -239,7 +244,7 @@ impl Local {
 
     fn usable_ucx(&self) -> Result<&Ability, FallbackReason> {
         if self.policy == Policy::TcpOnly {
-            return Err(FallbackReason::Disabled("the policy is tcp only".into()));
+            return Err(TCP_ONLY);
         }
         self.ucx.as_ref().map_err(Clone::clone)
     }
@@ -280,12 +285,14 @@ pub fn without_ucx(local: &Local, want: Want, reason: FallbackReason) -> Answer 
 }
 
 fn match_offer(local: &Local, hello: &ClientHello) -> Result<(Lanes, Trust), FallbackReason> {
+    let their_reason = hello.no_ucx_reason.as_ref().map(|(code, text)| from_wire(*code, text));
+    // Without that reason, nobody would have asked for UCX.
+    if let (None, Some(reason @ FallbackReason::NoSharedMemory(_))) = (&hello.offer, &their_reason) {
+        return Err(reason.clone());
+    }
     let ours = local.usable_ucx()?;
     let Some(theirs) = &hello.offer else {
-        return Err(match &hello.no_ucx_reason {
-            Some((code, text)) => from_wire(*code, text),
-            None => FallbackReason::PeerHasNone("it gave no reason".into()),
-        });
+        return Err(their_reason.unwrap_or_else(|| FallbackReason::PeerHasNone("it gave no reason".into())));
     };
     let lanes = ours.lanes.common(theirs.lanes).ok_or_else(|| {
         FallbackReason::Unreachable(
@@ -367,6 +374,11 @@ pub fn fallback_reason(local: &Local, theirs: Option<&(u16, String)>) -> Fallbac
         (Ok(_), Some(theirs)) => theirs,
         (Ok(_), None) => FallbackReason::PeerHasNone("it chose tcp without a reason".into()),
     }
+}
+
+/// Returns true if the server says that its address allows nothing but TCP.
+pub(crate) fn is_tcp_only(accept: &Accept) -> bool {
+    accept.fallback == Some(to_wire(&TCP_ONLY))
 }
 
 /// The error for a side that requires UCX.

@@ -59,9 +59,16 @@ pub(crate) enum Outcome {
 }
 
 /// An event loop that callers may borrow.
+#[repr(C)]
 pub(crate) struct Handover<L: Loop> {
     /// `None` while the thread runs the loop.
     lent: Mutex<Option<L>>,
+    waiters: AtomicU64,
+    /// The id of the last waiter that became the candidate. Is set only under the lock of `candidates`.
+    last_candidate: AtomicU64,
+    candidates: Mutex<Candidates>,
+    /// Every call changes the fields above and the count of the `Arc`. It mostly only reads those below.
+    _next_cache_line: [u8; 64],
     signals: L::Signals,
     /// Input does not wake the thread. Changes only under the lock of `lent`.
     is_borrowed: AtomicBool,
@@ -71,8 +78,6 @@ pub(crate) struct Handover<L: Loop> {
     is_reclaimed: AtomicBool,
     /// A pass is scheduled, or its leader has not finished.
     is_scheduled: AtomicBool,
-    waiters: AtomicU64,
-    candidates: Mutex<Candidates>,
     /// The id of the waiter that runs the loop next, or 0. Is set only under the lock of `candidates`.
     leader: AtomicU64,
 }
@@ -87,6 +92,7 @@ impl<L: Loop> Handover<L> {
     pub(crate) fn new(signals: L::Signals) -> Arc<Self> {
         Arc::new(Self {
             lent: Mutex::new(None),
+            _next_cache_line: [0; 64],
             signals,
             is_borrowed: AtomicBool::new(false),
             is_driven: AtomicBool::new(false),
@@ -94,6 +100,7 @@ impl<L: Loop> Handover<L> {
             is_scheduled: AtomicBool::new(false),
             waiters: AtomicU64::new(0),
             candidates: Mutex::new(Candidates::default()),
+            last_candidate: AtomicU64::new(0),
             leader: AtomicU64::new(0),
         })
     }
@@ -178,7 +185,7 @@ impl<L: Loop> Handover<L> {
                 let candidates = &mut *lock(&self.candidates);
                 candidates.last_id += 1;
                 id = candidates.last_id;
-                candidates.newest = Some((id, waker.clone()));
+                self.nominate(candidates, id, waker);
             }
             if id != 0 {
                 self.schedule();
@@ -187,6 +194,12 @@ impl<L: Loop> Handover<L> {
             }
         }
         Waiter { handover: self.clone(), id }
+    }
+
+    #[inline]
+    fn nominate(&self, candidates: &mut Candidates, id: u64, waker: &Waker) {
+        candidates.newest = Some((id, waker.clone()));
+        self.last_candidate.store(id, Release);
     }
 
     fn schedule(self: &Arc<Self>) {
@@ -285,7 +298,11 @@ impl<L: Loop> Waiter<L> {
         _ = handover.leader.compare_exchange(self.id, 0, Relaxed, Relaxed);
         match handover.drive(1, run) {
             Some(Outcome::Yield) => {
-                lock(&handover.candidates).newest.get_or_insert_with(|| (self.id, waker.clone()));
+                let mut candidates = lock(&handover.candidates);
+                if candidates.newest.is_none() {
+                    handover.nominate(&mut candidates, self.id, waker);
+                }
+                drop(candidates);
                 handover.schedule();
             }
             Some(_) => {}
@@ -303,7 +320,8 @@ impl<L: Loop> Drop for Waiter<L> {
     fn drop(&mut self) {
         let handover = &self.handover;
         handover.waiters.fetch_sub(1, Relaxed);
-        if self.id == 0 {
+        // After another waiter has become the candidate, no pass chooses this one. An earlier choice is visible by then.
+        if self.id == 0 || (handover.last_candidate.load(Acquire) != self.id && !self.is_leader()) {
             return;
         }
         let mut candidates = lock(&handover.candidates);

@@ -1,6 +1,6 @@
 //! Commands that the application's handles send to a dispatcher.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{net::SocketAddr, pin::Pin, sync::Arc};
 
 use bytes::Bytes;
 
@@ -13,10 +13,11 @@ use crate::{
         dispatcher::SleepState,
         listener::{CmListen, ListenReply, ListenSocket, ListenerShared},
         placed::Placed,
-        tasks::LocalFuture,
     },
     tcp,
 };
+
+pub(crate) type LocalFuture = Pin<Box<dyn Future<Output = ()>>>;
 
 /// A command for a dispatcher.
 pub(crate) enum Command {

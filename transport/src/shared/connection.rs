@@ -6,7 +6,7 @@ use std::{
         Arc, OnceLock,
         atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering, fence},
     },
-    task::{Context, Poll},
+    task::{Context, Poll, Waker},
     time::Duration,
 };
 
@@ -28,7 +28,7 @@ use crate::{
         info::{ConnectionInfo, Stall},
         panics,
         pieces::Pieces,
-        send,
+        senders::Senders,
         wakers::Wakers,
     },
     stats::{ConnectionCounters, SideTraffic},
@@ -62,12 +62,20 @@ pub(crate) struct Outgoing {
     pub(crate) done: Option<Completion>,
 }
 
+/// The sending half of a connection, as the application's threads may use it.
+pub(crate) trait Direct: Send + Sync {
+    /// Sends a frame of `len` bytes if that is possible now and keeps the order. Otherwise the frame stays in `outgoing`.
+    fn send(&self, shared: &Shared, outgoing: &mut Option<Outgoing>, len: u64);
+}
+
 /// The state that a connection's handles share with its dispatcher.
+///
+/// Every caller reads the first fields, and every frame changes the counters. `end` and `info` keep them in different cache lines.
+#[repr(C)]
 pub(crate) struct Shared {
     pub(crate) dispatcher: Arc<dispatcher::Shared>,
     key: AtomicU64,
     pub(crate) queue: queue::Sender<Outgoing>,
-    pub(crate) announce: Announce,
     phase: AtomicU8,
     stall: AtomicU8,
     pub(crate) is_peer_paused: AtomicBool,
@@ -77,15 +85,18 @@ pub(crate) struct Shared {
     pub(crate) is_dismissed: AtomicBool,
     end: OnceLock<Error>,
     pub(crate) info: OnceLock<ConnectionInfo>,
+    pub(crate) announce: Announce,
     /// Length of the last frame that found the queue full. `ready` waits until such a frame would fit.
     pub(crate) refused_len: AtomicU64,
     /// The waker of the receiver.
     pub(crate) reader: AtomicWaker,
     /// True if the receiver last polled on the dispatcher's thread. Its frames then go to the inbox (`inbox.rs`).
     pub(crate) reads_here: AtomicBool,
-    /// Wakers of `opened`, `ready` and `closed`. `waiting` says whether there are any.
+    /// Wakers of `opened` and `closed`.
     waiters: Mutex<Wakers>,
-    waiting: AtomicBool,
+    /// Wakers of `ready` and `send`. `has_senders` says whether there are any.
+    senders: Mutex<Senders>,
+    has_senders: AtomicBool,
     /// How many frames and bytes the application has taken so far. Only the receiver writes them.
     pub(crate) consumed_frames: AtomicU64,
     pub(crate) consumed_bytes: AtomicU64,
@@ -94,7 +105,7 @@ pub(crate) struct Shared {
     pub(crate) tell_bytes: AtomicU64,
     pub(crate) counters: ConnectionCounters,
     pub(crate) side_traffic: SideTraffic,
-    pub(crate) direct: OnceLock<Arc<dyn send::Direct>>,
+    pub(crate) direct: OnceLock<Arc<dyn Direct>>,
     /// Small writes that wait, if the connection is used as a stream of bytes.
     pub(crate) pieces: OnceLock<Pieces>,
     /// How long closing may take, if the application has set that for this connection alone.
@@ -149,7 +160,8 @@ impl Shared {
             reader: AtomicWaker::new(),
             reads_here: AtomicBool::new(false),
             waiters: Mutex::default(),
-            waiting: AtomicBool::new(false),
+            senders: Mutex::default(),
+            has_senders: AtomicBool::new(false),
             consumed_frames: AtomicU64::new(0),
             consumed_bytes: AtomicU64::new(0),
             tell_frames: AtomicU32::new((config.recv_window_frames / 8).max(1)),
@@ -302,33 +314,67 @@ impl Shared {
         }
     }
 
-    /// Wakes everyone who waits for room in the queue, for the opening, or for the end. Call it after changing that
-    /// state.
+    /// Wakes everyone who waits. Call it after the opening, and after the end.
     pub(crate) fn wake_waiters(&self) {
-        // Pairs with the fence in `wait`: either the waiter sees the new state, or this thread sees the waiter.
+        let waiters = self.waiters.lock().take();
+        let senders = self.senders.lock().take(usize::MAX);
+        self.wake_all(waiters);
+        self.wake_all(senders);
+    }
+
+    /// Wakes some of those who wait for capacity, if there is any. Returns true if others are left, for whom this must be called again.
+    #[inline]
+    pub(crate) fn wake_senders(&self) -> bool {
+        // Pairs with the fence in `wait_to_send`: either the sender sees the capacity, or this thread sees the sender.
         fence(Ordering::SeqCst);
-        if self.waiting.load(Ordering::Relaxed) {
-            let wakers = {
-                let mut waiters = self.waiters.lock();
-                self.waiting.store(false, Ordering::Relaxed);
-                waiters.take()
-            };
-            for waker in wakers {
-                // A waker that panics must not keep the others from being woken.
-                panics::guard(&self.dispatcher.counters, "a waker", || waker.wake());
-            }
+        self.has_senders.load(Ordering::Relaxed) && self.wake_next_senders()
+    }
+
+    #[inline(never)]
+    fn wake_next_senders(&self) -> bool {
+        let shortest = self.senders.lock().shortest();
+        if shortest.is_some_and(|len| !self.has_capacity(len)) {
+            return false;
+        }
+        let mut senders = self.senders.lock();
+        let batch = senders.take_batch(self.counters.frames_sent.get());
+        let are_left = senders.shortest().is_some();
+        self.has_senders.store(are_left, Ordering::Relaxed);
+        drop(senders);
+        self.wake_all(batch);
+        are_left
+    }
+
+    fn wake_all(&self, wakers: Vec<Waker>) {
+        for waker in wakers {
+            // A waker that panics must not keep the others from being woken.
+            panics::guard(&self.dispatcher.counters, "a waker", || waker.wake());
         }
     }
 
-    /// Polls `ready`. If there is no result, registers the waker and checks again.
+    fn has_capacity(&self, len: u64) -> bool {
+        self.queue.has_room_for(len + self.pieces.get().map_or(0, Pieces::bytes))
+    }
+
+    /// Polls `ready`, which depends on the opening or the end. If there is no result, registers the waker and checks again.
     pub(crate) fn wait<T>(&self, cx: &Context<'_>, ready: impl Fn() -> Option<T>) -> Poll<T> {
         if let Some(value) = ready() {
             return Poll::Ready(value);
         }
+        self.waiters.lock().add(cx.waker());
+        ready().map_or(Poll::Pending, Poll::Ready)
+    }
+
+    /// Does the same for capacity for a frame of `len` bytes.
+    pub(crate) fn wait_to_send(&self, cx: &Context<'_>, len: u64) -> Poll<Result<()>> {
+        let ready = || self.end().map(|end| Err(end.clone())).or_else(|| self.has_capacity(len).then_some(Ok(())));
+        if let Some(result) = ready() {
+            return Poll::Ready(result);
+        }
         {
-            let mut waiters = self.waiters.lock();
-            waiters.add(cx.waker());
-            self.waiting.store(true, Ordering::Relaxed);
+            let mut senders = self.senders.lock();
+            senders.add(cx.waker(), len);
+            self.has_senders.store(true, Ordering::Relaxed);
         }
         fence(Ordering::SeqCst);
         ready().map_or(Poll::Pending, Poll::Ready)

@@ -2,6 +2,7 @@
 
 use std::{
     any::Any,
+    cell::Cell,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering},
@@ -18,40 +19,64 @@ use crate::{
     config::{DispatcherConfig, WaitPolicy},
     event::poller::{Key, Waker},
     lock::Mutex,
-    queue::{Process, RingSender, WakeState},
-    shared::{
-        command::Command,
-        connection::pack,
-        farewell::Farewell,
-        load::Load,
-        placed::Staying,
-        tasks::{self, Woken},
-    },
+    queue::{Announce, Process, RingSender, WakeState},
+    shared::{command::Command, connection::pack, farewell::Farewell, load::Load, placed::Staying},
     stats::DispatcherCounters,
 };
 
 /// The state that a dispatcher shares with its handles.
+///
+/// Every caller reads the first fields. The order keeps them out of the cache lines that each turn changes.
+#[repr(C)]
 pub(crate) struct Shared {
     pub(crate) id: u64,
+    /// The driver's state for lending the loop to callers, if it does that.
+    pub(crate) lender: OnceLock<Box<dyn Any + Send + Sync>>,
+    process: Process,
+    pub(crate) wait: AtomicU64,
+    stopped: AtomicBool,
     pub(crate) config: DispatcherConfig,
     pub(crate) wake: WakeState,
     pub(crate) waker: Waker,
-    /// The driver's state for lending the loop to callers, if it does that.
-    pub(crate) lender: OnceLock<Box<dyn Any + Send + Sync>>,
     /// How many connections get only input that a caller waits for.
     pub(crate) quiet_connections: AtomicUsize,
     pub(crate) commands: SegQueue<Command>,
     pub(crate) woken_tasks: SegQueue<Woken>,
     ring: RingSender<u64>,
-    pub(crate) wait: AtomicU64,
     pub(crate) pool: Pool,
     pub(crate) counters: DispatcherCounters,
     pub(crate) load: Load,
     pub(crate) staying: Staying,
-    stopped: AtomicBool,
-    process: Process,
     pub(crate) farewell: Farewell,
     pub(crate) thread: Mutex<Option<JoinHandle<()>>>,
+}
+
+pub(crate) struct TaskWaker {
+    pub(crate) key: Key,
+    /// The task is in [`ReadyTasks`]. Only the dispatcher's thread uses this flag.
+    pub(crate) is_listed: AtomicBool,
+    /// The task is in the queue that other threads fill.
+    pub(crate) queued: Announce,
+    pub(crate) dispatcher: Arc<Shared>,
+}
+
+/// A task that must be polled.
+pub(crate) struct Woken(pub(crate) Arc<TaskWaker>);
+
+thread_local! {
+    /// The id of the dispatcher that runs on this thread, or 0. It allows a quick check.
+    static CURRENT_ID: Cell<u64> = const { Cell::new(0) };
+}
+
+/// Whether dispatcher `id` runs on this thread.
+#[inline]
+pub(crate) fn is_current(id: u64) -> bool {
+    CURRENT_ID.get() == id
+}
+
+/// Marks dispatcher `id` as running on this thread, or none for 0.
+pub(crate) fn set_current(id: u64) {
+    CURRENT_ID.set(id);
 }
 
 /// Source of ids, which identify the dispatchers of this process.
@@ -115,7 +140,7 @@ impl Shared {
     /// Whether the dispatcher's thread runs in the process that this one was forked from.
     #[inline]
     pub(crate) fn is_left_behind(&self) -> bool {
-        !self.process.is_this() && !tasks::is_current(self.id)
+        !self.process.is_this() && !is_current(self.id)
     }
 
     /// Sends a command to the dispatcher. Drops it if the dispatcher has stopped.

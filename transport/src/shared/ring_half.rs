@@ -10,8 +10,8 @@ use crate::{
     lock::Mutex,
     proto::header::{MAX_HEADER, MIN_HEADER},
     shared::{
-        connection::{Outgoing, Phase, Shared},
-        send::{Direct, Numbering},
+        connection::{Direct, Outgoing, Phase, Shared},
+        send::Numbering,
     },
     shm::Writer,
 };

@@ -15,7 +15,7 @@ use crate::{
     },
     queue::Receiver,
     shared::{
-        connection::{self, Outgoing, Phase, Shared},
+        connection::{self, Direct, Outgoing, Phase, Shared},
         pieces::Pieces,
     },
     tcp::{Stream, Writer},
@@ -195,12 +195,6 @@ impl SendHalf {
         self.waiting.clear();
         self.writer = Writer::default();
     }
-}
-
-/// The sending half of a connection, as the application's threads may use it.
-pub(crate) trait Direct: Send + Sync {
-    /// Sends a frame of `len` bytes if that is possible now and keeps the order. Otherwise the frame stays in `outgoing`.
-    fn send(&self, shared: &Shared, outgoing: &mut Option<Outgoing>, len: u64);
 }
 
 /// Sends on the caller's own thread, if the transport allows that.

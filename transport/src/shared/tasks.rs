@@ -1,35 +1,19 @@
 //! The local tasks that a dispatcher polls next, and the wakers that add tasks from any thread.
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::RefCell,
     collections::VecDeque,
-    future::Future,
     mem::ManuallyDrop,
-    pin::Pin,
     rc::Rc,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::{Arc, atomic::Ordering::Relaxed},
     task::Wake,
 };
 
-use crate::{
-    event::poller::Key,
-    queue::Announce,
-    shared::{dispatcher, inbox::Inbox},
+pub(crate) use super::{
+    command::LocalFuture,
+    dispatcher::{TaskWaker, Woken, is_current, set_current},
 };
-
-pub(crate) type LocalFuture = Pin<Box<dyn Future<Output = ()>>>;
-
-pub(crate) struct TaskWaker {
-    pub(crate) key: Key,
-    /// The task is in [`ReadyTasks`]. Only the dispatcher's thread uses this flag.
-    pub(crate) is_listed: AtomicBool,
-    /// The task is in the queue that other threads fill.
-    pub(crate) queued: Announce,
-    pub(crate) dispatcher: Arc<dispatcher::Shared>,
-}
+use crate::{event::poller::Key, shared::inbox::Inbox};
 
 impl Wake for TaskWaker {
     fn wake(self: Arc<Self>) {
@@ -57,8 +41,6 @@ impl TaskWaker {
 }
 
 thread_local! {
-    /// The id of the dispatcher that runs on this thread, or 0. It allows a quick check.
-    static CURRENT_ID: Cell<u64> = const { Cell::new(0) };
     /// What this dispatcher runs next. It is empty while none runs, and without a destructor each use saves a check.
     static READY: RefCell<ManuallyDrop<ReadyTasks>> = const { RefCell::new(ManuallyDrop::new(ReadyTasks::NONE)) };
 }
@@ -69,24 +51,10 @@ pub(crate) fn with_ready<R>(act: impl FnOnce(&mut ReadyTasks) -> R) -> R {
     READY.try_with(|ready| act(&mut ready.borrow_mut())).expect("it has no destructor")
 }
 
-/// Whether dispatcher `id` runs on this thread.
-#[inline]
-pub(crate) fn is_current(id: u64) -> bool {
-    CURRENT_ID.get() == id
-}
-
-/// Marks dispatcher `id` as running on this thread, or none for 0.
-pub(crate) fn set_current(id: u64) {
-    CURRENT_ID.set(id);
-}
-
 /// The id that marks a thread while it runs the borrowed loop of dispatcher `id`. To all other code, that is a foreign thread.
 pub(crate) const fn borrowed(id: u64) -> u64 {
     !id
 }
-
-/// A task that must be polled.
-pub(crate) struct Woken(pub(crate) Arc<TaskWaker>);
 
 /// The tasks that a dispatcher polls next. They are stored apart from the futures, because wakers are called during a
 /// poll.

@@ -88,7 +88,12 @@ impl Loans {
         if self.mapped[place].is_some() {
             return Err(violation("gives one number to two buffers"));
         }
-        let memory = match fd.map(|fd| PeerSegment::open_filled(fd, len)).transpose() {
+        let opened = match fd {
+            Some(fd) if self.sides.may_map() => PeerSegment::open_filled(fd, len).map(Some),
+            Some(fd) => segment::checked(fd, len).map(|_| None),
+            None => Ok(None),
+        };
+        let memory = match opened {
             Err(error) if error.kind() != ErrorKind::Protocol && self.sides.has_pieces => None,
             opened => opened?,
         };
@@ -291,6 +296,11 @@ impl Shared {
     /// Returns false if they can only be [pulled](super::Reader::pull). That takes a peer with which the handshake has agreed on it.
     pub(crate) fn is_mapped(&self) -> bool {
         self.loan.is_mapped()
+    }
+
+    /// Keeps only the first `len` bytes.
+    pub(crate) fn truncate(&mut self, len: usize) {
+        self.len = self.len.min(len);
     }
 
     /// The next request for the bytes from `at` on.

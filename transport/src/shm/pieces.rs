@@ -4,11 +4,12 @@
 //! without a descriptor, or the descriptor is lost on arrival. In both cases the ring has the usual record, and the sender keeps
 //! the bytes until they are released. When the receiver has memory for them, it asks for one range after another.
 
-use std::io;
+use std::{io, sync::LazyLock};
 
 use bytes::Bytes;
 
 use super::{
+    note::NOTE,
     ring::violation,
     socket::{self, Note, Socket},
 };
@@ -25,6 +26,13 @@ pub(super) struct Asked {
     pub(super) len: u32,
 }
 
+impl Asked {
+    /// Returns true if the peer may ask for this of a buffer of `len` bytes.
+    pub(super) fn is_within(self, len: usize) -> bool {
+        self.len as usize <= MAX_ASKED && self.at.checked_add(self.len.into()).is_some_and(|end| end <= len as u64)
+    }
+}
+
 /// The answer to this side's last request, as far as it has arrived.
 #[derive(Default)]
 pub(super) struct Arriving {
@@ -35,6 +43,11 @@ pub(super) struct Arriving {
 impl Arriving {
     /// Reads the bytes that follow a [`Note::Piece`].
     pub(super) fn receive(&mut self, socket: &Socket, len: u32) -> Result<()> {
+        socket.receive_piece(self.room_for(len)?)
+    }
+
+    /// Checks the length of a piece, and returns the memory for it.
+    fn room_for(&mut self, len: u32) -> Result<&mut [u8]> {
         let (have, len) = (self.bytes.len(), len as usize);
         if !(1..=self.missing).contains(&len) {
             return Err(violation("sends bytes that nobody has asked for"));
@@ -42,7 +55,7 @@ impl Arriving {
         self.bytes.reserve_exact(self.missing);
         self.bytes.resize(have + len, 0);
         self.missing -= len;
-        socket.receive_piece(&mut self.bytes[have..])
+        Ok(&mut self.bytes[have..])
     }
 
     /// Takes the answer if it is complete.
@@ -81,6 +94,7 @@ impl Unshared {
         match body {
             Body::Bytes(bytes) => unshared.push(bytes.clone()),
             Body::Segments(segments) => segments.iter().for_each(|bytes| unshared.push(bytes.clone())),
+            Body::Lent(lent) => unshared.push(lent.copy().clone()),
             // It has one owner, and that is the frame.
             Body::Buf(buf) => {
                 let mut copy = Vec::new();
@@ -115,4 +129,35 @@ impl Unshared {
             done += len;
         }
     }
+}
+
+/// For fuzzing: reads `input` as notes, and plays both sides of the requests among them. A piece answers the last request for
+/// a frame of several parts. Returns the number of notes, or `None` if the connection would end.
+///
+/// # Panics
+/// If a note does not survive its encoding, or a request gets other bytes than it has asked for.
+pub(crate) fn check_notes(input: &[u8]) -> Option<usize> {
+    const LEN: usize = 2 * MAX_ASKED;
+    static WHOLE: LazyLock<Bytes> = LazyLock::new(|| (0..LEN).map(|at| (at % 251) as u8).collect());
+    let body = Body::Segments([100..100, 100..5000, 5000..LEN].map(|range| WHOLE.slice(range)).into());
+    let frame = Unshared::new(WHOLE.slice(..100), &body).ok()?;
+    let (mut arriving, mut next) = (Arriving::default(), 0);
+    for bytes in input.chunks_exact(NOTE) {
+        let note = Note::decode(bytes.first_chunk()?)?;
+        assert_eq!(Note::decode(&note.encode()), Some(note));
+        match note {
+            Note::Ask { slot, at, len } if arriving.missing == 0 && (Asked { slot, at, len }).is_within(LEN) => {
+                next = at as usize;
+                arriving.missing = len as usize;
+            }
+            Note::Ask { .. } => return None,
+            Note::Piece { len } => {
+                frame.read(next, arriving.room_for(len).ok()?);
+                next += len as usize;
+                assert!(arriving.take().is_none_or(|answer| WHOLE[..next].ends_with(&answer)));
+            }
+            Note::Hello { .. } | Note::Buffer { .. } | Note::Gone { .. } | Note::Ring => {}
+        }
+    }
+    Some(input.len() / NOTE)
 }

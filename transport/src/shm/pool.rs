@@ -21,7 +21,7 @@ use std::{
 use super::{
     constant::Constant,
     filling::Filling,
-    pieces::{self, Asked, MAX_ASKED, Unshared},
+    pieces::{self, Asked, Unshared},
     record::Use,
     ring::violation,
     segment::OwnSegment,
@@ -193,8 +193,7 @@ impl SharedPool {
             return Ok(None);
         }
         let buffer = pool.granted(asked.slot);
-        let is_inside = asked.at.checked_add(asked.len.into()).is_some_and(|end| end <= buffer.memory.len() as u64);
-        if !buffer.is_known || !is_inside || asked.len as usize > MAX_ASKED {
+        if !buffer.is_known || !asked.is_within(buffer.memory.len()) {
             return Err(violation("asks for bytes that it may not have"));
         }
         // The peer may be able to map the next one.
@@ -389,6 +388,9 @@ impl Pool {
     }
 
     fn make(&mut self, len: usize, growth: Growth) -> io::Result<Grant<Filling>> {
+        if !self.sides.may_map() {
+            return Err(io::ErrorKind::OutOfMemory.into());
+        }
         let size = self.size(len);
         if !self.make_room(size, growth)? {
             return Ok(Grant::Full);

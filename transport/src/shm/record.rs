@@ -97,6 +97,7 @@ pub(super) fn piece(body: &Body, number: usize) -> Option<&[u8]> {
         Body::Bytes(bytes) if number == 0 => Some(bytes),
         Body::Buf(buf) if number == 0 => Some(buf.as_slice()),
         Body::Segments(segments) => segments.get(number).map(|bytes| &bytes[..]),
+        Body::Lent(lent) if number == 0 => Some(lent.copy()),
         _ => None,
     }
 }

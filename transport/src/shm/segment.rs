@@ -30,7 +30,7 @@ use crate::{
     Error, ErrorKind, Result,
     memory::{
         adopted::Adopted,
-        budget::{self, MAPPINGS, Share},
+        budget::{self, MAPPINGS, Share, reserve},
         fork::{self, LeftOut},
         remap,
     },
@@ -81,9 +81,14 @@ impl Mapping {
 
     fn with(fd: &OwnedFd, len: usize, access: ProtFlags, flags: MapFlags) -> io::Result<Self> {
         budget::review_mappings();
+        reserve::hold();
         // SAFETY: the kernel chooses an address that is free.
-        let base = unsafe { rustix::mm::mmap(ptr::null_mut(), len, access, flags, fd, 0)? };
-        Ok(Self::owning(NonNull::new(base.cast()).ok_or(Errno::NOMEM)?, len))
+        let base = unsafe { rustix::mm::mmap(ptr::null_mut(), len, access, flags, fd, 0) };
+        if base == Err(Errno::NOMEM) {
+            // The heap may need a mapping next.
+            reserve::release();
+        }
+        Ok(Self::owning(NonNull::new(base?.cast()).ok_or(Errno::NOMEM)?, len))
     }
 
     /// Maps zeros that belong to this process alone.
@@ -203,7 +208,7 @@ impl Drop for Mapping {
     fn drop(&mut self) {
         let (base, len) = (self.base.as_ptr().expose_provenance(), self.len);
         // Starting a thread takes locks, which a forked child may find taken for ever.
-        let prefers_thread = len >= LARGE && self.process.is_this();
+        let prefers_thread = len >= LARGE && self.process.is_this() && reserve::is_held();
         // SAFETY: whoever borrowed from the mapping is gone, and only one of the two calls unmaps it.
         unsafe {
             if !(prefers_thread && unmap_elsewhere(base, len)) {
@@ -365,13 +370,7 @@ impl PeerSegment {
     /// # Errors
     /// [`ErrorKind::Protocol`] if it is not a sealed `memfd` of `len` bytes, [`ErrorKind::System`] if it can't be examined or mapped.
     pub(super) fn open(fd: OwnedFd, len: usize) -> Result<Self> {
-        if let Err(error) = check(&fd, len) {
-            // A memfd has seals, and closing it waits for nobody.
-            if error.kind() == ErrorKind::Protocol {
-                close_elsewhere(fd);
-            }
-            return Err(error);
-        }
+        let fd = checked(fd, len)?;
         let constant = is_constant(&fd);
         let map = if constant { Mapping::constant } else { Mapping::new };
         let mapping = map(&fd, len, ProtFlags::READ);
@@ -501,6 +500,16 @@ fn memfd(len: usize) -> io::Result<OwnedFd> {
 /// Whether nobody can change the bytes any more.
 pub(super) fn is_constant(fd: &OwnedFd) -> bool {
     fcntl_get_seals(fd).is_ok_and(|seals| seals.contains(CONSTANT))
+}
+
+/// Returns a descriptor of the peer if it passes the [`check`], and otherwise closes it.
+pub(super) fn checked(fd: OwnedFd, len: usize) -> Result<OwnedFd> {
+    let Err(error) = check(&fd, len) else { return Ok(fd) };
+    // A memfd has seals, and closing it waits for nobody.
+    if error.kind() == ErrorKind::Protocol {
+        close_elsewhere(fd);
+    }
+    Err(error)
 }
 
 /// Whether a descriptor of the peer may be mapped and read.

@@ -7,7 +7,7 @@ use super::{
     socket::{Note, Socket},
     words::{Mine, Theirs, Word},
 };
-use crate::memory::budget::{self, MAPPINGS};
+use crate::memory::budget::{self, MAPPINGS, reserve};
 
 /// Both sides of a connection.
 pub(super) struct Sides {
@@ -32,6 +32,11 @@ impl Sides {
     /// Returns true if either process is short of mappings. A new buffer takes one in both.
     pub(super) fn has_few_mappings(&self) -> bool {
         MAPPINGS.is_exceeded() || self.peer.load(Word::FewMappings) != 0
+    }
+
+    /// Returns false if a new buffer must go through the socket, because the last mappings are for the pool.
+    pub(super) fn may_map(&self) -> bool {
+        !self.has_pieces || reserve::hold()
     }
 
     /// Wakes the peer.

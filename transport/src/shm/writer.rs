@@ -15,7 +15,7 @@ use super::{
     sides::Sides,
     sleep::{Caller, News},
 };
-use crate::{Error, ErrorKind, Frame, Result};
+use crate::{Body, Error, ErrorKind, Frame, Result};
 
 /// After this many bytes, the writer publishes without waiting for the end of the turn. A peer on another core can then begin
 /// to read, and a peer that shares this core is not woken for less.
@@ -149,8 +149,7 @@ impl Writer {
             },
         };
         let (in_record, in_buffer) = frame.head.split_at(head_in_record(frame));
-        let part = |number: usize| number.checked_sub(1).map_or(Some(in_buffer), |number| piece(&frame.body, number));
-        let finished = match filling.fill(part, most) {
+        let finished = match fill(&mut filling, in_buffer, &frame.body, most) {
             Ok(()) if !filling.is_done() => {
                 self.filling = Some(filling);
                 return Ok(Push::Partly);
@@ -247,4 +246,14 @@ impl Writer {
     pub(super) fn insides(&self) -> (&Arc<Sides>, &SharedPool) {
         (&self.sides, &self.pool)
     }
+}
+
+/// Copies up to `most` more bytes of `head` and `body`.
+fn fill(filling: &mut Filling, head: &[u8], body: &Body, most: usize) -> std::io::Result<()> {
+    let Body::Lent(lent) = body else {
+        return filling.fill(|number| number.checked_sub(1).map_or(Some(head), |number| piece(body, number)), most);
+    };
+    lent.read(|pieces| {
+        filling.fill(|number| number.checked_sub(1).map_or(Some(head), |number| Some(pieces.get(number)?)), most)
+    })
 }

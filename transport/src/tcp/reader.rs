@@ -234,22 +234,30 @@ impl Reader {
     ) -> Result<ControlFlow<ReadEnd, (usize, usize)>> {
         // The same call reads what follows the part.
         let ahead = |len| if len < LARGE_BODY { usize::MAX } else { LOOKAHEAD };
-        let (mut of_list, mut of_one);
-        let (slices, ahead, budget): (&mut [IoSliceMut<'_>], _, _) = match (self.is_stuck(), &mut self.step, budget) {
+        let (read, own, spare) = match (self.is_stuck(), &mut self.step, budget) {
             (_, Step::Paused(_), _) => return Ok(Break(ReadEnd::Paused)),
             (true, ..) => return Ok(Break(ReadEnd::Starved)),
             (.., None) => return Ok(Break(ReadEnd::Drained)),
             (.., Some(0)) => return Ok(Break(ReadEnd::Budget)),
             (_, Step::Into(into), Some(budget)) if into.1.is_list() => {
-                let ahead = ahead(into.1.len());
-                let slices = into.1.missing(budget).take(SLICES).chain([&mut [][..]]);
-                of_list = slices.map(IoSliceMut::new).collect::<Vec<_>>();
-                let ahead = if of_list.len() > SLICES { 0 } else { ahead };
-                (&mut of_list, ahead, budget)
+                let (ahead, mut missing) = (ahead(into.1.len()), into.1.missing());
+                let slices = missing.slices(budget).take(SLICES).chain([&mut [][..]]);
+                let mut slices: Vec<_> = slices.map(IoSliceMut::new).collect();
+                let ahead = match slices.len() - 1 {
+                    // The list was taken back, so the body passes through `scratch`.
+                    0 => usize::MAX,
+                    SLICES => 0,
+                    _ => ahead,
+                };
+                read_into(stream, &mut slices, scratch, ahead, budget)
             }
             (_, step, Some(budget)) => {
+                let mut missing = None;
                 let (ahead, direct) = match step {
-                    Step::Into(into) => (ahead(into.1.len()), into.1.missing(budget).next().unwrap_or_default()),
+                    Step::Into(into) => (
+                        ahead(into.1.len()),
+                        missing.insert(into.1.missing()).slices(budget).next().unwrap_or_default(),
+                    ),
                     Step::Fill(part) => {
                         if !part.has_room(sink)? {
                             return Ok(Break(ReadEnd::Starved));
@@ -258,14 +266,10 @@ impl Reader {
                     }
                     _ => (usize::MAX, &mut [][..]),
                 };
-                of_one = [direct, &mut []].map(IoSliceMut::new);
-                (&mut of_one, ahead, budget)
+                read_into(stream, &mut [direct, &mut []].map(IoSliceMut::new), scratch, ahead, budget)
             }
         };
-        let own: usize = slices.iter().map(|slice| slice.len()).sum();
-        let spare = ahead.min(budget - own).min(scratch.len());
-        slices[slices.len() - 1] = IoSliceMut::new(&mut scratch[..spare]);
-        let read = received(stream.read_vectored(slices), true)?;
+        let read = received(read, true)?;
         if let Continue(got) = read {
             self.advance(got.min(own), sink)?;
             let bytes = self.parse_pending(&scratch[..got.saturating_sub(own)], sink)?;
@@ -478,6 +482,22 @@ impl Reader {
             What::Pooled(head) => sink.on_frame(Frame { head, body: Body::Bytes(buf.freeze()) }),
         }
     }
+}
+
+/// Reads into `slices`. Up to `ahead` bytes of `scratch` take the place of the last one, which is empty. Also returns how many bytes it
+/// has asked for in the other slices, and in `scratch`.
+#[inline]
+fn read_into<'a>(
+    stream: &Stream,
+    slices: &mut [IoSliceMut<'a>],
+    scratch: &'a mut [u8],
+    ahead: usize,
+    budget: usize,
+) -> (std::io::Result<usize>, usize, usize) {
+    let own: usize = slices.iter().map(|slice| slice.len()).sum();
+    let spare = ahead.min(budget - own).min(scratch.len());
+    slices[slices.len() - 1] = IoSliceMut::new(&mut scratch[..spare]);
+    (stream.read_vectored(slices), own, spare)
 }
 
 impl ReadLimits {

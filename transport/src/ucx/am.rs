@@ -24,7 +24,7 @@ use super::{
 use crate::{
     buffer::RecvBuf,
     error::{Error, ErrorKind},
-    memory::{self, Purpose, gather::copy_across},
+    memory::{self, Purpose},
 };
 
 impl Worker {
@@ -316,7 +316,7 @@ impl Worker {
                 drop(access);
                 let result = status::check(core.ucx, "fetching", status);
                 if let (Some(staged), Ok(())) = (staged, &result) {
-                    copy_across(&staged, window.slices());
+                    window.fill(&staged);
                 }
                 Event::WindowDone { token, result }
             }

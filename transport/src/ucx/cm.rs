@@ -14,7 +14,7 @@ use ucx_sys::{self as sys, ucp_conn_request_h, ucp_listener_h};
 use super::{
     event::Event,
     ids::{EndpointId, WorkerId},
-    lent::Ticket,
+    lent::{ConnRequest, Ticket},
     status,
     worker::{Core, Item, Worker},
 };
@@ -45,24 +45,6 @@ impl CmListener {
     /// The listener's address, including the port that it was given.
     pub(crate) fn addr(&self) -> SocketAddr {
         self.addr
-    }
-}
-
-/// A client that waits to be accepted. Dropping the request rejects it; any thread may do that.
-#[derive(Debug)]
-pub(crate) struct ConnRequest(Option<Ticket>);
-
-impl ConnRequest {
-    fn into_ticket(mut self) -> Ticket {
-        self.0.take().expect("taken only here and in drop, each once")
-    }
-}
-
-impl Drop for ConnRequest {
-    fn drop(&mut self) {
-        if let Some(ticket) = self.0.take() {
-            ticket.reject();
-        }
     }
 }
 

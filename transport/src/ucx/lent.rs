@@ -183,6 +183,24 @@ impl Ticket {
     }
 }
 
+/// A client that waits to be accepted. Dropping the request rejects it; any thread may do that.
+#[derive(Debug)]
+pub(crate) struct ConnRequest(pub(super) Option<Ticket>);
+
+impl ConnRequest {
+    pub(super) fn into_ticket(mut self) -> Ticket {
+        self.0.take().expect("taken only here and in drop, each once")
+    }
+}
+
+impl Drop for ConnRequest {
+    fn drop(&mut self) {
+        if let Some(ticket) = self.0.take() {
+            ticket.reject();
+        }
+    }
+}
+
 impl std::fmt::Debug for Ticket {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Ticket({})", self.number)

@@ -39,6 +39,9 @@ const SMALL: [(&[&str], &[Setting]); 2] = [
             ("IB_", "TX_BUFS_GROW", "96"),
             // UD must not have this limit: it aborts the process if it gets no buffer for an acknowledgement.
             ("RC_", "TX_MAX_BUFS", "288"),
+            // Sends must run out of completions before they run out of buffers. A short message needs no buffer, so it would
+            // overtake those that wait for one, and a UCX with assertions aborts on that.
+            ("RC_", "TX_CQ_LEN", "288"),
             // Every send reports its completion. Otherwise idle endpoints could hold all of these buffers.
             ("RC_", "TX_CQ_MODERATION", "0"),
             // Eager messages are copied. Otherwise UCX registers them, and a pool for their headers that has no limit.
@@ -63,7 +66,10 @@ impl Queues {
         let is_used = |(prefix, ..): &&Setting| *prefix != "RC_" || allows(tls, "rc") || allows(tls, "dc");
         let is_tight = limit.is_some_and(|limit| limit < ROOMY);
         let groups = SMALL.iter().filter(|(names, _)| is_tight && !names.iter().any(is_set));
-        let chosen = groups.flat_map(|(_, settings)| *settings).filter(is_used);
+        // UCX asserts that the completion queue is at least as long as the send queue.
+        let has_own_lengths = ["TX_CQ_LEN", "TX_QUEUE_LEN"].iter().any(is_set);
+        let is_open = |(_, name, _): &&Setting| *name != "TX_CQ_LEN" || !has_own_lengths;
+        let chosen = groups.flat_map(|(_, settings)| *settings).filter(is_used).filter(is_open);
         let ours: Vec<_> = chosen.map(|(prefix, name, value)| (format!("{prefix}{name}"), *value)).collect();
         let mut settings = user.clone();
         settings.extend(ours.iter().map(|(name, value)| (format!("UCX_{name}"), (*value).to_owned())));
@@ -157,5 +163,11 @@ mod tests {
         assert!(long.worker_size(VERBS.into_iter()) > 16384 * 8256 + 4096 * 4096);
         let zero_copy = queues(&[("UCX_ZCOPY_THRESH", "1k")], "", Some(256));
         assert!(zero_copy.ours().all(|(name, _)| name.contains("RX_")) && !zero_copy.copy_eager_messages());
+        let has_short_completions = |queues: &Queues| queues.ours().any(|(name, _)| name == "RC_TX_CQ_LEN");
+        assert!(has_short_completions(&long));
+        for name in ["UCX_RC_TX_QUEUE_LEN", "UCX_RC_VERBS_TX_CQ_LEN"] {
+            let own = queues(&[(name, "1024")], "", Some(256));
+            assert!(!has_short_completions(&own) && own.copy_eager_messages());
+        }
     }
 }

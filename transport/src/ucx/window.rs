@@ -2,45 +2,53 @@
 
 use std::{collections::VecDeque, ptr::NonNull, sync::Arc};
 
-use crate::buffer::Target;
+use crate::{buffer::Target, memory::gather::copy_across};
 
 /// The memory of a target that no window has got yet.
 pub(crate) struct Windows {
     owner: Arc<Target>,
+    is_pinned: bool,
+    /// It is empty from the beginning if the application has taken the memory back.
     rest: VecDeque<NonNull<[u8]>>,
+    left: usize,
 }
 
-/// The memory for consecutive bytes of a body. It keeps the whole target from returning to its owner.
+/// The memory for consecutive bytes of a body. It keeps the whole target from returning to its owner, if that [is pinned](Target::pin).
 pub(crate) struct Window {
-    _owner: Arc<Target>,
+    owner: Arc<Target>,
+    is_pinned: bool,
     spans: Vec<NonNull<[u8]>>,
+    len: usize,
 }
 
 impl Windows {
     pub(crate) fn new(mut target: Target) -> Self {
-        let rest = target.missing(usize::MAX).map(NonNull::from).collect();
+        let (is_pinned, left) = (target.pin(), target.left());
+        let rest = target.missing().slices(usize::MAX).map(NonNull::from).collect();
         // Moving a target does not move its bytes, and nothing uses it while it is shared.
-        Self { owner: Arc::new(target), rest }
+        Self { owner: Arc::new(target), is_pinned, rest, left }
     }
 
     /// The window for the next `len` bytes. It is shorter if the body ends before.
-    pub(crate) fn next(&mut self, mut len: usize) -> Window {
-        let mut spans = Vec::new();
-        while let Some(span) = (len > 0).then(|| self.rest.pop_front()).flatten() {
-            if span.len() > len {
-                // SAFETY: `len` is within the span.
-                let behind = unsafe { span.cast::<u8>().add(len) };
-                self.rest.push_front(NonNull::slice_from_raw_parts(behind, span.len() - len));
+    pub(crate) fn next(&mut self, len: usize) -> Window {
+        let len = len.min(self.left);
+        self.left -= len;
+        let (mut spans, mut needed) = (Vec::new(), len);
+        while let Some(span) = (needed > 0).then(|| self.rest.pop_front()).flatten() {
+            if span.len() > needed {
+                // The application may have freed the memory, so the pointer need not be inside an allocation.
+                let behind = span.cast::<u8>().map_addr(|start| start.saturating_add(needed));
+                self.rest.push_front(NonNull::slice_from_raw_parts(behind, span.len() - needed));
             }
-            spans.push(NonNull::slice_from_raw_parts(span.cast(), span.len().min(len)));
-            len = len.saturating_sub(span.len());
+            spans.push(NonNull::slice_from_raw_parts(span.cast(), span.len().min(needed)));
+            needed = needed.saturating_sub(span.len());
         }
-        Window { _owner: self.owner.clone(), spans }
+        Window { owner: self.owner.clone(), is_pinned: self.is_pinned, spans, len }
     }
 
     /// Returns true if all memory has been given to windows, and they have all been dropped.
     pub(crate) fn are_done(&self) -> bool {
-        self.rest.is_empty() && Arc::strong_count(&self.owner) == 1
+        self.left == 0 && Arc::strong_count(&self.owner) == 1
     }
 
     /// The target, unless a window still has a part of it.
@@ -50,19 +58,24 @@ impl Windows {
 }
 
 impl Window {
-    pub(super) fn slices(&mut self) -> impl Iterator<Item = &mut [u8]> {
-        // SAFETY: the owner keeps the buffers alive, and nobody reaches them through it while it is shared. Each byte is in one span
-        // of one window, and this one is borrowed by `&mut`.
-        self.spans.iter_mut().map(|span| unsafe { span.as_mut() })
+    /// Copies the window's bytes into it, unless the application has taken the memory back.
+    pub(super) fn fill(&mut self, bytes: &[u8]) {
+        self.owner.while_lent(|| {
+            // SAFETY: the owner still has the buffers, and nobody reaches them through it while it is shared. Each byte is in one span
+            // of one window, and this one is borrowed by `&mut`.
+            copy_across(bytes, self.spans.iter_mut().map(|span| unsafe { span.as_mut() }));
+        });
     }
 
     pub(super) fn len(&self) -> usize {
-        self.spans.iter().map(|span| span.len()).sum()
+        self.len
     }
 
-    /// The memory, if it lies in one buffer.
+    /// The memory, if it lies in one buffer, and UCX may write to it.
     pub(super) fn contiguous(&mut self) -> Option<&mut [u8]> {
-        if self.spans.len() == 1 { self.slices().next() } else { None }
+        let ([span], true) = (&mut self.spans[..], self.is_pinned) else { return None };
+        // SAFETY: as in `fill`. A pinned owner has its buffers for as long as it lives.
+        Some(unsafe { span.as_mut() })
     }
 }
 
@@ -87,12 +100,30 @@ mod tests {
         let mut poll = || Pin::new(&mut returned).poll(&mut Context::from_waker(Waker::noop()));
         for (number, mut window) in (1..).zip(all) {
             assert!(poll().is_pending());
-            window.slices().for_each(|slice| slice.fill(number));
+            window.fill(&[number; 3]);
         }
         let Poll::Ready(buffers) = poll() else { panic!("no window is left") };
         assert_eq!(
             buffers.iter().map(RecvBuf::as_slice).collect::<Vec<_>>(),
             [&[1, 1, 2][..], &[], &[2, 2, 3, 3], &[4, 0]]
         );
+    }
+
+    #[test]
+    fn a_list_that_is_taken_back_gets_no_more_bytes() {
+        let (list, mut returned) = RecvList::lend_revocably(vec![vec![0; 6].into()]);
+        let mut windows = Windows::new(Target::new(Buffers::List(list), 6).expect("it fits"));
+        let [mut early, mut late] = [2, 2].map(|len| windows.next(len));
+        assert!(early.contiguous().is_none());
+        early.fill(&[1; 2]);
+        returned.take_back();
+        let Poll::Ready(buffers) = Pin::new(&mut returned).poll(&mut Context::from_waker(Waker::noop())) else {
+            panic!("ucx has no pointer to it")
+        };
+        late.fill(&[2; 2]);
+        assert_eq!(buffers[0].as_slice(), [1, 1, 0, 0, 0, 0]);
+        drop((buffers, early, late));
+        windows.next(2).fill(&[3; 2]);
+        assert!(windows.are_done());
     }
 }

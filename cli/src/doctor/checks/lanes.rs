@@ -93,10 +93,10 @@ fn to_peer(link: &Link, peer: &str, facts: &Facts) -> Finding {
                 "check that a ucrpc server runs there; docs/troubleshooting.md explains the error"
             });
     }
+    let rdma = facts.resources.iter().any(|r| r.contains("_mlx5/") || r.contains("_verbs/"));
     if link.is_ucx() {
         let lanes = link.lanes.join(" + ");
         let local = link.lanes.iter().any(|lane| is_shared(lane));
-        let rdma = facts.resources.iter().any(|r| r.contains("_mlx5/") || r.contains("_verbs/"));
         if rdma && !local && link.lanes.iter().all(|lane| lane.starts_with("tcp")) {
             return Finding::warning(
                 "peer",
@@ -119,7 +119,8 @@ fn to_peer(link: &Link, peer: &str, facts: &Facts) -> Finding {
                 .fix(remedy(reason))
         }
         Some(reason) => {
-            Finding::warning("peer", format!("the connection to {peer} runs over {transport}: {}", reason.text))
+            let finding = if is_peers_choice(reason) && !rdma { Finding::info } else { Finding::warning };
+            finding("peer", format!("the connection to {peer} runs over {transport}: {}", reason.text))
                 .effect(effect)
                 .fix(remedy(reason))
         }
@@ -129,8 +130,14 @@ fn to_peer(link: &Link, peer: &str, facts: &Facts) -> Finding {
     }
 }
 
+/// Returns true if the peer's address or settings allow nothing but TCP.
+fn is_peers_choice(reason: &Reason) -> bool {
+    reason.kind == ReasonKind::PeerHasNone && reason.text.ends_with("the policy is tcp only")
+}
+
 fn remedy(reason: &Reason) -> &'static str {
     match reason.kind {
+        _ if is_peers_choice(reason) => "let the peer listen on an auto:// address, without UCRPC_TRANSPORT=tcp",
         _ if reason.text.contains("trust_rdma") => {
             "if data may cross the RDMA network unencrypted, set Tls::trust_rdma or --tls-trust-rdma on both sides"
         }

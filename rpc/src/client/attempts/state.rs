@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use super::attempt::Attempt;
+use super::attempt::{Attempt, Polled};
 use super::extended::{Extended, Opens};
 use crate::call::{AttemptMeta, CallStats, Decoded, MethodName, RawResponse, compress, encode_attempt};
 use crate::client::balance::{Outcome, Picked, Search, outcome_of};
@@ -13,7 +13,9 @@ use crate::client::call::RawCall;
 use crate::client::connection::{Conn, NotSent};
 use crate::client::inner::ChannelInner;
 use crate::client::interceptor::Seen;
-use crate::client::table::{Answer, Entered, Polled};
+use crate::client::mailbox::{Answer, Mailbox};
+use crate::client::table::Entered;
+use crate::shard::Shard;
 use crate::streams::StreamCore;
 use crate::{Code, Status, nested};
 
@@ -66,7 +68,7 @@ impl CallState {
     pub(in crate::client) fn begin(&mut self, opens: Option<&Opens>) {
         let channel = &self.channel;
         channel.budget.earn();
-        channel.counters.calls.fetch_add(1, Ordering::Relaxed);
+        channel.calls.add(Shard::of_this_thread(), 1);
         let passed;
         (self.interceptors, passed) = channel.interceptors.begin(&mut self.call);
         let RawCall { message, options, .. } = &mut self.call;
@@ -122,14 +124,17 @@ impl CallState {
 
     /// Starts an attempt, unless the connection has just ended: then the call picks another one.
     #[inline(always)]
-    pub(super) fn send(&mut self, picked: Picked, timing: Timing) -> Result<(), NotSent> {
+    pub(super) fn send(&mut self, mut picked: Picked, timing: Timing) -> Result<(), NotSent> {
         if let Some(extended) = &mut self.extended {
             extended.is_new = false;
             // Connecting does not count: another request would not help.
             extended.hedge_at = extended.hedge_after.map(|after| timing.now + after);
         }
-        let Some(entered) = picked.conn.enter(self.wake_at())? else { return Ok(()) };
-        let mut attempt = Attempt::new(picked, entered.id, timing.waited);
+        let mailbox = Mailbox::new();
+        let wake_at = self.wake_at();
+        let Some(entered) = picked.conn.enter(&mailbox, wake_at)? else { return Ok(()) };
+        picked.is_sample = entered.is_sample();
+        let mut attempt = Attempt::new(picked, entered.id, mailbox, wake_at, timing.waited);
         if let Some(memory) = self.call.options.take_response_memory() {
             attempt.lend(memory, self.call.options.deadline);
         }
@@ -234,11 +239,11 @@ impl CallState {
     /// Takes the answer of `self.attempt` with the bytes of its frame, or has the connection wake the caller.
     #[inline]
     pub(super) fn poll_attempt(&mut self, cx: &Context<'_>) -> Option<(Answer, u64)> {
-        let (wake_at, attempt) = (self.wake_at(), self.attempt.as_mut()?);
-        match attempt.picked.conn.poll_answer(attempt.id, &mut attempt.waiting, wake_at, cx) {
+        let wake_at = self.wake_at();
+        match self.attempt.as_mut()?.poll(wake_at, cx) {
             Polled::Answer(answer, bytes) => return Some((answer, bytes)),
             Polled::Due => self.extended().is_due = true,
-            Polled::Pending { .. } => {}
+            Polled::Pending => {}
         }
         None
     }
@@ -261,7 +266,6 @@ impl CallState {
     #[inline]
     fn end_attempt(&mut self, outcome: Outcome, bytes: u64) {
         let Some(attempt) = &mut self.attempt else { return };
-        attempt.over = true;
         // A successful call ends here, so `succeed` need not read the clock.
         self.stats.latency = self.started.elapsed();
         self.stats.bytes_received += bytes;

@@ -73,7 +73,8 @@ pub struct ServerHealth {
     pub is_ejected: bool,
     /// Attempts in a row without an answer in time, or with `EINTERNAL` or `ERESPONSE`. Refusals do not count.
     pub failures: u32,
-    /// How long answers take: a moving average over about eight of them. `None` before the first.
+    /// How long answers take: a moving average over about eight of them. `None` before the first. While many calls are in
+    /// flight, only every eighth answer counts.
     pub latency: Option<Duration>,
     /// The latency by which the server is chosen. Failures raise it, and without answers it moves to the median of all
     /// servers. `None` before the first answer, and on a channel to one address.
@@ -108,8 +109,9 @@ pub(crate) struct Health {
 }
 
 impl Health {
+    /// Notes how an attempt has ended, and how long it took if it is a sample.
     #[inline]
-    pub(crate) fn note(&self, outcome: Outcome, nanos: u64) {
+    pub(crate) fn note(&self, outcome: Outcome, nanos: Option<u64>) {
         match outcome {
             Outcome::Cancelled | Outcome::Refused => {}
             Outcome::Failed => _ = self.failures.fetch_add(1, Ordering::Relaxed),
@@ -117,7 +119,7 @@ impl Health {
                 if self.failures.load(Ordering::Relaxed) != 0 {
                     self.failures.store(0, Ordering::Relaxed);
                 }
-                let latest = nanos | 1;
+                let Some(latest) = nanos.map(|nanos| nanos | 1) else { return };
                 let average = match self.latency.load(Ordering::Relaxed) {
                     0 => latest,
                     before => before - before / 8 + latest / 8,

@@ -16,8 +16,8 @@ impl Channel {
     pub fn health(&self) -> Vec<ServerHealth> {
         let Some(endpoints) = &self.inner.endpoints else {
             let counters = &self.inner.counters;
-            let attempts = [&counters.calls, &counters.retries, &counters.hedges];
-            let calls = attempts.iter().map(|counter| counter.load(Ordering::Relaxed)).sum();
+            let repeated = counters.retries.load(Ordering::Relaxed) + counters.hedges.load(Ordering::Relaxed);
+            let calls = self.inner.calls.sum() + repeated;
             let all = self.inner.subchannels.all.iter();
             return all.map(|subchannel| ServerHealth { calls, ..describe(subchannel, None, false) }).collect();
         };

@@ -23,6 +23,7 @@ use std::sync::{Arc, MutexGuard};
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
+use crossbeam_utils::CachePadded;
 use ucrpc_transport::{Observer, lock::Mutex};
 
 use self::reconnect::Reconnect;
@@ -123,11 +124,11 @@ pub(crate) struct Subchannel {
     pub(crate) endpoint: Endpoint,
     /// Its place among the server's subchannels.
     pub(crate) number: u32,
-    core: Mutex<Core>,
+    core: CachePadded<Mutex<Core>>,
     queue: Arc<WaitQueue<Picked>>,
     /// A copy of the queue's, which saves the fast path a load.
     is_pooled: bool,
-    pub(crate) health: Health,
+    pub(crate) health: CachePadded<Health>,
     pub(crate) membership: Option<Membership>,
     /// In a cluster, it has carried a stream.
     pub(crate) has_streamed: AtomicBool,
@@ -174,10 +175,10 @@ impl Subchannel {
         Arc::new(Self {
             endpoint,
             number,
-            core: Mutex::new(core),
+            core: Mutex::new(core).into(),
             queue: queue.clone(),
             is_pooled: queue.is_pooled,
-            health: Health::default(),
+            health: CachePadded::default(),
             membership,
             has_streamed: AtomicBool::new(false),
         })
@@ -374,6 +375,8 @@ pub(crate) struct Picked {
     pub(crate) tried: u32,
     /// In a cluster, until the outcome is reported: whether this is the server's attempt that is timed.
     pub(crate) is_timed: Option<bool>,
+    /// Its latency counts for the [`Health`] of the subchannel.
+    pub(crate) is_sample: bool,
     /// On a ring, some bits of the call's key, and never 0.
     pub(crate) key: u16,
     /// The caller has chosen the server, and may just be asking whether it has a method.
@@ -383,14 +386,14 @@ pub(crate) struct Picked {
 impl Picked {
     #[inline]
     pub(crate) fn new(conn: &Arc<Conn>, tried: u32) -> Self {
-        Self { conn: conn.clone(), tried, is_timed: None, key: 0, is_addressed: false }
+        Self { conn: conn.clone(), tried, is_timed: None, is_sample: true, key: 0, is_addressed: false }
     }
 
     /// Tells the server's records how the attempt ended, and how long it took.
     #[inline]
     pub(crate) fn report(&mut self, outcome: Outcome, took: Duration) {
         let (subchannel, nanos) = (&*self.conn.subchannel, took.as_nanos() as u64);
-        subchannel.health.note(outcome, nanos);
+        subchannel.health.note(outcome, self.is_sample.then_some(nanos));
         if let (Some(is_timed), Some(membership)) = (self.is_timed.take(), &subchannel.membership) {
             let outcome =
                 if outcome == Outcome::Unavailable && self.is_addressed { Outcome::Rejected } else { outcome };

@@ -22,10 +22,11 @@ pub(crate) trait Unsent<C>: Send + Sync {
     fn send(&self, pick: Pick<'_, C>) -> bool;
 }
 
-struct Waiter<C> {
-    /// `None` from a wake-up until the next poll.
-    waker: Option<Waker>,
-    unsent: Option<Arc<dyn Unsent<C>>>,
+/// The calls by their numbers. Each map has only those that a walk over it concerns.
+struct Waiters<C> {
+    /// A call has none from a wake-up until its next poll.
+    wakers: BTreeMap<u64, Waker>,
+    unsent: BTreeMap<u64, Arc<dyn Unsent<C>>>,
 }
 
 /// The calls that wait for a connection of the type `C`, by their numbers.
@@ -34,7 +35,7 @@ struct Waiter<C> {
 pub(crate) struct WaitQueue<C> {
     /// Each call needs a connection to itself.
     pub(crate) is_pooled: bool,
-    waiters: Mutex<BTreeMap<u64, Waiter<C>>>,
+    waiters: Mutex<Waiters<C>>,
     /// The numbers of the waiters that need a free connection of a pool. Only the first of them may take one.
     turns: Mutex<BTreeSet<u64>>,
     numbers: AtomicU64,
@@ -44,7 +45,8 @@ pub(crate) struct WaitQueue<C> {
 
 impl<C> WaitQueue<C> {
     pub(crate) fn new(is_pooled: bool) -> Self {
-        Self { is_pooled, waiters: Mutex::default(), turns: Mutex::default(), numbers: 0.into(), added: 0.into() }
+        let waiters = Mutex::new(Waiters { wakers: BTreeMap::new(), unsent: BTreeMap::new() });
+        Self { is_pooled, waiters, turns: Mutex::default(), numbers: 0.into(), added: 0.into() }
     }
 
     /// A number for a call that may have to wait. The lowest is served first.
@@ -54,20 +56,25 @@ impl<C> WaitQueue<C> {
 
     /// Adds a call unless it is in the queue, and sets its waker.
     pub(crate) fn join(&self, number: u64, waker: &Waker) {
-        let new = Waiter { waker: None, unsent: None };
-        let _before = self.waiters.lock().entry(number).or_insert(new).waker.replace(waker.clone());
+        let _before = self.waiters.lock().wakers.insert(number, waker.clone());
     }
 
     /// Removes a call, and returns its waker.
     pub(crate) fn leave(&self, number: u64) -> Option<Waker> {
-        let waiter = self.waiters.lock().remove(&number);
+        let mut waiters = self.waiters.lock();
+        let _call = waiters.unsent.remove(&number);
+        let waker = waiters.wakers.remove(&number);
+        drop(waiters);
         self.pass_turn(number);
-        waiter?.waker
+        waker
     }
 
     /// Wakes the calls with these numbers in order. They keep their places.
     pub(crate) fn wake(&self, numbers: impl RangeBounds<u64>) {
-        let wakers: Vec<_> = self.waiters.lock().range_mut(numbers).filter_map(|(_, w)| w.waker.take()).collect();
+        let mut waiters = self.waiters.lock();
+        let numbers: Vec<_> = waiters.wakers.range(numbers).map(|(number, _)| *number).collect();
+        let wakers: Vec<_> = numbers.iter().filter_map(|number| waiters.wakers.remove(number)).collect();
+        drop(waiters);
         wakers.into_iter().for_each(Waker::wake);
     }
 
@@ -98,16 +105,17 @@ impl<C> WaitQueue<C> {
 
     /// Adds a new call, for [`Self::send`] to send.
     pub(crate) fn add_unsent(&self, number: u64, call: Arc<dyn Unsent<C>>) {
-        self.waiters.lock().insert(number, Waiter { waker: None, unsent: Some(call) });
+        self.waiters.lock().unsent.insert(number, call);
         self.added.fetch_add(1, Ordering::Release);
     }
 
     /// The unsent calls in order, with their numbers.
     pub(crate) fn unsent(&self) -> Vec<(u64, Arc<dyn Unsent<C>>)> {
-        self.waiters.lock().iter().filter_map(|(number, w)| Some((*number, w.unsent.clone()?))).collect()
+        self.waiters.lock().unsent.iter().map(|(number, call)| (*number, call.clone())).collect()
     }
 
-    /// Sends the unsent calls for which `pick` has a connection, and wakes their callers.
+    /// Sends the unsent calls for which `pick` has a connection, and wakes their callers. It visits no other call, such as those that
+    /// wait for a pool's connections.
     pub(crate) fn send(&self, pick: Pick<'_, C>) {
         let sent = self.unsent().into_iter().filter(|(_, call)| call.send(pick));
         sent.filter_map(|(number, _)| self.leave(number)).for_each(Waker::wake);
@@ -219,7 +227,7 @@ mod tests {
         bed.queue.wake(..);
         bed.queue.send(&|_, _| Some(()));
         assert_eq!(bed.events(), "sent 1");
-        assert!(bed.queue.waiters.lock().is_empty());
+        assert!(bed.queue.unsent().is_empty() && bed.queue.waiters.lock().wakers.is_empty());
     }
 
     #[test]

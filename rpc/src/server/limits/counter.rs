@@ -3,7 +3,7 @@
 //! The mark of a waiter is a bit of the counter itself. So a subtraction either sees the mark and wakes the waiter, or comes before
 //! it, and the waiter sees the subtraction and all that its thread did earlier. `tests/models.rs` checks this file with loom.
 
-use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed};
+use std::sync::atomic::Ordering::{AcqRel, Acquire};
 
 use super::sync::{AtomicU64, Notify};
 
@@ -20,17 +20,11 @@ impl Counter {
         self.word.load(Acquire) & !HAS_WAITERS
     }
 
-    /// Returns the value before.
-    #[inline]
-    pub(super) fn add(&self, amount: u64) -> u64 {
-        self.word.fetch_add(amount, Relaxed) & !HAS_WAITERS
-    }
-
-    /// Adds what `amount` makes of the value, and returns that.
-    pub(super) fn add_with(&self, amount: impl Fn(u64) -> u64) -> u64 {
-        let update = |word| Some(word + amount(word & !HAS_WAITERS));
-        let (Ok(before) | Err(before)) = self.word.fetch_update(Relaxed, Relaxed, update);
-        amount(before & !HAS_WAITERS)
+    /// Adds what `amount` makes of the value, or fails if that is `None`. Returns the value before.
+    pub(super) fn add_with(&self, amount: impl Fn(u64) -> Option<u64>) -> Result<u64, u64> {
+        let value = |word| word & !HAS_WAITERS;
+        let update = |word| Some(word + amount(value(word))?);
+        self.word.fetch_update(AcqRel, Acquire, update).map(value).map_err(value)
     }
 
     /// Subtracts an amount, which may be zero, and lets all waiters check again.
@@ -48,11 +42,12 @@ impl Counter {
         self.changed.notify_waiters();
     }
 
-    /// Calls `check` with the value, and again after each subtraction, until it has a result.
-    pub(super) async fn until<T>(&self, mut check: impl FnMut(u64) -> Option<T>) -> T {
+    /// Calls `check`, and again after each subtraction, until it has a result.
+    pub(super) async fn until<T>(&self, mut check: impl FnMut() -> Option<T>) -> T {
         loop {
             let changed = self.changed.notified();
-            if let Some(result) = check(self.word.fetch_or(HAS_WAITERS, AcqRel) & !HAS_WAITERS) {
+            self.word.fetch_or(HAS_WAITERS, AcqRel);
+            if let Some(result) = check() {
                 return result;
             }
             changed.await;

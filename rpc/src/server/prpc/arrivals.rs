@@ -1,7 +1,6 @@
 //! The requests of a connection that wait for their turn: when they were read, and how much work waits behind each.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
@@ -9,6 +8,7 @@ use ucrpc_transport::{Dispatcher, Frame, Frames, Purpose};
 
 use crate::server::dispatch::{Admitted, Method};
 use crate::server::shared::ServerInner;
+use crate::shard::LocalArc;
 use crate::{Deadline, Status};
 
 /// How much a busy session takes out of the receive window, bytes: as much again as the default window. All sessions of the
@@ -114,7 +114,7 @@ impl Arrivals {
     pub(super) fn admit<'a>(
         &mut self,
         frames: &Frames,
-        (server, method): (&'a Arc<ServerInner>, &'a Method),
+        (server, method): (&'a LocalArc<ServerInner>, &'a Method),
         (read, deadline): (Instant, Deadline),
         bytes: usize,
     ) -> Result<Admitted<'a>, Status> {

@@ -27,6 +27,7 @@ use crate::server::queued::QueueFull;
 use crate::server::shared::ServerInner;
 use crate::server::stats::count;
 use crate::server::unpack;
+use crate::shard::LocalArc;
 use crate::side::{LARGE, LARGE_IN_STREAM, Sides, is_control};
 use crate::streams::{Backpressure, Offered, OpeningEnd, StreamHost, decode_head, split_payload};
 use crate::wire::{Incoming, Layout, Meta, Signal, WireError};
@@ -67,7 +68,7 @@ struct Session {
     /// A request that waits for the authenticator, for another thread to decompress it, or at the end of a full queue. The session
     /// reads no frames meanwhile.
     parked: Option<Boxed<Resumed>>,
-    server: Arc<ServerInner>,
+    server: LocalArc<ServerInner>,
     sender: Sender,
     peer: Arc<Peer>,
     ticket: Ticket,
@@ -140,7 +141,7 @@ pub(crate) fn serve(server: Arc<ServerInner>, ticket: Ticket, connection: Connec
         parked: None,
         unpacked: 0,
         methods: MethodCache::default(),
-        server: server.clone(),
+        server: LocalArc::new(server.clone()),
         sender,
         is_broken: false,
     };
@@ -330,7 +331,7 @@ impl Session {
                         attach(&mut context, attachment, &server, &method);
                         self.parked = Some(Box::pin(async move {
                             let message =
-                                unpack::elsewhere(&server, &on, how, message, |error| bad_request(error)).await;
+                                unpack::elsewhere(server.shared(), &on, how, message, |error| bad_request(error)).await;
                             Resumed::Unpacked(method, context, to, message, at)
                         }));
                         return;
@@ -514,7 +515,7 @@ impl Turn<'_> {
     fn start(
         &mut self,
         arrivals: &mut Arrivals,
-        method: (&Arc<ServerInner>, &Method),
+        method: (&LocalArc<ServerInner>, &Method),
         context: CallContext,
         (message, compression): (Bytes, CompressType),
         to: ReplyTo,

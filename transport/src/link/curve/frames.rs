@@ -73,6 +73,7 @@ pub(crate) fn join(io: &Io, frame: Frame) -> Result<Payload> {
         Body::Bytes(bytes) => vec![head, bytes],
         Body::Segments(segments) => std::iter::once(head).chain(segments).collect(),
         Body::Buf(buf) => vec![head, buf.freeze()],
+        Body::Lent(lent) => vec![head, lent.copy().clone()],
         pending @ (Body::Pending(_) | Body::InList(_)) => return gather(io, pending),
     };
     gather(io, Body::Segments(segments))

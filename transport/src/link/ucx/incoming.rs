@@ -9,7 +9,7 @@ use crate::{
     link::{
         core::ConnCore,
         io::Io,
-        receive::{self, Placed},
+        receive::{self, Placed, Supply},
         ucx::workers::UcxOp,
         ucx::{UcxLink, parts::Remote, start_fetch},
     },
@@ -231,23 +231,21 @@ impl UcxLink {
     pub(crate) fn retry_quota(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
         while self.fetches < self.max_fetches {
             let Some(waiting) = self.no_room.pop_front() else { break };
-            match receive::pool_buf(io, waiting.rndv.len) {
-                Some(buf) => self.start_fetch(io, waiting.seq, waiting.rndv, buf.into(), waiting.fetch)?,
-                None => match waiting {
-                    Waiting { seq, rndv, fetch: UcxOp::Fetch { head, .. } }
-                        if receive::is_shortage(core, io, rndv.len as usize) =>
-                    {
-                        let frame = receive::skip(core, head, rndv.len);
-                        self.refuse(io, Held::Remote(rndv));
-                        deliver(core, seq, frame)?;
-                        core.on_frames(io);
-                    }
-                    waiting => {
-                        self.no_room.push_front(waiting);
-                        receive::retry_later(core, io);
-                        break;
-                    }
-                },
+            let has_head = matches!(waiting.fetch, UcxOp::Fetch { .. });
+            match (self.memory.ask(core, io, waiting.rndv.len, has_head), waiting) {
+                (Supply::Buffer(buf), Waiting { seq, rndv, fetch }) => {
+                    self.start_fetch(io, seq, rndv, buf.into(), fetch)?
+                }
+                (Supply::Never, Waiting { seq, rndv, fetch: UcxOp::Fetch { head, .. } }) => {
+                    let frame = receive::skip(core, head, rndv.len);
+                    self.refuse(io, Held::Remote(rndv));
+                    deliver(core, seq, frame)?;
+                    core.on_frames(io);
+                }
+                (_, waiting) => {
+                    self.no_room.push_front(waiting);
+                    break;
+                }
             }
         }
         Ok(())

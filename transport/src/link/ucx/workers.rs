@@ -132,6 +132,8 @@ pub(crate) struct ManagedWorker {
     set_aside_from: Option<Lanes>,
     /// Whether the connections on this worker were ended to make room.
     pub(crate) ending: bool,
+    /// A connection that has kept the worker from being destroyed after it was retired.
+    pub(crate) known_user: Option<Key>,
     /// When the worker's peers were asked to answer over shared memory.
     pub(crate) asked: Option<Instant>,
     /// How often in a row the worker's descriptor was readable although UCX had no work.
@@ -157,6 +159,7 @@ impl ManagedWorker {
             blocked: false,
             set_aside_from: None,
             ending: false,
+            known_user: None,
             asked: None,
             useless_edges: 0,
             heard: 0,

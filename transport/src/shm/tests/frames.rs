@@ -224,3 +224,21 @@ fn other_users_are_refused_unless_they_are_allowed() {
     assert!(Peer { pid: 0, uid: me }.is_same_user());
     assert!(!Peer { pid: 1, uid: me + 1 }.is_same_user());
 }
+
+#[test]
+fn a_loan_is_read_in_place_until_it_is_taken_back() {
+    use crate::memory::{Lent, SendLoan};
+    let [mut one, mut other] = pair();
+    let data = frame(1, 0, 300_000).body.into_bytes().expect("it is here");
+    let loan = SendLoan::new(vec![data.slice(..70_000), data.slice(70_000..)]);
+    let lent = Frame::new("head", &loan);
+    assert!(one.push(b"whole", &lent));
+    assert!(matches!(one.writer.push_some(b"cut", &lent, 100_000), Ok(Push::Partly)));
+    assert!(!Lent::of(&loan).is_copied());
+    drop(loan);
+    assert!(one.push(b"cut", &lent));
+    one.writer.publish();
+    for header in [&b"whole"[..], b"cut"] {
+        assert_same(other.next().expect("it was published"), header, Frame::new("head", data.clone()));
+    }
+}

@@ -3,6 +3,7 @@ use std::io::Read as _;
 use proptest::prelude::*;
 
 use super::*;
+use crate::memory::{Lent, SendLoan};
 
 /// Flushes to a socket that has `room` for so many bytes, and returns those that it took.
 fn flush(writer: &mut Writer, room: usize) -> Vec<u8> {
@@ -72,6 +73,15 @@ fn buffers_are_dropped_with_their_last_byte() {
 }
 
 #[test]
+fn a_loan_is_sent_in_place() {
+    let (mut writer, bytes) = (Writer::default(), Bytes::from(frame(0, 60_000, 0).head));
+    let loan = SendLoan::new(vec![bytes.clone(); 70]);
+    writer.push(Frame::new("", &loan));
+    assert!([flush(&mut writer, 100_000), flush(&mut writer, usize::MAX)].concat() == bytes.repeat(70));
+    assert!(!Lent::of(&loan).is_copied());
+}
+
+#[test]
 fn writing_to_a_closed_peer_is_an_error_and_raises_no_signal() {
     for size in [10, 100_000] {
         let ((ours, theirs), mut writer) = (unix_pair(), Writer::default());
@@ -105,14 +115,26 @@ proptest! {
 
     #[test]
     fn any_parts_pass_through_any_socket(
-        steps in prop::collection::vec((parts(), prop_oneof![0..20_000_usize, Just(0), Just(usize::MAX)]), 1..40),
+        steps in prop::collection::vec((parts(), prop_oneof![0..20_000_usize, Just(0), Just(usize::MAX)], 0..3), 1..40),
     ) {
         let bytes = Bytes::from(frame(0, 61_000, 0).head);
         let (mut writer, mut expected, mut wire) = (Writer::default(), Vec::new(), Vec::new());
-        for (step, (lengths, room)) in steps.into_iter().enumerate() {
+        let mut loans = Vec::new();
+        for (step, (lengths, room, choice)) in steps.into_iter().enumerate() {
             let mut parts: Vec<_> = lengths.iter().zip(step..).map(|(len, at)| bytes.slice(at..at + len)).collect();
             expected.extend(parts.concat());
-            writer.push(Frame::new(parts.remove(0), parts));
+            let head = parts.remove(0);
+            if choice == 0 {
+                let loan = SendLoan::new(parts);
+                writer.push(Frame::new(head, &loan));
+                loans.push(loan);
+            } else {
+                writer.push(Frame::new(head, parts));
+            }
+            if choice == 1 {
+                // This takes back loans wherever the writer is in them.
+                loans.clear();
+            }
             wire.extend(flush(&mut writer, room));
         }
         wire.extend(flush(&mut writer, usize::MAX));

@@ -6,10 +6,10 @@
 
 use sha2::{Digest, Sha256};
 
+use super::{Negotiation, Next};
 use crate::{
     Error, ErrorKind, FallbackReason, Result,
-    link::core::ConnCore,
-    open::{Opening, Role, Step},
+    open::setup::Cx,
     proto::{
         auth::{Transcript, Trust},
         hello::Message,
@@ -26,49 +26,49 @@ fn digest(proof: &Proof) -> Proof {
     Sha256::digest(proof).into()
 }
 
-impl Opening {
+impl Negotiation {
     /// Lets the client of this session come to the Unix socket once.
-    pub(super) fn expect_client(&self, core: &ConnCore) -> Option<Expected> {
-        let (session, (_, listener)) = (self.session()?, core.accepted.as_ref()?);
+    pub(super) fn expect_client(&self, cx: &Cx<'_>) -> Option<Expected> {
+        let (session, (_, listener)) = (self.session()?, cx.core.accepted.as_ref()?);
         let digest = digest(&session.shm_client);
         listener.invited().insert(digest, session.clone());
         Some(Expected { listener: listener.clone(), digest })
     }
 
     /// Checks the secret that the peer shows on the Unix socket.
-    pub(super) fn on_session_proof(&mut self, core: &ConnCore, proof: &Proof) -> Result<Step> {
+    pub(super) fn on_session_proof(&mut self, cx: &Cx<'_>, proof: &Proof) -> Result<Next> {
         let shown = digest(proof);
-        self.proven = match &core.accepted {
+        self.proven = match &cx.core.accepted {
             Some((_, listener)) => listener.invited().remove(&shown),
-            None => {
-                self.tcp_socket.as_ref().and_then(|tcp| tcp.tls()).filter(|s| digest(&s.shm_server) == shown).cloned()
-            }
+            None => self.inviter.clone().filter(|session| digest(&session.shm_server) == shown),
         };
         match &self.proven {
-            None => self.not_proven(),
-            Some(session) if self.role == Role::Accept => {
-                self.say(&Message::Proof(session.shm_server)).map(|()| Step::Wait)
-            }
-            Some(_) => Ok(Step::Wait),
+            None => self.not_proven(cx),
+            Some(_) if cx.dials() => Ok(Next::Wait),
+            Some(session) => self.socket.say(&Message::Proof(session.shm_server)).map(|()| Next::Wait),
         }
     }
 
     /// Fails if the peer wants shared memory, and has not shown the secret that it needs for that.
-    pub(super) fn check_proven(&mut self, core: &ConnCore) -> Result<()> {
-        let is_needed = core.config.tls.as_ref().is_some_and(|tls| self.role == Role::Dial || !tls.0.also_plain);
-        if is_needed && self.shares_memory() && self.proven.is_none() { self.not_proven().map(drop) } else { Ok(()) }
-    }
-
-    fn not_proven(&mut self) -> Result<Step> {
-        match self.role {
-            Role::Accept => self.reject(RejectCode::Refused, OTHER_SESSION.to_owned()),
-            Role::Dial => Err(Error::new(ErrorKind::Refused, OTHER_SESSION)),
+    pub(super) fn check_proven(&mut self, cx: &Cx<'_>) -> Result<()> {
+        let is_needed = cx.core.config.tls.as_ref().is_some_and(|tls| cx.dials() || !tls.0.also_plain);
+        if is_needed && self.shares_memory(cx) && self.proven.is_none() {
+            self.not_proven(cx).map(drop)
+        } else {
+            Ok(())
         }
     }
 
+    fn not_proven(&mut self, cx: &Cx<'_>) -> Result<Next> {
+        if cx.dials() {
+            return Err(Error::new(ErrorKind::Refused, OTHER_SESSION));
+        }
+        self.reject(RejectCode::Refused, OTHER_SESSION.to_owned())
+    }
+
     /// Fails if TLS forbids this connection to use UCX.
-    pub(super) fn tls_allows_ucx(&self, core: &ConnCore) -> Result<(), FallbackReason> {
-        if self.session().is_some() && !core.config.tls.as_ref().is_some_and(|tls| tls.0.trust_rdma) {
+    pub(super) fn tls_allows_ucx(&self, cx: &Cx<'_>) -> Result<(), FallbackReason> {
+        if self.session().is_some() && !cx.core.config.tls.as_ref().is_some_and(|tls| tls.0.trust_rdma) {
             return Err(FallbackReason::Disabled("TLS does not encrypt rdma: allow it with Tls::trust_rdma".into()));
         }
         Ok(())

@@ -1,0 +1,56 @@
+//! Waiting for the next message of a stream. On a client, the reader borrows the dispatcher's loop meanwhile, as a caller does.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use ucrpc_transport::__private::poll_loop_for_stream;
+use ucrpc_transport::Waiting;
+
+use super::core::{StreamCore, StreamEnd, StreamState};
+use crate::wire::Segments;
+
+/// What a reader finds.
+pub(crate) enum Next {
+    Message(Segments),
+    End(StreamEnd),
+}
+
+impl StreamCore {
+    /// Takes the next message, or says how the messages have ended. `waiting` belongs to the reader.
+    pub(crate) fn poll_next(self: &Arc<Self>, waiting: &mut Waiting, cx: &Context<'_>) -> Poll<Next> {
+        let mut state = self.lock();
+        let mut next = self.poll_arrived(&mut state, cx);
+        let may_borrow = next.is_pending() && !state.serves;
+        drop(state);
+        if may_borrow && self.run_loop(waiting, cx) {
+            next = self.poll_arrived(&mut self.lock(), cx);
+        }
+        if next.is_ready() {
+            *waiting = Waiting::default();
+        }
+        next
+    }
+
+    /// Both steps are under one lock, or a message could come in between and wake nobody.
+    #[inline]
+    fn poll_arrived(self: &Arc<Self>, state: &mut StreamState, cx: &Context<'_>) -> Poll<Next> {
+        match self.take_message(state) {
+            Some(message) => Poll::Ready(Next::Message(message)),
+            None => state.poll_end(cx).map(Next::End),
+        }
+    }
+
+    /// Runs the loop if it is this reader's turn. Returns true if it has, which removes the reader's waker.
+    fn run_loop(&self, waiting: &mut Waiting, cx: &Context<'_>) -> bool {
+        let has_run = Cell::new(false);
+        let is_pending = || {
+            has_run.set(true);
+            let mut state = self.lock();
+            state.reader = None;
+            state.received.len() == 0 && state.end.is_none()
+        };
+        poll_loop_for_stream(&self.table.sender, waiting, cx, &is_pending);
+        has_run.get()
+    }
+}

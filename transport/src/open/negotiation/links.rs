@@ -1,0 +1,95 @@
+//! Turns a finished negotiation into a link, or gives its socket to the application or to another dispatcher.
+
+use super::{Agreed, Negotiation, Proving};
+use crate::{
+    Address,
+    link::{
+        Link,
+        tcp::{TcpLink, answers::Answers},
+        ucx::{self, UcxLink},
+    },
+    open::{
+        opened::{self, NO_PEER, RawSocket, Step},
+        setup::Cx,
+        socket::Socket,
+    },
+    proto::negotiate,
+    shared::{
+        info::{ConnectionInfo, PeerProcess, Transport},
+        send::Numbering,
+    },
+    tcp::{Mode, ReadLimits, Reader},
+};
+
+impl Negotiation {
+    pub(crate) fn open_stream(self, cx: &Cx<'_>, agreed: Agreed) -> Step {
+        let core = &*cx.core;
+        let info = self.stream_info(cx, &agreed);
+        let gives_socket = self.gives_socket(cx);
+        let Agreed { framer, terms, side, .. } = agreed;
+        let Socket { stream, source, inbox, eof, peer_closed, .. } = self.socket;
+        let elsewhere = side.or_else(|| core.elsewhere(framer.as_deref()));
+        if gives_socket || elsewhere.is_some() {
+            return Step::Raw(Box::new(RawSocket { stream, source, ahead: inbox.freeze(), info, elsewhere }));
+        }
+        let native = framer.is_none();
+        if !native {
+            core.watch_by_kernel(&stream);
+        }
+        let numbering = Numbering::new(terms.map_or(NO_PEER, |t| t.key), terms.map(|t| t.credit));
+        let limits = ReadLimits { max_head: core.config.max_head, max_message: core.config.max_message };
+        let window = framer.as_ref().map(|framer| framer.window());
+        let half_close = framer.as_ref().is_some_and(|framer| framer.allows_half_close()).then_some(false);
+        let mut reader = Reader::new(framer.map_or(Mode::Native, Mode::Foreign), limits, &inbox);
+        reader.expects_end = eof || peer_closed.get();
+        let mut link = TcpLink::new(stream, source, reader, numbering, window);
+        link.half_close = half_close;
+        if !native && link.stream.is_tcp() {
+            link.answers = Answers::new(core.config.keepalive, core.last_frame);
+            if link.stream.tls().is_some() && !core.is_accepted {
+                link.handshake_len = crate::ucx::bytes_sent(&*link.stream);
+            }
+        }
+        core.report_within(link.window);
+        let _ = core.shared.direct.set(link.half.clone());
+        Step::open(Link::Tcp(Box::new(link)), info, terms)
+    }
+
+    /// Describes a connection over a stream socket.
+    fn stream_info(&self, cx: &Cx<'_>, agreed: &Agreed) -> ConnectionInfo {
+        let (stream, config) = (&*self.socket.stream, &cx.core.config);
+        let (peer, local) = stream.addresses();
+        let reason = cx.setup.fallback.clone().or(agreed.reason.clone());
+        ConnectionInfo {
+            transport: match &cx.setup.address {
+                _ if stream.is_tcp() => Transport::Tcp,
+                Address::Mem(_) => Transport::Mem,
+                _ => Transport::Unix,
+            },
+            faster_possible: self.faster_possible || reason.as_ref().is_some_and(negotiate::may_pass),
+            fallback_reason: reason,
+            peer,
+            process: PeerProcess::at(stream),
+            local,
+            max_message: agreed.terms.map_or(config.max_message, |t| t.max_message),
+            max_head: agreed.terms.map_or(config.max_head, |t| t.max_head),
+            framing: agreed.framer.as_ref().map(|framer| framer.name()),
+            tls: stream.tls().map(|session| session.info.clone()),
+        }
+    }
+
+    pub(crate) fn open_ucx(self, cx: &mut Cx<'_>, proving: Proving, is_ready_due: bool) -> Step {
+        let Proving { ep, terms, .. } = proving;
+        let tls = self.tls_info();
+        let Socket { stream, source, inbox, .. } = self.socket;
+        let lanes = cx.io.worker_of(ep).map_or_else(String::new, |worker| worker.endpoint_info(ep));
+        let numbering = Numbering::new(terms.key, Some(terms.credit));
+        let from = cx.core.config.rendezvous_from.unwrap_or_else(|| ucx::rendezvous_from(&lanes));
+        let (peer, local) = stream.addresses();
+        let path = ucx::Path::new(&lanes, from, terms.supported_features);
+        let mut link = UcxLink::new(ep, stream, source, inbox, numbering, path);
+        link.ready_due = is_ready_due;
+        let info = opened::info(Transport::Ucx(lanes), terms.max_message, terms.max_head);
+        Step::open(Link::Ucx(Box::new(link)), ConnectionInfo { peer, local, tls, ..info }, Some(terms))
+    }
+}

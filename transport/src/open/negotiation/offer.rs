@@ -1,0 +1,191 @@
+//! Negotiates UCX: both sides prove that they have the cluster key before either shows its worker address.
+//!
+//! ```text
+//! client                                              server
+//!   ClientHello(offer) ─────────────────────────────▶  starts nothing
+//!   checks the MAC  ◀─────────────────── Challenge ──
+//!   starts UCX, Response(worker address) ───────────▶  checks the MAC, versions and settings; starts UCX, makes its endpoint
+//!   checks the MAC  ◀──────── Accept(worker address) ──
+//! ```
+//!
+//! If either side can't continue, it says why, and the connection opens over TCP. That includes a side whose UCX takes too long
+//! to start. The start goes on, and serves later connections.
+
+use std::{task::Poll, time::Duration};
+
+use super::{
+    Challenged, Negotiation, Next, Owed, Proving, Shown, Stage, Starting, is_tcp_first,
+    prove::{connect, connect_back, unusable},
+};
+use crate::{
+    Error, ErrorKind, FallbackReason, Result,
+    config::Lanes,
+    link::ucx::pairing::NoEndpoint,
+    open::{
+        setup::Cx,
+        terms::{Terms, ucx_info},
+    },
+    proto::{
+        auth::{self, Transcript, Trust},
+        hello::{Accept, Challenge, ClientHello, Message, Response, Transport, UcxInfo, Want},
+        negotiate::{self, Answer, Policy, Verdict},
+    },
+    ucx::WorkerId,
+};
+
+/// The longest wait for a worker on a connection whose deadline stretches for a paused peer. Streams wait for that connection.
+const START_TIMEOUT: Duration = Duration::from_secs(15);
+
+const STILL_STARTING: &str = "ucx is still starting: later connections will use it";
+
+/// A worker with its description, or why there is none.
+type Ours = Result<(WorkerId, UcxInfo), FallbackReason>;
+
+/// Random bytes for one handshake.
+pub(super) fn nonce() -> Result<[u8; auth::LEN]> {
+    let mut bytes = [0; auth::LEN];
+    getrandom::fill(&mut bytes)
+        .map_err(|error| Error::new(ErrorKind::System, format!("the system provides no random numbers: {error}")))?;
+    Ok(bytes)
+}
+
+impl Negotiation {
+    /// Answers a client that offers UCX. Proves that this side has the key, and asks the client for the same proof.
+    pub(super) fn challenge(&mut self, hello: &ClientHello, bytes: &[u8], lanes: Lanes, trust: &Trust) -> Result<Next> {
+        let mut transcript = self.transcript(trust, bytes);
+        let challenge = Challenge { nonce: nonce()?, lanes, open: *trust == Trust::Open };
+        self.socket.say_bytes(&transcript.seal(&Message::Challenge(challenge)))?;
+        self.stage = Stage::Challenged(Challenged { transcript, lanes, want: hello.want, terms: Terms::from(hello) });
+        Ok(Next::Wait)
+    }
+
+    /// Sends our worker address to a server that has proved that it has the key.
+    pub(super) fn on_challenge(&mut self, cx: &mut Cx<'_>, challenge: &Challenge, bytes: &[u8]) -> Result<Next> {
+        let trust = negotiate::accept_challenge(&self.local(cx), challenge)?;
+        let mut transcript = self.transcript(&trust, &self.hello);
+        if !transcript.verify(bytes) {
+            return self.send_response(cx, transcript, Err(self.wrong_mac()));
+        }
+        self.need_worker(cx, challenge.lanes, Owed::Response(transcript))
+    }
+
+    /// Sends what is `owed` as soon as there is a worker. This side waits for half of the time that the opening has left, which
+    /// leaves time for the other side's start and for the proof.
+    pub(super) fn need_worker(&mut self, cx: &mut Cx<'_>, lanes: Lanes, owed: Owed) -> Result<Next> {
+        let peer_insists = matches!(&owed, Owed::Accept(challenged, _) if challenged.want == Want::Ucx);
+        let wait = match cx.core.config.paused_connect_timeout {
+            Some(limit) => START_TIMEOUT.min(limit.max(cx.core.config.connect_timeout) / 2),
+            None => cx.setup.deadline.saturating_duration_since(cx.io.now) / 2,
+        };
+        let until = (cx.setup.policy != Policy::UcxRequired && !peer_insists).then(|| cx.io.after(wait));
+        self.stage = Stage::Starting(Starting { lanes, until, owed });
+        self.silent_at = None;
+        self.ask_for_worker(cx)
+    }
+
+    /// Goes on if the worker has started, has failed, or has taken too long.
+    pub(super) fn ask_for_worker(&mut self, cx: &mut Cx<'_>) -> Result<Next> {
+        let Stage::Starting(starting) = &self.stage else { return Ok(Next::Wait) };
+        let is_late = starting.until.is_some_and(|until| cx.io.now >= until);
+        let ours = match cx.io.worker_for_new(starting.lanes) {
+            Poll::Ready(worker) => worker.and_then(|worker| match &worker.context().hazard {
+                Some(hazard) if starting.until.is_some() => Err(hazard.clone()),
+                _ => Ok((worker.id(), ucx_info(worker)?)),
+            }),
+            Poll::Pending if is_late => Err(FallbackReason::Failed(STILL_STARTING.into())),
+            Poll::Pending => return Ok(Next::Wait),
+        };
+        let Stage::Starting(starting) = std::mem::replace(&mut self.stage, Stage::Greeting) else {
+            unreachable!("matched above")
+        };
+        match starting.owed {
+            Owed::Response(transcript) => self.send_response(cx, transcript, ours),
+            Owed::Accept(challenged, response) => self.send_accept(cx, challenged, &response, ours),
+        }
+    }
+
+    fn send_response(&mut self, cx: &mut Cx<'_>, mut transcript: Transcript, ours: Ours) -> Result<Next> {
+        match ours {
+            Ok((worker, ours)) => {
+                cx.setup.engine = Some(worker);
+                let response = Response { ucx: ours.clone(), least_endpoint: cx.setup.least_endpoint };
+                self.socket.say_bytes(&transcript.seal(&Message::Response(response)))?;
+                self.stage = Stage::Shown(Shown { transcript, ours });
+            }
+            Err(reason) if cx.setup.policy == Policy::UcxRequired => return Err(negotiate::no_ucx(&reason)),
+            // The server will answer with an Accept over TCP.
+            Err(reason) => self.say_fallback(&reason)?,
+        }
+        Ok(Next::Wait)
+    }
+
+    fn send_accept(
+        &mut self,
+        cx: &mut Cx<'_>,
+        mut challenged: Challenged,
+        response: &Response,
+        ours: Ours,
+    ) -> Result<Next> {
+        let matched = ours.and_then(|(worker, ours)| {
+            negotiate::compatible(&ours, &response.ucx)?;
+            Ok((ours, connect_back(cx, worker, response)?))
+        });
+        let (ours, (ep, number)) = match matched {
+            Ok(matched) => matched,
+            Err(reason) => return self.without_ucx(cx, &challenged, reason),
+        };
+        cx.setup.engine = Some(ep.worker());
+        let terms = challenged.terms;
+        self.stage = Stage::Proving(Proving { ep, terms, started: cx.io.now, until: None, has_prove: false });
+        let accept = self.local(cx).accept_ucx(ours, number, cx.core.key.index, cx.core.key.generation);
+        self.socket.say_bytes(&challenged.transcript.seal(&Message::Accept(accept))).map(|()| Next::Wait)
+    }
+
+    /// Answers a client after one side has found that it cannot use UCX.
+    pub(super) fn without_ucx(&mut self, cx: &Cx<'_>, challenged: &Challenged, reason: FallbackReason) -> Result<Next> {
+        let local = self.local(cx);
+        match negotiate::without_ucx(&local, challenged.want, reason) {
+            Answer::Reject { code, text } => self.reject(code, text),
+            Answer::AcceptTcp(reason) => self.accept_tcp(cx, &local, challenged.terms, reason),
+            Answer::Challenge(..) => Err(Error::new(ErrorKind::Protocol, "a second challenge")),
+        }
+    }
+
+    /// Handles the server's last answer, to the hello or to the worker address that this side has `shown`.
+    pub(super) fn on_accept(
+        &mut self,
+        cx: &mut Cx<'_>,
+        mut shown: Option<Shown>,
+        accept: &Accept,
+        bytes: &[u8],
+    ) -> Result<Next> {
+        let terms = Terms::from(accept);
+        self.faster_possible = is_tcp_first(cx) && accept.supported_features & negotiate::TCP_FIRST != 0;
+        if accept.transport == Transport::Ucx && shown.as_mut().is_some_and(|shown| !shown.transcript.verify(bytes)) {
+            return self.give_up_ucx(cx, terms, self.wrong_mac());
+        }
+        match negotiate::judge(&self.local(cx), shown.as_ref().map(|shown| &shown.ours), accept)? {
+            Verdict::Tcp(_) if self.shares_memory(cx) => self.share(cx, terms),
+            Verdict::Tcp(_) if self.faster_possible => Ok(Next::native(terms, None)),
+            // On one host, this side's lack of RDMA is not why a server on `tcp://` has sent no invitation.
+            Verdict::Tcp(Some(_)) if self.may_be_invited(cx) && negotiate::is_tcp_only(accept) => {
+                Ok(Next::native(terms, accept.fallback.as_ref().map(|(code, text)| negotiate::from_wire(*code, text))))
+            }
+            Verdict::Tcp(reason) => Ok(Next::native(terms, reason)),
+            Verdict::Decline(reason) => self.give_up_ucx(cx, terms, reason),
+            Verdict::TryUcx(info) => match connect(cx, &info, accept.endpoint) {
+                Ok(ep) => self.prove(cx, ep, terms),
+                // Both sides have dialled each other at once, or one of them has given a connection up.
+                Err(NoEndpoint::Taken(next)) if cx.setup.least_endpoint.is_none_or(|least| least < next) => {
+                    cx.setup.least_endpoint = Some(next);
+                    Ok(Next::DialAgain)
+                }
+                Err(NoEndpoint::Taken(_)) => {
+                    let text = "the other side insists on an endpoint number that is in use here";
+                    self.give_up_ucx(cx, terms, FallbackReason::Failed(text.into()))
+                }
+                Err(NoEndpoint::Failed(error)) => self.give_up_ucx(cx, terms, unusable(&error)),
+            },
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! Makes the endpoints after both sides have agreed on UCX, tests the path in both directions, and falls back to TCP if that fails.
+
+use super::{Negotiation, Next, Proving, Stage};
+use crate::{
+    Error, ErrorKind, FallbackReason, Result,
+    link::{
+        io::Io,
+        ucx::{self, pairing::NoEndpoint, workers::Broken},
+    },
+    open::{
+        setup::{Cx, NO_TOKEN, Role},
+        terms::Terms,
+    },
+    proto::{
+        header::{FrameHeader, Kind, MAX_HEADER},
+        hello::{Fallback, Message, Ready, Response, UcxInfo},
+        negotiate::{self, Policy},
+    },
+    ucx::{EndpointId, WorkerId, usable_address},
+};
+
+/// With a slow server, the proof may take so many times as long as the handshake before it. UCX needs several round trips
+/// to connect its endpoints, and each waits for a turn of the server.
+const SLOW_PROOF: u32 = 4;
+
+impl Proving {
+    /// `is_ready_due` says that data has overtaken the client's READY.
+    pub(super) fn open(self, is_ready_due: bool) -> Next {
+        Next::Ucx { proving: self, is_ready_due }
+    }
+
+    fn send(self, io: &mut Io, kind: Kind) -> Result<()> {
+        let header = FrameHeader::new(kind, self.terms.key.index, self.terms.key.generation, 0);
+        let mut bytes = [0; MAX_HEADER];
+        let len = header.encode(&mut bytes);
+        let Some(worker) = io.worker_of(self.ep) else { return Err(ucx::workers::gone()) };
+        // No need to track the completion: the peer's answer confirms the arrival.
+        worker.prove(self.ep, &bytes[..len], NO_TOKEN)
+    }
+}
+
+impl Negotiation {
+    /// Begins the dialling side's test of the path.
+    pub(super) fn prove(&mut self, cx: &mut Cx<'_>, ep: EndpointId, terms: Terms) -> Result<Next> {
+        let until = Some(cx.io.after(cx.core.config.prove_timeout));
+        self.send_proof(cx, Proving { ep, terms, started: cx.io.now, until, has_prove: false }, Kind::Prove)
+    }
+
+    fn send_proof(&mut self, cx: &mut Cx<'_>, proving: Proving, kind: Kind) -> Result<Next> {
+        self.stage = Stage::Proving(proving);
+        proving.send(cx.io, kind).map_or_else(|error| self.on_ucx_failed(cx, &error), |()| Ok(Next::Wait))
+    }
+
+    /// Handles a message that arrived over UCX.
+    pub(crate) fn on_proof(&mut self, cx: &mut Cx<'_>, kind: Kind) -> Result<Next> {
+        // Otherwise this side has given UCX up meanwhile, so late messages no longer matter.
+        let Stage::Proving(proving) = self.stage else { return Ok(Next::Wait) };
+        match (cx.setup.role, kind) {
+            (Role::Accept, Kind::Prove) => self.send_proof(cx, Proving { has_prove: true, ..proving }, Kind::Proved),
+            (Role::Dial, Kind::Proved) => self.socket.say(&Message::Ready(Ready)).map(|()| proving.open(false)),
+            (Role::Accept, kind) if kind != Kind::Proved => Ok(proving.open(true)),
+            (_, kind) => Err(Error::new(ErrorKind::Protocol, format!("unexpected {kind:?} message in the handshake"))),
+        }
+    }
+
+    /// Gives UCX up, unless the server was slow before the proof and there is no TCP to fall back to. The handshake has no
+    /// message that would tell a busy server from a path that does not work.
+    pub(super) fn on_late_proof(&mut self, cx: &mut Cx<'_>, proving: Proving) -> Result<Next> {
+        let before = proving.started.saturating_duration_since(cx.core.last_frame);
+        let is_slow = cx.core.config.paused_connect_timeout.is_some() && before >= cx.core.config.prove_timeout;
+        let until = proving.started + before * SLOW_PROOF;
+        if is_slow && cx.setup.policy == Policy::UcxRequired && cx.io.now < until {
+            self.stage = Stage::Proving(Proving { until: Some(until), ..proving });
+            return Ok(Next::Wait);
+        }
+        let waited = cx.io.now.saturating_duration_since(proving.started).as_millis() as u64;
+        self.give_up_ucx(cx, proving.terms, FallbackReason::ProofTimedOut(waited))
+    }
+
+    /// The UCX worker that the peer knows was retired. Over shared memory, nothing may arrive there any more.
+    pub(crate) fn on_retired(&mut self, cx: &mut Cx<'_>) -> Result<Next> {
+        match (cx.setup.role, &self.stage) {
+            (Role::Dial, Stage::Shown(_) | Stage::Proving(_)) => {
+                cx.setup.engine = None;
+                // The next worker counts its endpoints separately.
+                cx.setup.least_endpoint = None;
+                Ok(Next::DialAgain)
+            }
+            (Role::Accept, &Stage::Proving(proving)) if cx.io.may_be_over_memory(proving.ep) => {
+                let text = "the ucx worker was replaced meanwhile: connect again";
+                self.give_up_ucx(cx, proving.terms, FallbackReason::Failed(text.into()))
+            }
+            _ => Ok(Next::Wait),
+        }
+    }
+
+    /// Handles a broken endpoint, or a PROVE or PROVED that can't be sent.
+    pub(crate) fn on_ucx_failed(&mut self, cx: &mut Cx<'_>, error: &Error) -> Result<Next> {
+        let Stage::Proving(proving) = self.stage else { return Ok(Next::Wait) };
+        self.give_up_ucx(cx, proving.terms, unusable(error))
+    }
+
+    /// The peer has given UCX up during the proof.
+    pub(super) fn on_fallback(&mut self, cx: &mut Cx<'_>, terms: Terms, fallback: &Fallback) -> Result<Next> {
+        let reason = negotiate::from_wire(fallback.code, &fallback.text);
+        self.give_up_ucx(cx, terms, reason.clone())?;
+        Ok(Next::native(terms, Some(reason)))
+    }
+
+    /// Gives UCX up and tells the peer, which will do the same. Fails if the address demands UCX.
+    pub(super) fn give_up_ucx(&mut self, cx: &mut Cx<'_>, terms: Terms, reason: FallbackReason) -> Result<Next> {
+        self.endpoint().into_iter().for_each(|ep| close_endpoint(cx.io, ep));
+        cx.setup.engine = None;
+        if cx.setup.policy == Policy::UcxRequired {
+            return Err(negotiate::no_ucx(&reason));
+        }
+        self.say_fallback(&reason)?;
+        self.stage = Stage::FallingBack { terms, reason };
+        Ok(Next::Wait)
+    }
+
+    pub(super) fn say_fallback(&mut self, reason: &FallbackReason) -> Result<()> {
+        let (code, text) = negotiate::to_wire(reason);
+        self.socket.say(&Message::Fallback(Fallback { code, text }))
+    }
+}
+
+/// Closes the endpoint of an opening, unless it is closed already.
+pub(crate) fn close_endpoint(io: &mut Io, ep: EndpointId) {
+    if io.owner_of(ep).is_some() {
+        let broken = if io.may_be_over_memory(ep) { Broken::Perhaps } else { Broken::No };
+        io.close_endpoint(ep, broken);
+    }
+}
+
+/// Makes the dialling side's endpoint: from the worker that the server knows to the worker that the server described.
+pub(super) fn connect(cx: &mut Cx<'_>, info: &UcxInfo, number: Option<u16>) -> Result<EndpointId, NoEndpoint> {
+    let failed = |reason: FallbackReason| Error::new(ErrorKind::NoUcx, reason.to_string());
+    let gone = || failed(FallbackReason::Failed("the ucx worker has ended meanwhile: connect again".into()));
+    let engine = cx.setup.engine.and_then(|id| cx.io.engine(id)).ok_or_else(gone)?;
+    let address = usable_address(engine.worker.address(), &info.worker_address, &info.settings);
+    let ep = engine.pairing.dial(&mut engine.worker, &address, number)?;
+    cx.io.own_endpoint(ep, cx.core.key);
+    Ok(ep)
+}
+
+/// Makes the accepting side's endpoint to a client's worker. Returns it with its number.
+pub(super) fn connect_back(
+    cx: &mut Cx<'_>,
+    worker: WorkerId,
+    client: &Response,
+) -> Result<(EndpointId, u16), FallbackReason> {
+    let engine = cx.io.engine(worker).ok_or_else(|| unusable(&ucx::workers::gone()))?;
+    let address = usable_address(engine.worker.address(), &client.ucx.worker_address, &client.ucx.settings);
+    let made = engine.pairing.accept(&mut engine.worker, &address, client.least_endpoint);
+    let (ep, number) = made.map_err(|error| unusable(&error))?;
+    cx.io.own_endpoint(ep, cx.core.key);
+    Ok((ep, number))
+}
+
+pub(super) fn unusable(error: &Error) -> FallbackReason {
+    match error.kind() {
+        ErrorKind::Unreachable => FallbackReason::Unreachable(error.text().to_owned().into()),
+        _ => FallbackReason::Failed(error.to_string().into()),
+    }
+}

@@ -1,0 +1,111 @@
+//! The deadline of an opening. It stretches for a paused peer, and a silent client of a foreign protocol has none.
+
+use std::time::{Duration, Instant};
+
+use super::{Opening, State};
+use crate::{
+    Error, ErrorKind, Result,
+    link::{core::ConnCore, io::Io},
+    open::{
+        negotiation::{Negotiation, Stage},
+        opened::Step,
+        setup::Role,
+    },
+};
+
+impl Opening {
+    /// When the opening next needs attention.
+    pub(crate) fn next_deadline(&self) -> Instant {
+        let own = match &self.state {
+            _ if self.may_dial_another() => Some(self.dialler.next_try),
+            State::Negotiating(negotiation) => negotiation.next_deadline(),
+            _ => None,
+        };
+        own.map_or(self.setup.deadline, |at| at.min(self.setup.deadline))
+    }
+
+    /// Handles a deadline that has passed.
+    pub(crate) fn on_timeout(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<Step> {
+        if io.now >= self.setup.deadline && self.over_tcp.is_some() {
+            return Err(Error::new(ErrorKind::TimedOut, "the server took too long to share memory"));
+        }
+        if io.now >= self.setup.deadline && !self.waits_for_paused_peer(core, io) {
+            let waited = io.now.saturating_duration_since(core.last_frame);
+            let limit = core.config.paused_connect_timeout.filter(|limit| waited >= *limit);
+            let (limit, step) = (limit.unwrap_or_default().max(core.config.connect_timeout).as_millis(), self.step());
+            let text = format!("opening the connection took longer than {limit} ms (`connect_timeout`), while {step}");
+            let slowest = self.slow.first().and_then(|slow| slow.address);
+            return Err(Error::new(ErrorKind::TimedOut, text).at(slowest));
+        }
+        if self.may_dial_another() && io.now >= self.dialler.next_try {
+            self.keep_slow();
+            let connected = self.dialler.try_next(&mut self.setup.with(core, io))?;
+            return self.on_dialled(core, io, connected);
+        }
+        self.negotiate(core, io, Negotiation::on_timeout)
+    }
+
+    /// Postpones the deadline if the peer's host has taken all that was sent, and its process has yet to answer.
+    fn waits_for_paused_peer(&mut self, core: &ConnCore, io: &Io) -> bool {
+        let Some(timeout) = core.config.paused_connect_timeout else { return false };
+        let left = timeout.saturating_sub(io.now.saturating_duration_since(core.last_frame));
+        let has_begun = match (&self.state, self.stage()) {
+            (_, Some(Stage::Greeting)) => self.setup.role == Role::Dial,
+            (_, Some(Stage::Invited(_))) => false,
+            (state, _) => matches!(state, State::Negotiating(_) | State::Sharing(_)),
+        };
+        let is_lost = self.stream().is_some_and(|stream| crate::ucx::unanswered(stream).is_some());
+        if !has_begun || is_lost || left.is_zero() {
+            return false;
+        }
+        // The kernel ends the connection if the host is lost from now on.
+        self.stream().into_iter().for_each(|stream| core.watch_by_kernel(stream));
+        self.setup.deadline = io.after(left);
+        true
+    }
+
+    /// What is under way, for the text of a timeout.
+    pub(crate) fn step(&self) -> &'static str {
+        match (&self.state, self.stage()) {
+            (State::Dialling, _) => "waiting for the host to take the connection",
+            (State::Securing(..), _) => "waiting for the peer in the TLS handshake",
+            (State::Sharing(_), _) | (_, Some(Stage::Invited(_) | Stage::Sharing(_))) => "setting up shared memory",
+            (State::StartingCm, _) | (_, Some(Stage::Starting(_))) => "starting ucx",
+            (_, Some(Stage::Challenged(_) | Stage::Shown(_))) => "waiting for the peer to start ucx",
+            (_, Some(Stage::Proving(_) | Stage::FallingBack { .. })) => "testing the path over ucx",
+            (_, Some(Stage::Greeting)) if self.setup.role == Role::Accept => "waiting for the client's first message",
+            (_, Some(Stage::Greeting) | None) => "waiting for an answer to the hello",
+        }
+    }
+
+    fn stage(&self) -> Option<&Stage> {
+        if let State::Negotiating(negotiation) = &self.state { Some(&negotiation.stage) } else { None }
+    }
+
+    /// Whether no server has answered yet, and there is another address.
+    fn may_dial_another(&self) -> bool {
+        self.is_unanswered() && !self.dialler.more.is_empty()
+    }
+
+    /// Returns true for an accepted client that has sent nothing so far, except a TLS handshake.
+    pub(crate) fn is_silent(&self) -> bool {
+        self.setup.role == Role::Accept
+            && matches!(self.stage(), Some(Stage::Greeting))
+            && self.state.socket().is_some_and(|socket| socket.inbox.is_empty())
+    }
+
+    pub(crate) fn is_parked(&self) -> bool {
+        self.setup.is_parked
+    }
+
+    /// Parks the client if it has sent nothing so far. Returns whether it did so.
+    pub(crate) fn park(&mut self, core: &ConnCore, io: &Io) -> bool {
+        if !self.is_silent() || self.is_parked() {
+            return false;
+        }
+        self.setup.is_parked = true;
+        self.setup.deadline = io.after(Duration::MAX);
+        self.stream().into_iter().for_each(|stream| core.watch_by_kernel(stream));
+        true
+    }
+}

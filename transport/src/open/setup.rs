@@ -1,0 +1,69 @@
+//! What an opening keeps from one socket and one stage to the next.
+
+use std::time::Instant;
+
+use crate::{
+    Address, Error, FallbackReason,
+    link::{core::ConnCore, io::Io},
+    proto::negotiate::Policy,
+    ucx::WorkerId,
+};
+
+/// The token of operations whose completion nobody waits for.
+pub(crate) const NO_TOKEN: u64 = u64::MAX;
+
+/// Which side of the connection this is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Role {
+    Dial,
+    Accept,
+}
+
+pub(super) struct Setup {
+    pub(super) role: Role,
+    pub(super) address: Address,
+    pub(super) policy: Policy,
+    pub(super) deadline: Instant,
+    /// The UCX worker whose address the peer knows.
+    pub(super) engine: Option<WorkerId>,
+    /// The lowest endpoint number to ask the accepting side for. Set if its last choice was already in use here.
+    pub(super) least_endpoint: Option<u16>,
+    /// Why the connection uses TCP, if trying something else has shown that.
+    pub(super) fallback: Option<FallbackReason>,
+    /// The error to report, whichever ends the opening: why a client was refused, or why the first address that took the connection
+    /// could not serve it.
+    pub(super) failure: Option<Error>,
+    /// The client has been silent for long, which its protocol allows.
+    pub(super) is_parked: bool,
+}
+
+/// What every stage works with.
+pub(super) struct Cx<'a> {
+    pub(super) setup: &'a mut Setup,
+    pub(super) core: &'a mut ConnCore,
+    pub(super) io: &'a mut Io,
+}
+
+impl Setup {
+    pub(super) fn with<'a>(&'a mut self, core: &'a mut ConnCore, io: &'a mut Io) -> Cx<'a> {
+        Cx { setup: self, core, io }
+    }
+}
+
+impl Cx<'_> {
+    pub(super) fn dials(&self) -> bool {
+        self.setup.role == Role::Dial
+    }
+
+    /// Resumes the handshake of a client that was parked and has now sent something.
+    pub(super) fn unpark(&mut self) {
+        self.core.last_frame = self.io.now;
+        self.setup.is_parked = false;
+        self.setup.deadline = self.io.after(self.core.config.connect_timeout);
+        self.io.handshakes += 1;
+        self.io.accepting.push_back(self.core.key);
+        if let Some((_, listener)) = &self.core.accepted {
+            listener.unpark();
+        }
+    }
+}
