@@ -1,10 +1,18 @@
 #!/bin/sh
 # Builds the ucblk of the release 89063b0 from the history, as raft/target/released/89063b0/ucblk. The tests run it as a peer.
+# With `--release`, it builds raft/target/released/89063b0-optimized/ucblk, with which the benchmark compares today's.
 set -eu
 cd "$(dirname "$0")/../.."
 release=89063b0
 target=${CARGO_TARGET_DIR:-$PWD/raft/target}
 home=$target/released/$release
+profile=dev
+folder=debug
+if [ "${1:-}" = --release ]; then
+    home=$home-optimized
+    profile=release
+    folder=release
+fi
 test -x "$home/ucblk" && exit
 
 rm -rf "$home"
@@ -17,8 +25,8 @@ printf '#!/bin/sh\nexec "$@" -C debuginfo=0 -C strip=debuginfo\n' >"$wrapper"
 chmod +x "$wrapper"
 
 # Other people's crates come from today's build, if their features agree. `--examples` selects those of the tests.
-# The release's own ucrpc is built without optimization, which takes a fraction of the time.
-set --
+# For the tests, the release's own ucrpc is built without optimization, which takes a fraction of the time.
+set -- --profile "$profile"
 for package in ucrpc ucrpc-rpc ucrpc-transport ucx-sys ucrpc-build; do
     set -- "$@" --config "profile.dev.package.$package.opt-level=0"
 done
@@ -29,5 +37,5 @@ sed -i -e '/^\[dev-dependencies\]/a futures-core = "0.3"' \
 sed -i 's/^tokio = { workspace = true, features = \[/&"default", /' ucblk/Cargo.toml
 CARGO_BUILD_BUILD_DIR=$target CARGO_TARGET_DIR=$home/out RUSTC_WORKSPACE_WRAPPER=$wrapper CARGO_INCREMENTAL=0 \
     cargo build --bins --examples "$@"
-cp "$home/out/debug/ucblk" "$home/ucblk.new"
+cp "$home/out/$folder/ucblk" "$home/ucblk.new"
 mv "$home/ucblk.new" "$home/ucblk"

@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 
 use futures_util::future::{BoxFuture, ready};
 use futures_util::stream::{self, BoxStream};
-use futures_util::{FutureExt, Stream, StreamExt};
+use futures_util::{Stream, StreamExt};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkV2};
 use openraft::raft::{
@@ -26,6 +26,7 @@ use ucrpc::Bytes;
 use ucrpc_openraft::{Codec, Postcard};
 
 use crate::machine::{Raft, Types, Write};
+use crate::pacing::piggyback_commits;
 
 #[allow(clippy::use_self, reason = "generated code")]
 mod generated {
@@ -103,23 +104,6 @@ fn split(mut head: AppendEntriesRequest<Types>) -> Vec<Batch> {
         batches.push(batch);
     }
     batches
-}
-
-/// Joins a short request with the next one if that is ready after a yield, as `ucrpc-openraft` does.
-fn gathered(
-    requests: impl Stream<Item = AppendEntriesRequest<Types>> + Unpin,
-) -> impl Stream<Item = AppendEntriesRequest<Types>> {
-    stream::unfold(requests.fuse(), |mut requests| async move {
-        let mut request = requests.next().await?;
-        if request.entries.len() < 32 {
-            tokio::task::yield_now().await;
-            if let Some(next) = requests.next().now_or_never().flatten() {
-                request.leader_commit = next.leader_commit;
-                request.entries.extend(next.entries);
-            }
-        }
-        Some((request, requests))
-    })
 }
 
 fn join(batch: Batch) -> Result<AppendEntriesRequest<Types>, Status> {
@@ -215,7 +199,7 @@ impl RaftNetworkV2<Types> for Client {
     {
         // The next batch is taken only when it can leave, so that it has all entries that have gathered by then.
         let window = Arc::new(Semaphore::new(WINDOW));
-        let batches = gathered(input).boxed().flat_map(|request| stream::iter(split(request)));
+        let batches = piggyback_commits(input).boxed().flat_map(|request| stream::iter(split(request)));
         let batches = stream::unfold((batches, window.clone()), |(mut batches, window)| async move {
             window.acquire().await.ok()?.forget();
             Some((batches.next().await?, (batches, window)))

@@ -5,6 +5,8 @@ mod grpc;
 mod log;
 mod machine;
 mod node;
+#[path = "../../openraft/src/pacing.rs"]
+mod pacing;
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
@@ -14,7 +16,7 @@ use std::time::Duration;
 use node::{Node, Outcome};
 
 const USAGE: &str = "usage: raft-bench [--rounds 5] [--millis 700] [--sizes 256,1048576] \
-                     [--networks tonic,tcp,shm,ucx] [--settings default,one-thread[,on-runtime]]";
+                     [--networks tonic,tcp,shm,ucx] [--settings default,on-runtime,one-thread]";
 
 struct Plan {
     rounds: usize,
@@ -34,7 +36,7 @@ impl Plan {
             ("--millis", "700"),
             ("--sizes", "256,1048576"),
             ("--networks", "tonic,tcp,shm,ucx"),
-            ("--settings", "default,one-thread"),
+            ("--settings", "default,on-runtime,one-thread"),
         ]);
         for pair in arguments.chunks(2) {
             *values.get_mut(pair[0].as_str())? = pair.get(1)?;

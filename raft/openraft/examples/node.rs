@@ -37,7 +37,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     raft.initialize(nodes).await?;
     let groups = Groups::new("demo");
     groups.insert(0, raft.clone(), 64 << 20); // A snapshot may have 64 MiB.
-    let _server = Server::builder().service(groups.service()).listen(address).start()?;
+    let server = Server::builder().on_runtime(tokio::runtime::Handle::current());
+    let _server = server.service(groups.service()).listen(address).start()?;
 
     loop {
         tokio::time::sleep(Duration::from_millis(500)).await;

@@ -1,6 +1,6 @@
 //! Bytes inside an entry that travel in the attachment of a call.
 //!
-//! serde has no way to pass a context to a value, so the attachment lies in a thread-local while an entry is written or read.
+//! serde has no way to pass a context to a value, so the attachment lies in a thread-local while entries are written or read.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -51,11 +51,11 @@ const COPY_BELOW: usize = 1024;
 
 /// The blobs of a call that is being written.
 #[derive(Default)]
-pub(crate) struct Attachment {
+struct Attachment {
     pieces: Vec<Bytes>,
     /// Copies of the small blobs that follow `pieces`.
     small: Vec<u8>,
-    pub(crate) len: usize,
+    len: usize,
 }
 
 thread_local! {
@@ -74,6 +74,7 @@ impl Drop for Scope {
 }
 
 impl Attachment {
+    #[inline]
     fn push(&mut self, blob: &Bytes) {
         self.len += blob.len();
         if blob.len() < COPY_BELOW {
@@ -90,19 +91,38 @@ impl Attachment {
         }
     }
 
-    pub(crate) fn into_pieces(mut self) -> Vec<Bytes> {
+    fn into_pieces(mut self) -> Vec<Bytes> {
         self.end_piece();
         self.pieces
     }
+}
 
-    /// Adds the blobs that `write` serializes. Each of them is written as its offset and its length.
-    pub(crate) fn collect<T>(&mut self, write: impl FnOnce() -> T) -> T {
-        let _scope = Scope;
-        OUTGOING.set(Some(std::mem::take(self)));
-        let result = write();
-        *self = OUTGOING.take().unwrap_or_default();
-        result
+/// Lets the writer of a call ask about the blobs that it has serialized so far.
+pub(crate) struct Collecting(());
+
+impl Collecting {
+    /// Their bytes.
+    #[inline]
+    pub(crate) fn len(&self) -> usize {
+        OUTGOING.with_borrow(|attachment| attachment.as_ref().map_or(0, |attachment| attachment.len))
     }
+
+    /// Makes room for so many times the small ones.
+    pub(crate) fn reserve(&self, times: usize) {
+        OUTGOING.with_borrow_mut(|attachment| {
+            if let Some(Attachment { small, .. }) = attachment {
+                small.reserve(small.len() * times);
+            }
+        });
+    }
+}
+
+/// Also returns the blobs that `write` serializes, as the pieces of an attachment. Each blob is written as its offset and its length.
+pub(crate) fn collect<T>(write: impl FnOnce(Collecting) -> T) -> (T, Vec<Bytes>) {
+    let _scope = Scope;
+    OUTGOING.set(Some(Attachment::default()));
+    let result = write(Collecting(()));
+    (result, OUTGOING.take().unwrap_or_default().into_pieces())
 }
 
 /// Takes the blobs that `read` deserializes from `attachment`.

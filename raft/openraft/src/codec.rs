@@ -27,11 +27,13 @@ pub struct Postcard;
 impl Codec for Postcard {
     const NAME: &'static str = "postcard";
 
+    #[inline]
     fn encode<T: Serialize>(value: &T, out: &mut Vec<u8>) -> io::Result<()> {
         *out = postcard::to_extend(value, std::mem::take(out)).map_err(io::Error::other)?;
         Ok(())
     }
 
+    #[inline]
     fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
         match postcard::take_from_bytes(bytes).map_err(io::Error::other)? {
             (value, []) => Ok(value),

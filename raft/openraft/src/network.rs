@@ -22,7 +22,7 @@ use ucrpc::raw::client::Call;
 use ucrpc::{Bytes, Channel, ChannelBuilder, Status, Streaming};
 
 use crate::codec::{Codec, Postcard};
-use crate::pacing::{gathered, in_own_task};
+use crate::pacing::piggyback_commits;
 use crate::snapshot::{SnapshotData, stall_timeout, stalled};
 use crate::wire::{self, Append, Appends, Header, RaftClient, Reply, Request};
 
@@ -180,8 +180,7 @@ impl<D: SnapshotData, K: Codec> PeerNetwork<D, K> {
         });
         async move {
             let (call, prev, last) = sent.map_err(unreachable)?;
-            let response =
-                in_own_task(call).await.and_then(|reply| wire::decode::<K, AppendEntriesResponse<C>>(&reply.value));
+            let response = call.await.and_then(|reply| wire::decode::<K, AppendEntriesResponse<C>>(&reply.value));
             let response = response.map_err(unreachable)?;
             // A call can overtake the one before it, for example while `auto://` changes its connection. openraft would take that
             // conflict for lost entries, and panic. If the conflict is real, the first call of the next stream meets it again.
@@ -249,7 +248,8 @@ impl<C: RaftTypeConfig, D: SnapshotData, K: Codec> RaftNetworkV2<C> for PeerNetw
         S: Stream<Item = AppendEntriesRequest<C>> + Send + Unpin + 'static,
     {
         let this = &*self;
-        let batches = if this.is_for_heartbeats { batches.left_stream() } else { gathered(batches).right_stream() };
+        let batches =
+            if this.is_for_heartbeats { batches.left_stream() } else { piggyback_commits(batches).right_stream() };
         let appends = batches.flat_map(move |batch| {
             let mut appends = Appends::new(batch);
             stream::iter(std::iter::from_fn(move || appends.next::<K>(&this.header)))

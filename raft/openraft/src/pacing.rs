@@ -1,72 +1,66 @@
-//! Two measures that keep batches large when many small writes are in flight. `raft/bench` shows their effect at 256 bytes.
+//! Saves the calls that would only announce a commit. `raft/bench` includes this file, so that its tonic network does the same.
 
-use futures_util::{FutureExt, Stream, StreamExt, stream};
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::{Stream, StreamExt, stream};
 use openraft::RaftTypeConfig;
-use openraft::entry::RaftEntry;
 use openraft::raft::AppendEntriesRequest;
-use tokio::runtime::{Handle, RuntimeFlavor};
-use tokio::task::JoinSet;
-use ucrpc::Status;
+use openraft::type_config::TypeConfigExt;
 
-/// A batch with this many entries leaves as it is, so a follower that catches up makes the leader hold no second large batch.
-const ENOUGH_ENTRIES: usize = 32;
+/// How long the news of a commit waits for entries that can carry it. It is the shortest time that tokio's timers have.
+const COMMIT_DELAY: Duration = Duration::from_millis(1);
 
-/// Lets the tasks that are ready run before a short batch leaves, and joins it with the batch that they cause. It never waits for one.
+/// Holds a batch without entries back for up to [`COMMIT_DELAY`], and drops it if the next batch says all that it does. Entries never wait.
 ///
-/// openraft announces each commit in a batch without entries, just before the writers that the commit has woken write again. Joining
-/// the two saves up to half of all calls.
-pub(crate) fn gathered<C: RaftTypeConfig>(
+/// openraft announces each commit in such a batch, just before the writers that the commit has woken write again. That doubles the calls,
+/// and takes a place in the window from the entries.
+pub(crate) fn piggyback_commits<C: RaftTypeConfig>(
     batches: impl Stream<Item = AppendEntriesRequest<C>> + Unpin,
 ) -> impl Stream<Item = AppendEntriesRequest<C>> {
-    stream::unfold((batches.fuse(), None), |(mut batches, unjoined)| async move {
-        let mut batch: AppendEntriesRequest<C> = match unjoined {
+    stream::unfold((batches.fuse(), None), |(mut batches, kept)| async move {
+        let mut batch: AppendEntriesRequest<C> = match kept {
             Some(batch) => batch,
             None => batches.next().await?,
         };
-        let mut next = None;
-        if batch.entries.len() < ENOUGH_ENTRIES {
-            tokio::task::yield_now().await;
-            next = batches.next().now_or_never().flatten();
+        if !batch.entries.is_empty() {
+            return Some((batch, (batches, None)));
         }
-        let last = batch.entries.last().map(RaftEntry::log_id).or_else(|| batch.prev_log_id.clone());
-        if let Some(next) = next.take_if(|next| next.vote == batch.vote && next.prev_log_id == last) {
-            batch.leader_commit = next.leader_commit;
-            batch.entries.extend(next.entries);
+        // Later commits do not prolong the wait.
+        let mut delay = pin!(C::sleep(COMMIT_DELAY));
+        while batch.entries.is_empty() {
+            let next = tokio::select! {
+                biased;
+                next = batches.next() => next,
+                () = &mut delay => None,
+            };
+            match next {
+                Some(next) if supersedes(&next, &batch) => batch = next,
+                other => return Some((batch, (batches, other))),
+            }
         }
-        Some((batch, (batches, next)))
+        Some((batch, (batches, None)))
     })
 }
 
-/// Awaits an append in a task of its own, if this is tokio's multi-thread runtime. Dropping the future cancels the call.
-///
-/// That runtime runs a task that was just woken ahead of its queue, up to three times in a row. If openraft's core is the third after
-/// a reply, it finishes before the writers that the commit has woken, and each of them then wakes it for a single entry. With one
-/// more task in the chain, the core queues behind the writers and appends their entries together.
-pub(crate) async fn in_own_task<T: Send + 'static>(
-    call: impl Future<Output = Result<T, Status>> + Send + 'static,
-) -> Result<T, Status> {
-    if !Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread) {
-        return call.await;
-    }
-    let mut task = JoinSet::new();
-    task.spawn(call);
-    let result = task.join_next().await.expect("the set has a task");
-    result.unwrap_or_else(|error| Err(Status::internal(format!("the task of an append has failed: {error}"))))
+fn supersedes<C: RaftTypeConfig>(next: &AppendEntriesRequest<C>, empty: &AppendEntriesRequest<C>) -> bool {
+    next.vote == empty.vote && next.prev_log_id == empty.prev_log_id && next.leader_commit >= empty.leader_commit
 }
 
 #[cfg(test)]
 mod tests {
     use openraft::Vote;
     use openraft::testing::{blank_ent, log_id};
+    use tokio::time::{Instant, sleep_until};
 
     use super::*;
 
     openraft::declare_raft_types!(Types);
 
-    /// The index before the entries, that of the last one, and the commit index.
-    type Shape = (u64, u64, u64);
+    /// A time in milliseconds, the index before the entries, that of the last one, and the commit index.
+    type Shape = (u64, u64, u64, u64);
 
-    fn batch((prev, last, commit): Shape) -> AppendEntriesRequest<Types> {
+    fn batch((_, prev, last, commit): Shape) -> AppendEntriesRequest<Types> {
         let id = |index| Some(log_id::<Types>(1, 1, index));
         let entries = (prev + 1..=last).map(|index| blank_ent::<Types>(1, 1, index)).collect();
         AppendEntriesRequest {
@@ -77,22 +71,38 @@ mod tests {
         }
     }
 
-    #[tokio::test]
-    async fn a_short_batch_is_joined_only_with_its_successor_and_does_not_wait_for_one() {
-        let cases: [(&[Shape], &[Shape]); 5] = [
-            (&[(5, 5, 5)], &[(5, 5, 5)]),
-            (&[(5, 5, 4), (5, 8, 5), (8, 9, 5)], &[(5, 8, 5), (8, 9, 5)]),
-            (&[(5, 6, 4), (6, 6, 6)], &[(5, 6, 6)]),
-            (&[(5, 6, 4), (2, 3, 4), (3, 4, 4)], &[(5, 6, 4), (2, 4, 4)]),
-            (&[(0, 32, 0), (32, 33, 0)], &[(0, 32, 0), (32, 33, 0)]),
-        ];
-        for (given, expected) in cases {
-            let batches = gathered(stream::iter(given.iter().copied().map(batch)).chain(stream::pending()));
-            let batches = batches.take(expected.len()).collect::<Vec<_>>();
-            let batches = tokio::time::timeout(std::time::Duration::from_secs(30), batches).await.unwrap();
-            let parts = |batch: AppendEntriesRequest<Types>| (batch.prev_log_id, batch.entries, batch.leader_commit);
-            let expected: Vec<_> = expected.iter().copied().map(batch).map(parts).collect();
-            assert_eq!(batches.into_iter().map(parts).collect::<Vec<_>>(), expected);
+    /// What leaves, if these batches arrive at their times and the stream stays open.
+    async fn sent(given: &[Shape]) -> Vec<Shape> {
+        let start = Instant::now();
+        let at = |millis| sleep_until(start + Duration::from_millis(millis));
+        let arriving = stream::iter(given).then(|shape| async {
+            at(shape.0).await;
+            batch(*shape)
+        });
+        let shape = |batch: AppendEntriesRequest<Types>| {
+            let prev = batch.prev_log_id.unwrap().index;
+            let last = prev + batch.entries.len() as u64;
+            (start.elapsed().as_millis() as u64, prev, last, batch.leader_commit.unwrap().index)
+        };
+        piggyback_commits(pin!(arriving.chain(stream::pending()))).take_until(at(1000)).map(shape).collect().await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn entries_never_wait_and_carry_the_commit_before_them() {
+        assert_eq!(sent(&[(0, 5, 6, 4), (0, 6, 7, 4)]).await, [(0, 5, 6, 4), (0, 6, 7, 4)]);
+        assert_eq!(sent(&[(0, 5, 5, 4), (0, 5, 5, 5), (1, 5, 8, 5)]).await, [(1, 5, 8, 5)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_commit_leaves_alone_after_the_delay() {
+        assert_eq!(sent(&[(0, 5, 5, 5), (9, 5, 6, 5)]).await, [(1, 5, 5, 5), (9, 5, 6, 5)]);
+        assert_eq!(sent(&[(0, 5, 5, 3), (1, 5, 5, 4), (2, 5, 5, 5)]).await, [(1, 5, 5, 4), (3, 5, 5, 5)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_batch_that_says_something_else_replaces_nothing() {
+        for given in [[(0, 5, 5, 4), (0, 2, 3, 4)], [(0, 5, 5, 4), (0, 5, 6, 3)]] {
+            assert_eq!(sent(&given).await, given);
         }
     }
 }

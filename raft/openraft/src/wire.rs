@@ -8,7 +8,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use ucrpc::{Bytes, Status};
 
-use crate::blob::{self, Attachment};
+use crate::blob::{self, Collecting};
 use crate::codec::Codec;
 
 mod generated {
@@ -26,6 +26,9 @@ const CALL_BYTES: usize = 4 << 20;
 /// The most entries in a call. A decoded entry takes more memory than its bytes on the wire.
 const CALL_ENTRIES: usize = 1 << 16;
 
+/// The length before each entry.
+const LEN_BYTES: usize = size_of::<u32>();
+
 pub(crate) fn header<K: Codec>(cluster: &Bytes, group: u64, target: &impl ToString) -> Header {
     let (codec, cluster, target) = (K::NAME.into(), cluster.clone(), target.to_string().into());
     Header { version: VERSION, codec, cluster, group, target }
@@ -41,6 +44,7 @@ fn cannot_encode<K: Codec>(error: impl ToString) -> Status {
     Status::internal(format!("{} cannot write a raft message: {}", K::NAME, error.to_string()))
 }
 
+#[inline]
 pub(crate) fn decode<K: Codec, T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Status> {
     K::decode(bytes)
         .map_err(|error| Status::invalid_argument(format!("{} cannot read a raft message: {error}", K::NAME)))
@@ -73,21 +77,41 @@ impl<C: RaftTypeConfig> Appends<C> {
 
     fn encode<K: Codec>(&mut self, header: &Header) -> Result<Append<C>, Status> {
         let (value, prev) = (encode::<K>(&self.head)?, self.head.prev_log_id.clone());
-        let (mut entries, mut attachment) = (Vec::new(), Attachment::default());
-        for entry in self.entries.by_ref().take(CALL_ENTRIES) {
-            entries.extend_from_slice(&[0; 4]);
-            let start = entries.len();
-            attachment.collect(|| K::encode(&entry, &mut entries)).map_err(cannot_encode::<K>)?;
-            let len = u32::try_from(entries.len() - start).map_err(cannot_encode::<K>)?;
-            entries[start - 4..start].copy_from_slice(&len.to_le_bytes());
+        let (entries, blobs) = blob::collect(|blobs| self.encode_entries::<K>(&blobs));
+        let request = Request { header: Some(header.clone()), value, entries: entries?.into() };
+        Ok(Append { request, blobs, prev, last: self.head.prev_log_id.clone() })
+    }
+
+    /// Takes the entries of one call.
+    fn encode_entries<K: Codec>(&mut self, blobs: &Collecting) -> Result<Vec<u8>, Status> {
+        let (mut out, count) = (Vec::new(), self.entries.len().min(CALL_ENTRIES));
+        for entry in self.entries.by_ref().take(count) {
+            let start = out.len();
+            out.extend_from_slice(&[0; LEN_BYTES]);
+            K::encode(&entry, &mut out).map_err(cannot_encode::<K>)?;
+            let len = u32::try_from(out.len() - start - LEN_BYTES).map_err(cannot_encode::<K>)?;
+            out[start..start + LEN_BYTES].copy_from_slice(&len.to_le_bytes());
             self.head.prev_log_id = Some(entry.log_id());
-            if entries.len() + attachment.len >= CALL_BYTES {
+            let bytes = out.len() + blobs.len();
+            if bytes >= CALL_BYTES {
                 break;
             }
+            // If the other entries are like the first, the buffers need not grow again.
+            if start == 0 {
+                let others = (count - 1).min(CALL_BYTES / bytes);
+                out.reserve(out.len() * others);
+                blobs.reserve(others);
+            }
         }
-        let request = Request { header: Some(header.clone()), value, entries: entries.into() };
-        Ok(Append { request, blobs: attachment.into_pieces(), prev, last: self.head.prev_log_id.clone() })
+        Ok(out)
     }
+}
+
+/// Splits the first entry off those of a call, unless it is cut off.
+#[inline]
+fn split_entry(entries: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (len, rest) = entries.split_first_chunk::<LEN_BYTES>()?;
+    rest.split_at_checked(u32::from_le_bytes(*len) as usize)
 }
 
 /// Reads a call of `Append`. openraft relies on consecutive entries, so that is checked here.
@@ -100,11 +124,12 @@ pub(crate) fn decode_append<C: RaftTypeConfig, K: Codec>(
     if !batch.entries.is_empty() || batch.prev_log_id.index() == Some(u64::MAX) {
         return malformed("has a malformed head");
     }
+    let framed = std::iter::successors(split_entry(&request.entries), |(_, rest)| split_entry(rest));
+    batch.entries.reserve_exact(framed.take(CALL_ENTRIES).count());
     blob::resolve(attachment, || {
         let mut rest = &request.entries[..];
         while !rest.is_empty() {
-            let framed = rest.split_first_chunk().map(|(len, rest)| (u32::from_le_bytes(*len) as usize, rest));
-            let Some((entry, after)) = framed.and_then(|(len, rest)| rest.split_at_checked(len)) else {
+            let Some((entry, after)) = split_entry(rest) else {
                 return malformed("is cut off");
             };
             if batch.entries.len() == CALL_ENTRIES {

@@ -1,13 +1,14 @@
 //! Measures the figures of `docs/raft.md`, with three nodes and default settings on this host.
 //!
-//! `cargo bench -p ucblk --bench figures [PART...]`. The parts are `fio`, `cost`, `pause`, `transfer` and `groups`. The nodes' files go
-//! below `TMPDIR`, and take up to 12 GiB.
+//! `cargo bench -p ucblk --bench figures [PART...]`. [`PARTS`] has the parts, and `fio` stands for all that begin with it. Those need
+//! `xtask/scripts/raft-released.sh --release` first. The nodes' files go below `TMPDIR`, and take up to 12 GiB.
 
 #[allow(dead_code)]
 #[path = "../tests/cluster/bed.rs"]
 mod bed;
 
 use std::cell::Cell;
+use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
 use bed::{Bed, Process, eventually, filled, shell, sleep, write};
@@ -17,6 +18,39 @@ use ucblk::disk::OpenVolume;
 use ucblk::nbd::Disk;
 
 const TRANSPORTS: [(&str, &str); 3] = [("shared memory", "auto"), ("TCP", "tcp"), ("UCX", "ucx")];
+
+const PARTS: [&str; 9] =
+    ["fio-auto", "fio-tcp", "fio-ucx", "fio-qemu", "convert", "cost", "pause", "transfer", "groups"];
+
+const OPTIMIZED_RELEASE: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/../released/89063b0-optimized/ucblk");
+
+const URI: &str = "'nbd+unix:///v?socket=v.sock'";
+
+/// Each figure is the median of so many rounds, in which the contenders take turns.
+const ROUNDS: usize = 5;
+
+/// An NBD server at [`URI`] in the bed's directory.
+struct Contender {
+    name: String,
+    _server: Process,
+    bed: Bed,
+}
+
+impl Contender {
+    async fn ucblk(name: String, bed: Bed, size: &str) -> Self {
+        let bed = bed.with_volume(size).await;
+        Self { name, _server: bed.export().await, bed }
+    }
+
+    async fn qemu(cache: &str, size: &str) -> Self {
+        let bed = Bed::new("tcp", "");
+        let line =
+            format!("truncate -s {size} image; exec qemu-nbd -t -f raw -x v -k $PWD/v.sock --cache={cache} image");
+        let server = Process::start(&mut shell(&bed.root, &line));
+        eventually("qemu-nbd listens", async || bed.root.join("v.sock").exists().then_some(())).await;
+        Self { name: format!("`qemu-nbd --cache={cache}`, one file"), _server: server, bed }
+    }
+}
 
 fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
@@ -39,29 +73,35 @@ async fn terms(bed: &Bed) -> u64 {
     bed.cluster().survey().await.volumes().iter().map(|found| found.best().unwrap().term).sum()
 }
 
-async fn fio() {
-    let mut contenders = Vec::new();
-    for (name, scheme) in TRANSPORTS {
-        let bed = Bed::new(scheme, "").with_volume("128M").await;
-        contenders.push((format!("ucblk over {name}"), bed.export().await, bed));
-    }
-    for cache in ["writethrough", "writeback"] {
-        let bed = Bed::new("tcp", "");
-        let line = format!("truncate -s 128M image; exec qemu-nbd -t -f raw -x v -k $PWD/v.sock --cache={cache} image");
-        let server = Process::start(&mut shell(&bed.root, &line));
-        eventually("qemu-nbd listens", async || bed.root.join("v.sock").exists().then_some(())).await;
-        contenders.push((format!("`qemu-nbd --cache={cache}`, one file"), server, bed));
-    }
-    let fio = "fio --name=v --ioengine=nbd --uri='nbd+unix:///v?socket=v.sock' --minimal";
-    for (.., bed) in &contenders {
+/// Today's ucblk and that of the release, over one transport.
+async fn both_builds(scheme: &str, size: &str) -> [Contender; 2] {
+    let (name, _) = TRANSPORTS.into_iter().find(|(_, known)| *known == scheme).unwrap();
+    let mut old = Bed::new(scheme, "");
+    old.released.extend(old.members);
+    old.release = OPTIMIZED_RELEASE;
+    old.tool = OPTIMIZED_RELEASE;
+    [
+        Contender::ucblk(format!("ucblk over {name}"), Bed::new(scheme, ""), size).await,
+        Contender::ucblk(format!("89063b0 over {name}"), old, size).await,
+    ]
+}
+
+async fn fio(server: &str) {
+    const SIZE: &str = "128M";
+    let contenders = match server {
+        "qemu" => [Contender::qemu("writethrough", SIZE).await, Contender::qemu("writeback", SIZE).await],
+        scheme => both_builds(scheme, SIZE).await,
+    };
+    let fio = format!("fio --name=v --ioengine=nbd --uri={URI} --minimal");
+    for Contender { bed, .. } in &contenders {
         bed.sh(&format!("{fio} --rw=write --bs=1M; sync")).await;
     }
     // The number is that of the field with the requests per second.
     let loads = [("randwrite", 1, 48), ("randwrite", 128, 48), ("randread", 1, 7), ("randread", 128, 7)];
     let mut rates = vec![[const { Vec::new() }; 4]; contenders.len()];
-    for _round in 0..5 {
+    for _ in 0..ROUNDS {
         for (load, (pattern, depth, field)) in loads.iter().enumerate() {
-            for ((.., bed), rates) in contenders.iter().zip(&mut rates) {
+            for (Contender { bed, .. }, rates) in contenders.iter().zip(&mut rates) {
                 let out = bed
                     .sh(&format!("{fio} --rw={pattern} --bs=4k --iodepth={depth} --time_based --runtime=1; sync"))
                     .await;
@@ -70,8 +110,35 @@ async fn fio() {
         }
     }
     println!("| 4 KiB, requests per second | write, 1 | write, 128 | read, 1 | read, 128 |\n|---|---:|---:|---:|---:|");
-    for ((name, ..), rates) in contenders.iter().zip(rates) {
+    for (Contender { name, .. }, rates) in contenders.iter().zip(rates) {
         println!("| {name} | {} |", rates.map(|rates| format!("{:.0}", median(rates))).join(" | "));
+    }
+}
+
+/// The data is 1,024 ranges of 1 MiB at equal distances, and lies in the page cache.
+async fn convert() {
+    const SIZE: &str = "100G";
+    let contenders = [
+        Contender::ucblk("ucblk over shared memory".to_owned(), Bed::new("auto", ""), SIZE).await,
+        Contender::qemu("writeback", SIZE).await,
+    ];
+    let fill = format!("fio --name=v --ioengine=nbd --uri={URI} --rw=write:99M --bs=1M --io_size=1G --iodepth=8; sync");
+    for Contender { bed, .. } in &contenders {
+        bed.sh(&fill).await;
+    }
+    let mut times = [const { Vec::new() }; 2];
+    for _ in 0..ROUNDS {
+        for (Contender { bed, .. }, times) in contenders.iter().zip(&mut times) {
+            let began = Instant::now();
+            bed.sh(&format!("qemu-img convert -f raw -O raw {URI} copy")).await;
+            times.push(began.elapsed().as_secs_f64());
+            let copied = std::fs::metadata(bed.root.join("copy")).unwrap().blocks() * 512;
+            assert_eq!(copied >> 30, 1, "the copy has {copied} bytes of data");
+            bed.sh("rm copy; sync").await;
+        }
+    }
+    for (Contender { name, .. }, times) in contenders.iter().zip(times) {
+        println!("{name}: `qemu-img convert` takes {:.2} s for 100 GiB with 1 GiB of data", median(times));
     }
 }
 
@@ -122,7 +189,7 @@ async fn pause() {
 
 async fn transfer() {
     let mut bed = Bed::new("auto", "").with_volume("100G").await;
-    let (disk, written) = (&bed.open().await, Cell::new(0));
+    let (disk, written) = (&bed.open().await, Cell::new(0_u64));
     let put = |n: u64| async move { disk.write(n * (50 << 20), filled(n + 1, 1 << 20)).await.unwrap() };
     stream::iter(0..2048).for_each_concurrent(8, put).await;
     bed.start(&[3]).await;
@@ -167,17 +234,19 @@ async fn groups() {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
-    let parts: Vec<_> = std::env::args().skip(1).filter(|argument| argument != "--bench").collect();
-    for part in
-        if parts.is_empty() { ["fio", "cost", "pause", "transfer", "groups"].map(str::to_owned).into() } else { parts }
-    {
-        match part.as_str() {
-            "fio" => fio().await,
+    let named: Vec<_> = std::env::args().skip(1).filter(|argument| argument != "--bench").collect();
+    let names = |name: &String, part: &str| part == name || part.split('-').next() == Some(name);
+    for name in &named {
+        assert!(PARTS.iter().any(|part| names(name, part)), "there is no part {name}");
+    }
+    for part in PARTS.into_iter().filter(|part| named.is_empty() || named.iter().any(|name| names(name, part))) {
+        match part {
+            "convert" => convert().await,
             "cost" => cost().await,
             "pause" => pause().await,
             "transfer" => transfer().await,
             "groups" => groups().await,
-            _ => panic!("there is no part {part}"),
+            _ => fio(part.trim_start_matches("fio-")).await,
         }
     }
 }

@@ -23,7 +23,8 @@ use ucrpc::{Address, DispatcherConfig, LocalDispatcher};
 #[derive(Parser)]
 #[command(version)]
 struct Arguments {
-    /// The addresses of nodes, separated by commas.
+    /// The addresses of nodes, separated by commas. `cluster` listens on these three, and `create` puts the volume on them. `serve` and
+    /// `salvage` ignore them. The other commands find all members of a volume from any one.
     #[arg(long, global = true, env = "UCBLK_NODES", value_name = "ADDRESSES", value_delimiter = ',', value_parser = parse_address)]
     #[arg(default_value = "auto://127.0.0.1:7401,auto://127.0.0.1:7402,auto://127.0.0.1:7403")]
     nodes: Vec<String>,
@@ -89,7 +90,7 @@ enum Command {
     Replace {
         /// The old node's address or id. It need not be running.
         old: String,
-        /// The new node's address.
+        /// The new node's address. A volume that already has a replica there needs another target.
         #[arg(value_parser = parse_address)]
         new: String,
         /// Copies this node's replicas without comparing them with the others first.

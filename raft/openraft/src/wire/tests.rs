@@ -136,7 +136,7 @@ fn the_last_index_is_refused() {
 #[test]
 fn a_blob_is_plain_bytes_outside_a_call_even_after_a_panic() {
     let blob = Blob::from(vec![7, 8]);
-    assert!(std::panic::catch_unwind(|| Attachment::default().collect(|| panic!("in Serialize"))).is_err());
+    assert!(std::panic::catch_unwind(|| blob::collect(|_| panic!("in Serialize"))).is_err());
     assert_eq!(encode::<Postcard>(&blob).unwrap(), [2, 7, 8][..]);
     assert!(std::panic::catch_unwind(|| blob::resolve(Bytes::new(), || panic!("in Deserialize"))).is_err());
     assert_eq!(decode::<Postcard, Blob>(&[2, 7, 8]).unwrap(), blob);

@@ -7,8 +7,8 @@ use ucrpc::Code;
 
 use super::text::{say, size};
 use super::verify::compare;
-use crate::cluster::{Cluster, Found, PATIENCE};
-use crate::proto::{Member, MemberChange, NodeInfo, ReplicaInfo, Role, VolumeId};
+use crate::cluster::{Cluster, Found, PATIENCE, Survey};
+use crate::proto::{Member, MemberChange, Members, NodeInfo, ReplicaInfo, Role, VolumeId};
 
 /// The command gives up if the new replica makes no progress for this long.
 const STALLED: Duration = Duration::from_secs(120);
@@ -23,28 +23,40 @@ pub async fn replace(cluster: &Cluster, old: &str, new: &str, from: Option<&str>
     let answering =
         survey.0.iter().find(|(address, _)| address == old).and_then(|(_, info)| Some(info.as_ref().ok()?.node));
     let is_old = |address: &str, node: u64| address == old || format!("{node:016x}") == old || answering == Some(node);
-    let (mut handled, mut moved, mut failed) = (0, 0, 0);
-    for found in survey.volumes() {
-        let (name, members) = (&found.volume.name, found.members());
-        let home =
-            survey.nodes().into_iter().find(|(_, info)| found.replicas.iter().any(|(_, node, _)| *node == info.node));
-        ensure!(
-            home.is_none_or(|(_, info)| info.cluster == target.cluster),
-            "{new} belongs to another cluster, {}",
-            target.cluster
-        );
-        let is_new = |member: &Member| {
-            member.address == new
-                && target.replicas.iter().any(|info| info.replica == member.replica && info.role() != Role::Failed)
-        };
+    let is_new = |member: &Member| {
+        member.address == new
+            && target.replicas.iter().any(|info| info.replica == member.replica && info.role() != Role::Failed)
+    };
+    let leaving = |members: &Members| {
         let on_old = members.members.iter().filter(|member| is_old(&member.address, member.node) && !is_new(member));
-        let leaving = on_old.max_by_key(|member| members.is_voter(member.replica));
-        let changed = match leaving {
+        on_old.max_by_key(|member| members.is_voter(member.replica)).cloned()
+    };
+    let volumes = survey.volumes();
+    let is_held = |found: &&Found<'_>| {
+        let members = found.members();
+        leaving(&members).is_some_and(|old| members.is_voter(old.replica) && holds_another(&target, &members, &old))
+    };
+    let held: Vec<_> = volumes.iter().filter(is_held).map(|found| found.volume.name.as_str()).collect();
+    // The other volumes still move, because there may be no node that can take all.
+    if !held.is_empty() {
+        say(format!(
+            "{new} already holds a replica of these volumes, so they need another target: {}",
+            held.join(", ")
+        ));
+    }
+    let (mut handled, mut moved, mut failed) = (0, 0, 0);
+    let mut is_address_new = false;
+    for found in &volumes {
+        let (name, members) = (&found.volume.name, found.members());
+        ensure!(is_same_cluster(&survey, found, &target), "{new} belongs to another cluster, {}", target.cluster);
+        let leaving = leaving(&members);
+        let changed = match &leaving {
             Some(voter) if members.is_voter(voter.replica) => {
                 moved += 1;
-                move_replica(cluster, &found, voter, (new, &target), from).await
+                is_address_new |= voter.address != new;
+                move_replica(cluster, found, voter, (new, &target), from).await
             }
-            Some(learner) => cancel(cluster, &found, learner).await,
+            Some(learner) => cancel(cluster, found, learner).await,
             None => Ok(()),
         };
         // A replica is deleted only when the leader has confirmed that it is no member.
@@ -52,7 +64,7 @@ pub async fn replace(cluster: &Cluster, old: &str, new: &str, from: Option<&str>
         handled += usize::from(leaving.is_some() || leftover.is_some() || members.members.iter().any(is_new));
         let result = match (changed, leftover) {
             (Ok(()), Some((address, node, _))) if !members.members.is_empty() => {
-                remove_leftover(cluster, &found, address, *node).await
+                remove_leftover(cluster, found, address, *node).await
             }
             (changed, _) => changed,
         };
@@ -62,13 +74,40 @@ pub async fn replace(cluster: &Cluster, old: &str, new: &str, from: Option<&str>
         }
     }
     ensure!(handled > 0, "no volume has a replica on {old}; give its address or its id as `ucblk status` shows it");
-    ensure!(failed == 0, "{failed} of {handled} volumes were not moved; mend the cause, and repeat the command");
-    say(if moved > 0 {
+    ensure!(failed == 0, "{failed} of {handled} volumes were not moved; {}", advice(failed, held.len(), new));
+    say(if is_address_new {
         format!("{new} has replaced {old}; name it in --nodes from now on")
+    } else if moved > 0 {
+        format!("{new} has its replicas again")
     } else {
         "no replica needed to move".to_owned()
     });
     Ok(())
+}
+
+/// What to do about `failed` volumes, of which `held` already have a replica on `new`.
+fn advice(failed: usize, held: usize, new: &str) -> String {
+    match held {
+        0 => "mend the cause, and repeat the command".to_owned(),
+        _ if held == failed => format!("repeat the command with another target than {new}"),
+        _ => format!("repeat the command with another target for {held} of them, and mend the cause for the rest"),
+    }
+}
+
+/// Returns false if the volume's nodes are in another cluster than `target`.
+fn is_same_cluster(survey: &Survey, found: &Found<'_>, target: &NodeInfo) -> bool {
+    let home =
+        survey.nodes().into_iter().find(|(_, info)| found.replicas.iter().any(|(_, node, _)| *node == info.node));
+    home.is_none_or(|(_, info)| info.cluster == target.cluster)
+}
+
+/// Returns true if `target` has a voter other than `old`. A node has at most one replica of a volume.
+fn holds_another(target: &NodeInfo, members: &Members, old: &Member) -> bool {
+    // In the middle of a change of voters, there are two sets, and the new replica is in the second.
+    let is_another = |other: &Member| {
+        other.node == target.node && other.replica != old.replica && members.voters[0].replicas.contains(&other.replica)
+    };
+    members.members.iter().any(is_another)
 }
 
 /// Removes the learner that an unfinished replacement has left.
@@ -90,7 +129,7 @@ async fn choose_source(cluster: &Cluster, found: &Found<'_>, old: &Member, from:
     let source = match from {
         Some(address) => address,
         None => {
-            let comparison = compare(cluster, found).await?;
+            let comparison = compare(cluster, found, |line| say(format!("{}: {line}", found.volume.name))).await?;
             if comparison.differing.is_empty() {
                 return Ok(());
             }
@@ -125,11 +164,7 @@ async fn move_replica(
         has_moved || members.voters[0].replicas.iter().filter(is_alive).count() > 1,
         "fewer than two of its replicas run; if the others are lost for good, `ucblk salvage` gets the data out of the last"
     );
-    // In the middle of a change of voters, there are two sets, and the new replica is in the second.
-    let is_another = |other: &Member| {
-        other.node == target.node && other.replica != old.replica && members.voters[0].replicas.contains(&other.replica)
-    };
-    ensure!(!members.members.iter().any(is_another), "{address} has another of its replicas");
+    ensure!(!holds_another(target, &members, old), "{address} has another of its replicas");
     if !has_moved {
         choose_source(cluster, found, old, from).await?;
     }
@@ -153,7 +188,11 @@ async fn move_replica(
         catch_up(cluster, name, &member, goal).await?;
     }
     leader.promote(change).timeout(PATIENCE).await.context("cannot change the voters")?;
-    say(format!("{name}: {address} has replaced {}", old.address));
+    say(if address == old.address {
+        format!("{name}: {address} has a new replica")
+    } else {
+        format!("{name}: {address} has replaced {}", old.address)
+    });
     Ok(())
 }
 

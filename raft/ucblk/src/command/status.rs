@@ -4,20 +4,32 @@ use std::collections::BTreeMap;
 use std::io::{IsTerminal, Write};
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail};
 
 use super::text::{say, size, table};
 use crate::cluster::{Cluster, Found, Survey};
-use crate::proto::{NodeInfo, ReplicaInfo, Role};
+use crate::proto::{NodeInfo, ReplicaInfo, Role, Voters};
 
 /// A replica keeps up if it has applied what its leader had applied this long before.
 const LAG: Duration = Duration::from_millis(500);
+
+/// The state of a volume, as the last line counts it.
+#[derive(Clone, Copy, PartialEq)]
+enum Health {
+    NoQuorum,
+    NoLeader,
+    /// It has a quorum and a leader, but a replica is missing or has a note.
+    Degraded,
+    Well,
+}
 
 /// Prints all nodes and replicas. It succeeds only if all are running and up to date, so that any one node may stop.
 pub async fn status(cluster: &Cluster) -> Result<()> {
     let earlier = applied(&cluster.survey().await.answered()?);
     tokio::time::sleep(LAG).await;
-    ensure!(print(&cluster.survey().await.answered()?, &earlier), "a node or a volume needs attention");
+    if let Some(summary) = print(cluster, &cluster.survey().await.answered()?, &earlier) {
+        bail!(summary);
+    }
     Ok(())
 }
 
@@ -27,7 +39,9 @@ pub async fn watch(cluster: &Cluster) -> Result<()> {
     loop {
         let (survey, mut out) = (cluster.survey().await, std::io::stdout());
         out.write_all(if out.is_terminal() { b"\x1b[H\x1b[2J" } else { b"\n" })?;
-        print(&survey, &earlier);
+        if let Some(summary) = print(cluster, &survey, &earlier) {
+            say(summary);
+        }
         earlier = applied(&survey);
         tokio::time::sleep(LAG).await;
     }
@@ -45,8 +59,8 @@ fn connections(node: &NodeInfo) -> String {
     counts.iter().map(|(transport, count)| format!("{count} over {transport}")).collect::<Vec<_>>().join(", ")
 }
 
-/// Returns true if all is well.
-fn print(survey: &Survey, earlier: &BTreeMap<u64, u64>) -> bool {
+/// Returns a summary unless all is well.
+fn print(cluster: &Cluster, survey: &Survey, earlier: &BTreeMap<u64, u64>) -> Option<String> {
     let nodes = survey.0.iter().map(|(address, info)| match info {
         Ok(info) => [address.clone(), format!("{:016x}", info.node), info.cluster.clone(), connections(info)],
         Err(status) => [address.clone(), "-".to_owned(), "-".to_owned(), format!("does not answer: {status}")],
@@ -55,27 +69,75 @@ fn print(survey: &Survey, earlier: &BTreeMap<u64, u64>) -> bool {
     let mut rows = Vec::new();
     let troubles: Vec<_> =
         survey.nodes().into_iter().flat_map(|(address, info)| troubles(survey, address, info)).collect();
-    let mut is_well = troubles.is_empty() && survey.0.iter().all(|(_, info)| info.is_ok());
+    let mut volumes = Vec::new();
     for found in survey.volumes() {
-        is_well &= replicas(&found, earlier.get(&found.volume.id).copied().unwrap_or(0), &mut rows);
+        volumes.push(replicas(&found, earlier.get(&found.volume.id).copied().unwrap_or(0), &mut rows));
     }
     if !rows.is_empty() {
         say("");
         table(["VOLUME", "NODE", "ROLE", "TERM", "APPLIED", "IMAGE", "LOG", ""], rows);
     }
-    let remarks: Vec<_> = troubles.into_iter().chain(survey.volumes().iter().filter_map(wait)).collect();
+    let summary = summary(survey, &volumes, troubles.len());
+    let mut remarks = troubles;
+    remarks.extend(survey.volumes().iter().filter_map(wait));
+    remarks.extend(cluster.addresses.iter().filter(|address| is_unused(survey, address)).map(|address| {
+        format!("{address} is a member of no volume that the other nodes know, so it may be taken out of --nodes")
+    }));
     if !remarks.is_empty() {
         say("");
         remarks.iter().for_each(say);
     }
-    is_well
+    summary
+}
+
+/// Counts what is wrong, beginning with the worst.
+fn summary(survey: &Survey, volumes: &[Health], troubles: usize) -> Option<String> {
+    let share = |count: usize, all: usize, what: &str| (count > 0).then(|| format!("{count} of {all} {what}"));
+    let having = |health, what| share(volumes.iter().filter(|other| **other == health).count(), volumes.len(), what);
+    let silent = survey.0.iter().filter(|(_, info)| info.is_err()).count();
+    let counts = [
+        having(Health::NoQuorum, "volumes without a quorum"),
+        having(Health::NoLeader, "volumes without a leader that answers"),
+        having(Health::Degraded, "volumes degraded but with a quorum"),
+        share(silent, silent + survey.nodes().len(), "nodes not answering"),
+        (troubles > 0).then(|| format!("{troubles} of the links and disks cut or full")),
+    ];
+    let counts: Vec<_> = counts.into_iter().flatten().collect();
+    (!counts.is_empty()).then(|| format!("a node or a volume needs attention: {}", counts.join(", ")))
+}
+
+/// Returns true if `address` does not answer, and the other nodes know of no member there.
+fn is_unused(survey: &Survey, address: &str) -> bool {
+    // A failed replica may not know its members.
+    let is_elsewhere = |found: &Found<'_>| {
+        let members = found.members().members;
+        !members.is_empty() && members.iter().all(|member| member.address != address)
+    };
+    is_down(survey, address) && !survey.nodes().is_empty() && survey.volumes().iter().all(is_elsewhere)
+}
+
+fn is_down(survey: &Survey, address: &str) -> bool {
+    survey.0.iter().any(|(other, info)| other == address && info.is_err())
+}
+
+/// Returns true if most voters work. During a change of voters, that must hold for both sets.
+fn has_quorum(found: &Found<'_>) -> bool {
+    let works = |voter: &&u64| {
+        found.replica(**voter).is_some_and(|(_, info)| info.role() != Role::Failed && !info.is_stalled)
+            && found.best().is_some_and(|best| !best.silent.contains(voter))
+    };
+    let has_majority = |set: &Voters| 2 * set.replicas.iter().filter(works).count() > set.replicas.len();
+    let voters = found.members().voters;
+    !voters.is_empty() && voters.iter().all(has_majority)
 }
 
 /// Why a node could not stand in for another. A node of 89063b0 reports nothing of this.
 fn troubles(survey: &Survey, address: &str, info: &NodeInfo) -> Vec<String> {
-    let is_down = |peer: &String| survey.0.iter().any(|(other, info)| other == peer && info.is_err());
-    let cuts =
-        info.unreachable.iter().filter(|peer| !is_down(peer)).map(|peer| format!("{address} cannot reach {peer}"));
+    let cuts = info
+        .unreachable
+        .iter()
+        .filter(|peer| !is_down(survey, peer))
+        .map(|peer| format!("{address} cannot reach {peer}"));
     let is_full = info.room == Some(0) && !info.replicas.is_empty();
     cuts.chain(is_full.then(|| format!("{address} has no room for new data"))).collect()
 }
@@ -87,9 +149,10 @@ fn wait(found: &Found<'_>) -> Option<String> {
 }
 
 /// Each replica should have applied `goal` entries.
-fn replicas(found: &Found<'_>, goal: u64, rows: &mut Vec<[String; 8]>) -> bool {
+fn replicas(found: &Found<'_>, goal: u64, rows: &mut Vec<[String; 8]>) -> Health {
     let (name, members) = (&found.volume.name, found.members());
-    let mut is_well = found.best().is_some_and(|best| best.role() == Role::Leader);
+    let has_quorum = has_quorum(found);
+    let mut is_well = true;
     let row = |address: &str, info: &ReplicaInfo, note: String| {
         let (role, term, applied) =
             (info.role().as_str_name().to_lowercase(), info.term.to_string(), info.applied.to_string());
@@ -111,6 +174,7 @@ fn replicas(found: &Found<'_>, goal: u64, rows: &mut Vec<[String; 8]>) -> bool {
             None if !members.is_voter(info.replica) => "is the target of an unfinished `replace`".to_owned(),
             None if info.damaged_pieces > 0 => "has damaged blocks that are not repaired yet".to_owned(),
             None if info.applied < goal => "is catching up".to_owned(),
+            None if !has_quorum => "its volume has no quorum".to_owned(),
             None => String::new(),
         };
         is_well &= note.is_empty();
@@ -129,5 +193,13 @@ fn replicas(found: &Found<'_>, goal: u64, rows: &mut Vec<[String; 8]>) -> bool {
             [name, &member.address, "missing", "-", "-", "-", "-", &format!("{what} on the node {:016x}", member.node)];
         rows.push(cells.map(str::to_owned));
     }
-    is_well
+    if !has_quorum {
+        Health::NoQuorum
+    } else if found.best().is_none_or(|best| best.role() != Role::Leader) {
+        Health::NoLeader
+    } else if is_well {
+        Health::Well
+    } else {
+        Health::Degraded
+    }
 }

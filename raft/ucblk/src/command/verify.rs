@@ -10,7 +10,7 @@ use super::text::{say, size};
 use crate::cluster::{Cluster, Found, PATIENCE};
 use crate::machine::MAX_CHECKSUM;
 use crate::proto::change::Kind;
-use crate::proto::{Change, Checksum, ChecksumRequest, Proposal};
+use crate::proto::{Change, Checksum, ChecksumReply, ChecksumRequest, Proposal};
 
 /// A replica that is further behind than this is left out.
 const CATCH_UP: Duration = Duration::from_secs(20);
@@ -35,7 +35,7 @@ pub(super) struct Comparison {
 pub async fn verify(cluster: &Cluster, name: &str) -> Result<()> {
     let survey = cluster.survey().await.answered()?;
     let found = survey.find(name)?;
-    let Comparison { compared, skipped, damaged, differing } = compare(cluster, &found).await?;
+    let Comparison { compared, skipped, damaged, differing } = compare(cluster, &found, say).await?;
     let agrees = |id: u64| compared.iter().any(|other| *other != id && !differing.contains(&(id, *other)));
     let is_witness = |id: &u64| !agrees(*id) || found.replica(*id).is_none_or(|(_, info)| !info.is_copy);
     let advice = if compared.iter().any(|id| agrees(*id)) && compared.iter().all(is_witness) {
@@ -50,15 +50,14 @@ pub async fn verify(cluster: &Cluster, name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Compares the voters that answer, and prints the ranges that differ. It fails if fewer than two remain.
-pub(super) async fn compare(cluster: &Cluster, found: &Found<'_>) -> Result<Comparison> {
-    let name = &found.volume.name;
+/// Compares the voters that answer, and gives `report` a line for each finding. It fails if fewer than two remain.
+pub(super) async fn compare(cluster: &Cluster, found: &Found<'_>, report: impl Fn(String)) -> Result<Comparison> {
     let leader = cluster.leader(found)?;
     let members = found.members();
     let volume = found.volume.id;
     let (mut replicas, mut skipped) = (Vec::new(), 0);
     let mut skip = |address: &str, why: &str| {
-        say(format!("{address} is left out: {why}"));
+        report(format!("{address} is left out: {why}"));
         skipped += 1;
     };
     for member in members.members.iter().filter(|member| members.is_voter(member.replica)) {
@@ -72,8 +71,10 @@ pub(super) async fn compare(cluster: &Cluster, found: &Found<'_>) -> Result<Comp
     let mut offset = 0;
     let mut repeats = 0;
     let mut damaged = 0;
+    // The nodes whose damage in the current range has been reported.
+    let mut named = BTreeSet::new();
     while offset < found.volume.size {
-        ensure!(replicas.len() > 1, "fewer than two replicas of {name} can be compared");
+        ensure!(replicas.len() > 1, "fewer than two replicas of {} can be compared", found.volume.name);
         let len = MAX_CHECKSUM.min(found.volume.size - offset);
         let change = Some(Change { kind: Some(Kind::Checksum(Checksum { offset, len })) });
         let index = leader.propose(Proposal { volume, change }).timeout(PATIENCE).await.context("cannot verify")?.index;
@@ -93,11 +94,13 @@ pub(super) async fn compare(cluster: &Cluster, found: &Found<'_>) -> Result<Comp
                 false
             }
         });
-        if let Some(((address, _), _)) = sums.iter().find(|(_, sum)| sum.is_damaged) {
-            if [0, REPEATS].contains(&repeats) {
-                let what = if repeats == 0 { "repairs" } else { "cannot repair" };
-                say(format!("{address} {what} a damaged block in bytes {offset} to {}", offset + len - 1));
+        for ((address, _), _) in sums.iter().filter(|(_, sum)| sum.is_damaged) {
+            if named.insert(*address) || repeats == REPEATS {
+                let what = if repeats < REPEATS { "repairs" } else { "cannot repair" };
+                report(format!("{address} {what} a damaged block in bytes {offset} to {}", offset + len - 1));
             }
+        }
+        if sums.iter().any(|(_, sum)| sum.is_damaged) {
             if repeats < REPEATS {
                 repeats += 1;
                 tokio::time::sleep(REPAIR_TIME).await;
@@ -106,16 +109,25 @@ pub(super) async fn compare(cluster: &Cluster, found: &Found<'_>) -> Result<Comp
             damaged += 1;
         }
         repeats = 0;
-        if sums.iter().any(|(_, sum)| sum.crc32c != sums[0].1.crc32c) {
-            for ((_, replica), sum) in &sums {
-                let others = sums.iter().filter(|(_, other)| other.crc32c != sum.crc32c);
-                differing.extend(others.map(|((_, other), _)| (*replica, *other)));
-            }
+        named.clear();
+        let pairs = differing_pairs(&sums);
+        if !pairs.is_empty() {
+            differing.extend(pairs);
             let sums: Vec<_> =
                 sums.iter().map(|((address, _), sum)| format!("{:08x} at {address}", sum.crc32c)).collect();
-            say(format!("bytes {offset} to {} differ: {}", offset + len - 1, sums.join(", ")));
+            report(format!("bytes {offset} to {} differ: {}", offset + len - 1, sums.join(", ")));
         }
         offset = sums.iter().map(|(_, sum)| sum.next_data).min().unwrap_or(0).max(offset + len);
     }
     Ok(Comparison { compared: replicas.iter().map(|(.., info)| info.replica).collect(), skipped, damaged, differing })
+}
+
+/// The pairs of replicas whose checksums differ, each in both orders.
+fn differing_pairs(sums: &[((&str, u64), ChecksumReply)]) -> Vec<(u64, u64)> {
+    let mut pairs = Vec::new();
+    for ((_, replica), sum) in sums {
+        let others = sums.iter().filter(|(_, other)| other.crc32c != sum.crc32c);
+        pairs.extend(others.map(|((_, other), _)| (*replica, *other)));
+    }
+    pairs
 }

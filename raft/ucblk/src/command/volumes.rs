@@ -1,9 +1,10 @@
 //! `list`, `resize` and `delete`.
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use ucrpc::Code;
 
 use super::text::{say, size, table};
-use crate::cluster::{Cluster, PATIENCE};
+use crate::cluster::{Cluster, Found, PATIENCE, Survey};
 use crate::disk::OpenVolume;
 use crate::proto::change::Kind;
 use crate::proto::{Change, Member, Proposal, Resize, Role, VolumeId};
@@ -29,16 +30,31 @@ pub async fn list(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
+/// The addresses of the members whose nodes have not answered.
+fn absent(survey: &Survey, found: &Found<'_>) -> Vec<String> {
+    let is_absent = |member: &Member| {
+        survey.nodes().iter().all(|(address, info)| info.node != member.node && *address != member.address)
+    };
+    found.members().members.into_iter().filter(is_absent).map(|member| member.address).collect()
+}
+
 /// Makes a volume larger. All its nodes must answer.
 pub async fn resize(cluster: &Cluster, name: &str, bytes: u64) -> Result<()> {
     let survey = cluster.survey().await.answered()?;
     let found = survey.find(name)?;
-    ensure!(bytes >= found.volume.size, "{name} has {} bytes, and a volume cannot shrink", found.volume.size);
-    if bytes > found.volume.size {
+    let before = found.volume.size;
+    ensure!(bytes >= before, "{name} has {} ({before} bytes), and a volume cannot shrink", size(before));
+    if bytes > before {
         // A leader of 89063b0 refuses the change, and says that it needs an upgrade.
         let change = Some(Change { kind: Some(Kind::Resize(Resize { size: bytes })) });
         let proposed = cluster.leader(&found)?.propose(Proposal { volume: found.volume.id, change }).timeout(PATIENCE);
-        proposed.await.with_context(|| format!("cannot resize {name}"))?;
+        if let Err(status) = proposed.await {
+            // The leader gives this code to every refusal, also if the size is not at fault.
+            let why = if status.code() == Code::EINVAL { status.message().to_owned() } else { status.to_string() };
+            let absent = absent(&survey, &found).join(" and ");
+            ensure!(absent.is_empty(), "cannot resize {name} without {absent}; all its nodes must answer ({why})");
+            bail!("cannot resize {name}: {why}");
+        }
     }
     say(format!("{name} has {}; an export that is running keeps its size until you restart it", size(bytes)));
     Ok(())
@@ -48,10 +64,7 @@ pub async fn resize(cluster: &Cluster, name: &str, bytes: u64) -> Result<()> {
 pub async fn delete(cluster: &Cluster, name: &str, force: bool) -> Result<()> {
     let survey = cluster.survey().await.answered()?;
     let found = survey.find(name)?;
-    let is_absent = |member: &Member| {
-        survey.nodes().iter().all(|(address, info)| info.node != member.node && *address != member.address)
-    };
-    let absent: Vec<_> = found.members().members.into_iter().filter(is_absent).map(|member| member.address).collect();
+    let absent = absent(&survey, &found);
     if !force && found.best().is_some() {
         ensure!(
             absent.is_empty(),

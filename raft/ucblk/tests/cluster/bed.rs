@@ -96,8 +96,10 @@ pub struct Bed {
     pub options: Vec<String>,
     /// Runs the nodes in this test program, which lets [`Self::cut_off`] work.
     pub can_cut: bool,
-    /// The nodes that start as [`RELEASED`].
+    /// The nodes that start as [`Self::release`].
     pub released: BTreeSet<usize>,
+    /// The program of the release. Default: [`RELEASED`].
+    pub release: &'static str,
     /// The program for commands and exports.
     pub tool: &'static str,
     /// What clients present. It must be in the file `client.token`, too.
@@ -124,6 +126,7 @@ impl Bed {
             options: options.split_whitespace().map(str::to_owned).collect(),
             can_cut: false,
             released: BTreeSet::new(),
+            release: RELEASED,
             tool: UCBLK,
             token: None,
             root: root.to_owned(),
@@ -198,7 +201,7 @@ impl Bed {
 
     pub fn serve(&self, node: usize) -> Command {
         let today = if self.can_cut { std::env::current_exe().unwrap() } else { UCBLK.into() };
-        let mut command = Command::new(if self.released.contains(&node) { RELEASED.into() } else { today });
+        let mut command = Command::new(if self.released.contains(&node) { self.release.into() } else { today });
         command.args(["serve", "--listen", &self.address(node), "--node-token-file", "node.token", "--with-parent"]);
         command.arg("--dir").arg(self.dir(node)).args(&self.options).current_dir(&self.root);
         command.env("UCBLK_TEST_NODE", self.address(node));

@@ -21,6 +21,9 @@ pub const PATIENT: &str = "--election-timeout 3000";
 
 pub async fn volumes_are_created_listed_and_deleted() {
     let mut bed = Bed::new("auto", "");
+    for command in ["serve", "salvage"] {
+        assert!(bed.run(&format!("{command} --help")).await.contains("`serve` and `salvage` ignore them"));
+    }
     bed.refuses("list", "no node answers").await;
     bed.start_all().await;
     let racing = join_all([1, 2, 3].map(|size| output(bed.command(&format!("create v {size}G"))))).await;
@@ -179,11 +182,38 @@ pub async fn addresses_change_and_an_emptied_node_rejoins() {
     std::fs::remove_dir_all(bed.dir(1)).unwrap();
     bed.start(&[1]).await;
     bed.refuses("status", "missing").await;
-    bed.run(&format!("replace {0} {0}", bed.address(1))).await;
+    let said = bed.run(&format!("replace {0} {0}", bed.address(1))).await;
+    assert!(said.ends_with("has its replicas again\n") && !said.contains("has replaced"), "{said}");
     assert_ne!(bed.replica(1).await.replica, before);
     bed.assert_equal_images().await;
+
+    // Node 2 is lost, and each node that could replace it holds one of its two volumes.
+    bed.start(&[4]).await;
+    let [first, lost, third, fourth] = [1, 2, 3, 4].map(|node| bed.address(node));
+    bed.run(&format!("create w 1M --nodes {first},{lost},{fourth}")).await;
+    bed.becomes_well().await;
     bed.kill(2);
     assert_eq!(read(&bed.open().await, 0).await.unwrap(), 1);
+    assert!(!bed.status_says("attention: 2 of 2 volumes degraded but with a quorum, 1 of 4 nodes not answering").await);
+    assert!(!bed.refuses("status", "missing").await.contains("out of --nodes"));
+    let cure = "1 of 2 volumes were not moved; repeat the command with another target";
+    let said = bed.refuses(&format!("replace {lost} {fourth}"), cure).await;
+    let warning = format!("{fourth} already holds a replica of these volumes, so they need another target: w\n");
+    assert!(said.starts_with(&warning), "{said}");
+    assert!(said.contains(&format!("v: {lost} is left out")), "{said}");
+    assert!(said.contains(&format!("v: {fourth} has replaced {lost}")), "{said}");
+    assert!(!bed.status_says("attention: 1 of 2 volumes degraded").await);
+    let said = bed.run(&format!("replace {lost} {third}")).await;
+    assert!(said.contains("name it in --nodes") && !said.contains("another target"), "{said}");
+    assert!(!bed.status_says(&format!("{lost} is a member of no volume")).await);
+    bed.members = [3, 1, 4];
+    bed.becomes_well().await;
+
+    bed.kill(1);
+    bed.kill(4);
+    let said = bed.refuses("status", "its volume has no quorum").await;
+    let summary = "attention: 2 of 2 volumes without a quorum, 2 of 3 nodes not answering";
+    assert!(said.lines().last().unwrap().contains(summary), "{said}");
 }
 
 pub async fn verify_finds_a_flipped_bit() {

@@ -20,7 +20,7 @@ pub async fn the_size_reaches_replicas_by_the_log_by_a_transfer_and_after_a_cras
     let mut bed = Bed::new("tcp", "--election-timeout 1000 --checkpoint 1M").with_volume("1536").await;
     let disk = bed.open().await;
     disk.write(0, filled(1, 1536)).await.unwrap();
-    bed.refuses("resize v 1K", "cannot shrink").await;
+    bed.refuses("resize v 1K", "v has 1.5 KiB (1536 bytes), and a volume cannot shrink").await;
     bed.run("resize v 2K").await;
     disk.write(1024, filled(2, 512)).await.unwrap();
     assert_eq!((disk.size(), bed.open().await.size()), (1536, 2048));
@@ -28,7 +28,9 @@ pub async fn the_size_reaches_replicas_by_the_log_by_a_transfer_and_after_a_cras
     // Node 2 confirms the next size, and then loses the entry together with all else since this copy.
     bed.becomes_well().await;
     bed.kill(2);
-    bed.refuses("resize v 8M", "does not confirm the size").await;
+    let said = bed.refuses("resize v 8M", "does not confirm the size").await;
+    assert!(said.contains(&format!("without {}; all its nodes must answer", bed.address(2))), "{said}");
+    assert!(!said.contains("invalid argument"), "{said}");
     bed.sh("cp -a --sparse=always node2 before").await;
     bed.start(&[2]).await;
     bed.becomes_well().await;

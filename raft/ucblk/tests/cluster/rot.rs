@@ -67,6 +67,12 @@ pub async fn only_a_block_without_a_good_copy_fails() {
     assert!(read(&disk, 1).await.unwrap_err().to_string().contains("on all replicas"));
     assert_eq!(read(&disk, 2).await.unwrap(), 1);
     bed.refuses("status", "has damaged blocks").await;
+    let report = bed.refuses("verify v", "has damaged blocks").await;
+    for node in bed.members {
+        for what in ["repairs", "cannot repair"] {
+            assert_eq!(report.matches(&format!("{} {what} a damaged block", bed.address(node))).count(), 1, "{report}");
+        }
+    }
     write(&disk, 1, 1).await.unwrap();
     bed.becomes_well().await;
 

@@ -77,9 +77,10 @@ pub async fn a_snapshot_under_writes_is_a_state_that_the_volume_had() {
     let answered = AtomicU64::new(0);
     let is_done = AtomicBool::new(false);
     let copies = async {
-        // A stopped reader keeps the snapshot open for as long as the writer needs.
+        // A stopped reader keeps the snapshot open for as long as the writer needs. The clone comes last, because a node that leads two
+        // volumes may hand one over to the source.
         for (line, loses_source) in
-            [("snapshot v image", false), ("create w --from-volume v", false), ("snapshot v again", true)]
+            [("snapshot v image", false), ("snapshot v again", true), ("create w --from-volume v", false)]
         {
             let least = answered.load(SeqCst);
             let (process, source) = begin(&bed, line).await;
@@ -98,6 +99,10 @@ pub async fn a_snapshot_under_writes_is_a_state_that_the_volume_had() {
             };
             let moment = moment_of(&std::fs::read(bed.root.join(file)).unwrap(), least, answered.load(SeqCst) + 1);
             assert!(loses_source || moment <= most, "{line}: {moment} changes instead of {least} to {most}");
+            if loses_source {
+                bed.start(&[source]).await;
+                bed.becomes_well().await;
+            }
         }
         is_done.store(true, SeqCst);
     };
