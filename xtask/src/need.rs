@@ -86,6 +86,8 @@ pub(crate) const NEW_VERBS_UCX: Need =
 pub(crate) const VALGRIND: Need = debian("valgrind", || works("valgrind --version"));
 /// It downloads other versions of UCX.
 pub(crate) const PIP: Need = debian("python3-pip", || works("python3 -m pip --version"));
+pub(crate) const VENV: Need =
+    debian("python3-venv", || works("python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))'"));
 pub(crate) const REDIS: Need =
     debian("redis-server redis-tools", || works("redis-server --version && redis-benchmark --version"));
 /// The programs that use and watch ucblk in its tests.

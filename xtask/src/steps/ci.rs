@@ -4,7 +4,7 @@ use super::step::{STEP, Step};
 use crate::need::{
     ACTIONLINT, CONSUL, CURL, CXX, DENY, DISK_TOOLS, DNSMASQ, ETCD, GRPCIO, HISTORY, IPERF, IPROUTE, LIBCLANG, MDBOOK,
     NAMESPACES, NFTABLES, NGINX, OLD_RUST, PIP, POSTGRES, PROMETHEUS, REDIS, ROOT, SHELLCHECK, UCX, UCX_HEADERS,
-    UCX_UTILS, VALGRIND,
+    UCX_UTILS, VALGRIND, VENV,
 };
 
 pub(super) const STEPS: &[Step] = &[
@@ -172,8 +172,13 @@ pub(super) const STEPS: &[Step] = &[
         lines: &[
             "cargo-deny --log-level error check licenses bans sources",
             "cd raft && cargo-deny --log-level error check licenses bans sources",
+            "cd python && cargo-deny --log-level error check licenses bans sources",
         ],
-        long: &["cargo-deny --log-level error check", "cd raft && cargo-deny --log-level error check"],
+        long: &[
+            "cargo-deny --log-level error check",
+            "cd raft && cargo-deny --log-level error check",
+            "cd python && cargo-deny --log-level error check",
+        ],
         ..STEP
     },
     Step {
@@ -225,6 +230,21 @@ pub(super) const STEPS: &[Step] = &[
         ],
         lines: &["cd raft && cargo test --no-fail-fast -- --include-ignored --test-threads=3"],
         long: &["cd raft && UCRPC_LONG=1 cargo test --no-fail-fast -- --include-ignored --test-threads=3"],
+    },
+    Step {
+        name: "python",
+        about: "the Python package: lints, types, and pytest with Rust peers; the long form adds fuzzing, torch and models",
+        needs: &[UCX, VENV, CURL],
+        builds: &[
+            "cd python && cargo fmt --check -p ucrpc-python -p ucrpc-python-peer",
+            "sh xtask/scripts/python.sh build",
+        ],
+        lines: &["sh xtask/scripts/python.sh test"],
+        long: &[
+            "UCRPC_LONG=1 sh xtask/scripts/python.sh test",
+            "sh xtask/scripts/python.sh fuzz 60",
+            "sh xtask/scripts/python.sh models",
+        ],
     },
     Step {
         name: "instructions",

@@ -1,0 +1,192 @@
+//! The options of a call, the memory that it lends, and its response.
+
+use std::time::Duration;
+
+use pyo3::{IntoPyObjectExt, prelude::*, pybacked::PyBackedBytes};
+use ucrpc::{
+    Bytes, Channel, Code, Metadata, RecvLoan, Response, SendLoan, Status,
+    raw::{
+        call::{Inherited, MethodName, RawMessage, RawResponse},
+        client::Call,
+    },
+};
+
+use crate::{
+    errors::{Entries, invalid, to_duration, to_entries, to_metadata},
+    memory::{buffer::Buffer, export},
+    op::{Cancellation, Op},
+    request::Request,
+    stream::Message,
+};
+
+/// The attributes of `Prepared` in `_options.py`.
+#[derive(FromPyObject)]
+pub(crate) struct Options<'py> {
+    timeout: Option<f64>,
+    metadata: Entries,
+    key: Option<PyBackedBytes>,
+    repeatable: Option<bool>,
+    send: Vec<Bound<'py, PyAny>>,
+    /// The caller may change what it sends as soon as the call has ended.
+    is_lent: bool,
+    targets: Vec<Bound<'py, PyAny>>,
+}
+
+/// The caller's memory, which must be the caller's again when the call has ended.
+#[derive(Default)]
+pub(crate) struct Loans {
+    sent: Option<SendLoan>,
+    target: Option<RecvLoan>,
+    /// The length of the target, in bytes.
+    room: usize,
+}
+
+impl Loans {
+    /// Moves the attachment to the target. Returns how many bytes are there now.
+    async fn land(&mut self, response: &mut RawResponse) -> Result<usize, Status> {
+        let Some(target) = &mut self.target else { return Ok(0) };
+        // Python finds out what is wrong with an attachment of another length.
+        if ![0, self.room].contains(&response.attachment.len()) {
+            return Ok(0);
+        }
+        match target.finish(response).await {
+            Ok(buffers) => Ok(buffers.iter().map(|buffer| buffer.len()).sum()),
+            Err(status) if status.code() == Code::EMSGSIZE => Ok(0),
+            Err(status) => Err(status),
+        }
+    }
+
+    async fn take_back(self) {
+        // Both stop before either is awaited.
+        let sent = self.sent.map(SendLoan::take_back);
+        let target = self.target.map(RecvLoan::take_back);
+        if let Some(sent) = sent {
+            sent.await;
+        }
+        if let Some(target) = target {
+            target.await;
+        }
+    }
+}
+
+/// A call that has not started.
+pub(crate) struct Prepared<Req, Resp> {
+    call: Call<Channel, Req, Resp>,
+    inherited: Inherited,
+    loans: Loans,
+    has_arrays: bool,
+}
+
+impl<Req, Resp> Prepared<Req, Resp> {
+    pub(crate) fn new(channel: Channel, name: &str, request: Req, parent: Option<&Request>) -> PyResult<Self> {
+        let Some((service, method)) = name.rsplit_once('/') else {
+            return Err(invalid(format!("{name:?} names no method: write package.Service/Method")));
+        };
+        let call = Call::new(channel, MethodName::new(service.to_owned(), method.to_owned()), request);
+        let inherited = parent.map_or(Inherited::NONE, Request::inherited);
+        Ok(Self { call, inherited, loans: Loans::default(), has_arrays: false })
+    }
+
+    pub(crate) fn with(mut self, options: Option<Options<'_>>) -> PyResult<Self> {
+        let Some(options) = options else { return Ok(self) };
+        let timeout: Option<Duration> = options.timeout.map(to_duration).transpose()?;
+        if let Some(timeout) = timeout {
+            self.call = self.call.timeout(timeout);
+        }
+        if !options.metadata.is_empty() {
+            self.call = self.call.all_metadata(to_metadata(&options.metadata)?);
+        }
+        if let Some(key) = &options.key {
+            self.call = self.call.key(key);
+        }
+        if let Some(repeatable) = options.repeatable {
+            self.call = self.call.repeatable(repeatable);
+        }
+        let pieces = export::pieces(&options.send)?;
+        if let Some(targets) = export::targets(&options.targets, &pieces)?.filter(|targets| !targets.is_empty()) {
+            self.has_arrays = true;
+            self.loans.room = targets.iter().map(|target| target.len()).sum();
+            self.loans.target = Some(RecvLoan::new(targets));
+        }
+        if !pieces.is_empty() {
+            self.has_arrays = true;
+            self.call = match options.is_lent {
+                true => self.call.attachment(&*self.loans.sent.insert(SendLoan::new(pieces))),
+                false => self.call.attachment(pieces),
+            };
+        }
+        Ok(self)
+    }
+}
+
+impl Prepared<RawMessage, RawMessage> {
+    /// Lets the response arrive in the caller's arrays. That of an upload is copied there instead.
+    pub(crate) fn receive_directly(mut self) -> Self {
+        if let Some(target) = &self.loans.target {
+            self.call = self.call.receive_into_loan(target);
+        }
+        self
+    }
+}
+
+impl<Req: Send + 'static, Resp: 'static> Prepared<Req, Resp> {
+    /// The operation that makes the call. `split` turns its result into the response and whatever else Python gets.
+    pub(crate) fn into_op<T, Rest>(self, split: fn(T) -> (RawResponse, Rest)) -> Op
+    where
+        Call<Channel, Req, Resp>: IntoFuture<Output = Result<T, Status>, IntoFuture: Send>,
+        T: Send + 'static,
+        Rest: for<'py> IntoPyObject<'py> + Send + 'static,
+    {
+        let Self { call, inherited, mut loans, has_arrays } = self;
+        let respond = async move { inherited.enter(|| call.into_future()).await.map(split) };
+        if !has_arrays {
+            return Op::new(async { respond.await.map(|(response, rest)| Received::new(rest, response, 0)) })
+                .light(true);
+        }
+        let cancellation = Cancellation::default();
+        let signal = cancellation.clone();
+        let work = async move {
+            let received = signal.guard(async {
+                let (mut response, rest) = respond.await?;
+                let landed = loans.land(&mut response).await?;
+                Ok(Received::new(rest, response, landed))
+            });
+            let received = received.await;
+            loans.take_back().await;
+            received
+        };
+        Op::new(work).cancelled_by(cancellation)
+    }
+}
+
+pub(crate) fn split_message(response: Response<RawMessage>) -> (RawResponse, Message) {
+    (response.raw, Message(response.message.0))
+}
+
+/// Becomes a pair: the message or the stream, and what came with it, which is `None` if nothing did.
+struct Received<T> {
+    body: T,
+    metadata: Metadata,
+    attachment: Bytes,
+    /// How many bytes of the attachment are in the caller's arrays instead.
+    landed: usize,
+}
+
+impl<T> Received<T> {
+    fn new(body: T, response: RawResponse, landed: usize) -> Self {
+        Self { body, metadata: response.metadata, attachment: response.attachment, landed }
+    }
+}
+
+impl<'py, T: IntoPyObject<'py>> IntoPyObject<'py> for Received<T> {
+    type Target = PyAny;
+    type Output = Bound<'py, PyAny>;
+    type Error = PyErr;
+
+    fn into_pyobject(self, py: Python<'py>) -> PyResult<Self::Output> {
+        let is_bare = self.metadata.is_empty() && self.attachment.is_empty() && self.landed == 0;
+        let parts =
+            (!is_bare).then(|| (to_entries(py, &self.metadata), Buffer::of_attachment(self.attachment), self.landed));
+        (self.body, parts).into_bound_py_any(py)
+    }
+}

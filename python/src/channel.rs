@@ -1,0 +1,144 @@
+//! A channel, and the four kinds of calls.
+
+use pyo3::{prelude::*, pybacked::PyBackedBytes, types::PyBytes};
+use ucrpc::{
+    Address, Bytes, ChannelBuilder, RetryOn, RetryPolicy, Streaming,
+    raw::call::{RawMessage, RawResponse},
+};
+
+use crate::{
+    call::{Options, Prepared, split_message},
+    errors::{invalid, setup_failed, to_duration},
+    limits,
+    op::Op,
+    request::Request,
+    stream::Receiver,
+    tls::Tls,
+};
+
+/// The schemes of single servers. All others name clusters.
+const SERVERS: [&str; 7] = ["auto", "ucx", "ucx+cm", "tcp", "unix", "shm", "mem"];
+
+/// The attributes of `ChannelSettings` in `_options.py`.
+#[derive(FromPyObject)]
+struct Settings {
+    addresses: Vec<String>,
+    timeout: Option<f64>,
+    tls: Option<Py<Tls>>,
+    credentials: Option<PyBackedBytes>,
+    balance: Option<String>,
+    attempts: u32,
+    retry: String,
+    hedge: Option<f64>,
+    wait_for_ready: bool,
+    max_message: usize,
+}
+
+fn to_servers(addresses: &[String]) -> PyResult<ChannelBuilder> {
+    let is_cluster = |name: &str| {
+        name.parse::<Address>().is_err() && name.split_once("://").is_some_and(|(scheme, _)| !SERVERS.contains(&scheme))
+    };
+    match addresses {
+        [] => Err(invalid("a channel needs an address")),
+        [name] if is_cluster(name) => ucrpc_names::cluster(name).map_err(invalid),
+        [first, others @ ..] => Ok(others.iter().fold(ucrpc::Channel::builder(first), ChannelBuilder::address)),
+    }
+}
+
+fn configure(settings: &Settings) -> PyResult<ChannelBuilder> {
+    let mut retry = RetryPolicy::default();
+    retry.max_attempts = settings.attempts;
+    retry.on = match settings.retry.as_str() {
+        "not_started" => RetryOn::NotStarted,
+        "retryable" => RetryOn::Retryable,
+        other => return Err(invalid(format!("retry is {other:?}: use \"not_started\" or \"retryable\""))),
+    };
+    let mut builder = to_servers(&settings.addresses)?
+        .timeout(settings.timeout.map(to_duration).transpose()?)
+        .retry(retry)
+        .wait_for_ready(settings.wait_for_ready)
+        .limits(limits::for_messages(settings.max_message)?)
+        .max_message(settings.max_message);
+    if let Some(tls) = &settings.tls {
+        builder = builder.tls(tls.get().0.clone());
+    }
+    if let Some(credentials) = &settings.credentials {
+        builder = builder.credentials(Bytes::copy_from_slice(credentials));
+    }
+    if let Some(balance) = &settings.balance {
+        builder = builder.balance(balance.parse().map_err(invalid)?);
+    }
+    if let Some(after) = settings.hedge {
+        builder = builder.hedge(to_duration(after)?);
+    }
+    Ok(builder)
+}
+
+fn split_stream(messages: Streaming<RawMessage>) -> (RawResponse, Receiver) {
+    (messages.response().cloned().unwrap_or_default(), Receiver::new(messages))
+}
+
+#[pyclass(frozen, module = "ucrpc._native")]
+pub(crate) struct Channel(ucrpc::Channel);
+
+#[pymethods]
+impl Channel {
+    #[new]
+    fn new(py: Python<'_>, settings: Settings) -> PyResult<Self> {
+        let builder = configure(&settings)?;
+        py.detach(|| builder.connect_lazy()).map(Self).map_err(setup_failed)
+    }
+
+    fn connected(&self) -> Op {
+        let channel = self.0.clone();
+        Op::new(async move { channel.connected().await.map(|()| None::<bool>) })
+    }
+
+    /// Named as the schemes of addresses.
+    fn transports(&self) -> Vec<&'static str> {
+        self.0.transports().into_iter().map(|name| if name == "shared memory" { "shm" } else { name }).collect()
+    }
+
+    /// A call that gets one message. The request is `bytes` or a `Receiver`.
+    fn call(
+        &self,
+        name: &str,
+        request: &Bound<'_, PyAny>,
+        options: Option<Options<'_>>,
+        parent: Option<&Request>,
+    ) -> PyResult<Op> {
+        let channel = self.0.clone();
+        Ok(match request.cast::<PyBytes>() {
+            Ok(message) => {
+                let message = RawMessage(Bytes::copy_from_slice(message.as_bytes()));
+                Prepared::new(channel, name, message, parent)?.with(options)?.receive_directly().into_op(split_message)
+            }
+            Err(_) => {
+                let messages = request.cast::<Receiver>()?.get().take()?;
+                Prepared::<_, RawMessage>::new(channel, name, messages, parent)?.with(options)?.into_op(split_message)
+            }
+        })
+    }
+
+    /// A call that gets a stream. The request is `bytes` or a `Receiver`.
+    fn open(
+        &self,
+        name: &str,
+        request: &Bound<'_, PyAny>,
+        options: Option<Options<'_>>,
+        parent: Option<&Request>,
+    ) -> PyResult<Op> {
+        type Many = Streaming<RawMessage>;
+        let channel = self.0.clone();
+        Ok(match request.cast::<PyBytes>() {
+            Ok(message) => {
+                let message = RawMessage(Bytes::copy_from_slice(message.as_bytes()));
+                Prepared::<_, Many>::new(channel, name, message, parent)?.with(options)?.into_op(split_stream)
+            }
+            Err(_) => {
+                let messages = request.cast::<Receiver>()?.get().take()?;
+                Prepared::<_, Many>::new(channel, name, messages, parent)?.with(options)?.into_op(split_stream)
+            }
+        })
+    }
+}

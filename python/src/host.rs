@@ -1,0 +1,163 @@
+//! A dispatcher that runs on one of Python's threads, so that a call involves no other thread.
+
+use std::{
+    cell::Cell,
+    future::poll_fn,
+    mem::ManuallyDrop,
+    os::fd::IntoRawFd,
+    task::{Context, Poll, Waker},
+    thread::{self, ThreadId},
+    time::{Duration, Instant},
+};
+
+use pyo3::{exceptions::PyRuntimeError, prelude::*};
+use ucrpc::{Dispatcher, DispatcherConfig, LocalDispatcher, WaitPolicy};
+
+use crate::{
+    errors::{invalid, setup_failed},
+    inbox::{Inbox, Queue},
+    request::Request,
+    spin::Backoff,
+};
+
+/// How long a dispatcher that has work may keep asyncio waiting.
+const TIME_SLICE: Duration = Duration::from_micros(500);
+
+/// A spinning thread offers its core after this time, because the client may need it.
+const YIELD_AFTER: Duration = Duration::from_micros(5);
+
+struct Local {
+    dispatcher: LocalDispatcher,
+    /// How long to spin after the last work.
+    spin: Duration,
+    backoff: Cell<Backoff>,
+}
+
+impl Local {
+    /// Runs turns until the queue has something, or the dispatcher has nothing to do.
+    fn run(&self, queue: &Queue, spin: Duration) {
+        let start = Instant::now();
+        let mut last_work = start;
+        loop {
+            let has_worked = self.dispatcher.turn();
+            if !queue.is_empty() {
+                return;
+            }
+            let now = Instant::now();
+            if has_worked {
+                last_work = now;
+            } else if now - last_work >= spin {
+                return;
+            } else if now - last_work >= YIELD_AFTER {
+                thread::yield_now();
+            }
+            if now - start >= TIME_SLICE {
+                return;
+            }
+        }
+    }
+
+    fn run_and_spin(&self, queue: &Queue) {
+        let mut backoff = self.backoff.get();
+        if backoff.allows() {
+            self.run(queue, self.spin);
+            backoff.note(!queue.is_empty());
+        } else {
+            self.run(queue, Duration::ZERO);
+        }
+        self.backoff.set(backoff);
+    }
+}
+
+/// Only the thread that has made it can use it, and must call `close`. Otherwise the dispatcher is leaked, because the garbage
+/// collector may run on any thread, and in a forked child.
+#[pyclass(module = "ucrpc._native")]
+pub(crate) struct Host {
+    local: Option<ManuallyDrop<Local>>,
+    thread: ThreadId,
+}
+
+thread_local!(static THREAD: ThreadId = thread::current().id());
+
+// SAFETY: `local` and `close` let only one thread use or drop the dispatcher.
+unsafe impl Send for Host {}
+// SAFETY: as for `Send`.
+unsafe impl Sync for Host {}
+
+impl Host {
+    fn local(&self) -> PyResult<&Local> {
+        let local = self.local.as_deref().filter(|_| THREAD.with(|thread| *thread == self.thread));
+        local.ok_or_else(|| PyRuntimeError::new_err("the server is closed, or its loop has moved to another thread"))
+    }
+
+    fn drop_dispatcher(&mut self) {
+        drop(self.local.take().map(ManuallyDrop::into_inner));
+    }
+
+    pub(crate) fn dispatcher(&self) -> PyResult<Dispatcher> {
+        Ok(self.local()?.dispatcher.handle())
+    }
+}
+
+#[pymethods]
+impl Host {
+    #[new]
+    fn new() -> PyResult<Self> {
+        let policy = match std::env::var("UCRPC_WAIT").as_deref() {
+            Ok("adaptive" | "") | Err(_) => WaitPolicy::default(),
+            Ok("busy") => WaitPolicy::Busy,
+            Ok("event") => WaitPolicy::Event,
+            Ok(other) => return Err(invalid(format!("UCRPC_WAIT is {other}: use adaptive, busy or event"))),
+        };
+        let spin = match policy {
+            WaitPolicy::Adaptive { spin } => spin,
+            WaitPolicy::Busy => TIME_SLICE,
+            _ => Duration::ZERO,
+        };
+        let dispatcher = LocalDispatcher::new(DispatcherConfig::default()).map_err(setup_failed)?.stay_in_parent();
+        dispatcher.handle().set_wait_policy(policy);
+        let local = Local { dispatcher, spin, backoff: Cell::default() };
+        Ok(Self { local: Some(ManuallyDrop::new(local)), thread: thread::current().id() })
+    }
+
+    /// Runs the dispatcher until there is a request. Returns `None` when the inbox is closed.
+    fn take(&self, py: Python<'_>, inbox: &Inbox) -> PyResult<Option<Request>> {
+        py.detach(|| {
+            let local = self.local()?;
+            local.run_and_spin(&inbox.0);
+            match inbox.0.poll_next(&Context::from_waker(Waker::noop())) {
+                Poll::Ready(request) => Ok(request),
+                Poll::Pending => Ok(local.dispatcher.block_on(poll_fn(|cx| inbox.0.poll_next(cx)))),
+            }
+        })
+    }
+
+    /// A new descriptor, which the caller must close. It is readable when `turn` has work.
+    fn descriptor(&self) -> PyResult<i32> {
+        Ok(self.local()?.dispatcher.descriptor().map_err(setup_failed)?.into_raw_fd())
+    }
+
+    /// Runs the dispatcher without blocking. Returns the new requests, and the ids of those that were cancelled.
+    fn turn(&self, py: Python<'_>, inbox: &Inbox, may_spin: bool) -> PyResult<(Vec<Request>, Vec<u64>)> {
+        py.detach(|| {
+            let local = self.local()?;
+            if may_spin {
+                local.run_and_spin(&inbox.0)
+            } else {
+                local.run(&inbox.0, Duration::ZERO)
+            }
+            Ok(inbox.0.take_all())
+        })
+    }
+
+    /// Arms the descriptor, and returns the seconds after which `turn` is due anyway.
+    fn timeout(&self) -> PyResult<f64> {
+        Ok(self.local()?.dispatcher.timeout().as_secs_f64())
+    }
+
+    fn close(&mut self, py: Python<'_>) {
+        if self.local().is_ok() {
+            py.detach(|| self.drop_dispatcher());
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! The native module of the Python package `ucrpc`. It is no API: only the package's own Python code uses it.
+//!
+//! No thread of ucrpc takes the GIL. Whatever waits is an [`op::Op`], which one of Python's threads polls. Requests travel to
+//! Python through an [`inbox::Inbox`], and log lines through a pipe. If another thread drops a Python object, PyO3 leaves
+//! the release to the next thread that has the GIL.
+
+mod call;
+mod channel;
+mod errors;
+mod exchange;
+mod host;
+mod inbox;
+mod limits;
+mod lock;
+mod logging;
+mod memory;
+mod op;
+mod reactor;
+mod request;
+mod schema;
+mod server;
+mod service;
+mod spin;
+mod stream;
+mod tls;
+
+#[pyo3::pymodule]
+mod _native {
+    #[pymodule_export]
+    use crate::{
+        channel::Channel,
+        host::Host,
+        inbox::Inbox,
+        logging::log_to,
+        memory::{
+            buffer::{Buffer, Region, freeze},
+            dlpack::{describe_tensor, relabel_tensor},
+        },
+        op::Op,
+        reactor::Reactor,
+        request::Request,
+        schema::compile_protos,
+        server::Server,
+        stream::{Receiver, Sender, pipe},
+        tls::Tls,
+    };
+}

@@ -1,0 +1,5 @@
+//! Python's memory for ucrpc, and ucrpc's memory for Python.
+
+pub(crate) mod buffer;
+pub(crate) mod dlpack;
+pub(crate) mod export;

@@ -1,0 +1,96 @@
+//! The memory of Python's objects, through the buffer protocol.
+
+use std::{ffi::c_int, ptr::NonNull};
+
+use pyo3::{ffi, prelude::*};
+use ucrpc::{Bytes, RecvBuf};
+
+/// An export of a buffer. It is a Python object, so that it ends on a thread with the GIL, whichever thread drops it.
+#[pyclass(frozen)]
+struct View(Box<ffi::Py_buffer>);
+
+// SAFETY: the struct is only read until it is released, which happens with the GIL.
+unsafe impl Send for View {}
+// SAFETY: as for `Send`.
+unsafe impl Sync for View {}
+
+impl Drop for View {
+    fn drop(&mut self) {
+        // SAFETY: `PyObject_GetBuffer` has filled it, and Python drops its objects with the GIL.
+        unsafe { ffi::PyBuffer_Release(&raw mut *self.0) }
+    }
+}
+
+/// Contiguous memory, which Python can neither free nor move while this value lives.
+///
+/// Nothing can keep Python from using the memory meanwhile. As with `socket.send` and `socket.recv_into`, the program must not.
+pub(crate) struct Export {
+    start: NonNull<u8>,
+    len: usize,
+    views: Vec<Py<View>>,
+}
+
+// SAFETY: the views keep the memory in place, whichever thread uses it.
+unsafe impl Send for Export {}
+
+impl Export {
+    fn new(object: &Bound<'_, PyAny>, flags: c_int) -> PyResult<Self> {
+        let mut raw = Box::new(ffi::Py_buffer::new());
+        // SAFETY: both pointers are valid, and the box keeps the struct in one place, as exporters may expect.
+        if unsafe { ffi::PyObject_GetBuffer(object.as_ptr(), &raw mut *raw, flags) } != 0 {
+            return Err(PyErr::fetch(object.py()));
+        }
+        let start = NonNull::new(raw.buf.cast()).unwrap_or(NonNull::dangling());
+        let len = raw.len.cast_unsigned();
+        Ok(Self { start, len, views: vec![Py::new(object.py(), View(raw))?] })
+    }
+
+    pub(crate) fn readable(object: &Bound<'_, PyAny>) -> PyResult<Self> {
+        Self::new(object, ffi::PyBUF_SIMPLE)
+    }
+}
+
+impl AsRef<[u8]> for Export {
+    fn as_ref(&self) -> &[u8] {
+        // SAFETY: the views keep these bytes alive.
+        unsafe { std::slice::from_raw_parts(self.start.as_ptr(), self.len) }
+    }
+}
+
+struct Writable(Export);
+
+impl AsMut<[u8]> for Writable {
+    fn as_mut(&mut self) -> &mut [u8] {
+        // SAFETY: the view keeps these bytes alive, and was taken for writing. `targets` has checked that no other one overlaps.
+        unsafe { std::slice::from_raw_parts_mut(self.0.start.as_ptr(), self.0.len) }
+    }
+}
+
+/// The pieces of an attachment, without copies. Neighbours become one piece, which a peer may then read in place.
+pub(crate) fn pieces(objects: &[Bound<'_, PyAny>]) -> PyResult<Vec<Bytes>> {
+    let mut exports: Vec<Export> = Vec::with_capacity(objects.len());
+    for object in objects {
+        let next = Export::readable(object)?;
+        match exports.last_mut() {
+            _ if next.len == 0 => {}
+            Some(last) if last.as_ref().as_ptr_range().end == next.as_ref().as_ptr() => {
+                last.len += next.len;
+                last.views.extend(next.views);
+            }
+            _ => exports.push(next),
+        }
+    }
+    Ok(exports.into_iter().map(Bytes::from_owner).collect())
+}
+
+/// Buffers to receive into. Returns `None` if they overlap each other or one of the pieces that are `sent`, as tied weights do.
+pub(crate) fn targets(objects: &[Bound<'_, PyAny>], sent: &[Bytes]) -> PyResult<Option<Vec<RecvBuf>>> {
+    let exports = objects.iter().map(|object| Export::new(object, ffi::PyBUF_WRITABLE));
+    let mut exports = exports.collect::<PyResult<Vec<_>>>()?;
+    exports.retain(|export| export.len > 0);
+    let slices = exports.iter().map(Export::as_ref).chain(sent.iter().map(Bytes::as_ref));
+    let mut ranges: Vec<_> = slices.map(<[u8]>::as_ptr_range).collect();
+    ranges.sort_unstable_by_key(|range| range.start);
+    let are_apart = ranges.windows(2).all(|pair| pair[0].end <= pair[1].start);
+    Ok(are_apart.then(|| exports.into_iter().map(Writable).map(RecvBuf::from_owner).collect()))
+}

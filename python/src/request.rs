@@ -1,0 +1,172 @@
+//! A call as its handler in Python sees it.
+
+use std::{
+    pin::pin,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    task::{Context, Waker},
+    time::Instant,
+};
+
+use pyo3::prelude::*;
+use ucrpc::{
+    Bytes, CallContext, Metadata, Peer, Status, Streaming,
+    raw::{
+        call::{Inherited, RawMessage},
+        server::Stopping,
+        wire::MessageBuf,
+    },
+};
+
+use crate::{
+    errors::{Entries, Failure, ReceivedEntries, to_entries, to_metadata, to_status},
+    exchange::{Body, Exchange, Extras},
+    lock::lock,
+    memory::{buffer::Buffer, export::pieces},
+    stream::Receiver,
+};
+
+/// The metadata of a response, and its arrays, which must never change again.
+type Parts<'py> = Option<(Entries, Vec<Bound<'py, PyAny>>)>;
+
+#[pyclass(frozen, module = "ucrpc._native")]
+pub(crate) struct Request {
+    /// The call's number in its inbox.
+    #[pyo3(get)]
+    id: u64,
+    /// The method's number among all of the server.
+    #[pyo3(get)]
+    method: usize,
+    message: Bytes,
+    attachment: Bytes,
+    metadata: Metadata,
+    peer: Peer,
+    stopping: Mutex<Stopping>,
+    inherited: Inherited,
+    /// The handler has ended. Tasks that it has started may still have the request in their context variable.
+    is_done: AtomicBool,
+    messages: Mutex<Option<Streaming<RawMessage>>>,
+    exchange: Arc<Exchange>,
+}
+
+/// The parts of a request that are not in its context.
+pub(crate) struct Arrival {
+    pub(crate) method: usize,
+    pub(crate) message: Bytes,
+    pub(crate) messages: Option<Streaming<RawMessage>>,
+}
+
+impl Request {
+    pub(crate) fn new(id: u64, arrival: Arrival, context: &mut CallContext, exchange: Arc<Exchange>) -> Self {
+        Self {
+            id,
+            method: arrival.method,
+            message: arrival.message,
+            attachment: context.take_attachment(),
+            metadata: context.metadata().clone(),
+            peer: context.peer().clone(),
+            stopping: Mutex::new(context.stopping()),
+            inherited: context.inherited(),
+            is_done: AtomicBool::new(false),
+            messages: Mutex::new(arrival.messages),
+            exchange,
+        }
+    }
+
+    /// What the calls that the handler makes inherit.
+    pub(crate) fn inherited(&self) -> Inherited {
+        if self.is_done.load(Relaxed) { Inherited::NONE } else { self.inherited }
+    }
+
+    fn respond(&self, body: Body, parts: Parts<'_>) -> PyResult<()> {
+        let extras = parts.map(|(entries, arrays)| {
+            PyResult::Ok(Extras { metadata: to_metadata(&entries)?, attachment: pieces(&arrays)? })
+        });
+        self.exchange.answer(Ok((body, extras.transpose()?)));
+        Ok(())
+    }
+}
+
+#[pymethods]
+impl Request {
+    #[getter]
+    fn message(&self) -> &[u8] {
+        &self.message
+    }
+
+    #[getter]
+    fn attachment(&self) -> Option<Buffer> {
+        Buffer::of_attachment(self.attachment.clone())
+    }
+
+    #[getter]
+    fn metadata<'py>(&self, py: Python<'py>) -> ReceivedEntries<'py> {
+        to_entries(py, &self.metadata)
+    }
+
+    #[getter]
+    fn time_left(&self) -> Option<f64> {
+        self.inherited.deadline.remaining(Instant::now()).map(|left| left.as_secs_f64())
+    }
+
+    /// A handler that runs on the dispatcher's thread keeps that from noticing the deadline, so this reads the clock.
+    #[getter]
+    fn is_cancelled(&self) -> bool {
+        self.exchange.is_cancelled() || self.inherited.deadline.is_expired(Instant::now())
+    }
+
+    #[getter]
+    fn is_answered(&self) -> bool {
+        self.exchange.is_answered()
+    }
+
+    #[getter]
+    fn is_stopping(&self) -> bool {
+        pin!(&mut *lock(&self.stopping)).poll(&mut Context::from_waker(Waker::noop())).is_ready()
+    }
+
+    #[getter]
+    fn peer_address(&self) -> Option<String> {
+        self.peer.address().map(|address| address.to_string())
+    }
+
+    #[getter]
+    fn peer_name(&self) -> Option<&str> {
+        self.peer.certificate()?.name()
+    }
+
+    /// Takes the client's stream, if the method has one.
+    fn take_messages(&self) -> Option<Receiver> {
+        lock(&self.messages).take().map(Receiver::new)
+    }
+
+    fn reply(&self, message: &[u8], parts: Parts<'_>) -> PyResult<()> {
+        self.finish();
+        self.respond(Body::One(MessageBuf::copy_from_slice(message, 0)), parts)
+    }
+
+    /// Responds with a stream.
+    fn open(&self, messages: &Receiver, parts: Parts<'_>) -> PyResult<()> {
+        self.respond(Body::Many(messages.take()?), parts)
+    }
+
+    fn fail(&self, failure: Failure) {
+        self.finish();
+        self.exchange.answer(Err(to_status(failure)));
+    }
+
+    /// Notes the end of the handler.
+    fn finish(&self) {
+        self.is_done.store(true, Relaxed);
+    }
+}
+
+impl Drop for Request {
+    fn drop(&mut self) {
+        if !self.exchange.is_answered() {
+            self.exchange.answer(Err(Status::cancelled("the handler was dropped")));
+        }
+    }
+}

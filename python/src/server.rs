@@ -1,0 +1,93 @@
+//! Starting and stopping a server.
+
+use std::sync::{Arc, Mutex};
+
+use pyo3::prelude::*;
+use ucrpc::ServeError;
+
+use crate::{
+    errors::{invalid, setup_failed, to_duration},
+    host::Host,
+    limits,
+    lock::lock,
+    op::Op,
+    service::{Declaration, PythonService},
+    tls::Tls,
+};
+
+/// The default of `max_running_bytes` in Rust. It grows with `max_message`, so that the largest call always fits.
+const RUNNING_BYTES: u64 = 1 << 30;
+
+/// The attributes of `ServerSettings` in `_serving.py`.
+#[derive(FromPyObject)]
+struct Settings {
+    addresses: Vec<String>,
+    tls: Option<Py<Tls>>,
+    max_message: usize,
+    max_concurrency: Option<usize>,
+}
+
+#[pyclass(frozen, module = "ucrpc._native")]
+pub(crate) struct Server {
+    /// `None` after `release`.
+    running: Mutex<Option<Arc<ucrpc::Server>>>,
+    #[pyo3(get)]
+    addresses: Vec<String>,
+}
+
+#[pymethods]
+impl Server {
+    /// Without a host, the server runs on ucrpc's threads.
+    #[new]
+    fn new(
+        py: Python<'_>,
+        settings: Settings,
+        services: Vec<(String, Vec<Declaration>)>,
+        host: Option<PyRef<'_, Host>>,
+    ) -> PyResult<Self> {
+        // A client's unread responses may take half of this.
+        let running_bytes = RUNNING_BYTES.max((settings.max_message as u64).saturating_mul(2));
+        let mut builder = ucrpc::Server::builder()
+            .limits(limits::for_messages(settings.max_message)?)
+            .max_message(settings.max_message)
+            .max_running_bytes(running_bytes);
+        for address in settings.addresses {
+            builder = builder.listen(address);
+        }
+        for (name, methods) in services {
+            builder = builder.service(PythonService::new(name, methods));
+        }
+        if let Some(tls) = settings.tls {
+            builder = builder.tls(tls.get().0.clone());
+        }
+        if let Some(max) = settings.max_concurrency {
+            builder = builder.max_concurrency(max);
+        }
+        if let Some(host) = host {
+            builder = builder.on(host.dispatcher()?);
+        }
+        let server = py.detach(|| builder.start()).map_err(|error| match error {
+            ServeError::Transport(error) => setup_failed(error),
+            other => invalid(other),
+        })?;
+        let addresses = server.addresses().iter().map(ToString::to_string).collect();
+        Ok(Self { running: Mutex::new(Some(Arc::new(server))), addresses })
+    }
+
+    fn shutdown(&self, grace: f64) -> PyResult<Op> {
+        let grace = to_duration(grace)?;
+        let server = lock(&self.running).clone();
+        Ok(Op::new(async move {
+            if let Some(server) = server {
+                server.shutdown(grace).await;
+            }
+            Ok(None::<bool>)
+        }))
+    }
+
+    /// Stops the server at once, and frees its addresses.
+    fn release(&self, py: Python<'_>) {
+        let server = lock(&self.running).take();
+        py.detach(|| drop(server));
+    }
+}

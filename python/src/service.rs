@@ -1,0 +1,109 @@
+//! A service whose handlers are in Python.
+
+use std::sync::Arc;
+
+use pyo3::prelude::*;
+use ucrpc::{
+    Bytes, CallContext, Service, Status,
+    raw::{
+        call::{RawMessage, Reply},
+        service::{MethodDescriptor, MethodId, ReplyFuture, ServiceDescriptor, no_such_method},
+        streaming::ServedStream,
+        wire::MessageBuf,
+    },
+};
+
+use crate::{
+    exchange::{Answer, Body},
+    inbox::{Inbox, Queue},
+    request::Arrival,
+};
+
+/// A method as Python declares it: its name, its number, whether the client and the server stream, and who runs it.
+pub(crate) type Declaration = (String, usize, bool, bool, Py<Inbox>);
+
+struct Route {
+    method: usize,
+    queue: Arc<Queue>,
+}
+
+pub(crate) struct PythonService {
+    descriptor: &'static ServiceDescriptor,
+    /// In the order of the descriptor's methods.
+    routes: Vec<Route>,
+}
+
+impl PythonService {
+    /// A descriptor must be static, so each start of a server leaks the names of its methods.
+    pub(crate) fn new(name: String, methods: Vec<Declaration>) -> Self {
+        let mut routes = Vec::new();
+        let mut described = Vec::new();
+        for (name, method, client_streaming, server_streaming, inbox) in methods {
+            routes.push(Route { method, queue: inbox.get().0.clone() });
+            described.push(MethodDescriptor { name: name.leak(), client_streaming, server_streaming });
+        }
+        let descriptor = ServiceDescriptor { name: name.leak(), methods: described.leak() };
+        Self { descriptor: Box::leak(Box::new(descriptor)), routes }
+    }
+}
+
+impl Service for PythonService {
+    fn descriptor(&self) -> &'static ServiceDescriptor {
+        self.descriptor
+    }
+
+    fn call(&self, method: MethodId, mut context: CallContext, message: Bytes) -> ReplyFuture {
+        let index = method.0 as usize;
+        let Some((route, described)) = self.routes.get(index).zip(self.descriptor.methods.get(index)) else {
+            return no_such_method(context);
+        };
+        let queue = route.queue.clone();
+        let arrival = Arrival { method: route.method, message, messages: None };
+        if described.client_streaming || described.server_streaming {
+            let has_requests = described.client_streaming;
+            Box::pin(async move {
+                Reply { result: serve_stream(queue, arrival, has_requests, &mut context).await, context }
+            })
+        } else {
+            Box::pin(async move { Reply { result: serve(queue, arrival, &mut context).await, context } })
+        }
+    }
+}
+
+/// Puts what travels with the response into the context.
+fn unpack(answer: Answer, context: &mut CallContext) -> Result<Body, Status> {
+    let (body, extras) = answer?;
+    if let Some(extras) = extras {
+        context.response.metadata = extras.metadata;
+        context.set_attachment(extras.attachment);
+    }
+    Ok(body)
+}
+
+async fn serve(queue: Arc<Queue>, arrival: Arrival, context: &mut CallContext) -> Result<MessageBuf, Status> {
+    let pending = queue.push(arrival, context);
+    let answer = pending.answer().await;
+    pending.complete();
+    match unpack(answer, context)? {
+        Body::One(message) => Ok(message),
+        Body::Many(_) => Err(Status::internal("the method has answered with a stream, and is not declared so")),
+    }
+}
+
+async fn serve_stream(
+    queue: Arc<Queue>,
+    mut arrival: Arrival,
+    has_requests: bool,
+    context: &mut CallContext,
+) -> Result<MessageBuf, Status> {
+    let mut stream = ServedStream::accept::<RawMessage>(context)?;
+    arrival.messages = has_requests.then(|| stream.requests());
+    let pending = queue.push(arrival, context);
+    let answer = stream.run(pending.answer()).await?;
+    let last = match unpack(answer, context)? {
+        Body::One(message) => stream.reply(&RawMessage(message.freeze()))?,
+        Body::Many(messages) => stream.send(context, messages).await?,
+    };
+    pending.complete();
+    Ok(last)
+}

@@ -1,0 +1,37 @@
+"""The tests run against the installed package. `xtask/scripts/python.sh` builds it and the Rust peers."""
+
+import os
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+HERE = Path(__file__).parent
+
+# Test modules and child processes import the generated module, so it is made before they are collected.
+_generated = tempfile.TemporaryDirectory(prefix="ucrpc-tests-")
+subprocess.run([sys.executable, "-m", "ucrpc.gen", HERE / "probe.proto", "-o", _generated.name], check=True)
+sys.path.insert(0, _generated.name)
+os.environ["PYTHONPATH"] = os.pathsep.join([_generated.name, str(HERE), *filter(None, [os.environ.get("PYTHONPATH")])])
+
+from support import Child, listen_address, start_server  # noqa: E402
+
+
+def pytest_unconfigure() -> None:
+    _generated.cleanup()
+
+
+@pytest.fixture(scope="module", params=["tcp", "shm"])
+def transport(request: pytest.FixtureRequest) -> str:
+    """The two ways in which bytes travel without UCX."""
+    return str(request.param)
+
+
+@pytest.fixture
+def child(transport: str) -> Iterator[Child]:
+    """A server with async handlers in a process of its own, which the test may pause or kill."""
+    with start_server("async", listen_address(transport)) as server:
+        yield server

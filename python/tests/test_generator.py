@@ -1,0 +1,105 @@
+"""`python -m ucrpc.gen`: its code runs, and satisfies a strict type checker."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+from support import run
+
+SHOP = (
+    r"""
+syntax = "proto3";
+package shop.v1;
+import "google/protobuf/empty.proto";
+import "google/protobuf/timestamp.proto";
+import "common/money.proto";
+
+// Ends with a quote and has a backslash: \N "
+service Shop {
+  /* Has """
+    + '"""'
+    + r""" inside,
+     and two lines. */
+  rpc GetHTTPOrder(Order) returns (Order);
+  rpc Close(google.protobuf.Empty) returns (common.Order);
+  rpc Import(stream Order.Line) returns (stream Order.Line);
+}
+service Idle {}
+enum Color { RED = 0; None = 1; }
+message ShopClient {}
+message Order {
+  message Line { string str = 1; bytes bytes = 2; int32 int = 3; }
+  enum State { NEW = 0; PAID = 1; }
+  repeated Line lines = 1;
+  map<string, common.Money> prices = 2;
+  map<int32, string> names = 3;
+  State state = 4;
+  repeated Color colors = 5;
+  google.protobuf.Timestamp created_at = 6;
+  optional bool self = 7;
+  string from = 8;
+  oneof payment { string card = 9; double cash = 10; }
+}
+"""
+)
+
+MONEY = 'syntax = "proto2"; package common; message Money { required int64 cents = 1; } message Order {}'
+
+PROGRAM = """
+from collections.abc import AsyncIterator
+from google.protobuf.empty_pb2 import Empty
+import ucrpc
+from pkg.shop_rpc import Color, Money, ShopServiceBase, ShopServiceClient, common_Order, shop_v1_Order as Order
+
+class Shop(ShopServiceBase):
+    def get_http_order(self, order: Order, cx: ucrpc.Context) -> Order:
+        return order
+    async def close_(self, request: Empty, cx: ucrpc.Context) -> common_Order:
+        return common_Order()
+    async def import_(self, lines: AsyncIterator[Order.Line], cx: ucrpc.Context) -> AsyncIterator[Order.Line]:
+        async for line in lines:
+            yield line
+
+order = Order(lines=[Order.Line(str="a")], prices={"a": Money(cents=5)}, state=Order.State.PAID, colors=[Color.RED])
+with ucrpc.Server("mem://shop", Shop()) as server, ShopServiceClient(server.address, timeout=60) as shop:
+    reply = shop.get_http_order(order).message
+    shop.close_(Empty())
+    print(reply.prices["a"].cents + reply.created_at.seconds, [it.str for it in shop.import_(reply.lines)])
+    print(Order.State.Name(reply.state), reply.state == Order.PAID)
+
+def mistakes() -> None:
+    shop.get_http_order(Empty())  # type: ignore[arg-type]
+    shop.get_http_order(order, timout=1)  # type: ignore[call-arg]
+    Order(card=1)  # type: ignore[arg-type]
+    reply.absent  # type: ignore[attr-defined]
+"""
+
+
+def test_a_schema_with_imports_and_awkward_names(tmp_path: Path) -> None:
+    for name, text in {
+        "shop.proto": SHOP,
+        "common/money.proto": MONEY,
+        "pkg/__init__.py": "",
+        "use.py": PROGRAM,
+    }.items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(text)
+    run(sys.executable, "-m", "ucrpc.gen", "shop.proto", "-o", "pkg", cwd=tmp_path)
+    assert run(sys.executable, "-W", "error", "use.py", cwd=tmp_path).stdout == "5 ['a']\nPAID True\n"
+    run(sys.executable, "-m", "mypy", "--strict", "use.py", cwd=tmp_path)
+
+
+def test_two_modules_may_have_the_same_file(tmp_path: Path) -> None:
+    (tmp_path / "money.proto").write_text(MONEY)
+    for name in ("a.py", "b.py"):
+        run(sys.executable, "-m", "ucrpc.gen", "money.proto", "-o", name, cwd=tmp_path)
+    run(sys.executable, "-c", "import a, b; assert a.Money is b.Money", cwd=tmp_path)
+
+
+def test_mistakes_name_the_file_and_the_line(tmp_path: Path) -> None:
+    (tmp_path / "bad.proto").write_text('syntax = "proto3";\nmessage A { Absent a = 1; }')
+    for name, text in {"bad.proto": "bad.proto:2:", "gone.proto": "No such file"}.items():
+        command = [sys.executable, "-m", "ucrpc.gen", name]
+        done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+        assert done.returncode == 1 and text in done.stderr and "Traceback" not in done.stderr
+    assert [path.name for path in tmp_path.iterdir()] == ["bad.proto"]

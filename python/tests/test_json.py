@@ -1,0 +1,123 @@
+"""Services without a `.proto` file."""
+
+import asyncio
+import pickle
+from collections.abc import AsyncIterator, Iterator
+from pathlib import Path
+from typing import Any, assert_type
+
+import numpy as np
+import pytest
+from numpy.typing import NDArray
+from support import PATIENCE
+
+import ucrpc
+
+service = ucrpc.Service("test.Json")
+
+
+@service.method
+def identity(value: Any) -> Any:
+    return value
+
+
+@service.method
+async def scale(x: NDArray[np.float32], by: float = 2, *, label: str | None = None) -> NDArray[np.float32]:
+    x *= by
+    return x
+
+
+@service.method
+def rows(x: NDArray[Any]) -> Iterator[dict[str, Any]]:
+    for number, row in enumerate(x):
+        yield {"number": number, "row": row, "text": "a\nb"}
+
+
+@service.method
+async def words(text: str) -> AsyncIterator[str]:
+    for word in text.split():
+        yield word
+
+
+@pytest.fixture(scope="module")
+def address() -> Iterator[str]:
+    with ucrpc.Server("tcp://127.0.0.1:0", service) as server:
+        yield server.address
+
+
+@pytest.fixture
+def channel(address: str) -> ucrpc.Channel:
+    return ucrpc.Channel(address, timeout=PATIENCE)
+
+
+def test_values_come_back(channel: ucrpc.Channel) -> None:
+    remote: Any = channel.bind(identity)
+    value: Any
+    for value in (None, True, 1 << 70, float("inf"), 'é"$array"', b"\0\xff", b"", [1, {"$": [b"x", b"y"]}], {}):
+        assert remote(value) == value
+    assert remote((np.float32(1.5), np.int64(2), np.True_)) == [1.5, 2, True]
+    x = np.arange(3)
+    nested = remote({"$1": x, "deep": [x, x[:1], {"z": np.ones((2, 0))}]})
+    assert [it.tolist() for it in (nested["$1"], *nested["deep"][:2])] == [[0, 1, 2], [0, 1, 2], [0]]
+    assert nested["deep"][2]["z"].shape == (2, 0)
+
+
+def test_bound_functions_have_the_types_of_their_originals(channel: ucrpc.Channel, address: str) -> None:
+    x = np.ones(3, np.float32)
+    assert assert_type(channel.bind(scale)(x, by=3), NDArray[np.float32]).tolist() == [3, 3, 3]
+    assert channel.bind("test.Json/scale")(x=x, label=None).tolist() == [2, 2, 2]
+    assert channel.bind(scale, into={"result": x})(x) is x and x[0] == 2
+    assert list(assert_type(channel.bind(words)("a b"), ucrpc.Stream[str])) == ["a", "b"]
+    remote_rows: Any = channel.bind(rows)
+    assert [item["row"].tolist() for item in remote_rows(np.eye(2))] == [[1, 0], [0, 1]]
+    assert next(rows(np.eye(1)))["number"] == 0
+
+    async def main() -> None:
+        channel = ucrpc.AsyncChannel(address, timeout=PATIENCE)
+        assert assert_type(await channel.bind(scale)(x), NDArray[np.float32])[0] == 4
+        assert [assert_type(word, str) async for word in channel.bind(words)("a b")] == ["a", "b"]
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize(
+    ("arguments", "text"),
+    [
+        ({}, "'x' is missing"),
+        ({"x": np.ones(1, "f4"), "y": 1}, "no parameter 'y'"),
+        ({"x": [1.0]}, "'x' must be .*, not list"),
+        ({"x": np.ones(1)}, "not an array of float64"),
+        ({"x": np.ones(1, "f4"), "by": "2"}, "'by' must be float, not str"),
+        ({"x": np.ones(1, "f4"), "label": 2}, "'label' must be"),
+    ],
+)
+def test_arguments_that_do_not_fit_fail_the_call(channel: ucrpc.Channel, arguments: Any, text: str) -> None:
+    with pytest.raises(ucrpc.InvalidArgument, match=text):
+        channel.bind(scale)(**arguments)
+
+
+def test_mistakes_of_the_caller_are_named(channel: ucrpc.Channel) -> None:
+    remote: Any = channel.bind(identity)
+    with pytest.raises(TypeError, match="set is neither JSON nor an array"):
+        remote({1})
+    with pytest.raises(ValueError, match="reserved"):
+        remote({"$array": "x"})
+    with pytest.raises(TypeError, match="positional"):
+        remote(1, 2)
+    with pytest.raises(TypeError, match="both"):
+        remote(1, value=2)
+
+
+def test_malformed_messages_fail_one_call_and_nothing_is_unpickled(channel: ucrpc.Channel, tmp_path: Path) -> None:
+    class Trap:
+        def __reduce__(self) -> Any:
+            return Path.touch, (tmp_path / "unpickled",)
+
+    wrong = [b"", b"[]", b"\xff", b"[" * 200_000, b'{"value":{"$array":"x"}}', b'{"value":{"$bytes":[]}}']
+    for message in (*wrong, pickle.dumps(Trap())):
+        with pytest.raises(ucrpc.InvalidArgument):
+            channel.call("test.Json/identity", message)
+    assert not list(tmp_path.iterdir())
+    assert channel.call("test.Json/identity", b'{"value": [1]}').message == b"[1]"
+    sources = [path.read_text() for path in Path(ucrpc.__file__).parent.rglob("*.py")]
+    assert not any("import pickle" in source or "np.load" in source for source in sources)

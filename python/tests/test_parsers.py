@@ -1,0 +1,59 @@
+"""Seeded properties of the parsers that read what a peer sends."""
+
+import math
+import random
+from pathlib import Path
+
+import numpy as np
+import pytest
+from parsers import is_accepted
+from support import HERE
+
+from ucrpc import _dtypes, _json, _layout
+
+
+def random_arrays(chance: random.Random) -> dict[str, _dtypes.Array]:
+    arrays = {}
+    for _ in range(chance.randint(1, 4)):
+        name = "".join(chance.choices('ab$"\\\n\0é\U0001f600', k=chance.randint(0, 3)))
+        dtype = _dtypes.by_name(chance.choice([*_dtypes.STANDARD, *_dtypes.EXTENDED]))
+        shape = [chance.randint(0, 3) for _ in range(chance.randint(0, 3))]
+        arrays[name] = np.frombuffer(chance.randbytes(math.prod(shape) * dtype.itemsize), dtype).reshape(shape)
+    return arrays
+
+
+def test_any_arrays_come_back() -> None:
+    def outline(arrays: dict[str, _dtypes.Array]) -> object:
+        return [(name, array.dtype, array.shape, array.tobytes()) for name, array in arrays.items()]
+
+    chance = random.Random(1)
+    for _ in range(1000):
+        arrays = random_arrays(chance)
+        assert outline(_json.decode_item(_json.encode_item(arrays))) == outline(arrays)
+
+
+def test_a_mutated_item_is_refused_or_is_what_it_describes() -> None:
+    chance = random.Random(2)
+    insertions = [b"", b"-", b"0", b"9" * 19, b"null", b"true", b"e9", b".0", b"\xff", b"\n", b"[", b"]", b",", b'"']
+    accepted = 0
+    for _ in range(1000):
+        valid = _json.encode_item(random_arrays(chance))
+        for _ in range(20):
+            item = bytearray(valid)
+            for _ in range(chance.randint(1, 2)):
+                at = chance.randrange(len(item))
+                item[at : at + chance.randint(0, 2)] = chance.choice(insertions)
+            accepted += is_accepted(bytes(item))
+    assert 200 < accepted < 10_000
+
+
+@pytest.mark.parametrize("path", sorted((HERE / "corpus").iterdir()), ids=lambda path: path.name)
+def test_the_corpus_is_read_as_its_names_say(path: Path) -> None:
+    assert is_accepted(path.read_bytes()) == path.name.startswith("valid")
+
+
+def test_a_description_in_a_stream_has_the_limit_of_one_in_metadata() -> None:
+    frame = len(_layout.describe({"": np.empty(0, "int8")}))
+    longest = _json.encode_item({"x" * (_layout._MAX_BYTES - frame): np.empty(0, "int8")})
+    assert is_accepted(longest)
+    assert not is_accepted(longest.replace(b"\n", b"\n ", 1))

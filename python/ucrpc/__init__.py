@@ -1,0 +1,81 @@
+"""RPC with arrays over shared memory, RDMA and TCP.
+
+`Server` and `AsyncServer` run services, and `Channel` and `AsyncChannel` call them. A service is either generated
+from a `.proto` file by `python -m ucrpc.gen`, or made of functions with `Service`.
+
+Three rules hold everywhere:
+
+- When a call has returned or raised, its arrays are the caller's again.
+- A received array is private and writable, unless you ask for a read-only view.
+- No thread of the native library takes the GIL.
+
+Nothing is ever unpickled. The manual is `docs/python.md` in the repository.
+"""
+
+from ._arrays import ArrayLike
+from ._async_channel import AsyncChannel, AsyncStream
+from ._async_server import AsyncServer
+from ._channel import Channel, Stream
+from ._context import Context, Requests, context
+from ._errors import (
+    AlreadyExists,
+    Cancelled,
+    DeadlineExceeded,
+    Internal,
+    InvalidArgument,
+    NotFound,
+    PermissionDenied,
+    ResourceExhausted,
+    RpcError,
+    Unauthenticated,
+    Unavailable,
+    Unimplemented,
+)
+from ._memory import Region, freeze
+from ._native import Tls
+from ._options import CallOptions, ChannelOptions, StreamOptions
+from ._received import Reply
+from ._server import Server, serve
+from ._service import Method, Service
+from ._serving import ServerOptions
+
+__all__ = [
+    "AlreadyExists",
+    "ArrayLike",
+    "AsyncChannel",
+    "AsyncServer",
+    "AsyncStream",
+    "CallOptions",
+    "Cancelled",
+    "Channel",
+    "ChannelOptions",
+    "Context",
+    "DeadlineExceeded",
+    "Internal",
+    "InvalidArgument",
+    "Method",
+    "NotFound",
+    "PermissionDenied",
+    "Region",
+    "Reply",
+    "Requests",
+    "ResourceExhausted",
+    "RpcError",
+    "Server",
+    "ServerOptions",
+    "Service",
+    "Stream",
+    "StreamOptions",
+    "Tls",
+    "Unauthenticated",
+    "Unavailable",
+    "Unimplemented",
+    "context",
+    "freeze",
+    "serve",
+]
+
+# Tracebacks and pickles then name the public module, so the private ones can be rearranged.
+for _exported in map(globals().get, __all__):
+    if isinstance(_exported, type) and issubclass(_exported, RpcError):
+        _exported.__module__ = __name__

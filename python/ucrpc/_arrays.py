@@ -1,0 +1,93 @@
+"""Turns what programs pass as arrays into NumPy's, and those into the bytes of an attachment."""
+
+import array
+import mmap
+from collections.abc import Mapping
+from typing import Any, TypeAlias
+
+import numpy as np
+
+from . import _dlpack, _dtypes, _native
+from ._dtypes import Array
+
+ArrayLike: TypeAlias = (
+    np.ndarray[Any, Any] | np.generic | _dlpack.Tensor | bytes | bytearray | memoryview | array.array | mmap.mmap  # type: ignore[type-arg]
+)
+"""Host memory with the buffer protocol or DLPack: arrays of NumPy, tensors of torch, `bytes` and the like."""
+
+
+def to_array(value: Any) -> Array:
+    """An array that shares the memory of `value`."""
+    if type(value) is np.ndarray:
+        return value
+    if isinstance(value, np.ndarray | np.generic):
+        if hasattr(value, "mask"):
+            raise TypeError("a masked array would lose its mask: send its data and its mask as two arrays")
+        return np.asarray(value)
+    try:
+        return np.asarray(memoryview(value))
+    except (TypeError, BufferError):
+        if not hasattr(value, "__dlpack__"):
+            raise TypeError(f"{type(value).__name__} has neither the buffer protocol nor DLPack") from None
+    return _dlpack.to_array(value)
+
+
+def to_arrays(values: Mapping[str, ArrayLike]) -> dict[str, Array]:
+    if type(values) is not dict and not isinstance(values, Mapping):
+        raise TypeError(f'arrays have names, as in {{"x": x}}, but this is a {type(values).__name__}')
+    arrays = {}
+    for name, value in values.items():
+        if not isinstance(name, str):
+            raise TypeError(f"the name of an array must be a str, not {name!r}")
+        try:
+            arrays[name] = to_array(value)
+            _dtypes.name_of(arrays[name].dtype)
+        except TypeError as error:
+            raise TypeError(f"array {name!r}: {error}") from None
+    return arrays
+
+
+def wire_dtype(array: Array) -> _dtypes.Dtype:
+    return _dtypes.by_name(_dtypes.name_of(array.dtype))
+
+
+def is_packed(array: Array) -> bool:
+    """Returns true if the array's memory is its form on the wire."""
+    return array.flags.c_contiguous and array.dtype == wire_dtype(array)
+
+
+def packed(array: Array) -> Array:
+    return array if is_packed(array) else array.astype(wire_dtype(array), order="C")
+
+
+def _owner(array: Array) -> object:
+    owner: Any = array
+    while True:
+        if isinstance(owner, memoryview):
+            owner = owner.obj
+        elif isinstance(owner, np.ndarray) and owner.base is not None:
+            owner = owner.base
+        else:
+            return owner
+
+
+def is_immutable(array: Array) -> bool:
+    """A read-only flag is not enough, because other views may write. Even `bytes` can be behind an unpickled array."""
+    owner: Any = array
+    while isinstance(owner, np.ndarray | memoryview):
+        if isinstance(owner, memoryview):
+            if not owner.readonly:
+                return False
+            owner = owner.obj
+        elif owner.flags.writeable:
+            return False
+        else:
+            owner = owner.base
+    return type(owner) is bytes or (type(owner) is _native.Buffer and owner.is_immutable)
+
+
+def snapshot(array: Array) -> Array:
+    """The form on the wire, for bytes that leave after the program has got its array back."""
+    if is_packed(array) and (type(_owner(array)) is _native.Buffer or is_immutable(array)):
+        return array
+    return array.astype(wire_dtype(array), order="C")

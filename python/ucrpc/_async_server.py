@@ -1,0 +1,166 @@
+"""The server for asyncio. Its connections are served by the loop's own thread."""
+
+import asyncio
+import contextvars
+import os
+import sys
+import time
+from collections.abc import Sequence
+from typing import Self, Unpack
+
+from . import _native
+from ._context import current
+from ._reactor import finish
+from ._service import Servable
+from ._serving import GRACE, LINGER, Plan, ServerOptions
+
+# For so many seconds, requests whose handlers never wait are served without a turn of the loop.
+_TIME_SLICE = 250e-6
+
+
+class AsyncServer:
+    """Serves on the running event loop from now on, until it is closed.
+
+    `address` may be a list. Each call of an `async def` handler is a task, which is cancelled when its caller gives up.
+    Plain handlers run on threads. `ServerOptions` describes the keyword arguments.
+    """
+
+    def __init__(self, address: str | Sequence[str], *services: Servable, **options: Unpack[ServerOptions]):
+        plan = Plan(address, services, options)
+        try:
+            self._loop = asyncio.get_running_loop()
+        except RuntimeError:
+            raise RuntimeError("an AsyncServer needs a running event loop: outside one, use Server") from None
+        self._handlers = plan.handlers
+        self._tasks: dict[int, asyncio.Task[None]] = {}
+        self._closing: asyncio.Task[None] | None = None
+        self._closed = asyncio.Event()
+        self._process = os.getpid()
+        self._inbox = _native.Inbox(True)
+        self._plain_inbox = _native.Inbox(False)
+        self._host = _native.Host()
+        try:
+            self._native = plan.start(lambda it: self._inbox if it.is_async else self._plain_inbox, self._host)
+            self._descriptor = self._host.descriptor()
+        except BaseException:
+            self._host.close()
+            raise
+        if not all(handler.is_async for handler in plan.handlers):
+            plan.start_workers(self._plain_inbox, max(plan.settings.workers, 1))
+        self._has_served = False
+        self._timer: asyncio.TimerHandle | None = None
+        self._soon: asyncio.Handle | None = self._loop.call_soon(self._on_soon)
+        self._loop.add_reader(self._descriptor, self._on_readable)
+
+    @property
+    def address(self) -> str:
+        """The first address, with the port that the system has chosen in place of 0."""
+        return self._native.addresses[0]
+
+    @property
+    def addresses(self) -> list[str]:
+        """All addresses."""
+        return self._native.addresses
+
+    def _on_readable(self) -> None:
+        if self._soon is None:
+            self._serve()
+
+    def _on_soon(self) -> None:
+        self._soon = None
+        self._serve()
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        self._on_readable()
+
+    def _serve(self) -> None:
+        """Runs the dispatcher, and starts handlers."""
+        tasks = self._tasks
+        until = time.monotonic() + _TIME_SLICE
+        while True:
+            # A spin would delay the handlers that wait for the loop.
+            requests, cancelled = self._host.turn(self._inbox, self._has_served and not tasks)
+            self._has_served = bool(requests)
+            for number in cancelled:
+                self._cancel(number)
+            if not requests:
+                break
+            running = len(tasks)
+            for request in requests:
+                self._start(request)
+            del requests, request
+            if len(tasks) > running or time.monotonic() > until:
+                self._soon = self._loop.call_soon(self._on_soon)
+                return
+        self._sleep(self._host.timeout())
+
+    def _sleep(self, timeout: float) -> None:
+        if timeout == 0:
+            self._soon = self._loop.call_soon(self._on_soon)
+            return
+        due = self._loop.time() + timeout
+        if self._timer is None or self._timer.when() > due:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer = self._loop.call_at(due, self._on_timer)
+
+    def _start(self, request: _native.Request) -> None:
+        handler = self._handlers[request.method].run_async(request, self._tasks)
+        if sys.version_info >= (3, 12):
+            task = asyncio.Task(handler, loop=self._loop, eager_start=True)
+        else:
+            task = self._loop.create_task(handler)
+        if not task.done():
+            self._tasks[request.id] = task
+
+    def _cancel(self, number: int) -> None:
+        if (task := self._tasks.get(number)) is not None:
+            task.cancel()
+            # A task that has not started will not remove itself.
+            task.add_done_callback(lambda _: self._tasks.pop(number, None))
+
+    async def close(self, grace: float = GRACE) -> None:
+        """Takes no new calls, gives the running ones `grace` seconds, and cancels the rest.
+
+        In a handler, this returns at once. Cancelling it ends the grace period.
+        """
+        if self._process != os.getpid():
+            return
+        if self._closing is None:
+            shutdown = self._native.shutdown(grace)
+            self._closing = self._loop.create_task(self._close(shutdown), context=contextvars.Context())
+        if current.get() is None:
+            await self._closing
+
+    async def _close(self, shutdown: _native.Op) -> None:
+        try:
+            await finish(shutdown)
+        finally:
+            self._release()
+        if self._tasks:
+            await asyncio.wait(self._tasks.values(), timeout=LINGER)
+
+    def _release(self) -> None:
+        self._loop.remove_reader(self._descriptor)
+        os.close(self._descriptor)
+        for handle in (self._timer, self._soon):
+            if handle is not None:
+                handle.cancel()
+        self._native.release()
+        self._host.close()
+        self._plain_inbox.close()
+        for number, task in list(self._tasks.items()):
+            if not task.cancelling():
+                self._cancel(number)
+        self._closed.set()
+
+    async def wait(self) -> None:
+        """Waits until the server is closed."""
+        await self._closed.wait()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self.close()

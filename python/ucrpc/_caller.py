@@ -1,0 +1,129 @@
+"""What the blocking channel and that for asyncio have in common."""
+
+import errno
+import os
+import weakref
+from collections.abc import Sequence
+from typing import Any, NoReturn, Unpack
+
+from . import _json, _logging, _native
+from ._context import current
+from ._errors import bad_response
+from ._layout import Malformed
+from ._options import (
+    CALL_OPTIONS,
+    STREAM_OPTIONS,
+    CallOptions,
+    ChannelOptions,
+    ChannelSettings,
+    check_names,
+    check_types,
+)
+from ._received import Reply
+from ._service import Method
+
+_channels: weakref.WeakSet["Caller"] = weakref.WeakSet()
+# What a forked child has inherited. It must not use these channels, and need not close them.
+_inherited: list[_native.Channel] = []
+
+
+class Caller:
+    def __init__(self, address: str | Sequence[str], **options: Unpack[ChannelOptions]):
+        check_names(options, ChannelOptions.__optional_keys__)
+        if isinstance(address, Caller):
+            raise TypeError(f"a client needs a channel of its own kind, not a {type(address).__name__}")
+        self._settings = ChannelSettings([address] if isinstance(address, str) else list(address), **options)
+        check_types(self._settings, options)
+        self._is_closed = False
+        self._native: _native.Channel | None = None
+        self._reopen()
+        _channels.add(self)
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("a channel or a client cannot be pickled: give the other process its address")
+
+    def _reopen(self) -> _native.Channel:
+        if self._is_closed:
+            raise ValueError("the channel is closed")
+        _logging.forward()
+        self._native = _native.Channel(self._settings)
+        return self._native
+
+    def _close(self) -> None:
+        self._is_closed = True
+        self._native = None
+
+    @property
+    def transports(self) -> list[str]:
+        """What each open connection runs over: "shm", "ucx", "tcp", "unix" or "mem"."""
+        return [] if self._native is None else self._native.transports()
+
+
+def parent() -> _native.Request | None:
+    """The call whose handler is running. Nested calls inherit its deadline and its trace."""
+    served = current.get()
+    return None if served is None else served._request
+
+
+def _after_fork() -> None:
+    for channel in _channels:
+        if channel._native is not None:
+            _inherited.append(channel._native)
+            channel._native = None
+
+
+os.register_at_fork(after_in_child=_after_fork)
+
+
+class Producer:
+    """The end of a stream of requests that the program's iterator fills."""
+
+    def __init__(self) -> None:
+        self.sender, self.messages = _native.pipe()
+        self.error: Exception | None = None
+
+    def fail(self, error: BaseException) -> None:
+        if isinstance(error, Exception):
+            self.error = error
+        self.sender.fail((errno.ECANCELED, f"the client's iterator has raised {type(error).__name__}", []))
+
+    def raise_error(self) -> None:
+        """If the iterator has made the call fail, its exception says more than the call's."""
+        if self.error is not None:
+            raise self.error from None
+
+
+class Binding:
+    """Turns the arguments of a bound function into a call, and the reply into its result."""
+
+    def __init__(self, method: Method[..., Any] | str, options: CallOptions):
+        if not isinstance(method, Method | str):
+            raise TypeError("bind takes a function with the decorator Service.method, or a name like demo.Model/scale")
+        self.path = method if isinstance(method, str) else method._path
+        self.is_stream = not isinstance(method, str) and method._is_stream
+        self._positional = [] if isinstance(method, str) else method._parameters.positional
+        check_names(options, (STREAM_OPTIONS if self.is_stream else CALL_OPTIONS) - {"send"})
+        self._options = options
+
+    def encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[bytes, CallOptions]:
+        if len(args) > len(self._positional):
+            raise TypeError(f"{self.path} takes {len(self._positional)} positional arguments here: name the others")
+        arguments = dict(zip(self._positional, args, strict=False), **kwargs)
+        if len(arguments) < len(args) + len(kwargs):
+            raise TypeError(f"{self.path} has got an argument both by position and by name")
+        message, arrays = _json.encode(arguments)
+        return message, {**self._options, "send": arrays} if arrays else self._options
+
+    @staticmethod
+    def decode(reply: Reply[bytes]) -> Any:
+        try:
+            return _json.decode(reply.message, reply.arrays)
+        except Malformed as error:
+            raise bad_response(str(error)) from None
+
+    @staticmethod
+    def decode_item(item: bytes) -> Any:
+        try:
+            return _json.decode_item(item)
+        except Malformed as error:
+            raise bad_response(str(error)) from None

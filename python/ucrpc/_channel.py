@@ -1,0 +1,165 @@
+"""The blocking channel."""
+
+import contextvars
+import threading
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
+from typing import Any, ParamSpec, Self, TypeVar, Unpack, overload
+
+from . import _native
+from ._caller import Binding, Caller, Producer, parent
+from ._errors import RpcError
+from ._options import CALL_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared
+from ._received import Contents, Received, Reply, unpack_response
+from ._service import Method
+
+P = ParamSpec("P")
+T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
+
+
+class Stream(Received, Iterator[T_co]):
+    """The messages that a server streams. If the stream breaks off, reading raises an `RpcError`.
+
+    Closing or dropping it cancels the call. `metadata`, `arrays` and `views` are those of the response that opened it.
+    """
+
+    def __init__(
+        self,
+        messages: _native.Receiver,
+        contents: Contents | None,
+        decode: Callable[[bytes], T_co],
+        producer: Producer | None,
+    ):
+        self._messages = messages
+        self._contents = contents
+        self._decode = decode
+        self._producer = producer
+        # The native stream wakes only its last reader.
+        self._reading = threading.Lock()
+
+    def __next__(self) -> T_co:
+        try:
+            with self._reading:
+                message = self._messages.next().wait()
+        except RpcError:
+            if self._producer is not None:
+                self._producer.raise_error()
+            raise
+        if message is None:
+            raise StopIteration
+        return self._decode(message)
+
+    def close(self) -> None:
+        """Cancels the call unless it has ended. Any thread may do this."""
+        self._messages.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.close()
+
+
+def _produce(requests: Iterator[bytes]) -> Producer:
+    """Sends requests from a thread of their own, so that an iterator that blocks delays no reply and no deadline."""
+    producer = Producer()
+
+    def send_all() -> None:
+        try:
+            if all(producer.sender.send(request).wait() for request in requests):
+                producer.sender.finish()
+        except BaseException as error:
+            producer.fail(error)
+
+    threading.Thread(target=contextvars.copy_context().run, args=(send_all,), name="ucrpc-send", daemon=True).start()
+    return producer
+
+
+class Channel(Caller):
+    """Carries blocking calls to a server, to a list of its replicas, or to a cluster such as "dns://store:8000".
+
+    The first call connects it, and it reconnects by itself, also in a forked child. Any thread may use it. Ctrl-C
+    cancels a call. `ChannelOptions` describes the keyword arguments.
+    """
+
+    def call(self, method: str, message: bytes = b"", **options: Unpack[CallOptions]) -> Reply[bytes]:
+        """Calls "package.Service/Method" with a serialized message."""
+        native = self._native or self._reopen()
+        if type(message) is not bytes:
+            raise TypeError(f"the message must be bytes, not {type(message).__name__}: arrays go into send=")
+        if not options:
+            body, parts = native.call(method, message, None, parent()).wait()
+            return Reply(body, None if parts is None else unpack_response(parts, None))
+        prepared = Prepared(options, CALL_OPTIONS)
+        body, parts = native.call(method, message, prepared, parent()).wait()
+        return Reply(body, unpack_response(parts, prepared.into))
+
+    def _upload(self, method: str, requests: Iterator[bytes], options: CallOptions) -> Reply[bytes]:
+        native = self._native or self._reopen()
+        prepared = Prepared(options, CALL_OPTIONS)
+        producer = _produce(requests)
+        try:
+            body, parts = native.call(method, producer.messages, prepared, parent()).wait()
+        except RpcError:
+            producer.raise_error()
+            raise
+        finally:
+            producer.messages.close()
+        return Reply(body, unpack_response(parts, prepared.into))
+
+    def _open(
+        self, method: str, request: bytes | Iterator[bytes], decode: Callable[[bytes], T], options: CallOptions
+    ) -> Stream[T]:
+        native = self._native or self._reopen()
+        prepared = Prepared(options, STREAM_OPTIONS)
+        if isinstance(request, bytes):
+            messages, parts = native.open(method, request, prepared, parent()).wait()
+            return Stream(messages, unpack_response(parts, None), decode, None)
+        producer = _produce(request)
+        try:
+            messages, parts = native.open(method, producer.messages, prepared, parent()).wait()
+        finally:
+            producer.messages.close()
+        return Stream(messages, unpack_response(parts, None), decode, producer)
+
+    @overload
+    def bind(self, method: Method[P, Coroutine[Any, Any, T]], **options: Unpack[CallOptions]) -> Callable[P, T]: ...
+    @overload
+    def bind(
+        self, method: Method[P, Iterator[T] | AsyncIterator[T]], **options: Unpack[CallOptions]
+    ) -> Callable[P, Stream[T]]: ...
+    @overload
+    def bind(self, method: Method[P, T], **options: Unpack[CallOptions]) -> Callable[P, T]: ...
+    @overload
+    def bind(self, method: str, **options: Unpack[CallOptions]) -> Callable[..., Any]: ...
+    def bind(self, method: Method[..., Any] | str, **options: Unpack[CallOptions]) -> Callable[..., Any]:
+        """Returns a function that calls a method of a `Service` on the server, with these options.
+
+        A name such as "demo.Model/scale" also works for methods that do not stream. Pass all arguments by name then.
+        """
+        binding = Binding(method, options)
+
+        def remote(*args: Any, **kwargs: Any) -> Any:
+            message, options = binding.encode(args, kwargs)
+            if binding.is_stream:
+                return self._open(binding.path, message, binding.decode_item, options)
+            return binding.decode(self.call(binding.path, message, **options))
+
+        return remote
+
+    def connect(self) -> None:
+        """Waits until a connection is open that uses the fastest transport of both sides.
+
+        Without this, the first calls to an `auto://` address may travel over TCP.
+        """
+        (self._native or self._reopen()).connected().wait()
+
+    def close(self) -> None:
+        """Refuses further calls. The connections close when the calls and streams in flight have ended."""
+        self._close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.close()

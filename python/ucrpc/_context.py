@@ -1,0 +1,138 @@
+"""The call that a handler serves."""
+
+import asyncio
+import contextvars
+import os
+import threading
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from typing import Any, TypeVar
+
+from . import _arrays, _layout, _metadata, _native
+from ._arrays import ArrayLike
+from ._dtypes import Array
+from ._errors import bad_request
+from ._options import with_description
+from ._reactor import finish
+from ._received import Contents, Received
+
+T_co = TypeVar("T_co", covariant=True)
+
+
+class Context(Received):
+    """The call that a handler serves: the caller's `metadata`, `arrays` and `views`, and what to `send` back."""
+
+    __slots__ = ("_request", "_response")
+
+    def __init__(self, request: _native.Request):
+        self._request = request
+        self._contents = None
+        self._response: tuple[dict[str, str], dict[str, Array]] | None = None
+
+    def _get(self) -> Contents:
+        if self._contents is None:
+            metadata = _metadata.decode(self._request.metadata)
+            try:
+                sources = _layout.views(metadata.pop(_layout.KEY, None), self._request.attachment or b"")
+            except _layout.Malformed as error:
+                raise bad_request(str(error)) from None
+            self._contents = Contents(metadata, sources)
+        return self._contents
+
+    def send(self, arrays: Mapping[str, ArrayLike] | None = None, *, metadata: Mapping[str, str] | None = None) -> None:
+        """Adds arrays and metadata to the response. They are not sent if the handler raises.
+
+        The arrays are copied now, unless they are `bytes`, received views, or come from `freeze` or a `Region`.
+        """
+        if self._request.is_answered:
+            raise RuntimeError("the response has left: for a stream, call send() and then return an iterator")
+        if self._response is None:
+            self._response = ({}, {})
+        if metadata is not None:
+            self._response[0].update(metadata)
+        if arrays is not None:
+            for name, array in _arrays.to_arrays(arrays).items():
+                self._response[1][name] = _arrays.snapshot(array)
+
+    def _parts(self) -> tuple[_metadata.Entries, list[Array]] | None:
+        if self._response is None:
+            return None
+        metadata, arrays = self._response
+        return with_description(metadata, arrays), list(arrays.values())
+
+    @property
+    def time_left(self) -> float | None:
+        """Seconds until the caller's deadline, or `None` without one. Calls that the handler makes inherit it."""
+        return self._request.time_left
+
+    @property
+    def cancelled(self) -> bool:
+        """True if nobody waits for the response any more. An `async def` handler also gets a `CancelledError`.
+
+        A plain handler of a server without workers sees only its deadline here.
+        """
+        return self._request.is_cancelled
+
+    @property
+    def stopping(self) -> bool:
+        """True once the server has begun to close. A stream that would go on for ever should end then."""
+        return self._request.is_stopping
+
+    @property
+    def peer_address(self) -> str | None:
+        """The caller's IP address and port. `None` over shared memory and Unix sockets."""
+        return self._request.peer_address
+
+    @property
+    def peer_name(self) -> str | None:
+        """The SPIFFE id or else the first DNS name in the caller's verified certificate. `None` without one."""
+        return self._request.peer_name
+
+
+class Requests(Iterator[T_co], AsyncIterator[T_co]):
+    """The messages that a client streams. A plain handler reads them with `for`, an async one with `async for`.
+
+    If the stream breaks off, that raises an `RpcError`.
+    """
+
+    def __init__(self, messages: _native.Receiver, decode: Callable[[bytes], Any]):
+        self._messages = messages
+        self._decode: Callable[[bytes], T_co] = decode
+        # The native stream wakes only its last reader.
+        self._reading = threading.Lock()
+
+    def __next__(self) -> T_co:
+        if _runs_on_loop():
+            raise RuntimeError("this would block the loop that receives the messages: use `async for`")
+        with self._reading:
+            message = self._messages.next().wait()
+        if message is None:
+            raise StopIteration
+        return self._decode(message)
+
+    async def __anext__(self) -> T_co:
+        message = await finish(self._messages.next())
+        if message is None:
+            raise StopAsyncIteration
+        return self._decode(message)
+
+
+def _runs_on_loop() -> bool:
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return False
+    return True
+
+
+current: contextvars.ContextVar[Context | None] = contextvars.ContextVar("ucrpc.context", default=None)
+
+# A child that a handler forks does not serve its call.
+os.register_at_fork(after_in_child=lambda: current.set(None))
+
+
+def context() -> Context:
+    """The context of the handler that is running. Raises `LookupError` outside a handler."""
+    served = current.get()
+    if served is None:
+        raise LookupError("no handler is running")
+    return served

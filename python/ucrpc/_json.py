@@ -1,0 +1,90 @@
+"""Values as JSON, with their arrays beside it. `docs/wire-format.md` defines the format."""
+
+import json
+from typing import Any
+
+import numpy as np
+
+from . import _arrays, _layout
+from ._dtypes import Array
+from ._layout import Malformed
+
+_ARRAY = "$array"
+_BYTES = "$bytes"
+
+
+def encode(value: Any) -> tuple[bytes, dict[str, Array]]:
+    """The JSON, and the arrays that it refers to. An array in a top-level dictionary has its key as its name."""
+    arrays: dict[str, Array] = {}
+    names: dict[int, str] = {}
+    references = 0
+
+    def refer(item: Any) -> Any:
+        nonlocal references
+        if isinstance(item, np.generic) and item.dtype.kind in "biuf":
+            return item.item()
+        if not names:
+            members = value.items() if isinstance(value, dict) else [("result", value)]
+            names.update({id(member): key for key, member in members if isinstance(key, str)})
+        try:
+            array = _arrays.to_array(item)
+        except TypeError:
+            if hasattr(item, "__dlpack__"):
+                raise
+            raise TypeError(f"{type(item).__name__} is neither JSON nor an array, and nothing is pickled") from None
+        name = names.get(id(item))
+        if name is None:
+            name = f"${len(arrays)}"
+            while isinstance(value, dict) and name in value:
+                name += "$"
+        arrays[name] = array
+        references += 1
+        return {_BYTES if isinstance(item, bytes | bytearray) else _ARRAY: name}
+
+    text = json.dumps(value, separators=(",", ":"), default=refer)
+    if text.count(f'{{"{_ARRAY}":') + text.count(f'{{"{_BYTES}":') != references:
+        raise ValueError(f"the keys {_ARRAY} and {_BYTES} are reserved")
+    return text.encode(), arrays
+
+
+def decode(message: bytes, arrays: dict[str, Array]) -> Any:
+    """Raises `Malformed` if the peer has made a mistake."""
+    copies: dict[str, bytes] = {}
+
+    def resolve(members: dict[str, Any]) -> Any:
+        if len(members) != 1 or not (_ARRAY in members or _BYTES in members):
+            return members
+        [(kind, name)] = members.items()
+        if not isinstance(name, str) or name not in arrays:
+            raise ValueError("it refers to an array that was not sent")
+        if kind == _ARRAY:
+            return arrays[name]
+        # A peer may refer to one array any number of times.
+        if name not in copies:
+            copies[name] = arrays[name].tobytes()
+        return copies[name]
+
+    try:
+        text = message.decode()
+        return json.loads(text, object_hook=resolve) if '"$' in text else json.loads(text)
+    except (ValueError, RecursionError) as error:
+        raise Malformed(f"the message is not valid JSON: {error}") from None
+
+
+def encode_item(value: Any) -> bytes:
+    """A message of a stream. It has no attachment, so its arrays follow the JSON."""
+    message, found = encode(value)
+    if not found:
+        return message
+    arrays = _arrays.to_arrays(found)
+    contents = [_arrays.packed(array).reshape(-1).view(np.uint8).data for array in arrays.values()]
+    return b"".join([message, b"\n", _layout.describe(arrays).encode(), b"\n", *contents])
+
+
+def decode_item(item: bytes) -> Any:
+    first = item.find(b"\n")
+    second = item.find(b"\n", first + 1)
+    if second < 0:
+        return decode(item, {})
+    views = _layout.views(item[first + 1 : second].decode(errors="replace"), memoryview(item)[second + 1 :])
+    return decode(item[:first], {name: view.copy() for name, view in views.items()})

@@ -1,0 +1,158 @@
+"""The options of channels and calls, and their forms for the native module."""
+
+import dataclasses
+import inspect
+from collections.abc import Mapping
+from typing import Any, Literal, TypedDict
+
+from . import _arrays, _layout, _metadata
+from ._arrays import ArrayLike
+from ._dtypes import Array
+from ._native import Tls
+
+# Rust's default of 64 MiB would not fit the embedding matrix of a small model.
+MAX_MESSAGE = 1 << 30
+
+# Shorter attachments are copied into the caller's arrays after their description has been checked.
+_DIRECT_FROM = 64 << 10
+
+_LAYOUT_KEY = _layout.KEY.encode()
+
+
+class ChannelOptions(TypedDict, total=False):
+    """The keyword arguments of channels and of generated clients. Times are in seconds. `docs/python.md` lists them."""
+
+    timeout: float | None
+    """Limits calls that have no timeout of their own, and the wait until a stream is open. Default: 5."""
+    tls: Tls | None
+    """Connects with TLS, and never without."""
+    credentials: bytes | None
+    """What a server with an authenticator gets on each new connection."""
+    balance: Literal["p2c", "rr", "random", "c_murmurhash", "c_md5", "c_ketama"] | None
+    """How the server for a call is chosen. Default: "p2c" for a cluster, and "rr" for a list of addresses."""
+    attempts: int
+    """Attempts in total, including the first. Default: 4."""
+    retry: Literal["not_started", "retryable"]
+    """By default, only calls that cannot have run are repeated. "retryable" repeats them after every `Unavailable`."""
+    hedge: float | None
+    """Sends a second request for a repeatable call if there is no answer after this time."""
+    wait_for_ready: bool
+    """Calls wait until their deadline while the server cannot be reached. By default they fail at once."""
+    max_message: int
+    """Limits a message together with its arrays, in bytes. Default: 1 GiB."""
+
+
+@dataclasses.dataclass(frozen=True)
+class ChannelSettings:
+    addresses: list[str]
+    timeout: float | None = 5.0
+    tls: Tls | None = None
+    credentials: bytes | None = dataclasses.field(default=None, repr=False)
+    balance: str | None = None
+    attempts: int = 4
+    retry: str = "not_started"
+    hedge: float | None = None
+    wait_for_ready: bool = False
+    max_message: int = MAX_MESSAGE
+
+
+class StreamOptions(TypedDict, total=False):
+    """The keyword arguments of a call that returns a stream."""
+
+    timeout: float | None
+    """Seconds until the call fails, including connecting, retries and the whole stream.
+
+    `None` leaves it to the channel, and `math.inf` lifts the channel's limit.
+    """
+    metadata: Mapping[str, str] | None
+    """What the handler gets as `Context.metadata`."""
+    send: Mapping[str, ArrayLike] | None
+    """What the handler gets as `Context.arrays`. Do not change the arrays until the call has returned or raised."""
+    key: str | bytes | None
+    """With consistent hashing, calls with the same key go to the same server."""
+    repeatable: bool | None
+    """The handler may run twice, so the call may be hedged, and repeated after a broken connection."""
+
+
+class CallOptions(StreamOptions, total=False):
+    """The keyword arguments of a call that returns one message."""
+
+    into: Mapping[str, ArrayLike] | None
+    """Receives the response's arrays with these names, whose dtypes and shapes must match.
+
+    Do not use the arrays until the call has returned or raised. After an exception, their content is arbitrary.
+    """
+
+
+def check_names(options: Mapping[str, object], known: frozenset[str]) -> None:
+    if not options.keys() <= known:
+        raise TypeError(f"unknown option {min(options.keys() - known)!r}: there are {', '.join(sorted(known))}")
+
+
+def check_types(settings: Any, options: Mapping[str, object]) -> None:
+    """Compares options with the fields of the dataclass that they have filled."""
+    for field in dataclasses.fields(settings):
+        if field.name in options:
+            kind: Any = field.type
+            # An integer also stands for a float.
+            if not isinstance(value := options[field.name], kind) and not (
+                type(value) is int and isinstance(0.0, kind)
+            ):
+                raise TypeError(f"{field.name} must be {inspect.formatannotation(kind)}, not {type(value).__name__}")
+
+
+def with_description(metadata: Mapping[str, str] | None, arrays: Mapping[str, Array] | None) -> _metadata.Entries:
+    """The metadata of a message that has these arrays."""
+    entries = _metadata.encode(metadata) if metadata else []
+    if arrays:
+        entries.append((_LAYOUT_KEY, _layout.describe(arrays).encode()))
+    return entries
+
+
+def _repeats_elements(array: Array) -> bool:
+    return array.size > 0 and any(
+        stride == 0 and size > 1 for stride, size in zip(array.strides, array.shape, strict=True)
+    )
+
+
+class Prepared:
+    """The options of one call. `is_deferred` says that it starts after the caller has got its arrays back."""
+
+    __slots__ = ("into", "is_lent", "key", "metadata", "repeatable", "send", "targets", "timeout")
+
+    def __init__(self, options: CallOptions, known: frozenset[str], is_deferred: bool = False):
+        check_names(options, known)
+        self.timeout = options.get("timeout")
+        self.repeatable = options.get("repeatable")
+        key = options.get("key")
+        self.key = key.encode() if isinstance(key, str) else key
+
+        self.send: list[Array] = []
+        self.is_lent = False
+        arrays = None
+        if (send := options.get("send")) is not None:
+            arrays = _arrays.to_arrays(send)
+            if is_deferred:
+                self.send = [it.astype(_arrays.wire_dtype(it), order="C") for it in arrays.values()]
+            else:
+                self.send = [_arrays.packed(array) for array in arrays.values()]
+                self.is_lent = not all(map(_arrays.is_immutable, self.send))
+        self.metadata = with_description(options.get("metadata"), arrays)
+
+        self.into: dict[str, Array] | None = None
+        self.targets: list[Array] = []
+        if (into := options.get("into")) is not None:
+            self.into = _arrays.to_arrays(into)
+            size = 0
+            for name, array in self.into.items():
+                if not array.flags.writeable:
+                    raise ValueError(f"into[{name!r}] is read-only")
+                if 0 in array.strides and _repeats_elements(array):
+                    raise ValueError(f"into[{name!r}] is broadcast or expanded, so its elements share their memory")
+                size += array.nbytes
+            if size >= _DIRECT_FROM and all(map(_arrays.is_packed, self.into.values())):
+                self.targets = list(self.into.values())
+
+
+CALL_OPTIONS = CallOptions.__optional_keys__
+STREAM_OPTIONS = StreamOptions.__optional_keys__

@@ -1,0 +1,157 @@
+"""The server for programs without an event loop."""
+
+import asyncio
+import atexit
+import concurrent.futures
+import contextlib
+import functools
+import os
+import signal
+import threading
+import time
+from collections.abc import Callable, Sequence
+from typing import Self, Unpack
+
+from . import _native
+from ._async_server import AsyncServer
+from ._context import current
+from ._logging import log
+from ._service import Servable
+from ._serving import GRACE, LINGER, Plan, ServerOptions, start_thread
+
+_open_servers: set["Server"] = set()
+# What a forked child has inherited. It must not use these servers, and need not close them.
+_inherited: list["Server"] = []
+
+
+class Server:
+    """Serves on background threads from now on, until it is closed or the program ends.
+
+    `address` may be a list. If there are `async def` handlers, the server runs an event loop for them.
+    `ServerOptions` describes the keyword arguments.
+    """
+
+    def __init__(self, address: str | Sequence[str], *services: Servable, **options: Unpack[ServerOptions]):
+        plan = Plan(address, services, options)
+        self._closed = threading.Event()
+        self._started: concurrent.futures.Future[_native.Server] = concurrent.futures.Future()
+        self._inbox = _native.Inbox(False)
+        self._on_loop: AsyncServer | None = None
+        if any(handler.is_async for handler in plan.handlers):
+            self._threads = [self._spawn(lambda: asyncio.run(self._serve_on_loop(address, services, options)))]
+        elif plan.settings.workers == 0:
+            self._threads = [self._spawn(lambda: self._serve_in_order(plan))]
+        else:
+            self._started.set_result(plan.start(lambda _: self._inbox, None))
+            self._threads = plan.start_workers(self._inbox, plan.settings.workers)
+        self._native = self._started.result()
+        _open_servers.add(self)
+
+    def _spawn(self, run: Callable[[], None]) -> threading.Thread:
+        def report() -> None:
+            try:
+                run()
+            except BaseException as error:
+                if not self._started.done():
+                    self._started.set_exception(error)
+                    return
+                log.exception("the server has ended")
+                self._release()
+
+        return start_thread("ucrpc-server", report)
+
+    def _serve_in_order(self, plan: Plan) -> None:
+        with contextlib.closing(_native.Host()) as host:
+            self._started.set_result(plan.start(lambda _: self._inbox, host))
+            plan.work(functools.partial(host.take, self._inbox))
+
+    async def _serve_on_loop(
+        self, address: str | Sequence[str], services: Sequence[Servable], options: ServerOptions
+    ) -> None:
+        self._on_loop = AsyncServer(address, *services, **options)
+        self._started.set_result(self._on_loop._native)
+        try:
+            await self._on_loop.wait()
+        finally:
+            await self._on_loop.close(0)
+
+    @property
+    def address(self) -> str:
+        """The first address, with the port that the system has chosen in place of 0."""
+        return self._native.addresses[0]
+
+    @property
+    def addresses(self) -> list[str]:
+        """All addresses."""
+        return self._native.addresses
+
+    def close(self, grace: float = GRACE) -> None:
+        """Takes no new calls, gives the running ones `grace` seconds, and fails the rest.
+
+        In a handler, this returns at once. Ctrl-C ends the grace period. A plain handler cannot be interrupted, so one
+        that is still running 2 s later is left behind.
+        """
+        if self not in _open_servers:
+            return
+        shutdown = self._native.shutdown(grace)
+        if current.get() is None:
+            self._close(shutdown, grace)
+        else:
+            start_thread("ucrpc-close", lambda: self._close(shutdown, grace))
+
+    def _close(self, shutdown: _native.Op, grace: float) -> None:
+        try:
+            shutdown.wait(grace + LINGER)
+            until = time.monotonic() + LINGER
+        except TimeoutError:
+            # A handler blocks the thread that serves the connections.
+            until = 0
+        finally:
+            self._release()
+        for thread in self._threads:
+            thread.join(max(until - time.monotonic(), 0))
+
+    def _release(self) -> None:
+        self._started.result().release()
+        self._inbox.close()
+        if (on_loop := self._on_loop) is not None:
+            # The loop may have ended.
+            with contextlib.suppress(RuntimeError):
+                on_loop._loop.call_soon_threadsafe(on_loop._closed.set)
+        _open_servers.discard(self)
+        self._closed.set()
+
+    def wait(self) -> None:
+        """Blocks until the server is closed."""
+        self._closed.wait()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.close()
+
+
+def serve(address: str | Sequence[str], *services: Servable, **options: Unpack[ServerOptions]) -> None:
+    """Runs a `Server` until Ctrl-C or SIGTERM, and then closes it gracefully."""
+    with contextlib.ExitStack() as stack:
+        if threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
+            signal.signal(signal.SIGTERM, signal.default_int_handler)
+            stack.callback(signal.signal, signal.SIGTERM, signal.SIG_DFL)
+        with Server(address, *services, **options) as server, contextlib.suppress(KeyboardInterrupt):
+            log.info("serving on %s", ", ".join(server.addresses))
+            server.wait()
+
+
+@atexit.register
+def _close_all() -> None:
+    for server in list(_open_servers):
+        server.close(0)
+
+
+def _after_fork() -> None:
+    _inherited.extend(_open_servers)
+    _open_servers.clear()
+
+
+os.register_at_fork(after_in_child=_after_fork)

@@ -1,0 +1,117 @@
+"""What the blocking server and that for asyncio have in common: settings, routes and threads."""
+
+import dataclasses
+import threading
+from collections.abc import Callable, Sequence
+from typing import TypedDict
+
+from . import _logging, _native
+from ._errors import ResourceExhausted
+from ._handler import Handler
+from ._native import Tls
+from ._options import MAX_MESSAGE, check_names, check_types
+from ._service import Servable
+
+# The default time that running calls get when a server closes, in seconds. Kubernetes ends a container after 30.
+GRACE = 20.0
+# How long a server that closes waits for handlers after it has cancelled them, in seconds.
+LINGER = 2.0
+# Each plain handler of a stream takes a thread, and clients choose how many there are.
+_MAX_STREAM_THREADS = 256
+
+
+class ServerOptions(TypedDict, total=False):
+    """The keyword arguments of servers."""
+
+    workers: int
+    """How many threads run plain handlers at the same time, while others serve the connections.
+
+    Default: 0. One thread then reads the requests and runs their handlers in order, which is quickest for short ones.
+    Beside an event loop, plain handlers always get at least one worker.
+    """
+    tls: Tls | None
+    """Serves over TLS. Clients on this host still move to shared memory."""
+    max_message: int
+    """Limits a message together with its arrays, in bytes. Default: 1 GiB. Lower it if strangers can call."""
+    max_concurrency: int | None
+    """Limits the calls that run or wait for a worker. Further ones fail with `ResourceExhausted`. Default: 131,072."""
+
+
+@dataclasses.dataclass(frozen=True)
+class ServerSettings:
+    addresses: list[str]
+    workers: int = 0
+    tls: Tls | None = None
+    max_message: int = MAX_MESSAGE
+    max_concurrency: int | None = None
+
+
+class Plan:
+    """A server that has not started."""
+
+    def __init__(self, address: str | Sequence[str], services: Sequence[Servable], options: ServerOptions):
+        check_names(options, ServerOptions.__optional_keys__)
+        self.settings = ServerSettings([address] if isinstance(address, str) else list(address), **options)
+        check_types(self.settings, options)
+        if self.settings.workers < 0:
+            raise ValueError(f"a server cannot have {self.settings.workers} workers")
+        if not services:
+            raise TypeError("a server needs a service")
+        for service in services:
+            if not isinstance(service, Servable):
+                raise TypeError(f"{service!r} is neither a Service nor an instance of a generated base class")
+        self._services = [service._ucrpc_service() for service in services]
+        self.handlers = [handler for _, handlers in self._services for handler in handlers]
+        self._stream_threads = threading.BoundedSemaphore(_MAX_STREAM_THREADS)
+        self._plain = [
+            self._in_thread(it) if it.client_streaming or it.server_streaming else it.run for it in self.handlers
+        ]
+
+    def start(self, inbox_of: Callable[[Handler], _native.Inbox], host: _native.Host | None) -> _native.Server:
+        _logging.forward()
+        numbers = iter(range(len(self.handlers)))
+
+        def declare(it: Handler) -> tuple[str, int, bool, bool, _native.Inbox]:
+            return it.path.rpartition("/")[2], next(numbers), it.client_streaming, it.server_streaming, inbox_of(it)
+
+        declared = [(name, [declare(handler) for handler in handlers]) for name, handlers in self._services]
+        return _native.Server(self.settings, declared, host)
+
+    def work(self, take: Callable[[], _native.Request | None]) -> None:
+        """Runs plain handlers on this thread until their inbox is closed."""
+        plain = self._plain
+        while (request := take()) is not None:
+            plain[request.method](request)
+            # Its attachment may hold a buffer of the client, which must not wait for the next call.
+            del request
+
+    def start_workers(self, inbox: _native.Inbox, count: int) -> list[threading.Thread]:
+        return [start_thread("ucrpc-handler", lambda: self.work(inbox.take)) for _ in range(count)]
+
+    def _in_thread(self, handler: Handler) -> Callable[[_native.Request], None]:
+        def run(request: _native.Request) -> None:
+            try:
+                handler.run(request)
+            finally:
+                self._stream_threads.release()
+
+        def start(request: _native.Request) -> None:
+            if self._stream_threads.acquire(blocking=False):
+                try:
+                    start_thread("ucrpc-stream", lambda: run(request))
+                    return
+                except RuntimeError:
+                    self._stream_threads.release()
+            error = ResourceExhausted(
+                "the server has no thread for another stream: use an async handler, or watch cx.cancelled"
+            )
+            request.fail((error.code, error.message, []))
+
+        return start
+
+
+def start_thread(name: str, run: Callable[[], None]) -> threading.Thread:
+    """A handler that never returns must not keep the process from exiting, so the thread is a daemon."""
+    thread = threading.Thread(target=run, name=name, daemon=True)
+    thread.start()
+    return thread

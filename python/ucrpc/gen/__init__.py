@@ -1,0 +1,1 @@
+"""The generator: `python -m ucrpc.gen --help`. It has no API."""

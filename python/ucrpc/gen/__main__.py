@@ -1,0 +1,43 @@
+"""Generates one typed Python module from `.proto` files, without protoc."""
+
+import argparse
+import re
+from pathlib import Path
+
+from google.protobuf.descriptor_pb2 import FileDescriptorSet
+
+from .. import _native
+from ._module import write_module
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="python -m ucrpc.gen", description=__doc__)
+    parser.add_argument("files", metavar="FILE.proto", nargs="+", type=Path)
+    parser.add_argument(
+        "-I",
+        "--include",
+        metavar="DIR",
+        action="append",
+        type=Path,
+        help="where to look for imports; may be repeated (default: the folders of the files)",
+    )
+    parser.add_argument(
+        "-o", "--output", metavar="FILE.py", type=Path, help="default: NAME_rpc.py beside the first file, NAME.proto"
+    )
+    arguments = parser.parse_args()
+    files = [file.resolve() for file in arguments.files]
+    includes = [folder.resolve() for folder in arguments.include or dict.fromkeys(file.parent for file in files)]
+    name = re.sub(r"\W", "_", files[0].stem) + "_rpc.py"
+    output = arguments.output or arguments.files[0].with_name(name)
+    try:
+        for file in files:
+            file.stat()
+        schema = FileDescriptorSet.FromString(_native.compile_protos(files, includes))
+        source = write_module(schema, [file.name for file in files])
+        (output / name if output.is_dir() else output).write_text(source, encoding="utf-8")
+    except (OSError, ValueError) as error:
+        parser.exit(1, f"error: {error}\n")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,226 @@
+"""What the code of `python -m ucrpc.gen` uses. Programs should not use it themselves.
+
+Files that were generated once keep working with later versions of the package.
+"""
+
+import dataclasses
+import inspect
+import sys
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Sequence
+from typing import Any, ClassVar, Generic, Self, TypeVar, Unpack, cast
+
+from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
+from google.protobuf.internal.enum_type_wrapper import EnumTypeWrapper
+from google.protobuf.message import DecodeError, Message
+
+from ._async_channel import AsyncChannel, AsyncStream
+from ._channel import Channel, Stream
+from ._context import Context
+from ._errors import RpcError, Unimplemented, bad_request, bad_response
+from ._handler import Handler, as_async, is_async
+from ._options import CallOptions, ChannelOptions, StreamOptions
+from ._received import Reply
+from ._service import Servable
+
+__all__ = ["AsyncClient", "Base", "Client", "Rpc", "add_file", "enum", "message"]
+
+Q = TypeVar("Q", bound=Message)
+R = TypeVar("R", bound=Message)
+
+
+def add_file(serialized: bytes) -> None:
+    """Adds a `.proto` file to protobuf's pool, unless other generated code has added the same."""
+    pool = descriptor_pool.Default()
+    try:
+        pool.AddSerializedFile(serialized)
+    except TypeError:
+        # protoc writes the same file with other bytes, so only a difference in meaning is an error.
+        ours = descriptor_pb2.FileDescriptorProto.FromString(serialized)
+        theirs = descriptor_pb2.FileDescriptorProto()
+        try:
+            pool.FindFileByName(ours.name).CopyToProto(theirs)
+        except KeyError:
+            theirs.Clear()
+        if _outline(ours) != _outline(theirs):
+            raise
+
+
+def _outline(file: descriptor_pb2.FileDescriptorProto) -> object:
+    def of(kind: descriptor_pb2.DescriptorProto) -> object:
+        fields = [(it.name, it.number, it.label, it.type, it.type_name) for it in kind.field]
+        return kind.name, fields, [of(nested) for nested in kind.nested_type]
+
+    return file.package, [of(kind) for kind in file.message_type]
+
+
+def message(full_name: str, module: str) -> Any:
+    """The class of a message. Unless another module has it already, `pickle` will look for it in this one."""
+    kind = message_factory.GetMessageClass(descriptor_pool.Default().FindMessageTypeByName(full_name))
+    if getattr(sys.modules.get(kind.__module__), kind.__name__, None) is not kind:
+        kind.__module__ = module
+    return kind
+
+
+def enum(full_name: str) -> Any:
+    """The object that has the values of an enum."""
+    return EnumTypeWrapper(descriptor_pool.Default().FindEnumTypeByName(full_name))
+
+
+def _serialize(value: object, kind: type[Message]) -> bytes:
+    if not isinstance(value, kind):
+        raise TypeError(f"the message must be a {kind.DESCRIPTOR.full_name}, not {type(value).__name__}")
+    return value.SerializeToString()
+
+
+def _parse(data: bytes, kind: type[Q], failure: Callable[[str], RpcError]) -> Q:
+    try:
+        return kind.FromString(data)
+    except (DecodeError, UnicodeError) as error:
+        raise failure(f"the message is no valid {kind.DESCRIPTOR.full_name}: {error}") from None
+
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class Rpc(Generic[Q, R]):
+    """A method as its `.proto` file declares it."""
+
+    path: str
+    request: type[Q]
+    response: type[R]
+    client_streaming: bool = False
+    server_streaming: bool = False
+    repeatable: bool = False
+
+    def _encode(self, request: Q) -> bytes:
+        return _serialize(request, self.request)
+
+    async def _encode_all(self, requests: Iterable[Q] | AsyncIterable[Q]) -> AsyncIterator[bytes]:
+        async for request in requests if isinstance(requests, AsyncIterable) else as_async(requests):
+            yield _serialize(request, self.request)
+
+    def _decode(self, data: bytes) -> R:
+        return _parse(data, self.response, bad_response)
+
+    def _reply(self, reply: Reply[bytes]) -> Reply[R]:
+        return Reply(self._decode(reply.message), reply._contents)
+
+    def _options(self, options: StreamOptions) -> CallOptions:
+        return cast(CallOptions, {"repeatable": True, **options} if self.repeatable else options)
+
+    def _handler(self, function: Callable[[Any, Context], Any]) -> Handler:
+        return Handler(
+            self.path,
+            function,
+            is_async(function),
+            lambda data: _parse(data, self.request, bad_request),
+            lambda response, _: _serialize(response, self.response),
+            self.client_streaming,
+            self.server_streaming,
+        )
+
+
+class Base(Servable):
+    """The base of the generated base classes."""
+
+    _service_name: ClassVar[str]
+    _service_methods: ClassVar[dict[str, Rpc[Any, Any]]]
+
+    def _ucrpc_service(self) -> tuple[str, list[Handler]]:
+        for name, rpc in self._service_methods.items():
+            self._check_handler(name, rpc.path.rpartition("/")[2])
+        return self._service_name, [rpc._handler(getattr(self, name)) for name, rpc in self._service_methods.items()]
+
+    def _check_handler(self, name: str, declared: str) -> None:
+        """Finds mistakes that would otherwise fail each call."""
+        owner = type(self).__name__
+        definitions = sum(name in vars(kind) for kind in type(self).__mro__) + (name in vars(self))
+        is_misnamed = declared not in self._service_methods and not hasattr(Base, declared) and hasattr(self, declared)
+        if definitions == 1 and is_misnamed:
+            raise TypeError(f"{owner}.{declared} would never be called: name it {name}")
+        try:
+            inspect.signature(getattr(self, name), follow_wrapped=False).bind(None, None)
+        except TypeError:
+            raise TypeError(f"{owner}.{name} must take a request and a context") from None
+
+    def _not_implemented(self, name: str) -> RpcError:
+        return Unimplemented(f"this server does not implement {self._service_methods[name].path}")
+
+
+def _no_options(options: ChannelOptions) -> None:
+    if options:
+        raise TypeError(f"a client that shares a channel has no options: give {', '.join(options)} to the channel")
+
+
+class Client:
+    """The base of the generated blocking clients."""
+
+    channel: Channel
+    """The channel that carries the calls."""
+
+    def __init__(self, target: str | Sequence[str] | Channel, **options: Unpack[ChannelOptions]):
+        """Takes the arguments of `Channel`, or a channel, which then stays open when the client is closed."""
+        self._is_shared = isinstance(target, Channel)
+        if isinstance(target, Channel):
+            _no_options(options)
+        self.channel = target if isinstance(target, Channel) else Channel(target, **options)
+
+    def _call(self, rpc: Rpc[Q, R], request: Q, options: CallOptions) -> Reply[R]:
+        return rpc._reply(self.channel.call(rpc.path, rpc._encode(request), **rpc._options(options)))
+
+    def _upload(self, rpc: Rpc[Q, R], requests: Iterable[Q], options: CallOptions) -> Reply[R]:
+        return rpc._reply(self.channel._upload(rpc.path, map(rpc._encode, requests), rpc._options(options)))
+
+    def _download(self, rpc: Rpc[Q, R], request: Q, options: StreamOptions) -> Stream[R]:
+        return self.channel._open(rpc.path, rpc._encode(request), rpc._decode, rpc._options(options))
+
+    def _exchange(self, rpc: Rpc[Q, R], requests: Iterable[Q], options: StreamOptions) -> Stream[R]:
+        return self.channel._open(rpc.path, map(rpc._encode, requests), rpc._decode, rpc._options(options))
+
+    def close(self) -> None:
+        """Closes the channel, unless it was passed in."""
+        if not self._is_shared:
+            self.channel.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.close()
+
+
+class AsyncClient:
+    """The base of the generated clients for asyncio."""
+
+    channel: AsyncChannel
+    """The channel that carries the calls."""
+
+    def __init__(self, target: str | Sequence[str] | AsyncChannel, **options: Unpack[ChannelOptions]):
+        """Takes the arguments of `AsyncChannel`, or a channel, which then stays open when the client is closed."""
+        self._is_shared = isinstance(target, AsyncChannel)
+        if isinstance(target, AsyncChannel):
+            _no_options(options)
+        self.channel = target if isinstance(target, AsyncChannel) else AsyncChannel(target, **options)
+
+    async def _call(self, rpc: Rpc[Q, R], request: Q, options: CallOptions) -> Reply[R]:
+        return rpc._reply(await self.channel.call(rpc.path, rpc._encode(request), **rpc._options(options)))
+
+    async def _upload(self, rpc: Rpc[Q, R], requests: Iterable[Q] | AsyncIterable[Q], options: CallOptions) -> Reply[R]:
+        return rpc._reply(await self.channel._upload(rpc.path, rpc._encode_all(requests), rpc._options(options)))
+
+    def _download(self, rpc: Rpc[Q, R], request: Q, options: StreamOptions) -> AsyncStream[R]:
+        return self.channel._open(rpc.path, rpc._encode(request), rpc._decode, rpc._options(options))
+
+    def _exchange(
+        self, rpc: Rpc[Q, R], requests: Iterable[Q] | AsyncIterable[Q], options: StreamOptions
+    ) -> AsyncStream[R]:
+        return self.channel._open(rpc.path, rpc._encode_all(requests), rpc._decode, rpc._options(options))
+
+    async def close(self) -> None:
+        """Closes the channel, unless it was passed in."""
+        if not self._is_shared:
+            await self.channel.close()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self.close()

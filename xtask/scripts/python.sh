@@ -1,0 +1,57 @@
+#!/bin/sh
+# python.sh build: lints the Python package, and installs its wheel, built without optimisation, in python/target/venv.
+# python.sh test [ARGUMENT...]: runs pytest against that wheel.
+# python.sh fuzz SECONDS: fuzzes its parsers for that long. A finding is a failure, and its input stays in python/target.
+# python.sh models: sends tensors of torch and two real models through that wheel. It downloads several GB.
+set -eu
+cd "$(dirname "$0")/../../python"
+unset CARGO_TARGET_DIR
+out=$PWD/target
+bin=$out/venv/bin
+export PYTHONDONTWRITEBYTECODE=1 RUFF_NO_CACHE=true MYPY_CACHE_DIR="$out/mypy"
+pip_install() { "$bin/pip" install --quiet --disable-pip-version-check "$@"; }
+action=$1
+shift
+case $action in
+build)
+    test -x "$bin/pip" || python3 -m venv "$out/venv"
+    pip_install -r tests/requirements.txt
+    "$bin/ruff" check .
+    "$bin/ruff" format --check .
+    rm -rf "$out/dist"
+    # Clippy compiles this workspace's crates, because `cargo clippy` would go through all dependencies a second time.
+    export RUSTC_WORKSPACE_WRAPPER=clippy-driver RUSTFLAGS='-D warnings'
+    "$bin/maturin" build --quiet --profile dev --interpreter "$bin/python" --out "$out/dist"
+    pip_install --force-reinstall --no-deps "$out"/dist/*.whl
+    # With the features of the whole workspace, the peers need no crate that the wheel has not built.
+    cargo build --quiet --locked --workspace --bins
+    mkdir -p "$out/generated"
+    # Below tests/, the sources of the package do not hide the installed one.
+    cd tests
+    "$bin/python" -m ucrpc.gen probe.proto -o "$out/generated"
+    "$bin/python" -m mypy.stubtest --allowlist stubtest-allowlist.txt --ignore-unused-allowlist ucrpc._native
+    cd ..
+    MYPYPATH=$out/generated "$bin/mypy" --strict ucrpc tests/test_*.py tests/servers.py tests/support.py
+    ;;
+test)
+    cd tests
+    exec "$bin/pytest" --quiet "$@"
+    ;;
+fuzz)
+    pip_install atheris
+    mkdir -p "$out/fuzz"
+    cd tests
+    "$bin/python" parsers.py "$out/fuzz" corpus -max_total_time="$1" -artifact_prefix="$out/fuzz-" 2>"$out/fuzz.log" ||
+        { cat "$out/fuzz.log"; exit 1; }
+    grep 'DONE *cov: [1-9]' "$out/fuzz.log"
+    ;;
+models)
+    pip_install huggingface_hub onnxruntime safetensors "tokenizers<1" torch
+    cd tests
+    exec "$bin/pytest" --quiet torch_tensors.py models.py
+    ;;
+*)
+    echo "use build, test, fuzz or models" >&2
+    exit 2
+    ;;
+esac
