@@ -409,27 +409,25 @@ fn connects_to_nobody(bed: &Bed) {
 
 /// A caller that has just used the only connection waits behind the others.
 fn callers_of_a_pool_take_turns(bed: &Bed) {
-    let (service, _) = Service::new(Way::Inline);
+    let (service, seen) = Service::new(Way::Inline);
     let server = bed.serve(Server::builder().service(EchoServer::new(service)));
     let channel = bed.channel(&server).connections(ucrpc::ConnectionType::Pooled(1)).connect_lazy().unwrap();
     let client = EchoClient::new(channel.clone());
     client.echo(EchoRequest::default()).blocking().unwrap();
     let served = std::cell::RefCell::new(Vec::new());
     let caller = |name| {
-        let (client, served) = (&client, &served);
+        let (client, served, seen) = (&client, &served, &seen);
         Box::pin(async move {
+            // A caller whose answers are there at once would go on before the others have begun.
+            seen.gate.send_replace(name == "c");
             for _ in 0..20 {
-                client.echo(EchoRequest::default()).await.unwrap();
+                client.echo(EchoRequest { sleep_ms: echo::UNTIL_OPEN, ..EchoRequest::default() }).await.unwrap();
                 served.borrow_mut().push(name);
             }
         })
     };
     channel.block_on(all(["a", "b", "c"].into_iter().map(caller), |_, ()| {}));
-    let served = served.into_inner();
-    // If an answer is there at once, the first caller goes on before the others have begun.
-    let early = served.iter().take_while(|name| **name == "a").count() - 1;
-    let turns = [["a"].repeat(early), ["a", "b", "c"].repeat(20 - early), ["b", "c"].repeat(early)].concat();
-    assert_eq!(served, turns);
+    assert_eq!(served.into_inner(), ["a", "b", "c"].repeat(20));
 }
 
 /// Refuses calls that ask for it.
