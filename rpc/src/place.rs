@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use ucrpc_transport::__private::spawn_with_pool;
+use ucrpc_transport::__private::{PerProcess, spawn_with_pool};
 use ucrpc_transport::{
     Address, Connecting, ConnectionConfig, Dispatcher, DispatcherConfig, Dispatchers, Error, ErrorKind, ListenConfig,
     Listener, Placement, Result, WaitPolicy, lock::Mutex,
@@ -25,7 +25,7 @@ impl Place {
     /// If the operating system cannot start them, or the variable `UCRPC_WAIT` is not `adaptive`, `busy` or `event`. The next call
     /// tries again.
     pub fn process() -> Result<Self> {
-        static SHARED: Shared<Dispatchers> = Shared::new(None);
+        static SHARED: Shared<Dispatchers> = Shared::new(Mutex::default);
         of_this_process(&SHARED, || default_set(0, default_config("ucrpc")?)).map(Self::from)
     }
 
@@ -60,7 +60,7 @@ impl Place {
     /// As [`Self::process`].
     #[doc(hidden)]
     pub fn channels() -> Result<Self> {
-        static SHARED: Shared<Dispatchers> = Shared::new(None);
+        static SHARED: Shared<Dispatchers> = Shared::new(Mutex::default);
         of_this_process(&SHARED, || lending_set(0, default_config("ucrpc-client")?)).map(Self::from)
     }
 
@@ -71,7 +71,7 @@ impl Place {
     ///
     /// As [`Self::process`].
     pub(crate) fn background() -> Result<Dispatcher> {
-        static SHARED: Shared<Dispatcher> = Shared::new(None);
+        static SHARED: Shared<Dispatcher> = Shared::new(Mutex::default);
         of_this_process(&SHARED, || {
             Dispatcher::spawn(
                 DispatcherConfig::default().name("ucrpc-http").wait(WaitPolicy::Event).ucx(false).nice(10),
@@ -160,17 +160,20 @@ struct Additional {
 }
 
 fn additional_dispatchers() -> Arc<Mutex<Vec<Additional>>> {
-    static SHARED: Shared<Arc<Mutex<Vec<Additional>>>> = Shared::new(None);
+    static SHARED: Shared<Arc<Mutex<Vec<Additional>>>> = Shared::new(Mutex::default);
     let Ok(all) = of_this_process(&SHARED, || Ok::<_, Infallible>(Arc::default()));
     all
 }
 
-/// What all of a process share, and the number of that process.
-pub(crate) type Shared<T> = Mutex<Option<(u32, T)>>;
+/// What all of a process share, and the number of that process, which also tells a child that no fork handler has seen.
+pub(crate) type Shared<T> = PerProcess<Mutex<Option<(u32, T)>>>;
 
 /// Starts what this process shares, unless it has that already.
-pub(crate) fn of_this_process<T: Clone, E>(shared: &Shared<T>, spawn: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
-    let mut shared = shared.lock();
+pub(crate) fn of_this_process<T: Clone + Send, E>(
+    shared: &'static Shared<T>,
+    spawn: impl FnOnce() -> Result<T, E>,
+) -> Result<T, E> {
+    let mut shared = shared.get().lock();
     let process = std::process::id();
     if let Some((_, running)) = shared.as_ref().filter(|(of, _)| *of == process) {
         return Ok(running.clone());

@@ -1,11 +1,17 @@
 //! What ucrpc's other crates need from this one. It is not an API: any release may change or remove it.
 
-use std::{os::fd::AsFd, pin::Pin, sync::atomic::Ordering::Relaxed, task::Context};
+use std::{
+    os::fd::AsFd,
+    pin::Pin,
+    sync::{RwLockReadGuard, atomic::Ordering::Relaxed},
+    task::Context,
+};
 
 use rustix::event::{EventfdFlags, eventfd};
 
 pub use crate::growing::Growing;
 pub use crate::memory::Lent;
+pub use crate::memory::per_process::PerProcess;
 pub use crate::plan::Patience;
 pub use crate::shared::wakers::Wakers;
 pub use crate::stats::SideTraffic;
@@ -106,6 +112,12 @@ pub fn connections(dispatcher: &Dispatcher) -> usize {
 pub fn descriptors_used() -> f64 {
     let Ok(newest) = eventfd(0, EventfdFlags::CLOEXEC) else { return 1.0 };
     crate::shm::descriptors(newest.as_fd()).map_or(0.0, |(used, limit)| used as f64 / limit as f64)
+}
+
+/// Makes forks wait until the guard is dropped. A thread must not have two guards at once, and must not run the application's code
+/// while it has one.
+pub fn delay_forks() -> RwLockReadGuard<'static, ()> {
+    crate::memory::fork::delay()
 }
 
 /// For fuzzing: reads `input` as the notes on the socket of shared memory. Returns their number, or `None` if the connection would end.

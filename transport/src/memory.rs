@@ -40,7 +40,7 @@ pub mod gather;
 pub mod keep;
 mod lent;
 pub(crate) mod locked;
-mod per_process;
+pub(crate) mod per_process;
 mod pool;
 mod quota;
 mod reclaim;

@@ -11,7 +11,7 @@ use crate::{
     Address, Error, ErrorKind, Result,
     address::HostPort,
     lock::Mutex,
-    queue::Process,
+    memory::per_process::PerProcess,
     shared::{command::Command, connection::DriverHalf, dispatcher},
 };
 
@@ -30,22 +30,15 @@ struct Lookup {
 }
 
 /// The look-ups of a process.
+#[derive(Default)]
 struct Lookups {
     threads: usize,
     waiting: VecDeque<Lookup>,
-    process: Option<Process>,
 }
 
-static LOOKUPS: Mutex<Lookups> = Mutex::new(Lookups { threads: 0, waiting: VecDeque::new(), process: None });
-
 fn lookups() -> MutexGuard<'static, Lookups> {
-    let mut lookups = LOOKUPS.lock();
-    if !lookups.process.is_some_and(Process::is_this) {
-        // A forked child has none of its parent's threads, and leaves alone what they work on.
-        std::mem::forget(std::mem::take(&mut lookups.waiting));
-        (lookups.threads, lookups.process) = (0, Some(Process::this()));
-    }
-    lookups
+    static LOOKUPS: PerProcess<Mutex<Lookups>> = PerProcess::new(Mutex::default);
+    LOOKUPS.get().lock()
 }
 
 /// Looks up a name on this thread.

@@ -2,7 +2,7 @@
 //!
 //! Most implementations accept all of HTTP's keys, so an odd key is sent with a warning. Those on gRPC's C core fail the call.
 
-use std::sync::Once;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use hyper::{
     HeaderMap,
@@ -15,11 +15,11 @@ fn is_odd(key: &&HeaderName) -> bool {
 
 /// Returns true if there is an odd key. The first one of the process is logged.
 pub(super) fn warn_of_odd(headers: &HeaderMap) -> bool {
-    static WARNED: Once = Once::new();
+    static WARNED: AtomicBool = AtomicBool::new(false);
     let Some(key) = headers.keys().find(is_odd) else { return false };
-    WARNED.call_once(|| {
+    if !WARNED.swap(true, Ordering::Relaxed) {
         ucrpc_transport::log!(warn, %key, "gRPC forbids this key of metadata: use letters, digits, '-', '_' and '.'");
-    });
+    }
     true
 }
 

@@ -73,7 +73,7 @@ fn enroll() -> Arc<Word> {
 
 /// The first use starts the watchdog's thread.
 fn with_watchdog(act: impl FnOnce(&mut Watchdog)) {
-    static WATCHDOG: Shared<Arc<Mutex<Watchdog>>> = Shared::new(None);
+    static WATCHDOG: Shared<Arc<Mutex<Watchdog>>> = Shared::new(Mutex::default);
     let started = of_this_process(&WATCHDOG, || {
         let watchdog = Arc::<Mutex<Watchdog>>::default();
         let own = watchdog.clone();

@@ -27,12 +27,12 @@ pub(crate) struct SideDispatchers {
 
 impl SideDispatchers {
     pub(crate) fn of_servers() -> Result<Arc<Self>> {
-        static SHARED: Shared<Arc<SideDispatchers>> = Shared::new(None);
+        static SHARED: Shared<Arc<SideDispatchers>> = Shared::new(Mutex::default);
         of_this_process(&SHARED, || Ok(Self::new("ucrpc-side", Place::process()?, usize::MAX)))
     }
 
     pub(crate) fn of_channels() -> Result<Arc<Self>> {
-        static SHARED: Shared<Arc<SideDispatchers>> = Shared::new(None);
+        static SHARED: Shared<Arc<SideDispatchers>> = Shared::new(Mutex::default);
         of_this_process(&SHARED, || Ok(Self::new("ucrpc-cl-side", Place::channels()?, MAX_SIDES)))
     }
 

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use slab::Slab;
+use ucrpc_transport::__private::PerProcess;
 use ucrpc_transport::{Dispatcher, Purpose, lock::Mutex};
 
 use super::reading::Reading;
@@ -58,8 +59,8 @@ pub(super) struct Budget {
 impl Budget {
     /// The budget of a dispatcher. Several threads may read its connections.
     pub(super) fn of(dispatcher: &Dispatcher) -> Arc<Self> {
-        static BUDGETS: std::sync::Mutex<Vec<(u64, Weak<Budget>)>> = std::sync::Mutex::new(Vec::new());
-        let mut all = BUDGETS.lock().unwrap_or_else(PoisonError::into_inner);
+        static BUDGETS: PerProcess<std::sync::Mutex<Vec<(u64, Weak<Budget>)>>> = PerProcess::new(Default::default);
+        let mut all = BUDGETS.get().lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|(_, budget)| budget.strong_count() > 0);
         let known = all.iter().filter(|(id, _)| *id == dispatcher.id()).find_map(|(_, budget)| budget.upgrade());
         known.unwrap_or_else(|| {

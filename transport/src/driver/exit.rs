@@ -5,12 +5,14 @@
 //! the process if a worker is used meanwhile.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::{Duration, Instant},
 };
 
 use crate::{
     driver::{core::Core, current::on_own_thread},
+    lock::Mutex,
+    memory::fork,
     queue::at_exit,
     shared::{command::Command, connection::Phase, dispatcher, farewell::Stage, panics::guard, tasks::set_current},
 };
@@ -25,26 +27,23 @@ const DEAF: Duration = Duration::from_secs(1);
 /// How long to wait for sockets if there is nothing to do. UCX is not armed, and is asked again after that.
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// The dispatchers of this process.
+/// The dispatchers of this process. A forked child may go on running one, so this is locked only under [`fork::delay`].
 static ALL: Mutex<Vec<Weak<dispatcher::Shared>>> = Mutex::new(Vec::new());
 
 /// Makes the end of the process wait for a dispatcher.
 pub(crate) fn include(shared: &Arc<dispatcher::Shared>) {
     at_exit(end_process);
-    let mut all = ALL.lock().unwrap_or_else(PoisonError::into_inner);
+    let _delay = fork::delay();
+    let mut all = ALL.lock();
     all.retain(|dispatcher| dispatcher.strong_count() > 0);
     all.push(Arc::downgrade(shared));
 }
 
 fn end_process() {
-    // In a forked child, a thread that does not exist there may hold the lock forever.
-    let free = (0..100).find_map(|_| {
-        ALL.try_lock().ok().or_else(|| {
-            std::thread::sleep(PAUSE);
-            None
-        })
-    });
-    let mut all: Vec<_> = free.map_or_else(Vec::new, |all| all.iter().filter_map(Weak::upgrade).collect());
+    let mut all: Vec<_> = {
+        let _delay = fork::delay();
+        ALL.lock().iter().filter_map(Weak::upgrade).collect()
+    };
     all.retain(|dispatcher| dispatcher.farewell.is_due() && !dispatcher.is_left_behind());
     all.iter().for_each(|dispatcher| dispatcher.command(Command::Exit));
     set_current(0);

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, net::IpAddr};
 use crate::{
     FallbackReason,
     lock::Mutex,
+    memory::per_process::PerProcess,
     shared::info::{ConnectionInfo, Transport},
 };
 
@@ -12,7 +13,7 @@ use crate::{
 const PEERS: usize = 4096;
 
 /// The peers that used UCX last (`true`), and those of which a warning says that they do not.
-static KNOWN: Mutex<BTreeMap<IpAddr, bool>> = Mutex::new(BTreeMap::new());
+static KNOWN: PerProcess<Mutex<BTreeMap<IpAddr, bool>>> = PerProcess::new(Mutex::default);
 
 /// Notes what a new connection runs over.
 pub(crate) fn note(info: &ConnectionInfo) {
@@ -29,13 +30,13 @@ pub(crate) fn note(info: &ConnectionInfo) {
 fn is_loss(peer: IpAddr, reason: &FallbackReason) -> bool {
     use FallbackReason::{Disabled, NoDevice, NoLibrary, NoSharedMemory, PeerHasNone};
     let is_expected = matches!(reason, Disabled(_) | NoLibrary(_) | NoDevice(_) | NoSharedMemory(_) | PeerHasNone(_));
-    let before = KNOWN.lock().get(&peer).copied();
+    let before = KNOWN.get().lock().get(&peer).copied();
     before.unwrap_or(!is_expected) && remember(peer, false)
 }
 
 /// Returns whether there is room for the peer.
 fn remember(peer: IpAddr, uses_ucx: bool) -> bool {
-    let mut known = KNOWN.lock();
+    let mut known = KNOWN.get().lock();
     let fits = known.len() < PEERS || known.contains_key(&peer);
     if fits {
         known.insert(peer, uses_ucx);

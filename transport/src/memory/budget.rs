@@ -7,25 +7,27 @@ pub(crate) mod idle;
 pub(crate) mod others;
 pub(crate) mod reserve;
 
-use std::sync::{
-    LazyLock,
-    atomic::{AtomicUsize, Ordering},
-};
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use once_cell::race::OnceBox;
 
 /// Linux's default for `vm.max_map_count`.
 const DEFAULT_MAX_MAPPINGS: usize = 65_530;
 
-static MAX_MAPPINGS: LazyLock<usize> = LazyLock::new(|| {
-    let text = std::fs::read_to_string("/proc/sys/vm/max_map_count").unwrap_or_default();
-    text.trim().parse().unwrap_or(DEFAULT_MAX_MAPPINGS)
-});
+fn max_mappings() -> usize {
+    static MAX: OnceBox<usize> = OnceBox::new();
+    *MAX.get_or_init(|| {
+        let text = std::fs::read_to_string("/proc/sys/vm/max_map_count").unwrap_or_default();
+        Box::new(text.trim().parse().unwrap_or(DEFAULT_MAX_MAPPINGS))
+    })
+}
 
 /// Mappings that shared memory leaves free for the allocator and for threads, each of which takes about six.
 const SPARE_MAPPINGS: usize = 1024;
 
 /// All mappings of shared memory. Above this budget, connections make do with the buffers that they have, and new ones use TCP.
 pub(crate) static MAPPINGS: Budget =
-    Budget::new(|| (*MAX_MAPPINGS / 2).min(MAX_MAPPINGS.saturating_sub(others::count() + SPARE_MAPPINGS)));
+    Budget::new(|| (max_mappings() / 2).min(max_mappings().saturating_sub(others::count() + SPARE_MAPPINGS)));
 
 /// Adapts [`MAPPINGS`] to what the rest of the process has mapped. Most calls only read the clock.
 pub(crate) fn review_mappings() {
@@ -43,7 +45,7 @@ pub(crate) fn is_still_short_of_mappings() -> bool {
 
 /// The mappings of peers' buffers that the application has got bytes of. It may keep them beyond their connection, so they get
 /// at most half of [`MAPPINGS`].
-pub(crate) static LENT_MAPPINGS: Budget = Budget::new(|| DEFAULT_MAX_MAPPINGS.min(*MAX_MAPPINGS) / 4);
+pub(crate) static LENT_MAPPINGS: Budget = Budget::new(|| DEFAULT_MAX_MAPPINGS.min(max_mappings()) / 4);
 
 /// The bytes by which those buffers are larger than the data in them.
 pub(crate) static LENT_SLACK: Budget = Budget::new(|| 64 << 20);

@@ -12,6 +12,9 @@
 //!
 //! The copies come first, because dispatchers wait only from the third row on. In the child, the handler neither allocates nor
 //! waits for a lock.
+//!
+//! A child finds every lock as it was at the fork, perhaps taken by a thread that it does not have. So a global lock is either taken
+//! only under [`delay`], or lies in a [`PerProcess`]. A global value that is computed once uses `once_cell::race`, which has no lock.
 
 mod descriptors;
 mod pinned;
@@ -25,12 +28,13 @@ use std::{
     os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd},
     ptr::NonNull,
     sync::{
-        Once, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak,
+        PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak,
         atomic::{AtomicU64, Ordering},
     },
 };
 
 pub(crate) use descriptors::Resident;
+use once_cell::race::OnceBool;
 
 use self::{descriptors::Descriptors, snapshot::Snapshot};
 use super::per_process::PerProcess;
@@ -61,18 +65,23 @@ thread_local! {
     static FORKING: Cell<Option<ManuallyDrop<Forking>>> = const { Cell::new(None) };
 }
 
+/// Threads that race here each install the handlers. Only one copy of each handler acts in a fork.
 #[inline]
 fn install_handlers() {
-    static INSTALL: Once = Once::new();
-    INSTALL.call_once(|| {
+    static INSTALL: OnceBool = OnceBool::new();
+    INSTALL.get_or_init(|| {
         // Its first use installs a handler too, which must not happen inside of ours.
         Process::this();
         // SAFETY: the handlers do not unwind, and `in_child` makes only async-signal-safe calls.
         unsafe { libc::pthread_atfork(Some(before), Some(in_parent), Some(in_child)) };
+        true
     });
 }
 
 extern "C" fn before() {
+    if let Some(begun) = FORKING.take() {
+        return FORKING.set(Some(begun));
+    }
     let mut snapshots = SNAPSHOTS.lock();
     // Whoever locks `LENT` after the next statement sees this.
     EPOCH.fetch_add(1, Ordering::Relaxed);

@@ -5,8 +5,9 @@
 //! loop that ends only when the queue is full, and a send without a buffer is retried without end. So each worker reserves
 //! all that it may need before it is made, and other registrations stay out of these reserves.
 
-use std::{path::Path, sync::OnceLock};
+use std::path::Path;
 
+use once_cell::race::OnceBox;
 use rustix::process::{Resource, getrlimit};
 
 use crate::lock::Mutex;
@@ -75,9 +76,9 @@ impl Budget {
 
     /// The budget of this process. `None` if it may lock any amount. The limit is read once.
     pub(crate) fn of_process() -> Option<&'static Self> {
-        static BUDGET: OnceLock<Option<Budget>> = OnceLock::new();
+        static BUDGET: OnceBox<Option<Budget>> = OnceBox::new();
         let limit = || getrlimit(Resource::Memlock).current.filter(|_| !is_exempt(Path::new("/proc/self")));
-        BUDGET.get_or_init(|| limit().map(Self::new)).as_ref()
+        BUDGET.get_or_init(|| Box::new(limit().map(Self::new))).as_ref()
     }
 
     /// The limit, bytes.

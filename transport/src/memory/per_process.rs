@@ -9,18 +9,21 @@ use crate::queue::Process;
 
 /// A lazily made static value. A forked child makes its own, because it may find the locks of its parent taken for ever, and
 /// pages that its parent has registered with an RDMA device are missing in the child.
-pub(super) struct PerProcess<T> {
+#[derive(Debug)]
+pub struct PerProcess<T> {
     /// Null, or a leaked box.
     value: AtomicPtr<(Process, T)>,
     make: fn() -> T,
 }
 
 impl<T: Send + Sync> PerProcess<T> {
-    pub(super) const fn new(make: fn() -> T) -> Self {
+    /// Several threads may run `make` at once. All but one of their values are dropped.
+    pub const fn new(make: fn() -> T) -> Self {
         Self { value: AtomicPtr::new(ptr::null_mut()), make }
     }
 
-    pub(super) fn get(&'static self) -> &'static T {
+    /// The value of this process.
+    pub fn get(&'static self) -> &'static T {
         loop {
             let known = self.value.load(Ordering::Acquire);
             // SAFETY: a pointer that was published is never freed, and its value was complete before it was published.

@@ -5,10 +5,12 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, Once, Weak},
+    sync::{Arc, Weak},
     thread::{self, Thread},
     time::{Duration, Instant},
 };
+
+use once_cell::race::OnceBool;
 
 use super::{
     budget::reserve,
@@ -66,12 +68,12 @@ pub(super) fn pause() -> MutexGuard<'static, bool> {
 }
 
 fn run() {
-    static AT_EXIT: Once = Once::new();
+    static AT_EXIT: OnceBool = OnceBool::new();
     extern "C" fn on_exit() {
         *HAS_EXITED.get().lock() = true;
     }
     // SAFETY: `on_exit` is a function of this library that does not panic.
-    AT_EXIT.call_once(|| _ = unsafe { libc::atexit(on_exit) });
+    AT_EXIT.get_or_init(|| unsafe { libc::atexit(on_exit) } == 0);
     let (mut heap, mut next_tick) = (HeapTrim::default(), Instant::now() + TICK);
     heap.observe(region::usage().1);
     loop {

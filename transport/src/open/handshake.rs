@@ -13,7 +13,7 @@ use crate::{
     Error, ErrorKind, Result,
     link::core::ConnCore,
     lock::Mutex,
-    queue::Process,
+    memory::per_process::PerProcess,
     shared::command::Command,
     tcp::Stream,
     tls::{Counters, Established, Session},
@@ -109,17 +109,15 @@ type Job = Box<dyn FnOnce() + Send>;
 
 /// Runs a job on the thread, which the first handshake of a process starts.
 fn run(job: Job) -> Result<()> {
-    static THREAD: Mutex<Option<(Process, mpsc::Sender<Job>)>> = Mutex::new(None);
-    let mut thread = THREAD.lock();
-    // A forked child does not have its parent's thread, and leaves that queue alone.
-    std::mem::forget(thread.take_if(|(process, _)| !process.is_this()));
-    let (_, jobs) = match &mut *thread {
+    static THREAD: PerProcess<Mutex<Option<mpsc::Sender<Job>>>> = PerProcess::new(Mutex::default);
+    let mut thread = THREAD.get().lock();
+    let jobs = match &mut *thread {
         Some(running) => running,
         none => {
             let (jobs, queue) = mpsc::channel::<Job>();
             let builder = std::thread::Builder::new().name("ucrpc-tls".to_owned());
             builder.spawn(move || work(queue)).map_err(|e| Error::from_io("starting the thread for TLS", &e))?;
-            none.insert((Process::this(), jobs))
+            none.insert(jobs)
         }
     };
     jobs.send(job).map_err(|_| Error::new(ErrorKind::System, "the thread for TLS has ended"))

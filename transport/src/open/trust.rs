@@ -6,8 +6,9 @@ use std::{
     net::IpAddr,
     os::unix::fs::{MetadataExt, OpenOptionsExt},
     path::{Path, PathBuf},
-    sync::OnceLock,
 };
+
+use once_cell::race::OnceBox;
 
 use crate::{
     FallbackReason,
@@ -40,8 +41,8 @@ pub(crate) struct Trusted {
 /// # Errors
 /// [`FallbackReason::Untrusted`] if an environment variable or the key file is not valid.
 pub(crate) fn trusted(config: &DispatcherConfig, peer: Option<IpAddr>) -> Result<Trusted, FallbackReason> {
-    static FOUND: OnceLock<Result<Environment, String>> = OnceLock::new();
-    let found = FOUND.get_or_init(Environment::read).as_ref();
+    static FOUND: OnceBox<Result<Environment, String>> = OnceBox::new();
+    let found = FOUND.get_or_init(|| Box::new(Environment::read())).as_ref();
     let found = found.map_err(|text| FallbackReason::Untrusted(text.clone().into()))?;
     let network = peer.is_some_and(|peer| found.networks.iter().any(|network| network.has(peer)));
     let own = config.key.clone();

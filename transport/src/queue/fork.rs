@@ -1,11 +1,10 @@
 //! Detects forks. A child process gets a copy of every queue, but not the threads that serve them.
 
-use std::sync::{
-    Once,
-    atomic::{AtomicU32, Ordering},
-};
+use std::sync::atomic::{AtomicU32, Ordering};
 
-/// How often this process and its ancestors were forked since the first call of [`Process::this`].
+use once_cell::race::OnceBool;
+
+/// Grows in the child with each fork after the first call of [`Process::this`].
 static FORKS: AtomicU32 = AtomicU32::new(0);
 
 /// Identifies the process that made a queue, to distinguish it from processes that are forked later.
@@ -15,13 +14,14 @@ pub(crate) struct Process(u32);
 impl Process {
     /// The current process.
     pub(crate) fn this() -> Self {
-        static WATCH: Once = Once::new();
-        WATCH.call_once(|| {
+        static WATCH: OnceBool = OnceBool::new();
+        WATCH.get_or_init(|| {
             extern "C" fn in_child() {
                 FORKS.fetch_add(1, Ordering::Relaxed);
             }
             // SAFETY: the handler only adds to an atomic, which is allowed in a forked child.
             unsafe { libc::pthread_atfork(None, None, Some(in_child)) };
+            true
         });
         Self(FORKS.load(Ordering::Relaxed))
     }

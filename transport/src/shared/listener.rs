@@ -1,7 +1,7 @@
 //! The state that a listener's handle shares with its dispatchers.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, HashMap},
     fmt,
     net::SocketAddr,
     path::PathBuf,
@@ -23,6 +23,7 @@ use crate::{
     config::ListenConfig,
     growing::Growing,
     lock::Mutex,
+    memory::fork,
     proto::{hello::INVITE, negotiate::Policy},
     shared::{
         command::Command,
@@ -329,14 +330,19 @@ impl Drop for Expected {
     }
 }
 
-static MEM_LISTENERS: Mutex<Option<HashMap<String, Weak<ListenerShared>>>> = Mutex::new(None);
+/// A forked child may go on running a listener's dispatcher, so this is locked only under [`fork::delay`]. No listener is dropped
+/// then, because that may need a delay of its own.
+static MEM_LISTENERS: Mutex<BTreeMap<String, Weak<ListenerShared>>> = Mutex::new(BTreeMap::new());
 
 /// Registers a `mem://` listener under its name.
 pub(crate) fn register_mem(name: &str, listener: &Arc<ListenerShared>) -> Result<()> {
+    // It is declared before the guards, so it is dropped after them.
+    let holder;
+    let _delay = fork::delay();
     let mut listeners = MEM_LISTENERS.lock();
-    let listeners = listeners.get_or_insert_default();
-    listeners.retain(|_, weak| weak.upgrade().is_some_and(|l| l.end.get().is_none()));
-    if listeners.contains_key(name) {
+    listeners.retain(|_, weak| weak.strong_count() > 0);
+    holder = listeners.get(name).and_then(Weak::upgrade);
+    if holder.as_ref().is_some_and(|holder| holder.end.get().is_none()) {
         return Err(Error::new(ErrorKind::Invalid, format!("somebody already listens on mem://{name}")));
     }
     listeners.insert(name.to_owned(), Arc::downgrade(listener));
@@ -345,8 +351,10 @@ pub(crate) fn register_mem(name: &str, listener: &Arc<ListenerShared>) -> Result
 
 /// Finds the `mem://` listener with this name.
 pub(crate) fn find_mem(name: &str) -> Result<Arc<ListenerShared>> {
-    let listeners = MEM_LISTENERS.lock();
-    let found = listeners.as_ref().and_then(|l| l.get(name)).and_then(Weak::upgrade);
+    let found = {
+        let _delay = fork::delay();
+        MEM_LISTENERS.lock().get(name).and_then(Weak::upgrade)
+    };
     found
         .filter(|l| l.end.get().is_none())
         .ok_or_else(|| Error::new(ErrorKind::Refused, format!("nobody listens on mem://{name}")))

@@ -8,15 +8,16 @@ use std::{
 };
 
 use crate::lock::Mutex;
+use crate::memory::per_process::PerProcess;
 use crate::stats::ConnectionCounters;
 
 /// How many to remember.
 const MOST: usize = 1024;
 
-static POOR: Mutex<BTreeSet<SocketAddr>> = Mutex::new(BTreeSet::new());
+static POOR: PerProcess<Mutex<BTreeSet<SocketAddr>>> = PerProcess::new(Mutex::default);
 
 fn poor() -> MutexGuard<'static, BTreeSet<SocketAddr>> {
-    POOR.lock()
+    POOR.get().lock()
 }
 
 /// A connection to this address has ended.

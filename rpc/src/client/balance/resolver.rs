@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use rustix::event::{EventfdFlags, eventfd};
 use slab::Slab;
+use ucrpc_transport::__private::PerProcess;
 use ucrpc_transport::lock::Mutex;
 
 use super::endpoint::{Endpoint, ResolveError};
@@ -175,21 +176,18 @@ impl Feed {
     }
 }
 
-/// A process and a name. A child of `fork` has the watches of its parent, but not their threads.
-type Key = (u32, String);
-
 /// The watches that channels share. It is locked before a [`Mail`]. The names may have passwords.
-static SHARED: Mutex<BTreeMap<Key, Feed>> = Mutex::new(BTreeMap::new());
+static SHARED: PerProcess<Mutex<BTreeMap<String, Feed>>> = PerProcess::new(Mutex::default);
 
 /// One channel's end of a [`Feed`].
 struct Fed {
     feed: Feed,
     reader: usize,
-    key: Option<Key>,
+    key: Option<String>,
 }
 
 impl Fed {
-    fn first(key: Option<Key>) -> Self {
+    fn first(key: Option<String>) -> Self {
         let feed = Feed(Arc::default());
         let reader = feed.mail().readers.insert(Reader::default());
         Self { feed, reader, key }
@@ -216,7 +214,7 @@ impl Resolver for Fed {
 
 impl Drop for Fed {
     fn drop(&mut self) {
-        let shared = self.key.as_ref().map(|key| (key, SHARED.lock()));
+        let shared = self.key.as_ref().map(|key| (key, SHARED.get().lock()));
         let mut mail = self.feed.mail();
         // Its waker is dropped after the locks.
         let _reader = mail.readers.remove(self.reader);
@@ -268,7 +266,7 @@ pub fn shared_watch(
     look: impl FnOnce(&Feed) + Send + 'static,
     stop: impl FnOnce() + Send + 'static,
 ) -> impl Resolver {
-    let (key, mut shared) = ((std::process::id(), name), SHARED.lock());
+    let (key, mut shared) = (name, SHARED.get().lock());
     if let Some(feed) = shared.get(&key) {
         let mut mail = feed.mail();
         if !mail.has_ended {
