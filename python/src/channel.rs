@@ -21,7 +21,7 @@ const SERVERS: [&str; 7] = ["auto", "ucx", "ucx+cm", "tcp", "unix", "shm", "mem"
 
 /// The attributes of `ChannelSettings` in `_options.py`.
 #[derive(FromPyObject)]
-struct Settings {
+pub(crate) struct Settings {
     addresses: Vec<String>,
     timeout: Option<f64>,
     tls: Option<Py<Tls>>,

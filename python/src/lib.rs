@@ -8,6 +8,7 @@ mod call;
 mod channel;
 mod errors;
 mod exchange;
+mod fork;
 mod host;
 mod inbox;
 mod limits;
@@ -29,6 +30,7 @@ mod _native {
     #[pymodule_export]
     use crate::{
         channel::Channel,
+        fork::prepare_for_forks,
         host::Host,
         inbox::Inbox,
         logging::log_to,

@@ -10,7 +10,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use pyo3::{exceptions::asyncio::InvalidStateError, intern, prelude::*};
+use pyo3::{exceptions::asyncio::InvalidStateError, prelude::*, types::PyString};
 
 use crate::{lock::lock, op::Op};
 
@@ -102,17 +102,26 @@ struct Waiters {
     alone_until: Option<Instant>,
 }
 
+/// The interned names of the methods that a reactor calls.
+struct Names {
+    call_soon: Py<PyString>,
+    create_future: Py<PyString>,
+    set_result: Py<PyString>,
+    step: Py<PyString>,
+}
+
 /// Polls the operations of one asyncio loop. Only the loop's thread uses it.
 #[pyclass(frozen, module = "ucrpc._native")]
 pub(crate) struct Reactor {
     ready: Arc<Ready>,
     waiters: Mutex<Waiters>,
+    names: Names,
 }
 
 impl Reactor {
     fn schedule(this: &Bound<'_, Self>, event_loop: &Bound<'_, PyAny>) -> PyResult<()> {
-        let py = this.py();
-        event_loop.call_method1(intern!(py, "call_soon"), (this.getattr(intern!(py, "step"))?, event_loop)).map(drop)
+        let names = &this.get().names;
+        event_loop.call_method1(&names.call_soon, (this.getattr(&names.step)?, event_loop)).map(drop)
     }
 
     /// Polls a new operation. Returns true if it has ended.
@@ -152,7 +161,7 @@ impl Reactor {
 #[pymethods]
 impl Reactor {
     #[new]
-    fn new() -> io::Result<Self> {
+    fn new(py: Python<'_>) -> io::Result<Self> {
         // SAFETY: the call has no pointers.
         let descriptor = unsafe { libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK) };
         if descriptor < 0 {
@@ -160,7 +169,10 @@ impl Reactor {
         }
         // SAFETY: the descriptor is new, so it has no other owner.
         let eventfd = unsafe { File::from_raw_fd(descriptor) };
-        Ok(Self { ready: Arc::new(Ready { eventfd, state: Mutex::default() }), waiters: Mutex::default() })
+        let [call_soon, create_future, set_result, step] =
+            ["call_soon", "create_future", "set_result", "step"].map(|name| PyString::intern(py, name).unbind());
+        let names = Names { call_soon, create_future, set_result, step };
+        Ok(Self { ready: Arc::new(Ready { eventfd, state: Mutex::default() }), waiters: Mutex::default(), names })
     }
 
     /// The loop must call `step` when this descriptor is readable.
@@ -186,7 +198,7 @@ impl Reactor {
         if has_ended {
             return Ok(None);
         }
-        let future = event_loop.call_method0(intern!(py, "create_future"))?;
+        let future = event_loop.call_method0(&reactor.names.create_future)?;
         let mut waiters = lock(&reactor.waiters);
         waiters.begun += 1;
         waiters.alone_until = None;
@@ -206,7 +218,7 @@ impl Reactor {
         reactor.ready.watch();
         let mut outcome = Ok(());
         for waiter in py.detach(|| reactor.advance()) {
-            match waiter.future.call_method1(py, intern!(py, "set_result"), (py.None(),)) {
+            match waiter.future.call_method1(py, &reactor.names.set_result, (py.None(),)) {
                 // A future that has just been cancelled refuses its result. Anything else comes from a signal handler.
                 Err(error) if !error.is_instance_of::<InvalidStateError>(py) => outcome = Err(error),
                 _ => {}

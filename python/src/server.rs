@@ -20,7 +20,7 @@ const RUNNING_BYTES: u64 = 1 << 30;
 
 /// The attributes of `ServerSettings` in `_serving.py`.
 #[derive(FromPyObject)]
-struct Settings {
+pub(crate) struct Settings {
     addresses: Vec<String>,
     tls: Option<Py<Tls>>,
     max_message: usize,

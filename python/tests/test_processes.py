@@ -141,6 +141,42 @@ def test_forks_under_load(child: Child) -> None:
     run_script(source, child.address)
 
 
+@pytest.mark.parametrize("use", ["blocking", "asyncio", "serving", "mistakes"])
+def test_forks_while_another_thread_uses_ucrpc_for_the_first_time(transport: str, use: str) -> None:
+    """The process forks whenever that thread releases the GIL. Each child needs all that the thread initialises."""
+    source = """
+        import asyncio, contextlib, os, signal, sys, threading, time, numpy as np, ucrpc, servers, support
+        from probe_rpc import AsyncProbeClient, Note, ProbeClient
+        address, transport, use = sys.argv[1:]
+        send = {"x": np.ones(20_000)}
+        def blocking(address=address):
+            assert ProbeClient(address, timeout=60).echo(Note(), send=send).arrays["x"].all()
+        async def on_loop():
+            await asyncio.gather(*(AsyncProbeClient(address, timeout=60).echo(Note(), send=send) for _ in range(2)))
+        def serving():
+            with servers.start("plain", support.listen_address(transport)) as server:
+                blocking(server.address)
+        def mistakes():
+            for options in [{"timeout": "soon"}, {"key": 1}, {"repeatable": 1}, {"repeatable": np.True_}]:
+                with contextlib.suppress(TypeError, ucrpc.Unimplemented):
+                    ucrpc.Channel(address, timeout=60).call("no.Such/method", **options)
+        first = {"asyncio": lambda: asyncio.run(on_loop())}.get(use) or globals()[use]
+        sys.setswitchinterval(60)
+        thread, children = threading.Thread(target=first), []
+        thread.start()
+        while thread.is_alive() and len(children) < 40:
+            if (pid := os.fork()) == 0:
+                signal.alarm(120)
+                first()
+                os._exit(0)
+            children.append(pid)
+            time.sleep(0.0002)
+        assert [os.waitpid(pid, 0)[1] for pid in children] == [0] * len(children)
+    """
+    with start_server("async", listen_address(transport)) as server:
+        run_script(source, server.address, transport, use)
+
+
 @pytest.mark.parametrize("kind", ["plain", "workers", "async"])
 def test_a_server_forks_and_dies(transport: str, kind: str) -> None:
     source = """

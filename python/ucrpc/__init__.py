@@ -12,6 +12,7 @@ Three rules hold everywhere:
 Nothing is ever unpickled. The manual is `docs/python.md` in the repository.
 """
 
+from . import _fork
 from ._arrays import ArrayLike
 from ._async_channel import AsyncChannel, AsyncStream
 from ._async_server import AsyncServer
@@ -79,3 +80,5 @@ __all__ = [
 for _exported in map(globals().get, __all__):
     if isinstance(_exported, type) and issubclass(_exported, RpcError):
         _exported.__module__ = __name__
+
+_fork.prepare()

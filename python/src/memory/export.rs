@@ -5,6 +5,8 @@ use std::{ffi::c_int, ptr::NonNull};
 use pyo3::{ffi, prelude::*};
 use ucrpc::{Bytes, RecvBuf};
 
+use super::release::{allow_forks, release};
+
 /// An export of a buffer. It is a Python object, so that it ends on a thread with the GIL, whichever thread drops it.
 #[pyclass(frozen)]
 struct View(Box<ffi::Py_buffer>);
@@ -16,6 +18,7 @@ unsafe impl Sync for View {}
 
 impl Drop for View {
     fn drop(&mut self) {
+        allow_forks();
         // SAFETY: `PyObject_GetBuffer` has filled it, and Python drops its objects with the GIL.
         unsafe { ffi::PyBuffer_Release(&raw mut *self.0) }
     }
@@ -50,6 +53,12 @@ impl Export {
     }
 }
 
+impl Drop for Export {
+    fn drop(&mut self) {
+        self.views.drain(..).for_each(release);
+    }
+}
+
 impl AsRef<[u8]> for Export {
     fn as_ref(&self) -> &[u8] {
         // SAFETY: the views keep these bytes alive.
@@ -70,12 +79,12 @@ impl AsMut<[u8]> for Writable {
 pub(crate) fn pieces(objects: &[Bound<'_, PyAny>]) -> PyResult<Vec<Bytes>> {
     let mut exports: Vec<Export> = Vec::with_capacity(objects.len());
     for object in objects {
-        let next = Export::readable(object)?;
+        let mut next = Export::readable(object)?;
         match exports.last_mut() {
             _ if next.len == 0 => {}
             Some(last) if last.as_ref().as_ptr_range().end == next.as_ref().as_ptr() => {
                 last.len += next.len;
-                last.views.extend(next.views);
+                last.views.append(&mut next.views);
             }
             _ => exports.push(next),
         }

@@ -1,0 +1,23 @@
+//! Keeps a forked child from finding one of PyO3's locks taken by a thread that it does not have.
+
+use pyo3::{exceptions::asyncio::InvalidStateError, prelude::*};
+use ucrpc::transport::__private::delay_forks;
+
+use crate::{call::Options, channel, server};
+
+/// Fills the cells that PyO3 would fill on first use. It releases the GIL while it holds such a cell's lock, so another thread can
+/// fork just then. The package calls this when it is imported.
+///
+/// Extracting the arguments fills the cells with the names of their attributes. For the same reason, nothing in this crate uses `intern!`.
+#[pyfunction]
+#[pyo3(signature = (_call, _channel, _server, /))]
+pub(crate) fn prepare_for_forks(
+    py: Python<'_>,
+    _call: Options<'_>,
+    _channel: channel::Settings,
+    _server: server::Settings,
+) {
+    py.get_type::<InvalidStateError>();
+    // This installs ucrpc's fork handlers, which would miss a fork that has already begun.
+    drop(delay_forks());
+}

@@ -1,0 +1,18 @@
+"""Does at import what a fork must not interrupt. `src/fork.rs` says why."""
+
+import contextlib
+
+import numpy as np
+
+from . import _native
+from ._options import CALL_OPTIONS, ChannelSettings, Prepared
+from ._serving import ServerSettings
+
+
+def prepare() -> None:
+    # PyO3 has further cells for NumPy's booleans, and for the message about an argument of the wrong type.
+    for repeatable in (np.True_, "neither"):
+        options = Prepared({}, CALL_OPTIONS)
+        options.repeatable = repeatable  # type: ignore[assignment]
+        with contextlib.suppress(TypeError):
+            _native.prepare_for_forks(options, ChannelSettings([]), ServerSettings([]))
