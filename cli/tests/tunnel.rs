@@ -202,9 +202,12 @@ fn iperf3_works_through_tunnels() {
             assert!(lines.any(|line| line.unwrap().contains("listening")));
             output("iperf3", &[&["-c", "127.0.0.1", "-p", &tunnel], client].concat())
         };
-        run(&["-F", &file], &["-F", &sent]);
+        // After a partial write, iperf3 3.12 garbles the file that it sends. With a rate, it writes only one block whenever its socket
+        // has room, and a small block then fits.
+        let whole_blocks = ["-b", "100G", "-l", "16K"];
+        run(&["-F", &file], &[&whole_blocks[..], &["-F", &sent]].concat());
         check(&format!("{scheme}, upload"));
-        run(&["-F", &sent], &["-R", "-t", "1", "-F", &file]);
+        run(&["-F", &sent], &[&whole_blocks[..], &["-R", "-t", "1", "-F", &file]].concat());
         check(&format!("{scheme}, download"));
         // Several connections in both directions at once.
         let report = run(&[], &["-P", "4", "--bidir", "-t", "2"]);
