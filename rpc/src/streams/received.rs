@@ -59,7 +59,8 @@ pub(super) struct Budget {
 impl Budget {
     /// The budget of a dispatcher. Several threads may read its connections.
     pub(super) fn of(dispatcher: &Dispatcher) -> Arc<Self> {
-        static BUDGETS: PerProcess<std::sync::Mutex<Vec<(u64, Weak<Budget>)>>> = PerProcess::new(Default::default);
+        type ByDispatcher = Vec<(u64, Weak<Budget>)>;
+        static BUDGETS: PerProcess<std::sync::Mutex<ByDispatcher>> = PerProcess::new(Default::default);
         let mut all = BUDGETS.get().lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|(_, budget)| budget.strong_count() > 0);
         let known = all.iter().filter(|(id, _)| *id == dispatcher.id()).find_map(|(_, budget)| budget.upgrade());
