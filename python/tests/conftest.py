@@ -1,6 +1,7 @@
 """The tests run against the installed package. `xtask/scripts/python.sh` builds it and the Rust peers."""
 
 import os
+import signal
 import subprocess
 import sys
 import tempfile
@@ -10,6 +11,9 @@ from pathlib import Path
 import pytest
 
 HERE = Path(__file__).parent
+
+# A shell starts its background jobs with SIGINT ignored. The children that tests interrupt must not inherit that.
+signal.signal(signal.SIGINT, signal.default_int_handler)
 
 # Test modules and child processes import the generated module, so it is made before they are collected.
 _generated = tempfile.TemporaryDirectory(prefix="ucrpc-tests-")
