@@ -16,7 +16,8 @@ use std::time::Duration;
 use node::{Node, Outcome};
 
 const USAGE: &str = "usage: raft-bench [--rounds 5] [--millis 700] [--sizes 256,1048576] \
-                     [--networks tonic,tcp,shm,ucx] [--settings default,on-runtime,one-thread]";
+                     [--networks tonic,tcp,shm,ucx] [--settings default,on-runtime,one-thread] \
+                     [--writes batched|direct]";
 
 struct Plan {
     rounds: usize,
@@ -24,6 +25,7 @@ struct Plan {
     sizes: Vec<usize>,
     networks: Vec<String>,
     settings: Vec<String>,
+    writes: String,
 }
 
 impl Plan {
@@ -37,6 +39,7 @@ impl Plan {
             ("--sizes", "256,1048576"),
             ("--networks", "tonic,tcp,shm,ucx"),
             ("--settings", "default,on-runtime,one-thread"),
+            ("--writes", "batched"),
         ]);
         for pair in arguments.chunks(2) {
             *values.get_mut(pair[0].as_str())? = pair.get(1)?;
@@ -48,6 +51,7 @@ impl Plan {
             sizes: values["--sizes"].split(',').map(size).collect::<Option<_>>()?,
             networks: names(values["--networks"], &["tonic", "tcp", "shm", "ucx"])?,
             settings: names(values["--settings"], &["default", "one-thread", "on-runtime"])?,
+            writes: ["batched", "direct"].into_iter().find(|name| *name == values["--writes"])?.to_owned(),
         })
     }
 }
@@ -59,7 +63,7 @@ impl Process {
     /// Returns the process and the line that it prints.
     fn start(row: &Row, millis: u64, id: u64, followers: &[String]) -> Outcome<(Self, String)> {
         let mut command = Command::new(std::env::current_exe()?);
-        command.args(["node", row.network, row.setting]);
+        command.args(["node", row.network, row.setting, row.writes]);
         command.args([row.size as u64, millis, id].map(|number| number.to_string())).args(followers);
         let mut process = Self(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?);
         let line = BufReader::new(process.0.stdout.take().expect("it is piped")).lines().next();
@@ -78,6 +82,7 @@ struct Row<'a> {
     size: usize,
     setting: &'a str,
     network: &'a str,
+    writes: &'a str,
     /// In ascending order.
     rates: Vec<f64>,
 }
@@ -112,7 +117,7 @@ fn print(rows: &[Row]) {
         let same = tonic.clone().find(|other| other.setting == setting).map(Row::median);
         let ratio = |other: Option<f64>| other.map_or_else(String::new, |other| format!("{:.2}", row.median() / other));
         let (same, best) = (ratio(same), ratio(tonic.map(Row::median).max_by(f64::total_cmp)));
-        let Row { size, setting, network, rates } = row;
+        let Row { size, setting, network, rates, .. } = row;
         let size = if size % (1 << 20) == 0 { format!("{} MiB", size >> 20) } else { format!("{size} B") };
         let (median, lowest, highest) = (row.median(), rates[0], rates[rates.len() - 1]);
         println!("| {size} | {setting} | {network} | {median:.0} | {lowest:.0} | {highest:.0} | {same} | {best} |");
@@ -125,7 +130,13 @@ fn compare(plan: &Plan) -> Outcome {
         for setting in &plan.settings {
             // tonic's handlers always run on the runtime.
             let networks = plan.networks.iter().filter(|network| *network != "tonic" || setting != "on-runtime");
-            rows.extend(networks.map(|network| Row { size, setting, network, rates: Vec::new() }));
+            rows.extend(networks.map(|network| Row {
+                size,
+                setting,
+                network,
+                writes: &plan.writes,
+                rates: Vec::new(),
+            }));
         }
     }
     for round in 1..=plan.rounds {
@@ -138,9 +149,10 @@ fn compare(plan: &Plan) -> Outcome {
 
 fn run(arguments: &[String]) -> Outcome {
     match arguments {
-        [command, network, setting, size, millis, id, followers @ ..] if command == "node" => {
+        [command, network, setting, writes, size, millis, id, followers @ ..] if command == "node" => {
             let duration = Duration::from_millis(millis.parse()?);
-            Node { network, setting, size: size.parse()?, duration, id: id.parse()?, followers }.main()
+            let is_batched = writes == "batched";
+            Node { network, setting, is_batched, size: size.parse()?, duration, id: id.parse()?, followers }.main()
         }
         _ => compare(&Plan::parse(arguments).ok_or(USAGE)?),
     }

@@ -9,7 +9,7 @@ use openraft::{BasicNode, Config, LogIdOptionExt, RaftMetrics, SnapshotPolicy};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::JoinSet;
 use ucrpc::{Bytes, Channel, DispatcherConfig, LocalDispatcher, Server};
-use ucrpc_openraft::{Blob, Groups, Network};
+use ucrpc_openraft::{Batcher, Blob, Groups, Network};
 
 use crate::grpc;
 use crate::log::Log;
@@ -26,6 +26,7 @@ pub struct Node<'a> {
     pub network: &'a str,
     pub setting: &'a str,
     pub size: usize,
+    pub is_batched: bool,
     pub duration: Duration,
     /// Only the leader gets the addresses of the others.
     pub id: u64,
@@ -100,8 +101,8 @@ impl Node<'_> {
             raft.wait(PATIENCE).applied_index_at_least(Some(1), "the election").await?;
             tokio::spawn(purge(raft.clone()));
             let data = Blob(Bytes::from_iter((0..self.size).map(|at| at as u8)));
-            commits_per_second(raft, &data, WARM_UP).await?;
-            println!("{}", commits_per_second(raft, &data, self.duration).await?);
+            commits_per_second(raft, self.is_batched, &data, WARM_UP).await?;
+            println!("{}", commits_per_second(raft, self.is_batched, &data, self.duration).await?);
         } else {
             println!("{address}");
         }
@@ -126,15 +127,25 @@ async fn purge(raft: Raft) {
     }
 }
 
+/// Writes one entry, and returns its index.
+async fn write(raft: &Raft, batcher: Option<&Batcher<Types>>, data: Blob) -> Result<u64, String> {
+    let written = match batcher {
+        Some(batcher) => batcher.write(Write(data)).await,
+        None => raft.client_write(Write(data)).await,
+    };
+    written.map(|written| written.log_id.index).map_err(|error| error.to_string())
+}
+
 /// The time includes that in which the slower follower catches up, so a network gains nothing by starving it.
-async fn commits_per_second(raft: &Raft, data: &Blob, duration: Duration) -> Outcome<f64> {
+async fn commits_per_second(raft: &Raft, is_batched: bool, data: &Blob, duration: Duration) -> Outcome<f64> {
+    let batcher = is_batched.then(|| Batcher::new(raft.clone()));
     let (started, mut writers) = (Instant::now(), JoinSet::new());
     for _ in 0..IN_FLIGHT {
-        let (raft, data) = (raft.clone(), data.clone());
+        let (raft, batcher, data) = (raft.clone(), batcher.clone(), data.clone());
         writers.spawn(async move {
             let (mut commits, mut last) = (0, 0);
             while started.elapsed() < duration {
-                last = raft.client_write(Write(data.clone())).await.map_err(|error| error.to_string())?.log_id.index;
+                last = write(&raft, batcher.as_ref(), data.clone()).await?;
                 commits += 1;
             }
             Ok::<_, String>((commits, last))

@@ -5,11 +5,13 @@
 //! | let a node call its peers | [`Network`] |
 //! | let it answer them | [`Groups`], a service for your server |
 //! | replicate large data without serializing it | [`Blob`] |
+//! | commit many small writes faster | [`Batcher`] |
 //! | stream snapshots | [`SnapshotData`] |
 //! | call your own service at the leader | [`Leader`] in the client, and [`redirect_write`] and [`redirect_read`] in the handler |
 //!
 //! The log and the state machine are the application's. The README has a complete node.
 
+mod batcher;
 mod blob;
 mod codec;
 mod groups;
@@ -20,6 +22,7 @@ mod redirect;
 mod snapshot;
 mod wire;
 
+pub use batcher::Batcher;
 pub use blob::Blob;
 pub use codec::{Codec, Postcard};
 pub use groups::Groups;

@@ -11,6 +11,7 @@ mod queue;
 mod replica;
 mod replicas;
 mod retention;
+mod rounds;
 mod scrub;
 mod service;
 mod settings;

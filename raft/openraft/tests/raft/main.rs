@@ -1,5 +1,6 @@
 //! The tests of `ucrpc-openraft`. Those of the README are in `readme.rs`, which is a module of the example.
 
+mod batches;
 mod bed;
 mod kinds;
 mod leader;

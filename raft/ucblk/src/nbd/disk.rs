@@ -99,8 +99,9 @@ pub async fn execute(
         Operation::Write => {
             all(pieces.zip(payload).map(|((offset, _), data)| write(disk, offset, data))).await.map(drop)
         }
-        Operation::Map(most) => return Some(guarded(map(disk, offset, len, most)).await),
-        Operation::Zero => guarded(async { disk.zero(offset, len.into()).await }).await,
+        // Boxed, so that the tasks of reads and writes stay small.
+        Operation::Map(most) => return Some(guarded(Box::pin(map(disk, offset, len, most))).await),
+        Operation::Zero => guarded(Box::pin(async { disk.zero(offset, len.into()).await })).await,
         Operation::Fill => fill(disk, offset, len, give_up).await?,
     };
     Some(changed.map(|()| Vec::new()))

@@ -26,6 +26,7 @@ use ucrpc_openraft::{redirect_read, redirect_write};
 
 use super::host::Host;
 use super::retention;
+use super::rounds::Rounds;
 use crate::machine::{check, check_range};
 use crate::proto::change::Kind;
 use crate::proto::{
@@ -52,6 +53,7 @@ pub(super) struct Replica {
     log: Log,
     host: Arc<Host>,
     rest: idleness::Rest,
+    confirmations: Rounds,
     writes: Semaphore,
     is_slowed: AtomicBool,
     /// The rate of writes while the log is long because of a transfer.
@@ -100,6 +102,7 @@ impl Replica {
             log,
             host,
             rest: idleness::Rest::default(),
+            confirmations: Rounds::default(),
             writes: Semaphore::new(WRITE_BYTES),
             is_slowed: false.into(),
             slow,
@@ -187,11 +190,14 @@ impl Replica {
     /// Returns when a quorum has confirmed this leader after the call, and everything that was committed before it is applied.
     async fn confirm(&self) -> Result<(), Status> {
         self.note_client();
-        self.raft
-            .ensure_linearizable(ReadPolicy::ReadIndex)
-            .await
-            .map(drop)
-            .map_err(|error| redirect_read(error, address))
+        let ask_quorum = || {
+            let raft = self.raft.clone();
+            async move {
+                let confirmed = raft.ensure_linearizable(ReadPolicy::ReadIndex).await;
+                confirmed.map(drop).map_err(|error| redirect_read(error, address))
+            }
+        };
+        self.confirmations.join(ask_quorum).await
     }
 
     pub(super) async fn inspect(&self) -> Result<VolumeInfo, Status> {

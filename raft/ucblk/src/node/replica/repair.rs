@@ -102,7 +102,8 @@ impl Replica {
                 None => {}
             }
             attempts += 1;
-            match self.repair(image, piece).await {
+            // Boxed, so that the future of each read stays small.
+            match Box::pin(self.repair(image, piece)).await {
                 Ok(repair) => last = Some((piece, repair)),
                 Err(error) => return Err(self.read_has_failed(error).await),
             }
