@@ -12,6 +12,7 @@ use crate::{
     limits,
     op::Op,
     request::Request,
+    spin::wait_policy,
     stream::Receiver,
     tls::Tls,
 };
@@ -56,6 +57,7 @@ fn configure(settings: &Settings) -> PyResult<ChannelBuilder> {
     let mut builder = to_servers(&settings.addresses)?
         .timeout(settings.timeout.map(to_duration).transpose()?)
         .retry(retry)
+        .wait_policy(wait_policy()?)
         .wait_for_ready(settings.wait_for_ready)
         .limits(limits::for_messages(settings.max_message)?)
         .max_message(settings.max_message);

@@ -14,10 +14,10 @@ use pyo3::{exceptions::PyRuntimeError, prelude::*};
 use ucrpc::{Dispatcher, DispatcherConfig, LocalDispatcher, WaitPolicy};
 
 use crate::{
-    errors::{invalid, setup_failed},
+    errors::setup_failed,
     inbox::{Inbox, Queue},
     request::Request,
-    spin::Backoff,
+    spin::{Backoff, wait_policy},
 };
 
 /// How long a dispatcher that has work may keep asyncio waiting.
@@ -103,12 +103,7 @@ impl Host {
 impl Host {
     #[new]
     fn new() -> PyResult<Self> {
-        let policy = match std::env::var("UCRPC_WAIT").as_deref() {
-            Ok("adaptive" | "") | Err(_) => WaitPolicy::default(),
-            Ok("busy") => WaitPolicy::Busy,
-            Ok("event") => WaitPolicy::Event,
-            Ok(other) => return Err(invalid(format!("UCRPC_WAIT is {other}: use adaptive, busy or event"))),
-        };
+        let policy = wait_policy()?;
         let spin = match policy {
             WaitPolicy::Adaptive { spin } => spin,
             WaitPolicy::Busy => TIME_SLICE,

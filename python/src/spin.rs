@@ -2,11 +2,27 @@
 
 use std::time::Duration;
 
-/// As ucrpc's default wait policy: longer than a round trip on one host.
-pub(crate) const SPIN: Duration = Duration::from_micros(50);
+use pyo3::PyResult;
+use ucrpc::WaitPolicy;
 
-/// The most waits in a row that do not spin. A spin in vain then costs less than 0.1 us for each wait.
+use crate::errors::invalid;
+
+/// Longer than a round trip on one host in which the peer sleeps, and then takes a turn of asyncio. With Rust's shorter spin, two
+/// processes that have both fallen asleep never find that spinning pays.
+pub(crate) const SPIN: Duration = Duration::from_micros(150);
+
+/// The most waits in a row that do not spin. A spin in vain then costs less than 0.2 us for each wait.
 const LONGEST_PAUSE: u32 = 1024;
+
+/// The policy of channels, and of servers that run on one of Python's threads.
+pub(crate) fn wait_policy() -> PyResult<WaitPolicy> {
+    match std::env::var("UCRPC_WAIT").as_deref() {
+        Ok("adaptive" | "") | Err(_) => Ok(WaitPolicy::Adaptive { spin: SPIN }),
+        Ok("busy") => Ok(WaitPolicy::Busy),
+        Ok("event") => Ok(WaitPolicy::Event),
+        Ok(other) => Err(invalid(format!("UCRPC_WAIT is {other}: use adaptive, busy or event"))),
+    }
+}
 
 /// Makes spinning rare while it finds nothing, as when the peer needs the same thread, core or GIL.
 #[derive(Debug, Clone, Copy, Default)]
