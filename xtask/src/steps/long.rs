@@ -60,7 +60,7 @@ pub(super) const STEPS: &[Step] = &[
         lines: &[
             "cd raft && cargo test --no-run",
             "sh xtask/scripts/raft-released.sh",
-            "cd raft && UCBLK_TEST_GUEST=under-faults cargo test --test cluster",
+            "cd raft && UCBLK_FAULTS=1 cargo test --test cluster -- --ignored faults/run",
         ],
         ..STEP
     },

@@ -79,7 +79,6 @@ pub async fn run(part: &str) {
         "after-the-power-cut" => after_the_power_cut().await,
         "verbs" => history::run(Bed::new("ucx", OPTIONS), &[Fault::Kill], 1, "ucx (rc_verbs/rxe0").await,
         "kernel-client" => kernel_client().await,
-        "under-faults" => crate::faults::run().await,
         _ => panic!("there is no part {part}"),
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Cases that need root or other programs are ignored by default, and `cargo xtask test raft` runs them. `UCRPC_LONG=1` makes the
 //! histories longer and adds cases, and `UCBLK_SEED` repeats the faults of a run. `UCBLK_LARGE=1` adds a case that needs
-//! 30 GB of disk.
+//! 30 GB of disk, and `UCBLK_FAULTS=1` one with a virtual machine.
 
 mod bed;
 mod commands;
@@ -130,6 +130,9 @@ fn main() -> ExitCode {
     }
     if std::env::var_os("UCBLK_LARGE").is_some() {
         with_tools.extend(cases![transfers::a_node_that_returns_gets_only_what_it_has_missed("8G")]);
+    }
+    if std::env::var_os("UCBLK_FAULTS").is_some() {
+        with_tools.extend(cases![faults::run]);
     }
     trials.extend(with_tools.into_iter().map(|trial| trial.with_ignored_flag(true)));
     libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
