@@ -8,7 +8,7 @@ use ucrpc::WaitPolicy;
 use crate::errors::invalid;
 
 /// Longer than a round trip on one host in which the peer sleeps, and then takes a turn of asyncio. With Rust's shorter spin, two
-/// processes that have both fallen asleep never find that spinning pays.
+/// processes that have both fallen asleep rarely find that spinning pays.
 pub(crate) const SPIN: Duration = Duration::from_micros(150);
 
 /// The most waits in a row that do not spin. A spin in vain then costs less than 0.2 us for each wait.
