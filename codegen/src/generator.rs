@@ -208,8 +208,24 @@ fn write_trait(service: &Service, full: &str, buf: &mut String) {
 
 fn write_arm(at: usize, method: &Method, service: &str, buf: &mut String) {
     put!(buf, "                {at} => self.inner.call(move |inner| async move {{");
-    put!(buf, "                    let result = async {{");
     let call = format!("{service}::{}(&*inner, &mut context, request)", method.name);
+    if method.client_streaming || method.server_streaming {
+        write_streaming_result(method, &call, buf);
+    } else {
+        put!(buf, "                    let result = match rpc::decode_request_message(message) {{");
+        put!(
+            buf,
+            "                        Ok(request) => {call}.await.map(|response| rpc::MessageBuf::encode(&response, 0)),"
+        );
+        put!(buf, "                        Err(status) => Err(status),");
+        put!(buf, "                    }};");
+    }
+    put!(buf, "                    rpc::Reply {{ result, context }}");
+    put!(buf, "                }}),");
+}
+
+fn write_streaming_result(method: &Method, call: &str, buf: &mut String) {
+    put!(buf, "                    let result = async {{");
     let (_, output) = message_types(method);
     if method.client_streaming {
         put!(buf, "                        let mut stream = rpc::ServedStream::accept::<{output}>(&mut context)?;");
@@ -217,19 +233,15 @@ fn write_arm(at: usize, method: &Method, service: &str, buf: &mut String) {
         put!(buf, "                        let response = stream.run({call}).await??;");
     } else {
         put!(buf, "                        let request = rpc::decode_request_message(message)?;");
-        if method.server_streaming {
-            put!(buf, "                        let stream = rpc::ServedStream::accept::<{output}>(&mut context)?;");
-        }
+        put!(buf, "                        let stream = rpc::ServedStream::accept::<{output}>(&mut context)?;");
         put!(buf, "                        let response = {call}.await?;");
     }
-    match (method.client_streaming, method.server_streaming) {
-        (_, true) => put!(buf, "                        stream.send(&mut context, response).await"),
-        (true, false) => put!(buf, "                        stream.reply(&response)"),
-        (false, false) => put!(buf, "                        Ok(rpc::MessageBuf::encode(&response, 0))"),
+    if method.server_streaming {
+        put!(buf, "                        stream.send(&mut context, response).await");
+    } else {
+        put!(buf, "                        stream.reply(&response)");
     }
     put!(buf, "                    }}.await;");
-    put!(buf, "                    rpc::Reply {{ result, context }}");
-    put!(buf, "                }}),");
 }
 
 fn request_name(method: &Method) -> &'static str {

@@ -22,11 +22,12 @@ pub(crate) mod shutdown;
 mod trace_parent;
 
 pub(crate) use attachment::Attachment;
+pub(crate) use context::Binding;
 pub use context::{CallContext, ContextParts, Reply};
 pub use deadline::Deadline;
 pub(crate) use decode::{bad_request, check_request, decode_parts};
 pub(crate) use encode::{
-    AttemptMeta, compress, compress_early, encode_attempt, encode_error, encode_signal, encode_success,
+    AttemptMeta, compress, compress_early, encode_attempt, encode_error, encode_reply, encode_signal, encode_success,
 };
 pub use extensions::Extensions;
 pub use heading::Heading;

@@ -13,6 +13,7 @@ pub use crate::growing::Growing;
 pub use crate::memory::Lent;
 pub use crate::memory::per_process::PerProcess;
 pub use crate::plan::Patience;
+pub use crate::queue::mailbox::{Mail, Mailbox, Receiver as MailReceiver, Sender as MailSender};
 pub use crate::shared::wakers::Wakers;
 pub use crate::stats::SideTraffic;
 use crate::{
@@ -73,7 +74,10 @@ pub fn side_traffic(main: &Sender) -> &SideTraffic {
 /// Does for the reader of a stream what [`Sender::expect_answer`] and [`Sender::poll_loop`] do for a caller.
 #[inline]
 pub fn poll_loop_for_stream(sender: &Sender, waiting: &mut Waiting, cx: &Context<'_>, is_pending: &dyn Fn() -> bool) {
-    waiting.poll_after_others(sender.shared(), cx, is_pending);
+    if waiting.begin_after_others() {
+        sender.expect_answer();
+    }
+    sender.poll_loop(waiting, cx, is_pending);
 }
 
 /// Says that no call or stream waits on a connection. If the dispatcher has woken the protocol's task to offer a rest, it then stops

@@ -25,7 +25,7 @@ use std::{
 use crate::{
     Error, ErrorKind, FallbackReason, Frame, Result, SendError,
     driver::{
-        borrow::{self, Waiting},
+        borrow::{self, LoopHandover, Waiting},
         current,
     },
     event::pipe::ReadyPipe,
@@ -52,7 +52,8 @@ pub struct Connection {
 
 impl From<AppHalf> for Connection {
     fn from(half: AppHalf) -> Self {
-        let sender = Sender { handle: half.handle };
+        let lender = borrow::handover(&half.handle.shared.dispatcher).cloned();
+        let sender = Sender { inner: Arc::new(SenderInner { handle: half.handle, lender }) };
         Self { receiver: Receiver::new(half.inlet, sender.clone()), sender }
     }
 }
@@ -137,13 +138,24 @@ as_the_sender! {
 /// The sending half of a connection. It can be cloned, and any thread may use it.
 #[derive(Clone)]
 pub struct Sender {
-    handle: Arc<Handle>,
+    inner: Arc<SenderInner>,
+}
+
+struct SenderInner {
+    handle: Handle,
+    /// Set if the dispatcher lends its loop.
+    lender: Option<Arc<LoopHandover>>,
 }
 
 impl Sender {
     #[inline]
     pub(crate) fn shared(&self) -> &Arc<Shared> {
-        &self.handle.shared
+        &self.inner.handle.shared
+    }
+
+    #[inline]
+    pub(crate) fn lender(&self) -> Option<&Arc<LoopHandover>> {
+        self.inner.lender.as_ref()
     }
 
     /// Sends a frame if the queue has room, without waiting. Frames are sent in the order of these calls.
@@ -173,7 +185,7 @@ impl Sender {
     #[doc(hidden)]
     #[inline]
     pub fn send_small(&self, head: &[u8], more: bool) -> bool {
-        current::send_small(self.shared(), head, more)
+        current::send_small(self.shared(), self.lender(), head, more)
     }
 
     /// Says that this thread is about to send a request and to wait for its answer with [`Self::poll_loop`]. Borrows the
@@ -181,7 +193,9 @@ impl Sender {
     #[doc(hidden)]
     #[inline]
     pub fn expect_answer(&self) {
-        borrow::expect_answer(&self.shared().dispatcher);
+        if let Some(handover) = self.lender().filter(|handover| !handover.is_borrowed()) {
+            borrow::ask_for(handover, &self.shared().dispatcher);
+        }
     }
 
     /// Runs the dispatcher's loop, if it is this caller's turn. Call it before each poll for the answer, with no lock held.
@@ -191,7 +205,9 @@ impl Sender {
     #[doc(hidden)]
     #[inline]
     pub fn poll_loop(&self, waiting: &mut Waiting, cx: &Context<'_>, is_pending: &dyn Fn() -> bool) {
-        waiting.poll(self.shared(), cx, is_pending);
+        if let Some(handover) = self.lender() {
+            waiting.poll(handover, self.shared(), cx, is_pending);
+        }
     }
 
     /// The dispatcher that the connection belongs to.
@@ -408,7 +424,7 @@ impl Sender {
             return Err(SendError::Invalid(outgoing.frame, error));
         }
         let mut outgoing = Some(outgoing);
-        current::send_at_once(shared, &mut outgoing, len, more);
+        current::send_at_once(shared, self.lender(), &mut outgoing, len, more);
         outgoing.map_or(Ok(()), |outgoing| self.enqueue(outgoing, len))
     }
 

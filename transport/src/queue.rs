@@ -44,6 +44,7 @@ mod exit;
 mod fork;
 pub(crate) mod handover;
 mod list;
+pub(crate) mod mailbox;
 mod mpsc;
 pub(crate) mod primitive;
 mod ring;

@@ -384,68 +384,56 @@ pub mod echo_service_server {
                 0 => {
                     self.inner
                         .call(move |inner| async move {
-                            let result = async {
-                                let request = rpc::decode_request_message(message)?;
-                                let response = EchoService::echo(
-                                        &*inner,
-                                        &mut context,
-                                        request,
-                                    )
-                                    .await?;
-                                Ok(rpc::MessageBuf::encode(&response, 0))
-                            }
-                                .await;
+                            let result = match rpc::decode_request_message(message) {
+                                Ok(request) => {
+                                    EchoService::echo(&*inner, &mut context, request)
+                                        .await
+                                        .map(|response| rpc::MessageBuf::encode(&response, 0))
+                                }
+                                Err(status) => Err(status),
+                            };
                             rpc::Reply { result, context }
                         })
                 }
                 1 => {
                     self.inner
                         .call(move |inner| async move {
-                            let result = async {
-                                let request = rpc::decode_request_message(message)?;
-                                let response = EchoService::ping(
-                                        &*inner,
-                                        &mut context,
-                                        request,
-                                    )
-                                    .await?;
-                                Ok(rpc::MessageBuf::encode(&response, 0))
-                            }
-                                .await;
+                            let result = match rpc::decode_request_message(message) {
+                                Ok(request) => {
+                                    EchoService::ping(&*inner, &mut context, request)
+                                        .await
+                                        .map(|response| rpc::MessageBuf::encode(&response, 0))
+                                }
+                                Err(status) => Err(status),
+                            };
                             rpc::Reply { result, context }
                         })
                 }
                 2 => {
                     self.inner
                         .call(move |inner| async move {
-                            let result = async {
-                                let request = rpc::decode_request_message(message)?;
-                                let response = EchoService::new(
-                                        &*inner,
-                                        &mut context,
-                                        request,
-                                    )
-                                    .await?;
-                                Ok(rpc::MessageBuf::encode(&response, 0))
-                            }
-                                .await;
+                            let result = match rpc::decode_request_message(message) {
+                                Ok(request) => {
+                                    EchoService::new(&*inner, &mut context, request)
+                                        .await
+                                        .map(|response| rpc::MessageBuf::encode(&response, 0))
+                                }
+                                Err(status) => Err(status),
+                            };
                             rpc::Reply { result, context }
                         })
                 }
                 3 => {
                     self.inner
                         .call(move |inner| async move {
-                            let result = async {
-                                let request = rpc::decode_request_message(message)?;
-                                let response = EchoService::r#type(
-                                        &*inner,
-                                        &mut context,
-                                        request,
-                                    )
-                                    .await?;
-                                Ok(rpc::MessageBuf::encode(&response, 0))
-                            }
-                                .await;
+                            let result = match rpc::decode_request_message(message) {
+                                Ok(request) => {
+                                    EchoService::r#type(&*inner, &mut context, request)
+                                        .await
+                                        .map(|response| rpc::MessageBuf::encode(&response, 0))
+                                }
+                                Err(status) => Err(status),
+                            };
                             rpc::Reply { result, context }
                         })
                 }
@@ -757,13 +745,14 @@ pub mod result_server {
                 0 => {
                     self.inner
                         .call(move |inner| async move {
-                            let result = async {
-                                let request = rpc::decode_request_message(message)?;
-                                let response = Result::send(&*inner, &mut context, request)
-                                    .await?;
-                                Ok(rpc::MessageBuf::encode(&response, 0))
-                            }
-                                .await;
+                            let result = match rpc::decode_request_message(message) {
+                                Ok(request) => {
+                                    Result::send(&*inner, &mut context, request)
+                                        .await
+                                        .map(|response| rpc::MessageBuf::encode(&response, 0))
+                                }
+                                Err(status) => Err(status),
+                            };
                             rpc::Reply { result, context }
                         })
                 }

@@ -22,11 +22,23 @@ use crate::wire::{Meta, RequestMeta, RpcMeta, Segments, StreamSettings};
 /// response.
 #[derive(Debug)]
 pub struct CallContext {
-    method: MethodName,
+    binding: Arc<Binding>,
     deadline: Deadline,
-    /// `None` if no server carries the call.
-    peer: Option<Arc<Peer>>,
     extras: LazyBox<ContextParts>,
+}
+
+/// Who calls which method. The calls of a connection to one method share it, because a context is moved often.
+#[derive(Debug, Clone)]
+pub(crate) struct Binding {
+    pub(crate) method: MethodName,
+    /// `None` if no server carries the call.
+    pub(crate) peer: Option<Arc<Peer>>,
+}
+
+impl Binding {
+    pub(crate) fn peer(&self) -> &Peer {
+        self.peer.as_deref().unwrap_or(Peer::NONE)
+    }
 }
 
 /// The parts of a [`CallContext`] that most calls leave empty. They take no memory until one is set.
@@ -168,7 +180,11 @@ impl CallContext {
     /// ```
     #[inline]
     pub fn new(method: MethodName) -> Self {
-        Self { method, deadline: Deadline::NEVER, peer: None, extras: LazyBox::default() }
+        Self {
+            binding: Arc::new(Binding { method, peer: None }),
+            deadline: Deadline::NEVER,
+            extras: LazyBox::default(),
+        }
     }
 
     /// Adds metadata, as a caller would.
@@ -189,7 +205,7 @@ impl CallContext {
 
     /// Adds the caller's identity, as [`authenticate`](crate::server::ServerBuilder::authenticate) would.
     pub fn with_identity(mut self, identity: impl Send + Sync + 'static) -> Self {
-        self.peer = Some(Arc::new(Peer::known(Arc::new(identity))));
+        Arc::make_mut(&mut self.binding).peer = Some(Arc::new(Peer::known(Arc::new(identity))));
         self
     }
 
@@ -211,12 +227,12 @@ impl CallContext {
 
     /// The context of a request that a server has received. That of a bare one takes no memory.
     #[inline]
-    pub(crate) fn received(method: MethodName, meta: &Meta<'_>, deadline: Deadline, peer: Arc<Peer>) -> Self {
+    pub(crate) fn received(binding: Arc<Binding>, meta: &Meta<'_>, deadline: Deadline) -> Self {
         let mut extras = LazyBox::<ContextParts>::default();
         if let Some(request) = meta.request.as_ref().filter(|_| !meta.is_bare()) {
             extras.copy_options(meta, request);
         }
-        Self { method, deadline, peer: Some(peer), extras }
+        Self { binding, deadline, extras }
     }
 
     #[inline]
@@ -241,7 +257,7 @@ impl CallContext {
             authentication_data: credentials,
             ..ContextParts::default()
         };
-        Self { method, deadline, peer: Some(peer), extras: LazyBox::new(parts) }
+        Self { binding: Arc::new(Binding { method, peer: Some(peer) }), deadline, extras: LazyBox::new(parts) }
     }
 
     /// Returns true if the call has come through [`Calls`](crate::server::Calls).
@@ -257,7 +273,7 @@ impl CallContext {
 
     /// The method that was called.
     pub fn method(&self) -> &MethodName {
-        &self.method
+        &self.binding.method
     }
 
     /// When the caller stops waiting.
@@ -423,11 +439,11 @@ impl CallContext {
 
     /// The client that made the call: its identity, its address, and the transport.
     pub fn peer(&self) -> &Peer {
-        self.peer.as_deref().unwrap_or(Peer::NONE)
+        self.binding.peer()
     }
 
-    pub(crate) fn shared_peer(&self) -> Arc<Peer> {
-        self.peer.clone().unwrap_or_else(|| Arc::new(Peer::NONE.clone()))
+    pub(crate) fn binding(&self) -> &Arc<Binding> {
+        &self.binding
     }
 
     /// What interceptors have left for the handler.
@@ -463,6 +479,12 @@ impl CallContext {
         if !(attachment.is_empty() && self.extras.is_unset()) {
             self.response.attachment = attachment;
         }
+    }
+
+    /// Returns true if nothing travels with the response but its message.
+    #[inline]
+    pub(crate) fn has_bare_response(&self) -> bool {
+        self.extras.is_unset() || self.response.is_bare()
     }
 
     /// What travels with the response, and whether its message is compressed already.

@@ -5,7 +5,7 @@ use std::mem::ManuallyDrop;
 use bytes::Bytes;
 use ucrpc_transport::Frame;
 
-use super::{Metadata, MethodName, RareOptions, Reply, ResponseParts};
+use super::{CallContext, CallOptions, Metadata, MethodName, RareOptions, Reply, ResponseParts};
 use crate::codec::{ChecksumType, CompressType, crc32c_value};
 use crate::wire::{Limits, MessageBuf, RequestMeta, ResponseMeta, RpcMeta, Segments, Signal, StreamSettings};
 use crate::{Code, Status};
@@ -39,6 +39,28 @@ pub(crate) fn compress(message: &mut MessageBuf, how: CompressType, code: Code) 
 pub(crate) fn encode_attempt(
     method: &MethodName,
     message: &mut MessageBuf,
+    options: &CallOptions,
+    attempt: AttemptMeta<'_>,
+    timeout_ms: Option<i32>,
+    limits: &Limits,
+) -> Result<usize, Status> {
+    if !options.is_bare() || attempt.authentication_data.is_some() || attempt.signal != Signal::None {
+        return encode_with_options(method, message, options, attempt, timeout_ms, limits);
+    }
+    let request = Some(request_meta(method, timeout_ms));
+    let meta = ManuallyDrop::new(RpcMeta { request, correlation_id: attempt.correlation_id, ..RpcMeta::default() });
+    message.place(&meta, None, limits).map_err(|error| unsendable(true, error))
+}
+
+#[inline(always)]
+fn request_meta(method: &MethodName, timeout_ms: Option<i32>) -> RequestMeta<'_> {
+    RequestMeta { service_name: &method.service, method_name: &method.method, timeout_ms, ..RequestMeta::default() }
+}
+
+#[inline(never)]
+fn encode_with_options(
+    method: &MethodName,
+    message: &mut MessageBuf,
     options: &RareOptions,
     attempt: AttemptMeta<'_>,
     timeout_ms: Option<i32>,
@@ -46,14 +68,12 @@ pub(crate) fn encode_attempt(
 ) -> Result<usize, Status> {
     let meta = RpcMeta {
         request: Some(RequestMeta {
-            service_name: &method.service,
-            method_name: &method.method,
             log_id: options.log_id,
             trace_id: options.trace.map(|trace| trace.trace_id),
             span_id: options.trace.map(|trace| trace.span_id),
             parent_span_id: options.trace.map(|trace| trace.parent_span_id),
             request_id: options.request_id.as_deref().map(str::as_bytes),
-            timeout_ms,
+            ..request_meta(method, timeout_ms)
         }),
         compress_type: options.compress.to_wire(),
         correlation_id: attempt.correlation_id,
@@ -81,9 +101,25 @@ pub(crate) fn compress_early(Reply { result, context }: &mut Reply) {
     }
 }
 
+/// Does [`encode_success`] with what the handler has left in its `context`.
+#[inline]
+pub(crate) fn encode_reply(
+    message: &mut MessageBuf,
+    context: &CallContext,
+    correlation_id: i64,
+    signal: Signal,
+    limits: &Limits,
+) -> Result<usize, Status> {
+    if !context.has_bare_response() || signal != Signal::None {
+        return encode_success(message, context.response_parts(), correlation_id, signal, limits);
+    }
+    let meta =
+        ManuallyDrop::new(RpcMeta { response: Some(ResponseMeta::default()), correlation_id, ..RpcMeta::default() });
+    message.place(&meta, None, limits).map_err(|error| unsendable(false, error))
+}
+
 /// Compresses the message of a response that is not an error, unless it `is_compressed`, and places header and meta before it.
 /// Returns the length of the frame.
-#[inline]
 pub(crate) fn encode_success(
     message: &mut MessageBuf,
     (parts, is_compressed): (&ResponseParts, bool),

@@ -95,6 +95,12 @@ impl CallOptions {
         self.extras.is_unset()
     }
 
+    /// Returns true if there is no deadline either.
+    #[inline]
+    pub(crate) fn is_default(&self) -> bool {
+        self.is_bare() && self.deadline.instant().is_none()
+    }
+
     /// The same options for another call, without the memory for the response's attachment.
     pub(crate) fn copy(&self) -> Self {
         let mut copy = Self { deadline: self.deadline, repeatable: self.repeatable, ..Self::default() };

@@ -26,6 +26,16 @@ pub struct ResponseParts {
     pub stream: Option<StreamSettings>,
 }
 
+impl ResponseParts {
+    /// Returns true if the meta of the response needs none of these.
+    #[inline]
+    pub(crate) fn is_bare(&self) -> bool {
+        let Self { attachment, metadata, compress, checksum, checksum_attachment: _, stream } = self;
+        let is_plain = *compress == CompressType::None && *checksum == ChecksumType::None;
+        is_plain && attachment.is_empty() && metadata.is_empty() && stream.is_none()
+    }
+}
+
 /// The response to a raw call. Its message is not decoded.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]

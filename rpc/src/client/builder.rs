@@ -361,6 +361,7 @@ impl ChannelBuilder {
         settings.side_config = has_sides.then(|| Arc::new(settings.connection.clone()));
         let inner = Arc::new(ChannelInner {
             timeout_ms: settings.timeout.and_then(|timeout| Deadline::after(now, timeout).to_wire(now).ok()?),
+            is_plain: settings.is_plain(),
             settings,
             place,
             subchannels,

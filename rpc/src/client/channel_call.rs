@@ -12,20 +12,29 @@ use ucrpc_transport::queue::spare::Spares;
 use super::attempts::{CallState, Opens, UnsentCall};
 use super::call::RawCall;
 use super::inner::ChannelInner;
+use super::mailbox::Mailbox;
 use crate::Status;
 use crate::call::RawResponse;
 use crate::streams::StreamCore;
 
 thread_local! {
     /// The empty boxes of ended calls. A future is moved several times, and taking a box costs less than moving the state.
-    static SPARE: Spares<Option<CallState>> = const { Spares::new() };
+    static SPARE: Spares<Boxed> = const { Spares::new() };
+}
+
+/// The memory of a call, which later calls use again.
+#[derive(Default)]
+struct Boxed {
+    state: Option<CallState>,
+    /// The state has it meanwhile.
+    mailbox: Option<Mailbox>,
 }
 
 /// A call of a [`Channel`](crate::Channel) in progress. Dropping it cancels the call, also on the server.
 #[must_use = "dropping it cancels the call"]
 pub struct ChannelCall {
     /// The box is empty while `unsent` has the state. Only the destructor takes the box.
-    state: Option<Box<Option<CallState>>>,
+    boxed: Option<Box<Boxed>>,
     unsent: Option<UnsentCall>,
     /// Takes the place of the other two for a streaming method below tower's layers. The lock only keeps this type `Sync`.
     #[cfg(feature = "tower")]
@@ -40,11 +49,12 @@ impl ChannelCall {
     pub(super) fn start(channel: Arc<ChannelInner>, call: RawCall, opens: Option<&Opens>) -> Self {
         let started = call.options.started.unwrap_or_else(Instant::now);
         let mut boxed = SPARE.try_with(Spares::take).ok().flatten().unwrap_or_default();
-        let state = boxed.get_or_insert_with(|| CallState::new(channel, call, started));
+        let Boxed { state, mailbox } = &mut *boxed;
+        let state = state.get_or_insert_with(|| CallState::new(channel, call, started, mailbox.take()));
         state.begin(opens);
-        let unsent = if state.is_sent_by_others() { boxed.take().map(UnsentCall::new) } else { None };
+        let unsent = if state.is_sent_by_others() { boxed.state.take().map(UnsentCall::new) } else { None };
         Self {
-            state: Some(boxed),
+            boxed: Some(boxed),
             unsent,
             #[cfg(feature = "tower")]
             streaming: None,
@@ -54,12 +64,12 @@ impl ChannelCall {
     /// Gives the call of a streaming method the type that a channel returns as a tower service.
     #[cfg(feature = "tower")]
     pub(crate) fn streaming(call: StreamingFuture) -> Self {
-        Self { state: None, unsent: None, streaming: Some(Box::new(Mutex::new(call))) }
+        Self { boxed: None, unsent: None, streaming: Some(Box::new(Mutex::new(call))) }
     }
 
     #[inline]
     fn state(&mut self) -> Option<&mut CallState> {
-        self.state.as_deref_mut()?.as_mut()
+        self.boxed.as_mut()?.state.as_mut()
     }
 
     /// Takes the stream that was opened, after the call has succeeded.
@@ -70,8 +80,8 @@ impl ChannelCall {
     /// Takes the state back when the call no longer waits for its first connection.
     #[cold]
     fn poll_unsent(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let (Some(state), Some(unsent)) = (&mut self.state, &self.unsent) else { unreachable!("one has the state") };
-        **state = Some(ready!(unsent.poll(cx)));
+        let (Some(boxed), Some(unsent)) = (&mut self.boxed, &self.unsent) else { unreachable!("one has the state") };
+        boxed.state = Some(ready!(unsent.poll(cx)));
         self.unsent = None;
         Poll::Ready(())
     }
@@ -97,8 +107,11 @@ impl Future for ChannelCall {
 
 impl Drop for ChannelCall {
     fn drop(&mut self) {
-        if let Some(mut boxed) = self.state.take() {
-            *boxed = None;
+        if let Some(mut boxed) = self.boxed.take() {
+            if let Some(state) = &mut boxed.state {
+                std::mem::swap(&mut boxed.mailbox, &mut state.mailbox);
+            }
+            boxed.state = None;
             let _ = SPARE.try_with(|spare| spare.leave(boxed));
         }
     }
@@ -106,7 +119,7 @@ impl Drop for ChannelCall {
 
 impl std::fmt::Debug for ChannelCall {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let running = self.state.as_deref().and_then(Option::as_ref).map(|state| state.method().clone());
+        let running = self.boxed.as_ref().and_then(|boxed| boxed.state.as_ref()).map(|state| state.method().clone());
         let method = running.or_else(|| self.unsent.as_ref()?.method());
         f.debug_struct("ChannelCall").field("method", &method).finish_non_exhaustive()
     }

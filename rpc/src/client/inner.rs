@@ -36,6 +36,8 @@ pub(super) struct ChannelInner {
     pub(super) queue: Arc<WaitQueue<Picked>>,
     /// The timeout as it goes on the wire, unless it is zero or endless.
     pub(super) timeout_ms: Option<i32>,
+    /// See [`Settings::is_plain`].
+    pub(super) is_plain: bool,
     pub(super) budget: Budget,
     /// Counts what is rare. `calls` is the only counter that every call changes.
     pub(super) counters: Arc<Counters>,
@@ -68,6 +70,13 @@ pub(super) struct Settings {
     /// They may change while the channel lives. Only the first requests of a connection look at them.
     pub(super) credentials: Mutex<Option<Bytes>>,
     pub(super) interceptors: Interceptors,
+}
+
+impl Settings {
+    /// Returns true if a call without options of its own needs nothing but the channel's timeout.
+    pub(super) fn is_plain(&self) -> bool {
+        self.interceptors.is_empty() && self.paused.is_none() && self.hedge.is_none() && self.hedge_unmarked.is_none()
+    }
 }
 
 impl Deref for ChannelInner {

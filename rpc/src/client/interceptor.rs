@@ -53,6 +53,10 @@ impl Interceptors {
         self.0.push(Box::new(interceptor));
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Shows a new call to the interceptors, until one refuses it.
     #[inline]
     pub fn begin(&self, call: &mut RawCall) -> (Seen, Result<(), Status>) {

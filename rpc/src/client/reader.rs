@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use ucrpc_transport::__private::allow_rest;
 use ucrpc_transport::{Body, Connection, Frame, Frames, Portable};
 
 use super::connection::Conn;
-use super::mailbox::{Answer, Mailbox};
+use super::mailbox::Answer;
 use super::send_queue::Lane;
 use crate::alarm::Alarm;
 use crate::call::{Decoded, decode_parts};
@@ -99,7 +99,7 @@ impl Portable for Reader {
         lanes.into_iter().flatten().for_each(|lane| self.conn.send_queued(lane, cx));
         if self.alarm.poll(&self.conn.dispatcher, armed, cx).is_ready() {
             let due = self.conn.calls().expire(Instant::now());
-            due.into_iter().for_each(Mailbox::remind);
+            due.into_iter().for_each(Waker::wake);
             // The next turn handles further deadlines, or sets the alarm.
             cx.waker().wake_by_ref();
         }
@@ -130,8 +130,8 @@ impl Reader {
         self.is_paused = !self.is_paused;
         self.conn.subchannel.notify_discovery();
         if self.is_paused && self.conn.subchannel.membership.is_some() {
-            let mailboxes = self.conn.calls().mailboxes();
-            mailboxes.into_iter().for_each(Mailbox::remind);
+            let wakers = self.conn.calls().remind_all();
+            wakers.into_iter().for_each(Waker::wake);
         }
     }
 
@@ -199,20 +199,33 @@ impl Conn {
     /// Handles a frame. An error closes the connection.
     #[inline(always)]
     fn on_frame(&self, head: Bytes, body: Bytes, backpressure: &mut Backpressure) -> Result<(), Status> {
-        let len = (head.len() + body.len()) as u64;
-        let mut meta = Meta::default();
+        let (mut meta, len) = (Meta::default(), head.len() + body.len());
+        let Some(layout) = Layout::decode(&head, len, &self.limits, &mut meta) else {
+            drop(meta);
+            return self.on_other(head, body, backpressure);
+        };
+        let is_success = meta.is_bare() && meta.request.is_none() && meta.response.is_some();
+        if !is_success || layout.message_len as usize > self.max_message || !self.is_settled() {
+            self.on_call_frame(&meta, &head, body, layout);
+            return Ok(());
+        }
+        let id = meta.correlation_id;
+        drop(meta);
+        let (message, attachment) = split_payload(head, body, layout);
+        let attachment = self.receive_buffers.copy_in(id, attachment);
+        if let Some(mailbox) = self.take_mailbox(id) {
+            mailbox.send((Answer::Decoded(Ok(Decoded::new(message, attachment))), len as u64));
+        }
+        Ok(())
+    }
+
+    /// Handles the frame of a stream, or one that is invalid.
+    #[inline(never)]
+    fn on_other(&self, head: Bytes, body: Bytes, backpressure: &mut Backpressure) -> Result<(), Status> {
+        let (mut meta, len) = (Meta::default(), (head.len() + body.len()) as u64);
         let incoming = decode_head(&head, body.len(), &self.limits, &mut meta).map_err(bad_response)?;
         let id = meta.correlation_id;
-        let is_success = meta.is_bare() && meta.request.is_none() && meta.response.is_some();
         match incoming {
-            Incoming::Call(layout)
-                if is_success && layout.message_len as usize <= self.max_message && self.is_settled() =>
-            {
-                drop(meta);
-                let (message, attachment) = split_payload(head, body, layout);
-                let attachment = self.receive_buffers.copy_in(id, attachment);
-                self.complete(id, Answer::Decoded(Ok(Decoded::new(message, attachment))), len);
-            }
             Incoming::Call(layout) => self.on_call_frame(&meta, &head, body, layout),
             Incoming::Stream(strm) => {
                 drop(meta);

@@ -1,12 +1,13 @@
 //! The attempts in flight on one connection. Callers enter them, and the connection's reader completes them.
 //!
 //! An attempt leaves the table exactly once, under its lock, whichever comes first: its response, its caller giving up, or the end
-//! of the connection. Whoever takes it out gets its [`Mailbox`].
+//! of the connection. Whoever takes it out gets its [`MailSender`].
 
+use std::task::Waker;
 use std::time::Instant;
 
 use super::deadlines::{Deadlines, Timer};
-use super::mailbox::Mailbox;
+use super::mailbox::MailSender;
 use super::send_queue::{Lane, SendQueue};
 use crate::{Code, Status};
 
@@ -23,7 +24,7 @@ const SAMPLE_ONE_IN: usize = 8;
 struct Slot {
     id: i64,
     /// `None` while the place is free.
-    mailbox: Option<Mailbox>,
+    mailbox: Option<MailSender>,
     /// When its caller wants to be woken if nothing arrives.
     timer: Timer,
     /// While the place is free: the next free one, or the length of the table.
@@ -91,7 +92,7 @@ pub(super) enum Rearmed {
 impl CallTable {
     /// Enters an attempt, unless the table has ended. Fails if there are [`MAX_CALLS`] attempts.
     #[inline(always)]
-    pub(super) fn enter(&mut self, mailbox: Mailbox, wake_at: Option<Instant>) -> Result<Option<Entered>, Status> {
+    pub(super) fn enter(&mut self, mailbox: MailSender, wake_at: Option<Instant>) -> Result<Option<Entered>, Status> {
         if self.ended {
             return Ok(None);
         }
@@ -105,7 +106,8 @@ impl CallTable {
         let id = (number << PLACE_BITS | place as u64) as i64;
         let slot = &mut self.slots[place];
         slot.id = id;
-        slot.mailbox = Some(mailbox);
+        // It was `None`, which an assignment would have to check.
+        std::mem::forget(slot.mailbox.replace(mailbox));
         self.first_free = slot.next_free;
         self.waiting += 1;
         let rearm = self.deadlines.set(&mut slot.timer, place, wake_at);
@@ -155,7 +157,7 @@ impl CallTable {
 
     /// Takes out the attempt that waits under this id, if there is one.
     #[inline]
-    pub(super) fn remove(&mut self, id: i64) -> Option<Mailbox> {
+    pub(super) fn remove(&mut self, id: i64) -> Option<MailSender> {
         let place = Self::place(id);
         let slot = self.slots.get_mut(place).filter(|slot| slot.id == id)?;
         let mailbox = slot.mailbox.take()?;
@@ -195,19 +197,19 @@ impl CallTable {
         self.deadlines.armed()
     }
 
-    /// Returns the mailboxes of callers whose time has come.
-    pub(super) fn expire(&mut self, now: Instant) -> Vec<Mailbox> {
+    /// Reminds the callers whose time has come, and returns their wakers.
+    pub(super) fn expire(&mut self, now: Instant) -> Vec<Waker> {
         let due = self.deadlines.expire(now, &mut self.slots);
-        due.into_iter().filter_map(|place| self.slots[place].mailbox.clone()).collect()
+        due.into_iter().filter_map(|place| self.slots[place].mailbox.as_mut()?.remind()).collect()
     }
 
-    /// The mailboxes of all attempts.
-    pub(super) fn mailboxes(&self) -> Vec<Mailbox> {
-        self.slots.iter().filter_map(|slot| slot.mailbox.clone()).collect()
+    /// Does the same for all callers.
+    pub(super) fn remind_all(&mut self) -> Vec<Waker> {
+        self.slots.iter_mut().filter_map(|slot| slot.mailbox.as_mut()?.remind()).collect()
     }
 
     /// Takes out all attempts. No further one can enter.
-    pub(super) fn end(&mut self) -> Vec<Mailbox> {
+    pub(super) fn end(&mut self) -> Vec<MailSender> {
         self.waiting = 0;
         self.deadlines = Deadlines::default();
         self.ended = true;
@@ -228,9 +230,10 @@ impl CallTable {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::mailbox::Mailbox;
 
     fn enter(table: &mut CallTable) -> Option<i64> {
-        table.enter(Mailbox::new(), None).unwrap().map(|entered| entered.id)
+        table.enter(Mailbox::default().open().0, None).unwrap().map(|entered| entered.id)
     }
 
     #[test]

@@ -158,6 +158,10 @@ impl LocalArc<ServerInner> {
 
 /// A call that has not ended. It must go into a [`CallSlot`](super::slot::CallSlot).
 #[must_use]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "most calls that wait are in place, and a box would cost each an allocation"
+)]
 pub(super) enum Call {
     Queued(Box<Queued>),
     InPlace(Running, Ending),

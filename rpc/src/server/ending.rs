@@ -18,7 +18,7 @@ pub(super) type CallResult = Result<Reply, Status>;
 /// What has to happen at the end of a call.
 pub(super) struct Ending {
     pub(super) called: Called,
-    pub(super) observed: Option<Box<Observed>>,
+    pub(super) observed: Option<Observed>,
     /// `None` unless latencies are measured, or interceptors see the call.
     pub(super) begun: Option<Instant>,
 }

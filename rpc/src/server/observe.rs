@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::runtime;
 use super::shared::ServerInner;
 use crate::Status;
-use crate::call::{CallContext, Extensions, MethodName, Peer, Reply};
+use crate::call::{Binding, CallContext, Extensions, Reply};
 use crate::service::Service;
 use crate::{EndedCall, ServerInterceptor};
 
@@ -16,8 +16,7 @@ pub(super) struct Observed {
     seen: usize,
     /// `None` if the service has no interceptors.
     service: Option<Arc<dyn Service>>,
-    method: MethodName,
-    peer: Arc<Peer>,
+    binding: Arc<Binding>,
     extensions: Extensions,
 }
 
@@ -33,7 +32,7 @@ impl Observed {
         server: &ServerInner,
         service: &Arc<dyn Service>,
         context: &mut CallContext,
-    ) -> (Box<Self>, Result<(), Status>) {
+    ) -> (Self, Result<(), Status>) {
         let (own, mut seen, mut passed) = (service.interceptors(), 0, Ok(()));
         for interceptor in server.interceptors.iter().chain(own) {
             seen += 1;
@@ -42,13 +41,12 @@ impl Observed {
                 break;
             }
         }
-        let observed = Box::new(Self {
+        let observed = Self {
             seen,
             service: (!own.is_empty()).then(|| service.clone()),
-            method: context.method().clone(),
-            peer: context.shared_peer(),
+            binding: context.binding().clone(),
             extensions: context.extensions().clone(),
-        });
+        };
         (observed, passed)
     }
 
@@ -69,8 +67,8 @@ impl Observed {
 
     /// Shows the end of the call to the interceptors.
     pub(super) fn end(&self, server: &ServerInner, result: Result<(), &Status>, latency: Duration) {
-        let Self { method, peer, extensions, .. } = self;
-        let call = EndedCall { method, peer, extensions, result, latency };
+        let Self { binding, extensions, .. } = self;
+        let call = EndedCall { method: &binding.method, peer: binding.peer(), extensions, result, latency };
         for interceptor in self.unwind(server) {
             // A panic is logged. The call has its result already.
             let _ = runtime::guard(server, || interceptor.end(&call));

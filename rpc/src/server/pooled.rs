@@ -42,6 +42,7 @@ pub(super) struct Pooled {
 }
 
 /// How a call leaves the pool.
+#[expect(clippy::large_enum_variant, reason = "it is moved once, into the slot of its call")]
 pub(super) enum Leaves {
     /// The interceptors have seen the result.
     Ended(CallResult),

@@ -41,6 +41,12 @@ impl Path {
         Self { sides, route: Route::MAIN }
     }
 
+    /// Returns true if a small frame takes the main connection now.
+    #[inline]
+    pub(crate) fn is_main(&self) -> bool {
+        matches!(self.route, Route::Main { .. })
+    }
+
     /// Sends a frame. [`SendError::Full`] also means that the stream is changing its connection.
     pub(crate) fn send(&mut self, frame: Frame, more: bool) -> Result<(), SendError> {
         if let Route::Main { large } = &mut self.route {

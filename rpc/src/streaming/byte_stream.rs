@@ -59,14 +59,12 @@ impl StreamReader {
         if is_stuck { Poll::Ready(StreamEnd::Broken(nested::deadlock())) } else { ended }
     }
 
-    /// Takes the next message, with a piece for each of its frames.
+    /// Takes the next message, with a piece for each of its frames. The caller has to yield now and then, as [`Streaming`] does.
     pub(crate) fn poll_pieces(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Segments, Status>>> {
         if self.over {
             return Poll::Ready(None);
         }
-        ready!(self.slice.poll(cx));
-        let Self { owner, waiting, slice, .. } = self;
-        let ended = match slice.after(owner.0.poll_next(waiting, cx)) {
+        let ended = match self.owner.0.poll_next(&mut self.waiting, cx) {
             Poll::Ready(Next::Message(message)) => return Poll::Ready(Some(Ok(message))),
             Poll::Ready(Next::End(end)) => Poll::Ready(end),
             Poll::Pending => Poll::Pending,
@@ -85,7 +83,11 @@ impl Stream for StreamReader {
     type Item = Result<Bytes, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.poll_pieces(cx).map_ok(Segments::into_bytes)
+        if !self.over {
+            ready!(self.slice.poll(cx));
+        }
+        let next = self.poll_pieces(cx);
+        self.slice.after(next).map_ok(Segments::into_bytes)
     }
 }
 
@@ -139,7 +141,13 @@ impl StreamWriter {
             if self.pending.is_none() {
                 ready!(self.stream().poll_demand(cx));
                 match Pin::new(&mut *messages).poll_next(cx) {
-                    Poll::Ready(Some(Ok(message))) => self.pending = Some(MessageBuf::encode(&message, 0).segments()),
+                    Poll::Ready(Some(Ok(message))) => {
+                        let mut message = MessageBuf::encode(&message, 0);
+                        if self.stream().write_short(&mut message) {
+                            continue;
+                        }
+                        self.pending = Some(message.segments());
+                    }
                     Poll::Ready(Some(Err(status))) => return Poll::Ready(Err(Unsent::Failed(status))),
                     Poll::Ready(None) => return self.poll_write(false, cx).map_err(|status| self.unsent(status)),
                     Poll::Pending => {

@@ -201,7 +201,7 @@ impl StreamCore {
     }
 
     /// Returns true if other streams of the connection are likely to send soon, so that their frames can share a write.
-    fn others_follow(&self) -> bool {
+    pub(super) fn others_follow(&self) -> bool {
         if self.table.dispatcher.is_current() {
             return ucrpc_transport::more_tasks();
         }
@@ -386,15 +386,21 @@ impl StreamState {
             }
             Err(error) => return Poll::Ready(Err(Status::new(Code::ECLOSE, error.to_string()))),
         };
+        self.note_written();
+        for (meta, data) in frames {
+            stream.push(self, &meta, data).map_err(|error| Status::new(Code::EMSGSIZE, error.to_string()))?;
+        }
+        if more { Poll::Ready(Ok(())) } else { self.poll_flush(stream.others_follow(), cx) }
+    }
+
+    /// Counts a message whose frames come next.
+    #[inline]
+    pub(super) fn note_written(&mut self) {
         // The window is announced before the second message, because a stream with only one gains nothing from it.
         if self.grants.written() == 1 {
             self.wire.window_frame().into_iter().for_each(|meta| self.outbox.push(meta.to_frame()));
         }
         self.grants.note_written();
-        for (meta, data) in frames {
-            stream.push(self, &meta, data).map_err(|error| Status::new(Code::EMSGSIZE, error.to_string()))?;
-        }
-        if more { Poll::Ready(Ok(())) } else { self.poll_flush(stream.others_follow(), cx) }
     }
 
     pub(super) fn poll_flush(&mut self, more: bool, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {

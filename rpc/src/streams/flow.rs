@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use super::core::{StreamCore, StreamEnd, StreamState, Streams};
 use super::reading::Reading;
 use super::received::Holder;
-use crate::wire::Segments;
+use crate::wire::{MessageBuf, Segments};
 use crate::{Code, Status};
 
 /// What the streams of one connection may have taken from their producers and not sent, bytes. Beyond that, a producer is
@@ -16,6 +16,7 @@ const UNSENT: usize = 16 << 20;
 
 impl StreamCore {
     /// Takes the next message for the application, and tells the peer when that has made enough room.
+    #[inline]
     pub(super) fn take_message(self: &Arc<Self>, state: &mut StreamState) -> Option<Segments> {
         let message = state.received.pop()?;
         state.wire.consume(message.len());
@@ -35,7 +36,20 @@ impl StreamCore {
         }
     }
 
+    /// Writes a short message from where it was encoded, if the window has room for it. It may wait for the next flush. If this returns
+    /// false, [`StreamState::poll_write`] has to take it.
+    pub(crate) fn write_short(&self, message: &mut MessageBuf) -> bool {
+        let Some(len) = message.short_len() else { return false };
+        let state = &mut *self.lock();
+        let may_write = state.end.is_none() && !state.gated && state.grants.may_write();
+        let Some(meta) = may_write.then(|| state.wire.write_whole(len)).flatten() else { return false };
+        state.note_written();
+        state.outbox.send_small(message.place_in_stream(&meta), || self.others_follow());
+        true
+    }
+
     /// Ready when the producer may be asked for its next message, or the stream has ended.
+    #[inline]
     pub(crate) fn poll_demand(&self, cx: &mut Context<'_>) -> Poll<()> {
         // Usually it is asked ahead, so that the end of its messages need not wait for the reader.
         if self.table.unsent.load(Ordering::Relaxed) <= UNSENT {

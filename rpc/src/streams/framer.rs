@@ -42,7 +42,7 @@ impl Framer for PrpcFramer {
     fn cut(&self, bytes: &[u8]) -> Cut {
         match Header::decode(bytes) {
             // Whoever takes a short frame apart decodes the meta anyway, and finds the attachment in it without a copy.
-            Ok(header) if header.body <= SHORT && header.is_within(&self.limits) => {
+            Some(header) if header.body <= SHORT && header.is_within(&self.limits) => {
                 Cut::Frame { head: FRAME_HEADER_LEN + header.body as usize, body: 0 }
             }
             _ => self.cut_long(bytes),

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::task::{Context, Poll, ready};
 
-use ucrpc_transport::{Frame, SendError, Sender};
+use ucrpc_transport::{Frame, SendError, Sender, small};
 
 use crate::side::Path;
 use crate::wire::Limits;
@@ -67,6 +67,16 @@ impl Outbox {
             self.waiting.reserve_exact(1);
         }
         self.waiting.push_back(frame);
+    }
+
+    /// Copies a small frame straight to the transport if none waits before it, and the turn will write others anyway. Otherwise it waits
+    /// for the next flush, and can share that with the frames behind it.
+    #[inline]
+    pub(crate) fn send_small(&mut self, frame: &[u8], others_follow: impl FnOnce() -> bool) {
+        let is_next = self.is_empty() && self.path.as_ref().is_none_or(Path::is_main);
+        if !(is_next && others_follow() && self.sender.send_small(frame, true)) {
+            self.push(small::copy(frame).into());
+        }
     }
 
     /// Sends frames while there is room. True if none is left. `more` says that other frames of the connection follow in this

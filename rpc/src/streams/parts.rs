@@ -18,7 +18,6 @@ const SHORT_MESSAGE: u32 = 2 << 10;
 
 /// Finds the parts of a frame that has `body_len` bytes after `head`, and decodes a call's meta into `meta`, which must be the
 /// default one. The peer's transport may have cut the frame anywhere after the meta.
-#[inline(always)]
 pub(crate) fn decode_head<'a>(
     head: &'a [u8],
     body_len: usize,

@@ -1,6 +1,6 @@
 //! Finds the parts of a frame: the 12-byte header, and what follows.
 
-use super::header::{FRAME_HEADER_LEN, Header};
+use super::header::{FRAME_HEADER_LEN, Header, no_header};
 use super::meta::{Meta, RpcMeta};
 use super::pb::Reader;
 use super::{BadFrame, Limits, StreamFrameMeta, WireError};
@@ -19,12 +19,24 @@ pub struct Layout {
 impl Layout {
     /// That of the call's frame that `bytes` begin with. The meta is not validated. `None` if [`locate`] has to say what it is.
     pub(crate) fn peek(bytes: &[u8], limits: &Limits) -> Option<Self> {
-        let header = Header::decode(bytes).ok().filter(|header| header.is_prpc && header.is_within(limits))?;
+        let header = Header::decode(bytes).filter(|header| header.is_prpc && header.is_within(limits))?;
         let mut meta = Reader::new(bytes[FRAME_HEADER_LEN..].get(..header.meta as usize)?);
         _ = (meta.take_bytes(1), meta.take_bytes(2), meta.take_number(4));
         let attachment = meta.take_number(5);
         while attachment.is_none() && meta.take_bytes(9).is_some() {}
         Self::of(header, attachment.or(meta.is_empty().then_some(0))? as i64).ok()
+    }
+
+    /// That of a valid call's frame of `len` bytes that begins with `head`. Its meta is decoded into `meta`, which must be the default
+    /// one. `None` if [`locate`] has to say what it is, with another `meta`.
+    #[inline(always)]
+    pub(crate) fn decode<'a>(head: &'a [u8], len: usize, limits: &Limits, meta: &mut Meta<'a>) -> Option<Self> {
+        let header = Header::decode(head)?;
+        if !header.is_prpc || !header.is_within(limits) || header.frame_len() != len as u64 {
+            return None;
+        }
+        meta.decode(head.get(FRAME_HEADER_LEN..)?.get(..header.meta as usize)?, limits).ok()?;
+        Self::of(header, meta.attachment_size).ok()
     }
 
     /// That of a call's frame whose meta lies within its body.
@@ -106,7 +118,7 @@ pub struct StrmHead {
 /// connection.
 #[inline]
 pub fn parse<'a>(bytes: &'a [u8], limits: &Limits) -> Result<Step<'a>, WireError> {
-    if let Some(header) = Header::decode(bytes).ok().filter(|header| !header.is_within(limits)) {
+    if let Some(header) = Header::decode(bytes).filter(|header| !header.is_within(limits)) {
         return Err(header.excess(limits));
     }
     let mut meta = Meta::default();
@@ -158,7 +170,7 @@ pub(crate) enum Flaw {
 /// frame does not say which stream has lost it.
 #[inline(always)]
 pub(crate) fn locate<'a>(bytes: &'a [u8], limits: &Limits, meta: &mut Meta<'a>) -> Result<Incoming, WireError> {
-    let header = Header::decode(bytes)?;
+    let header = Header::decode(bytes).ok_or_else(|| no_header(bytes))?;
     if header.meta > header.body {
         return Err(WireError::MetaExceedsBody { meta: header.meta, body: header.body });
     }

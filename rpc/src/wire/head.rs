@@ -9,7 +9,8 @@ use ucrpc_transport::{Frame, Sender, queue::spare::Spares, small};
 
 use super::header::Header;
 use super::pb::{Writer, padding, write_padding};
-use super::{EncodeError, FRAME_HEADER_LEN, Limits, RpcMeta, Segments, StreamSettings};
+use super::strm::SHORT_DATA;
+use super::{EncodeError, FRAME_HEADER_LEN, Limits, RpcMeta, Segments, StreamFrameMeta, StreamSettings};
 
 /// Space for the header and the meta of a response, or of a request without its names. It is enough for ids, a trace, a checksum
 /// and about 200 bytes of metadata. A longer meta moves the message.
@@ -252,8 +253,9 @@ impl MessageBuf {
             self.out();
         }
         let parts = self.parts();
-        let (start, payload) = (parts.start, parts.len() + attached);
-        let room = &mut parts.buf[..start];
+        let (start, buf) = (parts.start, &mut *parts.buf);
+        let payload = parts.end.min(buf.len()) - start + len_of(&parts.rest) + attached;
+        let room = &mut buf[..start];
         let mut out = Writer::new(room);
         meta.write(stream, &mut out);
         let mut meta_len = out.len();
@@ -277,6 +279,27 @@ impl MessageBuf {
         Ok(parts.frame_len)
     }
 
+    /// Writes the header and the meta of a stream's frame before a short message of one piece, and returns the whole frame.
+    #[inline]
+    pub(crate) fn place_in_stream(&mut self, meta: &StreamFrameMeta) -> &[u8] {
+        let Parts { buf, start, end, .. } = self.parts();
+        let (room, message) = buf[..*end].split_at_mut(*start);
+        let mut out = Writer::new(room);
+        meta.write(&mut out);
+        let meta_len = out.len();
+        let header = Header { is_prpc: false, body: (meta_len + message.len()) as u32, meta: meta_len as u32 };
+        let frame = &mut buf[*start - meta_len - FRAME_HEADER_LEN..*end];
+        frame[..FRAME_HEADER_LEN].copy_from_slice(header.encode().as_flattened());
+        frame
+    }
+
+    /// The length of the message, if [`Self::place_in_stream`] takes it.
+    #[inline]
+    pub(crate) fn short_len(&mut self) -> Option<usize> {
+        let parts = self.parts();
+        Some(parts.end - parts.start).filter(|len| *len <= SHORT_DATA && parts.rest.is_empty())
+    }
+
     /// Makes space for a meta of so many bytes, and places it.
     #[cold]
     #[inline(never)]
@@ -295,7 +318,7 @@ impl MessageBuf {
 
     /// Copies the frame that was [placed](Self::place) straight to the transport, if it is small and has no attachment. If this
     /// returns false, send its [head](Self::head). `more` says that other frames follow in this turn.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn send_small(&mut self, sender: &Sender, more: bool) -> bool {
         self.small().is_some_and(|frame| sender.send_small(frame, more))
     }
@@ -309,7 +332,7 @@ impl MessageBuf {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn small(&mut self) -> Option<&[u8]> {
         let parts = self.parts();
         let at = parts.start - parts.message_at;
@@ -322,6 +345,11 @@ impl MessageBuf {
         let parts = self.parts();
         parts.share(parts.message_at)
     }
+}
+
+#[inline]
+fn len_of(pieces: &[Bytes]) -> usize {
+    pieces.iter().map(Bytes::len).sum()
 }
 
 /// Pads the meta of a large frame, as far as the `free` space before it and `limits` allow. Returns how many bytes it has added.
@@ -388,7 +416,7 @@ impl Parts {
 
     #[inline]
     fn len(&self) -> usize {
-        self.first().len() + self.rest.iter().map(Bytes::len).sum::<usize>()
+        self.first().len() + len_of(&self.rest)
     }
 
     /// The message with `message_at` bytes in front. A small first piece is copied, and a large one is shared from now on.

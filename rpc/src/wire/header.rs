@@ -23,19 +23,15 @@ pub(crate) struct Header {
 }
 
 impl Header {
-    /// Reads the header that `bytes` begin with. The error is [`WireError::Length`] if more bytes are needed.
+    /// Reads the header that `bytes` begin with. If there is none, [`no_header`] says why.
     #[inline]
-    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, WireError> {
-        let word = |bytes: &[u8; FRAME_HEADER_LEN], at: usize| bytes[at..].first_chunk().copied().unwrap_or_default();
-        match bytes.first_chunk().map(|bytes| (word(bytes, 0), word(bytes, 4), word(bytes, 8))) {
-            // A pattern would be compared byte by byte.
-            Some((magic, body, meta)) if magic == PRPC_MAGIC || magic == STRM_MAGIC => Ok(Self {
-                is_prpc: magic == PRPC_MAGIC,
-                body: u32::from_be_bytes(body),
-                meta: u32::from_be_bytes(meta),
-            }),
-            _ => Err(no_header(bytes)),
-        }
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        let bytes: &[u8; FRAME_HEADER_LEN] = bytes.first_chunk()?;
+        let word = |at: usize| bytes[at..].first_chunk().copied().unwrap_or_default();
+        // A pattern would be compared byte by byte.
+        let is_prpc = word(0) == PRPC_MAGIC;
+        let header = Self { is_prpc, body: u32::from_be_bytes(word(4)), meta: u32::from_be_bytes(word(8)) };
+        (is_prpc || word(0) == STRM_MAGIC).then_some(header)
     }
 
     #[inline]
@@ -65,8 +61,9 @@ impl Header {
     }
 }
 
+/// The error is [`WireError::Length`] if more bytes are needed.
 #[cold]
-fn no_header(bytes: &[u8]) -> WireError {
+pub(super) fn no_header(bytes: &[u8]) -> WireError {
     let known = &bytes[..bytes.len().min(4)];
     let mut found = [0; 4];
     found[..known.len()].copy_from_slice(known);

@@ -261,7 +261,7 @@ impl<'a> Meta<'a> {
             self.decode_response(response)?;
         }
         self.fields.correlation_id = reader.take_number(4).unwrap_or(0) as i64;
-        if reader.is_empty() { Ok(()) } else { self.decode_rest(reader, limits) }
+        if reader.is_empty() { Ok(()) } else { self.decode_rest(reader.detached(), limits) }
     }
 
     #[inline(never)]
@@ -297,7 +297,7 @@ impl<'a> Meta<'a> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn decode_response(&mut self, bytes: &'a [u8]) -> Result<(), MetaError> {
         /// `error_code: 0`.
         const SUCCESS: [u8; 2] = [0x08, 0];
@@ -320,7 +320,7 @@ impl<'a> Meta<'a> {
         if reader.is_empty() && service.is_some() && method.is_some() {
             Ok(())
         } else {
-            self.decode_request_rest(reader)
+            self.decode_request_rest(reader.detached())
         }
     }
 
@@ -377,7 +377,7 @@ impl<'a> ResponseMeta<'a> {
         Ok(meta)
     }
 
-    #[inline]
+    #[inline(always)]
     fn write(&self, out: &mut Writer<'_>) {
         out.unless_zero(HANDLER_RAN_FIELD, self.handler_ran);
         if !self.error_text.is_empty() {

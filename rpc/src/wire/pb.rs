@@ -115,18 +115,23 @@ impl<'a> Reader<'a> {
     /// comparison for each, and leaves the rest and all errors to a loop over [`Self::field`].
     #[inline(always)]
     pub(super) fn take_number(&mut self, field: u32) -> Option<u64> {
+        let [first, ref rest @ ..] = *self.rest else { return None };
+        if u64::from(first) != tag(field, VARINT) {
+            return None;
+        }
         let value;
-        (value, self.rest) = split_varint(self.after_tag(field, VARINT)?)?;
+        (value, self.rest) = split_varint(rest)?;
         self.seen |= 1 << field;
         Some(value)
     }
 
     /// Does the same for bytes.
-    #[inline]
+    #[inline(always)]
     pub(super) fn take_bytes(&mut self, field: u32) -> Option<&'a [u8]> {
-        let (len, rest) = match *self.after_tag(field, LEN)? {
-            [low @ ..0x80, ref rest @ ..] => (usize::from(low), rest),
-            [low, high @ ..0x80, ref rest @ ..] => (usize::from(low & 0x7f) | usize::from(high) << 7, rest),
+        let (len, rest) = match *self.rest {
+            [first, _, ..] if u64::from(first) != tag(field, LEN) => return None,
+            [_, low @ ..0x80, ref rest @ ..] => (usize::from(low), rest),
+            [_, low, high @ ..0x80, ref rest @ ..] => (usize::from(low & 0x7f) | usize::from(high) << 7, rest),
             _ => return None,
         };
         let bytes;
@@ -135,9 +140,10 @@ impl<'a> Reader<'a> {
         Some(bytes)
     }
 
-    #[inline]
-    fn after_tag(&self, field: u32, wire_type: u8) -> Option<&'a [u8]> {
-        self.rest.split_first().filter(|(first, _)| u64::from(**first) == tag(field, wire_type)).map(|(_, rest)| rest)
+    /// A copy to pass to a function that is not inlined. Passing the reader itself would keep it out of registers for all fields.
+    #[inline(always)]
+    pub(super) fn detached(&self) -> Self {
+        Self { rest: self.rest, seen: self.seen }
     }
 
     /// The bytes that have not been read.
@@ -299,7 +305,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes a tag, and the varint that follows it.
-    #[inline]
+    #[inline(always)]
     fn tagged(&mut self, tag: u64, value: u64) {
         if (tag | value) < 0x80 {
             self.put(&[tag as u8, value as u8]);
@@ -322,6 +328,7 @@ impl<'a> Writer<'a> {
 
 /// Writes a tag and a varint that fit into one word, as ids and timeouts do, to the end of `free`. Returns the rest, of which it may
 /// have overwritten some bytes.
+#[inline(always)]
 fn put_word(free: &mut [u8], tag: u64, value: u64) -> &mut [u8] {
     /// The bits of a varint that say that another byte follows.
     const MORE: u64 = 0x8080_8080_8080_8080;

@@ -378,9 +378,25 @@ impl Stream {
         if len > 0 && !self.has_room() {
             return Err(WriteError::Full(message));
         }
-        self.written += len as u64;
-        let meta = StreamFrameMeta::new(StreamFrameKind::Data, peer.id, Some(self.id));
+        let meta = self.count_written(peer, len);
         Ok(DataFrames { meta, rest: Some(message), max_segment: self.config.max_segment.max(1) })
+    }
+
+    /// Does the same for a message of `len` bytes that takes one frame, and returns its meta. `None` if [`Self::write`] would cut it or fail.
+    #[inline]
+    pub(crate) fn write_whole(&mut self, len: usize) -> Option<StreamFrameMeta> {
+        let peer = self.peer.filter(|peer| peer.reads && self.phase == Phase::Open)?;
+        let fits = len <= self.config.max_message.min(self.config.max_segment) && (len == 0 || self.has_room());
+        fits.then(|| self.count_written(peer, len))
+    }
+
+    #[inline]
+    fn count_written(&mut self, peer: Peer, len: usize) -> StreamFrameMeta {
+        self.written += len as u64;
+        StreamFrameMeta {
+            has_continuation: Some(false),
+            ..StreamFrameMeta::new(StreamFrameKind::Data, peer.id, Some(self.id))
+        }
     }
 
     /// Returns true if the window has room. If not, the report that makes some leads to a [`StreamEvent::Writable`].

@@ -12,7 +12,7 @@ const LONGEST_HEAD: usize = APART;
 const _: () = assert!(LONGEST_HEAD >= FRAME_HEADER_LEN + 48);
 
 /// The most data that is copied into the head of its frame, bytes.
-const SHORT_DATA: usize = 1 << 10;
+pub(super) const SHORT_DATA: usize = 1 << 10;
 
 /// What each side says about a stream: the client in the request that opens it, and the server in the response.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -162,27 +162,37 @@ impl StreamFrameMeta {
     /// # Errors
     ///
     /// If the bytes are not a valid `StreamFrameMeta`. Unknown fields are ignored.
+    #[inline]
     pub fn decode(bytes: &[u8]) -> Result<Self, MetaError> {
         let mut reader = Reader::new(bytes);
-        let mut meta = Self {
+        let meta = Self {
             stream_id: reader.take_number(1).unwrap_or(0) as i64,
             source_stream_id: reader.take_number(2).map(|id| id as i64),
             kind: StreamFrameKind::from_wire(reader.take_number(3).unwrap_or(0) as i32),
             has_continuation: reader.take_number(4).map(|more| more != 0),
             consumed_size: None,
         };
+        if !reader.is_empty() {
+            return meta.decode_rest(reader.detached());
+        }
+        reader.require(1, "stream_id")?;
+        Ok(meta)
+    }
+
+    #[inline(never)]
+    fn decode_rest(mut self, mut reader: Reader<'_>) -> Result<Self, MetaError> {
         while let Some(field) = reader.field(up_to(5))? {
             match field.number {
-                1 => meta.stream_id = reader.number(field)? as i64,
-                2 => meta.source_stream_id = Some(reader.number(field)? as i64),
-                3 => meta.kind = StreamFrameKind::from_wire(reader.number(field)? as i32),
-                4 => meta.has_continuation = Some(reader.number(field)? != 0),
-                5 => meta.consumed_size = Some(decode_feedback(reader.slice(field)?)?),
+                1 => self.stream_id = reader.number(field)? as i64,
+                2 => self.source_stream_id = Some(reader.number(field)? as i64),
+                3 => self.kind = StreamFrameKind::from_wire(reader.number(field)? as i32),
+                4 => self.has_continuation = Some(reader.number(field)? != 0),
+                5 => self.consumed_size = Some(decode_feedback(reader.slice(field)?)?),
                 _ => reader.skip(field)?,
             }
         }
         reader.require(1, "stream_id")?;
-        Ok(meta)
+        Ok(self)
     }
 
     /// Bytes of the encoded meta.
@@ -238,7 +248,8 @@ impl StreamFrameMeta {
         Ok(frame.freeze())
     }
 
-    fn write(&self, out: &mut Writer<'_>) {
+    #[inline(always)]
+    pub(super) fn write(&self, out: &mut Writer<'_>) {
         if let Some(consumed) = self.consumed_size {
             let end = out.len();
             out.number(1, consumed);

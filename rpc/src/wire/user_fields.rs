@@ -18,7 +18,7 @@ fn decode_entry(bytes: &[u8]) -> Result<Entry<'_>, MetaError> {
     let mut reader = Reader::new(bytes);
     let (key, value) = (reader.take_bytes(1), reader.take_bytes(2));
     let entry = (key.unwrap_or_default(), value.unwrap_or_default());
-    if reader.is_empty() { Ok(entry) } else { decode_entry_rest(entry, reader) }
+    if reader.is_empty() { Ok(entry) } else { decode_entry_rest(entry, reader.detached()) }
 }
 
 #[cold]

@@ -14,10 +14,7 @@ use std::{
 
 use crate::{
     WaitPolicy,
-    driver::{
-        core::Core,
-        lend::{Expected, Lent, TIME_SLICE},
-    },
+    driver::lend::{Expected, Lent, TIME_SLICE},
     queue::handover::{Handover, Outcome, Waiter},
     shared::{connection, dispatcher, tasks::is_current},
 };
@@ -29,8 +26,10 @@ thread_local! {
     static ALONE_UNTIL: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
-#[inline]
-pub(super) fn handover(dispatcher: &dispatcher::Shared) -> Option<&Arc<Handover<Box<Lent>>>> {
+pub(crate) type LoopHandover = Handover<Box<Lent>>;
+
+/// Returns `None` unless the dispatcher lends its loop.
+pub(crate) fn handover(dispatcher: &dispatcher::Shared) -> Option<&Arc<LoopHandover>> {
     dispatcher.lender.get()?.downcast_ref()
 }
 
@@ -40,10 +39,8 @@ pub(super) fn may_run(dispatcher: &dispatcher::Shared) -> bool {
     is_current(0) && !dispatcher.is_left_behind()
 }
 
-/// See [`crate::Sender::expect_answer`].
-#[inline]
-pub(crate) fn expect_answer(dispatcher: &dispatcher::Shared) {
-    let Some(handover) = handover(dispatcher).filter(|handover| !handover.is_borrowed()) else { return };
+/// Borrows a loop that is not borrowed yet, if that is likely to pay.
+pub(crate) fn ask_for(handover: &LoopHandover, dispatcher: &dispatcher::Shared) {
     let signals = handover.signals();
     // Callers that race here only shift the end of the pause.
     let pause = signals.pause.load(Relaxed);
@@ -59,13 +56,6 @@ pub(crate) fn expect_answer(dispatcher: &dispatcher::Shared) {
     }
 }
 
-/// Lets `act` write to a wire of a borrowed loop, and tells it whether to leave the frame for the next turn.
-#[inline]
-pub(super) fn send<R>(dispatcher: &dispatcher::Shared, act: impl FnOnce(&mut Core, bool) -> Option<R>) -> Option<R> {
-    let handover = handover(dispatcher).filter(|handover| handover.is_borrowed() && may_run(dispatcher))?;
-    handover.visit(|lent, has_leader| lent.send(has_leader, act))?
-}
-
 /// One caller's wait for an answer: see [`Sender::poll_loop`](crate::Sender::poll_loop). Drop it when the wait is over.
 #[doc(hidden)]
 #[derive(Default)]
@@ -73,33 +63,35 @@ pub struct Waiting(Option<Waiter<Box<Lent>>>);
 
 impl Waiting {
     #[inline]
-    pub(crate) fn poll(&mut self, on: &connection::Shared, cx: &Context<'_>, is_pending: &dyn Fn() -> bool) {
-        match &self.0 {
-            Some(waiter) if waiter.is_leader() => lead(waiter, on, cx, is_pending),
-            Some(_) => {}
-            None => self.0 = handover(&on.dispatcher).and_then(|handover| begin(handover, on, cx, is_pending)),
-        }
-    }
-
-    /// Does the same for input that other tasks of this thread may have yet to ask for. So it never spins without yielding first.
-    #[inline]
-    pub(crate) fn poll_after_others(
+    pub(crate) fn poll(
         &mut self,
+        handover: &Arc<LoopHandover>,
         on: &connection::Shared,
         cx: &Context<'_>,
         is_pending: &dyn Fn() -> bool,
     ) {
-        if self.0.is_none() {
-            expect_answer(&on.dispatcher);
+        match &self.0 {
+            Some(waiter) if waiter.is_leader() => lead(waiter, on, cx, is_pending),
+            Some(_) => {}
+            None => self.0 = begin(handover, on, cx, is_pending),
+        }
+    }
+
+    /// Returns true if the wait begins now. It is for input that other tasks of this thread may have yet to ask for, so it will not
+    /// spin without yielding first.
+    #[inline]
+    pub(crate) fn begin_after_others(&self) -> bool {
+        let begins = self.0.is_none();
+        if begins {
             ALONE_UNTIL.set(None);
         }
-        self.poll(on, cx, is_pending);
+        begins
     }
 }
 
 /// Returns `None` if the answer has come.
 fn begin(
-    handover: &Arc<Handover<Box<Lent>>>,
+    handover: &Arc<LoopHandover>,
     on: &connection::Shared,
     cx: &Context<'_>,
     is_pending: &dyn Fn() -> bool,

@@ -55,7 +55,7 @@ const READS_PER_TURN: usize = 8;
 const HOST_TURNS: usize = 3;
 
 /// The part of a lending dispatcher that any thread may use.
-pub(super) struct Signals {
+pub(crate) struct Signals {
     dispatcher: Weak<dispatcher::Shared>,
     /// A caller has asked for the loop, so the thread does not spin with it.
     pub(super) is_wanted: AtomicBool,
@@ -142,7 +142,7 @@ impl Lender {
 }
 
 /// A loop whose thread sleeps.
-pub(super) struct Lent {
+pub(crate) struct Lent {
     core: Rc<RefCell<Core>>,
     shared: Arc<dispatcher::Shared>,
     standby: Arc<Standby>,
@@ -192,7 +192,7 @@ impl Lent {
     }
 
     /// Lets `act` write to a wire. `has_leader` says that a caller will run the loop soon, and so send what is left.
-    #[inline]
+    #[inline(always)]
     pub(super) fn send<R>(&mut self, has_leader: bool, act: impl FnOnce(&mut Core, bool) -> R) -> R {
         let core = &mut *self.core.borrow_mut();
         let result = act(core, has_leader || self.host.is_some());

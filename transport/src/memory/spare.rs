@@ -3,7 +3,8 @@
 
 use std::{
     alloc::{Layout, dealloc},
-    cell::RefCell,
+    cell::{Cell, RefCell},
+    fmt,
     mem::{ManuallyDrop, MaybeUninit},
     pin::Pin,
 };
@@ -74,27 +75,47 @@ const SPARES: usize = 128;
 
 /// Unused values, which keep the memory that they own. For a `thread_local!`.
 #[derive(Debug, Default)]
-pub struct Spares<T>(RefCell<Vec<Box<T>>>);
+pub struct Spares<T>(Stack<T>);
+
+#[derive(Default)]
+struct Stack<T> {
+    /// Most values are taken before the next one is left, and never reach the list.
+    last: Cell<Option<Box<T>>>,
+    earlier: RefCell<Vec<Box<T>>>,
+}
+
+impl<T> fmt::Debug for Stack<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Stack").finish_non_exhaustive()
+    }
+}
 
 impl<T> Spares<T> {
     /// An empty list.
     #[must_use]
     pub const fn new() -> Self {
-        Self(RefCell::new(Vec::new()))
+        Self(Stack { last: Cell::new(None), earlier: RefCell::new(Vec::new()) })
     }
 
     /// Takes the value that was left last.
     #[inline]
     pub fn take(&self) -> Option<Box<T>> {
-        self.0.borrow_mut().pop()
+        self.0.last.take().or_else(|| self.0.earlier.borrow_mut().pop())
     }
 
-    /// Keeps a value, or drops it if enough are kept.
+    /// Keeps a value. If enough are kept, it replaces the last one.
     #[inline]
     pub fn leave(&self, value: Box<T>) {
-        let spares = &mut *self.0.borrow_mut();
-        if spares.len() < SPARES {
-            spares.push(value);
+        if let Some(before) = self.0.last.replace(Some(value)) {
+            self.push(before);
+        }
+    }
+
+    #[inline(never)]
+    fn push(&self, value: Box<T>) {
+        let earlier = &mut *self.0.earlier.borrow_mut();
+        if earlier.len() + 1 < SPARES {
+            earlier.push(value);
         }
     }
 }

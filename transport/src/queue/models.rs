@@ -6,6 +6,7 @@ use super::{Announce, Limits, PushError, Receiver, RingReceiver, RingSender, Sen
 use std::sync::atomic::AtomicUsize;
 
 mod handover;
+mod mailbox;
 
 const ROOMY: Limits = Limits { messages: 8, bytes: 1024 };
 

@@ -203,6 +203,11 @@ impl Shared {
     }
 
     #[inline]
+    pub(crate) fn is_open(&self) -> bool {
+        self.phase.load(Ordering::Acquire) == Phase::Open as u8
+    }
+
+    #[inline]
     pub(crate) fn phase(&self) -> Phase {
         match self.phase.load(Ordering::Acquire) {
             0 => Phase::Opening,
@@ -440,7 +445,7 @@ impl std::fmt::Debug for Inlet {
 /// The application's half of a new connection. A [`crate::Connection`] is made from it.
 pub(crate) struct AppHalf {
     pub(crate) inlet: Inlet,
-    pub(crate) handle: Arc<Handle>,
+    pub(crate) handle: Handle,
 }
 
 /// Makes both halves of a connection.
@@ -450,10 +455,7 @@ pub(crate) fn pair(dispatcher: Arc<dispatcher::Shared>, config: ConnectionConfig
     // Credit and pausing limit the frames in this queue, so it needs no limit of its own.
     let (deliver, frames) = queue::bounded(Limits { messages: MAX_DELIVERED, bytes: u64::MAX });
     let shared = Arc::new(Shared::new(dispatcher, queue_in, &config));
-    let app = AppHalf {
-        inlet: Inlet { shared: shared.clone(), frames },
-        handle: Arc::new(Handle { shared: shared.clone() }),
-    };
+    let app = AppHalf { inlet: Inlet { shared: shared.clone(), frames }, handle: Handle { shared: shared.clone() } };
     (app, DriverHalf { shared, queue: queue_out, deliver, config })
 }
 

@@ -3,19 +3,19 @@
 use std::task::Context;
 use std::time::{Duration, Instant};
 
-use ucrpc_transport::{Frame, Waiting};
+use ucrpc_transport::{__private::Mail, Frame, Waiting};
 
-use crate::call::{CallOptions, Deadline, ResponseMemory};
+use crate::call::{CallOptions, ResponseMemory};
 use crate::client::balance::{Outcome, Picked};
-use crate::client::connection::Conn;
-use crate::client::mailbox::{Answer, Mail, Mailbox};
+use crate::client::connection::{Conn, NotSent};
+use crate::client::mailbox::{MailReceiver, Mailbox};
 
 /// One attempt, on one connection.
 pub(super) struct Attempt {
     pub(super) picked: Picked,
     pub(super) id: i64,
     /// `None` after the attempt has left its connection's table, and no answer is expected any more.
-    mailbox: Option<Mailbox>,
+    mailbox: Option<MailReceiver>,
     /// When the table's timer wakes the caller. `None` also after that time has come.
     wake_at: Option<Instant>,
     waiting: Waiting,
@@ -27,8 +27,8 @@ pub(super) struct Attempt {
 
 /// What a caller finds when it polls an attempt.
 pub(super) enum Polled {
-    /// With the bytes of its frame.
-    Answer(Answer, u64),
+    /// The mailbox has the answer.
+    Answer(Mailbox),
     /// The time to be woken has come without an answer.
     Due,
     Pending,
@@ -37,29 +37,35 @@ pub(super) enum Polled {
 impl Drop for Attempt {
     #[inline]
     fn drop(&mut self) {
-        drop(self.reclaim());
-        if self.mailbox.is_some() {
-            self.conn().leave(self.id);
+        if self.lands || self.mailbox.is_some() {
+            self.cancel();
         }
     }
 }
 
 impl Attempt {
     /// An attempt that has entered the table with `mailbox` and `wake_at`.
-    pub(super) fn new(picked: Picked, id: i64, mailbox: Mailbox, wake_at: Option<Instant>, waited: Duration) -> Self {
-        Self { picked, id, mailbox: Some(mailbox), wake_at, waiting: Waiting::default(), waited, lands: false }
+    #[inline]
+    pub(super) fn new(
+        picked: Picked,
+        id: i64,
+        mailbox: MailReceiver,
+        wake_at: Option<Instant>,
+        waited: Duration,
+        lands: bool,
+    ) -> Self {
+        Self { picked, id, mailbox: Some(mailbox), wake_at, waiting: Waiting::default(), waited, lands }
     }
 
     /// Takes the answer, or registers the caller, to be woken at `wake_at` at the latest. Before that, the caller may run the
     /// dispatcher's loop.
     #[inline]
     pub(super) fn poll(&mut self, wake_at: Option<Instant>, cx: &Context<'_>) -> Polled {
-        let Some(mailbox) = &self.mailbox else { return Polled::Pending };
+        let Some(mailbox) = &mut self.mailbox else { return Polled::Pending };
         self.picked.conn.sender.poll_loop(&mut self.waiting, cx, &|| mailbox.is_awaited_in_place());
         match mailbox.poll(cx) {
-            Mail::Answer(answer, bytes) => {
-                self.mailbox.take().into_iter().for_each(Mailbox::recycle);
-                Polled::Answer(answer, bytes)
+            Mail::Sent => {
+                self.mailbox.take().and_then(MailReceiver::into_mailbox).map_or(Polled::Pending, Polled::Answer)
             }
             Mail::Nothing if wake_at == self.wake_at => Polled::Pending,
             Mail::Nothing | Mail::Reminder => {
@@ -70,6 +76,15 @@ impl Attempt {
         }
     }
 
+    #[cold]
+    fn cancel(&mut self) {
+        drop(self.reclaim());
+        // The receiver goes first, so that leaving does not wake the caller.
+        if self.mailbox.take().is_some() {
+            self.conn().leave(self.id);
+        }
+    }
+
     pub(super) fn conn(&self) -> &Conn {
         &self.picked.conn
     }
@@ -77,20 +92,11 @@ impl Attempt {
     /// Notes how the attempt ended, this long after the start of the call.
     #[inline]
     pub(super) fn ended(&mut self, outcome: Outcome, latency: Duration) {
-        self.picked.report(outcome, latency.saturating_sub(self.waited));
+        self.picked.report(outcome, || latency.saturating_sub(self.waited));
     }
 
     pub(super) fn is_unsent(&self) -> bool {
         self.conn().calls().queue.contains(self.id)
-    }
-
-    /// Lets the response's attachment arrive in the caller's memory.
-    pub(super) fn lend(&mut self, memory: ResponseMemory, deadline: Deadline) {
-        self.lands = true;
-        if let ResponseMemory::List(list) = &memory {
-            list.set_deadline(deadline, &self.conn().dispatcher);
-        }
-        self.conn().receive_buffers.put(self.id, memory);
     }
 
     /// Takes back the caller's buffer, if no attachment arrived.
@@ -111,8 +117,13 @@ impl Attempt {
     }
 
     /// Leaves the table without telling the server, which has not heard of the attempt.
-    pub(super) fn abandon(&mut self) {
-        self.conn().calls().remove(self.id);
+    #[cold]
+    pub(super) fn abandon(mut self, why: &NotSent, options: &mut CallOptions) {
+        self.return_buffer(options);
         self.mailbox = None;
+        self.conn().calls().remove(self.id);
+        if matches!(why, NotSent::Connection(_)) {
+            self.ended(Outcome::Failed, self.waited);
+        }
     }
 }

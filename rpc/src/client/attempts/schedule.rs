@@ -92,7 +92,7 @@ impl CallState {
     /// Polls the attempt and its hedge. If only one of them remains, it is `self.attempt` afterwards.
     fn poll_attempts(&mut self, cx: &Context<'_>) -> Option<Result<Decoded, Status>> {
         for _ in 0..2 {
-            if let Some(result) = self.poll_attempt(cx).and_then(|answer| self.on_answer(answer)) {
+            if let Some(result) = self.poll_attempt(cx).then(|| self.on_answer()).flatten() {
                 return Some(result);
             }
             let Some(extended) = self.extended.as_mut().filter(|extended| extended.hedge.is_some()) else { break };

@@ -13,11 +13,11 @@ use crate::client::call::RawCall;
 use crate::client::connection::{Conn, NotSent};
 use crate::client::inner::ChannelInner;
 use crate::client::interceptor::Seen;
-use crate::client::mailbox::{Answer, Mailbox};
+use crate::client::mailbox::{Answer, Delivery, Mailbox};
 use crate::client::table::Entered;
 use crate::shard::Shard;
 use crate::streams::StreamCore;
-use crate::{Code, Status, nested};
+use crate::{Code, Deadline, Status, nested};
 
 /// A call in progress. Dropping it cancels the call.
 pub(in crate::client) struct CallState {
@@ -25,6 +25,8 @@ pub(in crate::client) struct CallState {
     pub(super) call: RawCall,
     pub(super) started: Instant,
     pub(super) attempt: Option<Attempt>,
+    /// That of the last attempt that was answered, or of an earlier call.
+    pub(in crate::client) mailbox: Option<Mailbox>,
     pub(super) stats: CallStats,
     interceptors: Seen,
     /// Where the first attempt went, so that another one can avoid it.
@@ -46,12 +48,18 @@ pub(super) struct Timing {
 impl CallState {
     /// Makes the state of a call. Go on with [`Self::begin`].
     #[inline]
-    pub(in crate::client) fn new(channel: Arc<ChannelInner>, call: RawCall, started: Instant) -> Self {
+    pub(in crate::client) fn new(
+        channel: Arc<ChannelInner>,
+        call: RawCall,
+        started: Instant,
+        mailbox: Option<Mailbox>,
+    ) -> Self {
         Self {
             started,
             channel,
             call,
             attempt: None,
+            mailbox,
             stats: CallStats::default(),
             interceptors: Seen::default(),
             first_pick: None,
@@ -69,23 +77,14 @@ impl CallState {
         let channel = &self.channel;
         channel.budget.earn();
         channel.calls.add(Shard::of_this_thread(), 1);
-        let passed;
-        (self.interceptors, passed) = channel.interceptors.begin(&mut self.call);
-        let RawCall { message, options, .. } = &mut self.call;
-        if let Err(status) = passed.and_then(|()| compress(message, options.compress, Code::EREQUEST)) {
-            return self.end_early(status);
-        }
-        if options.stream.is_some() && opens.is_none() {
-            let text = "open streams with `open_stream`: a channel numbers them itself";
-            return self.end_early(Status::new(Code::EINVAL, text));
-        }
-        let own = options.deadline;
-        if opens.is_none() {
-            options.deadline = channel.limit(own, self.started);
-        }
-        let timeout_ms = channel.timeout_ms.filter(|_| own.instant().is_none() && opens.is_none());
-        if opens.is_some() || channel.paused.is_some() || channel.hedge_for(options).is_some() {
-            self.plan(own, opens);
+        let mut timeout_ms = channel.timeout_ms;
+        if channel.is_plain && opens.is_none() && self.call.options.is_default() {
+            self.call.options.deadline = channel.limit(Deadline::NEVER, self.started);
+        } else {
+            match self.prepare(opens) {
+                Ok(own_timeout_ms) => timeout_ms = own_timeout_ms,
+                Err(status) => return self.end_early(status),
+            }
         }
         let Some(picked) = self.channel.pick_first(opens.is_some(), &self.call.options) else {
             self.extended().is_new = true;
@@ -98,6 +97,29 @@ impl CallState {
         if let Err(why) = self.send(picked, Timing { now: self.started, waited: Duration::ZERO, timeout_ms }) {
             self.after_not_sent(why).unwrap_or_else(|status| self.end_early(status));
         }
+    }
+
+    /// Applies interceptors and options. Returns the timeout as it goes on the wire, if that is the channel's.
+    #[inline(never)]
+    fn prepare(&mut self, opens: Option<&Opens>) -> Result<Option<i32>, Status> {
+        let channel = &self.channel;
+        let passed;
+        (self.interceptors, passed) = channel.interceptors.begin(&mut self.call);
+        passed?;
+        let RawCall { message, options, .. } = &mut self.call;
+        compress(message, options.compress, Code::EREQUEST)?;
+        if options.stream.is_some() && opens.is_none() {
+            return Err(Status::new(Code::EINVAL, "open streams with `open_stream`: a channel numbers them itself"));
+        }
+        let own = options.deadline;
+        if opens.is_none() {
+            options.deadline = channel.limit(own, self.started);
+        }
+        let timeout_ms = channel.timeout_ms.filter(|_| own.instant().is_none() && opens.is_none());
+        if opens.is_some() || channel.paused.is_some() || channel.hedge_for(options).is_some() {
+            self.plan(own, opens);
+        }
+        Ok(timeout_ms)
     }
 
     /// Ends a call that nobody is polling.
@@ -130,25 +152,22 @@ impl CallState {
             // Connecting does not count: another request would not help.
             extended.hedge_at = extended.hedge_after.map(|after| timing.now + after);
         }
-        let mailbox = Mailbox::new();
+        let (sender, mailbox) = self.mailbox.take().unwrap_or_default().open();
         let wake_at = self.wake_at();
-        let Some(entered) = picked.conn.enter(&mailbox, wake_at)? else { return Ok(()) };
+        let Some(entered) = picked.conn.enter(sender, wake_at)? else { return Ok(()) };
         picked.is_sample = entered.is_sample();
-        let mut attempt = Attempt::new(picked, entered.id, mailbox, wake_at, timing.waited);
-        if let Some(memory) = self.call.options.take_response_memory() {
-            attempt.lend(memory, self.call.options.deadline);
-        }
-        if let Err(why) = self.transmit(attempt.conn(), entered, timing) {
-            attempt.return_buffer(&mut self.call.options);
-            attempt.abandon();
-            if matches!(why, NotSent::Connection(_)) {
-                attempt.ended(Outcome::Failed, timing.waited);
-            }
+        let memory = self.call.options.take_response_memory();
+        let lands = memory.map(|memory| picked.conn.lend(entered.id, memory, self.call.options.deadline)).is_some();
+        let sent = self.transmit(&picked.conn, entered, timing);
+        let attempt = || Attempt::new(picked, entered.id, mailbox, wake_at, timing.waited, lands);
+        if let Err(why) = sent {
+            attempt().abandon(&why, &mut self.call.options);
             return Err(why);
         }
-        match &mut self.extended {
-            Some(extended) if self.attempt.is_some() => extended.hedge = Some(attempt),
-            _ => self.attempt = Some(attempt),
+        match (&self.attempt, &mut self.extended) {
+            (Some(_), Some(extended)) => extended.hedge = Some(attempt()),
+            // Only a hedged call has two attempts at once. An assignment would build this one elsewhere, and move it.
+            _ => std::mem::forget(self.attempt.replace(attempt())),
         }
         Ok(())
     }
@@ -191,29 +210,37 @@ impl CallState {
     #[inline]
     pub(in crate::client) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<RawResponse, Status>> {
         if self.extended.is_some() {
-            return self.poll_to_end(None, cx);
+            return self.poll_to_end(cx);
         }
-        match self.poll_attempt(cx) {
-            Some((Answer::Decoded(Ok(response)), bytes)) => {
-                self.end_attempt(Outcome::Answered, bytes);
-                Poll::Ready(self.succeed(response))
+        if !self.poll_attempt(cx) {
+            return if self.only_waits(cx) { Poll::Pending } else { self.poll_to_end(cx) };
+        }
+        let Some(&mut Some((Answer::Decoded(Ok(_)), bytes))) = self.mailbox.as_mut().map(Mailbox::value) else {
+            return self.poll_to_end(cx);
+        };
+        self.end_attempt(Outcome::Answered, bytes);
+        match self.take_answer() {
+            Some((Answer::Decoded(Ok(response)), _)) => Poll::Ready(self.succeed(response)),
+            other => {
+                // Dropping it would keep the compiler from moving the response straight to the caller.
+                std::mem::forget(other);
+                unreachable!("the answer was a response above")
             }
-            None if self.only_waits(cx) => Poll::Pending,
-            answer => self.poll_to_end(answer, cx),
         }
     }
 
-    /// Goes on with a call that has more to do than to take a successful `answer` to its only attempt.
+    #[inline]
+    fn take_answer(&mut self) -> Option<Delivery> {
+        self.mailbox.as_mut()?.value().take()
+    }
+
+    /// Goes on with a call that has more to do than to take a successful answer to its only attempt.
     #[inline(never)]
-    fn poll_to_end(
-        &mut self,
-        answer: Option<(Answer, u64)>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Result<RawResponse, Status>> {
+    fn poll_to_end(&mut self, cx: &mut Context<'_>) -> Poll<Result<RawResponse, Status>> {
         if self.is_finished {
             return Poll::Ready(Err(Status::new(Code::EINVAL, "the call was polled after its end")));
         }
-        let result = match answer.and_then(|answer| self.on_answer(answer)) {
+        let result = match self.on_answer() {
             Some(result) => result,
             None => ready!(self.poll_extended(cx)),
         };
@@ -236,20 +263,24 @@ impl CallState {
         !(conn.sender.is_peer_paused() || nested::parks_thread(cx) && conn.dispatcher.is_current())
     }
 
-    /// Takes the answer of `self.attempt` with the bytes of its frame, or has the connection wake the caller.
+    /// Returns true if the answer of `self.attempt` has come, and is in `self.mailbox` now. Otherwise the connection wakes the caller.
     #[inline]
-    pub(super) fn poll_attempt(&mut self, cx: &Context<'_>) -> Option<(Answer, u64)> {
+    pub(super) fn poll_attempt(&mut self, cx: &Context<'_>) -> bool {
         let wake_at = self.wake_at();
-        match self.attempt.as_mut()?.poll(wake_at, cx) {
-            Polled::Answer(answer, bytes) => return Some((answer, bytes)),
+        match self.attempt.as_mut().map_or(Polled::Pending, |attempt| attempt.poll(wake_at, cx)) {
+            Polled::Answer(mailbox) => {
+                self.mailbox.replace(mailbox).into_iter().for_each(drop);
+                return true;
+            }
             Polled::Due => self.extended().is_due = true,
             Polled::Pending => {}
         }
-        None
+        false
     }
 
-    /// Ends `self.attempt` with its answer. Returns the result of the call, unless another attempt may bring a better one.
-    pub(super) fn on_answer(&mut self, (answer, bytes): (Answer, u64)) -> Option<Result<Decoded, Status>> {
+    /// Ends `self.attempt` if its answer has come. Returns the result of the call, unless another attempt may bring a better one.
+    pub(super) fn on_answer(&mut self) -> Option<Result<Decoded, Status>> {
+        let (answer, bytes) = self.take_answer()?;
         let attempt = self.attempt.as_mut()?;
         // The transport says "refused" if a connection ended before anything had arrived.
         let is_unheard =

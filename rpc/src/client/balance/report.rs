@@ -40,7 +40,7 @@ impl Channel {
         (0..times).all(|time| {
             let took = Duration::from_nanos((20_000 + time % 256).into());
             let mut picked = self.inner.pick_first(false, &options);
-            picked.as_mut().map(|picked| picked.report(Outcome::Answered, took)).is_some()
+            picked.as_mut().map(|picked| picked.report(Outcome::Answered, || took)).is_some()
         })
     }
 }

@@ -391,19 +391,19 @@ impl Picked {
 
     /// Tells the server's records how the attempt ended, and how long it took.
     #[inline]
-    pub(crate) fn report(&mut self, outcome: Outcome, took: Duration) {
-        let (subchannel, nanos) = (&*self.conn.subchannel, took.as_nanos() as u64);
-        subchannel.health.note(outcome, self.is_sample.then_some(nanos));
+    pub(crate) fn report(&mut self, outcome: Outcome, took: impl Fn() -> Duration) {
+        let (subchannel, nanos) = (&*self.conn.subchannel, || took().as_nanos() as u64);
+        subchannel.health.note(outcome, self.is_sample.then(nanos));
         if let (Some(is_timed), Some(membership)) = (self.is_timed.take(), &subchannel.membership) {
             let outcome =
                 if outcome == Outcome::Unavailable && self.is_addressed { Outcome::Rejected } else { outcome };
-            membership.load.end(is_timed, outcome, nanos, self.key);
+            membership.load.end(is_timed, outcome, nanos(), self.key);
         }
     }
 
     #[cold]
     fn report_cancelled(&mut self) {
-        self.report(Outcome::Cancelled, Duration::ZERO);
+        self.report(Outcome::Cancelled, || Duration::ZERO);
     }
 }
 

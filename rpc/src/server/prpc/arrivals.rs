@@ -118,8 +118,13 @@ impl Arrivals {
         (read, deadline): (Instant, Deadline),
         bytes: usize,
     ) -> Result<Admitted<'a>, Status> {
-        let admitted = server.admit(method, read, deadline, bytes, |waited| self.behind(frames, waited));
-        admitted.inspect_err(|_| self.refused += 1)
+        match server.admit(method, read, deadline, bytes, |waited| self.behind(frames, waited)) {
+            Ok(call) => Ok(call),
+            Err(status) => {
+                self.refused += 1;
+                Err(status)
+            }
+        }
     }
 
     /// How long the frames that wait will take, if the one that was taken last has `waited` for those before it.

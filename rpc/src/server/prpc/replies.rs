@@ -8,7 +8,7 @@ use bytes::Bytes;
 use ucrpc_transport::{Frame, SendError, Sender};
 
 use super::brpc_codes::for_brpc;
-use crate::call::{CallContext, Reply, encode_error, encode_signal, encode_success};
+use crate::call::{CallContext, Reply, encode_error, encode_reply, encode_signal};
 use crate::server::ending::CallResult;
 use crate::server::shared::ServerInner;
 use crate::server::unread::Unread;
@@ -234,7 +234,7 @@ impl Replies {
         }
         let (id, signal, limits) = (to.correlation_id, self.signal(), &self.server.limits);
         let head = match result {
-            Ok(message) => match encode_success(message, context.response_parts(), id, signal, limits) {
+            Ok(message) => match encode_reply(message, context, id, signal, limits) {
                 Ok(_)
                     if to.stream.is_none() && !self.has_backlog() && message.send_small(&self.outbox.sender, more) =>
                 {

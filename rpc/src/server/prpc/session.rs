@@ -12,7 +12,7 @@ use ucrpc_transport::lock::{Mutex, MutexGuard};
 use ucrpc_transport::{Body, Connection, Frame, Frames, Portable, Sender};
 
 use super::arrivals::Arrivals;
-use super::methods::MethodCache;
+use super::methods::{Found, MethodCache};
 use super::one_at_a_time::OneAtATime;
 use super::replies::{Replies, ReplyTo};
 use super::tasks::CallTasks;
@@ -30,7 +30,7 @@ use crate::server::unpack;
 use crate::shard::LocalArc;
 use crate::side::{LARGE, LARGE_IN_STREAM, Sides, is_control};
 use crate::streams::{Backpressure, Offered, OpeningEnd, StreamHost, decode_head, split_payload};
-use crate::wire::{Incoming, Layout, Meta, Signal, WireError};
+use crate::wire::{Incoming, Layout, Meta, Signal};
 use crate::{Code, Status};
 
 /// Frames read in one turn. Then other tasks of the dispatcher get their turn, and the responses so far go out, so that
@@ -281,32 +281,26 @@ impl Session {
     /// Handles a frame. A request is refused, started, or parked.
     #[inline(never)]
     fn on_frame(&mut self, mut head: Bytes, body: Option<&mut Body>, at: Instant, turn: &mut Turn<'_>) {
-        let (mut meta, body_len) = (Meta::default(), body.as_ref().map_or(0, |body| body.len() as usize));
-        let (incoming, replies) =
-            (decode_head(&head, body_len, &self.server.limits, &mut meta), &mut turn.tasks.replies);
-        if meta.request.is_some() {
-            // Even a request that is refused says who the client is, because later ones need not repeat it.
-            if meta.signal == Signal::Hello && !replies.is_ucrpc {
-                (replies.is_ucrpc, replies.hello_due) = (true, true);
-            }
-            if !matches!(self.gate, Gate::Open) {
-                return self.stop_at_gate(&meta, Frame::new(head.clone(), take(body)), at, replies);
-            }
-        }
-        let layout = match incoming {
-            Ok(Incoming::Call(layout)) if meta.request.is_some() => layout,
-            other => return self.on_other(other, &meta, &head, take(body), turn.tasks),
+        let (mut meta, len) = (Meta::default(), head.len() + body.as_ref().map_or(0, |body| body.len() as usize));
+        let Some(layout) =
+            Layout::decode(&head, len, &self.server.limits, &mut meta).filter(|_| meta.request.is_some())
+        else {
+            return self.on_other(&head, take(body), at, turn.tasks);
         };
+        let replies = &mut turn.tasks.replies;
+        if !self.lets_in(&meta, replies) {
+            return self.stop_at_gate(&meta, Frame::new(head.clone(), take(body)), at, replies);
+        }
         if layout.frame_len() >= LARGE {
             self.sides(replies).inspect(|sides| sides.note_large(layout.frame_len()));
         }
         let (server, to) = (&self.server, reply_to(&meta, replies));
-        let method = match self.methods.find(server, &meta) {
-            Ok(method) => method,
+        let Found { method, binding } = match self.methods.find(server, &self.peer, &meta) {
+            Ok(found) => found,
             Err(status) => return replies.refuse(to, &status),
         };
         let deadline = Deadline::from_wire(meta.request.as_ref().and_then(|request| request.timeout_ms), at);
-        let mut context = CallContext::received(method.name(meta.names()), &meta, deadline, self.peer.clone());
+        let mut context = CallContext::received(binding.clone(), &meta, deadline);
         if let Some(offered) = to.stream.clone() {
             let (streams, streaming) = (replies.streams.clone(), server.streaming);
             context.set_carrier(StreamHost { streams, streaming, offered, accepted: Vec::new() });
@@ -348,16 +342,24 @@ impl Session {
         }
     }
 
+    /// Notes what a request says about its client. Returns false if it has to [stop at the gate](Self::stop_at_gate).
+    #[inline]
+    fn lets_in(&self, meta: &Meta<'_>, replies: &mut Replies) -> bool {
+        if meta.signal == Signal::Hello && !replies.is_ucrpc {
+            (replies.is_ucrpc, replies.hello_due) = (true, true);
+        }
+        matches!(self.gate, Gate::Open)
+    }
+
     /// Handles a frame that is no valid request.
     #[inline(never)]
-    fn on_other(
-        &mut self,
-        incoming: Result<Incoming, WireError>,
-        meta: &Meta<'_>,
-        head: &Bytes,
-        body: Body,
-        tasks: &mut CallTasks,
-    ) {
+    fn on_other(&mut self, head: &Bytes, body: Body, at: Instant, tasks: &mut CallTasks) {
+        let meta = &mut Meta::default();
+        let incoming = decode_head(head, body.len() as usize, &self.server.limits, meta);
+        // Even a request that is refused says who the client is, because later ones need not repeat it.
+        if meta.request.is_some() && !self.lets_in(meta, &mut tasks.replies) {
+            return self.stop_at_gate(meta, Frame::new(head.clone(), body), at, &mut tasks.replies);
+        }
         let (streams, sides) = (&tasks.replies.streams, self.sides(&tasks.replies));
         let status = match incoming {
             _ if matches!(body, Body::Pending(_)) => {
