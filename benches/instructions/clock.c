@@ -23,6 +23,13 @@
 // A yield takes as long as a quick server needs to answer.
 #define YIELD_NS 5000
 
+// A spinning dispatcher polls its sockets and reads the clock about this often. If only its readings counted, one spin would keep the
+// CPU for seconds of real time.
+#define SPIN_POLL_NS 5000
+
+// After this many polls in a row that neither waited nor found anything, a dispatcher is spinning.
+#define POLLS_BEFORE_SPIN 8
+
 // The resolution of the coarse clock, as in a kernel with 250 ticks a second.
 #define TICK_NS 4000000
 
@@ -34,6 +41,8 @@
 
 // The simulated time, or 0 before the signal.
 static volatile long now_ns;
+
+static int empty_polls;
 
 static int is_monotonic(clockid_t clock) {
     return clock == CLOCK_MONOTONIC || clock == CLOCK_MONOTONIC_COARSE;
@@ -68,6 +77,7 @@ __attribute__((constructor)) static void await_signal(void) {
 }
 
 int sched_yield(void) {
+    empty_polls = 0;
     now_ns += now_ns ? YIELD_NS : 0;
     return syscall(SYS_sched_yield);
 }
@@ -82,5 +92,8 @@ int timerfd_settime(int timer, int flags, const struct itimerspec *value, struct
 
 // A dispatcher's sleep would end in real time too, and its thread would take the loop back for no reason.
 int epoll_wait(int set, struct epoll_event *events, int count, int timeout_ms) {
-    return syscall(SYS_epoll_pwait, set, events, count, now_ns && timeout_ms > 0 ? -1 : timeout_ms, NULL, 0);
+    int found = syscall(SYS_epoll_pwait, set, events, count, now_ns && timeout_ms > 0 ? -1 : timeout_ms, NULL, 0);
+    empty_polls = found == 0 && timeout_ms == 0 ? empty_polls + 1 : 0;
+    now_ns += now_ns && empty_polls > POLLS_BEFORE_SPIN ? SPIN_POLL_NS : 0;
+    return found;
 }
