@@ -2,7 +2,7 @@
 
 use super::step::{STEP, Step};
 use crate::need::{
-    ACTIONLINT, CONSUL, CURL, CXX, DENY, DISK_TOOLS, DNSMASQ, ETCD, GRPCIO, HISTORY, IPERF, IPROUTE, LIBCLANG, MDBOOK,
+    ACTIONLINT, CONSUL, CURL, DENY, DISK_TOOLS, DNSMASQ, ETCD, GRPCIO, HISTORY, IPERF, IPROUTE, LIBCLANG, MDBOOK,
     NAMESPACES, NFTABLES, NGINX, OLD_RUST, PIP, POSTGRES, PROMETHEUS, REDIS, ROOT, SHELLCHECK, UCX, UCX_HEADERS,
     UCX_UTILS, VALGRIND, VENV,
 };
@@ -133,29 +133,6 @@ pub(super) const STEPS: &[Step] = &[
             "cargo test --workspace --test two_process -- --ignored released",
             "cargo test --workspace --test released -- --ignored",
         ],
-        ..STEP
-    },
-    Step {
-        name: "san-ucx",
-        about: "the contract over UCX under AddressSanitizer",
-        needs: &[UCX],
-        // These cases pass through every way on which a frame can travel, and every way in which a connection can end.
-        lines: &[
-            "UCRPC_BACKENDS=ucx-posix sh xtask/scripts/asan.sh cargo test --workspace --test contract -- bodies_go_into",
-            "UCRPC_BACKENDS=ucx-posix sh xtask/scripts/asan.sh cargo test --workspace --test contract -- drop",
-            "UCRPC_BACKENDS=ucx-posix sh xtask/scripts/asan.sh cargo test --workspace --test contract -- close",
-            "UCRPC_BACKENDS=ucx-tcp,shm sh xtask/scripts/asan.sh cargo test --workspace --test contract -- frames_come_back",
-            "UCRPC_BACKENDS=ucx-tcp,ucx-posix,shm sh xtask/scripts/asan.sh cargo test --workspace --test contract -- an_abort",
-        ],
-        long: &["UCRPC_BACKENDS=ucx-tcp,ucx-posix,shm sh xtask/scripts/asan.sh cargo test --workspace --test contract"],
-        ..STEP
-    },
-    Step {
-        name: "fuzz",
-        about: "each fuzz target under AddressSanitizer, for some seconds",
-        needs: &[CXX],
-        lines: &["sh xtask/scripts/fuzz.sh 2"],
-        long: &["sh xtask/scripts/fuzz.sh 60"],
         ..STEP
     },
     Step {

@@ -131,6 +131,22 @@ pub(super) const STEPS: &[Step] = &[
         ..STEP
     },
     Step {
+        name: "san-ucx",
+        about: "the contract over UCX under AddressSanitizer",
+        needs: &[UCX],
+        lines: &[
+            "UCRPC_BACKENDS=ucx-tcp,ucx-posix,shm sh xtask/scripts/asan.sh cargo test --workspace --test contract",
+        ],
+        ..STEP
+    },
+    Step {
+        name: "fuzz",
+        about: "each fuzz target under AddressSanitizer, for a minute",
+        needs: &[CXX],
+        lines: &["sh xtask/scripts/fuzz.sh 60"],
+        ..STEP
+    },
+    Step {
         name: "miri",
         about: "the queues under Miri, with eight schedules",
         needs: &[MIRI],
