@@ -17,9 +17,12 @@
 //! **Closing** ends both directions. Messages that have arrived by then are still delivered. If both sides are ucrpc,
 //! they can end one direction alone, and say whether its messages are complete: see [`StreamFrameKind::End`].
 
+mod frames;
+
 use bytes::Bytes;
 use thiserror::Error;
 
+pub use self::frames::DataFrames;
 use super::{Segments, StreamFrameKind, StreamFrameMeta, StreamSettings};
 
 /// The id that a server sends if it does not accept a stream.
@@ -379,7 +382,7 @@ impl Stream {
             return Err(WriteError::Full(message));
         }
         let meta = self.count_written(peer, len);
-        Ok(DataFrames { meta, rest: Some(message), max_segment: self.config.max_segment.max(1) })
+        Ok(DataFrames::new(meta, message, self.config.max_segment))
     }
 
     /// Does the same for a message of `len` bytes that takes one frame, and returns its meta. `None` if [`Self::write`] would cut it or fail.
@@ -483,44 +486,6 @@ impl Stream {
         self.end(StreamEvent::None);
         self.peer.map(|peer| StreamFrameMeta::new(StreamFrameKind::Rst, peer.id, None))
     }
-}
-
-/// The frames of one message.
-#[derive(Debug)]
-#[must_use = "the message is accounted for and must be sent"]
-pub struct DataFrames {
-    meta: StreamFrameMeta,
-    rest: Option<Segments>,
-    max_segment: usize,
-}
-
-impl Iterator for DataFrames {
-    type Item = (StreamFrameMeta, Segments);
-
-    #[inline]
-    fn next(&mut self) -> Option<Self::Item> {
-        let mut rest = self.rest.take()?;
-        let more = rest.len() > self.max_segment;
-        let data =
-            if more { rest.split_to(first_frame_len(&rest, self.max_segment)) } else { std::mem::take(&mut rest) };
-        self.rest = more.then_some(rest);
-        self.meta.has_continuation = Some(more);
-        Some((self.meta, data))
-    }
-}
-
-/// Where to cut a message that is longer than a frame's `max` bytes. If that length would divide a large piece that fits into a frame,
-/// such as a `bytes` field of 1 MiB, the second frame ends with that piece instead. The receiver then need not join it.
-#[cold]
-fn first_frame_len(message: &Segments, max: usize) -> usize {
-    let mut end = 0;
-    for piece in message.pieces() {
-        end += piece.len();
-        if end > max {
-            return if (max / 2..=max).contains(&piece.len()) { end - max } else { max };
-        }
-    }
-    max
 }
 
 /// The meta of the data frame that carries a response to the client's stream `client`; `server` is the id of the
