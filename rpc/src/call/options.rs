@@ -95,7 +95,7 @@ impl CallOptions {
         self.extras.is_unset()
     }
 
-    /// Returns true if there is no deadline either.
+    /// Returns true if the call has neither a deadline nor one of the rarer options.
     #[inline]
     pub(crate) fn is_default(&self) -> bool {
         self.is_bare() && self.deadline.instant().is_none()

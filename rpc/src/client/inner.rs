@@ -36,7 +36,7 @@ pub(super) struct ChannelInner {
     pub(super) queue: Arc<WaitQueue<Picked>>,
     /// The timeout as it goes on the wire, unless it is zero or endless.
     pub(super) timeout_ms: Option<i32>,
-    /// See [`Settings::is_plain`].
+    /// A copy of [`Settings::is_plain`], which saves each call four checks.
     pub(super) is_plain: bool,
     pub(super) budget: Budget,
     /// Counts what is rare. `calls` is the only counter that every call changes.
