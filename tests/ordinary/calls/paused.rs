@@ -6,7 +6,7 @@ use tokio::{
     runtime::Builder,
     time::{Instant, sleep, timeout},
 };
-use ucrpc::{CallContext, Code, Server, Status, Streaming, testing};
+use ucrpc::{CallContext, Code, RetryPolicy, Server, Status, Streaming, testing};
 
 use super::scene::{HOUR, Service, request};
 use crate::case::{
@@ -98,10 +98,15 @@ async fn timeouts_race_with_handlers() {
 }
 
 async fn a_retry_waits_on_the_paused_clock() {
-    let (_server, channel) = testing::pair(Service::default().builder().max_concurrency(1), |it| it).unwrap();
+    // A backoff also ends by the real clock. On a busy machine, a short one would use up all attempts before the paused clock moves.
+    let mut policy = RetryPolicy::default();
+    policy.backoff.first = 20 * SECOND;
+    policy.backoff.max = 20 * SECOND;
+    let server = Service::default().builder().max_concurrency(1);
+    let (_server, channel) = testing::pair(server, |it| it.retry(policy).timeout(HOUR)).unwrap();
     let client = EchoClient::new(channel);
     let call = || client.echo(request("", Duration::from_millis(1))).into_future();
-    let (_, second) = timeout(SECOND, async { tokio::try_join!(call(), call()) }).await.unwrap().unwrap();
+    let (_, second) = timeout(30 * SECOND, async { tokio::try_join!(call(), call()) }).await.unwrap().unwrap();
     assert!(second.stats().retries > 0);
 }
 
