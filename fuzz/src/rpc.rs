@@ -5,7 +5,7 @@
 use std::time::Instant;
 
 use bytes::Bytes;
-use ucrpc_rpc::__private::reencode_control;
+use ucrpc_rpc::__private::{check_plain, reencode_control};
 use ucrpc_rpc::call::MethodName;
 use ucrpc_rpc::codec::{CompressType, decode_request, decode_response};
 use ucrpc_rpc::wire::stream::{Stream, StreamConfig};
@@ -28,6 +28,7 @@ pub const TARGETS: [Target; 4] = [("prpc", prpc), ("strm", strm), ("meta", meta)
 pub fn prpc(data: &[u8]) {
     let limits = Limits::DEFAULT;
     cut(data, &limits);
+    check_plain(data, &limits);
     if let Some(control) = reencode_control(data) {
         assert_eq!(reencode_control(&control), Some(control));
     }

@@ -2,6 +2,7 @@
 
 use crate::call::CallOptions;
 use crate::server::{Calls, Monitor};
+pub use crate::wire::plain::check_plain;
 
 /// Returns true if the server has a pool of workers.
 pub fn has_workers(calls: &Calls) -> bool {

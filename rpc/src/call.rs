@@ -27,7 +27,8 @@ pub use context::{CallContext, ContextParts, Reply};
 pub use deadline::Deadline;
 pub(crate) use decode::{bad_request, check_request, decode_parts};
 pub(crate) use encode::{
-    AttemptMeta, compress, compress_early, encode_attempt, encode_error, encode_reply, encode_signal, encode_success,
+    AttemptMeta, compress, compress_early, encode_attempt, encode_error, encode_signal, encode_success, plain_request,
+    plain_response,
 };
 pub use extensions::Extensions;
 pub use heading::Heading;

@@ -41,6 +41,7 @@ mod compat;
 #[doc(hidden)]
 pub mod generated;
 mod layer;
+mod moves;
 mod nested;
 mod place;
 pub mod server;

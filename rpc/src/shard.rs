@@ -1,6 +1,7 @@
 //! Gives threads their own copies of what every call would otherwise write to, so that they do not compete for cache lines.
 
 use std::cell::Cell;
+use std::mem::ManuallyDrop;
 use std::ops::Deref;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
@@ -157,8 +158,10 @@ impl<T> Implementation<T> {
     where
         F: Future<Output = Reply> + Send + 'static,
     {
+        // If a panic had to drop it, the compiler would copy the request twice more. Nothing here panics.
+        let handler = ManuallyDrop::new(handler);
         let own = self.by_shard.own(|| LocalArc::new(self.shared.clone()));
-        boxed_with(|| handler(own.clone()))
+        boxed_with(move || ManuallyDrop::into_inner(handler)(own.clone()))
     }
 }
 

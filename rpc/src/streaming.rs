@@ -46,6 +46,7 @@
 mod byte_stream;
 mod messages;
 mod piped;
+mod sender;
 mod serve;
 mod time_slice;
 
@@ -53,9 +54,10 @@ pub(crate) use self::byte_stream::Unsent;
 pub use self::byte_stream::{ByteStream, StreamReader, StreamWriter};
 #[doc(hidden)]
 pub use self::messages::LateMetadata;
-pub use self::messages::{StreamSender, Streaming};
+pub use self::messages::Streaming;
 pub use self::piped::{Outflow, Streamed};
 pub(crate) use self::piped::{Piped, batches};
+pub use self::sender::StreamSender;
 pub use self::serve::ServedStream;
 pub use crate::client::stream_caller::{RawRequests, StreamCaller};
 #[doc(inline)]

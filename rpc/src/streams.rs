@@ -16,11 +16,12 @@ mod receiving;
 pub(crate) use self::backpressure::Backpressure;
 pub(crate) use self::calls::Offered;
 pub(crate) use self::core::{OpeningEnd, Owner, StreamCore, StreamEnd, Streams};
-pub(crate) use self::flow::UnsentBytes;
+pub(crate) use self::flow::{Produced, UnsentBytes};
 pub use self::framer::PrpcFramer;
 pub(crate) use self::host::{Accepted, Opening, StreamHost};
 pub(crate) use self::outbox::Outbox;
 pub(crate) use self::parts::{
-    PROBE_ID, connection_config, decode_frame, decode_head, split_payload, too_large, transport_name,
+    PROBE_ID, connection_config, decode_frame, decode_head, decode_head_inline, split_payload, too_large,
+    transport_name,
 };
 pub(crate) use self::receiving::Next;

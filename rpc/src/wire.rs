@@ -36,6 +36,7 @@ mod header;
 mod limits;
 mod meta;
 mod pb;
+pub(crate) mod plain;
 mod segments;
 #[doc(hidden)]
 pub mod stream;
@@ -59,7 +60,9 @@ pub use limits::Limits;
 pub(crate) use meta::Meta;
 #[doc(hidden)]
 pub use meta::{RequestMeta, ResponseMeta, RpcMeta, Signal};
+pub(crate) use plain::{EncodedNames, PlainRequest, PlainResponse};
 pub use segments::Segments;
+pub(crate) use strm::SHORT_DATA;
 pub use strm::StreamSettings;
 #[doc(hidden)]
 pub use strm::{StreamFrameKind, StreamFrameMeta};

@@ -14,7 +14,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::{TryStreamExt, future::join_all};
+use futures_util::{FutureExt, TryStreamExt, future::join_all};
 use tokio::{runtime::Builder, sync::oneshot};
 use ucrpc::{
     CallContext, Channel, ChannelBuilder, Code, Dispatcher, Server, Status, Streaming, raw::Place,
@@ -31,6 +31,9 @@ use crate::registration::bed::{far, patient};
 pub const CASES: &[Case] = cases! {
     a_waiting_task_reads_the_answers: TRANSPORTS,
     the_reader_of_a_stream_reads_its_messages: TRANSPORTS,
+    a_message_in_turn_leaves_without_another_task: TRANSPORTS,
+    messages_in_turn_and_in_bursts_keep_their_order: TRANSPORTS,
+    a_thread_calls_the_server_of_each_channel_and_keeps_no_connection: &[TCP, SHM],
     callers_of_all_kinds_get_their_own_answers: &[TCP, SHM, UCX, VERBS],
     a_local_task_stays_on_the_dispatchers_thread: &[TCP],
     a_dispatcher_stops_while_callers_have_its_loop: TRANSPORTS,
@@ -152,6 +155,71 @@ async fn the_reader_of_a_stream_reads_its_messages(over: &'static Over) {
         }
     };
     tokio::spawn(task).await.unwrap();
+}
+
+async fn a_message_in_turn_leaves_without_another_task(over: &'static Over) {
+    let server = serve(over);
+    let client = connect(over, Channel::builder(server.address())).await;
+    let talk = move || {
+        // The task that writes the queue's messages runs only inside `block_on`.
+        let runtime = Builder::new_current_thread().build().unwrap();
+        let (mut sender, requests) = Streaming::channel(1);
+        let mut echoes = runtime.block_on(async { client.chat(requests).timeout(LONG).await }).unwrap();
+        runtime.block_on(sender.send(request(2))).unwrap();
+        runtime.block_on(echoes.next()).unwrap().unwrap();
+        for number in 3..50 {
+            sender.send(request(number)).now_or_never().expect("the queue is empty").unwrap();
+            assert_eq!(echoes.blocking_next().unwrap().unwrap().payload, request(number).payload);
+        }
+        drop(runtime);
+        assert_eq!(sender.send(request(2)).now_or_never().unwrap().unwrap_err().code(), Code::ECANCELED);
+    };
+    tokio::task::spawn_blocking(talk).await.unwrap();
+}
+
+/// With `UCRPC_LONG`, this is the soak of interactive streams.
+async fn messages_in_turn_and_in_bursts_keep_their_order(over: &'static Over) {
+    let messages = if std::env::var_os("UCRPC_LONG").is_some() { 200_000 } else { 1_500 };
+    let server = serve(over);
+    let client = connect(over, Channel::builder(server.address())).await;
+    let talk = async |client: EchoClient, seed: u64, messages: u64| {
+        let mut random = fastrand::Rng::with_seed(seed);
+        let (mut sender, mut requests) = Streaming::channel(4);
+        if seed == 0 {
+            // The sender has then counted a message that the stream never gets.
+            sender.send(request(7)).await.unwrap();
+            requests.next().await.unwrap().unwrap();
+        }
+        let mut echoes = client.chat(requests).await.unwrap();
+        let mut read = 0;
+        for sent in 0..messages {
+            sender.send(request(sent)).await.unwrap();
+            while read <= sent && (sent - read > 8 || random.u8(..3) > 0) {
+                assert!(echoes.next().await.unwrap().unwrap().payload == request(read).payload, "echo {read}");
+                read += 1;
+            }
+        }
+        sender.finish();
+        assert_eq!(read + echoes.try_collect::<Vec<_>>().await.unwrap().len() as u64, messages);
+    };
+    let tasks = (0..6).map(|seed| tokio::spawn(talk(client.clone(), seed, messages)));
+    join_all(tasks).await.into_iter().for_each(Result::unwrap);
+}
+
+async fn a_thread_calls_the_server_of_each_channel_and_keeps_no_connection(over: &'static Over) {
+    let servers = [serve(over), serve(over)];
+    let clients = join_all(servers.iter().map(|server| connect(over, Channel::builder(server.address())))).await;
+    for at in [0, 0, 1, 0, 1, 1] {
+        let before = servers[at].stats().started;
+        call(&clients[at], 2).await.unwrap();
+        assert_eq!(servers[at].stats().started, before + 1);
+    }
+    drop(clients);
+    let begun = Instant::now();
+    while dispatchers().iter().any(|dispatcher| dispatcher.stats().connections > 0) {
+        assert!(begun.elapsed() < LONG, "a connection outlives its channel");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
 }
 
 /// With `UCRPC_LONG`, this is the soak of the borrowed loop.

@@ -14,6 +14,9 @@ pub use crate::memory::Lent;
 pub use crate::memory::per_process::PerProcess;
 pub use crate::plan::Patience;
 pub use crate::queue::mailbox::{Mail, Mailbox, Receiver as MailReceiver, Sender as MailSender};
+pub use crate::queue::slots::{
+    CAPACITY as MAX_SLOTS, Owner as SlotOwner, PLACE_BITS, Taker as SlotTaker, place_of, slots,
+};
 pub use crate::shared::wakers::Wakers;
 pub use crate::stats::SideTraffic;
 use crate::{
@@ -71,13 +74,28 @@ pub fn side_traffic(main: &Sender) -> &SideTraffic {
     &main.shared().side_traffic
 }
 
-/// Does for the reader of a stream what [`Sender::expect_answer`] and [`Sender::poll_loop`] do for a caller.
+/// Does for the reader of a stream what [`Sender::expect_answer`] and [`Sender::poll_loop`] do for a caller. `has_asked` says
+/// that the message which it waits for answers one that has left.
 #[inline]
-pub fn poll_loop_for_stream(sender: &Sender, waiting: &mut Waiting, cx: &Context<'_>, is_pending: &dyn Fn() -> bool) {
-    if waiting.begin_after_others() {
+pub fn poll_loop_for_stream(
+    sender: &Sender,
+    waiting: &mut Waiting,
+    has_asked: bool,
+    cx: &Context<'_>,
+    is_pending: &dyn Fn() -> bool,
+) {
+    if waiting.begin_for_stream(has_asked) {
         sender.expect_answer();
     }
     sender.poll_loop(waiting, cx, is_pending);
+}
+
+/// Does [`Sender::expect_answer`] for the writer of a stream. That may never wait for an answer, so it borrows the loop only if nobody else does.
+#[inline]
+pub fn expect_answer_alone(sender: &Sender) {
+    if sender.lender().is_some_and(|handover| handover.waiters() == 0) {
+        sender.expect_answer();
+    }
 }
 
 /// Says that no call or stream waits on a connection. If the dispatcher has woken the protocol's task to offer a rest, it then stops

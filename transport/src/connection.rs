@@ -180,10 +180,11 @@ impl Sender {
         self.push(Outgoing { frame: frame.into(), done: None }, true)
     }
 
-    /// Copies a small frame without a body straight to the wire. This works on the dispatcher's own thread or through a
-    /// borrowed loop, while nothing waits to be sent. If it returns false, send a [`Frame`]. `more` says that others follow in this turn.
+    /// Copies a small frame without a body straight to the wire. This works while nothing waits in the queue: over a socket on
+    /// any thread, and otherwise on the dispatcher's own thread or through a borrowed loop. If it returns false, send a [`Frame`].
+    /// `more` says that others follow in this turn.
     #[doc(hidden)]
-    #[inline]
+    #[inline(always)]
     pub fn send_small(&self, head: &[u8], more: bool) -> bool {
         current::send_small(self.shared(), self.lender(), head, more)
     }

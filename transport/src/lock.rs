@@ -24,6 +24,7 @@ impl<T> Mutex<T> {
     }
 
     /// Takes the lock if it is free, and nobody has panicked with it.
+    #[inline]
     pub fn try_lock(&self) -> Option<MutexGuard<'_, T>> {
         self.0.try_lock().ok()
     }

@@ -48,6 +48,7 @@ pub(crate) mod mailbox;
 mod mpsc;
 pub(crate) mod primitive;
 mod ring;
+pub(crate) mod slots;
 mod wake;
 
 pub(crate) use exit::at_exit;

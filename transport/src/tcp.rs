@@ -26,6 +26,7 @@ mod listen;
 mod options;
 mod reader;
 mod secure;
+mod sink;
 #[cfg(feature = "tls")]
 mod tls;
 mod writer;
@@ -56,7 +57,8 @@ use crate::{
 pub(crate) use dial::{Progress, connected, dial_tcp, dial_unix};
 pub(crate) use listen::{AcceptEnd, Listener, Port};
 pub(crate) use options::{SocketOptions, set_keepalive};
-pub(crate) use reader::{Destination, ReadEnd, ReadLimits, Reader, Sink};
+pub(crate) use reader::{ReadEnd, ReadLimits, Reader};
+pub(crate) use sink::{Destination, Sink};
 pub(crate) use writer::Writer;
 
 /// The format of frames in the stream.

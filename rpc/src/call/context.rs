@@ -16,7 +16,7 @@ use super::{
 };
 use crate::Status;
 use crate::codec::{ChecksumType, CompressType};
-use crate::wire::{Meta, RequestMeta, RpcMeta, Segments, StreamSettings};
+use crate::wire::{Meta, RequestMeta, RpcMeta, Segments, StreamSettings, UserFields};
 
 /// The call that a handler serves: what the client sent with the message, and what the handler wants to send with its
 /// response.
@@ -85,15 +85,20 @@ impl std::ops::DerefMut for CallContext {
 const SPARE_TEXTS: usize = 2 << 10;
 
 impl ContextParts {
+    #[inline(never)]
+    fn copy_metadata(&mut self, fields: UserFields<'_>) {
+        if self.metadata.copy_from(fields, self.texts.get_or_insert_default()) > SPARE_TEXTS {
+            self.texts = None;
+        }
+        self.trace = trace_parent::brpc_ids(&self.metadata);
+    }
+
     /// Copies what a handler may ask for out of the meta of its request.
     fn copy_options(&mut self, meta: &RpcMeta<'_>, request: &RequestMeta<'_>) {
         if !meta.user_fields.is_empty() {
-            let texts = self.texts.get_or_insert_default();
-            if self.metadata.copy_from(meta.user_fields, texts) > SPARE_TEXTS {
-                self.texts = None;
-            }
+            self.copy_metadata(meta.user_fields);
         }
-        self.trace = Trace::from_wire(request).or_else(|| trace_parent::brpc_ids(&self.metadata));
+        self.trace = Trace::from_wire(request).or(self.trace);
         self.log_id = request.log_id;
         self.request_id = request.request_id.map(|id| String::from_utf8_lossy(id).into());
         self.authentication_data = meta.authentication_data.map(Bytes::copy_from_slice);
@@ -235,6 +240,16 @@ impl CallContext {
         Self { binding, deadline, extras }
     }
 
+    /// The same for a request that has no options but metadata.
+    #[inline(always)]
+    pub(crate) fn plain(binding: &Arc<Binding>, metadata: UserFields<'_>, deadline: Deadline) -> Self {
+        let mut extras = LazyBox::<ContextParts>::default();
+        if !metadata.is_empty() {
+            extras.copy_metadata(metadata);
+        }
+        Self { binding: binding.clone(), deadline, extras }
+    }
+
     #[inline]
     pub(crate) fn set_request_attachment(&mut self, attachment: Attachment) {
         if !matches!(&attachment, Attachment::Here(bytes) if bytes.is_empty()) {
@@ -288,7 +303,7 @@ impl CallContext {
 
     /// The length of the request's attachment, in bytes.
     pub fn attachment_len(&self) -> usize {
-        self.attachment.len()
+        self.extras.get().map_or(0, |parts| parts.attachment.len())
     }
 
     /// The request's attachment.
@@ -395,7 +410,7 @@ impl CallContext {
     /// The trace that this call is part of. [`Self::trace_parent`] has it in W3C's form.
     #[inline]
     pub fn trace(&self) -> Option<Trace> {
-        self.trace
+        self.extras.get()?.trace
     }
 
     /// The trace that this call is part of, in W3C's form: the caller's `traceparent`, or else brpc's ids.
@@ -501,7 +516,10 @@ impl CallContext {
     /// What the calls that the handler makes inherit from this one.
     #[inline]
     pub fn inherited(&self) -> Inherited {
-        Inherited { deadline: self.deadline, log_id: self.log_id, trace: self.trace }
+        match self.extras.get() {
+            Some(parts) => Inherited { deadline: self.deadline, log_id: parts.log_id, trace: parts.trace },
+            None => Inherited { deadline: self.deadline, log_id: None, trace: None },
+        }
     }
 }
 

@@ -5,9 +5,11 @@ use std::mem::ManuallyDrop;
 use bytes::Bytes;
 use ucrpc_transport::Frame;
 
-use super::{CallContext, CallOptions, Metadata, MethodName, RareOptions, Reply, ResponseParts};
+use super::{Metadata, MethodName, RareOptions, Reply, ResponseParts};
 use crate::codec::{ChecksumType, CompressType, crc32c_value};
-use crate::wire::{Limits, MessageBuf, RequestMeta, ResponseMeta, RpcMeta, Segments, Signal, StreamSettings};
+use crate::wire::{
+    Limits, MessageBuf, RequestMeta, ResponseMeta, RpcMeta, Segments, Signal, StreamSettings, UserFields,
+};
 use crate::{Code, Status};
 
 /// What differs between the attempts of one call.
@@ -33,23 +35,19 @@ pub(crate) fn compress(message: &mut MessageBuf, how: CompressType, code: Code) 
     if how == CompressType::None { Ok(()) } else { replace(message, how, code) }
 }
 
-/// Places header and meta of a request before its message, which is already [compressed](compress) and stays valid for another
-/// attempt. Returns the length of the frame.
+/// The whole frame of a request that has no options but `user_fields`, if it is small. All others need [`encode_attempt`].
 #[inline(always)]
-pub(crate) fn encode_attempt(
+pub(crate) fn plain_request<'a>(
     method: &MethodName,
-    message: &mut MessageBuf,
-    options: &CallOptions,
-    attempt: AttemptMeta<'_>,
+    message: &'a mut MessageBuf,
+    user_fields: UserFields<'_>,
+    correlation_id: i64,
     timeout_ms: Option<i32>,
     limits: &Limits,
-) -> Result<usize, Status> {
-    if !options.is_bare() || attempt.authentication_data.is_some() || attempt.signal != Signal::None {
-        return encode_with_options(method, message, options, attempt, timeout_ms, limits);
-    }
+) -> Option<&'a [u8]> {
     let request = Some(request_meta(method, timeout_ms));
-    let meta = ManuallyDrop::new(RpcMeta { request, correlation_id: attempt.correlation_id, ..RpcMeta::default() });
-    message.place(&meta, None, limits).map_err(|error| unsendable(true, error))
+    let meta = ManuallyDrop::new(RpcMeta { request, correlation_id, user_fields, ..RpcMeta::default() });
+    message.place_short(&meta, limits).filter(|_| user_fields.len() <= limits.max_user_fields)
 }
 
 #[inline(always)]
@@ -57,8 +55,9 @@ fn request_meta(method: &MethodName, timeout_ms: Option<i32>) -> RequestMeta<'_>
     RequestMeta { service_name: &method.service, method_name: &method.method, timeout_ms, ..RequestMeta::default() }
 }
 
-#[inline(never)]
-fn encode_with_options(
+/// Places header and meta of a request before its message, which is already [compressed](compress) and stays valid for another
+/// attempt. Returns the length of the frame.
+pub(crate) fn encode_attempt(
     method: &MethodName,
     message: &mut MessageBuf,
     options: &RareOptions,
@@ -101,21 +100,15 @@ pub(crate) fn compress_early(Reply { result, context }: &mut Reply) {
     }
 }
 
-/// Does [`encode_success`] with what the handler has left in its `context`.
-#[inline]
-pub(crate) fn encode_reply(
-    message: &mut MessageBuf,
-    context: &CallContext,
+/// The whole frame of a response that has nothing but a message, if it is small. All others need [`encode_success`].
+#[inline(always)]
+pub(crate) fn plain_response<'a>(
+    message: &'a mut MessageBuf,
     correlation_id: i64,
-    signal: Signal,
     limits: &Limits,
-) -> Result<usize, Status> {
-    if !context.has_bare_response() || signal != Signal::None {
-        return encode_success(message, context.response_parts(), correlation_id, signal, limits);
-    }
-    let meta =
-        ManuallyDrop::new(RpcMeta { response: Some(ResponseMeta::default()), correlation_id, ..RpcMeta::default() });
-    message.place(&meta, None, limits).map_err(|error| unsendable(false, error))
+) -> Option<&'a [u8]> {
+    let response = Some(ResponseMeta::default());
+    message.place_short(&ManuallyDrop::new(RpcMeta { response, correlation_id, ..RpcMeta::default() }), limits)
 }
 
 /// Compresses the message of a response that is not an error, unless it `is_compressed`, and places header and meta before it.

@@ -69,6 +69,12 @@ impl Inherited {
     /// Servers poll each handler inside it.
     #[inline]
     pub fn enter<R>(self, f: impl FnOnce() -> R) -> R {
+        self.around(f)
+    }
+
+    /// Does the same without a copy of `self`.
+    #[inline(always)]
+    pub(crate) fn around<R>(&self, f: impl FnOnce() -> R) -> R {
         struct Restore(Deadline, Option<Ids>);
         impl Drop for Restore {
             #[inline]

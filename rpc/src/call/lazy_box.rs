@@ -29,6 +29,12 @@ impl<T: StaticDefault> LazyBox<T> {
 
     /// The values, if any may have been set.
     #[inline]
+    pub(super) fn get(&self) -> Option<&T> {
+        self.0.as_deref()
+    }
+
+    /// The same, to change them.
+    #[inline]
     pub(super) fn set(&mut self) -> Option<&mut T> {
         self.0.as_deref_mut()
     }

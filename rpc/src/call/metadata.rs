@@ -103,8 +103,11 @@ impl Metadata {
     }
 
     /// Drops the entries, and keeps their memory unless that is large.
-    #[inline]
+    #[inline(always)]
     pub(super) fn clear(&mut self) {
+        if self.0.capacity() == 0 {
+            return;
+        }
         if self.0.capacity() <= SPARE_ENTRIES { self.0.clear() } else { *self = Self::new() }
     }
 

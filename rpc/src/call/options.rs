@@ -11,7 +11,7 @@ use ucrpc_transport::{RecvBuf, queue::spare::Spares};
 use super::lazy_box::{LazyBox, StaticDefault};
 use super::{Deadline, Metadata, ResponseMemory, SharedList, Trace};
 use crate::codec::{ChecksumType, CompressType};
-use crate::wire::{Segments, StreamSettings};
+use crate::wire::{Segments, StreamSettings, UserFields};
 
 /// The options of a call: everything that the client sends except the message.
 ///
@@ -93,6 +93,34 @@ impl CallOptions {
     #[inline]
     pub(crate) fn is_bare(&self) -> bool {
         self.extras.is_unset()
+    }
+
+    /// The metadata, if no other of the rarer options goes on the wire.
+    #[inline(always)]
+    pub(crate) fn only_metadata(&self) -> Option<UserFields<'_>> {
+        let Some(extras) = self.extras.get() else { return Some(UserFields::default()) };
+        // The pattern names every field, so that a new one cannot be left out of a request.
+        let RareOptions {
+            metadata,
+            attachment,
+            compress: CompressType::None,
+            checksum: ChecksumType::None,
+            log_id: None,
+            trace: None,
+            request_id: None,
+            stream: None,
+            checksum_attachment: _,
+            receive_into: _,
+            hedge_after: _,
+            max_attempts: _,
+            routing: _,
+            receive_into_list: _,
+            opener: _,
+        } = extras
+        else {
+            return None;
+        };
+        attachment.is_empty().then(|| metadata.as_user_fields())
     }
 
     /// Returns true if the call has neither a deadline nor one of the rarer options.

@@ -97,6 +97,15 @@ pub struct CallStats {
     pub transport: &'static str,
 }
 
+impl CallStats {
+    /// Counts an attempt whose request has so many bytes.
+    #[inline]
+    pub(crate) fn count_attempt(&mut self, bytes: usize) {
+        self.attempts += 1;
+        self.bytes_sent += bytes as u64;
+    }
+}
+
 /// A decoded response. Dereferences to its message.
 #[derive(Debug, Clone)]
 pub struct Response<T> {

@@ -37,6 +37,7 @@ pub(super) use self::health::outcome_of;
 pub use self::health::{ServerHealth, ServerState};
 pub(super) use self::names::{Source, needs_tls, source};
 pub use self::parallel::{CombinedCall, Parallel, Part};
+pub(super) use self::pick::LastConnection;
 pub use self::policy::Balance;
 pub(super) use self::policy::Policy;
 pub use self::resolver::{Feed, Resolver, feed, shared_watch, watch};

@@ -10,11 +10,13 @@ use ucrpc_transport::lock::Mutex;
 use ucrpc_transport::queue::spare::Spares;
 
 use super::attempts::{CallState, Opens, UnsentCall};
+use super::balance::LastConnection;
 use super::call::RawCall;
 use super::inner::ChannelInner;
 use super::mailbox::Mailbox;
 use crate::Status;
 use crate::call::RawResponse;
+use crate::moves::fill;
 use crate::streams::StreamCore;
 
 thread_local! {
@@ -28,6 +30,7 @@ struct Boxed {
     state: Option<CallState>,
     /// The state has it meanwhile.
     mailbox: Option<Mailbox>,
+    last: LastConnection,
 }
 
 /// A call of a [`Channel`](crate::Channel) in progress. Dropping it cancels the call, also on the server.
@@ -49,9 +52,9 @@ impl ChannelCall {
     pub(super) fn start(channel: Arc<ChannelInner>, call: RawCall, opens: Option<&Opens>) -> Self {
         let started = call.options.started.unwrap_or_else(Instant::now);
         let mut boxed = SPARE.try_with(Spares::take).ok().flatten().unwrap_or_default();
-        let Boxed { state, mailbox } = &mut *boxed;
-        let state = state.get_or_insert_with(|| CallState::new(channel, call, started, mailbox.take()));
-        state.begin(opens);
+        let Boxed { state, mailbox, last } = &mut *boxed;
+        let state = fill(state, CallState::new(channel, call, started, mailbox.take()));
+        state.begin(opens, last);
         let unsent = if state.is_sent_by_others() { boxed.state.take().map(UnsentCall::new) } else { None };
         Self {
             boxed: Some(boxed),
@@ -79,28 +82,26 @@ impl ChannelCall {
 
     /// Takes the state back when the call no longer waits for its first connection.
     #[cold]
-    fn poll_unsent(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll_without_state(&mut self, cx: &mut Context<'_>) -> Poll<Result<RawResponse, Status>> {
+        #[cfg(feature = "tower")]
+        if let Some(streaming) = &self.streaming {
+            return streaming.lock().as_mut().poll(cx);
+        }
         let (Some(boxed), Some(unsent)) = (&mut self.boxed, &self.unsent) else { unreachable!("one has the state") };
-        boxed.state = Some(ready!(unsent.poll(cx)));
+        let state = boxed.state.insert(ready!(unsent.poll(cx)));
         self.unsent = None;
-        Poll::Ready(())
+        state.poll(cx)
     }
 }
 
 impl Future for ChannelCall {
     type Output = Result<RawResponse, Status>;
 
-    #[inline]
+    #[inline(always)]
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        loop {
-            if let Some(state) = self.state() {
-                return state.poll(cx);
-            }
-            #[cfg(feature = "tower")]
-            if let Some(streaming) = &self.streaming {
-                return streaming.lock().as_mut().poll(cx);
-            }
-            ready!(self.poll_unsent(cx));
+        match self.state() {
+            Some(state) => state.poll(cx),
+            None => self.poll_without_state(cx),
         }
     }
 }

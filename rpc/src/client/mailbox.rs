@@ -9,8 +9,12 @@ use crate::Status;
 use crate::call::Decoded;
 
 /// The answer to an attempt.
+// A tag of its own is quicker to read than one that hides in a field.
 #[derive(Debug)]
+#[repr(u64)]
 pub(super) enum Answer {
+    /// The message of a response that has nothing else.
+    Plain(Bytes),
     /// Decoded by the reader.
     Decoded(Result<Decoded, Status>),
     /// A head and a body, compressed or with a checksum. The caller decodes them on its own thread.

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Instant;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use ucrpc_transport::__private::allow_rest;
 use ucrpc_transport::{Body, Connection, Frame, Frames, Portable};
 
@@ -18,8 +18,8 @@ use super::send_queue::Lane;
 use crate::alarm::Alarm;
 use crate::call::{Decoded, decode_parts};
 use crate::side::{LARGE, is_control};
-use crate::streams::{Backpressure, OpeningEnd, StreamCore, decode_head, split_payload};
-use crate::wire::{Incoming, Layout, Meta, Signal, StreamFrameKind, StreamFrameMeta};
+use crate::streams::{Backpressure, OpeningEnd, StreamCore, decode_head, decode_head_inline, split_payload};
+use crate::wire::{Incoming, Layout, Meta, PlainResponse, Signal, StreamFrameKind, StreamFrameMeta};
 use crate::{Code, Status};
 
 /// Frames read in one turn. Then other tasks of the dispatcher get their turn, and the requests so far go out, so that
@@ -44,7 +44,15 @@ impl Portable for Reader {
             return;
         }
         for _ in 0..FRAMES_PER_TURN {
-            let handled = if let Some(head) = frames.pop_head() {
+            let handled = if let Some(mut head) = frames.pop_head() {
+                if let Some(plain) = self.conn.decode_plain(&head) {
+                    let len = head.len() as u64;
+                    head.advance(plain.message_at);
+                    if let Some(mailbox) = self.conn.take_mailbox(plain.correlation_id) {
+                        mailbox.send((Answer::Plain(head), len));
+                    }
+                    continue;
+                }
                 self.conn.on_frame(head, Bytes::new(), &mut self.backpressure)
             } else if let Some(frame) = (frames.left() > 0).then(|| frames.pop()).flatten() {
                 self.conn.on_any_frame(frame, &mut self.backpressure)
@@ -196,36 +204,25 @@ impl Conn {
         self.on_frame(head, body, backpressure)
     }
 
-    /// Handles a frame. An error closes the connection.
+    /// The first response is never taken for a plain one, because it [says something](Self::note) about the server.
     #[inline(always)]
-    fn on_frame(&self, head: Bytes, body: Bytes, backpressure: &mut Backpressure) -> Result<(), Status> {
-        let (mut meta, len) = (Meta::default(), head.len() + body.len());
-        let Some(layout) = Layout::decode(&head, len, &self.limits, &mut meta) else {
-            drop(meta);
-            return self.on_other(head, body, backpressure);
-        };
-        let is_success = meta.is_bare() && meta.request.is_none() && meta.response.is_some();
-        if !is_success || layout.message_len as usize > self.max_message || !self.is_settled() {
-            self.on_call_frame(&meta, &head, body, layout);
-            return Ok(());
-        }
-        let id = meta.correlation_id;
-        drop(meta);
-        let (message, attachment) = split_payload(head, body, layout);
-        let attachment = self.receive_buffers.copy_in(id, attachment);
-        if let Some(mailbox) = self.take_mailbox(id) {
-            mailbox.send((Answer::Decoded(Ok(Decoded::new(message, attachment))), len as u64));
-        }
-        Ok(())
+    fn decode_plain(&self, frame: &[u8]) -> Option<PlainResponse> {
+        PlainResponse::decode(frame, &self.limits).filter(|_| frame.len() <= self.max_message && self.is_settled())
     }
 
-    /// Handles the frame of a stream, or one that is invalid.
+    /// Handles a frame. An error closes the connection.
     #[inline(never)]
-    fn on_other(&self, head: Bytes, body: Bytes, backpressure: &mut Backpressure) -> Result<(), Status> {
+    fn on_frame(&self, head: Bytes, body: Bytes, backpressure: &mut Backpressure) -> Result<(), Status> {
         let (mut meta, len) = (Meta::default(), (head.len() + body.len()) as u64);
-        let incoming = decode_head(&head, body.len(), &self.limits, &mut meta).map_err(bad_response)?;
+        let incoming = decode_head_inline(&head, body.len(), &self.limits, &mut meta).map_err(bad_response)?;
         let id = meta.correlation_id;
         match incoming {
+            Incoming::Call(layout) if self.is_bare_success(&meta, layout) => {
+                drop(meta);
+                let (message, attachment) = split_payload(head, body, layout);
+                let response = Decoded::new(message, self.receive_buffers.copy_in(id, attachment));
+                self.complete(id, Answer::Decoded(Ok(response)), len);
+            }
             Incoming::Call(layout) => self.on_call_frame(&meta, &head, body, layout),
             Incoming::Stream(strm) => {
                 drop(meta);
@@ -242,6 +239,12 @@ impl Conn {
             }
         }
         Ok(())
+    }
+
+    #[inline]
+    fn is_bare_success(&self, meta: &Meta<'_>, layout: Layout) -> bool {
+        let is_success = meta.is_bare() && meta.request.is_none() && meta.response.is_some();
+        is_success && layout.message_len as usize <= self.max_message && self.is_settled()
     }
 
     /// Handles a signal, or a response that is an error or has more than a message and an attachment.

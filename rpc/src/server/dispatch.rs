@@ -27,11 +27,13 @@ use super::running::{Running, poll_into};
 use super::shared::ServerInner;
 use super::stats::count;
 use super::stopwatch::Stopwatch;
+use super::traced::Input;
 use super::unread::Unread;
 use super::{runtime, traced, unpack};
 use crate::call::shutdown::ServerPhase;
-use crate::call::{CallContext, Deadline, MethodName, Reply};
+use crate::call::{CallContext, Deadline, Inherited, MethodName, Reply};
 use crate::codec::CompressType;
+use crate::moves::drop_rare;
 use crate::service::{ReplyFuture, Service};
 use crate::shard::{LocalArc, Shard};
 use crate::{Code, Status};
@@ -206,7 +208,7 @@ impl Admitted<'_> {
     /// Leaves the start to a slot. Only a server with workers takes a message that is still compressed.
     #[inline(never)]
     pub(super) fn queue(
-        mut self,
+        &mut self,
         context: CallContext,
         message: Bytes,
         how: CompressType,
@@ -228,70 +230,53 @@ impl Admitted<'_> {
 
     /// Runs the interceptors, and the handler until it ends or has to wait. In the first case `ended` gets the result. The handler
     /// of a slow method goes to the pool, which pauses it while the client has too much `unread`.
-    #[inline]
+    #[inline(always)]
     pub(super) fn start(
-        self,
-        context: CallContext,
-        message: Bytes,
+        &mut self,
+        input: &mut Input,
         unread: Option<&Arc<Unread>>,
         ended: &mut Option<CallResult>,
         cx: &mut Context<'_>,
     ) -> Option<Call> {
         let is_pooled = self.server.handlers.is_pooled(self.method.called);
-        self.start_on(is_pooled, None, &mut Some((context, message)), unread, ended, cx)
+        self.start_on(is_pooled, &mut None, input, unread, ended, cx)
     }
 
-    /// Only a call that has waited for its start has a `booking` yet. The steps below only borrow the request, because owning it
-    /// would cost several moves.
+    /// Only a call that has waited for its start has a `booking` yet.
     #[inline(always)]
     fn start_on(
-        mut self,
+        &mut self,
         is_pooled: bool,
-        mut booking: Option<Booking>,
-        request: &mut Option<(CallContext, Bytes)>,
+        booking: &mut Option<Booking>,
+        input: &mut Input,
         unread: Option<&Arc<Unread>>,
         ended: &mut Option<CallResult>,
         cx: &mut Context<'_>,
     ) -> Option<Call> {
-        let Self { server, method: &Method { ref service, called, in_place }, read, .. } = self;
-        let begun = server.latencies.as_ref().map(|latencies| latencies.begin(read));
-        let mut ending = Ending { called, observed: None, begun };
-        let (context, _) = request.as_mut()?;
-        if Observed::is_wanted(server, &**service) {
-            ending.begun.get_or_insert_with(Instant::now);
-            let (observed, passed) = Observed::begin(server, service, context);
-            ending.observed = Some(observed);
-            if let Err(status) = passed {
-                drop(self);
-                let reply = Reply { result: Err(status), context: request.take()?.0 };
-                ending.finish(server, ended.insert(Ok(reply)), false);
-                return None;
-            }
+        let (server, method): (&ServerInner, _) = (self.server, self.method);
+        let service = &*method.service;
+        let mut ending = Ending { called: method.called, observed: None, begun: None };
+        let is_observed = Observed::is_wanted(server, service);
+        if (is_observed || server.latencies.is_some()) && !self.observe(is_observed, &mut ending, input, ended) {
+            return None;
         }
         server.started.add(Shard::of_this_thread(), 1);
         if is_pooled {
-            return self.start_on_pool(request.take()?, ending, booking, unread, ended);
+            return self.start_on_pool(input.take()?, ending, booking.take(), unread, ended);
         }
-        let (inherited, mut handler) = (context.inherited(), None);
+        let inherited = input.as_ref()?.0.inherited();
+        let mut handler = None;
         let call = || {
-            let Some((context, message)) = request.take() else { return };
-            let future = traced::call(&**service, called.method, context, message, server.info_spans);
+            let future = traced::call(service, method.called.method, input, server.info_spans);
             poll_into(handler.insert(future), ended, cx);
         };
         let stopwatch = Stopwatch::start(server);
-        if let Err(status) = runtime::guard_handler(server, called, true, || inherited.enter(call)) {
+        if let Err(status) = runtime::guard_handler(server, &method.called, true, || inherited.around(call)) {
             *ended = Some(Err(status));
         }
-        let time = stopwatch.stop(server, called, in_place);
+        let time = stopwatch.stop(server, method.called, method.in_place);
         let Some(result) = ended else {
-            let book = || server.handlers.executor(in_place).book(called.key(), read, inherited.deadline.instant());
-            let mut booking = booking.or_else(book);
-            booking.iter_mut().for_each(|booking| booking.polled(time, false));
-            let taken = self.taken.take();
-            let mut running =
-                Running { server: server.clone(), called, site: in_place, handler, inherited, taken, booking };
-            running.note_awaiting();
-            return Some(Call::InPlace(running, ending));
+            return Some(Call::InPlace(self.go_on(handler, &inherited, booking.take(), time), ending));
         };
         if let Some(mut booking) = booking.take() {
             booking.polled(time, true);
@@ -300,36 +285,95 @@ impl Admitted<'_> {
             runtime::discard(server, handler);
         }
         // Free the place before the caller learns of the end, so that its next call finds it.
-        drop(self);
+        self.free();
         ending.finish(server, result, true);
-        ending::compress(server, called, in_place, result);
+        ending::compress(server, method.called, method.in_place, result);
+        drop_rare(ending.observed);
         None
+    }
+
+    /// Shows a new call to the metrics, and to the interceptors if it `is_observed`. Returns false if one of those has ended it.
+    #[inline(never)]
+    fn observe(
+        &mut self,
+        is_observed: bool,
+        ending: &mut Ending,
+        input: &mut Input,
+        ended: &mut Option<CallResult>,
+    ) -> bool {
+        let server: &ServerInner = self.server;
+        ending.begun =
+            Some(server.latencies.as_ref().map_or_else(Instant::now, |latencies| latencies.begin(self.read)));
+        let Some((context, _)) = input.as_mut().filter(|_| is_observed) else { return true };
+        let Err(status) = Observed::begin(&mut ending.observed, server, &self.method.service, context) else {
+            return true;
+        };
+        self.free();
+        if let Some((context, _)) = input.take() {
+            ending.finish(server, ended.insert(Ok(Reply { result: Err(status), context })), false);
+        }
+        false
+    }
+
+    /// Keeps a handler that has to wait after its first poll, which has taken `time`.
+    #[inline(never)]
+    fn go_on(
+        &mut self,
+        handler: Option<ReplyFuture>,
+        &inherited: &Inherited,
+        booking: Option<Booking>,
+        time: Duration,
+    ) -> Running {
+        let Self { server, method: &Method { called, in_place, .. }, read, .. } = *self;
+        let book = || server.handlers.executor(in_place).book(called.key(), read, inherited.deadline.instant());
+        let mut booking = booking.or_else(book);
+        booking.iter_mut().for_each(|booking| booking.polled(time, false));
+        let taken = self.taken.take();
+        let mut running =
+            Running { server: server.clone(), called, site: in_place, handler, inherited, taken, booking };
+        running.note_awaiting();
+        running
+    }
+
+    #[inline(always)]
+    fn free(&mut self) {
+        if let Some(taken) = &self.taken {
+            self.server.admission.leave(taken);
+        }
+        self.taken = None;
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn abandon(&mut self) {
+        self.free();
     }
 
     #[inline(never)]
     fn start_on_pool(
-        mut self,
+        &mut self,
         (context, message): (CallContext, Bytes),
         ending: Ending,
         booking: Option<Booking>,
         unread: Option<&Arc<Unread>>,
         ended: &mut Option<CallResult>,
     ) -> Option<Call> {
-        let Self { server, method: &Method { called, in_place, .. }, read, .. } = self;
+        let Self { server, method: &Method { called, in_place, .. }, read, .. } = *self;
         let service = self.method.service.clone();
         let info_spans = server.info_spans;
         let inherited = context.inherited();
-        let call = move || traced::call(&*service, called.method, context, message, info_spans);
+        let call = move || traced::call(&*service, called.method, &mut Some((context, message)), info_spans);
         let mut handler: Option<ReplyFuture> = None;
         if server.handlers.workers().is_some() {
             // A service may do its work before it returns the future.
             handler = Some(Box::pin(async move { call().await }));
         } else {
             let stopwatch = Stopwatch::start(server);
-            let called_service = runtime::guard_handler(server, called, true, || handler = Some(inherited.enter(call)));
+            let called_service =
+                runtime::guard_handler(server, &called, true, || handler = Some(inherited.enter(call)));
             stopwatch.stop(server, called, in_place);
             if let Err(status) = called_service {
-                drop(self);
+                self.free();
                 ending.finish(server, ended.insert(Err(status)), true);
                 return None;
             }
@@ -344,8 +388,8 @@ impl Admitted<'_> {
 impl Drop for Admitted<'_> {
     #[inline(always)]
     fn drop(&mut self) {
-        if let Some(taken) = &self.taken {
-            self.server.admission.leave(taken);
+        if self.taken.is_some() {
+            self.abandon();
         }
     }
 }
@@ -415,14 +459,14 @@ impl Queued {
                 return None;
             }
         };
-        let Self { server, method, context, read, is_packed, booking, .. } = *self;
-        let call = Admitted { server: &server, method: &method, taken: Some(taken), read };
+        let Self { server, method, context, read, is_packed, mut booking, .. } = *self;
+        let mut call = Admitted { server: &server, method: &method, taken: Some(taken), read };
         if let Some(late) = booking.as_ref().filter(|booking| booking.is_too_late()) {
             *ended = Some(Err(server.overloaded(read.elapsed(), Duration::ZERO, late.timeout())));
             return None;
         }
         let is_pooled = is_packed || server.handlers.is_pooled(method.called);
-        call.start_on(is_pooled, booking, &mut Some((context, message)), unread, ended, cx)
+        call.start_on(is_pooled, &mut booking, &mut Some((context, message)), unread, ended, cx)
     }
 }
 
@@ -463,9 +507,10 @@ mod tests {
         let method = server.resolve("Three", name)?;
         let context = CallContext::new(method.name((b"Three", name.as_bytes())));
         let message = Bytes::from_static(b"hello");
-        let call = server.admit(&method, Instant::now(), Deadline::NEVER, message.len(), |_| Duration::ZERO)?;
+        let mut call = server.admit(&method, Instant::now(), Deadline::NEVER, message.len(), |_| Duration::ZERO)?;
         let mut ended = None;
-        let running = call.start(context, message, None, &mut ended, &mut Context::from_waker(Waker::noop()));
+        let running =
+            call.start(&mut Some((context, message)), None, &mut ended, &mut Context::from_waker(Waker::noop()));
         Ok((ended, running))
     }
 

@@ -61,7 +61,7 @@ impl Ending {
 
 /// On a concurrent server, compresses a response in brpc's protocol on the thread that has run its handler, and as part of its
 /// method's time. So a method whose responses take long to compress moves to the pool, where no connection's lock is held.
-#[inline]
+#[inline(always)]
 pub(super) fn compress(server: &ServerInner, called: Called, site: Site, result: &mut CallResult) {
     #[inline(never)]
     fn timed(server: &ServerInner, called: Called, site: Site, reply: &mut Reply) {

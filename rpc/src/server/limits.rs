@@ -9,7 +9,6 @@ mod permits;
 mod sync;
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 pub(crate) use self::permits::Load;
@@ -43,7 +42,9 @@ pub(crate) struct Admission {
     queue: tokio::sync::Mutex<()>,
     /// Bytes of responses that wait for clients that do not read. They may become `max_bytes`, too.
     unread: AtomicU64,
-    methods: HashMap<(&'static str, MethodId), Arc<MethodLimit>>,
+    /// The places of the limited methods in `limits`.
+    methods: HashMap<(&'static str, MethodId), u32>,
+    limits: Vec<MethodLimit>,
 }
 
 /// The same for a method that has a limit. Its calls wait apart, so that they hold up no others.
@@ -66,6 +67,7 @@ impl Default for Admission {
             queue: tokio::sync::Mutex::default(),
             unread: AtomicU64::new(0),
             methods: HashMap::new(),
+            limits: Vec::new(),
         }
     }
 }
@@ -73,7 +75,8 @@ impl Default for Admission {
 /// The place that a call has taken. [`Admission::leave`] frees it.
 #[derive(Debug)]
 pub(crate) struct Taken {
-    method: Option<Arc<MethodLimit>>,
+    /// The place of its method's limit.
+    method: Option<u32>,
     shard: Shard,
     bytes: u64,
     is_awaiting: bool,
@@ -109,21 +112,33 @@ pub(crate) enum Exceeded {
 
 impl Admission {
     pub(crate) fn limit_method(&mut self, service: &'static str, method: MethodId, max: usize) {
-        self.methods.insert((service, method), Arc::new(MethodLimit { max, ..MethodLimit::default() }));
+        let place = *self.methods.entry((service, method)).or_insert(self.limits.len() as u32);
+        self.limits.resize_with(self.methods.len(), MethodLimit::default);
+        self.limits[place as usize].max = max;
+    }
+
+    #[inline(never)]
+    fn place_of(&self, service: &'static str, method: MethodId) -> Option<u32> {
+        self.methods.get(&(service, method)).copied()
+    }
+
+    #[inline]
+    fn limit_at(&self, place: Option<u32>) -> Option<&MethodLimit> {
+        self.limits.get(place? as usize)
     }
 
     /// The lowest limit on the number of calls.
     pub(crate) fn lowest_limit(&self) -> usize {
-        self.methods.values().map(|limit| limit.max).fold(self.max_calls, usize::min)
+        self.limits.iter().map(|limit| limit.max).fold(self.max_calls, usize::min)
     }
 
     /// Admits a call whose request has `bytes`, or says which limit is reached. Each success needs a [`Self::leave`].
     #[inline(always)]
     pub(crate) fn enter(&self, service: &'static str, method: MethodId, bytes: usize) -> Result<Taken, Exceeded> {
-        let method = if self.methods.is_empty() { None } else { self.methods.get(&(service, method)).cloned() };
+        let method = if self.methods.is_empty() { None } else { self.place_of(service, method) };
         let taken = Taken { method, shard: Shard::of_this_thread(), bytes: bytes as u64, is_awaiting: false };
         self.permits.take(taken.through(), taken.load(), self.limit()).map_err(|load| self.exceeded_by(load))?;
-        match &taken.method {
+        match self.limit_at(taken.method) {
             Some(limit) if limit.running.fetch_add(1, Ordering::Relaxed) >= limit.max => {
                 self.leave(&taken);
                 Err(Exceeded::Method(limit.max))
@@ -142,9 +157,9 @@ impl Admission {
         if load.calls >= self.max_calls as u64 { Exceeded::Calls } else { Exceeded::Bytes }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn leave(&self, taken: &Taken) {
-        if let Some(limit) = &taken.method {
+        if let Some(limit) = self.limit_at(taken.method) {
             limit.awaiting.fetch_sub(taken.is_awaiting.into(), Ordering::Relaxed);
             limit.running.fetch_sub(1, Ordering::Relaxed);
         }
@@ -160,7 +175,7 @@ impl Admission {
             return;
         }
         self.awaiting.add(taken.shard, taken.load().word());
-        if let Some(limit) = &taken.method {
+        if let Some(limit) = self.limit_at(taken.method) {
             limit.awaiting.fetch_add(1, Ordering::Relaxed);
         }
         self.permits.give(taken.through(), Load::default());
@@ -172,7 +187,7 @@ impl Admission {
         if !awaiting.plus(one_call(bytes)).is_within(self.limit()) {
             return Err(self.exceeded_by(awaiting));
         }
-        match self.methods.get(&(service, method)) {
+        match self.limit_at(self.place_of(service, method)) {
             Some(limit) if limit.awaiting.load(Ordering::Relaxed) >= limit.max => Err(Exceeded::Method(limit.max)),
             _ => Ok(()),
         }
@@ -180,7 +195,7 @@ impl Admission {
 
     /// As [`Self::enter`], but waits for as long as [`Self::may_wait`] allows it.
     pub(crate) async fn wait(&self, service: &'static str, method: MethodId, bytes: usize) -> Result<Taken, Exceeded> {
-        let limit = self.methods.get(&(service, method));
+        let limit = self.limit_at(self.place_of(service, method));
         let _first = limit.map_or(&self.queue, |limit| &limit.queue).lock().await;
         let attempt = || {
             if let Err(exceeded) = self.may_wait(service, method, bytes) {

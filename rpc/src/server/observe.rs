@@ -7,6 +7,7 @@ use super::runtime;
 use super::shared::ServerInner;
 use crate::Status;
 use crate::call::{Binding, CallContext, Extensions, Reply};
+use crate::moves::fill;
 use crate::service::Service;
 use crate::{EndedCall, ServerInterceptor};
 
@@ -26,13 +27,14 @@ impl Observed {
         !server.interceptors.is_empty() || !service.interceptors().is_empty()
     }
 
-    /// Shows a new call to the interceptors, until one refuses it.
+    /// Shows a new call to the interceptors, until one refuses it. Fills `observed` in either case.
     #[inline]
     pub(super) fn begin(
+        observed: &mut Option<Self>,
         server: &ServerInner,
         service: &Arc<dyn Service>,
         context: &mut CallContext,
-    ) -> (Self, Result<(), Status>) {
+    ) -> Result<(), Status> {
         let (own, mut seen, mut passed) = (service.interceptors(), 0, Ok(()));
         for interceptor in server.interceptors.iter().chain(own) {
             seen += 1;
@@ -41,13 +43,10 @@ impl Observed {
                 break;
             }
         }
-        let observed = Self {
-            seen,
-            service: (!own.is_empty()).then(|| service.clone()),
-            binding: context.binding().clone(),
-            extensions: context.extensions().clone(),
-        };
-        (observed, passed)
+        let extensions = context.extensions().clone();
+        let service = (!own.is_empty()).then(|| service.clone());
+        fill(observed, Self { seen, service, binding: context.binding().clone(), extensions });
+        passed
     }
 
     /// Those that have seen the call begin, the last one first.

@@ -13,6 +13,7 @@ use super::shared::ServerInner;
 use super::stats::count;
 use super::stopwatch::Stopwatch;
 use crate::call::Inherited;
+use crate::moves::fill;
 use crate::service::ReplyFuture;
 use crate::shard::LocalArc;
 use crate::{Code, Status};
@@ -22,8 +23,7 @@ use crate::{Code, Status};
 #[inline]
 pub(super) fn poll_into(handler: &mut ReplyFuture, ended: &mut Option<CallResult>, cx: &mut Context<'_>) {
     if let Poll::Ready(reply) = handler.as_mut().poll(cx) {
-        // An assignment would move the reply once more, around a call of the destructor.
-        std::mem::forget(ended.replace(Ok(reply)));
+        fill(ended, Ok(reply));
     }
 }
 
@@ -48,11 +48,11 @@ impl Running {
             *ended = Some(Err(server.too_late()));
             return self.free();
         }
-        let poll = || inherited.enter(|| poll_into(handler, ended, cx));
+        let poll = || inherited.around(|| poll_into(handler, ended, cx));
         // On the application's own pool, handlers may block for as long as they like.
         let is_watched = *site != Site::Pool || server.handlers.workers().is_some();
         let stopwatch = Stopwatch::start(server);
-        if let Err(status) = runtime::guard_handler(server, *called, is_watched, poll) {
+        if let Err(status) = runtime::guard_handler(server, called, is_watched, poll) {
             *ended = Some(Err(status));
         }
         let time = stopwatch.stop(server, *called, *site);

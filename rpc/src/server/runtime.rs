@@ -20,16 +20,16 @@ pub(crate) fn guard<R>(server: &ServerInner, step: impl FnOnce() -> R) -> Result
 #[inline(always)]
 pub(super) fn guard_handler(
     server: &ServerInner,
-    called: Called,
+    called: &Called,
     is_watched: bool,
     poll: impl FnOnce(),
 ) -> Result<(), Status> {
     watchdog::watch(is_watched.then_some(called), || catch_unwind(AssertUnwindSafe(poll)))
-        .map_err(|panic| panicked(server, Some(called), &*panic))
+        .map_err(|panic| panicked(server, Some(*called), &*panic))
 }
 
 /// Drops a handler. A panic in its destructors must not harm other calls.
-#[inline]
+#[inline(always)]
 pub(crate) fn discard(server: &ServerInner, future: ReplyFuture) {
     let _ = guard(server, move || ucrpc_transport::queue::spare::recycle(future));
 }

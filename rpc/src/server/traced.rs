@@ -11,6 +11,9 @@ use ucrpc_transport::log::attempt;
 use crate::call::{CallContext, Reply, TraceContext};
 use crate::service::{MethodId, ReplyFuture, Service};
 
+/// What a handler gets. The steps of a call only borrow it until one takes it, because owning it would cost a copy in each.
+pub(super) type Input = Option<(CallContext, Bytes)>;
+
 /// The most characters of a caller's text in a span. Each log line of the handler repeats them.
 const MAX_TEXT: usize = 128;
 
@@ -21,28 +24,18 @@ pub(super) fn is_on(info_spans: bool) -> bool {
 }
 
 /// [`Service::call`]. Without a span and without a trace, it adds two comparisons.
-#[inline]
-pub(super) fn call(
-    service: &dyn Service,
-    id: MethodId,
-    context: CallContext,
-    message: Bytes,
-    info_spans: bool,
-) -> ReplyFuture {
-    if is_on(info_spans) || context.trace().is_some() {
-        return call_in_scope(service, id, context, message, info_spans);
+#[inline(always)]
+pub(super) fn call(service: &dyn Service, id: MethodId, input: &mut Input, info_spans: bool) -> ReplyFuture {
+    if is_on(info_spans) || input.as_ref().is_some_and(|(context, _)| context.trace().is_some()) {
+        return call_in_scope(service, id, input, info_spans);
     }
+    let (context, message) = input.take().expect("a call starts once");
     service.call(id, context, message)
 }
 
 #[inline(never)]
-fn call_in_scope(
-    service: &dyn Service,
-    id: MethodId,
-    context: CallContext,
-    message: Bytes,
-    info_spans: bool,
-) -> ReplyFuture {
+fn call_in_scope(service: &dyn Service, id: MethodId, input: &mut Input, info_spans: bool) -> ReplyFuture {
+    let (context, message) = input.take().expect("a call starts once");
     let mut scope = Scope { span: Span::none(), trace: TraceContext::of(context.metadata()) };
     attempt(|| scope.span = span_of(&context, info_spans || context.trace().is_some()));
     if scope.span.is_disabled() && scope.trace.is_none() {

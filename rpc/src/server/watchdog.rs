@@ -43,7 +43,7 @@ fn address(service: &'static ServiceDescriptor) -> u64 {
 
 /// Runs a poll of a handler, which must not unwind. Without a method, it is never reported.
 #[inline(always)]
-pub(super) fn watch<R>(called: Option<Called>, poll: impl FnOnce() -> R) -> R {
+pub(super) fn watch<R>(called: Option<&Called>, poll: impl FnOnce() -> R) -> R {
     let store = |value| _ = WORD.try_with(|word| word.0.store(value, Relaxed));
     store(called.map_or(0, |called| address(called.service) | u64::from(called.method.0) << ADDRESS_BITS));
     let result = poll();

@@ -19,6 +19,14 @@ use crate::{Status, nested};
 /// Messages that are written together. After them, other tasks of the dispatcher get their turn.
 const BURST: usize = 32;
 
+/// Why a burst has ended.
+enum Burst {
+    Full,
+    /// The producer has no message now.
+    Waiting,
+    Last,
+}
+
 /// The reading half of a stream: messages as bytes.
 ///
 /// It ends (`None`) when the peer closed the stream, and with an error when the stream broke.
@@ -123,45 +131,59 @@ impl StreamWriter {
     /// Sends messages until they end, and waits until the transport has them.
     pub(crate) async fn send_all<T: Message>(&mut self, mut messages: Streaming<T>) -> Result<(), Unsent> {
         let mut unsent = UnsentBytes::new(self.stream());
+        messages.connect_sender(self.stream());
         std::future::poll_fn(|cx| {
-            let sent = self.poll_burst(&mut messages, cx);
+            let sent = match self.poll_burst(&mut messages, cx) {
+                Poll::Ready(Ok(Burst::Waiting)) if self.stream().is_idle(cx) => {
+                    unsent.set(0);
+                    return Poll::Pending;
+                }
+                Poll::Ready(burst) => self.poll_after(burst?, cx),
+                Poll::Pending => Poll::Pending,
+            };
             unsent.update(self.stream(), self.pending.as_ref().map_or(0, Segments::len));
             sent
         })
         .await
     }
 
-    /// Sends the messages that are ready, at most a burst of them. Ready after the last one.
+    /// Writes the messages that are ready, at most a burst of them. Their frames may still wait for a flush.
+    #[inline]
     fn poll_burst<T: Message>(
         &mut self,
         messages: &mut Streaming<T>,
         cx: &mut Context<'_>,
-    ) -> Poll<Result<(), Unsent>> {
+    ) -> Poll<Result<Burst, Unsent>> {
         for _ in 0..BURST {
             if self.pending.is_none() {
                 ready!(self.stream().poll_demand(cx));
-                match Pin::new(&mut *messages).poll_next(cx) {
-                    Poll::Ready(Some(Ok(message))) => {
-                        let mut message = MessageBuf::encode(&message, 0);
-                        if self.stream().write_short(&mut message) {
-                            continue;
-                        }
-                        self.pending = Some(message.segments());
-                    }
-                    Poll::Ready(Some(Err(status))) => return Poll::Ready(Err(Unsent::Failed(status))),
-                    Poll::Ready(None) => return self.poll_write(false, cx).map_err(|status| self.unsent(status)),
-                    Poll::Pending => {
-                        ready!(self.poll_write(false, cx)).map_err(|status| self.unsent(status))?;
-                        // The producer is dropped as soon as nobody reads what it makes.
-                        return self.stream().poll_over(false, cx).map(|status| Err(Unsent::Unwanted(status)));
-                    }
+                let mut message = match Pin::new(&mut *messages).poll_next(cx) {
+                    Poll::Ready(Some(message)) => MessageBuf::encode(&message.map_err(Unsent::Failed)?, 0),
+                    Poll::Ready(None) => return Poll::Ready(Ok(Burst::Last)),
+                    Poll::Pending => return Poll::Ready(Ok(Burst::Waiting)),
+                };
+                if self.stream().write_short(&mut message) {
+                    continue;
                 }
+                self.pending = Some(message.segments());
             }
             ready!(self.poll_write(true, cx)).map_err(|status| self.unsent(status))?;
         }
+        Poll::Ready(Ok(Burst::Full))
+    }
+
+    /// Flushes a burst. Ready after the last one.
+    fn poll_after(&mut self, burst: Burst, cx: &mut Context<'_>) -> Poll<Result<(), Unsent>> {
         ready!(self.poll_write(false, cx)).map_err(|status| self.unsent(status))?;
-        cx.waker().wake_by_ref();
-        Poll::Pending
+        match burst {
+            Burst::Last => Poll::Ready(Ok(())),
+            // The producer is dropped as soon as nobody reads what it makes.
+            Burst::Waiting => self.stream().poll_over(false, cx).map(|status| Err(Unsent::Unwanted(status))),
+            Burst::Full => {
+                cx.waker().wake_by_ref();
+                Poll::Pending
+            }
+        }
     }
 
     /// Why a write has failed. The peer wants no more if the stream has ended, or if the connection is closing: the frames that

@@ -5,11 +5,14 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
+use prost::Message;
 use tokio::sync::mpsc;
 use ucrpc_transport::Dispatcher;
 
+use super::sender::{SenderState, StreamSender};
 use super::time_slice::TimeSlice;
 use crate::call::{Metadata, RawResponse};
+use crate::streams::StreamCore;
 use crate::wire::Segments;
 use crate::{CallContext, Code, Status};
 
@@ -56,6 +59,8 @@ pub struct Streaming<T> {
     response: Option<Box<RawResponse>>,
     late: Option<Arc<LateMetadata>>,
     slice: TimeSlice,
+    /// Set if the messages are exactly those of a [`StreamSender`].
+    sender: Option<Arc<SenderState<T>>>,
 }
 
 /// Where a channel for gRPC leaves the metadata that arrives after a stream has opened.
@@ -77,7 +82,7 @@ impl<T> Streaming<T> {
     ///
     /// The stream is polled where the handler ran, and must not block.
     pub fn new(messages: impl Stream<Item = Result<T, Status>> + Send + 'static) -> Self {
-        Self { items: Some(Box::pin(messages)), response: None, late: None, slice: TimeSlice::default() }
+        Self { items: Some(Box::pin(messages)), response: None, late: None, slice: TimeSlice::default(), sender: None }
     }
 
     /// Passes on what an iterator yields, up to its end or its first error. The iterator must not block.
@@ -100,14 +105,22 @@ impl<T> Streaming<T> {
         T: Send + 'static,
     {
         let (messages, mut received) = mpsc::channel(capacity);
-        let end = Arc::<OnceLock<_>>::default();
-        let sender = StreamSender { messages, end: end.clone(), slice: TimeSlice::default() };
+        let (sender, state) = StreamSender::new(messages);
+        let own = state.clone();
         let dropped = || Err(Status::new(Code::EINTERNAL, "the producer was dropped before it had finished"));
         let next = move |cx: &mut Context<'_>| {
             let message = ready!(received.poll_recv(cx)).map(Ok);
-            Poll::Ready(message.or_else(|| end.get().cloned().unwrap_or_else(dropped).err().map(Err)))
+            Poll::Ready(message.or_else(|| own.end.get().cloned().unwrap_or_else(dropped).err().map(Err)))
         };
-        (sender, Self::poll_fn(next))
+        (sender, Self { sender: Some(state), ..Self::poll_fn(next) })
+    }
+
+    /// Says that all messages go to this stream, so that their sender may write some itself.
+    pub(super) fn connect_sender(&self, stream: &Arc<StreamCore>)
+    where
+        T: Message,
+    {
+        self.sender.iter().for_each(|sender| sender.connect(stream));
     }
 
     /// Ends with [`Code::ELOGOFF`] when the server begins to stop. For messages that may go on forever, for example
@@ -232,45 +245,3 @@ impl<T, F: FnMut(&mut Context<'_>) -> Poll<Option<T>>> Stream for PollFn<F> {
         self.0(cx)
     }
 }
-
-/// Sends the messages of a [`Streaming`] from another task. Call [`Self::finish`] after the last one: if the sender is
-/// dropped before, the reader gets an error.
-pub struct StreamSender<T> {
-    messages: mpsc::Sender<T>,
-    slice: TimeSlice,
-    end: Arc<OnceLock<Result<(), Status>>>,
-}
-
-impl<T> StreamSender<T> {
-    /// Sends a message. Waits until there is room for it.
-    ///
-    /// # Errors
-    ///
-    /// [`Code::ECANCELED`] if nobody reads the stream any more. A client gets this whenever its call has ended, so read the
-    /// replies to learn why.
-    ///
-    /// # Cancel safety
-    ///
-    /// If the future is dropped before it is ready, the message is not sent.
-    pub async fn send(&mut self, message: T) -> Result<(), Status> {
-        std::future::poll_fn(|cx| self.slice.poll(cx)).await;
-        self.messages.send(message).await.map_err(|_| Status::new(Code::ECANCELED, "nobody reads the stream any more"))
-    }
-
-    /// Waits until nobody reads the stream any more.
-    pub async fn closed(&self) {
-        self.messages.closed().await;
-    }
-
-    /// Says that the messages are complete.
-    pub fn finish(self) {
-        let _ = self.end.set(Ok(()));
-    }
-
-    /// Ends the stream with an error, after the messages that were sent.
-    pub fn fail(self, status: Status) {
-        let _ = self.end.set(Err(status));
-    }
-}
-
-debug!(StreamSender<T>, |this| capacity: this.messages.max_capacity());

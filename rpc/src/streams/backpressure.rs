@@ -18,6 +18,7 @@ pub(crate) struct Backpressure(Option<(Instant, Alarm)>);
 
 impl Backpressure {
     /// Call this after a frame that may have brought a message.
+    #[inline]
     pub(crate) fn check(&mut self, streams: &Streams) {
         let must_wait = streams.budget.get().is_some_and(|budget| budget.is_exceeded())
             && streams.reading.is_draining(Instant::now());

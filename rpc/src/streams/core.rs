@@ -43,6 +43,8 @@ pub(crate) struct StreamState {
     pub(super) received: Received,
     pub(super) grants: Grants,
     pub(super) outbox: Outbox,
+    /// The producer itself has sent a message since the reader last waited.
+    pub(super) has_asked: bool,
     /// A task sends what waits in the outbox.
     draining: bool,
     /// On the client: there are no more requests.
@@ -211,7 +213,12 @@ impl StreamCore {
 
     /// Sends what waits. If there is no room, a task goes on with it, so that readers and closed streams need not wait.
     pub(super) fn flush_or_drain(self: &Arc<Self>, state: &mut StreamState) {
-        let flushed = state.outbox.flush(self.others_follow());
+        self.flush_or_drain_with(state, self.others_follow());
+    }
+
+    /// Does the same for a caller that has asked whether `more` frames follow. A second answer would differ.
+    pub(super) fn flush_or_drain_with(self: &Arc<Self>, state: &mut StreamState, more: bool) {
+        let flushed = state.outbox.flush(more);
         if flushed.is_err() {
             // The connection has ended: no frame of a stream is larger than it allows.
             state.outbox.clear();
@@ -478,6 +485,7 @@ impl Streams {
         self.task.get().into_iter().for_each(Waker::wake_by_ref);
     }
 
+    #[inline]
     fn get(&self, id: i64) -> Option<Arc<StreamCore>> {
         self.open.lock().get(&id).cloned()
     }
@@ -505,6 +513,7 @@ impl Streams {
             received: Received::default(),
             grants: Grants::default(),
             outbox,
+            has_asked: false,
             draining: false,
             finished: false,
             lost: None,

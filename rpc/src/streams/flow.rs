@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
+use ucrpc_transport::{__private::expect_answer_alone, small};
+
 use super::core::{StreamCore, StreamEnd, StreamState, Streams};
 use super::reading::Reading;
 use super::received::Holder;
@@ -14,9 +16,29 @@ use crate::{Code, Status};
 /// asked only when its message can leave at once.
 const UNSENT: usize = 16 << 20;
 
+/// What the only producer of a stream's messages has done.
+#[derive(Default)]
+pub(crate) struct Produced {
+    /// How many messages it has sent or queued. If the stream has written as many, the next one overtakes none.
+    pub(crate) messages: u64,
+    /// How many messages the application had read when the producer last looked.
+    taken: Option<u64>,
+}
+
+impl StreamState {
+    /// Makes the frame of a short message, if the window has room for it. That frame must be sent next.
+    #[inline(always)]
+    fn frame_short<'a>(&mut self, message: &'a mut MessageBuf) -> Option<&'a [u8]> {
+        let len = message.short_len().filter(|_| self.end.is_none() && !self.gated && self.grants.may_write())?;
+        let meta = self.wire.write_whole(len)?;
+        self.note_written();
+        Some(message.place_in_stream(&meta))
+    }
+}
+
 impl StreamCore {
     /// Takes the next message for the application, and tells the peer when that has made enough room.
-    #[inline]
+    #[inline(always)]
     pub(super) fn take_message(self: &Arc<Self>, state: &mut StreamState) -> Option<Segments> {
         let message = state.received.pop()?;
         state.wire.consume(message.len());
@@ -38,14 +60,56 @@ impl StreamCore {
 
     /// Writes a short message from where it was encoded, if the window has room for it. It may wait for the next flush. If this returns
     /// false, [`StreamState::poll_write`] has to take it.
-    pub(crate) fn write_short(&self, message: &mut MessageBuf) -> bool {
-        let Some(len) = message.short_len() else { return false };
+    pub(crate) fn write_short(self: &Arc<Self>, message: &mut MessageBuf) -> bool {
         let state = &mut *self.lock();
-        let may_write = state.end.is_none() && !state.gated && state.grants.may_write();
-        let Some(meta) = may_write.then(|| state.wire.write_whole(len)).flatten() else { return false };
-        state.note_written();
-        state.outbox.send_small(message.place_in_stream(&meta), || self.others_follow());
+        let Some(frame) = state.frame_short(message) else { return false };
+        if state.outbox.is_empty() && self.others_follow() {
+            self.send_small(state, frame, true);
+        } else {
+            // The flush then knows whether it can share a write with the frames behind it.
+            state.outbox.push(small::copy(frame).into());
+        }
         true
+    }
+
+    /// Sends a short message on its producer's thread, if the two sides take turns. Returns false if the message has to be queued, which
+    /// lets it share a write with others.
+    pub(crate) fn send_in_turn(
+        self: &Arc<Self>,
+        producer: &mut Produced,
+        encode: impl FnOnce() -> Option<MessageBuf>,
+    ) -> bool {
+        let state = &mut *self.lock();
+        let has_read = producer.taken.replace(state.grants.taken()) != Some(state.grants.taken());
+        let is_next = state.grants.written() == producer.messages && state.outbox.is_empty() && !state.finished;
+        if !is_next || !has_read || state.received.len() > 0 {
+            return false;
+        }
+        let Some(mut message) = encode() else { return false };
+        let Some(frame) = state.frame_short(&mut message) else { return false };
+        if !state.serves {
+            state.has_asked = true;
+            expect_answer_alone(&self.table.sender);
+        }
+        self.send_small(state, frame, self.others_follow());
+        true
+    }
+
+    #[inline]
+    fn send_small(self: &Arc<Self>, state: &mut StreamState, frame: &[u8], more: bool) {
+        state.outbox.send_small(frame, more);
+        if !state.outbox.is_empty() {
+            self.flush_or_drain_with(state, more);
+        }
+    }
+
+    /// Returns true if the stream is open and has nothing to send. Its end then wakes the writer.
+    pub(crate) fn is_idle(&self, cx: &Context<'_>) -> bool {
+        let mut state = self.lock();
+        if !state.writer.as_ref().is_some_and(|writer| writer.will_wake(cx.waker())) {
+            state.writer = Some(cx.waker().clone());
+        }
+        state.end.is_none() && state.outbox.is_empty()
     }
 
     /// Ready when the producer may be asked for its next message, or the stream has ended.
@@ -105,7 +169,11 @@ impl UnsentBytes {
 
     /// Counts the frames that wait for the transport, and a message of `pending` bytes that waits for the window.
     pub(crate) fn update(&mut self, stream: &StreamCore, pending: usize) {
-        let bytes = pending + stream.lock().outbox.stuck();
+        self.set(pending + stream.lock().outbox.stuck());
+    }
+
+    #[inline]
+    pub(crate) fn set(&mut self, bytes: usize) {
         if bytes != self.bytes {
             self.table.unsent.fetch_add(bytes.wrapping_sub(self.bytes), Ordering::Relaxed);
             self.bytes = bytes;

@@ -69,12 +69,11 @@ impl Outbox {
         self.waiting.push_back(frame);
     }
 
-    /// Copies a small frame straight to the transport if none waits before it, and the turn will write others anyway. Otherwise it waits
-    /// for the next flush, and can share that with the frames behind it.
+    /// Copies a small frame straight to the transport if none waits before it. Otherwise it waits for the next flush.
     #[inline]
-    pub(crate) fn send_small(&mut self, frame: &[u8], others_follow: impl FnOnce() -> bool) {
+    pub(crate) fn send_small(&mut self, frame: &[u8], more: bool) {
         let is_next = self.is_empty() && self.path.as_ref().is_none_or(Path::is_main);
-        if !(is_next && others_follow() && self.sender.send_small(frame, true)) {
+        if !(is_next && self.sender.send_small(frame, more)) {
             self.push(small::copy(frame).into());
         }
     }

@@ -18,14 +18,19 @@ pub(crate) enum Next {
 
 impl StreamCore {
     /// Takes the next message, or says how the messages have ended. `waiting` belongs to the reader.
+    #[inline]
     pub(crate) fn poll_next(self: &Arc<Self>, waiting: &mut Waiting, cx: &Context<'_>) -> Poll<Next> {
         let mut state = self.lock();
-        let mut next = self.poll_arrived(&mut state, cx);
-        let may_borrow = next.is_pending() && !state.serves;
-        drop(state);
-        if may_borrow && self.run_loop(waiting, cx) {
-            next = self.poll_arrived(&mut self.lock(), cx);
+        if state.received.len() == 0 && !state.serves && state.poll_end(cx).is_pending() {
+            let has_asked = std::mem::take(&mut state.has_asked);
+            drop(state);
+            if !self.run_loop(waiting, has_asked, cx) {
+                return Poll::Pending;
+            }
+            state = self.lock();
         }
+        let next = self.poll_arrived(&mut state, cx);
+        drop(state);
         if next.is_ready() {
             *waiting = Waiting::default();
         }
@@ -42,7 +47,7 @@ impl StreamCore {
     }
 
     /// Runs the loop if it is this reader's turn. Returns true if it has, which removes the reader's waker.
-    fn run_loop(&self, waiting: &mut Waiting, cx: &Context<'_>) -> bool {
+    fn run_loop(&self, waiting: &mut Waiting, has_asked: bool, cx: &Context<'_>) -> bool {
         let has_run = Cell::new(false);
         let is_pending = || {
             has_run.set(true);
@@ -50,7 +55,7 @@ impl StreamCore {
             state.reader = None;
             state.received.len() == 0 && state.end.is_none()
         };
-        poll_loop_for_stream(&self.table.sender, waiting, cx, &is_pending);
+        poll_loop_for_stream(&self.table.sender, waiting, has_asked, cx, &is_pending);
         has_run.get()
     }
 }

@@ -27,18 +27,6 @@ impl Layout {
         Self::of(header, attachment.or(meta.is_empty().then_some(0))? as i64).ok()
     }
 
-    /// That of a valid call's frame of `len` bytes that begins with `head`. Its meta is decoded into `meta`, which must be the default
-    /// one. `None` if [`locate`] has to say what it is, with another `meta`.
-    #[inline(always)]
-    pub(crate) fn decode<'a>(head: &'a [u8], len: usize, limits: &Limits, meta: &mut Meta<'a>) -> Option<Self> {
-        let header = Header::decode(head)?;
-        if !header.is_prpc || !header.is_within(limits) || header.frame_len() != len as u64 {
-            return None;
-        }
-        meta.decode(head.get(FRAME_HEADER_LEN..)?.get(..header.meta as usize)?, limits).ok()?;
-        Self::of(header, meta.attachment_size).ok()
-    }
-
     /// That of a call's frame whose meta lies within its body.
     #[inline]
     fn of(header: Header, attachment: i64) -> Result<Self, BadFrame> {

@@ -40,6 +40,11 @@ impl Grants {
         self.written
     }
 
+    /// How many messages the application has taken.
+    pub(crate) fn taken(&self) -> u64 {
+        self.taken
+    }
+
     /// Takes a grant of the peer.
     pub(crate) fn note_grant(&mut self, meta: &StreamFrameMeta) {
         self.allowed = self.allowed.max(meta.consumed_size.and_then(|allowed| u64::try_from(allowed).ok()));

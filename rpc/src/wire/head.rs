@@ -5,7 +5,7 @@ use std::mem;
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use ucrpc_transport::gather::{FEW, Gather, LARGE, Memory};
-use ucrpc_transport::{Frame, Sender, queue::spare::Spares, small};
+use ucrpc_transport::{Frame, queue::spare::Spares, small};
 
 use super::header::Header;
 use super::pb::{Writer, padding, write_padding};
@@ -279,18 +279,39 @@ impl MessageBuf {
         Ok(parts.frame_len)
     }
 
-    /// Writes the header and the meta of a stream's frame before a short message of one piece, and returns the whole frame.
+    /// Writes a header and a meta before a short message of one piece, and returns the whole frame.
+    #[inline(always)]
+    fn frame_short(&mut self, is_prpc: bool, write_meta: impl FnOnce(&mut Writer<'_>)) -> Option<(Header, &[u8])> {
+        let Parts { buf: Memory::Own(buf), start, end, rest, .. } = self.parts() else { return None };
+        let whole = buf.get_mut(start.checked_sub(HEADROOM)?..*end).filter(|_| rest.is_empty())?;
+        // With a constant length, the compiler leaves out most checks of the writer.
+        let (room, message) = whole.split_first_chunk_mut::<HEADROOM>()?;
+        let mut out = Writer::new(room);
+        write_meta(&mut out);
+        let before = out.into_free();
+        let meta_len = HEADROOM - before.len();
+        let (unused, place) = before.split_last_chunk_mut::<FRAME_HEADER_LEN>()?;
+        let header = Header { is_prpc, body: (meta_len + message.len()) as u32, meta: meta_len as u32 };
+        place.copy_from_slice(header.encode().as_flattened());
+        let at = unused.len();
+        Some((header, &whole[at..])).filter(|(_, frame)| frame.len() <= small::FRAME)
+    }
+
+    /// The frame of a call without an attachment, if it is small and within `limits`. All others need [`Self::place`].
+    #[inline(always)]
+    pub(crate) fn place_short(&mut self, meta: &RpcMeta<'_>, limits: &Limits) -> Option<&[u8]> {
+        let (header, frame) = self.frame_short(
+            true,
+            #[inline(always)]
+            |out| meta.write(None, out),
+        )?;
+        header.is_within(limits).then_some(frame)
+    }
+
+    /// The frame of a stream's message that has a [short length](Self::short_len).
     #[inline]
     pub(crate) fn place_in_stream(&mut self, meta: &StreamFrameMeta) -> &[u8] {
-        let Parts { buf, start, end, .. } = self.parts();
-        let (room, message) = buf[..*end].split_at_mut(*start);
-        let mut out = Writer::new(room);
-        meta.write(&mut out);
-        let meta_len = out.len();
-        let header = Header { is_prpc: false, body: (meta_len + message.len()) as u32, meta: meta_len as u32 };
-        let frame = &mut buf[*start - meta_len - FRAME_HEADER_LEN..*end];
-        frame[..FRAME_HEADER_LEN].copy_from_slice(header.encode().as_flattened());
-        frame
+        self.frame_short(false, |out| meta.write(out)).expect("the message is short").1
     }
 
     /// The length of the message, if [`Self::place_in_stream`] takes it.
@@ -316,24 +337,9 @@ impl MessageBuf {
         self.place(meta, stream, limits)
     }
 
-    /// Copies the frame that was [placed](Self::place) straight to the transport, if it is small and has no attachment. If this
-    /// returns false, send its [head](Self::head). `more` says that other frames follow in this turn.
-    #[inline(always)]
-    pub(crate) fn send_small(&mut self, sender: &Sender, more: bool) -> bool {
-        self.small().is_some_and(|frame| sender.send_small(frame, more))
-    }
-
-    /// The frame that was placed. The message stays here too.
+    /// The frame that was [placed](Self::place), if it is small and has no attachment. Otherwise, send its [head](Self::head).
     #[inline]
-    pub(crate) fn frame(&mut self, attachment: &Segments) -> Frame {
-        match self.small() {
-            Some(frame) => Frame::from(small::copy(frame)),
-            None => self.head().into_frame(attachment.clone()),
-        }
-    }
-
-    #[inline(always)]
-    fn small(&mut self) -> Option<&[u8]> {
+    pub(crate) fn small(&mut self) -> Option<&[u8]> {
         let parts = self.parts();
         let at = parts.start - parts.message_at;
         let is_small = parts.frame_len <= small::FRAME && parts.rest.is_empty() && at + parts.frame_len <= parts.end;
@@ -367,7 +373,9 @@ fn pad(free: &mut [u8], meta_len: usize, payload: usize, limits: &Limits) -> usi
 impl Drop for MessageBuf {
     #[inline]
     fn drop(&mut self) {
-        self.0.take().into_iter().for_each(Parts::leave);
+        if let Some(parts) = self.0.take() {
+            parts.leave();
+        }
     }
 }
 

@@ -86,6 +86,9 @@ const SIGNAL_FIELD: u32 = 2047;
 /// The number of the field for [`ResponseMeta::handler_ran`].
 const HANDLER_RAN_FIELD: u32 = 2047;
 
+/// The [`ResponseMeta`] with `error_code: 0`.
+pub(super) const SUCCESS: [u8; 2] = [0x08, 0];
+
 /// The part of [`RpcMeta`] that a request has.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RequestMeta<'a> {
@@ -299,9 +302,6 @@ impl<'a> Meta<'a> {
 
     #[inline(always)]
     fn decode_response(&mut self, bytes: &'a [u8]) -> Result<(), MetaError> {
-        /// `error_code: 0`.
-        const SUCCESS: [u8; 2] = [0x08, 0];
-
         if bytes == SUCCESS {
             self.fields.response = Some(ResponseMeta::default());
         } else {
@@ -348,7 +348,7 @@ impl<'a> Meta<'a> {
 
 impl RequestMeta<'_> {
     #[inline(always)]
-    fn write(&self, out: &mut Writer<'_>) {
+    pub(super) fn write(&self, out: &mut Writer<'_>) {
         out.optional(8, self.timeout_ms);
         if let Some(id) = self.request_id {
             out.bytes(7, id);

@@ -263,6 +263,12 @@ impl<'a> Writer<'a> {
         self.capacity - self.free.len()
     }
 
+    /// The part of the slice before what was written. It is empty if something did not fit.
+    #[inline]
+    pub(super) fn into_free(self) -> &'a mut [u8] {
+        self.free
+    }
+
     /// Writes a number. A negative one is sign-extended to 64 bits.
     #[inline]
     pub(super) fn number(&mut self, field: u32, value: impl Into<i64>) {

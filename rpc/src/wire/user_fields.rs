@@ -4,7 +4,7 @@ use std::fmt;
 
 use bytes::{Bytes, BytesMut};
 
-use super::pb::{Reader, Writer, up_to};
+use super::pb::{LEN, Reader, Writer, up_to};
 use super::{Limits, MetaError};
 
 /// The number of the entries' field in the meta.
@@ -13,16 +13,22 @@ const FIELD: u32 = 9;
 /// A key and its value.
 type Entry<'a> = (&'a [u8], &'a [u8]);
 
+/// Returns the entry that `meta` begins with and the rest, if that entry is short and has its key first, as nearly all are.
 #[inline(always)]
-fn decode_entry(bytes: &[u8]) -> Result<Entry<'_>, MetaError> {
-    let mut reader = Reader::new(bytes);
-    let (key, value) = (reader.take_bytes(1), reader.take_bytes(2));
-    let entry = (key.unwrap_or_default(), value.unwrap_or_default());
-    if reader.is_empty() { Ok(entry) } else { decode_entry_rest(entry, reader.detached()) }
+fn split_short(meta: &[u8]) -> Option<(Entry<'_>, &[u8])> {
+    const ENTRY: u8 = (FIELD as u8) << 3 | LEN;
+    const KEY: u8 = 1 << 3 | LEN;
+    const VALUE: u8 = 2 << 3 | LEN;
+
+    let &[ENTRY, len @ ..0x80, KEY, key_len, ref rest @ ..] = meta else { return None };
+    let (key, &[VALUE, value_len, ref rest @ ..]) = rest.split_at_checked(key_len.into())? else { return None };
+    let (value, rest) = rest.split_at_checked(value_len.into())?;
+    (usize::from(len) == 4 + key.len() + value.len()).then_some(((key, value), rest))
 }
 
-#[cold]
-fn decode_entry_rest<'a>(mut entry: Entry<'a>, mut reader: Reader<'a>) -> Result<Entry<'a>, MetaError> {
+fn decode_entry(bytes: &[u8]) -> Result<Entry<'_>, MetaError> {
+    let mut reader = Reader::new(bytes);
+    let mut entry = (reader.take_bytes(1).unwrap_or_default(), reader.take_bytes(2).unwrap_or_default());
     while let Some(field) = reader.field(up_to(2))? {
         match field.number {
             1 => entry.0 = reader.slice(field)?,
@@ -33,17 +39,21 @@ fn decode_entry_rest<'a>(mut entry: Entry<'a>, mut reader: Reader<'a>) -> Result
     Ok(entry)
 }
 
-/// The next entry of a valid meta.
-#[inline]
-fn next_entry<'a>(reader: &mut Reader<'a>) -> Option<Entry<'a>> {
-    decode_entry(reader.take_bytes(FIELD).or_else(|| find_entry(reader))?).ok()
+/// Takes the next entry from the rest of a valid meta.
+#[inline(always)]
+fn next_entry<'a>(meta: &mut &'a [u8]) -> Option<Entry<'a>> {
+    let entry;
+    (entry, *meta) = split_short(meta).or_else(|| find_entry(meta))?;
+    Some(entry)
 }
 
-fn find_entry<'a>(reader: &mut Reader<'a>) -> Option<&'a [u8]> {
+#[inline(never)]
+fn find_entry(meta: &[u8]) -> Option<(Entry<'_>, &[u8])> {
+    let mut reader = Reader::new(meta);
     loop {
         let field = reader.field(0).ok()??;
         if field.number == FIELD {
-            return reader.bytes().ok();
+            return Some((decode_entry(reader.bytes().ok()?).ok()?, reader.rest()));
         }
         reader.skip(field).ok()?;
     }
@@ -94,13 +104,24 @@ impl<'a> UserFields<'a> {
 
     /// The entries, keys first.
     pub fn iter(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
-        let (mut reader, pairs) = match self.0 {
-            Repr::Empty => (Reader::new(&[]), [].as_slice()),
-            Repr::Wire { meta, .. } => (Reader::new(meta), [].as_slice()),
-            Repr::Pairs(pairs) => (Reader::new(&[]), pairs),
+        let (mut rest, pairs) = match self.0 {
+            Repr::Empty => ([].as_slice(), [].as_slice()),
+            Repr::Wire { meta, .. } => (meta, [].as_slice()),
+            Repr::Pairs(pairs) => ([].as_slice(), pairs),
         };
-        let on_wire = std::iter::from_fn(move || next_entry(&mut reader));
+        let on_wire = std::iter::from_fn(move || next_entry(&mut rest));
         on_wire.chain(pairs.iter().map(|(key, value)| (key.as_ref(), value.as_ref())))
+    }
+
+    /// Decodes the end of a meta, if that consists of short entries within `limits`.
+    pub(super) fn decode_only(meta: &'a [u8], limits: &Limits) -> Option<Self> {
+        let mut rest = meta;
+        let mut count = 0;
+        while !rest.is_empty() {
+            (_, rest) = split_short(rest)?;
+            count += 1;
+        }
+        (count <= limits.max_user_fields).then_some(Self(Repr::Wire { meta, count }))
     }
 
     /// Checks and counts an entry of a meta that is being decoded. `from_tag` is the meta from that entry on.
@@ -124,7 +145,7 @@ impl<'a> UserFields<'a> {
             Repr::Wire { meta, count } => {
                 texts.extend_from_slice(meta);
                 let copy = texts.split().freeze();
-                let mut reader = Reader::new(&copy);
+                let mut rest = &copy[..];
                 // A key or a value lies in the copy unless it is empty. `Bytes::slice_ref` costs more, because it is not inlined.
                 let part = |text: &[u8]| {
                     let at = if text.is_empty() { 0 } else { text.as_ptr().addr() - copy.as_ptr().addr() };
@@ -132,7 +153,7 @@ impl<'a> UserFields<'a> {
                 };
                 entries.reserve(count);
                 for _ in 0..count {
-                    let Some((key, value)) = next_entry(&mut reader) else { break };
+                    let Some((key, value)) = next_entry(&mut rest) else { break };
                     entries.push((part(key), part(value)));
                 }
                 return meta.len();

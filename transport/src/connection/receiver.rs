@@ -186,7 +186,7 @@ pub struct Frames {
 
 impl Frames {
     /// Takes the next frame if it has no body, and that is quick to tell.
-    #[inline]
+    #[inline(always)]
     pub fn pop_head(&mut self) -> Option<Bytes> {
         let head = self.inbox.frames.borrow_mut().heads.pop_front()?;
         self.receiver.count(head.len() as u64);

@@ -77,12 +77,12 @@ impl Waiting {
         }
     }
 
-    /// Returns true if the wait begins now. It is for input that other tasks of this thread may have yet to ask for, so it will not
-    /// spin without yielding first.
+    /// Returns true if the wait begins now. Unless the stream `has_asked` for its input, other tasks of this thread may have yet to do so,
+    /// and the wait will not spin without yielding first.
     #[inline]
-    pub(crate) fn begin_after_others(&self) -> bool {
+    pub(crate) fn begin_for_stream(&self, has_asked: bool) -> bool {
         let begins = self.0.is_none();
-        if begins {
+        if begins && !has_asked {
             ALONE_UNTIL.set(None);
         }
         begins

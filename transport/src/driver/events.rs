@@ -49,7 +49,13 @@ impl Core {
     }
 
     /// Handles the events that UCX's callbacks have queued.
+    #[inline]
     pub(crate) fn take_events(&mut self) -> bool {
+        self.io.engine_with_events().is_some() && self.handle_events()
+    }
+
+    #[inline(never)]
+    fn handle_events(&mut self) -> bool {
         for taken in 0..EVENTS_PER_TURN {
             let Some(engine) = self.io.engine_with_events() else { return taken > 0 };
             let worker = engine.worker.id();

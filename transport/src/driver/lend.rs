@@ -64,6 +64,8 @@ pub(crate) struct Signals {
     /// A host that has not got the loop. The thread wakes it before it sleeps.
     pub(super) waiting_host: AtomicWaker,
     pub(super) host_has_left: AtomicBool,
+    /// A host sends what other tasks leave in the writers.
+    pub(super) is_hosted: AtomicBool,
 }
 
 impl handover::Signals for Signals {
@@ -94,8 +96,8 @@ impl Lender {
         let io = &core.borrow().io;
         let standby = Arc::new(Standby::new(&io.poller, &io.shared.waker)?);
         let dispatcher = Arc::downgrade(&io.shared);
-        let (is_wanted, pause, waiting_host, host_has_left) = Default::default();
-        let handover = Handover::new(Signals { dispatcher, is_wanted, pause, waiting_host, host_has_left });
+        let (is_wanted, pause, waiting_host, host_has_left, is_hosted) = Default::default();
+        let handover = Handover::new(Signals { dispatcher, is_wanted, pause, waiting_host, host_has_left, is_hosted });
         _ = io.shared.lender.set(Box::new(handover.clone()));
         let lent = Lent {
             core: core.clone(),
@@ -103,7 +105,7 @@ impl Lender {
             standby: standby.clone(),
             ready: ReadyTasks::NONE,
             waits: Waits::default(),
-            lease_ends: io.now,
+            renew_at: io.now,
             is_watched: true,
             was_borrowed: false,
             host: None,
@@ -121,6 +123,7 @@ impl Lender {
         let Some(asleep) = core.borrow_mut().fall_asleep(woken) else { return };
         let mut lent = self.lent.take().expect("the thread has the loop while it is awake");
         lent.host.take_if(|_| self.handover.signals().host_has_left.load(Relaxed));
+        self.handover.signals().is_hosted.store(lent.host.is_some(), Relaxed);
         lent.is_recalled = false;
         lent.watch(true);
         self.handover.lend(lent);
@@ -149,7 +152,8 @@ pub(crate) struct Lent {
     /// The portable protocols that have frames. It never has tasks.
     ready: ReadyTasks,
     waits: Waits,
-    lease_ends: Instant,
+    /// One [`LEASE`] before the timer fires.
+    renew_at: Instant,
     /// The poller's edges wake the thread.
     is_watched: bool,
     was_borrowed: bool,
@@ -185,8 +189,8 @@ impl Lent {
     /// Sets the timer at most once in each [`LEASE`].
     #[inline]
     fn renew(&mut self, now: Instant) {
-        if self.lease_ends < now + LEASE {
-            self.lease_ends = now + 2 * LEASE;
+        if self.renew_at <= now {
+            self.renew_at = now + LEASE;
             self.standby.wake_after(2 * LEASE);
         }
     }
@@ -210,7 +214,10 @@ impl Lent {
         if self.is_recalled {
             return false;
         }
-        self.host.get_or_insert_with(|| host.clone());
+        if self.host.is_none() {
+            self.host = Some(host.clone());
+            handover.signals().is_hosted.store(true, Relaxed);
+        }
         self.renew(Instant::now());
         let Self { core, shared, ready, .. } = self;
         let marked = Marked::new(shared, ready);

@@ -64,7 +64,8 @@ impl Waits {
     /// Notes a turn without work. `is_crowded` says that other threads are likely to need this core.
     #[inline]
     pub(super) fn idle(&mut self, now: Instant, budget: Duration, is_crowded: bool) -> Next {
-        let waited = now.saturating_duration_since(*self.idle_since.get_or_insert(now));
+        let waited = self.idle_since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
+        self.idle_since.get_or_insert(now);
         if waited >= budget {
             self.reset();
             Next::GiveBack(self.policy.miss(&OF_CALLERS).unwrap_or(0))

@@ -208,6 +208,21 @@ impl ConnCore {
         self.enqueue(head.into());
     }
 
+    /// Does the same for several of them.
+    #[inline(always)]
+    pub(crate) fn hand_over_heads(&mut self, heads: impl Iterator<Item = Bytes>) {
+        let mut list = self.inbox.as_ref().map(|inbox| inbox.frames.borrow_mut()).filter(|list| list.others.is_empty());
+        let counters = &self.shared.counters;
+        for head in heads {
+            counters.frames_received.add(1);
+            counters.bytes_received.add(head.len() as u64);
+            match &mut list {
+                Some(list) => list.heads.push_back(head),
+                None => self.enqueue(head.into()),
+            }
+        }
+    }
+
     #[inline]
     fn count(&self, bytes: u64) {
         let counters = &self.shared.counters;

@@ -28,13 +28,10 @@ use crate::{
     shared::{
         connection::Outgoing,
         poor,
-        send::{Numbering, SendHalf},
+        send::{GATHER, Numbering, SendHalf},
     },
     tcp::{Destination, ReadEnd, Reader, Sink, Stream},
 };
-
-/// The writer collects this many bytes of small frames, until a system call is worth it.
-const GATHER: u64 = 64 << 10;
 
 /// Control frames in one read. A peer that sends more without reading our answers violates the protocol.
 const MAX_CONTROLS: usize = 4096;
@@ -296,20 +293,16 @@ impl Backend for TcpLink {
 
     fn send_small(&mut self, core: &mut ConnCore, io: &mut Io, head: &[u8], more: bool) -> Result<bool> {
         let mut half = self.half.lock();
-        let pending = half.writer.pending();
-        if pending >= GATHER || !half.numbering.admit(&core.shared, head.len() as u64) {
+        if !half.admit_small(&core.shared, head) {
             return Ok(false);
         }
-        if self.native {
-            let header = half.numbering.proto.header(None, core.credit_due());
-            half.put_header(&header, head.len() as u64);
-        } else if pending == 0 && !more {
-            return half.writer.write(&self.stream, head).map(|()| true);
+        if half.writer.pending() == 0 {
+            if !more {
+                return half.write_small(head, core.credit_due()).map(|()| true);
+            }
+            io.staged.push(core.key);
         }
-        half.writer.copy(head);
-        if pending == 0 {
-            begin(&mut half, core.key, io, more)?;
-        }
+        half.push_small(head, core.credit_due());
         Ok(true)
     }
 
@@ -490,6 +483,12 @@ impl Sink for StreamSink<'_> {
             }
             (None, _, body) => self.core.hand_over(Frame { head, body }),
         }
+        Ok(())
+    }
+
+    #[inline(always)]
+    fn on_heads(&mut self, heads: impl Iterator<Item = Bytes>) -> Result<()> {
+        self.core.hand_over_heads(heads);
         Ok(())
     }
 

@@ -98,7 +98,7 @@ impl<T> Spares<T> {
     }
 
     /// Takes the value that was left last.
-    #[inline]
+    #[inline(always)]
     pub fn take(&self) -> Option<Box<T>> {
         self.0.last.take().or_else(|| self.0.earlier.borrow_mut().pop())
     }

@@ -129,6 +129,12 @@ impl<L: Loop> Handover<L> {
         self.is_borrowed.load(Relaxed)
     }
 
+    /// Returns true if a leader is likely to run the loop soon. Only [`Self::visit`] can promise that.
+    #[inline]
+    pub(crate) fn has_leader(&self) -> bool {
+        self.is_scheduled.load(Relaxed)
+    }
+
     /// Returns true if the thread waits for the caller that runs the loop.
     #[inline]
     pub(crate) fn is_reclaimed(&self) -> bool {

@@ -164,25 +164,42 @@ impl<T> Receiver<T> {
     /// Returns what has happened since the last poll. Unless the sender is done, the task is woken by the next thing that happens.
     #[inline]
     pub fn poll(&mut self, cx: &Context<'_>) -> Mail {
-        if self.cells().state.load(Acquire) == SENT { Mail::Sent } else { self.register(cx.waker()) }
+        match self.cells().state.load(Acquire) {
+            SENT => Mail::Sent,
+            // SAFETY: the state is `EMPTY`.
+            EMPTY if unsafe { self.publish(cx.waker()) } => Mail::Nothing,
+            _ => self.register(cx.waker()),
+        }
     }
 
+    /// Leaves a waker for the sender. Returns false if the state has changed.
+    ///
+    /// # Safety
+    /// The last state that the receiver has seen must be [`EMPTY`].
+    #[inline]
+    unsafe fn publish(&mut self, waker: &Waker) -> bool {
+        let cells = self.cells();
+        // SAFETY: the waker belongs to the receiver in that state, and in all that the sender can change it to.
+        drop(unsafe { cells.replace_waker(Some(waker.clone())) });
+        let is_published = cells.state.compare_exchange(EMPTY, WAITING, Release, Relaxed).is_ok();
+        if !is_published {
+            // SAFETY: the state has not been `WAITING`, so the waker still belongs to the receiver.
+            drop(unsafe { cells.replace_waker(None) });
+        }
+        is_published
+    }
+
+    #[inline(never)]
     fn register(&mut self, waker: &Waker) -> Mail {
-        let (cells, mut mail) = (self.cells(), Mail::Nothing);
+        let mut mail = Mail::Nothing;
         loop {
-            match cells.state.load(Acquire) {
+            match self.cells().state.load(Acquire) {
                 SENT => return Mail::Sent,
-                EMPTY => {
-                    // SAFETY: the waker belongs to the receiver in this state, and in all that the sender can change it to.
-                    drop(unsafe { cells.replace_waker(Some(waker.clone())) });
-                    if cells.state.compare_exchange(EMPTY, WAITING, Release, Relaxed).is_ok() {
-                        return mail;
-                    }
-                    // SAFETY: the state has not been `WAITING`, so the waker still belongs to the receiver.
-                    drop(unsafe { cells.replace_waker(None) });
-                }
+                // SAFETY: the state is `EMPTY`.
+                EMPTY if unsafe { self.publish(waker) } => return mail,
+                EMPTY => {}
                 REMINDED => {
-                    _ = cells.state.compare_exchange(REMINDED, EMPTY, Acquire, Relaxed);
+                    _ = self.cells().state.compare_exchange(REMINDED, EMPTY, Acquire, Relaxed);
                     mail = Mail::Reminder;
                 }
                 WAITING => self.unregister(),
@@ -198,7 +215,7 @@ impl<T> Receiver<T> {
     fn unregister(&self) {
         let cells = self.cells();
         if cells.state.compare_exchange(WAITING, EMPTY, Acquire, Relaxed).is_ok() {
-            // SAFETY: only one thread makes this change, and thereby gets the waker. The next one comes from `register`, which
+            // SAFETY: only one thread makes this change, and thereby gets the waker. The next one comes from `publish`, which
             // cannot begin while the receiver is borrowed.
             drop(unsafe { cells.replace_waker(None) });
         }

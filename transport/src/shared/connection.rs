@@ -66,6 +66,21 @@ pub(crate) struct Outgoing {
 pub(crate) trait Direct: Send + Sync {
     /// Sends a frame of `len` bytes if that is possible now and keeps the order. Otherwise the frame stays in `outgoing`.
     fn send(&self, shared: &Shared, outgoing: &mut Option<Outgoing>, len: u64);
+
+    /// Does the same for a frame without a body, which it copies. It has at most [`Shared::max_direct_copy`] bytes. With `more`, it
+    /// waits for the frames that follow.
+    fn copy(&self, _shared: &Shared, _head: &[u8], _more: bool) -> Copied {
+        Copied::No
+    }
+}
+
+/// What [`Direct::copy`] has done with a frame.
+pub(crate) enum Copied {
+    No,
+    /// It has left, or will leave with the frames before it.
+    Yes,
+    /// It is the first one that waits, so the dispatcher must be told.
+    First,
 }
 
 /// The state that a connection's handles share with its dispatcher.
@@ -83,6 +98,9 @@ pub(crate) struct Shared {
     rest: AtomicU8,
     /// The server is stopping, and has nothing more to send here.
     pub(crate) is_dismissed: AtomicBool,
+    /// The longest frame for [`Direct::copy`], bytes. It is 0 unless the connection has opened over a socket.
+    pub(crate) max_direct_copy: AtomicU32,
+    pub(crate) direct: OnceLock<Arc<dyn Direct>>,
     end: OnceLock<Error>,
     pub(crate) info: OnceLock<ConnectionInfo>,
     pub(crate) announce: Announce,
@@ -105,7 +123,6 @@ pub(crate) struct Shared {
     pub(crate) tell_bytes: AtomicU64,
     pub(crate) counters: ConnectionCounters,
     pub(crate) side_traffic: SideTraffic,
-    pub(crate) direct: OnceLock<Arc<dyn Direct>>,
     /// Small writes that wait, if the connection is used as a stream of bytes.
     pub(crate) pieces: OnceLock<Pieces>,
     /// How long closing may take, if the application has set that for this connection alone.
@@ -168,6 +185,7 @@ impl Shared {
             tell_bytes: AtomicU64::new((config.recv_window_bytes / 8).max(1)),
             counters: ConnectionCounters::default(),
             side_traffic: SideTraffic::default(),
+            max_direct_copy: AtomicU32::new(0),
             direct: OnceLock::new(),
             pieces: OnceLock::new(),
             linger: OnceLock::new(),

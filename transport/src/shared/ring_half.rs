@@ -26,7 +26,7 @@ pub(crate) type Parked = Arc<Mutex<Option<Box<RingHalf>>>>;
 
 impl RingHalf {
     /// Copies a frame without a body into the ring. Returns false if there is no room or no credit for it.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn push_small(&mut self, shared: &Shared, head: &[u8]) -> Result<bool> {
         if !self.writer.has_room(head.len())? || !self.numbering.admit(shared, head.len() as u64) {
             return Ok(false);

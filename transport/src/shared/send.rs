@@ -15,7 +15,7 @@ use crate::{
     },
     queue::Receiver,
     shared::{
-        connection::{self, Direct, Outgoing, Phase, Shared},
+        connection::{self, Copied, Direct, Outgoing, Shared},
         pieces::Pieces,
     },
     tcp::{Stream, Writer},
@@ -113,6 +113,9 @@ impl Numbering {
 /// own data bounds credit, but only this limit bounds answers to PINGs.
 const MAX_UNREAD_CONTROL: u64 = 1 << 20;
 
+/// The writer collects this many bytes of small frames, until a system call is worth it.
+pub(crate) const GATHER: u64 = 64 << 10;
+
 /// The sending half of a stream connection. It has a lock, because the application's threads may use it directly.
 pub(crate) struct SendHalf {
     pub(crate) numbering: Numbering,
@@ -151,8 +154,52 @@ impl SendHalf {
         }
     }
 
+    /// Takes the credit for a small frame, if the writer has room for it.
+    #[inline]
+    pub(crate) fn admit_small(&mut self, shared: &Shared, head: &[u8]) -> bool {
+        self.writer.pending() < GATHER && self.numbering.admit(shared, head.len() as u64)
+    }
+
+    /// Puts a copy of a frame without a body into the writer.
+    #[inline(always)]
+    pub(crate) fn push_small(&mut self, head: &[u8], credit: Option<Credit>) {
+        if self.native {
+            let header = self.numbering.proto.header(None, credit);
+            self.put_header(&header, head.len() as u64);
+        }
+        self.writer.copy(head);
+    }
+
+    /// Writes such a frame at once. Nothing may be pending.
+    #[inline]
+    pub(crate) fn write_small(&mut self, head: &[u8], credit: Option<Credit>) -> Result<()> {
+        if !self.native {
+            return self.writer.write(&self.stream, head);
+        }
+        self.push_small(head, credit);
+        self.flush().map(drop)
+    }
+
+    /// Returns true if a caller's frame would overtake no other. The phase must be checked under the lock, because whoever begins the
+    /// close handshake or ends the connection counts the sent frames under it.
+    #[inline]
+    fn is_next(&self, shared: &Shared) -> bool {
+        shared.is_open() && !self.closed && shared.queue.is_empty()
+    }
+
+    /// Writes on a caller's thread. What is left goes when the socket becomes writable. The dispatcher finds an error again.
+    #[inline(never)]
+    fn write_for_caller(&mut self, shared: &Shared, write: impl FnOnce(&mut Self) -> Result<()>) {
+        shared.counters.written_by_caller.add(1);
+        if let Err(error) = write(self) {
+            self.was_reset |= error.os_error() != Some(libc::EPIPE);
+            shared.announce();
+        }
+    }
+
     /// Begins a frame of `len` bytes in ucrpc's own format.
-    pub(crate) fn put_header(&mut self, header: &FrameHeader, len: u64) {
+    #[inline(never)]
+    fn put_header(&mut self, header: &FrameHeader, len: u64) {
         let mut bytes = [0; MAX_HEADER];
         let header_len = header.encode(&mut bytes);
         self.writer.copy(&encode_prefix(header_len, len));
@@ -209,21 +256,26 @@ pub(crate) fn by_caller(shared: &Shared, outgoing: &mut Option<Outgoing>, len: u
 impl Direct for Mutex<SendHalf> {
     fn send(&self, shared: &Shared, outgoing: &mut Option<Outgoing>, len: u64) {
         let Some(mut half) = self.try_lock() else { return };
-        // Check the phase under the lock. Whoever says goodbye or ends the connection counts the sent frames under
-        // the same lock.
-        let open = shared.phase() == Phase::Open && !half.closed;
-        if !open || !shared.queue.is_empty() || !half.is_idle() || !half.numbering.admit(shared, len) {
+        if !half.is_next(shared) || !half.is_idle() || !half.numbering.admit(shared, len) {
             return;
         }
         let Some(outgoing) = outgoing.take() else { return };
-        shared.counters.written_by_caller.add(1);
         half.push(outgoing, None);
-        // What is left goes when the socket becomes writable. The dispatcher finds an error again.
-        if let Err(error) = half.flush() {
-            half.was_reset |= error.os_error() != Some(libc::EPIPE);
-            drop(half);
-            shared.announce();
+        half.write_for_caller(shared, |half| half.flush().map(drop));
+    }
+
+    fn copy(&self, shared: &Shared, head: &[u8], more: bool) -> Copied {
+        let Some(mut half) = self.try_lock() else { return Copied::No };
+        if !half.is_next(shared) || !half.admit_small(shared, head) {
+            return Copied::No;
         }
+        let is_first = half.writer.pending() == 0;
+        if is_first && !more {
+            half.write_for_caller(shared, |half| half.write_small(head, None));
+            return Copied::Yes;
+        }
+        half.push_small(head, None);
+        if is_first { Copied::First } else { Copied::Yes }
     }
 }
 
@@ -235,7 +287,7 @@ mod tests {
     use crate::Frame;
     use crate::LocalDispatcher;
     use crate::proto::header::{PREFIX, decode_prefix};
-    use crate::shared::connection::DriverHalf;
+    use crate::shared::connection::{DriverHalf, Phase};
 
     /// An open connection over a pair of sockets, without a driver.
     fn open(local: &LocalDispatcher) -> (crate::Connection, DriverHalf, Arc<Mutex<SendHalf>>, mio::net::UnixStream) {
@@ -278,8 +330,22 @@ mod tests {
         send.lock().clear();
         let mut late = Some(outgoing());
         by_caller(&half.shared, &mut late, 5);
-        assert!(late.is_some());
+        assert!(late.is_some() && matches!(send.copy(&half.shared, b"frame", true), Copied::No));
         assert_eq!(send.lock().flush(), Ok(true));
+    }
+
+    #[test]
+    fn callers_copy_a_bounded_batch_and_overtake_no_queued_frame() {
+        let local = LocalDispatcher::new(DispatcherConfig::default()).expect("dispatcher");
+        let (connection, half, send, _theirs) = open(&local);
+        let copy = || send.copy(&half.shared, &[7; 1000], true);
+        assert!(matches!(copy(), Copied::First));
+        assert!((0..100).any(|_| !matches!(copy(), Copied::Yes)));
+        assert!((GATHER..GATHER + 1100).contains(&send.lock().writer.pending()));
+        assert_eq!(send.lock().flush(), Ok(true));
+        assert!(matches!(copy(), Copied::First));
+        connection.sender().send_deferred(outgoing().frame).expect("room");
+        assert!(matches!(copy(), Copied::No));
     }
 
     #[test]

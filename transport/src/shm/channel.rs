@@ -178,7 +178,7 @@ impl Reader {
     }
 
     /// Takes a record, and returns its last `len` bytes.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn take_small(&mut self, record: Record, len: usize) -> Bytes {
         self.ring.skip(record);
         let end = WORD as usize + record.len;

@@ -69,7 +69,7 @@ impl<M: Mine, P: Theirs> RingWriter<M, P> {
     ///
     /// # Panics
     /// If there is no room for it, or the parts have another length.
-    #[inline]
+    #[inline(always)]
     pub(super) fn push<'a>(&mut self, label: u32, len: usize, parts: impl IntoIterator<Item = &'a [u8]>) {
         assert!(self.fits(len), "a record was pushed without room");
         let (mut at, mut left) = (self.written as usize & (M::RING - WORD as usize), len);

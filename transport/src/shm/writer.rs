@@ -112,7 +112,7 @@ impl Writer {
     }
 
     /// Copies a frame without a body into the ring.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn push_small(&mut self, header: &[u8], head: &[u8]) {
         self.ring.push(label(WHOLE, header.len(), head.len()), header.len() + head.len(), [header, head]);
         self.pushed();

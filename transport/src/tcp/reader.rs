@@ -12,11 +12,14 @@ use std::{
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::{Mode, Stream};
+use super::{
+    Mode, Stream,
+    sink::{Destination, Sink},
+};
 use crate::{
     Body, Error, ErrorKind, Frame, RecvBuf, Result,
     buffer::Target,
-    framing::Cut,
+    framing::{Cut, Framer},
     memory::{LARGE, keep},
     proto::header::{PREFIX, decode_prefix},
     small,
@@ -53,40 +56,6 @@ pub(crate) enum ReadEnd {
         /// Whether it closed in the middle of a frame.
         mid_frame: bool,
     },
-}
-
-/// Where the [`Sink`] wants a body.
-pub(crate) enum Destination {
-    /// In memory that it [enlarges](Sink::grow) as the bytes come.
-    Pool,
-    Into(Target),
-    /// It will say so with [`Reader::resume`].
-    Later,
-    Nowhere,
-}
-
-/// Receives the frames of one connection. After an error, the reader must not be used again.
-pub(crate) trait Sink {
-    /// Returns true if memory is chosen for every body, however short.
-    fn wants_plan(&self) -> bool;
-
-    /// Checks the header of the next frame, and returns how many bytes of the payload belong to the head. Only ucrpc's own
-    /// format has headers.
-    fn on_header(&mut self, header: &[u8], payload_len: u64) -> Result<u64>;
-
-    /// Chooses where a body goes that is not empty.
-    fn place(&mut self, head: &Bytes, body_len: u64) -> Result<Destination>;
-
-    /// Enlarges `buf`, which is full and holds the beginning of a part of `len` bytes. Returns `false` if there is no
-    /// memory now; the next read then asks again.
-    fn grow(&mut self, buf: &mut RecvBuf, len: usize, is_body: bool) -> Result<bool>;
-
-    fn on_frame(&mut self, frame: Frame) -> Result<()>;
-
-    /// Does the same for the usual frame, which has no body and has arrived whole.
-    fn on_head(&mut self, head: Bytes) -> Result<()> {
-        self.on_frame(head.into())
-    }
 }
 
 /// The largest head and the largest frame that a peer may send, bytes.
@@ -375,6 +344,9 @@ impl Reader {
             let at = run.len() + *behind - bytes.len();
             sink.on_head(small::cut(run, at..at + head, at + head))?;
             bytes = &bytes[head..];
+            if let (Mode::Foreign(framer), 1..) = (&self.mode, run.len()) {
+                bytes = cut_run(&**framer, self.longest_head as usize, bytes, run, sink)?;
+            }
         }
         Ok(bytes)
     }
@@ -482,6 +454,25 @@ impl Reader {
             What::Pooled(head) => sink.on_frame(Frame { head, body: Body::Bytes(buf.freeze()) }),
         }
     }
+}
+
+/// Delivers the frames without a body that lie in `run`, which is a copy of the first `bytes`. Returns the bytes behind them.
+#[inline(never)]
+fn cut_run<'a>(
+    framer: &dyn Framer,
+    longest: usize,
+    mut bytes: &'a [u8],
+    run: &mut Bytes,
+    sink: &mut impl Sink,
+) -> Result<&'a [u8]> {
+    sink.on_heads(std::iter::from_fn(|| match (!run.is_empty()).then(|| framer.cut(bytes))? {
+        Cut::Frame { head, body: 0 } if head.wrapping_sub(1) < run.len() && head <= longest => {
+            bytes = &bytes[head..];
+            Some(small::cut(run, 0..head, head))
+        }
+        _ => None,
+    }))?;
+    Ok(bytes)
 }
 
 /// Reads into `slices`. Up to `ahead` bytes of `scratch` take the place of the last one, which is empty. Also returns how many bytes it

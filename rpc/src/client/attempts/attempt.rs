@@ -9,6 +9,7 @@ use crate::call::{CallOptions, ResponseMemory};
 use crate::client::balance::{Outcome, Picked};
 use crate::client::connection::{Conn, NotSent};
 use crate::client::mailbox::{MailReceiver, Mailbox};
+use crate::nested;
 
 /// One attempt, on one connection.
 pub(super) struct Attempt {
@@ -23,15 +24,6 @@ pub(super) struct Attempt {
     waited: Duration,
     /// The caller's buffer waits for the attachment.
     lands: bool,
-}
-
-/// What a caller finds when it polls an attempt.
-pub(super) enum Polled {
-    /// The mailbox has the answer.
-    Answer(Mailbox),
-    /// The time to be woken has come without an answer.
-    Due,
-    Pending,
 }
 
 impl Drop for Attempt {
@@ -57,23 +49,36 @@ impl Attempt {
         Self { picked, id, mailbox: Some(mailbox), wake_at, waiting: Waiting::default(), waited, lands }
     }
 
-    /// Takes the answer, or registers the caller, to be woken at `wake_at` at the latest. Before that, the caller may run the
-    /// dispatcher's loop.
-    #[inline]
-    pub(super) fn poll(&mut self, wake_at: Option<Instant>, cx: &Context<'_>) -> Polled {
-        let Some(mailbox) = &mut self.mailbox else { return Polled::Pending };
-        self.picked.conn.sender.poll_loop(&mut self.waiting, cx, &|| mailbox.is_awaited_in_place());
-        match mailbox.poll(cx) {
-            Mail::Sent => {
-                self.mailbox.take().and_then(MailReceiver::into_mailbox).map_or(Polled::Pending, Polled::Answer)
-            }
-            Mail::Nothing if wake_at == self.wake_at => Polled::Pending,
-            Mail::Nothing | Mail::Reminder => {
-                let is_due = self.conn().rearm(self.id, wake_at);
-                self.wake_at = wake_at.filter(|_| !is_due);
-                if is_due { Polled::Due } else { Polled::Pending }
-            }
+    /// Looks for the answer, or registers the caller. Before that, the caller may run the dispatcher's loop.
+    #[inline(always)]
+    pub(super) fn poll_mail(&mut self, cx: &Context<'_>) -> Mail {
+        let Some(mailbox) = &mut self.mailbox else { return Mail::Nothing };
+        let awaited = &*mailbox;
+        self.picked.conn.sender.poll_loop(&mut self.waiting, cx, &move || awaited.is_awaited_in_place());
+        mailbox.poll(cx)
+    }
+
+    /// Takes the mailbox, after the answer was sent.
+    #[inline(always)]
+    pub(super) fn take_mailbox(&mut self) -> Option<Mailbox> {
+        self.mailbox.take()?.into_mailbox()
+    }
+
+    /// Call this after a poll without an answer. Has the caller woken at `wake_at`, or returns true if that time has come.
+    pub(super) fn is_due(&mut self, mail: Mail, wake_at: Option<Instant>) -> bool {
+        if mail == Mail::Nothing && wake_at == self.wake_at {
+            return false;
         }
+        let is_due = self.conn().rearm(self.id, wake_at);
+        self.wake_at = wake_at.filter(|_| !is_due);
+        is_due
+    }
+
+    /// Returns true if the caller has nothing to do until the connection wakes it.
+    #[inline]
+    pub(super) fn only_waits(&self, cx: &Context<'_>) -> bool {
+        let conn = self.conn();
+        !(conn.sender.is_peer_paused() || nested::parks_thread(cx) && conn.dispatcher.is_current())
     }
 
     #[cold]
@@ -90,7 +95,7 @@ impl Attempt {
     }
 
     /// Notes how the attempt ended, this long after the start of the call.
-    #[inline]
+    #[inline(always)]
     pub(super) fn ended(&mut self, outcome: Outcome, latency: Duration) {
         self.picked.report(outcome, || latency.saturating_sub(self.waited));
     }

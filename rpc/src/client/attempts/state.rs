@@ -5,19 +5,23 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use super::attempt::{Attempt, Polled};
+use bytes::Bytes;
+use ucrpc_transport::__private::Mail;
+
+use super::attempt::Attempt;
 use super::extended::{Extended, Opens};
-use crate::call::{AttemptMeta, CallStats, Decoded, MethodName, RawResponse, compress, encode_attempt};
-use crate::client::balance::{Outcome, Picked, Search, outcome_of};
+use crate::call::{AttemptMeta, CallStats, Decoded, MethodName, RawResponse, compress, encode_attempt, plain_request};
+use crate::client::balance::{LastConnection, Outcome, Picked, Search, outcome_of};
 use crate::client::call::RawCall;
 use crate::client::connection::{Conn, NotSent};
 use crate::client::inner::ChannelInner;
 use crate::client::interceptor::Seen;
 use crate::client::mailbox::{Answer, Delivery, Mailbox};
-use crate::client::table::Entered;
+use crate::client::table::{Entered, Refusal, overcrowded};
+use crate::moves::fill;
 use crate::shard::Shard;
 use crate::streams::StreamCore;
-use crate::{Code, Deadline, Status, nested};
+use crate::{Code, Deadline, Status};
 
 /// A call in progress. Dropping it cancels the call.
 pub(in crate::client) struct CallState {
@@ -73,7 +77,7 @@ impl CallState {
     }
 
     /// Runs the interceptors, settles the deadline, and sends the request if a connection is open.
-    pub(in crate::client) fn begin(&mut self, opens: Option<&Opens>) {
+    pub(in crate::client) fn begin(&mut self, opens: Option<&Opens>, last: &mut LastConnection) {
         let channel = &self.channel;
         channel.budget.earn();
         channel.calls.add(Shard::of_this_thread(), 1);
@@ -86,7 +90,7 @@ impl CallState {
                 Err(status) => return self.end_early(status),
             }
         }
-        let Some(picked) = self.channel.pick_first(opens.is_some(), &self.call.options) else {
+        let Some(picked) = self.channel.pick_for_new(last, opens.is_some(), &self.call.options) else {
             self.extended().is_new = true;
             return;
         };
@@ -154,21 +158,25 @@ impl CallState {
         }
         let (sender, mailbox) = self.mailbox.take().unwrap_or_default().open();
         let wake_at = self.wake_at();
-        let Some(entered) = picked.conn.enter(sender, wake_at)? else { return Ok(()) };
+        let entered = match picked.conn.enter(sender, wake_at) {
+            Ok(entered) => entered,
+            Err(Refusal::Ended) => return Ok(()),
+            Err(Refusal::Full) => return Err(NotSent::Connection(overcrowded())),
+        };
         picked.is_sample = entered.is_sample();
         let memory = self.call.options.take_response_memory();
         let lands = memory.map(|memory| picked.conn.lend(entered.id, memory, self.call.options.deadline)).is_some();
-        let sent = self.transmit(&picked.conn, entered, timing);
-        let attempt = || Attempt::new(picked, entered.id, mailbox, wake_at, timing.waited, lands);
-        if let Err(why) = sent {
-            attempt().abandon(&why, &mut self.call.options);
+        if let Err(why) = self.transmit(&picked.conn, entered, timing) {
+            Attempt::new(picked, entered.id, mailbox, wake_at, timing.waited, lands)
+                .abandon(&why, &mut self.call.options);
             return Err(why);
         }
-        match (&self.attempt, &mut self.extended) {
-            (Some(_), Some(extended)) => extended.hedge = Some(attempt()),
-            // Only a hedged call has two attempts at once. An assignment would build this one elsewhere, and move it.
-            _ => std::mem::forget(self.attempt.replace(attempt())),
-        }
+        // Only a hedged call has two attempts at once.
+        let place = match &mut self.extended {
+            Some(extended) if self.attempt.is_some() => &mut extended.hedge,
+            _ => &mut self.attempt,
+        };
+        fill(place, Attempt::new(picked, entered.id, mailbox, wake_at, timing.waited, lands));
         Ok(())
     }
 
@@ -185,6 +193,18 @@ impl CallState {
             None => options.deadline.to_wire(timing.now).map_err(|late| NotSent::Request(late.into()))?,
             known => known,
         };
+        if let Some(metadata) = options.only_metadata().filter(|_| conn.is_settled()) {
+            if let Some(frame) = plain_request(method, message, metadata, entered.id, timeout_ms, limits) {
+                self.stats.count_attempt(frame.len());
+                return conn.send_small(entered, frame);
+            }
+        }
+        self.transmit_any(conn, entered, timeout_ms)
+    }
+
+    #[inline(never)]
+    fn transmit_any(&mut self, conn: &Conn, entered: Entered, timeout_ms: Option<i32>) -> Result<(), NotSent> {
+        let (RawCall { method, message, options }, limits) = (&mut self.call, &self.channel.limits);
         // The first requests of a connection carry the credentials.
         let credentials = if conn.is_settled() { None } else { self.channel.credentials() };
         let meta = AttemptMeta {
@@ -193,8 +213,7 @@ impl CallState {
             signal: conn.signal(),
         };
         let len = encode_attempt(method, message, options, meta, timeout_ms, limits).map_err(NotSent::Request)?;
-        self.stats.attempts += 1;
-        self.stats.bytes_sent += len as u64;
+        self.stats.count_attempt(len);
         conn.send_request(entered, message, &options.attachment)
     }
 
@@ -207,26 +226,25 @@ impl CallState {
     /// Ready with the result of the call, which the interceptors have seen.
     ///
     /// A response is large. The compiler builds it in the caller's place only if nothing that may panic happens in between.
-    #[inline]
+    #[inline(always)]
     pub(in crate::client) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<RawResponse, Status>> {
-        if self.extended.is_some() {
-            return self.poll_to_end(cx);
+        let (Some(attempt), None) = (&mut self.attempt, &self.extended) else { return self.poll_to_end(cx) };
+        match attempt.poll_mail(cx) {
+            Mail::Nothing if attempt.only_waits(cx) => return Poll::Pending,
+            Mail::Sent => self.mailbox = attempt.take_mailbox(),
+            mail => self.extended().is_due = attempt.is_due(mail, self.call.options.deadline.instant()),
         }
-        if !self.poll_attempt(cx) {
-            return if self.only_waits(cx) { Poll::Pending } else { self.poll_to_end(cx) };
-        }
-        let Some(&mut Some((Answer::Decoded(Ok(_)), bytes))) = self.mailbox.as_mut().map(Mailbox::value) else {
+        let Some(&mut Some((Answer::Plain(_), bytes))) = self.mailbox.as_mut().map(Mailbox::value) else {
             return self.poll_to_end(cx);
         };
         self.end_attempt(Outcome::Answered, bytes);
-        match self.take_answer() {
-            Some((Answer::Decoded(Ok(response)), _)) => Poll::Ready(self.succeed(response)),
-            other => {
-                // Dropping it would keep the compiler from moving the response straight to the caller.
-                std::mem::forget(other);
-                unreachable!("the answer was a response above")
-            }
-        }
+        let Some(Some((Answer::Plain(message), _))) = self.mailbox.as_mut().map(Mailbox::value) else {
+            unreachable!("the answer was a plain one above")
+        };
+        let message = std::mem::take(message);
+        // It owns nothing any more.
+        std::mem::forget(self.take_answer());
+        self.succeed(Decoded::new(message, Bytes::new()))
     }
 
     #[inline]
@@ -234,11 +252,19 @@ impl CallState {
         self.mailbox.as_mut()?.value().take()
     }
 
-    /// Goes on with a call that has more to do than to take a successful answer to its only attempt.
+    /// Goes on with a call that has more to do than to take a plain answer to its only attempt.
     #[inline(never)]
     fn poll_to_end(&mut self, cx: &mut Context<'_>) -> Poll<Result<RawResponse, Status>> {
         if self.is_finished {
             return Poll::Ready(Err(Status::new(Code::EINVAL, "the call was polled after its end")));
+        }
+        let answer = self.mailbox.as_mut().map(Mailbox::value);
+        if let (Some(&mut Some((Answer::Decoded(Ok(_)), bytes))), None) = (answer, &self.extended) {
+            self.end_attempt(Outcome::Answered, bytes);
+            let Some((Answer::Decoded(Ok(response)), _)) = self.take_answer() else {
+                unreachable!("the answer was a response above")
+            };
+            return self.succeed(response);
         }
         let result = match self.on_answer() {
             Some(result) => result,
@@ -246,7 +272,7 @@ impl CallState {
         };
         self.cancel();
         let result = match result {
-            Ok(response) => self.succeed(response),
+            Ok(response) => ready!(self.succeed(response)),
             Err(status) => self.fail(status),
         };
         if result.is_err() {
@@ -255,27 +281,17 @@ impl CallState {
         Poll::Ready(result)
     }
 
-    /// Returns true if the call has nothing to do until its connection wakes it.
-    #[inline]
-    fn only_waits(&self, cx: &Context<'_>) -> bool {
-        let (Some(attempt), None) = (&self.attempt, &self.extended) else { return false };
-        let conn = attempt.conn();
-        !(conn.sender.is_peer_paused() || nested::parks_thread(cx) && conn.dispatcher.is_current())
-    }
-
     /// Returns true if the answer of `self.attempt` has come, and is in `self.mailbox` now. Otherwise the connection wakes the caller.
-    #[inline]
     pub(super) fn poll_attempt(&mut self, cx: &Context<'_>) -> bool {
         let wake_at = self.wake_at();
-        match self.attempt.as_mut().map_or(Polled::Pending, |attempt| attempt.poll(wake_at, cx)) {
-            Polled::Answer(mailbox) => {
-                self.mailbox.replace(mailbox).into_iter().for_each(drop);
-                return true;
-            }
-            Polled::Due => self.extended().is_due = true,
-            Polled::Pending => {}
+        let Some(attempt) = &mut self.attempt else { return false };
+        let mail = attempt.poll_mail(cx);
+        if mail == Mail::Sent {
+            self.mailbox = attempt.take_mailbox();
+        } else if attempt.is_due(mail, wake_at) {
+            self.extended().is_due = true;
         }
-        false
+        mail == Mail::Sent
     }
 
     /// Ends `self.attempt` if its answer has come. Returns the result of the call, unless another attempt may bring a better one.
@@ -294,22 +310,25 @@ impl CallState {
     }
 
     /// Ends `self.attempt`, whose answer of so many bytes has left the table.
-    #[inline]
+    #[inline(always)]
     fn end_attempt(&mut self, outcome: Outcome, bytes: u64) {
         let Some(attempt) = &mut self.attempt else { return };
         // A successful call ends here, so `succeed` need not read the clock.
-        self.stats.latency = self.started.elapsed();
+        self.stats.latency = Instant::now().duration_since(self.started);
         self.stats.bytes_received += bytes;
         self.stats.transport = attempt.conn().transport;
         attempt.ended(outcome, self.stats.latency);
         self.attempt = None;
     }
 
-    #[inline]
-    fn succeed(&mut self, response: Decoded) -> Result<RawResponse, Status> {
+    /// Always ready. Wrapping the result later would copy it.
+    #[inline(always)]
+    fn succeed(&mut self, response: Decoded) -> Poll<Result<RawResponse, Status>> {
         self.is_finished = true;
-        let response = response.with_stats(self.stats.clone());
-        if self.interceptors.is_empty() { Ok(response) } else { self.intercept(Ok(response)) }
+        if self.interceptors.is_empty() {
+            return Poll::Ready(Ok(response.with_stats(self.stats.clone())));
+        }
+        Poll::Ready(self.intercept(Ok(response.with_stats(self.stats.clone()))))
     }
 
     fn fail(&mut self, status: Status) -> Result<RawResponse, Status> {
@@ -334,6 +353,14 @@ impl CallState {
         self.extended.as_mut()?.stream.take()
     }
 
+    #[inline(never)]
+    fn give_up(&mut self) {
+        self.cancel();
+        self.reset_stream();
+        let stats = || CallStats { latency: self.started.elapsed(), ..self.stats };
+        self.channel.interceptors.dropped(&mut self.interceptors, stats);
+    }
+
     #[inline]
     fn cancel(&mut self) {
         if self.attempt.is_some() || self.extended.is_some() {
@@ -346,9 +373,8 @@ impl CallState {
 impl Drop for CallState {
     #[inline]
     fn drop(&mut self) {
-        self.cancel();
-        self.reset_stream();
-        let stats = || CallStats { latency: self.started.elapsed(), ..self.stats };
-        self.channel.interceptors.dropped(&mut self.interceptors, stats);
+        if !self.is_finished || self.extended.is_some() {
+            self.give_up();
+        }
     }
 }

@@ -196,7 +196,7 @@ impl EndpointSet {
         let snapshot = self.snapshot.read().ok()?;
         let better = snapshot.whole.open.better_of_any_two(fastrand::u64(..))?;
         let conn = better.server.only.as_ref().filter(|conn| conn.takes_calls() && !better.load.is_outlier())?;
-        let mut picked = Picked::new(conn, better.server.id);
+        let mut picked = Picked::new(conn.clone(), better.server.id);
         picked.is_timed = Some(better.load.begin());
         Some(picked)
     }
@@ -215,7 +215,7 @@ impl EndpointSet {
             return None;
         }
         let picked = match &server.only {
-            Some(conn) if !search.for_stream => Picked::new(conn, server.id),
+            Some(conn) if !search.for_stream => Picked::new(conn.clone(), server.id),
             _ => server.subchannels().pick_next(inner, &mut search.anew())?,
         };
         Some(self.begin(picked, server, search, routing))

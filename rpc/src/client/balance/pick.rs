@@ -1,7 +1,7 @@
 //! Picks a connection for each attempt. In a cluster, the [endpoint set](super::endpoint_set) first chooses the server. Each server learns
 //! how its attempts ended.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Instant;
 
@@ -10,10 +10,35 @@ use super::subchannel::{Found, GONE, Picked};
 use super::subchannels::Search;
 use crate::alarm::Alarm;
 use crate::call::CallOptions;
+use crate::client::connection::Conn;
 use crate::client::inner::ChannelInner;
 use crate::{Code, Deadline, Status, nested};
 
+/// The connection that an earlier call of this thread has picked, perhaps for another channel. It does not keep that open.
+#[derive(Default)]
+pub(crate) struct LastConnection(Weak<Conn>);
+
 impl ChannelInner {
+    /// Does the same as [`Self::pick_first`]. A channel with one connection takes no lock if that is the `last` one: a connection is its
+    /// subchannel's current one for as long as it takes calls.
+    #[inline(always)]
+    pub(crate) fn pick_for_new(
+        self: &Arc<Self>,
+        last: &mut LastConnection,
+        for_stream: bool,
+        options: &CallOptions,
+    ) -> Option<Picked> {
+        let ([only], false) = (self.subchannels.all.as_slice(), self.subchannels.is_pooled || for_stream) else {
+            return self.pick_first(for_stream, options);
+        };
+        let is_current = |conn: &Arc<Conn>| Arc::ptr_eq(&conn.subchannel, only) && conn.takes_calls();
+        let conn = match last.0.upgrade().filter(is_current) {
+            Some(conn) => conn,
+            None => only.open().inspect(|conn| last.0 = Arc::downgrade(conn))?,
+        };
+        Some(Picked::new(conn, only.number))
+    }
+
     /// Picks an open connection for the first attempt of a call.
     #[inline(always)]
     pub(crate) fn pick_first(self: &Arc<Self>, for_stream: bool, options: &CallOptions) -> Option<Picked> {

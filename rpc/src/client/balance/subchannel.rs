@@ -200,6 +200,10 @@ impl Subchannel {
         let is_news = !core.state.is_like(&next);
         let waiters = core.waiters.take_if(|_| !matches!(next, State::Connecting(..)));
         let before = std::mem::replace(&mut core.state, next);
+        if let (State::Ready(conn, _), true) = (&before, is_news) {
+            // Before anybody sees the new state, because calls that remember this connection do not take the lock.
+            conn.retired.store(true, Ordering::Release);
+        }
         drop(core);
         if is_news {
             if let State::Ready(conn, _) = before {
@@ -234,7 +238,7 @@ impl Subchannel {
         if core.is_taken {
             return None;
         }
-        let picked = Picked::new(core.state.usable(for_stream)?, self.number);
+        let picked = Picked::new(core.state.usable(for_stream)?.clone(), self.number);
         core.is_taken = self.is_pooled;
         Some(picked)
     }
@@ -385,12 +389,12 @@ pub(crate) struct Picked {
 
 impl Picked {
     #[inline]
-    pub(crate) fn new(conn: &Arc<Conn>, tried: u32) -> Self {
-        Self { conn: conn.clone(), tried, is_timed: None, is_sample: true, key: 0, is_addressed: false }
+    pub(crate) fn new(conn: Arc<Conn>, tried: u32) -> Self {
+        Self { conn, tried, is_timed: None, is_sample: true, key: 0, is_addressed: false }
     }
 
     /// Tells the server's records how the attempt ended, and how long it took.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn report(&mut self, outcome: Outcome, took: impl Fn() -> Duration) {
         let (subchannel, nanos) = (&*self.conn.subchannel, || took().as_nanos() as u64);
         subchannel.health.note(outcome, self.is_sample.then(nanos));

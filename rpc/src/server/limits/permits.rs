@@ -81,7 +81,7 @@ impl<const SHARDS: usize> Permits<SHARDS> {
     }
 
     /// Returns permits, which may be none. That lets all waiters check again, unless an open shard keeps them.
-    #[inline]
+    #[inline(always)]
     pub(super) fn give(&self, shard: Option<usize>, permits: Load) {
         let word = permits.word();
         let keep = |spare| (spare != CLOSED).then(|| spare + word);

@@ -7,7 +7,7 @@ use crate::call::{Binding, Peer};
 use crate::server::dispatch::Method;
 use crate::server::shared::ServerInner;
 use crate::server::stats::count;
-use crate::wire::Meta;
+use crate::wire::{EncodedNames, Meta};
 use crate::{Code, Status};
 
 /// How many methods a connection remembers.
@@ -23,6 +23,7 @@ struct Entry {
     /// The names as the client writes them.
     service: Box<[u8]>,
     method: Box<[u8]>,
+    encoded: EncodedNames,
     found: Found,
 }
 
@@ -34,6 +35,11 @@ pub(super) struct MethodCache {
 }
 
 impl MethodCache {
+    #[inline]
+    pub(super) fn known(&self) -> impl Iterator<Item = (&EncodedNames, &Found)> {
+        self.entries.iter().map(|entry| (&entry.encoded, &entry.found))
+    }
+
     /// Finds the method of a request. Refuses the call if the server is stopping. The `peer` must be the same each time.
     #[inline]
     pub(super) fn find(&mut self, server: &ServerInner, peer: &Arc<Peer>, meta: &Meta<'_>) -> Result<&Found, Status> {
@@ -59,7 +65,9 @@ impl MethodCache {
         }
         self.entries.truncate(CAPACITY - 1);
         self.entries.reserve_exact(1);
-        self.entries.insert(0, Entry { service: service.as_bytes().into(), method: name.as_bytes().into(), found });
+        let encoded = EncodedNames::new(service, name);
+        self.entries
+            .insert(0, Entry { service: service.as_bytes().into(), method: name.as_bytes().into(), encoded, found });
         Ok(&self.entries[0].found)
     }
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use ucrpc_transport::{Frame, SendError, Sender};
 
 use super::brpc_codes::for_brpc;
-use crate::call::{CallContext, Reply, encode_error, encode_reply, encode_signal};
+use crate::call::{CallContext, Reply, encode_error, encode_signal, encode_success, plain_response};
 use crate::server::ending::CallResult;
 use crate::server::shared::ServerInner;
 use crate::server::unread::Unread;
@@ -223,8 +223,22 @@ impl Replies {
     }
 
     /// Answers with the result of a call. `more` says that other answers follow in this turn.
-    #[inline]
+    #[inline(always)]
     pub(super) fn answer(&mut self, to: ReplyTo, result: &mut CallResult, more: bool) {
+        if let (None, Ok(Reply { result: Ok(message), context })) = (&to.stream, &mut *result) {
+            if context.has_bare_response() && !self.hello_due && !self.has_backlog() {
+                if let Some(frame) = plain_response(message, to.correlation_id, &self.server.limits) {
+                    if self.outbox.sender.send_small(frame, more) {
+                        return;
+                    }
+                }
+            }
+        }
+        self.answer_any(to, result, more);
+    }
+
+    #[inline(never)]
+    fn answer_any(&mut self, to: ReplyTo, result: &mut CallResult, more: bool) {
         let Reply { result, context } = match result {
             Ok(reply) => reply,
             Err(status) => return self.refuse(to, status),
@@ -234,13 +248,14 @@ impl Replies {
         }
         let (id, signal, limits) = (to.correlation_id, self.signal(), &self.server.limits);
         let head = match result {
-            Ok(message) => match encode_reply(message, context, id, signal, limits) {
-                Ok(_)
-                    if to.stream.is_none() && !self.has_backlog() && message.send_small(&self.outbox.sender, more) =>
-                {
-                    return;
+            Ok(message) => match encode_success(message, context.response_parts(), id, signal, limits) {
+                Ok(_) => {
+                    let small = message.small().filter(|_| to.stream.is_none() && !self.has_backlog());
+                    if small.is_some_and(|frame| self.outbox.sender.send_small(frame, more)) {
+                        return;
+                    }
+                    Ok(message.head())
                 }
-                Ok(_) => Ok(message.head()),
                 Err(status) => Err(encode_error(&status, id, signal, limits)),
             },
             Err(status) => Err(encode_error(&self.for_caller(status), id, signal, limits)),
@@ -249,7 +264,6 @@ impl Replies {
     }
 
     /// Sends a response through the outbox or inside its stream. `head` is that of a success or of an error.
-    #[inline(never)]
     fn queue_answer(&mut self, to: ReplyTo, head: Result<Head, Bytes>, context: &mut CallContext) {
         let (head, attachment, accepted) = match head {
             Ok(head) => {

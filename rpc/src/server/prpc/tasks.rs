@@ -11,7 +11,6 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Wake, Waker, ready};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use slab::Slab;
 use ucrpc_transport::{lock::Mutex, more_tasks, spawn_local};
 
@@ -20,13 +19,14 @@ use super::one_at_a_time::OneAtATime;
 use super::replies::{Replies, ReplyTo};
 use crate::Status;
 use crate::call::shutdown::ServerPhase;
-use crate::call::{CallContext, Deadline};
+use crate::call::{Deadline, Reply};
 use crate::codec::CompressType;
 use crate::server::dispatch::{Admitted, Call};
 use crate::server::ending::given_up;
 use crate::server::queued::QueueFull;
 use crate::server::runtime;
 use crate::server::slot::CallSlot;
+use crate::server::traced::Input;
 
 /// A task without a call ends after this time, so that an idle connection keeps no memory for its last burst.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -80,22 +80,27 @@ impl CallTasks {
     }
 
     /// Runs a call's handler, and answers if it ends at once. `more` says that other answers follow in this turn.
-    #[inline]
+    #[inline(always)]
     pub(super) fn start(
         &mut self,
-        call: Admitted<'_>,
-        context: CallContext,
-        message: Bytes,
+        call: &mut Admitted<'_>,
+        input: &mut Input,
         to: ReplyTo,
         more: bool,
         session: &Waker,
     ) {
         let waker = self.idle.back().and_then(|task| self.tasks[*task].waker.as_ref()).unwrap_or(session);
-        let (unread, mut ended) = (self.replies.pausing(&to), None);
-        if let Some(call) = call.start(context, message, unread, &mut ended, &mut Context::from_waker(waker)) {
-            self.keep(call, to);
-        } else if let Some(result) = &mut ended {
+        let mut ended = None;
+        if let Some(call) = call.start(input, self.replies.pausing(&to), &mut ended, &mut Context::from_waker(waker)) {
+            return self.keep(call, to);
+        }
+        if let Some(result) = &mut ended {
             self.replies.answer(to, result, more);
+        }
+        // Taken apart here, a reply needs three destructors fewer.
+        if let Some(Ok(Reply { result: Ok(message), context })) = ended {
+            drop(message);
+            drop(context);
         }
     }
 
@@ -103,19 +108,19 @@ impl CallTasks {
     #[cold]
     pub(super) fn queue(
         &mut self,
-        call: Admitted<'_>,
-        context: CallContext,
-        message: Bytes,
+        call: &mut Admitted<'_>,
+        input: &mut Input,
         how: CompressType,
         to: ReplyTo,
     ) -> Option<QueueFull> {
+        let (context, message) = input.take()?;
         let (call, full) = call.queue(context, message, how);
         self.keep(call, to);
         full
     }
 
     /// Gives a call to the last idle task, or to a new one.
-    #[inline(always)]
+    #[inline(never)]
     fn keep(&mut self, call: Call, to: ReplyTo) {
         self.replies.say_running(&to);
         let task = self.idle.pop_back().unwrap_or_else(|| self.spawn());

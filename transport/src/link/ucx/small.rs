@@ -11,7 +11,7 @@ use crate::{
 
 impl UcxLink {
     /// Adds a frame to the batch, which [takes](super::batch::Batch::takes) it. Its credit has been taken.
-    #[inline]
+    #[inline(always)]
     pub(super) fn collect(&mut self, core: &mut ConnCore, io: &mut Io, head: &[u8], body: &[u8]) -> Result<()> {
         if self.batch.records.len() + RECORD_HEADER + head.len() + body.len() > MAX_PAYLOAD {
             self.flush(core, io)?;
@@ -25,7 +25,7 @@ impl UcxLink {
     }
 
     /// Sends a frame whose credit has been taken. If `more` follow, it may wait for them until the end of the turn.
-    #[inline]
+    #[inline(always)]
     pub(super) fn send_copy(&mut self, core: &mut ConnCore, io: &mut Io, parts: [&[u8]; 2], more: bool) -> Result<()> {
         let ([head, body], was_empty) = (parts, self.batch.is_empty());
         if (was_empty && !more) || !self.batch.takes(head.len() + body.len()) {

@@ -189,7 +189,7 @@ impl ManagedWorker {
     }
 
     /// Calls UCX until it produces an event or has no work left, but at most `most` times.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn progress(&mut self, most: usize) -> bool {
         let mut worked = false;
         for _ in 0..most {

@@ -206,7 +206,7 @@ impl Dialler {
         let is_stale = || inner.credentials() != credentials;
         let core = if self.current.is_none() && subchannel.membership.is_none() {
             let fits = |for_stream: bool| (!for_stream || upgrade == Upgrade::None) && !is_stale();
-            let picked = || Picked::new(conn, subchannel.number);
+            let picked = || Picked::new(conn.clone(), subchannel.number);
             inner.queue.send_and_lock(&|for_stream, _| fits(for_stream).then(picked), || self.lock())
         } else {
             self.lock()

@@ -1,0 +1,323 @@
+//! What a session does with each frame: it starts, parks or refuses a request, and passes on signals and the frames of streams.
+
+use std::mem;
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
+
+use bytes::{Buf, Bytes};
+use ucrpc_transport::{Body, Frame};
+
+use super::{Boxed, Gate, Resumed, Session, Turn};
+use crate::call::shutdown::ServerPhase;
+use crate::call::{Attachment, CallContext, Deadline, bad_request, check_request, encode_signal};
+use crate::codec::CompressType;
+use crate::moves::drop_rare;
+use crate::server::dispatch::Method;
+use crate::server::prpc::arrivals::Arrivals;
+use crate::server::prpc::methods::Found;
+use crate::server::prpc::replies::{Replies, ReplyTo};
+use crate::server::prpc::tasks::CallTasks;
+use crate::server::queued::QueueFull;
+use crate::server::shared::ServerInner;
+use crate::server::stats::count;
+use crate::server::traced::Input;
+use crate::server::unpack;
+use crate::shard::LocalArc;
+use crate::side::{LARGE, LARGE_IN_STREAM, is_control};
+use crate::streams::{Offered, OpeningEnd, StreamHost, decode_head_inline, split_payload};
+use crate::wire::{Incoming, Layout, Meta, PlainRequest, Signal, WireError};
+use crate::{Code, Status};
+
+/// A request that is ready for admission.
+struct Request<'a> {
+    method: &'a Method,
+    input: Input,
+    /// How its message is still compressed.
+    compression: CompressType,
+    read: Instant,
+}
+
+impl<'a> Request<'a> {
+    #[inline(always)]
+    fn new(method: &'a Method, context: CallContext, message: Bytes, read: Instant) -> Self {
+        Self { method, input: Some((context, message)), compression: CompressType::None, read }
+    }
+}
+
+impl Session {
+    /// Handles a frame without a body. A client whose method is known has passed the gate.
+    #[inline(always)]
+    pub(super) fn on_head(&mut self, mut head: Bytes, at: Instant, turn: &mut Turn<'_>) {
+        let server = &*self.server;
+        let is_small = (head.len() as u64) < LARGE && head.len() <= server.max_message;
+        if !is_small || server.life.phase() != ServerPhase::Running {
+            return self.on_frame(head, Body::Empty, at, turn);
+        }
+        let Some((plain, found)) = PlainRequest::decode(&head, &server.limits, self.methods.known()) else {
+            return self.on_frame(head, Body::Empty, at, turn);
+        };
+        let to = ReplyTo { correlation_id: plain.correlation_id, stream: None };
+        let context = CallContext::plain(&found.binding, plain.user_fields, Deadline::from_wire(plain.timeout_ms, at));
+        head.advance(plain.message_at);
+        let mut request = Request::new(&found.method, context, head, at);
+        if let Some(parked) = turn.start(&mut self.arrivals, &self.server, &mut request, to) {
+            self.parked = Some(parked);
+        }
+        drop_rare(request.input);
+    }
+
+    /// Handles a frame. A request is refused, started, or parked.
+    #[inline(never)]
+    pub(super) fn on_frame(&mut self, head: Bytes, body: Body, at: Instant, turn: &mut Turn<'_>) {
+        let mut meta = Meta::default();
+        let layout = match decode_head_inline(&head, body.len() as usize, &self.server.limits, &mut meta) {
+            Ok(Incoming::Call(layout)) if meta.request.is_some() => layout,
+            incoming => return self.on_other((incoming, &meta), &head, body, at, turn.tasks),
+        };
+        let replies = &mut turn.tasks.replies;
+        if !self.lets_in(&meta, replies) {
+            return self.stop_at_gate(&meta, Frame::new(head.clone(), body), at, replies);
+        }
+        if layout.frame_len() >= LARGE {
+            self.sides(replies).inspect(|sides| sides.note_large(layout.frame_len()));
+        }
+        let (server, to) = (&self.server, reply_to(&meta, replies));
+        let Found { method, binding } = match self.methods.find(server, &self.peer, &meta) {
+            Ok(found) => found,
+            Err(status) => return replies.refuse(to, &status),
+        };
+        let deadline = Deadline::from_wire(meta.request.as_ref().and_then(|request| request.timeout_ms), at);
+        let mut context = CallContext::received(binding.clone(), &meta, deadline);
+        if let Some(offered) = to.stream.clone() {
+            let (streams, streaming) = (replies.streams.clone(), server.streaming);
+            context.set_carrier(StreamHost { streams, streaming, offered, accepted: Vec::new() });
+        }
+        let needs_check = meta.compress_type | meta.checksum_type | meta.content_type != 0
+            || layout.message_len as usize > server.max_message;
+        let mut compression = CompressType::None;
+        let (mut message, attachment) = split(&head, body, layout);
+        if needs_check {
+            // This can cost much, so ask first whether the server takes calls at all.
+            let admitted = self.arrivals.admit(turn.frames, (server, method), (at, deadline), 0).map(drop);
+            let how = admitted.and_then(|()| check_request(&meta, &message, attachment.arrived()));
+            match how.and_then(|how| decompress(how, &mut message, server.max_message, &mut self.unpacked)) {
+                Ok(None) => {}
+                Ok(Some(how)) if server.handlers.workers().is_some() => compression = how,
+                Ok(Some(how)) => {
+                    let (server, method, on) = (server.clone(), method.clone(), self.sender.dispatcher());
+                    attach(&mut context, attachment, &server, &method);
+                    self.parked = Some(Box::pin(async move {
+                        let message =
+                            unpack::elsewhere(server.shared(), &on, how, message, |error| bad_request(error)).await;
+                        Resumed::Unpacked(method, context, to, message, at)
+                    }));
+                    return;
+                }
+                Err(status) => return replies.refuse(to, &status),
+            }
+        }
+        attach(&mut context, attachment, server, method);
+        let mut request = Request { compression, ..Request::new(method, context, message, at) };
+        self.parked = turn.start(&mut self.arrivals, server, &mut request, to);
+    }
+
+    /// Notes what a request says about its client. Returns false if it has to [stop at the gate](Self::stop_at_gate).
+    #[inline]
+    fn lets_in(&self, meta: &Meta<'_>, replies: &mut Replies) -> bool {
+        if meta.signal == Signal::Hello && !replies.is_ucrpc {
+            (replies.is_ucrpc, replies.hello_due) = (true, true);
+        }
+        matches!(self.gate, Gate::Open)
+    }
+
+    /// Handles a frame that is no valid request.
+    #[inline]
+    fn on_other(
+        &mut self,
+        (incoming, meta): (Result<Incoming, WireError>, &Meta<'_>),
+        head: &Bytes,
+        body: Body,
+        at: Instant,
+        tasks: &mut CallTasks,
+    ) {
+        // Even a request that is refused says who the client is, because later ones need not repeat it.
+        if meta.request.is_some() && !self.lets_in(meta, &mut tasks.replies) {
+            return self.stop_at_gate(meta, Frame::new(head.clone(), body), at, &mut tasks.replies);
+        }
+        let (streams, sides) = (&tasks.replies.streams, self.sides(&tasks.replies));
+        let status = match incoming {
+            _ if matches!(body, Body::Pending(_)) => {
+                return self.disconnect(&"the application's planner left a body at the client");
+            }
+            Err(error) => return self.disconnect(&error),
+            Ok(Incoming::Stream(stream)) => {
+                let (_, data) = split_payload(head.clone(), body.into_bytes().unwrap_or_default(), stream.layout);
+                sides
+                    .filter(|_| data.len() as u64 >= LARGE_IN_STREAM)
+                    .inspect(|sides| sides.note_large(data.len() as u64));
+                // A server makes no calls, so no stream brings it a response.
+                if let Some(OpeningEnd::Dropped(..)) = streams.on_frame(&stream.meta, data) {
+                    streams.disown(&stream.meta);
+                }
+                return self.backpressure.check(streams);
+            }
+            Ok(Incoming::Refused(refused)) => {
+                let status = refused.to_status(Code::EREQUEST, "request", "server", &streams.dispatcher);
+                if let Some(stream) = &refused.stream {
+                    return drop(streams.refuse(stream, status));
+                }
+                if meta.request.is_none() {
+                    // It does not say whom to answer.
+                    log!(debug, peer = self.peer.remote(), %status, "a client sent an invalid frame, which is skipped");
+                }
+                meta.request.map(|_| status)
+            }
+            Ok(Incoming::Call(_)) if meta.signal == Signal::Cancel => return tasks.cancel(meta.correlation_id),
+            Ok(Incoming::Call(layout)) if sides.is_some() && is_control(meta) => {
+                let (message, _) = split_payload(head.clone(), body.into_bytes().unwrap_or_default(), layout);
+                return sides.into_iter().for_each(|sides| sides.on_control(message.clone()));
+            }
+            Ok(Incoming::Call(_)) if meta.response.is_some() || meta.signal != Signal::None => None,
+            Ok(Incoming::Call(_)) => Some(Status::new(Code::EREQUEST, "the frame has no request")),
+        };
+        count(&self.server.counters.bad_frames);
+        if let Some(status) = status {
+            tasks.replies.refuse(reply_to(meta, &tasks.replies), &status);
+        }
+    }
+
+    #[cold]
+    fn disconnect(&mut self, error: &dyn std::fmt::Display) {
+        log!(debug, peer = self.peer.remote(), %error, "a client sent an invalid frame, and is disconnected");
+        count(&self.server.counters.bad_frames);
+        self.sender.abort();
+        self.is_broken = true;
+    }
+
+    /// Parks the first request until the authenticator has answered, and refuses those of a client that is not let in.
+    #[cold]
+    fn stop_at_gate(&mut self, meta: &Meta<'_>, frame: Frame, at: Instant, replies: &mut Replies) {
+        let Gate::Refused(status) = &self.gate else {
+            let (server, peer, on) = (self.server.clone(), self.peer.clone(), self.sender.dispatcher());
+            // A copy, because an identity that keeps them must not keep the buffer of the request.
+            let credentials = Bytes::copy_from_slice(meta.authentication_data.unwrap_or_default());
+            let asking = async move { Resumed::Identified(frame, server.identify(credentials, &peer, &on).await, at) };
+            return self.parked = Some(Box::pin(asking));
+        };
+        let closes = status.code() == Code::ERPCAUTH || !replies.is_ucrpc;
+        if !closes && !mem::replace(&mut self.told, true) {
+            // The client may be a good one. It closes the connection itself, so that each of its calls gets this answer.
+            replies.push(encode_signal(Signal::GoAway, 0));
+        }
+        replies.refuse(reply_to(meta, replies), status);
+        replies.flush(false);
+        if closes {
+            self.close();
+        }
+    }
+
+    /// Goes on with the request that was parked.
+    pub(super) fn resume(&mut self, resumed: Resumed, turn: &mut Turn<'_>) {
+        self.parked = None;
+        match resumed {
+            Resumed::Dequeued => {}
+            Resumed::Identified(Frame { head, body }, verdict, at) => {
+                let verdict = verdict.map(|identity| Arc::make_mut(&mut self.peer).set_identity(identity));
+                self.gate = verdict.map_or_else(|status| Gate::Refused(Box::new(status)), |()| Gate::Open);
+                self.on_frame(head, body, at, turn);
+            }
+            Resumed::Unpacked(method, context, to, message, at) => {
+                match message.and_then(|it| self.server.check_running().map(|()| it)) {
+                    Ok(message) => unpack::serve(|| {
+                        let mut request = Request::new(&method, context, message, at);
+                        self.parked = turn.start(&mut self.arrivals, &self.server, &mut request, to);
+                    }),
+                    Err(status) => turn.tasks.replies.refuse(to, &status),
+                }
+            }
+        }
+    }
+}
+
+impl Turn<'_> {
+    /// Runs a call's handler until it ends or has to wait, if the server admits the call. Returns what the session has to wait
+    /// for before its next frame.
+    #[inline(never)]
+    fn start(
+        &mut self,
+        arrivals: &mut Arrivals,
+        server: &LocalArc<ServerInner>,
+        request: &mut Request<'_>,
+        to: ReplyTo,
+    ) -> Option<Boxed<Resumed>> {
+        let &mut Request { method, ref mut input, compression, read } = request;
+        let (context, message) = input.as_ref()?;
+        let bytes = message.len() + context.attachment_len();
+        let mut call = match arrivals.admit(self.frames, (server, method), (read, context.deadline()), bytes) {
+            Ok(call) => call,
+            Err(status) => {
+                self.tasks.replies.refuse(to, &status);
+                return None;
+            }
+        };
+        if !call.has_place() || compression != CompressType::None {
+            return self.tasks.queue(&mut call, input, compression, to).map(until_dequeued);
+        }
+        self.tasks.start(&mut call, input, to, self.frames.left() > 0, self.cx.waker());
+        None
+    }
+}
+
+/// Applies backpressure until the call that has found the queue full has left it.
+#[cold]
+fn until_dequeued(full: QueueFull) -> Boxed<Resumed> {
+    Box::pin(async move {
+        _ = full.over.await;
+        Resumed::Dequeued
+    })
+}
+
+/// The message and the attachment of a request.
+fn split(head: &Bytes, body: Body, layout: Layout) -> (Bytes, Attachment) {
+    match body {
+        // `OnDemand` has looked at the head, and left the attachment at the client.
+        Body::Pending(body) => (head.slice(layout.message_at().min(head.len())..), Attachment::AtClient(body)),
+        body => {
+            let (message, attachment) = split_payload(head.clone(), body.into_bytes().unwrap_or_default(), layout);
+            (message, Attachment::Here(attachment))
+        }
+    }
+}
+
+fn attach(context: &mut CallContext, attachment: Attachment, server: &ServerInner, method: &Method) {
+    context.set_request_attachment(if server.is_on_demand(method.called) {
+        attachment.on_demand()
+    } else {
+        attachment
+    });
+}
+
+/// Decompresses a message in place, and adds the bytes to `work`. Returns how it is still compressed if that would take long.
+#[inline(never)]
+fn decompress(
+    how: CompressType,
+    message: &mut Bytes,
+    max: usize,
+    work: &mut usize,
+) -> Result<Option<CompressType>, Status> {
+    if how == CompressType::None {
+        return how.decompress(message.clone(), max).map(|_| None).map_err(|error| bad_request(&error));
+    }
+    *work += message.len();
+    let Some(result) = unpack::at_once(how, message, max) else { return Ok(Some(how)) };
+    *message = result.map_err(|error| bad_request(&error))?;
+    *work += message.len();
+    Ok(None)
+}
+
+#[inline]
+fn reply_to(meta: &Meta<'_>, replies: &Replies) -> ReplyTo {
+    let (correlation_id, signal) = (meta.correlation_id, if replies.is_ucrpc { Signal::Hello } else { Signal::None });
+    let offered = |client| Arc::new(Offered { client, correlation_id, signal, opened: OnceLock::new() });
+    ReplyTo { correlation_id, stream: meta.stream_settings.as_ref().map(|settings| offered(settings.stream_id)) }
+}

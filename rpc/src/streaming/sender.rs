@@ -1,0 +1,94 @@
+//! The producer's end of `Streaming::channel`.
+//!
+//! Messages wait in a queue, from which a task writes them in bursts. Where the two sides of a call take turns, there is nothing to batch,
+//! and waking that task would take longer than the round trip. The sender then writes its message itself.
+
+use std::panic::AssertUnwindSafe;
+use std::sync::{Arc, OnceLock, Weak};
+
+use prost::Message;
+use tokio::sync::mpsc;
+
+use super::time_slice::TimeSlice;
+use crate::streams::{Produced, StreamCore};
+use crate::wire::{MessageBuf, SHORT_DATA};
+use crate::{Code, Status};
+
+/// What a sender shares with the reader of its queue.
+pub(super) struct SenderState<T> {
+    pub(super) end: OnceLock<Result<(), Status>>,
+    destination: OnceLock<Destination<T>>,
+}
+
+struct Destination<T> {
+    /// A sender that outlives its call must not keep the connection open. The stream's lock survives panics.
+    stream: AssertUnwindSafe<Weak<StreamCore>>,
+    encode_short: fn(&T) -> Option<MessageBuf>,
+}
+
+impl<T: Message> SenderState<T> {
+    pub(super) fn connect(&self, stream: &Arc<StreamCore>) {
+        let encode_short = |message: &T| (message.encoded_len() <= SHORT_DATA).then(|| MessageBuf::encode(message, 0));
+        _ = self.destination.set(Destination { stream: AssertUnwindSafe(Arc::downgrade(stream)), encode_short });
+    }
+}
+
+/// Sends the messages of a [`Streaming`](crate::Streaming) from another task. Call [`Self::finish`] after the last one: if the sender is
+/// dropped before, the reader gets an error.
+pub struct StreamSender<T> {
+    messages: mpsc::Sender<T>,
+    slice: TimeSlice,
+    state: Arc<SenderState<T>>,
+    produced: Produced,
+}
+
+impl<T> StreamSender<T> {
+    pub(super) fn new(messages: mpsc::Sender<T>) -> (Self, Arc<SenderState<T>>) {
+        let state = Arc::new(SenderState { end: OnceLock::new(), destination: OnceLock::new() });
+        (Self { messages, slice: TimeSlice::default(), state: state.clone(), produced: Produced::default() }, state)
+    }
+
+    /// Sends a message. Waits until there is room for it.
+    ///
+    /// # Errors
+    ///
+    /// [`Code::ECANCELED`] if nobody reads the stream any more. A client gets this whenever its call has ended, so read the
+    /// replies to learn why.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped before it is ready, the message is not sent.
+    pub async fn send(&mut self, message: T) -> Result<(), Status> {
+        if !self.send_in_turn(&message) {
+            std::future::poll_fn(|cx| self.slice.poll(cx)).await;
+            let queued = self.messages.send(message).await;
+            queued.map_err(|_| Status::new(Code::ECANCELED, "nobody reads the stream any more"))?;
+        }
+        self.produced.messages += 1;
+        Ok(())
+    }
+
+    #[inline]
+    fn send_in_turn(&mut self, message: &T) -> bool {
+        let is_idle = self.messages.capacity() == self.messages.max_capacity() && !self.messages.is_closed();
+        let Some(to) = self.state.destination.get().filter(|_| is_idle) else { return false };
+        to.stream.upgrade().is_some_and(|stream| stream.send_in_turn(&mut self.produced, || (to.encode_short)(message)))
+    }
+
+    /// Waits until nobody reads the stream any more.
+    pub async fn closed(&self) {
+        self.messages.closed().await;
+    }
+
+    /// Says that the messages are complete.
+    pub fn finish(self) {
+        let _ = self.state.end.set(Ok(()));
+    }
+
+    /// Ends the stream with an error, after the messages that were sent.
+    pub fn fail(self, status: Status) {
+        let _ = self.state.end.set(Err(status));
+    }
+}
+
+debug!(StreamSender<T>, |this| capacity: this.messages.max_capacity());

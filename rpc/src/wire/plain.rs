@@ -1,0 +1,195 @@
+//! Reads a *plain* frame: a request with nothing but names, a timeout and metadata, or a successful response with nothing but a
+//! message. Almost all small calls consist of two such frames.
+//!
+//! This reports no errors. It leaves each frame that it does not recognise to [`locate`](super::locate), which reads plain frames in
+//! the same way, but has to fill a whole [`Meta`](super::Meta).
+
+use super::header::{FRAME_HEADER_LEN, Header};
+use super::meta::SUCCESS;
+use super::pb::{Reader, Writer};
+use super::{Limits, PrpcHead, RequestMeta, ResponseMeta, RpcMeta, Step, UserFields, parse};
+
+/// The meta of a whole call's frame within `limits`.
+#[inline(always)]
+fn meta_of<'a>(frame: &'a [u8], limits: &Limits) -> Option<&'a [u8]> {
+    let header = Header::decode(frame).filter(|header| header.is_prpc)?;
+    let meta = frame[FRAME_HEADER_LEN..].get(..header.meta as usize)?;
+    (header.frame_len() == frame.len() as u64 && header.is_within(limits)).then_some(meta)
+}
+
+/// A plain response.
+pub(crate) struct PlainResponse {
+    pub(crate) correlation_id: i64,
+    pub(crate) message_at: usize,
+}
+
+impl PlainResponse {
+    #[inline(always)]
+    pub(crate) fn decode(frame: &[u8], limits: &Limits) -> Option<Self> {
+        /// The field `response`, with the code of success.
+        const BEGINNING: [u8; 4] = [0x12, SUCCESS.len() as u8, SUCCESS[0], SUCCESS[1]];
+
+        let meta = meta_of(frame, limits)?;
+        let mut reader = Reader::new(meta.strip_prefix(&BEGINNING)?);
+        let correlation_id = reader.take_number(4)? as i64;
+        reader.is_empty().then_some(Self { correlation_id, message_at: FRAME_HEADER_LEN + meta.len() })
+    }
+}
+
+/// The names of a method, as a request has them. Comparing them takes the place of decoding them.
+pub(crate) struct EncodedNames(Box<[u8]>);
+
+impl EncodedNames {
+    pub(crate) fn new(service_name: &str, method_name: &str) -> Self {
+        let names = RequestMeta { service_name, method_name, ..RequestMeta::default() };
+        let mut count = Writer::default();
+        names.write(&mut count);
+        let mut bytes = vec![0; count.len()];
+        names.write(&mut Writer::new(&mut bytes));
+        Self(bytes.into())
+    }
+}
+
+/// Finds the method whose names a request begins with. Returns the rest of the request too.
+#[inline(always)]
+fn strip_names<'a, 'k, M>(
+    request: &'a [u8],
+    known: impl Iterator<Item = (&'k EncodedNames, M)>,
+) -> Option<(&'a [u8], M)> {
+    for (names, method) in known {
+        if let Some(rest) = request.strip_prefix(&*names.0) {
+            return Some((rest, method));
+        }
+    }
+    None
+}
+
+/// A plain request.
+pub(crate) struct PlainRequest<'a> {
+    pub(crate) correlation_id: i64,
+    pub(crate) timeout_ms: Option<i32>,
+    pub(crate) user_fields: UserFields<'a>,
+    pub(crate) message_at: usize,
+}
+
+impl<'a> PlainRequest<'a> {
+    /// Reads a request to one of the `known` methods, and says to which.
+    #[inline(always)]
+    pub(crate) fn decode<'k, M>(
+        frame: &'a [u8],
+        limits: &Limits,
+        known: impl Iterator<Item = (&'k EncodedNames, M)>,
+    ) -> Option<(Self, M)> {
+        let meta = meta_of(frame, limits)?;
+        let mut reader = Reader::new(meta);
+        let request = reader.take_bytes(1)?;
+        let correlation_id = reader.take_number(4)? as i64;
+        let entries = reader.rest();
+        let user_fields =
+            if entries.is_empty() { UserFields::default() } else { UserFields::decode_only(entries, limits)? };
+        let (rest, method) = strip_names(request, known)?;
+        let mut rest = Reader::new(rest);
+        let timeout_ms = if rest.is_empty() { None } else { Some(rest.take_number(8)? as i32) };
+        let message_at = FRAME_HEADER_LEN + meta.len();
+        rest.is_empty().then_some((Self { correlation_id, timeout_ms, user_fields, message_at }, method))
+    }
+}
+
+/// For tests and fuzzing: returns true if `frame` is a plain one.
+///
+/// # Panics
+///
+/// If the full decoder reads such a frame in another way.
+pub fn check_plain(frame: &[u8], limits: &Limits) -> bool {
+    let full = if let Ok(Step::Prpc(full)) = parse(frame, limits) { Some(full) } else { None };
+    let own = full.as_ref().and_then(|full| full.meta.request).map(|own| (own.service_name, own.method_name));
+    let known =
+        [("kv.Store", "Get"), own.unwrap_or_default()].map(|names| (EncodedNames::new(names.0, names.1), names));
+    let request = PlainRequest::decode(frame, limits, known.iter().map(|(encoded, names)| (encoded, *names)));
+    let (plain, message_at) = match (request, PlainResponse::decode(frame, limits)) {
+        (Some((plain, (service_name, method_name))), _) => {
+            let PlainRequest { correlation_id, timeout_ms, user_fields, message_at } = plain;
+            let request = Some(RequestMeta { service_name, method_name, timeout_ms, ..RequestMeta::default() });
+            (RpcMeta { request, correlation_id, user_fields, ..RpcMeta::default() }, message_at)
+        }
+        (None, Some(PlainResponse { correlation_id, message_at })) => {
+            (RpcMeta { response: Some(ResponseMeta::default()), correlation_id, ..RpcMeta::default() }, message_at)
+        }
+        (None, None) => return false,
+    };
+    let PrpcHead { layout, meta } = full.expect("a plain frame is valid");
+    assert_eq!((plain, message_at, frame.len()), (meta, layout.message_at(), layout.head_len()));
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::wire::MessageBuf;
+
+    const LIMITS: Limits = Limits::DEFAULT;
+
+    fn any_number(random: &mut fastrand::Rng) -> i64 {
+        random.i64(..) >> random.u32(..64)
+    }
+
+    /// Also checks that both encoders write the same frame.
+    fn any_plain_frame(random: &mut fastrand::Rng) -> Vec<u8> {
+        let text = |len| Bytes::from(vec![b'x'; len]);
+        let entries: Vec<_> =
+            (0..random.u8(..3)).map(|_| (text(random.usize(..20)), text(random.usize(..100)))).collect();
+        let mut meta = RpcMeta { correlation_id: any_number(random), ..RpcMeta::default() };
+        if random.bool() {
+            let timeout_ms = random.bool().then(|| any_number(random) as i32);
+            let method_name = ["Get", "GetAll"][random.usize(..2)];
+            meta.request =
+                Some(RequestMeta { service_name: "kv.Store", method_name, timeout_ms, ..Default::default() });
+            meta.user_fields = entries.as_slice().into();
+        } else {
+            meta.response = Some(ResponseMeta::default());
+        }
+        let mut message = MessageBuf::copy_from_slice(&text(random.usize(..8)), 0);
+        let frame = message.place_short(&meta, &LIMITS).expect("a short frame").to_vec();
+        assert_eq!(frame, message.into_head(&meta, 0, &LIMITS).unwrap().bytes);
+        frame
+    }
+
+    #[test]
+    fn plain_frames_are_recognised_and_changed_ones_are_read_as_the_full_decoder_reads_them() {
+        let mut random = fastrand::Rng::with_seed(47);
+        let mut recognised = 0;
+        for _ in 0..50_000 {
+            let mut frame = any_plain_frame(&mut random);
+            assert!(check_plain(&frame, &LIMITS), "{frame:x?}");
+            for _ in 0..random.u8(1..3) {
+                let at = random.usize(..frame.len());
+                frame[at] = if random.bool() { random.u8(..) } else { frame[at] ^ 1 << random.u8(..8) };
+            }
+            recognised += usize::from(check_plain(&frame, &LIMITS));
+        }
+        assert!((5_000..45_000).contains(&recognised), "both outcomes are tested: {recognised}");
+    }
+
+    #[test]
+    fn a_frame_is_plain_exactly_up_to_each_limit() {
+        let mut random = fastrand::Rng::with_seed(1);
+        for _ in 0..1_000 {
+            let frame = any_plain_frame(&mut random);
+            let Ok(Step::Prpc(PrpcHead { layout, meta })) = parse(&frame, &LIMITS) else { panic!("a valid frame") };
+            let exact = Limits {
+                max_body_size: layout.meta_len + layout.message_len,
+                max_meta_size: layout.meta_len,
+                max_user_fields: meta.user_fields.len(),
+                ..LIMITS
+            };
+            assert!(check_plain(&frame, &exact));
+            assert!(!check_plain(&frame, &Limits { max_body_size: exact.max_body_size - 1, ..exact }));
+            assert!(!check_plain(&frame, &Limits { max_meta_size: exact.max_meta_size - 1, ..exact }));
+            if let Some(max_user_fields) = exact.max_user_fields.checked_sub(1) {
+                assert!(!check_plain(&frame, &Limits { max_user_fields, ..exact }));
+            }
+        }
+    }
+}
