@@ -1,22 +1,21 @@
-//! What the cases share: two dispatchers, a pair of connections, and another process.
-
-use std::{
-    io::{BufRead, BufReader},
-    process::{Child, Command, Stdio},
-};
+//! This suite's part of the test bed: its backends, pairs of connections, and a process that echoes.
 
 use bytes::Bytes;
 use ucrpc::transport::{
     Address, Connection, ConnectionConfig, Dispatcher, DispatcherConfig, Frame, ListenConfig, Listener, Transport,
 };
 
-use crate::{block_on::block_on, child::CHILD, wait::finish};
+pub(super) use crate::test_bed::Bed;
+use crate::{
+    backends::{Backend, UCX, UCX_TCP},
+    block_on::block_on,
+    child::Peer,
+};
 
-/// A server's and a client's dispatcher.
-pub(super) struct Bed {
-    pub(super) server: Dispatcher,
-    pub(super) client: Dispatcher,
-}
+const CM: Backend = Backend { name: "ucx-cm-all", listen: "ucx+cm://127.0.0.1:0", lane: "cm", ..UCX };
+
+/// They differ only in the environment, which the process of a case has from its start. So each case can use [`CM`].
+pub(super) const BACKENDS: &[Backend] = &[Backend { name: "ucx-cm-tcp", environment: UCX_TCP.environment, ..CM }, CM];
 
 pub(super) fn dispatcher(name: &str) -> Dispatcher {
     Dispatcher::spawn(DispatcherConfig::default().name(name.to_owned())).unwrap()
@@ -24,14 +23,14 @@ pub(super) fn dispatcher(name: &str) -> Dispatcher {
 
 impl Bed {
     pub(super) fn new() -> Self {
-        Self { server: dispatcher("server"), client: dispatcher("client") }
+        Self::spawn(&CM, DispatcherConfig::default(), DispatcherConfig::default())
     }
 
     /// For cases that open a connection after another one has ended. A UCX with assertions may abort if two workers of a
     /// process reuse a descriptor of its connection manager (`async.c:643`, see `docs/rdma.md`).
     pub(super) fn on_one_dispatcher() -> Self {
         let both = dispatcher("both");
-        Self { server: both.clone(), client: both }
+        Self { backend: &CM, server: both.clone(), client: both, config: DispatcherConfig::default(), tls: None }
     }
 
     pub(super) fn listen(&self, config: ListenConfig) -> Listener {
@@ -52,20 +51,15 @@ impl Bed {
         let server = listener.blocking_accept().unwrap();
         for end in [&client, &server] {
             let transport = end.transport().unwrap();
-            assert!(matches!(transport, Transport::Ucx(lanes) if lanes.contains("cm")), "{transport}");
+            assert!(matches!(transport, Transport::Ucx(lanes) if lanes.contains(CM.lane)), "{transport}");
             assert!(end.info().unwrap().peer.is_some_and(|peer| peer.ip().is_loopback()));
         }
         (client, server)
     }
-
-    /// Checks that nothing is left and no wake-up was lost.
-    pub(super) fn finish(self) {
-        [&self.server, &self.client].into_iter().for_each(finish);
-    }
 }
 
 pub(super) fn any_port() -> Address {
-    "ucx+cm://127.0.0.1:0".parse().unwrap()
+    CM.address()
 }
 
 pub(super) fn exchange(from: &Connection, to: &mut Connection, head: Bytes, body: impl Into<ucrpc::transport::Body>) {
@@ -88,39 +82,16 @@ pub(super) fn exchange(from: &Connection, to: &mut Connection, head: Bytes, body
 pub(super) fn peer() {
     let dispatcher = dispatcher("peer");
     let mut listener = dispatcher.listen(any_port(), ListenConfig::default()).unwrap();
-    println!("AT {}", listener.local_address());
+    println!("listening on {}", listener.local_address());
     let mut connection = listener.blocking_accept().unwrap();
     while let Ok(frame) = connection.blocking_recv() {
         let _ = connection.try_send(frame);
     }
 }
 
-pub(super) struct Peer {
-    pub(super) child: Child,
-    pub(super) address: Address,
-}
-
-impl Peer {
-    pub(super) fn start() -> Self {
-        let name = std::env::var(CHILD).unwrap();
-        let backend = name.split_once('/').unwrap().0;
-        let mut command = Command::new(std::env::current_exe().unwrap());
-        command.env(CHILD, format!("{backend}/peer")).stdout(Stdio::piped());
-        let mut child = command.spawn().unwrap();
-        let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let address = lines.map(|line| line.unwrap()).find_map(|line| line.strip_prefix("AT ").map(str::to_owned));
-        Self { child, address: address.unwrap().parse().unwrap() }
-    }
-
-    pub(super) fn signal(&self, signal: rustix::process::Signal) {
-        let pid = rustix::process::Pid::from_child(&self.child);
-        rustix::process::kill_process(pid, signal).unwrap();
-    }
-}
-
-impl Drop for Peer {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
+/// Starts a [`peer`], and returns it with its address.
+pub(super) fn start_peer() -> (Peer, Address) {
+    let mut peer = Peer::start(CM.name, "peer");
+    let address = peer.read_address().parse().unwrap();
+    (peer, address)
 }

@@ -3,6 +3,8 @@
 //! Each case runs in a process of its own, because UCX reads its settings once per process, and aborts on misuse. To
 //! run one case in this process, for a debugger, set `UCRPC_CHILD=ucx-cm-tcp/frames_come_back_unchanged`.
 
+#[path = "../util/backends.rs"]
+mod backends;
 mod bed;
 #[path = "../util/block_on.rs"]
 mod block_on;
@@ -13,6 +15,8 @@ mod child;
 mod frames;
 #[path = "../util/scale.rs"]
 mod scale;
+#[path = "../util/test_bed.rs"]
+mod test_bed;
 #[path = "../util/wait.rs"]
 #[allow(dead_code, reason = "other suites use more of it")]
 mod wait;
@@ -23,21 +27,19 @@ use std::{
 };
 
 use bytes::Bytes;
-use libtest_mimic::{Arguments, Trial};
+use libtest_mimic::Trial;
 use ucrpc::transport::{
     Address, ConnectionConfig, DispatcherConfig, ErrorKind, Frame, Keepalive, ListenConfig, LocalDispatcher, SendError,
     framing::{Cut, Detect, Framer},
 };
 
 use crate::{
-    bed::{Bed, Peer, any_port, dispatcher, exchange, peer},
+    bed::{BACKENDS, Bed, any_port, dispatcher, exchange, peer, start_peer},
     block_on::block_on,
     frames::random_bytes,
     scale::scaled,
     wait::finish,
 };
-
-const BACKENDS: [(&str, &[(&str, &str)]); 2] = [("ucx-cm-tcp", &[("UCX_TLS", "tcp")]), ("ucx-cm-all", &[])];
 
 const CASES: &[(&str, fn())] = &[
     ("frames_come_back_unchanged", echo),
@@ -58,28 +60,23 @@ const CASES: &[(&str, fn())] = &[
 ];
 
 fn main() -> ExitCode {
-    if let Ok(name) = std::env::var(child::CHILD) {
-        return run(&name);
-    }
-    let arguments = Arguments::from_args();
-    let pairs = BACKENDS.iter().flat_map(|b| CASES.iter().map(move |c| (b, c.0)));
-    let trials = pairs.map(|((backend, environment), case)| {
-        let name = format!("{backend}/{case}");
-        Trial::test(name.clone(), move || child::run(environment, &name))
-    });
-    libtest_mimic::run(&arguments, trials.collect()).exit_code()
+    child::main(trials, run, Duration::from_secs(150))
 }
 
-fn run(name: &str) -> ExitCode {
-    child::end_after(Duration::from_secs(150));
-    let (_, case) = name.split_once('/').expect("backend/case");
+fn trials() -> Vec<Trial> {
+    let trials = BACKENDS.iter().flat_map(|backend| {
+        CASES.iter().map(|(case, _)| child::trial(format!("{}/{case}", backend.name), backend.environment))
+    });
+    trials.collect()
+}
+
+fn run(_backend: &str, case: &str) {
     if case == "peer" {
         peer();
     } else {
         let (_, run) = CASES.iter().find(|(n, _)| *n == case).expect("a known case");
         run();
     }
-    ExitCode::SUCCESS
 }
 
 fn echo() {
@@ -271,13 +268,13 @@ fn framer() {
 }
 
 fn killed() {
-    let mut peer = Peer::start();
+    let (peer, address) = start_peer();
     let client = dispatcher("client");
-    let mut connection = client.connect(&peer.address, ConnectionConfig::default()).blocking().unwrap();
+    let mut connection = client.connect(&address, ConnectionConfig::default()).blocking().unwrap();
     connection.try_send(&b"alive"[..]).unwrap();
     assert_eq!(connection.blocking_recv().unwrap().head, "alive");
-    peer.child.kill().unwrap();
-    peer.child.wait().unwrap();
+    peer.signal(rustix::process::Signal::KILL);
+    drop(peer);
     let start = Instant::now();
     let end = block_on(connection.closed());
     assert_eq!(end.kind(), ErrorKind::Reset, "{end}");
@@ -288,11 +285,11 @@ fn killed() {
 }
 
 fn stopped() {
-    let peer = Peer::start();
+    let (peer, address) = start_peer();
     let client = dispatcher("client");
     let keepalive = Keepalive { interval: Duration::from_millis(300), deadline: Duration::from_millis(1200) };
     let config = ConnectionConfig::default().keepalive(keepalive);
-    let connection = client.connect(&peer.address, config).blocking().unwrap();
+    let connection = client.connect(&address, config).blocking().unwrap();
     // Pings keep an idle connection alive.
     std::thread::sleep(keepalive.deadline * 2);
     assert!(connection.is_open(), "{:?}", connection.error());
@@ -308,9 +305,9 @@ fn stopped() {
 
 /// The same deadline holds while frames of a megabyte are on the way in both directions.
 fn stopped_in_transfer() {
-    let peer = Peer::start();
+    let (peer, address) = start_peer();
     let client = dispatcher("client");
-    let mut connection = client.connect(&peer.address, ConnectionConfig::default()).blocking().unwrap();
+    let mut connection = client.connect(&address, ConnectionConfig::default()).blocking().unwrap();
     let sender = connection.sender();
     let body = random_bytes(1, 1 << 20);
     let sending = std::thread::spawn(move || {

@@ -23,6 +23,8 @@ mod counters;
 mod frames;
 #[path = "../util/scale.rs"]
 mod scale;
+#[path = "../util/test_bed.rs"]
+mod test_bed;
 mod tools;
 #[path = "../util/wait.rs"]
 #[allow(dead_code, reason = "other suites use more of it")]
@@ -30,24 +32,28 @@ mod wait;
 
 use std::{process::ExitCode, time::Duration};
 
-use libtest_mimic::{Arguments, Trial};
+use libtest_mimic::Trial;
 
 use self::{
-    bed::{Backend, Bed, backends},
+    backends::{in_guest, verbs_or},
+    bed::{BACKENDS, Backend, Bed},
     cases::{Case, On},
 };
 
 fn main() -> ExitCode {
-    if let Ok(name) = std::env::var(child::CHILD) {
-        return run(&name);
-    }
-    let arguments = Arguments::from_args();
-    let pairs = backends().iter().flat_map(|b| cases::all().map(move |c| (b, c)));
-    let trials = pairs.filter(|(backend, case)| is_for(backend, case)).map(|(backend, case)| {
-        let name = format!("{}/{}", backend.name, case.name);
-        Trial::test(name.clone(), move || child::run(backend.environment, &name))
+    let soak = tools::soak_seconds().or(std::env::var_os("UCRPC_CYCLES").map(|_| Duration::ZERO));
+    let longer = soak.map_or(Duration::ZERO, |soak| soak * 10 + Duration::from_secs(900));
+    // Without KVM, a guest with an RDMA device is many times slower than this machine.
+    let patience = Duration::from_secs(if in_guest() { 500 } else { 120 }) + longer;
+    child::main(trials, run, patience)
+}
+
+fn trials() -> Vec<Trial> {
+    let trials = verbs_or(BACKENDS).iter().flat_map(|backend| {
+        let cases = cases::all().filter(|case| is_for(backend, case));
+        cases.map(|case| child::trial(format!("{}/{}", backend.name, case.name), backend.environment))
     });
-    libtest_mimic::run(&arguments, backends::chosen(trials.collect())).exit_code()
+    backends::chosen(trials.collect())
 }
 
 /// The `auto` backends run the cases that negotiation can affect. For the others, the code is the same as with
@@ -65,17 +71,9 @@ fn is_for(backend: &Backend, case: &Case) -> bool {
     carrier && (case.on_auto || !backend.name.starts_with("auto")) && (backend.name != "tls" || cases::is_for_tls(case))
 }
 
-fn run(name: &str) -> ExitCode {
-    let (backend, case) = name.split_once('/').expect("backend/case");
-    let backend = backends().iter().find(|b| b.name == backend).expect("a known backend");
+fn run(backend: &str, case: &str) {
     let case = cases::all().find(|c| c.name == case).expect("a known case");
-    let soak = tools::soak_seconds().or(std::env::var_os("UCRPC_CYCLES").map(|_| Duration::ZERO));
-    let longer = soak.map_or(Duration::ZERO, |soak| soak * 10 + Duration::from_secs(900));
-    // Without KVM, a guest with an RDMA device is many times slower than this machine.
-    let patience = Duration::from_secs(if backend.is_verbs() { 500 } else { 120 }) + longer;
-    child::end_after(patience);
-    let bed = Bed::new(backend);
+    let bed = Bed::new(backends::named(verbs_or(BACKENDS), backend));
     (case.run)(&bed);
     bed.finish();
-    ExitCode::SUCCESS
 }

@@ -13,7 +13,7 @@ use ucrpc::raw::service::{MethodDescriptor, MethodId, ReplyFuture, ServiceDescri
 use ucrpc::raw::wire::MessageBuf;
 use ucrpc::{CallContext, Channel, Code, Dispatcher, DispatcherConfig, Server, Service, Status};
 
-use crate::wait::{comes_to_rest, eventually, finish};
+use crate::{backends::TCP, test_bed, wait::eventually};
 
 pub type Handler = Box<dyn Fn(CallContext, Bytes) -> ReplyFuture + Send + Sync>;
 
@@ -71,7 +71,7 @@ pub fn reply(context: CallContext, message: &[u8]) -> ReplyFuture {
 
 /// The dispatchers of server and client, a channel that is attacked, and one that must not notice.
 pub struct Bed {
-    pub on: [Dispatcher; 2],
+    pub on: test_bed::Bed,
     pub server: Server,
     /// The channel whose connection is attacked.
     pub channel: Channel,
@@ -82,10 +82,9 @@ pub struct Bed {
 impl Bed {
     pub fn new(server: ServerBuilder) -> Self {
         without_backtraces();
-        let spawn = |name: &str| Dispatcher::spawn(DispatcherConfig::default().name(name.to_owned())).unwrap();
-        let on = [spawn("server"), spawn("client")];
-        let server = server.on(&on[0]).listen("tcp://127.0.0.1:0").start().unwrap();
-        let connect = || Self::channel_on(&on[1], &server);
+        let on = test_bed::Bed::spawn(&TCP, DispatcherConfig::default(), DispatcherConfig::default());
+        let server = server.on(&on.server).listen(TCP.listen).start().unwrap();
+        let connect = || Self::channel_on(&on.client, &server);
         let (channel, witness) = (connect(), connect());
         let bed = Self { on, server, channel, witness };
         assert_eq!(call(&bed.witness, "echo", b"before"), Ok(Bytes::from_static(b"before")));
@@ -99,7 +98,7 @@ impl Bed {
 
     /// Another channel to the server.
     pub fn another(&self) -> Channel {
-        Self::channel_on(&self.on[1], &self.server)
+        Self::channel_on(&self.on.client, &self.server)
     }
 
     /// Checks that calls still succeed, on the earlier connection and on a new one.
@@ -115,8 +114,8 @@ impl Bed {
         eventually("no call runs", || self.server.stats().running + self.server.stats().running_bytes == 0);
         let Self { on, server, channel, witness } = self;
         drop((server, channel, witness));
-        on.iter().for_each(|dispatcher| comes_to_rest(dispatcher, 0));
-        on.iter().for_each(finish);
+        on.rest();
+        on.finish();
     }
 }
 

@@ -134,7 +134,8 @@ fn a_panic_in_the_authenticator_refuses_only_its_connection() {
         Ok(())
     };
     let bed = Bed::new(Server::builder().service(Closures::default()).authenticate(verify));
-    let odd = Channel::builder(bed.server.address()).on(&bed.on[1]).credentials(&b"odd"[..]).connect_lazy().unwrap();
+    let odd =
+        Channel::builder(bed.server.address()).on(&bed.on.client).credentials(&b"odd"[..]).connect_lazy().unwrap();
     for _ in 0..2 {
         // Each call uses a new connection, because the server closes those that it could not authenticate.
         assert_eq!(call(&odd, "echo", b""), Err(Code::ERPCAUTH));
@@ -182,7 +183,7 @@ fn a_panic_in_the_task_of_a_stream_is_an_error_for_the_peer() {
     assert_eq!(call(&bed.channel, "echo", b"next"), Ok(Bytes::from_static(b"next")));
     assert_eq!(bed.channel.stats().connects, 1);
     assert_eq!(bed.channel.block_on(other.next()).map(|end| end.unwrap_err().code()), Some(Code::ECONNRESET));
-    eventually("both panics are counted", || bed.on[0].stats().panics == 2);
+    eventually("both panics are counted", || bed.on.server.stats().panics == 2);
     drop((doomed, other));
     bed.finish();
 }
@@ -231,7 +232,7 @@ fn a_panic_of_the_client_that_writes_a_stream_is_an_error_for_the_server() {
 #[test]
 fn a_panic_in_a_task_ends_only_that_task() {
     let bed = Bed::new(Server::builder().service(Closures::default()));
-    for dispatcher in &bed.on {
+    for dispatcher in [&bed.on.server, &bed.on.client] {
         dispatcher.spawn_task(|| async { panic!("at the first poll") });
         dispatcher.spawn_task(|| async {
             yield_once().await;
@@ -270,7 +271,7 @@ fn a_panic_in_a_channels_hook_reaches_its_caller_and_the_channel_still_works() {
     let bed = Bed::new(Server::builder().service(service));
     let mut retry = RetryPolicy::default();
     retry.on = RetryOn::When(Arc::new(|_| panic!("a retry policy")));
-    let builder = Channel::builder(bed.server.address()).on(&bed.on[1]);
+    let builder = Channel::builder(bed.server.address()).on(&bed.on.client);
     // All calls take turns on one connection. If a call did not return it, the next one would wait forever.
     let pooled = builder.connections(ucrpc::ConnectionType::Pooled(1)).interceptor(Jumpy).retry(retry);
     let channel = pooled.connect_lazy().unwrap();
@@ -307,7 +308,7 @@ fn a_panic_in_a_callers_waker_ends_at_most_its_connection() {
     }
     drop(asked);
     let woken = Arc::new(Alarmed(AtomicBool::new(false)));
-    let mut sleep = Box::pin(bed.on[0].sleep_until(std::time::Instant::now() + Duration::from_millis(5)));
+    let mut sleep = Box::pin(bed.on.server.sleep_until(std::time::Instant::now() + Duration::from_millis(5)));
     if sleep.as_mut().poll(&mut Context::from_waker(&woken.clone().into())).is_pending() {
         eventually("the timer's waker was called", || woken.0.load(Ordering::SeqCst));
     }

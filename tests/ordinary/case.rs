@@ -1,14 +1,10 @@
 //! Cases, the transports that they run over, and their second processes.
 
-use std::{
-    io::{BufRead, BufReader, Write},
-    process::{Child, ChildStdout, Command, Stdio},
-};
-
 use tokio::runtime::Handle;
 use ucrpc::ServerBuilder;
 
-use crate::child::CHILD;
+use crate::backends::{self, Backend};
+pub(crate) use crate::child::{Peer, parent_line};
 
 ucrpc::include_proto!("ucrpc.example");
 
@@ -24,18 +20,16 @@ pub struct Over {
     pub server: fn(ServerBuilder) -> ServerBuilder,
 }
 
-const NO_UCX: &[(&str, &str)] = &[("UCRPC_UCX_LIBRARY", "none")];
+impl Over {
+    const fn of(backend: Backend) -> Self {
+        let Backend { name, listen, transport, environment, .. } = backend;
+        Self { name, listen, transport, environment, server: |server| server }
+    }
+}
 
-pub const TCP: Over =
-    Over { name: "tcp", listen: "tcp://127.0.0.1:0", transport: "tcp", environment: NO_UCX, server: |server| server };
-pub const SHM: Over = Over { name: "shm", listen: "auto://127.0.0.1:0", transport: "shared memory", ..TCP };
-pub const UCX: Over = Over {
-    name: "ucx-posix",
-    listen: "ucx://127.0.0.1:0",
-    transport: "ucx",
-    environment: &[("UCX_TLS", "posix")],
-    ..TCP
-};
+pub const TCP: Over = Over::of(backends::TCP);
+pub const SHM: Over = Over { name: "shm", ..Over::of(backends::AUTO_SHM) };
+pub const UCX: Over = Over::of(backends::UCX_POSIX);
 
 /// RDMA in a guest of `cargo xtask rdma-vm`. `UCRPC_TEST_RDMA=1` runs these cases instead of the others.
 pub const VERBS: Over = Over { name: "verbs", listen: "auto://127.0.0.1:0", transport: "ucx", environment: &[], ..TCP };
@@ -79,46 +73,9 @@ macro_rules! cases {
 
 pub(crate) use cases;
 
-/// A second process, which talks in lines. Dropping it kills the process.
-pub struct Peer {
-    child: Child,
-    output: BufReader<ChildStdout>,
-}
-
 impl Peer {
     /// Runs the case with this name in another process.
     pub fn spawn(over: &Over, case: &str) -> Self {
-        let mut command = Command::new(std::env::current_exe().expect("this program"));
-        command.env(CHILD, format!("{}/{case}", over.name)).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = command.spawn().expect("a process");
-        let output = BufReader::new(child.stdout.take().expect("piped"));
-        Self { child, output }
+        Self::start(over.name, case)
     }
-
-    pub fn pid(&self) -> u32 {
-        self.child.id()
-    }
-
-    /// Waits for the next line that the process prints.
-    pub fn read_line(&mut self) -> String {
-        let mut line = String::new();
-        assert!(self.output.read_line(&mut line).expect("a line") > 0, "the process has ended");
-        line.trim_end().to_owned()
-    }
-
-    /// Sends a line, which the process reads with [`parent_line`].
-    pub fn write_line(&mut self, line: &str) {
-        writeln!(self.child.stdin.as_mut().expect("piped"), "{line}").expect("the process reads");
-    }
-}
-
-impl Drop for Peer {
-    fn drop(&mut self) {
-        let _ = (self.child.kill(), self.child.wait());
-    }
-}
-
-/// In a second process, waits for the next line of its parent. Returns `None` when the parent has gone.
-pub fn parent_line() -> Option<String> {
-    std::io::stdin().lines().next()?.ok()
 }

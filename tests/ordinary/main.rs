@@ -7,6 +7,8 @@
 
 #![allow(unreachable_pub, reason = "a test program has no public interface")]
 
+#[path = "../util/backends.rs"]
+mod backends;
 mod buffers;
 mod callers;
 mod calls;
@@ -28,9 +30,12 @@ mod sides;
 
 use std::{process::ExitCode, time::Duration};
 
-use libtest_mimic::{Arguments, Trial};
+use libtest_mimic::Trial;
 
-use self::case::{Case, EVERYWHERE, VERBS};
+use self::{
+    backends::in_guest,
+    case::{Case, EVERYWHERE, VERBS},
+};
 
 const CASES: &[&[Case]] = &[
     buffers::CASES,
@@ -47,21 +52,19 @@ const CASES: &[&[Case]] = &[
 ];
 
 fn main() -> ExitCode {
-    let cases = || CASES.iter().copied().flatten();
-    let in_guest = std::env::var_os("UCRPC_TEST_RDMA").is_some();
-    if let Ok(name) = std::env::var(child::CHILD) {
-        let (over, case) = name.split_once('/').expect("transport/case");
-        let over = EVERYWHERE.iter().chain([&VERBS]).find(|known| known.name == over).expect("a known transport");
-        let case = cases().find(|known| known.name == case).expect("a known case");
-        child::end_after(Duration::from_secs(if in_guest { 900 } else { scale::scaled(150, 900) }));
-        (case.run)(over);
-        return ExitCode::SUCCESS;
-    }
-    let trials = cases().flat_map(|case| {
-        case.over.iter().filter(move |over| (over.name == VERBS.name) == in_guest).map(move |over| {
-            let name = format!("{}/{}", over.name, case.name);
-            Trial::test(name.clone(), move || child::run(over.environment, &name))
-        })
+    child::main(trials, run, Duration::from_secs(if in_guest() { 900 } else { scale::scaled(150, 900) }))
+}
+
+fn trials() -> Vec<Trial> {
+    let trials = CASES.iter().copied().flatten().flat_map(|case| {
+        let here = case.over.iter().filter(|over| (over.name == VERBS.name) == in_guest());
+        here.map(|over| child::trial(format!("{}/{}", over.name, case.name), over.environment))
     });
-    libtest_mimic::run(&Arguments::from_args(), trials.collect()).exit_code()
+    trials.collect()
+}
+
+fn run(over: &str, case: &str) {
+    let over = EVERYWHERE.iter().chain([&VERBS]).find(|known| known.name == over).expect("a known transport");
+    let case = CASES.iter().copied().flatten().find(|known| known.name == case).expect("a known case");
+    (case.run)(over);
 }

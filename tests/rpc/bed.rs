@@ -1,17 +1,16 @@
-//! The environment of a case: a transport, its settings, its dispatchers, and the counters that must be zero at the
-//! end.
+//! The RPC suite's part of the test bed: its backends, its settings, and servers and channels.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use ucrpc::raw::client::ChannelBuilder;
 use ucrpc::raw::server::ServerBuilder;
-use ucrpc::transport::{
-    Address, ClusterKey, ConnectionConfig, Dispatcher, DispatcherConfig, Keepalive, Lanes, ListenConfig,
-};
+use ucrpc::transport::{Address, ClusterKey, ConnectionConfig, Dispatcher, DispatcherConfig, Lanes, ListenConfig};
 use ucrpc::{Channel, Server};
 
-use crate::wait::{comes_to_rest, finish};
+use crate::backends::{AUTO_SHM, AUTO_TCP, MEM, SHM, TCP, UCX_POSIX, UCX_TCP, UNIX, in_guest};
+use crate::test_bed::with_long_deadlines;
+pub(crate) use crate::{backends::Backend, test_bed::Bed};
 
 pub type Case = (&'static str, fn(&Bed));
 
@@ -25,52 +24,19 @@ macro_rules! cases {
 
 pub(crate) use cases;
 
-/// A transport under test.
-#[derive(Clone, Copy)]
-pub struct Backend {
-    pub name: &'static str,
-    pub environment: &'static [(&'static str, &'static str)],
-    address: &'static str,
-    /// What connections must report as their transport at the end.
-    pub transport: &'static str,
-}
-
-const NO_UCX: &[(&str, &str)] = &[("UCRPC_UCX_LIBRARY", "none")];
-
 /// All transports that need no special hardware. `native` is ucrpc's own frame format over TCP. `auto-shm`
 /// and `auto-ucx` begin like that, and change to something faster while the case runs.
 pub const BACKENDS: &[Backend] = &[
-    Backend { name: "mem", environment: NO_UCX, address: "mem://", transport: "mem" },
-    Backend { name: "tcp", environment: NO_UCX, address: "tcp://127.0.0.1:0", transport: "tcp" },
-    Backend { name: "native", environment: NO_UCX, address: "auto://127.0.0.1:0", transport: "tcp" },
-    Backend { name: "auto-shm", environment: NO_UCX, address: "auto://127.0.0.1:0", transport: "shared memory" },
-    Backend { name: "auto-ucx", environment: &[("UCX_TLS", "tcp")], address: "auto://127.0.0.1:0", transport: "ucx" },
-    Backend { name: "unix", environment: NO_UCX, address: "unix://", transport: "unix" },
-    Backend { name: "shm", environment: NO_UCX, address: "shm://", transport: "shared memory" },
-    Backend { name: "ucx-tcp", environment: &[("UCX_TLS", "tcp")], address: "ucx://127.0.0.1:0", transport: "ucx" },
-    Backend { name: "ucx-posix", environment: &[("UCX_TLS", "posix")], address: "ucx://127.0.0.1:0", transport: "ucx" },
+    MEM,
+    TCP,
+    Backend { name: "native", ..AUTO_TCP },
+    AUTO_SHM,
+    Backend { name: "auto-ucx", listen: AUTO_TCP.listen, ..UCX_TCP },
+    UNIX,
+    SHM,
+    UCX_TCP,
+    UCX_POSIX,
 ];
-
-/// UCX over verbs. These run in a guest of `cargo xtask rdma-vm`, where a missing device is a failure.
-pub const RDMA_BACKENDS: &[Backend] = &[
-    Backend {
-        name: "ucx-rc",
-        environment: &[("UCX_TLS", "rc"), ("UCX_NET_DEVICES", "rxe0:1")],
-        address: "ucx://127.0.0.1:0",
-        transport: "ucx",
-    },
-    Backend {
-        name: "ucx-ud",
-        environment: &[("UCX_TLS", "ud_verbs"), ("UCX_NET_DEVICES", "rxe0:1")],
-        address: "ucx://127.0.0.1:0",
-        transport: "ucx",
-    },
-];
-
-/// The transports of this run. `UCRPC_TEST_RDMA` selects verbs.
-pub fn backends() -> &'static [Backend] {
-    if std::env::var_os("UCRPC_TEST_RDMA").is_some() { RDMA_BACKENDS } else { BACKENDS }
-}
 
 impl Backend {
     /// All that calls may report as their transport.
@@ -79,20 +45,10 @@ impl Backend {
     }
 }
 
-/// A server's and a client's dispatcher.
-pub struct Bed {
-    pub backend: &'static Backend,
-    pub server: Dispatcher,
-    pub client: Dispatcher,
-    /// For further dispatchers.
-    pub config: DispatcherConfig,
-    next: AtomicU32,
-}
-
 impl Bed {
     pub fn new(backend: &'static Backend) -> Self {
         let mut usual = DispatcherConfig::default().shared_memory(!["native", "auto-ucx"].contains(&backend.name));
-        if std::env::var_os("UCRPC_TEST_RDMA").is_some() {
+        if in_guest() {
             // In a guest, a virtual CPU that does not run delays the interrupt for a completion.
             usual = usual.detector(Duration::from_millis(400));
         }
@@ -100,31 +56,22 @@ impl Bed {
             // There is no RDMA device, so `auto://` uses UCX's other transports.
             usual = usual.lanes(Lanes::All).key(ClusterKey::new([7; 32]));
         }
-        let config = |name: &str| usual.clone().name(name.to_owned());
-        let server = Dispatcher::spawn(config("server")).expect("server dispatcher");
-        let client = Dispatcher::spawn(config("client")).expect("client dispatcher");
-        Self { backend, server, client, config: usual, next: AtomicU32::new(0) }
+        Self::spawn(backend, usual.clone(), usual)
     }
 
     /// A new address to listen on.
     pub fn address(&self) -> Address {
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let text = match self.backend.address {
-            "unix://" => format!("unix:///tmp/ucrpc-rpc-{}-{number}.sock", std::process::id()),
-            "shm://" => format!("shm:///tmp/ucrpc-rpc-{}-{number}.sock", std::process::id()),
-            "mem://" => format!("mem://rpc-{number}"),
-            other => other.to_owned(),
-        };
-        text.parse().expect("address")
+        self.backend.address()
     }
 
     /// An address on which several servers can listen one after the other.
     pub fn fixed_address(&self) -> Address {
+        static NEXT: AtomicU32 = AtomicU32::new(0);
         let address = self.address();
         let Some(_) = address.host_port() else { return address };
         // Only this process uses this host, and Linux gives ports below 32768 to nobody who asks for any port.
         let host = format!("127.77.{}.{}", std::process::id() / 250 % 250 + 1, std::process::id() % 250 + 1);
-        let ports = std::iter::repeat_with(|| 20_000 + self.next.fetch_add(1, Ordering::Relaxed) as u16);
+        let ports = std::iter::repeat_with(|| 20_000 + NEXT.fetch_add(1, Ordering::Relaxed) as u16);
         let port = ports.take(1000).find(|port| std::net::TcpListener::bind((host.as_str(), *port)).is_ok());
         let port = port.expect("a free port");
         format!("{}://{host}:{port}", address.scheme()).parse().expect("address")
@@ -176,23 +123,10 @@ impl Bed {
         let most = self.backend.transports().len() as u64;
         assert!((1..=most).contains(&channel.stats().connects), "{:?}", channel.stats());
     }
-
-    /// Checks that nothing is left and no wake-up was lost.
-    pub fn finish(self) {
-        let both = [&self.server, &self.client];
-        both.iter().for_each(|dispatcher| comes_to_rest(dispatcher, 0));
-        both.into_iter().for_each(finish);
-    }
 }
 
 /// Sets longer deadlines in an emulated guest, where connecting takes ten times as long. Elsewhere the defaults are
 /// tested.
 fn patient() -> Option<ConnectionConfig> {
-    std::env::var_os("UCRPC_TEST_RDMA")?;
-    Some(
-        ConnectionConfig::default()
-            .connect_timeout(Duration::from_secs(40))
-            .prove_timeout(Duration::from_secs(30))
-            .keepalive(Keepalive { deadline: Duration::from_secs(20), ..Keepalive::default() }),
-    )
+    in_guest().then(|| with_long_deadlines(ConnectionConfig::default()))
 }

@@ -54,11 +54,10 @@ pub fn cases() -> impl Iterator<Item = &'static [Case]> {
 pub fn trials() -> Vec<Trial> {
     let mut trials = Vec::new();
     // The guests with RDMA are too slow for these cases.
-    for (cases, runs_over) in TABLE.iter().filter(|_| std::env::var_os("UCRPC_TEST_RDMA").is_none()) {
+    for (cases, runs_over) in TABLE.iter().filter(|_| !crate::backends::in_guest()) {
         for backend in BACKENDS.iter().filter(|backend| runs_over(backend)) {
             trials.extend(cases.iter().copied().flatten().map(|(case, _)| {
-                let name = format!("{}/{case}", backend.name);
-                let trial = Trial::test(format!("cluster/{name}"), move || child::run(backend.environment, &name));
+                let trial = child::trial(format!("cluster/{}/{case}", backend.name), backend.environment);
                 trial.with_ignored_flag(["etcd_", "real_", "half_a_minute"].iter().any(|start| case.starts_with(start)))
             }));
         }

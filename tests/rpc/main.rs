@@ -41,6 +41,8 @@ mod small;
 mod streaming;
 mod streams;
 mod stress;
+#[path = "../util/test_bed.rs"]
+mod test_bed;
 mod tls;
 mod unary;
 #[path = "../util/wait.rs"]
@@ -50,26 +52,26 @@ mod windows;
 
 use std::process::ExitCode;
 
-use libtest_mimic::{Arguments, Trial};
+use libtest_mimic::Trial;
 
-use self::bed::{Case, RunsOver, backends};
+use self::backends::verbs_or;
+use self::bed::{BACKENDS, Case, RunsOver};
 use self::scale::scaled;
 
 fn main() -> ExitCode {
-    if let Ok(name) = std::env::var(child::CHILD) {
-        return run(&name);
-    }
-    let arguments = Arguments::from_args();
+    child::main(trials, run, std::time::Duration::from_secs(150))
+}
+
+fn trials() -> Vec<Trial> {
     let mut trials = Vec::new();
-    for backend in backends() {
+    for backend in verbs_or(BACKENDS) {
         let tables = TABLE.iter().filter(|(_, runs_over)| runs_over(backend)).flat_map(|(tables, _)| *tables);
-        trials.extend(tables.copied().flatten().map(|(case, _)| {
-            let name = format!("{}/{case}", backend.name);
-            Trial::test(name.clone(), move || child::run(backend.environment, &name))
-        }));
+        for (case, _) in tables.copied().flatten() {
+            trials.push(child::trial(format!("{}/{case}", backend.name), backend.environment));
+        }
     }
     trials.extend(cluster::trials());
-    libtest_mimic::run(&arguments, backends::chosen(trials)).exit_code()
+    backends::chosen(trials)
 }
 
 /// Tables of cases, and the backends that they run over.
@@ -110,14 +112,11 @@ const EVERYWHERE: &[&[Case]] = &[
     embedded::CASES,
 ];
 
-fn run(name: &str) -> ExitCode {
-    let (backend, case) = name.split_once('/').expect("backend/case");
-    let backend = backends().iter().find(|b| b.name == backend).expect("a known backend");
+fn run(backend: &str, case: &str) {
     let mut cases = TABLE.iter().flat_map(|(tables, _)| *tables).copied().chain(cluster::cases()).flatten();
     let (_, run) = cases.find(|(n, _)| *n == case).expect("a known case");
-    child::end_after(std::time::Duration::from_secs(150));
-    let bed = bed::Bed::new(backend);
+    let bed = bed::Bed::new(backends::named(verbs_or(BACKENDS), backend));
     run(&bed);
+    bed.rest();
     bed.finish();
-    ExitCode::SUCCESS
 }

@@ -1,9 +1,120 @@
-//! Chooses the backends of a run. A filter of names cannot, because `tcp/` is also a part of `ucx-tcp/`.
+//! The transports under test, their addresses, and the choice of those that run.
+
+#![allow(dead_code, reason = "each suite uses a part")]
+
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use libtest_mimic::Trial;
+use ucrpc_transport::Address;
+
+/// The kind of transport of a backend.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Carrier {
+    Mem,
+    /// A byte stream: TCP or a Unix socket.
+    Stream,
+    SharedMemory,
+    Ucx,
+}
+
+/// A transport under test.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Backend {
+    pub(crate) name: &'static str,
+    pub(crate) environment: &'static [(&'static str, &'static str)],
+    pub(crate) carrier: Carrier,
+    /// The address for a server. If it is only a scheme, [`Self::address`] adds a name.
+    pub(crate) listen: &'static str,
+    /// What connections must report as their transport at the end.
+    pub(crate) transport: &'static str,
+    /// The lane that UCX must use. It is empty if any will do.
+    pub(crate) lane: &'static str,
+}
+
+pub(crate) const TCP: Backend = Backend {
+    name: "tcp",
+    environment: &[("UCRPC_UCX_LIBRARY", "none")],
+    carrier: Carrier::Stream,
+    listen: "tcp://127.0.0.1:0",
+    transport: "tcp",
+    lane: "",
+};
+pub(crate) const MEM: Backend =
+    Backend { name: "mem", carrier: Carrier::Mem, listen: "mem://", transport: "mem", ..TCP };
+pub(crate) const UNIX: Backend = Backend { name: "unix", listen: "unix://", transport: "unix", ..TCP };
+pub(crate) const SHM: Backend =
+    Backend { name: "shm", carrier: Carrier::SharedMemory, listen: "shm://", transport: "shared memory", ..TCP };
+pub(crate) const AUTO_TCP: Backend = Backend { name: "auto-none", listen: "auto://127.0.0.1:0", ..TCP };
+pub(crate) const AUTO_SHM: Backend = Backend { name: "auto-shm", listen: AUTO_TCP.listen, ..SHM };
+pub(crate) const UCX: Backend = Backend {
+    name: "ucx-all",
+    environment: &[],
+    carrier: Carrier::Ucx,
+    listen: "ucx://127.0.0.1:0",
+    transport: "ucx",
+    lane: "",
+};
+pub(crate) const UCX_TCP: Backend = Backend { name: "ucx-tcp", environment: &[("UCX_TLS", "tcp")], lane: "tcp", ..UCX };
+pub(crate) const UCX_POSIX: Backend =
+    Backend { name: "ucx-posix", environment: &[("UCX_TLS", "posix")], lane: "posix", ..UCX };
+
+/// Both sides use one device, because with two UCX would use both.
+const ON_RXE0: (&str, &str) = ("UCX_NET_DEVICES", "rxe0:1");
+
+/// UCX over verbs. These run in a guest, where a missing device is a failure.
+const RDMA_BACKENDS: &[Backend] = &[
+    Backend { name: "ucx-rc", environment: &[("UCX_TLS", "rc"), ON_RXE0], lane: "rc_verbs/rxe0", ..UCX },
+    Backend { name: "ucx-ud", environment: &[("UCX_TLS", "ud_verbs"), ON_RXE0], lane: "ud_verbs/rxe0", ..UCX },
+];
+
+impl Backend {
+    pub(crate) fn is_ucx(&self) -> bool {
+        self.carrier == Carrier::Ucx
+    }
+
+    pub(crate) fn is_verbs(&self) -> bool {
+        RDMA_BACKENDS.iter().any(|b| b.name == self.name)
+    }
+
+    pub(crate) fn has_socket(&self) -> bool {
+        self.carrier != Carrier::Mem
+    }
+
+    pub(crate) fn is_stream(&self) -> bool {
+        self.carrier == Carrier::Stream
+    }
+
+    /// A new address to listen on.
+    pub(crate) fn address(&self) -> Address {
+        // A dropped listener frees its name a moment later.
+        static NEXT: AtomicU32 = AtomicU32::new(0);
+        let next = NEXT.fetch_add(1, Ordering::Relaxed);
+        let text = match self.listen {
+            "unix://" | "shm://" => format!("{}/tmp/ucrpc-bed-{}-{next}.sock", self.listen, std::process::id()),
+            "mem://" => format!("mem://bed-{next}"),
+            other => other.to_owned(),
+        };
+        text.parse().expect("address")
+    }
+}
+
+/// Whether this is a guest of `cargo xtask rdma-vm`.
+pub(crate) fn in_guest() -> bool {
+    std::env::var_os("UCRPC_TEST_RDMA").is_some()
+}
+
+/// Returns the backends over verbs in a guest, and `usual` elsewhere.
+pub(crate) fn verbs_or(usual: &'static [Backend]) -> &'static [Backend] {
+    if in_guest() { RDMA_BACKENDS } else { usual }
+}
+
+pub(crate) fn named(backends: &'static [Backend], name: &str) -> &'static Backend {
+    backends.iter().find(|backend| backend.name == name).expect("a known backend")
+}
 
 /// Keeps the trials of the backends that `UCRPC_BACKENDS` names, as in `tcp,shm`. With `-tcp,-shm` it keeps all others.
-/// The backend of a trial is what comes before the first slash of its name.
+/// The backend of a trial is what comes before the first slash of its name. A filter of names cannot do this, because
+/// `tcp/` is also a part of `ucx-tcp/`.
 ///
 /// # Panics
 ///

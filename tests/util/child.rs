@@ -1,17 +1,42 @@
 //! Runs each case in a child process, because UCX reads its settings once per process, and aborts on misuse.
 
+#![allow(dead_code, reason = "each suite uses a part")]
+
 use std::{
-    process::Command,
+    io::{BufRead, BufReader, Write},
+    process::{Child, ChildStdout, Command, ExitCode, ExitStatus, Stdio},
     time::{Duration, Instant},
 };
 
-use libtest_mimic::Failed;
+use libtest_mimic::{Arguments, Failed, Trial};
+use rustix::process::{Pid, Signal, kill_process};
 
 /// Names the case that a child process runs: `backend/case`.
 pub(crate) const CHILD: &str = "UCRPC_CHILD";
 
+/// The `main` of a suite, which runs its trials. A child process instead calls `case` with the names of its backend and
+/// its case, and ends if that takes longer than `patience`.
+pub(crate) fn main(trials: fn() -> Vec<Trial>, case: fn(&str, &str), patience: Duration) -> ExitCode {
+    let Ok(name) = std::env::var(CHILD) else {
+        return libtest_mimic::run(&Arguments::from_args(), trials()).exit_code();
+    };
+    let [.., backend, name] = name.split('/').collect::<Vec<_>>()[..] else { panic!("{CHILD} must be backend/case") };
+    std::thread::spawn(move || {
+        std::thread::sleep(patience);
+        eprintln!("the case did not end within {patience:?}");
+        std::process::exit(3);
+    });
+    case(backend, name);
+    ExitCode::SUCCESS
+}
+
+/// A trial that runs in a child process. Its name ends with `backend/case`.
+pub(crate) fn trial(name: String, environment: &'static [(&str, &str)]) -> Trial {
+    Trial::test(name.clone(), move || run(environment, &name))
+}
+
 /// Runs a case in a process with the backend's settings. `UCRPC_TIMES` prints how long each one takes.
-pub(crate) fn run(environment: &[(&str, &str)], name: &str) -> Result<(), Failed> {
+fn run(environment: &[(&str, &str)], name: &str) -> Result<(), Failed> {
     let me = std::env::current_exe().map_err(|e| e.to_string())?;
     let started = Instant::now();
     // Cases make handlers panic. On a busy machine, a backtrace holds up their dispatcher until its peers take it for dead.
@@ -28,11 +53,64 @@ pub(crate) fn run(environment: &[(&str, &str)], name: &str) -> Result<(), Failed
     Err(format!("{}\n{}{}", output.status, text(&output.stdout), text(&output.stderr)).into())
 }
 
-/// Ends this process if its case takes longer than `patience`.
-pub(crate) fn end_after(patience: Duration) {
-    std::thread::spawn(move || {
-        std::thread::sleep(patience);
-        eprintln!("the case did not end within {patience:?}");
-        std::process::exit(3);
-    });
+/// A second process, which talks in lines. Dropping it kills the process.
+pub(crate) struct Peer {
+    child: Child,
+    output: BufReader<ChildStdout>,
+}
+
+impl Peer {
+    /// Runs the case with this name in another process.
+    pub(crate) fn start(backend: &str, case: &str) -> Self {
+        let mut command = Command::new(std::env::current_exe().expect("this program"));
+        command.env(CHILD, format!("{backend}/{case}")).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut child = command.spawn().expect("a process");
+        let output = BufReader::new(child.stdout.take().expect("piped"));
+        Self { child, output }
+    }
+
+    pub(crate) fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
+    pub(crate) fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.child), signal).expect("the process exists");
+    }
+
+    /// Closes the input of the process, and waits for its end.
+    pub(crate) fn wait(&mut self) -> ExitStatus {
+        self.child.wait().expect("the process exists")
+    }
+
+    /// Waits for the line `listening on ADDRESS`. UCX may print warnings before it.
+    pub(crate) fn read_address(&mut self) -> String {
+        loop {
+            if let Some(address) = self.read_line().strip_prefix("listening on ") {
+                return address.to_owned();
+            }
+        }
+    }
+
+    /// Waits for the next line that the process prints.
+    pub(crate) fn read_line(&mut self) -> String {
+        let mut line = String::new();
+        assert!(self.output.read_line(&mut line).expect("a line") > 0, "the process has ended");
+        line.trim_end().to_owned()
+    }
+
+    /// Sends a line, which the process reads with [`parent_line`].
+    pub(crate) fn write_line(&self, line: &str) {
+        writeln!(self.child.stdin.as_ref().expect("piped"), "{line}").expect("the process reads");
+    }
+}
+
+impl Drop for Peer {
+    fn drop(&mut self) {
+        let _ = (self.child.kill(), self.child.wait());
+    }
+}
+
+/// In a second process, waits for the next line of its parent. Returns `None` when the parent has gone.
+pub(crate) fn parent_line() -> Option<String> {
+    std::io::stdin().lines().next()?.ok()
 }

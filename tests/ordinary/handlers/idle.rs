@@ -155,7 +155,7 @@ pub async fn client_of_one_call(over: &'static Over) {
 }
 
 fn spawn_client(over: &Over, address: &str, len: usize) -> Peer {
-    let mut client = Peer::spawn(over, "client_of_one_call");
+    let client = Peer::spawn(over, "client_of_one_call");
     client.write_line(address);
     client.write_line(&len.to_string());
     client

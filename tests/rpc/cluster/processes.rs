@@ -1,13 +1,11 @@
 //! Servers in processes of their own, which are killed, stopped and restarted under load.
 
-use std::io::{BufRead, BufReader, Write};
-use std::process::{Child, Command, Stdio};
-
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use ucrpc::Origin;
 
 use super::*;
 use crate::bed::cases;
+use crate::child::Peer;
 use crate::ending::all;
 
 pub const EVERYWHERE: &[Case] = cases![servers_that_stop_in_turn_lose_no_call];
@@ -30,38 +28,32 @@ fn serve(bed: &Bed) {
 }
 
 pub(super) struct Process {
-    child: Child,
+    peer: Peer,
     pub(super) address: String,
 }
 
 impl Process {
     pub(super) fn start(bed: &Bed, address: impl std::fmt::Display, name: &str, millis: u64) -> Self {
-        let mut command = Command::new(std::env::current_exe().unwrap());
-        command.env(crate::child::CHILD, format!("{}/serve", bed.backend.name));
-        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        writeln!(child.stdin.as_ref().unwrap(), "{address}\n{name}\n{millis}").unwrap();
-        let mut lines = BufReader::new(child.stdout.as_mut().unwrap()).lines();
-        let address = lines.find_map(|line| Some(line.unwrap().strip_prefix("listening on ")?.to_owned())).unwrap();
-        Self { child, address }
+        let mut peer = Peer::start(bed.backend.name, "serve");
+        peer.write_line(&format!("{address}\n{name}\n{millis}"));
+        Self { address: peer.read_address(), peer }
     }
 
     pub(super) fn set_millis(&self, millis: u64) {
-        writeln!(self.child.stdin.as_ref().unwrap(), "{millis}").unwrap();
+        self.peer.write_line(&millis.to_string());
     }
 
     pub(super) fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).unwrap();
+        self.peer.signal(signal);
     }
 
     pub(super) fn stop_in_order(&mut self) {
-        // This closes its input.
-        assert!(self.child.wait().unwrap().success());
+        assert!(self.peer.wait().success());
     }
 }
 
 impl Drop for Process {
     fn drop(&mut self) {
-        let _ = (self.child.kill(), self.child.wait());
         if let Ok(ucrpc::Address::Unix(path) | ucrpc::Address::Shm(path)) = self.address.parse() {
             let _ = std::fs::remove_file(path);
         }
