@@ -8,11 +8,10 @@ mod util;
 use std::{
     hint::black_box,
     sync::atomic::{AtomicBool, Ordering},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use hdrhistogram::Histogram;
-use measure::{Cpus, pin};
+use measure::{Case, Cpus, Figures, RoundTrips, Rounds, pin};
 use ucrpc::transport::{
     Frame,
     queue::{Limits, Receiver, Sender, bounded},
@@ -20,9 +19,14 @@ use ucrpc::transport::{
 use util::Options;
 
 const LIMITS: Limits = Limits { messages: 1024, bytes: 1 << 30 };
+/// How many pushes and pops are timed together, because one takes less time than reading the clock.
+const BATCH: usize = 1024;
 
-/// Measures for a given time.
-type Run = Box<dyn Fn(Duration) -> Histogram<u64>>;
+#[derive(Clone, PartialEq)]
+enum Run {
+    OneThread { depth: usize },
+    TwoThreads,
+}
 
 fn main() {
     let options = Options::from_args();
@@ -30,18 +34,17 @@ fn main() {
     options.start("queue: push and pop of a frame");
     println!();
     pin(cpus.server).expect("this process may use it");
-    let runs: [(&str, Run); 3] = [
-        ("one thread, one by one", Box::new(|time| on_one_thread(1, time))),
-        ("one thread, 64 at a time", Box::new(|time| on_one_thread(64, time))),
-        ("two threads, one core each", Box::new(move |time| between_threads(cpus.client, time))),
-    ];
-    for (name, run) in runs {
-        let mut all = Histogram::new_with_max(1_000_000_000, 3).expect("valid bounds");
-        for _ in 0..options.rounds {
-            all.add(run(options.time)).expect("the same bounds");
-        }
-        let at = |p: f64| all.value_at_percentile(p) as f64 / 100.0;
-        println!("{name:<28} p50 {:.1} ns, p99 {:.1} ns per push and pop", at(50.0), at(99.0));
+    let mut case = Case::new("queue", 1)
+        .with("one thread, one by one", Run::OneThread { depth: 1 })
+        .with("one thread, 64 at a time", Run::OneThread { depth: 64 })
+        .with("two threads, one core each", Run::TwoThreads);
+    Rounds::new(options.rounds).run([&mut case], |_, _, run| match run {
+        Run::OneThread { depth } => Ok(on_one_thread(*depth, options.time)),
+        Run::TwoThreads => Ok(between_threads(cpus.client, options.time)),
+    });
+    for side in &case.sides {
+        let nanos = |figure| side.sample(figure).median().expect("a round") * 1e3 / BATCH as f64;
+        println!("{:<28} p50 {:.1} ns, p99 {:.1} ns per push and pop", side.name, nanos("p50_us"), nanos("p99_us"));
     }
 }
 
@@ -49,18 +52,20 @@ fn frame() -> Frame {
     Frame::from(&b"sixty-four bytes or so"[..])
 }
 
-/// Records a batch, in hundredths of a nanosecond per operation.
-fn record(histogram: &mut Histogram<u64>, start: Instant, operations: u64) {
-    histogram.saturating_record(start.elapsed().as_nanos() as u64 * 100 / operations);
+fn time_batches(time: Duration, mut batch: impl FnMut()) -> Figures {
+    let mut batches = RoundTrips::begin(time);
+    loop {
+        batch();
+        if !batches.record() {
+            return batches.figures();
+        }
+    }
 }
 
-fn on_one_thread(depth: usize, time: Duration) -> Histogram<u64> {
-    let mut histogram = Histogram::new_with_max(1_000_000_000, 3).expect("valid bounds");
+fn on_one_thread(depth: usize, time: Duration) -> Figures {
     let (sender, mut receiver): (Sender<Frame>, Receiver<Frame>) = bounded(LIMITS);
-    let end = Instant::now() + time;
-    while Instant::now() < end {
-        let start = Instant::now();
-        for _ in 0..1024 / depth {
+    time_batches(time, || {
+        for _ in 0..BATCH / depth {
             for _ in 0..depth {
                 sender.push(frame(), 64).expect("the queue has room");
             }
@@ -68,13 +73,10 @@ fn on_one_thread(depth: usize, time: Duration) -> Histogram<u64> {
                 black_box(receiver.pop()).expect("pushed above");
             }
         }
-        record(&mut histogram, start, 1024);
-    }
-    histogram
+    })
 }
 
-fn between_threads(other_cpu: usize, time: Duration) -> Histogram<u64> {
-    let mut histogram = Histogram::new_with_max(1_000_000_000, 3).expect("valid bounds");
+fn between_threads(other_cpu: usize, time: Duration) -> Figures {
     let (sender, mut receiver): (Sender<Frame>, Receiver<Frame>) = bounded(LIMITS);
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -86,19 +88,16 @@ fn between_threads(other_cpu: usize, time: Duration) -> Histogram<u64> {
                 }
             }
         });
-        let end = Instant::now() + time;
-        while Instant::now() < end {
-            let start = Instant::now();
+        let figures = time_batches(time, || {
             let mut taken = 0;
-            while taken < 1024 {
+            while taken < BATCH {
                 match black_box(receiver.pop()) {
                     Some(_) => taken += 1,
                     None => std::hint::spin_loop(),
                 }
             }
-            record(&mut histogram, start, taken);
-        }
+        });
         stop.store(true, Ordering::Relaxed);
-    });
-    histogram
+        figures
+    })
 }

@@ -2,6 +2,7 @@
 //!
 //! `cargo run --release -p ucrpc-transport --example queue_cost`
 
+use measure::{Case, Rounds, allowed_cpus, cpu_model, memory_kib};
 use std::hint::black_box;
 use std::mem::size_of;
 use std::time::Instant;
@@ -15,21 +16,20 @@ const LIMITS: Limits = Limits { messages: 1024, bytes: 1 << 20 };
 
 /// The best and the median of nine runs, in nanoseconds per operation.
 fn measure(name: &str, per_run: u64, mut run: impl FnMut()) {
-    let mut samples: Vec<f64> = (0..9)
-        .map(|_| {
-            let start = Instant::now();
-            run();
-            start.elapsed().as_nanos() as f64 / per_run as f64
-        })
-        .collect();
-    samples.sort_by(f64::total_cmp);
-    println!("{name:<58} best {:6.1} ns  median {:6.1} ns", samples[0], samples[4]);
+    let mut case = Case::new(name, 1).with(name, ());
+    Rounds::new(9).run([&mut case], |_, _, ()| {
+        let start = Instant::now();
+        run();
+        let nanos = start.elapsed().as_nanos() as f64 / per_run as f64;
+        Ok([("ns".to_owned(), nanos)].into())
+    });
+    let sample = case.sides[0].sample("ns");
+    let (best, _) = sample.range().expect("a round");
+    println!("{name:<58} best {best:6.1} ns  median {:6.1} ns", sample.median().expect("a round"));
 }
 
 fn resident() -> u64 {
-    let statm = std::fs::read_to_string("/proc/self/statm").expect("Linux");
-    let pages: u64 = statm.split(' ').nth(1).and_then(|pages| pages.parse().ok()).expect("a number");
-    pages * 4096
+    memory_kib("self", "status", "VmRSS:").expect("Linux") << 10
 }
 
 fn one_thread() {
@@ -145,10 +145,8 @@ fn memory() {
 }
 
 fn main() {
-    let cpu = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let model = cpu.lines().find_map(|line| line.strip_prefix("model name")).unwrap_or("unknown");
-    let cores = std::thread::available_parallelism().map_or(0, usize::from);
-    println!("machine{model}, {cores} cores; messages of {} bytes", size_of::<Message>());
+    let model = cpu_model(&std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default());
+    println!("machine: {model}, {} cores; messages of {} bytes", allowed_cpus().len(), size_of::<Message>());
     memory();
     one_thread();
     across_threads(1);

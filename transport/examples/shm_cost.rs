@@ -7,11 +7,12 @@ use std::{
     error::Error,
     io::{self, Read, Write},
     os::{fd::AsFd, unix::net::UnixStream},
-    process::{Child, Command, Stdio},
+    process::Stdio,
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
+use measure::{Case, Figures, RoundTrips, Rounds, pin, this_program};
 use mio::{Events, Interest, Poll, Token, unix::SourceFd};
 use ucrpc_transport::{
     Frame,
@@ -26,8 +27,7 @@ const SPIN: Duration = Duration::from_micros(50);
 /// After how many turns without work a side checks which core the peer uses.
 const TURNS_PER_LOOK: u32 = 16;
 const ROUNDS: usize = 5;
-/// Round trips that are not measured.
-const WARM_UP: usize = 20;
+const ROUND: Duration = Duration::from_millis(100);
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
@@ -145,12 +145,6 @@ fn open(kind: &str, stream: UnixStream, shared_core: bool, len: usize) -> Result
     Ok(Box::new(Socket { stream, last: vec![0; len] }))
 }
 
-fn pin(core: usize) -> Result<()> {
-    let mut set = rustix::thread::CpuSet::new();
-    set.set(core);
-    Ok(rustix::thread::sched_setaffinity(None, &set)?)
-}
-
 fn echo(role: &str) -> Result<()> {
     let [kind, core, len] = role.split(' ').collect::<Vec<_>>()[..] else { return Err("a wrong role".into()) };
     let core: usize = core.parse()?;
@@ -163,28 +157,26 @@ fn echo(role: &str) -> Result<()> {
     Ok(())
 }
 
-/// Adds the times of `count` round trips between this process, on core 0, and another one.
-fn measure(kind: &str, core: usize, len: usize, count: usize, times: &mut Vec<Duration>) -> Result<()> {
+/// Times round trips between this process, on core 0, and another one.
+fn measure(kind: &str, core: usize, len: usize) -> Result<Figures> {
     let (ours, theirs) = UnixStream::pair()?;
-    let mut child: Child = Command::new(env::current_exe()?)
+    let mut child = this_program(&[])
         .env(ROLE, format!("{kind} {core} {len}"))
         .stdin(Stdio::from(std::os::fd::OwnedFd::from(theirs)))
         .spawn()?;
     let mut way = open(kind, ours, core == 0, len)?;
     let message = Bytes::from(vec![7; len]);
-    let mut last = Instant::now();
-    for number in 0..count + WARM_UP {
+    let mut trips = RoundTrips::begin(ROUND);
+    loop {
         way.send(Some(&message))?;
         assert!(way.receive()?, "the child has ended");
-        let now = Instant::now();
-        if number >= WARM_UP {
-            times.push(now - last);
+        if !trips.record() {
+            break;
         }
-        last = now;
     }
     drop(way);
     assert!(child.wait()?.success());
-    Ok(())
+    Ok(trips.figures())
 }
 
 fn main() -> Result<()> {
@@ -194,26 +186,19 @@ fn main() -> Result<()> {
     let cores = std::thread::available_parallelism()?.get();
     pin(0)?;
     println!("{:<34}{:>14}{:>14}", "median round trip, us", "shared memory", "unix socket");
-    for (name, core, len, count) in [
-        ("64 B, polling, a core each", 1, 64, 20_000),
-        ("64 B, sleeping, one core", 0, 64, 10_000),
-        ("1 MiB, polling, a core each", 1, 1 << 20, 500),
-        ("1 MiB, sleeping, one core", 0, 1 << 20, 500),
+    for (name, core, len) in [
+        ("64 B, polling, a core each", 1, 64),
+        ("64 B, sleeping, one core", 0, 64),
+        ("1 MiB, polling, a core each", 1, 1 << 20),
+        ("1 MiB, sleeping, one core", 0, 1 << 20),
     ] {
         if core >= cores {
             println!("{name:<34}{:>28}", "needs two cores");
             continue;
         }
-        let mut times = [const { Vec::new() }; 2];
-        for _ in 0..ROUNDS {
-            for (times, kind) in times.iter_mut().zip(["shm", "socket"]) {
-                measure(kind, core, len, count, times)?;
-            }
-        }
-        let [shm, socket] = times.map(|mut times| {
-            times.sort_unstable();
-            times[times.len() / 2].as_secs_f64() * 1e6
-        });
+        let mut case = Case::new(name, 1).with("shared memory", "shm").with("unix socket", "socket");
+        Rounds::new(ROUNDS).run([&mut case], |_, _, kind| Ok(measure(kind, core, len).expect("round trips")));
+        let [shm, socket] = [0, 1].map(|side| case.sides[side].sample("p50_us").median().expect("a round"));
         println!("{name:<34}{shm:>14.2}{socket:>14.2}");
     }
     Ok(())

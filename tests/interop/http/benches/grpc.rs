@@ -2,12 +2,9 @@
 //!
 //! Each server is a process with one thread for calls. The rounds alternate, and the table has their medians.
 
-use std::{
-    io::{BufRead, BufReader},
-    process::{Child, Command, Stdio},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
+use measure::{Case, Figures, RoundTrips, Rounds, Usage, Worker, this_program};
 use ucrpc::{Dispatcher, DispatcherConfig, Server, WaitPolicy};
 use ucrpc_http::Http;
 use ucrpc_http_interop::{
@@ -26,62 +23,57 @@ const CASES: [(&str, usize, usize, u32); 5] = [
 const ROUNDS: usize = 9;
 const ROUND: Duration = Duration::from_millis(300);
 
-#[tokio::main(flavor = "current_thread")]
-async fn main() {
+fn main() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     if let Ok(name) = std::env::var("UCRPC_BENCH_SERVER") {
-        return serve(&name).await;
+        return runtime.block_on(serve(&name));
     }
+    let _context = runtime.enter();
     let servers = SERVERS.map(start);
     println!("| calls per second (range); server's CPU for each | {} |\n|---|---|---|---|", SERVERS.join(" | "));
     for (name, bytes, callers, count) in CASES {
-        let mut results = SERVERS.map(|_| (Vec::new(), Vec::new()));
-        for _ in 0..ROUNDS {
-            for ((child, client), (rates, costs)) in servers.iter().zip(&mut results) {
-                let (asked, before, begun) = (Note { count, ..note(vec![7; bytes]) }, cpu(child), Instant::now());
-                let callers = (0..callers).map(|_| call(client.clone(), asked.clone(), begun + ROUND));
-                let calls: f64 = callers.collect::<tokio::task::JoinSet<_>>().join_all().await.iter().sum();
-                rates.push(calls / begun.elapsed().as_secs_f64());
-                costs.push((cpu(child) - before) / calls);
-            }
-        }
-        let cells = results.map(|(mut rates, mut costs)| {
-            rates.sort_by(f64::total_cmp);
-            costs.sort_by(f64::total_cmp);
-            format!(
-                "{:.0} ({:.0} to {:.0}); {:.1} us",
-                rates[ROUNDS / 2],
-                rates[0],
-                rates[ROUNDS - 1],
-                costs[ROUNDS / 2]
-            )
+        let asked = Note { count, ..note(vec![7; bytes]) };
+        let mut case = (0..SERVERS.len()).fold(Case::new(name, 1), |case, at| case.with(SERVERS[at], at));
+        Rounds::new(ROUNDS).run([&mut case], |_, _, at| Ok(runtime.block_on(round(&servers[*at], &asked, callers))));
+        let cells = case.sides.iter().map(|side| {
+            let median = |figure| side.sample(figure).median().expect("a round");
+            let (least, most) = side.sample("rate").range().expect("a round");
+            format!("{:.0} ({least:.0} to {most:.0}); {:.1} us", median("rate"), median("server_us"))
         });
-        println!("| {name} | {} |", cells.join(" | "));
-    }
-    for (mut child, _) in servers {
-        child.wait().expect("it ends with its input");
+        println!("| {name} | {} |", cells.collect::<Vec<_>>().join(" | "));
     }
 }
 
-async fn call(mut client: TonicClient, asked: Note, until: Instant) -> f64 {
-    let mut calls = 0.0;
-    while Instant::now() < until {
+async fn round((server, client): &(Worker, TonicClient), asked: &Note, callers: usize) -> Figures {
+    let usage = || Usage::of(&server.id().to_string());
+    let before = usage();
+    let begun = Instant::now();
+    let callers = (0..callers).map(|_| call(client.clone(), asked.clone(), RoundTrips::after(begun, ROUND)));
+    let trips = callers.collect::<tokio::task::JoinSet<_>>().join_all().await;
+    let cpu = usage().since(before).cpu;
+    let mut figures = trips.into_iter().reduce(RoundTrips::and).expect("a caller").figures();
+    figures.insert("server_us".to_owned(), cpu.as_secs_f64() * 1e6 / figures["count"]);
+    figures
+}
+
+async fn call(mut client: TonicClient, asked: Note, mut trips: RoundTrips) -> RoundTrips {
+    loop {
         if asked.count == 0 {
             assert_eq!(client.echo(asked.clone()).await.expect("an echo").get_ref().payload.len(), asked.payload.len());
         } else {
             let mut notes = client.repeat(asked.clone()).await.expect("a stream").into_inner();
             while notes.message().await.expect("a note").is_some() {}
         }
-        calls += 1.0;
+        if !trips.record() {
+            return trips;
+        }
     }
-    calls
 }
 
-fn start(name: &str) -> (Child, TonicClient) {
-    let mut command = Command::new(std::env::current_exe().expect("this program"));
-    command.env("UCRPC_BENCH_SERVER", name).stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut child = command.spawn().expect("a server");
-    let line = BufReader::new(child.stdout.take().expect("piped")).lines().next().expect("a line").expect("text");
-    (child, tonic_client(line.parse().expect("an address")))
+fn start(name: &str) -> (Worker, TonicClient) {
+    let mut server = Worker::start(this_program(&[]).env("UCRPC_BENCH_SERVER", name)).expect("a server");
+    let line = server.line(Duration::ZERO).expect("a line");
+    (server, tonic_client(line.parse().expect("an address")))
 }
 
 async fn serve(name: &str) {
@@ -96,11 +88,4 @@ async fn serve(name: &str) {
         None => println!("{}", serve_with_tonic((name != "tonic").then_some(1 << 20))),
     }
     let _ = tokio::task::spawn_blocking(|| std::io::stdin().read_line(&mut String::new())).await;
-}
-
-/// The microseconds that all threads of a process have run.
-fn cpu(child: &Child) -> f64 {
-    let threads = std::fs::read_dir(format!("/proc/{}/task", child.id())).expect("a process").flatten();
-    let stats = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("schedstat")).ok());
-    stats.filter_map(|stat| stat.split(' ').next()?.parse::<f64>().ok()).sum::<f64>() / 1000.0
 }
