@@ -1,5 +1,6 @@
 //! The client: channels that carry calls to one or more servers.
 
+mod answers;
 mod attempts;
 pub(crate) mod balance;
 mod builder;

@@ -1,7 +1,10 @@
 //! Small calls take a short way once their connection has had an answer, above all on the dispatcher's own thread. They end
 //! as all other calls do. And a server refuses those that have waited for too long.
 
+use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
+use std::task::{Context, Wake};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
@@ -21,6 +24,7 @@ pub const CASES: &[Case] = cases![
     a_call_that_is_polled_after_its_end_is_not_sent_again,
     small_and_large_calls_fill_the_wire_and_keep_their_order,
     a_call_whose_time_has_run_out_gets_no_handler,
+    answers_reach_their_callers_behind_a_waker_that_panics,
 ];
 
 pub const OVER_UCX: &[Case] = cases![small_calls_share_sends];
@@ -84,6 +88,27 @@ fn small_calls_time_out_and_are_cancelled(bed: &Bed) {
         assert_eq!((stats.attempts, stats.retries, stats.transport), (1, 0, client.caller().transports()[0]));
         assert!(stats.bytes_sent > stats.bytes_received && stats.bytes_received > 100 && !stats.latency.is_zero());
         assert_eq!((client.caller().stats().calls, client.caller().stats().failed), (4, 1));
+    });
+}
+
+fn answers_reach_their_callers_behind_a_waker_that_panics(bed: &Bed) {
+    struct Panics;
+    impl Wake for Panics {
+        fn wake(self: Arc<Self>) {
+            panic!("as asked");
+        }
+    }
+    here(bed, counting(|_, _| Ok(())), RetryOn::Never, async |_, client| {
+        // Nothing runs before this task waits, so the answers arrive together.
+        let mut calls = [1, 2, 3].map(|seed| client.echo(request(bytes_of(seed, 10))).into_future());
+        for call in &mut calls[..1] {
+            assert!(Pin::new(call).poll(&mut Context::from_waker(&Arc::new(Panics).into())).is_pending());
+        }
+        // If they have not, the panic has ended the connection, and with it this call.
+        match (&mut calls[2]).await {
+            Ok(response) => assert_eq!(response.payload, bytes_of(3, 10)),
+            Err(status) => assert_eq!(status.code(), Code::ECLOSE),
+        }
     });
 }
 

@@ -14,9 +14,6 @@ pub use crate::memory::Lent;
 pub use crate::memory::per_process::PerProcess;
 pub use crate::plan::Patience;
 pub use crate::queue::mailbox::{Mail, Mailbox, Receiver as MailReceiver, Sender as MailSender};
-pub use crate::queue::slots::{
-    CAPACITY as MAX_SLOTS, Owner as SlotOwner, PLACE_BITS, Taker as SlotTaker, place_of, slots,
-};
 pub use crate::shared::wakers::Wakers;
 pub use crate::stats::SideTraffic;
 use crate::{

@@ -48,7 +48,6 @@ pub(crate) mod mailbox;
 mod mpsc;
 pub(crate) mod primitive;
 mod ring;
-pub(crate) mod slots;
 mod wake;
 
 pub(crate) use exit::at_exit;

@@ -12,6 +12,7 @@ use bytes::{Buf, Bytes};
 use ucrpc_transport::__private::allow_rest;
 use ucrpc_transport::{Body, Connection, Frame, Frames, Portable};
 
+use super::answers::Answers;
 use super::connection::Conn;
 use super::mailbox::Answer;
 use super::send_queue::Lane;
@@ -29,6 +30,8 @@ const FRAMES_PER_TURN: usize = 32;
 /// Reads a connection until it ends.
 pub(super) struct Reader {
     conn: Arc<Conn>,
+    /// Empty between two reads.
+    answers: Answers,
     alarm: Alarm,
     closing: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     backpressure: Backpressure,
@@ -48,15 +51,16 @@ impl Portable for Reader {
                 if let Some(plain) = self.conn.decode_plain(&head) {
                     let len = head.len() as u64;
                     head.advance(plain.message_at);
-                    if let Some(mailbox) = self.conn.take_mailbox(plain.correlation_id) {
-                        mailbox.send((Answer::Plain(head), len));
-                    }
+                    self.answers.push(plain.correlation_id, head, len);
                     continue;
                 }
+                self.answers.deliver(&self.conn);
                 self.conn.on_frame(head, Bytes::new(), &mut self.backpressure)
             } else if let Some(frame) = (frames.left() > 0).then(|| frames.pop()).flatten() {
+                self.answers.deliver(&self.conn);
                 self.conn.on_any_frame(frame, &mut self.backpressure)
             } else {
+                self.answers.deliver(&self.conn);
                 // The last answer may have come.
                 if self.conn.retired.load(Ordering::Acquire) {
                     cx.waker().wake_by_ref();
@@ -72,6 +76,7 @@ impl Portable for Reader {
                 return;
             }
         }
+        self.answers.deliver(&self.conn);
         frames.later();
     }
 
@@ -122,7 +127,8 @@ impl Reader {
     /// If the dispatcher stops before the task has started, dropping the reader ends the calls.
     pub(super) fn spawn(conn: Arc<Conn>, connection: Connection) {
         let (alarm, backpressure) = Default::default();
-        let reader = Self { conn, alarm, closing: None, backpressure, is_paused: false, end: None };
+        let reader =
+            Self { conn, answers: Answers::default(), alarm, closing: None, backpressure, is_paused: false, end: None };
         connection.dispatcher().spawn_task(move || connection.split().1.serve_portable(reader));
     }
 

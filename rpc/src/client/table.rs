@@ -1,34 +1,35 @@
 //! The attempts in flight on one connection. Callers enter them, and the connection's reader completes them.
 //!
-//! An attempt leaves the table exactly once, whichever comes first: its response, its caller giving up, or the end of the connection.
-//! Whoever takes it out gets its [`MailSender`]. A reader does so without the lock, so it never waits for a caller. The next holder of
-//! the lock then frees the attempt's place.
+//! An attempt leaves the table exactly once, under its lock, whichever comes first: its response, its caller giving up, or the end
+//! of the connection. Whoever takes it out gets its [`MailSender`].
 
-use std::num::NonZeroU64;
 use std::task::Waker;
 use std::time::Instant;
-
-use crossbeam_utils::CachePadded;
-use ucrpc_transport::__private::{MAX_SLOTS, PLACE_BITS, SlotOwner, SlotTaker, place_of, slots};
-use ucrpc_transport::lock::{Mutex, MutexGuard};
 
 use super::deadlines::{Deadlines, Timer};
 use super::mailbox::MailSender;
 use super::send_queue::{Lane, SendQueue};
+use crate::moves::fill;
 use crate::{Code, Status};
 
+/// The low bits of a correlation id are a place in the table. The bits above count the attempts.
+const PLACE_BITS: u32 = 20;
+
 /// Attempts in flight on one connection.
-const MAX_CALLS: usize = MAX_SLOTS;
+const MAX_CALLS: usize = 1 << PLACE_BITS;
 
 /// With this many attempts in flight, only one in so many is a sample of the latency. Each sample writes to memory that all callers share.
 const SAMPLE_ONE_IN: usize = 8;
 
 #[derive(Default)]
 struct Slot {
-    /// That of the last attempt in this place. The low bits of an id are the place, and the bits above count the attempts.
     id: i64,
+    /// `None` while the place is free.
+    mailbox: Option<MailSender>,
     /// When its caller wants to be woken if nothing arrives.
     timer: Timer,
+    /// While the place is free: the next free one, or the length of the table.
+    next_free: usize,
     /// The last id in this place of which the server has said that its handler runs.
     running: i64,
     /// The last id in this place whose request took a side connection.
@@ -41,73 +42,12 @@ impl AsMut<Timer> for Slot {
     }
 }
 
-/// The table of a connection.
-pub(super) struct Calls {
-    mailboxes: SlotTaker<MailSender>,
-    /// The padding also keeps the count of the connection's `Arc` away from its other fields, which calls only read.
-    table: CachePadded<Mutex<CallTable>>,
-}
-
-impl Default for Calls {
-    fn default() -> Self {
-        let (owner, taker) = slots();
-        let table = CallTable {
-            mailboxes: owner,
-            entered: 0,
-            waiting: 0,
-            slots: Vec::new(),
-            ended: false,
-            queue: SendQueue::default(),
-            deadlines: Deadlines::default(),
-            uncancelled: Vec::new(),
-        };
-        Self { mailboxes: taker, table: Mutex::new(table).into() }
-    }
-}
-
-impl Calls {
-    /// Locks the table. A reader whose answer it does not show yet sees what this thread has done before.
-    pub(super) fn lock(&self) -> MutexGuard<'_, CallTable> {
-        let mut table = self.table.lock();
-        table.reclaim();
-        table
-    }
-
-    /// Enters an attempt.
-    #[inline(always)]
-    pub(super) fn enter(&self, mailbox: MailSender, wake_at: Option<Instant>) -> Result<Entered, Refusal> {
-        self.table.lock().enter(mailbox, wake_at)
-    }
-
-    /// Takes out the attempt that waits under this id, if there is one.
-    #[inline(always)]
-    pub(super) fn take(&self, id: i64) -> Option<MailSender> {
-        self.mailboxes.take(id as u64).or_else(|| self.take_after_reminders(id))
-    }
-
-    #[cold]
-    fn take_after_reminders(&self, id: i64) -> Option<MailSender> {
-        self.lock().remove(id)
-    }
-}
-
-/// Why an attempt cannot enter.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Refusal {
-    Ended,
-    Full,
-}
-
-#[cold]
-pub(super) fn overcrowded() -> Status {
-    let text = format!("more than {MAX_CALLS} calls on a connection: open more with `ChannelBuilder::connections`");
-    Status::new(Code::EOVERCROWDED, text)
-}
-
 /// The fields that each attempt changes come first, and share a cache line with the table's lock.
+#[derive(Default)]
 #[repr(C)]
 pub(super) struct CallTable {
-    mailboxes: SlotOwner<MailSender>,
+    /// A free place, or the length of the table.
+    first_free: usize,
     /// How many attempts have entered.
     entered: u64,
     /// Attempts without an answer.
@@ -141,6 +81,19 @@ impl Entered {
     }
 }
 
+/// Why an attempt cannot enter.
+pub(super) enum Refusal {
+    Ended,
+    /// The table has [`MAX_CALLS`] attempts.
+    Full,
+}
+
+#[cold]
+pub(super) fn overcrowded() -> Status {
+    let text = format!("more than {MAX_CALLS} calls on a connection: open more with `ChannelBuilder::connections`");
+    Status::new(Code::EOVERCROWDED, text)
+}
+
 /// What a caller learns when it sets the timer of its attempt again.
 pub(super) enum Rearmed {
     /// The time has come.
@@ -152,48 +105,38 @@ pub(super) enum Rearmed {
 
 impl CallTable {
     #[inline(always)]
-    fn enter(&mut self, mailbox: MailSender, wake_at: Option<Instant>) -> Result<Entered, Refusal> {
-        if self.mailboxes.has_returned() {
-            self.reclaim();
-        }
+    pub(super) fn enter(&mut self, mailbox: MailSender, wake_at: Option<Instant>) -> Result<Entered, Refusal> {
         if self.ended {
             return Err(Refusal::Ended);
         }
-        if !self.mailboxes.reserve() {
-            return Err(Refusal::Full);
+        let place = self.first_free;
+        if place == self.slots.len() {
+            self.add_slot()?;
         }
         // The id is positive, and no two of 2^43 attempts in a row share it.
         self.entered += 1;
-        let number = NonZeroU64::new(self.entered % (1 << (63 - PLACE_BITS))).unwrap_or(NonZeroU64::MIN);
-        let id = self.mailboxes.put(number, mailbox) as i64;
-        let place = Self::place(id);
-        if place >= self.slots.len() {
-            self.add_slot(place);
-        }
+        let number = (self.entered & ((1 << (63 - PLACE_BITS)) - 1)).max(1);
+        let id = (number << PLACE_BITS | place as u64) as i64;
         let slot = &mut self.slots[place];
         slot.id = id;
+        fill(&mut slot.mailbox, mailbox);
+        self.first_free = slot.next_free;
         self.waiting += 1;
         let rearm = self.deadlines.set(&mut slot.timer, place, wake_at);
         Ok(Entered { id, waiting: self.waiting, must_queue: self.queue.has_frames(Lane::Main), rearm })
     }
 
     #[cold]
-    fn add_slot(&mut self, place: usize) {
-        self.slots.resize_with(place + 1, Slot::default);
+    fn add_slot(&mut self) -> Result<(), Refusal> {
+        if self.slots.len() >= MAX_CALLS {
+            return Err(Refusal::Full);
+        }
+        self.slots.push(Slot { next_free: self.slots.len() + 1, ..Slot::default() });
+        Ok(())
     }
 
-    /// Frees the places of the attempts that have left.
-    #[inline(never)]
-    fn reclaim(&mut self) {
-        self.mailboxes.reclaim(|place| {
-            self.slots[place].timer.cancel();
-            self.waiting -= 1;
-        });
-    }
-
-    #[inline]
     fn place(id: i64) -> usize {
-        place_of(id as u64)
+        id as usize & (MAX_CALLS - 1)
     }
 
     /// Notes that the server has said that it runs the handler of an attempt.
@@ -223,17 +166,22 @@ impl CallTable {
     }
 
     /// Takes out the attempt that waits under this id, if there is one.
+    #[inline]
     pub(super) fn remove(&mut self, id: i64) -> Option<MailSender> {
-        let mailbox = self.mailboxes.take(id as u64);
-        self.reclaim();
-        mailbox
+        let place = Self::place(id);
+        let slot = self.slots.get_mut(place).filter(|slot| slot.id == id)?;
+        let mailbox = slot.mailbox.take()?;
+        slot.timer.cancel();
+        slot.next_free = std::mem::replace(&mut self.first_free, place);
+        self.waiting -= 1;
+        Some(mailbox)
     }
 
     /// Sets the timer of an attempt again, unless the attempt has left the table or its time has come.
     pub(super) fn rearm(&mut self, id: i64, wake_at: Option<Instant>) -> Rearmed {
         let place = Self::place(id);
         let slot = &mut self.slots[place];
-        if self.mailboxes.visit(id as u64, |_| ()).is_none() {
+        if slot.id != id || slot.mailbox.is_none() {
             return Rearmed::Later;
         }
         if !slot.timer.is_set() && wake_at.is_some_and(|at| at <= Instant::now()) {
@@ -262,23 +210,20 @@ impl CallTable {
     /// Reminds the callers whose time has come, and returns their wakers.
     pub(super) fn expire(&mut self, now: Instant) -> Vec<Waker> {
         let due = self.deadlines.expire(now, &mut self.slots);
-        due.into_iter().filter_map(|place| self.remind(place)).collect()
+        due.into_iter().filter_map(|place| self.slots[place].mailbox.as_mut()?.remind()).collect()
     }
 
     /// Does the same for all callers.
     pub(super) fn remind_all(&mut self) -> Vec<Waker> {
-        (0..self.slots.len()).filter_map(|place| self.remind(place)).collect()
-    }
-
-    fn remind(&mut self, place: usize) -> Option<Waker> {
-        self.mailboxes.visit(self.slots[place].id as u64, MailSender::remind)?
+        self.slots.iter_mut().filter_map(|slot| slot.mailbox.as_mut()?.remind()).collect()
     }
 
     /// Takes out all attempts. No further one can enter.
     pub(super) fn end(&mut self) -> Vec<MailSender> {
+        self.waiting = 0;
         self.deadlines = Deadlines::default();
         self.ended = true;
-        (0..self.slots.len()).filter_map(|place| self.remove(self.slots[place].id)).collect()
+        self.slots.iter_mut().filter_map(|slot| slot.mailbox.take()).collect()
     }
 
     /// Ends the table if no attempt waits. Returns whether it has ended.
@@ -303,8 +248,7 @@ mod tests {
 
     #[test]
     fn a_table_that_ends_while_idle_takes_no_more_attempts() {
-        let calls = Calls::default();
-        let mut table = calls.lock();
+        let mut table = CallTable::default();
         let id = enter(&mut table).expect("a place");
         assert!(!table.end_if_idle(), "an attempt waits");
         assert!(table.remove(id).is_some() && table.end_if_idle());
@@ -312,22 +256,8 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_does_not_wait_for_the_lock_and_its_attempt_has_no_timer_afterwards() {
-        let calls = Calls::default();
-        let now = Instant::now();
-        let id = calls.enter(Mailbox::default().open().0, Some(now)).unwrap().id;
-        let held = calls.lock();
-        assert!(calls.take(id).is_some());
-        drop(held);
-        assert!(calls.take(id).is_none());
-        let mut table = calls.lock();
-        assert!(!table.slots[0].timer.is_set() && table.end_if_idle());
-    }
-
-    #[test]
     fn an_attempt_leaves_once_and_its_id_does_not_name_the_next_one_in_its_place() {
-        let calls = Calls::default();
-        let mut table = calls.lock();
+        let mut table = CallTable::default();
         let mut random = fastrand::Rng::with_seed(1);
         let mut waiting = Vec::new();
         for _ in 0..10_000 {

@@ -7,7 +7,6 @@ use std::sync::atomic::AtomicUsize;
 
 mod handover;
 mod mailbox;
-mod slots;
 
 const ROOMY: Limits = Limits { messages: 8, bytes: 1024 };
 
