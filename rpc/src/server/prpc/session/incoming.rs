@@ -117,6 +117,9 @@ impl Session {
             }
         }
         attach(&mut context, attachment, server, method);
+        // The handler may want to be the only owner of the frame's memory.
+        drop(meta);
+        drop(head);
         let mut request = Request { compression, ..Request::new(method, context, message, at) };
         self.parked = turn.start(&mut self.arrivals, server, &mut request, to);
     }
