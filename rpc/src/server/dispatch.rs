@@ -18,7 +18,7 @@ use super::called::Called;
 use super::ending::{self, CallResult, Ending};
 use super::handlers::Site;
 use super::impatient::Impatient;
-use super::limits::{Exceeded, Taken};
+use super::limits::Taken;
 use super::observe::Observed;
 use super::overload::{self, Booking, OVERLOADED};
 use super::pooled::{Pooled, Progress};
@@ -33,7 +33,7 @@ use super::{runtime, traced, unpack};
 use crate::call::shutdown::ServerPhase;
 use crate::call::{CallContext, Deadline, Inherited, MethodName, Reply};
 use crate::codec::CompressType;
-use crate::moves::drop_rare;
+use crate::moves::{drop_rare, fill};
 use crate::service::{ReplyFuture, Service};
 use crate::shard::{LocalArc, Shard};
 use crate::{Code, Status};
@@ -98,14 +98,15 @@ impl ServerInner {
         !self.on_demand.is_empty() && self.on_demand.contains(&(called.service.name, called.method))
     }
 
-    /// Refuses a call that has found no place, unless it may wait for one.
-    #[cold]
-    fn check_may_wait(&self, called: Called, bytes: usize, exceeded: Exceeded) -> Result<(), Status> {
-        let may_wait = match self.handlers.is_concurrent() {
-            true => self.admission.may_wait(called.service.name, called.method, bytes),
-            false => Err(exceeded),
+    /// Takes a place for a call. Returns `None` if there is none, and the call may wait for one.
+    #[inline(never)]
+    fn enter(&self, called: Called, bytes: usize) -> Result<Option<Taken>, Status> {
+        let may_wait = match self.admission.enter(called.service.name, called.method, bytes) {
+            Ok(taken) => return Ok(Some(taken)),
+            Err(_) if self.handlers.is_concurrent() => self.admission.may_wait(called.service.name, called.method, bytes),
+            Err(exceeded) => Err(exceeded),
         };
-        may_wait.map_err(|exceeded| self.refused(self.admission.refusal(exceeded)))
+        may_wait.map(|()| None).map_err(|exceeded| self.refused(self.admission.refusal(exceeded)))
     }
 
     #[cold]
@@ -150,9 +151,9 @@ impl LocalArc<ServerInner> {
         if overload::needs_check(read) {
             self.check_overload(method, read, deadline, behind)?;
         }
-        let taken = match self.admission.enter(method.called.service.name, method.called.method, bytes) {
-            Ok(taken) => Some(taken),
-            Err(exceeded) => self.check_may_wait(method.called, bytes, exceeded).map(|()| None)?,
+        let taken = match self.admission.enter_at_once(bytes) {
+            Some(taken) => Some(taken),
+            None => self.enter(method.called, bytes)?,
         };
         Ok(Admitted { server: self, method, taken, read })
     }
@@ -267,12 +268,13 @@ impl Admitted<'_> {
         let inherited = input.as_ref()?.0.inherited();
         let mut handler = None;
         let call = || {
-            let future = traced::call(service, method.called.method, input, server.info_spans);
-            poll_into(handler.insert(future), ended, cx);
+            fill(&mut handler, traced::call(service, method.called.method, input, server.info_spans));
+            poll_into(&mut handler, ended, cx);
         };
         let stopwatch = Stopwatch::start(server);
         if let Err(status) = runtime::guard_handler(server, &method.called, true, || inherited.around(call)) {
-            *ended = Some(Err(status));
+            // A panic in the destructor leaves the reply as it is.
+            ended.get_or_insert(Err(status));
         }
         let time = stopwatch.stop(server, method.called, method.in_place);
         let Some(result) = ended else {

@@ -83,6 +83,11 @@ pub(crate) struct Taken {
 }
 
 impl Taken {
+    #[inline(always)]
+    fn new(method: Option<u32>, bytes: usize) -> Self {
+        Self { method, shard: Shard::of_this_thread(), bytes: bytes as u64, is_awaiting: false }
+    }
+
     #[inline]
     fn load(&self) -> Load {
         one_call(self.bytes as usize)
@@ -117,7 +122,6 @@ impl Admission {
         self.limits[place as usize].max = max;
     }
 
-    #[inline(never)]
     fn place_of(&self, service: &'static str, method: MethodId) -> Option<u32> {
         self.methods.get(&(service, method)).copied()
     }
@@ -133,10 +137,8 @@ impl Admission {
     }
 
     /// Admits a call whose request has `bytes`, or says which limit is reached. Each success needs a [`Self::leave`].
-    #[inline(always)]
     pub(crate) fn enter(&self, service: &'static str, method: MethodId, bytes: usize) -> Result<Taken, Exceeded> {
-        let method = if self.methods.is_empty() { None } else { self.place_of(service, method) };
-        let taken = Taken { method, shard: Shard::of_this_thread(), bytes: bytes as u64, is_awaiting: false };
+        let taken = Taken::new(self.place_of(service, method), bytes);
         self.permits.take(taken.through(), taken.load(), self.limit()).map_err(|load| self.exceeded_by(load))?;
         match self.limit_at(taken.method) {
             Some(limit) if limit.running.fetch_add(1, Ordering::Relaxed) >= limit.max => {
@@ -145,6 +147,13 @@ impl Admission {
             }
             _ => Ok(taken),
         }
+    }
+
+    /// Does the same if no method has a limit, and this thread's shard has the permits.
+    #[inline(always)]
+    pub(crate) fn enter_at_once(&self, bytes: usize) -> Option<Taken> {
+        let taken = Taken::new(None, bytes);
+        (self.limits.is_empty() && self.permits.take_spare(taken.shard.index(), taken.load()).is_ok()).then_some(taken)
     }
 
     #[inline]

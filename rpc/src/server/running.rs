@@ -3,6 +3,8 @@
 use std::task::{Context, Poll};
 use std::time::Instant;
 
+use ucrpc_transport::queue::spare::recycle;
+
 use super::called::Called;
 use super::ending::CallResult;
 use super::handlers::Site;
@@ -18,12 +20,16 @@ use crate::service::ReplyFuture;
 use crate::shard::LocalArc;
 use crate::{Code, Status};
 
-/// Polls a handler, and leaves its reply in `ended`, which must be empty. A reply is large, and returning it through all callers
-/// would move it many times.
-#[inline]
-pub(super) fn poll_into(handler: &mut ReplyFuture, ended: &mut Option<CallResult>, cx: &mut Context<'_>) {
-    if let Poll::Ready(reply) = handler.as_mut().poll(cx) {
+/// Polls a handler. If it ends, it is dropped, and leaves its reply in `ended`, which must be empty. A reply is large, and returning
+/// it through all callers would move it many times.
+#[inline(always)]
+pub(super) fn poll_into(handler: &mut Option<ReplyFuture>, ended: &mut Option<CallResult>, cx: &mut Context<'_>) {
+    let Some(future) = handler else { return };
+    if let Poll::Ready(reply) = future.as_mut().poll(cx) {
         fill(ended, Ok(reply));
+        if let Some(future) = handler.take() {
+            recycle(future);
+        }
     }
 }
 
@@ -43,7 +49,7 @@ impl Running {
     /// Polls the handler. If the call ends, `ended` gets its result, and its place is free.
     #[inline(always)]
     pub(super) fn poll(&mut self, ended: &mut Option<CallResult>, cx: &mut Context<'_>) {
-        let Self { server, called, site, handler: Some(handler), inherited, booking, .. } = self else { return };
+        let Self { server, called, site, handler: handler @ Some(_), inherited, booking, .. } = self else { return };
         if booking.as_ref().is_some_and(Booking::is_too_late) {
             *ended = Some(Err(server.too_late()));
             return self.free();
@@ -53,7 +59,8 @@ impl Running {
         let is_watched = *site != Site::Pool || server.handlers.workers().is_some();
         let stopwatch = Stopwatch::start(server);
         if let Err(status) = runtime::guard_handler(server, called, is_watched, poll) {
-            *ended = Some(Err(status));
+            // A panic in the destructor leaves the reply as it is.
+            ended.get_or_insert(Err(status));
         }
         let time = stopwatch.stop(server, *called, *site);
         if let Some(booking) = booking {

@@ -28,8 +28,8 @@ pub(super) fn guard_handler(
         .map_err(|panic| panicked(server, Some(*called), &*panic))
 }
 
-/// Drops a handler. A panic in its destructors must not harm other calls.
-#[inline(always)]
+/// Drops a handler that has not ended. A panic in its destructors must not harm other calls.
+#[cold]
 pub(crate) fn discard(server: &ServerInner, future: ReplyFuture) {
     let _ = guard(server, move || ucrpc_transport::queue::spare::recycle(future));
 }

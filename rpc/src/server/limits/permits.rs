@@ -69,15 +69,20 @@ impl<const SHARDS: usize> Default for Permits<SHARDS> {
 
 impl<const SHARDS: usize> Permits<SHARDS> {
     /// Takes permits, through a shard if one is given. The error has the load that leaves no room for them.
-    #[inline]
     pub(super) fn take(&self, shard: Option<usize>, wanted: Load, limit: Load) -> Result<(), Load> {
-        let word = wanted.word();
-        let take = |spare: u64| (spare as i64 >= word as i64 && spare % CALL >= wanted.bytes).then(|| spare - word);
-        match shard.map(|shard| (shard, self.spare[shard].fetch_update(AcqRel, Acquire, take))) {
+        match shard.map(|shard| (shard, self.take_spare(shard, wanted))) {
             Some((_, Ok(_))) => Ok(()),
             Some((shard, Err(spare))) if spare != CLOSED => self.take_with_batch(shard, wanted, limit),
             _ => self.take_directly(wanted, limit),
         }
+    }
+
+    /// Takes permits that a shard has. Returns its word in both cases.
+    #[inline(always)]
+    pub(super) fn take_spare(&self, shard: usize, wanted: Load) -> Result<u64, u64> {
+        let word = wanted.word();
+        let take = |spare: u64| (spare as i64 >= word as i64 && spare % CALL >= wanted.bytes).then(|| spare - word);
+        self.spare[shard].fetch_update(AcqRel, Acquire, take)
     }
 
     /// Returns permits, which may be none. That lets all waiters check again, unless an open shard keeps them.
