@@ -309,7 +309,10 @@ impl Backend for TcpLink {
     fn pump(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
         let mut half = self.half.lock();
         send_queued(&mut *half, core, io)?;
-        half.flush().map(drop)
+        if SendHalf::flush_unlocked(&self.half, half, &self.stream)? {
+            core.make_ready(io);
+        }
+        Ok(())
     }
 
     fn control(&mut self, _: &mut ConnCore, _: &mut Io, header: FrameHeader, payload: &[u8]) -> Result<()> {

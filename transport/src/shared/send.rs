@@ -7,7 +7,7 @@ use crate::{
     Error, ErrorKind, Result,
     event::poller::Key,
     gather::LARGE,
-    lock::Mutex,
+    lock::{Mutex, MutexGuard},
     outcome::Completion,
     proto::{
         connection::Sending,
@@ -224,6 +224,24 @@ impl SendHalf {
     /// Writes until the kernel takes no more, and completes the frames that it has taken. Returns true if those were all.
     pub(crate) fn flush(&mut self) -> Result<bool> {
         let is_done = self.writer.flush(|slices| self.stream.write_vectored(slices))?;
+        self.after_write(is_done)
+    }
+
+    /// Does the same without holding the lock during the system call, so that callers can add frames meanwhile. Returns true if they
+    /// have, and the socket has room for those. Only the thread that runs the loop may call this.
+    pub(crate) fn flush_unlocked(lock: &Mutex<Self>, mut half: MutexGuard<'_, Self>, stream: &Stream) -> Result<bool> {
+        if half.writer.pending() == 0 {
+            return half.flush().map(|_| false);
+        }
+        let mut batch = half.writer.split();
+        drop(half);
+        let written = batch.flush(|slices| stream.write_vectored(slices));
+        let mut half = lock.lock();
+        half.writer.rejoin(batch);
+        Ok(half.after_write(written?)? && half.writer.pending() > 0)
+    }
+
+    fn after_write(&mut self, is_done: bool) -> Result<bool> {
         while self.waiting.front().is_some_and(|(end, _)| *end <= self.writer.written) {
             self.waiting.pop_front().into_iter().for_each(|(_, done)| done.complete(Ok(())));
         }
