@@ -60,7 +60,7 @@ pub use limits::Limits;
 pub(crate) use meta::Meta;
 #[doc(hidden)]
 pub use meta::{RequestMeta, ResponseMeta, RpcMeta, Signal};
-pub(crate) use plain::{EncodedNames, PlainRequest, PlainResponse};
+pub(crate) use plain::{EncodedNames, PlainRequest, PlainResponse, PlainStreamFrame};
 pub use segments::Segments;
 pub(crate) use strm::SHORT_DATA;
 pub use strm::StreamSettings;

@@ -20,7 +20,7 @@ use crate::alarm::Alarm;
 use crate::call::{Decoded, decode_parts};
 use crate::side::{LARGE, is_control};
 use crate::streams::{Backpressure, OpeningEnd, StreamCore, decode_head, decode_head_inline, split_payload};
-use crate::wire::{Incoming, Layout, Meta, PlainResponse, Signal, StreamFrameKind, StreamFrameMeta};
+use crate::wire::{Incoming, Layout, Meta, PlainResponse, PlainStreamFrame, Signal, StreamFrameKind, StreamFrameMeta};
 use crate::{Code, Status};
 
 /// Frames read in one turn. Then other tasks of the dispatcher get their turn, and the requests so far go out, so that
@@ -55,7 +55,7 @@ impl Portable for Reader {
                     continue;
                 }
                 self.answers.deliver(&self.conn);
-                self.conn.on_frame(head, Bytes::new(), &mut self.backpressure)
+                self.conn.on_head(head, &mut self.backpressure)
             } else if let Some(frame) = (frames.left() > 0).then(|| frames.pop()).flatten() {
                 self.answers.deliver(&self.conn);
                 self.conn.on_any_frame(frame, &mut self.backpressure)
@@ -216,6 +216,26 @@ impl Conn {
         PlainResponse::decode(frame, &self.limits).filter(|_| frame.len() <= self.max_message && self.is_settled())
     }
 
+    /// Handles a frame without a body that is no plain response.
+    #[inline(never)]
+    fn on_head(&self, mut head: Bytes, backpressure: &mut Backpressure) -> Result<(), Status> {
+        let Some(plain) = PlainStreamFrame::decode(&head, &self.limits) else {
+            return self.on_frame(head, Bytes::new(), backpressure);
+        };
+        let len = head.len() as u64;
+        head.advance(plain.data_at);
+        self.on_stream_frame(&plain.meta, head, len, backpressure);
+        Ok(())
+    }
+
+    #[inline(always)]
+    fn on_stream_frame(&self, meta: &StreamFrameMeta, data: Bytes, len: u64, backpressure: &mut Backpressure) {
+        if let Some(end) = self.streams.on_frame(meta, data) {
+            self.on_opening_end(end, len);
+        }
+        backpressure.check(&self.streams);
+    }
+
     /// Handles a frame. An error closes the connection.
     #[inline(never)]
     fn on_frame(&self, head: Bytes, body: Bytes, backpressure: &mut Backpressure) -> Result<(), Status> {
@@ -233,13 +253,14 @@ impl Conn {
             Incoming::Stream(strm) => {
                 drop(meta);
                 let (_, data) = split_payload(head, body, strm.layout);
-                self.on_opening_end(self.streams.on_frame(&strm.meta, data), len);
-                backpressure.check(&self.streams);
+                self.on_stream_frame(&strm.meta, data, len, backpressure);
             }
             Incoming::Refused(refused) => {
                 let status = refused.to_status(Code::ERESPONSE, "response", "client", &self.dispatcher);
                 match &refused.stream {
-                    Some(stream) => self.on_opening_end(self.streams.refuse(stream, status), len),
+                    Some(stream) => {
+                        self.streams.refuse(stream, status).into_iter().for_each(|end| self.on_opening_end(end, len))
+                    }
                     None => self.complete(id, Answer::Decoded(Err(status)), len),
                 }
             }
@@ -301,12 +322,11 @@ impl Conn {
         self.complete(meta.correlation_id, Answer::Decoded(decoded), (head.len() + len) as u64);
     }
 
-    fn on_opening_end(&self, end: Option<OpeningEnd>, len: u64) {
+    fn on_opening_end(&self, end: OpeningEnd, len: u64) {
         match end {
-            Some(OpeningEnd::Response(stream, response)) => self.on_stream_response(&stream, response),
-            Some(OpeningEnd::Failed(call, status)) => self.complete(call, Answer::Decoded(Err(status)), len),
-            Some(OpeningEnd::Dropped(stream, reset)) => self.send_reset(stream, &reset),
-            None => {}
+            OpeningEnd::Response(stream, response) => self.on_stream_response(&stream, response),
+            OpeningEnd::Failed(call, status) => self.complete(call, Answer::Decoded(Err(status)), len),
+            OpeningEnd::Dropped(stream, reset) => self.send_reset(stream, &reset),
         }
     }
 

@@ -103,7 +103,9 @@ impl ServerInner {
     fn enter(&self, called: Called, bytes: usize) -> Result<Option<Taken>, Status> {
         let may_wait = match self.admission.enter(called.service.name, called.method, bytes) {
             Ok(taken) => return Ok(Some(taken)),
-            Err(_) if self.handlers.is_concurrent() => self.admission.may_wait(called.service.name, called.method, bytes),
+            Err(_) if self.handlers.is_concurrent() => {
+                self.admission.may_wait(called.service.name, called.method, bytes)
+            }
             Err(exceeded) => Err(exceeded),
         };
         may_wait.map(|()| None).map_err(|exceeded| self.refused(self.admission.refusal(exceeded)))

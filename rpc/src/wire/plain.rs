@@ -1,5 +1,5 @@
-//! Reads a *plain* frame: a request with nothing but names, a timeout and metadata, or a successful response with nothing but a
-//! message. Almost all small calls consist of two such frames.
+//! Reads a *plain* frame: a request with nothing but names, a timeout and metadata, a successful response with nothing but a
+//! message, or a stream's frame. Almost all small calls consist of two such frames.
 //!
 //! This reports no errors. It leaves each frame that it does not recognise to [`locate`](super::locate), which reads plain frames in
 //! the same way, but has to fill a whole [`Meta`](super::Meta).
@@ -7,12 +7,12 @@
 use super::header::{FRAME_HEADER_LEN, Header};
 use super::meta::SUCCESS;
 use super::pb::{Reader, Writer};
-use super::{Limits, PrpcHead, RequestMeta, ResponseMeta, RpcMeta, Step, UserFields, parse};
+use super::{Limits, PrpcHead, RequestMeta, ResponseMeta, RpcMeta, Step, StreamFrameMeta, UserFields, parse};
 
-/// The meta of a whole call's frame within `limits`.
+/// The meta of a whole frame within `limits`, if the frame is of this protocol: `PRPC` or else `STRM`.
 #[inline(always)]
-fn meta_of<'a>(frame: &'a [u8], limits: &Limits) -> Option<&'a [u8]> {
-    let header = Header::decode(frame).filter(|header| header.is_prpc)?;
+fn meta_of<'a>(frame: &'a [u8], is_prpc: bool, limits: &Limits) -> Option<&'a [u8]> {
+    let header = Header::decode(frame).filter(|header| header.is_prpc == is_prpc)?;
     let meta = frame[FRAME_HEADER_LEN..].get(..header.meta as usize)?;
     (header.frame_len() == frame.len() as u64 && header.is_within(limits)).then_some(meta)
 }
@@ -29,10 +29,24 @@ impl PlainResponse {
         /// The field `response`, with the code of success.
         const BEGINNING: [u8; 4] = [0x12, SUCCESS.len() as u8, SUCCESS[0], SUCCESS[1]];
 
-        let meta = meta_of(frame, limits)?;
+        let meta = meta_of(frame, true, limits)?;
         let mut reader = Reader::new(meta.strip_prefix(&BEGINNING)?);
         let correlation_id = reader.take_number(4)? as i64;
         reader.is_empty().then_some(Self { correlation_id, message_at: FRAME_HEADER_LEN + meta.len() })
+    }
+}
+
+/// A valid frame of a stream, with all of its data.
+pub(crate) struct PlainStreamFrame {
+    pub(crate) meta: StreamFrameMeta,
+    pub(crate) data_at: usize,
+}
+
+impl PlainStreamFrame {
+    #[inline(always)]
+    pub(crate) fn decode(frame: &[u8], limits: &Limits) -> Option<Self> {
+        let meta = meta_of(frame, false, limits)?;
+        Some(Self { meta: StreamFrameMeta::decode(meta).ok()?, data_at: FRAME_HEADER_LEN + meta.len() })
     }
 }
 
@@ -80,7 +94,7 @@ impl<'a> PlainRequest<'a> {
         limits: &Limits,
         known: impl Iterator<Item = (&'k EncodedNames, M)>,
     ) -> Option<(Self, M)> {
-        let meta = meta_of(frame, limits)?;
+        let meta = meta_of(frame, true, limits)?;
         let mut reader = Reader::new(meta);
         let request = reader.take_bytes(1)?;
         let correlation_id = reader.take_number(4)? as i64;
@@ -101,6 +115,11 @@ impl<'a> PlainRequest<'a> {
 ///
 /// If the full decoder reads such a frame in another way.
 pub fn check_plain(frame: &[u8], limits: &Limits) -> bool {
+    if let Some(PlainStreamFrame { meta, data_at }) = PlainStreamFrame::decode(frame, limits) {
+        let Ok(Step::Strm(full)) = parse(frame, limits) else { panic!("a plain frame is valid") };
+        assert_eq!((meta, data_at, frame.len() as u64), (full.meta, full.layout.head_len(), full.layout.frame_len()));
+        return true;
+    }
     let full = if let Ok(Step::Prpc(full)) = parse(frame, limits) { Some(full) } else { None };
     let own = full.as_ref().and_then(|full| full.meta.request).map(|own| (own.service_name, own.method_name));
     let known =
@@ -127,7 +146,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::wire::MessageBuf;
+    use crate::wire::{MessageBuf, StreamFrameKind};
 
     const LIMITS: Limits = Limits::DEFAULT;
 
@@ -156,12 +175,21 @@ mod tests {
         frame
     }
 
+    fn any_stream_frame(random: &mut fastrand::Rng) -> Vec<u8> {
+        let kind = [StreamFrameKind::Data, StreamFrameKind::Feedback, StreamFrameKind::End][random.usize(..3)];
+        let mut meta = StreamFrameMeta::new(kind, any_number(random), random.bool().then(|| any_number(random)));
+        meta.consumed_size = (kind == StreamFrameKind::Feedback).then(|| any_number(random));
+        let data = vec![b'x'; random.usize(..8)];
+        [&meta.encode_head(data.len(), &LIMITS).unwrap()[..], &data].concat()
+    }
+
     #[test]
     fn plain_frames_are_recognised_and_changed_ones_are_read_as_the_full_decoder_reads_them() {
         let mut random = fastrand::Rng::with_seed(47);
         let mut recognised = 0;
         for _ in 0..50_000 {
-            let mut frame = any_plain_frame(&mut random);
+            let mut frame =
+                if random.u8(..3) == 0 { any_stream_frame(&mut random) } else { any_plain_frame(&mut random) };
             assert!(check_plain(&frame, &LIMITS), "{frame:x?}");
             for _ in 0..random.u8(1..3) {
                 let at = random.usize(..frame.len());
@@ -190,6 +218,21 @@ mod tests {
             if let Some(max_user_fields) = exact.max_user_fields.checked_sub(1) {
                 assert!(!check_plain(&frame, &Limits { max_user_fields, ..exact }));
             }
+        }
+    }
+
+    #[test]
+    fn a_frame_of_a_stream_is_plain_only_if_it_is_whole_and_within_the_limits() {
+        let mut random = fastrand::Rng::with_seed(2);
+        for _ in 0..1_000 {
+            let frame = any_stream_frame(&mut random);
+            let Header { body, meta, .. } = Header::decode(&frame).unwrap();
+            let exact = Limits { max_body_size: body, max_meta_size: meta, ..LIMITS };
+            assert!(check_plain(&frame, &exact));
+            assert!(!check_plain(&frame, &Limits { max_body_size: body - 1, ..exact }));
+            assert!(!check_plain(&frame, &Limits { max_meta_size: meta - 1, ..exact }));
+            assert!(!check_plain(&frame[..frame.len() - 1], &LIMITS));
+            assert!(!check_plain(&[&frame[..], b"x"].concat(), &LIMITS));
         }
     }
 }

@@ -162,7 +162,7 @@ impl StreamFrameMeta {
     /// # Errors
     ///
     /// If the bytes are not a valid `StreamFrameMeta`. Unknown fields are ignored.
-    #[inline]
+    #[inline(always)]
     pub fn decode(bytes: &[u8]) -> Result<Self, MetaError> {
         let mut reader = Reader::new(bytes);
         let meta = Self {

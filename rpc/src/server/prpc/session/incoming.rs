@@ -25,7 +25,7 @@ use crate::server::unpack;
 use crate::shard::LocalArc;
 use crate::side::{LARGE, LARGE_IN_STREAM, is_control};
 use crate::streams::{Offered, OpeningEnd, StreamHost, decode_head_inline, split_payload};
-use crate::wire::{Incoming, Layout, Meta, PlainRequest, Signal, WireError};
+use crate::wire::{Incoming, Layout, Meta, PlainRequest, PlainStreamFrame, Signal, StreamFrameMeta, WireError};
 use crate::{Code, Status};
 
 /// A request that is ready for admission.
@@ -54,7 +54,7 @@ impl Session {
             return self.on_frame(head, Body::Empty, at, turn);
         }
         let Some((plain, found)) = PlainRequest::decode(&head, &server.limits, self.methods.known()) else {
-            return self.on_frame(head, Body::Empty, at, turn);
+            return self.on_other_head(head, at, turn);
         };
         let to = ReplyTo { correlation_id: plain.correlation_id, stream: None };
         let context = CallContext::plain(&found.binding, plain.user_fields, Deadline::from_wire(plain.timeout_ms, at));
@@ -64,6 +64,28 @@ impl Session {
             self.parked = Some(parked);
         }
         drop_rare(request.input);
+    }
+
+    /// Handles a frame without a body that is no plain request.
+    #[inline(never)]
+    fn on_other_head(&mut self, mut head: Bytes, at: Instant, turn: &mut Turn<'_>) {
+        let Some(plain) = PlainStreamFrame::decode(&head, &self.server.limits) else {
+            return self.on_frame(head, Body::Empty, at, turn);
+        };
+        head.advance(plain.data_at);
+        self.on_stream_frame(&plain.meta, head, &turn.tasks.replies);
+    }
+
+    #[inline(always)]
+    fn on_stream_frame(&mut self, meta: &StreamFrameMeta, data: Bytes, replies: &Replies) {
+        if data.len() as u64 >= LARGE_IN_STREAM {
+            self.sides(replies).inspect(|sides| sides.note_large(data.len() as u64));
+        }
+        // A server makes no calls, so no stream brings it a response.
+        if let Some(OpeningEnd::Dropped(..)) = replies.streams.on_frame(meta, data) {
+            replies.streams.disown(meta);
+        }
+        self.backpressure.check(&replies.streams);
     }
 
     /// Handles a frame. A request is refused, started, or parked.
@@ -155,14 +177,7 @@ impl Session {
             Err(error) => return self.disconnect(&error),
             Ok(Incoming::Stream(stream)) => {
                 let (_, data) = split_payload(head.clone(), body.into_bytes().unwrap_or_default(), stream.layout);
-                sides
-                    .filter(|_| data.len() as u64 >= LARGE_IN_STREAM)
-                    .inspect(|sides| sides.note_large(data.len() as u64));
-                // A server makes no calls, so no stream brings it a response.
-                if let Some(OpeningEnd::Dropped(..)) = streams.on_frame(&stream.meta, data) {
-                    streams.disown(&stream.meta);
-                }
-                return self.backpressure.check(streams);
+                return self.on_stream_frame(&stream.meta, data, &tasks.replies);
             }
             Ok(Incoming::Refused(refused)) => {
                 let status = refused.to_status(Code::EREQUEST, "request", "server", &streams.dispatcher);
