@@ -87,11 +87,12 @@ pub fn poll_loop_for_stream(
     sender.poll_loop(waiting, cx, is_pending);
 }
 
-/// Does [`Sender::expect_answer`] for the writer of a stream. That may never wait for an answer, so it borrows the loop only if nobody else does.
+/// Does [`Sender::expect_answer`] for the writer of a stream, which may never wait for an answer.
 #[inline]
-pub fn expect_answer_alone(sender: &Sender) {
-    if sender.lender().is_some_and(|handover| handover.waiters() == 0) {
+pub fn expect_answer_later(sender: &Sender) {
+    if let Some(handover) = sender.lender().filter(|handover| !handover.is_borrowed()) {
         sender.expect_answer();
+        handover.cover_waiters();
     }
 }
 

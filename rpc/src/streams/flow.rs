@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
-use ucrpc_transport::{__private::expect_answer_alone, small};
+use ucrpc_transport::{__private::expect_answer_later, small};
 
 use super::core::{StreamCore, StreamEnd, StreamState, Streams};
 use super::reading::Reading;
@@ -89,7 +89,7 @@ impl StreamCore {
         let Some(frame) = state.frame_short(&mut message) else { return false };
         if !state.serves {
             state.has_asked = true;
-            expect_answer_alone(&self.table.sender);
+            expect_answer_later(&self.table.sender);
         }
         self.send_small(state, frame, self.others_follow());
         true

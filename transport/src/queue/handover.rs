@@ -146,8 +146,8 @@ impl<L: Loop> Handover<L> {
         self.waiters.load(Relaxed)
     }
 
-    /// Borrows the loop if its thread sleeps. The caller must drive it or [`enter`](Self::enter) next: until then, only the lease
-    /// covers the other waiters.
+    /// Borrows the loop if its thread sleeps. The caller must drive it, [`enter`](Self::enter) or
+    /// [cover the other waiters](Self::cover_waiters) next: until then, only the lease covers them.
     pub(crate) fn borrow(&self) {
         let Some(mut guard) = self.try_enter() else { return };
         if let Some(lent) = guard.as_mut().filter(|_| !self.is_borrowed()) {
@@ -155,6 +155,13 @@ impl<L: Loop> Handover<L> {
             self.is_borrowed.swap(true, AcqRel);
             // Pairs with the fence in `enter`: a new waiter sees that the loop is borrowed, or this caller will count it.
             fence(SeqCst);
+        }
+    }
+
+    /// Schedules a pass for the callers that wait, after one that does not has borrowed the loop.
+    pub(crate) fn cover_waiters(self: &Arc<Self>) {
+        if self.is_borrowed() && self.waiters() > 0 {
+            self.schedule();
         }
     }
 

@@ -117,6 +117,8 @@ enum Caller {
     Passive,
     /// It is dropped before its answer comes.
     Cancelled,
+    /// It sends a stream's message, and waits for no answer.
+    Writer,
 }
 
 fn call(handover: &Arc<Handover<Model>>, bit: u8, kind: Caller) {
@@ -125,6 +127,9 @@ fn call(handover: &Arc<Handover<Model>>, bit: u8, kind: Caller) {
     let run = |lent: &mut Model| if lent.turn() & bit == 0 { Outcome::Idle } else { Outcome::Done };
     if kind != Caller::Passive {
         handover.borrow();
+    }
+    if kind == Caller::Writer {
+        return handover.cover_waiters();
     }
     if !matches!(kind, Caller::Slow | Caller::Cancelled) {
         answer();
@@ -184,7 +189,7 @@ fn everybody_gets_an_answer(first: Caller, second: Caller) {
         other.join().unwrap();
         world.change(|state| state.is_stopped = true);
         let own = own.join().unwrap();
-        let answers = if second == Caller::Cancelled { 1 } else { 2 };
+        let answers = if matches!(second, Caller::Cancelled | Caller::Writer) { 1 } else { 2 };
         // SAFETY: the other threads have ended.
         assert_eq!(own.reads.with(|reads| unsafe { *reads }), answers, "each answer is read once");
         drop(own);
@@ -211,6 +216,12 @@ fn a_waiter_that_cannot_lead_is_served() {
 #[test]
 fn a_leader_that_is_dropped_passes_the_loop_on() {
     everybody_gets_an_answer(Caller::Slow, Caller::Cancelled);
+}
+
+#[test]
+fn a_writer_that_borrows_the_loop_leaves_no_waiter_behind() {
+    everybody_gets_an_answer(Caller::Slow, Caller::Writer);
+    everybody_gets_an_answer(Caller::Passive, Caller::Writer);
 }
 
 /// The steps of `driver/host.rs`. Input wakes only the host, once, and may come while the thread has the loop.
