@@ -180,8 +180,8 @@ impl Sender {
         self.push(Outgoing { frame: frame.into(), done: None }, true)
     }
 
-    /// Copies a small frame without a body straight to the wire. This works while nothing waits in the queue: over a socket on
-    /// any thread, and otherwise on the dispatcher's own thread or through a borrowed loop. If it returns false, send a [`Frame`].
+    /// Copies a small frame without a body straight to the wire. This works while nothing waits in the queue: over UCX on the
+    /// dispatcher's own thread or through a borrowed loop, and otherwise on any thread. If it returns false, send a [`Frame`].
     /// `more` says that others follow in this turn.
     #[doc(hidden)]
     #[inline(always)]

@@ -17,10 +17,12 @@
 //! | [`negotiate`] | which transport two sides take, and why not the other |
 //! | `connection` | the state of one connection: the four rules below, together |
 //! | [`credit`] | how much may be in flight |
+//! | `allowance` | one check of credit and order for the frames that arrive together |
 //! | [`order`] | delivery in send order when frames complete out of order |
 //! | [`liveness`] | whether the peer still answers |
 //! | [`lifecycle`] | closing without losing what was sent |
 
+pub(crate) mod allowance;
 pub mod auth;
 pub mod batch;
 pub(crate) mod connection;

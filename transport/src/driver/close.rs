@@ -32,7 +32,7 @@ impl Conn {
         core.proto.open(Agreed { peer, granted, peer_interval, has_goodbye: link.has_goodbye() }, io.now);
         self.state = State::Open(link);
         core.max_small = info.max_message.min(crate::small::FRAME as u64).min(info.max_head.into());
-        if matches!(self.state, State::Open(Link::Tcp(_))) {
+        if matches!(self.state, State::Open(Link::Tcp(_) | Link::Shm(_))) {
             core.shared.max_direct_copy.store(core.max_small as u32, std::sync::atomic::Ordering::Relaxed);
         }
         let _ = core.shared.info.set(info);

@@ -133,8 +133,12 @@ mod tests {
     use bytes::Bytes;
 
     use crate::{
-        AlignedBuf, Announcement, Connection, ConnectionConfig, Dispatcher, DispatcherConfig, Frame, ListenConfig,
-        Listener, LocalDispatcher, RecvBuf, RecvPlan, WaitPolicy, spawn_local,
+        AlignedBuf, Announcement, Connection, ConnectionConfig, Dispatcher, DispatcherConfig, ErrorKind, Frame,
+        ListenConfig, Listener, LocalDispatcher, RecvBuf, RecvPlan, WaitPolicy,
+        link::Link,
+        proto::header::{FrameHeader, MAX_HEADER},
+        shm::Push,
+        spawn_local,
     };
 
     fn listen(on: &Dispatcher, name: &str, config: ConnectionConfig) -> Listener {
@@ -214,6 +218,97 @@ mod tests {
         crate::park_on(client.close()).expect("an orderly end");
         assert_eq!(reader.join().expect("all in order"), (sent, Some(crate::ErrorKind::PeerClosed)));
         [near, far].iter().for_each(Dispatcher::shutdown);
+    }
+
+    /// Callers copy into the ring while the dispatcher looks at it, and while a large frame goes in piece by piece.
+    #[test]
+    fn small_frames_of_many_threads_keep_their_order_around_large_ones() {
+        const THREADS: u8 = 4;
+        const FRAMES: u64 = 5_000;
+        let spawn = || Dispatcher::spawn(DispatcherConfig::default().ucx(false).turn_bytes(16 << 10));
+        let (near, far) = (spawn().expect("a dispatcher"), spawn().expect("a dispatcher"));
+        let mut listener = listen(&far, "threads", ConnectionConfig::default());
+        let client = near.connect(listener.local_address(), ConnectionConfig::default()).into_connection();
+        let mut server = listener.blocking_accept().expect("a client");
+        let send = |sender: crate::Sender, thread: u8| {
+            let mut copied = 0;
+            for number in 0..FRAMES {
+                let head = [&[thread][..], &number.to_le_bytes()].concat();
+                let body = vec![0; if number % 500 == 0 { 300_000 } else { 0 }];
+                // The last frame of a thread says that others follow, and must leave all the same.
+                if body.is_empty() && sender.send_small(&head, number % 4 != 0) {
+                    copied += 1;
+                } else {
+                    crate::park_on(sender.send_tracked(Frame::new(head, body)).expect("room")).expect("sent");
+                }
+            }
+            copied
+        };
+        let writers: Vec<_> = (0..THREADS)
+            .map(|thread| (client.sender(), thread))
+            .map(|(sender, thread)| std::thread::spawn(move || send(sender, thread)))
+            .collect();
+        let mut next = [0_u64; THREADS as usize];
+        while next.iter().any(|next| *next < FRAMES) {
+            let head = server.blocking_recv().expect("a frame").head;
+            let next = &mut next[usize::from(head[0])];
+            assert_eq!(head[1..], next.to_le_bytes());
+            *next += 1;
+        }
+        let copied: u64 = writers.into_iter().map(|writer| writer.join().expect("all were sent")).sum();
+        assert!(copied > FRAMES / 10, "only {copied} frames went past the queue");
+        crate::park_on(client.close()).expect("an orderly end");
+        assert!(!client.sender().send_small(b"late", false));
+        [near, far].iter().for_each(Dispatcher::shutdown);
+    }
+
+    /// Writes frames into a ring past the sender's own checks, all at once. Each is changed by `forge`. Returns how many the receiver
+    /// gets, and how its connection ends.
+    fn forged(name: &str, count: usize, forge: fn(usize, &mut FrameHeader, &mut Vec<u8>)) -> (usize, ErrorKind) {
+        let local = LocalDispatcher::new(DispatcherConfig::default().ucx(false)).expect("a dispatcher");
+        let (core, on) = (local.runner().parts().1, local.handle());
+        local.block_on(async {
+            let config = ConnectionConfig::default().recv_window_frames(8).max_head(100);
+            let mut listener = listen(&on, name, config);
+            let dialled = on.connect(listener.local_address(), ConnectionConfig::default());
+            let mut server = listener.accept().await.expect("a client");
+            let client = dialled.await.expect("connected");
+            let half = {
+                let key = client.sender().shared().key().expect("it is open");
+                match core.borrow_mut().conns.get_mut(key).and_then(|conn| conn.state.link_mut()) {
+                    Some(Link::Shm(link)) => link.sending.half.clone(),
+                    _ => panic!("it shares memory"),
+                }
+            };
+            half.lock().iter_mut().for_each(|half| {
+                for number in 0..count {
+                    let (mut header, mut head) = (half.numbering.proto.header(None, None), vec![7; 100]);
+                    forge(number, &mut header, &mut head);
+                    let mut bytes = [0; MAX_HEADER];
+                    let len = header.encode(&mut bytes);
+                    let pushed = half.writer.push(&bytes[..len], &head.into()).expect("an honest receiver");
+                    assert!(matches!(pushed, Push::Done));
+                }
+                half.writer.publish();
+            });
+            client.sender().abort();
+            let mut received = 0;
+            loop {
+                match server.recv().await {
+                    Ok(_) => received += 1,
+                    Err(error) => return (received, error.kind()),
+                }
+            }
+        })
+    }
+
+    #[test]
+    fn a_frame_that_breaks_a_rule_among_others_ends_its_connection() {
+        assert_eq!(forged("window", 8, |_, _, _| {}), (8, ErrorKind::Reset));
+        assert_eq!(forged("credit", 9, |_, _, _| {}), (8, ErrorKind::Protocol));
+        assert_eq!(forged("number", 8, |at, header, _| header.seq += u32::from(at == 5)), (5, ErrorKind::Protocol));
+        assert_eq!(forged("key", 8, |at, header, _| header.conn += u32::from(at == 4)), (4, ErrorKind::Protocol));
+        assert_eq!(forged("length", 8, |at, _, head| head.extend((at == 3).then_some(0))), (3, ErrorKind::Limit));
     }
 
     const CONNECTIONS: usize = 300;

@@ -19,7 +19,7 @@ use crate::{
     link::{io::Io, stall::Progress},
     memory::fork::Uninherited,
     plan::{Decision, PendingId},
-    proto::{connection::Connection, header::Credit},
+    proto::{allowance::Allowance, connection::Connection, header::Credit},
     queue::{Receiver, Sender},
     shared::{
         connection::{AppHalf, DriverHalf, NO_RECEIVER, Outgoing, Shared},
@@ -212,15 +212,31 @@ impl ConnCore {
     #[inline(always)]
     pub(crate) fn hand_over_heads(&mut self, heads: impl Iterator<Item = Bytes>) {
         let mut list = self.inbox.as_ref().map(|inbox| inbox.frames.borrow_mut()).filter(|list| list.others.is_empty());
-        let counters = &self.shared.counters;
         for head in heads {
-            counters.frames_received.add(1);
-            counters.bytes_received.add(head.len() as u64);
+            self.count(head.len() as u64);
             match &mut list {
                 Some(list) => list.heads.push_back(head),
                 None => self.enqueue(head.into()),
             }
         }
+    }
+
+    /// Checks and hands over at most `most` frames without a body that have arrived together. `next` returns each one that it could
+    /// take from the allowance. Returns how much that was.
+    #[inline(always)]
+    pub(crate) fn receive_heads(
+        &mut self,
+        most: usize,
+        mut next: impl FnMut(&mut Allowance) -> Option<Bytes>,
+    ) -> Credit {
+        let max_len = self.config.max_message.min(self.config.max_head.into());
+        let mut allowance = self.proto.allowance(most.try_into().unwrap_or(u32::MAX), max_len);
+        self.hand_over_heads(std::iter::from_fn(
+            #[inline(always)]
+            || next(&mut allowance),
+        ));
+        self.proto.admit_taken(&allowance);
+        allowance.taken()
     }
 
     #[inline]

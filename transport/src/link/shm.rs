@@ -6,11 +6,9 @@
 //! descriptor in the dispatcher's poller.
 
 mod landing;
+mod sending;
 
-use std::{
-    collections::VecDeque,
-    time::{Duration, Instant},
-};
+use std::time::Instant;
 
 use bytes::Bytes;
 
@@ -20,32 +18,23 @@ use crate::{
     event::poller::{Edge, Key},
     link::{
         Backend,
-        backend::{Outlet, send_first, send_queued},
         core::ConnCore,
-        io::{Io, Timer},
+        io::Io,
         receive::{self, MemoryWait, Placed, Supply},
-        shm::landing::{Landing, Whose},
+        shm::{
+            landing::{Landing, Whose},
+            sending::Sending,
+        },
     },
     memory::{LARGE, keep},
     plan::{FetchReply, PendingId},
-    proto::header::{self, FrameHeader, Kind, MAX_HEADER, MIN_HEADER},
-    shared::{
-        connection::Outgoing,
-        ring_half::{Parked, RingHalf},
-        send::{Budget, Numbering},
+    proto::{
+        allowance::Allowance,
+        header::{self, FrameHeader, Kind, MIN_HEADER},
     },
-    shm::{INLINE, Payload, Push, Reader, Received, Shared},
-    small,
+    shared::{connection::Outgoing, ring_half::RingHalf, send::Budget},
+    shm::{Payload, Reader, Received, Shared},
 };
-
-/// Control frames that a peer may leave unread while it asks for more.
-const MAX_UNREAD_CONTROL: usize = 16 << 10;
-
-/// After this time without large frames, their memory goes back to the system.
-const TRIM: Duration = Duration::from_secs(2);
-
-/// A frame with its header, on its way into the ring.
-type Numbered = (FrameHeader, Outgoing);
 
 /// A body that can't be delivered yet. Nothing behind it is received meanwhile.
 enum Held {
@@ -61,51 +50,30 @@ enum Held {
 
 /// The state of a connection over shared memory.
 pub(crate) struct ShmLink {
-    /// `None` while it is `parked`. Use [`Self::half`].
-    half: Option<Box<RingHalf>>,
-    pub(crate) parked: Parked,
+    pub(crate) sending: Sending,
     reader: Reader,
     /// The source of the bell, if there is one.
     bell: Option<Key>,
     /// The source of the socket.
     socket: Key,
-    /// How many bytes of a large frame to copy in one turn.
-    piece: usize,
-    /// Control frames for which the ring has no room.
-    controls: VecDeque<Numbered>,
-    /// A data frame for which there is no room. It is sent first.
-    blocked: Option<Numbered>,
-    /// The system has no memory or descriptors for the blocked frame. A timer starts the next attempt.
-    delayed: bool,
-    /// The blocked frame is being copied, one piece at each look.
-    partly: bool,
     held: Option<Held>,
     memory: MemoryWait,
     /// Whether the dispatcher looks at the rings in every turn, and how many looks in a row have found nothing.
     is_watched: bool,
     pub(crate) idle: u32,
-    /// When to look for unused buffers, while there may be any.
-    trim_at: Option<Instant>,
 }
 
 impl ShmLink {
     pub(crate) fn new(half: RingHalf, reader: Reader, bell: Option<Key>, socket: Key, piece: usize) -> Self {
         Self {
-            half: Some(Box::new(half)),
-            parked: Parked::default(),
+            sending: Sending::new(half, piece),
             reader,
             bell,
             socket,
-            piece,
-            controls: VecDeque::new(),
-            blocked: None,
-            delayed: false,
-            partly: false,
             held: None,
             memory: MemoryWait::default(),
             is_watched: false,
             idle: 0,
-            trim_at: None,
         }
     }
 
@@ -123,37 +91,14 @@ impl ShmLink {
     /// The dispatcher no longer looks at the rings in every turn, because the connection is armed.
     pub(crate) fn unwatch(&mut self) {
         self.is_watched = false;
-        if self.blocked.is_none() && self.controls.is_empty() && self.half.is_some() {
-            *self.parked.lock() = self.half.take();
-        }
-    }
-
-    /// The sending half, which this takes back if it is parked.
-    #[inline]
-    fn half(&mut self) -> &mut RingHalf {
-        self.half.get_or_insert_with(|| unpark(&self.parked))
-    }
-
-    fn with_numbering<R>(&self, read: impl FnOnce(&Numbering) -> R) -> R {
-        match &self.half {
-            Some(half) => read(&half.numbering),
-            None => read(&self.parked.lock().as_ref().expect("the half is in one of its two places").numbering),
-        }
     }
 
     /// Asks the peer to ring the bell when there is something to do. Returns `false` if there is something already.
     pub(crate) fn arm(&mut self) -> Result<bool> {
-        if self.partly || matches!(self.held, Some(Held::Landing(Landing { due: None, .. }))) {
+        if matches!(self.held, Some(Held::Landing(Landing { due: None, .. }))) {
             return Ok(false);
         }
-        // Nothing rings for a frame that waits for the system.
-        let waiting = self.controls.front().or(self.blocked.as_ref().filter(|_| !self.delayed));
-        let waiting = waiting.map(|(_, out)| &out.frame);
-        let writer = &mut self.half.get_or_insert_with(|| unpark(&self.parked)).writer;
-        if self.held.is_some() {
-            return self.reader.arm_for_room(writer, waiting);
-        }
-        self.reader.arm(writer, waiting)
+        self.sending.arm(&mut self.reader, self.held.is_none())
     }
 
     /// Says which core this thread runs on. Returns whether the peer was last seen on the same one.
@@ -169,82 +114,12 @@ impl ShmLink {
     /// Sends and receives what is possible now. Returns true if anything has moved.
     #[inline(always)]
     pub(crate) fn look(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<bool> {
-        let mut worked = false;
-        if !self.controls.is_empty() || (self.blocked.is_some() && !self.delayed) {
-            worked = self.send_waiting(core, io)?;
-        }
-        let writer = &mut self.half().writer;
-        writer.publish();
-        writer.free_spent();
+        let mut worked = self.sending.go_on(core, io)?;
+        self.reader.free_spent();
         if self.held.is_some() || self.reader.has_news() {
             worked |= self.receive(core, io)?;
         }
         Ok(worked || core.is_unsettled)
-    }
-
-    /// Gives memory back that no frame has needed for a while.
-    fn trim(&mut self, now: Instant) {
-        let writer = &mut self.half().writer;
-        writer.trim();
-        self.trim_at = writer.has_buffers().then(|| now + TRIM);
-    }
-
-    /// Sets the timer for [`Self::trim`] if a frame has taken the first buffer.
-    fn plan_trim(&mut self, core: &mut ConnCore, io: &mut Io) {
-        if self.trim_at.is_none() && self.half().writer.has_buffers() {
-            let at = *self.trim_at.insert(io.after(TRIM));
-            io.sooner(&mut core.timer, at, Timer::Connection(core.key));
-        }
-    }
-
-    /// Copies a frame into shared memory. Returns it if there is no room.
-    #[inline]
-    fn push(&mut self, core: &mut ConnCore, io: &mut Io, (header, out): Numbered) -> Result<Option<Numbered>> {
-        let mut bytes = [0; MAX_HEADER];
-        let len = header.encode(&mut bytes);
-        let piece = self.piece;
-        let pushed = self.half().writer.push_some(&bytes[..len], &out.frame, piece)?;
-        self.partly = matches!(pushed, Push::Partly);
-        if out.frame.len() > INLINE as u64 {
-            self.plan_trim(core, io);
-        }
-        match pushed {
-            Push::Done => {
-                if let Some(done) = out.done {
-                    done.complete(Ok(()));
-                }
-                Ok(None)
-            }
-            Push::Partly | Push::Full => Ok(Some((header, out))),
-            Push::Later(error) => {
-                log!(debug, peer = core.remote(), connection = ?core.key, %error, "a frame waits for the system");
-                self.delayed = true;
-                receive::retry_later(core, io);
-                Ok(Some((header, out)))
-            }
-        }
-    }
-
-    /// Sends the frames for which there was no room. Returns whether that has changed.
-    fn send_waiting(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<bool> {
-        let mut worked = false;
-        while let Some(numbered) = self.controls.pop_front() {
-            if let Some(back) = self.push(core, io, numbered)? {
-                self.controls.push_front(back);
-                return Ok(worked);
-            }
-            worked = true;
-        }
-        if let Some(numbered) = self.blocked.take() {
-            self.blocked = self.push(core, io, numbered)?;
-            worked |= self.partly;
-            if self.blocked.is_none() {
-                // The queue may hold more, or a close may have waited for this frame.
-                core.make_ready(io);
-                worked = true;
-            }
-        }
-        Ok(worked)
     }
 
     /// Receives until the ring is empty, the turn's budget is spent, or a body has to wait.
@@ -261,13 +136,10 @@ impl ShmLink {
                 break;
             };
             worked = true;
-            let small = self.reader.small::<MIN_HEADER>(record);
-            let plain = |(header, len)| Some((header::decode_plain(header, core.key.index, core.key.generation)?, len));
-            if let Some((seq, len)) = small.and_then(plain) {
-                budget.spend(len as u64);
-                receive::admit_parts(core, len, 0)?;
-                core.proto.in_order(seq)?;
-                core.hand_over_head(self.reader.take_small(record, len));
+            let (key, reader) = (core.key, &mut self.reader);
+            let taken = core.receive_heads(budget.frames, |allowance| take_plain(reader, key, allowance));
+            if taken.messages > 0 {
+                budget.spend_many(taken);
             } else {
                 let frame = self.reader.take(record)?;
                 budget.spend((frame.head.len() + frame.body.len()) as u64);
@@ -286,8 +158,8 @@ impl ShmLink {
         let (header, Received { head, body, .. }) = (header::decode_exact(frame.header())?, frame);
         receive::check_key(core, &header)?;
         if let Some(credit) = header.credit {
-            self.half().numbering.proto.give(credit)?;
-            if self.half().numbering.is_stalled() {
+            self.sending.with_numbering(|numbering| numbering.proto.give(credit))?;
+            if self.waits_for_credit() {
                 core.make_ready(io);
             }
         }
@@ -452,65 +324,34 @@ impl ShmLink {
     }
 }
 
-#[inline(never)]
-fn unpark(parked: &Parked) -> Box<RingHalf> {
-    parked.lock().take().expect("the half is in one of its two places")
-}
-
-impl Outlet for ShmLink {
-    fn has_room(&mut self) -> Result<bool> {
-        Ok(self.blocked.is_none())
-    }
-
-    fn numbering(&mut self) -> &mut Numbering {
-        &mut self.half().numbering
-    }
-
-    /// Copies a frame into shared memory, or keeps it until there is room.
-    #[inline]
-    fn put(&mut self, core: &mut ConnCore, io: &mut Io, out: Outgoing, _: u64) -> Result<()> {
-        // The record says where the head ends.
-        let header = self.half().numbering.proto.header(None, core.credit_due());
-        self.blocked = self.push(core, io, (header, out))?;
-        Ok(())
-    }
+/// Takes the next frame of the run that was copied from the ring, if it has nothing but a head and the next number.
+#[inline(always)]
+fn take_plain(reader: &mut Reader, key: Key, allowance: &mut Allowance) -> Option<Bytes> {
+    let (record, header, len) = reader.small::<MIN_HEADER>()?;
+    let is_next = header::decode_plain(header, key.index, key.generation) == Some(allowance.next_number());
+    (is_next && allowance.take(len)).then(|| reader.take_small(record, len))
 }
 
 impl Backend for ShmLink {
-    /// The peer sees the frame when the turn begins that follows the application's tasks.
     fn send_now(&mut self, core: &mut ConnCore, io: &mut Io, out: &mut Option<Outgoing>, _: bool) -> Result<()> {
         self.watch(core.key, io);
-        send_first(self, core, io, out)
+        self.sending.send_now(core, io, out)
     }
 
     fn send_small(&mut self, core: &mut ConnCore, io: &mut Io, head: &[u8], more: bool) -> Result<bool> {
-        if self.blocked.is_some() || !self.half().push_small(&core.shared, head)? {
-            return Ok(false);
-        }
-        if !more {
-            self.half().writer.publish();
-        }
         self.watch(core.key, io);
-        Ok(true)
+        self.sending.send_small(core, head, more)
     }
 
     fn pump(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
         self.watch(core.key, io);
         self.retry_headless(core, io)?;
         self.retry_starved(core, io)?;
-        self.delayed = false;
-        if !self.partly {
-            self.send_waiting(core, io)?;
-        }
-        send_queued(self, core, io)?;
-        self.half().writer.publish();
-        Ok(())
+        self.sending.pump(core, io)
     }
 
     fn on_time(&mut self, core: &mut ConnCore, io: &mut Io) -> Result<()> {
-        if self.trim_at.is_none_or(|at| at <= io.now) {
-            self.trim(io.now);
-        }
+        self.sending.trim(io.now);
         let is_late = |link: &Self, now| link.piece_due().is_some_and(|due| due <= now);
         if is_late(self, io.now) {
             // It may be this process that was paused.
@@ -523,28 +364,21 @@ impl Backend for ShmLink {
     }
 
     fn next_deadline(&self, _: &ConnCore) -> Option<Instant> {
-        self.trim_at.into_iter().chain(self.piece_due()).min()
+        self.sending.trim_at().into_iter().chain(self.piece_due()).min()
     }
 
     fn control(&mut self, core: &mut ConnCore, io: &mut Io, header: FrameHeader, payload: &[u8]) -> Result<()> {
-        if self.controls.len() >= MAX_UNREAD_CONTROL {
-            return Err(Error::new(ErrorKind::Limit, "the peer does not read the answers that it asks for"));
-        }
-        self.controls.push_back((header, Outgoing { frame: small::copy(payload).into(), done: None }));
         self.watch(core.key, io);
-        self.send_waiting(core, io)?;
-        self.half().writer.publish();
-        Ok(())
+        self.sending.control(core, io, header, payload)
     }
 
     fn all_sent(&self) -> Option<u32> {
-        self.with_numbering(|numbering| {
-            (self.blocked.is_none() && !numbering.is_stalled()).then(|| numbering.proto.count())
-        })
+        let count = self.sending.with_numbering(|numbering| (!numbering.is_stalled()).then(|| numbering.proto.count()));
+        count.filter(|_| !self.sending.is_blocked())
     }
 
     fn waits_for_credit(&self) -> bool {
-        self.with_numbering(Numbering::is_stalled)
+        self.sending.with_numbering(|numbering| numbering.is_stalled())
     }
 
     fn waits_for_pool(&self) -> bool {
@@ -591,8 +425,7 @@ impl Backend for ShmLink {
             io.poller.remove(&descriptor);
             io.sources.remove(source);
         }
-        (self.blocked, self.held) = (None, None);
-        self.controls.clear();
-        self.half().numbering.drop_stalled();
+        self.held = None;
+        self.sending.clear();
     }
 }

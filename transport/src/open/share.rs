@@ -57,9 +57,9 @@ impl Sharing {
             Ok((reader.bell().map(watch).transpose()?, writer, reader))
         });
         let (bell, writer, reader) = watched.inspect_err(|_| _ = cx.io.sources.remove(source))?;
-        let half = RingHalf { writer, numbering: Numbering::new(terms.key, Some(terms.credit)) };
+        let half = RingHalf { writer, numbering: Numbering::new(terms.key, Some(terms.credit)), is_blocked: false };
         let link = ShmLink::new(half, reader, bell, source, cx.io.shared.config.turn_bytes.max(1));
-        let _ = cx.core.shared.direct.set(link.parked.clone());
+        let _ = cx.core.shared.direct.set(link.sending.half.clone());
         let info = opened::info(Transport::SharedMemory, terms.max_message, terms.max_head);
         Ok(Step::open(Link::Shm(Box::new(link)), ConnectionInfo { peer, local, process, tls, ..info }, Some(terms)))
     }

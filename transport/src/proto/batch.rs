@@ -57,31 +57,58 @@ pub(crate) fn push(payload: &mut Vec<u8>, head: &[u8], body: &[u8]) {
     }
 }
 
+/// The frames of a batch. They are cut from short copies: a long payload is UCX's memory, of which a frame that the application keeps
+/// must hold none.
+pub(crate) struct Records<'a> {
+    rest: &'a [u8],
+    /// A copy of its first bytes.
+    run: Bytes,
+}
+
+impl<'a> Records<'a> {
+    pub(crate) fn new(payload: &'a Bytes) -> Result<Self> {
+        let run = if payload.len() <= small::SMALL { payload.clone() } else { Bytes::new() };
+        if payload.len() <= MAX_PAYLOAD { Ok(Self { rest: payload, run }) } else { Err(invalid()) }
+    }
+
+    /// The lengths of the next frame's head and of the whole frame, if its record is valid.
+    #[inline(always)]
+    pub(crate) fn peek(&self) -> Option<(usize, usize)> {
+        let (&[h0, h1, b0, b1], frames) = self.rest.split_first_chunk()?;
+        let head = usize::from(u16::from_le_bytes([h0, h1]));
+        let len = head + usize::from(u16::from_le_bytes([b0, b1]));
+        (len <= frames.len() && len <= MAX_FRAME).then_some((head, len))
+    }
+
+    /// Takes the frame whose length [`Self::peek`] has returned.
+    #[inline(always)]
+    pub(crate) fn take(&mut self, len: usize) -> Bytes {
+        let used = RECORD_HEADER + len;
+        if self.run.len() < used {
+            self.run = small::copy(&self.rest[..small::run_len(used, self.rest.len())]);
+        }
+        self.rest = &self.rest[used..];
+        small::cut(&mut self.run, RECORD_HEADER..used, used)
+    }
+
+    /// Takes the next frame, and returns the length of its head too. Fails at a record that is incomplete or too long.
+    pub(crate) fn next(&mut self) -> Result<Option<(Bytes, usize)>> {
+        match self.peek() {
+            Some((head, len)) => Ok(Some((self.take(len), head))),
+            None if self.rest.is_empty() => Ok(None),
+            None => Err(invalid()),
+        }
+    }
+}
+
 /// Calls `take` with each frame of a batch, and the length of its head.
-///
-/// The frames are cut from short copies. A long payload is UCX's memory, of which a frame that the application keeps must hold none.
 ///
 /// # Errors
 /// The first error of `take`, or [`ErrorKind::Protocol`] at the first record that is incomplete or too long.
-#[inline]
 pub fn unpack(payload: &Bytes, mut take: impl FnMut(Bytes, usize) -> Result<()>) -> Result<()> {
-    if payload.len() > MAX_PAYLOAD {
-        return Err(invalid());
-    }
-    let mut run = if payload.len() <= small::SMALL { payload.clone() } else { Bytes::new() };
-    let mut rest = &payload[..];
-    while !rest.is_empty() {
-        let &[h0, h1, b0, b1] = rest.first_chunk().ok_or_else(invalid)?;
-        let head = usize::from(u16::from_le_bytes([h0, h1]));
-        let used = RECORD_HEADER + head + usize::from(u16::from_le_bytes([b0, b1]));
-        if used > rest.len().min(RECORD_HEADER + MAX_FRAME) {
-            return Err(invalid());
-        }
-        if run.len() < used {
-            run = small::copy(&rest[..small::run_len(used, rest.len())]);
-        }
-        take(small::cut(&mut run, RECORD_HEADER..used, used), head)?;
-        rest = &rest[used..];
+    let mut records = Records::new(payload)?;
+    while let Some((frame, head)) = records.next()? {
+        take(frame, head)?;
     }
     Ok(())
 }

@@ -9,6 +9,7 @@ use std::{
 };
 
 use super::{
+    allowance::Allowance,
     control,
     credit::{RecvCredit, SendCredit},
     header::{Credit, FrameHeader, Kind},
@@ -145,6 +146,20 @@ impl Connection {
     #[inline]
     pub(crate) fn admit(&mut self, len: u64) -> Result<()> {
         Ok(self.recv.as_mut().map_or(Ok(()), |recv| recv.on_arrival(len))?)
+    }
+
+    /// Admits at most `most` frames of up to `max_len` bytes that may be delivered at once. Call [`Self::admit_taken`] next.
+    #[inline]
+    pub(crate) fn allowance(&self, most: u32, max_len: u64) -> Allowance {
+        let room = self.recv.as_ref().filter(|_| self.order.is_empty()).map_or(Credit::default(), RecvCredit::room);
+        Allowance::new(self.order.expected(), Credit { messages: room.messages.min(most), ..room }, max_len)
+    }
+
+    /// Counts the frames that an allowance has taken.
+    #[inline]
+    pub(crate) fn admit_taken(&mut self, allowance: &Allowance) {
+        self.recv.iter_mut().for_each(|recv| recv.on_arrivals(allowance.taken(), allowance.longest()));
+        self.order.accept_next(allowance.taken().messages);
     }
 
     /// Checks a frame's number on a wire where frames can't overtake each other.

@@ -160,6 +160,23 @@ impl RecvCredit {
         Ok(())
     }
 
+    /// What is left of the window.
+    #[inline]
+    pub(crate) fn room(&self) -> Credit {
+        Credit {
+            messages: self.window.messages.saturating_sub(self.outstanding.messages),
+            bytes: self.window.bytes.saturating_sub(self.outstanding.bytes),
+        }
+    }
+
+    /// Counts frames that fit into the [room](Self::room), of which none has more than `longest` bytes.
+    #[inline]
+    pub(crate) fn on_arrivals(&mut self, frames: Credit, longest: u64) {
+        self.outstanding.messages += frames.messages;
+        self.outstanding.bytes += frames.bytes;
+        self.longest = self.longest.max(longest);
+    }
+
     /// Counts a frame that has been consumed: taken by the application, refused or dropped. After this, call
     /// [`RecvCredit::take_return`] before the dispatcher sleeps.
     #[inline]

@@ -188,7 +188,7 @@ impl FrameHeader {
     /// undefined.
     ///
     /// Callers must not encode a header that [`decode`] would refuse. Only debug builds check this.
-    #[inline]
+    #[inline(always)]
     pub fn encode(&self, out: &mut [u8; MAX_HEADER]) -> usize {
         debug_assert!(self.place != HeadPlace::InHeader || self.head_len.is_some(), "inline head without a length");
         debug_assert!(self.kind != Kind::Credit || self.credit.is_some(), "credit frame without credit");

@@ -87,6 +87,13 @@ impl<T> Reorder<T> {
         in_order
     }
 
+    /// Accepts the next `count` numbers. No frame may be waiting, unless `count` is 0.
+    #[inline]
+    pub(crate) fn accept_next(&mut self, count: u32) {
+        debug_assert!(count == 0 || self.is_empty(), "they would overtake a frame");
+        self.expected = self.expected.wrapping_add(count);
+    }
+
     /// Stores a frame until [`Reorder::pop`] returns it.
     ///
     /// # Errors

@@ -69,9 +69,7 @@ pub(crate) trait Direct: Send + Sync {
 
     /// Does the same for a frame without a body, which it copies. It has at most [`Shared::max_direct_copy`] bytes. With `more`, it
     /// waits for the frames that follow.
-    fn copy(&self, _shared: &Shared, _head: &[u8], _more: bool) -> Copied {
-        Copied::No
-    }
+    fn copy(&self, shared: &Shared, head: &[u8], more: bool) -> Copied;
 }
 
 /// What [`Direct::copy`] has done with a frame.
@@ -98,7 +96,7 @@ pub(crate) struct Shared {
     rest: AtomicU8,
     /// The server is stopping, and has nothing more to send here.
     pub(crate) is_dismissed: AtomicBool,
-    /// The longest frame for [`Direct::copy`], bytes. It is 0 unless the connection has opened over a socket.
+    /// The longest frame for [`Direct::copy`], bytes. It is 0 unless the connection has opened over a socket or shared memory.
     pub(crate) max_direct_copy: AtomicU32,
     pub(crate) direct: OnceLock<Arc<dyn Direct>>,
     end: OnceLock<Error>,

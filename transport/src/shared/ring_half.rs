@@ -1,16 +1,12 @@
-//! The sending half of a connection over shared memory, which the application's threads may use while the dispatcher does not.
-//!
-//! A dispatcher that looks at a connection's rings owns this half, and takes no lock for a frame. When it stops looking, it leaves
-//! the half in a [`Parked`]. Another thread can then write a small frame itself, and need not wake the dispatcher.
-
-use std::sync::Arc;
+//! The sending half of a connection over shared memory. As with a socket, any thread may copy a small frame into it, so a caller
+//! needs neither the loop nor the queue.
 
 use crate::{
     Result,
     lock::Mutex,
     proto::header::{MAX_HEADER, MIN_HEADER},
     shared::{
-        connection::{Direct, Outgoing, Phase, Shared},
+        connection::{Copied, Direct, Outgoing, Shared},
         send::Numbering,
     },
     shm::Writer,
@@ -19,16 +15,15 @@ use crate::{
 pub(crate) struct RingHalf {
     pub(crate) writer: Writer,
     pub(crate) numbering: Numbering,
+    /// The link has a data frame that has its number, and is not in the ring yet.
+    pub(crate) is_blocked: bool,
 }
-
-/// Has the half while its dispatcher does not. The dispatcher leaves it here only if no frame is half sent.
-pub(crate) type Parked = Arc<Mutex<Option<Box<RingHalf>>>>;
 
 impl RingHalf {
     /// Copies a frame without a body into the ring. Returns false if there is no room or no credit for it.
     #[inline(always)]
     pub(crate) fn push_small(&mut self, shared: &Shared, head: &[u8]) -> Result<bool> {
-        if !self.writer.has_room(head.len())? || !self.numbering.admit(shared, head.len() as u64) {
+        if self.is_blocked || !self.writer.has_room(head.len())? || !self.numbering.admit(shared, head.len() as u64) {
             return Ok(false);
         }
         let mut header = [0; MAX_HEADER];
@@ -39,27 +34,35 @@ impl RingHalf {
     }
 }
 
-/// Sends a small frame on the caller's own thread, if the half is parked. The order is kept, because the dispatcher takes frames from
-/// the queue only while it has the half.
-impl Direct for Mutex<Option<Box<RingHalf>>> {
+/// The half is `None` after the connection's end, so that a handle keeps no shared memory. The order is kept, because the dispatcher
+/// takes frames from the queue only while it holds the same lock.
+impl Direct for Mutex<Option<RingHalf>> {
     fn send(&self, shared: &Shared, outgoing: &mut Option<Outgoing>, _: u64) {
         // In a byte stream, an empty frame stands for small writes, which only the dispatcher may take.
-        let is_small = |out: &&Outgoing| out.frame.body.is_empty() && !out.frame.head.is_empty();
-        let Some(out) = outgoing.as_ref().filter(is_small) else { return };
-        let Some(mut parked) = self.try_lock() else { return };
-        // Whoever says goodbye counts the sent frames under the same lock.
-        let Some(half) = parked.as_mut().filter(|_| shared.phase() == Phase::Open && shared.queue.is_empty()) else {
-            return;
+        let is_sent = |out: &mut Outgoing| {
+            let is_small = out.frame.body.is_empty() && !out.frame.head.is_empty();
+            is_small && !matches!(self.copy(shared, &out.frame.head, false), Copied::No)
         };
-        // The dispatcher finds an error again, when it sends this frame.
-        if half.push_small(shared, &out.frame.head) != Ok(true) {
-            return;
-        }
-        half.writer.publish();
-        shared.counters.written_by_caller.add(1);
-        drop(parked);
-        if let Some(done) = outgoing.take().and_then(|out| out.done) {
+        if let Some(done) = outgoing.take_if(is_sent).and_then(|out| out.done) {
             done.complete(Ok(()));
         }
+    }
+
+    fn copy(&self, shared: &Shared, head: &[u8], more: bool) -> Copied {
+        let Some(mut half) = self.try_lock() else { return Copied::No };
+        // Whoever begins the close handshake counts the sent frames under the same lock.
+        let Some(half) = half.as_mut().filter(|_| shared.is_open() && shared.queue.is_empty()) else {
+            return Copied::No;
+        };
+        let is_first = half.writer.is_published();
+        // The dispatcher finds an error again, when it sends this frame.
+        if !matches!(half.push_small(shared, head), Ok(true)) {
+            return Copied::No;
+        }
+        if !more {
+            half.writer.publish();
+            shared.counters.written_by_caller.add(1);
+        }
+        if is_first && more { Copied::First } else { Copied::Yes }
     }
 }

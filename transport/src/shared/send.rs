@@ -41,7 +41,12 @@ impl Budget {
 
     #[inline]
     pub(crate) fn spend(&mut self, bytes: u64) {
-        self.frames -= 1;
+        self.spend_many(Credit { messages: 1, bytes });
+    }
+
+    #[inline]
+    pub(crate) fn spend_many(&mut self, Credit { messages, bytes }: Credit) {
+        self.frames -= messages as usize;
         self.bytes = self.bytes.saturating_sub(usize::try_from(bytes).unwrap_or(usize::MAX));
     }
 }
@@ -89,7 +94,7 @@ impl Numbering {
 
     /// Takes the credit for a frame and counts it, unless another one waits for credit. On a stream several threads do this,
     /// each under the same lock.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn admit(&mut self, shared: &Shared, bytes: u64) -> bool {
         let goes = self.stalled.is_none() && self.proto.take_credit(bytes);
         if goes {

@@ -169,12 +169,14 @@ impl Reader {
         self.whole_record().map(Some).ok_or_else(|| violation("sent a record that ends behind the ring's end"))
     }
 
-    /// The header of the usual frame, which has `N` bytes of it and no body, and the length of its head.
-    #[inline]
-    pub(crate) fn small<const N: usize>(&self, record: Record) -> Option<([u8; N], usize)> {
+    /// The next record of the run if that is the usual frame, which has a header of `N` bytes and no body. Also returns the header,
+    /// and the length of the head.
+    #[inline(always)]
+    pub(crate) fn small<const N: usize>(&self) -> Option<(Record, [u8; N], usize)> {
+        let record = self.whole_record()?;
         let len = record.len.wrapping_sub(N);
         let header = self.run.get(WORD as usize..)?.first_chunk()?;
-        (len <= INLINE && record.label == label(WHOLE, N, len)).then_some((*header, len))
+        (len <= INLINE && record.label == label(WHOLE, N, len)).then_some((record, *header, len))
     }
 
     /// Takes a record, and returns its last `len` bytes.
@@ -323,13 +325,13 @@ impl Reader {
         self.arm_for(writer, waiting, false)
     }
 
-    fn arm_for(&mut self, writer: &mut Writer, waiting: Option<&Frame>, receives: bool) -> Result<bool> {
+    pub(crate) fn arm_for(&mut self, writer: &mut Writer, waiting: Option<&Frame>, receives: bool) -> Result<bool> {
         writer.publish();
         self.give_back();
         self.sleeper.arm(&self.sides.mine, waiting.is_some() || self.pool.has_spent());
         let mut idle = self.ring.is_empty_after_fence()? || !receives;
         // After the fence, so the peer rings for each release that this misses.
-        writer.free_spent();
+        self.free_spent();
         if let Some(frame) = waiting {
             idle &= !writer.has_room_after_fence(frame)?;
         }
@@ -337,6 +339,12 @@ impl Reader {
             self.disarm();
         }
         Ok(idle)
+    }
+
+    /// Returns this side's buffers to the system that will not be reused, if the peer has released them.
+    #[inline]
+    pub(crate) fn free_spent(&self) {
+        self.pool.free_spent();
     }
 
     /// Tells the peer that this side looks at the ring by itself, so the peer need not wake it.

@@ -201,6 +201,12 @@ impl Writer {
         }
     }
 
+    /// Returns true if the peer can see all frames.
+    #[inline]
+    pub(crate) fn is_published(&self) -> bool {
+        self.ring.unpublished() == 0
+    }
+
     /// Lets the peer see all frames, and wakes it if it sleeps. Call this at the end of each turn.
     #[inline]
     pub fn publish(&mut self) {
@@ -233,12 +239,6 @@ impl Writer {
     /// Whether a later [`Writer::trim`] may find something to return.
     pub(crate) fn has_buffers(&self) -> bool {
         !self.pool.lock().is_empty()
-    }
-
-    /// Returns the buffers to the system that will not be reused, if the peer has released them.
-    #[inline]
-    pub(crate) fn free_spent(&self) {
-        self.pool.free_spent();
     }
 
     /// The parts that a hostile peer can write to as it likes, and the buffers.

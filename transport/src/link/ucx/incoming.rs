@@ -15,7 +15,7 @@ use crate::{
     },
     memory::keep,
     proto::{
-        batch,
+        batch::Records,
         header::{FrameHeader, HeadPlace, Kind},
         part::Part,
     },
@@ -97,12 +97,18 @@ impl UcxLink {
     pub(crate) fn on_batch(&mut self, core: &mut ConnCore, io: &mut Io, first: &FrameHeader, data: Held) -> Result<()> {
         let Held::Here(payload) = data else { return Err(Error::new(ErrorKind::Protocol, "a batch by rendezvous")) };
         self.take_credit(core, io, first)?;
-        let mut next = first.seq;
-        batch::unpack(&payload, |frame, head| {
-            let seq = next;
-            next = seq.wrapping_add(1);
-            self.on_whole(core, io, seq, frame, head)
-        })
+        let (mut records, mut seq) = (Records::new(&payload)?, first.seq);
+        loop {
+            let taken = core.receive_heads(usize::MAX, |allowance| {
+                let (head, len) = records.peek()?;
+                let is_next = allowance.first_number() == seq;
+                (is_next && head == len && allowance.take(len)).then(|| records.take(len))
+            });
+            seq = seq.wrapping_add(taken.messages);
+            let Some((frame, head)) = records.next()? else { return Ok(()) };
+            self.on_whole(core, io, seq, frame, head)?;
+            seq = seq.wrapping_add(1);
+        }
     }
 
     /// Handles a part of a body. The first one stands for the whole body, and has the frame's head.

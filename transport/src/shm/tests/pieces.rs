@@ -69,7 +69,7 @@ fn a_buffer_whose_descriptor_is_lost_comes_in_pieces_and_the_next_one_is_mapped(
         assert!(pull(&mut pair, &body) == *bytes);
         drop(body);
         let [sender, receiver] = &mut pair;
-        sender.writer.free_spent();
+        sender.reader.free_spent();
         assert_eq!(sender.writer.insides().1.counts(), (0, 0, 0));
         assert!(sender.push(&[], &sent));
         sender.writer.publish();
