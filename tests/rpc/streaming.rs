@@ -20,6 +20,7 @@ pub const CASES: &[Case] = cases![
     a_list_is_complete_or_ends_with_an_error,
     requests_are_complete_or_end_with_an_error,
     requests_that_outlive_their_call_end_with_an_error,
+    a_call_ends_when_the_runtime_that_sends_its_requests_does,
     a_method_that_fails_before_its_first_message_fails_its_call,
     a_slow_reader_holds_the_producer_back,
     a_reader_that_goes_away_stops_the_producer,
@@ -135,6 +136,27 @@ fn requests_that_outlive_their_call_end_with_an_error(bed: &Bed) {
     assert_eq!(client.join(requests).blocking().unwrap().payload, "early");
     assert_eq!(hear.recv_timeout(Duration::from_secs(20)).unwrap(), Some(Code::ECANCELED));
     assert!(client.caller().block_on(sender.send(EchoRequest::default())).is_err(), "the server has answered");
+}
+
+fn a_call_ends_when_the_runtime_that_sends_its_requests_does(bed: &Bed) {
+    let server = bed.serve(Server::builder().service(EchoServer::new(Service::new(Way::Inline).0)));
+    let client = EchoClient::new(bed.channel(&server).connect_lazy().unwrap());
+    for has_begun in [false, true] {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let (mut sender, requests) = Streaming::channel(1);
+        let mut replies = runtime.block_on(async {
+            let mut replies = client.chat(requests).timeout(Duration::from_secs(20)).await.unwrap();
+            if has_begun {
+                sender.send(EchoRequest::default()).await.unwrap();
+                replies.next().await.unwrap().unwrap();
+            }
+            replies
+        });
+        drop(runtime);
+        let end = replies.blocking_next().map(|end| end.map_err(|status| status.code()));
+        assert_eq!(end, Some(Err(Code::ECANCELED)), "has_begun: {has_begun}");
+        eventually("the server's call has ended", || server.stats().running == 0);
+    }
 }
 
 struct Scene {

@@ -166,7 +166,8 @@ impl Opened {
     {
         let Self { response, replies, writer } = self;
         let dispatcher = writer.stream().dispatcher().clone();
-        let sending = async move { drop(send_requests(writer, requests).await) };
+        let sending = send_requests(writer, requests);
+        let sending = async move { drop(sending.await) };
         // The producer may use tokio if the caller does.
         match tokio::runtime::Handle::try_current() {
             Ok(runtime) => drop(runtime.spawn(sending)),
@@ -228,19 +229,25 @@ impl Drop for Replies {
 }
 
 /// Sends requests, and tells the server whether they are complete.
-async fn send_requests<T: Message>(mut writer: StreamWriter, requests: Streaming<T>) -> Result<(), Unsent> {
+fn send_requests<T: Message>(
+    mut writer: StreamWriter,
+    requests: Streaming<T>,
+) -> impl Future<Output = Result<(), Unsent>> {
+    // A runtime that ends may drop the future before its first poll.
     let unfinished = Unfinished(writer.stream().clone());
-    let sent = writer.send_all(requests).await;
-    let failure = match &sent {
-        Err(Unsent::Failed(status)) => Some(status),
-        Err(Unsent::Lost(status)) => {
-            unfinished.0.lose_request(status.clone());
-            Some(status)
-        }
-        Ok(()) | Err(Unsent::Unwanted(_)) => None,
-    };
-    unfinished.0.end_requests(failure);
-    sent
+    async move {
+        let sent = writer.send_all(requests).await;
+        let failure = match &sent {
+            Err(Unsent::Failed(status)) => Some(status),
+            Err(Unsent::Lost(status)) => {
+                unfinished.0.lose_request(status.clone());
+                Some(status)
+            }
+            Ok(()) | Err(Unsent::Unwanted(_)) => None,
+        };
+        unfinished.0.end_requests(failure);
+        sent
+    }
 }
 
 /// Requests that have not ended. If their producer panics or is dropped, the server gets an error.

@@ -126,6 +126,24 @@ async fn unread_streams_hold_up_no_other_call() {
 }
 
 #[test]
+fn a_call_ends_when_the_runtime_that_sends_its_requests_does() {
+    let (_server, address) = start(builder());
+    let client = MirrorClient::new(channel(address));
+    for has_begun in [false, true] {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let mut replies = runtime.block_on(async {
+            let mut replies = client.chat(only(note("one"))).timeout(Duration::from_secs(20)).await.unwrap();
+            if has_begun {
+                assert_eq!(replies.next().await, Some(Ok(note("one"))));
+            }
+            replies
+        });
+        drop(runtime);
+        assert_eq!(replies.blocking_next().unwrap().unwrap_err().code(), Code::ECANCELED, "has_begun: {has_begun}");
+    }
+}
+
+#[test]
 fn without_an_executor_each_code_arrives_as_it_is() {
     let (_server, address) = start(builder());
     let client = EchoServiceClient::new(channel(address));
