@@ -328,7 +328,8 @@ impl Sender {
     /// for the answer. This takes at most [`ConnectionConfig::linger`](crate::ConnectionConfig::linger).
     ///
     /// # Errors
-    /// [`ErrorKind::TimedOut`] if the deadline passed with frames unsent, or the error that ended the connection first.
+    /// [`ErrorKind::TimedOut`] if the deadline passed before the peer had confirmed all frames, or the error that ended the connection
+    /// first. In both cases it is unknown how many have arrived.
     ///
     /// # Cancel safety
     /// After its first poll, the close continues without the future.

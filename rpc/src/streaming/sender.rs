@@ -48,7 +48,7 @@ impl<T> StreamSender<T> {
         (Self { messages, slice: TimeSlice::default(), state: state.clone(), produced: Produced::default() }, state)
     }
 
-    /// Sends a message. Waits until there is room for it.
+    /// Sends a message. Waits until there is room for it. Success does not mean that it has left the process.
     ///
     /// # Errors
     ///
@@ -80,7 +80,7 @@ impl<T> StreamSender<T> {
         self.messages.closed().await;
     }
 
-    /// Says that the messages are complete.
+    /// Says that the messages are complete. This does not wait for them to arrive: a client learns that from the call's end.
     pub fn finish(self) {
         let _ = self.state.end.set(Ok(()));
     }
