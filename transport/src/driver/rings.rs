@@ -311,6 +311,40 @@ mod tests {
         assert_eq!(forged("length", 8, |at, _, head| head.extend((at == 3).then_some(0))), (3, ErrorKind::Limit));
     }
 
+    /// No turn follows such a send until the loop's lease ends.
+    #[test]
+    fn the_peer_sees_a_frame_at_once_that_is_sent_through_a_borrowed_loop_without_a_leader() {
+        let config = || DispatcherConfig::default().ucx(false);
+        let near = Dispatcher::spawn(DispatcherConfig { lends: true, ..config() }).expect("a dispatcher");
+        let far = LocalDispatcher::new(config()).expect("a dispatcher");
+        let mut listener = listen(&far.handle(), "borrowed", ConnectionConfig::default());
+        let client = near.connect(listener.local_address(), ConnectionConfig::default()).into_connection().sender();
+        let mut server = far.block_on(listener.accept()).expect("a client");
+        let is_borrowed = || client.lender().is_some_and(|handover| handover.is_borrowed());
+        let (mut checked, begun) = (0, std::time::Instant::now());
+        while checked < 50 {
+            assert!(begun.elapsed().as_secs() < 60, "the loop is never borrowed");
+            // The thread lends its loop only while it sleeps.
+            std::thread::sleep(std::time::Duration::from_micros(200));
+            client.expect_answer();
+            let was_borrowed = is_borrowed();
+            client.try_send(&b"frame"[..]).expect("room");
+            let must_be_there = was_borrowed && is_borrowed();
+            far.block_on(async {
+                let core = far.runner().parts().1;
+                core.borrow_mut().has_unseen_records();
+                core.borrow_mut().look_at_rings();
+                if must_be_there {
+                    assert!(matches!(server.try_recv(), Ok(Some(_))), "it waits for a turn");
+                    checked += 1;
+                } else {
+                    server.recv().await.expect("a frame");
+                }
+            });
+        }
+        near.shutdown();
+    }
+
     const CONNECTIONS: usize = 300;
 
     #[test]

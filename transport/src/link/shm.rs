@@ -32,7 +32,7 @@ use crate::{
         allowance::Allowance,
         header::{self, FrameHeader, Kind, MIN_HEADER},
     },
-    shared::{connection::Outgoing, ring_half::RingHalf, send::Budget},
+    shared::{connection::Outgoing, ring_half::RingHalf, send::Budget, tasks::is_current},
     shm::{Payload, Reader, Received, Shared},
 };
 
@@ -333,9 +333,10 @@ fn take_plain(reader: &mut Reader, key: Key, allowance: &mut Allowance) -> Optio
 }
 
 impl Backend for ShmLink {
-    fn send_now(&mut self, core: &mut ConnCore, io: &mut Io, out: &mut Option<Outgoing>, _: bool) -> Result<()> {
+    fn send_now(&mut self, core: &mut ConnCore, io: &mut Io, out: &mut Option<Outgoing>, more: bool) -> Result<()> {
         self.watch(core.key, io);
-        self.sending.send_now(core, io, out)
+        // A turn follows each of the loop's own tasks, but not a caller that has borrowed the loop.
+        self.sending.send_now(core, io, out, more || is_current(io.shared.id))
     }
 
     fn send_small(&mut self, core: &mut ConnCore, io: &mut Io, head: &[u8], more: bool) -> Result<bool> {

@@ -98,10 +98,22 @@ impl Sending {
         self.backlog.trim_at
     }
 
-    /// The peer sees the frame in the next [turn](Self::go_on).
-    pub(super) fn send_now(&mut self, core: &mut ConnCore, io: &mut Io, out: &mut Option<Outgoing>) -> Result<()> {
-        self.backlog.has_written = true;
-        self.locked(|locked| send_first(locked, core, io, out))
+    /// With `more`, the peer sees the frame in the next [turn](Self::go_on).
+    pub(super) fn send_now(
+        &mut self,
+        core: &mut ConnCore,
+        io: &mut Io,
+        out: &mut Option<Outgoing>,
+        more: bool,
+    ) -> Result<()> {
+        self.backlog.has_written |= more;
+        self.locked(|locked| {
+            send_first(locked, core, io, out)?;
+            if !more {
+                locked.half.writer.publish();
+            }
+            Ok(())
+        })
     }
 
     #[inline]
