@@ -321,7 +321,8 @@ mod tests {
         let client = near.connect(listener.local_address(), ConnectionConfig::default()).into_connection().sender();
         let mut server = far.block_on(listener.accept()).expect("a client");
         let is_borrowed = || client.lender().is_some_and(|handover| handover.is_borrowed());
-        let (mut checked, begun) = (0, std::time::Instant::now());
+        let begun = std::time::Instant::now();
+        let mut checked = 0;
         while checked < 50 {
             assert!(begun.elapsed().as_secs() < 60, "the loop is never borrowed");
             // The thread lends its loop only while it sleeps.

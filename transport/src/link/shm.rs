@@ -136,8 +136,8 @@ impl ShmLink {
                 break;
             };
             worked = true;
-            let (key, reader) = (core.key, &mut self.reader);
-            let taken = core.receive_heads(budget.frames, |allowance| take_plain(reader, key, allowance));
+            let key = core.key;
+            let taken = core.receive_heads(budget.frames, |allowance| take_plain(&mut self.reader, key, allowance));
             if taken.messages > 0 {
                 budget.spend_many(taken);
             } else {

@@ -36,7 +36,8 @@ impl Allowance {
     #[inline]
     #[must_use = "a frame that is not admitted must stay where it is"]
     pub(crate) fn take(&mut self, len: usize) -> bool {
-        let (len, Credit { messages, bytes }) = (len as u64, self.taken);
+        let len = len as u64;
+        let Credit { messages, bytes } = self.taken;
         let fits = len <= self.max_len && messages < self.room.messages && bytes + len <= self.room.bytes;
         if fits {
             self.taken = Credit { messages: messages + 1, bytes: bytes + len };

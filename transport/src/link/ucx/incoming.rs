@@ -97,7 +97,8 @@ impl UcxLink {
     pub(crate) fn on_batch(&mut self, core: &mut ConnCore, io: &mut Io, first: &FrameHeader, data: Held) -> Result<()> {
         let Held::Here(payload) = data else { return Err(Error::new(ErrorKind::Protocol, "a batch by rendezvous")) };
         self.take_credit(core, io, first)?;
-        let (mut records, mut seq) = (Records::new(&payload)?, first.seq);
+        let mut records = Records::new(&payload)?;
+        let mut seq = first.seq;
         loop {
             let taken = core.receive_heads(usize::MAX, |allowance| {
                 let (head, len) = records.peek()?;

@@ -47,7 +47,9 @@ fn a_write_may_stop_at_any_byte() {
 #[test]
 fn frames_that_are_queued_during_a_write_follow_what_that_write_leaves() {
     let mut random = fastrand::Rng::with_seed(47);
-    let (mut writer, mut wire, mut expected) = (Writer::default(), Vec::new(), Vec::new());
+    let mut writer = Writer::default();
+    let mut wire = Vec::new();
+    let mut expected = Vec::new();
     let mut queue = |writer: &mut Writer, random: &mut fastrand::Rng| {
         for _ in 0..random.u8(..3) {
             let sent = frame(random.usize(..1000), random.usize(..700), [0, 10, 6000][random.usize(..3)]);
@@ -57,7 +59,8 @@ fn frames_that_are_queued_during_a_write_follow_what_that_write_leaves() {
     };
     for _ in 0..2_000 {
         queue(&mut writer, &mut random);
-        let (before, mut batch) = (writer.pending(), writer.split());
+        let before = writer.pending();
+        let mut batch = writer.split();
         assert_eq!(writer.pending(), before, "a caller must not take the socket for idle");
         queue(&mut writer, &mut random);
         wire.extend(flush(&mut batch, [0, 1, random.usize(..8000), usize::MAX][random.usize(..4)]));
