@@ -318,8 +318,10 @@ mod tests {
         let near = Dispatcher::spawn(DispatcherConfig { lends: true, ..config() }).expect("a dispatcher");
         let far = LocalDispatcher::new(config()).expect("a dispatcher");
         let mut listener = listen(&far.handle(), "borrowed", ConnectionConfig::default());
-        let client = near.connect(listener.local_address(), ConnectionConfig::default()).into_connection().sender();
+        let dialled = near.connect(listener.local_address(), ConnectionConfig::default());
         let mut server = far.block_on(listener.accept()).expect("a client");
+        // The server's side opens first. Until the client's does, its frames wait in the queue.
+        let client = far.block_on(dialled).expect("connected").sender();
         let is_borrowed = || client.lender().is_some_and(|handover| handover.is_borrowed());
         let begun = std::time::Instant::now();
         let mut checked = 0;
