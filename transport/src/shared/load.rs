@@ -31,7 +31,9 @@ pub fn arrived_after() -> Option<Instant> {
 /// Empty unless the load is measured.
 pub(crate) type Load = OnceLock<Box<Meter>>;
 
-/// Times are nanoseconds since `start`. Only the dispatcher's thread writes the counters.
+/// Times are nanoseconds since `start`. Only the dispatcher's thread writes the counters, and it does so in every turn. One thread
+/// makes the meters of a server's dispatchers in a row, so without the alignment they would share a cache line.
+#[repr(align(128))]
 pub(crate) struct Meter {
     start: Instant,
     /// When the last turn or sleep ended.
