@@ -21,8 +21,11 @@ const BEHIND: Duration = Duration::from_millis(20);
 /// What a frame costs there in addition to its bytes.
 const FRAME_COST: u64 = 256;
 
-/// The cost of the frames that all sessions have read ahead.
+/// The cost of the frames that all sessions have read ahead. Each session's part is rounded up to whole [`COST_STEP`]s.
 static ALL_AHEAD: AtomicU64 = AtomicU64::new(0);
+
+/// About 40 small frames, so that few of them write to the counter that all dispatchers share.
+const COST_STEP: u64 = 16 << 10;
 
 /// A turn that left frames waiting.
 struct Turn {
@@ -70,7 +73,11 @@ impl Arrivals {
     }
 
     fn set_cost(&mut self, cost: u64) {
-        ALL_AHEAD.fetch_add(cost.wrapping_sub(std::mem::replace(&mut self.ahead_cost, cost)), Relaxed);
+        let change = cost.next_multiple_of(COST_STEP).wrapping_sub(self.ahead_cost.next_multiple_of(COST_STEP));
+        self.ahead_cost = cost;
+        if change != 0 {
+            ALL_AHEAD.fetch_add(change, Relaxed);
+        }
     }
 
     #[inline]
