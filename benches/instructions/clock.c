@@ -1,4 +1,4 @@
-// A simulated clock, which src/main.rs preloads for the rows with the default wait policy.
+// A simulated clock, which src/main.rs preloads for the rows with the default wait policy, and examples/sharing.rs for its server.
 //
 // That policy decides by the clock whether callers borrow the loop, and whether they spin. Under valgrind all code is about fifty
 // times slower, so with the real clock it would soon give up both, at a moment that depends on the machine's load.

@@ -9,6 +9,7 @@
 //! all threads run on one CPU under `SCHED_FIFO`, where a thread runs until it sleeps. That needs root or `ulimit -r 1`.
 //! The rows with the [default wait policy](Waits::Default) also get a simulated clock, which needs a C compiler.
 
+mod clock;
 mod program;
 
 use std::{
@@ -138,17 +139,6 @@ fn this_program() -> String {
     env::current_exe().expect("this program has a path").display().to_string()
 }
 
-/// Compiles the simulated clock, and returns the path of its library.
-fn build_clock() -> String {
-    let source = format!("{}.clock.c", this_program());
-    let library = format!("{}.clock.so", this_program());
-    fs::write(&source, include_str!("../clock.c")).expect("the clock's source can be written");
-    let flags = ["-O2", "-Wall", "-Wextra", "-shared", "-fPIC"];
-    let status = Command::new("cc").args(flags).args([&source, "-o", &library]).status();
-    assert!(status.is_ok_and(|status| status.success()), "`cc` does not compile {source}");
-    library
-}
-
 /// Runs a row under valgrind, and returns the instructions of one call.
 fn count(row: &str, is_fifo: bool) -> u64 {
     let profile = format!("{}.{}.callgrind", this_program(), row.replace('/', "-"));
@@ -163,7 +153,7 @@ fn count(row: &str, is_fifo: bool) -> u64 {
     // A sender spins while UCX's queue is full, and by default that holds fewer messages than are in flight.
     command.env("UCX_TLS", "posix").env("UCX_POSIX_FIFO_SIZE", "256");
     if Waits::of(row) == Waits::Default {
-        command.env("LD_PRELOAD", build_clock());
+        command.env("LD_PRELOAD", clock::build());
     }
     let status = command.status().unwrap_or_else(|error| panic!("valgrind does not run: {error}"));
     assert!(status.success(), "{row} has failed");

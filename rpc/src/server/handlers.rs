@@ -114,7 +114,8 @@ impl Handlers {
         self.pool.is_some() && self.slowness(called).is_none_or(Slowness::is_slow)
     }
 
-    /// Enters the runtime. Sessions do this once for each turn, so a call does not pay for it.
+    /// Enters the runtime. That writes to tokio's reference count, so a session does it once for all requests that it reads together.
+    /// A dispatcher cannot stay inside, because its other tasks and servers may have no runtime, and must not find this one.
     #[inline]
     pub(crate) fn enter(&self) -> Option<EnterGuard<'_>> {
         self.runtime.as_ref().map(Handle::enter)
