@@ -24,13 +24,15 @@ wrapper=$home/rustc-wrapper
 printf '#!/bin/sh\nexec "$@" -C debuginfo=0 -C strip=debuginfo\n' >"$wrapper"
 chmod +x "$wrapper"
 
-# Other people's crates come from today's build, if their features agree. `--examples` selects those of the tests.
+# Other people's crates come from today's build, if their features and profiles agree. `--examples` selects those of the tests.
 # For the tests, the release's own ucrpc is built without optimization, which takes a fraction of the time.
-set -- --profile "$profile"
-for package in ucrpc ucrpc-rpc ucrpc-transport ucx-sys ucrpc-build; do
+set -- --profile "$profile" --config profile.dev.opt-level=1 --config 'profile.dev.package."*".codegen-units=1'
+for package in ucblk ucrpc-openraft ucrpc ucrpc-rpc ucrpc-transport ucx-sys ucrpc-build; do
     set -- "$@" --config "profile.dev.package.$package.opt-level=0"
 done
 cd "$home/source/raft"
+# Macros are not optimised, as in today's profile.
+sed -i '/^opt-level = 1$/d' Cargo.toml
 # These are the features that hyper adds to today's build. The lock file keeps its versions.
 sed -i -e '/^\[dev-dependencies\]/a futures-core = "0.3"' \
     -e '/^\[dev-dependencies\]/a smallvec = { version = "1", features = ["const_new"] }' ucblk/Cargo.toml

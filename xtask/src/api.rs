@@ -71,8 +71,8 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode, String> {
 fn describe() -> Result<std::path::PathBuf, String> {
     let target = root().join("target/api");
     let mut command = Command::new("cargo");
-    // With the packages of the step `docs`, the dependencies have its features, and need not be checked again.
-    command.args(["doc", "--quiet", "--no-deps", "--lib", "--workspace"]);
+    // With the packages and the example of the step `docs`, the dependencies need not be checked again.
+    command.args(["doc", "--quiet", "--no-deps", "--lib", "--workspace", "--example", "hello"]);
     for (_, package, folder) in LIBRARIES {
         let path = root().join(folder).join("Cargo.toml");
         let manifest = fs::read_to_string(&path).map_err(|e| format!("{}: {e}", path.display()))?;

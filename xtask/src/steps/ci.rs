@@ -181,10 +181,8 @@ pub(super) const STEPS: &[Step] = &[
     Step {
         name: "loom",
         about: "all interleavings of the queues, the rings of shared memory, the sleep protocol and the hand-over",
-        builds: &[
-            "CARGO_TARGET_DIR=target/loom RUSTFLAGS='--cfg loom' cargo test -p ucrpc-transport --lib --release -- \
-             queue::models:: shm::models::",
-        ],
+        builds: &["CARGO_TARGET_DIR=target/loom CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1 RUSTFLAGS='--cfg loom' \
+             cargo test -p ucrpc-transport --lib --release -- queue::models:: shm::models::"],
         ..STEP
     },
     Step {
@@ -201,7 +199,8 @@ pub(super) const STEPS: &[Step] = &[
         builds: &[
             "cd raft && cargo fmt --check",
             "cd raft && cargo clippy --locked --workspace --all-targets -- -D warnings",
-            "cd raft && RUSTDOCFLAGS='-D warnings' cargo doc --no-deps --lib",
+            // As in the step `docs`, the example saves a second check of the dependencies.
+            "cd raft && RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --lib --example node",
             "cd raft && cargo test --no-run",
             "sh xtask/scripts/raft-released.sh",
         ],
@@ -225,14 +224,19 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "instructions",
-        about: "a call in the program that users write and the choice of a server stay within their numbers of instructions",
+        about: "a call in the program that users write and the choice of a server stay within their numbers of instructions; \
+                the long form also counts shared writes",
         needs: &[VALGRIND, UCX, ROOT],
-        builds: &["cargo build --release -p instructions --bins --examples"],
+        builds: &["cargo build --release -p instructions --bins --example pick"],
         lines: &[
             "cargo run --release -p instructions",
             "ulimit -n 11000 && cargo run --release -p instructions --example pick",
         ],
-        ..STEP
+        long: &[
+            "cargo run --release -p instructions",
+            "ulimit -n 11000 && cargo run --release -p instructions --example pick",
+            "UCX_TLS=posix cargo run --release -p instructions --example sharing",
+        ],
     },
     Step {
         name: "msrv",

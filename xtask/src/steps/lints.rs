@@ -13,7 +13,9 @@ pub(super) const STEPS: &[Step] = &[
     Step {
         name: "docs",
         about: "the documentation builds without warnings",
-        builds: &["CARGO_TARGET_DIR=target/lint RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps"],
+        // With an example, the dependencies have the features that they have for clippy, and need not be checked again.
+        builds: &["CARGO_TARGET_DIR=target/lint RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --lib \
+                   --bin xtask --bin instructions --example hello"],
         ..STEP
     },
     Step {
