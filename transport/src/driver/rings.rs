@@ -200,8 +200,10 @@ mod tests {
         let mut listener = listen(&far, "direct", ConnectionConfig::default().recv_window_frames(8));
         let client = near.connect(listener.local_address(), ConnectionConfig::default()).into_connection();
         let mut server = listener.blocking_accept().expect("a client");
+        let (tell, has_read) = std::sync::mpsc::channel();
         let reader = std::thread::spawn(move || {
             let numbers = std::iter::from_fn(|| server.blocking_recv().ok()).map(|frame| frame.head);
+            let numbers = numbers.inspect(|_| tell.send(()).expect("the writer listens"));
             let count =
                 numbers.zip(0_u64..).inspect(|(head, number)| assert_eq!(head[..], number.to_le_bytes())).count();
             (count as u64, server.error().map(crate::Error::kind))
@@ -211,7 +213,9 @@ mod tests {
             let body = vec![0; if sent % 7 == 0 { 20_000 } else { 0 }];
             client.blocking_send(Frame::new(sent.to_le_bytes().to_vec(), body)).expect("sent");
             sent += 1;
-            if sent % 20 == 1 {
+            if sent % 20 == 0 {
+                // Only an empty queue lets a caller write to the ring. On a busy machine, no pause is long enough for that.
+                assert_eq!(has_read.iter().take(20).count(), 20, "the reader has failed");
                 std::thread::sleep(std::time::Duration::from_micros(500));
             }
         }
