@@ -7,9 +7,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::sync::RwLock;
 use tokio::time::sleep;
-use ucrpc::{Code, Status};
+use ucrpc::{Code, Server, Status};
 
 use super::life::{is_connection_error, occupy_descriptors};
+use super::proxy::Proxy;
 use super::scene::*;
 use crate::case::{Over, echo_client::EchoClient};
 use crate::scale::scaled;
@@ -26,6 +27,15 @@ async fn any_call(client: EchoClient, random: &mut fastrand::Rng) -> Result<(), 
         5..=20 => download(client, len).await,
         _ => echo(client, seed, len).await.map(drop),
     }
+}
+
+/// The callers open a new side connection 100 ms after a cut, and on a busy machine nobody may have looked in between.
+fn has_none_or_cut(server: &Server, proxy: &Proxy) -> bool {
+    let has_none = server.stats().side_connections == 0;
+    if !has_none {
+        proxy.cut.notify_waiters();
+    }
+    has_none
 }
 
 pub async fn calls_end_once_while_side_connections_come_and_go(over: &'static Over) {
@@ -57,8 +67,9 @@ pub async fn calls_end_once_while_side_connections_come_and_go(over: &'static Ov
                     cuts.fetch_add(1, SeqCst);
                     proxy.cut.notify_waiters();
                     // Over shared memory, the proxy has no part in it any more.
-                    let is_noticed = || server.stats().side_connections == 0 || over.transport == "shared memory";
-                    until("the server has noticed", is_noticed).await;
+                    if over.transport != "shared memory" {
+                        until("the server has noticed", || has_none_or_cut(&server, &proxy)).await;
+                    }
                     while echo(client.clone(), 0, 1).await.is_err() {}
                     cuts.fetch_add(1, SeqCst);
                 }
