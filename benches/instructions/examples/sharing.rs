@@ -1,10 +1,12 @@
 //! Counts the writes of a server's call to cache lines that another dispatcher writes to as well.
 //!
-//! `cargo run --release -p instructions --example sharing [SHAPE/TRANSPORT/CALLS IN FLIGHT]...`
+//! `UCX_TLS=posix cargo run --release -p instructions --example sharing [SHAPE/TRANSPORT/CALLS IN FLIGHT]...`
 //!
 //! Such writes cost little on two cores and much on sixty, so no timing here would show them. A server with default limits runs under
 //! valgrind's tool lackey, which logs each access to memory. This process calls two of its dispatchers, and reads the log.
 
+#[path = "../src/callers.rs"]
+mod callers;
 #[path = "../src/clock.rs"]
 mod clock;
 #[path = "../src/program.rs"]
@@ -21,10 +23,13 @@ use std::{
 };
 
 use rustix::process::{Pid, Signal, kill_process};
-use tokio::{runtime::Runtime, task::JoinSet};
+use tokio::runtime::Runtime;
 use ucrpc::Bytes;
 
-use crate::program::{Caller, Shape};
+use crate::{
+    callers::call,
+    program::{Caller, Shape},
+};
 
 /// The rows, and the most shared writes of a call. With one call in flight, they include those that a batch of calls makes only once.
 /// Entering tokio's runtime makes two, and the usual program's own interceptor and mutex make six. Over UCX, a few calls take a
@@ -128,9 +133,10 @@ fn trace(name: &str) -> Writes {
                 callers.extend(vec![Caller::connect(row.shape, row.transport, &address, None).await; row.in_flight]);
             }
             kill_process(Pid::from_child(&server), Signal::USR1).expect("the simulated clock starts");
-            let callers = call(callers, CALLS / row.in_flight).await;
+            let payload = Bytes::from_static(&[7; 64]);
+            let callers = call(callers, &payload, CALLS / row.in_flight).await;
             is_counting.store(true, Relaxed);
-            let _connected = call(callers, CALLS / row.in_flight).await;
+            let _connected = call(callers, &payload, CALLS / row.in_flight).await;
             is_counting.store(false, Relaxed);
         });
         drop(input);
@@ -150,20 +156,6 @@ fn code_of(library: &Path, process: u32) -> Range<u64> {
     let mut addresses = line.split(['-', ' ']).map_while(|word| u64::from_str_radix(word, 16).ok());
     let start = addresses.next().expect("a start");
     start..addresses.next().expect("an end")
-}
-
-/// Lets each caller make `calls` calls, in a task of its own.
-async fn call(callers: Vec<Caller>, calls: usize) -> Vec<Caller> {
-    let mut tasks = JoinSet::new();
-    for mut caller in callers {
-        tasks.spawn(async move {
-            for _ in 0..calls {
-                caller.echo(Bytes::from_static(&[7; 64])).await.expect("the call succeeds");
-            }
-            caller
-        });
-    }
-    tasks.join_all().await
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]

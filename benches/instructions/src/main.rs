@@ -9,6 +9,7 @@
 //! all threads run on one CPU under `SCHED_FIFO`, where a thread runs until it sleeps. That needs root or `ulimit -r 1`.
 //! The rows with the [default wait policy](Waits::Default) also get a simulated clock, which needs a C compiler.
 
+mod callers;
 mod clock;
 mod program;
 
@@ -24,7 +25,10 @@ use rustix::{
 };
 use ucrpc::{Bytes, DispatcherConfig, LocalDispatcher, WaitPolicy, raw::Place, transport::spawn_local};
 
-use crate::program::{Caller, Shape};
+use crate::{
+    callers::call,
+    program::{Caller, Shape},
+};
 
 /// `SHAPE/TRANSPORT/CALLS IN FLIGHT/BYTES`, and the instructions of a call. `ucx` is UCX's posix lane. `local` is
 /// the bare shape without tokio: the server and the callers share one `LocalDispatcher`. `default` is the bare shape with
@@ -250,22 +254,4 @@ fn run_on_one_thread(transport: &str, in_flight: usize, payload: &Bytes) -> ! {
         }
         std::process::exit(0)
     })
-}
-
-/// Lets each caller make `calls` calls, in a task of its own.
-async fn call(callers: Vec<Caller>, payload: &Bytes, calls: usize) -> Vec<Caller> {
-    let spawn = |mut caller: Caller| {
-        let payload = payload.clone();
-        tokio::spawn(async move {
-            for _ in 0..calls {
-                assert_eq!(caller.echo(payload.clone()).await.expect("the call succeeds"), payload.len());
-            }
-            caller
-        })
-    };
-    let mut finished = Vec::new();
-    for task in callers.into_iter().map(spawn).collect::<Vec<_>>() {
-        finished.push(task.await.expect("the caller does not panic"));
-    }
-    finished
 }
