@@ -195,6 +195,7 @@ mod tests {
     /// The dispatcher sends the large frames, and sleeps or not in between. Both ways must share one order, one credit and one goodbye.
     #[test]
     fn frames_that_another_thread_writes_to_the_ring_keep_their_order() {
+        const BURST: usize = 20;
         let spawn = || Dispatcher::spawn(DispatcherConfig::default().ucx(false).wait(WaitPolicy::Event));
         let (near, far) = (spawn().expect("a dispatcher"), spawn().expect("a dispatcher"));
         let mut listener = listen(&far, "direct", ConnectionConfig::default().recv_window_frames(8));
@@ -213,9 +214,9 @@ mod tests {
             let body = vec![0; if sent % 7 == 0 { 20_000 } else { 0 }];
             client.blocking_send(Frame::new(sent.to_le_bytes().to_vec(), body)).expect("sent");
             sent += 1;
-            if sent % 20 == 0 {
+            if sent % BURST as u64 == 0 {
                 // Only an empty queue lets a caller write to the ring. On a busy machine, no pause is long enough for that.
-                assert_eq!(has_read.iter().take(20).count(), 20, "the reader has failed");
+                assert_eq!(has_read.iter().take(BURST).count(), BURST, "the reader has failed");
                 std::thread::sleep(std::time::Duration::from_micros(500));
             }
         }
