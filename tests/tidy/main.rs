@@ -11,9 +11,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Lines of a file, without its tests.
+/// Lines of code in a file, without its tests.
 const FILE_LINES: usize = 600;
-/// Lines of a function.
+/// Lines of code in a function.
 const FUNCTION_LINES: usize = 70;
 /// Files of an import cycle. Nobody understands one of them without all the others.
 const CYCLE_FILES: usize = 5;
@@ -138,11 +138,17 @@ fn fail(rule: &str, found: &[String]) {
     assert!(found.is_empty(), "{rule}:\n  {}", found.join("\n  "));
 }
 
+/// Blank lines and comments count against no limit, so that code can have paragraphs and reasons.
+fn is_code(line: &str) -> bool {
+    let line = line.trim_start();
+    !line.is_empty() && !line.starts_with("//")
+}
+
 #[test]
 fn files_are_short() {
     let mut found = Vec::new();
     for source in sources().iter().filter(|s| !s.is_test) {
-        let lines = source.code.lines().count();
+        let lines = source.code.lines().filter(|line| is_code(line)).count();
         let exception = LONG_FILES.iter().find(|(path, ..)| *path == source.path);
         let limit = exception.map_or(FILE_LINES, |(_, limit, _)| *limit);
         if lines > limit {
@@ -172,7 +178,7 @@ fn functions_are_short() {
 
 /// Names and lengths of the functions. The formatter puts a body's end under its beginning.
 fn functions(code: &str) -> Vec<(&str, usize)> {
-    let lines: Vec<&str> = code.lines().collect();
+    let lines: Vec<&str> = code.lines().filter(|line| is_code(line)).collect();
     let mut found = Vec::new();
     for (first, line) in lines.iter().enumerate() {
         let word = line.trim_start();
@@ -516,6 +522,7 @@ fn no_mod_rs() {
 #[test]
 fn the_tests_of_this_file_can_fail() {
     assert_eq!(functions("trait A {\n    fn a();\n    fn b() {\n        c\n    }\n}\n"), [("b", 3)]);
+    assert_eq!(functions("fn a() {\n    b; // c\n\n    // d\n    e\n}\n"), [("a", 4)]);
     let paths = crate_paths(
         "use crate::{Error, proto::{header, hello}, queue};\nlet x = crate::tcp::Stream::new(); // crate::no\n",
     );
