@@ -6,8 +6,8 @@ At the commit of the release, run:
     cargo xtask api --check
     tests/released/signatures.py target/api/doc tests/released/COMMIT/src/signatures
 
-It leaves out what the signatures of earlier releases already have, and the bindings that follow from UCX's headers. It
-reads format 57 of rustdoc's JSON, which Rust 1.95 writes.
+It leaves out what the signatures of earlier releases already have, the modules `__private`, and the bindings that follow
+from UCX's headers. It reads format 57 of rustdoc's JSON, which Rust 1.95 writes.
 """
 
 import json
@@ -94,6 +94,8 @@ class Crate:
             kind, inner = parts(entry["inner"])
             id, name = (inner["id"], inner["name"]) if kind == "use" else (entry["id"], entry["name"])
             item = self.index.get(str(id))
+            if name == "__private":
+                continue
             if kind == "impl" or item and item["span"] and item["span"]["filename"].endswith("/bindings.rs"):
                 self.note(item, f"{path}::{name}", hidden)
                 continue
@@ -244,6 +246,9 @@ def function(printer, item, name, callee, outer=NO_GENERICS, more=()):
         types = [(borrowing if borrows and at == 0 else printer).type(type) for at, (_, type) in enumerate(inputs)]
         declared, _, where = printer.generics(outer, it["generics"])
     except Unnameable:
+        # A method of a generic type cannot even be named without its types. The generated code of the release calls it.
+        if "::<" in callee:
+            return None
         return f"pub fn {name}() {{ let _ = {callee}; }}"
     own = printer.generics(it["generics"])[1]
     declared = sorted(["'me"] * borrows + list(more) + declared, key=lambda word: not word.startswith("'"))
