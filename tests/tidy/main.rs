@@ -49,6 +49,7 @@ const UNSAFE_TESTS: &[(&str, &str)] = &[
     ("tests/released/89063b0/src/signatures/hidden.rs", "has the signatures of unsafe functions, and never runs"),
     ("tests/released/89063b0/src/signatures/ucx_sys.rs", "has the signatures of unsafe functions, and never runs"),
     ("tests/two_process/peer/perish.rs", "dies of memory that nobody can read"),
+    ("tests/virtual_time/clock.rs", "replaces the clock and the random bytes of the C library"),
 ];
 
 /// What each room of the transport may name of the others. All may use `lock`.

@@ -1,0 +1,134 @@
+//! A deterministic simulation: the real client and real servers on one thread, in virtual time.
+//!
+//! Each seed of a case runs twice, in processes of their own, and both must print the same history. A failure names the value of
+//! `UCRPC_SEEDS` that repeats it. That variable also takes a range, such as `0..1000`.
+//!
+//! What needs other threads is not simulated: borrowed loops, the worker pool, side connections, TLS and UCX.
+
+mod clock;
+mod faults;
+mod relay;
+#[path = "../util/scale.rs"]
+mod scale;
+mod service;
+mod timing;
+mod world;
+
+use std::ops::Range;
+use std::process::{Command, ExitCode};
+use std::time::Duration;
+
+use libtest_mimic::{Arguments, Failed, Trial};
+
+use self::world::{Network, World};
+
+/// Tells a child process its seed and its case.
+const CHILD: &str = "UCRPC_SIMULATE";
+
+/// By how much an event may miss its time: a round trip through the relay, and the resolution of clocks and timers.
+const SLACK: Duration = relay::MAX_DELAY.saturating_mul(2).saturating_add(Duration::from_millis(9));
+
+const ALL: &[Network] = &[Network::Unix, Network::SharedMemory, Network::Relayed];
+const DIRECT: &[Network] = &[Network::Unix, Network::SharedMemory];
+/// A plain socket has no heartbeats.
+const WITH_HEARTBEATS: &[Network] = &[Network::SharedMemory];
+
+struct Case {
+    name: &'static str,
+    run: fn(&mut World),
+    /// The seeds take these in turn.
+    networks: &'static [Network],
+    /// How many seeds an ordinary run has.
+    seeds: u64,
+}
+
+macro_rules! case {
+    ($run:path, $networks:expr, $seeds:expr) => {
+        Case { name: stringify!($run), run: $run, networks: $networks, seeds: $seeds }
+    };
+}
+
+const CASES: &[Case] = &[
+    case!(faults::calls_keep_their_promises_under_faults, ALL, 10),
+    case!(timing::each_call_and_its_handler_end_at_their_own_deadline, ALL, 3),
+    case!(timing::a_calls_timeout_covers_its_stream_and_the_channels_only_the_opening, ALL, 3),
+    case!(timing::retries_back_off_and_end_at_the_deadline, ALL, 3),
+    case!(timing::a_hedge_goes_to_another_server_on_time_and_the_loser_is_cancelled, ALL, 3),
+    case!(timing::hedges_stay_within_the_budget_of_retries, ALL, 3),
+    case!(timing::connecting_does_not_start_the_clock_of_hedges, DIRECT, 2),
+    case!(timing::a_call_outlasts_the_pause_of_its_server_also_after_an_idle_time, ALL, 3),
+    case!(timing::a_cluster_skips_a_server_without_heartbeats_until_it_returns, WITH_HEARTBEATS, 1),
+    case!(timing::a_shutdown_waits_for_running_calls_until_its_grace_period_ends, ALL, 3),
+    case!(timing::an_overloaded_server_answers_near_its_capacity, DIRECT, 4),
+];
+
+fn main() -> ExitCode {
+    if let Ok(order) = std::env::var(CHILD) {
+        let (seed, name) = order.split_once(' ').expect("a seed and a case");
+        simulate(CASES.iter().find(|case| case.name == name).expect("a case"), seed.parse().expect("a seed"));
+    }
+
+    let trial = |case: &'static Case| Trial::test(case.name, || seeds(case).try_for_each(|seed| run_twice(case, seed)));
+    libtest_mimic::run(&Arguments::from_args(), CASES.iter().map(trial).collect()).exit_code()
+}
+
+fn seeds(case: &Case) -> Range<u64> {
+    let Ok(text) = std::env::var("UCRPC_SEEDS") else { return 0..case.seeds * scale::scaled(1, 100) };
+    let number = |text: &str| text.parse::<u64>().expect("UCRPC_SEEDS is a number, or a range such as 0..1000");
+
+    let seeds = match text.split_once("..") {
+        Some((first, end)) => number(first)..number(end),
+        None => number(&text)..number(&text) + 1,
+    };
+    assert!(!seeds.is_empty(), "UCRPC_SEEDS is an empty range");
+    seeds
+}
+
+fn run_twice(case: &Case, seed: u64) -> Result<(), Failed> {
+    let first = history(case, seed)?;
+    let second = history(case, seed)?;
+    if first != second {
+        let lines = first.lines().zip(second.lines()).find(|(one, other)| one != other);
+        return Err(format!("two runs with UCRPC_SEEDS={seed} differ: {lines:#?}").into());
+    }
+    Ok(())
+}
+
+fn history(case: &Case, seed: u64) -> Result<String, Failed> {
+    let folder = tempfile::tempdir()?;
+    // The child cannot watch the real time itself.
+    let mut child = Command::new("timeout");
+    child.arg("300").arg(std::env::current_exe()?).env(CHILD, format!("{seed} {}", case.name));
+    let output = child.current_dir(&folder).output()?;
+
+    let history = String::from_utf8(output.stdout)?;
+    if !output.status.success() {
+        let error = String::from_utf8_lossy(&output.stderr);
+        return Err(format!("{history}{error}{}; repeat it with UCRPC_SEEDS={seed}", output.status).into());
+    }
+    Ok(history)
+}
+
+/// Runs a case, and ends the process without dropping its dispatchers, which would wait for a clock that has stopped.
+fn simulate(case: &Case, seed: u64) -> ! {
+    // A dispatcher would catch the panic of a task.
+    std::panic::set_hook(Box::new(|panic| {
+        eprintln!("at {:?}: {panic}", clock::now());
+        std::process::exit(1);
+    }));
+    clock::start(seed);
+
+    let mut world = World::new(case.networks[seed as usize % case.networks.len()]);
+    println!("{:?}", world.network);
+    (case.run)(&mut world);
+
+    world.run_for(SLACK);
+    for run in world.log.runs() {
+        println!("{run:?}");
+        assert!(run.ended.is_some(), "a handler has outlived its call");
+    }
+    for server in world.nodes.iter().filter_map(|node| node.server.as_ref()) {
+        assert_eq!(server.stats().running, 0);
+    }
+    std::process::exit(0)
+}

@@ -1,0 +1,150 @@
+//! The simulated servers' handlers, and the log of what they have done.
+
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use futures_util::{StreamExt, stream};
+use ucrpc::{CallContext, Dispatcher, Status, Streaming};
+
+use crate::clock;
+
+#[allow(unreachable_pub, reason = "generated code is public")]
+mod api {
+    ucrpc::include_proto!("ucrpc.example");
+}
+pub(crate) use api::{EchoRequest, EchoResponse, echo_client::EchoClient, echo_server::EchoServer};
+
+/// The number of responses of `List`.
+pub(crate) const MESSAGES: u32 = 10;
+
+pub(crate) const fn ms(count: u64) -> Duration {
+    Duration::from_millis(count)
+}
+
+pub(crate) async fn sleep(time: Duration) {
+    if !time.is_zero() {
+        Dispatcher::current().unwrap().sleep_until(Instant::now() + time).await;
+    }
+}
+
+/// The request of the call `id`, whose handler takes this long.
+pub(crate) fn request(id: u32, takes: Duration) -> EchoRequest {
+    EchoRequest { payload: id.to_be_bytes().to_vec().into(), sleep_ms: takes.as_millis() as u32, fail_with: 0 }
+}
+
+pub(crate) fn number(payload: &[u8]) -> u32 {
+    u32::from_be_bytes(payload.try_into().unwrap())
+}
+
+/// One run of a handler.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Run {
+    pub(crate) id: u32,
+    pub(crate) server: usize,
+    pub(crate) began: Duration,
+    /// When it returned or was dropped.
+    pub(crate) ended: Option<Duration>,
+}
+
+#[derive(Default)]
+pub(crate) struct Log(Mutex<Vec<Run>>);
+
+impl Log {
+    pub(crate) fn runs(&self) -> Vec<Run> {
+        self.0.lock().unwrap().clone()
+    }
+
+    pub(crate) fn runs_of(&self, id: u32) -> Vec<Run> {
+        self.0.lock().unwrap().iter().filter(|run| run.id == id).copied().collect()
+    }
+}
+
+/// Notes the end of a run when it is dropped.
+struct Running {
+    log: Arc<Log>,
+    index: usize,
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.log.0.lock().unwrap()[self.index].ended = Some(clock::now());
+    }
+}
+
+/// How `Echo` spends the time that a request asks for.
+#[derive(Clone, Copy)]
+pub(crate) enum Pace {
+    Awaits,
+    /// It occupies its thread, which also stops the other nodes.
+    Computes,
+    /// It yields before each half of its work.
+    ComputesInHalves,
+    Hangs,
+}
+
+pub(crate) struct Handler {
+    pub(crate) server: usize,
+    pub(crate) pace: Pace,
+    pub(crate) log: Arc<Log>,
+}
+
+impl Handler {
+    fn begin(&self, request: &EchoRequest) -> Running {
+        let mut runs = self.log.0.lock().unwrap();
+        runs.push(Run { id: number(&request.payload), server: self.server, began: clock::now(), ended: None });
+        Running { log: self.log.clone(), index: runs.len() - 1 }
+    }
+}
+
+impl api::echo_server::Echo for Handler {
+    async fn echo(&self, cx: &mut CallContext, request: EchoRequest) -> Result<EchoResponse, Status> {
+        let _running = self.begin(&request);
+        let time = ms(request.sleep_ms.into());
+        match self.pace {
+            Pace::Awaits => sleep(time).await,
+            Pace::Computes => clock::advance(time),
+            Pace::ComputesInHalves => {
+                for _ in 0..2 {
+                    tokio::task::yield_now().await;
+                    clock::advance(time / 2);
+                }
+            }
+            Pace::Hangs => std::future::pending().await,
+        }
+
+        if request.fail_with != 0 {
+            return Err(Status::unavailable("as requested"));
+        }
+        let attachment = cx.take_attachment();
+        cx.set_attachment(attachment);
+        Ok(EchoResponse { payload: request.payload })
+    }
+
+    /// Counts from zero, and spreads the request's time over the responses.
+    async fn list(&self, _: &mut CallContext, request: EchoRequest) -> Result<Streaming<EchoResponse>, Status> {
+        let running = self.begin(&request);
+        let gap = ms(request.sleep_ms.into()) / MESSAGES;
+
+        Ok(Streaming::new(stream::iter(0..MESSAGES).then(move |count| {
+            let _until_the_stream_is_dropped = &running;
+            async move {
+                sleep(gap).await;
+                Ok(EchoResponse { payload: count.to_be_bytes().to_vec().into() })
+            }
+        })))
+    }
+}
+
+/// Reads the responses of `List`, which must be in order, and complete unless the stream fails.
+pub(crate) async fn read_all(
+    call: impl IntoFuture<Output = Result<Streaming<EchoResponse>, Status>>,
+) -> Result<(), Status> {
+    let mut responses = call.await?;
+    let mut count = 0;
+    while let Some(response) = responses.next().await {
+        assert_eq!(number(&response?.payload), count);
+        count += 1;
+    }
+    assert_eq!(count, MESSAGES, "the stream has ended without an error");
+    Ok(())
+}
