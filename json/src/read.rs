@@ -182,10 +182,10 @@ impl Reader<'_> {
             || at.error(format_args!("no schema has the type {}", short(url.rsplit('/').next().unwrap_or(""))));
         let schema = find_type(&url, any, self.others).ok_or_else(unknown)?;
         let value = self.leniently(true, |reader| {
-            if !is_wrapped(&schema) {
+            // Some libraries, such as prost-reflect, write a value for `Empty`.
+            if !is_wrapped(&schema) && schema.full_name() != EMPTY {
                 return reader.fields(&members, &schema, at);
             }
-            // Python and C++ write no value for `Empty`.
             let value = members.remove("value").or((schema.full_name() == EMPTY).then_some("{}"));
             let value = value.ok_or_else(|| at.error(format_args!("an Any with a {} needs a value", schema.name())))?;
             members.keys().try_for_each(|key| reader.unknown(any, &at.then(Step::Field(key))))?;

@@ -118,7 +118,7 @@ pub(crate) const NULL_VALUE: &str = "google.protobuf.NullValue";
 
 /// Returns true if an `Any` has a message of this type under the key `value`, and not as fields next to `@type`.
 pub(crate) fn is_wrapped(schema: &MessageDescriptor) -> bool {
-    schema.full_name() == EMPTY || !matches!(Form::of(schema), Form::Object)
+    !matches!(Form::of(schema), Form::Object)
 }
 
 /// Finds the type that the URL in an `Any` names.

@@ -46,6 +46,7 @@ const ALLOWED: &[(&str, &str)] = &[
     (r#"{"any":{}}"#, ""),
     (r#"{"any":{"i32":1,"@type":"x/kinds.All"}}"#, r#"{"any":{"@type":"x/kinds.All","i32":1}}"#),
     (r#"{"any":{"@type":"x/google.protobuf.Duration","value":"1.500s"}}"#, ""),
+    (r#"{"any":{"@type":"x/google.protobuf.Empty"}}"#, ""),
     (r#"{"at":"1972-01-01T11:00:20.021+01:00"}"#, r#"{"at":"1972-01-01T10:00:20.021Z"}"#),
     (r#"{"took":"-0.000000001s","mask":"user.displayName,photo"}"#, ""),
     (r#"{"object":{"a":[1.5,null,{"b":true}],"c":""},"value":null,"values":[null,[]]}"#, ""),
@@ -89,6 +90,7 @@ fn what_the_mapping_allows_is_read_and_written_in_its_canonical_form() {
         (r#"{"i32":"1e2","i64":9007199254740993.0}"#, r#"{"i32":100,"i64":"9007199254740993"}"#),
         (r#"{"i32":0e99999999999,"u32":"+07","u64":100e-2}"#, r#"{"u32":7,"u64":"1"}"#),
         (r#"{"single":3.4028235e+38}"#, ""),
+        (r#"{"any":{"@type":"x/google.protobuf.Empty","value":{}}}"#, r#"{"any":{"@type":"x/google.protobuf.Empty"}}"#),
         (r#"{"values":null}"#, "{}"),
         (r#"{"byNumber":[{"key":2,"value":1}]}"#, r#"{"byNumber":{"2":"BLUE"}}"#),
         (r#"{"old":{"id":1,"pairs":{"a":1}}}"#, r#"{"old":{"id":1,"pairs":[{"key":"a","value":1}]}}"#),
@@ -99,6 +101,22 @@ fn what_the_mapping_allows_is_read_and_written_in_its_canonical_form() {
             assert_eq!(echo(json, dialect).as_deref(), Ok(*if canonical.is_empty() { json } else { canonical }));
         }
     }
+}
+
+#[test]
+fn invalid_nanoseconds_are_written_in_normalised_form() {
+    let written = |field, seconds, nanos| {
+        // A `Timestamp` has the same fields.
+        let time = prost_reflect::prost_types::Duration { seconds, nanos };
+        let mut message = Vec::new();
+        prost::encoding::message::encode(ALL.get_field_by_name(field).unwrap().number(), &time, &mut message);
+        to_json(&message, Protobuf).unwrap()
+    };
+
+    assert_eq!(written("took", 1, -1), r#"{"took":"0.999999999s"}"#);
+    assert_eq!(written("took", -1, 1), r#"{"took":"-0.999999999s"}"#);
+    assert_eq!(written("at", 1, -1), r#"{"at":"1970-01-01T00:00:00.999999999Z"}"#);
+    assert_eq!(written("at", 1, 1_000_000_000), r#"{"at":"1970-01-01T00:00:02Z"}"#);
 }
 
 #[test]
