@@ -1,6 +1,6 @@
 //! The project's own commands: `cargo xtask test` runs the tests, `cargo xtask demo` compares the transports on this machine,
 //! `cargo xtask rdma-vm` runs a command with RDMA devices, `cargo xtask bindings` regenerates the bindings to UCX,
-//! `cargo xtask api` lists the public API, and `cargo xtask book` builds the manual.
+//! `cargo xtask stress` repeats tests, `cargo xtask api` lists the public API, and `cargo xtask book` builds the manual.
 
 #![forbid(unsafe_code)]
 
@@ -20,6 +20,7 @@ mod report;
 mod run;
 mod shell;
 mod steps;
+mod stress;
 mod test;
 mod ucx;
 mod workspace;
@@ -41,6 +42,8 @@ enum Command {
     ///
     /// Exit codes: 0 all checks passed, 1 a check failed, 2 a required check could not run.
     Test(test::Args),
+    /// Runs each matching test 50 times, eight at once, to find those that fail now and then
+    Stress(stress::Args),
     /// Compares TCP, Unix sockets and UCX with baselines, and prints a table (ucrpc perf compare)
     Demo(demo::Args),
     /// Runs a command in a virtual machine that has RDMA devices (Soft-RoCE) and this machine's files
@@ -58,6 +61,7 @@ enum Command {
 fn main() -> ExitCode {
     let result = match Cli::parse().command {
         Command::Test(args) => test::run(&args),
+        Command::Stress(args) => stress::run(&args),
         Command::Demo(args) => demo::run(&args),
         Command::RdmaVm(args) => rdma_vm::run(&args),
         Command::Bindings => bindings::run(),
