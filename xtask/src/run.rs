@@ -2,7 +2,8 @@
 
 use std::{
     io::{BufRead, BufReader},
-    process::{Command, Stdio},
+    process::{Child, Command, Stdio},
+    time::Duration,
 };
 
 use crate::{filters::Filters, shell::command, workspace::root};
@@ -35,11 +36,32 @@ impl Mode<'_> {
 }
 
 /// Runs lines of `sh` in the workspace's root, until one fails.
-pub(crate) fn lines(lines: &[&str], mut mode: Mode<'_>) -> Result<(), Fault> {
-    lines.iter().try_for_each(|line| one(line, &mut mode))
+pub(crate) fn lines(lines: &[&str], mode: Mode<'_>) -> Result<(), Fault> {
+    timed_lines(lines, mode, &mut Duration::default())
 }
 
-fn one(line: &str, mode: &mut Mode<'_>) -> Result<(), Fault> {
+/// Like [`lines`], and adds the CPU time of their processes to `cpu`.
+pub(crate) fn timed_lines(lines: &[&str], mut mode: Mode<'_>, cpu: &mut Duration) -> Result<(), Fault> {
+    lines.iter().try_for_each(|line| one(line, &mut mode, cpu))
+}
+
+/// Waits until a child has ended, without reaping it. Returns its CPU time, with that of the descendants that were waited for.
+fn cpu_time(child: &Child) -> Option<Duration> {
+    /// The unit of the times in `/proc`.
+    const TICK: Duration = Duration::from_millis(10);
+
+    loop {
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", child.id())).ok()?;
+        // These are the fields of proc_pid_stat(5) from `state` on. The times are `utime`, `stime`, `cutime` and `cstime`.
+        let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
+        if fields[0] == "Z" {
+            return fields.get(11..15)?.iter().map(|ticks| Some(TICK * ticks.parse().ok()?)).sum();
+        }
+        std::thread::sleep(TICK);
+    }
+}
+
+fn one(line: &str, mode: &mut Mode<'_>, cpu: &mut Duration) -> Result<(), Fault> {
     mode.print(&format!("$ {line}"));
     let failed = |error: std::io::Error| Fault::Failed(format!("{line}: {error}"));
     let mut child = shell(line, mode).spawn().map_err(failed)?;
@@ -50,6 +72,8 @@ fn one(line: &str, mode: &mut Mode<'_>) -> Result<(), Fault> {
         mode.print(&output);
         filters.read(&output);
     }
+
+    *cpu += cpu_time(&child).unwrap_or_default();
     let status = child.wait().map_err(failed)?;
     match status.code() {
         Some(0) => filters.check().map_err(|error| Fault::Failed(format!("{error}: {line}"))),
@@ -71,7 +95,15 @@ fn shell(line: &str, mode: &Mode<'_>) -> Command {
 
 #[cfg(test)]
 mod tests {
-    use super::{Fault, Mode, lines};
+    use super::{Duration, Fault, Mode, lines, timed_lines};
+
+    #[test]
+    fn cpu_time_counts_the_work_of_descendants_and_not_their_sleep() {
+        let mut cpu = Duration::ZERO;
+        let line = "sleep 2 & sh -c 'ulimit -t 1; while :; do :; done' 2>/dev/null; wait";
+        timed_lines(&[line], Mode::Foreground, &mut cpu).expect("the line passes");
+        assert!((500..1900).contains(&cpu.as_millis()), "{cpu:?}");
+    }
 
     #[test]
     fn the_first_line_that_does_not_pass_ends_a_step() {

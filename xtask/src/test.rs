@@ -90,6 +90,8 @@ struct Done {
     /// How long its builds took in the background.
     background: Option<Duration>,
     took: Duration,
+    /// The CPU time of its builds and its tests.
+    cpu: Duration,
 }
 
 /// What the builds of a step have printed in the background.
@@ -98,6 +100,7 @@ struct Built {
     result: Result<(), Fault>,
     output: String,
     took: Duration,
+    cpu: Duration,
 }
 
 pub(crate) fn run(args: &Args) -> Result<ExitCode, String> {
@@ -108,10 +111,15 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode, String> {
     }
     // Tests mostly wait. In the tiers that take long, what only compiles uses that time.
     let overlaps = (args.ci || args.all) && args.steps.is_empty();
-    let (later, first): (Vec<_>, Vec<_>) = steps.into_iter().partition(|step| overlaps && !step.builds.is_empty());
+    let (later, first): (Vec<&Step>, Vec<_>) = steps.into_iter().partition(|step| overlaps && !step.builds.is_empty());
+
+    // One build often leaves a core idle, so two run at a time. No test then waits behind a lint for its build.
+    let (lints, with_tests): (Vec<_>, Vec<_>) = later.into_iter().partition(|step| step.lines.is_empty());
     let (sender, built) = mpsc::channel();
     let done: Vec<Done> = std::thread::scope(|scope| {
-        scope.spawn(move || later.into_iter().try_for_each(|step| sender.send(in_background(step))));
+        for (steps, sender) in [(lints, sender.clone()), (with_tests, sender)] {
+            scope.spawn(move || steps.into_iter().try_for_each(|step| sender.send(in_background(step))));
+        }
         let first = first.into_iter().map(|step| in_foreground(step, None, args));
         first.chain(built.iter().map(|built| in_foreground(built.step, Some(built), args))).collect()
     });
@@ -128,31 +136,35 @@ fn check_needs(step: &Step) -> Result<(), Fault> {
 
 fn in_background(step: &'static Step) -> Built {
     let (started, mut output) = (Instant::now(), String::new());
-    let result = check_needs(step).and_then(|()| run::lines(step.builds, Mode::Background(&mut output)));
+    let mut cpu = Duration::ZERO;
+    let result =
+        check_needs(step).and_then(|()| run::timed_lines(step.builds, Mode::Background(&mut output), &mut cpu));
     if let Err(Fault::Failed(why)) = &result {
         println!("\n== {} has failed in the background, and its output follows the tests: {why}", step.name);
     }
-    Built { step, result, output, took: started.elapsed() }
+    Built { step, result, output, took: started.elapsed(), cpu }
 }
 
 fn in_foreground(step: &'static Step, built: Option<Built>, args: &Args) -> Done {
     println!("\n== {}: {}", step.name, step.about);
     let (started, background) = (Instant::now(), built.as_ref().map(|built| built.took));
+    let mut cpu = built.as_ref().map_or(Duration::ZERO, |built| built.cpu);
+
     let result = match built {
         Some(built) => {
             print!("{}", built.output);
             built.result
         }
-        None => check_needs(step).and_then(|()| run::lines(step.builds, Mode::Foreground)),
+        None => check_needs(step).and_then(|()| run::timed_lines(step.builds, Mode::Foreground, &mut cpu)),
     };
-    let result = result.and_then(|()| run::lines(args.lines(step), Mode::Foreground));
-    Done { step, result, background, took: started.elapsed() }
+    let result = result.and_then(|()| run::timed_lines(args.lines(step), Mode::Foreground, &mut cpu));
+    Done { step, result, background, took: started.elapsed(), cpu }
 }
 
 fn sum_up(done: &[Done], took: Duration) {
     println!("\n== summary");
     let rows: Vec<Vec<String>> = done.iter().map(row).collect();
-    report::table(&["step", "result", "time", "note"], &rows, &[2]);
+    report::table(&["step", "result", "time", "cpu", "note"], &rows, &[2, 3]);
     println!("\n{} steps in {} min {} s", done.len(), took.as_secs() / 60, took.as_secs() % 60);
     for done in done.iter().filter(|done| matches!(done.result, Err(Fault::NotRun(_)))) {
         println!("NOT CHECKED: {}", done.step.about);
@@ -166,7 +178,8 @@ fn row(done: &Done) -> Vec<String> {
         (Err(Fault::Failed(why)), _) => ("FAILED", why.clone()),
         (Err(Fault::NotRun(remedy)), _) => ("NOT RUN", remedy.clone()),
     };
-    vec![done.step.name.to_owned(), result.to_owned(), format!("{} s", done.took.as_secs()), note]
+    let seconds = |time: Duration| format!("{} s", time.as_secs());
+    vec![done.step.name.to_owned(), result.to_owned(), seconds(done.took), seconds(done.cpu), note]
 }
 
 #[cfg(test)]
