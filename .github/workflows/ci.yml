@@ -43,6 +43,10 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
+      - uses: actions/cache@v4
+        with:
+          path: ~/.cache/ucrpc
+          key: released-${{ hashFiles('tests/released/commits', 'tests/two_process/released/program.rs', 'xtask/scripts/*released.sh') }}
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
       - if: github.event_name != 'schedule'

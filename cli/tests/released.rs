@@ -2,6 +2,8 @@
 
 #[path = "../../tests/util/certs.rs"]
 mod certs;
+#[path = "../../tests/util/releases.rs"]
+mod releases;
 mod util;
 
 use std::process::{Output, Stdio};
@@ -9,17 +11,18 @@ use std::process::{Output, Stdio};
 use util::{Server, finish, json, number, stderr, ucrpc_at};
 
 const TODAY: &str = env!("CARGO_BIN_EXE_ucrpc");
-const RELEASES: &[&str] = &["ec01c64", "3d846d6", "89063b0"];
-const WITH_TLS: &[&str] = RELEASES.split_at(1).1;
-const WITHOUT_COMPARISON: &[&str] = RELEASES.split_at(2).0;
 
 fn released(commit: &str) -> String {
     format!("{}/../target/released/bin/{commit}/ucrpc", env!("CARGO_MANIFEST_DIR"))
 }
 
 /// Runs `check` with today's tool and with each released one, while the other one is `perf server`. Both get `options`.
-fn with_each(releases: &[&str], options: &[&str], check: impl Fn(&Server, &dyn Fn(&[&str]) -> Output)) {
-    for released in releases.iter().map(|commit| released(commit)) {
+fn with_each(
+    releases: impl Iterator<Item = &'static str>,
+    options: &[&str],
+    check: impl Fn(&Server, &dyn Fn(&[&str]) -> Output),
+) {
+    for released in releases.map(released) {
         for (server, client) in [(released.as_str(), TODAY), (TODAY, released.as_str())] {
             println!("server {server}, client {client}");
             let serve = [&["perf", "server", "--listen", "auto://127.0.0.1:0"], options].concat();
@@ -51,7 +54,7 @@ fn measure(modes: &[&str], server: &Server, client: &dyn Fn(&[&str]) -> Output) 
 #[ignore = "needs the released tools: cargo xtask test released"]
 fn each_tool_measures_the_other_in_every_mode() {
     let modes = ["echo", "attachment", "oneway", "stream", "pingpong", "send"];
-    with_each(RELEASES, &[], |server, client| measure(&modes, server, client));
+    with_each(releases::chosen(), &[], |server, client| measure(&modes, server, client));
 }
 
 #[test]
@@ -60,7 +63,8 @@ fn each_tool_measures_the_other_over_tls() {
     let (folder, authority) = (tempfile::tempdir().expect("a folder"), certs::Authority::new("ca"));
     let [certificate, key] = authority.issue(&[]).write(folder.path(), "tls");
     let tls = ["--tls-ca", &authority.write(folder.path()), "--tls-cert", &certificate, "--tls-key", &key];
-    with_each(WITH_TLS, &tls, |server, client| measure(&["attachment", "stream"], server, client));
+    let with_tls = releases::chosen().filter(|commit| releases::is_at_least(commit, "3d846d6"));
+    with_each(with_tls, &tls, |server, client| measure(&["attachment", "stream"], server, client));
 }
 
 #[test]
@@ -73,7 +77,7 @@ fn calls_bring_every_byte_back() {
     let request = [&[0x0a, 0x80, 0x80, 0xc0, 0x01], &bytes[..]].concat();
     std::fs::write(file("request"), &request).expect("a file");
     std::fs::write(file("attachment"), &bytes).expect("a file");
-    with_each(RELEASES, &[], |server, client| {
+    with_each(releases::chosen(), &[], |server, client| {
         for scheme in ["tcp", "auto"] {
             let (address, back) = (server.over(scheme), file("back"));
             let call = ["call", &address, "ucrpc.perf.Perf/Echo", "--raw", &file("request")].map(str::to_owned);
@@ -91,7 +95,7 @@ fn calls_bring_every_byte_back() {
 #[ignore = "needs the released tools: cargo xtask test released"]
 fn a_comparison_measures_a_released_server_and_says_what_is_missing() {
     let ucx = [("UCX_TLS", "tcp"), ("UCX_NET_DEVICES", "lo")];
-    for commit in RELEASES {
+    for commit in releases::chosen() {
         let mut serve = ucrpc_at(&released(commit), &["perf", "server", "--listen", "ucx://127.0.0.1:0"]);
         serve.envs(ucx);
         let server = Server::start_command(serve);
@@ -100,6 +104,6 @@ fn a_comparison_measures_a_released_server_and_says_what_is_missing() {
         let measured = all.iter().filter(|line| line["rpc_calls_s"].as_f64().is_some_and(|rate| rate > 0.0));
         assert_eq!(measured.map(|line| &line["name"]).collect::<Vec<_>>(), ["tcp", "ucx"], "{all:?}");
         let is_missing = format!("{all:?}").contains("the server is an earlier release");
-        assert_eq!(is_missing, WITHOUT_COMPARISON.contains(commit), "{commit}: {all:?}");
+        assert_eq!(is_missing, !releases::is_at_least(commit, "89063b0"), "{commit}: {all:?}");
     }
 }

@@ -4,6 +4,8 @@
 //! builds [`program`] against each release.
 
 pub(crate) mod program;
+#[path = "../util/releases.rs"]
+mod releases;
 
 use libtest_mimic::Trial;
 
@@ -19,29 +21,26 @@ use crate::{
 pub(crate) const USER: &str = "user";
 
 /// A release, and where `xtask/scripts/released.sh` puts its programs.
+#[derive(Clone, Copy)]
 struct Release {
     commit: &'static str,
     peer: &'static str,
     program: &'static str,
 }
 
-macro_rules! release {
-    ($commit:literal) => {
-        Release {
-            commit: $commit,
-            peer: concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/bin/", $commit, "/two_process"),
-            program: concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/bin/", $commit, "/program"),
-        }
-    };
+impl Release {
+    fn new(commit: &'static str) -> Self {
+        let path = |name| format!("{}/target/released/bin/{commit}/{name}", env!("CARGO_MANIFEST_DIR")).leak();
+        Self { commit, peer: path("two_process"), program: path("program") }
+    }
 }
 
-const RELEASES: &[Release] = &[release!("ec01c64"), release!("3d846d6"), release!("89063b0")];
-
 /// The first release's copy of this test program.
-pub(crate) const RELEASED: &str = RELEASES[0].peer;
+pub(crate) const RELEASED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/released/bin/ec01c64/two_process");
 
 pub(crate) fn trials() -> Vec<Trial> {
-    let trials = RELEASES.iter().flat_map(|release| suites(release).into_iter().chain(programs(release)));
+    let releases = releases::chosen().map(Release::new);
+    let trials = releases.flat_map(|release| suites(&release).into_iter().chain(programs(release)));
     // They need the releases, so they run only with `--ignored`.
     trials.map(|trial| trial.with_ignored_flag(true)).collect()
 }
@@ -64,7 +63,8 @@ fn suites(release: &Release) -> Vec<Trial> {
 /// The suite over RC, in a guest. `auto://` has a UCX context of its own there, with other settings to agree on.
 pub(crate) fn over_verbs() -> Vec<Trial> {
     let path = Path { listen: format!("auto://{}", verbs::SERVER), ..verbs::patient_path(&verbs::BACKENDS[0]) };
-    let trials = RELEASES.iter().flat_map(|release| both_ways("verbs/released", release, std::slice::from_ref(&path)));
+    let releases = releases::chosen().map(Release::new);
+    let trials = releases.flat_map(|release| both_ways("verbs/released", &release, std::slice::from_ref(&path)));
     trials.map(|trial| trial.with_ignored_flag(true)).collect()
 }
 
@@ -82,7 +82,7 @@ fn both_ways(room: &str, release: &Release, paths: &[Path]) -> Vec<Trial> {
 }
 
 /// The checks of [`program`] over each address.
-fn programs(release: &'static Release) -> Vec<Trial> {
+fn programs(release: Release) -> Vec<Trial> {
     const TRAFFIC: &[&str] = &["attachments", "streams"];
     const WITH_SILENCE: &[&str] = &["attachments", "streams", "silence"];
     // Empty messages take the longest. What a side knows of the other comes from calls over TCP, and otherwise from the
@@ -93,7 +93,7 @@ fn programs(release: &'static Release) -> Vec<Trial> {
         (here("shm", "shm", &[NO_UCX], "shared memory"), WITH_SILENCE),
         (
             here("auto", "auto", &[NO_UCX], "shared memory"),
-            &["attachments", "streams", "empty-streams", "silence", "offers"],
+            &["attachments", "streams", "empty-streams", "silence", "idle", "offers"],
         ),
         (here("ucx-posix", "ucx", &[("UCX_TLS", "posix")], "posix"), WITH_SILENCE),
         (here("ucx-cm", "ucx+cm", &[("UCX_TLS", "tcp")], "ucx"), WITH_SILENCE),
@@ -106,7 +106,7 @@ fn programs(release: &'static Release) -> Vec<Trial> {
     let trials = paths.iter().chain(&over_ucx).flat_map(|(path, checks)| {
         checks.iter().map(|&check| {
             let (name, path) = (format!("released/{}/program/{check}/{}", release.commit, path.name), path.clone());
-            Trial::test(name, move || each_calls_the_other(release, &path, check))
+            Trial::test(name, move || each_calls_the_other(&release, &path, check))
         })
     });
     trials.collect()
@@ -127,11 +127,15 @@ fn each_calls_the_other(release: &Release, path: &Path, check: &str) -> Outcome 
         (server, client)
     };
     let pairs = [("server", start("a", &released, &path.client)), ("client", start("b", &path.server, &released))];
-    for (role, (server, mut client)) in pairs {
+    for (role, (mut server, mut client)) in pairs {
         // This names the direction in the output of a failure.
         println!("{check} over {}: {} is the {role}", path.name, release.commit);
         let checked = client.expect_within("checked", *SOON * 4);
         assert!(checked.get("transport").contains(path.over), "not over {}: {checked:?}", path.over);
+        if check == "offers" {
+            let has_side_connection = server.ask("sides", "sides").get("open") != "0";
+            assert_eq!(has_side_connection, releases::is_at_least(release.commit, "768573b6"));
+        }
         client.quit();
         server.quit();
     }

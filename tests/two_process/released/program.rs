@@ -24,6 +24,9 @@ use api::{
 /// Longer than the 2.3 s after which a release gives up a peer that sends no heartbeats.
 const SILENCE: Duration = Duration::from_millis(3500);
 
+/// Longer than the 5 s after which an idle connection stops its heartbeats, and the 2.3 s after that.
+const IDLE: Duration = Duration::from_secs(8);
+
 /// How long a reader lets its sender run into the window.
 const LATE: Duration = Duration::from_millis(50);
 
@@ -219,15 +222,32 @@ async fn silence(client: &EchoClient) {
     assert_eq!(responses.next().await.expect("a message").expect("no error").payload, content(1, 9));
 }
 
-/// Runs a check, and returns the transport that it used.
-async fn check(name: &str, address: &str) -> String {
+/// A connection without calls stays open, whether or not its two sides stop their heartbeats.
+async fn idle(client: &EchoClient) {
+    client.echo(EchoRequest::default()).await.expect("the first call");
+    let connects = client.caller().stats().connects;
+
+    sleep(IDLE).await;
+    client.echo(EchoRequest::default()).await.expect("a call after the pause");
+    assert_eq!(client.caller().stats().connects, connects);
+}
+
+/// The number of open side connections. It comes from the text of the statistics, because the first releases lack the field.
+fn side_connections(server: &Server) -> String {
+    let stats = format!("{:?}", server.stats());
+    let count = stats.split_once(" side_connections: ").map_or("0", |(_, rest)| rest);
+    count.chars().take_while(char::is_ascii_digit).collect()
+}
+
+/// Runs a check, and returns the channel that it used.
+async fn check(name: &str, address: &str) -> Channel {
     // The timeout is for busy machines.
     let channel = Channel::builder(address).timeout(Duration::from_secs(60)).connect().await.expect("a channel");
     channel.connected().await.expect("the fastest connection");
     let client = EchoClient::new(channel.clone());
     match name {
         "attachments" => attachments(&client).await,
-        // A concurrent server offers side connections, which a client of a release must ignore.
+        // A concurrent server offers side connections, which a client that does not know them must ignore.
         "offers" => {
             attachments(&client).await;
             streams(&client, 2..SHAPES.len()).await;
@@ -237,9 +257,10 @@ async fn check(name: &str, address: &str) -> String {
         "empty-streams" => streams(&client, 0..1).await,
         "streams" => streams(&client, 1..SHAPES.len()).await,
         "silence" => silence(&client).await,
+        "idle" => idle(&client).await,
         other => panic!("unknown check {other:?}"),
     }
-    channel.connection_infos().first().expect("a connection").transport.to_string()
+    channel
 }
 
 /// Stands in for the builder's own method in the releases that lack it.
@@ -256,6 +277,7 @@ impl<T> Concurrent for T {}
 pub(crate) async fn main() {
     println!("@up");
     let mut servers = Vec::new();
+    let mut channels = Vec::new();
     for line in std::io::stdin().lines().map_while(Result::ok) {
         match line.split_whitespace().collect::<Vec<_>>()[..] {
             ["serve", check, address] => {
@@ -265,7 +287,12 @@ pub(crate) async fn main() {
                 println!("@serving\taddr={}", server.address());
                 servers.push(server);
             }
-            ["check", name, address] => println!("@checked\ttransport={}", check(name, address).await),
+            ["check", name, address] => {
+                let channel = check(name, address).await;
+                println!("@checked\ttransport={}", channel.connection_infos().first().expect("a connection").transport);
+                channels.push(channel);
+            }
+            ["sides"] => println!("@sides\topen={}", side_connections(&servers[0])),
             ["quit"] => break,
             _ => panic!("unknown command {line:?}"),
         }

@@ -16,7 +16,7 @@ pub(super) const STEPS: &[Step] = &[
             // This also builds the examples, which a test runs.
             "cargo test --workspace --no-run",
             // The step `msrv` builds the programs outside the workspace.
-            "UCRPC_BACKENDS=-tcp,-shm,-ucx-posix cargo test --workspace --tests --no-fail-fast -- --skip=the_programs_",
+            "UCRPC_BACKENDS=-tcp,-shm,-ucx-posix cargo test --workspace --test '*' --no-fail-fast -- --skip=the_programs_",
             "cargo test --workspace --test compare_hosts -- --ignored",
         ],
         long: &[
@@ -27,8 +27,9 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "no-ucx",
-        about: "the unit tests and the examples in the documentation, with UCX switched off",
-        lines: &[
+        about: "the examples in the documentation with UCX switched off; in the long form, also the unit tests",
+        lines: &["UCRPC_UCX_LIBRARY=none cargo test --workspace --doc -- transport/src sys/src"],
+        long: &[
             "UCRPC_UCX_LIBRARY=none cargo test --workspace --lib --no-fail-fast -- --skip=ucx::",
             "UCRPC_UCX_LIBRARY=none cargo test --workspace --doc -- transport/src sys/src",
         ],
@@ -126,9 +127,14 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         name: "released",
-        about: "today's build and each released one talk to each other, in both directions",
+        about: "today's build talks to the oldest and the newest release, in both directions; in the long form, to each one",
         needs: &[UCX, HISTORY],
         lines: &[
+            "UCRPC_RELEASED_SHORT=1 sh xtask/scripts/released.sh",
+            "UCRPC_RELEASED_SHORT=1 cargo test --workspace --test two_process -- --ignored released",
+            "UCRPC_RELEASED_SHORT=1 cargo test --workspace --test released -- --ignored",
+        ],
+        long: &[
             "sh xtask/scripts/released.sh",
             "cargo test --workspace --test two_process -- --ignored released",
             "cargo test --workspace --test released -- --ignored",
