@@ -22,6 +22,9 @@ pub const UCBLK: &str = env!("CARGO_BIN_EXE_ucblk");
 /// The `ucblk` of the release 89063b0, which `xtask/scripts/raft-released.sh` builds.
 pub const RELEASED: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/../released/89063b0/ucblk");
 
+/// That of the release 768573b6, whose checksums are CRCs.
+pub const RELEASED_WITH_CRCS: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/../released/768573b6/ucblk");
+
 pub const BLOCK: u64 = 4096;
 
 /// A process that is killed when this is dropped.

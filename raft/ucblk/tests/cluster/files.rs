@@ -204,3 +204,32 @@ pub async fn the_released_directory_opens_whole() {
     write(&disk, 0, 1).await.unwrap();
     bed.assert_equal_images().await;
 }
+
+/// Three nodes of 768573b6 that were killed with an open volume, which was resized and ends inside a block. One has had a transfer in
+/// place. The ports 17400 to 17402 of 127.38.0.2 must be free.
+pub async fn the_directory_with_crcs_opens_whole() {
+    let mut bed = Bed::new("tcp", "--election-timeout 1000");
+    let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released/ucblk-768573b6");
+    let expected = std::fs::read_to_string(released.join("cksum")).unwrap();
+    bed.sh(&format!("tar -xzf {}/nodes.tar.gz", released.display())).await;
+    bed.run("salvage node0 v salvaged").await;
+    assert_eq!(bed.sh("cksum <salvaged").await, expected);
+
+    for node in bed.members {
+        // Only the log can mend the first of these, and only the stored checksums show the second.
+        bed.flip(node, 900 << 10, 0);
+        bed.flip(node, node as u64 * 4096, 0);
+    }
+    bed.prefix = "tcp://127.38.0.2:1740".to_owned();
+    bed.start_all().await;
+
+    let disk = bed.open().await;
+    let mut content = Vec::new();
+    for offset in (0..disk.size()).step_by(1 << 20) {
+        content.extend_from_slice(&disk.read(offset, (disk.size() - offset).min(1 << 20) as u32).await.unwrap());
+    }
+    std::fs::write(bed.root.join("content"), content).unwrap();
+    assert_eq!(bed.sh("cksum <content").await, expected);
+    write(&disk, 5, 1).await.unwrap();
+    bed.assert_equal_images().await;
+}

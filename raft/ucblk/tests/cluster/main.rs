@@ -32,9 +32,9 @@ fn block_on(case: impl Future<Output = ()>) {
 }
 
 macro_rules! cases {
-    ($($module:ident::$case:ident$(($argument:literal))?),* $(,)?) => {
-        vec![$(Trial::test(concat!(stringify!($module), "/", stringify!($case) $(, "/", $argument)?), || {
-            block_on($module::$case($($argument)?));
+    ($($module:ident::$case:ident$(($($argument:literal),+))?),* $(,)?) => {
+        vec![$(Trial::test(concat!(stringify!($module), "/", stringify!($case) $($(, "/", $argument)+)?), || {
+            block_on($module::$case($($($argument),+)?));
             Ok(())
         })),*]
     };
@@ -71,6 +71,7 @@ fn main() -> ExitCode {
         files::a_directory_that_is_not_the_nodes_is_refused,
         files::a_damaged_replica_is_left_alone_and_replaced,
         files::the_released_directory_opens_whole,
+        files::the_directory_with_crcs_opens_whole,
         files::salvage_gets_the_data_out_of_the_last_node,
         files::a_restart_repeats_no_verify,
         files::an_idle_volume_gives_up_its_log_once_all_have_it,
@@ -114,17 +115,22 @@ fn main() -> ExitCode {
         resize::a_size_that_one_file_system_cannot_hold_stops_no_replica,
         resize::no_node_of_the_release_gets_a_resize,
         rot::first_checksums_need_another_replicas_word,
-        released::its_export_and_commands_use_todays_nodes,
-        released::todays_export_and_commands_use_its_nodes,
-        released::a_rolling_upgrade_keeps_the_data("auto"),
+        released::its_export_and_commands_use_todays_nodes("89063b0"),
+        released::its_export_and_commands_use_todays_nodes("768573b6"),
+        released::todays_export_and_commands_use_its_nodes("89063b0"),
+        released::todays_export_and_commands_use_its_nodes("768573b6"),
+        released::a_rolling_upgrade_keeps_the_data("89063b0", "auto"),
+        released::a_rolling_upgrade_keeps_the_data("768573b6", "auto"),
     ];
     if std::env::var_os("UCRPC_LONG").is_some() {
         with_tools.extend(cases![
             idle::resting_followers_replace_a_leader("stopped"),
             idle::two_hundred_volumes_cost_little,
             sick::an_export_that_stops_during_an_outage_fails_no_request,
-            released::a_rolling_upgrade_keeps_the_data("tcp"),
-            released::a_rolling_upgrade_keeps_the_data("ucx"),
+            released::a_rolling_upgrade_keeps_the_data("89063b0", "tcp"),
+            released::a_rolling_upgrade_keeps_the_data("768573b6", "tcp"),
+            released::a_rolling_upgrade_keeps_the_data("89063b0", "ucx"),
+            released::a_rolling_upgrade_keeps_the_data("768573b6", "ucx"),
             transfers::a_node_that_returns_gets_only_what_it_has_missed("1G"),
         ]);
     }

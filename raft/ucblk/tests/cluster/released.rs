@@ -1,16 +1,22 @@
-//! Today's `ucblk` together with that of the release 89063b0. These cases need `xtask/scripts/raft-released.sh` and QEMU's tools.
+//! Today's `ucblk` together with those of the releases. These cases need `xtask/scripts/raft-released.sh` and QEMU's tools.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
-use crate::bed::{Bed, RELEASED, UCBLK, eventually, output, shell};
+use crate::bed::{Bed, RELEASED, RELEASED_WITH_CRCS, UCBLK, eventually, output, shell};
 
 const QEMU_IO: &str = "qemu-io -f raw 'nbd+unix:///v?socket=v.sock'";
 
-fn bed(scheme: &str, released: &[usize], tool: &'static str) -> Bed {
-    assert!(std::path::Path::new(RELEASED).exists(), "run xtask/scripts/raft-released.sh first");
+/// The commands and these nodes are those of the release.
+pub fn bed(release: &str, scheme: &str, released: &[usize]) -> Bed {
     let mut bed = Bed::new(scheme, "--checkpoint 1M");
+    bed.release = match release {
+        "89063b0" => RELEASED,
+        "768573b6" => RELEASED_WITH_CRCS,
+        _ => panic!("{release} is no release"),
+    };
+    assert!(std::path::Path::new(bed.release).exists(), "run xtask/scripts/raft-released.sh first");
     bed.released.extend(released);
-    bed.tool = tool;
+    bed.tool = bed.release;
     bed
 }
 
@@ -79,17 +85,19 @@ async fn lose_the_leader(mut bed: Bed) {
     bed.run("delete v").await;
 }
 
-pub async fn its_export_and_commands_use_todays_nodes() {
-    lose_the_leader(bed("tcp", &[], RELEASED)).await;
+pub async fn its_export_and_commands_use_todays_nodes(release: &str) {
+    lose_the_leader(bed(release, "tcp", &[])).await;
 }
 
-pub async fn todays_export_and_commands_use_its_nodes() {
-    lose_the_leader(bed("tcp", &[0, 1, 2], UCBLK)).await;
+pub async fn todays_export_and_commands_use_its_nodes(release: &str) {
+    let mut bed = bed(release, "tcp", &[0, 1, 2]);
+    bed.tool = UCBLK;
+    lose_the_leader(bed).await;
 }
 
 /// Upgrades one node after the other as the manual says, and then takes one back. Today's `status` judges each mixed cluster.
-pub async fn a_rolling_upgrade_keeps_the_data(scheme: &str) {
-    let mut bed = bed(scheme, &[0, 1, 2], RELEASED).with_volume("4M").await;
+pub async fn a_rolling_upgrade_keeps_the_data(release: &str, scheme: &str) {
+    let mut bed = bed(release, scheme, &[0, 1, 2]).with_volume("4M").await;
     let export = bed.export().await;
     bed.tool = UCBLK;
     under_load(&mut bed, async |bed, rounds| {
