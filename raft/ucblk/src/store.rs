@@ -5,7 +5,8 @@
 //! volumes/ID/log/      raft-log's files
 //! volumes/ID/log.end   how far the log has been synced
 //! volumes/ID/data.N    the raw, sparse image
-//! volumes/ID/sums.N    the checksums of its blocks
+//! volumes/ID/hashes.N  the checksums of its blocks
+//! volumes/ID/sums.N    those of the release 768573b6, until all are replaced
 //! volumes/ID/state     the last checkpoint
 //! ```
 
@@ -26,6 +27,7 @@ pub(crate) mod salvage;
 pub(crate) mod snapshot;
 mod sparse;
 mod state;
+pub(crate) mod sums;
 mod transfer;
 pub(crate) mod volume;
 mod wal;

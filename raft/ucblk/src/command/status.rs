@@ -178,12 +178,16 @@ fn replicas(found: &Found<'_>, goal: u64, rows: &mut Vec<[String; 8]>) -> Health
             None => String::new(),
         };
         is_well &= note.is_empty();
-        let lacks_sums = note.is_empty() && info.unsummed > 0;
-        rows.push(row(
-            address,
-            info,
-            if lacks_sums { format!("{} have no checksums yet", size(info.unsummed)) } else { note },
-        ));
+        let note = if !note.is_empty() {
+            note
+        } else if info.unsummed > 0 {
+            format!("{} have no checksums yet", size(info.unsummed))
+        } else if info.unhashed > 0 {
+            format!("{} still have CRCs instead of hashes", size(info.unhashed))
+        } else {
+            String::new()
+        };
+        rows.push(row(address, info, note));
     }
     for member in members.members.iter().filter(|member| found.replicas.iter().all(|(_, node, _)| *node != member.node))
     {

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use ucrpc::{Backoff, Response, Status};
+use ucrpc::{Backoff, Channel, Response, Status};
 
 use crate::access::Access;
 use crate::proto::node_client::NodeClient;
@@ -30,7 +30,7 @@ pub(super) struct Peers {
 }
 
 struct Known {
-    client: NodeClient,
+    channel: Channel,
     answer: Answer,
 }
 
@@ -57,7 +57,7 @@ impl Peers {
                 && !known.contains_key(address)
                 && let Ok(channel) = self.access.dial(address).timeout(TIMEOUT).reconnect(RECONNECT).connect_lazy()
             {
-                known.insert(address.clone(), Known { client: NodeClient::new(channel), answer: Answer::NotAsked });
+                known.insert(address.clone(), Known { channel, answer: Answer::NotAsked });
             }
         }
     }
@@ -76,8 +76,13 @@ impl Peers {
             return;
         }
         let began = Instant::now();
-        let clients: Vec<_> =
-            self.known.lock().unwrap().iter().map(|(address, known)| (address.clone(), known.client.clone())).collect();
+        let clients: Vec<_> = self
+            .known
+            .lock()
+            .unwrap()
+            .iter()
+            .map(|(address, known)| (address.clone(), NodeClient::new(known.channel.clone())))
+            .collect();
         let ask = |(address, client): (String, NodeClient)| async move {
             let answer = client.describe(Empty {}).await;
             if let Some(known) = self.known.lock().unwrap().get_mut(&address) {
@@ -90,11 +95,15 @@ impl Peers {
         *asked = began;
     }
 
-    /// Its calls have a timeout of a few seconds.
     pub(super) fn client(&self, address: &String) -> Result<NodeClient, Status> {
+        self.channel(address).map(NodeClient::new)
+    }
+
+    /// Its calls have a timeout of a few seconds.
+    pub(super) fn channel(&self, address: &String) -> Result<Channel, Status> {
         self.learn([address]);
-        let client = self.known.lock().unwrap().get(address).map(|known| known.client.clone());
-        client.ok_or_else(|| Status::unavailable("the node has too many peers"))
+        let channel = self.known.lock().unwrap().get(address).map(|known| known.channel.clone());
+        channel.ok_or_else(|| Status::unavailable("the node has too many peers"))
     }
 
     /// What a node has said in the last round.

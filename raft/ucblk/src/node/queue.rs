@@ -21,7 +21,7 @@ use ucrpc::{Code, Status};
 use ucrpc_openraft::{GroupNetwork, Network, PeerNetwork};
 
 use super::peers::Peers;
-use crate::proto::HashRequest;
+use crate::proto::{HashReply, HashRequest};
 use crate::store::delta::Base;
 use crate::store::snapshot::Snapshot;
 use crate::store::volume::intake::MAX_HASHED;
@@ -65,15 +65,15 @@ impl Link {
     async fn base(&self) -> Result<Option<Base>, Status> {
         let (node, volume) = (self.peers.client(&self.address)?, self.volume);
         let ask = move |offset, pieces| node.get_hashes(HashRequest { volume, offset, pieces }).timeout(HASH_TIMEOUT);
-        let revision = match ask(0, 0).await {
+        let HashReply { revision, takes_damage, .. } = match ask(0, 0).await {
             Err(status) if [Code::ENOMETHOD, Code::EIO].contains(&status.code()) => return Ok(None),
-            reply => reply?.revision,
+            reply => reply?.into_message(),
         };
         let ask = move |offset| {
             let reply = ask(offset, MAX_HASHED).into_future();
             reply.map(|reply| reply.map(|reply| reply.into_message()).map_err(std::io::Error::other)).boxed()
         };
-        Ok(Some(Base { revision, ask: Arc::new(ask) }))
+        Ok(Some(Base { revision, takes_damage, ask: Arc::new(ask) }))
     }
 }
 

@@ -29,8 +29,9 @@ use super::retention;
 use super::rounds::Rounds;
 use crate::machine::{check, check_range};
 use crate::proto::change::Kind;
+use crate::proto::volume_client::VolumeClient;
 use crate::proto::{
-    ChecksumReply, ChecksumRequest, Identity, Member, Outcome, ReadRequest, ReplicaInfo, Role, VolumeInfo,
+    ChecksumReply, ChecksumRequest, Identity, Member, Outcome, ReadRequest, ReplicaInfo, Role, VolumeId, VolumeInfo,
 };
 use crate::store::file::{at, blocking};
 use crate::store::log::Log;
@@ -182,6 +183,7 @@ impl Replica {
             is_stalled: self.is_stalled(),
             damaged_pieces: live.image.damaged().len() as u64,
             unsummed: live.image.size().saturating_sub(live.image.summed()),
+            unhashed: live.image.size().saturating_sub(live.image.hashed()),
             lacking: home.lacking.load(Ordering::Relaxed),
             owner_wait_seconds: self.owner_wait_seconds(),
         }
@@ -204,6 +206,18 @@ impl Replica {
         self.confirm().await?;
         let ReplicaInfo { volume, ownership, members, applied, .. } = self.describe();
         Ok(VolumeInfo { volume, ownership, members, applied })
+    }
+
+    /// Asks the leader for a number of entries that includes all that were committed before this call.
+    pub(super) async fn committed(&self) -> Option<u64> {
+        let metrics = self.metrics();
+        if metrics.state.is_leader() {
+            return Some(self.inspect().await.ok()?.applied);
+        }
+
+        let leader = metrics.membership_config.get_node(&metrics.current_leader?)?;
+        let client = VolumeClient::new(self.host.peers.channel(&leader.address).ok()?);
+        Some(client.inspect(VolumeId { volume: self.identity().id }).await.ok()?.applied)
     }
 
     /// Returns `None` if the reader does not own the volume.

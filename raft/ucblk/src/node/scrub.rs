@@ -1,11 +1,12 @@
-//! A node's background work on checksums: it repairs known damage, makes the checksums that are missing, and reads all images slowly.
+//! A node's background work on images: it repairs known damage, makes the hashes that are missing, records how far transfers have
+//! reached, and reads all data slowly.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::replica::Replica;
 use super::replica::repair::Repair;
@@ -24,13 +25,28 @@ const RETRY: Duration = Duration::from_secs(3);
 const SCRUB_SHARE: u64 = 50;
 const SUM_SHARE: u64 = 4;
 
+/// The progress of the first checksums is saved after so many pieces.
+const SAVED_PIECES: u64 = 1024;
+
 /// The time before the first scrub, which is for the replay of the logs, and that between two.
 const FIRST_REST: Duration = Duration::from_secs(10);
 const REST: Duration = Duration::from_secs(24 * 3600);
 
 /// It never ends.
 pub(super) async fn run(replicas: &Replicas) {
-    tokio::join!(repair(replicas), sum(replicas), scrub(replicas));
+    tokio::join!(repair(replicas), sum(replicas), scrub(replicas), bound_transfers(replicas));
+}
+
+async fn bound_transfers(replicas: &Replicas) {
+    loop {
+        for replica in replicas.running() {
+            let committed = async { timeout(RETRY, replica.committed()).await.ok()? };
+            if let Err(error) = replica.volume.bound_transfer(committed).await {
+                tracing::warn!("cannot record the end of a transfer of {}: {error}", replica.name());
+            }
+        }
+        sleep(PERIOD).await;
+    }
 }
 
 async fn repair(replicas: &Replicas) {
@@ -38,10 +54,12 @@ async fn repair(replicas: &Replicas) {
         let mut is_done = true;
         for replica in replicas.running().iter().filter(|replica| replica.is_settled()) {
             let image = replica.volume.live().image.clone();
-            for offset in image.damaged().into_iter().filter(|offset| *offset < image.summed()) {
+            let began = Instant::now();
+            for offset in image.damaged() {
                 let repair = replica.repair(&image, offset).await.ok();
                 is_done &= repair == Some(Repair::Done);
-                if repair == Some(Repair::Later) {
+                // Without a node, the other pieces may still have a good copy, but timeouts must not hold up the other volumes.
+                if repair == Some(Repair::Later) && began.elapsed() >= RETRY {
                     break;
                 }
             }
@@ -55,32 +73,42 @@ async fn sum(replicas: &Replicas) {
     let mut warned = BTreeSet::new();
     loop {
         for replica in replicas.running() {
-            if let Err(error) = sum_image(&replica, &pace).await
+            if let Err(error) = sum_image(replicas, &replica, &pace).await
                 && warned.insert(replica.identity().id)
             {
-                tracing::warn!("a part of {} has no checksums yet: {error}", replica.name());
+                tracing::warn!("a part of {} has no hashes yet: {error}", replica.name());
             }
         }
         sleep(RETRY).await;
     }
 }
 
-/// Gives an image the checksums that it lacks, as far as another replica agrees with it.
-async fn sum_image(replica: &Replica, pace: &Pace) -> io::Result<()> {
+/// Gives an image the hashes that it lacks. A block needs a CRC for that, or another replica that agrees with it.
+async fn sum_image(replicas: &Replicas, replica: &Replica, pace: &Pace) -> io::Result<()> {
+    let mut pieces = 0_u64;
     loop {
         let image = replica.volume.live().image.clone();
-        if image.summed() == image.size() || !replica.is_settled() {
+        if image.hashed() >= image.size() || !replica.is_settled() {
             return Ok(());
         }
-        let offset = replica.volume.next_used(image.clone(), image.summed()).await?;
+        if replicas.directory.room().bytes == 0 {
+            return Err(io::Error::other("the disk has no room for them"));
+        }
+
+        let offset = replica.volume.next_used(image.clone(), image.hashed()).await?;
         pace.wait(PIECE as usize).await;
-        if replica.repair(&image, offset).await? != Repair::Done {
+        if image.piece(offset).end > image.summed() && replica.repair(&image, offset).await? != Repair::Done {
             let why = "no other replica confirms it; if all nodes are upgraded and this lasts, run `ucblk verify`";
             return Err(io::Error::other(format!("at byte {offset}, {why}")));
         }
-        if image.summed() == image.size() {
+        replica.volume.convert(image.clone(), offset).await?;
+
+        pieces += 1;
+        if image.hashed() >= image.size() {
             replica.volume.save_summed().await?;
-            tracing::info!("all of {} has checksums now", replica.name());
+            tracing::info!("all of {} has hashes now", replica.name());
+        } else if pieces.is_multiple_of(SAVED_PIECES) {
+            replica.volume.save_summed().await?;
         }
     }
 }

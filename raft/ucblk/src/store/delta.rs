@@ -1,6 +1,6 @@
 //! Finds the blocks in which another replica's image differs, by their hashes.
 //!
-//! The checksums in `sums.N` cannot serve for that. Blocks that contain their own CRC32C, as those of ext4 do, may all have the same one.
+//! The stored checksums do not serve for that, because the other node may have CRCs, and a guest could make two blocks with one XXH3.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,7 +12,7 @@ use ring::digest::{SHA256, digest};
 use tokio::task::JoinSet;
 
 use super::file::blocking;
-use super::image::{Image, PIECE};
+use super::image::{Image, Mismatch, PIECE};
 use super::sparse::BLOCK;
 use crate::proto::{HashReply, Patch, Run};
 use crate::types::damaged;
@@ -28,6 +28,8 @@ const UNKNOWN: Hash = [0xff; 16];
 pub(crate) struct Base {
     /// What its replica has reported before the first hash. That accepts patches only while it has not changed.
     pub(crate) revision: u64,
+    /// See `HashReply::takes_damage`.
+    pub(crate) takes_damage: bool,
     /// Asks for the hashes from an offset on.
     pub(crate) ask: Arc<dyn Fn(u64) -> BoxFuture<'static, io::Result<HashReply>> + Send + Sync>,
 }
@@ -53,10 +55,15 @@ pub(super) fn hashes(image: &Image, offset: u64) -> Bytes {
 
 /// What makes a piece with the hashes `theirs` equal to this one. Missing hashes stand for holes.
 fn difference(image: &Image, piece: std::ops::Range<u64>, theirs: &[u8]) -> io::Result<Patch> {
-    let data = Bytes::from(image.read(piece.clone())?);
+    let (data, damaged) = image.inspect(piece.clone())?;
+    let data = Bytes::from(data);
     let theirs = theirs.as_chunks().0.iter().chain(std::iter::repeat(&HOLE));
     let wanted = |(own, theirs): (Hash, &Hash)| (own != *theirs).then_some(own == HOLE);
-    let is_hole_if_wanted: Vec<_> = hash(image, piece.start, &data)?.into_iter().zip(theirs).map(wanted).collect();
+    let mut is_hole_if_wanted: Vec<_> = hash(image, piece.start, &data)?.into_iter().zip(theirs).map(wanted).collect();
+    for block in &damaged {
+        is_hole_if_wanted[(block - piece.start) as usize / BLOCK] = None;
+    }
+
     let mut runs = Vec::new();
     let mut start = 0;
     for blocks in is_hole_if_wanted.chunk_by(PartialEq::eq) {
@@ -68,7 +75,7 @@ fn difference(image: &Image, piece: std::ops::Range<u64>, theirs: &[u8]) -> io::
         }));
         start = end;
     }
-    Ok(Patch { runs })
+    Ok(Patch { runs, damaged })
 }
 
 /// Walks an image and the hashes of its base together.
@@ -124,9 +131,13 @@ impl Differ {
             let image = self.image.clone();
             let piece = offset..self.offset.min(self.size);
             let theirs = self.theirs.remove(&offset).unwrap_or_default();
-            return blocking(move || difference(&image, piece, &theirs)).await.map(Some);
+            let patch = blocking(move || difference(&image, piece, &theirs)).await?;
+            return match patch.damaged.first() {
+                Some(block) if !self.base.takes_damage => Err(io::Error::other(Mismatch(*block))),
+                _ => Ok(Some(patch)),
+            };
         }
         let image = self.image.clone();
-        blocking(move || image.check_size()).await.map(|()| None)
+        blocking(move || image.check_holes()).await.map(|()| None)
     }
 }

@@ -11,11 +11,9 @@ use std::sync::{Arc, Mutex};
 
 use super::image::{Image, Mismatch, Rest};
 use super::room::Room;
-use super::sparse::BLOCK;
+use super::sparse::{BLOCK, BLOCK_BYTES};
 use crate::machine::Effect;
 use crate::proto::Patch;
-
-const BLOCK_BYTES: u64 = BLOCK as u64;
 
 pub(crate) struct Frozen {
     image: Arc<Image>,
@@ -100,7 +98,7 @@ impl Copies {
     fn next(&mut self, live: &Image) -> io::Result<Option<Patch>> {
         let offset = live.next_used(self.unread.start)?.min(self.image.next_used(self.unread.start)?);
         if self.unread.is_empty() || offset >= self.unread.end {
-            return live.check_size().map(|()| None);
+            return live.check_holes().map(|()| None);
         }
         let piece = self.image.piece(offset);
         let mut data = self.read_live(live, piece.clone())?;

@@ -23,6 +23,7 @@ pub(crate) fn fuzz(data: &[u8]) {
     }
     if let Ok(patch) = proto::Patch::unseal(volume.size, &[&crc, data].concat().into()) {
         assert!(patch.runs.iter().all(|run| run.offset + run.hole.max(run.data.len() as u64) <= volume.size));
+        assert!(patch.damaged.iter().all(|block| *block < volume.size));
     }
     let state = state::decode(&[b"ucblkvol", &FORMAT.to_le_bytes()[..], &crc, data].concat()).unwrap_or_default();
     let mut machine = Machine::from(state.machine.unwrap_or_default());

@@ -1,25 +1,22 @@
-//! A volume's content: the raw, sparse file `data.N`, and `sums.N` with a checksum of each block. Its methods block, except where they
-//! say otherwise.
+//! A volume's content: the raw, sparse file `data.N`, and a checksum of each block. Its methods block, except where they say otherwise.
 //!
-//! A checksum has 4 little-endian bytes. It is a CRC32C without the inversions, so that of a hole is 0, and `sums.N` is sparse too.
+//! A block is good or damaged, be it unreadable or different from its checksum. `Image::examine` reads the disk for all users.
+//!
 //! A checkpoint syncs both files, and an entry changes both, so the replay of the log makes them agree after a crash.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock, RwLock};
 use std::{fmt, io};
 
 use rustix::fs::SeekFrom;
 
-use super::file::sync_directory;
-use super::sparse::{BLOCK, SparseFile, is_zero, runs};
+use super::sparse::{BLOCK, BLOCK_BYTES, SparseFile, is_zero, runs};
+use super::sums::{Coverage, Sum, Sums, hash};
 use crate::proto::ChecksumReply;
 use crate::types::{MAX_IO, unique};
-
-const BLOCK_BYTES: u64 = BLOCK as u64;
-const SUM_BYTES: u64 = 4;
 
 /// The unit in which damage is noted, and in which replicas ask each other for data.
 pub(crate) const PIECE: u64 = MAX_IO as u64;
@@ -29,7 +26,7 @@ const MAX_DAMAGED: usize = 1024;
 
 pub(crate) struct Image {
     data: SparseFile,
-    sums: SparseFile,
+    sums: Sums,
     /// The N of `data.N`.
     pub(super) number: u64,
     /// Differs each time that an image is opened, and with each piece that it receives.
@@ -38,58 +35,94 @@ pub(crate) struct Image {
     finds_holes: OnceLock<bool>,
     /// Linux lets a read see half of a write, and a block and its checksum must change together.
     access: RwLock<()>,
-    /// The blocks below this offset have checksums. That is all of them, unless a release without checksums has had the image.
-    summed: AtomicU64,
-    /// The offsets of the pieces in which a block does not match its checksum.
+    /// Its replica may have been opened again, and then changes the files behind this.
+    is_closed: AtomicBool,
+    /// The offsets of the pieces with a damaged block.
     damaged: Mutex<BTreeSet<u64>>,
 }
 
 pub(super) struct Synced {
     pub(super) size: u64,
-    pub(super) summed: u64,
+    pub(super) coverage: Coverage,
 }
 
 /// What a change of a part of a block assumes about the rest of it.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Rest {
-    /// If it does not match the checksum, it still does not afterwards.
+    /// If it does not match the checksum, the block stays damaged.
     Checked,
     /// It is right, because the log is replayed, and a crash may have separated the block from its checksum.
     Trusted,
 }
 
-/// The cause of an error for a block that does not match its checksum.
+/// The cause of an error for a damaged block.
 #[derive(Debug)]
 pub(crate) struct Mismatch(pub(crate) u64);
 
 impl fmt::Display for Mismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "the block at byte {} does not match its checksum", self.0)
+        write!(f, "the block at byte {} is unreadable or does not match its checksum", self.0)
     }
 }
 
 impl std::error::Error for Mismatch {}
 
-pub(super) fn sum(block: &[u8]) -> u32 {
-    !crc32c::crc32c_append(!0, block)
+/// A block as it was read.
+pub(super) struct Block<'a> {
+    pub(super) offset: u64,
+    /// `None` if it is unreadable.
+    pub(super) data: Option<&'a [u8]>,
+    pub(super) len: usize,
+    pub(super) sum: Sum,
 }
 
-fn sums(blocks: &[u8]) -> Vec<u8> {
-    blocks.chunks(BLOCK).flat_map(|block| sum(block).to_le_bytes()).collect()
+impl Block<'_> {
+    pub(super) fn is_damaged(&self) -> bool {
+        !self.data.is_some_and(|data| self.sum.admits(data))
+    }
 }
 
-/// Where the checksums of whole blocks are.
-fn sums_of(blocks: &Range<u64>) -> Range<u64> {
-    blocks.start.div_ceil(BLOCK_BYTES) * SUM_BYTES..blocks.end.div_ceil(BLOCK_BYTES) * SUM_BYTES
+/// Whole blocks as they were read, with zeroes for the unreadable ones.
+struct Examined {
+    offset: u64,
+    data: Vec<u8>,
+    unreadable: Vec<u64>,
+    sums: Vec<Sum>,
 }
 
-fn paths(folder: &Path, number: u64) -> [PathBuf; 2] {
-    ["data", "sums"].map(|name| folder.join(format!("{name}.{number}")))
+impl Examined {
+    fn blocks(&self) -> impl Iterator<Item = Block<'_>> {
+        let blocks = (self.offset..).step_by(BLOCK).zip(self.data.chunks(BLOCK)).zip(&self.sums);
+        blocks.map(|((offset, data), sum)| {
+            let is_readable = !self.unreadable.contains(&offset);
+            Block { offset, data: is_readable.then_some(data), len: data.len(), sum: *sum }
+        })
+    }
+
+    /// The data of the range that was asked for.
+    fn narrow(mut self, range: &Range<u64>) -> Vec<u8> {
+        self.data.truncate((range.end - self.offset) as usize);
+        self.data.drain(..(range.start - self.offset) as usize);
+        self.data
+    }
+}
+
+/// What [`Image::revise`] does with a block.
+pub(super) enum Remedy<'a> {
+    Leave,
+    /// Its data is right, and gets a hash.
+    Confirm,
+    Replace(&'a [u8]),
+    /// It gets a [`Sum::Void`].
+    Void,
+}
+
+fn path(folder: &Path, number: u64) -> PathBuf {
+    folder.join(format!("data.{number}"))
 }
 
 impl Image {
-    fn new(data: SparseFile, sums: SparseFile, number: u64, summed: u64) -> Self {
-        let summed = summed.min(data.size()).into();
+    fn new(data: SparseFile, sums: Sums, number: u64) -> Self {
         Self {
             data,
             sums,
@@ -97,37 +130,27 @@ impl Image {
             generation: unique().into(),
             finds_holes: OnceLock::new(),
             access: RwLock::new(()),
-            summed,
+            is_closed: false.into(),
             damaged: Mutex::default(),
         }
     }
 
     pub(super) fn create(folder: &Path, number: u64, size: u64) -> io::Result<Self> {
-        let [data, sums] = paths(folder, number);
-        let data = SparseFile::create(data, size)?;
-        let sums = SparseFile::reset(sums, sums_of(&(0..size)).end)?;
-        sums.keep(false);
-        Ok(Self::new(data, sums, number, size))
+        let data = SparseFile::create(path(folder, number), size)?;
+        Ok(Self::new(data, Sums::create(folder, number, size)?, number))
     }
 
-    /// `summed` is what `state` has. If that is 0, the checksums begin anew.
-    pub(super) fn open(folder: &Path, number: u64, size: u64, summed: u64) -> io::Result<Self> {
-        let [data, sums] = paths(folder, number);
-        let data = SparseFile::open(data, size)?;
-        let sums_size = sums_of(&(0..size)).end;
-        let sums = match summed {
-            0 => SparseFile::reset(sums, sums_size).and_then(|sums| sync_directory(folder).map(|()| sums))?,
-            _ => SparseFile::open(sums, sums_size)?,
-        };
-        Ok(Self::new(data, sums, number, summed))
+    pub(super) fn open(folder: &Path, number: u64, size: u64, coverage: Coverage) -> io::Result<Self> {
+        let data = SparseFile::open(path(folder, number), size)?;
+        Ok(Self::new(data, Sums::open(folder, number, size, coverage)?, number))
     }
 
-    /// Copies the files to another folder, and opens the copy. If the checksums cannot be read, it has none.
-    pub(super) fn open_copy(from: &Path, to: &Path, number: u64, size: u64, summed: u64) -> io::Result<Self> {
-        let ([data, sums], [new_data, new_sums]) = (paths(from, number), paths(to, number));
-        SparseFile::copy(data, new_data, size)?;
-        let has_sums = SparseFile::copy(sums, new_sums, sums_of(&(0..size)).end).is_ok();
-        Self::open(to, number, size, if has_sums { summed } else { 0 })
+    /// Copies the data to a folder that has its checksums, and opens the copy. Unreadable blocks are damaged there, too.
+    pub(super) fn open_copy(from: &Path, to: &Path, number: u64, size: u64, coverage: Coverage) -> io::Result<Self> {
+        let unreadable = SparseFile::copy(path(from, number), path(to, number), size, 0)?;
+        let copy = Self::open(to, number, size, coverage)?;
+        copy.mark_damaged(&unreadable)?;
+        Ok(copy)
     }
 
     /// Returns true if the file came from another replica, and false if it was made for an empty replica.
@@ -155,15 +178,29 @@ impl Image {
         self.data.size()
     }
 
-    /// What a shortened file has lost would pass for a hole.
-    pub(super) fn check_size(&self) -> io::Result<()> {
+    /// Fails all readers from now on. Does not block.
+    pub(super) fn close(&self) {
+        self.is_closed.store(true, Ordering::SeqCst);
+    }
+
+    /// Call it after a read, which may have overlapped with the close.
+    fn check_open(&self) -> io::Result<()> {
+        if self.is_closed.load(Ordering::SeqCst) {
+            return Err(io::Error::other("the replica is closed"));
+        }
+        Ok(())
+    }
+
+    /// Call it after relying on holes. What a shortened file has lost would pass for one, and so would a trim after the close.
+    pub(super) fn check_holes(&self) -> io::Result<()> {
+        self.check_open()?;
         self.data.check_size()
     }
 
-    /// Returns the size and [`Self::summed`] that are safe to record after this sync.
+    /// Returns what is safe to record after this sync.
     pub(super) fn sync_for_state(&self) -> io::Result<Synced> {
         let access = self.access.read().unwrap();
-        let synced = Synced { size: self.size(), summed: self.summed() };
+        let synced = Synced { size: self.size(), coverage: self.sums.coverage() };
         drop(access);
         self.sync().map(|()| synced)
     }
@@ -175,7 +212,19 @@ impl Image {
 
     /// The blocks below this offset have checksums. Does not block.
     pub(crate) fn summed(&self) -> u64 {
-        self.summed.load(Ordering::Acquire)
+        self.sums.coverage().summed.max(self.hashed())
+    }
+
+    /// The checksums below this offset are hashes. Does not block.
+    pub(crate) fn hashed(&self) -> u64 {
+        self.sums.hashed()
+    }
+
+    /// Call it when `state` has this coverage, and will never have an earlier one.
+    pub(super) fn note_saved(&self, coverage: Coverage) {
+        if coverage.summed == 0 {
+            self.sums.drop_crcs();
+        }
     }
 
     /// The offsets of the pieces that wait for a repair. Does not block.
@@ -188,34 +237,35 @@ impl Image {
         self.sums.sync()
     }
 
-    /// The blocks that a range touches.
-    fn widen(&self, range: &Range<u64>) -> Range<u64> {
-        range.start - range.start % BLOCK_BYTES..range.end.next_multiple_of(BLOCK_BYTES).min(self.data.size())
-    }
-
-    /// The offsets of the blocks of `data` that have a checksum and do not match it.
-    fn mismatches(&self, offset: u64, data: &[u8], stored: &[u8]) -> Vec<u64> {
-        let blocks = (offset..self.summed()).step_by(BLOCK).zip(data.chunks(BLOCK).zip(stored.as_chunks().0));
-        blocks.filter(|(_, (block, stored))| sum(block) != u32::from_le_bytes(**stored)).map(|(at, _)| at).collect()
+    /// Reads the blocks that a range touches. It fails only if a file is too short or the image is closed. The caller holds `access`.
+    fn examine(&self, range: &Range<u64>) -> io::Result<Examined> {
+        let blocks = self.data.widen(range);
+        let (data, unreadable) = self.data.read_around_errors(blocks.clone(), 0)?;
+        let sums = self.sums.read(&blocks)?;
+        self.check_open()?;
+        Ok(Examined { offset: blocks.start, data, unreadable, sums })
     }
 
     /// Does not block, and returns `None` unless all of the range is in the page cache and intact.
     pub(super) fn try_read(&self, range: Range<u64>) -> Option<Vec<u8>> {
         let _access = self.access.try_read().ok()?;
-        let blocks = self.widen(&range);
+        let blocks = self.data.widen(&range);
         let data = self.data.try_read(blocks.clone())?;
-        let is_intact = self.mismatches(blocks.start, &data, &self.sums.try_read(sums_of(&blocks))?).is_empty();
-        is_intact.then(|| narrow(data, &blocks, &range))
+        let sums = self.sums.try_read(&blocks)?;
+        self.check_open().ok()?;
+
+        let examined = Examined { offset: blocks.start, data, unreadable: Vec::new(), sums };
+        let is_intact = !examined.blocks().any(|block| block.is_damaged());
+        is_intact.then(|| examined.narrow(&range))
     }
 
     /// Returns the data as it is, and the offsets of its damaged blocks, which it notes for a repair.
     pub(super) fn inspect(&self, range: Range<u64>) -> io::Result<(Vec<u8>, Vec<u64>)> {
         let _access = self.access.read().unwrap();
-        let blocks = self.widen(&range);
-        let data = self.data.read(blocks.clone())?;
-        let bad = self.mismatches(blocks.start, &data, &self.sums.read(sums_of(&blocks))?);
+        let examined = self.examine(&range)?;
+        let bad: Vec<_> = examined.blocks().filter(Block::is_damaged).map(|block| block.offset).collect();
         bad.iter().for_each(|offset| self.note_damage(*offset));
-        Ok((narrow(data, &blocks, &range), bad))
+        Ok((examined.narrow(&range), bad))
     }
 
     /// Does not block.
@@ -232,42 +282,71 @@ impl Image {
         bad.first().map_or(Ok(data), |offset| Err(io::Error::other(Mismatch(*offset))))
     }
 
-    /// The bits in which a block's stored checksum differs from the right one.
-    fn syndrome(&self, block: &Range<u64>) -> io::Result<u32> {
-        let stored = self.sums.read(sums_of(block))?;
-        Ok(u32::from_le_bytes(stored.as_chunks().0[0]) ^ sum(&self.data.read(block.clone())?))
+    /// The caller holds `access`.
+    fn void(&self, block: u64) -> io::Result<()> {
+        self.note_damage(block);
+        self.sums.set_void(block)
     }
 
-    /// Changes a range. `work` gets the blocks that the range covers completely, and sets their checksums.
-    fn change(&self, range: Range<u64>, rest: Rest, work: impl FnOnce(Range<u64>) -> io::Result<()>) -> io::Result<()> {
-        if range.is_empty() {
+    /// Makes the blocks at these offsets count as damaged, whatever they have.
+    pub(super) fn mark_damaged(&self, blocks: &[u64]) -> io::Result<()> {
+        let _access = self.access.write().unwrap();
+        blocks.iter().try_for_each(|block| self.void(*block))
+    }
+
+    /// Lets `work` change a part of the block with the byte `at`, and tells it whether that is readable. The caller holds `access`.
+    fn change_part(&self, at: u64, rest: Rest, work: impl FnOnce(bool) -> io::Result<()>) -> io::Result<()> {
+        let before = self.examine(&(at..at + 1))?;
+        let block = before.blocks().next().expect("the byte is inside the image");
+        let is_readable = block.data.is_some();
+        let is_trusted = rest == Rest::Trusted && is_readable && matches!(block.sum, Sum::Hash(_) | Sum::Crc(_));
+        if block.is_damaged() && !is_trusted {
+            self.void(block.offset)?;
+            return work(is_readable);
+        }
+
+        work(true)?;
+        if block.sum == Sum::Missing && !is_zero(&before.data) {
+            // The rest still needs another replica's word.
             return Ok(());
         }
+
+        let after = self.examine(&(at..at + 1))?;
+        if after.unreadable.is_empty() { self.sums.set(after.offset, &after.data) } else { self.void(after.offset) }
+    }
+
+    /// `put` changes the data of a part of the range, and `sum` sets the checksums of the blocks that the range covers completely.
+    fn change(
+        &self,
+        range: Range<u64>,
+        rest: Rest,
+        put: impl Fn(Range<u64>) -> io::Result<()>,
+        sum: impl FnOnce(Range<u64>) -> io::Result<()>,
+    ) -> io::Result<()> {
         let _access = self.access.write().unwrap();
-        let mut edges = vec![self.widen(&(range.start..range.start + 1)), self.widen(&(range.end - 1..range.end))];
-        edges.dedup();
-        edges.retain(|block| block.start < range.start || block.end > range.end);
-        let syndrome = |block| if rest == Rest::Checked { self.syndrome(block) } else { Ok(0) };
-        let syndromes = edges.iter().map(syndrome).collect::<io::Result<Vec<_>>>()?;
         let start = range.start.next_multiple_of(BLOCK_BYTES).min(range.end);
-        let end = if range.end == self.data.size() { range.end } else { range.end - range.end % BLOCK_BYTES };
-        work(start..end.max(start))?;
-        edges.iter().zip(syndromes).try_for_each(|(block, syndrome)| {
-            let new = sum(&self.data.read(block.clone())?) ^ syndrome;
-            self.sums.write(sums_of(block).start, &new.to_le_bytes())
-        })
+        let end = if range.end == self.size() { range.end } else { start.max(range.end - range.end % BLOCK_BYTES) };
+
+        for part in [range.start..start, end..range.end].into_iter().filter(|part| !part.is_empty()) {
+            // Linux cannot write a part of an unreadable block. The repair brings all of it.
+            self.change_part(part.start, rest, |is_readable| if is_readable { put(part) } else { Ok(()) })?;
+        }
+
+        if start < end {
+            put(start..end)?;
+            sum(start..end)?;
+        }
+        Ok(())
     }
 
     pub(super) fn write(&self, offset: u64, data: &[u8], rest: Rest) -> io::Result<()> {
-        self.change(offset..offset + data.len() as u64, rest, |whole| {
-            self.data.write(offset, data)?;
-            let blocks = &data[(whole.start - offset) as usize..(whole.end - offset) as usize];
-            self.sums.write(sums_of(&whole).start, &sums(blocks))
-        })
+        let slice = |part: &Range<u64>| &data[(part.start - offset) as usize..(part.end - offset) as usize];
+        let put = |part: Range<u64>| self.data.write(part.start, slice(&part));
+        self.change(offset..offset + data.len() as u64, rest, put, |whole| self.sums.set(whole.start, slice(&whole)))
     }
 
     pub(super) fn zero(&self, range: Range<u64>, rest: Rest) -> io::Result<()> {
-        self.change(range.clone(), rest, |whole| self.data.zero(range).and_then(|()| self.sums.zero(sums_of(&whole))))
+        self.change(range, rest, |part| self.data.zero(part), |whole| self.sums.set_zeroes(&whole))
     }
 
     /// Leaves a larger image as it is.
@@ -277,42 +356,62 @@ impl Image {
         if size <= old {
             return Ok(());
         }
+
+        let grow = || self.sums.grow(old, size).and_then(|()| self.data.grow(size));
         // The checksum of a short last block must cover the zeroes that it gets.
-        let last = self.widen(&(old - 1..old));
-        let stored = match rest {
-            Rest::Checked => u32::from_le_bytes(self.sums.read(sums_of(&last))?.as_chunks().0[0]),
-            Rest::Trusted => sum(&self.data.read(last.clone())?),
-        };
-        let zeroes = vec![0; (size.min(last.start + BLOCK_BYTES) - old) as usize];
-        self.sums.grow(sums_of(&(0..size)).end)?;
-        self.data.grow(size)?;
-        if !zeroes.is_empty() {
-            self.sums.write(sums_of(&last).start, &(!crc32c::crc32c_append(!stored, &zeroes)).to_le_bytes())?;
-        }
-        let _ = self.summed.compare_exchange(old, size, Ordering::Release, Ordering::Relaxed);
-        Ok(())
+        if old.is_multiple_of(BLOCK_BYTES) { grow() } else { self.change_part(old - 1, rest, |_| grow()) }
     }
 
-    /// Lets `work` change the data and the checksums of the piece at `offset`, and writes what it has changed. If it returns true, the
-    /// piece is intact from now on. The blocks before the piece must have checksums, or be holes.
-    pub(super) fn revise(&self, offset: u64, work: impl FnOnce(&mut [u8], &mut [u32]) -> bool) -> io::Result<()> {
+    /// Does with each block of the piece at `offset` what `decide` says, and returns their checksums after that.
+    pub(super) fn revise<'a>(&self, offset: u64, mut decide: impl FnMut(&Block) -> Remedy<'a>) -> io::Result<Vec<Sum>> {
         let _access = self.access.write().unwrap();
         let piece = self.piece(offset);
-        let old_data = self.data.read(piece.clone())?;
-        let old_sums = self.sums.read(sums_of(&piece))?;
-        let mut data = old_data.clone();
-        let mut sums: Vec<_> = old_sums.as_chunks().0.iter().map(|sum| u32::from_le_bytes(*sum)).collect();
-        let is_intact = work(&mut data, &mut sums);
-        let blocks = (offset..).step_by(BLOCK).zip(data.chunks(BLOCK).zip(old_data.chunks(BLOCK)));
-        blocks.filter(|(_, (new, old))| new != old).try_for_each(|(at, (new, _))| self.data.write(at, new))?;
-        let sums: Vec<_> = sums.into_iter().flat_map(u32::to_le_bytes).collect();
-        if sums != old_sums {
-            self.sums.write(sums_of(&piece).start, &sums)?;
+        let examined = self.examine(&piece)?;
+        let mut right = Vec::new();
+        let mut is_intact = true;
+        let mut replaces_void = false;
+        for block in examined.blocks() {
+            match decide(&block) {
+                Remedy::Leave => is_intact &= !block.is_damaged(),
+                Remedy::Confirm => right.extend(block.data.map(|data| (block.offset, data))),
+                Remedy::Replace(data) => {
+                    self.data.write(block.offset, data)?;
+                    right.push((block.offset, data));
+                    replaces_void |= matches!(block.sum, Sum::Void(_));
+                }
+                Remedy::Void => {
+                    self.void(block.offset)?;
+                    is_intact = false;
+                }
+            }
         }
+
+        if replaces_void {
+            // After a power cut, the replay would trust the old data if only the hash had reached the disk.
+            self.data.sync()?;
+        }
+        right.into_iter().try_for_each(|(at, data)| self.sums.set(at, data))?;
+
         if is_intact {
             self.damaged.lock().unwrap().remove(&offset);
-            self.summed.fetch_max(piece.end, Ordering::Release);
+        } else {
+            self.note_damage(offset);
         }
+        self.sums.read(&piece)
+    }
+
+    /// Gives each block of the piece at `offset` a hash if it matches its CRC. One that does not stays damaged. The blocks before the
+    /// piece must have hashes or be holes, and those without a CRC must have been confirmed by a repair.
+    pub(super) fn convert(&self, offset: u64) -> io::Result<()> {
+        let end = self.piece(offset).end;
+        self.revise(offset, |block| match block.sum {
+            Sum::Crc(_) if block.is_damaged() => Remedy::Void,
+            Sum::Crc(_) if !block.data.is_some_and(is_zero) => Remedy::Confirm,
+            _ => Remedy::Leave,
+        })?;
+
+        let _access = self.access.write().unwrap();
+        self.sums.note_hashed(end);
         Ok(())
     }
 
@@ -358,7 +457,7 @@ impl Image {
             lengths.push(end.min(range.end) - offset);
             offset = end;
         }
-        self.check_size().map(|()| lengths)
+        self.check_holes().map(|()| lengths)
     }
 
     /// Up to [`MAX_IO`] bytes of a range, beginning at the first one that is allocated.
@@ -373,7 +472,7 @@ impl Image {
 
     /// The offset of the first piece from the one at `offset` on that has data or checksums. It is the size if there is none.
     pub(super) fn next_used(&self, offset: u64) -> io::Result<u64> {
-        let first_sum = self.sums.seek(SeekFrom::Data(sums_of(&(offset..offset)).start))? / SUM_BYTES * BLOCK_BYTES;
+        let first_sum = self.sums.next_used(offset)?;
         let first = self.data.seek(SeekFrom::Data(offset))?.min(first_sum);
         Ok(if first < self.data.size() { first - first % PIECE } else { self.data.size() })
     }
@@ -381,6 +480,7 @@ impl Image {
     /// The sum leaves out blocks of zeroes, so that it does not depend on what a file system has allocated.
     pub(super) fn checksum(&self, range: Range<u64>) -> io::Result<ChecksumReply> {
         let mut reply = ChecksumReply::default();
+        let mut hashes = Vec::new();
         let mut offset = range.start;
         while let Some(piece) = self.next_piece(offset..range.end)? {
             // Blocks count from the start of the range, wherever the file system's own begin.
@@ -390,16 +490,11 @@ impl Image {
             reply.is_damaged |= !bad.is_empty();
             for (at, block) in (start..).step_by(BLOCK).zip(data.chunks(BLOCK)).filter(|(_, block)| !is_zero(block)) {
                 reply.crc32c = crc32c::crc32c_append(crc32c::crc32c_append(reply.crc32c, &at.to_le_bytes()), block);
+                hashes.extend([at.to_le_bytes(), hash(block).to_le_bytes()]);
             }
         }
+        reply.hash = Some(hash(hashes.as_flattened()));
         reply.next_data = self.data.seek(SeekFrom::Data(range.end))?;
         Ok(reply)
     }
-}
-
-/// Cuts the data of `blocks` down to that of `range`.
-fn narrow(mut data: Vec<u8>, blocks: &Range<u64>, range: &Range<u64>) -> Vec<u8> {
-    data.truncate((range.end - blocks.start) as usize);
-    data.drain(..(range.start - blocks.start) as usize);
-    data
 }

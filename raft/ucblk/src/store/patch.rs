@@ -5,7 +5,7 @@ use std::io;
 use bytes::Bytes;
 use prost::Message;
 
-use super::sparse::runs;
+use super::sparse::{BLOCK, BLOCK_BYTES, runs};
 use crate::machine::check_range;
 use crate::proto::{Patch, Run};
 use crate::types::{MAX_IO, damaged};
@@ -15,7 +15,7 @@ impl Patch {
     pub(crate) fn filling(offset: u64, data: Bytes) -> Self {
         let full = runs(&data).filter(|(_, is_zero)| !is_zero);
         let runs = full.map(|(run, _)| Run { offset: offset + run.start as u64, data: data.slice(run), hole: 0 });
-        Self { runs: runs.collect() }
+        Self { runs: runs.collect(), damaged: Vec::new() }
     }
 
     pub(crate) fn seal(&self) -> Bytes {
@@ -27,7 +27,7 @@ impl Patch {
         sealed.into()
     }
 
-    /// Accepts only runs that lie inside an image of `size` bytes.
+    /// Accepts only runs and blocks that lie inside an image of `size` bytes.
     pub(crate) fn unseal(size: u64, sealed: &Bytes) -> io::Result<Self> {
         let is_intact = |(crc, rest): (&[u8; 4], &[u8])| u32::from_le_bytes(*crc) == crc32c::crc32c(rest);
         if sealed.len() > 2 * MAX_IO || !sealed.split_first_chunk().is_some_and(is_intact) {
@@ -36,6 +36,11 @@ impl Patch {
         let patch = Self::decode(sealed.slice(4..)).map_err(damaged)?;
         for run in &patch.runs {
             check_range(size, run.offset, run.hole.max(run.data.len() as u64), MAX_IO as u64).map_err(damaged)?;
+        }
+
+        let is_block = |offset: &u64| *offset < size && offset.is_multiple_of(BLOCK_BYTES);
+        if patch.damaged.len() > MAX_IO / BLOCK || !patch.damaged.iter().all(is_block) {
+            return Err(damaged("a piece names too many damaged blocks, or one that does not exist"));
         }
         Ok(patch)
     }

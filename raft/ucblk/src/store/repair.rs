@@ -1,25 +1,34 @@
 //! Mends a piece of an image, or gives it its first checksums, with the copies of other replicas.
 //!
-//! A copy is from a replica that had applied at least as much, so it may be newer. A block is taken from it only if it matches the
-//! checksum here. So a repair never moves a block forward or back, and entries need not wait for it.
+//! A copy is from a replica that had applied at least as much, so it may be newer. A block is taken from it if it matches the hash
+//! here. Without a hash, it is taken only if this replica has caught up with the copy, and no entry has changed the block meanwhile.
+//! So a repair never moves a block forward or back, and entries need not wait for it.
 
 use std::io;
 
 use bytes::Bytes;
 
-use super::image::{Image, sum};
-use super::sparse::BLOCK;
+use super::image::{Block, Image, PIECE, Remedy};
+use super::sparse::{BLOCK, is_zero};
+use super::sums::Sum;
 
 /// Another replica's piece.
 pub(crate) struct Copy {
     pub(crate) data: Bytes,
     /// The offsets of the blocks that are damaged there.
     pub(crate) bad: Vec<u64>,
+    /// Its replica has checksums for it, and this one has applied all entries whose effects it can have.
+    pub(crate) is_reliable: bool,
 }
 
 impl Copy {
-    fn block(&self, start: usize, len: usize) -> Option<&[u8]> {
-        self.data.get(start..start + len)
+    fn any(&self, block: &Block) -> Option<&[u8]> {
+        let start = (block.offset % PIECE) as usize;
+        self.data.get(start..start + block.len)
+    }
+
+    fn good(&self, block: &Block) -> Option<&[u8]> {
+        self.any(block).filter(|_| !self.bad.contains(&block.offset))
     }
 }
 
@@ -29,34 +38,64 @@ pub(crate) struct Outcome {
     pub(crate) mended: usize,
     /// The offsets of those that are still damaged, or still have no checksum.
     pub(crate) left: Vec<u64>,
+    /// One of those has changed since [`begin`], so newer copies may fit.
+    pub(crate) is_outdated: bool,
 }
 
-/// Mends the piece at `offset`. If it is the first without checksums, a block gets one when a copy agrees with it.
-pub(super) fn mend(image: &Image, offset: u64, copies: &[Copy]) -> io::Result<Outcome> {
-    let is_summed = offset < image.summed();
-    let mut outcome = Outcome::default();
-    image.revise(offset, |data, sums| {
-        for ((start, own), stored) in (0..).step_by(BLOCK).zip(data.chunks_mut(BLOCK)).zip(sums) {
-            let at = offset + start as u64;
-            let len = own.len();
-            let mut good =
-                copies.iter().filter(|copy| !copy.bad.contains(&at)).filter_map(|copy| copy.block(start, len));
-            // Among the first checksums, 0 means that no write has set it.
-            if sum(own) == *stored && (is_summed || *stored != 0) {
-                continue;
+/// Call it before asking for copies of the piece at `offset`, and give the result to [`mend`].
+pub(super) fn begin(image: &Image, offset: u64) -> io::Result<Vec<Sum>> {
+    image.revise(offset, |block| match block.sum {
+        // A CRC would also admit other versions of a block.
+        Sum::Crc(_) | Sum::Unreadable | Sum::Missing if block.is_damaged() => Remedy::Void,
+        _ => Remedy::Leave,
+    })
+}
+
+/// What to do with a block that is damaged or has no checksum, if the copies tell.
+fn remedy<'a>(block: &Block, copies: &'a [Copy]) -> Option<Remedy<'a>> {
+    let good = || copies.iter().filter_map(|copy| copy.good(block));
+    let is_confirmed = good().any(|data| Some(data) == block.data);
+    match block.sum {
+        Sum::Hash(_) => {
+            if let Some(data) = good().find(|data| block.sum.admits(data)) {
+                return Some(Remedy::Replace(data));
             }
-            let matches = |block: &&[u8]| is_summed && sum(block) == *stored;
-            if let Some(block) = copies.iter().filter_map(|copy| copy.block(start, len)).find(matches) {
-                own.copy_from_slice(block);
-            } else if good.any(|block| block == own) {
-                *stored = sum(own);
-            } else {
-                outcome.left.push(at);
-                continue;
+            if is_confirmed {
+                return Some(Remedy::Confirm);
             }
-            outcome.mended += usize::from(is_summed);
+
+            // A transfer may have marked the only right copy as damaged. Zeroes prove nothing, because a lost hash admits them.
+            let mut all = copies.iter().filter_map(|copy| copy.any(block));
+            all.find(|data| !is_zero(data) && block.sum.admits(data)).map(Remedy::Replace)
         }
-        outcome.left.is_empty()
+        Sum::Void(_) => {
+            let mut reliable = copies.iter().filter(|copy| copy.is_reliable).filter_map(|copy| copy.good(block));
+            let first = reliable.next()?;
+            reliable.all(|other| other == first).then_some(Remedy::Replace(first))
+        }
+        Sum::Missing if is_confirmed && block.data.is_some_and(is_zero) => Some(Remedy::Leave),
+        Sum::Missing if is_confirmed => Some(Remedy::Confirm),
+        Sum::Missing | Sum::Crc(_) | Sum::Unreadable => None,
+    }
+}
+
+/// Mends the piece at `offset`. A block without a checksum gets one when a copy agrees with it.
+pub(super) fn mend(image: &Image, offset: u64, before: &[Sum], copies: &[Copy]) -> io::Result<Outcome> {
+    let mut outcome = Outcome::default();
+    image.revise(offset, |block| {
+        let is_damaged = block.is_damaged();
+        if !is_damaged && block.sum != Sum::Missing {
+            return Remedy::Leave;
+        }
+
+        if before.get((block.offset - offset) as usize / BLOCK) != Some(&block.sum) {
+            outcome.is_outdated = true;
+        } else if let Some(remedy) = remedy(block, copies) {
+            outcome.mended += usize::from(is_damaged);
+            return remedy;
+        }
+        outcome.left.push(block.offset);
+        Remedy::Leave
     })?;
     Ok(outcome)
 }

@@ -12,6 +12,7 @@ use super::file::{at, list, sync_directory};
 use super::image::{Image, Rest};
 use super::log::BATCH_BYTES;
 use super::state;
+use super::sums::{Coverage, Sums};
 use super::wal::{Wal, check_files};
 use crate::machine::{Effect, Machine};
 use crate::proto::State;
@@ -71,15 +72,21 @@ fn build(folder: &Path, state: State, draft: &Path) -> io::Result<Salvaged> {
         let image = folder.join(format!("data.{}", state.image));
         damaged(format!("{error}; {} is a raw image, but may lack the writes since its checkpoint", image.display()))
     })?;
-    let image = Image::open_copy(folder, draft, state.image, size, state.summed)?;
+
+    let coverage = Coverage { summed: state.summed, hashed: state.hashed };
+    let sums = Sums::copy(folder, draft, state.image, size, coverage);
+    let sums = sums.map_err(|error| damaged(format!("its blocks cannot be checked: {error}")));
+    let coverage = if sums.is_ok() { coverage } else { Coverage::default() };
+    let image = Image::open_copy(folder, draft, state.image, size, coverage)?;
+
     loop {
         let next = machine.meta.last_log_id.next_index();
         let entries = wal.read(next..u64::MAX, BATCH_BYTES)?;
         if entries.is_empty() {
             image.sync()?;
-            let mixed =
-                (next < state.patched_to).then(|| damaged("an unfinished transfer has overwritten parts of it"));
-            let loss = mixed.or_else(|| check_files(folder).and(check_blocks(&image)).err());
+            let mixed = (next < state.patched_to.max(state.ahead_to))
+                .then(|| damaged("an unfinished transfer has overwritten parts of it"));
+            let loss = mixed.or_else(|| check_files(folder).and(sums).and(check_blocks(&image)).err());
             return Ok(Salvaged { entries: next - first, loss });
         }
         for entry in entries {

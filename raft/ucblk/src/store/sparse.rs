@@ -1,5 +1,8 @@
 //! A sparse file that can only grow. Its methods block, except where they say otherwise.
 
+#[cfg(test)]
+pub(super) mod bad_sectors;
+
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSliceMut};
 use std::ops::Range;
@@ -15,6 +18,7 @@ use crate::types::{MAX_IO, damaged};
 
 /// The unit of holes and of checksums.
 pub(super) const BLOCK: usize = 4096;
+pub(super) const BLOCK_BYTES: u64 = BLOCK as u64;
 
 pub(super) struct SparseFile {
     /// `None` only while it is dropped.
@@ -71,19 +75,26 @@ impl SparseFile {
         this.check_size().map(|()| this)
     }
 
-    /// Copies a file that is only read, and leaves holes for its zeroes.
-    pub(super) fn copy(from: PathBuf, to: PathBuf, size: u64) -> io::Result<()> {
+    /// Copies a file that is only read, and leaves holes for its zeroes. The rest is as in [`Self::read_around_errors`].
+    pub(super) fn copy(from: PathBuf, to: PathBuf, size: u64, filler: u8) -> io::Result<Vec<u64>> {
         let source = Self::new(from, size, &mut File::options())?;
         source.check_size()?;
         let copy = Self::reset(to, size)?;
         let mut offset = 0;
+        let mut all_unreadable = Vec::new();
         while let Some(piece) = source.next_piece(offset..size)? {
-            let data = source.read(piece.clone())?;
+            let (data, unreadable) = source.read_around_errors(piece.clone(), filler)?;
+            all_unreadable.extend(unreadable);
             let mut full = runs(&data).filter(|(_, is_zero)| !is_zero);
             full.try_for_each(|(run, _)| copy.write(piece.start + run.start as u64, &data[run]))?;
             offset = piece.end;
         }
-        Ok(())
+        Ok(all_unreadable)
+    }
+
+    /// The blocks that a range touches. Does not block.
+    pub(super) fn widen(&self, range: &Range<u64>) -> Range<u64> {
+        range.start - range.start % BLOCK_BYTES..range.end.next_multiple_of(BLOCK_BYTES).min(self.size())
     }
 
     /// Does not block.
@@ -128,13 +139,40 @@ impl SparseFile {
         (read == Ok(data.len())).then_some(data)
     }
 
-    pub(super) fn read(&self, range: Range<u64>) -> io::Result<Vec<u8>> {
+    /// Reads into `data`, and returns false if the disk fails that. A file that is too short is an error.
+    fn is_read(&self, offset: u64, data: &mut [u8]) -> io::Result<bool> {
+        let read = self.file().read_exact_at(data, offset);
+        #[cfg(test)]
+        let read = read.and(bad_sectors::read(&self.path, offset, data.len()));
+        match read {
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Err(at(&self.path)(error)),
+            read => Ok(read.is_ok()),
+        }
+    }
+
+    /// Returns the data with `filler` in the blocks that cannot be read, and the offsets of those.
+    pub(super) fn read_around_errors(&self, range: Range<u64>, filler: u8) -> io::Result<(Vec<u8>, Vec<u64>)> {
         let mut data = vec![0; (range.end - range.start) as usize];
-        self.file().read_exact_at(&mut data, range.start).map_err(at(&self.path))?;
-        Ok(data)
+        let mut unreadable = Vec::new();
+        if self.is_read(range.start, &mut data)? {
+            return Ok((data, unreadable));
+        }
+
+        for block in self.widen(&range).step_by(BLOCK) {
+            let start = block.max(range.start);
+            let end = range.end.min(block + BLOCK_BYTES);
+            let part = &mut data[(start - range.start) as usize..(end - range.start) as usize];
+            if !self.is_read(start, part)? {
+                part.fill(filler);
+                unreadable.push(block);
+            }
+        }
+        Ok((data, unreadable))
     }
 
     pub(super) fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        #[cfg(test)]
+        bad_sectors::write(&self.path, offset, data.len())?;
         self.file().write_all_at(data, offset).map_err(at(&self.path))
     }
 

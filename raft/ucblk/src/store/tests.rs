@@ -1,5 +1,6 @@
 //! The log and the volume without a cluster.
 
+mod damage;
 mod patches;
 
 use std::io;
@@ -22,9 +23,10 @@ use super::file::list;
 use super::image::{Image, Rest};
 use super::log::Log;
 use super::record::Stored;
-use super::repair::{Copy, Outcome, mend};
+use super::repair::{self, Copy, Outcome};
 use super::snapshot::{Snapshot, Transfers, parse_piece};
 use super::state;
+use super::sums::{self, Coverage};
 use super::volume::Volume;
 use crate::proto::change::Kind;
 use crate::proto::{self, Change, Identity, Open, Patch, Write};
@@ -345,6 +347,44 @@ async fn damage_fails_a_frozen_image_and_no_entry() {
     assert_eq!(content(&volume).await[9], 2);
 }
 
+fn copy(data: &[u8], is_reliable: bool) -> Copy {
+    Copy { data: Bytes::copy_from_slice(data), bad: Vec::new(), is_reliable }
+}
+
+fn mend(image: &Image, offset: u64, copies: &[Copy]) -> Outcome {
+    repair::mend(image, offset, &repair::begin(image, offset).unwrap(), copies).unwrap()
+}
+
+/// A block that ends in its own CRC32C. All such blocks have the same CRC32C.
+fn with_crc(byte: u8) -> Vec<u8> {
+    [vec![byte; 4092], crc32c::crc32c(&[byte; 4092]).to_le_bytes().into()].concat()
+}
+
+/// A node's directory with one replica, and the folder of that.
+fn in_directory() -> (TempDir, std::path::PathBuf, Volume) {
+    let root = tempfile::tempdir().unwrap();
+    let folder = root.path().join("volumes/0000000000000001");
+    std::fs::create_dir_all(&folder).unwrap();
+    Volume::create(&folder, identity()).unwrap();
+    let volume = reopen(&folder);
+    (root, folder, volume)
+}
+
+fn reopen(folder: &Path) -> Volume {
+    Volume::open(folder, 1, Arc::new(Transfers::new(u64::MAX))).unwrap()
+}
+
+/// Why `salvage` fails, which is empty if it does not. It writes the file `image`.
+fn loss(root: &TempDir) -> String {
+    let image = root.path().join("image");
+    let _ = std::fs::remove_file(&image);
+    super::salvage::salvage(root.path(), "v", &image).unwrap().loss.map(|loss| loss.to_string()).unwrap_or_default()
+}
+
+fn poke(path: &Path, offset: u64, bytes: &[u8]) {
+    std::fs::File::options().write(true).open(path).unwrap().write_all_at(bytes, offset).unwrap();
+}
+
 /// The size is no multiple of a block, and changes have any alignment.
 #[test]
 fn the_image_agrees_with_an_array_and_notices_each_flipped_bit() {
@@ -373,9 +413,9 @@ fn the_image_agrees_with_an_array_and_notices_each_flipped_bit() {
             assert!(image.read(at..at + 1).is_err() && image.try_read(at..at + 1).is_none());
             let mut newer = model.clone();
             newer[at as usize] ^= 0xff;
-            let copy = |data: &[u8]| Copy { data: Bytes::copy_from_slice(data), bad: Vec::new() };
-            assert_eq!(mend(&image, 0, &[copy(&newer), copy(&[])]).unwrap().left, [at / 4096 * 4096]);
-            assert_eq!(mend(&image, 0, &[copy(&newer), copy(&model)]).unwrap(), Outcome { mended: 1, left: vec![] });
+            assert_eq!(mend(&image, 0, &[copy(&newer, false), copy(&[], true)]).left, [at / 4096 * 4096]);
+            let outcome = mend(&image, 0, &[copy(&newer, false), copy(&model, true)]);
+            assert_eq!(outcome, Outcome { mended: 1, ..Outcome::default() });
         }
         assert!(image.read(0..SIZE).unwrap() == model && image.read(range).unwrap() == model[part]);
         assert!(image.damaged().is_empty());
@@ -393,7 +433,7 @@ fn a_short_last_block_keeps_its_checksum_and_its_damage_when_the_image_grows() {
     assert_eq!(image.read(511..513).unwrap(), [7, 8]);
 
     // The checkpoint is from before the growth, which the log repeats.
-    let image = Image::open(folder.path(), 0, 512, 512).unwrap();
+    let image = Image::open(folder.path(), 0, 512, Coverage { summed: 0, hashed: Some(512) }).unwrap();
     image.grow(1024, Rest::Trusted).unwrap();
     assert_eq!((image.read(511..513).unwrap(), image.summed()), (vec![7, 0], 1024));
     std::fs::File::options().write(true).open(folder.path().join("data.0")).unwrap().write_all_at(&[6], 0).unwrap();

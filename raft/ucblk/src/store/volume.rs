@@ -23,6 +23,7 @@ use super::log::BATCH_BYTES;
 use super::repair::{self, Copy, Outcome};
 use super::snapshot::{Home, Snapshot, Transfers};
 use super::state;
+use super::sums::{Coverage, Sum};
 use super::wal::Wal;
 use crate::machine::{Effect, Machine};
 use crate::pending::Pending;
@@ -38,6 +39,9 @@ const READERS: usize = 16;
 /// Longer reads would hold up raft's thread even if they come from the page cache.
 const SHORT_READ: usize = 128 << 10;
 
+/// The value of `State::ahead_to` until the number is known.
+const UNKNOWN: u64 = u64::MAX;
+
 /// One replica's copy of a volume.
 #[derive(Clone)]
 pub(crate) struct Volume(Arc<Shared>);
@@ -46,12 +50,16 @@ struct Shared {
     home: Arc<Home>,
     replica: u64,
     live: Mutex<Live>,
+    /// Held from the sync of the image until `state` describes it, so that an older description never replaces a newer one.
+    saving: Mutex<()>,
     /// Held while `state` is replaced, by a checkpoint or by a snapshot from the leader. It is false after [`Volume::close`].
     may_save: Mutex<bool>,
     /// Held while entries change the image. It is false after [`Volume::close`].
     may_apply: Mutex<bool>,
     /// What clients are reading as snapshots.
     frozen: Mutex<Vec<Weak<Frozen>>>,
+    /// Each transfer that may still change the image has a clone.
+    intakes: Arc<()>,
     readers: Semaphore,
     /// Reads and batches of entries, which clients wait for. A checkpoint may take long on a healthy disk.
     accesses: Pending,
@@ -74,6 +82,8 @@ pub(crate) struct Live {
     complete_to: u64,
     /// See `State::patched_to`.
     patched_to: u64,
+    /// See `State::ahead_to`.
+    ahead_to: u64,
 }
 
 impl Live {
@@ -81,6 +91,12 @@ impl Live {
     fn revise(&mut self) -> u64 {
         self.revision = self.revision.wrapping_add(1);
         self.revision
+    }
+
+    /// The entries that a copy for a repair must include. Those that a transfer replaces never pass this replica, which would not notice
+    /// that they have changed a block.
+    pub(crate) fn reached(&self) -> u64 {
+        self.machine.meta.last_log_id.next_index().max(self.patched_to)
     }
 
     /// Returns true if another replica's image was copied to this one, with any damage that no checksum shows.
@@ -98,7 +114,7 @@ impl Volume {
         image.sync()?;
         state::write(
             folder,
-            &State { summed: volume.size, volume: Some(volume), replica: unique(), ..State::default() },
+            &State { hashed: Some(volume.size), volume: Some(volume), replica: unique(), ..State::default() },
         )
     }
 
@@ -107,13 +123,13 @@ impl Volume {
         state::read(folder).ok().and_then(|state| Some((state.volume?, state.replica)))
     }
 
-    /// Changes no file, except that it starts `sums.N` for an image without checksums.
+    /// Changes no file, except that it starts `hashes.N` for an image without hashes.
     pub(crate) fn open(folder: &Path, id: u64, shared: Arc<Transfers>) -> io::Result<Self> {
-        let State { volume, replica, image, machine, summed, patched_to, .. } = state::read(folder)?;
+        let State { volume, replica, image, machine, summed, hashed, patched_to, ahead_to, .. } = state::read(folder)?;
         let volume =
             volume.filter(|volume| volume.id == id).ok_or_else(|| at(folder)(damaged("it has another volume")))?;
-        let (image, machine) =
-            (Arc::new(Image::open(folder, image, volume.size, summed)?), Machine::from(machine.unwrap_or_default()));
+        let image = Arc::new(Image::open(folder, image, volume.size, Coverage { summed, hashed })?);
+        let machine = Machine::from(machine.unwrap_or_default());
         let (folder, last_image) = (folder.to_owned(), image.number.into());
         let home = Arc::new(Home {
             id,
@@ -136,11 +152,14 @@ impl Volume {
             revision: unique(),
             complete_to: 0,
             patched_to,
+            ahead_to,
         };
         Ok(Self(Arc::new(Shared {
             home,
             replica,
             live: live.into(),
+            saving: Mutex::default(),
+            intakes: Arc::default(),
             may_save: true.into(),
             may_apply: true.into(),
             frozen: Mutex::default(),
@@ -149,12 +168,14 @@ impl Volume {
         })))
     }
 
-    /// Deletes what an interrupted transfer has left.
+    /// Deletes what an interrupted transfer has left, and CRCs that are no longer kept up. Call it before the image changes.
     pub(crate) fn remove_other_images(&self) -> io::Result<()> {
-        let (folder, own) = (&self.home().folder, self.live().image.number);
-        let is_other = |name: &&String| {
-            let number = name.strip_prefix("data.").or(name.strip_prefix("sums."));
-            number.and_then(|n| n.parse().ok()).is_some_and(|n: u64| n != own)
+        let folder = &self.home().folder;
+        let image = self.live().image.clone();
+        let is_other = |name: &&String| match name.split_once('.').map(|(kind, number)| (kind, number.parse::<u64>())) {
+            Some(("data" | "hashes", Ok(number))) => number != image.number,
+            Some(("sums", Ok(number))) => number != image.number || image.summed() == image.hashed(),
+            _ => false,
         };
         list(folder)?
             .iter()
@@ -162,12 +183,14 @@ impl Volume {
             .try_for_each(|name| std::fs::remove_file(folder.join(name)).map_err(at(folder)))
     }
 
-    /// A checkpoint and a batch of entries can outlive raft. They must not write into the folder after that has been opened again.
+    /// A checkpoint and a batch of entries can outlive raft. They must not write into the folder after that has been opened again,
+    /// and a snapshot must not go on reading it.
     pub(crate) async fn close(&self) {
         let volume = self.clone();
         let close = move || {
             *volume.0.may_apply.lock().unwrap() = false;
             *volume.0.may_save.lock().unwrap() = false;
+            volume.live().image.close();
         };
         let _ = tokio::task::spawn_blocking(close).await;
     }
@@ -212,10 +235,35 @@ impl Volume {
         self.access(move || image.next_used(offset)).await.map(|used| used.min(last - last % PIECE))
     }
 
+    /// See [`repair::begin`].
+    pub(crate) async fn begin_repair(&self, image: Arc<Image>, offset: u64) -> io::Result<Vec<Sum>> {
+        self.between_batches(move || repair::begin(&image, offset)).await
+    }
+
     /// See [`repair::mend`].
-    pub(crate) async fn mend(&self, image: Arc<Image>, offset: u64, copies: Vec<Copy>) -> io::Result<Outcome> {
+    pub(crate) async fn mend(
+        &self,
+        image: Arc<Image>,
+        offset: u64,
+        before: Vec<Sum>,
+        copies: Vec<Copy>,
+    ) -> io::Result<Outcome> {
+        self.between_batches(move || repair::mend(&image, offset, &before, &copies)).await
+    }
+
+    /// See [`Image::convert`].
+    pub(crate) async fn convert(&self, image: Arc<Image>, offset: u64) -> io::Result<()> {
+        // This fills the page cache, so that clients do not wait for the disk while the image is locked.
+        self.inspect(image.clone(), offset).await?;
+        self.between_batches(move || image.convert(offset)).await
+    }
+
+    async fn between_batches<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
         let volume = self.clone();
-        self.access(move || volume.may_apply().and_then(|_open| repair::mend(&image, offset, &copies))).await
+        self.access(move || volume.may_apply().and_then(|_open| work())).await
     }
 
     /// The answer to a `ReadRequest` for extents. `range` is shorter than 4 GiB.
@@ -274,7 +322,8 @@ impl Volume {
         let effects = new.map(|(id, effect)| (effect, rest(id))).collect();
         let image = live.image.clone();
         drop(live);
-        self.change(&image, effects)
+        // Half of a batch is no state for a snapshot.
+        self.change(&image, effects).inspect_err(|_| image.renew_generation())
     }
 
     /// The caller holds `may_apply`.
@@ -298,6 +347,7 @@ impl Volume {
 
     /// Makes `state` name this snapshot, unless a newer one has been installed meanwhile.
     fn save(&self, Snapshot { machine, image, home, .. }: Snapshot, is_received: bool) -> io::Result<()> {
+        let _saving = self.0.saving.lock().unwrap();
         let synced = image.sync_for_state()?;
         let may_save = self.0.may_save.lock().unwrap();
         if !*may_save {
@@ -311,6 +361,9 @@ impl Volume {
         image.keep(true);
         if is_received {
             sync_directory(&home.folder)?;
+        }
+        if !is_live {
+            self.live().ahead_to = UNKNOWN;
         }
         self.write_state(&machine, &image, synced)?;
         let mut live = self.live();
@@ -326,17 +379,22 @@ impl Volume {
         Ok(())
     }
 
-    fn write_state(&self, machine: &Machine, image: &Image, Synced { size, summed }: Synced) -> io::Result<()> {
+    fn write_state(&self, machine: &Machine, image: &Image, Synced { size, coverage }: Synced) -> io::Result<()> {
+        let Live { patched_to, ahead_to, .. } = *self.live();
         let state = State {
             volume: Some(self.home().identity(size)),
             replica: self.replica(),
             image: image.number,
             machine: Some(machine.into()),
-            summed,
-            patched_to: self.live().patched_to,
+            summed: coverage.summed,
+            hashed: coverage.hashed,
+            patched_to,
+            ahead_to,
             ..State::default()
         };
-        state::write(&self.home().folder, &state)
+        state::write(&self.home().folder, &state)?;
+        image.note_saved(coverage);
+        Ok(())
     }
 
     /// Records how far the image has checksums. An idle volume has no checkpoints that would.
@@ -347,6 +405,7 @@ impl Volume {
 
     /// Writes the last checkpoint again, with what is known of the image now.
     fn rewrite_state(&self) -> io::Result<()> {
+        let _saving = self.0.saving.lock().unwrap();
         let image = self.live().image.clone();
         let synced = image.sync_for_state()?;
         let may_save = self.0.may_save.lock().unwrap();

@@ -178,14 +178,19 @@ impl Bed {
     /// Flips a bit and makes its block's checksum match, as a release without checksums would have copied it.
     pub fn forge(&self, node: usize, offset: u64) {
         self.flip(node, offset, 0);
+        self.rehash(node, offset);
+    }
+
+    /// Makes a block's checksum match what the image has.
+    pub fn rehash(&self, node: usize, offset: u64) {
         let mut block = [0; BLOCK as usize];
         File::open(self.image(node)).unwrap().read_exact_at(&mut block, offset / BLOCK * BLOCK).unwrap();
         let sums = File::options().write(true).open(self.sums(node)).unwrap();
-        sums.write_all_at(&(!crc32c::crc32c_append(!0, &block)).to_le_bytes(), offset / BLOCK * 4).unwrap();
+        sums.write_all_at(&ucblk_hash::xxh3(&block).to_le_bytes(), offset / BLOCK * 8).unwrap();
     }
 
     pub fn sums(&self, node: usize) -> PathBuf {
-        self.folder(node).join("sums").with_extension(self.image(node).extension().unwrap())
+        self.folder(node).join("hashes").with_extension(self.image(node).extension().unwrap())
     }
 
     /// Writes 256 KiB at `offset` until no running node has the first file of its log.

@@ -52,7 +52,7 @@ pub async fn a_damaged_replica_is_left_alone_and_replaced() {
         (format!("printf XX | {poke} of=state seek=20"), "state: the file is damaged"),
         ("rm state".to_owned(), "state: No such file"),
         ("rm data.0".to_owned(), "data.0: No such file"),
-        ("rm sums.0".to_owned(), "sums.0: No such file"),
+        ("rm hashes.0".to_owned(), "hashes.0: No such file"),
         ("truncate -s 512 data.0".to_owned(), "data.0: the file has 512 bytes"),
         ("truncate -s -100 log/*.wal".to_owned(), "the log has lost its last 100 bytes"),
         (": >log.end".to_owned(), "log.end: the file is damaged"),
@@ -231,5 +231,8 @@ pub async fn the_directory_with_crcs_opens_whole() {
     std::fs::write(bed.root.join("content"), content).unwrap();
     assert_eq!(bed.sh("cksum <content").await, expected);
     write(&disk, 5, 1).await.unwrap();
+
+    let has_crcs = |node| bed.folder(node).join("sums.0").exists();
+    eventually("the CRCs are gone", async || (!(0..3).any(has_crcs)).then_some(())).await;
     bed.assert_equal_images().await;
 }

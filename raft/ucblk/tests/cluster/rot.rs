@@ -1,5 +1,7 @@
 //! Bits that flip in images reach no client, are not copied, and are repaired.
 
+use std::os::unix::fs::FileExt;
+
 use ucblk::disk::OpenVolume;
 use ucblk::nbd::Disk;
 
@@ -105,6 +107,7 @@ pub async fn the_scrub_and_a_transfer_find_what_nobody_reads() {
     bed.start(&[2]).await;
     eventually("the image has arrived", async || bed.replica(2).await.is_copy.then_some(())).await;
     assert_eq!(std::fs::read(bed.image(2)).unwrap()[100], 0, "the damage was copied");
+    images_become_equal(&bed).await;
 
     let follower = 1 - leader;
     bed.kill(follower);
@@ -128,7 +131,7 @@ pub async fn first_checksums_need_another_replicas_word() {
     bed.released.clear();
     bed.start_all().await;
     let is_summed = async |bed: &Bed, node| {
-        eventually("it has checksums", async || bed.log(node).contains("has checksums now").then_some(())).await
+        eventually("it has checksums", async || bed.log(node).contains("has hashes now").then_some(())).await
     };
     is_summed(&bed, 1).await;
     is_summed(&bed, 2).await;
@@ -156,4 +159,98 @@ pub async fn first_checksums_need_another_replicas_word() {
         eventually("`verify` passes", async || crate::bed::output(bed.command("verify v")).await.0.then_some(())).await;
     }
     assert!(!bed.log(0).contains("damaged"), "{}", bed.log(0));
+}
+
+/// Like ext4's superblock, the block ends in its own CRC32C, so all its versions have the same CRC32C.
+pub async fn a_stale_superblock_is_noticed() {
+    let version = |byte| [vec![byte; 4092], crc32c::crc32c(&[byte; 4092]).to_le_bytes().into()].concat();
+    let bed = Bed::new("tcp", PATIENT).with_volume("64K").await;
+    let disk = bed.open().await;
+    disk.write(0, version(2).into()).await.unwrap();
+    all_have_applied(&bed).await;
+
+    let leader = bed.leader().await;
+    let image = std::fs::File::options().write(true).open(bed.image(leader)).unwrap();
+    image.write_all_at(&version(1), 0).unwrap();
+    assert!(disk.read(0, 4096).await.unwrap() == version(2));
+
+    // A block that was stale before the migration has got a hash that matches.
+    bed.nodes[&leader].signal(rustix::process::Signal::STOP);
+    image.write_all_at(&version(1), 0).unwrap();
+    bed.rehash(leader, 0);
+    bed.nodes[&leader].signal(rustix::process::Signal::CONT);
+    bed.refuses("verify v", "the replicas of v differ").await;
+}
+
+pub async fn a_damaged_block_that_is_written_in_part_is_repaired() {
+    let bed = Bed::new("tcp", PATIENT).with_volume("64K").await;
+    let disk = bed.open().await;
+    write(&disk, 0, 1).await.unwrap();
+    all_have_applied(&bed).await;
+
+    let leader = bed.leader().await;
+    [leader, bed.others(leader)[0]].into_iter().for_each(|node| bed.flip(node, 4000, 0));
+    disk.write(0, filled(2, 512)).await.unwrap();
+    assert!(disk.read(0, 4096).await.unwrap() == [filled(2, 512), filled(1, 3584)].concat());
+    images_become_equal(&bed).await;
+}
+
+pub async fn the_only_good_copy_is_on_a_node_that_needs_a_transfer() {
+    let mut bed = Bed::new("tcp", "--election-timeout 1000 --checkpoint 1M").with_volume("2M").await;
+    let disk = bed.open().await;
+    write(&disk, 0, 7).await.unwrap();
+    all_have_applied(&bed).await;
+    bed.nodes.clear();
+    bed.start(&[0, 1]).await;
+    bed.purge_logs(&disk, MIB).await;
+
+    let leader = bed.leader().await;
+    bed.kill(1 - leader);
+    bed.flip(leader, 100, 0);
+    bed.start(&[2]).await;
+    eventually("the image has arrived", async || bed.replica(2).await.is_copy.then_some(())).await;
+    eventually("both are repaired", async || bed.log(2).contains("repaired 1 damaged").then_some(())).await;
+    assert_eq!(read(&disk, 0).await.unwrap(), 7);
+
+    eventually("`salvage` knows that the transfer is over", async || {
+        let line = format!("rm -rf copy saved; cp -a node2 copy; {UCBLK} salvage copy v saved");
+        crate::bed::output(crate::bed::shell(&bed.root, &line)).await.0.then_some(())
+    })
+    .await;
+}
+
+/// Needs the release 768573b6. A node goes back to it during the migration and after it, and repairs blocks from its nodes.
+pub async fn hashes_replace_crcs_among_older_nodes() {
+    let mut bed = crate::released::bed("768573b6", "tcp", &[0, 1, 2]);
+    bed.options.extend(["--election-timeout=1000", "--transfer-rate=4M"].map(str::to_owned));
+    bed.tool = UCBLK;
+    let mut bed = bed.with_volume("4M").await;
+    let disk = bed.open().await;
+    fill(&disk, 4).await;
+    bed.purge_logs(&disk, 3 * MIB).await;
+
+    for (round, unhashed) in [(1, 3 * MIB), (2, 0)] {
+        bed.kill(0);
+        if round == 1 {
+            bed.flip(0, BLOCK, 0);
+        }
+        bed.released.remove(&0);
+        bed.start(&[0]).await;
+        eventually("the migration advances", async || (bed.replica(0).await.unhashed <= unhashed).then_some(())).await;
+        disk.write(2 * MIB + 8, filled(round, MIB)).await.unwrap();
+        images_become_equal(&bed).await;
+
+        bed.kill(0);
+        bed.released.insert(0);
+        bed.start(&[0]).await;
+        disk.write(8, filled(round + 7, 8)).await.unwrap();
+        bed.assert_equal_images().await;
+    }
+
+    bed.kill(0);
+    bed.released.remove(&0);
+    bed.start(&[0]).await;
+    bed.assert_equal_images().await;
+    assert!(bed.run("verify v").await.contains("compared by CRCs"));
+    assert!(bed.log(0).matches("damaged blocks").count() <= 1, "{}", bed.log(0));
 }

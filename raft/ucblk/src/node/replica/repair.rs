@@ -5,24 +5,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use openraft::LogIdOptionExt;
 use ucrpc::{Code, Status};
 
 use super::Replica;
-use crate::proto::{PieceReply, PieceRequest};
+use crate::proto::{Empty, PieceReply, PieceRequest, ReplicaInfo};
 use crate::store::image::{Image, Mismatch, PIECE};
 use crate::store::repair::Copy;
+use crate::store::sums::Sum;
 use crate::types::Peer;
 
 /// A copy does not fit if its block has just been written again. So a read tries this often, with a pause for the write to arrive here.
 const ATTEMPTS: usize = 5;
 const PAUSE: Duration = Duration::from_millis(100);
 
+/// How long a repair waits for this replica to catch up with its copies.
+const CATCH_UP: Duration = Duration::from_secs(3);
+
 /// How a repair has ended.
 #[derive(Clone, Copy, PartialEq)]
 pub(in crate::node) enum Repair {
     Done,
-    /// A replica that may have a good copy does not answer.
+    /// A replica that may have a good copy does not answer, or the copies have come too early.
     Later,
     /// A block is damaged on all replicas.
     Lost,
@@ -51,24 +54,54 @@ impl Replica {
             && metrics.last_applied >= self.volume.live().replays_to
     }
 
+    /// Returns true when this replica has applied all entries that were committed before the call.
+    async fn catches_up(&self) -> bool {
+        let applied = async {
+            let last = self.committed().await?.checked_sub(1);
+            self.raft.wait(None).applied_index_at_least(last, "repair").await.ok()
+        };
+        matches!(tokio::time::timeout(CATCH_UP, applied).await, Ok(Some(_)))
+    }
+
+    /// With `is_blind`, no hash here can check the copy, so it also asks whether the other replica has checksums for it.
+    async fn fetch(&self, (replica, peer): (u64, Peer), request: PieceRequest, is_blind: bool) -> Result<Copy, Status> {
+        let node = self.host.peers.client(&peer.address)?;
+        let has_sums = |info: &ReplicaInfo| {
+            let size = info.volume.as_ref().map_or(0, |volume| volume.size);
+            info.replica == replica && request.offset < size.saturating_sub(info.unsummed)
+        };
+        let is_reliable = is_blind && node.describe(Empty {}).await?.replicas.iter().any(has_sums);
+
+        let reply = node.get_piece(request).await?;
+        Ok(Copy { data: reply.attachment().clone(), bad: reply.into_message().bad, is_reliable })
+    }
+
     /// Mends the piece at `offset` with the copies of the other voters, or gives it its first checksums.
     pub(in crate::node) async fn repair(&self, image: &Arc<Image>, offset: u64) -> io::Result<Repair> {
-        let applied = self.volume.live().machine.meta.last_log_id.next_index();
+        let before = self.volume.begin_repair(image.clone(), offset).await?;
+        let is_blind = before.iter().any(|sum| matches!(sum, Sum::Void(_)));
+
+        let applied = self.volume.live().reached();
         let request = PieceRequest { volume: self.identity().id, offset, applied };
-        let ask = async |(_, peer): (u64, Peer)| {
-            let reply = self.host.peers.client(&peer.address)?.get_piece(request).await?;
-            Ok::<_, Status>(Copy { data: reply.attachment().clone(), bad: reply.into_message().bad })
-        };
+        let ask = |voter| self.fetch(voter, request, is_blind);
         let answers = join_all(self.other_voters().into_iter().map(ask)).await;
         let is_one_silent =
             answers.iter().any(|answer| answer.as_ref().is_err_and(|status| status.code() != Code::ENOMETHOD));
         let bad: Vec<_> =
             answers.iter().map(|answer| answer.as_ref().map_or(Vec::new(), |copy| copy.bad.clone())).collect();
-        let outcome = self.volume.mend(image.clone(), offset, answers.into_iter().flatten().collect()).await?;
+
+        let mut copies: Vec<_> = answers.into_iter().flatten().collect();
+        let is_behind = is_blind && !self.catches_up().await;
+        if is_behind {
+            copies.iter_mut().for_each(|copy| copy.is_reliable = false);
+        }
+
+        let outcome = self.volume.mend(image.clone(), offset, before, copies).await?;
         if outcome.mended > 0 {
             let name = self.name();
             tracing::warn!(
-                "repaired {} damaged blocks of {name} in the MiB at byte {offset}; check the disk",
+                "repaired {} damaged blocks of {name} in the MiB at byte {offset}; \
+                 check the disk, unless a transfer has just met damage or a power cut",
                 outcome.mended
             );
         }
@@ -76,6 +109,7 @@ impl Replica {
             () if outcome.left.is_empty() => Repair::Done,
             () if is_one_silent => Repair::Later,
             () if outcome.left.iter().all(|block| bad.iter().all(|theirs| theirs.contains(block))) => Repair::Lost,
+            () if is_behind || outcome.is_outdated => Repair::Later,
             () => Repair::Unfit,
         })
     }

@@ -5,7 +5,6 @@ use futures_util::FutureExt;
 use super::*;
 use crate::proto::HashRequest;
 use crate::store::delta::Base;
-use crate::store::salvage::salvage;
 
 type Checkpoint = SnapshotOf<Types, Snapshot>;
 
@@ -25,13 +24,21 @@ async fn checkpoint(volume: &mut Volume) -> Checkpoint {
 }
 
 async fn patches(checkpoint: &Checkpoint, receiver: &Volume) -> ucrpc_openraft::Pieces {
+    patches_for(checkpoint, base(receiver).await)
+}
+
+fn patches_for(checkpoint: &Checkpoint, base: Base) -> ucrpc_openraft::Pieces {
+    Snapshot { base: Some(base), ..checkpoint.snapshot.clone() }.into_pieces()
+}
+
+async fn base(receiver: &Volume) -> Base {
     let receiver = receiver.clone();
     let revision = receiver.hashes(HashRequest::default()).await.unwrap().revision;
     let ask = move |offset| {
         let receiver = receiver.clone();
         async move { receiver.hashes(HashRequest { volume: 1, offset, pieces: 3 }).await }.boxed()
     };
-    Snapshot { base: Some(Base { revision, ask: Arc::new(ask) }), ..checkpoint.snapshot.clone() }.into_pieces()
+    Base { revision, takes_damage: true, ask: Arc::new(ask) }
 }
 
 async fn cut_off(checkpoint: &Checkpoint, receiver: &Volume, pieces: usize) {
@@ -114,15 +121,13 @@ async fn neither_an_older_transfer_nor_an_older_checkpoint_takes_a_replica_back(
 }
 
 #[tokio::test]
-async fn only_blocks_that_differ_are_sent_also_if_their_checksums_are_equal() {
-    let with_crc = |byte| [vec![byte; 4092], crc32c::crc32c(&[byte; 4092]).to_le_bytes().into()].concat();
-    assert_eq!(crate::store::image::sum(&with_crc(1)), crate::store::image::sum(&with_crc(2)));
+async fn only_blocks_that_differ_are_sent_also_if_their_crcs_are_equal() {
     let entries =
         [open_entry(), write(id(1, 1), 0, with_crc(1).repeat(256)), write(id(1, 2), 8192, with_crc(2).repeat(2))];
     let (_a, mut sender) = with_entries(&entries).await;
     let (folder, mut receiver) = with_entries(&entries[..2]).await;
-    let sums = std::fs::File::options().write(true).open(folder.path().join("sums.0")).unwrap();
-    [40, 4000].into_iter().for_each(|at| sums.write_all_at(b"rot", at).unwrap());
+    let sums = std::fs::File::options().write(true).open(folder.path().join("hashes.0")).unwrap();
+    [80, 8000].into_iter().for_each(|at| sums.write_all_at(b"rot", at).unwrap());
     let sent = checkpoint(&mut sender).await;
     let generation = receiver.live().image.generation();
     let received = Snapshot::from_pieces(&receiver, patches(&sent, &receiver).await).await.unwrap();
@@ -134,13 +139,55 @@ async fn only_blocks_that_differ_are_sent_also_if_their_checksums_are_equal() {
 
 #[tokio::test]
 async fn salvage_reports_an_image_that_a_transfer_has_left_mixed() {
-    let root = tempfile::tempdir().unwrap();
-    let folder = root.path().join("volumes/0000000000000001");
-    std::fs::create_dir_all(&folder).unwrap();
-    Volume::create(&folder, identity()).unwrap();
-    let receiver = Volume::open(&folder, 1, Arc::new(Transfers::new(u64::MAX))).unwrap();
+    let (root, _, receiver) = in_directory();
     let (_a, mut sender) = with_entries(&entries(3)).await;
     cut_off(&checkpoint(&mut sender).await, &receiver, 3).await;
-    let loss = salvage(root.path(), "v", &root.path().join("image")).unwrap().loss;
-    assert!(loss.unwrap().to_string().contains("unfinished transfer"));
+    assert!(loss(&root).contains("unfinished transfer"));
+}
+
+#[tokio::test]
+async fn salvage_reports_a_mixture_until_the_replica_has_the_writes_from_during_its_transfer() {
+    let writes = [(1, 0), (2, 7 << 20), (3, 0), (4, 7 << 20)].map(|(n, at)| write(id(1, n), at, vec![n as u8; 9]));
+    for is_whole in [false, true] {
+        let (root, _, mut receiver) = in_directory();
+        let (_a, mut sender) = with_entries(&[&[open_entry()], &writes[..2]].concat()).await;
+        let sent = checkpoint(&mut sender).await;
+        let mut pieces = if is_whole { sent.snapshot.clone().into_pieces() } else { patches(&sent, &receiver).await };
+        let early: Vec<_> = pieces.by_ref().take(2).collect().await;
+        apply(&mut sender, &writes[2..]).await;
+
+        // A bound from before the end of the transfer must not count.
+        let volume = receiver.clone();
+        let late = async move { volume.bound_transfer(async { Some(3) }).await.map(|()| pieces).unwrap() };
+        let received = Snapshot::from_pieces(&receiver, stream::iter(early).chain(late.flatten_stream()).boxed()).await;
+        receiver.install_snapshot(&sent.meta, received.unwrap()).await.unwrap();
+        let mixture = content(&receiver).await;
+        assert_eq!([mixture[0], mixture[7 << 20]], [1, 4]);
+        assert!(loss(&root).contains("unfinished transfer"));
+
+        receiver.bound_transfer(async { Some(5) }).await.unwrap();
+        assert!(loss(&root).contains("unfinished transfer"));
+        apply(&mut receiver, &writes[2..]).await;
+        checkpoint(&mut receiver).await;
+        assert_eq!(loss(&root), "");
+    }
+}
+
+#[tokio::test]
+async fn a_transfer_passes_damage_on_unless_the_receiver_would_ignore_that() {
+    let entries = [open_entry(), write(id(1, 1), 0, vec![1; 8192]), write(id(1, 2), 0, vec![2; 8192])];
+    let (folder, mut sender) = with_entries(&entries).await;
+    let (_b, receiver) = with_entries(&entries[..2]).await;
+    let sent = checkpoint(&mut sender).await;
+    poke(&folder.path().join("data.0"), 0, b"rot");
+
+    let ignorant = Base { takes_damage: false, ..base(&receiver).await };
+    assert!(Snapshot::from_pieces(&receiver, patches_for(&sent, ignorant)).await.is_err());
+    let received = Snapshot::from_pieces(&receiver, patches(&sent, &receiver).await).await.unwrap();
+    assert_eq!(received.image.inspect(4095..4097).unwrap(), (vec![1, 2], vec![0]));
+    assert_eq!(receiver.live().reached(), 3, "a repair would take the old block from a replica that lags");
+
+    let is_taken = |damaged| Patch::unseal(1 << 20, &Patch { runs: Vec::new(), damaged }.seal()).is_ok();
+    assert!(is_taken((0..1 << 20).step_by(4096).collect()));
+    assert!(![vec![1], vec![1 << 20], vec![0; 257]].into_iter().any(is_taken));
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use openraft::LogIdOptionExt;
 
-use super::Volume;
+use super::{UNKNOWN, Volume};
 use crate::machine::Effect;
 use crate::proto::{HashReply, HashRequest, Patch, PieceHashes, Run};
 use crate::store::delta;
@@ -29,6 +29,7 @@ pub(in crate::store) struct Intake {
     revision: u64,
     /// The number of entries in its checkpoint.
     entries: u64,
+    _under_way: Arc<()>,
 }
 
 fn outdated() -> io::Error {
@@ -44,10 +45,10 @@ impl Volume {
             let live = volume.live();
             let (image, revision) = (live.image.clone(), live.revision);
             drop(live);
-            image.check_size().map(|()| (image, revision))
+            image.check_holes().map(|()| (image, revision))
         })
         .await?;
-        let mut reply = HashReply { revision, pieces: Vec::new(), end: request.offset };
+        let mut reply = HashReply { revision, pieces: Vec::new(), end: request.offset, takes_damage: true };
         for _ in 0..request.pieces.min(MAX_HASHED) {
             let (image, from) = (image.clone(), reply.end);
             let next = move || {
@@ -73,12 +74,46 @@ impl Volume {
             return Err(outdated());
         }
         live.patched_to = live.patched_to.max(entries);
-        let intake = Intake { volume: self.clone(), image: live.image.clone(), revision: live.revise(), entries };
+        live.ahead_to = UNKNOWN;
+        live.image.renew_generation();
+        let intake = Intake {
+            volume: self.clone(),
+            image: live.image.clone(),
+            revision: live.revise(),
+            entries,
+            _under_way: self.0.intakes.clone(),
+        };
         drop(live);
         intake.image.grow(size, Rest::Checked)?;
         drop(open);
         // `salvage` must know that the image is a mixture.
         self.rewrite_state().map(|()| Some(intake))
+    }
+
+    /// After a transfer, complete or not, records how far the image may be ahead. A sender has only effects of committed entries, so
+    /// their number at any later moment is a bound. `committed` asks for it.
+    pub(crate) async fn bound_transfer(&self, committed: impl Future<Output = Option<u64>>) -> io::Result<()> {
+        let generation = {
+            let live = self.live();
+            if live.ahead_to != UNKNOWN || Arc::strong_count(&self.0.intakes) > 1 {
+                return Ok(());
+            }
+            live.image.generation()
+        };
+        let Some(committed) = committed.await else { return Ok(()) };
+
+        let volume = self.clone();
+        blocking(move || {
+            let saving = volume.0.saving.lock().unwrap();
+            let mut live = volume.live();
+            if live.image.generation() != generation {
+                return Ok(());
+            }
+            live.ahead_to = committed;
+            drop((live, saving));
+            volume.rewrite_state()
+        })
+        .await
     }
 }
 
@@ -92,6 +127,7 @@ impl Intake {
         self.revision = live.revise();
         drop(live);
         self.image.renew_generation();
+        self.image.mark_damaged(&patch.damaged)?;
         let effect = |Run { offset, data, hole }| match hole {
             0 => Effect::Write { offset, data },
             len => Effect::Zero(offset..offset + len),

@@ -1,0 +1,275 @@
+//! The checksums of an image's blocks. Its methods block, except where they say otherwise.
+//!
+//! `hashes.N` has an entry of 8 little-endian bytes for each block:
+//!
+//! | entry | meaning |
+//! |---|---|
+//! | 0 | The block is all zeroes, so the file is as sparse as the image. From `State::hashed` on, it may also have no hash yet. |
+//! | the upper 32 bits set | The block is damaged, and its right hash is unknown. See [`Sum::Void`]. |
+//! | any other | The block's XXH3, clamped to this range. |
+//!
+//! The release 768573b6 has `sums.N` instead, with a CRC32C without the inversions in 4 little-endian bytes. That is the same for all
+//! blocks that end in their own CRC32C, as ext4's superblock does. It counts only for blocks without a hash. Each change goes to both
+//! files until `state` no longer names `sums.N`, so either release can take over after a crash at any moment.
+
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use rustix::fs::SeekFrom;
+
+use super::file::sync_directory;
+use super::sparse::{BLOCK, BLOCK_BYTES, SparseFile, is_zero};
+use crate::types::unique;
+
+const HASH_BYTES: u64 = 8;
+const CRC_BYTES: u64 = 4;
+
+const FIRST_VOID: u64 = u64::MAX << 32;
+
+/// What the unreadable bytes of either file are taken for.
+const FILLER: u8 = 0xff;
+
+/// What is known about the right content of a block.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) enum Sum {
+    Hash(u64),
+    Crc(u32),
+    /// The block is damaged whatever it has, for example because a part was written while the rest was damaged. Each such change
+    /// draws a new number, by which a repair notices it.
+    Void(u32),
+    /// As `Void`, but without a number.
+    Unreadable,
+    /// The block is from the release 89063b0, which keeps no checksums.
+    Missing,
+}
+
+impl Sum {
+    pub(super) fn admits(self, block: &[u8]) -> bool {
+        match self {
+            Self::Hash(expected) => hash(block) == expected,
+            Self::Crc(expected) => crc(block) == expected,
+            Self::Void(_) | Self::Unreadable => false,
+            Self::Missing => true,
+        }
+    }
+}
+
+pub(super) fn hash(block: &[u8]) -> u64 {
+    if is_zero(block) { 0 } else { ucblk_hash::xxh3(block).clamp(1, FIRST_VOID - 1) }
+}
+
+pub(super) fn crc(block: &[u8]) -> u32 {
+    !crc32c::crc32c_append(!0, block)
+}
+
+/// The fields of `State` with these names.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Coverage {
+    pub(super) summed: u64,
+    pub(super) hashed: Option<u64>,
+}
+
+/// The image's lock keeps changes apart from each other and from reads.
+pub(super) struct Sums {
+    hashes: SparseFile,
+    hashed: AtomicU64,
+    crcs: Mutex<Option<Arc<SparseFile>>>,
+    summed: AtomicU64,
+}
+
+fn paths(folder: &Path, number: u64) -> [PathBuf; 2] {
+    ["hashes", "sums"].map(|name| folder.join(format!("{name}.{number}")))
+}
+
+/// Where the entries of the blocks from `offset` on begin.
+fn place(offset: u64, width: u64) -> u64 {
+    offset.div_ceil(BLOCK_BYTES) * width
+}
+
+fn places(blocks: &Range<u64>, width: u64) -> Range<u64> {
+    place(blocks.start, width)..place(blocks.end, width)
+}
+
+/// Makes a change of `range`. Linux cannot change a part of an unreadable page, so the other entries of such a page are given up.
+fn change(file: &SparseFile, range: Range<u64>, work: impl Fn(Range<u64>) -> io::Result<()>) -> io::Result<()> {
+    if range.is_empty() || work(range.clone()).is_ok() {
+        return Ok(());
+    }
+
+    for edge in [range.start, range.end - 1] {
+        let page = file.widen(&(edge..edge + 1));
+        let (filled, unreadable) = file.read_around_errors(page.clone(), FILLER)?;
+        if !unreadable.is_empty() {
+            file.write(page.start, &filled)?;
+        }
+    }
+    work(range)
+}
+
+fn write(file: &SparseFile, start: u64, entries: &[u8]) -> io::Result<()> {
+    change(file, start..start + entries.len() as u64, |_| file.write(start, entries))
+}
+
+impl Sums {
+    /// Those of an image that is all a hole. They are not kept.
+    pub(super) fn create(folder: &Path, number: u64, size: u64) -> io::Result<Self> {
+        let [hashes, _] = paths(folder, number);
+        let hashes = SparseFile::reset(hashes, place(size, HASH_BYTES))?;
+        hashes.keep(false);
+        Ok(Self { hashes, hashed: size.into(), crcs: None.into(), summed: 0.into() })
+    }
+
+    pub(super) fn open(folder: &Path, number: u64, size: u64, coverage: Coverage) -> io::Result<Self> {
+        let [hashes, crcs] = paths(folder, number);
+        let crcs = match coverage.summed {
+            0 => None,
+            _ => Some(Arc::new(SparseFile::open(crcs, place(size, CRC_BYTES))?)),
+        };
+        let hashes = match coverage.hashed {
+            Some(_) => SparseFile::open(hashes, place(size, HASH_BYTES))?,
+            None => {
+                let empty = SparseFile::reset(hashes, place(size, HASH_BYTES))?;
+                sync_directory(folder)?;
+                empty
+            }
+        };
+
+        let hashed = coverage.hashed.unwrap_or(0).min(size).into();
+        Ok(Self { hashes, hashed, crcs: crcs.into(), summed: coverage.summed.min(size).into() })
+    }
+
+    /// Copies the files that [`Self::open`] needs to another folder.
+    pub(super) fn copy(from: &Path, to: &Path, number: u64, size: u64, coverage: Coverage) -> io::Result<()> {
+        let [hashes, crcs] = paths(from, number);
+        let [new_hashes, new_crcs] = paths(to, number);
+        if coverage.hashed.is_some() {
+            SparseFile::copy(hashes, new_hashes, place(size, HASH_BYTES), FILLER)?;
+        }
+        if coverage.summed > 0 {
+            SparseFile::copy(crcs, new_crcs, place(size, CRC_BYTES), FILLER)?;
+        }
+        Ok(())
+    }
+
+    fn crcs(&self) -> Option<Arc<SparseFile>> {
+        self.crcs.lock().unwrap().clone()
+    }
+
+    /// Calls `work` with each file and the width of its entries.
+    fn each_file(&self, mut work: impl FnMut(&SparseFile, u64) -> io::Result<()>) -> io::Result<()> {
+        work(&self.hashes, HASH_BYTES)?;
+        self.crcs().map_or(Ok(()), |crcs| work(&crcs, CRC_BYTES))
+    }
+
+    pub(super) fn keep(&self, is_kept: bool) {
+        self.hashes.keep(is_kept);
+        if let Some(crcs) = self.crcs() {
+            crcs.keep(is_kept);
+        }
+    }
+
+    pub(super) fn sync(&self) -> io::Result<()> {
+        self.each_file(|file, _| file.sync())
+    }
+
+    /// The blocks below this offset have hashes. Does not block.
+    pub(super) fn hashed(&self) -> u64 {
+        self.hashed.load(Ordering::Acquire)
+    }
+
+    pub(super) fn note_hashed(&self, end: u64) {
+        self.hashed.fetch_max(end, Ordering::Release);
+    }
+
+    /// What `state` may have after the next sync. Does not block.
+    pub(super) fn coverage(&self) -> Coverage {
+        let hashed = self.hashed();
+        let summed = self.summed.load(Ordering::Acquire);
+        Coverage { summed: if summed > hashed { summed } else { 0 }, hashed: Some(hashed) }
+    }
+
+    /// Deletes `sums.N`. Call it when `state` no longer names that.
+    pub(super) fn drop_crcs(&self) {
+        if let Some(crcs) = self.crcs.lock().unwrap().take() {
+            crcs.keep(false);
+        }
+    }
+
+    /// Does not block, and returns `None` unless the entries are in the page cache.
+    pub(super) fn try_read(&self, blocks: &Range<u64>) -> Option<Vec<Sum>> {
+        self.read_with(blocks, |file, range| file.try_read(range).ok_or(())).ok()
+    }
+
+    pub(super) fn read(&self, blocks: &Range<u64>) -> io::Result<Vec<Sum>> {
+        self.read_with(blocks, |file, range| Ok(file.read_around_errors(range, FILLER)?.0))
+    }
+
+    fn read_with<E>(
+        &self,
+        blocks: &Range<u64>,
+        read: impl Fn(&SparseFile, Range<u64>) -> Result<Vec<u8>, E>,
+    ) -> Result<Vec<Sum>, E> {
+        let hashed = self.hashed();
+        let summed = self.summed.load(Ordering::Acquire);
+        let hashes = read(&self.hashes, places(blocks, HASH_BYTES))?;
+        let crcs = match self.crcs() {
+            Some(crcs) if blocks.end > hashed => read(&crcs, places(blocks, CRC_BYTES))?,
+            _ => Vec::new(),
+        };
+
+        let sum = |(index, entry): (usize, &[u8; 8])| {
+            let offset = blocks.start + index as u64 * BLOCK_BYTES;
+            match u64::from_le_bytes(*entry) {
+                0 if offset >= hashed => match crcs.as_chunks().0.get(index) {
+                    Some(crc) if offset < summed => Sum::Crc(u32::from_le_bytes(*crc)),
+                    _ => Sum::Missing,
+                },
+                u64::MAX => Sum::Unreadable,
+                void if void >= FIRST_VOID => Sum::Void(void as u32),
+                hash => Sum::Hash(hash),
+            }
+        };
+        Ok(hashes.as_chunks().0.iter().enumerate().map(sum).collect())
+    }
+
+    /// Records that these whole blocks are the right content at `offset`.
+    pub(super) fn set(&self, offset: u64, blocks: &[u8]) -> io::Result<()> {
+        let hashes: Vec<_> = blocks.chunks(BLOCK).map(|block| hash(block).to_le_bytes()).collect();
+        write(&self.hashes, place(offset, HASH_BYTES), hashes.as_flattened())?;
+
+        let Some(file) = self.crcs() else { return Ok(()) };
+        let crcs: Vec<_> = blocks.chunks(BLOCK).map(|block| crc(block).to_le_bytes()).collect();
+        write(&file, place(offset, CRC_BYTES), crcs.as_flattened())
+    }
+
+    pub(super) fn set_zeroes(&self, blocks: &Range<u64>) -> io::Result<()> {
+        self.each_file(|file, width| change(file, places(blocks, width), |range| file.zero(range)))
+    }
+
+    /// In `sums.N`, the random number serves as a CRC that does not match.
+    pub(super) fn set_void(&self, offset: u64) -> io::Result<()> {
+        let entry = (FIRST_VOID | unique()).min(u64::MAX - 1).to_le_bytes();
+        self.each_file(|file, width| write(file, place(offset, width), &entry[..width as usize]))
+    }
+
+    pub(super) fn grow(&self, old: u64, new: u64) -> io::Result<()> {
+        self.each_file(|file, width| file.grow(place(new, width)))?;
+        for end in [&self.hashed, &self.summed] {
+            let _ = end.compare_exchange(old, new, Ordering::Release, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// The offset of the first block from `offset` on whose entry is allocated. If there is none, it is not inside the image.
+    pub(super) fn next_used(&self, offset: u64) -> io::Result<u64> {
+        let mut first = u64::MAX;
+        self.each_file(|file, width| {
+            first = first.min(file.seek(SeekFrom::Data(place(offset, width)))? / width * BLOCK_BYTES);
+            Ok(())
+        })?;
+        Ok(first)
+    }
+}

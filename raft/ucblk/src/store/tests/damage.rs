@@ -1,0 +1,152 @@
+//! Checksums, their migration, and blocks that cannot be read.
+
+use super::*;
+use crate::store::image::PIECE;
+use crate::store::sparse::bad_sectors;
+
+/// The value is that of xxHash's own library.
+#[test]
+fn the_stored_hash_never_changes() {
+    let folder = tempfile::tempdir().unwrap();
+    let image = Image::create(folder.path(), 0, 8192).unwrap();
+    image.write(0, &[[0; 4096], [7; 4096]].concat(), Rest::Checked).unwrap();
+    let expected = [0, 0x63a6_bf87_74b6_859d].map(u64::to_le_bytes).concat();
+    assert_eq!(std::fs::read(folder.path().join("hashes.0")).unwrap(), expected);
+}
+
+#[tokio::test]
+async fn a_snapshot_fails_when_its_replica_is_opened_again() {
+    let trim = Write { epoch: 1, number: 2, done: 2, offset: 0, zeroes: identity().size };
+    for change in [write(id(1, 2), 0, vec![2; 4096]), entry(id(1, 2), Kind::Write(trim), Vec::new())] {
+        let (_root, folder, mut volume) = in_directory();
+        let entries = [open_entry(), write(id(1, 1), 0, vec![1; 4096]), change];
+        apply(&mut volume, &entries[..2]).await;
+        let generation = volume.live().image.generation();
+        let frozen = volume.freeze(generation, identity().size).await.unwrap();
+
+        volume.close().await;
+        apply(&mut reopen(&folder), &entries).await;
+        assert!(volume.read_frozen(frozen).await.is_err());
+    }
+}
+
+#[tokio::test]
+async fn a_bad_sector_fails_no_entry_and_is_repaired() {
+    for (file, damaged) in [("data.0", 1), ("hashes.0", 256)] {
+        let (root, folder, mut volume) = in_directory();
+        apply(&mut volume, &[open_entry(), write(id(1, 1), 0, vec![1; 8192])]).await;
+        let mut model = content(&volume).await;
+        bad_sectors::add(folder.join(file), 0);
+        assert!(loss(&root).contains("at byte 0 is unreadable"));
+        assert_eq!(std::fs::read(root.path().join("image")).unwrap()[4096], 1);
+
+        let verify = entry(id(1, 2), Kind::Checksum(proto::Checksum { offset: 0, len: PIECE }), Vec::new());
+        apply(&mut volume, &[verify, write(id(1, 3), 5, vec![2])]).await;
+        model[5] = 2;
+        assert!(volume.live().checksums[0].1.is_damaged);
+
+        let image = volume.live().image.clone();
+        assert_eq!(mend(&image, 0, &[copy(&model, true)]).mended, damaged);
+        mend(&image, PIECE, &[copy(&model[PIECE as usize..], true)]);
+        assert!(content(&volume).await == model && image.damaged().is_empty());
+    }
+}
+
+#[test]
+fn a_block_without_a_hash_takes_only_a_copy_of_the_same_moment() {
+    let folder = tempfile::tempdir().unwrap();
+    let image = Image::create(folder.path(), 0, 512).unwrap();
+    image.mark_damaged(&[0]).unwrap();
+    let before = repair::begin(&image, 0).unwrap();
+    image.write(0, &[2], Rest::Trusted).unwrap();
+    assert!(repair::mend(&image, 0, &before, &[copy(&[1; 512], true)]).unwrap().is_outdated);
+
+    assert_eq!(mend(&image, 0, &[copy(&[2; 512], false)]).left, [0]);
+    assert_eq!(mend(&image, 0, &[Copy { bad: vec![0], ..copy(&[2; 512], true) }]).left, [0]);
+    assert_eq!(mend(&image, 0, &[copy(&[2; 512], true), copy(&[3; 512], true)]).left, [0]);
+    mend(&image, 0, &[copy(&[2; 512], true)]);
+    assert_eq!(image.read(0..512).unwrap(), [2; 512]);
+}
+
+/// Gives a replica the files that 768573b6 would have for this content.
+fn store_with_crcs(folder: &Path, content: &[u8]) {
+    let crcs: Vec<_> = content.chunks(4096).flat_map(|block| sums::crc(block).to_le_bytes()).collect();
+    std::fs::write(folder.join("sums.0"), crcs).unwrap();
+    let state = proto::State { summed: identity().size, hashed: None, ..state::read(folder).unwrap() };
+    state::write(folder, &state).unwrap();
+}
+
+/// Writes, steps of the migration, checkpoints and crashes take turns. A crash keeps or loses each page of checksums that is not synced.
+#[tokio::test]
+async fn the_migration_survives_crashes_and_gives_no_damaged_block_a_hash() {
+    const ROTTEN: u64 = 3 * PIECE - 4096;
+    for seed in 0..if std::env::var_os("UCRPC_LONG").is_some() { 100 } else { 4 } {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let (_root, folder, mut volume) = in_directory();
+        let mut log = vec![open_entry()];
+        log.extend((1..=8).map(|index| write(id(1, index), index * PIECE - 50_000, vec![index as u8; 50_000])));
+        apply(&mut volume, &log).await;
+        volume.get_snapshot_builder().await.build_snapshot().await.unwrap();
+        let mut model = content(&volume).await;
+        store_with_crcs(&folder, &model);
+        poke(&folder.join("data.0"), ROTTEN, b"rot");
+        model[ROTTEN as usize..][..3].copy_from_slice(b"rot");
+
+        volume = reopen(&folder);
+        let files = ["hashes.0", "sums.0"].map(|name| folder.join(name));
+        let read_files = || files.each_ref().map(|path| std::fs::read(path).unwrap_or_default());
+        let mut synced = read_files();
+        while state::read(&folder).unwrap().summed > 0 {
+            let image = volume.live().image.clone();
+            match rng.u8(..8) {
+                0 | 1 => {
+                    let offset = rng.u64(1..=8) * PIECE - rng.u64(20_000..70_000);
+                    let data = vec![rng.u8(..3); rng.usize(1..15_000)];
+                    model[offset as usize..][..data.len()].copy_from_slice(&data);
+                    log.push(write(id(1, log.len() as u64), offset, data));
+                    apply(&mut volume, &log[log.len() - 1..]).await;
+                    continue;
+                }
+                2 => {
+                    for (path, old) in files.iter().zip(&synced) {
+                        let lost = (0..).step_by(4096).zip(old.chunks(4096)).filter(|_| rng.bool());
+                        lost.for_each(|(at, page)| poke(path, at, page));
+                    }
+                    volume = reopen(&folder);
+                    volume.remove_other_images().unwrap();
+                    volume.live().replays_to = log.last().map(|entry| entry.log_id);
+                    let saved = volume.applied_state().await.unwrap().0.unwrap().index;
+                    apply(&mut volume, &log[saved as usize + 1..]).await;
+                    assert!(volume.live().image.inspect(0..8 * PIECE).unwrap().1 == [ROTTEN], "seed {seed}");
+                    continue;
+                }
+                3 => drop(volume.get_snapshot_builder().await.build_snapshot().await.unwrap()),
+                4.. if image.hashed() < image.size() => {
+                    image.convert(image.hashed()).unwrap();
+                    continue;
+                }
+                _ => volume.save_summed().await.unwrap(),
+            }
+            synced = read_files();
+        }
+
+        let image = reopen(&folder).live().image.clone();
+        assert_eq!(image.hashed(), image.size());
+        assert!(image.inspect(0..image.size()).unwrap() == (model, vec![ROTTEN]), "seed {seed}");
+    }
+}
+
+#[test]
+fn a_lost_write_with_the_same_crc_is_noticed_before_the_migration_reaches_it() {
+    assert_eq!(sums::crc(&with_crc(1)), sums::crc(&with_crc(2)));
+    let (_root, folder, _) = in_directory();
+    store_with_crcs(&folder, &vec![0; identity().size as usize]);
+    let image = reopen(&folder).live().image.clone();
+    image.write(0, &with_crc(2), Rest::Checked).unwrap();
+    poke(&folder.join("data.0"), 0, &with_crc(1));
+    assert!(image.read(0..1).is_err());
+
+    image.convert(0).unwrap();
+    mend(&image, 0, &[copy(&with_crc(3), false), copy(&with_crc(2), false)]);
+    assert_eq!(image.read(0..4096).unwrap(), with_crc(2));
+}
