@@ -15,7 +15,7 @@ use ucrpc::{Code, Response, Status};
 use ucrpc_openraft::Leader;
 
 use crate::cluster::{Cluster, Found, PATIENCE};
-use crate::machine::WRITE_WINDOW;
+use crate::machine::{FILLER, WRITE_WINDOW};
 use crate::nbd::{Disk, Extent};
 use crate::pending::Pending;
 use crate::proto::change::Kind;
@@ -97,6 +97,9 @@ impl OpenVolume {
         let VolumeInfo { volume, ownership, .. } = info.into_message();
         this.volume.size = volume.map_or(this.volume.size, |volume| volume.size);
         let last = ownership.unwrap_or_default();
+        if !role.starts_with(FILLER) {
+            last.check_finished(name)?;
+        }
         ensure!(
             take_over || !last.is_open,
             "{name} is open, by {}; if that process is gone or must stop, add --take-over",

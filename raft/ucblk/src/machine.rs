@@ -1,6 +1,7 @@
 //! The rules by which entries change a volume, without I/O. All replicas must come to the same result, also in later releases.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -17,6 +18,30 @@ pub(crate) const WRITE_WINDOW: u64 = 1 << 16;
 pub(crate) const MAX_CHECKSUM: u64 = 32 << 20;
 
 const MAX_OWNER: usize = 200;
+
+/// How the owner begins while `create` fills a volume. It is a part of the stored format. A field of its own in `Open` would not pass
+/// through the nodes of earlier releases, and their unfinished volumes have only this.
+pub(crate) const FILLER: &str = "an unfinished `create`";
+
+impl Ownership {
+    /// That of a new volume that will be filled.
+    pub(crate) fn unfinished() -> Self {
+        Self { epoch: 0, is_open: false, owner: FILLER.to_owned() }
+    }
+
+    pub(crate) fn is_unfinished(&self) -> bool {
+        self.owner.starts_with(FILLER) && (self.is_open || self.epoch == 0)
+    }
+
+    /// Whatever hands out a volume's data calls this first.
+    pub(crate) fn check_finished(&self, name: &str) -> io::Result<()> {
+        if self.is_unfinished() {
+            let advice = "if that command has ended, delete the volume with --force and create it again";
+            return Err(io::Error::other(format!("{name} has only a part of its data, from {}; {advice}", self.owner)));
+        }
+        Ok(())
+    }
+}
 
 /// The state of a volume, except for its image.
 #[derive(Debug, Clone, Default, PartialEq)]

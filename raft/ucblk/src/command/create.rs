@@ -1,8 +1,10 @@
 //! `create`: makes a volume that is empty, or has the content of a file or of another volume.
 
+mod container;
+
 use std::fs::File;
-use std::io::{self, Seek};
-use std::os::unix::fs::FileExt;
+use std::io::{self, Read, Seek};
+use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -16,7 +18,7 @@ use super::snapshot::{self, Target, WRITES};
 use super::text::{say, size};
 use crate::cluster::{Cluster, Found, PATIENCE};
 use crate::disk::OpenVolume;
-use crate::machine::check_volume_size;
+use crate::machine::{FILLER, check_volume_size};
 use crate::nbd::Disk;
 use crate::node::{parse_name, parse_size};
 use crate::proto::{Identity, InitializeRequest, Member, Patch, Run, VolumeId};
@@ -38,6 +40,9 @@ pub struct CreateOptions {
     /// Fills the volume from a raw image or a block device.
     #[arg(long, value_name = "FILE", group = "source")]
     from_file: Option<PathBuf>,
+    /// Copies the file as it is, even if it looks like qcow2 or an archive. Use it to restore a snapshot.
+    #[arg(long, requires = "from_file")]
+    raw: bool,
     /// Fills the volume from a snapshot of another one, which may be in use.
     #[arg(long, value_name = "VOLUME", group = "source")]
     from_volume: Option<String>,
@@ -49,11 +54,27 @@ enum Source<'a> {
 }
 
 impl Source<'_> {
-    fn open(path: &Path) -> io::Result<Self> {
-        let mut file = File::open(path)?;
-        if file.metadata()?.is_dir() {
+    fn open(path: &Path, is_raw: bool) -> io::Result<Self> {
+        let metadata = path.metadata()?;
+        let kind = metadata.file_type();
+        if kind.is_dir() {
             return Err(Errno::ISDIR.into());
         }
+
+        // An empty volume is the right copy of /dev/null and /dev/zero.
+        let is_blank = [3, 5].map(|minor| rustix::fs::makedev(1, minor)).contains(&metadata.rdev());
+        if kind.is_fifo() || (kind.is_char_device() && !is_blank) {
+            let advice = "create the volume with a size, export it, and copy with `nbdcopy - ADDRESS`";
+            return Err(io::Error::other(format!("a pipe or a character device has no length; {advice}")));
+        }
+
+        let mut file = File::open(path)?;
+        let mut head = Vec::new();
+        (&file).take(container::HEAD).read_to_end(&mut head)?;
+        if !is_raw && let Some(advice) = container::advice(&head) {
+            return Err(io::Error::other(advice));
+        }
+
         // The metadata of a block device has no length.
         let len = file.seek(io::SeekFrom::End(0))?;
         Ok(Self::File { file: Arc::new(file), len })
@@ -95,7 +116,7 @@ fn read_piece(file: &File, offset: u64, len: u64) -> io::Result<Option<(Patch, u
 }
 
 async fn fill(cluster: &Cluster, volume: &Found<'_>, source: &Source<'_>) -> Result<()> {
-    let disk = OpenVolume::open_as(cluster, volume, false, "an unfinished `create` in process").await?;
+    let disk = OpenVolume::open_as(cluster, volume, false, &format!("{FILLER} in process")).await?;
     let copy = async {
         match source {
             Source::Volume(found) => snapshot::copy(cluster, found, &disk).await,
@@ -114,7 +135,7 @@ async fn fill(cluster: &Cluster, volume: &Found<'_>, source: &Source<'_>) -> Res
 }
 
 /// Makes a volume on the command's three nodes. `catch_stop` is called only if there is a source. A volume that could not be filled is
-/// deleted, and one whose command was killed stays open, so that nobody takes it for complete.
+/// deleted, and one whose command was killed stays unfinished, so that nobody takes it for complete.
 pub async fn create<F: Future<Output = ()>>(
     cluster: &Cluster,
     options: CreateOptions,
@@ -122,10 +143,14 @@ pub async fn create<F: Future<Output = ()>>(
 ) -> Result<()> {
     let survey;
     let source = match (&options.from_file, &options.from_volume) {
-        (Some(path), _) => Some(Source::open(path).with_context(|| format!("cannot read {}", path.display()))?),
+        (Some(path), _) => {
+            Some(Source::open(path, options.raw).with_context(|| format!("cannot read {}", path.display()))?)
+        }
         (None, Some(name)) => {
             survey = cluster.survey().await.answered()?;
-            Some(Source::Volume(survey.find(name)?))
+            let found = survey.find(name)?;
+            snapshot::check_source(cluster, &found).await?;
+            Some(Source::Volume(found))
         }
         (None, None) => None,
     };
@@ -134,7 +159,7 @@ pub async fn create<F: Future<Output = ()>>(
         check_volume_size(options.size.unwrap_or(least)).map_err(|why| anyhow!("the source is empty; {why}"))?;
     ensure!(bytes >= least, "the source needs a volume of at least {least} bytes");
     let name = &options.name;
-    let id = create_empty(cluster, name, bytes).await?;
+    let id = create_empty(cluster, name, bytes, source.is_some()).await?;
     if let Some(source) = source {
         let stop = catch_stop()?;
         let survey = cluster.survey().await;
@@ -154,7 +179,7 @@ pub async fn create<F: Future<Output = ()>>(
     Ok(())
 }
 
-async fn create_empty(cluster: &Cluster, name: &str, bytes: u64) -> Result<VolumeId> {
+async fn create_empty(cluster: &Cluster, name: &str, bytes: u64, is_unfinished: bool) -> Result<VolumeId> {
     ensure!(cluster.addresses.len() == 3, "a volume lives on three nodes: give exactly three with --nodes");
     let (answers, mut nodes) =
         (join_all(cluster.addresses.iter().map(|address| cluster.describe(address))).await, Vec::new());
@@ -179,7 +204,8 @@ async fn create_empty(cluster: &Cluster, name: &str, bytes: u64) -> Result<Volum
     let mut existing = nodes.iter().flat_map(|(_, info)| &info.replicas).flat_map(|replica| &replica.volume);
     ensure!(existing.all(|volume| volume.name != name), "there is already a volume named {name}");
 
-    let (volume, mut members) = (Identity { id: unique(), name: name.to_owned(), size: bytes }, Vec::new());
+    let volume = Identity { id: unique(), name: name.to_owned(), size: bytes, is_unfinished };
+    let mut members = Vec::new();
     let id = VolumeId { volume: volume.id };
     for (address, _) in &nodes {
         match cluster.node(address)?.reserve(volume.clone()).await {

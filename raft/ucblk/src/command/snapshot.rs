@@ -1,21 +1,24 @@
 //! `snapshot`: copies a volume as it was at one moment, while it is in use.
 
 use std::cmp::Reverse;
+use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use rustix::fs::{FlockOperation, flock};
+use rustix::io::Errno;
 use ucrpc::{Code, Streaming};
 
 use super::text::{say, size};
 use crate::cluster::{Cluster, Found, PATIENCE};
 use crate::proto::change::Kind;
-use crate::proto::{Change, Checksum, Identity, Patch, Proposal, Role, Run, SnapshotPart, SnapshotRequest};
+use crate::proto::{Change, Checksum, Identity, Patch, Proposal, Role, Run, SnapshotPart, SnapshotRequest, VolumeId};
 use crate::store::file::{blocking, sync_directory};
 
 /// The writes that a copy has under way, of up to 1 MiB each.
@@ -24,11 +27,21 @@ pub(super) const WRITES: usize = 32;
 /// A node that sends nothing for this long is given up.
 const STALLED: Duration = Duration::from_secs(120);
 
+/// The pause before a node is asked again that was sending too many other snapshots.
+const BUSY_PAUSE: Duration = Duration::from_secs(1);
+
 /// What a volume is copied to. It begins as all zeroes.
 pub(super) trait Target {
     async fn write(&self, run: Run) -> io::Result<()>;
     /// Makes it all zeroes again.
     async fn clear(&self) -> io::Result<()>;
+}
+
+/// Fails if the volume is unfinished, which the nodes of 768573b6 do not check themselves.
+pub(super) async fn check_source(cluster: &Cluster, found: &Found<'_>) -> Result<()> {
+    let info = cluster.leader(found)?.inspect(VolumeId { volume: found.volume.id }).timeout(PATIENCE).await;
+    let ownership = info.context("the volume has no leader")?.into_message().ownership.unwrap_or_default();
+    Ok(ownership.check_finished(&found.volume.name)?)
 }
 
 /// Copies from a follower, so that writers do not wait for the blocks that it sets aside. If one fails, the copy begins again at the next
@@ -38,7 +51,13 @@ pub(super) async fn copy(cluster: &Cluster, found: &Found<'_>, target: &impl Tar
     let mut sources = found.replicas.clone();
     sources.retain(|(.., info)| members.is_voter(info.replica) && info.role() != Role::Failed);
     sources.sort_by_key(|(.., info)| (info.is_stalled, info.role() == Role::Leader, Reverse(info.applied)));
-    for (address, _, info) in sources {
+
+    let mut sources: VecDeque<_> = sources.into_iter().map(|(address, _, info)| (address, info, false)).collect();
+    while let Some((address, info, was_busy)) = sources.pop_front() {
+        if was_busy {
+            tokio::time::sleep(BUSY_PAUSE).await;
+        }
+
         // This entry changes nothing. All answered writes come before it, and so does whatever the replica's image has from a transfer or
         // from before a restart, as long as its generation is the one that it has reported.
         let change = Some(Change { kind: Some(Kind::Checksum(Checksum::default())) });
@@ -52,6 +71,13 @@ pub(super) async fn copy(cluster: &Cluster, found: &Found<'_>, target: &impl Tar
                 let Some(failure) = receive(parts, size, target).await? else { return Ok(()) };
                 target.clear().await?;
                 failure
+            }
+            Err(status) if status.code() == Code::ELIMIT => {
+                if !was_busy {
+                    say(format!("{address} is busy with other snapshots"));
+                }
+                sources.push_back((address, info, true));
+                continue;
             }
             Err(status) if status.code() == Code::ENOMETHOD => anyhow::anyhow!("it needs an upgrade"),
             Err(status) => status.into(),
@@ -84,6 +110,30 @@ struct Draft {
     size: u64,
 }
 
+impl Draft {
+    /// A command locks its draft. So one without a lock is from a command that was killed, and is replaced.
+    fn create(path: &Path, size: u64) -> Result<Self> {
+        let lock = |file: &File| {
+            let locked = flock(file, FlockOperation::NonBlockingLockExclusive);
+            let has_name = file.metadata()?.nlink() > 0;
+            ensure!(locked != Err(Errno::WOULDBLOCK) && has_name, "another snapshot is writing it");
+            Ok(locked.is_ok())
+        };
+
+        if path.symlink_metadata().is_ok_and(|old| old.is_file()) {
+            let old = File::options().write(true).open(path)?;
+            // On a file system without locks, the user must remove it.
+            if lock(&old)? {
+                fs::remove_file(path)?;
+            }
+        }
+
+        let file = File::options().write(true).create_new(true).mode(0o600).open(path)?;
+        lock(&file)?;
+        Ok(Self { file: Arc::new(file), path: path.to_owned(), size })
+    }
+}
+
 impl Target for Draft {
     async fn write(&self, run: Run) -> io::Result<()> {
         let file = self.file.clone();
@@ -104,16 +154,16 @@ impl Drop for Draft {
 
 /// Writes a raw image to the new file `to`, which gets its name when it is complete and synced.
 pub async fn snapshot(cluster: &Cluster, name: &str, to: &Path, stop: impl Future<Output = ()>) -> Result<()> {
+    ensure!(to != Path::new("-"), "a snapshot cannot go to standard output; for a file of that name, write ./-");
     let is_new = || to.symlink_metadata().is_err();
     ensure!(is_new(), "{} exists; name a new file", to.display());
     let survey = cluster.survey().await.answered()?;
     let found = survey.find(name)?;
+    check_source(cluster, &found).await?;
     let mut path = to.as_os_str().to_owned();
     path.push(".unfinished");
     let path = PathBuf::from(path);
-    let file = File::options().write(true).create_new(true).mode(0o600).open(&path);
-    let file = Arc::new(file.with_context(|| format!("cannot create {}", path.display()))?);
-    let draft = Draft { file, path, size: found.volume.size };
+    let draft = Draft::create(&path, found.volume.size).with_context(|| format!("cannot create {}", path.display()))?;
     let cannot = || format!("cannot write {}", to.display());
     draft.clear().await.with_context(cannot)?;
     tokio::select! {

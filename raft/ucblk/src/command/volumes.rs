@@ -21,8 +21,8 @@ pub async fn list(cluster: &Cluster) -> Result<()> {
             0 => "none running".to_owned(),
             all => format!("{} of {all}", voters.into_iter().filter(is_up).count()),
         };
-        let owner =
-            best.ownership.filter(|ownership| ownership.is_open).map_or("-".to_owned(), |ownership| ownership.owner);
+        let owner = best.ownership.filter(|ownership| ownership.is_open || ownership.is_unfinished());
+        let owner = owner.map_or("-".to_owned(), |ownership| ownership.owner);
         let volume = &found.volume;
         [volume.name.clone(), format!("{:016x}", volume.id), size(volume.size), size(best.image_bytes), replicas, owner]
     });

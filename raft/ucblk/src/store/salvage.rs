@@ -1,7 +1,7 @@
 //! Makes a raw image from the files of one replica, without raft. It changes nothing in the node's directory.
 
-use std::fs::{self, DirBuilder};
-use std::io;
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Read};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
@@ -11,17 +11,18 @@ use super::directory::lock;
 use super::file::{at, list, sync_directory};
 use super::image::{Image, Rest};
 use super::log::BATCH_BYTES;
+use super::mark::Mark;
 use super::state;
 use super::sums::{Coverage, Sums};
-use super::wal::{Wal, check_files};
+use super::wal::Wal;
 use crate::machine::{Effect, Machine};
-use crate::proto::State;
+use crate::proto::{Identity, State};
 use crate::types::{MAX_IO, damaged};
 
 pub(crate) struct Salvaged {
     /// The entries that were applied after the checkpoint.
     pub(crate) entries: u64,
-    /// Why the image may be wrong: the log has lost its end, a transfer is unfinished, or a block is damaged.
+    /// Why the image may be wrong: the log has lost its end, a transfer or `create` is unfinished, or a block is damaged.
     pub(crate) loss: Option<io::Error>,
 }
 
@@ -65,10 +66,10 @@ pub(crate) fn salvage(directory: &Path, name: &str, to: &Path) -> io::Result<Sal
 }
 
 fn build(folder: &Path, state: State, draft: &Path) -> io::Result<Salvaged> {
-    let size = state.volume.map_or(0, |volume| volume.size);
+    let Identity { name, size, .. } = state.volume.unwrap_or_default();
     let mut machine = Machine::from(state.machine.unwrap_or_default());
     let first = machine.meta.last_log_id.next_index();
-    let wal = copy_log(folder, draft, first).map_err(|error| {
+    let (wal, tear) = copy_intact_log(folder, draft, first).map_err(|error| {
         let image = folder.join(format!("data.{}", state.image));
         damaged(format!("{error}; {} is a raw image, but may lack the writes since its checkpoint", image.display()))
     })?;
@@ -86,7 +87,8 @@ fn build(folder: &Path, state: State, draft: &Path) -> io::Result<Salvaged> {
             image.sync()?;
             let mixed = (next < state.patched_to.max(state.ahead_to))
                 .then(|| damaged("an unfinished transfer has overwritten parts of it"));
-            let loss = mixed.or_else(|| check_files(folder).and(sums).and(check_blocks(&image)).err());
+            let unfinished = machine.ownership.check_finished(&name).err();
+            let loss = mixed.or(unfinished).or(tear).or_else(|| sums.and(check_blocks(&image)).err());
             return Ok(Salvaged { entries: next - first, loss });
         }
         for entry in entries {
@@ -109,14 +111,52 @@ fn check_blocks(image: &Image) -> io::Result<()> {
     Ok(())
 }
 
-/// raft-log writes to a log that it opens. The copy has no mark, so a log that has lost its end gives what it has.
-fn copy_log(folder: &Path, draft: &Path, first: u64) -> io::Result<Wal> {
-    let [from, to] = [folder, draft].map(|folder| folder.join("log"));
-    fs::create_dir(&to).map_err(at(&to))?;
-    for name in list(&from)?.iter().filter(|name| name.ends_with(".wal")) {
-        fs::copy(from.join(name), to.join(name)).map_err(at(&from.join(name)))?;
+/// If the log has lost its end, or its newest file has a damaged record, it returns the log before that, and the error.
+fn copy_intact_log(folder: &Path, draft: &Path, first: u64) -> io::Result<(Wal, Option<io::Error>)> {
+    let log = folder.join("log");
+    let mut files: Vec<_> =
+        list(&log)?.iter().filter(|name| name.ends_with(".wal")).map(|name| log.join(name)).collect();
+    files.sort();
+    let error = match Mark::read(folder).and_then(|synced| copy_log(&files, u64::MAX, synced, draft, first)) {
+        Ok(wal) => return Ok((wal, None)),
+        Err(error) => error,
+    };
+
+    // raft-log drops a record that is cut off, but gives the place of a damaged one only as text. So this bisects.
+    let mut intact = 0;
+    let mut refused = files.last().and_then(|file| file.metadata().ok()).map_or(0, |file| file.len() + 1);
+    while refused - intact > 1 {
+        let middle = intact.midpoint(refused);
+        if copy_log(&files, middle, 0, draft, first).is_ok() {
+            intact = middle;
+        } else {
+            refused = middle;
+        }
     }
-    let wal = Wal::open(draft, MAX_IO)?;
+
+    match copy_log(&files, intact, 0, draft, first) {
+        Ok(wal) => Ok((wal, Some(damaged(format!("the end of the log is damaged, and was left out: {error}"))))),
+        Err(_) => Err(error),
+    }
+}
+
+/// raft-log writes to a log that it opens. The copy has up to `newest_bytes` of the last file, and must reach the offset `synced`.
+fn copy_log(files: &[PathBuf], newest_bytes: u64, synced: u64, draft: &Path, first: u64) -> io::Result<Wal> {
+    let folder = draft.join("replica");
+    if folder.exists() {
+        fs::remove_dir_all(&folder).map_err(at(&folder))?;
+    }
+
+    let log = folder.join("log");
+    fs::create_dir_all(&log).map_err(at(&log))?;
+    Mark::open(&folder)?.advance(synced)?;
+    for path in files {
+        let bytes = if Some(path) == files.last() { newest_bytes } else { u64::MAX };
+        let mut copy = File::create(log.join(path.file_name().unwrap_or_default())).map_err(at(&log))?;
+        File::open(path).and_then(|file| io::copy(&mut file.take(bytes), &mut copy)).map_err(at(path))?;
+    }
+
+    let wal = Wal::open(&folder, MAX_IO)?;
     if wal.purged().next_index() > first {
         return Err(damaged("the file `state` is older than the start of the log"));
     }

@@ -162,7 +162,7 @@ pub(super) fn write_piece(image: &Image, piece: &[u8]) -> io::Result<()> {
 
 impl Home {
     pub(crate) fn identity(&self, size: u64) -> Identity {
-        Identity { id: self.id, name: self.name.clone(), size }
+        Identity { id: self.id, name: self.name.clone(), size, is_unfinished: false }
     }
 
     /// Makes an empty image, which is deleted with its last reference unless it is kept. It blocks.

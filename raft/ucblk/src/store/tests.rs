@@ -35,7 +35,7 @@ use crate::types::{Command, Entry, LogId, Payload, Types, Vote};
 const FILE_BYTES: usize = 128 << 10;
 
 fn identity() -> Identity {
-    Identity { id: 1, name: "v".to_owned(), size: 8 << 20 }
+    Identity { id: 1, name: "v".to_owned(), size: 8 << 20, is_unfinished: false }
 }
 
 async fn open(folder: &Path) -> io::Result<(Log, Volume)> {
@@ -522,4 +522,20 @@ fn parsers_refuse_every_change_of_their_input() {
     for bytes in (0..5000).map(|_| mutated(&record)) {
         assert!(Stored::<Payload>::decode(&bytes[..]).is_err() || bytes[..12] == record[..12], "{bytes:?}");
     }
+}
+
+#[tokio::test]
+async fn a_volume_that_will_be_filled_is_no_source_even_before_it_is_opened() {
+    let folder = tempfile::tempdir().unwrap();
+    Volume::create(folder.path(), Identity { is_unfinished: true, ..identity() }).unwrap();
+    let mut volume = reopen(folder.path());
+    let generation = volume.live().image.generation();
+
+    // This is what 768573b6 has stored.
+    let open = Open { from: 0, epoch: 1, owner: "an unfinished `create` in process 7 on host".to_owned() };
+    for (index, kind) in [(0, Kind::Open(open)), (1, Kind::Close(proto::Close { epoch: 1 }))] {
+        assert!(volume.freeze(generation, identity().size).await.is_err());
+        apply(&mut volume, &[entry(id(1, index), kind, Vec::new())]).await;
+    }
+    assert!(volume.freeze(generation, identity().size).await.is_ok());
 }

@@ -27,7 +27,7 @@ use super::sums::{Coverage, Sum};
 use super::wal::Wal;
 use crate::machine::{Effect, Machine};
 use crate::pending::Pending;
-use crate::proto::{ChecksumReply, Identity, Patch, State};
+use crate::proto::{ChecksumReply, Identity, Ownership, Patch, State};
 use crate::types::{LogId, Types, damaged, unique, weight};
 
 /// The checksums that a replica remembers. `verify` asks for one at a time.
@@ -107,15 +107,24 @@ impl Live {
 
 impl Volume {
     /// Writes the files of an empty replica.
-    pub(crate) fn create(folder: &Path, volume: Identity) -> io::Result<()> {
+    pub(crate) fn create(folder: &Path, mut volume: Identity) -> io::Result<()> {
         Wal::create(folder)?;
         let image = Image::create(folder, 0, volume.size)?;
         image.keep(true);
         image.sync()?;
-        state::write(
-            folder,
-            &State { hashed: Some(volume.size), volume: Some(volume), replica: unique(), ..State::default() },
-        )
+
+        let mut machine = Machine::default();
+        if std::mem::take(&mut volume.is_unfinished) {
+            machine.ownership = Ownership::unfinished();
+        }
+        let state = State {
+            hashed: Some(volume.size),
+            volume: Some(volume),
+            replica: unique(),
+            machine: Some((&machine).into()),
+            ..State::default()
+        };
+        state::write(folder, &state)
     }
 
     /// The volume and the replica that a folder has, if its `state` can be read.
@@ -282,6 +291,7 @@ impl Volume {
                 return Err(io::Error::other("it has restarted, or its image was replaced or resized meanwhile"));
             }
             let home = volume.home();
+            volume.live().machine.ownership.check_finished(&home.name)?;
             let frozen = Arc::new(Frozen::new(image, home.new_image(size)?, File::open(&home.folder)?));
             let mut all = volume.0.frozen.lock().unwrap();
             all.retain(|other| other.strong_count() > 0);

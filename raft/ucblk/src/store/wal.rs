@@ -89,7 +89,7 @@ fn end_of_files(path: &Path) -> io::Result<u64> {
 }
 
 /// Fails if the files in a replica's folder end before its mark. It changes nothing.
-pub(super) fn check_files(folder: &Path) -> io::Result<()> {
+fn check_files(folder: &Path) -> io::Result<()> {
     let path = folder.join("log");
     check_end(&path, end_of_files(&path)?, Mark::read(folder)?)
 }

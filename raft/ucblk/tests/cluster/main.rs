@@ -113,6 +113,7 @@ fn main() -> ExitCode {
         tools::fio_and_qemu_verify_while_leaders_die,
         tools::qemu_and_libnbd_skip_the_holes,
         tools::ext4_stays_clean_while_leaders_die,
+        snapshots::only_a_raw_image_is_a_source,
         snapshots::ext4_under_fio_is_clean_after_its_journal,
         commands::tls_admits_only_certificates,
         resize::a_size_that_one_file_system_cannot_hold_stops_no_replica,

@@ -110,7 +110,7 @@ pub async fn a_snapshot_under_writes_is_a_state_that_the_volume_had() {
 }
 
 pub async fn files_and_volumes_stay_sparse_and_no_half_copy_stays() {
-    let bed = Bed::new("tcp", &format!("{PATIENT} --transfer-rate 1M")).with_volume("1T").await;
+    let mut bed = Bed::new("tcp", &format!("{PATIENT} --transfer-rate 1M")).with_volume("1T").await;
     let disk = bed.open().await;
     disk.write(900 << 30, filled(7, BLOCK)).await.unwrap();
     bed.becomes_well().await;
@@ -141,9 +141,37 @@ pub async fn files_and_volumes_stay_sparse_and_no_half_copy_stays() {
     }
     assert!(!bed.sh("ls").await.contains("half") && !bed.run("list").await.contains("half"));
     drop(begin(&bed, "create half --from-volume v").await);
-    bed.refuses("nbd half", "an unfinished `create`").await;
+    for line in ["nbd half", "nbd half --take-over", "snapshot half part", "create part --from-volume half"] {
+        bed.refuses(line, "only a part of its data, from an unfinished `create`").await;
+    }
+
+    let killed = begin(&bed, "snapshot v next").await;
+    bed.refuses("snapshot odd next", "another snapshot is writing it").await;
+    drop(killed);
+    bed.run("snapshot w next").await;
     let has_copies = async || bed.sh("ls node?/volumes/*/data.* | grep -v data.0 || :").await.contains("data");
     eventually("the nodes drop their copies", async || (!has_copies().await).then_some(())).await;
+    bed.kill(0);
+    bed.refuses("salvage node0 half part", "only a part of its data").await;
+}
+
+/// Needs QEMU's tools.
+pub async fn only_a_raw_image_is_a_source() {
+    let bed = Bed::new("tcp", PATIENT).with_volume("1M").await;
+    for format in ["qcow2", "qed", "vmdk", "vpc", "vhdx", "vdi"] {
+        bed.sh(&format!("qemu-img create -f {format} {format} 1M")).await;
+        bed.refuses(&format!("create w --from-file {format}"), "qemu-img convert").await;
+    }
+
+    bed.sh("gzip <vpc >gzip; tar -cf tar vpc; mkfifo pipe").await;
+    for (file, advice) in [("gzip", "gzip -d"), ("tar", "tar -x"), ("pipe", "nbdcopy"), ("/dev/urandom", "nbdcopy")] {
+        bed.refuses(&format!("create w 1M --from-file {file}"), advice).await;
+    }
+
+    bed.run("create w --from-file tar --raw").await;
+    bed.refuses("snapshot w -", "standard output").await;
+    bed.run("snapshot w ./-").await;
+    bed.sh("cmp tar ./-").await;
 }
 
 pub async fn a_node_refuses_an_image_that_may_be_ahead_and_too_many_snapshots() {
@@ -159,6 +187,20 @@ pub async fn a_node_refuses_an_image_that_may_be_ahead_and_too_many_snapshots() 
     let all = futures_util::future::join_all((0..5).map(|_| node.snapshot(request).into_future())).await;
     let refusals: Vec<_> = all.iter().filter_map(|opened| Some(opened.as_ref().err()?.code())).collect();
     assert_eq!(refusals, [Code::ELIMIT]);
+
+    // A command waits while all nodes are busy.
+    let mut others = Vec::new();
+    let cluster = bed.cluster();
+    for other in [1, 2].repeat(4) {
+        let request = SnapshotRequest { generation: bed.replica(other).await.generation, ..request };
+        others.push(cluster.node(&bed.address(other)).unwrap().snapshot(request).await.unwrap());
+    }
+    let free = async {
+        let refusals = || std::fs::read_to_string(bed.root.join("said")).unwrap_or_default().matches("is busy").count();
+        eventually("all nodes refuse", async || (refusals() == 3).then_some(())).await;
+        drop((all, others));
+    };
+    tokio::join!(begin(&bed, "snapshot v image"), free);
 }
 
 /// Needs root, nbdfuse and fio. The file system is mounted, so its journal is not empty.

@@ -150,3 +150,20 @@ fn a_lost_write_with_the_same_crc_is_noticed_before_the_migration_reaches_it() {
     mend(&image, 0, &[copy(&with_crc(3), false), copy(&with_crc(2), false)]);
     assert_eq!(image.read(0..4096).unwrap(), with_crc(2));
 }
+
+#[tokio::test]
+async fn salvage_applies_a_log_up_to_its_torn_record() {
+    let (root, folder, _) = in_directory();
+    let mut log = Log::open(&folder, FILE_BYTES).await.unwrap();
+    let file = folder.join("log/r-00_000_000_000_000_000_000.wal");
+    log.blocking_append([open_entry(), write(id(1, 1), 0, vec![1; 4096])]).await.unwrap();
+    let last_record = file.metadata().unwrap().len();
+    log.blocking_append([write(id(1, 2), 0, vec![2; 4096])]).await.unwrap();
+    log.close().await;
+
+    for start in [last_record + 2000, last_record] {
+        poke(&file, start, &vec![0; (file.metadata().unwrap().len() - start) as usize]);
+        assert!(loss(&root).contains("the end of the log is damaged"));
+        assert_eq!(std::fs::read(root.path().join("image")).unwrap()[..4096], [1; 4096]);
+    }
+}
