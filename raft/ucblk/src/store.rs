@@ -10,6 +10,7 @@
 //! volumes/ID/state     the last checkpoint
 //! ```
 
+mod changes;
 pub(crate) mod delta;
 pub(crate) mod directory;
 pub(crate) mod file;

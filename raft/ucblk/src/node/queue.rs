@@ -21,7 +21,7 @@ use ucrpc::{Code, Status};
 use ucrpc_openraft::{GroupNetwork, Network, PeerNetwork};
 
 use super::peers::Peers;
-use crate::proto::{HashReply, HashRequest};
+use crate::proto::{Empty, HashReply, HashRequest, ReplicaInfo};
 use crate::store::delta::Base;
 use crate::store::snapshot::Snapshot;
 use crate::store::volume::intake::MAX_HASHED;
@@ -69,11 +69,17 @@ impl Link {
             Err(status) if [Code::ENOMETHOD, Code::EIO].contains(&status.code()) => return Ok(None),
             reply => reply?.into_message(),
         };
+
+        // A restart takes `applied` back. It is asked for second, so that the replica then refuses the revision.
+        let replicas = self.peers.client(&self.address)?.describe(Empty {}).await?.into_message().replicas;
+        let info = replicas.into_iter().find(|info| info.volume.as_ref().is_some_and(|other| other.id == volume));
+        let ReplicaInfo { applied, lacking, .. } = info.unwrap_or_default();
+
         let ask = move |offset| {
             let reply = ask(offset, MAX_HASHED).into_future();
             reply.map(|reply| reply.map(|reply| reply.into_message()).map_err(std::io::Error::other)).boxed()
         };
-        Ok(Some(Base { revision, takes_damage, ask: Arc::new(ask) }))
+        Ok(Some(Base { revision, applied, lacks_room: lacking > 0, takes_damage, ask: Arc::new(ask) }))
     }
 }
 

@@ -11,6 +11,7 @@ use futures_util::future::BoxFuture;
 use ring::digest::{SHA256, digest};
 use tokio::task::JoinSet;
 
+use super::changes::Missed;
 use super::file::blocking;
 use super::image::{Image, Mismatch, PIECE};
 use super::sparse::BLOCK;
@@ -28,6 +29,10 @@ const UNKNOWN: Hash = [0xff; 16];
 pub(crate) struct Base {
     /// What its replica has reported before the first hash. That accepts patches only while it has not changed.
     pub(crate) revision: u64,
+    /// The number of entries that it has applied, at least, with this revision.
+    pub(crate) applied: u64,
+    /// The last transfer has filled its disk. So a first pass, which costs a comparison of its own, sends only the holes.
+    pub(crate) lacks_room: bool,
     /// See `HashReply::takes_damage`.
     pub(crate) takes_damage: bool,
     /// Asks for the hashes from an offset on.
@@ -83,17 +88,29 @@ pub(super) struct Differ {
     image: Arc<Image>,
     size: u64,
     base: Base,
+    missed: Missed,
+    sends_only_holes: bool,
     offset: u64,
     /// The hashes of the pieces below `known_to` that are not holes in the base.
     theirs: BTreeMap<u64, Bytes>,
     known_to: u64,
-    /// The call for the hashes from `known_to` on, so that both sides read at the same time.
+    /// The call for the next hashes after `known_to`, so that both sides read at the same time.
     asked: JoinSet<io::Result<HashReply>>,
 }
 
 impl Differ {
-    pub(super) fn new(image: Arc<Image>, size: u64, base: Base) -> Self {
-        Self { image, size, base, offset: 0, theirs: BTreeMap::new(), known_to: 0, asked: JoinSet::new() }
+    pub(super) fn new(image: Arc<Image>, size: u64, base: Base, missed: Missed) -> Self {
+        Self {
+            image,
+            size,
+            sends_only_holes: base.lacks_room,
+            base,
+            missed,
+            offset: 0,
+            theirs: BTreeMap::new(),
+            known_to: 0,
+            asked: JoinSet::new(),
+        }
     }
 
     async fn learn(&mut self) -> io::Result<()> {
@@ -108,15 +125,38 @@ impl Differ {
         }
         self.theirs = reply.pieces.into_iter().map(|piece| (piece.offset, piece.hashes)).collect();
         self.known_to = end;
-        if end < self.size {
-            self.asked.spawn((self.base.ask)(end));
+        let next = self.missed.next(end);
+        if next < self.size {
+            self.asked.spawn((self.base.ask)(next));
         }
         Ok(())
     }
 
-    /// The patch for the next piece that has data on either side. It is empty if they are equal.
+    /// The patch for the next piece that may differ and has data on either side. It is empty if they are equal.
     pub(super) async fn next(&mut self) -> io::Result<Option<Patch>> {
-        while self.offset < self.size {
+        if self.sends_only_holes {
+            if let Some(mut patch) = self.next_in_pass().await? {
+                patch.runs.retain(|run| run.hole > 0);
+                patch.damaged.clear();
+                return Ok(Some(patch));
+            }
+
+            // The second pass may get hashes from before the last holes have arrived. A block that looks equal by those has been
+            // written again during the transfer, so the log has it.
+            self.sends_only_holes = false;
+            self.offset = 0;
+            self.known_to = 0;
+            self.asked = JoinSet::new();
+        }
+        self.next_in_pass().await
+    }
+
+    async fn next_in_pass(&mut self) -> io::Result<Option<Patch>> {
+        loop {
+            self.offset = self.missed.next(self.offset);
+            if self.offset >= self.size {
+                break;
+            }
             if self.offset >= self.known_to {
                 self.learn().await?;
             }
@@ -125,6 +165,10 @@ impl Differ {
             let offset = self.theirs.range(from..).next().map_or(own, |(theirs, _)| own.min(*theirs));
             if offset >= self.known_to.min(self.size) {
                 self.offset = self.known_to;
+                continue;
+            }
+            if offset > from {
+                self.offset = offset;
                 continue;
             }
             self.offset = offset + PIECE;

@@ -16,6 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::changes::Changes;
 use super::delta::Base;
 use super::image::{Image, Rest};
 use super::sparse::{is_zero, runs};
@@ -40,6 +41,7 @@ pub(crate) struct Home {
     pub(crate) name: String,
     pub(super) folder: PathBuf,
     pub(super) shared: Arc<Transfers>,
+    pub(super) changes: Mutex<Changes>,
     /// The highest N of a file `data.N` so far.
     pub(super) last_image: AtomicU64,
     /// Snapshots that have begun to arrive.

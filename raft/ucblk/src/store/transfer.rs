@@ -162,7 +162,10 @@ impl SnapshotData for Snapshot {
             ..State::default()
         };
         let rest = match base {
-            Some(base) => patches(Differ::new(image, size, base), home),
+            Some(base) => {
+                let missed = home.changes.lock().unwrap().since(base.applied);
+                patches(Differ::new(image, size, base, missed), home)
+            }
             None => whole(Cutter::new(image, size), home),
         };
         stream::iter([Ok(state::encode(&first).into())]).chain(rest).boxed()

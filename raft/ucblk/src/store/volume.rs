@@ -16,6 +16,7 @@ use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf, StoredMembershipO
 use openraft::{LogIdOptionExt, RaftSnapshotBuilder};
 use tokio::sync::Semaphore;
 
+use super::changes::Changes;
 use super::file::{at, blocking, list, sync_directory};
 use super::frozen::Frozen;
 use super::image::{Image, PIECE, Rest, Synced};
@@ -145,6 +146,7 @@ impl Volume {
             name: volume.name,
             folder,
             shared,
+            changes: Changes::new(volume.size, machine.meta.last_log_id.next_index()).into(),
             last_image,
             lacking: 0.into(),
             transfers: 0.into(),
@@ -325,6 +327,10 @@ impl Volume {
     fn carry_out(&self, effects: Vec<(LogId, Effect)>) -> io::Result<()> {
         let _access = self.0.accesses.begin();
         let _open = self.may_apply()?;
+        let mut changes = self.home().changes.lock().unwrap();
+        effects.iter().for_each(|(id, effect)| changes.note(id.index, effect));
+        drop(changes);
+
         let mut live = self.live();
         live.revise();
         let rest = |id| if Some(id) <= live.replays_to { Rest::Trusted } else { Rest::Checked };
@@ -383,6 +389,7 @@ impl Volume {
             live.complete_to = 0;
         }
         if is_received {
+            *home.changes.lock().unwrap() = Changes::new(live.image.size(), machine.meta.last_log_id.next_index());
             (live.machine, live.unsaved_bytes) = (machine.clone(), 0);
         }
         live.saved = machine;

@@ -34,11 +34,12 @@ fn patches_for(checkpoint: &Checkpoint, base: Base) -> ucrpc_openraft::Pieces {
 async fn base(receiver: &Volume) -> Base {
     let receiver = receiver.clone();
     let revision = receiver.hashes(HashRequest::default()).await.unwrap().revision;
+    let applied = receiver.live().machine.meta.last_log_id.map_or(0, |id| id.index + 1);
     let ask = move |offset| {
         let receiver = receiver.clone();
         async move { receiver.hashes(HashRequest { volume: 1, offset, pieces: 3 }).await }.boxed()
     };
-    Base { revision, takes_damage: true, ask: Arc::new(ask) }
+    Base { revision, applied, lacks_room: false, takes_damage: true, ask: Arc::new(ask) }
 }
 
 async fn cut_off(checkpoint: &Checkpoint, receiver: &Volume, pieces: usize) {
@@ -130,7 +131,8 @@ async fn only_blocks_that_differ_are_sent_also_if_their_crcs_are_equal() {
     [80, 8000].into_iter().for_each(|at| sums.write_all_at(b"rot", at).unwrap());
     let sent = checkpoint(&mut sender).await;
     let generation = receiver.live().image.generation();
-    let received = Snapshot::from_pieces(&receiver, patches(&sent, &receiver).await).await.unwrap();
+    let everything = Base { applied: 0, ..base(&receiver).await };
+    let received = Snapshot::from_pieces(&receiver, patches_for(&sent, everything)).await.unwrap();
     receiver.install_snapshot(&sent.meta, received).await.unwrap();
     assert_eq!(receiver.home().received.load(std::sync::atomic::Ordering::Relaxed) / 4096, 3);
     assert_ne!(receiver.live().image.generation(), generation);
@@ -190,4 +192,47 @@ async fn a_transfer_passes_damage_on_unless_the_receiver_would_ignore_that() {
     let is_taken = |damaged| Patch::unseal(1 << 20, &Patch { runs: Vec::new(), damaged }.seal()).is_ok();
     assert!(is_taken((0..1 << 20).step_by(4096).collect()));
     assert!(![vec![1], vec![1 << 20], vec![0; 257]].into_iter().any(is_taken));
+}
+
+/// Returns the patches that were sent.
+async fn transfer(sender: &mut Volume, receiver: &mut Volume, lacks_room: bool) -> Vec<Patch> {
+    let sent = checkpoint(sender).await;
+    let pieces: Vec<_> = patches_for(&sent, Base { lacks_room, ..base(receiver).await }).try_collect().await.unwrap();
+    let received = Snapshot::from_pieces(receiver, stream::iter(pieces.clone()).map(Ok).boxed()).await.unwrap();
+    receiver.install_snapshot(&sent.meta, received).await.unwrap();
+    assert_equal(sender, receiver).await;
+    pieces[1..].iter().map(|piece| Patch::unseal(identity().size, piece).unwrap()).collect()
+}
+
+#[tokio::test]
+async fn a_transfer_compares_only_what_has_changed_as_far_as_the_sender_knows() {
+    let entries = entries(4);
+    let (folder, mut sender) = with_entries(&entries[..50]).await;
+    let (_b, mut receiver) = with_entries(&entries[..50]).await;
+    let (_c, mut third) = with_entries(&entries[..50]).await;
+    for change in entries[50..56].chunks(1) {
+        apply(&mut sender, change).await;
+        assert!(transfer(&mut sender, &mut receiver, false).await.len() <= 2);
+    }
+
+    // A replica knows nothing of the entries that it has got by a transfer, or before a restart.
+    transfer(&mut receiver, &mut third, false).await;
+    apply(&mut sender, &entries[56..60]).await;
+    checkpoint(&mut sender).await;
+    transfer(&mut reopen(folder.path()), &mut receiver, false).await;
+}
+
+#[tokio::test]
+async fn a_receiver_without_room_gets_the_holes_first() {
+    let trim = Kind::Write(Write { epoch: 1, number: 2, done: 2, offset: 7 << 20, zeroes: 1 << 20 });
+    let entries = [
+        open_entry(),
+        write(id(1, 1), 7 << 20, vec![1; 9]),
+        entry(id(1, 2), trim, vec![]),
+        write(id(1, 3), 0, vec![2]),
+    ];
+    let (_a, mut sender) = with_entries(&entries).await;
+    let (_b, mut receiver) = with_entries(&entries[..2]).await;
+    let first = transfer(&mut sender, &mut receiver, true).await.into_iter().flat_map(|patch| patch.runs).next();
+    assert_eq!(first.unwrap().hole, 4096);
 }
