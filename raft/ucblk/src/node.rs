@@ -7,6 +7,7 @@ mod guard;
 mod host;
 pub(crate) mod pages;
 mod peers;
+mod probe;
 mod queue;
 mod replica;
 mod replicas;
@@ -56,7 +57,12 @@ pub async fn serve(options: ServeOptions, access: Access, stop: impl Future<Outp
                 options.dir.display(),
                 server.address()
             );
-            tokio::select! { () = stop => {}, () = chores::run(&replicas) => {}, () = scrub::run(&replicas) => {} }
+            tokio::select! {
+                () = stop => {}
+                () = chores::run(&replicas) => {}
+                () = scrub::run(&replicas) => {}
+                () = replicas.host.probe.run(&options.dir) => {}
+            }
             replicas.hand_over().await;
             server.shutdown(GRACE).await;
             Ok(())

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! node                 the format, the cluster's name and the node's id, as text
+//! probe                synced every few seconds, and never read
 //! volumes/ID/log/      raft-log's files
 //! volumes/ID/log.end   how far the log has been synced
 //! volumes/ID/data.N    the raw, sparse image

@@ -79,6 +79,7 @@ fn print(cluster: &Cluster, survey: &Survey, earlier: &BTreeMap<u64, u64>) -> Op
     }
     let summary = summary(survey, &volumes, troubles.len());
     let mut remarks = troubles;
+    remarks.extend(failing_disks(survey));
     remarks.extend(survey.volumes().iter().filter_map(wait));
     remarks.extend(cluster.addresses.iter().filter(|address| is_unused(survey, address)).map(|address| {
         format!("{address} is a member of no volume that the other nodes know, so it may be taken out of --nodes")
@@ -100,6 +101,7 @@ fn summary(survey: &Survey, volumes: &[Health], troubles: usize) -> Option<Strin
         having(Health::NoLeader, "volumes without a leader that answers"),
         having(Health::Degraded, "volumes degraded but with a quorum"),
         share(silent, silent + survey.nodes().len(), "nodes not answering"),
+        share(failing_disks(survey).len(), survey.nodes().len(), "disks failing"),
         (troubles > 0).then(|| format!("{troubles} of the links and disks cut or full")),
     ];
     let counts: Vec<_> = counts.into_iter().flatten().collect();
@@ -140,6 +142,11 @@ fn troubles(survey: &Survey, address: &str, info: &NodeInfo) -> Vec<String> {
         .map(|peer| format!("{address} cannot reach {peer}"));
     let is_full = info.room == Some(0) && !info.replicas.is_empty();
     cuts.chain(is_full.then(|| format!("{address} has no room for new data"))).collect()
+}
+
+fn failing_disks(survey: &Survey) -> Vec<String> {
+    let failing = survey.nodes().into_iter().filter(|(_, info)| !info.disk_failure.is_empty());
+    failing.map(|(address, info)| format!("the disk of {address} fails: {}", info.disk_failure)).collect()
 }
 
 fn wait(found: &Found<'_>) -> Option<String> {

@@ -23,6 +23,7 @@ pub(super) async fn run(replicas: &Replicas) {
         drop(running);
         replicas.host.space.look().await;
         replicas.restart_after_full_disk().await;
+        replicas.lengthen_elections().await;
         spread_leaders(replicas).await;
         tokio::time::sleep(PERIOD).await;
     }

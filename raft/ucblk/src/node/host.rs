@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tokio::sync::Semaphore;
 
 use super::peers::Peers;
+use super::probe::Probe;
 use super::queue::QueuedNetwork;
 use super::settings::Settings;
 use super::space::Space;
@@ -17,5 +18,6 @@ pub(super) struct Host {
     /// A permit for each snapshot that a client is reading.
     pub(super) snapshots: Arc<Semaphore>,
     pub(super) peers: Arc<Peers>,
+    pub(super) probe: Probe,
     pub(super) space: Space,
 }

@@ -1,6 +1,7 @@
 //! One replica: a member of a volume's raft group, and what it does as the leader.
 
 mod balance;
+mod elections;
 mod health;
 mod idleness;
 pub(super) mod repair;
@@ -54,6 +55,7 @@ pub(super) struct Replica {
     log: Log,
     host: Arc<Host>,
     rest: idleness::Rest,
+    elections: Mutex<elections::Elections>,
     confirmations: Rounds,
     writes: Semaphore,
     is_slowed: AtomicBool,
@@ -73,14 +75,14 @@ fn address(peer: &Peer) -> String {
 
 impl Replica {
     /// The caller starts its [`upkeep::Upkeep`].
-    pub(super) async fn open(folder: PathBuf, id: u64, host: Arc<Host>) -> io::Result<Self> {
+    pub(super) async fn open(folder: PathBuf, id: u64, host: Arc<Host>, election_timeout: u64) -> io::Result<Self> {
         let Host { settings, network, .. } = &*host;
         let transfers = host.transfers.clone();
         // A client's requests must not wait for longer than their timeout, so there is a least rate.
         let (slow, path) = (Pace::new((settings.transfer_rate / 16).max(4 << 20)), folder.clone());
         let volume = blocking(move || Volume::open(&path, id, transfers)).await?;
         let (log, whole) = (Log::open(&folder, settings.log_file_bytes()).await?, volume.clone());
-        let config = Arc::new(settings.raft().validate().map_err(io::Error::other)?);
+        let config = Arc::new(settings.raft(election_timeout).validate().map_err(io::Error::other)?);
         let started = async {
             let checkpoint = volume.live().machine.meta.last_log_id;
             volume.live().replays_to = log.last();
@@ -103,6 +105,7 @@ impl Replica {
             log,
             host,
             rest: idleness::Rest::default(),
+            elections: Mutex::default(),
             confirmations: Rounds::default(),
             writes: Semaphore::new(WRITE_BYTES),
             is_slowed: false.into(),
@@ -121,6 +124,11 @@ impl Replica {
 
     pub(super) fn identity(&self) -> Identity {
         self.volume.home().identity(self.volume.size())
+    }
+
+    /// Call it about once a second. It returns a longer election timeout if this one is too short.
+    pub(super) fn longer_election_timeout(&self) -> Option<u64> {
+        self.elections.lock().unwrap().review(&self.metrics(), self.raft.config().election_timeout_min)
     }
 
     pub(super) fn name(&self) -> &str {
@@ -266,8 +274,10 @@ impl Replica {
         if self.raft.is_leader() {
             self.log.has_room().await;
         }
+        // Boxed, so that the future of each write stays small.
+        let is_overwrite = || Box::pin(self.is_overwrite(&command));
         let _admitted = match self.raft.is_leader() && !command.data.is_empty() {
-            true => Some(self.host.space.admit(len as u64, &self.log, || self.other_voters()).await?),
+            true => Some(self.host.space.admit(len as u64, &self.log, || self.other_voters(), is_overwrite).await?),
             false => None,
         };
         self.raft
@@ -275,6 +285,12 @@ impl Replica {
             .await
             .map(|response| response.data)
             .map_err(|error| redirect_write(error, address))
+    }
+
+    async fn is_overwrite(&self, command: &Command) -> bool {
+        let Some(Kind::Write(write)) = &command.change.kind else { return false };
+        let range = write.offset..write.offset + command.data.len() as u64;
+        self.volume.is_allocated(range).await.unwrap_or(false)
     }
 
     /// The image is compared only if the entry was proposed after the image was opened. An earlier entry may find later writes in it.

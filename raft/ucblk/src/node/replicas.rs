@@ -13,6 +13,7 @@ use ucrpc_openraft::{Groups, Network};
 
 use super::host::Host;
 use super::peers::Peers;
+use super::probe::Probe;
 use super::queue::QueuedNetwork;
 use super::replica::Replica;
 use super::replica::upkeep::Upkeep;
@@ -112,6 +113,7 @@ impl Replicas {
             transfers: Arc::new(Transfers::new(settings.transfer_rate)),
             snapshots: Arc::new(tokio::sync::Semaphore::new(MAX_SNAPSHOTS)),
             space: Space::new(directory.clone(), peers.clone()),
+            probe: Probe::default(),
             peers,
             settings,
         });
@@ -129,8 +131,12 @@ impl Replicas {
     }
 
     async fn start(&self, id: u64) -> io::Result<u64> {
+        self.start_with(id, self.host.settings.election_timeout).await
+    }
+
+    async fn start_with(&self, id: u64, election_timeout: u64) -> io::Result<u64> {
         let folder = self.directory.folder(id);
-        let opened = Replica::open(folder.clone(), id, self.host.clone()).await.map(Arc::new);
+        let opened = Replica::open(folder.clone(), id, self.host.clone(), election_timeout).await.map(Arc::new);
         let slot = match &opened {
             Ok(replica) => {
                 self.groups.insert(id, replica.raft.clone(), replica.volume.clone());
@@ -232,6 +238,25 @@ impl Replicas {
                 Err(error) => tracing::error!("a replica stays unused: {error}"),
             }
         }
+    }
+
+    /// Opens the replicas whose elections keep failing again, because openraft cannot change its timeouts while it runs.
+    pub(super) async fn lengthen_elections(&self) {
+        let _changing = self.changing.lock().await;
+        let lengthen = |replica: Arc<Replica>| async move {
+            let Some(timeout) = replica.longer_election_timeout() else { return };
+            tracing::warn!(
+                "elections of {} keep failing, probably because a disk syncs slowly, so their timeout is now {timeout} ms; \
+                 consider a higher --election-timeout",
+                replica.name()
+            );
+
+            replica.close().await;
+            if let Err(error) = self.start_with(replica.identity().id, timeout).await {
+                tracing::error!("a replica stays unused: {error}");
+            }
+        };
+        join_all(self.running().into_iter().map(lengthen)).await;
     }
 
     /// Prepares a stop.

@@ -52,6 +52,8 @@ impl node_server::Node for Service {
             connections: connections.iter().map(|connection| connection.transport.to_string()).collect(),
             peer_calls: self.peer_calls.load(Ordering::Relaxed),
             room: Some(self.replicas.directory.room().bytes),
+            overwrite_room: self.replicas.directory.room().for_overwrites,
+            disk_failure: self.replicas.host.probe.failure().unwrap_or_default(),
             unreachable: self.replicas.host.peers.unreachable(),
         })
     }

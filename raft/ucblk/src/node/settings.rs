@@ -55,11 +55,12 @@ impl Settings {
         (self.checkpoint / 8).min(32 << 20) as usize
     }
 
-    pub(super) fn raft(&self) -> Config {
+    /// A replica may need a longer `election_timeout` than the configured one. Its heartbeats stay as frequent as the others expect.
+    pub(super) fn raft(&self, election_timeout: u64) -> Config {
         Config {
             cluster_name: self.cluster.clone(),
-            election_timeout_min: self.election_timeout,
-            election_timeout_max: 2 * self.election_timeout,
+            election_timeout_min: election_timeout,
+            election_timeout_max: 2 * election_timeout,
             heartbeat_interval: self.election_timeout / 3,
             // A node that returns then disturbs no leader.
             enable_pre_vote: Some(true),

@@ -105,26 +105,35 @@ impl Space {
         self.admitted.load(Relaxed).saturating_sub(self.seen.load(Relaxed)).saturating_mul(COST)
     }
 
-    fn disk_of(&self, (replica, peer): &(u64, Peer)) -> Option<Disk> {
+    fn disk_of(&self, (replica, peer): &(u64, Peer), is_overwrite: bool) -> Option<Disk> {
         self.peers.replica(&peer.address, *replica).filter(|info| info.role() != Role::Failed)?;
         let node = self.peers.node(&peer.address)?;
         let logs = node.replicas.iter().map(|info| releasable(info.log_bytes)).fold(0, u64::saturating_add);
         // A node of 89063b0 does not report its room.
-        Some(Disk { room: node.room.unwrap_or(u64::MAX), logs })
+        let room = node.room.unwrap_or(u64::MAX);
+        Some(Disk { room: if is_overwrite { room.max(node.overwrite_room) } else { room }, logs })
     }
 
-    /// `others` returns the volume's other voters. It is called only if some disk is nearly full.
-    pub(super) async fn admit(
+    /// `others` returns the volume's other voters, and `is_overwrite` tells if the write's blocks are allocated. Both are
+    /// called only if some disk is nearly full.
+    pub(super) async fn admit<F: Future<Output = bool>>(
         &self,
         bytes: u64,
         log: &Log,
         others: impl Fn() -> Vec<(u64, Peer)>,
+        is_overwrite: impl FnOnce() -> F,
     ) -> Result<Admitted<'_>, Status> {
+        let is_close = || self.least.load(Relaxed) <= self.spent();
+        let is_overwrite = is_close() && is_overwrite().await;
+
         let mut first_look: Option<Instant> = None;
-        while self.least.load(Relaxed) <= self.spent() {
+        while is_close() {
             let others = others();
-            let own = Disk { room: self.directory.room().bytes, logs: releasable(log.bytes()) };
-            let disks: Vec<_> = others.iter().map(|voter| self.disk_of(voter)).chain([Some(own)]).collect();
+            let room = self.directory.room();
+            let room = if is_overwrite { room.for_overwrites } else { room.bytes };
+            let own = Disk { room, logs: releasable(log.bytes()) };
+            let disks: Vec<_> =
+                others.iter().map(|voter| self.disk_of(voter, is_overwrite)).chain([Some(own)]).collect();
             match judge(&disks, self.spent(), first_look.is_none_or(|at| at.elapsed() < RELEASE_TIME)) {
                 Verdict::Fits => break,
                 _ if first_look.is_none() => {}

@@ -428,11 +428,15 @@ impl Image {
         Ok(start..self.data.seek(SeekFrom::Hole(start))?)
     }
 
-    /// Tells of each block of `data`, which was read at `offset`, whether it is a hole.
-    pub(super) fn holes(&self, offset: u64, data: &[u8]) -> io::Result<Vec<bool>> {
+    fn finds_holes(&self) -> bool {
         let is_dense = || self.allocated() >= self.size();
         let has_hole = || self.data.seek(SeekFrom::Hole(0)).is_ok_and(|hole| hole < self.size());
-        let finds_holes = *self.finds_holes.get_or_init(|| is_dense() || has_hole());
+        *self.finds_holes.get_or_init(|| is_dense() || has_hole())
+    }
+
+    /// Tells of each block of `data`, which was read at `offset`, whether it is a hole.
+    pub(super) fn holes(&self, offset: u64, data: &[u8]) -> io::Result<Vec<bool>> {
+        let finds_holes = self.finds_holes();
         let mut next_data = 0;
         let is_hole = |(at, block): (u64, &[u8])| {
             if !is_zero(block) || !finds_holes {
@@ -444,6 +448,16 @@ impl Image {
             Ok(next_data >= at + block.len() as u64)
         };
         (offset..).step_by(BLOCK).zip(data.chunks(BLOCK)).map(is_hole).collect()
+    }
+
+    /// Looks at each block, because finding the next hole is slow in a large file.
+    pub(super) fn is_allocated(&self, range: Range<u64>) -> io::Result<bool> {
+        for block in self.data.widen(&range).step_by(BLOCK) {
+            if self.data.seek(SeekFrom::Data(block))? >= self.size().min(block + BLOCK_BYTES) {
+                return Ok(false);
+            }
+        }
+        Ok(self.finds_holes())
     }
 
     /// The lengths of up to `most` holes and allocated ranges in turn. The first is a hole, which does not count if it is empty.

@@ -283,6 +283,11 @@ impl Volume {
         Ok(lengths.into_iter().flat_map(|len| (len as u32).to_le_bytes()).collect())
     }
 
+    pub(crate) async fn is_allocated(&self, range: Range<u64>) -> io::Result<bool> {
+        let image = self.live().image.clone();
+        self.access(move || image.is_allocated(range)).await
+    }
+
     /// Keeps the image as it is between two batches, if it has this generation and this size.
     pub(crate) async fn freeze(&self, generation: u64, size: u64) -> io::Result<Arc<Frozen>> {
         let volume = self.clone();

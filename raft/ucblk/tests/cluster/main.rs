@@ -109,6 +109,8 @@ fn main() -> ExitCode {
         files::a_full_disk_stops_one_replica,
         syncs::no_write_is_answered_without_a_sync,
         syncs::a_checkpoint_syncs_before_it_renames,
+        syncs::status_notices_a_dead_disk_below_a_quiet_volume,
+        syncs::slow_disks_elect_a_leader,
         syncs::a_slow_disk_causes_no_election,
         tools::fio_and_qemu_verify_while_leaders_die,
         tools::qemu_and_libnbd_skip_the_holes,

@@ -145,7 +145,7 @@ pub async fn a_leader_whose_disk_hangs_hands_over() {
 
 /// Needs root.
 pub async fn full_disks_refuse_only_new_data() {
-    let mut bed = Bed::new("tcp", "--checkpoint 4M");
+    let mut bed = Bed::new("tcp", "--election-timeout 1000 --checkpoint 4M");
     let _mounts = on_own_disks(&bed, "mount -t tmpfs -o size=64M tmpfs $d").await;
     bed.start_all().await;
     bed.run("create v 1G").await;
@@ -159,6 +159,17 @@ pub async fn full_disks_refuse_only_new_data() {
     for (at, _) in (0..).zip(&results).filter(|(_, result)| result.is_ok()) {
         assert_eq!(read(&disk, at << 8).await.unwrap(), at + 1);
     }
+
+    // Overwrites go on, also when their log is larger than the part of the reserve that it may take.
+    let mut next = 100;
+    while disk.write(next << 20, filled(1, 1 << 18)).await.is_ok() {
+        next += 1;
+    }
+    let allocated = results.iter().position(Result::is_ok).unwrap() as u64;
+    for value in 0..12 {
+        disk.write(allocated << 20, filled(value, 1 << 18)).await.unwrap();
+    }
+
     disk.zero(0, 1 << 30).await.unwrap();
     eventually("there is room again", async || write(&disk, 0, 1).await.ok()).await;
     bed.becomes_well().await;

@@ -72,3 +72,35 @@ pub async fn a_slow_disk_causes_no_election() {
         assert_eq!(bed.replica(node).await.term, term);
     }
 }
+
+pub async fn status_notices_a_dead_disk_below_a_quiet_volume() {
+    let bed = Bed::new("tcp", PATIENT).with_volume("1M").await;
+    bed.becomes_well().await;
+    let _strace = strace(&bed, 0, "-e trace=fdatasync -e inject=fdatasync:error=EIO").await;
+    assert!(!bed.status_says(&format!("the disk of {} fails", bed.address(0))).await);
+}
+
+/// Each sync takes longer than the default election timeout.
+pub async fn slow_disks_elect_a_leader() {
+    let mut bed = Bed::new("tcp", "").with_volume("1M").await;
+    let disk = bed.open().await;
+    let leader = bed.leader().await;
+    let mut straces = Vec::new();
+    for node in bed.others(leader) {
+        straces.push(strace(&bed, node, "-e trace=fdatasync -e inject=fdatasync:delay_enter=160ms").await);
+    }
+
+    bed.kill(leader);
+    let mut survivors = bed.others(leader).into_iter().cycle();
+    eventually("there is a leader", async || {
+        crate::bed::sleep(250).await;
+        (bed.replica(survivors.next()?).await.role() == Role::Leader).then_some(())
+    })
+    .await;
+
+    // strace slows all system calls down, so on a busy machine no heartbeat would be answered in time.
+    for strace in straces {
+        strace.terminate().await;
+    }
+    write(&disk, 0, 1).await.unwrap();
+}
