@@ -95,6 +95,15 @@ use self::{
     visit::{Alive, Visit},
 };
 
+/// What our other crates need. It may change in any release.
+#[doc(hidden)]
+pub mod __private {
+    /// Lets `append` add metrics to `/metrics`, in the text format of Prometheus. It must not block.
+    pub fn append_metrics(http: &crate::Http, append: impl Fn(&mut String) + Send + 'static) {
+        http.latest.set_appendix(Box::new(append));
+    }
+}
+
 /// The longest headers of a request, bytes.
 const HEADERS: usize = 16 << 10;
 

@@ -273,13 +273,32 @@ pub(crate) enum Names {
 
 /// The latest texts for Prometheus, and when they were written.
 #[derive(Default)]
-pub(crate) struct Latest(Mutex<BTreeMap<Names, (Instant, Bytes)>>);
+pub(crate) struct Latest {
+    texts: Mutex<BTreeMap<Names, (Instant, Bytes)>>,
+    appendix: Mutex<Option<Appendix>>,
+}
+
+/// Appends a program's own metrics to the text.
+type Appendix = Box<dyn Fn(&mut String) + Send>;
 
 impl Latest {
+    pub(crate) fn set_appendix(&self, appendix: Appendix) {
+        *self.appendix.lock() = Some(appendix);
+    }
+
     pub(crate) fn get(&self, server: &Monitor, channels: &[(String, Channel)], names: Names) -> Bytes {
-        let mut latest = self.0.lock();
+        let write = || {
+            let began = Instant::now();
+            let mut text = prometheus(server, channels, names);
+            if let (Names::Ucrpc, Some(append)) = (names, &*self.appendix.lock()) {
+                append(&mut text);
+            }
+            (began, text.into())
+        };
+
+        let mut latest = self.texts.lock();
         latest.retain(|_, (at, _)| at.elapsed() < FRESH);
-        latest.entry(names).or_insert_with(|| (Instant::now(), prometheus(server, channels, names).into())).1.clone()
+        latest.entry(names).or_insert_with(write).1.clone()
     }
 }
 

@@ -5,6 +5,7 @@
 mod chores;
 mod guard;
 mod host;
+mod metrics;
 pub(crate) mod pages;
 mod peers;
 mod probe;
@@ -43,7 +44,14 @@ pub async fn serve(options: ServeOptions, access: Access, stop: impl Future<Outp
     let replicas = Arc::new(Replicas::open(&options.dir, options.settings, to_peers).await?);
     let service = Arc::new(Service::new(replicas.clone(), guard.peer_calls()));
 
-    let mut server = guard.protect(Server::builder().listen(&options.listen), replicas.raft_service());
+    let observed = Arc::downgrade(&replicas);
+    let metrics = move |text: &mut String| {
+        if let Some(replicas) = observed.upgrade() {
+            metrics::append(&replicas, text);
+        }
+    };
+
+    let mut server = guard.protect(Server::builder().listen(&options.listen), replicas.raft_service(), metrics);
     server = server.service(NodeServer::from_arc(service.clone())).service(VolumeServer::from_arc(service.clone()));
     server = access.tls.into_iter().fold(server, |server, tls| server.tls(tls));
     server = access.dispatcher.into_iter().fold(server, |server, dispatcher| server.on(dispatcher));

@@ -45,9 +45,14 @@ impl Guard {
     }
 
     /// Adds the check of tokens to a server, the pages, and the raft service, which only nodes may call.
-    pub(super) fn protect(self, server: ServerBuilder, raft: impl Service) -> ServerBuilder {
+    pub(super) fn protect(
+        self,
+        server: ServerBuilder,
+        raft: impl Service,
+        metrics: impl Fn(&mut String) + Send + 'static,
+    ) -> ServerBuilder {
         let Self { node_token, client_token, peer_calls } = self;
-        let server = server.protocol(Pages::new(client_token.clone())).measure_latency(true);
+        let server = server.protocol(Pages::new(client_token.clone(), metrics)).measure_latency(true);
         server.service(raft.with_interceptor(OnlyNodes(peer_calls))).authenticate(move |token| {
             let is = |expected: &Bytes| bool::from(token.ct_eq(expected));
             match &client_token {

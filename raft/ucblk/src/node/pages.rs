@@ -28,8 +28,10 @@ pub(super) struct Pages {
 
 impl Pages {
     /// Without a token, whoever can connect gets them.
-    pub(super) fn new(token: Option<Bytes>) -> Self {
-        Self { http: Http::new().max_connections(MAX_CONNECTIONS), token }
+    pub(super) fn new(token: Option<Bytes>, metrics: impl Fn(&mut String) + Send + 'static) -> Self {
+        let http = Http::new().max_connections(MAX_CONNECTIONS);
+        ucrpc_http::__private::append_metrics(&http, metrics);
+        Self { http, token }
     }
 }
 

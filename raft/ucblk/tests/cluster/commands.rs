@@ -286,6 +286,31 @@ pub async fn pages_need_what_calls_need() {
     assert_eq!(get(&bed, &[("/health", &longest), ("/metrics", "")]).await.matches("200 OK").count(), 1);
 }
 
+/// Needs promtool.
+pub async fn metrics_show_a_lost_replica_and_a_lost_quorum() {
+    let mut bed = Bed::new("tcp", "--election-timeout 1000").with_volume("1M").await;
+    let id = bed.replica(0).await.volume.unwrap().id;
+    let mut page = String::new();
+    for (replicas, quorum) in [(3, 1), (2, 1), (1, 0)] {
+        let lines = [("replicas", replicas), ("quorum", quorum)]
+            .map(|(name, value)| format!("ucblk_volume_{name}{{volume=\"v\",id=\"{id:016x}\"}} {value}\n"));
+        page = eventually(&lines.concat(), async || {
+            Some(get(&bed, &[("/metrics", "")]).await).filter(|page| lines.iter().all(|line| page.contains(line)))
+        })
+        .await;
+        bed.kill(replicas - 1);
+    }
+
+    let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/raft.md")).unwrap();
+    let rules = manual.split("```").find_map(|part| part.strip_prefix("yaml")).unwrap();
+    for name in rules.split([' ', '(', ')', '"']).filter(|word| word.starts_with("ucblk_")) {
+        assert!(page.contains(&format!("# TYPE {name} ")), "{name}");
+    }
+    std::fs::write(bed.root.join("rules"), rules).unwrap();
+    std::fs::write(bed.root.join("page"), page).unwrap();
+    bed.sh("promtool check rules rules; grep ucblk_ page | promtool check metrics").await;
+}
+
 /// Needs openssl.
 pub async fn tls_admits_only_certificates() {
     let tls = |name: &str| format!("--tls-ca ca.pem --tls-cert {name}.pem --tls-key {name}.key");

@@ -117,6 +117,7 @@ fn main() -> ExitCode {
         tools::ext4_stays_clean_while_leaders_die,
         snapshots::only_a_raw_image_is_a_source,
         snapshots::ext4_under_fio_is_clean_after_its_journal,
+        commands::metrics_show_a_lost_replica_and_a_lost_quorum,
         commands::tls_admits_only_certificates,
         resize::a_size_that_one_file_system_cannot_hold_stops_no_replica,
         resize::no_node_of_the_release_gets_a_resize,
