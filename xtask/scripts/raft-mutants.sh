@@ -30,3 +30,5 @@ mutant rules/a_repeated_write_takes_effect_once machine.rs 's/is_new.then(/(is_n
 mutant rules/an_old_owner_is_fenced machine.rs 's/if self.is_owned_by(write.epoch)/if self.ownership.is_open/'
 mutant syncs/no_write_is_answered_without_a_sync store/wal.rs 's/self.log.flush(true,/self.log.flush(false,/'
 mutant syncs/a_checkpoint_syncs_before_it_renames store/image.rs 's/self.sync().map(|()| synced)/Ok(synced)/'
+mutant rot/a_stale_superblock_is_noticed command/verify.rs 's/|(a, b)| a != b/|_| false/'
+mutant rot/the_only_good_copy_is_on_a_node_that_needs_a_transfer store/volume/intake.rs 's/takes_damage: true/takes_damage: false/'
