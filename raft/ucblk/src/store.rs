@@ -2,13 +2,16 @@
 //!
 //! ```text
 //! node                 the format, the cluster's name and the node's id, as text
+//! probe                synced every few seconds, and never read
 //! volumes/ID/log/      raft-log's files
 //! volumes/ID/log.end   how far the log has been synced
 //! volumes/ID/data.N    the raw, sparse image
-//! volumes/ID/sums.N    the checksums of its blocks
+//! volumes/ID/hashes.N  the checksums of its blocks
+//! volumes/ID/sums.N    those of the release 768573b6, until all are replaced
 //! volumes/ID/state     the last checkpoint
 //! ```
 
+mod changes;
 pub(crate) mod delta;
 pub(crate) mod directory;
 pub(crate) mod file;
@@ -26,6 +29,7 @@ pub(crate) mod salvage;
 pub(crate) mod snapshot;
 mod sparse;
 mod state;
+pub(crate) mod sums;
 mod transfer;
 pub(crate) mod volume;
 mod wal;

@@ -79,6 +79,7 @@ fn print(cluster: &Cluster, survey: &Survey, earlier: &BTreeMap<u64, u64>) -> Op
     }
     let summary = summary(survey, &volumes, troubles.len());
     let mut remarks = troubles;
+    remarks.extend(failing_disks(survey));
     remarks.extend(survey.volumes().iter().filter_map(wait));
     remarks.extend(cluster.addresses.iter().filter(|address| is_unused(survey, address)).map(|address| {
         format!("{address} is a member of no volume that the other nodes know, so it may be taken out of --nodes")
@@ -100,6 +101,7 @@ fn summary(survey: &Survey, volumes: &[Health], troubles: usize) -> Option<Strin
         having(Health::NoLeader, "volumes without a leader that answers"),
         having(Health::Degraded, "volumes degraded but with a quorum"),
         share(silent, silent + survey.nodes().len(), "nodes not answering"),
+        share(failing_disks(survey).len(), survey.nodes().len(), "disks failing"),
         (troubles > 0).then(|| format!("{troubles} of the links and disks cut or full")),
     ];
     let counts: Vec<_> = counts.into_iter().flatten().collect();
@@ -142,6 +144,11 @@ fn troubles(survey: &Survey, address: &str, info: &NodeInfo) -> Vec<String> {
     cuts.chain(is_full.then(|| format!("{address} has no room for new data"))).collect()
 }
 
+fn failing_disks(survey: &Survey) -> Vec<String> {
+    let failing = survey.nodes().into_iter().filter(|(_, info)| !info.disk_failure.is_empty());
+    failing.map(|(address, info)| format!("the disk of {address} fails: {}", info.disk_failure)).collect()
+}
+
 fn wait(found: &Found<'_>) -> Option<String> {
     let seconds =
         found.replicas.iter().map(|(.., info)| info.owner_wait_seconds).max().filter(|seconds| *seconds > 0)?;
@@ -178,12 +185,16 @@ fn replicas(found: &Found<'_>, goal: u64, rows: &mut Vec<[String; 8]>) -> Health
             None => String::new(),
         };
         is_well &= note.is_empty();
-        let lacks_sums = note.is_empty() && info.unsummed > 0;
-        rows.push(row(
-            address,
-            info,
-            if lacks_sums { format!("{} have no checksums yet", size(info.unsummed)) } else { note },
-        ));
+        let note = if !note.is_empty() {
+            note
+        } else if info.unsummed > 0 {
+            format!("{} have no checksums yet", size(info.unsummed))
+        } else if info.unhashed > 0 {
+            format!("{} still have CRCs instead of hashes", size(info.unhashed))
+        } else {
+            String::new()
+        };
+        rows.push(row(address, info, note));
     }
     for member in members.members.iter().filter(|member| found.replicas.iter().all(|(_, node, _)| *node != member.node))
     {

@@ -1,6 +1,7 @@
 //! One replica: a member of a volume's raft group, and what it does as the leader.
 
 mod balance;
+mod elections;
 mod health;
 mod idleness;
 pub(super) mod repair;
@@ -29,8 +30,9 @@ use super::retention;
 use super::rounds::Rounds;
 use crate::machine::{check, check_range};
 use crate::proto::change::Kind;
+use crate::proto::volume_client::VolumeClient;
 use crate::proto::{
-    ChecksumReply, ChecksumRequest, Identity, Member, Outcome, ReadRequest, ReplicaInfo, Role, VolumeInfo,
+    ChecksumReply, ChecksumRequest, Identity, Member, Outcome, ReadRequest, ReplicaInfo, Role, VolumeId, VolumeInfo,
 };
 use crate::store::file::{at, blocking};
 use crate::store::log::Log;
@@ -53,6 +55,7 @@ pub(super) struct Replica {
     log: Log,
     host: Arc<Host>,
     rest: idleness::Rest,
+    elections: Mutex<elections::Elections>,
     confirmations: Rounds,
     writes: Semaphore,
     is_slowed: AtomicBool,
@@ -72,14 +75,14 @@ fn address(peer: &Peer) -> String {
 
 impl Replica {
     /// The caller starts its [`upkeep::Upkeep`].
-    pub(super) async fn open(folder: PathBuf, id: u64, host: Arc<Host>) -> io::Result<Self> {
+    pub(super) async fn open(folder: PathBuf, id: u64, host: Arc<Host>, election_timeout: u64) -> io::Result<Self> {
         let Host { settings, network, .. } = &*host;
         let transfers = host.transfers.clone();
         // A client's requests must not wait for longer than their timeout, so there is a least rate.
         let (slow, path) = (Pace::new((settings.transfer_rate / 16).max(4 << 20)), folder.clone());
         let volume = blocking(move || Volume::open(&path, id, transfers)).await?;
         let (log, whole) = (Log::open(&folder, settings.log_file_bytes()).await?, volume.clone());
-        let config = Arc::new(settings.raft().validate().map_err(io::Error::other)?);
+        let config = Arc::new(settings.raft(election_timeout).validate().map_err(io::Error::other)?);
         let started = async {
             let checkpoint = volume.live().machine.meta.last_log_id;
             volume.live().replays_to = log.last();
@@ -102,6 +105,7 @@ impl Replica {
             log,
             host,
             rest: idleness::Rest::default(),
+            elections: Mutex::default(),
             confirmations: Rounds::default(),
             writes: Semaphore::new(WRITE_BYTES),
             is_slowed: false.into(),
@@ -120,6 +124,11 @@ impl Replica {
 
     pub(super) fn identity(&self) -> Identity {
         self.volume.home().identity(self.volume.size())
+    }
+
+    /// Call it about once a second. It returns a longer election timeout if this one is too short.
+    pub(super) fn longer_election_timeout(&self) -> Option<u64> {
+        self.elections.lock().unwrap().review(&self.metrics(), self.raft.config().election_timeout_min)
     }
 
     pub(super) fn name(&self) -> &str {
@@ -182,6 +191,7 @@ impl Replica {
             is_stalled: self.is_stalled(),
             damaged_pieces: live.image.damaged().len() as u64,
             unsummed: live.image.size().saturating_sub(live.image.summed()),
+            unhashed: live.image.size().saturating_sub(live.image.hashed()),
             lacking: home.lacking.load(Ordering::Relaxed),
             owner_wait_seconds: self.owner_wait_seconds(),
         }
@@ -204,6 +214,18 @@ impl Replica {
         self.confirm().await?;
         let ReplicaInfo { volume, ownership, members, applied, .. } = self.describe();
         Ok(VolumeInfo { volume, ownership, members, applied })
+    }
+
+    /// Asks the leader for a number of entries that includes all that were committed before this call.
+    pub(super) async fn committed(&self) -> Option<u64> {
+        let metrics = self.metrics();
+        if metrics.state.is_leader() {
+            return Some(self.inspect().await.ok()?.applied);
+        }
+
+        let leader = metrics.membership_config.get_node(&metrics.current_leader?)?;
+        let client = VolumeClient::new(self.host.peers.channel(&leader.address).ok()?);
+        Some(client.inspect(VolumeId { volume: self.identity().id }).await.ok()?.applied)
     }
 
     /// Returns `None` if the reader does not own the volume.
@@ -252,8 +274,10 @@ impl Replica {
         if self.raft.is_leader() {
             self.log.has_room().await;
         }
+        // Boxed, so that the future of each write stays small.
+        let is_overwrite = || Box::pin(self.is_overwrite(&command));
         let _admitted = match self.raft.is_leader() && !command.data.is_empty() {
-            true => Some(self.host.space.admit(len as u64, &self.log, || self.other_voters()).await?),
+            true => Some(self.host.space.admit(len as u64, &self.log, || self.other_voters(), is_overwrite).await?),
             false => None,
         };
         self.raft
@@ -261,6 +285,12 @@ impl Replica {
             .await
             .map(|response| response.data)
             .map_err(|error| redirect_write(error, address))
+    }
+
+    async fn is_overwrite(&self, command: &Command) -> bool {
+        let Some(Kind::Write(write)) = &command.change.kind else { return false };
+        let range = write.offset..write.offset + command.data.len() as u64;
+        self.volume.is_allocated(range).await.unwrap_or(false)
     }
 
     /// The image is compared only if the entry was proposed after the image was opened. An earlier entry may find later writes in it.

@@ -16,6 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::changes::Changes;
 use super::delta::Base;
 use super::image::{Image, Rest};
 use super::sparse::{is_zero, runs};
@@ -40,6 +41,7 @@ pub(crate) struct Home {
     pub(crate) name: String,
     pub(super) folder: PathBuf,
     pub(super) shared: Arc<Transfers>,
+    pub(super) changes: Mutex<Changes>,
     /// The highest N of a file `data.N` so far.
     pub(super) last_image: AtomicU64,
     /// Snapshots that have begun to arrive.
@@ -162,7 +164,7 @@ pub(super) fn write_piece(image: &Image, piece: &[u8]) -> io::Result<()> {
 
 impl Home {
     pub(crate) fn identity(&self, size: u64) -> Identity {
-        Identity { id: self.id, name: self.name.clone(), size }
+        Identity { id: self.id, name: self.name.clone(), size, is_unfinished: false }
     }
 
     /// Makes an empty image, which is deleted with its last reference unless it is kept. It blocks.

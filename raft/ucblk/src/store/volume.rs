@@ -16,6 +16,7 @@ use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf, StoredMembershipO
 use openraft::{LogIdOptionExt, RaftSnapshotBuilder};
 use tokio::sync::Semaphore;
 
+use super::changes::Changes;
 use super::file::{at, blocking, list, sync_directory};
 use super::frozen::Frozen;
 use super::image::{Image, PIECE, Rest, Synced};
@@ -23,10 +24,11 @@ use super::log::BATCH_BYTES;
 use super::repair::{self, Copy, Outcome};
 use super::snapshot::{Home, Snapshot, Transfers};
 use super::state;
+use super::sums::{Coverage, Sum};
 use super::wal::Wal;
 use crate::machine::{Effect, Machine};
 use crate::pending::Pending;
-use crate::proto::{ChecksumReply, Identity, Patch, State};
+use crate::proto::{ChecksumReply, Identity, Ownership, Patch, State};
 use crate::types::{LogId, Types, damaged, unique, weight};
 
 /// The checksums that a replica remembers. `verify` asks for one at a time.
@@ -38,6 +40,9 @@ const READERS: usize = 16;
 /// Longer reads would hold up raft's thread even if they come from the page cache.
 const SHORT_READ: usize = 128 << 10;
 
+/// The value of `State::ahead_to` until the number is known.
+const UNKNOWN: u64 = u64::MAX;
+
 /// One replica's copy of a volume.
 #[derive(Clone)]
 pub(crate) struct Volume(Arc<Shared>);
@@ -46,12 +51,16 @@ struct Shared {
     home: Arc<Home>,
     replica: u64,
     live: Mutex<Live>,
+    /// Held from the sync of the image until `state` describes it, so that an older description never replaces a newer one.
+    saving: Mutex<()>,
     /// Held while `state` is replaced, by a checkpoint or by a snapshot from the leader. It is false after [`Volume::close`].
     may_save: Mutex<bool>,
     /// Held while entries change the image. It is false after [`Volume::close`].
     may_apply: Mutex<bool>,
     /// What clients are reading as snapshots.
     frozen: Mutex<Vec<Weak<Frozen>>>,
+    /// Each transfer that may still change the image has a clone.
+    intakes: Arc<()>,
     readers: Semaphore,
     /// Reads and batches of entries, which clients wait for. A checkpoint may take long on a healthy disk.
     accesses: Pending,
@@ -74,6 +83,8 @@ pub(crate) struct Live {
     complete_to: u64,
     /// See `State::patched_to`.
     patched_to: u64,
+    /// See `State::ahead_to`.
+    ahead_to: u64,
 }
 
 impl Live {
@@ -81,6 +92,12 @@ impl Live {
     fn revise(&mut self) -> u64 {
         self.revision = self.revision.wrapping_add(1);
         self.revision
+    }
+
+    /// The entries that a copy for a repair must include. Those that a transfer replaces never pass this replica, which would not notice
+    /// that they have changed a block.
+    pub(crate) fn reached(&self) -> u64 {
+        self.machine.meta.last_log_id.next_index().max(self.patched_to)
     }
 
     /// Returns true if another replica's image was copied to this one, with any damage that no checksum shows.
@@ -91,15 +108,24 @@ impl Live {
 
 impl Volume {
     /// Writes the files of an empty replica.
-    pub(crate) fn create(folder: &Path, volume: Identity) -> io::Result<()> {
+    pub(crate) fn create(folder: &Path, mut volume: Identity) -> io::Result<()> {
         Wal::create(folder)?;
         let image = Image::create(folder, 0, volume.size)?;
         image.keep(true);
         image.sync()?;
-        state::write(
-            folder,
-            &State { summed: volume.size, volume: Some(volume), replica: unique(), ..State::default() },
-        )
+
+        let mut machine = Machine::default();
+        if std::mem::take(&mut volume.is_unfinished) {
+            machine.ownership = Ownership::unfinished();
+        }
+        let state = State {
+            hashed: Some(volume.size),
+            volume: Some(volume),
+            replica: unique(),
+            machine: Some((&machine).into()),
+            ..State::default()
+        };
+        state::write(folder, &state)
     }
 
     /// The volume and the replica that a folder has, if its `state` can be read.
@@ -107,19 +133,20 @@ impl Volume {
         state::read(folder).ok().and_then(|state| Some((state.volume?, state.replica)))
     }
 
-    /// Changes no file, except that it starts `sums.N` for an image without checksums.
+    /// Changes no file, except that it starts `hashes.N` for an image without hashes.
     pub(crate) fn open(folder: &Path, id: u64, shared: Arc<Transfers>) -> io::Result<Self> {
-        let State { volume, replica, image, machine, summed, patched_to, .. } = state::read(folder)?;
+        let State { volume, replica, image, machine, summed, hashed, patched_to, ahead_to, .. } = state::read(folder)?;
         let volume =
             volume.filter(|volume| volume.id == id).ok_or_else(|| at(folder)(damaged("it has another volume")))?;
-        let (image, machine) =
-            (Arc::new(Image::open(folder, image, volume.size, summed)?), Machine::from(machine.unwrap_or_default()));
+        let image = Arc::new(Image::open(folder, image, volume.size, Coverage { summed, hashed })?);
+        let machine = Machine::from(machine.unwrap_or_default());
         let (folder, last_image) = (folder.to_owned(), image.number.into());
         let home = Arc::new(Home {
             id,
             name: volume.name,
             folder,
             shared,
+            changes: Changes::new(volume.size, machine.meta.last_log_id.next_index()).into(),
             last_image,
             lacking: 0.into(),
             transfers: 0.into(),
@@ -136,11 +163,14 @@ impl Volume {
             revision: unique(),
             complete_to: 0,
             patched_to,
+            ahead_to,
         };
         Ok(Self(Arc::new(Shared {
             home,
             replica,
             live: live.into(),
+            saving: Mutex::default(),
+            intakes: Arc::default(),
             may_save: true.into(),
             may_apply: true.into(),
             frozen: Mutex::default(),
@@ -149,12 +179,14 @@ impl Volume {
         })))
     }
 
-    /// Deletes what an interrupted transfer has left.
+    /// Deletes what an interrupted transfer has left, and CRCs that are no longer kept up. Call it before the image changes.
     pub(crate) fn remove_other_images(&self) -> io::Result<()> {
-        let (folder, own) = (&self.home().folder, self.live().image.number);
-        let is_other = |name: &&String| {
-            let number = name.strip_prefix("data.").or(name.strip_prefix("sums."));
-            number.and_then(|n| n.parse().ok()).is_some_and(|n: u64| n != own)
+        let folder = &self.home().folder;
+        let image = self.live().image.clone();
+        let is_other = |name: &&String| match name.split_once('.').map(|(kind, number)| (kind, number.parse::<u64>())) {
+            Some(("data" | "hashes", Ok(number))) => number != image.number,
+            Some(("sums", Ok(number))) => number != image.number || image.summed() == image.hashed(),
+            _ => false,
         };
         list(folder)?
             .iter()
@@ -162,12 +194,14 @@ impl Volume {
             .try_for_each(|name| std::fs::remove_file(folder.join(name)).map_err(at(folder)))
     }
 
-    /// A checkpoint and a batch of entries can outlive raft. They must not write into the folder after that has been opened again.
+    /// A checkpoint and a batch of entries can outlive raft. They must not write into the folder after that has been opened again,
+    /// and a snapshot must not go on reading it.
     pub(crate) async fn close(&self) {
         let volume = self.clone();
         let close = move || {
             *volume.0.may_apply.lock().unwrap() = false;
             *volume.0.may_save.lock().unwrap() = false;
+            volume.live().image.close();
         };
         let _ = tokio::task::spawn_blocking(close).await;
     }
@@ -212,16 +246,46 @@ impl Volume {
         self.access(move || image.next_used(offset)).await.map(|used| used.min(last - last % PIECE))
     }
 
+    /// See [`repair::begin`].
+    pub(crate) async fn begin_repair(&self, image: Arc<Image>, offset: u64) -> io::Result<Vec<Sum>> {
+        self.between_batches(move || repair::begin(&image, offset)).await
+    }
+
     /// See [`repair::mend`].
-    pub(crate) async fn mend(&self, image: Arc<Image>, offset: u64, copies: Vec<Copy>) -> io::Result<Outcome> {
+    pub(crate) async fn mend(
+        &self,
+        image: Arc<Image>,
+        offset: u64,
+        before: Vec<Sum>,
+        copies: Vec<Copy>,
+    ) -> io::Result<Outcome> {
+        self.between_batches(move || repair::mend(&image, offset, &before, &copies)).await
+    }
+
+    /// See [`Image::convert`].
+    pub(crate) async fn convert(&self, image: Arc<Image>, offset: u64) -> io::Result<()> {
+        // This fills the page cache, so that clients do not wait for the disk while the image is locked.
+        self.inspect(image.clone(), offset).await?;
+        self.between_batches(move || image.convert(offset)).await
+    }
+
+    async fn between_batches<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
         let volume = self.clone();
-        self.access(move || volume.may_apply().and_then(|_open| repair::mend(&image, offset, &copies))).await
+        self.access(move || volume.may_apply().and_then(|_open| work())).await
     }
 
     /// The answer to a `ReadRequest` for extents. `range` is shorter than 4 GiB.
     pub(crate) async fn map(&self, image: Arc<Image>, range: Range<u64>, most: usize) -> io::Result<Vec<u8>> {
         let lengths = self.access(move || image.map(range, most)).await?;
         Ok(lengths.into_iter().flat_map(|len| (len as u32).to_le_bytes()).collect())
+    }
+
+    pub(crate) async fn is_allocated(&self, range: Range<u64>) -> io::Result<bool> {
+        let image = self.live().image.clone();
+        self.access(move || image.is_allocated(range)).await
     }
 
     /// Keeps the image as it is between two batches, if it has this generation and this size.
@@ -234,6 +298,7 @@ impl Volume {
                 return Err(io::Error::other("it has restarted, or its image was replaced or resized meanwhile"));
             }
             let home = volume.home();
+            volume.live().machine.ownership.check_finished(&home.name)?;
             let frozen = Arc::new(Frozen::new(image, home.new_image(size)?, File::open(&home.folder)?));
             let mut all = volume.0.frozen.lock().unwrap();
             all.retain(|other| other.strong_count() > 0);
@@ -267,6 +332,10 @@ impl Volume {
     fn carry_out(&self, effects: Vec<(LogId, Effect)>) -> io::Result<()> {
         let _access = self.0.accesses.begin();
         let _open = self.may_apply()?;
+        let mut changes = self.home().changes.lock().unwrap();
+        effects.iter().for_each(|(id, effect)| changes.note(id.index, effect));
+        drop(changes);
+
         let mut live = self.live();
         live.revise();
         let rest = |id| if Some(id) <= live.replays_to { Rest::Trusted } else { Rest::Checked };
@@ -274,7 +343,8 @@ impl Volume {
         let effects = new.map(|(id, effect)| (effect, rest(id))).collect();
         let image = live.image.clone();
         drop(live);
-        self.change(&image, effects)
+        // Half of a batch is no state for a snapshot.
+        self.change(&image, effects).inspect_err(|_| image.renew_generation())
     }
 
     /// The caller holds `may_apply`.
@@ -298,6 +368,7 @@ impl Volume {
 
     /// Makes `state` name this snapshot, unless a newer one has been installed meanwhile.
     fn save(&self, Snapshot { machine, image, home, .. }: Snapshot, is_received: bool) -> io::Result<()> {
+        let _saving = self.0.saving.lock().unwrap();
         let synced = image.sync_for_state()?;
         let may_save = self.0.may_save.lock().unwrap();
         if !*may_save {
@@ -312,6 +383,9 @@ impl Volume {
         if is_received {
             sync_directory(&home.folder)?;
         }
+        if !is_live {
+            self.live().ahead_to = UNKNOWN;
+        }
         self.write_state(&machine, &image, synced)?;
         let mut live = self.live();
         if !is_live {
@@ -320,23 +394,29 @@ impl Volume {
             live.complete_to = 0;
         }
         if is_received {
+            *home.changes.lock().unwrap() = Changes::new(live.image.size(), machine.meta.last_log_id.next_index());
             (live.machine, live.unsaved_bytes) = (machine.clone(), 0);
         }
         live.saved = machine;
         Ok(())
     }
 
-    fn write_state(&self, machine: &Machine, image: &Image, Synced { size, summed }: Synced) -> io::Result<()> {
+    fn write_state(&self, machine: &Machine, image: &Image, Synced { size, coverage }: Synced) -> io::Result<()> {
+        let Live { patched_to, ahead_to, .. } = *self.live();
         let state = State {
             volume: Some(self.home().identity(size)),
             replica: self.replica(),
             image: image.number,
             machine: Some(machine.into()),
-            summed,
-            patched_to: self.live().patched_to,
+            summed: coverage.summed,
+            hashed: coverage.hashed,
+            patched_to,
+            ahead_to,
             ..State::default()
         };
-        state::write(&self.home().folder, &state)
+        state::write(&self.home().folder, &state)?;
+        image.note_saved(coverage);
+        Ok(())
     }
 
     /// Records how far the image has checksums. An idle volume has no checkpoints that would.
@@ -347,6 +427,7 @@ impl Volume {
 
     /// Writes the last checkpoint again, with what is known of the image now.
     fn rewrite_state(&self) -> io::Result<()> {
+        let _saving = self.0.saving.lock().unwrap();
         let image = self.live().image.clone();
         let synced = image.sync_for_state()?;
         let may_save = self.0.may_save.lock().unwrap();

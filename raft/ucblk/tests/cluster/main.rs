@@ -32,9 +32,9 @@ fn block_on(case: impl Future<Output = ()>) {
 }
 
 macro_rules! cases {
-    ($($module:ident::$case:ident$(($argument:literal))?),* $(,)?) => {
-        vec![$(Trial::test(concat!(stringify!($module), "/", stringify!($case) $(, "/", $argument)?), || {
-            block_on($module::$case($($argument)?));
+    ($($module:ident::$case:ident$(($($argument:literal),+))?),* $(,)?) => {
+        vec![$(Trial::test(concat!(stringify!($module), "/", stringify!($case) $($(, "/", $argument)+)?), || {
+            block_on($module::$case($($($argument),+)?));
             Ok(())
         })),*]
     };
@@ -71,6 +71,7 @@ fn main() -> ExitCode {
         files::a_directory_that_is_not_the_nodes_is_refused,
         files::a_damaged_replica_is_left_alone_and_replaced,
         files::the_released_directory_opens_whole,
+        files::the_directory_with_crcs_opens_whole,
         files::salvage_gets_the_data_out_of_the_last_node,
         files::a_restart_repeats_no_verify,
         files::an_idle_volume_gives_up_its_log_once_all_have_it,
@@ -87,6 +88,9 @@ fn main() -> ExitCode {
         resize::the_size_reaches_replicas_by_the_log_by_a_transfer_and_after_a_crash,
         sick::requests_outlast_a_long_outage,
         rot::a_thousand_flipped_bits_are_repaired,
+        rot::a_stale_superblock_is_noticed,
+        rot::a_damaged_block_that_is_written_in_part_is_repaired,
+        rot::the_only_good_copy_is_on_a_node_that_needs_a_transfer,
         rot::only_a_block_without_a_good_copy_fails,
         rot::the_scrub_and_a_transfer_find_what_nobody_reads,
         snapshots::a_snapshot_under_writes_is_a_state_that_the_volume_had,
@@ -105,26 +109,36 @@ fn main() -> ExitCode {
         files::a_full_disk_stops_one_replica,
         syncs::no_write_is_answered_without_a_sync,
         syncs::a_checkpoint_syncs_before_it_renames,
+        syncs::status_notices_a_dead_disk_below_a_quiet_volume,
+        syncs::slow_disks_elect_a_leader,
         syncs::a_slow_disk_causes_no_election,
         tools::fio_and_qemu_verify_while_leaders_die,
         tools::qemu_and_libnbd_skip_the_holes,
         tools::ext4_stays_clean_while_leaders_die,
+        snapshots::only_a_raw_image_is_a_source,
         snapshots::ext4_under_fio_is_clean_after_its_journal,
+        commands::metrics_show_a_lost_replica_and_a_lost_quorum,
         commands::tls_admits_only_certificates,
         resize::a_size_that_one_file_system_cannot_hold_stops_no_replica,
         resize::no_node_of_the_release_gets_a_resize,
+        rot::hashes_replace_crcs_among_older_nodes,
         rot::first_checksums_need_another_replicas_word,
-        released::its_export_and_commands_use_todays_nodes,
-        released::todays_export_and_commands_use_its_nodes,
-        released::a_rolling_upgrade_keeps_the_data("auto"),
+        released::its_export_and_commands_use_todays_nodes("89063b0"),
+        released::its_export_and_commands_use_todays_nodes("768573b6"),
+        released::todays_export_and_commands_use_its_nodes("89063b0"),
+        released::todays_export_and_commands_use_its_nodes("768573b6"),
+        released::a_rolling_upgrade_keeps_the_data("89063b0", "auto"),
+        released::a_rolling_upgrade_keeps_the_data("768573b6", "auto"),
     ];
     if std::env::var_os("UCRPC_LONG").is_some() {
         with_tools.extend(cases![
             idle::resting_followers_replace_a_leader("stopped"),
             idle::two_hundred_volumes_cost_little,
             sick::an_export_that_stops_during_an_outage_fails_no_request,
-            released::a_rolling_upgrade_keeps_the_data("tcp"),
-            released::a_rolling_upgrade_keeps_the_data("ucx"),
+            released::a_rolling_upgrade_keeps_the_data("89063b0", "tcp"),
+            released::a_rolling_upgrade_keeps_the_data("768573b6", "tcp"),
+            released::a_rolling_upgrade_keeps_the_data("89063b0", "ucx"),
+            released::a_rolling_upgrade_keeps_the_data("768573b6", "ucx"),
             transfers::a_node_that_returns_gets_only_what_it_has_missed("1G"),
         ]);
     }
