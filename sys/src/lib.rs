@@ -42,6 +42,8 @@
 //!
 //! - The first call of [`load`] changes the environment, in a way that is safe while other threads read it. Child
 //!   processes inherit the settings, and there they look like the user's.
+//! - `UCX_MEM_EVENTS=n` is set only while the library loads. On a machine with an RDMA or GPU device, and with UCX 1.16 to 1.21,
+//!   the first context that has a registration cache installs the memory hooks.
 //! - If UCX can't be loaded, the environment is restored.
 //! - In UCX, variables take precedence over `ucx.conf`, and this crate does not read that file (UCX looks in its own
 //!   `etc/ucx`, `$HOME`, `$UCX_CONFIG_DIR` and the current folder). So a line in the file does **not** override our

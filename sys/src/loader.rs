@@ -6,7 +6,7 @@ use crate::environment;
 use crate::error::Attempt;
 use crate::error::LoadError;
 use crate::functions::Functions;
-use crate::settings::{self, Devices, Effect, Read, Setting};
+use crate::settings::{self, Devices, Effect, MEMORY_EVENTS, Read, Setting};
 use core::ffi::{CStr, c_char, c_int, c_uint, c_void};
 use core::mem::ManuallyDrop;
 use libloading::os::unix::Library;
@@ -92,10 +92,8 @@ fn load_once() -> Result<Ucx, LoadError> {
     }
     let present = libucs_in_process();
     let was_in_process = cfg!(feature = "link") || present.is_some();
-    let mut defaults = settings::defaults(Devices::here());
-    if needs_memory_events(&library_file(choice.as_deref())) {
-        defaults.retain(|default| default.name != "UCX_MEM_EVENTS");
-    }
+    let devices = Devices::here();
+    let defaults = settings::defaults(devices);
     let mut ours = Vec::new();
     let settings = settings::apply(
         &defaults,
@@ -107,11 +105,14 @@ fn load_once() -> Result<Ucx, LoadError> {
     let (later, early): (Vec<_>, Vec<_>) = ours.into_iter().partition(|(name, _)| is_for_contexts(*name));
     environment::change(&early, &[]);
     let take_back = || environment::change(&[], &early.iter().map(|(name, _)| *name).collect::<Vec<_>>());
+    let transient: &[&str] = if early.iter().any(|(name, _)| *name == MEMORY_EVENTS) { &[MEMORY_EVENTS] } else { &[] };
+    let has_disabled_hooks = !transient.is_empty() && !was_in_process;
+    let allows_hooks = |version| has_disabled_hooks && settings::others_need_hooks(devices, version);
     let Opened { functions, version, path, printer } =
-        open_and_resolve(choice.as_deref(), present.as_deref()).inspect_err(|_| take_back())?;
+        open_and_resolve(choice.as_deref(), present.as_deref(), allows_hooks).inspect_err(|_| take_back())?;
     let (modifiable, variables): (Vec<_>, Vec<_>) =
         later.into_iter().partition(|(name, _)| settings::is_modifiable(name, version));
-    environment::change(&variables, &[]);
+    environment::change(&variables, transient);
     let missing_optional = functions.missing_optional();
     let ucx = Ucx { functions, version, path, was_in_process, settings, modifiable, missing_optional, printer };
     if was_in_process {
@@ -120,30 +121,11 @@ fn load_once() -> Result<Ucx, LoadError> {
     Ok(ucx)
 }
 
-/// The file that will be opened, as far as that is known before asking the dynamic linker.
-fn library_file(choice: Option<&OsStr>) -> PathBuf {
-    if let Some(choice) = choice {
-        let path = PathBuf::from(choice);
-        return if path.is_dir() { path.join(SONAME) } else { path };
-    }
-    let searched = std::env::var_os("LD_LIBRARY_PATH").unwrap_or_default();
-    // Debian's folder for this processor. Machines can have libraries for several.
-    let debian = format!("/usr/lib/{}-linux-gnu", std::env::consts::ARCH);
-    let usual = ["/usr/local/lib", &debian, "/usr/lib64", "/usr/lib"];
-    let folders = std::env::split_paths(&searched).chain(usual.map(PathBuf::from));
-    folders.map(|folder| folder.join(SONAME)).find(|file| file.exists()).unwrap_or_default()
-}
-
-/// Whether this libucp crashes when memory events are off. We saw that with 1.16 and 1.19, and not with 1.22. It
-/// happens when an endpoint ends while a rendezvous is pending: UCX then invalidates regions of a registration cache
-/// that was never made.
-///
-/// The library reports its version only after it was loaded and has read the environment. But its file contains the
-/// names of functions that came with 1.16 and with 1.22.
-fn needs_memory_events(file: &Path) -> bool {
-    let Ok(bytes) = std::fs::read(file) else { return false };
-    let has = |name: &[u8]| memchr::memmem::find(&bytes, name).is_some();
-    has(b"ucp_rkey_compare") && !has(b"ucp_datatype_iter_sgl_init")
+/// The beginning of `ucm_global_config_t` in `ucm/api/ucm.h`.
+#[repr(C)]
+struct UcmOptions {
+    _log_level: c_uint,
+    enable_events: c_int,
 }
 
 /// A library that was opened, with all required functions.
@@ -154,8 +136,13 @@ struct Opened {
     printer: Option<Printer>,
 }
 
-/// Opens the library and looks up all functions.
-fn open_and_resolve(choice: Option<&OsStr>, present: Option<&Path>) -> Result<Opened, LoadError> {
+/// Opens the library and looks up all functions. If `allows_hooks` says so for its version, the first context with a registration
+/// cache may install the memory hooks that loading has left out.
+fn open_and_resolve(
+    choice: Option<&OsStr>,
+    present: Option<&Path>,
+    allows_hooks: impl Fn((u32, u32, u32)) -> bool,
+) -> Result<Opened, LoadError> {
     // UCX starts threads and leaves hooks behind. After it was opened it must never be unloaded, whatever happens next.
     let library = ManuallyDrop::new(open(choice, present)?);
     let lookup = |name: &'static str| {
@@ -170,6 +157,11 @@ fn open_and_resolve(choice: Option<&OsStr>, present: Option<&Path>) -> Result<Op
     let path = library_of(get_version).unwrap_or_default();
     // SAFETY: the function has had this type since UCX 1.0.
     let version = read_version(unsafe { core::mem::transmute::<*mut c_void, GetVersion>(get_version) });
+    if let Some(options) = lookup("ucm_global_opts").filter(|_| allows_hooks(version)) {
+        // SAFETY: the variable is a part of libucm's API, and begins with these fields. We have just loaded the library, so
+        // nobody uses it yet.
+        unsafe { (*options.cast::<UcmOptions>()).enable_events = 1 };
+    }
     if (version.0, version.1) < MINIMUM {
         return Err(LoadError::TooOld { found: version });
     }

@@ -5,6 +5,10 @@ use std::ffi::{OsStr, OsString};
 use std::fmt;
 use std::path::Path;
 
+/// Our default for this variable is in the environment only while the library loads. Another copy of UCX, or a child process, may
+/// need its memory hooks.
+pub(crate) const MEMORY_EVENTS: &str = "UCX_MEM_EVENTS";
+
 /// Who has chosen a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
@@ -190,18 +194,16 @@ pub(crate) fn defaults(devices: Devices) -> Vec<Default> {
             aliases: &["UCX_CM_REUSEADDR"],
             ..default("UCX_RDMA_CM_REUSEADDR", "y", Context, "as for UCX_TCP_CM_REUSEADDR")
         },
-    ];
-    if !devices.rdma && !devices.gpu {
-        all.push(Default {
+        Default {
             aliases: &["UCX_MEM_MMAP_HOOK_MODE", "UCX_MEM_MALLOC_HOOKS", "UCX_MEM_MALLOC_RELOC"],
             ..default(
-                "UCX_MEM_EVENTS",
+                MEMORY_EVENTS,
                 "n",
                 Load,
-                "without an RDMA or GPU device there is no reason to patch libc's memory calls",
+                "while it loads, UCX must not patch libc's memory calls, which other threads may be running",
             )
-        });
-    }
+        },
+    ];
     if devices.only_rxe {
         all.extend([
             Default {
@@ -245,6 +247,12 @@ pub(crate) fn defaults(devices: Devices) -> Vec<Default> {
 /// warning about each setting whose transport it does not have.
 pub(crate) fn is_modifiable(name: &str, version: (u32, u32, u32)) -> bool {
     name == "UCX_KEEPALIVE_INTERVAL" || version >= (1, 21, 0)
+}
+
+/// Returns true if a context of somebody else may need a registration cache, for which UCX installs its memory hooks. Devices
+/// are slow without one, and UCX 1.16 to 1.21 can crash.
+pub(crate) fn others_need_hooks(devices: Devices, version: (u32, u32, u32)) -> bool {
+    devices.rdma || devices.gpu || ((1, 16, 0)..(1, 22, 0)).contains(&version)
 }
 
 /// Decides the value of every setting. Keeps those that the user has set, and calls `set` with name and value for the
@@ -349,9 +357,9 @@ mod tests {
     #[test]
     fn defaults_depend_on_the_devices() {
         let names = |devices| run(devices, &[], false).1.into_keys().collect::<Vec<_>>();
-        assert!(!names(Devices { gpu: true, ..NOTHING }).contains(&"UCX_MEM_EVENTS"));
         let hardware = names(Devices { rdma: true, ..NOTHING });
-        assert!(!hardware.iter().any(|name| *name == "UCX_MEM_EVENTS" || name.contains("VERBS")), "{hardware:?}");
+        assert!(hardware.contains(&MEMORY_EVENTS));
+        assert!(!hardware.iter().any(|name| name.contains("VERBS")), "{hardware:?}");
         for (rdma, keepalive) in [(false, "1s"), (true, "inf")] {
             assert_eq!(run(Devices { rdma, ..NOTHING }, &[], false).1["UCX_KEEPALIVE_INTERVAL"], keepalive);
         }

@@ -26,6 +26,7 @@ fn a_reader_of_the_old_environment_is_not_disturbed() {
 
     let ucx = ucx_sys::load_for_own_contexts().expect("UCX is installed");
     assert_eq!(std::env::var("UCX_HANDLE_ERRORS").as_deref(), Ok("none"));
+    assert_eq!(std::env::var_os("UCX_MEM_EVENTS"), None, "another copy of UCX would get no hooks");
     assert!(ucx.defaults_to_modify().any(|(name, _)| name == "UCX_KEEPALIVE_INTERVAL"));
     assert!(ucx.defaults_to_modify().all(|(name, _)| std::env::var_os(name).is_none()));
 

@@ -13,6 +13,7 @@ mod order;
 mod pipe;
 mod places;
 mod planner;
+mod remapped;
 mod sizes;
 mod soak;
 mod stall;
@@ -84,6 +85,7 @@ pub fn all() -> impl Iterator<Item = &'static Case> {
         many::CASES,
         tls::CASES,
         verbs::CASES,
+        remapped::CASES,
         soak::CASES,
     ];
     themes.into_iter().flatten()

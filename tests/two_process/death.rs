@@ -49,7 +49,19 @@ pub(crate) fn trials() -> Vec<Trial> {
         trials.extend(over(backend, "stop/briefly", stop_briefly));
         trials.push(Trial::test(format!("stop/before-the-hello/{}", backend.name), move || stopped_listener(backend)));
     }
+
+    // Without a registration cache, these versions crash if a pending rendezvous has no memory handle of ours.
+    let posix = BACKENDS.iter().find(|backend| backend.name == "ucx-posix").expect("a backend");
+    for version in ["1.16", "1.19"] {
+        let run = move || kill(with_wheel(posix, version), Victim::Server, "load");
+        trials.push(needs::versions(&format!("kill/server-load/ucx-posix-{version}"), run));
+    }
     trials
+}
+
+fn with_wheel(backend: &Backend, version: &str) -> &'static Backend {
+    let env = [backend.env, &[needs::wheel(version)]].concat().leak();
+    Box::leak(Box::new(Backend { env, ..*backend }))
 }
 
 /// The trials of a case over a backend. UCX's tcp lanes need a UCX without assertions.
@@ -62,10 +74,7 @@ fn over(
     if backend.name != "ucx-tcp" {
         return vec![Trial::test(name, move || run(backend))];
     }
-    needs::without_assertions(&name, move |version| {
-        let env = [backend.env, &[needs::wheel(version)]].concat().leak();
-        run(Box::leak(Box::new(Backend { env, ..*backend })))
-    })
+    needs::without_assertions(&name, move |version| run(with_wheel(backend, version)))
 }
 
 /// Two peers with one open connection.

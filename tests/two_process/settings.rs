@@ -33,7 +33,8 @@ pub(crate) fn trials() -> Vec<Trial> {
     let protocols = || work_together(&[wheel("1.22")], &[("UCX_PROTO_ENABLE", "y")], &[]);
     trials.push(needs::versions("settings/protocols-1.22", protocols));
     trials.push(needs::versions("settings/file-of-the-library-1.22", file_of_the_library));
-    trials.push(needs::versions("settings/no-registration-cache-1.16", no_registration_cache));
+    let no_hooks = || work_together(&[wheel("1.16")], &[("UCX_MEM_EVENTS", "n")], &[("UCX_RCACHE_ENABLE", "y")]);
+    trials.push(needs::versions("settings/no-memory-hooks-1.16", no_hooks));
     trials.push(Trial::test("start/slow-server", || slow_start(true)));
     trials.push(Trial::test("start/slow-client", || slow_start(false)));
     trials.push(Trial::test("start/slow-listener", slow_listener));
@@ -82,22 +83,6 @@ fn file_of_the_library() -> Outcome {
     check_fallback(&mut server, &mut client, &address, says, says);
     check_demand(&mut server, &mut client, &address, says.0);
     finish(server, client);
-    Ok(())
-}
-
-/// Without its registration cache, UCX 1.16 crashes when a peer is killed during a rendezvous.
-fn no_registration_cache() -> Outcome {
-    let usual = [POSIX, wheel("1.16")];
-    for setting in [("UCX_MEM_EVENTS", "n"), ("UCX_MEM_MMAP_HOOK_MODE", "none"), ("UCX_RCACHE_ENABLE", "n")] {
-        let (mut server, mut client, address) = start(&[&usual[..], &[setting]].concat(), &usual);
-        let text = format!("crashes with {}={}", setting.0, setting.1);
-        check_fallback(&mut server, &mut client, &address, ("PeerHasNone", &text), ("NoLibrary", &text));
-        // The releases refuse only the first of these settings.
-        if setting.0 != "UCX_MEM_EVENTS" {
-            check_ucx(&mut server, &mut client, &address);
-        }
-        finish(server, client);
-    }
     Ok(())
 }
 

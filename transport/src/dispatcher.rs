@@ -53,7 +53,7 @@ use crate::{
 /// - If one of the dispatcher's own tasks listens on `ucx+cm://`, `listen` blocks until UCX has started.
 ///
 /// From UCX 1.21 on, ucrpc passes most of its defaults for UCX's settings directly to its own UCX contexts. The defaults for
-/// signals, logging and memory hooks become environment variables of the process instead, because UCX reads them while it is
+/// signals and logging become environment variables of the process instead, because UCX reads them while it is
 /// being loaded. With an older UCX, the defaults for single transports become variables too. Child processes inherit these
 /// variables, and ucrpc can set them even while other threads read the environment.
 ///
@@ -63,8 +63,7 @@ use crate::{
 ///
 /// - A worker stays, with its locked memory, for as long as it has connections. If another worker does not fit under the limit on
 ///   locked memory, new connections cannot use a port that has come up, and they use TCP after a port has gone down.
-/// - The pool's regions are registered only with the first context. Other contexts register each of its buffers on its own,
-///   through UCX's cache. A `MemoryRegion` is registered once more for each context that transfers it.
+/// - The pool's regions and each `MemoryRegion` are registered once more for each context that transfers them.
 /// - A process keeps at most 16 contexts, one for each set of ports that it has seen.
 #[derive(Clone)]
 pub struct Dispatcher {

@@ -10,6 +10,7 @@
 //!   early.
 //! - UCX never registers the memory of a transfer with an RDMA device on its own, because it does not survive a failure:
 //!   see [`registry`].
+//! - No registration outlives our hold on its memory, so UCX's registration caches are off: see [`uncached`].
 //! - Memory that UCX has lent us (descriptors) returns to UCX on the worker's thread, whichever thread drops it: see
 //!   [`lent`].
 //! - UCX trusts its peers: anyone who can reach its sockets or segments can crash the process. Our handshake decides
@@ -17,7 +18,6 @@
 
 mod address;
 mod am;
-mod cached;
 mod callback;
 mod cm;
 mod conf;
@@ -32,6 +32,7 @@ mod ids;
 pub(crate) mod inspect;
 mod lanes;
 mod lent;
+mod mapping;
 mod neighbours;
 mod op;
 mod ports;
@@ -43,6 +44,7 @@ mod start;
 mod status;
 #[cfg(test)]
 mod tests;
+mod uncached;
 mod window;
 mod worker;
 

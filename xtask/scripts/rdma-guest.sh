@@ -116,8 +116,8 @@ doctor() {
 
 case ${UCRPC_RDMA_SUITES:-all} in
 all)
-    suites="wake close contract rpc registration packets ports doctor tonic bytes faults released red"
-    [ -z "${UCRPC_RDMA_SHORT:-}" ] || suites="close contract rpc registration packets tonic red ports" ;;
+    suites="wake close contract rpc remapped registration packets ports doctor tonic bytes faults released red"
+    [ -z "${UCRPC_RDMA_SHORT:-}" ] || suites="close contract rpc remapped registration packets tonic red ports" ;;
 *) suites=$UCRPC_RDMA_SUITES ;;
 esac
 
@@ -138,6 +138,9 @@ run_suite() {
             # shellcheck disable=SC2086
             suite "${rpc_part:+part of }rpc over $backend" cases rpc "$backend" $rpc_part
         done ;;
+    remapped)
+        UCX_RC_VERBS_TIMEOUT=2s UCX_UD_VERBS_TIMEOUT=60s suite 'memory that is mapped again' cases contract ucx-rc \
+            memory_may_be_unmapped_by_a_system_call a_second_ucx_may_take_the_memory_hooks ;;
     registration) suite registration registration ;;
     packets)
         # Only UD is limited by the size of a packet, but a UCX that checks parameters applies that limit to RC as well.
@@ -188,7 +191,7 @@ run_suite() {
 for name in $suites; do
     run_suite "$name"
     # The other suites test our own code, or work around faults of the system's UCX.
-    case $name in contract | rpc | registration | packets | ports | doctor) ;; *) continue ;; esac
+    case $name in contract | rpc | remapped | registration | packets | ports | doctor) ;; *) continue ;; esac
     for library in ${UCRPC_RDMA_UCX:-}; do
         # The long forms of contract and rpc take the most time, so other versions get their short ones.
         UCRPC_UCX_LIBRARY=$library part=${UCRPC_RDMA_CASES:-$short_contract} rpc_part=${UCRPC_RDMA_CASES:-$short_rpc} run_suite "$name"

@@ -1,7 +1,7 @@
 #!/bin/bash
 # xtask/scripts/rdma.sh: builds the tests and runs them over RDMA in guests with Soft-RoCE, in one and between two; `cargo xtask test --rdma` runs it.
 # UCRPC_RDMA_ALL=1: all of RPC also under emulation.
-# UCRPC_RDMA_SUITES="wake close contract rpc registration packets ports doctor tonic bytes faults released red nodes": only these.
+# UCRPC_RDMA_SUITES="wake close contract rpc remapped registration packets ports doctor tonic bytes faults released red nodes": only these.
 # UCRPC_RDMA_BACKENDS=ucx-ud: contract and rpc only over this. UCRPC_RDMA_CASES="frames_come_back_unchanged": of these suites only these cases.
 # UCRPC_RDMA_UCX="/opt/a/lib /opt/b/lib": the builds of UCX to test next to the system's. The default is conda-forge's 1.22, and in the
 #   long form also its 1.16. micromamba installs them below target/tools.

@@ -252,16 +252,6 @@ fn a_crash_of_ucx_is_reported_with_its_last_error() {
 }
 
 #[test]
-fn memory_events_must_stay_on_for_versions_that_crash_without() {
-    let machine = Machine::new();
-    for (name, value) in [("UCX_MEM_EVENTS", "n"), ("UCX_MEM_MMAP_HOOK_MODE", "none"), ("UCX_RCACHE_ENABLE", "n")] {
-        let mut command = machine.command();
-        command.env(name, value);
-        run(command).expect("memory-events", "error");
-    }
-}
-
-#[test]
 fn a_peer_over_tcp_is_a_warning_with_the_remedy_for_its_reason() {
     let mut machine = Machine::new();
     for (kind, text, remedy) in [

@@ -8,8 +8,7 @@ crate::counters! {
     MemoryStats, MemoryCounters of Counter {
         /// Registrations of whole regions: those of the pools, and each `MemoryRegion`.
         registrations,
-        /// RDMA transfers that registered memory outside of any region. UCX's cache makes that cheap only for a buffer that is
-        /// reused.
+        /// RDMA transfers that registered memory outside of any region. Each such registration ends with its transfer.
         single_registrations,
         /// RDMA transfers that were copied because their memory was not registered.
         fallback_copies,

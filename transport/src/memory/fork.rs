@@ -117,7 +117,7 @@ pub(crate) fn delay() -> RwLockReadGuard<'static, ()> {
 
 /// Runs `register`, which pins a private mapping for an RDMA device, and lets children inherit the mapping all the same. Each fork
 /// then copies all of it. `register` runs under [`delay`].
-pub(super) fn register_inheritable<T>(mapping: NonNull<[u8]>, register: impl FnOnce() -> T) -> T {
+pub(crate) fn register_inheritable<T>(mapping: NonNull<[u8]>, register: impl FnOnce() -> T) -> T {
     let _delay = delay();
     let registration = register();
     pinned::pass_on(mapping);

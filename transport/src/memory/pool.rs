@@ -1,7 +1,6 @@
 //! The buffer pool: runs of pages that count against a quota, and return to a cache.
 
 use std::{
-    any::Any,
     fmt,
     ops::{Deref, DerefMut, Range},
     sync::{Arc, OnceLock},
@@ -84,6 +83,15 @@ impl Pool {
         let (size, quota) = (self.size_of(len, purpose), &self.0.quota);
         let buf = quota.charge(size.bytes as u64, purpose).and_then(|charge| self.lend(len, size, Some(charge), 0));
         buf.ok_or_else(|| quota.refuse(size.bytes as u64, purpose))
+    }
+
+    /// Lends a buffer for a copy that a transfer can do without. Such copies leave half of the send quota to the application.
+    pub(crate) fn get_for_staging(&self, len: usize) -> Option<PoolBuf> {
+        let bytes = self.size_of(len, Purpose::Send).bytes as u64;
+        if self.stats().send_in_use + bytes > self.quota(Purpose::Send) / 2 {
+            return None;
+        }
+        self.get(len, Purpose::Send).ok()
     }
 
     /// Lends a buffer that counts against no quota, for data that the application owns or that another limit bounds. Its pool
@@ -309,9 +317,9 @@ impl PoolBuf {
     }
 
     /// The device registration of this buffer's region. `None` if no device needs one, or the region cannot be pinned.
-    pub(crate) fn registration(&self) -> Option<&(dyn Any + Send + Sync)> {
+    pub(crate) fn registration(&self) -> Option<Handle> {
         let find = || registration::handle(self.0.run().region(), self.0.pool.registrar()?, Use::Buffer);
-        self.0.handle.get_or_init(find).as_deref()
+        self.0.handle.get_or_init(find).clone()
     }
 }
 

@@ -4,8 +4,6 @@
 //! pages, unless its region is registered: the device would go on using the old ones.
 //!
 //! Memory that others own can be adopted as a region, so that transfers find its registration in the same way. It has no runs.
-//!
-//! Pages are unmapped and discarded through the C library (rustix's `use-libc`), where UCX watches for that.
 
 use std::{
     any::Any,
@@ -148,9 +146,6 @@ impl Region {
 
     /// Takes the free runs of a region that has just lost its registration. Dropping them returns their pages.
     pub(super) fn take_free_runs(self: &Arc<Self>) -> Vec<Run> {
-        // UCX keeps unused registrations in a cache, and their pages pinned, until it sees that one of the pages is discarded.
-        // SAFETY: the last page belongs to no run.
-        unsafe { self.discard(self.len, system_page()) };
         let mut arena = ARENA.get().lock();
         let inside: Vec<_> = arena.free.within(self.address()..self.address() + self.len).collect();
         inside.into_iter().filter(|free| arena.free.take(free)).map(|free| self.run(free)).collect()

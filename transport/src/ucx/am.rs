@@ -15,8 +15,9 @@ use super::{
     event::Event,
     ids::EndpointId,
     lent::Rendezvous,
+    mapping::Access,
     op::{Hold, Mode, Op, Payload, Sent},
-    registry::{Access, Registry},
+    registry::{Registry, Route},
     status,
     window::Window,
     worker::{AM_ID, Item, Worker},
@@ -24,7 +25,7 @@ use super::{
 use crate::{
     buffer::RecvBuf,
     error::{Error, ErrorKind},
-    memory::{self, Purpose},
+    memory::{Pool, Purpose},
 };
 
 impl Worker {
@@ -52,7 +53,7 @@ impl Worker {
         buffer.extend_from_slice(parts[0]);
         buffer.extend_from_slice(parts[1]);
         let memory = &raw mut buffer[header.len()..];
-        // Under a tight limit of locked memory, UCX copies eager messages. Otherwise it can register this heap memory.
+        // UCX copies eager messages. If the user has told it otherwise, it can register this heap memory.
         let payload = ours.describe(memory, &Access::Plain);
         // SAFETY: the payload is part of the operation.
         unsafe { self.submit(&target, op, header.len(), payload, len, Mode::Eager) }
@@ -76,6 +77,7 @@ impl Worker {
             Some(registry) if mode == Mode::Rendezvous || registry.needs.for_eager => {
                 self.readable(registry, payload, mode)
             }
+            None if mode == Mode::Rendezvous => (self.context().access_without_devices(payload.as_slice()), payload),
             _ => (Access::Plain, payload),
         };
         let memory = ptr::from_ref(payload.as_slice()).cast_mut();
@@ -89,22 +91,16 @@ impl Worker {
 
     /// Makes a payload readable for the RDMA devices, in the cheapest way that is possible now.
     fn readable(&self, registry: &'static Registry, payload: Payload, mode: Mode) -> (Access, Payload) {
-        let access = match &payload {
-            Payload::Pool(buf) => registry.access_buffer(buf),
-            Payload::Bytes(bytes) => {
-                registry.access(bytes, self.pool.as_ref().and_then(|pool| pool.registration_of(bytes)))
-            }
+        let region = match &payload {
+            Payload::Pool(buf) => buf.registration(),
+            Payload::Bytes(bytes) => self.pool.as_ref().and_then(|pool| pool.registration_of(bytes)),
         };
-        count_copy(&access);
-        // After one copy into registered memory, the peer's device reads it. UCX's fragments cost a copy on each side.
-        let copy = || {
-            let mut buf = self.pool.as_ref()?.get(payload.as_slice().len(), Purpose::Send).ok()?;
-            let access = Some(registry.access_buffer(&buf)).filter(|access| !access.is_copying())?;
-            buf.copy_from_slice(payload.as_slice());
-            Some((access, Payload::Pool(buf)))
-        };
-        let copied = (access.is_copying() && mode == Mode::Rendezvous).then(copy).flatten();
-        copied.unwrap_or((access, payload))
+        let pool = self.pool.as_ref().filter(|_| mode == Mode::Rendezvous);
+
+        let Route { access, staging } = registry.route(payload.as_slice(), region, pool);
+        let Some(mut buf) = staging else { return (access, payload) };
+        buf.copy_from_slice(payload.as_slice());
+        (access, Payload::Pool(buf))
     }
 
     /// Returns true if sending `bytes` by rendezvous takes neither a copy nor a registration of their own.
@@ -199,10 +195,12 @@ impl Worker {
         if buf.len() < len {
             return Err((Error::new(ErrorKind::Limit, format!("{len} bytes do not fit into {}", buf.len())), buf));
         }
-        let (access, memory) = (self.writable(&buf, len), &raw mut buf.as_mut_slice()[..len]);
-        // SAFETY: moving the buffer does not move its bytes.
-        match unsafe { self.start_fetch(rndv, memory, access, |access| Hold::Target(access, buf), token) } {
-            Err((error, Hold::Target(_, buf))) => Err((error, buf)),
+
+        let Route { access, mut staging } = self.writable(&buf, len, self.pool.as_ref());
+        let memory = &raw mut staging.as_deref_mut().unwrap_or(buf.as_mut_slice())[..len];
+        // SAFETY: moving the buffers does not move their bytes.
+        match unsafe { self.start_fetch(rndv, memory, access, |access| Hold::Target(access, buf, staging), token) } {
+            Err((error, Hold::Target(_, buf, _))) => Err((error, buf)),
             Err(_) => unreachable!("it was just put there"),
             Ok(()) => Ok(()),
         }
@@ -222,7 +220,10 @@ impl Worker {
         }
         let direct = window.contiguous().and_then(|memory| {
             let region = || self.pool.as_ref()?.registration_for_receiving(memory);
-            let access = registry.map_or(Some(Access::Plain), |registry| registry.registered(memory, region()))?;
+            let access = match registry {
+                Some(registry) => registry.registered(memory, region())?,
+                None => self.context().access_without_devices(memory),
+            };
             Some((access, ptr::from_mut(memory)))
         });
         let mut staged = None;
@@ -230,7 +231,7 @@ impl Worker {
             // Above the quota, the heap serves. The window bounds the length.
             let pooled = self.pool.as_ref().and_then(|pool| pool.get(len, Purpose::Send).ok());
             let buf = staged.insert(pooled.map_or_else(|| vec![0; len].into(), RecvBuf::Pool));
-            (self.writable(buf, len), &raw mut buf.as_mut_slice()[..len])
+            (self.writable(buf, len, None).access, &raw mut buf.as_mut_slice()[..len])
         });
         let is_staged = staged.is_some();
         // SAFETY: the memory is the window's or the buffer's, and moving those does not move their bytes.
@@ -239,14 +240,14 @@ impl Worker {
         started.map(|()| is_staged).map_err(|(error, _)| error)
     }
 
-    /// Decides how UCX gets at the first `len` bytes of a buffer.
-    fn writable(&self, buf: &RecvBuf, len: usize) -> Access {
-        let access = self.core().context.registry().map_or(Access::Plain, |registry| match buf {
-            RecvBuf::Pool(buf) => registry.access_buffer(buf),
-            _ => registry.access(&buf[..len], None),
-        });
-        count_copy(&access);
-        access
+    /// Decides how UCX gets at the first `len` bytes of a buffer. The route has a staging buffer only if there is a `pool`.
+    fn writable(&self, buf: &RecvBuf, len: usize, pool: Option<&Pool>) -> Route {
+        let memory = &buf[..len];
+        match (self.context().registry(), buf) {
+            (None, _) => self.context().access_without_devices(memory).into(),
+            (Some(registry), RecvBuf::Pool(buf)) => registry.route(memory, buf.registration(), None),
+            (Some(registry), _) => registry.route(memory, None, pool),
+        }
     }
 
     /// # Safety
@@ -307,9 +308,14 @@ impl Worker {
         let token = unsafe { (*op.as_ptr()).token };
         // SAFETY: as above.
         match unsafe { self.recycle(op) } {
-            Hold::Target(_, buf) => {
+            Hold::Target(access, mut buf, staging) => {
                 core.fetches.set(core.fetches.get() - 1);
-                Event::FetchDone { token, buf, result: status::check(core.ucx, "fetching", status) }
+                drop(access);
+                let result = status::check(core.ucx, "fetching", status);
+                if let (Some(staged), Ok(())) = (staging, &result) {
+                    buf.as_mut_slice()[..staged.len()].copy_from_slice(&staged);
+                }
+                Event::FetchDone { token, buf, result }
             }
             Hold::Window(access, mut window, staged) => {
                 core.fetches.set(core.fetches.get() - 1);
@@ -325,12 +331,6 @@ impl Worker {
                 Event::SendDone { token, result: status::check(core.ucx, "sending", status) }
             }
         }
-    }
-}
-
-fn count_copy(access: &Access) {
-    if access.is_copying() {
-        memory::counters().fallback_copies.add_shared(1);
     }
 }
 

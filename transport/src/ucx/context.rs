@@ -15,11 +15,12 @@ use super::{
     conf::{self, OwnFile},
     inspect::{self, UcxResource},
     lanes,
+    mapping::{Access, Mapper},
     ports::{Fit, Ports, States},
     queues::Queues,
     registry::{Needs, Registry},
     settings::{self, Agreement, Sources, Values},
-    status,
+    status, uncached,
 };
 use crate::{
     config::Lanes,
@@ -40,13 +41,30 @@ pub(crate) struct Context {
     pub(super) handle: ucp_context_h,
     pub(super) lanes: Lanes,
     pub(super) resources: Vec<UcxResource>,
-    /// Why connections that may use TCP should do so.
-    pub(crate) hazard: Option<FallbackReason>,
     /// An error if the settings could harm a peer whose own settings are unknown.
     pub(super) for_strangers: Result<(), Error>,
     agreement: Agreement,
-    registry: Option<Registry>,
+    handles: Handles,
     ports: Ports,
+}
+
+/// Which memory handles a context gives to UCX.
+enum Handles {
+    None,
+    /// One for each rendezvous, which pins nothing: see [`uncached::needs_handles`].
+    WithoutDevices(Mapper),
+    /// Those of memory that is registered with RDMA devices.
+    Registered(Registry),
+}
+
+impl Handles {
+    fn new(ucx: &'static Ucx, context: ucp_context_h, needs: Option<Needs>) -> Result<Self, Error> {
+        Ok(match needs {
+            Some(needs) => Self::Registered(Registry::new(Mapper::new(ucx, context)?, needs, Budget::of_process())),
+            None if uncached::needs_handles(ucx.version()) => Self::WithoutDevices(Mapper::new(ucx, context)?),
+            None => Self::None,
+        })
+    }
 }
 
 // SAFETY: made with `mt_workers_shared`, so UCX locks what workers of several threads share; the rest never changes, or
@@ -134,11 +152,12 @@ impl Context {
         if let Some(text) = budget.and_then(Budget::refusal) {
             return Err(no_library(text));
         }
-        let queues = Queues::new(&chosen, allowed, budget.map(|budget| budget.limit() / devices));
+        let queues = Queues::new(&chosen, allowed, budget.map_or(u64::MAX, Budget::limit).checked_div(devices));
         let defaults: Values = ucx.defaults_to_modify().map(|(name, value)| (name.into(), value.into())).collect();
         let changes = defaults.iter().filter_map(|(name, value)| Some((name.strip_prefix("UCX_")?, value.as_str())));
         // The unified mode only shortens worker addresses, by leaving out the lengths with which we check them.
         let changes = changes.chain([("UNIFIED_MODE", "n")]).chain(tls.as_deref().map(|tls| ("TLS", tls)));
+        let changes = changes.chain(uncached::settings(root, ucx.version()));
         let (unused, of_ucp) = init(ucx, changes.chain(queues.ours())).map_err(|e| down.unwrap_or(no_library(e)))?;
         let handle = unused.handle;
         let resources = inspect::resources_of(ucx, handle);
@@ -150,26 +169,29 @@ impl Context {
         let mut used = Some(all_settings(ucx, c"UCX_")).filter(|all| !all.is_empty()).unwrap_or_else(|| chosen.clone());
         settings::modify(&mut used, &defaults);
         used.extend(of_ucp.into_iter().filter(|(name, _)| name.ends_with("_RAILS")));
-        let hazard = match settings::crash(ucx.version(), &used) {
-            Some(("UCX_MEM_EVENTS", text)) => return Err(no_library(text)),
-            // The releases accept the other settings, so addresses that cannot fall back must go on working.
-            other => other.map(|(_, text)| no_library(text)),
-        };
-        if let Some(hazard) = &hazard {
-            log!(error, %hazard, "auto:// uses tcp, and the death of a peer on ucx:// can end this process");
-        }
         let (agreement, for_strangers) =
             (agreement(ucx, lanes, &used, defaults), settings::check_for_strangers(&used, &chosen));
-        let registry =
-            needs(root, &resources, &queues).map(|needs| Registry::new(ucx, handle, needs, Budget::of_process()));
-        let registry = registry.transpose().map_err(no_library)?;
+        let handles = Handles::new(ucx, handle, needs(root, &resources, &queues)).map_err(no_library)?;
         let ports = Ports::new(root, states, resources.iter().map(|resource| resource.device.clone()));
-        Ok((Self { ucx, handle, lanes, resources, hazard, for_strangers, agreement, registry, ports }, unused))
+        Ok((Self { ucx, handle, lanes, resources, for_strangers, agreement, handles, ports }, unused))
     }
 
     /// Registers memory with the context's RDMA devices. `None` if it has none.
     pub(crate) fn registry(&self) -> Option<&Registry> {
-        self.registry.as_ref()
+        match &self.handles {
+            Handles::Registered(registry) => Some(registry),
+            Handles::None | Handles::WithoutDevices(_) => None,
+        }
+    }
+
+    /// How UCX gets at the memory of a rendezvous, if the context has no [`registry`](Self::registry).
+    pub(super) fn access_without_devices(&'static self, bytes: &[u8]) -> Access {
+        match &self.handles {
+            Handles::WithoutDevices(mapper) if !bytes.is_empty() => {
+                mapper.map(bytes.into(), None).map_or_else(|_| mapper.copying(), Access::Single)
+            }
+            _ => Access::Plain,
+        }
     }
 
     /// How well the context suits the RDMA ports that are up now.
@@ -250,7 +272,10 @@ fn init<'a>(ucx: &'static Ucx, changes: impl Iterator<Item = (&'a str, &'a str)>
         // SAFETY: the configuration was read above; both texts end with zero and are copied.
         let status = unsafe { ucx.ucp_config_modify(config, c_name.as_ptr(), c_value.as_ptr()) };
         // A build of UCX without verbs may not know their settings, and does not need them.
-        if let (Err(error), "TLS") = (status::check(ucx, "choosing the transports of ucx", status), name) {
+        if name != "TLS" && !uncached::REQUIRED.contains(&name) {
+            continue;
+        }
+        if let Err(error) = status::check(ucx, &format!("setting UCX_{name}={value}"), status) {
             // SAFETY: released once, and not used after.
             unsafe { ucx.ucp_config_release(config) };
             return Err(error);

@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 use ucx_sys as sys;
 
-use super::{callback, copying::Span, registry::Access, window::Window, worker::Core};
+use super::{callback, copying::Span, mapping::Access, window::Window, worker::Core};
 use crate::{buffer::RecvBuf, memory::PoolBuf};
 
 /// How many free operations to keep for reuse.
@@ -67,7 +67,8 @@ const PARAMETERS: u32 = sys::UCP_OP_ATTR_FIELD_CALLBACK
 pub(super) enum Hold {
     Nothing,
     Payload(Access, Payload),
-    Target(Access, RecvBuf),
+    /// If there is a pool buffer, the bytes arrive in it, and are then copied to the target.
+    Target(Access, RecvBuf, Option<PoolBuf>),
     /// If there is a buffer, the bytes arrive in it, and are then copied to the window.
     Window(Access, Window, Option<RecvBuf>),
 }
@@ -102,7 +103,7 @@ impl Op {
                 return (&raw mut self.span).cast();
             }
             Access::Region { memh, .. } => *memh,
-            Access::Registered(registration) => registration.memh,
+            Access::Single(mapping) => mapping.memh,
         };
         (self.param.op_attr_mask, self.param.memh) = (PARAMETERS | sys::UCP_OP_ATTR_FIELD_MEMH, memh);
         memory.cast()

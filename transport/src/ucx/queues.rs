@@ -44,8 +44,6 @@ const SMALL: [(&[&str], &[Setting]); 2] = [
             ("RC_", "TX_CQ_LEN", "288"),
             // Every send reports its completion. Otherwise idle endpoints could hold all of these buffers.
             ("RC_", "TX_CQ_MODERATION", "0"),
-            // Eager messages are copied. Otherwise UCX registers them, and a pool for their headers that has no limit.
-            ("", "ZCOPY_THRESH", "inf"),
         ],
     ),
 ];
@@ -59,7 +57,7 @@ pub(super) struct Queues {
 
 impl Queues {
     /// `user` has UCX's variables and the settings of its files, `tls` is the value of `UCX_TLS`, and `limit` is the
-    /// memory that may be locked for each device. `None` means that there is no limit, or no device.
+    /// memory that may be locked for each device. `None` means that there is no device.
     pub(super) fn new(user: &BTreeMap<String, String>, tls: &str, limit: Option<u64>) -> Self {
         let is_set = |name: &&str| user.keys().any(|key| key.starts_with("UCX_") && key.ends_with(name));
         // UCX warns about a setting for a transport that it does not use.
@@ -70,7 +68,13 @@ impl Queues {
         let has_own_lengths = ["TX_CQ_LEN", "TX_QUEUE_LEN"].iter().any(is_set);
         let is_open = |(_, name, _): &&Setting| *name != "TX_CQ_LEN" || !has_own_lengths;
         let chosen = groups.flat_map(|(_, settings)| *settings).filter(is_used).filter(is_open);
-        let ours: Vec<_> = chosen.map(|(prefix, name, value)| (format!("{prefix}{name}"), *value)).collect();
+        let mut ours: Vec<_> = chosen.map(|(prefix, name, value)| (format!("{prefix}{name}"), *value)).collect();
+
+        // Otherwise UCX registers each eager message, and a pool for their headers that has no limit.
+        if limit.is_some() && !user.contains_key("UCX_ZCOPY_THRESH") {
+            ours.push(("ZCOPY_THRESH".into(), "inf"));
+        }
+
         let mut settings = user.clone();
         settings.extend(ours.iter().map(|(name, value)| (format!("UCX_{name}"), (*value).to_owned())));
         Self { settings, ours }
@@ -142,9 +146,10 @@ mod tests {
 
     #[test]
     fn queues_are_small_only_under_a_tight_limit() {
-        for limit in [None, Some(4096)] {
+        assert_eq!(queues(&[], "", None).ours().count(), 0);
+        for limit in [Some(4096), Some(1 << 40)] {
             let usual = queues(&[], "", limit);
-            assert_eq!((usual.ours().count(), usual.copy_eager_messages()), (0, false));
+            assert_eq!((usual.ours().count(), usual.copy_eager_messages()), (1, true));
             // UCX 1.13 pins 74 MiB.
             assert!((74..80).contains(&(usual.worker_size(VERBS.into_iter()) >> 20)));
         }

@@ -123,18 +123,6 @@ fn rails(used: &Values) -> String {
     words(["UCX_MAX_EAGER_RAILS", "UCX_MAX_RNDV_RAILS"].into_iter().filter_map(|name| used.get_key_value(name)))
 }
 
-/// A setting with which this version of UCX can crash, and a sentence that says so. UCX 1.16 and 1.19 dereference a null
-/// registration cache (`ucp_request_memh_invalidate`) when an endpoint ends while a rendezvous send is pending, and each of these
-/// settings leaves them without that cache. 1.13 and 1.22 do not crash. The versions between were not tried.
-pub(super) fn crash((major, minor, _): (u32, u32, u32), used: &Values) -> Option<(&'static str, String)> {
-    let needed = [("UCX_MEM_EVENTS", "y"), ("UCX_MEM_MMAP_HOOK_MODE", "bistro"), ("UCX_RCACHE_ENABLE", "try")];
-    needed.into_iter().filter(|_| major == 1 && (16..22).contains(&minor)).find_map(|(name, good)| {
-        let value = used.get(name)?;
-        let is_off = ["n", "no", "off", "0", "none"].contains(&value.to_ascii_lowercase().as_str());
-        is_off.then(|| (name, format!("ucx {major}.{minor} crashes with {name}={value}: set it to {good}")))
-    })
-}
-
 /// Refuses settings that could harm a peer whose own settings are unknown.
 ///
 /// # Errors
@@ -202,14 +190,5 @@ mod tests {
         let found = agreement(Lanes::All, "", "POSIX_FIFO_SIZE=128");
         assert_ne!(found.fingerprint, fnv1a(PLAIN.as_bytes()));
         assert!(found.text.ends_with(" POSIX_FIFO_SIZE=128"), "{found:?}");
-    }
-
-    #[test]
-    fn every_way_to_lose_the_registration_cache_is_recognised() {
-        for setting in ["MEM_EVENTS=No", "MEM_MMAP_HOOK_MODE=none", "RCACHE_ENABLE=n"] {
-            let crashes = [13, 16, 19, 22].map(|minor| crash((1, minor, 0), &values(setting)).is_some());
-            assert_eq!(crashes, [false, true, true, false], "{setting}");
-        }
-        assert_eq!(crash((1, 16, 0), &values("MEM_EVENTS=y MEM_MMAP_HOOK_MODE=reloc RCACHE_ENABLE=try")), None);
     }
 }

@@ -55,7 +55,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     let mut found = ours(evidence);
     found.extend(unused(evidence));
     found.extend(for_other_transports(evidence));
-    let single = [peer_failure, keepalive, segments, memory_events, connecting, syn_count, log_level, aliases, conf];
+    let single = [peer_failure, keepalive, segments, connecting, syn_count, log_level, aliases, conf];
     found.extend(single.iter().filter_map(|check| check(evidence)));
     found
 }
@@ -216,25 +216,6 @@ fn segments(evidence: &Evidence<'_>) -> Option<Finding> {
             .effect("connections to peers with another value use TCP; 64k segments make UCX 1.13.1 abort")
             .fix(format!("unset {name}, or set it for all processes of the cluster")),
     )
-}
-
-fn memory_events(evidence: &Evidence<'_>) -> Option<Finding> {
-    let is_off = |&(_, value): &(&str, &str)| is_no(value) || value.eq_ignore_ascii_case("none");
-    let names = ["UCX_MEM_EVENTS", "UCX_MEM_MMAP_HOOK_MODE", "UCX_RCACHE_ENABLE"];
-    let (name, value) = names.into_iter().filter_map(|name| Some((name, evidence.machine.env(name)?))).find(is_off)?;
-    let version = evidence.library().map(|library| library.version);
-    if version.is_some_and(|version| ((1, 16, 0)..(1, 22, 0)).contains(&version)) {
-        return Some(
-            Finding::error("memory-events", format!("{name}={value} with a UCX from 1.16 to 1.21"))
-                .effect("this combination can crash during large transfers, so auto:// uses TCP instead")
-                .fix(format!("unset {name}")),
-        );
-    }
-    (!evidence.devices.is_empty()).then(|| {
-        Finding::warning("memory-events", format!("{name}={value} with an RDMA device"))
-            .effect("large transfers are slower: UCX registers the application's memory anew for each of them")
-            .fix(format!("unset {name}"))
-    })
 }
 
 fn connecting(evidence: &Evidence<'_>) -> Option<Finding> {

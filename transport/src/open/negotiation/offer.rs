@@ -88,10 +88,7 @@ impl Negotiation {
         let Stage::Starting(starting) = &self.stage else { return Ok(Next::Wait) };
         let is_late = starting.until.is_some_and(|until| cx.io.now >= until);
         let ours = match cx.io.worker_for_new(starting.lanes) {
-            Poll::Ready(worker) => worker.and_then(|worker| match &worker.context().hazard {
-                Some(hazard) if starting.until.is_some() => Err(hazard.clone()),
-                _ => Ok((worker.id(), ucx_info(worker)?)),
-            }),
+            Poll::Ready(worker) => worker.and_then(|worker| Ok((worker.id(), ucx_info(worker)?))),
             Poll::Pending if is_late => Err(FallbackReason::Failed(STILL_STARTING.into())),
             Poll::Pending => return Ok(Next::Wait),
         };
