@@ -93,6 +93,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         add(format!("verbs/killed/{}", backend.name), Box::new(move || killed(backend)));
         add(format!("verbs/wrong-gid/{}", backend.name), Box::new(move || wrong_gid(backend)));
         add(format!("verbs/missing-device/{}", backend.name), Box::new(move || missing_device(backend)));
+        add(format!("verbs/no-device-file/{}", backend.name), Box::new(move || no_device_file(backend)));
         add(format!("verbs/memlock/{}", backend.name), Box::new(move || memlock(backend)));
     }
     for backend in BACKENDS {
@@ -338,7 +339,17 @@ fn blocked(backend: &Verbs) -> Outcome {
 
 fn missing_device(backend: &Verbs) -> Outcome {
     let client = Peer::start("client", &[backend.tls, ("UCX_NET_DEVICES", "rxe9:1")]);
-    falls_back(backend, client, "missing device");
+    let line = falls_back(backend, client, "missing device");
+    assert!(line.get("reason") == "NoDevice" && line.get("text").contains("UCX_NET_DEVICES=rxe9:1"), "{line:?}");
+    Ok(())
+}
+
+/// A pod sees the host's cards in sysfs, and has no device files.
+fn no_device_file(backend: &Verbs) -> Outcome {
+    let pod = ["unshare", "--mount", "sh", "-c", r#"mount -t tmpfs none /dev/infiniband && exec "$0""#];
+    let client = Peer::start_by(&pod, "client", &[backend.tls, on_own()]);
+    let line = falls_back(backend, client, "no device file");
+    assert!(line.get("reason") == "NoDevice" && line.get("text").contains("/dev/infiniband"), "{line:?}");
     Ok(())
 }
 

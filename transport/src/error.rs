@@ -183,7 +183,7 @@ pub enum FallbackReason {
     /// The UCX library can't be loaded or started on this side.
     #[error("no ucx library on this side: {0}")]
     NoLibrary(Cow<'static, str>),
-    /// `auto://` uses UCX for RDMA only, and this machine has no RDMA device or its settings exclude it.
+    /// `auto://` uses UCX for RDMA only, and this machine has no RDMA device, or none that this process and its UCX can use.
     #[error("no rdma on this side: {0}")]
     NoDevice(Cow<'static, str>),
     /// The two sides have no cluster key in common, so this side does not let the peer reach UCX.

@@ -19,6 +19,7 @@
 mod address;
 mod am;
 mod callback;
+mod capacity;
 mod cm;
 mod conf;
 mod context;
@@ -48,12 +49,13 @@ mod uncached;
 mod window;
 mod worker;
 
+pub(crate) use capacity::workers_that_fit;
 pub(crate) use cm::CmListener;
 pub(crate) use context::Context;
 pub(crate) use event::Event;
 pub(crate) use fifo_health::{Doubt, Verdict, over_memory};
 pub(crate) use ids::{EndpointId, WorkerId};
-pub(crate) use lanes::{possible, workers_that_fit};
+pub(crate) use lanes::possible;
 pub(crate) use lent::ConnRequest;
 pub(crate) use lent::Rendezvous;
 pub(crate) use neighbours::{usable_address, with_namespaces};

@@ -1,12 +1,12 @@
 //! The dispatchers of a concurrent server: those of [`Place::process`], more as clients connect, and those for side connections.
 //!
 //! All concurrent servers of a process share the additional ones. Each of them uses the buffer pool of one of the first, so the
-//! process's quotas stay what they are. No more start than can have a UCX worker within the limit of locked memory.
+//! process's quotas stay what they are. A listener that may use RDMA gets no more of them than the process can afford UCX workers.
 
 use std::sync::Arc;
 
 use ucrpc_transport::__private::{Growing, grow_with, max_ucx_dispatchers, take_sides};
-use ucrpc_transport::{Dispatcher, Listener, lock::Mutex};
+use ucrpc_transport::{Address, Dispatcher, Listener, lock::Mutex};
 
 use crate::place::{self, Place};
 use crate::side::SideDispatchers;
@@ -16,14 +16,12 @@ pub(super) struct Spread {
     /// Lets one thread at a time add to them.
     adding: Mutex<()>,
     sides: Arc<SideDispatchers>,
-    max: usize,
     measures_load: bool,
 }
 
 impl Spread {
     pub(super) fn new(first: &Place, sides: Arc<SideDispatchers>, measures_load: bool) -> Arc<Self> {
-        let max = max_ucx_dispatchers().unwrap_or(usize::MAX).min(place::cores());
-        Arc::new(Self { dispatchers: Growing::new(first.all()), adding: Mutex::default(), sides, max, measures_load })
+        Arc::new(Self { dispatchers: Growing::new(first.all()), adding: Mutex::default(), sides, measures_load })
     }
 
     pub(super) fn all(&self) -> &[Dispatcher] {
@@ -32,8 +30,14 @@ impl Spread {
 
     /// Lets a listener add dispatchers.
     pub(super) fn include(self: &Arc<Self>, listener: &Listener) {
+        let workers = match listener.local_address() {
+            Address::Tcp(_) | Address::Unix(_) | Address::Shm(_) | Address::Mem(_) => None,
+            _ => max_ucx_dispatchers(),
+        };
+        let max = workers.unwrap_or(usize::MAX).min(place::cores());
+
         let this = self.clone();
-        grow_with(listener, move |index| this.get(index));
+        grow_with(listener, move |index| if index < max { this.get(index) } else { None });
         let this = self.clone();
         take_sides(listener, move || this.sides.choose().inspect(|dispatcher| this.add(dispatcher)));
     }
@@ -47,9 +51,6 @@ impl Spread {
 
     /// The dispatcher with this index, which starts if it is the next one.
     fn get(&self, index: usize) -> Option<Dispatcher> {
-        if index >= self.max {
-            return None;
-        }
         let start = Place::additional(index).inspect_err(|error| log!(debug, %error, "no further dispatcher starts"));
         let dispatcher = start.ok()?;
         if self.measures_load {

@@ -12,6 +12,7 @@ use std::{
 use ucx_sys::{self as sys, Ucx, ucp_context_h};
 
 use super::{
+    capacity::Capacity,
     conf::{self, OwnFile},
     inspect::{self, UcxResource},
     lanes,
@@ -142,23 +143,25 @@ impl Context {
         let choice = |name| chosen.get(name).map_or("", String::as_str);
         let tls = (lanes == Lanes::Rdma).then(|| lanes::rdma_only(root, Some(choice("UCX_TLS")))).transpose()?;
         let allowed = tls.as_deref().unwrap_or(choice("UCX_TLS"));
-        let devices = lanes::rdma_devices(root, allowed);
-        let down = states.all_down(choice("UCX_NET_DEVICES")).filter(|_| devices > 0);
-        let down = down.map(|text| FallbackReason::Unreachable(text.into()));
-        if let (Lanes::Rdma, Some(down)) = (lanes, &down) {
+
+        let usable = states.usable(root, choice("UCX_NET_DEVICES"));
+        if let (Lanes::Rdma, Err(down @ FallbackReason::Unreachable(_))) = (lanes, &usable) {
             return Err(down.clone());
         }
-        let budget = Budget::of_process().filter(|_| devices > 0);
-        if let Some(text) = budget.and_then(Budget::refusal) {
-            return Err(no_library(text));
+        let usable = lanes::allows_rdma(allowed).then_some(usable);
+        let port_count = usable.as_ref().and_then(|ports| ports.as_ref().ok()).map(|ports| ports.len() as u64);
+        if let Some(text) = port_count.and_then(|_| Budget::of_process()?.refusal()) {
+            return Err(FallbackReason::NoDevice(text.into()));
         }
-        let queues = Queues::new(&chosen, allowed, budget.map_or(u64::MAX, Budget::limit).checked_div(devices));
+        let queues = Queues::new(&chosen, allowed, port_count.map(|ports| Capacity::of_process().queue_size(ports)));
+
         let defaults: Values = ucx.defaults_to_modify().map(|(name, value)| (name.into(), value.into())).collect();
         let changes = defaults.iter().filter_map(|(name, value)| Some((name.strip_prefix("UCX_")?, value.as_str())));
         // The unified mode only shortens worker addresses, by leaving out the lengths with which we check them.
         let changes = changes.chain([("UNIFIED_MODE", "n")]).chain(tls.as_deref().map(|tls| ("TLS", tls)));
         let changes = changes.chain(uncached::settings(root, ucx.version()));
-        let (unused, of_ucp) = init(ucx, changes.chain(queues.ours())).map_err(|e| down.unwrap_or(no_library(e)))?;
+        let (unused, of_ucp) =
+            init(ucx, changes.chain(queues.ours())).map_err(|error| not_started(ucx, lanes, usable, &error))?;
         let handle = unused.handle;
         let resources = inspect::resources_of(ucx, handle);
         if let (Lanes::Rdma, Some(other)) = (lanes, resources.iter().find(|r| !lanes::is_rdma(&r.transport))) {
@@ -235,6 +238,29 @@ impl Drop for Unused {
     fn drop(&mut self) {
         // SAFETY: the context was not handed out, so it has neither workers nor registered memory.
         unsafe { self.ucx.ucp_cleanup(self.handle) };
+    }
+}
+
+/// Why UCX has made no context. `usable` has the RDMA ports, or why there is none, unless `UCX_TLS` excludes RDMA.
+fn not_started(
+    ucx: &Ucx,
+    lanes: Lanes,
+    usable: Option<Result<Vec<&str>, FallbackReason>>,
+    error: &Error,
+) -> FallbackReason {
+    let lacks_rdma = lanes == Lanes::Rdma && error.ucx_status() == Some(sys::ucs_status_t::UCS_ERR_NO_DEVICE.0);
+    match usable {
+        Some(Err(down @ FallbackReason::Unreachable(_))) => down,
+        Some(Err(reason)) if lacks_rdma => reason,
+        Some(Ok(ports)) if lacks_rdma => {
+            let text = if ucx.build_info().plugins.iter().any(|name| name == "ib") {
+                format!("ucx has no rdma transport for {}: see ucrpc doctor", ports[0])
+            } else {
+                format!("{} has no module for verbs: install a ucx with rdma support", ucx.path().display())
+            };
+            FallbackReason::NoDevice(text.into())
+        }
+        _ => no_library(error),
     }
 }
 

@@ -20,19 +20,27 @@ impl Machine {
         Self::without_cards().with("rdmap16s27", "efa").with("rdmap32s27", "efa")
     }
 
-    /// Adds a device with one active port.
+    /// Adds a device with one active port, and its device file.
     pub(super) fn with(self, device: &str, driver: &str) -> Self {
         self.set_state(device, "4: ACTIVE");
         let pci = self.device(device).join("device");
         std::fs::create_dir_all(&pci).expect("a folder");
         std::os::unix::fs::symlink(format!("../../../bus/pci/drivers/{driver}"), pci.join("driver")).expect("a link");
+
+        let number = std::fs::read_dir(self.root().join("dev/infiniband")).map_or(0, Iterator::count);
+        self.write(&format!("dev/infiniband/uverbs{number}"), "");
+        self.write(&format!("sys/class/infiniband_verbs/uverbs{number}/ibdev"), device);
         self
     }
 
+    pub(super) fn write(&self, path: &str, line: &str) {
+        let path = self.root().join(path);
+        std::fs::create_dir_all(path.parent().expect("below the root")).expect("a folder");
+        std::fs::write(path, format!("{line}\n")).expect("a file");
+    }
+
     pub(super) fn set_state(&self, device: &str, state: &str) {
-        let port = self.device(device).join("ports/1");
-        std::fs::create_dir_all(&port).expect("a folder");
-        std::fs::write(port.join("state"), format!("{state}\n")).expect("a file");
+        self.write(&format!("sys/class/infiniband/{device}/ports/1/state"), state);
     }
 
     pub(super) fn root(&self) -> &Path {

@@ -30,21 +30,9 @@ pub(super) fn allows(tls: &str, family: &str) -> bool {
     words.peek().is_none() || words.any(|word| word == "all" || word == "ib" || word.starts_with(family))
 }
 
-/// How many RDMA devices UCX may open with this value of `UCX_TLS`.
-pub(super) fn rdma_devices(root: &Path, tls: &str) -> u64 {
-    let is_allowed = RDMA.iter().chain([&DC]).any(|family| allows(tls, family));
-    std::fs::read_dir(root.join("sys/class/infiniband"))
-        .map_or(0, |list| if is_allowed { list.count() as u64 } else { 0 })
-}
-
-/// How many workers fit into half of the memory that this process may lock. The other half is for channels and transfers. `None`
-/// without a limit or without an RDMA device.
-pub(crate) fn workers_that_fit() -> Option<usize> {
-    /// What a worker locks for one device with UCX's default queues, rounded up. The exact size is known only after UCX has started.
-    const WORKER: u64 = 80 << 20;
-    let devices = rdma_devices(Path::new("/"), &std::env::var("UCX_TLS").unwrap_or_default());
-    let limit = crate::memory::locked::Budget::of_process()?.limit();
-    (limit / 2).checked_div(devices * WORKER).map(|workers| workers as usize)
+/// Returns true if this value of `UCX_TLS` lets UCX use any RDMA transport.
+pub(super) fn allows_rdma(tls: &str) -> bool {
+    RDMA.iter().chain([&DC]).any(|family| allows(tls, family))
 }
 
 /// The value of `UCX_TLS` for a context with RDMA only, derived from the user's value. `root` is the root of the file
@@ -181,14 +169,11 @@ mod tests {
 
     #[test]
     fn devices_count_only_if_the_settings_use_verbs() {
-        let root = tempfile::tempdir().expect("a folder");
-        assert_eq!(rdma_devices(root.path(), ""), 0);
-        std::fs::create_dir_all(root.path().join("sys/class/infiniband/rxe0")).expect("a folder");
         for tls in ["", "all", "rc", "rc_verbs,sm", "tcp,ud_v", "ib", "dc_x", "^tcp", "^rc"] {
-            assert_eq!(rdma_devices(root.path(), tls), 1, "{tls}");
+            assert!(allows_rdma(tls), "{tls}");
         }
         for tls in ["tcp", "posix,sysv", "^ib", "^tcp,ib", "self,sm"] {
-            assert_eq!(rdma_devices(root.path(), tls), 0, "{tls}");
+            assert!(!allows_rdma(tls), "{tls}");
         }
     }
 

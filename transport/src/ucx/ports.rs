@@ -1,4 +1,4 @@
-//! Compares the RDMA ports that a context uses with those that are up now.
+//! Lists the RDMA ports that this process can use, and compares those of a context with those that are up now.
 //!
 //! UCX looks at the ports only when it makes a context. It never finds a port that comes up later, and it goes on choosing one
 //! that has gone down. The proof of a new connection then times out. On Soft-RoCE, sending fails at once, and UCX aborts the
@@ -10,7 +10,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::lock::Mutex;
+use rustix::fs::{Access, access};
+
+use crate::{error::FallbackReason, lock::Mutex};
 
 /// How long an answer stays valid. The kernel may have to ask the device, which takes some of them a millisecond.
 const FRESH: Duration = Duration::from_millis(100);
@@ -47,17 +49,66 @@ impl States {
         self.0.keys().filter(|port| self.is_up(port))
     }
 
-    /// Describes the first port that this value of `UCX_NET_DEVICES` allows, if none of them is up. Channels recognise the
-    /// beginning of the text, and try again regularly.
-    pub(super) fn all_down(&self, devices: &str) -> Option<String> {
-        let (excludes, list) = devices.strip_prefix('^').map_or((false, devices), |list| (true, list));
-        let is_named = |port: &str| {
-            let mut names = list.split(',').map(str::trim);
-            names.any(|name| ["", "all", port].contains(&name) || port.split(':').next() == Some(name))
+    /// The ports that this value of `UCX_NET_DEVICES` allows and whose device this process may open, whether they are up or not.
+    ///
+    /// # Errors
+    /// Why there is none.
+    pub(super) fn permitted(&self, root: &Path, devices: &str) -> Result<Vec<&str>, FallbackReason> {
+        let no_device = |text: String| Err(FallbackReason::NoDevice(text.into()));
+        let Some(example) = self.0.keys().next() else { return no_device("this machine has no rdma port".into()) };
+
+        let mut ports: Vec<&str> = self.0.keys().map(String::as_str).filter(|port| is_allowed(devices, port)).collect();
+        let Some(&first) = ports.first() else {
+            return no_device(format!("UCX_NET_DEVICES={devices} allows no rdma port: name one, such as {example}"));
         };
-        let allowed: Vec<_> = self.0.iter().filter(|(port, _)| is_named(port) != excludes).collect();
-        let (port, state) = allowed.first().filter(|_| !allowed.iter().any(|(port, _)| self.is_up(port)))?;
-        Some(format!("the rdma port {port} is {state}"))
+
+        ports.retain(|port| may_open(root, device_of(port)));
+        if ports.is_empty() {
+            let device = device_of(first);
+            return no_device(format!("this process cannot open {device}: give it access to /dev/infiniband/uverbs*"));
+        }
+        Ok(ports)
+    }
+
+    /// The [permitted](Self::permitted) ports that are up.
+    ///
+    /// # Errors
+    /// Why there is none. If all are down, channels recognise the beginning of the text, and try again regularly.
+    pub(super) fn usable(&self, root: &Path, devices: &str) -> Result<Vec<&str>, FallbackReason> {
+        let mut ports = self.permitted(root, devices)?;
+        let first = ports[0];
+
+        ports.retain(|port| self.is_up(port));
+        if ports.is_empty() {
+            return Err(FallbackReason::Unreachable(format!("the rdma port {first} is {}", self.0[first]).into()));
+        }
+        Ok(ports)
+    }
+}
+
+/// `mlx5_0` for `mlx5_0:1`.
+fn device_of(port: &str) -> &str {
+    port.split(':').next().unwrap_or_default()
+}
+
+/// Returns true if this value of `UCX_NET_DEVICES` allows a port.
+fn is_allowed(devices: &str, port: &str) -> bool {
+    let (excludes, list) = devices.strip_prefix('^').map_or((false, devices), |list| (true, list));
+    let is_named = list.split(',').any(|name| ["", "all", port, device_of(port)].contains(&name.trim()));
+    is_named != excludes
+}
+
+/// A container sees all devices of its host in sysfs, but has only the device files that it was given.
+fn may_open(root: &Path, device: &str) -> bool {
+    let files = root.join("dev/infiniband");
+    let mut verbs = std::fs::read_dir(root.join("sys/class/infiniband_verbs")).into_iter().flatten().flatten();
+    let own =
+        verbs.find(|entry| std::fs::read_to_string(entry.path().join("ibdev")).is_ok_and(|name| name.trim() == device));
+
+    match own {
+        Some(entry) => access(files.join(entry.file_name()), Access::READ_OK | Access::WRITE_OK).is_ok(),
+        // libibverbs may still learn the file's name over netlink.
+        None => files.exists(),
     }
 }
 
@@ -117,8 +168,7 @@ impl Ports {
         seen.unwanted.retain(|port| states.is_up(port));
         // Listing a folder also fails without a free descriptor.
         let is_removed = |port: &String| {
-            let device = port.split(':').next().unwrap_or_default();
-            !states.0.contains_key(port) && !self.root.join("sys/class/infiniband").join(device).exists()
+            !states.0.contains_key(port) && !self.root.join("sys/class/infiniband").join(device_of(port)).exists()
         };
         seen.is_removed |= self.used.iter().any(is_removed);
         let fit = if seen.is_removed || !self.used.iter().all(|port| states.is_up(port)) {
@@ -189,15 +239,27 @@ mod tests {
     }
 
     #[test]
-    fn ports_are_the_reason_only_if_all_allowed_ones_are_down() {
-        let machine = Machine::mlx5(2);
+    fn a_port_is_usable_if_it_is_allowed_can_be_opened_and_is_up() {
+        let machine = Machine::mlx5(4);
         machine.set_state("mlx5_1", DOWN);
+        std::fs::remove_file(machine.root().join("dev/infiniband/uverbs2")).expect("a file");
         let states = States::read(machine.root());
-        for devices in ["", "all", "mlx5_0:1", "mlx5_1:1,mlx5_0:1", "eth0", "^mlx5_1:1"] {
-            assert_eq!(states.all_down(devices), None, "{devices}");
-        }
-        for devices in ["mlx5_1:1", "eth0, mlx5_1", "^mlx5_0:1"] {
-            assert_eq!(states.all_down(devices).as_deref(), Some("the rdma port mlx5_1:1 is down"), "{devices}");
+
+        for (devices, expected) in [
+            ("", Ok("mlx5_0:1 mlx5_3:1")),
+            ("all", Ok("mlx5_0:1 mlx5_3:1")),
+            ("mlx5_1:1,mlx5_0:1", Ok("mlx5_0:1")),
+            ("^mlx5_0", Ok("mlx5_3:1")),
+            ("eth0, mlx5_1", Err("the rdma port mlx5_1:1 is down")),
+            ("^mlx5_0:1,mlx5_3:1", Err("the rdma port mlx5_1:1 is down")),
+            ("mlx5_2:1", Err("no rdma on this side: this process cannot open mlx5_2")),
+            ("eth1", Err("no rdma on this side: UCX_NET_DEVICES=eth1 allows no rdma port")),
+        ] {
+            match (states.usable(machine.root(), devices), expected) {
+                (Ok(ports), Ok(expected)) => assert_eq!(ports.join(" "), expected),
+                (Err(reason), Err(expected)) => assert!(reason.to_string().contains(expected), "{reason}"),
+                (found, _) => panic!("{devices}: {found:?}"),
+            }
         }
     }
 }

@@ -4,10 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{conf::memory_size, lanes::allows};
 
-/// Below this limit of locked memory for each device, bytes, workers get small queues. With UCX's own sizes, a worker pins
-/// 74 MiB on each port, and a process has up to eight workers by default.
-const ROOMY: u64 = 4 << 30;
-
 /// When this many descriptors are lent out, further payloads are copied, whatever their length. An application that
 /// keeps messages for long must not use up UCX's receive memory (2 MiB at 8 KiB each).
 pub(super) const LENT_MAX: usize = 256;
@@ -48,6 +44,14 @@ const SMALL: [(&[&str], &[Setting]); 2] = [
     ),
 ];
 
+/// The size of the queues for which the user has set none.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum QueueSize {
+    /// UCX's own, with which a worker pins 74 MiB on each port.
+    Usual,
+    Small,
+}
+
 /// The settings of the queues: the user's, and ours where the user has none.
 #[derive(Debug)]
 pub(super) struct Queues {
@@ -56,13 +60,13 @@ pub(super) struct Queues {
 }
 
 impl Queues {
-    /// `user` has UCX's variables and the settings of its files, `tls` is the value of `UCX_TLS`, and `limit` is the
-    /// memory that may be locked for each device. `None` means that there is no device.
-    pub(super) fn new(user: &BTreeMap<String, String>, tls: &str, limit: Option<u64>) -> Self {
+    /// `user` has UCX's variables and the settings of its files, and `tls` is the value of `UCX_TLS`. `size` is `None` without a
+    /// usable port.
+    pub(super) fn new(user: &BTreeMap<String, String>, tls: &str, size: Option<QueueSize>) -> Self {
         let is_set = |name: &&str| user.keys().any(|key| key.starts_with("UCX_") && key.ends_with(name));
         // UCX warns about a setting for a transport that it does not use.
         let is_used = |(prefix, ..): &&Setting| *prefix != "RC_" || allows(tls, "rc") || allows(tls, "dc");
-        let is_tight = limit.is_some_and(|limit| limit < ROOMY);
+        let is_tight = size == Some(QueueSize::Small);
         let groups = SMALL.iter().filter(|(names, _)| is_tight && !names.iter().any(is_set));
         // UCX asserts that the completion queue is at least as long as the send queue.
         let has_own_lengths = ["TX_CQ_LEN", "TX_QUEUE_LEN"].iter().any(is_set);
@@ -71,7 +75,7 @@ impl Queues {
         let mut ours: Vec<_> = chosen.map(|(prefix, name, value)| (format!("{prefix}{name}"), *value)).collect();
 
         // Otherwise UCX registers each eager message, and a pool for their headers that has no limit.
-        if limit.is_some() && !user.contains_key("UCX_ZCOPY_THRESH") {
+        if size.is_some() && !user.contains_key("UCX_ZCOPY_THRESH") {
             ours.push(("ZCOPY_THRESH".into(), "inf"));
         }
 
@@ -139,39 +143,37 @@ mod tests {
 
     const VERBS: [(&str, &str); 2] = [("rc_verbs", "rxe0:1"), ("ud_verbs", "rxe0:1")];
 
-    fn queues(user: &[(&str, &str)], tls: &str, mib: Option<u64>) -> Queues {
+    fn queues(user: &[(&str, &str)], tls: &str, size: Option<QueueSize>) -> Queues {
         let user = user.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        Queues::new(&user, tls, mib.map(|mib| mib << 20))
+        Queues::new(&user, tls, size)
     }
 
     #[test]
     fn queues_are_small_only_under_a_tight_limit() {
         assert_eq!(queues(&[], "", None).ours().count(), 0);
-        for limit in [Some(4096), Some(1 << 40)] {
-            let usual = queues(&[], "", limit);
-            assert_eq!((usual.ours().count(), usual.copy_eager_messages()), (1, true));
-            // UCX 1.13 pins 74 MiB.
-            assert!((74..80).contains(&(usual.worker_size(VERBS.into_iter()) >> 20)));
-        }
-        let small = queues(&[], "", Some(256));
+        let usual = queues(&[], "", Some(QueueSize::Usual));
+        assert_eq!((usual.ours().count(), usual.copy_eager_messages()), (1, true));
+        // UCX 1.13 pins 74 MiB.
+        assert!((74..80).contains(&(usual.worker_size(VERBS.into_iter()) >> 20)));
+        let small = queues(&[], "", Some(QueueSize::Small));
         let one = small.worker_size(VERBS.into_iter());
         assert!(small.copy_eager_messages() && one < 14 << 20, "a worker must fit into the least limit: {one}");
         let more = [("rc_mlx5", "rxe0:1"), ("rc_verbs", "rxe1:1"), ("ud_verbs", "rxe1:1")];
         assert_eq!(small.worker_size(VERBS.into_iter().chain(more)), 2 * one);
-        assert!(queues(&[], "ud", Some(256)).ours().all(|(name, _)| !name.starts_with("RC_")));
+        assert!(queues(&[], "ud", Some(QueueSize::Small)).ours().all(|(name, _)| !name.starts_with("RC_")));
     }
 
     #[test]
     fn the_users_sizes_win_and_are_counted() {
-        let long = queues(&[("UCX_RC_VERBS_RX_QUEUE_LEN", "16384")], "", Some(256));
+        let long = queues(&[("UCX_RC_VERBS_RX_QUEUE_LEN", "16384")], "", Some(QueueSize::Small));
         assert!(long.ours().all(|(name, _)| !name.contains("RX_")) && long.copy_eager_messages());
         assert!(long.worker_size(VERBS.into_iter()) > 16384 * 8256 + 4096 * 4096);
-        let zero_copy = queues(&[("UCX_ZCOPY_THRESH", "1k")], "", Some(256));
+        let zero_copy = queues(&[("UCX_ZCOPY_THRESH", "1k")], "", Some(QueueSize::Small));
         assert!(zero_copy.ours().all(|(name, _)| name.contains("RX_")) && !zero_copy.copy_eager_messages());
         let has_short_completions = |queues: &Queues| queues.ours().any(|(name, _)| name == "RC_TX_CQ_LEN");
         assert!(has_short_completions(&long));
         for name in ["UCX_RC_TX_QUEUE_LEN", "UCX_RC_VERBS_TX_CQ_LEN"] {
-            let own = queues(&[(name, "1024")], "", Some(256));
+            let own = queues(&[(name, "1024")], "", Some(QueueSize::Small));
             assert!(!has_short_completions(&own) && own.copy_eager_messages());
         }
     }

@@ -1,0 +1,160 @@
+//! How many UCX workers a process can afford, and whether they get small queues.
+//!
+//! Each worker opens every usable port. Servers must know the number before UCX has started, so the sizes here are estimates.
+
+use std::path::Path;
+
+use rustix::process::{Resource, getrlimit};
+
+use super::{lanes, ports::States, queues::QueueSize};
+use crate::{config::Lanes, memory::locked::Budget};
+
+/// What a worker pins on each port, bytes, with UCX's own queues and with small ones.
+const USUAL_WORKER: u64 = 80 << 20;
+const SMALL_WORKER: u64 = 20 << 20;
+
+/// Below this limit of locked memory for each port, bytes, workers get small queues, which leaves the rest to transfers.
+const ROOMY: u64 = 4 << 30;
+
+/// The descriptors of a worker and its dispatcher.
+const OWN_DESCRIPTORS: u64 = 4;
+/// A worker also has one for each transport on each port. NVIDIA's cards have the most transports.
+const PORT_DESCRIPTORS: u64 = 5;
+
+/// The most dispatchers that the channels of a process have by default.
+const CHANNEL_DISPATCHERS: u64 = 4;
+
+/// The resources of a process. `u64::MAX` stands for no limit.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Capacity {
+    cores: u64,
+    memory: u64,
+    locked: u64,
+    descriptors: u64,
+}
+
+impl Capacity {
+    pub(super) fn of_process() -> Self {
+        Self {
+            cores: std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64),
+            memory: memory_limit(Path::new("/")).unwrap_or(u64::MAX),
+            locked: Budget::of_process().map_or(u64::MAX, Budget::limit),
+            descriptors: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),
+        }
+    }
+
+    /// Queues keep UCX's sizes only if a worker fits for each core and for each dispatcher of channels.
+    pub(super) fn queue_size(self, ports: u64) -> QueueSize {
+        let workers = self.cores + self.cores.min(CHANNEL_DISPATCHERS);
+        if self.locked < ports * ROOMY || self.memory_for_workers() < workers * ports * USUAL_WORKER {
+            return QueueSize::Small;
+        }
+        QueueSize::Usual
+    }
+
+    fn memory_for_workers(self) -> u64 {
+        self.memory / 4
+    }
+
+    /// Half of the locked memory is left for channels and transfers, and half of the descriptors for connections and files.
+    fn workers(self, ports: u64) -> u64 {
+        let size = match self.queue_size(ports) {
+            QueueSize::Usual => USUAL_WORKER,
+            QueueSize::Small => SMALL_WORKER,
+        };
+        let by_memory = self.memory_for_workers() / (ports * size);
+        // A worker beyond this limit is refused, so allow for a user who has kept the queues long.
+        let by_locked = self.locked / 2 / (ports * USUAL_WORKER);
+        let by_descriptors = self.descriptors / 2 / (OWN_DESCRIPTORS + ports * PORT_DESCRIPTORS);
+
+        by_memory.min(by_locked).min(by_descriptors)
+    }
+}
+
+/// How many workers the servers of this process can afford. `None` if it cannot use RDMA.
+pub(crate) fn workers_that_fit() -> Option<usize> {
+    lanes::possible(Lanes::Rdma).ok()?;
+    let ports = expected_ports(Path::new("/"), &std::env::var("UCX_NET_DEVICES").unwrap_or_default())?;
+    usize::try_from(Capacity::of_process().workers(ports)).ok()
+}
+
+/// How many ports a worker will have, if any. A server may start before the first of them comes up.
+fn expected_ports(root: &Path, devices: &str) -> Option<u64> {
+    let states = States::read(root);
+    let ports = states.usable(root, devices).or_else(|_| states.permitted(root, devices)).ok()?;
+    Some(ports.len() as u64)
+}
+
+/// The least of the machine's memory and the limits of the process's cgroup and its ancestors, bytes.
+fn memory_limit(root: &Path) -> Option<u64> {
+    let read = |path: &Path| std::fs::read_to_string(root.join(path)).unwrap_or_default();
+    let mut limits = Vec::new();
+
+    let machine = read(Path::new("proc/meminfo"));
+    let kib =
+        machine.lines().find_map(|line| line.strip_prefix("MemTotal:")?.split_whitespace().next()?.parse::<u64>().ok());
+    limits.extend(kib.map(|kib| kib << 10));
+
+    for line in read(Path::new("proc/self/cgroup")).lines() {
+        let (mount, group, file) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+            [_, "", group] => ("sys/fs/cgroup", group, "memory.max"),
+            [_, "memory", group] => ("sys/fs/cgroup/memory", group, "memory.limit_in_bytes"),
+            _ => continue,
+        };
+        for group in Path::new(group.trim_start_matches('/')).ancestors() {
+            limits.extend(read(&Path::new(mount).join(group).join(file)).trim().parse::<u64>().ok());
+        }
+    }
+    limits.into_iter().min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::hardware::Machine, *};
+
+    const GIB: u64 = 1 << 30;
+    const LARGE: Capacity = Capacity { cores: 64, memory: 1000 * GIB, locked: u64::MAX, descriptors: 1 << 20 };
+
+    #[test]
+    fn the_scarcest_resource_limits_the_workers() {
+        for (capacity, ports, expected) in [
+            (LARGE, 8, (QueueSize::Usual, 400)),
+            (Capacity { memory: 100 * GIB, ..LARGE }, 8, (QueueSize::Small, 160)),
+            (Capacity { memory: 3 * GIB, ..LARGE }, 8, (QueueSize::Small, 4)),
+            (Capacity { memory: GIB, cores: 1, ..LARGE }, 1, (QueueSize::Usual, 3)),
+            (Capacity { descriptors: 1024, ..LARGE }, 8, (QueueSize::Usual, 11)),
+            (Capacity { locked: 4 * GIB, ..LARGE }, 1, (QueueSize::Usual, 25)),
+            (Capacity { locked: 4 * GIB, ..LARGE }, 2, (QueueSize::Small, 12)),
+        ] {
+            assert_eq!((capacity.queue_size(ports), capacity.workers(ports)), expected, "{capacity:?}");
+        }
+    }
+
+    #[test]
+    fn cards_that_the_process_cannot_use_do_not_count() {
+        let machine = Machine::mlx5(4);
+        machine.set_state("mlx5_3", "1: DOWN");
+        let ports = |devices| expected_ports(machine.root(), devices);
+        assert_eq!(["", "mlx5_0:1", "mlx5_3:1", "eth0"].map(ports), [Some(3), Some(1), Some(1), None]);
+
+        std::fs::remove_dir_all(machine.root().join("dev")).expect("a folder");
+        assert_eq!(ports(""), None);
+    }
+
+    #[test]
+    fn the_least_limit_on_memory_counts() {
+        let machine = Machine::without_cards();
+        for (path, text, expected) in [
+            ("proc/self/cgroup", "5:cpu:/other\n4:memory:/docker/a\n0::/pods/a:b", None),
+            ("proc/meminfo", "MemTotal:       8 kB\nMemFree: 1 kB", Some(8192)),
+            ("sys/fs/cgroup/pods/a:b/memory.max", "max", Some(8192)),
+            ("sys/fs/cgroup/pods/memory.max", "7000", Some(7000)),
+            ("sys/fs/cgroup/pods/a:b/memory.max", "6000", Some(6000)),
+            // A container with cgroups of version 1 has its own group at the root.
+            ("sys/fs/cgroup/memory/memory.limit_in_bytes", "5000", Some(5000)),
+        ] {
+            machine.write(path, text);
+            assert_eq!(memory_limit(machine.root()), expected, "{path}");
+        }
+    }
+}
