@@ -150,7 +150,7 @@ fn remedy(reason: &Reason) -> &'static str {
         ReasonKind::Untrusted => {
             "copy the cluster key from one side to the other; ucrpc doctor on both sides says where each looks for it"
         }
-        ReasonKind::PeerHasNone => "apt-get install libucx0 on the peer; ucrpc doctor there says more",
+        ReasonKind::PeerHasNone => "run ucrpc doctor on the peer, which says what is missing there",
         ReasonKind::VersionMismatch => {
             "install one version of UCX on both sides, or set UCRPC_UCX_LIBRARY=/path/libucp.so.0"
         }

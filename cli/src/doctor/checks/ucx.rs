@@ -42,7 +42,8 @@ fn unusable(evidence: &Evidence<'_>, reason: &Reason) -> Finding {
         }
         (_, None) => (
             "ucx-library",
-            "apt-get install libucx0 (Debian, Ubuntu), dnf install ucx (Fedora, RHEL), or UCRPC_UCX_LIBRARY=/path/libucp.so.0"
+            "apt-get install libucx0 (Debian, Ubuntu 24.04) or dnf install ucx (Fedora, RHEL); Ubuntu 22.04's is too old, so \
+             install ucx from conda-forge there, and set UCRPC_UCX_LIBRARY=/path/libucp.so.0"
                 .to_owned(),
         ),
     };
