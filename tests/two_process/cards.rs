@@ -1,4 +1,4 @@
-//! RDMA ports that go down or come up while processes run, in a single guest.
+//! RDMA ports that go down, come up or lose packets while processes run, in a single guest.
 
 use std::time::{Duration, Instant};
 
@@ -18,6 +18,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         Trial::test("verbs/ports/late", late_port),
         Trial::test("verbs/ports/late-for-a-channel", late_port_for_a_channel),
         Trial::test("verbs/ports/dead-card", dead_card),
+        Trial::test("verbs/ports/small-mtu", small_mtu),
     ]
 }
 
@@ -116,6 +117,27 @@ fn late_port_for_a_channel() -> Outcome {
     println!("a channel used the late port after {took:.1?}");
     assert!(called.get("ok") == "true" && is_rdma(&called), "{called:?}");
     assert!(took <= PORT_USED, "after {took:?}");
+    server.ask("unserve", "unserved");
+    rest([client, server]);
+    Ok(())
+}
+
+/// A switch drops full packets, of which the handshake has none. A channel stays on TCP, and returns when the path is mended.
+fn small_mtu() -> Outcome {
+    run("nft", "add table inet switch");
+    let fault = scopeguard(|| run("nft", "delete table inet switch"));
+    run("nft", "add chain inet switch c { type filter hook prerouting priority raw ; }");
+    run("nft", "add rule inet switch c udp dport 4791 udp length > 1000 drop");
+
+    let mut server = start("server", &[ON_RXE0]);
+    let mut client = start("client", &[on_own()]);
+    let address = server.ask(&format!("serve auto://{SERVER}:0 {UNWATCHED}"), "serving").get("addr").to_owned();
+    client.say(&format!("calls {address} check=small-mtu {UNWATCHED}"));
+    client.expect_within("on-tcp", *SOON * 2);
+
+    drop(fault);
+    let called = client.expect("called");
+    assert!(called.get("ok") == "true" && is_rdma(&called), "{called:?}");
     server.ask("unserve", "unserved");
     rest([client, server]);
     Ok(())

@@ -106,13 +106,8 @@ impl Program {
                     "stream" => drop(check_stream(&client)),
                     "given-up" => give_up(&client),
                     "lost-after-rest" => lose_after_rest(&client),
-                    "comes-back" => {
-                        assert_eq!(transport_of(&channel), "tcp");
-                        report("on-tcp", &[]);
-                        while transport_of(&channel) == "tcp" {
-                            std::thread::sleep(Duration::from_millis(5));
-                        }
-                    }
+                    "comes-back" => come_back(&channel),
+                    "small-mtu" => avoid_small_mtu(&client, &channel),
                     other => panic!("unknown check {other:?}"),
                 }
                 let left = channel.stats();
@@ -293,4 +288,29 @@ fn give_up(client: &EchoClient) {
     });
     assert_eq!(status.expect_err("its time was over").code(), Code::ERPCTIMEDOUT);
     assert_eq!(client.caller().block_on(beside).expect("unharmed").payload, bytes_of(2, 9));
+}
+
+/// Waits until a channel has left TCP.
+fn come_back(channel: &Channel) {
+    assert_eq!(transport_of(channel), "tcp");
+    report("on-tcp", &[]);
+    while transport_of(channel) == "tcp" {
+        std::thread::sleep(Duration::from_millis(5));
+    }
+}
+
+/// The RDMA path loses full packets until the channel has reported that it is on TCP.
+fn avoid_small_mtu(client: &EchoClient, channel: &Channel) {
+    let succeeds = |seed| {
+        channel.block_on(channel.connected()).expect("the fastest connection");
+        let sent = bytes_of(seed, 4000);
+        client.echo(request(sent.clone())).blocking().is_ok_and(|response| response.payload == sent)
+    };
+
+    // A connection that was dialled at the moment of the second break may still use RDMA.
+    let results = [0, 1, 2, 3, 4, 5].map(succeeds);
+    assert!(matches!(results, [false, false, _, true, true, true]), "{results:?}");
+
+    come_back(channel);
+    assert!(succeeds(6));
 }

@@ -12,6 +12,7 @@
 //! | ready | idle | the connection has ended |
 //! | any | shutdown | the channel or its dispatcher is gone, or the list has dropped the server |
 
+mod breaks;
 mod connect;
 mod reconnect;
 #[cfg(test)]
@@ -24,8 +25,9 @@ use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use crossbeam_utils::CachePadded;
-use ucrpc_transport::{Observer, lock::Mutex};
+use ucrpc_transport::{Address, Observer, lock::Mutex};
 
+use self::breaks::Breaks;
 use self::reconnect::Reconnect;
 use super::choice::Outcome;
 use super::endpoint::Endpoint;
@@ -110,6 +112,7 @@ struct Core {
     state: State,
     since: Instant,
     reconnect: Reconnect,
+    breaks: Breaks,
     /// In a pool, a call has the subchannel to itself. That lasts until its attempt ends, whatever happens to the connection.
     is_taken: bool,
     /// The part of the channel's queue that has all calls which wait for the next change of the state.
@@ -167,6 +170,7 @@ impl Subchannel {
             state: State::Idle(None),
             since: Instant::now(),
             reconnect: Reconnect::default(),
+            breaks: Breaks::default(),
             is_taken: false,
             waiters: None,
             dialler: None,
@@ -364,11 +368,30 @@ impl Subchannel {
             // Otherwise the socket stays until the server closes its side, which only the last data of a stream needs.
             conn.sender.abort();
         }
+        if !matches!(why.code(), Code::ECLOSE | Code::EEOF) {
+            self.note_break(conn, &why);
+        }
         let core = self.lock();
         // A call may have noticed that before, and started another dialler.
         if core.state.has(conn) {
             self.enter(core, State::Idle(Some(why)));
         }
+    }
+
+    /// A connection has ended although neither side wanted that.
+    pub(crate) fn note_break(&self, conn: &Conn, why: &Status) {
+        let address = &self.endpoint.address;
+        let (Address::Auto(_), Some(transport)) = (address, conn.sender.transport()) else { return };
+        let Some(pause) = self.lock().breaks.note(transport, Instant::now()) else { return };
+        log!(
+            warn, %address, %transport, %why, ?pause,
+            "connections over rdma keep breaking, so calls use tcp for a while: check the mtu and the switches of these ports"
+        );
+    }
+
+    /// For how much longer new connections avoid RDMA.
+    fn rdma_pause(&self) -> Option<Duration> {
+        self.lock().breaks.pause(Instant::now())
     }
 }
 

@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 
 use ucrpc_transport::{Address, Connection, Dispatcher, ErrorKind, FallbackReason};
 
+use super::breaks::{BROKEN, Breaks};
 use super::{Connector, Core, Picked, State, Subchannel, Upgrade};
-use crate::Status;
 use crate::alarm::Alarm;
 use crate::client::connection::Conn;
 use crate::client::inner::ChannelInner;
@@ -22,6 +22,7 @@ use crate::client::plain;
 use crate::client::reader::Reader;
 use crate::client::receive_buffers::ReceiveBuffers;
 use crate::client::retry::Backoff;
+use crate::{Code, Status};
 
 /// How long the first connection has the dispatcher to itself, besides waiting for its first answer. A process that makes a
 /// call or two and ends needs nothing faster.
@@ -36,16 +37,14 @@ const ONLY_FAILURE: u32 = 8;
 /// The pauses between attempts to open a faster connection, if a resource is missing.
 const MISSING: Backoff = Backoff { first: Duration::from_secs(1), max: Duration::from_secs(300), jitter: 0.5 };
 
-/// The same if both sides have RDMA, and it did not work.
-const BROKEN: Backoff = Backoff { first: Duration::from_secs(30), max: Duration::from_secs(600), jitter: 0.2 };
-
 /// The same while an RDMA port is down. Such an attempt fails without a wait, so the pause does not grow.
 const PORT_DOWN: Backoff = Backoff { first: Duration::from_secs(20), max: Duration::from_secs(20), jitter: 0.2 };
 
 impl Connector for Arc<ChannelInner> {
     fn spawn_dialler(&self, subchannel: &Arc<Subchannel>, for_stream: bool) {
         subchannel.lock().reconnect.note_dial(&self.backoff, Instant::now());
-        let (config, buffers) = self.new_config(subchannel, !for_stream);
+        let tcp_first = !for_stream || subchannel.rdma_pause().is_some();
+        let (config, buffers) = self.new_config(subchannel, tcp_first);
         let connection = self.place.connect(&subchannel.endpoint.address, config).into_connection();
         let dispatcher = connection.dispatcher();
         let dialler = Dialler {
@@ -108,6 +107,10 @@ impl Dialler {
                 Ok(opened) => return Some(opened),
                 Err(cause) => cause,
             };
+            if cause.code() == Code::ECONNREFUSED {
+                // The server has ended, so the path was not at fault.
+                self.lock()?.breaks = Breaks::default();
+            }
             failures += 1;
             self.subchannel.enter(self.lock()?, State::TransientFailure { cause: cause.clone(), retried: None });
             self.pause(self.backoff(failures)?).await?;
@@ -137,6 +140,12 @@ impl Dialler {
         };
         loop {
             self.pause(delay).await?;
+            if let Some(pause) = self.subchannel.rdma_pause() {
+                // Streams do not wait for its end.
+                self.publish(self.inner.upgrade()?, &conn, Upgrade::None)?;
+                delay = pause;
+                continue;
+            }
             failures += 1;
             delay = match self.open_faster(&conn).await? {
                 Ok(new) => match new.broken {
