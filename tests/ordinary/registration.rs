@@ -7,8 +7,6 @@ mod depot;
 mod late;
 mod regions;
 
-use std::time::{Duration, Instant};
-
 use futures_util::future::join_all;
 use ucrpc::{AlignedBuf, Bytes, Channel, Dispatcher, DispatcherConfig, Server, SharedBuf, raw::wire::Segments};
 
@@ -24,7 +22,7 @@ pub const CASES: &[Case] = cases![
     bursts_and_kept_messages_fit_into_a_workers_buffers: &[UCX, VERBS],
     short_messages_wait_behind_those_without_a_buffer: &[VERBS],
     a_peer_may_die_while_memory_is_copied: &[VERBS],
-    the_registration_cache_stays_within_the_limit: &[VERBS],
+    a_single_registration_ends_with_its_transfer: &[VERBS],
     a_server_keeps_far_more_than_it_may_lock: &[VERBS],
     dispatchers_without_room_for_a_worker_use_tcp: &[VERBS],
     a_limit_of_8_mib_means_tcp: &[VERBS],
@@ -212,35 +210,20 @@ async fn a_peer_may_die_while_memory_is_copied(over: &'static Over) {
 }
 
 /// Without a send quota, memory is either registered where it is or sent in fragments.
-async fn the_registration_cache_stays_within_the_limit(over: &'static Over) {
+async fn a_single_registration_ends_with_its_transfer(over: &'static Over) {
     limit_locked_memory(Some(40));
     let server = Far::start(over, Some(1024), 1);
     let mut config = bed::config();
     config.pool.send_quota = 0;
     let client = server.connect_over_ucx(&Dispatcher::spawn(config).expect("a dispatcher")).await;
-    let (reused, before) = (pattern(2 * MIB, 5), pinned());
-    for _ in 0..3 {
-        assert!(goes_by_rdma_read(&client, &reused).await, "a heap buffer is copied");
-        assert!(pinned() >= before + reused.len(), "a heap buffer is registered for each call");
+    let heap = pattern(16 * MIB, 5);
+    let before = pinned();
+
+    // Together, these exceed the budget for single buffers.
+    for piece in heap.chunks(4 * MIB) {
+        assert!(goes_by_rdma_read(&client, &heap.slice_ref(piece)).await, "a heap buffer is copied");
+        depot::wait_until("unpinned pages", || pinned() < before + piece.len()).await;
     }
-    // Slices of an odd length overlap at their ends in UCX's cache, which merges them.
-    let (model, other) = (Bytes::from(vec![7; 28 * MIB]), pattern(8 * MIB, 6));
-    for piece in model.chunks_exact(1_100_001) {
-        client.echo(ask("drop")).attachment(model.slice_ref(piece)).await.expect("a slice");
-        assert!(pinned() < before + 18 * MIB, "{} bytes are pinned, {before} at first", pinned());
-    }
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while !goes_by_rdma_read(&client, &other).await {
-        assert!(Instant::now() < deadline, "memory that is no longer sent makes no room");
-    }
-    assert!(pinned() < before + 18 * MIB, "{} bytes are pinned, {before} at first", pinned());
-    // The last slices leave the cache only when they are stale. Until then, a new worker may find no room, and TCP is used.
-    let on = far();
-    while let Some(reason) = server.connect(&on).await.fallback_reason() {
-        assert!(Instant::now() < deadline, "{reason}");
-        tokio::time::sleep(Duration::from_millis(500)).await;
-    }
-    server.connect_over_ucx(&on).await.echo_intact(&reused).await;
 }
 
 async fn a_server_keeps_far_more_than_it_may_lock(over: &'static Over) {

@@ -42,6 +42,7 @@ const UNSAFE_ROOMS: &[&str] = &[
 /// Single tests and examples that need it elsewhere.
 const UNSAFE_TESTS: &[(&str, &str)] = &[
     ("examples/weights.rs", "maps a file, which another process could change"),
+    ("tests/contract/cases/remapped.rs", "maps memory at a chosen address, and loads a second UCX"),
     ("tests/hostile/fork.rs", "forks"),
     ("tests/ordinary/parity/system.rs", "forks, uses up the mappings, and installs a seccomp filter"),
     ("tests/ordinary/registration.rs", "maps memory read-only"),

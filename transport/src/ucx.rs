@@ -10,6 +10,7 @@
 //!   early.
 //! - UCX never registers the memory of a transfer with an RDMA device on its own, because it does not survive a failure:
 //!   see [`registry`].
+//! - No registration outlives our hold on its memory, so UCX's registration caches are off: see [`uncached`].
 //! - Memory that UCX has lent us (descriptors) returns to UCX on the worker's thread, whichever thread drops it: see
 //!   [`lent`].
 //! - UCX trusts its peers: anyone who can reach its sockets or segments can crash the process. Our handshake decides
@@ -17,8 +18,8 @@
 
 mod address;
 mod am;
-mod cached;
 mod callback;
+mod capacity;
 mod cm;
 mod conf;
 mod context;
@@ -32,6 +33,7 @@ mod ids;
 pub(crate) mod inspect;
 mod lanes;
 mod lent;
+mod mapping;
 mod neighbours;
 mod op;
 mod ports;
@@ -43,15 +45,17 @@ mod start;
 mod status;
 #[cfg(test)]
 mod tests;
+mod uncached;
 mod window;
 mod worker;
 
+pub(crate) use capacity::workers_that_fit;
 pub(crate) use cm::CmListener;
 pub(crate) use context::Context;
 pub(crate) use event::Event;
 pub(crate) use fifo_health::{Doubt, Verdict, over_memory};
 pub(crate) use ids::{EndpointId, WorkerId};
-pub(crate) use lanes::{possible, workers_that_fit};
+pub(crate) use lanes::possible;
 pub(crate) use lent::ConnRequest;
 pub(crate) use lent::Rendezvous;
 pub(crate) use neighbours::{usable_address, with_namespaces};

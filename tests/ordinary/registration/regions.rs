@@ -57,9 +57,6 @@ pub async fn two_regions_exchange_attachments_without_a_copy(over: &'static Over
         drop(region.take(0..region.size()).await);
         let pinned = MemoryStats::now().pinned_bytes;
         drop(region);
-        // UCX deregisters what has left its cache when it next makes progress or registers memory.
-        let next = MemoryRegion::new(PIECE).expect("memory");
-        registered(over, &next).await;
         wait_until("unpinned pages", || MemoryStats::now().pinned_bytes + 2 * MIB as u64 <= pinned).await;
     }
 }
@@ -69,7 +66,7 @@ pub async fn regions_are_registered_once_for_every_size(over: &'static Over) {
     let region = MemoryRegion::new(129 * MIB).expect("memory");
     registered(over, &region).await;
     for (len, calls) in SIZES {
-        // Each call uses another slice, which UCX's cache alone would register anew.
+        // Each call uses another slice.
         let work = async {
             for call in 0..calls {
                 exchange(&depot, &region, call * len + 1, len).await;
@@ -153,6 +150,8 @@ pub async fn a_shared_buffer_that_is_reused_is_registered_once(over: &'static Ov
             assert!(*response.attachment() == content[at..at + SLICE]);
         }
     };
+    // The first transfers are copied through the pool, whose region this registers.
+    depot.echo(ask("region")).attachment(content.slice(..SLICE)).await.expect("a call");
     let regions = MemoryStats::now().registrations;
     send(0..1).await;
     assert_eq!(MemoryStats::now().registrations, regions, "one transfer does not pin the whole buffer");

@@ -12,14 +12,16 @@ use std::{
 use ucx_sys::{self as sys, Ucx, ucp_context_h};
 
 use super::{
+    capacity::Capacity,
     conf::{self, OwnFile},
     inspect::{self, UcxResource},
     lanes,
+    mapping::{Access, Mapper},
     ports::{Fit, Ports, States},
     queues::Queues,
     registry::{Needs, Registry},
     settings::{self, Agreement, Sources, Values},
-    status,
+    status, uncached,
 };
 use crate::{
     config::Lanes,
@@ -40,13 +42,30 @@ pub(crate) struct Context {
     pub(super) handle: ucp_context_h,
     pub(super) lanes: Lanes,
     pub(super) resources: Vec<UcxResource>,
-    /// Why connections that may use TCP should do so.
-    pub(crate) hazard: Option<FallbackReason>,
     /// An error if the settings could harm a peer whose own settings are unknown.
     pub(super) for_strangers: Result<(), Error>,
     agreement: Agreement,
-    registry: Option<Registry>,
+    handles: Handles,
     ports: Ports,
+}
+
+/// Which memory handles a context gives to UCX.
+enum Handles {
+    None,
+    /// One for each rendezvous, which pins nothing: see [`uncached::needs_handles`].
+    WithoutDevices(Mapper),
+    /// Those of memory that is registered with RDMA devices.
+    Registered(Registry),
+}
+
+impl Handles {
+    fn new(ucx: &'static Ucx, context: ucp_context_h, needs: Option<Needs>) -> Result<Self, Error> {
+        Ok(match needs {
+            Some(needs) => Self::Registered(Registry::new(Mapper::new(ucx, context)?, needs, Budget::of_process())),
+            None if uncached::needs_handles(ucx.version()) => Self::WithoutDevices(Mapper::new(ucx, context)?),
+            None => Self::None,
+        })
+    }
 }
 
 // SAFETY: made with `mt_workers_shared`, so UCX locks what workers of several threads share; the rest never changes, or
@@ -124,22 +143,25 @@ impl Context {
         let choice = |name| chosen.get(name).map_or("", String::as_str);
         let tls = (lanes == Lanes::Rdma).then(|| lanes::rdma_only(root, Some(choice("UCX_TLS")))).transpose()?;
         let allowed = tls.as_deref().unwrap_or(choice("UCX_TLS"));
-        let devices = lanes::rdma_devices(root, allowed);
-        let down = states.all_down(choice("UCX_NET_DEVICES")).filter(|_| devices > 0);
-        let down = down.map(|text| FallbackReason::Unreachable(text.into()));
-        if let (Lanes::Rdma, Some(down)) = (lanes, &down) {
+
+        let usable = states.usable(root, choice("UCX_NET_DEVICES"));
+        if let (Lanes::Rdma, Err(down @ FallbackReason::Unreachable(_))) = (lanes, &usable) {
             return Err(down.clone());
         }
-        let budget = Budget::of_process().filter(|_| devices > 0);
-        if let Some(text) = budget.and_then(Budget::refusal) {
-            return Err(no_library(text));
+        let usable = lanes::allows_rdma(allowed).then_some(usable);
+        let port_count = usable.as_ref().and_then(|ports| ports.as_ref().ok()).map(|ports| ports.len() as u64);
+        if let Some(text) = port_count.and_then(|_| Budget::of_process()?.refusal()) {
+            return Err(FallbackReason::NoDevice(text.into()));
         }
-        let queues = Queues::new(&chosen, allowed, budget.map(|budget| budget.limit() / devices));
+        let queues = Queues::new(&chosen, allowed, port_count.map(|ports| Capacity::of_process().queue_size(ports)));
+
         let defaults: Values = ucx.defaults_to_modify().map(|(name, value)| (name.into(), value.into())).collect();
         let changes = defaults.iter().filter_map(|(name, value)| Some((name.strip_prefix("UCX_")?, value.as_str())));
         // The unified mode only shortens worker addresses, by leaving out the lengths with which we check them.
         let changes = changes.chain([("UNIFIED_MODE", "n")]).chain(tls.as_deref().map(|tls| ("TLS", tls)));
-        let (unused, of_ucp) = init(ucx, changes.chain(queues.ours())).map_err(|e| down.unwrap_or(no_library(e)))?;
+        let changes = changes.chain(uncached::settings(root, ucx.version()));
+        let (unused, of_ucp) =
+            init(ucx, changes.chain(queues.ours())).map_err(|error| not_started(ucx, lanes, usable, &error))?;
         let handle = unused.handle;
         let resources = inspect::resources_of(ucx, handle);
         if let (Lanes::Rdma, Some(other)) = (lanes, resources.iter().find(|r| !lanes::is_rdma(&r.transport))) {
@@ -150,26 +172,29 @@ impl Context {
         let mut used = Some(all_settings(ucx, c"UCX_")).filter(|all| !all.is_empty()).unwrap_or_else(|| chosen.clone());
         settings::modify(&mut used, &defaults);
         used.extend(of_ucp.into_iter().filter(|(name, _)| name.ends_with("_RAILS")));
-        let hazard = match settings::crash(ucx.version(), &used) {
-            Some(("UCX_MEM_EVENTS", text)) => return Err(no_library(text)),
-            // The releases accept the other settings, so addresses that cannot fall back must go on working.
-            other => other.map(|(_, text)| no_library(text)),
-        };
-        if let Some(hazard) = &hazard {
-            log!(error, %hazard, "auto:// uses tcp, and the death of a peer on ucx:// can end this process");
-        }
         let (agreement, for_strangers) =
             (agreement(ucx, lanes, &used, defaults), settings::check_for_strangers(&used, &chosen));
-        let registry =
-            needs(root, &resources, &queues).map(|needs| Registry::new(ucx, handle, needs, Budget::of_process()));
-        let registry = registry.transpose().map_err(no_library)?;
+        let handles = Handles::new(ucx, handle, needs(root, &resources, &queues)).map_err(no_library)?;
         let ports = Ports::new(root, states, resources.iter().map(|resource| resource.device.clone()));
-        Ok((Self { ucx, handle, lanes, resources, hazard, for_strangers, agreement, registry, ports }, unused))
+        Ok((Self { ucx, handle, lanes, resources, for_strangers, agreement, handles, ports }, unused))
     }
 
     /// Registers memory with the context's RDMA devices. `None` if it has none.
     pub(crate) fn registry(&self) -> Option<&Registry> {
-        self.registry.as_ref()
+        match &self.handles {
+            Handles::Registered(registry) => Some(registry),
+            Handles::None | Handles::WithoutDevices(_) => None,
+        }
+    }
+
+    /// How UCX gets at the memory of a rendezvous, if the context has no [`registry`](Self::registry).
+    pub(super) fn access_without_devices(&'static self, bytes: &[u8]) -> Access {
+        match &self.handles {
+            Handles::WithoutDevices(mapper) if !bytes.is_empty() => {
+                mapper.map(bytes.into(), None).map_or_else(|_| mapper.copying(), Access::Single)
+            }
+            _ => Access::Plain,
+        }
     }
 
     /// How well the context suits the RDMA ports that are up now.
@@ -216,6 +241,29 @@ impl Drop for Unused {
     }
 }
 
+/// Why UCX has made no context. `usable` has the RDMA ports, or why there is none, unless `UCX_TLS` excludes RDMA.
+fn not_started(
+    ucx: &Ucx,
+    lanes: Lanes,
+    usable: Option<Result<Vec<&str>, FallbackReason>>,
+    error: &Error,
+) -> FallbackReason {
+    let lacks_rdma = lanes == Lanes::Rdma && error.ucx_status() == Some(sys::ucs_status_t::UCS_ERR_NO_DEVICE.0);
+    match usable {
+        Some(Err(down @ FallbackReason::Unreachable(_))) => down,
+        Some(Err(reason)) if lacks_rdma => reason,
+        Some(Ok(ports)) if lacks_rdma => {
+            let text = if ucx.build_info().plugins.iter().any(|name| name == "ib") {
+                format!("ucx has no rdma transport for {}: see ucrpc doctor", ports[0])
+            } else {
+                format!("{} has no module for verbs: install a ucx with rdma support", ucx.path().display())
+            };
+            FallbackReason::NoDevice(text.into())
+        }
+        _ => no_library(error),
+    }
+}
+
 fn no_library(why: impl ToString) -> FallbackReason {
     FallbackReason::NoLibrary(why.to_string().into())
 }
@@ -250,7 +298,10 @@ fn init<'a>(ucx: &'static Ucx, changes: impl Iterator<Item = (&'a str, &'a str)>
         // SAFETY: the configuration was read above; both texts end with zero and are copied.
         let status = unsafe { ucx.ucp_config_modify(config, c_name.as_ptr(), c_value.as_ptr()) };
         // A build of UCX without verbs may not know their settings, and does not need them.
-        if let (Err(error), "TLS") = (status::check(ucx, "choosing the transports of ucx", status), name) {
+        if name != "TLS" && !uncached::REQUIRED.contains(&name) {
+            continue;
+        }
+        if let Err(error) = status::check(ucx, &format!("setting UCX_{name}={value}"), status) {
             // SAFETY: released once, and not used after.
             unsafe { ucx.ucp_config_release(config) };
             return Err(error);
