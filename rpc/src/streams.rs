@@ -1,6 +1,7 @@
 //! What the client and the server share on a connection of brpc's protocol: cutting and decoding its frames, sending them in
 //! order, and its streams. This layer imports neither of them.
 
+mod abandoned;
 mod backpressure;
 mod calls;
 mod core;
@@ -12,10 +13,11 @@ mod parts;
 mod reading;
 mod received;
 mod receiving;
+mod state;
 
 pub(crate) use self::backpressure::Backpressure;
 pub(crate) use self::calls::Offered;
-pub(crate) use self::core::{OpeningEnd, Owner, StreamCore, StreamEnd, Streams};
+pub(crate) use self::core::{OpeningEnd, Owner, StreamCore, Streams};
 pub(crate) use self::flow::{Produced, UnsentBytes};
 pub use self::framer::PrpcFramer;
 pub(crate) use self::host::{Accepted, Opening, StreamHost};
@@ -25,3 +27,4 @@ pub(crate) use self::parts::{
     transport_name,
 };
 pub(crate) use self::receiving::Next;
+pub(crate) use self::state::StreamEnd;

@@ -18,6 +18,7 @@ mod certs;
 #[path = "../util/child.rs"]
 mod child;
 mod concurrent;
+mod conversations;
 mod handlers;
 mod memory;
 mod on_demand;
@@ -42,6 +43,7 @@ const CASES: &[&[Case]] = &[
     callers::CASES,
     calls::CASES,
     concurrent::CASES,
+    conversations::CASES,
     handlers::CASES,
     memory::CASES,
     on_demand::CASES,

@@ -2,8 +2,8 @@
 
 mod chaos;
 mod life;
-mod proxy;
-mod scene;
+pub mod proxy;
+pub mod scene;
 mod traffic;
 
 use self::{chaos::*, life::*, traffic::*};
@@ -19,6 +19,7 @@ pub const CASES: &[Case] = cases![
     small_calls_pass_an_attachment_that_waits_for_its_handler: CONCURRENT,
     a_first_burst_moves_when_the_side_connection_opens: &[CONCURRENT_TCP],
     a_cancel_follows_its_large_request: &[CONCURRENT_TCP],
+    a_cancel_follows_its_request_on_a_side_connection_that_closes: &[CONCURRENT_TCP],
     a_burst_of_large_responses_meets_backpressure_and_no_limit: &[CONCURRENT_TCP, CONCURRENT_SHM],
     only_default_channels_of_concurrent_servers_open_one: &[CONCURRENT_TCP],
     a_refused_side_connection_costs_only_the_gain: &[CONCURRENT_TCP],

@@ -385,6 +385,11 @@ fn a_brpc_client_learns_whether_a_list_is_complete(bed: &Bed) {
         // brpc's client reports a close that comes together with the response as a failure.
         assert!(entries > 0 || asked.elapsed() >= Duration::from_millis(100));
         eventually("the call has ended", || server.stats().running == 0);
+
+        // The client has been told of the end, so only a stream that never existed is reset.
+        stream.write_all(&frame(StreamFrameKind::Data, here, Some(70), b"late")).unwrap();
+        stream.write_all(&frame(StreamFrameKind::Data, here + 1, Some(71), b"lost")).unwrap();
+        assert_eq!(read_frame(&mut stream).unwrap(), frame(StreamFrameKind::Rst, 71, None, b""));
     }
 }
 

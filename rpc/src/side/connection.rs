@@ -81,6 +81,11 @@ impl Side {
         self.sending == Sending::Done
     }
 
+    /// Returns true if frames of this side may be under way here.
+    pub(super) fn may_have_frames(&self) -> bool {
+        self.sent > 0 && !self.is_delivered()
+    }
+
     pub(super) fn is_over(&self) -> bool {
         self.is_delivered() && self.receiving == Receiving::Done
     }

@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use ucrpc_transport::Dispatcher;
 
-use super::core::{Owner, StreamCore, StreamEnd, StreamState};
+use super::core::{Owner, StreamCore};
 use super::parts::decode_frame;
+use super::state::{RecvState, SendState, StreamEnd, StreamState};
 use crate::alarm::until;
 use crate::call::Decoded;
 use crate::wire::stream::response_frame;
@@ -35,9 +36,9 @@ impl StreamState {
     /// The call ends before its client has sent everything. A task that still reads the requests must not take them for
     /// complete.
     fn forget_requests(&mut self) {
-        if self.end.is_none() {
-            let gone = || StreamEnd::Broken(Status::new(Code::ECANCELED, "the call has ended before its requests"));
-            self.requests_end.get_or_insert_with(gone);
+        if self.end.is_none() && matches!(self.recv(), RecvState::Open) {
+            let status = Status::new(Code::ECANCELED, "the call has ended before its requests");
+            self.finish_receiving(StreamEnd::Broken(status));
         }
     }
 }
@@ -51,7 +52,7 @@ impl StreamCore {
         }
         let pushed = self.push(&mut state, &response_frame(client, Some(self.id)), response);
         pushed.map_err(|error| Status::new(Code::ERESPONSE, error.to_string()))?;
-        state.gated = false;
+        state.on_response();
         self.flush_or_drain(&mut state);
         Ok(())
     }
@@ -93,13 +94,13 @@ impl StreamCore {
 
     /// On the client: a request could not be sent, so the call fails whatever the server answers.
     pub(crate) fn lose_request(&self, status: Status) {
-        self.lock().lost = Some(status);
+        self.lock().on_loss(status);
     }
 
     /// On the client: there are no more requests, or they broke off. brpc's servers learn only of a failure.
     pub(crate) fn end_requests(self: &Arc<Self>, failure: Option<&Status>) {
         let mut state = self.lock();
-        if state.end.is_some() || std::mem::replace(&mut state.finished, true) {
+        if !state.finish_sending() {
             return;
         }
         let last = failure.map(|status| self.encode_failure(status));
@@ -120,8 +121,8 @@ impl StreamCore {
 
     /// Why the peer has reset the stream. It may have said so before.
     pub(super) fn reset_by_peer(&self, state: &StreamState) -> Status {
-        let said = match &state.requests_end {
-            Some(StreamEnd::Said(last)) if !last.is_empty() => {
+        let said = match state.recv() {
+            RecvState::Finished(StreamEnd::Said(last)) if !last.is_empty() => {
                 decode_frame(last, Bytes::new(), &self.table.limits, 0, self.dispatcher()).err()
             }
             _ => None,
@@ -156,7 +157,9 @@ impl StreamCore {
 
     /// On the client: nobody reads the stream any more.
     pub(crate) fn leave(self: &Arc<Self>) {
-        let finished = self.lock().finished;
+        let state = self.lock();
+        let finished = state.finished || state.send() == SendState::Finished;
+        drop(state);
         if finished { self.close() } else { self.reset() }
     }
 
@@ -164,7 +167,7 @@ impl StreamCore {
     /// stream: brpc's clients have no other way to say that there are no more requests.
     pub(crate) fn poll_over(&self, may_close: bool, cx: &Context<'_>) -> Poll<Status> {
         let mut state = self.lock();
-        let closed = matches!(state.end, Some(StreamEnd::Closed)) && state.requests_end.is_none();
+        let closed = matches!(state.end, Some(StreamEnd::Closed)) && !matches!(state.recv(), RecvState::Finished(_));
         match state.ended() {
             Some(status) if !(closed && may_close) => Poll::Ready(status),
             _ => {

@@ -1,4 +1,8 @@
-//! The state that a stream's halves share with its connection, and the streams of a connection.
+//! A stream, and the streams of a connection.
+//!
+//! Every frame of a stream leaves through its [`Outbox`], which keeps them in order on whichever connection they travel. The last one
+//! tells the peer of the end, and may still be under way when the stream has left the table. So frames for an ended stream get no
+//! answer, which could overtake it. Only a stream that has never sent a frame is [reset from outside](Streams::reset_for).
 
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, MutexGuard, OnceLock};
@@ -8,56 +12,20 @@ use bytes::Bytes;
 use rustc_hash::FxHashMap;
 use ucrpc_transport::{Dispatcher, Sender, lock::Mutex};
 
+use super::abandoned::Abandoned;
 use super::outbox::Outbox;
 use super::reading::Reading;
-use super::received::{Budget, Received};
+use super::received::Budget;
+use super::state::{SendState, StreamEnd, StreamState};
 use crate::call::encode_error;
 use crate::side::{Path, Sides};
 use crate::wire::stream::{Stream, StreamConfig, StreamError, StreamEvent, WINDOW, WriteError};
-use crate::wire::{
-    EncodeError, GRANT, Grants, Limits, Segments, Signal, StreamFrameKind, StreamFrameMeta, StreamSettings,
-};
+use crate::wire::{EncodeError, GRANT, Limits, Segments, Signal, StreamFrameKind, StreamFrameMeta, StreamSettings};
 use crate::{Code, Status};
 
 /// With this many streams on a connection, other threads leave writing to the dispatcher's next turn. With fewer, writing
 /// immediately is quicker.
 const DEFER_FROM: usize = 5;
-
-/// How a stream ended.
-#[derive(Debug, Clone)]
-pub(crate) enum StreamEnd {
-    /// Closed by either side.
-    Closed,
-    /// The peer said how: see [`StreamFrameKind::End`](crate::wire::StreamFrameKind::End).
-    Said(Bytes),
-    /// Broken by a reset, a lost connection, or a peer that broke the rules.
-    Broken(Status),
-}
-
-pub(crate) struct StreamState {
-    pub(crate) wire: Stream,
-    /// This is the server's side.
-    pub(super) serves: bool,
-    /// Nothing may be written yet: the server has not sent the response, or the client has not received it.
-    pub(super) gated: bool,
-    pub(super) received: Received,
-    pub(super) grants: Grants,
-    pub(super) outbox: Outbox,
-    /// The producer itself has sent a message since the reader last waited.
-    pub(super) has_asked: bool,
-    /// A task sends what waits in the outbox.
-    draining: bool,
-    /// On the client: there are no more requests.
-    pub(crate) finished: bool,
-    /// Why a message was lost: a client's request could not be sent, or unread messages were dropped. Whatever the peer says
-    /// at its end, the stream has failed.
-    pub(super) lost: Option<Status>,
-    /// On the server: how the requests ended. The server may still write.
-    pub(crate) requests_end: Option<StreamEnd>,
-    pub(crate) end: Option<StreamEnd>,
-    pub(crate) reader: Option<Waker>,
-    pub(crate) writer: Option<Waker>,
-}
 
 /// What a frame says about the call that opens a stream.
 pub(crate) enum OpeningEnd {
@@ -65,7 +33,7 @@ pub(crate) enum OpeningEnd {
     Response(Arc<StreamCore>, Bytes),
     /// The response of the call with this id cannot be taken.
     Failed(i64, Status),
-    /// This side has dropped the stream with this id, perhaps before it knew whom to tell. The peer needs this reset.
+    /// The stream with this id was dropped before it knew whom to tell, or never existed. The peer needs this reset.
     Dropped(i64, StreamFrameMeta),
 }
 
@@ -105,21 +73,22 @@ impl StreamCore {
         };
         let mut state = self.lock();
         state.wire.connect(settings);
-        state.gated = false;
+        state.wire.omit_source();
+        state.on_response();
         wake(state);
     }
 
     /// On the server: the response has been sent. If the stream was closed meanwhile, the peer is told now.
     pub(crate) fn open_gate(self: &Arc<Self>) {
         let mut state = self.lock();
-        state.gated = false;
+        state.on_response();
         self.grant(&mut state);
         self.flush_or_drain(&mut state);
         wake(state);
     }
 
     pub(crate) fn is_gated(&self) -> bool {
-        self.lock().gated
+        self.lock().is_gated()
     }
 
     /// Ends the stream without telling the peer.
@@ -149,7 +118,7 @@ impl StreamCore {
 
     /// Breaks the stream because of `status`, and tells the peer why if it understands that.
     pub(super) fn break_off(self: &Arc<Self>, mut state: MutexGuard<'_, StreamState>, status: Status) {
-        if let Some(meta) = state.wire.last_frame().filter(|_| !state.gated) {
+        if let Some(meta) = state.wire.last_frame().filter(|_| !state.is_gated()) {
             let _ = self.push(&mut state, &meta, self.encode_failure(&status));
         }
         let reset = state.wire.reset();
@@ -184,21 +153,26 @@ impl StreamCore {
     }
 
     pub(super) fn end(&self, mut state: MutexGuard<'_, StreamState>, end: StreamEnd) {
-        state.end.get_or_insert(end);
+        state.on_end(end);
+        let is_abandoned = state.is_abandoned();
         wake(state);
-        self.table.remove(self.id);
+        self.table.remove(self.id, is_abandoned);
     }
 
     /// Sends a frame without data, after the frames that wait.
     pub(crate) fn tell(self: &Arc<Self>, state: &mut StreamState, meta: &StreamFrameMeta) {
-        if state.gated {
-            // The frame has to wait for the response, which a caller would drop if the stream had ended before. It is
-            // enough to keep the last frame. Only a peer that guessed the stream's id can cause others this early.
-            state.outbox.clear();
-        }
-        state.outbox.push(meta.to_frame());
-        if !state.gated {
-            self.flush_or_drain(state);
+        match state.send() {
+            SendState::Opening => {
+                // The frame has to wait for the response, which a caller would drop if the stream had ended before. It is
+                // enough to keep the last frame. Only a peer that guessed the stream's id can cause others this early.
+                state.outbox.clear();
+                state.outbox.push(meta.to_frame());
+            }
+            SendState::Open | SendState::Finished => {
+                state.outbox.push(meta.to_frame());
+                self.flush_or_drain(state);
+            }
+            SendState::ClosedEarly | SendState::Closed => {}
         }
     }
 
@@ -253,7 +227,7 @@ impl StreamCore {
 
     fn on_frame(self: &Arc<Self>, meta: &StreamFrameMeta, mut data: Bytes) -> Option<OpeningEnd> {
         let mut state = self.lock();
-        if state.wire.is_closed() && state.gated && !state.serves {
+        if state.is_abandoned() {
             return meta.unknown_stream_reply().map(|reset| OpeningEnd::Dropped(self.id, reset));
         }
         // A server keeps the data of its client's end frame like a message. On a client, it is the call's response.
@@ -310,7 +284,7 @@ impl StreamCore {
             }
             StreamEvent::Writable => wake(state),
             StreamEvent::End(last) if state.serves => {
-                state.requests_end.get_or_insert(StreamEnd::Said(last));
+                state.finish_receiving(StreamEnd::Said(last));
                 wake(state);
             }
             StreamEvent::End(last) => self.end(state, StreamEnd::Said(last)),
@@ -331,33 +305,6 @@ fn wake(mut state: MutexGuard<'_, StreamState>) {
 }
 
 impl StreamState {
-    pub(super) fn side(&self) -> &'static str {
-        if self.serves { "server" } else { "client" }
-    }
-
-    pub(super) fn too_long(&self, limit: usize) -> Status {
-        let side = self.side();
-        let text = format!("a message on the stream is longer than the {side}'s max_message of {limit} bytes");
-        Status::new(Code::EMSGSIZE, text)
-    }
-
-    pub(super) fn ended(&self) -> Option<Status> {
-        self.end.as_ref().map(|end| match end {
-            StreamEnd::Closed | StreamEnd::Said(_) => Status::new(Code::ECLOSE, "the stream is closed"),
-            StreamEnd::Broken(status) => status.clone(),
-        })
-    }
-
-    /// Ready when the peer writes no more. Otherwise, the next message wakes the task.
-    pub(crate) fn poll_end(&mut self, cx: &Context<'_>) -> Poll<StreamEnd> {
-        if let Some(end) = self.requests_end.as_ref().or(self.end.as_ref()) {
-            let lost = self.lost.clone().map(StreamEnd::Broken);
-            return Poll::Ready(lost.unwrap_or_else(|| end.clone()));
-        }
-        self.reader = Some(cx.waker().clone());
-        Poll::Pending
-    }
-
     /// Sends earlier frames, and then the message, if there is one. The message stays where it is until the window has
     /// room for it. With `more`, others follow at once, and frames may wait for them.
     pub(crate) fn poll_write(
@@ -370,7 +317,7 @@ impl StreamState {
         if let Some(status) = self.ended() {
             return Poll::Ready(Err(status));
         }
-        if self.gated {
+        if self.is_gated() {
             return if message.is_some() { Poll::Pending } else { Poll::Ready(Ok(())) };
         }
         if !more && !self.outbox.is_empty() {
@@ -399,24 +346,6 @@ impl StreamState {
         }
         if more { Poll::Ready(Ok(())) } else { self.poll_flush(stream.others_follow(), cx) }
     }
-
-    /// Counts a message whose frames come next.
-    #[inline]
-    pub(super) fn note_written(&mut self) {
-        // The window is announced before the second message, because a stream with only one gains nothing from it.
-        if self.grants.written() == 1 {
-            self.wire.window_frame().into_iter().for_each(|meta| self.outbox.push(meta.to_frame()));
-        }
-        self.grants.note_written();
-    }
-
-    pub(super) fn poll_flush(&mut self, more: bool, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
-        self.outbox.poll_flush(more, cx).map_err(|error| {
-            // The rest of a broken message is useless.
-            self.outbox.clear();
-            ucrpc_transport::Error::from(error).into()
-        })
-    }
 }
 
 /// The streams of one connection.
@@ -428,6 +357,7 @@ pub(crate) struct Streams {
     /// How many streams have frames that a task still has to send. The streams may have ended.
     draining: AtomicUsize,
     open: Mutex<FxHashMap<i64, Arc<StreamCore>>>,
+    abandoned: Mutex<Abandoned>,
     /// The length of `open`, for those that do not need its lock.
     len: AtomicUsize,
     /// The stream that has sent the last frame.
@@ -455,6 +385,7 @@ impl Streams {
             sides,
             draining: AtomicUsize::new(0),
             open,
+            abandoned: Mutex::default(),
             len,
             last_sender,
             next_id,
@@ -467,7 +398,12 @@ impl Streams {
         })
     }
 
-    fn remove(&self, id: i64) {
+    fn remove(&self, id: i64, is_abandoned: bool) {
+        // This comes first, so that a frame finds the stream in one of the two.
+        if is_abandoned {
+            self.abandoned.lock().insert(id);
+        }
+
         let mut open = self.open.lock();
         let (gone, left) = (open.remove(&id), open.len());
         self.len.store(left, Ordering::Release);
@@ -506,22 +442,9 @@ impl Streams {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let outbox = Outbox::new(self.sender.clone(), self.sides.clone().map(Path::of_stream));
         config.max_segment = config.max_segment.min(outbox.room(&self.limits));
-        let state = StreamState {
-            wire: peer.map_or_else(|| Stream::client(id, config), |peer| Stream::server(id, peer, config)),
-            serves: peer.is_some(),
-            gated: true,
-            received: Received::default(),
-            grants: Grants::default(),
-            outbox,
-            has_asked: false,
-            draining: false,
-            finished: false,
-            lost: None,
-            requests_end: None,
-            end: None,
-            reader: None,
-            writer: None,
-        };
+        let mut wire = peer.map_or_else(|| Stream::client(id, config), |peer| Stream::server(id, peer, config));
+        wire.omit_source();
+        let state = StreamState::new(wire, peer.is_some(), outbox);
         let stream = Arc::new(StreamCore { state: Mutex::new(state), table: self.clone(), id, call });
         open.insert(id, stream.clone());
         self.len.store(open.len(), Ordering::Release);
@@ -531,7 +454,7 @@ impl Streams {
     /// Handles a frame.
     pub(crate) fn on_frame(&self, meta: &StreamFrameMeta, data: Bytes) -> Option<OpeningEnd> {
         let Some(stream) = self.get(meta.stream_id) else {
-            return meta.unknown_stream_reply().map(|reset| OpeningEnd::Dropped(meta.stream_id, reset));
+            return self.reset_for(meta, &data).map(|reset| OpeningEnd::Dropped(meta.stream_id, reset));
         };
         let end = stream.on_frame(meta, data);
         if matches!(end, Some(OpeningEnd::Failed(..))) {
@@ -542,17 +465,33 @@ impl Streams {
 
     /// Breaks the stream of a frame that cannot be taken.
     pub(crate) fn refuse(&self, meta: &StreamFrameMeta, status: Status) -> Option<OpeningEnd> {
-        let stream = self.get(meta.stream_id);
-        let opening = stream.as_ref().is_none_or(|stream| stream.lock().wire.is_opening());
-        if opening {
+        let Some(stream) = self.get(meta.stream_id) else {
+            if self.reset_for(meta, &[]).is_some() {
+                self.disown(meta);
+            }
+            return None;
+        };
+
+        let state = stream.lock();
+        let opening = state.wire.is_opening();
+        if opening || state.is_abandoned() {
             self.disown(meta);
         }
-        let stream = stream?;
-        stream.refuse(stream.lock(), opening, status)
+        stream.refuse(state, opening, status)
     }
 
-    /// Tells the sender of a frame that its stream does not exist here. Best effort: we do not wait for a peer that floods
-    /// dead streams.
+    /// The answer to a frame whose stream is not in the table. There is one only if that stream has never sent anything.
+    #[cold]
+    fn reset_for(&self, meta: &StreamFrameMeta, data: &[u8]) -> Option<StreamFrameMeta> {
+        let has_existed = (1..self.next_id.load(Ordering::Relaxed)).contains(&meta.stream_id);
+        if has_existed && !self.abandoned.lock().contains(meta.stream_id, data) {
+            return None;
+        }
+        meta.unknown_stream_reply()
+    }
+
+    /// Resets the sender of a frame, for a stream that has never sent anything. Best effort: we do not wait for a peer that floods
+    /// unknown streams.
     pub(crate) fn disown(&self, meta: &StreamFrameMeta) {
         let _ = meta.unknown_stream_reply().map(|reset| self.sender.try_send(reset.to_frame()));
     }

@@ -6,9 +6,10 @@ use std::task::{Context, Poll, ready};
 
 use ucrpc_transport::{__private::expect_answer_later, small};
 
-use super::core::{StreamCore, StreamEnd, StreamState, Streams};
+use super::core::{StreamCore, Streams};
 use super::reading::Reading;
 use super::received::Holder;
+use super::state::{SendState, StreamEnd, StreamState};
 use crate::wire::{MessageBuf, Segments};
 use crate::{Code, Status};
 
@@ -29,7 +30,7 @@ impl StreamState {
     /// Makes the frame of a short message, if the window has room for it. That frame must be sent next.
     #[inline(always)]
     fn frame_short<'a>(&mut self, message: &'a mut MessageBuf) -> Option<&'a [u8]> {
-        let len = message.short_len().filter(|_| self.end.is_none() && !self.gated && self.grants.may_write())?;
+        let len = message.short_len().filter(|_| self.send() == SendState::Open && self.grants.may_write())?;
         let meta = self.wire.write_whole(len)?;
         self.note_written();
         Some(message.place_in_stream(&meta))
@@ -52,7 +53,7 @@ impl StreamCore {
 
     /// Tells the peer how many messages it may write, if that is due.
     pub(super) fn grant(self: &Arc<Self>, state: &mut StreamState) {
-        let peer = state.wire.takes_grants().filter(|_| !state.gated);
+        let peer = state.wire.takes_grants().filter(|_| !state.is_gated());
         if let Some(grant) = peer.and_then(|peer| state.grants.poll_grant(peer, state.received.len())) {
             self.tell(state, &grant);
         }
@@ -81,7 +82,7 @@ impl StreamCore {
     ) -> bool {
         let state = &mut *self.lock();
         let has_read = producer.taken.replace(state.grants.taken()) != Some(state.grants.taken());
-        let is_next = state.grants.written() == producer.messages && state.outbox.is_empty() && !state.finished;
+        let is_next = state.grants.written() == producer.messages && state.outbox.is_empty();
         if !is_next || !has_read || state.received.len() > 0 {
             return false;
         }
@@ -146,8 +147,7 @@ impl Holder for StreamCore {
         );
         let status = Status::new(Code::ELIMIT, text);
         state.received.clear();
-        state.requests_end = None;
-        state.lost = Some(status.clone());
+        state.on_loss(status.clone());
         if state.end.is_none() {
             self.break_off(state, status);
         } else {

@@ -7,7 +7,8 @@ use std::task::{Context, Poll};
 use ucrpc_transport::__private::poll_loop_for_stream;
 use ucrpc_transport::Waiting;
 
-use super::core::{StreamCore, StreamEnd, StreamState};
+use super::core::StreamCore;
+use super::state::{StreamEnd, StreamState};
 use crate::wire::Segments;
 
 /// What a reader finds.

@@ -1,12 +1,26 @@
 //! A TCP proxy that treats side connections differently from main ones.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU16, AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, watch};
+
+/// For how many milliseconds each read of up to 64 KiB waits on its way to the server, and to the client.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Delay {
+    pub up: u64,
+    pub down: u64,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Delays {
+    pub main: Delay,
+    pub side: Delay,
+}
 
 pub struct Proxy {
     pub port: u16,
@@ -17,8 +31,7 @@ pub struct Proxy {
     pub sides: AtomicUsize,
     /// The bytes that main connections have passed.
     pub on_main: AtomicUsize,
-    /// Makes them pass at most 64 KiB in each millisecond.
-    pub is_slow: AtomicBool,
+    pub delays: Mutex<Delays>,
     /// While this is true, side connections pass no bytes.
     pub holds: watch::Sender<bool>,
     /// How many directions of them have bytes that are held.
@@ -36,7 +49,7 @@ impl Proxy {
             sides_to: to.into(),
             sides: 0.into(),
             on_main: 0.into(),
-            is_slow: false.into(),
+            delays: Mutex::default(),
             holds: watch::Sender::new(false),
             held: 0.into(),
             cut: Notify::new(),
@@ -64,15 +77,22 @@ impl Proxy {
         client.set_nodelay(true)?;
         server.write_all(&first).await?;
         let (client, server) = (client.into_split(), server.into_split());
-        let both =
-            async { tokio::try_join!(self.copy(client.0, server.1, is_side), self.copy(server.0, client.1, is_side)) };
+        let up = self.copy(client.0, server.1, is_side, |delay| delay.up);
+        let down = self.copy(server.0, client.1, is_side, |delay| delay.down);
+        let both = async { tokio::try_join!(up, down) };
         tokio::select! {
             copied = both => copied.map(drop),
             () = cut, if is_side => Ok(()),
         }
     }
 
-    async fn copy(&self, mut from: OwnedReadHalf, mut to: OwnedWriteHalf, is_side: bool) -> std::io::Result<()> {
+    async fn copy(
+        &self,
+        mut from: OwnedReadHalf,
+        mut to: OwnedWriteHalf,
+        is_side: bool,
+        direction: fn(Delay) -> u64,
+    ) -> std::io::Result<()> {
         let mut buffer = vec![0; 64 << 10];
         while let len @ 1.. = from.read(&mut buffer).await? {
             if is_side && *self.holds.borrow() {
@@ -82,9 +102,12 @@ impl Proxy {
             }
             if !is_side {
                 self.on_main.fetch_add(len, SeqCst);
-                if self.is_slow.load(SeqCst) {
-                    tokio::time::sleep(std::time::Duration::from_millis(1)).await;
-                }
+            }
+
+            let delays = *self.delays.lock().unwrap();
+            let millis = direction(if is_side { delays.side } else { delays.main });
+            if millis > 0 {
+                tokio::time::sleep(Duration::from_millis(millis)).await;
             }
             to.write_all(&buffer[..len]).await?;
         }

@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use futures_util::future::{join_all, try_join_all};
 use ucrpc::{Channel, Dispatcher, Tls};
 
+use super::life::occupy_descriptors;
+use super::proxy::Delay;
 use super::scene::*;
 use crate::case::echo_client::EchoClient;
 use crate::case::{EchoRequest, Over};
@@ -96,7 +98,7 @@ pub async fn a_first_burst_moves_when_the_side_connection_opens(over: &'static O
     const CALLS: usize = 40;
     for (up, down) in [(8 * MIB, 0), (0, 8 * MIB)] {
         let scene = Scene::with(over, |server| server, |channel| channel).await;
-        scene.proxy.is_slow.store(true, SeqCst);
+        scene.proxy.delays.lock().unwrap().main = Delay { up: 1, down: 1 };
         let request = EchoRequest { sleep_ms: down as u32, payload: "no echo".into(), ..EchoRequest::default() };
         let calls = (0..CALLS).map(|_| scene.client.echo(request.clone()).attachment(content(0, up)).into_future());
         try_join_all(calls.map(|call| async { call.await.map(drop) })).await.unwrap();
@@ -119,6 +121,24 @@ pub async fn a_cancel_follows_its_large_request(over: &'static Over) {
     until("no handler is left", || scene.server.stats().running == 0).await;
     let cancelled = scene.server.stats().cancelled;
     assert!((1..8).contains(&cancelled), "some were sent, and the others never left the client: {cancelled}");
+}
+
+/// The side connection takes no more frames, and the request is still on its way there.
+pub async fn a_cancel_follows_its_request_on_a_side_connection_that_closes(over: &'static Over) {
+    let scene = Scene::new(over).await;
+    scene.proxy.holds.send_replace(true);
+    let call = scene.client.echo(gated()).attachment(content(0, LARGE)).into_future();
+    scene.until_held(1).await;
+
+    // Nothing shows that it has stopped. Both ends look at their descriptors four times a second.
+    let _most = occupy_descriptors(80);
+    tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+    echo(scene.client.clone(), 0, 10).await.unwrap();
+    drop(call);
+    echo(scene.client.clone(), 0, 10).await.unwrap();
+
+    scene.proxy.holds.send_replace(false);
+    until("the call is cancelled", || scene.server.stats().cancelled == 1).await;
 }
 
 pub async fn a_burst_of_large_responses_meets_backpressure_and_no_limit(over: &'static Over) {

@@ -7,7 +7,6 @@ use ucrpc_transport::__private::side_traffic;
 use ucrpc_transport::{Frame, SendError};
 
 use super::{Phase, Role, Sides, State};
-use crate::side::connection::Side;
 use crate::side::control::Control;
 use crate::side::path::Route;
 
@@ -74,6 +73,7 @@ impl Sides {
         let side = &mut state.sides[chosen?];
         self.main.try_send(Control::Fence(state.fences + 1).to_frame()).ok()?;
         state.fences += 1;
+        log!(trace, side = side.number, fence = state.fences, "a stream moves to a side connection");
         Some(Route::Moving { side: side.number, fence: state.fences })
     }
 
@@ -111,12 +111,40 @@ impl Sides {
         sent.inspect(|()| state.traffic.expect_frame())
     }
 
-    /// Sends a small frame behind those that each side connection has now. Returns false if one of them is full.
+    /// Sends a small frame on every connection, so that one copy arrives after all frames that were sent before. Returns false if one of
+    /// them is full, or is closing and has frames under way.
     pub(crate) fn send_on_each(&self, frame: impl Fn() -> Frame) -> bool {
         let mut locked = self.state.lock();
-        let open = locked.iter_mut().flat_map(|state| &mut state.sides).filter(|side| side.is_open());
-        open.map(|side: &mut Side| side.send(frame())).filter(|sent| matches!(sent, Err(SendError::Full(_)))).count()
-            == 0
+        let state = locked.get_or_insert_with(State::new);
+        for side in state.sides.iter_mut().filter(|side| side.may_have_frames()) {
+            if !side.is_open() {
+                return false;
+            }
+            match side.send(frame()) {
+                Ok(()) => {}
+                Err(SendError::Full(_)) => return false,
+                Err(_) => {
+                    side.stop(&mut state.unsent);
+                    self.wake_task();
+                    return false;
+                }
+            }
+        }
+        drop(locked);
+
+        !matches!(self.main.try_send(frame()), Err(SendError::Full(_)))
+    }
+
+    /// Ready when it is worth calling [`Self::send_on_each`] again.
+    pub(crate) fn poll_capacity_of_each(&self, cx: &mut Context<'_>) -> Poll<()> {
+        let mut locked = self.state.lock();
+        let state = locked.get_or_insert_with(State::new);
+        let mut used = state.sides.iter_mut().filter(|side| side.may_have_frames());
+        if used.any(|side| !side.is_open() || side.connection.poll_ready(cx).is_pending()) {
+            state.waiters.add(cx.waker());
+            return Poll::Pending;
+        }
+        self.main.poll_ready(cx).map(drop)
     }
 
     /// Ready when it is worth calling [`Self::send_unordered`] again.

@@ -1,0 +1,86 @@
+//! The proxy holds the last frames of a stream on the side connection, and nothing on the main one may make them useless.
+
+use std::sync::atomic::Ordering::SeqCst;
+
+use ucrpc::Code;
+
+use super::party::{End, Party};
+use super::scene::{Handler, Kind, Leader, Scene};
+use crate::case::Over;
+use crate::serving::{LONG, until};
+use crate::sides::scene::content;
+
+/// The streams in which one party can end both directions while the other one still writes.
+const CLOSING: [(Kind, Leader); 3] =
+    [(Kind::Bytes, Leader::Client), (Kind::Bytes, Leader::Server), (Kind::Chat, Leader::Server)];
+
+const TAIL: [usize; 3] = [200_000, 10, 40_000];
+
+/// Lets the leader send the tail and end the stream, while the side connection passes nothing. Returns the other party.
+async fn hold_tail(scene: &Scene, (kind, leader): (Kind, Leader), end: End) -> Party {
+    let (index, server) = scene.expect(Handler::Quick);
+    let client = scene.call(index, kind, 0, LONG).await.unwrap();
+    let server = server.await.unwrap();
+    let (mut leader, follower) = if leader == Leader::Client { (client, server) } else { (server, client) };
+
+    scene.proxy.holds.send_replace(true);
+    for len in TAIL {
+        assert!(leader.writer.send(content(len, len)).await);
+    }
+    leader.writer.end(end);
+
+    until("the proxy holds the tail", || scene.proxy.held.load(SeqCst) == 1).await;
+    until("the call has ended", || scene.server.stats().running == 0).await;
+    follower
+}
+
+async fn read_tail(scene: &Scene, mut follower: Party, end: End) {
+    scene.proxy.holds.send_replace(false);
+    for len in TAIL {
+        assert!(follower.reader.next().await.unwrap().unwrap() == content(len, len));
+    }
+
+    let last = follower.reader.next().await;
+    assert!(matches!((end, &last), (End::Finish, None) | (End::Drop, Some(Err(_)))), "{last:?}");
+}
+
+pub async fn a_message_to_an_ended_stream_does_not_cut_off_its_tail(over: &'static Over) {
+    for shape in CLOSING {
+        for end in [End::Finish, End::Drop] {
+            let scene = Scene::new(over, None).await;
+            let mut follower = hold_tail(&scene, shape, end).await;
+
+            assert!(follower.writer.send("ok".into()).await);
+            scene.round_trips().await;
+            read_tail(&scene, follower, end).await;
+        }
+    }
+}
+
+pub async fn a_graceful_stop_does_not_cut_off_the_tail_of_a_stream(over: &'static Over) {
+    for shape in CLOSING {
+        let scene = Scene::new(over, None).await;
+        let follower = hold_tail(&scene, shape, End::Finish).await;
+
+        let reading = async {
+            until("the client has the notice", || scene.client.caller().transports().is_empty()).await;
+            read_tail(&scene, follower, End::Finish).await;
+        };
+        tokio::join!(scene.server.shutdown(LONG), reading);
+    }
+}
+
+/// The client does not know the server's id of the stream yet, and the call is over before its cancellation arrives.
+pub async fn a_stream_that_is_dropped_while_it_opens_is_reset(over: &'static Over) {
+    let scene = Scene::new(over, None).await;
+    scene.proxy.delays.lock().unwrap().main.down = 100;
+
+    let (index, server) = scene.expect(Handler::Quick);
+    let mut opening = Box::pin(scene.call(index, Kind::Bytes, 0, LONG));
+    let early = futures_util::future::poll_immediate(&mut opening).await;
+    let mut server = server.await.unwrap();
+    assert!(server.writer.send("the response has left".into()).await);
+    drop((opening, early));
+
+    assert_eq!(server.reader.next().await.unwrap().unwrap_err().code(), Code::ECONNRESET);
+}
