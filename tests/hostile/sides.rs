@@ -26,6 +26,7 @@ const MORE: u32 = 4;
 const FENCE: u32 = 5;
 const PASSED: u32 = 6;
 const STOP: u32 = 7;
+const ALIVE: u32 = 9;
 
 const MIB: usize = 1 << 20;
 
@@ -121,7 +122,10 @@ fn next(connection: &mut Connection) -> Option<Control> {
     let frame = connection.blocking_recv().unwrap();
     let Ok(Step::Prpc(prpc)) = parse(&frame.head, &Limits::DEFAULT) else { panic!("{frame:?}") };
     let is_control = prpc.meta.response.is_none() && prpc.meta.correlation_id == 0;
-    is_control.then(|| Control::decode(&frame.head[prpc.layout.message_at()..]).unwrap())
+    match is_control.then(|| Control::decode(&frame.head[prpc.layout.message_at()..]).unwrap()) {
+        Some(Control { kind: ALIVE, .. }) => next(connection),
+        other => other,
+    }
 }
 
 fn expect(connection: &mut Connection, kind: u32) -> Control {
@@ -182,6 +186,29 @@ fn a_stolen_token_is_useless_from_another_host_or_with_another_certificate() {
     }));
     bed.is_refused(elsewhere, &offer.token);
     let _side = bed.join(owner, &offer.token);
+    expect(&mut main, JOINED);
+}
+
+#[test]
+fn a_renewed_certificate_joins_only_if_it_has_a_name() {
+    let authority = Authority::new("test");
+    let tls = |has_names: bool| {
+        let own = authority.issue_with(&["owner"], |params| {
+            if !has_names {
+                params.subject_alt_names.retain(|name| matches!(name, rcgen::SanType::IpAddress(_)));
+                params.distinguished_name = rcgen::DistinguishedName::new();
+            }
+        });
+        Tls::from_pem(&own.certificate, &own.key).unwrap().trust_pem(authority.pem()).unwrap()
+    };
+    let renewed = |has_names| ConnectionConfig::default().tls(tls(has_names));
+    let bed = Bed::new(|server| server.tls(tls(true)));
+
+    let (_nameless, offer) = bed.offered(renewed(false));
+    bed.is_refused(renewed(false), &offer.token);
+
+    let (mut main, offer) = bed.offered(renewed(true));
+    let _side = bed.join(renewed(true), &offer.token);
     expect(&mut main, JOINED);
 }
 

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use ucrpc_transport::{Connection, ConnectionInfo, Dispatcher, lock::Mutex};
+use ucrpc_transport::{Certificate, Connection, ConnectionInfo, Dispatcher, lock::Mutex};
 
 use super::control::{Control, Token};
 use super::dispatchers::SideDispatchers;
@@ -91,5 +91,19 @@ fn is_same_peer(main: &ConnectionInfo, side: &ConnectionInfo) -> bool {
     discriminant(&main.transport) == discriminant(&side.transport)
         && host(main) == host(side)
         && main.process == side.process
-        && main.tls.as_ref().map(|tls| &tls.certificate) == side.tls.as_ref().map(|tls| &tls.certificate)
+        && main.tls.is_some() == side.tls.is_some()
+        && match (certificate(main), certificate(side)) {
+            (Some(main), Some(side)) => main == side || is_renewal(main, side),
+            (main, side) => main == side,
+        }
+}
+
+fn certificate(info: &ConnectionInfo) -> Option<&Certificate> {
+    info.tls.as_ref()?.certificate.as_ref()
+}
+
+/// Returns true if two verified certificates have the same names. Without a name, nothing says that they have one owner.
+fn is_renewal(old: &Certificate, new: &Certificate) -> bool {
+    let has_name = !old.dns_names.is_empty() || !old.uris.is_empty() || old.common_name.is_some();
+    has_name && old.dns_names == new.dns_names && old.uris == new.uris && old.common_name == new.common_name
 }
