@@ -30,6 +30,8 @@ pub(super) enum Control {
     Stop { side: u64, sent: u64 },
     /// All of those frames have been handled.
     Done { side: u64 },
+    /// Shows proxies that the main connection is in use.
+    Alive,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -66,6 +68,7 @@ impl Control {
             Self::Passed(number) => of(6, 0, number, &[]),
             Self::Stop { side, sent } => of(7, side, sent, &[]),
             Self::Done { side } => of(8, side, 0, &[]),
+            Self::Alive => of(9, 0, 0, &[]),
         }
     }
 
@@ -82,6 +85,7 @@ impl Control {
             6 => Self::Passed(count),
             7 => Self::Stop { side, sent: count },
             8 => Self::Done { side },
+            9 => Self::Alive,
             _ => return None,
         })
     }
@@ -128,6 +132,7 @@ mod tests {
                 Control::Passed(count),
                 Control::Stop { side, sent: count },
                 Control::Done { side },
+                Control::Alive,
             ];
             for control in all {
                 let frame = control.to_frame();

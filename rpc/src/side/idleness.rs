@@ -30,6 +30,10 @@ impl Idleness {
         self.idle_at = self.idle_at.max(now + self.timeout + transfer);
     }
 
+    pub(super) fn last_frame(&self) -> Instant {
+        self.last_frame
+    }
+
     pub(super) fn is_idle(&self, now: Instant) -> bool {
         now >= self.idle_at
     }

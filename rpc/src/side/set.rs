@@ -79,6 +79,8 @@ struct State {
     /// The last reading of the periodic review, and when the next is due.
     usage: Option<Usage>,
     review_at: Instant,
+    /// When this side has last sent [`Control::Alive`].
+    alive_at: Instant,
     alarm: Alarm,
     unsent: Unsent,
     /// The number of the last fence that this side has sent, and of the last that the peer has passed.
@@ -103,6 +105,7 @@ impl State {
             traffic: Traffic::default(),
             usage: None,
             review_at: now,
+            alive_at: now,
             alarm: Alarm::default(),
             unsent: Unsent::new(),
             fences: 0,
@@ -182,6 +185,7 @@ impl Sides {
                 None => self.on_declined(state, side),
             },
             Control::Done { side } => state.side(side).into_iter().for_each(Side::on_done),
+            Control::Alive => {}
         }
         wake_waiters(locked);
         result.unwrap_or_else(|lost| self.abort(lost));

@@ -118,6 +118,23 @@ pub async fn an_idle_side_connection_closes_and_its_stream_goes_on(over: &'stati
     assert_eq!(scene.client.caller().stats().connects, connects);
 }
 
+/// A proxy would otherwise close it as idle, and end all calls with it.
+pub async fn the_main_connection_is_not_silent_while_its_side_connection_is_used(over: &'static Over) {
+    let scene = Scene::new(over).await;
+    let begun = Instant::now();
+    for _ in 0..3 {
+        let on_main = scene.proxy.on_main.load(SeqCst);
+        while scene.proxy.on_main.load(SeqCst) == on_main {
+            assert!(begun.elapsed() < LONG / 5, "the main connection is silent");
+            echo(scene.client.clone(), 0, LARGE).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
+
+    let strays = scene.client.caller().stats();
+    assert_eq!((scene.server.stats().bad_frames, strays.stray_frames, strays.stray_responses), (0, 0, 0));
+}
+
 /// Uses `percent` of the process's descriptors until the files are dropped.
 pub fn occupy_descriptors(percent: usize) -> Vec<File> {
     const LIMIT: usize = 1000;

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use ucrpc_transport::__private::descriptors_used;
-use ucrpc_transport::{Connection, ConnectionInfo};
+use ucrpc_transport::{Connection, ConnectionInfo, Transport};
 
 use super::{Dial, Offer, Phase, Role, Sides, State, wake_waiters};
 use crate::side::connection::Side;
@@ -22,6 +22,9 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How often idleness, descriptors and load are checked while there are side connections.
 const REVIEW: Duration = Duration::from_millis(250);
+
+/// How often the main connection gets a frame while its side connections are in use.
+const KEEP_ALIVE: Duration = Duration::from_millis(500);
 
 /// The backoff after a failure doubles between these. Behind a load balancer, one of the first attempts may well succeed.
 const FIRST_BACKOFF: Duration = Duration::from_millis(100);
@@ -160,6 +163,18 @@ impl Sides {
             && state.unsent.is_empty()
         {
             if is_server { state.is_wanted = true } else { state.unsent.push_back(Control::More) }
+        }
+        self.keep_alive(state, has_queued, now);
+    }
+
+    /// `tcp://` has no heartbeats, so a proxy would close a main connection as idle while all its traffic is on the side.
+    fn keep_alive(&self, state: &mut State, has_queued: bool, now: Instant) {
+        let is_used = has_queued || state.idleness.last_frame() > state.alive_at;
+        let is_due = is_used && now >= state.alive_at + KEEP_ALIVE;
+        let has_backlog = !state.unsent.is_empty() || self.main.queued().0 > 0;
+        if is_due && !has_backlog && self.main.transport() == Some(&Transport::Tcp) {
+            state.alive_at = now;
+            state.unsent.push_back(Control::Alive);
         }
     }
 }
