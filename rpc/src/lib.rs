@@ -40,6 +40,7 @@ pub mod codec;
 mod compat;
 #[doc(hidden)]
 pub mod generated;
+mod hints;
 mod layer;
 mod moves;
 mod nested;

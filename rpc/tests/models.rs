@@ -4,19 +4,23 @@
 
 #[path = "../src/server/limits/counter.rs"]
 mod counter;
+#[path = "../src/server/workers/lanes.rs"]
+mod lanes;
 #[path = "../src/server/limits/permits.rs"]
 mod permits;
 #[path = "../src/server/workers/queue.rs"]
 mod queue;
 
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use loom::future::block_on;
 use loom::thread::{self, JoinHandle};
 
 use self::counter::Counter;
+use self::lanes::{Lanes, Stage};
 use self::permits::{Load, Permits};
-use self::queue::{Popped, Queue};
+use self::queue::{Done, Queue, Step};
 use self::sync::{Arc, AtomicU64, Condvar, Mutex};
 
 /// What these files are made of here.
@@ -150,9 +154,17 @@ type Job = Box<dyn FnOnce() + Send>;
 fn start(queue: Arc<Queue<Job>>) -> JoinHandle<()> {
     thread::spawn(move || {
         let (own, mut started) = (Arc::new(Condvar::new()), Vec::new());
-        while let Some(Popped { job, starts_thread }) = queue.pop(&own) {
-            started.extend(starts_thread.then(|| start(queue.clone())));
-            job();
+        let mut done = Done::Started;
+        loop {
+            done = match queue.next(&own, done) {
+                Step::Run { job, lane, starts_thread } => {
+                    started.extend(starts_thread.then(|| start(queue.clone())));
+                    job();
+                    Done::Ran { lane }
+                }
+                Step::Count { before } => Done::Counted { sleepers: before + 1, pause: Duration::from_secs(3600) },
+                Step::End => break,
+            };
         }
         started.into_iter().for_each(|thread| thread.join().unwrap());
     })
@@ -160,31 +172,50 @@ fn start(queue: Arc<Queue<Job>>) -> JoinHandle<()> {
 
 /// The first job blocks until the second has run, so that one must get a thread of its own. loom also fails if a job is not
 /// dropped, because each holds an `Arc`.
+fn run_a_blocked_job_and_another(max_awake: usize) {
+    let (queue, done) = (Arc::new(Queue::<Job>::new(max_awake, 2)), Arc::new((Mutex::new(0), Condvar::new())));
+    let first = start(queue.clone());
+    let wait_for = |done: &(Mutex<u32>, Condvar), jobs| {
+        let mut count = done.0.lock().unwrap();
+        while *count < jobs {
+            count = done.1.wait(count).unwrap();
+        }
+    };
+    for after in [1, 0] {
+        let done = done.clone();
+        queue.push(
+            0,
+            Stage::New,
+            Box::new(move || {
+                wait_for(&done, after);
+                *done.0.lock().unwrap() += 1;
+                done.1.notify_all();
+            }),
+        );
+    }
+    wait_for(&done, 2);
+    queue.close();
+    first.join().unwrap();
+    assert_eq!((queue.usage().threads, *done.0.lock().unwrap()), (0, 2));
+}
+
 #[test]
 fn a_blocked_job_holds_up_no_other_and_all_threads_end() {
-    model(|| {
-        let (queue, done) = (Arc::new(Queue::<Job>::new(2)), Arc::new((Mutex::new(0), Condvar::new())));
-        let first = start(queue.clone());
-        let wait_for = |done: &(Mutex<u32>, Condvar), jobs| {
-            let mut count = done.0.lock().unwrap();
-            while *count < jobs {
-                count = done.1.wait(count).unwrap();
-            }
-        };
-        for after in [1, 0] {
-            let done = done.clone();
-            queue.push(
-                0,
-                Box::new(move || {
-                    wait_for(&done, after);
-                    *done.0.lock().unwrap() += 1;
-                    done.1.notify_all();
-                }),
-            );
-        }
-        wait_for(&done, 2);
-        queue.close();
-        first.join().unwrap();
-        assert_eq!((queue.usage().threads, *done.0.lock().unwrap()), (0, 2));
-    });
+    model(|| run_a_blocked_job_and_another(2));
+}
+
+#[test]
+fn a_job_that_finds_no_room_has_the_sleepers_counted() {
+    model(|| run_a_blocked_job_and_another(1));
+}
+
+#[test]
+fn lanes_whose_jobs_never_end_leave_threads_to_the_others() {
+    let mut lanes = Lanes::new(512);
+    let mut flood = |lane, stage| {
+        (0..1000).for_each(|_| _ = lanes.push(lane, stage, ()));
+        std::iter::from_fn(|| lanes.pop()).count()
+    };
+    assert_eq!([0, 1, 2, 3].map(|lane| flood(lane, Stage::New)), [359, 72, 14, 3]);
+    assert_eq!([4, 5].map(|lane| flood(lane, Stage::Resumed)), [52, 10]);
 }

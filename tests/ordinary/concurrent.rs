@@ -3,9 +3,10 @@
 mod limits;
 mod pool;
 mod service;
+mod stuck;
 mod threads;
 
-use self::{limits::*, pool::*, threads::*};
+use self::{limits::*, pool::*, stuck::*, threads::*};
 use crate::case::{CONCURRENT, CONCURRENT_SHM, CONCURRENT_TCP, Case, TCP, cases};
 
 pub const CASES: &[Case] = cases![
@@ -21,6 +22,14 @@ pub const CASES: &[Case] = cases![
     large_compressed_messages_delay_no_other_call: &[CONCURRENT_TCP, CONCURRENT_SHM],
     a_panic_on_the_pool_fails_only_its_call: &[CONCURRENT_TCP],
     calls_of_all_kinds_end_once_with_the_right_bytes: CONCURRENT,
+    the_pool_grows_for_handlers_that_wait_for_another_call: &[CONCURRENT_TCP],
+    a_full_pool_has_threads_for_other_methods_and_resumed_handlers: &[CONCURRENT_TCP],
+    a_method_that_is_declared_blocking_never_runs_in_place: &[CONCURRENT_TCP],
+    the_pool_does_not_grow_for_handlers_that_compute: &[CONCURRENT_TCP],
+    a_graceful_stop_waits_for_a_handler_whose_caller_has_gone: &[CONCURRENT_TCP],
+    a_stuck_dispatcher_does_not_prevent_a_shutdown: &[CONCURRENT_TCP],
+    a_method_that_has_used_a_blocking_function_stays_on_the_pool: &[CONCURRENT_TCP],
+    a_flood_of_a_limited_method_gets_no_other_refused: &[CONCURRENT_TCP],
     calls_wait_for_a_place_that_a_working_handler_has: CONCURRENT,
     a_limited_method_holds_up_no_other: &[CONCURRENT_TCP],
     a_flood_of_calls_without_a_place_meets_backpressure: &[CONCURRENT_TCP, CONCURRENT_SHM],

@@ -43,7 +43,7 @@ const GRACE: Duration = Duration::from_secs(20);
 ///
 /// A server counts as overloaded once a call has missed its deadline while more work was queued than fits into that call's
 /// timeout, and while the threads of its handlers were at least half busy. The state ends about two timeouts after the load has
-/// fallen. Each dispatcher and each pool of workers is judged by itself. An overloaded server sheds load in two ways, for every
+/// fallen. Each dispatcher, and each method on a pool of workers, is judged by itself. An overloaded server sheds load in two ways, for every
 /// protocol and every choice of threads:
 ///
 /// - It refuses a call with [`ELIMIT`](crate::Code::ELIMIT) if the call has waited, or would wait, for about half of its timeout.
@@ -69,6 +69,9 @@ pub struct ServerBuilder {
     /// The runtime that runs all handlers.
     handlers_on: Option<tokio::runtime::Handle>,
     is_concurrent: bool,
+    max_workers: Option<usize>,
+    are_all_blocking: bool,
+    blocking: Vec<(&'static str, MethodId)>,
     wait_policy: Option<WaitPolicy>,
     listen: ListenConfig,
     protocols: Protocols,
@@ -105,6 +108,9 @@ impl Server {
             runtime: None,
             handlers_on: None,
             is_concurrent: false,
+            max_workers: None,
+            are_all_blocking: false,
+            blocking: Vec::new(),
             wait_policy: None,
             listen: ListenConfig::default(),
             protocols: Vec::new(),
@@ -160,7 +166,8 @@ impl ServerBuilder {
     /// first calls, and while it spends most of its time computing or blocking for more than 50 us at a time. It returns by
     /// itself. If a method that has long been quick turns slow, two of its calls, or 5 ms of them, still hold the dispatcher.
     ///
-    /// - Workers start on demand, up to eight more than there are cores. If all are blocked, the calls of slow methods wait.
+    /// - **A handler that blocks until another call or task makes progress must be [declared blocking](Self::blocking_method).**
+    /// - Workers start on demand: eight more than there are cores, and one for each that sleeps in a handler, up to [`Self::max_workers`].
     /// - Handlers may use the tokio runtime in which the server was started. They cannot rely on thread-locals,
     ///   [`Dispatcher::current`](ucrpc_transport::Dispatcher::current) or [`spawn_local`](ucrpc_transport::spawn_local).
     /// - Interceptors see a request on the dispatcher, so they must not block. They see the reply on the handler's thread.
@@ -180,6 +187,36 @@ impl ServerBuilder {
     /// connections, and its bytes count as those of the main one. `mem://` and `ucx+cm://` have none.
     pub fn concurrent(mut self, concurrent: bool) -> Self {
         self.is_concurrent = concurrent;
+        self
+    }
+
+    /// Declares that a method's handlers may block, so that a [concurrent](Self::concurrent) server never runs them on a dispatcher.
+    /// Each of its calls then pays for a thread switch. Add its service first.
+    ///
+    /// A handler needs this if it blocks until another call or task makes progress, with or without `block_in_place`: for example on a
+    /// lock that is held across an `await`, on its own stream, or on a call to a server of this process.
+    ///
+    /// [`Self::start`] fails if there is no such method, or if the server has neither `concurrent(true)` nor [`Self::handlers_on`].
+    pub fn blocking_method(mut self, service: &str, method: &str) -> Self {
+        if let Some(method) = self.find(service, method) {
+            self.blocking.push(method);
+        }
+        self
+    }
+
+    /// Declares all methods as [blocking](Self::blocking_method). Default: off.
+    pub fn all_methods_blocking(mut self, blocking: bool) -> Self {
+        self.are_all_blocking = blocking;
+        self
+    }
+
+    /// Limits the threads in the pool of a [concurrent](Self::concurrent) server. It must not be 0. Default: 512, and more on a machine
+    /// with over 248 cores.
+    ///
+    /// An eighth of them is kept for handlers that resume after an `await`, and each method leaves a fifth of what it could take to the
+    /// others. Both are rounded down. So by default, one method can start 359 handlers that block, and its further calls wait.
+    pub fn max_workers(mut self, max: usize) -> Self {
+        self.max_workers = Some(max);
         self
     }
 
@@ -522,15 +559,35 @@ impl ServerBuilder {
             handlers.use_hosts(hosts);
         }
         if let Some(runtime) = self.handlers_on.take() {
-            handlers.use_runtime(runtime);
+            handlers.use_runtime(runtime, &self.inner.methods);
         } else if self.is_concurrent {
-            let no_thread =
-                |error| ucrpc_transport::Error::new(ErrorKind::System, format!("cannot start a worker: {error}"));
-            let workers = Workers::start().map_err(no_thread)?;
-            handlers.use_workers(workers, self.inner.methods.len(), self.inner.admission.lowest_limit());
-            self.inner.unpacking = Some(unpack::permits(&self.inner));
+            self.start_workers(&mut handlers)?;
+        } else if self.are_all_blocking || !self.blocking.is_empty() {
+            return Err(invalid("blocking methods need a pool of workers: add `concurrent(true)`"));
         }
         self.inner.handlers = handlers;
+        Ok(())
+    }
+
+    fn start_workers(&mut self, handlers: &mut Handlers) -> Result<(), ServeError> {
+        if self.max_workers == Some(0) {
+            return Err(invalid("`max_workers` must be at least 1"));
+        }
+
+        let no_thread =
+            |error| ucrpc_transport::Error::new(ErrorKind::System, format!("cannot start a worker: {error}"));
+        let workers = Workers::start(self.max_workers).map_err(no_thread)?;
+        let methods = &self.inner.methods;
+        handlers.use_workers(workers, methods, &self.inner.admission);
+
+        if self.are_all_blocking {
+            (0..methods.len()).for_each(|index| handlers.pin(index));
+        }
+        for (service, method) in &self.blocking {
+            handlers.pin(methods.index(service, *method) as usize);
+        }
+
+        self.inner.unpacking = Some(unpack::permits(&self.inner));
         Ok(())
     }
 

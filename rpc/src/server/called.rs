@@ -62,7 +62,10 @@ impl MethodTable {
     }
 
     pub(super) fn called(&self, service: &'static ServiceDescriptor, method: MethodId) -> Called {
-        let index = self.indices.get(&(service.name, method)).copied().unwrap_or(self.all.len() as u32);
-        Called { service, method, index }
+        Called { service, method, index: self.index(service.name, method) }
+    }
+
+    pub(super) fn index(&self, service: &'static str, method: MethodId) -> u32 {
+        self.indices.get(&(service, method)).copied().unwrap_or(self.all.len() as u32)
     }
 }

@@ -20,6 +20,7 @@ use super::stats::count;
 use super::turns::Turn;
 use super::unpack;
 use super::unread::Unread;
+use super::workers::Stage;
 use crate::alarm::until;
 use crate::call::{CallContext, Deadline, Heading, Peer, Reply};
 use crate::codec::CompressType;
@@ -146,7 +147,7 @@ impl Calls {
     /// See [`crate::__private::run_on_workers`].
     pub(crate) async fn run_on_workers<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         match self.0.server.handlers.workers() {
-            Some(workers) => workers.spawn(None, async move { work() }).await,
+            Some(workers) => workers.spawn(None, Stage::New, async move { work() }).await,
             None => work(),
         }
     }
@@ -355,7 +356,7 @@ struct Unanswered<'a> {
 impl Drop for Unanswered<'_> {
     fn drop(&mut self) {
         if let Some(timeout) = self.deadline.remaining(self.admitted) {
-            self.server.handlers.executor(self.site).abandoned(self.called.key(), self.admitted, timeout);
+            self.server.handlers.executor(self.site, self.called).abandoned(self.called.key(), self.admitted, timeout);
         }
     }
 }

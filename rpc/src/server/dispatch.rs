@@ -123,7 +123,7 @@ impl ServerInner {
             return Ok(());
         };
         let now = Instant::now();
-        let executor = self.handlers.executor(self.site(method));
+        let executor = self.handlers.executor(self.site(method), method.called);
         let admitted = executor.admit(method.called.key(), (read, timeout), behind(now - read), now);
         admitted.map_err(|backlog| self.overloaded(now - read, backlog, timeout))
     }
@@ -329,7 +329,7 @@ impl Admitted<'_> {
         time: Duration,
     ) -> Running {
         let Self { server, method: &Method { called, in_place, .. }, read, .. } = *self;
-        let book = || server.handlers.executor(in_place).book(called.key(), read, inherited.deadline.instant());
+        let book = || server.handlers.executor(in_place, called).book(called.key(), read, inherited.deadline.instant());
         let mut booking = booking.or_else(book);
         booking.iter_mut().for_each(|booking| booking.polled(time, false));
         let taken = self.taken.take();
@@ -431,7 +431,7 @@ impl Queued {
     /// Adds the call to the backlog of the threads that it waits for.
     pub(super) fn book(&mut self) {
         if self.booking.is_none() {
-            let executor = self.server.handlers.executor(self.server.site(&self.method));
+            let executor = self.server.handlers.executor(self.server.site(&self.method), self.method.called);
             let deadline = self.context.deadline().instant();
             self.booking = executor.book(self.method.called.key(), self.read, deadline);
         }

@@ -13,9 +13,14 @@ use super::protocol::{self, Protocols};
 use super::prpc;
 use super::shared::ServerInner;
 use super::stats::ServerStats;
+use super::watchdog;
+use super::workers::Workers;
 use crate::alarm::until;
 use crate::call::shutdown::{ServerPhase, Ticket};
 use crate::place::Place;
+
+/// How often a graceful stop looks at workers that are still busy.
+const CHECK_WORKERS: Duration = Duration::from_millis(2);
 
 /// A listener that both its task and the server can close.
 type Listening = Mutex<Option<Listener>>;
@@ -95,6 +100,9 @@ impl Server {
     /// connections are closed and all handlers are gone. Dropping the server then drops its services, unless the
     /// application has a [`Monitor`], or a handler blocks its thread for more than a second.
     ///
+    /// A [concurrent](super::ServerBuilder::concurrent) server also gives `grace` to handlers that compute or block after their callers
+    /// have gone. One that is stuck, on a worker or on a dispatcher, delays the end by up to 2 s more, and causes a warning.
+    ///
     /// With [`Duration::MAX`], calls and streams have all the time that they need.
     ///
     /// # Cancel safety
@@ -102,22 +110,79 @@ impl Server {
     /// Once it was polled, the server takes no new calls. If the future is dropped, running calls are not stopped.
     pub async fn shutdown(&self, grace: Duration) {
         self.inner.life.advance(ServerPhase::Draining);
-        until(self.place.home(), Instant::now().checked_add(grace), pin!(self.stopped())).await;
+        let deadline = Instant::now().checked_add(grace);
+
+        let mut stopping = pin!(self.stop_at(deadline));
+        let mut stuck = pin!(self.stuck_after(deadline));
+        std::future::poll_fn(|cx| match stopping.as_mut().poll(cx) {
+            Poll::Ready(()) => Poll::Ready(()),
+            Poll::Pending => stuck.as_mut().poll(cx),
+        })
+        .await;
+    }
+
+    async fn stop_at(&self, deadline: Option<Instant>) {
+        until(self.place.home(), deadline, pin!(self.drained())).await;
         self.inner.life.advance(ServerPhase::Stopped);
         self.stopped().await;
-        self.released().await;
+        if !self.released().await && self.jobs() > 0 {
+            log!(
+                warn,
+                handlers = self.jobs(),
+                "the server has stopped, but handlers still run on its workers: raise `grace`"
+            );
+        }
+    }
+
+    /// Waits until the connections have closed, and the workers have ended their polls and dropped their handlers.
+    async fn drained(&self) {
+        self.stopped().await;
+        while self.jobs() > 0 {
+            let due = Instant::now() + CHECK_WORKERS;
+            self.place.home().sleep_until(due).await;
+            // The timers of a dispatcher that stops do not wait any more.
+            if Instant::now() < due {
+                return;
+            }
+        }
+    }
+
+    fn jobs(&self) -> usize {
+        let usage = self.inner.handlers.workers().map(Workers::usage).unwrap_or_default();
+        usage.busy + usage.queued
+    }
+
+    /// Ready if a handler holds a dispatcher after the deadline. That dispatcher closes no connection, and may have the server's timers.
+    /// A server without workers waits for it, because its handlers have no other place to block.
+    async fn stuck_after(&self, deadline: Option<Instant>) {
+        if let Some(mut looks) = self.inner.handlers.workers().and_then(|_| watchdog::looks()) {
+            let mut was_over = false;
+            while looks.changed().await.is_ok() {
+                // The other dispatchers have had the time between two looks to answer their calls.
+                if was_over && *looks.borrow() {
+                    return log!(warn, "the server stops without waiting for a handler that is stuck on a dispatcher");
+                }
+
+                was_over = deadline.is_some_and(|deadline| deadline <= Instant::now());
+                if was_over {
+                    self.inner.life.advance(ServerPhase::Stopped);
+                }
+            }
+        }
+        std::future::pending().await
     }
 
     /// Waits until only the application refers to the server's state. Tasks on several threads drop their references just
     /// after the last connection has closed. Nothing announces that, and a handler that blocks may never do it. So this
-    /// looks at growing intervals, and gives up after 1.6 s.
-    async fn released(&self) {
+    /// looks at growing intervals, and returns false after 1.6 s.
+    async fn released(&self) -> bool {
         for pause in (0..14).map(|doublings| Duration::from_micros(100 << doublings)) {
             if Arc::strong_count(&self.inner) <= Arc::strong_count(&self.lent) {
-                return;
+                return true;
             }
             self.place.home().sleep_until(Instant::now() + pause).await;
         }
+        false
     }
 
     /// Waits until the server has stopped.

@@ -3,7 +3,7 @@
 //! | server | a poll runs | a handler that waits in place is a task of | the pool is |
 //! |---|---|---|---|
 //! | default, or `on` | in place | the dispatcher | none |
-//! | `concurrent` | in place unless the method is slow | the dispatcher | [`Workers`] |
+//! | `concurrent` | in place unless the method is slow or blocking | the dispatcher | [`Workers`] |
 //! | `handlers_on` | on the pool | | the application's runtime |
 //! | `on_runtime` | in place | the application's runtime | none, or `Workers` with `concurrent` |
 
@@ -12,8 +12,9 @@ use std::sync::Arc;
 use rustix::time::ClockId;
 use tokio::runtime::{EnterGuard, Handle};
 
-use super::called::Called;
+use super::called::{Called, MethodTable};
 use super::hosts::Hosts;
+use super::limits::Admission;
 use super::overload::Executor;
 use super::slowness::Slowness;
 use super::workers::Workers;
@@ -42,7 +43,8 @@ pub(crate) struct Handlers {
     pub(super) clock: ClockId,
     is_concurrent: bool,
     runtime: Option<Handle>,
-    pool: Option<(Pool, Arc<Executor>)>,
+    /// With the accounts of each method, by [`Called::index`].
+    pool: Option<(Pool, Vec<Arc<Executor>>)>,
     /// By [`Called::index`]. Empty unless the pool is [`Pool::Workers`].
     slowness: Box<[Slowness]>,
     hosts: Option<(Hosts, Arc<Executor>)>,
@@ -62,16 +64,40 @@ impl Handlers {
     }
 
     /// Moves all handlers to the threads of `runtime`.
-    pub(super) fn use_runtime(&mut self, runtime: Handle) {
+    pub(super) fn use_runtime(&mut self, runtime: Handle, methods: &MethodTable) {
         let executor = Executor::new(runtime.metrics().num_workers());
-        self.pool = Some((Pool::Runtime(runtime), executor));
+        self.pool = Some((Pool::Runtime(runtime), vec![executor; methods.len()]));
     }
 
-    /// Moves the slow ones of so many `methods` to `workers`. The server's limits let at least `parallel` of them run at once.
-    pub(super) fn use_workers(&mut self, workers: Workers, methods: usize, parallel: usize) {
+    /// Moves the slow methods to `workers`.
+    pub(super) fn use_workers(&mut self, workers: Workers, methods: &MethodTable, admission: &Admission) {
         self.clock = ClockId::Monotonic;
-        self.slowness = (0..methods).map(|_| Slowness::default()).collect();
-        self.pool = Some((Pool::Workers(workers), Executor::new(parallel.clamp(1, Workers::max_threads()))));
+        self.slowness = (0..methods.len()).map(|_| Slowness::default()).collect();
+
+        // Methods take turns on the pool, so a call waits only for those of its own. But if the server's limit is narrower than the
+        // pool, those without a limit of their own wait for it in one queue.
+        let max_calls = admission.max_calls.max(1);
+        let is_narrow = max_calls as f64 <= workers.share(0)();
+        let common = Executor::new(max_calls);
+        let executor = |index| {
+            let called: Option<&Called> = methods.all.get(index);
+            let limit = called.and_then(|called| admission.limit_of(called.service.name, called.method));
+            if is_narrow && limit.is_none() {
+                return common.clone();
+            }
+
+            let limit = limit.unwrap_or(max_calls).clamp(1, max_calls) as f64;
+            let share = workers.share(index);
+            Executor::varying(move || share().min(limit))
+        };
+
+        let executors = (0..methods.len()).map(executor).collect();
+        self.pool = Some((Pool::Workers(workers), executors));
+    }
+
+    /// Keeps the method with this index on the pool.
+    pub(super) fn pin(&self, index: usize) {
+        self.slowness[index].pin();
     }
 
     /// Notes that the runtime hosts the dispatchers. One connection keeps only one of its workers busy, so that is what overload
@@ -121,11 +147,12 @@ impl Handlers {
         self.runtime.as_ref().map(Handle::enter)
     }
 
-    /// The accounts of a site, as this thread sees it.
+    /// The accounts of a method at a site, as this thread sees it.
     #[inline]
-    pub(super) fn executor(&self, site: Site) -> Arc<Executor> {
+    pub(super) fn executor(&self, site: Site, called: Called) -> Arc<Executor> {
         match (site, &self.pool, &self.hosts) {
-            (Site::Pool, Some((_, executor)), _) | (Site::Host, _, Some((_, executor))) => executor.clone(),
+            (Site::Pool, Some((_, executors)), _) => executors[called.index as usize].clone(),
+            (Site::Host, _, Some((_, executor))) => executor.clone(),
             _ => Executor::of_this_thread(),
         }
     }

@@ -131,9 +131,9 @@ impl Admission {
         self.limits.get(place? as usize)
     }
 
-    /// The lowest limit on the number of calls.
-    pub(crate) fn lowest_limit(&self) -> usize {
-        self.limits.iter().map(|limit| limit.max).fold(self.max_calls, usize::min)
+    /// A method's own limit on the number of calls.
+    pub(crate) fn limit_of(&self, service: &'static str, method: MethodId) -> Option<usize> {
+        self.limit_at(self.place_of(service, method)).map(|limit| limit.max)
     }
 
     /// Admits a call whose request has `bytes`, or says which limit is reached. Each success needs a [`Self::leave`].

@@ -19,6 +19,7 @@ use super::runtime;
 use super::shared::ServerInner;
 use super::stats::count;
 use super::unread::{Finished, Pause, Unread};
+use super::workers::{Spawned, Stage};
 use crate::call::{CallContext, Deadline, Reply};
 use crate::shard::LocalArc;
 use crate::{Code, Status};
@@ -51,7 +52,7 @@ pub(super) enum Leaves {
 }
 
 enum Task {
-    OfWorkers(async_task::Task<Outcome>),
+    OfWorkers(Spawned<Outcome>),
     OfRuntime(JoinHandle<Outcome>),
 }
 
@@ -70,6 +71,7 @@ impl Pooled {
         let in_place = running.site;
         running.move_to_pool(since);
         let taken = running.taken.take_if(|_| !server.handlers.is_concurrent());
+        let stage = if progress.has_started { Stage::Resumed } else { Stage::New };
         let progress = Arc::new(Mutex::new(progress));
         let mut job = Job { running: Some(running), on_workers: None };
         let task = match server.handlers.pool() {
@@ -82,7 +84,7 @@ impl Pooled {
                     was_polled: false,
                     in_place,
                 });
-                Task::OfWorkers(workers.spawn(Some(called), job))
+                Task::OfWorkers(workers.spawn(Some(called), stage, job))
             }
             Some(Pool::Runtime(runtime)) => Task::OfRuntime(runtime.spawn(job)),
             None => unreachable!("only a server with a pool moves calls"),

@@ -91,7 +91,7 @@ impl Running {
 
     /// Moves the call to the accounts of the pool. Its timeout there counts from `since`.
     pub(super) fn move_to_pool(&mut self, since: Instant) {
-        let executor = self.server.handlers.executor(Site::Pool);
+        let executor = self.server.handlers.executor(Site::Pool, self.called);
         self.site = Site::Pool;
         if !self.booking.as_ref().is_some_and(|booking| booking.is_with(&executor)) {
             self.booking = executor.book(self.called.key(), since, self.inherited.deadline.instant());

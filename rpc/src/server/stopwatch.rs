@@ -10,7 +10,9 @@ use super::called::Called;
 use super::handlers::Site;
 use super::overload;
 use super::shared::ServerInner;
+use super::slowness::Slowness;
 use super::stats::count;
+use crate::hints;
 
 /// How long a handler may hold its dispatcher without a warning.
 const HOLD: Duration = Duration::from_millis(10);
@@ -63,14 +65,17 @@ impl Stopwatch {
     /// Ends a poll of a handler. Returns the time to charge to its call, which is zero for most quick polls, and right on average.
     #[inline]
     pub(super) fn stop(self, server: &ServerInner, called: Called, site: Site) -> Duration {
-        self.nanos().map_or(Duration::ZERO, |nanos| account(nanos, server, called, site))
+        self.nanos().map_or(Duration::ZERO, |nanos| account(&self.began, nanos, server, called, site))
     }
 }
 
 #[inline(never)]
-fn account(nanos: u64, server: &ServerInner, called: Called, site: Site) -> Duration {
+fn account(began: &Timespec, nanos: u64, server: &ServerInner, called: Called, site: Site) -> Duration {
     if let Some(slowness) = server.handlers.slowness(called) {
-        slowness.record(nanos);
+        let messages = hints::take_messages();
+        if !slowness.stays_empty(nanos) {
+            judge(slowness, called, began, nanos, messages);
+        }
     }
     let unreported = UNREPORTED.get() + nanos;
     if unreported < REPORT_AFTER && site != Site::Pool {
@@ -83,10 +88,21 @@ fn account(nanos: u64, server: &ServerInner, called: Called, site: Site) -> Dura
     time
 }
 
+/// Counts a poll that may change where its method runs.
+#[inline(never)]
+fn judge(slowness: &Slowness, called: Called, began: &Timespec, nanos: u64, messages: u32) {
+    if hints::has_blocked_since(*began) && slowness.pin() {
+        log!(debug, method = %called, "a handler has used a blocking function, so its method stays on the pool");
+    }
+
+    let streams = called.declared().is_some_and(|method| method.client_streaming || method.server_streaming);
+    slowness.record(nanos, if streams { messages } else { 1 });
+}
+
 /// Reports the `time` of several polls, of which the last has `held` its thread for so long.
 #[cold]
 fn report(time: Duration, held: Duration, server: &ServerInner, called: Called, site: Site) {
-    server.handlers.executor(site).add_work(time);
+    server.handlers.executor(site, called).add_work(time);
     if site == Site::Pool {
         return;
     }

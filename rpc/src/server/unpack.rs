@@ -17,6 +17,7 @@ use ucrpc_transport::Dispatcher;
 
 use super::shared::ServerInner;
 use super::stats::count;
+use super::workers::Stage;
 use crate::call::{CallContext, bad_request};
 use crate::codec::{CompressType, DecompressError};
 use crate::{Code, Status};
@@ -86,7 +87,8 @@ pub(super) async fn on_workers(
     let (workers, permits) = server.handlers.workers().zip(server.unpacking.clone()).expect("the server has workers");
     let permit = permits.acquire_owned().await.expect("nobody closes the semaphore");
     let limit = server.admission.max_bytes.min(server.max_message as u64) as usize;
-    let (result, permit) = workers.spawn(None, async move { (how.decompress(message, limit), permit) }).await;
+    let (result, permit) =
+        workers.spawn(None, Stage::New, async move { (how.decompress(message, limit), permit) }).await;
     result.map(|message| (message, permit)).map_err(|error| failure(server, limit, &error, explain))
 }
 

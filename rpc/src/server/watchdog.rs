@@ -4,10 +4,12 @@
 //! that word. Any later store clears the bit, so the poll has not ended if the next look finds it.
 
 use std::collections::HashMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use tokio::sync::watch;
 use ucrpc_transport::{Dispatcher, lock::Mutex};
 
 use super::called::Called;
@@ -56,6 +58,15 @@ struct Watchdog {
     /// By their addresses.
     services: HashMap<u64, &'static ServiceDescriptor>,
     threads: Vec<Watched>,
+    looks: watch::Sender<bool>,
+}
+
+/// Changes at each look, so it is a timer that needs no dispatcher. The value says whether a handler is stuck on any dispatcher of
+/// the process. `None` if the watchdog has no thread.
+pub(super) fn looks() -> Option<watch::Receiver<bool>> {
+    let mut looks = None;
+    with_watchdog(|watchdog| looks = Some(watchdog.looks.subscribe()));
+    looks
 }
 
 /// Lets the log name the handlers of these services.
@@ -116,11 +127,18 @@ impl Watched {
 fn run(watchdog: &Mutex<Watchdog>) {
     loop {
         std::thread::sleep(PERIOD);
-        let Watchdog { services, threads } = &mut *watchdog.lock();
+        let mut locked = watchdog.lock();
+        let Watchdog { services, threads, looks } = &mut *locked;
         threads.retain(|thread| Arc::strong_count(&thread.word) > 1);
-        for thread in threads {
+        for thread in &mut *threads {
             thread.look().into_iter().for_each(|word| report(thread, word, services));
         }
+
+        let is_stuck = threads.iter().any(|thread| !thread.is_worker && thread.periods >= FIRST_REPORT);
+        let looks = looks.clone();
+        drop(locked);
+        // This runs the application's wakers.
+        _ = catch_unwind(AssertUnwindSafe(|| looks.send_replace(is_stuck)));
     }
 }
 
@@ -128,9 +146,12 @@ fn report(thread: &Watched, word: u64, services: &HashMap<u64, &'static ServiceD
     let (service, method) = (word & ((1 << ADDRESS_BITS) - 1), MethodId((word >> ADDRESS_BITS) as u32));
     let method = services.get(&service).map(|&service| tracing::field::display(Called { service, method, index: 0 }));
     let text = match thread.is_worker {
-        true => "a handler is stuck on a worker: if all workers are, the calls of slow methods wait",
+        true => {
+            "a handler is stuck on a worker: if its method has its share of `max_workers`, further calls of it wait"
+        }
         false => {
-            "a handler is stuck, and all other calls of its dispatcher wait: use `concurrent(true)`, spawn_blocking, or `handlers_on`"
+            "a handler is stuck, and all other calls of its dispatcher wait: use `concurrent(true)` and declare the method with \
+             `blocking_method`, or use spawn_blocking"
         }
     };
     log!(warn, method, dispatcher = thread.dispatcher, seconds = (PERIOD * thread.periods).as_secs(), "{text}");

@@ -10,7 +10,7 @@ use futures_util::{StreamExt, future::join_all};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use ucrpc::{Code, CompressType, Deadline, ServerInterceptor, Streaming};
 
-use super::service::{Scene, Step::*, is_from_pool, request, workers};
+use super::service::{Scene, Step::*, WORKERS, is_from_pool, request};
 use crate::{
     case::{EchoRequest, Over},
     serving::until,
@@ -101,27 +101,31 @@ impl ServerInterceptor for Shortens {
 }
 
 pub async fn deadlines_and_cancellations_take_effect_while_all_workers_block(over: &'static Over) {
-    let scene = Scene::with(over, |server| server.interceptor(Shortens)).await;
-    let mut blocked = scene.start_both(workers(), &request(Block, 0));
-    scene.until_blocked(workers()).await;
+    let scene = Scene::with(over, |server| server.max_workers(WORKERS).interceptor(Shortens)).await;
+    let mut blocked = scene.start_both(WORKERS, &request(Block, 0));
+    scene.until_blocked(WORKERS).await;
     let of_brpc = scene.client.echo(request(Work, 0)).metadata("short", "").await.unwrap_err();
     let of_grpc = scene.grpc.echo(request(Work, 0)).metadata("short", "").await.unwrap_err();
     assert_eq!([of_brpc.code(), of_grpc.code()], [Code::ERPCTIMEDOUT; 2]);
     assert_eq!(of_brpc.origin(), ucrpc::Origin::Server, "its handler has not started");
     let queued = scene.start_both(2, &request(Work, 0));
-    until("four calls are in the queue", || scene.server.stats().queued == 4).await;
+    until("only these are in the queue", || scene.server.stats().queued == 2).await;
     queued.iter().for_each(|call| call.abort());
     blocked.drain(..2).for_each(|call| call.abort());
     until("two queued and two blocked calls are cancelled", || scene.server.stats().cancelled == 4).await;
+    until("calls that never started have freed their places", || {
+        (scene.server.stats().running, scene.server.stats().queued) == (WORKERS as u64, 0)
+    })
+    .await;
     scene.finish(blocked).await;
-    assert_eq!(scene.state.started.load(SeqCst), workers(), "no handler starts after its call has ended");
+    assert_eq!(scene.state.started.load(SeqCst), WORKERS, "no handler starts after its call has ended");
     assert_eq!(scene.server.stats().expired, 2);
 }
 
 pub async fn calls_that_no_worker_has_started_may_go_elsewhere(over: &'static Over) {
-    let scene = Scene::new(over).await;
-    let blocked: Vec<_> = (0..workers()).map(|_| scene.start(request(Block, 0))).collect();
-    scene.until_blocked(workers()).await;
+    let scene = Scene::with(over, |server| server.max_workers(WORKERS)).await;
+    let blocked: Vec<_> = (0..WORKERS).map(|_| scene.start(request(Block, 0))).collect();
+    scene.until_blocked(WORKERS).await;
     let queued: Vec<_> = (0..5).map(|_| scene.start(request(Work, 0))).collect();
     until("five wait", || scene.server.stats().queued == 5).await;
     let callers = async {
@@ -134,14 +138,14 @@ pub async fn calls_that_no_worker_has_started_may_go_elsewhere(over: &'static Ov
         scene.state.open();
     };
     tokio::join!(scene.server.shutdown(Duration::ZERO), callers);
-    assert_eq!(scene.state.started.load(SeqCst), workers());
+    assert_eq!(scene.state.started.load(SeqCst), WORKERS);
 }
 
 /// The other method is new, so it runs on the pool too. In one queue for all, it would come last.
 pub async fn a_flood_of_one_method_delays_another_only_until_a_worker_is_free(over: &'static Over) {
-    let scene = Scene::new(over).await;
-    let mut calls = scene.start_both(workers() - 1, &request(Block, 0));
-    scene.until_blocked(workers() - 1).await;
+    let scene = Scene::with(over, |server| server.max_workers(WORKERS)).await;
+    let mut calls = scene.start_both(WORKERS - 1, &request(Block, 0));
+    scene.until_blocked(WORKERS - 1).await;
     let flood: Vec<_> = (0..500).map(|_| scene.start(request(Work, 20))).collect();
     until("the flood has arrived", || scene.server.stats().pooled == 500 + calls.len() as u64).await;
     scene.call_other_method().await;
@@ -159,8 +163,8 @@ async fn page(port: u16, path: &'static str) -> String {
 }
 
 pub async fn the_pages_show_a_pool_that_is_stuck(over: &'static Over) {
-    let scene = Scene::new(over).await;
-    let (port, all) = (scene.server.address().host_port().unwrap().port, workers());
+    let scene = Scene::with(over, |server| server.max_workers(WORKERS)).await;
+    let (port, all) = (scene.server.address().host_port().unwrap().port, WORKERS);
     let mut blocked = scene.start_both(all - 1, &request(Block, 0));
     scene.until_blocked(all - 1).await;
     assert!(page(port, "/livez").await.starts_with("HTTP/1.1 200"), "one worker is free");
@@ -189,11 +193,11 @@ fn text(len: usize) -> Bytes {
 }
 
 pub async fn large_compressed_messages_delay_no_other_call(over: &'static Over) {
-    let scene = Scene::with(over, |server| server.interceptor(Shortens)).await;
+    let scene = Scene::with(over, |server| server.max_workers(WORKERS).interceptor(Shortens)).await;
     let large = EchoRequest { payload: text(300_000), ..request(Compress, 0) };
     // With all workers blocked, the requests cannot even be decompressed. The frame behind them is read all the same.
-    let blocked = scene.start_both(workers(), &request(Block, 0));
-    scene.until_blocked(workers()).await;
+    let blocked = scene.start_both(WORKERS, &request(Block, 0));
+    scene.until_blocked(WORKERS).await;
     let calls = [
         tokio::spawn(scene.client.echo(large.clone()).compress(CompressType::Gzip).into_future()),
         tokio::spawn(scene.grpc.echo(large.clone()).compress(CompressType::Gzip).into_future()),
@@ -213,14 +217,14 @@ pub async fn large_compressed_messages_delay_no_other_call(over: &'static Over) 
 }
 
 pub async fn a_panic_on_the_pool_fails_only_its_call(over: &'static Over) {
-    let scene = Scene::new(over).await;
-    for call in scene.start_both(2 * workers(), &request(Panic, 1)) {
+    let scene = Scene::with(over, |server| server.max_workers(WORKERS)).await;
+    for call in scene.start_both(2 * WORKERS, &request(Panic, 1)) {
         assert_eq!(call.await.unwrap().unwrap_err().code(), Code::EINTERNAL);
     }
-    let blocked = scene.start_both(workers(), &request(Block, 0));
-    scene.until_blocked(workers()).await;
+    let blocked = scene.start_both(WORKERS, &request(Block, 0));
+    scene.until_blocked(WORKERS).await;
     scene.finish(blocked).await;
-    assert_eq!(scene.server.stats().panicked, 2 * workers() as u64);
+    assert_eq!(scene.server.stats().panicked, 2 * WORKERS as u64);
 }
 
 /// With `UCRPC_LONG`, this is the soak of the pool. The method is slow and quick by turns, and callers drop calls or give them

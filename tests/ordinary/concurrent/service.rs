@@ -39,11 +39,34 @@ pub enum Step {
     Compress,
     /// Works for `sleep_ms` first.
     Panic,
+    /// Awaits [`State::resume`], and opens the gate.
+    AwaitAndOpen,
+    /// Never sleeps until the gate is open.
+    Compute,
+    /// Blocks only if it runs on a dispatcher.
+    BlockInPlace,
+    BlockingNext,
+    /// Does not even name its thread.
+    Nothing,
 }
 
 use Step::*;
 
-const STEPS: [Step; 8] = [Work, Block, AwaitAndBlock, Await, AwaitAndWork, UseRuntime, Compress, Panic];
+const STEPS: [Step; 13] = [
+    Work,
+    Block,
+    AwaitAndBlock,
+    Await,
+    AwaitAndWork,
+    UseRuntime,
+    Compress,
+    Panic,
+    AwaitAndOpen,
+    Compute,
+    BlockInPlace,
+    BlockingNext,
+    Nothing,
+];
 
 pub fn request(step: Step, sleep_ms: u32) -> EchoRequest {
     EchoRequest { fail_with: step as i32, sleep_ms, ..EchoRequest::default() }
@@ -54,6 +77,7 @@ pub struct State {
     is_open: Mutex<bool>,
     opened: Condvar,
     opened_for_tasks: tokio::sync::watch::Sender<bool>,
+    pub resume: tokio::sync::Notify,
     /// How many handlers of `Echo` have started.
     pub started: AtomicUsize,
     /// How many are blocked.
@@ -94,6 +118,18 @@ impl Echo for Service {
             }
             UseRuntime => tokio::task::block_in_place(|| tokio::spawn(tokio::time::sleep(time))).await.unwrap(),
             Compress => cx.response.compress = CompressType::Gzip,
+            AwaitAndOpen => {
+                self.0.resume.notified().await;
+                self.0.open();
+            }
+            Compute => {
+                while !*self.0.opened_for_tasks.borrow() {
+                    std::thread::yield_now();
+                }
+            }
+            BlockInPlace if ucrpc::Dispatcher::current().is_some() => self.0.block(),
+            BlockInPlace | Nothing => return Ok(EchoResponse::default()),
+            BlockingNext => _ = Streaming::iter([Ok(())]).blocking_next(),
             Panic => {
                 std::thread::sleep(time);
                 panic!("as asked")
@@ -174,7 +210,17 @@ impl Scene {
 
     /// Makes quick calls of `Echo` until one runs in place.
     pub async fn until_in_place(&self) {
-        while is_from_pool(&self.client.echo(request(Work, 0)).await.unwrap()) {}
+        while is_from_pool(&self.client.echo(request(Work, 0)).await.unwrap()) {
+            self.burst(Nothing).await;
+        }
+    }
+
+    /// Makes many calls at once. In a debug build on a busy machine, only a handler whose caches are warm is quick.
+    pub async fn burst(&self, step: Step) {
+        let calls: Vec<_> = (0..50).map(|_| self.client.echo(request(step, 0)).into_future()).collect();
+        for call in calls {
+            call.await.unwrap();
+        }
     }
 
     /// Opens the gate, and checks that all calls succeed.
@@ -195,7 +241,5 @@ pub fn cores() -> usize {
     std::thread::available_parallelism().unwrap().get()
 }
 
-/// The most threads of a pool.
-pub fn workers() -> usize {
-    cores() + 8
-}
+/// So small a pool keeps no thread in reserve, and one method can block all.
+pub const WORKERS: usize = 4;

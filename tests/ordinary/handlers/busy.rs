@@ -195,6 +195,7 @@ pub async fn a_stuck_handler_is_named_while_it_is_stuck(over: &'static Over) {
     assert_eq!(stuck(), None);
     client.echo(request("stick")).await.unwrap();
     assert!(stuck().unwrap().contains("ucrpc.example.Echo/Echo"), "{:?}", stuck());
+    assert!(stuck().unwrap().contains("`blocking_method`"));
 }
 
 pub async fn handlers_have_a_large_stack(over: &'static Over) {

@@ -192,7 +192,7 @@ impl Bed {
             Place::Dispatcher => builder.on(&serving),
             Place::Tokio(workers) => builder.on(&serving).handlers_on(start(workers)),
             Place::Hosted(workers) => builder.on_runtime(start(workers)),
-            Place::Pool(max) => builder.on(&serving).concurrent(true).max_concurrency(max),
+            Place::Pool(max) => builder.on(&serving).concurrent(true).max_concurrency(max).max_workers(10),
         };
         let server = serve(over, builder, works.clone());
         let (on, port, mut clients) = (own_thread(), server.address().host_port().unwrap().port, Vec::new());
@@ -224,7 +224,8 @@ impl Bed {
         match self.place {
             Place::Dispatcher | Place::Hosted(_) => 1,
             Place::Tokio(workers) => workers as u32,
-            Place::Pool(max) => max.min(std::thread::available_parallelism().unwrap().get() + 8) as u32,
+            // One method gets eight of the ten workers.
+            Place::Pool(max) => max.min(8) as u32,
         }
     }
 

@@ -78,7 +78,8 @@ pub async fn a_reused_task_keeps_the_deadline_of_each_call(over: &'static Over) 
         );
         assert!(begun.elapsed() >= Duration::from_millis(ms));
     }
-    assert_eq!((server.stats().expired, server.stats().running), (3, 0));
+    assert_eq!(server.stats().expired, 3);
+    until("the last handler is dropped", || server.stats().running == 0).await;
 }
 
 pub async fn a_cancellation_ends_only_its_own_call(over: &'static Over) {

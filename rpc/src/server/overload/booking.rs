@@ -137,9 +137,9 @@ impl Drop for Booking {
             return;
         }
         let threads = state.backlog.busy_threads(self.begun, now);
-        if threads >= BUSY * executor.threads {
+        if threads >= BUSY * executor.threads() {
             // With `block_in_place`, more handlers work at a time than the runtime has workers.
-            let threads = threads.max(executor.threads);
+            let threads = threads.max(executor.threads());
             let waiting = state.backlog.ahead_of(self.class).div_f64(threads);
             let proved = Overload::after_miss(state.backlog.mark(now), self.timeout, waiting, threads);
             executor.missed(state, proved.map(|overload| Overload { max_backlog: Some(Duration::MAX), ..overload }));

@@ -71,19 +71,29 @@ pub(super) struct State {
     pub(super) overload: Option<Overload>,
 }
 
-/// What polls handlers: a dispatcher, a pool, or the runtime that hosts a server.
-#[derive(Debug)]
+/// What polls handlers: a dispatcher, a runtime, or the part of a pool that one method gets.
 pub(crate) struct Executor {
-    /// So many handlers can certainly work at a time.
-    pub(super) threads: f64,
+    threads: Box<dyn Fn() -> f64 + Send + Sync>,
     /// True while [`Overload::max_backlog`] is set. Polls read this copy, so they need no lock.
     pub(super) limits_backlog: AtomicBool,
     pub(super) state: Mutex<State>,
 }
 
+debug!(Executor);
+
 impl Executor {
     pub(crate) fn new(threads: usize) -> Arc<Self> {
-        Arc::new(Self { threads: threads as f64, limits_backlog: AtomicBool::new(false), state: Mutex::default() })
+        Self::varying(move || threads as f64)
+    }
+
+    /// An executor that shares its threads with others.
+    pub(crate) fn varying(threads: impl Fn() -> f64 + Send + Sync + 'static) -> Arc<Self> {
+        Arc::new(Self { threads: Box::new(threads), limits_backlog: AtomicBool::new(false), state: Mutex::default() })
+    }
+
+    /// So many handlers can certainly work at a time.
+    pub(super) fn threads(&self) -> f64 {
+        (self.threads)()
     }
 
     /// The dispatcher that runs on this thread.
@@ -108,7 +118,7 @@ impl Executor {
     ) -> Result<(), Duration> {
         let state = &mut *self.state.lock();
         let overload = self.overload(state, timeout, now);
-        let threads = overload.map_or(self.threads, |overload| overload.threads);
+        let threads = overload.map_or_else(|| self.threads(), |overload| overload.threads);
         let waited = now - read;
         let class = state.backlog.class(method, timeout.saturating_sub(waited));
         let backlog = state.backlog.ahead_of(class).div_f64(threads);
@@ -142,18 +152,19 @@ impl Executor {
         let (mark, backlog) = (state.backlog.mark(now), state.backlog.ahead_of(class));
         let record = &mut state.backlog.classes[class].abandoned;
         let abandoned = record.get_or_insert(Abandoned { since: mark, calls: 0, finished: 0 });
-        abandoned.calls +=
-            u64::from(begun > abandoned.since.at && now - begun > backlog.div_f64(self.threads).mul_f64(WAITED_SHARE));
+        abandoned.calls += u64::from(
+            begun > abandoned.since.at && now - begun > backlog.div_f64(self.threads()).mul_f64(WAITED_SHARE),
+        );
         let Some(Abandoned { since, calls, finished }) =
             record.take_if(|abandoned| abandoned.calls >= ENOUGH_ABANDONED)
         else {
             return;
         };
         let threads = state.backlog.busy_threads(since, now);
-        let waiting = backlog.div_f64(threads.max(self.threads));
+        let waiting = backlog.div_f64(threads.max(self.threads()));
         let explains_wait = waiting > (now - begun).mul_f64(MAX_WAIT);
-        if FINISHED_PER_ABANDONED * calls >= finished && threads >= BUSY * self.threads && explains_wait {
-            let proved = Overload::after_miss(mark, timeout, Duration::MAX, threads.max(self.threads));
+        if FINISHED_PER_ABANDONED * calls >= finished && threads >= BUSY * self.threads() && explains_wait {
+            let proved = Overload::after_miss(mark, timeout, Duration::MAX, threads.max(self.threads()));
             self.missed(state, proved.map(|overload| Overload { max_backlog: Some(waiting / 2), ..overload }));
         }
     }
@@ -163,12 +174,12 @@ impl Executor {
         let mut overload = state.overload?;
         if now - overload.began.at >= overload.period {
             let threads = state.backlog.busy_threads(overload.began, now);
-            if overload.last_refusal < Some(overload.began.at) || threads < BUSY * self.threads {
+            if overload.last_refusal < Some(overload.began.at) || threads < BUSY * self.threads() {
                 self.set(state, None);
                 return None;
             }
             overload = Overload { began: state.backlog.mark(now), ..overload };
-            overload.threads = threads.max(self.threads);
+            overload.threads = threads.max(self.threads());
             state.overload = Some(overload);
         }
         check_until(now.checked_add(overload.period));

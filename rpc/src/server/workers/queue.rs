@@ -1,22 +1,22 @@
 //! The queue of a pool, and the rules by which its threads wake, start and end.
 //!
-//! Each method has a lane, and the lanes take turns. So a flood of one method delays the call of another only until a thread is free.
-//!
 //! A job wakes the thread that became idle last, whose caches are warm. A thread that takes a job and leaves none idle starts
 //! the next one. So whoever pushes never waits for a thread to start, and all threads inherit the CPUs and the priority of the first.
-//! `tests/models.rs` checks this file with loom.
+//!
+//! Only so many jobs run at a time, not counting those that sleep. While that limit holds jobs back, one idle thread counts the sleepers
+//! at intervals. `tests/models.rs` checks this file with loom.
 
-use std::collections::VecDeque;
 use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
+use super::lanes::{Key, Lanes, Stage};
 use super::sync::{Arc, Condvar, Mutex, MutexGuard};
 
 /// A thread that has been idle for this long ends, unless it is the only idle one.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// An empty lane keeps memory for so many jobs.
-const IDLE_CAPACITY: usize = 64;
+/// Sleepers are counted again after this time even if no job waits, so that their places do not go to handlers that compute.
+const COUNT_LASTS: Duration = Duration::from_secs(1);
 
 pub(super) struct Queue<T> {
     max_threads: usize,
@@ -25,6 +25,14 @@ pub(super) struct Queue<T> {
 
 struct State<T> {
     jobs: Lanes<T>,
+    /// How many jobs may run in addition to the sleepers.
+    max_awake: usize,
+    /// How many threads slept in a job when they were last counted.
+    sleepers: usize,
+    /// The earliest time for the next count.
+    count_at: Instant,
+    /// A thread counts them, or waits for that time.
+    has_counter: bool,
     /// What each idle thread waits on.
     idle: Vec<Arc<Condvar>>,
     /// Those that are about to start count too.
@@ -33,43 +41,47 @@ struct State<T> {
     is_closed: bool,
 }
 
-struct Lanes<T> {
-    all: Vec<VecDeque<T>>,
-    /// The lanes that have jobs, in the order of their turns.
-    turns: VecDeque<usize>,
-    len: usize,
-}
-
-impl<T> Lanes<T> {
-    fn push(&mut self, lane: usize, job: T) {
-        if lane >= self.all.len() {
-            self.all.resize_with(lane + 1, VecDeque::new);
-        }
-        if self.all[lane].is_empty() {
-            self.turns.push_back(lane);
-        }
-        self.all[lane].push_back(job);
-        self.len += 1;
+impl<T> State<T> {
+    fn has_room(&self) -> bool {
+        self.jobs.running < self.max_awake + self.sleepers
     }
 
-    fn pop(&mut self) -> Option<T> {
-        let lane = self.turns.pop_front()?;
-        let jobs = &mut self.all[lane];
-        let job = jobs.pop_front();
-        match jobs.is_empty() {
-            true => jobs.shrink_to(IDLE_CAPACITY),
-            false => self.turns.push_back(lane),
-        }
-        self.len -= 1;
-        job
+    fn pop(&mut self) -> Option<(usize, T)> {
+        if self.has_room() { self.jobs.pop() } else { None }
     }
 }
 
-/// A job for the thread that has asked.
-pub(super) struct Popped<T> {
-    pub(super) job: T,
-    /// The thread must start another one first, or call [`Queue::thread_failed`].
-    pub(super) starts_thread: bool,
+/// Unlocks the state, and wakes a thread if one is needed to run a job or to count the sleepers.
+fn wake_next<T>(mut state: MutexGuard<'_, State<T>>) {
+    let is_needed = (state.has_room() || !state.has_counter) && state.jobs.has_next();
+    let idle = if is_needed { state.idle.pop() } else { None };
+    drop(state);
+
+    if let Some(thread) = idle {
+        thread.notify_one();
+    }
+}
+
+/// What a thread has to do next.
+pub(super) enum Step<T> {
+    Run {
+        job: T,
+        lane: usize,
+        /// The thread must start another one first, or call [`Queue::thread_failed`].
+        starts_thread: bool,
+    },
+    /// It must count the threads that sleep in a job. There were so many `before`.
+    Count {
+        before: usize,
+    },
+    End,
+}
+
+/// What a thread has done since it last asked.
+pub(super) enum Done {
+    Started,
+    Ran { lane: usize },
+    Counted { sleepers: usize, pause: Duration },
 }
 
 /// The size and the load of a pool.
@@ -82,9 +94,19 @@ pub(crate) struct Usage {
 
 impl<T> Queue<T> {
     /// The caller starts the first thread.
-    pub(super) fn new(max_threads: usize) -> Self {
-        let jobs = Lanes { all: Vec::new(), turns: VecDeque::new(), len: 0 };
-        let state = State { jobs, idle: Vec::new(), threads: 1, last_pop: Instant::now(), is_closed: false };
+    pub(super) fn new(max_awake: usize, max_threads: usize) -> Self {
+        let now = Instant::now();
+        let state = State {
+            jobs: Lanes::new(max_threads),
+            max_awake,
+            sleepers: 0,
+            count_at: now,
+            has_counter: false,
+            idle: Vec::new(),
+            threads: 1,
+            last_pop: now,
+            is_closed: false,
+        };
         Self { max_threads, state: Mutex::new(state) }
     }
 
@@ -93,40 +115,68 @@ impl<T> Queue<T> {
     }
 
     /// Adds a job behind the others of its lane.
-    pub(super) fn push(&self, lane: usize, job: T) {
+    pub(super) fn push(&self, lane: usize, stage: Stage, job: T) -> Key {
         let mut state = self.lock();
-        state.jobs.push(lane, job);
-        let idle = state.idle.pop();
-        drop(state);
-        if let Some(thread) = idle {
-            thread.notify_one();
-        }
+        let key = state.jobs.push(lane, stage, job);
+        wake_next(state);
+        key
     }
 
-    /// As [`Self::push`], for a thread of the pool that calls [`Self::pop`] next. It need not wake another one.
+    /// As [`Self::push`], for a thread of the pool that calls [`Self::next`] afterwards. It need not wake another one.
     pub(super) fn push_again(&self, lane: usize, job: T) {
-        self.lock().jobs.push(lane, job);
+        self.lock().jobs.push(lane, Stage::Resumed, job);
     }
 
-    /// Waits on the thread's `own` condition variable for the next job. The thread must end if there is none.
-    pub(super) fn pop(&self, own: &Arc<Condvar>) -> Option<Popped<T>> {
-        let (mut state, mut has_timed_out) = (self.lock(), false);
+    /// Takes a new job back if no thread has taken it.
+    pub(super) fn remove(&self, key: Key) -> Option<T> {
+        self.lock().jobs.remove(key)
+    }
+
+    /// Waits on the thread's `own` condition variable until it has something to do.
+    pub(super) fn next(&self, own: &Arc<Condvar>, done: Done) -> Step<T> {
+        let mut state = self.lock();
+        match done {
+            Done::Started => {}
+            Done::Ran { lane } => state.jobs.finish(lane),
+            Done::Counted { sleepers, pause } => {
+                state.sleepers = sleepers;
+                state.count_at = Instant::now() + pause;
+                state.has_counter = false;
+            }
+        }
+
+        let mut is_unused = false;
         loop {
-            if let Some(job) = state.jobs.pop() {
-                let starts_thread = state.idle.is_empty() && state.threads < self.max_threads;
-                state.last_pop = Instant::now();
+            let now = Instant::now();
+            if let Some((lane, job)) = state.pop() {
+                let starts_thread = state.threads == state.jobs.running && state.threads < self.max_threads;
                 state.threads += usize::from(starts_thread);
-                return Some(Popped { job, starts_thread });
+                state.last_pop = now;
+                wake_next(state);
+                return Step::Run { job, lane, starts_thread };
             }
-            if state.is_closed || (has_timed_out && !state.idle.is_empty()) {
+
+            let is_stale = state.sleepers > 0 && now >= state.count_at + COUNT_LASTS;
+            let counts = !state.has_counter && (is_stale || state.jobs.has_next());
+            if counts {
+                state.has_counter = true;
+                if now >= state.count_at {
+                    return Step::Count { before: state.sleepers };
+                }
+            } else if state.is_closed || (is_unused && !state.idle.is_empty()) {
                 state.threads -= 1;
-                return None;
+                return Step::End;
             }
+
+            let timeout = if counts { state.count_at - now } else { IDLE_TIMEOUT };
             state.idle.push(own.clone());
-            let (locked, waited) = own.wait_timeout(state, IDLE_TIMEOUT).unwrap_or_else(PoisonError::into_inner);
+            let (locked, waited) = own.wait_timeout(state, timeout).unwrap_or_else(PoisonError::into_inner);
             state = locked;
-            has_timed_out = waited.timed_out();
             state.idle.retain(|idle| !Arc::ptr_eq(idle, own));
+            if counts {
+                state.has_counter = false;
+            }
+            is_unused = waited.timed_out() && !counts;
         }
     }
 
@@ -142,14 +192,21 @@ impl<T> Queue<T> {
         state.idle.drain(..).for_each(|thread| thread.notify_one());
     }
 
-    /// Since when each thread has had its current job. `None` if any is idle.
-    pub(super) fn all_busy_since(&self) -> Option<Instant> {
+    /// When a thread last took a job, if none is idle, or the jobs that wait may have no further one.
+    pub(super) fn exhausted_since(&self) -> Option<Instant> {
         let state = self.lock();
-        state.idle.is_empty().then_some(state.last_pop)
+        let is_held_back = state.jobs.queued > 0 && !(state.has_room() && state.jobs.has_next());
+        (is_held_back || state.jobs.running == state.threads).then_some(state.last_pop)
+    }
+
+    /// How many threads a lane can count on now, whatever its jobs do.
+    pub(super) fn share(&self, lane: usize) -> f64 {
+        let state = self.lock();
+        state.jobs.share(lane, state.max_awake + state.sleepers).min(state.max_awake as f64)
     }
 
     pub(super) fn usage(&self) -> Usage {
         let state = self.lock();
-        Usage { threads: state.threads, busy: state.threads - state.idle.len(), queued: state.jobs.len }
+        Usage { threads: state.threads, busy: state.jobs.running, queued: state.jobs.queued }
     }
 }
