@@ -2,8 +2,8 @@
 
 mod chaos;
 mod life;
-mod proxy;
-mod scene;
+pub mod proxy;
+pub mod scene;
 mod traffic;
 
 use self::{chaos::*, life::*, traffic::*};
@@ -19,11 +19,13 @@ pub const CASES: &[Case] = cases![
     small_calls_pass_an_attachment_that_waits_for_its_handler: CONCURRENT,
     a_first_burst_moves_when_the_side_connection_opens: &[CONCURRENT_TCP],
     a_cancel_follows_its_large_request: &[CONCURRENT_TCP],
+    a_cancel_follows_its_request_on_a_side_connection_that_closes: &[CONCURRENT_TCP],
     a_burst_of_large_responses_meets_backpressure_and_no_limit: &[CONCURRENT_TCP, CONCURRENT_SHM],
     only_default_channels_of_concurrent_servers_open_one: &[CONCURRENT_TCP],
     a_refused_side_connection_costs_only_the_gain: &[CONCURRENT_TCP],
     a_cut_side_connection_fails_calls_only_if_frames_were_lost: &[CONCURRENT_TCP],
     an_idle_side_connection_closes_and_its_stream_goes_on: &[CONCURRENT_SHM],
+    the_main_connection_is_not_silent_while_its_side_connection_is_used: &[CONCURRENT_TCP],
     side_connections_leave_scarce_descriptors_to_main_ones: &[CONCURRENT_TCP, CONCURRENT_SHM],
     a_graceful_stop_loses_no_large_call: CONCURRENT,
     a_dropped_channel_delivers_the_end_of_its_stream: &[CONCURRENT_TCP],
