@@ -1,5 +1,7 @@
 #!/bin/sh
 # python.sh build: lints the Python package, and installs its wheel, built without optimisation, in python/target/venv.
+#   It also installs the wheel of the last release in python/target/released.
+# python.sh api: writes the public API of the installed wheel to tests/api/python.txt.
 # python.sh test [ARGUMENT...]: runs pytest against that wheel.
 # python.sh fuzz SECONDS: fuzzes its parsers for that long. A finding is a failure, and its input stays in python/target.
 # python.sh models: sends tensors of torch and two real models through that wheel. It downloads several GB.
@@ -10,6 +12,36 @@ out=$PWD/target
 bin=$out/venv/bin
 export PYTHONDONTWRITEBYTECODE=1 RUFF_NO_CACHE=true MYPY_CACHE_DIR="$out/mypy"
 pip_install() { "$bin/pip" install --quiet --disable-pip-version-check "$@"; }
+
+# Builds the wheel of the commit $1 from the history, into the folder $2.
+build_released() (
+    mkdir -p "$2"
+    source=$(mktemp -d)
+    trap 'rm -rf "$source"' EXIT
+    git -C .. archive "$1" | tar -x -C "$source"
+    cd "$source/python"
+
+    # With today's target folder and flags, other people's crates are built once. The native module has the same file
+    # name in both builds, so neither may find the other's.
+    export CARGO_TARGET_DIR="$out" CARGO_INCREMENTAL=0
+    cargo clean --quiet --locked -p ucrpc-python
+    "$bin/maturin" build --quiet --profile dev --interpreter "$bin/python" --out dist
+    cargo clean --quiet --locked -p ucrpc-python
+
+    # The wheel gets its name only when it is whole.
+    cp dist/*.whl "$2/partial.$$"
+    mv "$2/partial.$$" "$2/$(basename dist/*.whl)"
+)
+
+install_released() {
+    cache=${XDG_CACHE_HOME:-$HOME/.cache}/ucrpc/released/$1
+    if ! ls "$cache"/*.whl >/dev/null 2>&1; then
+        build_released "$1" "$cache"
+    fi
+    rm -rf "$out/released/$1"
+    pip_install --no-deps --target "$out/released/$1" "$cache"/*.whl
+}
+
 action=$1
 shift
 case $action in
@@ -19,8 +51,10 @@ build)
     "$bin/ruff" check .
     "$bin/ruff" format --check .
     rm -rf "$out/dist"
+    export RUSTFLAGS='-D warnings'
+    install_released 768573b6
     # Clippy compiles this workspace's crates, because `cargo clippy` would go through all dependencies a second time.
-    export RUSTC_WORKSPACE_WRAPPER=clippy-driver RUSTFLAGS='-D warnings'
+    export RUSTC_WORKSPACE_WRAPPER=clippy-driver
     "$bin/maturin" build --quiet --profile dev --interpreter "$bin/python" --out "$out/dist"
     pip_install --force-reinstall --no-deps "$out"/dist/*.whl
     # With the features of the whole workspace, the peers need no crate that the wheel has not built.
@@ -32,6 +66,9 @@ build)
     "$bin/python" -m mypy.stubtest --allowlist stubtest-allowlist.txt --ignore-unused-allowlist ucrpc._native
     cd ..
     MYPYPATH=$out/generated "$bin/mypy" --strict ucrpc tests/test_*.py tests/servers.py tests/support.py
+    ;;
+api)
+    "$bin/python" tests/api.py >../tests/api/python.txt
     ;;
 test)
     cd tests
@@ -51,7 +88,7 @@ models)
     exec "$bin/pytest" --quiet torch_tensors.py models.py
     ;;
 *)
-    echo "use build, test, fuzz or models" >&2
+    echo "use build, api, test, fuzz or models" >&2
     exit 2
     ;;
 esac
