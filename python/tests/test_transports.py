@@ -67,8 +67,9 @@ def test_blocking_streams(address: str) -> None:
         assert list(client.count(Note(number=300))) == notes(*range(300))
         broken = client.count(Note(text="end", number=2))
         assert [next(broken), next(broken)] == notes(0, 1)
-        with pytest.raises(ucrpc.NotFound, match="end"):
-            next(broken)
+        for _ in range(2):
+            with pytest.raises(ucrpc.NotFound, match="end"):
+                next(broken)
         assert client.sum(notes(1, 2, 3)).message.number == 6
         assert client.sum([]).message.number == 0
         assert list(client.double(notes(1, 2, 3))) == notes(2, 4, 6)

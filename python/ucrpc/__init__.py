@@ -14,8 +14,9 @@ Nothing is ever unpickled. The manual is `docs/python.md` in the repository.
 
 from . import _fork
 from ._arrays import ArrayLike
-from ._async_channel import AsyncChannel, AsyncStream
+from ._async_channel import AsyncChannel
 from ._async_server import AsyncServer
+from ._async_stream import AsyncStream
 from ._channel import Channel, Stream
 from ._context import Context, Requests, context
 from ._errors import (

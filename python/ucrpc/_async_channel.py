@@ -4,118 +4,16 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from typing import Any, ParamSpec, Self, TypeVar, Unpack, overload
 
-from . import _native
+from ._async_stream import AsyncStream, send_all
 from ._caller import Binding, Caller, Producer, parent
-from ._errors import Cancelled, RpcError
+from ._errors import RpcError
 from ._options import CALL_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared
 from ._reactor import finish
-from ._received import Received, Reply, unpack_response
+from ._received import Reply, unpack_response
 from ._service import Method
 
 P = ParamSpec("P")
 T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
-
-
-async def _send_all(requests: AsyncIterator[bytes], producer: Producer) -> None:
-    try:
-        async for request in requests:
-            if not await finish(producer.sender.send(request)):
-                return
-        producer.sender.finish()
-    except Exception as error:
-        producer.fail(error)
-    except BaseException as error:
-        producer.fail(error)
-        raise
-
-
-class AsyncStream(Received, AsyncIterator[T_co]):
-    """The messages that a server streams. If the stream breaks off, reading raises an `RpcError`.
-
-    The call starts with `async with` or the first read. From then on, `metadata`, `arrays` and `views` are those of the
-    response that opened the stream. Closing or dropping it cancels the call.
-    """
-
-    def __init__(
-        self,
-        start: Callable[[bytes | _native.Receiver], _native.Op],
-        request: bytes | AsyncIterator[bytes],
-        decode: Callable[[bytes], T_co],
-    ):
-        self._start = start
-        self._request: bytes | AsyncIterator[bytes] | None = request
-        self._decode = decode
-        self._contents = None
-        self._messages: _native.Receiver | None = None
-        self._producer: Producer | None = None
-        self._sending: asyncio.Task[None] | None = None
-        self._is_reading = False
-
-    async def _open(self) -> None:
-        request, self._request = self._request, None
-        if request is None:
-            return
-        if isinstance(request, bytes):
-            self._messages, parts = await finish(self._start(request))
-        else:
-            self._producer = Producer()
-            self._messages, parts = await finish(self._start(self._producer.messages))
-            self._sending = asyncio.create_task(_send_all(request, self._producer))
-        self._contents = unpack_response(parts, None)
-
-    async def __anext__(self) -> T_co:
-        if self._is_reading:
-            raise RuntimeError("another task is reading this stream")
-        self._is_reading = True
-        try:
-            if self._request is not None:
-                await self._open()
-            message = None if self._messages is None else await finish(self._messages.next())
-        except RpcError:
-            self._close()
-            if self._producer is not None:
-                self._producer.raise_error()
-            raise
-        except asyncio.CancelledError:
-            if self._messages is None:
-                # Otherwise the next read would take a stream that has never opened for a complete one.
-                self._start = _never_opened
-                self._request = b""
-            raise
-        finally:
-            self._is_reading = False
-        if message is None:
-            self._close()
-            raise StopAsyncIteration
-        return self._decode(message)
-
-    def _close(self) -> None:
-        self._request = None
-        if self._messages is not None:
-            self._messages.close()
-        sending, self._sending = self._sending, None
-        if sending is not None and not sending.get_loop().is_closed():
-            # The garbage collector may run this on any thread.
-            sending.get_loop().call_soon_threadsafe(sending.cancel)
-
-    async def aclose(self) -> None:
-        """Cancels the call unless it has ended."""
-        self._close()
-
-    async def __aenter__(self) -> Self:
-        await self._open()
-        return self
-
-    async def __aexit__(self, *exception: object) -> None:
-        self._close()
-
-    def __del__(self) -> None:
-        self._close()
-
-
-def _never_opened(request: object) -> _native.Op:
-    raise Cancelled("the stream was cancelled while it opened")
 
 
 class AsyncChannel(Caller):
@@ -142,7 +40,7 @@ class AsyncChannel(Caller):
         prepared = Prepared(options, CALL_OPTIONS)
         producer = Producer()
         op = native.call(method, producer.messages, prepared, parent())
-        sending = asyncio.create_task(_send_all(requests, producer))
+        sending = asyncio.create_task(send_all(requests, producer))
         try:
             body, parts = await finish(op)
         except RpcError:

@@ -33,6 +33,7 @@ class AsyncServer:
             raise RuntimeError("an AsyncServer needs a running event loop: outside one, use Server") from None
         self._handlers = plan.handlers
         self._tasks: dict[int, asyncio.Task[None]] = {}
+        self._shutdown: _native.Op | None = None
         self._closing: asyncio.Task[None] | None = None
         self._closed = asyncio.Event()
         self._process = os.getpid()
@@ -128,20 +129,36 @@ class AsyncServer:
         if self._process != os.getpid():
             return
         if self._closing is None:
-            shutdown = self._native.shutdown(grace)
-            self._closing = self._loop.create_task(self._close(shutdown), context=contextvars.Context())
-        if current.get() is None:
-            await self._closing
+            self._shutdown = self._native.shutdown(grace)
+            self._closing = self._loop.create_task(self._close(self._shutdown), context=contextvars.Context())
+            # A task that is cancelled before its first step runs none of its code.
+            self._closing.add_done_callback(self._on_closed)
+        if current.get() is not None:
+            return
+
+        try:
+            await self._closed.wait()
+        except asyncio.CancelledError:
+            self._closing.cancel()
+            self._release()
+            raise
 
     async def _close(self, shutdown: _native.Op) -> None:
-        try:
-            await finish(shutdown)
-        finally:
-            self._release()
+        await finish(shutdown)
+        self._release()
         if self._tasks:
             await asyncio.wait(self._tasks.values(), timeout=LINGER)
 
+    def _on_closed(self, closing: object) -> None:
+        self._release()
+        self._closed.set()
+
     def _release(self) -> None:
+        shutdown, self._shutdown = self._shutdown, None
+        if shutdown is None:
+            return
+
+        shutdown.cancel()
         self._loop.remove_reader(self._descriptor)
         os.close(self._descriptor)
         for handle in (self._timer, self._soon):
@@ -153,7 +170,6 @@ class AsyncServer:
         for number, task in list(self._tasks.items()):
             if not task.cancelling():
                 self._cancel(number)
-        self._closed.set()
 
     async def wait(self) -> None:
         """Waits until the server is closed."""

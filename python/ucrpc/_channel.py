@@ -39,8 +39,11 @@ class Stream(Received, Iterator[T_co]):
 
     def __next__(self) -> T_co:
         try:
+            # In a forked child this raises, whereas the lock might stay taken for ever.
+            ready = self._messages.ready()
             with self._reading:
-                message = self._messages.next().wait()
+                ready.wait()
+                message = self._messages.pop()
         except RpcError:
             if self._producer is not None:
                 self._producer.raise_error()

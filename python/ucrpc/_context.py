@@ -91,7 +91,7 @@ class Context(Received):
 class Requests(Iterator[T_co], AsyncIterator[T_co]):
     """The messages that a client streams. A plain handler reads them with `for`, an async one with `async for`.
 
-    If the stream breaks off, that raises an `RpcError`.
+    If the stream breaks off, that raises an `RpcError`. A cancelled read leaves its message in the stream.
     """
 
     def __init__(self, messages: _native.Receiver, decode: Callable[[bytes], Any]):
@@ -99,18 +99,23 @@ class Requests(Iterator[T_co], AsyncIterator[T_co]):
         self._decode: Callable[[bytes], T_co] = decode
         # The native stream wakes only its last reader.
         self._reading = threading.Lock()
+        self._reading_on_loop = asyncio.Lock()
 
     def __next__(self) -> T_co:
         if _runs_on_loop():
             raise RuntimeError("this would block the loop that receives the messages: use `async for`")
+        ready = self._messages.ready()
         with self._reading:
-            message = self._messages.next().wait()
+            ready.wait()
+            message = self._messages.pop()
         if message is None:
             raise StopIteration
         return self._decode(message)
 
     async def __anext__(self) -> T_co:
-        message = await finish(self._messages.next())
+        async with self._reading_on_loop:
+            await finish(self._messages.ready())
+            message = self._messages.pop()
         if message is None:
             raise StopAsyncIteration
         return self._decode(message)

@@ -103,6 +103,8 @@ class Handler:
         finally:
             if inspect.isasyncgen(iterator):
                 await iterator.aclose()
+            if inspect.isgenerator(results):
+                results.close()
             request.finish()
 
     def _failure(self, error: BaseException) -> tuple[int, str, _metadata.Entries]:

@@ -16,6 +16,7 @@ from . import _native
 from ._async_server import AsyncServer
 from ._context import current
 from ._logging import log
+from ._reactor import call_on
 from ._service import Servable
 from ._serving import GRACE, LINGER, Plan, ServerOptions, start_thread
 
@@ -37,6 +38,7 @@ class Server:
         self._started: concurrent.futures.Future[_native.Server] = concurrent.futures.Future()
         self._inbox = _native.Inbox(False)
         self._on_loop: AsyncServer | None = None
+        self._released = asyncio.Event()
         if any(handler.is_async for handler in plan.handlers):
             self._threads = [self._spawn(lambda: asyncio.run(self._serve_on_loop(address, services, options)))]
         elif plan.settings.workers == 0:
@@ -71,7 +73,7 @@ class Server:
         self._on_loop = AsyncServer(address, *services, **options)
         self._started.set_result(self._on_loop._native)
         try:
-            await self._on_loop.wait()
+            await self._released.wait()
         finally:
             await self._on_loop.close(0)
 
@@ -115,9 +117,7 @@ class Server:
         self._started.result().release()
         self._inbox.close()
         if (on_loop := self._on_loop) is not None:
-            # The loop may have ended.
-            with contextlib.suppress(RuntimeError):
-                on_loop._loop.call_soon_threadsafe(on_loop._closed.set)
+            call_on(on_loop._loop, self._released.set)
         _open_servers.discard(self)
         self._closed.set()
 

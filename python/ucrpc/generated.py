@@ -13,7 +13,8 @@ from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from google.protobuf.internal.enum_type_wrapper import EnumTypeWrapper
 from google.protobuf.message import DecodeError, Message
 
-from ._async_channel import AsyncChannel, AsyncStream
+from ._async_channel import AsyncChannel
+from ._async_stream import AsyncStream
 from ._channel import Channel, Stream
 from ._context import Context
 from ._errors import RpcError, Unimplemented, bad_request, bad_response
