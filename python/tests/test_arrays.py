@@ -74,6 +74,7 @@ def test_each_dtype_travels_as_an_array_and_through_dlpack(client: ProbeClient, 
     sent = np.arange(6).reshape(2, 3).astype(getattr(ml_dtypes, name, name))
     received = echo(client, sent)
     assert (received.dtype, received.shape, received.tobytes()) == (sent.dtype, sent.shape, sent.tobytes())
+    assert isinstance(received[1].max(), np.generic)
     for tensor in (Tensor(received.T), OldTensor(received.T)):
         again = echo(client, tensor)
         assert (again.dtype, again.tobytes()) == (sent.dtype, sent.T.tobytes())

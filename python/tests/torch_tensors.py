@@ -26,7 +26,7 @@ def same(left, right):
     return left.dtype == right.dtype and left.shape == right.shape and torch.equal(*as_bytes)
 
 
-@pytest.mark.parametrize("name", [*_dtypes.STANDARD, *_dtypes.EXTENDED])
+@pytest.mark.parametrize("name", [name for name in _dtypes.STANDARD | _dtypes.EXTENDED if hasattr(torch, name)])
 @pytest.mark.parametrize("shape", [(), (0, 3), (2, 3), (300, 400)], ids=str)
 def test_tensors_travel_and_are_filled(client, name, shape):
     whole = (100 * torch.rand(shape)).to(getattr(torch, name))
@@ -74,7 +74,7 @@ def test_a_tensor_lies_in_a_region(client):
         (torch.ones(2, dtype=torch.complex64).conj().imag, "resolve_neg"),
         (torch.ones(2).to_sparse(), "strided"),
         (torch.ones(2, device="meta"), "meta"),
-        (torch.zeros(2, dtype=torch.float8_e4m3fnuz), "cannot travel"),
+        (torch.empty(2, dtype=torch.float4_e2m1fn_x2), "as uint8"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )

@@ -27,7 +27,7 @@ def _export(tensor: Any) -> Any:
     if hasattr(tensor, "is_neg") and tensor.is_neg():
         raise TypeError("a lazily negated tensor cannot travel: use tensor.resolve_neg()")
     try:
-        return tensor.__dlpack__(max_version=(1, 0))
+        return tensor.__dlpack__(max_version=(1, 1))
     except TypeError:
         return tensor.__dlpack__()
 
@@ -40,7 +40,9 @@ def to_array(tensor: Any) -> Array:
         raise TypeError(f"the tensor cannot travel: {error}") from None
     address, kind, shape, strides, is_writable = _native.describe_tensor(capsule)
     if kind not in _NAMES:
-        raise TypeError(f"tensors of dtype {getattr(tensor, 'dtype', kind)} cannot travel")
+        raise TypeError(
+            f"tensors of dtype {getattr(tensor, 'dtype', kind)} cannot travel: send a view of them as uint8"
+        )
     dtype = _dtypes.by_name(_NAMES[kind])
     if 0 in shape:
         return np.empty(shape, dtype)
@@ -57,6 +59,10 @@ def to_array(tensor: Any) -> Array:
 
 class ExtendedArray(np.ndarray[Any, Any]):
     """An array of bfloat16 or of 8-bit floats that `torch.from_dlpack` accepts."""
+
+    def __array_wrap__(self, array: Any, context: Any = None, return_scalar: bool = True, /) -> Any:
+        # For a subclass, NumPy would make an array without dimensions of a sum or a mean.
+        return array[()] if return_scalar and array.ndim == 0 else super().__array_wrap__(array, context)
 
     def __dlpack__(self, /, **options: Any) -> Any:
         plain = self.view(np.ndarray)
