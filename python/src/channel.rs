@@ -62,7 +62,7 @@ fn configure(settings: &Settings) -> PyResult<ChannelBuilder> {
         .limits(limits::for_messages(settings.max_message)?)
         .max_message(settings.max_message);
     if let Some(tls) = &settings.tls {
-        builder = builder.tls(tls.get().0.clone());
+        builder = builder.tls(tls.get().inner.clone());
     }
     if let Some(credentials) = &settings.credentials {
         builder = builder.credentials(Bytes::copy_from_slice(credentials));

@@ -58,7 +58,7 @@ impl Server {
             builder = builder.service(PythonService::new(name, methods));
         }
         if let Some(tls) = settings.tls {
-            builder = builder.tls(tls.get().0.clone());
+            builder = builder.tls(tls.get().inner.clone());
         }
         if let Some(max) = settings.max_concurrency {
             builder = builder.max_concurrency(max);

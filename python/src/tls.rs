@@ -1,8 +1,11 @@
 //! The class `ucrpc.Tls`.
 
-use std::path::PathBuf;
+use std::path::{self, PathBuf};
 
-use pyo3::prelude::*;
+use pyo3::{
+    prelude::*,
+    types::{PyDict, PyTuple},
+};
 
 use crate::errors::{invalid, setup_failed};
 
@@ -15,13 +18,17 @@ use crate::errors::{invalid, setup_failed};
 /// address. With `also_plain`, a server also serves clients without TLS. If both sides set
 /// `trust_rdma`, connections may move to RDMA, where data is not encrypted.
 #[pyclass(frozen, module = "ucrpc")]
-pub(crate) struct Tls(pub(crate) ucrpc::Tls);
+pub(crate) struct Tls {
+    pub(crate) inner: ucrpc::Tls,
+    arguments: Py<PyDict>,
+}
 
 #[pymethods]
 impl Tls {
     #[new]
     #[pyo3(signature = (certificate = None, key = None, *, trust = None, expect = None, also_plain = false, trust_rdma = false))]
     fn new(
+        py: Python<'_>,
         certificate: Option<PathBuf>,
         key: Option<PathBuf>,
         trust: Option<PathBuf>,
@@ -29,6 +36,15 @@ impl Tls {
         also_plain: bool,
         trust_rdma: bool,
     ) -> PyResult<Self> {
+        let arguments = PyDict::new(py);
+        for (name, file) in [("certificate", &certificate), ("key", &key), ("trust", &trust)] {
+            let absolute = file.as_ref().map(|file| path::absolute(file).unwrap_or_else(|_| file.clone()));
+            arguments.set_item(name, absolute.map(PathBuf::into_os_string))?;
+        }
+        arguments.set_item("expect", &expect)?;
+        arguments.set_item("also_plain", also_plain)?;
+        arguments.set_item("trust_rdma", trust_rdma)?;
+
         let mut tls = match (certificate, key) {
             (Some(certificate), Some(key)) => ucrpc::Tls::from_files(certificate, key).map_err(setup_failed)?,
             (None, None) => ucrpc::Tls::anonymous(),
@@ -40,6 +56,11 @@ impl Tls {
         if let Some(name) = expect {
             tls = tls.expect(name);
         }
-        Ok(Self(tls.also_plain(also_plain).trust_rdma(trust_rdma)))
+        Ok(Self { inner: tls.also_plain(also_plain).trust_rdma(trust_rdma), arguments: arguments.unbind() })
+    }
+
+    /// A pickle has the paths, and never the key itself.
+    fn __getnewargs_ex__<'py>(&self, py: Python<'py>) -> PyResult<(Bound<'py, PyTuple>, Bound<'py, PyDict>)> {
+        Ok((PyTuple::empty(py), self.arguments.bind(py).copy()?))
     }
 }

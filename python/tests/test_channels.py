@@ -139,8 +139,8 @@ def test_closing_and_sharing(replicas: list[ucrpc.Server]) -> None:
             ProbeClient(channel, timeout=1)
         with pytest.raises(TypeError, match="of its own kind"):
             AsyncProbeClient(channel)  # type: ignore[arg-type]
-        with pytest.raises(TypeError, match="give the other process its address"):
-            pickle.dumps(ProbeClient(channel))
+        copy = pickle.loads(pickle.dumps(ProbeClient(channel)))
+    assert copy.echo(Note()).message.text == "a"
     with pytest.raises(TypeError, match="retry must be str, not int"):
         ucrpc.Channel(ANY, retry=3)  # type: ignore[arg-type]
     with pytest.raises(ValueError, match="closed"):
@@ -175,7 +175,8 @@ def test_mutual_tls(scheme: str, tmp_path: Path) -> None:
 
     authority, _ = certify("ca")
     with ucrpc.Server(listen_address(scheme), Named("nobody"), tls=identity("server")) as server:
-        assert ProbeClient(server.address, tls=identity("ada"), timeout=PATIENCE).echo(Note()).message.text == "ada"
+        client = ProbeClient(server.address, tls=identity("ada"), timeout=PATIENCE)
+        assert client.echo(Note()).message.text == pickle.loads(pickle.dumps(client)).echo(Note()).message.text == "ada"
         for tls in (None, ucrpc.Tls(trust=authority, expect="server")):
             with pytest.raises(ucrpc.RpcError):
                 ProbeClient(server.address, tls=tls, timeout=PATIENCE).echo(Note())

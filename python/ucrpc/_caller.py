@@ -4,7 +4,7 @@ import errno
 import os
 import weakref
 from collections.abc import Sequence
-from typing import Any, NoReturn, Unpack
+from typing import Any, Unpack
 
 from . import _json, _logging, _native
 from ._context import current
@@ -39,8 +39,13 @@ class Caller:
         self._reopen()
         _channels.add(self)
 
-    def __reduce__(self) -> NoReturn:
-        raise TypeError("a channel or a client cannot be pickled: give the other process its address")
+    def __getstate__(self) -> dict[str, Any]:
+        """A copy has the settings, and connects at its first call."""
+        return {**vars(self), "_native": None}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        vars(self).update(state)
+        _channels.add(self)
 
     def _reopen(self) -> _native.Channel:
         if self._is_closed:

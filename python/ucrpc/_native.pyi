@@ -42,6 +42,7 @@ class Tls:
         also_plain: bool = False,
         trust_rdma: bool = False,
     ) -> Self: ...
+    def __getnewargs_ex__(self) -> tuple[tuple[()], dict[str, Any]]: ...
 
 @final
 class Buffer:
