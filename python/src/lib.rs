@@ -37,6 +37,7 @@ mod _native {
         memory::{
             buffer::{Buffer, Region, freeze},
             dlpack::{describe_tensor, relabel_tensor},
+            release::release_deferred,
         },
         op::Op,
         reactor::Reactor,

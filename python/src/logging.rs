@@ -28,6 +28,16 @@ fn python_level(metadata: &Metadata<'_>) -> u8 {
     }
 }
 
+fn write_line(line: &[u8]) {
+    // SAFETY: the bytes are valid, and Python never closes the descriptor.
+    unsafe { libc::write(PIPE.load(Relaxed), line.as_ptr().cast(), line.len()) };
+}
+
+/// Sends an empty line, upon which the pipe's reader calls `release_deferred`.
+pub(crate) fn request_release() {
+    write_line(b"\0");
+}
+
 /// Writes each event as its level, a space, its text and a zero byte. It ignores spans.
 struct ToPipe;
 
@@ -49,8 +59,7 @@ impl Subscriber for ToPipe {
         // Only so much is written in one piece or not at all.
         line.truncate(libc::PIPE_BUF - 1);
         line.push(0);
-        // SAFETY: the bytes are valid, and Python never closes the descriptor.
-        unsafe { libc::write(PIPE.load(Relaxed), line.as_ptr().cast(), line.len()) };
+        write_line(&line);
     }
 
     fn new_span(&self, _: &span::Attributes<'_>) -> span::Id {

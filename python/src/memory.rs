@@ -3,4 +3,4 @@
 pub(crate) mod buffer;
 pub(crate) mod dlpack;
 pub(crate) mod export;
-mod release;
+pub(crate) mod release;

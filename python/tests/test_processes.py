@@ -106,7 +106,7 @@ from probe_rpc import Note, ProbeClient
 # A forked child inherits this client while it is connected.
 client = ProbeClient(sys.argv[1], timeout=60)
 
-def work(number):
+def work(number, client=client):
     if number < 0:
         client.fail(Note(text="gone", number=2))
     reply = client.echo(Note(number=number), send={"x": np.full(50_000, number)})
@@ -116,12 +116,46 @@ if __name__ == "__main__":
     work(0)
     with multiprocessing.get_context(sys.argv[2]).Pool(2) as pool:
         assert pool.map(work, range(8)) == [work(number) for number in range(8)]
+        assert pool.apply(work, (3, client)) == work(3)
         try:
             pool.apply(work, (-1,))
         except ucrpc.NotFound as error:
             print(error, error.metadata)
 """)
     assert run(sys.executable, program, child.address, method).stdout == "gone {'hint': 'try later'}\n"
+
+
+def test_an_inherited_stream_raises_and_stays_with_the_parent(child: Child) -> None:
+    source = """
+        import os, signal, sys, ucrpc
+        from probe_rpc import Note, ProbeClient
+        stream = ProbeClient(sys.argv[1], timeout=60).count(Note(number=100))
+        if (pid := os.fork()) == 0:
+            signal.alarm(60)
+            try:
+                with stream:
+                    next(stream)
+            except ucrpc.Unavailable:
+                os._exit(0)
+            os._exit(1)
+        assert os.waitpid(pid, 0)[1] == 0 and len(list(stream)) == 100
+    """
+    run_script(source, child.address)
+
+
+def test_channels_and_servers_work_under_gevent() -> None:
+    source = """
+        import gevent.monkey
+        gevent.monkey.patch_all()
+        import faulthandler, servers
+        from probe_rpc import Note, ProbeClient
+        faulthandler.dump_traceback_later(60, exit=True)
+        for kind in ("plain", "workers", "async"):
+            with servers.start(kind, "tcp://127.0.0.1:0") as server, ProbeClient(server.address, timeout=60) as client:
+                assert gevent.spawn(client.echo, Note(number=1)).get().message.number == 1
+                assert list(client.double([Note(number=1)])) == [Note(number=2)]
+    """
+    run_script(source)
 
 
 def test_forks_under_load(child: Child) -> None:

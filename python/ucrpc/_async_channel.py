@@ -11,6 +11,7 @@ from ._options import CALL_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared
 from ._reactor import finish
 from ._received import Reply, unpack_response
 from ._service import Method
+from ._tracebacks import releasing_arrays
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -31,6 +32,11 @@ class AsyncChannel(Caller):
         if not options:
             body, parts = await finish(native.call(method, message, None, parent()))
             return Reply(body, None if parts is None else unpack_response(parts, None))
+        with releasing_arrays:
+            return await self._call(method, message, options)
+
+    async def _call(self, method: str, message: bytes, options: CallOptions) -> Reply[bytes]:
+        native = self._native or self._reopen()
         prepared = Prepared(options, CALL_OPTIONS)
         body, parts = await finish(native.call(method, message, prepared, parent()))
         return Reply(body, unpack_response(parts, prepared.into))
@@ -77,14 +83,22 @@ class AsyncChannel(Caller):
         binding = Binding(method, options)
 
         async def remote(*args: Any, **kwargs: Any) -> Any:
-            message, options = binding.encode(args, kwargs)
-            return binding.decode(await self.call(binding.path, message, **options))
+            with releasing_arrays:
+                return await self._invoke(binding, args, kwargs)
 
         def stream(*args: Any, **kwargs: Any) -> AsyncStream[Any]:
-            message, options = binding.encode(args, kwargs)
-            return self._open(binding.path, message, binding.decode_item, options)
+            with releasing_arrays:
+                return self._invoke_stream(binding, args, kwargs)
 
         return stream if binding.is_stream else remote
+
+    async def _invoke(self, binding: Binding, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        message, options = binding.encode(args, kwargs)
+        return binding.decode(await self.call(binding.path, message, **options))
+
+    def _invoke_stream(self, binding: Binding, args: tuple[Any, ...], kwargs: dict[str, Any]) -> AsyncStream[Any]:
+        message, options = binding.encode(args, kwargs)
+        return self._open(binding.path, message, binding.decode_item, options)
 
     async def connect(self) -> None:
         """Waits until a connection is open that uses the fastest transport of both sides.

@@ -26,7 +26,7 @@ class AsyncServer:
     """
 
     def __init__(self, address: str | Sequence[str], *services: Servable, **options: Unpack[ServerOptions]):
-        plan = Plan(address, services, options)
+        plan = self._plan = Plan(address, services, options)
         try:
             self._loop = asyncio.get_running_loop()
         except RuntimeError:
@@ -124,7 +124,8 @@ class AsyncServer:
     async def close(self, grace: float = GRACE) -> None:
         """Takes no new calls, gives the running ones `grace` seconds, and cancels the rest.
 
-        In a handler, this returns at once. Cancelling it ends the grace period.
+        In a handler, this returns at once. Cancelling it ends the grace period. A handler that is still running
+        2 s after that period is left behind.
         """
         if self._process != os.getpid():
             return
@@ -146,8 +147,11 @@ class AsyncServer:
     async def _close(self, shutdown: _native.Op) -> None:
         await finish(shutdown)
         self._release()
-        if self._tasks:
-            await asyncio.wait(self._tasks.values(), timeout=LINGER)
+
+        # A thread cannot be awaited, and at the program's exit no further one can start to join it.
+        until = time.monotonic() + LINGER
+        while (self._tasks or self._plan.running_thread()) and time.monotonic() < until:  # noqa: ASYNC110
+            await asyncio.sleep(0.001)
 
     def _on_closed(self, closing: object) -> None:
         self._release()

@@ -11,6 +11,8 @@ from ._errors import RpcError
 from ._options import CALL_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared
 from ._received import Contents, Received, Reply, unpack_response
 from ._service import Method
+from ._threads import start_thread
+from ._tracebacks import releasing_arrays
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -74,7 +76,8 @@ def _produce(requests: Iterator[bytes]) -> Producer:
         except BaseException as error:
             producer.fail(error)
 
-    threading.Thread(target=contextvars.copy_context().run, args=(send_all,), name="ucrpc-send", daemon=True).start()
+    context = contextvars.copy_context()
+    start_thread("ucrpc-send", lambda: context.run(send_all))
     return producer
 
 
@@ -93,6 +96,11 @@ class Channel(Caller):
         if not options:
             body, parts = native.call(method, message, None, parent()).wait()
             return Reply(body, None if parts is None else unpack_response(parts, None))
+        with releasing_arrays:
+            return self._call(method, message, options)
+
+    def _call(self, method: str, message: bytes, options: CallOptions) -> Reply[bytes]:
+        native = self._native or self._reopen()
         prepared = Prepared(options, CALL_OPTIONS)
         body, parts = native.call(method, message, prepared, parent()).wait()
         return Reply(body, unpack_response(parts, prepared.into))
@@ -143,12 +151,16 @@ class Channel(Caller):
         binding = Binding(method, options)
 
         def remote(*args: Any, **kwargs: Any) -> Any:
-            message, options = binding.encode(args, kwargs)
-            if binding.is_stream:
-                return self._open(binding.path, message, binding.decode_item, options)
-            return binding.decode(self.call(binding.path, message, **options))
+            with releasing_arrays:
+                return self._invoke(binding, args, kwargs)
 
         return remote
+
+    def _invoke(self, binding: Binding, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        message, options = binding.encode(args, kwargs)
+        if binding.is_stream:
+            return self._open(binding.path, message, binding.decode_item, options)
+        return binding.decode(self.call(binding.path, message, **options))
 
     def connect(self) -> None:
         """Waits until a connection is open that uses the fastest transport of both sides.

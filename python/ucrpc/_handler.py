@@ -39,9 +39,9 @@ class Handler:
         return message
 
     def run(self, request: _native.Request) -> None:
-        """Runs a plain handler on this thread."""
+        """Runs a plain handler on this thread, in a `contextvars.Context` that ends with the call."""
         cx = Context(request)
-        token = current.set(cx)
+        current.set(cx)
         try:
             result = self._start(request, cx)
             if self.server_streaming:
@@ -50,8 +50,6 @@ class Handler:
                 request.reply(self._encode(result, cx), cx._parts())
         except BaseException as error:
             request.fail(self._failure(error))
-        finally:
-            current.reset(token)
 
     def _stream(self, results: Any, request: _native.Request, cx: Context) -> None:
         iterator = iter(results)
@@ -124,7 +122,3 @@ class Handler:
 async def as_async(items: Any) -> Any:
     for item in items:
         yield item
-
-
-def is_async(function: Callable[..., Any]) -> bool:
-    return inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function)

@@ -1,14 +1,18 @@
-"""Passes the log lines of the native library on to the logger "ucrpc"."""
+"""Passes the log lines of the native library on to the logger "ucrpc".
 
+The same thread frees the arrays that the library has dropped without the GIL. An empty line asks for that.
+"""
+
+import functools
 import logging
 import os
-import threading
 
 from . import _native
+from ._threads import new_lock, start_thread
 
 log = logging.getLogger("ucrpc")
 
-_lock = threading.Lock()
+_lock = new_lock()
 _pipe: tuple[int, int] | None = None
 
 
@@ -19,7 +23,7 @@ def forward() -> None:
         if _pipe is None:
             _pipe = os.pipe()
             os.set_blocking(_pipe[1], False)
-            threading.Thread(target=_read, args=(_pipe[0],), name="ucrpc-log", daemon=True).start()
+            start_thread("ucrpc-log", functools.partial(_read, _pipe[0]))
         _native.log_to(_pipe[1], max(0, min(log.getEffectiveLevel(), logging.CRITICAL)))
 
 
@@ -28,13 +32,16 @@ def _read(pipe: int) -> None:
     while data := os.read(pipe, 1 << 16):
         *lines, rest = (rest + data).split(b"\0")
         for line in lines:
+            if not line:
+                _native.release_deferred()
+                continue
             level, _, text = line.partition(b" ")
             log.log(int(level), "%s", text.decode(errors="replace"))
 
 
 def _after_fork() -> None:
     global _lock, _pipe
-    _lock = threading.Lock()
+    _lock = new_lock()
     if _pipe is not None:
         _native.log_to(-1, logging.CRITICAL)
         for end in _pipe:

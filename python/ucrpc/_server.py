@@ -18,7 +18,8 @@ from ._context import current
 from ._logging import log
 from ._reactor import call_on
 from ._service import Servable
-from ._serving import GRACE, LINGER, Plan, ServerOptions, start_thread
+from ._serving import GRACE, LINGER, Plan, ServerOptions
+from ._threads import start_thread, wait_for
 
 _open_servers: set["Server"] = set()
 # What a forked child has inherited. It must not use these servers, and need not close them.
@@ -33,23 +34,26 @@ class Server:
     """
 
     def __init__(self, address: str | Sequence[str], *services: Servable, **options: Unpack[ServerOptions]):
-        plan = Plan(address, services, options)
+        plan = self._plan = Plan(address, services, options)
         self._closed = threading.Event()
         self._started: concurrent.futures.Future[_native.Server] = concurrent.futures.Future()
+        has_started = threading.Event()
+        self._started.add_done_callback(lambda _: has_started.set())
         self._inbox = _native.Inbox(False)
         self._on_loop: AsyncServer | None = None
         self._released = asyncio.Event()
         if any(handler.is_async for handler in plan.handlers):
-            self._threads = [self._spawn(lambda: asyncio.run(self._serve_on_loop(address, services, options)))]
+            self._spawn(lambda: asyncio.run(self._serve_on_loop(address, services, options)))
         elif plan.settings.workers == 0:
-            self._threads = [self._spawn(lambda: self._serve_in_order(plan))]
+            self._spawn(lambda: self._serve_in_order(plan))
         else:
             self._started.set_result(plan.start(lambda _: self._inbox, None))
-            self._threads = plan.start_workers(self._inbox, plan.settings.workers)
+            plan.start_workers(self._inbox, plan.settings.workers)
+        wait_for(has_started)
         self._native = self._started.result()
         _open_servers.add(self)
 
-    def _spawn(self, run: Callable[[], None]) -> threading.Thread:
+    def _spawn(self, run: Callable[[], None]) -> None:
         def report() -> None:
             try:
                 run()
@@ -59,8 +63,9 @@ class Server:
                     return
                 log.exception("the server has ended")
                 self._release()
+                self._mark_closed()
 
-        return start_thread("ucrpc-server", report)
+        self._plan.spawn("ucrpc-server", report)
 
     def _serve_in_order(self, plan: Plan) -> None:
         with contextlib.closing(_native.Host()) as host:
@@ -104,26 +109,31 @@ class Server:
     def _close(self, shutdown: _native.Op, grace: float) -> None:
         try:
             shutdown.wait(grace + LINGER)
+            self._release()
+
             until = time.monotonic() + LINGER
+            while (thread := self._plan.running_thread()) and (left := until - time.monotonic()) > 0:
+                thread.join(left)
         except TimeoutError:
             # A handler blocks the thread that serves the connections.
-            until = 0
+            pass
         finally:
             self._release()
-        for thread in self._threads:
-            thread.join(max(until - time.monotonic(), 0))
+            self._mark_closed()
 
     def _release(self) -> None:
         self._started.result().release()
         self._inbox.close()
         if (on_loop := self._on_loop) is not None:
             call_on(on_loop._loop, self._released.set)
+
+    def _mark_closed(self) -> None:
         _open_servers.discard(self)
         self._closed.set()
 
     def wait(self) -> None:
         """Blocks until the server is closed."""
-        self._closed.wait()
+        wait_for(self._closed)
 
     def __enter__(self) -> Self:
         return self

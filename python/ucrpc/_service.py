@@ -2,15 +2,15 @@
 
 import abc
 import functools
-import inspect
 from collections.abc import Awaitable, Callable
 from typing import Any, Generic, ParamSpec, TypeVar
 
 from . import _json
 from ._arguments import Parameters
 from ._context import Context
+from ._decorators import is_async, is_generator
 from ._errors import bad_request
-from ._handler import Handler, is_async
+from ._handler import Handler
 from ._layout import Malformed
 
 P = ParamSpec("P")
@@ -35,7 +35,7 @@ class Method(Generic[P, R_co]):
         self._path = path
         self._function = function
         self._parameters = Parameters(function)
-        self._is_stream = inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function)
+        self._is_stream = is_generator(function)
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R_co:
         return self._function(*args, **kwargs)

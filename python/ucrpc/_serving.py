@@ -1,5 +1,6 @@
 """What the blocking server and that for asyncio have in common: settings, routes and threads."""
 
+import contextvars
 import dataclasses
 import threading
 from collections.abc import Callable, Sequence
@@ -11,6 +12,7 @@ from ._handler import Handler
 from ._native import Tls
 from ._options import MAX_MESSAGE, check_names, check_types
 from ._service import Servable
+from ._threads import Thread, new_lock, start_thread
 
 # The default time that running calls get when a server closes, in seconds. Kubernetes ends a container after 30.
 GRACE = 20.0
@@ -47,7 +49,7 @@ class ServerSettings:
 
 
 class Plan:
-    """A server that has not started."""
+    """The settings and handlers of a server, and the threads that run the plain ones."""
 
     def __init__(self, address: str | Sequence[str], services: Sequence[Servable], options: ServerOptions):
         check_names(options, ServerOptions.__optional_keys__)
@@ -63,6 +65,8 @@ class Plan:
         self._services = [service._ucrpc_service() for service in services]
         self.handlers = [handler for _, handlers in self._services for handler in handlers]
         self._stream_threads = threading.BoundedSemaphore(_MAX_STREAM_THREADS)
+        self._spawning = new_lock()
+        self._threads: list[Thread] = []
         self._plain = [
             self._in_thread(it) if it.client_streaming or it.server_streaming else it.run for it in self.handlers
         ]
@@ -81,12 +85,24 @@ class Plan:
         """Runs plain handlers on this thread until their inbox is closed."""
         plain = self._plain
         while (request := take()) is not None:
-            plain[request.method](request)
+            # A context variable that a handler sets ends with its call.
+            contextvars.copy_context().run(plain[request.method], request)
             # Its attachment may hold a buffer of the client, which must not wait for the next call.
             del request
 
-    def start_workers(self, inbox: _native.Inbox, count: int) -> list[threading.Thread]:
-        return [start_thread("ucrpc-handler", lambda: self.work(inbox.take)) for _ in range(count)]
+    def start_workers(self, inbox: _native.Inbox, count: int) -> None:
+        for _ in range(count):
+            self.spawn("ucrpc-handler", lambda: self.work(inbox.take))
+
+    def spawn(self, name: str, run: Callable[[], None]) -> None:
+        """Starts a thread that the server waits for when it closes."""
+        with self._spawning:
+            self._threads = [it for it in self._threads if it.is_alive()]
+            self._threads.append(start_thread(name, run))
+
+    def running_thread(self) -> Thread | None:
+        with self._spawning:
+            return next((it for it in self._threads if it.is_alive()), None)
 
     def _in_thread(self, handler: Handler) -> Callable[[_native.Request], None]:
         def run(request: _native.Request) -> None:
@@ -98,7 +114,7 @@ class Plan:
         def start(request: _native.Request) -> None:
             if self._stream_threads.acquire(blocking=False):
                 try:
-                    start_thread("ucrpc-stream", lambda: run(request))
+                    self.spawn("ucrpc-stream", lambda: run(request))
                     return
                 except RuntimeError:
                     self._stream_threads.release()
@@ -108,10 +124,3 @@ class Plan:
             request.fail((error.code, error.message, []))
 
         return start
-
-
-def start_thread(name: str, run: Callable[[], None]) -> threading.Thread:
-    """A handler that never returns must not keep the process from exiting, so the thread is a daemon."""
-    thread = threading.Thread(target=run, name=name, daemon=True)
-    thread.start()
-    return thread

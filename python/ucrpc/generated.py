@@ -17,11 +17,13 @@ from ._async_channel import AsyncChannel
 from ._async_stream import AsyncStream
 from ._channel import Channel, Stream
 from ._context import Context
+from ._decorators import is_async
 from ._errors import RpcError, Unimplemented, bad_request, bad_response
-from ._handler import Handler, as_async, is_async
+from ._handler import Handler, as_async
 from ._options import CallOptions, ChannelOptions, StreamOptions
 from ._received import Reply
 from ._service import Servable
+from ._tracebacks import releasing_arrays
 
 __all__ = ["AsyncClient", "Base", "Client", "Rpc", "add_file", "enum", "message"]
 
@@ -168,13 +170,16 @@ class Client:
         return rpc._reply(self.channel.call(rpc.path, rpc._encode(request), **rpc._options(options)))
 
     def _upload(self, rpc: Rpc[Q, R], requests: Iterable[Q], options: CallOptions) -> Reply[R]:
-        return rpc._reply(self.channel._upload(rpc.path, map(rpc._encode, requests), rpc._options(options)))
+        with releasing_arrays:
+            return rpc._reply(self.channel._upload(rpc.path, map(rpc._encode, requests), rpc._options(options)))
 
     def _download(self, rpc: Rpc[Q, R], request: Q, options: StreamOptions) -> Stream[R]:
-        return self.channel._open(rpc.path, rpc._encode(request), rpc._decode, rpc._options(options))
+        with releasing_arrays:
+            return self.channel._open(rpc.path, rpc._encode(request), rpc._decode, rpc._options(options))
 
     def _exchange(self, rpc: Rpc[Q, R], requests: Iterable[Q], options: StreamOptions) -> Stream[R]:
-        return self.channel._open(rpc.path, map(rpc._encode, requests), rpc._decode, rpc._options(options))
+        with releasing_arrays:
+            return self.channel._open(rpc.path, map(rpc._encode, requests), rpc._decode, rpc._options(options))
 
     def close(self) -> None:
         """Closes the channel, unless it was passed in."""
@@ -205,15 +210,18 @@ class AsyncClient:
         return rpc._reply(await self.channel.call(rpc.path, rpc._encode(request), **rpc._options(options)))
 
     async def _upload(self, rpc: Rpc[Q, R], requests: Iterable[Q] | AsyncIterable[Q], options: CallOptions) -> Reply[R]:
-        return rpc._reply(await self.channel._upload(rpc.path, rpc._encode_all(requests), rpc._options(options)))
+        with releasing_arrays:
+            return rpc._reply(await self.channel._upload(rpc.path, rpc._encode_all(requests), rpc._options(options)))
 
     def _download(self, rpc: Rpc[Q, R], request: Q, options: StreamOptions) -> AsyncStream[R]:
-        return self.channel._open(rpc.path, rpc._encode(request), rpc._decode, rpc._options(options))
+        with releasing_arrays:
+            return self.channel._open(rpc.path, rpc._encode(request), rpc._decode, rpc._options(options))
 
     def _exchange(
         self, rpc: Rpc[Q, R], requests: Iterable[Q] | AsyncIterable[Q], options: StreamOptions
     ) -> AsyncStream[R]:
-        return self.channel._open(rpc.path, rpc._encode_all(requests), rpc._decode, rpc._options(options))
+        with releasing_arrays:
+            return self.channel._open(rpc.path, rpc._encode_all(requests), rpc._decode, rpc._options(options))
 
     async def close(self) -> None:
         """Closes the channel, unless it was passed in."""

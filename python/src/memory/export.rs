@@ -5,7 +5,7 @@ use std::{ffi::c_int, ptr::NonNull};
 use pyo3::{ffi, prelude::*};
 use ucrpc::{Bytes, RecvBuf};
 
-use super::release::{allow_forks, release};
+use super::release::{allow_forks, count_released, release};
 
 /// An export of a buffer. It is a Python object, so that it ends on a thread with the GIL, whichever thread drops it.
 #[pyclass(frozen)]
@@ -56,6 +56,7 @@ impl Export {
 impl Drop for Export {
     fn drop(&mut self) {
         self.views.drain(..).for_each(release);
+        count_released(self.len);
     }
 }
 
@@ -83,7 +84,7 @@ pub(crate) fn pieces(objects: &[Bound<'_, PyAny>]) -> PyResult<Vec<Bytes>> {
         match exports.last_mut() {
             _ if next.len == 0 => {}
             Some(last) if last.as_ref().as_ptr_range().end == next.as_ref().as_ptr() => {
-                last.len += next.len;
+                last.len += std::mem::take(&mut next.len);
                 last.views.append(&mut next.views);
             }
             _ => exports.push(next),
