@@ -4,6 +4,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 from support import run
 
 SHOP = (
@@ -94,6 +95,39 @@ def test_two_modules_may_have_the_same_file(tmp_path: Path) -> None:
     for name in ("a.py", "b.py"):
         run(sys.executable, "-m", "ucrpc.gen", "money.proto", "-o", name, cwd=tmp_path)
     run(sys.executable, "-c", "import a, b; assert a.Money is b.Money", cwd=tmp_path)
+
+
+DETAILS = """
+package shop;
+import "google/protobuf/descriptor.proto";
+extend google.protobuf.FieldOptions { string unit_name = 50001; }
+enum Kind { FP32 = 0; FP16 = 1; }
+message M {
+  message N { int32 a_b = 1 [json_name = "aB"]; int32 c_d = 2 [json_name = "other", (unit_name) = "s"]; }
+  map<string, N> by_name = 1;
+}
+service S {
+\t/* é */ rpc A(M) returns (M) {} rpc B(M) returns (stream M);
+  rpc C(M)
+    returns (M) { };
+  rpc D(M) returns (M) { option deprecated = true; }
+}
+"""
+
+
+@pytest.mark.parametrize("head", ['syntax = "proto3";', 'edition = "2023";'])
+def test_a_module_lives_next_to_that_of_protoc(head: str, tmp_path: Path) -> None:
+    (tmp_path / "a.proto").write_text(head + DETAILS, encoding="utf-8")
+    run(sys.executable, "-m", "grpc_tools.protoc", "-I.", "--python_out=.", "a.proto", cwd=tmp_path)
+    run(sys.executable, "-m", "ucrpc.gen", "a.proto", cwd=tmp_path)
+    for first, second in (("a_rpc", "a_pb2"), ("a_pb2", "a_rpc")):
+        program = [
+            f"import pickle, {first}",
+            f"assert pickle.loads(pickle.dumps({first}.M.N(a_b=1))).a_b == 1",
+            f"import {second}",
+            "assert a_rpc.M is a_pb2.M and a_rpc.FP16 == a_pb2.FP16",
+        ]
+        run(sys.executable, "-W", "error", "-c", "\n".join(program), cwd=tmp_path)
 
 
 def test_mistakes_name_the_file_and_the_line(tmp_path: Path) -> None:

@@ -9,7 +9,7 @@ import sys
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Sequence
 from typing import Any, ClassVar, Generic, Self, TypeVar, Unpack, cast
 
-from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
+from google.protobuf import descriptor_pb2, descriptor_pool, message_factory, symbol_database
 from google.protobuf.internal.enum_type_wrapper import EnumTypeWrapper
 from google.protobuf.message import DecodeError, Message
 
@@ -60,8 +60,18 @@ def message(full_name: str, module: str) -> Any:
     """The class of a message. Unless another module has it already, `pickle` will look for it in this one."""
     kind = message_factory.GetMessageClass(descriptor_pool.Default().FindMessageTypeByName(full_name))
     if getattr(sys.modules.get(kind.__module__), kind.__name__, None) is not kind:
-        kind.__module__ = module
+        _name_for_pickle(kind, module, kind.__name__)
     return kind
+
+
+def _name_for_pickle(kind: Any, module: str, name: str) -> None:
+    kind.__module__ = module
+    kind.__qualname__ = name
+    for nested in kind.DESCRIPTOR.nested_types:
+        inner = message_factory.GetMessageClass(nested)
+        # protobuf's pickles find a nested message there.
+        symbol_database.Default().RegisterMessage(inner)
+        _name_for_pickle(inner, module, f"{name}.{nested.name}")
 
 
 def enum(full_name: str) -> Any:

@@ -4,10 +4,8 @@ import argparse
 import re
 from pathlib import Path
 
-from google.protobuf.descriptor_pb2 import FileDescriptorSet
-
-from .. import _native
 from ._module import write_module
+from ._schema import compile_schema
 
 
 def main() -> None:
@@ -32,7 +30,7 @@ def main() -> None:
     try:
         for file in files:
             file.stat()
-        schema = FileDescriptorSet.FromString(_native.compile_protos(files, includes))
+        schema = compile_schema(files, includes)
         source = write_module(schema, [file.name for file in files])
         (output / name if output.is_dir() else output).write_text(source, encoding="utf-8")
     except (OSError, ValueError) as error:

@@ -2,9 +2,8 @@
 
 import base64
 import textwrap
-from collections.abc import Iterable
 
-from google.protobuf.descriptor_pb2 import DescriptorProto, FileDescriptorProto, FileDescriptorSet
+from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
 
 from ._messages import declare_enum, declare_message
 from ._names import Comments, Names, builtin_module, full_name, indented, is_builtin
@@ -66,23 +65,13 @@ def write_module(schema: FileDescriptorSet, sources: list[str]) -> str:
         for index, service in enumerate(file.service):
             path = (FileDescriptorProto.SERVICE_FIELD_NUMBER, index)
             services += write_service(full_name(file, service.name), service, names, comments, path)
-    lines += ["", "if _t.TYPE_CHECKING:", *indented(declared), "else:", *indented(made or ["pass"]), *services]
+    lines += ["", "if _t.TYPE_CHECKING:", *indented(declared), "else:", *indented(made or ["pass"])]
+    lines += ["", *(f"{name}: _b.int = {number}" for name, number in names.values.items()), *services]
     return "\n".join(lines) + "\n"
 
 
 def _embedded(file: FileDescriptorProto) -> list[str]:
-    """The file's descriptor as protoc would embed it, so that both modules can be imported together."""
     bare = FileDescriptorProto()
     bare.CopyFrom(file)
     bare.ClearField("source_code_info")
-    _drop_default_json_names(bare.message_type)
     return [f'"{line}"' for line in textwrap.wrap(base64.b64encode(bare.SerializeToString()).decode(), 112)]
-
-
-def _drop_default_json_names(messages: Iterable[DescriptorProto]) -> None:
-    for message in messages:
-        for field in message.field:
-            first, *others = field.name.split("_")
-            if field.json_name == first + "".join(word[:1].upper() + word[1:] for word in others):
-                field.ClearField("json_name")
-        _drop_default_json_names(message.nested_type)

@@ -58,6 +58,11 @@ class Names:
                 taken |= {f"{stem}Base", f"{stem}Client", f"Async{stem}Client"}
                 self.services[full] = stem
 
+        # The values of top-level enums. One whose name is in use stays reachable through its enum.
+        values = [value for file in own for enum in file.enum_type for value in enum.value]
+        uses = collections.Counter([*taken, *keyword.kwlist, *(value.name for value in values)])
+        self.values = {it.name: it.number for it in values if uses[it.name] == 1 and not it.name.startswith("_")}
+
     @staticmethod
     def _declared(file: FileDescriptorProto) -> Iterable[str]:
         yield from (message.name for message in file.message_type)
