@@ -47,4 +47,7 @@ mod _native {
         stream::{Receiver, Sender, pipe},
         tls::Tls,
     };
+
+    #[pymodule_export]
+    const VERSION: &str = env!("CARGO_PKG_VERSION");
 }

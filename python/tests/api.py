@@ -45,6 +45,7 @@ def _item(path: str, item: Any) -> Iterator[str]:
 
 
 def lines() -> Iterator[str]:
+    yield from _item("ucrpc.__version__", ucrpc.__version__)
     for module in (ucrpc, generated):
         for name in sorted(module.__all__):
             yield from _item(f"{module.__name__}.{name}", getattr(module, name))

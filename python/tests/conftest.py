@@ -18,6 +18,7 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 # Test modules and child processes import the generated module, so it is made before they are collected.
 _generated = tempfile.TemporaryDirectory(prefix="ucrpc-tests-")
 subprocess.run([sys.executable, "-m", "ucrpc.gen", HERE / "probe.proto", "-o", _generated.name], check=True)
+os.environ["HYPOTHESIS_STORAGE_DIRECTORY"] = str(HERE.parent / "target/hypothesis")
 sys.path.insert(0, _generated.name)
 os.environ["PYTHONPATH"] = os.pathsep.join([_generated.name, str(HERE), *filter(None, [os.environ.get("PYTHONPATH")])])
 

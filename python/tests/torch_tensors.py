@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 
+import pydantic
 import pytest
 import torch
 from probe_rpc import Note, ProbeClient
@@ -58,6 +59,26 @@ def test_a_module_receives_its_weights():
         ucrpc.Channel(server.address, timeout=PATIENCE).bind(get, into=target.state_dict())()
     x = torch.rand(2, 300)
     assert torch.equal(target(x), source(x))
+
+
+@pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])
+def test_a_typed_service_gets_and_returns_tensors(dtype):
+    class Batch(pydantic.BaseModel, arbitrary_types_allowed=True):
+        rows: list[torch.Tensor]
+
+    service = ucrpc.Service("test.Tensors", typed=True)
+
+    @service.method
+    def spread(x: torch.Tensor, batch: Batch) -> dict[str, torch.Tensor]:
+        return {"x": x.std(), "rows": torch.stack(batch.rows)}
+
+    x = torch.arange(6, dtype=dtype)
+    target = torch.zeros(2, 6, dtype=dtype)
+    with ucrpc.Server(listen_address("shm"), service) as server:
+        remote = ucrpc.Channel(server.address, timeout=PATIENCE).bind(spread, into={"rows": target})
+        result = remote(x, Batch(rows=[x, x]))
+    assert all(same(result[name], tensor) for name, tensor in spread(x, Batch(rows=[x, x])).items())
+    assert result["rows"].data_ptr() == target.data_ptr()
 
 
 def test_a_tensor_lies_in_a_region(client):

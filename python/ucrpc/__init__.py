@@ -12,11 +12,12 @@ Three rules hold everywhere:
 Nothing is ever unpickled. The manual is `docs/python.md` in the repository.
 """
 
-from . import _fork
+from . import _fork, _native
 from ._arrays import ArrayLike
 from ._async_channel import AsyncChannel
 from ._async_server import AsyncServer
 from ._async_stream import AsyncStream
+from ._caller import detached
 from ._channel import Channel, Stream
 from ._context import Context, Requests, context
 from ._errors import (
@@ -33,6 +34,7 @@ from ._errors import (
     Unavailable,
     Unimplemented,
 )
+from ._futures import future
 from ._memory import Region, freeze
 from ._native import Tls
 from ._options import CallOptions, ChannelOptions, StreamOptions
@@ -40,6 +42,8 @@ from ._received import Reply
 from ._server import Server, serve
 from ._service import Method, Service
 from ._serving import ServerOptions
+
+__version__: str = _native.VERSION
 
 __all__ = [
     "AlreadyExists",
@@ -73,7 +77,9 @@ __all__ = [
     "Unavailable",
     "Unimplemented",
     "context",
+    "detached",
     "freeze",
+    "future",
     "serve",
 ]
 

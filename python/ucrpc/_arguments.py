@@ -1,14 +1,21 @@
-"""Compares the arguments that a peer has sent with the signature of a function."""
+"""Applies the signature of a function to the arguments and results that a peer has sent."""
 
+import dataclasses
+import enum
 import inspect
+import math
 import types
 import typing
+from collections import abc
 from collections.abc import Callable
 from typing import Any
 
 import numpy as np
 
+from ._decorators import is_generator
 from ._errors import InvalidArgument
+from ._layout import Malformed
+from ._values import Converter, is_model, is_tensor, scalar_type, to_plain
 
 # The annotations that are checked, and the types that each accepts.
 _ACCEPTED: dict[Any, tuple[type, ...]] = {
@@ -23,33 +30,104 @@ _ACCEPTED: dict[Any, tuple[type, ...]] = {
 }
 
 
-class Parameters:
+_STREAMS = (abc.Iterator, abc.Iterable, abc.Generator, abc.AsyncIterator, abc.AsyncIterable, abc.AsyncGenerator)
+
+# A peer can refer to one array many times. Where each reference may be copied, the repeats have so many bytes at most.
+_MAX_REPEATED = 64 << 20
+
+
+class Signature:
+    """A function whose values arrive as JSON has them. Simple annotations are checked."""
+
     def __init__(self, function: Callable[..., Any]):
         parameters = inspect.signature(function).parameters.values()
         if any(it.kind in (it.POSITIONAL_ONLY, it.VAR_POSITIONAL) for it in parameters):
             raise TypeError("arguments travel by name, so a method cannot have *args or positional-only parameters")
+
         named = [it for it in parameters if it.kind != it.VAR_KEYWORD]
         self.positional = [it.name for it in named if it.kind == it.POSITIONAL_OR_KEYWORD]
-        self._known = {it.name for it in named} if len(named) == len(parameters) else None
+        self._named = {it.name for it in named}
+        self._others = next((it.name for it in parameters if it.kind == it.VAR_KEYWORD), None)
         self._required = {it.name for it in named if it.default is it.empty}
+
+        self.is_stream = is_generator(function)
+        self.max_repeated = math.inf
+        self.misleading: list[str] = []
+        """The annotations that values will not satisfy."""
+        self._read_annotations(function)
+
+    def _read_annotations(self, function: Callable[..., Any]) -> None:
         try:
             hints = typing.get_type_hints(function)
         except (NameError, TypeError):
             # The annotations name something that exists only for the type checker.
             hints = {}
-        self._checks = {it.name: (hints[it.name], _check_for(hints[it.name])) for it in named if it.name in hints}
+        self._checks = {name: (hint, _check_for(hint)) for name, hint in hints.items() if name in self._named}
+        self.misleading = [name for name, hint in hints.items() if _cannot_hold(hint)]
 
-    def check(self, arguments: Any) -> None:
-        if not isinstance(arguments, dict):
+    def to_plain(self, value: Any) -> Any:
+        return value
+
+    def result(self, plain: Any) -> Any:
+        """The function's result, or an item of its stream. Raises `Malformed`."""
+        return plain
+
+    def arguments(self, plain: Any) -> dict[str, Any]:
+        if not isinstance(plain, dict):
             raise InvalidArgument("the message must be a JSON object with the arguments")
-        if not self._required <= arguments.keys():
-            raise InvalidArgument(f"the argument {min(self._required - arguments.keys())!r} is missing")
-        if self._known is not None and not arguments.keys() <= self._known:
-            raise InvalidArgument(f"there is no parameter {min(arguments.keys() - self._known)!r}")
+        if not self._required <= plain.keys():
+            raise InvalidArgument(f"the argument {min(self._required - plain.keys())!r} is missing")
+        if self._others is None and not plain.keys() <= self._named:
+            raise InvalidArgument(f"there is no parameter {min(plain.keys() - self._named)!r}")
+        self._apply_annotations(plain)
+        return plain
+
+    def _apply_annotations(self, arguments: dict[str, Any]) -> None:
         for name, (hint, fits) in self._checks.items():
             if name in arguments and not fits(value := arguments[name]):
                 found = f"an array of {value.dtype}" if isinstance(value, np.ndarray) else type(value).__name__
                 raise InvalidArgument(f"the argument {name!r} must be {inspect.formatannotation(hint)}, not {found}")
+
+
+class TypedSignature(Signature):
+    """A function whose values arrive as its annotations say."""
+
+    def _read_annotations(self, function: Callable[..., Any]) -> None:
+        title = getattr(function, "__qualname__", repr(function))
+        try:
+            hints = typing.get_type_hints(function, include_extras=True)
+        except NameError as error:
+            raise TypeError(f"the annotations of {title} must exist at run time: {error}") from None
+
+        result = hints.pop("return", Any)
+        if (typing.get_origin(result) or result) in _STREAMS:
+            self.is_stream = True
+            result = next(iter(typing.get_args(result)), Any)
+        self._result = Converter(Any if result in (typing.NoReturn, typing.Never) else result, f"the result of {title}")
+
+        self._converters = {
+            name: Converter(hints.get(name, Any), f"the argument {name!r} of {title}")
+            for name in inspect.signature(function).parameters
+        }
+        if any(it.may_copy for it in (self._result, *self._converters.values())):
+            self.max_repeated = _MAX_REPEATED
+
+    def to_plain(self, value: Any) -> Any:
+        return to_plain(value)
+
+    def result(self, plain: Any) -> Any:
+        try:
+            return self._result(plain)
+        except Malformed as error:
+            raise Malformed(f"the result does not fit its annotation: {error}") from None
+
+    def _apply_annotations(self, arguments: dict[str, Any]) -> None:
+        for name, plain in arguments.items():
+            parameter = name if self._others is None or name in self._named else self._others
+            try:
+                arguments[name] = self._converters[parameter](plain)
+            except Malformed as error:
+                raise InvalidArgument(f"the argument {name!r} does not fit its annotation: {error}") from None
 
 
 def _check_for(hint: Any) -> Callable[[Any], bool]:
@@ -60,15 +138,22 @@ def _check_for(hint: Any) -> Callable[[Any], bool]:
         return lambda value: any(fits(value) for fits in checks)
     # Depending on NumPy's version, `NDArray` is an alias with a value.
     if origin is np.ndarray or typing.get_origin(getattr(origin, "__value__", None)) is np.ndarray:
-        scalar = _scalar_type(hint) or np.generic
+        scalar = scalar_type(hint) or np.generic
         return lambda value: isinstance(value, np.ndarray) and issubclass(value.dtype.type, scalar)
     accepted = _ACCEPTED.get(origin, object) if isinstance(origin, type) else object
     return lambda value: isinstance(value, accepted)
 
 
-def _scalar_type(hint: Any) -> type | None:
+def _cannot_hold(hint: Any) -> bool:
+    """Returns true if such a value, or a part of it, arrives as another type unless its service is typed."""
     origin = typing.get_origin(hint) or hint
-    if isinstance(origin, type) and issubclass(origin, np.generic):
-        return origin
-    is_union = origin in (typing.Union, types.UnionType)
-    return None if is_union else next(filter(None, map(_scalar_type, typing.get_args(hint))), None)
+    members = typing.get_args(hint)
+    if origin in (np.ndarray, typing.Literal):
+        return False
+    if origin in (dict, abc.Mapping) and members and members[0] in (int, float, bool):
+        return True
+    if isinstance(origin, type) and (
+        issubclass(origin, tuple | set | frozenset | enum.Enum) or dataclasses.is_dataclass(origin)
+    ):
+        return True
+    return is_tensor(origin) or is_model(origin) or any(map(_cannot_hold, members))

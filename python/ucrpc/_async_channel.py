@@ -2,12 +2,14 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
-from typing import Any, ParamSpec, Self, TypeVar, Unpack, overload
+from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
+from . import _native
 from ._async_stream import AsyncStream, send_all
-from ._caller import Binding, Caller, Producer, parent
+from ._binding import Binding, Proxy
+from ._caller import Caller, Producer, is_detached, parent
 from ._errors import RpcError
-from ._options import CALL_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared
+from ._options import CALL_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared, StreamOptions
 from ._reactor import finish
 from ._received import Reply, unpack_response
 from ._service import Method
@@ -61,7 +63,13 @@ class AsyncChannel(Caller):
     ) -> AsyncStream[T]:
         native = self._native or self._reopen()
         prepared = Prepared(options, STREAM_OPTIONS, is_deferred=True)
-        return AsyncStream(lambda request: native.open(method, request, prepared, parent()), request, decode)
+        # The call starts at the first read, which may come after the end of a `detached` block.
+        inherits = not is_detached()
+
+        def start(request: bytes | _native.Receiver) -> _native.Op:
+            return native.open(method, request, prepared, parent() if inherits else None)
+
+        return AsyncStream(start, request, decode)
 
     @overload
     def bind(
@@ -80,8 +88,20 @@ class AsyncChannel(Caller):
 
         A name such as "demo.Model/scale" also works for methods that do not stream. Pass all arguments by name then.
         """
-        binding = Binding(method, options)
+        return self._bind(Binding(method, options))
 
+    def stream(self, method: str, **options: Unpack[StreamOptions]) -> Callable[..., AsyncStream[Any]]:
+        """Like `bind`, for the name of a method that streams. Pass all arguments by name."""
+        return self._bind(Binding(method, cast(CallOptions, options), is_stream=True))
+
+    def proxy(self, interface: Callable[..., T], name: str, **options: Unpack[CallOptions]) -> T:
+        """An object that calls the typed service `name`, with the public methods of a class or a `Protocol`.
+
+        Methods that do not stream are awaited, so a type checker needs them to be `async def` in the class.
+        """
+        return cast(T, Proxy(self.bind, interface, name, options))
+
+    def _bind(self, binding: Binding) -> Callable[..., Any]:
         async def remote(*args: Any, **kwargs: Any) -> Any:
             with releasing_arrays:
                 return await self._invoke(binding, args, kwargs)

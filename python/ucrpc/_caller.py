@@ -1,30 +1,27 @@
 """What the blocking channel and that for asyncio have in common."""
 
+import contextlib
+import contextvars
 import errno
 import os
 import weakref
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, Unpack
 
-from . import _json, _logging, _native
+from . import _logging, _native
 from ._context import current
-from ._errors import bad_response
-from ._layout import Malformed
 from ._options import (
-    CALL_OPTIONS,
-    STREAM_OPTIONS,
-    CallOptions,
     ChannelOptions,
     ChannelSettings,
     check_names,
     check_types,
 )
-from ._received import Reply
-from ._service import Method
 
 _channels: weakref.WeakSet["Caller"] = weakref.WeakSet()
 # What a forked child has inherited. It must not use these channels, and need not close them.
 _inherited: list[_native.Channel] = []
+
+_detached_from: contextvars.ContextVar[object] = contextvars.ContextVar("ucrpc.detached", default=None)
 
 
 class Caller:
@@ -67,7 +64,22 @@ class Caller:
 def parent() -> _native.Request | None:
     """The call whose handler is running. Nested calls inherit its deadline and its trace."""
     served = current.get()
-    return None if served is None else served._request
+    return None if served is None or is_detached() else served._request
+
+
+def is_detached() -> bool:
+    served = current.get()
+    return served is not None and served is _detached_from.get()
+
+
+@contextlib.contextmanager
+def detached() -> Iterator[None]:
+    """Calls and tasks that a handler starts in this block inherit neither its deadline nor its trace."""
+    token = _detached_from.set(current.get())
+    try:
+        yield
+    finally:
+        _detached_from.reset(token)
 
 
 def _after_fork() -> None:
@@ -96,39 +108,3 @@ class Producer:
         """If the iterator has made the call fail, its exception says more than the call's."""
         if self.error is not None:
             raise self.error from None
-
-
-class Binding:
-    """Turns the arguments of a bound function into a call, and the reply into its result."""
-
-    def __init__(self, method: Method[..., Any] | str, options: CallOptions):
-        if not isinstance(method, Method | str):
-            raise TypeError("bind takes a function with the decorator Service.method, or a name like demo.Model/scale")
-        self.path = method if isinstance(method, str) else method._path
-        self.is_stream = not isinstance(method, str) and method._is_stream
-        self._positional = [] if isinstance(method, str) else method._parameters.positional
-        check_names(options, (STREAM_OPTIONS if self.is_stream else CALL_OPTIONS) - {"send"})
-        self._options = options
-
-    def encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[bytes, CallOptions]:
-        if len(args) > len(self._positional):
-            raise TypeError(f"{self.path} takes {len(self._positional)} positional arguments here: name the others")
-        arguments = dict(zip(self._positional, args, strict=False), **kwargs)
-        if len(arguments) < len(args) + len(kwargs):
-            raise TypeError(f"{self.path} has got an argument both by position and by name")
-        message, arrays = _json.encode(arguments)
-        return message, {**self._options, "send": arrays} if arrays else self._options
-
-    @staticmethod
-    def decode(reply: Reply[bytes]) -> Any:
-        try:
-            return _json.decode(reply.message, reply.arrays)
-        except Malformed as error:
-            raise bad_response(str(error)) from None
-
-    @staticmethod
-    def decode_item(item: bytes) -> Any:
-        try:
-            return _json.decode_item(item)
-        except Malformed as error:
-            raise bad_response(str(error)) from None

@@ -1,14 +1,17 @@
 """The blocking channel."""
 
 import contextvars
+import functools
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
-from typing import Any, ParamSpec, Self, TypeVar, Unpack, overload
+from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
 from . import _native
-from ._caller import Binding, Caller, Producer, parent
+from ._binding import Binding, Proxy
+from ._caller import Caller, Producer, parent
 from ._errors import RpcError
-from ._options import CALL_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared
+from ._options import CALL_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared, StreamOptions
+from ._reactor import finish
 from ._received import Contents, Received, Reply, unpack_response
 from ._service import Method
 from ._threads import start_thread
@@ -81,6 +84,11 @@ def _produce(requests: Iterator[bytes]) -> Producer:
     return producer
 
 
+async def _result_of(op: _native.Op, binding: Binding, prepared: Prepared) -> Any:
+    body, parts = await finish(op)
+    return binding.decode(Reply(body, unpack_response(parts, prepared.into)))
+
+
 class Channel(Caller):
     """Carries blocking calls to a server, to a list of its replicas, or to a cluster such as "dns://store:8000".
 
@@ -148,13 +156,34 @@ class Channel(Caller):
 
         A name such as "demo.Model/scale" also works for methods that do not stream. Pass all arguments by name then.
         """
-        binding = Binding(method, options)
+        return self._bind(Binding(method, options))
 
+    def stream(self, method: str, **options: Unpack[StreamOptions]) -> Callable[..., Stream[Any]]:
+        """Like `bind`, for the name of a method that streams. Pass all arguments by name."""
+        return self._bind(Binding(method, cast(CallOptions, options), is_stream=True))
+
+    def proxy(self, interface: Callable[..., T], name: str, **options: Unpack[CallOptions]) -> T:
+        """An object that calls the typed service `name`, with the public methods of a class or a `Protocol`.
+
+        All its methods block, and `ucrpc.future` starts one without waiting.
+        """
+        return cast(T, Proxy(self.bind, interface, name, options))
+
+    def _bind(self, binding: Binding) -> Callable[..., Any]:
         def remote(*args: Any, **kwargs: Any) -> Any:
             with releasing_arrays:
                 return self._invoke(binding, args, kwargs)
 
+        if not binding.is_stream:
+            vars(remote)["_ucrpc_start"] = functools.partial(self._start, binding)
         return remote
+
+    def _start(self, binding: Binding, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Coroutine[Any, Any, Any]:
+        """Takes the arguments and the deadline now, and leaves the waiting to an event loop."""
+        message, options = binding.encode(args, kwargs)
+        prepared = Prepared(options, CALL_OPTIONS)
+        op = (self._native or self._reopen()).call(binding.path, message, prepared, parent())
+        return _result_of(op, binding, prepared)
 
     def _invoke(self, binding: Binding, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         message, options = binding.encode(args, kwargs)

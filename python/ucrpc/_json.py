@@ -1,6 +1,7 @@
 """Values as JSON, with their arrays beside it. `docs/wire-format.md` defines the format."""
 
 import json
+import math
 from typing import Any
 
 import numpy as np
@@ -31,7 +32,9 @@ def encode(value: Any) -> tuple[bytes, dict[str, Array]]:
         except TypeError:
             if hasattr(item, "__dlpack__"):
                 raise
-            raise TypeError(f"{type(item).__name__} is neither JSON nor an array, and nothing is pickled") from None
+            raise TypeError(
+                f"{type(item).__name__} is neither JSON nor an array, and nothing is pickled: see typed=True"
+            ) from None
         name = names.get(id(item))
         if name is None:
             name = f"${len(arrays)}"
@@ -47,16 +50,26 @@ def encode(value: Any) -> tuple[bytes, dict[str, Array]]:
     return text.encode(), arrays
 
 
-def decode(message: bytes, arrays: dict[str, Array]) -> Any:
-    """Raises `Malformed` if the peer has made a mistake."""
+def decode(message: bytes, arrays: dict[str, Array], max_repeated: float = math.inf) -> Any:
+    """Raises `Malformed` if the peer has made a mistake, or refers again to more than `max_repeated` bytes."""
     copies: dict[str, bytes] = {}
+    used: set[str] = set()
+    repeated = 0
 
     def resolve(members: dict[str, Any]) -> Any:
+        nonlocal repeated
         if len(members) != 1 or not (_ARRAY in members or _BYTES in members):
             return members
         [(kind, name)] = members.items()
         if not isinstance(name, str) or name not in arrays:
             raise ValueError("it refers to an array that was not sent")
+
+        if name in used:
+            repeated += arrays[name].nbytes
+            if repeated > max_repeated:
+                raise ValueError(f"it repeats more than {max_repeated} bytes of its arrays: pass copies of them")
+        used.add(name)
+
         if kind == _ARRAY:
             return arrays[name]
         # A peer may refer to one array any number of times.
@@ -81,10 +94,10 @@ def encode_item(value: Any) -> bytes:
     return b"".join([message, b"\n", _layout.describe(arrays).encode(), b"\n", *contents])
 
 
-def decode_item(item: bytes) -> Any:
+def decode_item(item: bytes, max_repeated: float = math.inf) -> Any:
     first = item.find(b"\n")
     second = item.find(b"\n", first + 1)
     if second < 0:
         return decode(item, {})
     views = _layout.views(item[first + 1 : second].decode(errors="replace"), memoryview(item)[second + 1 :])
-    return decode(item[:first], {name: view.copy() for name, view in views.items()})
+    return decode(item[:first], {name: view.copy() for name, view in views.items()}, max_repeated)

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from typing import Any, Self, TypeAlias, final
 
 __all__ = [
+    "VERSION",
     "Buffer",
     "Channel",
     "Host",
@@ -25,6 +26,8 @@ __all__ = [
     "relabel_tensor",
     "release_deferred",
 ]
+
+VERSION: str
 
 _Path: TypeAlias = str | os.PathLike[str]
 _Entries: TypeAlias = list[tuple[bytes, bytes]]

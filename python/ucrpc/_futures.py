@@ -1,0 +1,65 @@
+"""Calls in flight for programs without asyncio. One event loop in the background awaits all of them."""
+
+import asyncio
+import concurrent.futures
+import contextvars
+import os
+import threading
+from collections.abc import Callable, Coroutine
+from typing import Any, ParamSpec, TypeVar
+
+from ._threads import start_thread
+from ._tracebacks import releasing_arrays
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+_lock = threading.Lock()
+# By process. A forked child must not close its parent's loop, whose epoll it shares.
+_loops: dict[int, asyncio.AbstractEventLoop] = {}
+
+
+def future(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> concurrent.futures.Future[T]:
+    """Starts a call of a function from `Channel.bind` or `Channel.proxy`, and returns at once.
+
+    Its arrays are the caller's again when the future is done. The future counts as running, so it cannot be cancelled.
+    All callbacks run on one thread, and must not block.
+    """
+    start = getattr(function, "_ucrpc_start", None)
+    if start is None:
+        raise TypeError("future takes a function from bind or proxy of a blocking Channel, which does not stream")
+
+    loop = _background_loop()
+    outcome: concurrent.futures.Future[T] = concurrent.futures.Future()
+    outcome.set_running_or_notify_cancel()
+    with releasing_arrays:
+        call = start(args, kwargs)
+    loop.call_soon_threadsafe(loop.create_task, _complete(call, outcome), context=contextvars.Context())
+    return outcome
+
+
+async def _complete(call: Coroutine[Any, Any, T], outcome: concurrent.futures.Future[T]) -> None:
+    try:
+        with releasing_arrays:
+            result = await call
+    except Exception as error:
+        outcome.set_exception(error)
+    else:
+        outcome.set_result(result)
+
+
+def _background_loop() -> asyncio.AbstractEventLoop:
+    with _lock:
+        if (loop := _loops.get(os.getpid())) is None:
+            loop = asyncio.new_event_loop()
+            start_thread("ucrpc-futures", loop.run_forever)
+            _loops[os.getpid()] = loop
+        return loop
+
+
+def _after_fork() -> None:
+    global _lock
+    _lock = threading.Lock()
+
+
+os.register_at_fork(after_in_child=_after_fork)

@@ -1,0 +1,176 @@
+"""Converts between a program's values and JSON with arrays, for typed services.
+
+msgspec does the work, and the hooks here add arrays, tensors, paths and pydantic's models. Only the receiver's own
+annotations choose the classes. Neither torch nor pydantic is imported unless the program has done so.
+"""
+
+import array
+import functools
+import inspect
+import mmap
+import pathlib
+import sys
+import types
+import typing
+from collections.abc import Iterator, Mapping, Sequence, Set
+from typing import Any
+
+import msgspec
+import msgspec.inspect as kinds
+import numpy as np
+
+from . import _arrays, _dlpack, _dtypes
+from ._layout import Malformed
+
+_SCALARS: tuple[type, ...] = (str, bytes, int, float)
+_BYTES = (bytes, bytearray, memoryview)
+_UNCHANGED = (*_BYTES, np.ndarray)
+
+# NumPy's scalars, and the types of Python that they travel as.
+_NUMBERS = {np.dtype(code).type: type(np.zeros((), code).item()) for code in "?bhilBHILefd"}
+
+# The keys that come back from a JSON object as they were.
+_KEYS = (
+    kinds.AnyType,
+    kinds.StrType,
+    kinds.IntType,
+    kinds.FloatType,
+    kinds.EnumType,
+    kinds.LiteralType,
+    kinds.UUIDType,
+    kinds.DateType,
+    kinds.DateTimeType,
+)
+
+
+def is_tensor(kind: Any) -> bool:
+    return kind is getattr(sys.modules.get("torch"), "Tensor", ())
+
+
+def is_model(kind: Any) -> bool:
+    return isinstance(kind, type) and issubclass(kind, getattr(sys.modules.get("pydantic.main"), "BaseModel", ()))
+
+
+def scalar_type(hint: Any) -> type | None:
+    """The type of the elements in an annotation such as `NDArray[np.float32]`."""
+    origin = typing.get_origin(hint) or hint
+    if isinstance(origin, type) and issubclass(origin, np.generic):
+        return origin
+    is_union = origin in (typing.Union, types.UnionType)
+    return None if is_union else next(filter(None, map(scalar_type, typing.get_args(hint))), None)
+
+
+def to_plain(value: Any) -> Any:
+    """The value as what `_json.encode` takes."""
+    return msgspec.to_builtins(value, builtin_types=_UNCHANGED, str_keys=True, enc_hook=_simplify)
+
+
+def _simplify(value: Any) -> Any:
+    if isinstance(value, np.generic) and (value.dtype.kind in "biufSU" or value.dtype.name in _dtypes.EXTENDED):
+        return value.item()
+    if isinstance(value, np.generic | array.array | mmap.mmap) or hasattr(value, "__dlpack__"):
+        return _arrays.to_array(value)
+    if is_model(type(value)):
+        return value.model_dump(by_alias=False, round_trip=True)
+    if isinstance(value, pathlib.PurePath):
+        return str(value)
+
+    for scalar in _SCALARS:
+        if isinstance(value, scalar):
+            return scalar(value)
+    if isinstance(value, Mapping):
+        return dict(value)
+    if isinstance(value, Sequence | Set):
+        return list(value)
+    raise TypeError(f"{type(value).__name__} cannot travel, and nothing is pickled: use a dataclass")
+
+
+class Converter:
+    """Makes the values of one annotation. Raises `TypeError` if no message could satisfy that."""
+
+    def __init__(self, hint: Any, what: str):
+        self._hint = hint
+        try:
+            parts = list(_parts(kinds.type_info(hint), set()))
+            for part in parts:
+                _check(part)
+        except (NameError, TypeError) as error:
+            raise TypeError(f"{what} cannot arrive as {inspect.formatannotation(hint)}: {error}") from None
+
+        self.may_copy = any(isinstance(it, kinds.ByteArrayType) or is_model(getattr(it, "cls", None)) for it in parts)
+        """Each reference to an array may become a copy of it."""
+
+    def __call__(self, plain: Any) -> Any:
+        """Raises `Malformed` if the value does not fit."""
+        try:
+            return _convert(plain, self._hint)
+        except (msgspec.ValidationError, ValueError, TypeError, ArithmeticError, RecursionError) as error:
+            raise Malformed(str(error)) from None
+
+
+def _parts(part: Any, seen: set[int]) -> Iterator[Any]:
+    """All types in msgspec's description of one, which may have cycles."""
+    if id(part) in seen or not isinstance(part, tuple | kinds.Type | kinds.Field):
+        return
+    seen.add(id(part))
+    yield part
+    for member in part if isinstance(part, tuple) else msgspec.structs.astuple(part):
+        yield from _parts(member, seen)
+
+
+def _check(part: Any) -> None:
+    if isinstance(part, kinds.DictType) and not isinstance(part.key_type, _KEYS):
+        raise TypeError("the keys of a dictionary must be strings, numbers or enums, of one type")
+    if not isinstance(part, kinds.CustomType) or part.cls in (object, np.ndarray):
+        return
+
+    kind = part.cls
+    if not (is_tensor(kind) or is_model(kind) or kind in _NUMBERS or issubclass(kind, pathlib.PurePath)):
+        raise TypeError(f"{kind.__name__} is not supported, and nothing is pickled")
+
+
+def _convert(plain: Any, hint: Any) -> Any:
+    return msgspec.convert(plain, hint, builtin_types=_BYTES, str_keys=True, dec_hook=_restore)
+
+
+def _restore(hint: Any, plain: Any) -> Any:
+    """msgspec refuses a result that is no instance of the annotation."""
+    kind = typing.get_origin(hint) or hint
+    if is_model(kind):
+        return _restore_model(kind, plain)
+    if issubclass(kind, pathlib.PurePath):
+        return kind(plain)
+    if kind in _NUMBERS:
+        with np.errstate(over="raise"):
+            return kind(_convert(plain, _NUMBERS[kind]))
+    if not isinstance(plain, np.ndarray):
+        return plain
+
+    if is_tensor(kind):
+        # An array of `into` may have negative strides, at which torch ends the process.
+        plain = plain.copy() if min(plain.strides, default=0) < 0 else plain
+        return sys.modules["torch"].from_dlpack(plain.view(_dlpack.ExtendedArray))
+    if (scalar := scalar_type(hint)) and not issubclass(plain.dtype.type, scalar):
+        raise TypeError(f"Expected an array of `{scalar.__name__}`, got one of `{plain.dtype}`")
+    return plain
+
+
+def _restore_model(model: Any, plain: Any) -> Any:
+    if isinstance(plain, dict):
+        hints = _fields_with_tensors(model)
+        plain = {name: _convert(value, hints[name]) if name in hints else value for name, value in plain.items()}
+    return model.model_validate(plain, strict=False, by_alias=False, by_name=True)
+
+
+@functools.cache
+def _fields_with_tensors(model: Any) -> dict[str, Any]:
+    """pydantic converts the other fields itself."""
+    return {name: it.annotation for name, it in model.model_fields.items() if _has_tensors(it.annotation, set())}
+
+
+def _has_tensors(hint: Any, seen: set[Any]) -> bool:
+    members: Any = typing.get_args(hint)
+    if is_model(hint) and hint not in seen:
+        seen.add(hint)
+        members = [field.annotation for field in hint.model_fields.values()]
+    return is_tensor(hint) or any(_has_tensors(member, seen) for member in members)
