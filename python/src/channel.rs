@@ -8,6 +8,7 @@ use ucrpc::{
 
 use crate::{
     call::{Options, Prepared, split_message},
+    dispatchers::{self, Role},
     errors::{invalid, setup_failed, to_duration},
     limits,
     op::Op,
@@ -61,6 +62,9 @@ fn configure(settings: &Settings) -> PyResult<ChannelBuilder> {
         .wait_for_ready(settings.wait_for_ready)
         .limits(limits::for_messages(settings.max_message)?)
         .max_message(settings.max_message);
+    if let Some(large) = dispatchers::shared_for(settings.max_message, Role::Channel)? {
+        builder = builder.on(large);
+    }
     if let Some(tls) = &settings.tls {
         builder = builder.tls(tls.get().inner.clone());
     }

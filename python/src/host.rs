@@ -11,9 +11,10 @@ use std::{
 };
 
 use pyo3::{exceptions::PyRuntimeError, prelude::*};
-use ucrpc::{Dispatcher, DispatcherConfig, LocalDispatcher, WaitPolicy};
+use ucrpc::{Dispatcher, LocalDispatcher, WaitPolicy};
 
 use crate::{
+    dispatchers,
     errors::setup_failed,
     inbox::{Inbox, Queue},
     request::Request,
@@ -102,14 +103,15 @@ impl Host {
 #[pymethods]
 impl Host {
     #[new]
-    fn new() -> PyResult<Self> {
+    fn new(max_message: usize) -> PyResult<Self> {
         let policy = wait_policy()?;
         let spin = match policy {
             WaitPolicy::Adaptive { spin } => spin,
             WaitPolicy::Busy => TIME_SLICE,
             _ => Duration::ZERO,
         };
-        let dispatcher = LocalDispatcher::new(DispatcherConfig::default()).map_err(setup_failed)?.stay_in_parent();
+        let config = dispatchers::config_for(max_message).unwrap_or_default();
+        let dispatcher = LocalDispatcher::new(config).map_err(setup_failed)?.stay_in_parent();
         dispatcher.handle().set_wait_policy(policy);
         let local = Local { dispatcher, spin, backoff: Cell::default() };
         Ok(Self { local: Some(ManuallyDrop::new(local)), thread: thread::current().id() })

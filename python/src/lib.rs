@@ -6,6 +6,7 @@
 
 mod call;
 mod channel;
+mod dispatchers;
 mod errors;
 mod exchange;
 mod fork;

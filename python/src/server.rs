@@ -6,6 +6,7 @@ use pyo3::prelude::*;
 use ucrpc::ServeError;
 
 use crate::{
+    dispatchers::{self, Role},
     errors::{invalid, setup_failed, to_duration},
     host::Host,
     limits,
@@ -65,6 +66,8 @@ impl Server {
         }
         if let Some(host) = host {
             builder = builder.on(host.dispatcher()?);
+        } else if let Some(large) = dispatchers::shared_for(settings.max_message, Role::Server)? {
+            builder = builder.on(large);
         }
         let server = py.detach(|| builder.start()).map_err(|error| match error {
             ServeError::Transport(error) => setup_failed(error),

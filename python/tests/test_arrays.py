@@ -3,6 +3,7 @@
 import array
 import ctypes
 import json
+import os
 import pickle
 from collections.abc import Iterator
 from typing import Any
@@ -139,7 +140,7 @@ def test_mistakes_in_options_are_named(client: ProbeClient) -> None:
     cases: list[tuple[Any, type[Exception], str]] = [
         ({"send": np.zeros(3)}, TypeError, "arrays have names"),
         ({"send": {1: b""}}, TypeError, "must be a str"),
-        ({"send": {f"array number {number}": b"" for number in range(2000)}}, ValueError, "several calls"),
+        ({"send": {"x" * (8 << 20): b""}}, ValueError, "several calls"),
         ({"into": {"x": b"abc"}}, ValueError, "read-only"),
         ({"into": {"x": np.lib.stride_tricks.as_strided(np.zeros(1), (6,), (0,))}}, ValueError, "expanded"),
         ({"metadata": {"a": 1}}, TypeError, "str to str"),
@@ -175,6 +176,30 @@ def test_into_may_have_another_order_a_subset_or_shared_memory(client: ProbeClie
     tied = np.zeros(length, int)
     client.echo(Note(), send=sent, into={"a": tied, "b": np.empty(length + 1), "c": tied})
     assert np.array_equal(echo(client, tied, into={"x": tied}), sent["a"])
+
+
+def test_thousands_of_tensors_arrive_in_any_order(client: ProbeClient) -> None:
+    sent = {f"model.experts.{number}.weight": np.full(8, number) for number in range(2304)}
+    for names in (list(sent), list(sent)[::-1], list(sent)[1:], []):
+        into = {name: np.zeros(8, int) for name in names}
+        received = client.echo(Note(), send=sent, into=into).arrays | into
+        assert [received[name].tobytes() for name in sent] == [it.tobytes() for it in sent.values()]
+
+
+@pytest.mark.parametrize("workers", [0, 1])
+def test_a_large_max_message_has_room(transport: str, workers: int) -> None:
+    """The short form only shows that the dispatchers for such messages work."""
+    size = 1100 << 20 if os.environ.get("UCRPC_LONG") else LARGE
+    service = ucrpc.Service("test.Large")
+
+    @service.raw
+    def mirror(message: bytes, cx: ucrpc.Context) -> bytes:
+        cx.send(cx.views)
+        return b""
+
+    with ucrpc.Server(listen_address(transport), service, workers=workers, max_message=2000 << 20) as server:
+        channel = ucrpc.Channel(server.address, timeout=5 * PATIENCE, max_message=2000 << 20)
+        assert channel.call("test.Large/mirror", send={"x": bytes(size)}).views["x"].size == size
 
 
 def test_arrays_are_private_and_views_are_read_only(client: ProbeClient) -> None:
@@ -236,6 +261,11 @@ WRONG = [
     "{}",
     "[" * 20_000,
     "[1]",
+    "0",
+    "8",
+    "9",
+    "²",
+    "9" * 5000,
     '[["x","uint8",[7]]]',
     '[["x","uint8",[9]]]',
     '[["x","object",[1]]]',

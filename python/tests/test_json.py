@@ -22,6 +22,11 @@ def identity(value: Any) -> Any:
 
 
 @service.method
+def tied(x: Any) -> Any:
+    return {"wte": x, "lm_head": x}
+
+
+@service.method
 async def scale(x: NDArray[np.float32], by: float = 2, *, label: str | None = None) -> NDArray[np.float32]:
     x *= by
     return x
@@ -60,6 +65,26 @@ def test_values_come_back(channel: ucrpc.Channel) -> None:
     nested = remote({"$1": x, "deep": [x, x[:1], {"z": np.ones((2, 0))}]})
     assert [it.tolist() for it in (nested["$1"], *nested["deep"][:2])] == [[0, 1, 2], [0, 1, 2], [0]]
     assert nested["deep"][2]["z"].shape == (2, 0)
+
+
+def test_many_short_bytes_come_back(channel: Any) -> None:
+    hashes = [number.to_bytes(32) for number in range(2000)]
+    assert channel.bind(identity)(hashes) == hashes
+
+
+@pytest.mark.parametrize("length", [4, 100_000])
+def test_into_names_nested_and_tied_arrays_by_their_paths(channel: Any, length: int) -> None:
+    x = np.arange(length)
+    into = {name: np.zeros_like(x) for name in ("kv.1.a.b", "kv.0")}
+    result = channel.bind(identity, into=into)({"kv": [x, {"a.b": -x}]})
+    assert result["kv"][0] is into["kv.0"] and (into["kv.0"] == x).all() and (into["kv.1.a.b"] == -x).all()
+
+    into = {name: np.zeros_like(x) for name in ("wte", "lm_head")}
+    channel.bind(tied, into=into)(x)
+    assert all((it == x).all() for it in into.values())
+
+    with pytest.raises(ValueError, match="into names the array"):
+        channel.bind(identity, into={"a.b.c": x})({"a": {"b.c": x + 1}, "a.b": {"c": x + 2}})
 
 
 def test_bound_functions_have_the_types_of_their_originals(channel: ucrpc.Channel, address: str) -> None:

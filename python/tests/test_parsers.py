@@ -22,6 +22,13 @@ def random_arrays(chance: random.Random) -> dict[str, _dtypes.Array]:
     return arrays
 
 
+@pytest.fixture(params=["before", "after"])
+def place_of_description(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    if request.param == "after":
+        monkeypatch.setattr(_layout, "_MAX_BYTES", 8)
+
+
+@pytest.mark.usefixtures("place_of_description")
 def test_any_arrays_come_back() -> None:
     def outline(arrays: dict[str, _dtypes.Array]) -> object:
         return [(name, array.dtype, array.shape, array.tobytes()) for name, array in arrays.items()]
@@ -32,6 +39,7 @@ def test_any_arrays_come_back() -> None:
         assert outline(_json.decode_item(_json.encode_item(arrays))) == outline(arrays)
 
 
+@pytest.mark.usefixtures("place_of_description")
 def test_a_mutated_item_is_refused_or_is_what_it_describes() -> None:
     chance = random.Random(2)
     insertions = [b"", b"-", b"0", b"9" * 19, b"null", b"true", b"e9", b".0", b"\xff", b"\n", b"[", b"]", b",", b'"']
@@ -53,7 +61,12 @@ def test_the_corpus_is_read_as_its_names_say(path: Path) -> None:
 
 
 def test_a_description_in_a_stream_has_the_limit_of_one_in_metadata() -> None:
-    frame = len(_layout.describe({"": np.empty(0, "int8")}))
+    frame = len(_layout.describe({"": np.empty(0, "int8")})[0])
     longest = _json.encode_item({"x" * (_layout._MAX_BYTES - frame): np.empty(0, "int8")})
     assert is_accepted(longest)
     assert not is_accepted(longest.replace(b"\n", b"\n ", 1))
+
+
+def test_a_description_after_the_arrays_has_a_limit() -> None:
+    for length in (_layout._MAX_TRAILER, _layout._MAX_TRAILER + 1):
+        assert is_accepted(b"0\n%d\n" % length + b"[]".ljust(length)) == (length == _layout._MAX_TRAILER)

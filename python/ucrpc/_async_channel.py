@@ -41,7 +41,7 @@ class AsyncChannel(Caller):
         native = self._native or self._reopen()
         prepared = Prepared(options, CALL_OPTIONS)
         body, parts = await finish(native.call(method, message, prepared, parent()))
-        return Reply(body, unpack_response(parts, prepared.into))
+        return Reply(body, unpack_response(parts, prepared, body))
 
     async def _upload(self, method: str, requests: AsyncIterator[bytes], options: CallOptions) -> Reply[bytes]:
         native = self._native or self._reopen()
@@ -56,7 +56,7 @@ class AsyncChannel(Caller):
             raise
         finally:
             sending.cancel()
-        return Reply(body, unpack_response(parts, prepared.into))
+        return Reply(body, unpack_response(parts, prepared, body))
 
     def _open(
         self, method: str, request: bytes | AsyncIterator[bytes], decode: Callable[[bytes], T], options: CallOptions

@@ -39,7 +39,7 @@ class AsyncServer:
         self._process = os.getpid()
         self._inbox = _native.Inbox(True)
         self._plain_inbox = _native.Inbox(False)
-        self._host = _native.Host()
+        self._host = _native.Host(plan.settings.max_message)
         try:
             self._native = plan.start(lambda it: self._inbox if it.is_async else self._plain_inbox, self._host)
             self._descriptor = self._host.descriptor()

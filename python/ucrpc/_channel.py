@@ -86,7 +86,7 @@ def _produce(requests: Iterator[bytes]) -> Producer:
 
 async def _result_of(op: _native.Op, binding: Binding, prepared: Prepared) -> Any:
     body, parts = await finish(op)
-    return binding.decode(Reply(body, unpack_response(parts, prepared.into)))
+    return binding.decode(Reply(body, unpack_response(parts, prepared, body)))
 
 
 class Channel(Caller):
@@ -111,7 +111,7 @@ class Channel(Caller):
         native = self._native or self._reopen()
         prepared = Prepared(options, CALL_OPTIONS)
         body, parts = native.call(method, message, prepared, parent()).wait()
-        return Reply(body, unpack_response(parts, prepared.into))
+        return Reply(body, unpack_response(parts, prepared, body))
 
     def _upload(self, method: str, requests: Iterator[bytes], options: CallOptions) -> Reply[bytes]:
         native = self._native or self._reopen()
@@ -124,7 +124,7 @@ class Channel(Caller):
             raise
         finally:
             producer.messages.close()
-        return Reply(body, unpack_response(parts, prepared.into))
+        return Reply(body, unpack_response(parts, prepared, body))
 
     def _open(
         self, method: str, request: bytes | Iterator[bytes], decode: Callable[[bytes], T], options: CallOptions

@@ -53,11 +53,10 @@ class Context(Received):
             for name, array in _arrays.to_arrays(arrays).items():
                 self._response[1][name] = _arrays.snapshot(array)
 
-    def _parts(self) -> tuple[_metadata.Entries, list[Array]] | None:
+    def _parts(self) -> tuple[_metadata.Entries, list[Array | bytes]] | None:
         if self._response is None:
             return None
-        metadata, arrays = self._response
-        return with_description(metadata, arrays), list(arrays.values())
+        return with_description(*self._response)
 
     @property
     def time_left(self) -> float | None:

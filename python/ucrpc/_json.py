@@ -1,7 +1,9 @@
 """Values as JSON, with their arrays beside it. `docs/wire-format.md` defines the format."""
 
+import collections
 import json
 import math
+from collections.abc import Set
 from typing import Any
 
 import numpy as np
@@ -84,6 +86,27 @@ def decode(message: bytes, arrays: dict[str, Array], max_repeated: float = math.
         raise Malformed(f"the message is not valid JSON: {error}") from None
 
 
+def names_at(message: bytes, paths: Set[str]) -> dict[str, str]:
+    """The names of the arrays at paths such as "layers.0.keys". A path with no array or with several is left out."""
+    try:
+        pending = [("", json.loads(message))]
+    except (ValueError, RecursionError):
+        return {}
+
+    # Only these are followed, because all paths of a message could take far more memory than the message itself.
+    prefixes = {path[: at + 1] for path in paths for at, character in enumerate(path) if character == "."}
+    found = collections.defaultdict(set)
+    while pending:
+        prefix, value = pending.pop()
+        members = value.items() if isinstance(value, dict) else enumerate(value if isinstance(value, list) else ())
+        for key, member in members:
+            if key in (_ARRAY, _BYTES) and isinstance(member, str):
+                found[prefix[:-1]].add(member)
+            elif (path := f"{prefix}{key}") in paths or f"{path}." in prefixes:
+                pending.append((f"{path}.", member))
+    return {path: names.pop() for path, names in found.items() if path in paths and len(names) == 1}
+
+
 def encode_item(value: Any) -> bytes:
     """A message of a stream. It has no attachment, so its arrays follow the JSON."""
     message, found = encode(value)
@@ -91,7 +114,8 @@ def encode_item(value: Any) -> bytes:
         return message
     arrays = _arrays.to_arrays(found)
     contents = [_arrays.packed(array).reshape(-1).view(np.uint8).data for array in arrays.values()]
-    return b"".join([message, b"\n", _layout.describe(arrays).encode(), b"\n", *contents])
+    text, trailer = _layout.describe(arrays)
+    return b"".join([message, b"\n", text.encode(), b"\n", *contents, trailer])
 
 
 def decode_item(item: bytes, max_repeated: float = math.inf) -> Any:

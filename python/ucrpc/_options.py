@@ -5,6 +5,8 @@ import inspect
 from collections.abc import Mapping
 from typing import Any, Literal, TypedDict
 
+import numpy as np
+
 from . import _arrays, _layout, _metadata
 from ._arrays import ArrayLike
 from ._dtypes import Array
@@ -101,12 +103,17 @@ def check_types(settings: Any, options: Mapping[str, object]) -> None:
                 raise TypeError(f"{field.name} must be {inspect.formatannotation(kind)}, not {type(value).__name__}")
 
 
-def with_description(metadata: Mapping[str, str] | None, arrays: Mapping[str, Array] | None) -> _metadata.Entries:
-    """The metadata of a message that has these arrays."""
+def with_description(
+    metadata: Mapping[str, str] | None, arrays: Mapping[str, Array]
+) -> tuple[_metadata.Entries, list[Array | bytes]]:
+    """The metadata of a message that has these packed arrays, and the pieces of its attachment."""
     entries = _metadata.encode(metadata) if metadata else []
-    if arrays:
-        entries.append((_LAYOUT_KEY, _layout.describe(arrays).encode()))
-    return entries
+    if not arrays:
+        return entries, []
+
+    text, trailer = _layout.describe(arrays)
+    entries.append((_LAYOUT_KEY, text.encode()))
+    return entries, [*arrays.values(), trailer] if trailer else [*arrays.values()]
 
 
 def _repeats_elements(array: Array) -> bool:
@@ -118,7 +125,7 @@ def _repeats_elements(array: Array) -> bool:
 class Prepared:
     """The options of one call. `is_deferred` says that it starts after the caller has got its arrays back."""
 
-    __slots__ = ("into", "is_lent", "key", "metadata", "repeatable", "send", "targets", "timeout")
+    __slots__ = ("_expected", "into", "is_lent", "key", "metadata", "repeatable", "send", "targets", "timeout")
 
     def __init__(self, options: CallOptions, known: frozenset[str], is_deferred: bool = False):
         check_names(options, known)
@@ -127,18 +134,18 @@ class Prepared:
         key = options.get("key")
         self.key = key.encode() if isinstance(key, str) else key
 
-        self.send: list[Array] = []
         self.is_lent = False
-        arrays = None
+        arrays = {}
         if (send := options.get("send")) is not None:
             arrays = _arrays.to_arrays(send)
             if is_deferred:
-                self.send = [it.astype(_arrays.wire_dtype(it), order="C") for it in arrays.values()]
+                arrays = {name: it.astype(_arrays.wire_dtype(it), order="C") for name, it in arrays.items()}
             else:
-                self.send = [_arrays.packed(array) for array in arrays.values()]
-                self.is_lent = not all(map(_arrays.is_immutable, self.send))
-        self.metadata = with_description(options.get("metadata"), arrays)
+                arrays = {name: _arrays.packed(it) for name, it in arrays.items()}
+                self.is_lent = not all(map(_arrays.is_immutable, arrays.values()))
+        self.metadata, self.send = with_description(options.get("metadata"), arrays)
 
+        self._expected = ("", b"")
         self.into: dict[str, Array] | None = None
         self.targets: list[Array] = []
         if (into := options.get("into")) is not None:
@@ -152,6 +159,16 @@ class Prepared:
                 size += array.nbytes
             if size >= _DIRECT_FROM and all(map(_arrays.is_packed, self.into.values())):
                 self.targets = list(self.into.values())
+                self._expected = _layout.describe(self.into)
+                if trailer := self._expected[1]:
+                    self.targets.append(np.empty(len(trailer), np.uint8))
+
+    def has_landed(self, description: str | None, length: int) -> bool:
+        """Returns true if the bytes that have arrived in the targets are exactly the arrays of `into`."""
+        text, trailer = self._expected
+        if description != text or length != sum(target.nbytes for target in self.targets):
+            return False
+        return not trailer or self.targets[-1].tobytes() == trailer
 
 
 CALL_OPTIONS = CallOptions.__optional_keys__

@@ -5,9 +5,10 @@ from typing import Any, Generic, TypeAlias, TypeVar
 
 import numpy as np
 
-from . import _dtypes, _layout, _metadata, _native
+from . import _dtypes, _json, _layout, _metadata, _native
 from ._dtypes import Array
 from ._errors import bad_response
+from ._options import Prepared
 
 T_co = TypeVar("T_co", covariant=True)
 
@@ -84,8 +85,9 @@ class Reply(Received, Generic[T_co]):
         return f"Reply({self.message!r}, arrays={list(self._get().sources)}, metadata={self.metadata})"
 
 
-def unpack_response(parts: Parts | None, into: dict[str, Array] | None) -> Contents | None:
+def unpack_response(parts: Parts | None, prepared: Prepared | None, message: bytes = b"") -> Contents | None:
     """Checks the arrays of a response, and puts those that the caller has named in their places."""
+    into = None if prepared is None else prepared.into
     if parts is None and not into:
         return None
     entries, buffer, landed = parts or ([], None, 0)
@@ -94,21 +96,28 @@ def unpack_response(parts: Parts | None, into: dict[str, Array] | None) -> Conte
     attachment: Any = b"" if buffer is None else buffer
     if into and description is None and (length := landed or len(attachment)):
         description = _assume_description(into, length)
-    if into and landed:
-        if landed == sum(array.nbytes for array in into.values()) and description == _layout.describe(into):
+    if prepared and into and landed:
+        if prepared.has_landed(description, landed):
             return Contents(metadata, into, into)
         # The bytes have arrived before their description, and are in the wrong places.
-        attachment = np.concatenate([array.reshape(-1).view(np.uint8) for array in into.values()])[:landed]
+        attachment = np.concatenate([array.reshape(-1).view(np.uint8) for array in prepared.targets])[:landed]
     try:
         sources = _layout.views(description, attachment)
     except _layout.Malformed as error:
         raise bad_response(str(error)) from None
-    if into:
-        _check_targets(into, sources)
-        for name, target in into.items():
-            np.copyto(target, sources[name])
-        sources.update(into)
-    return Contents(metadata, sources, into or ())
+    if not into:
+        return Contents(metadata, sources)
+
+    # An array that is nested, or is under several keys, has another name on the wire.
+    missing = into.keys() - sources.keys()
+    names = _json.names_at(message, missing) if missing else {}
+    sources |= {path: sources[name] for path, name in names.items() if name in sources}
+    _check_targets(into, sources)
+
+    for name, target in into.items():
+        np.copyto(target, sources[name])
+    placed = {name: into[path] for path, name in names.items()} | into
+    return Contents(metadata, sources | placed, placed)
 
 
 def _assume_description(into: dict[str, Array], length: int) -> str:
@@ -119,7 +128,7 @@ def _assume_description(into: dict[str, Array], length: int) -> str:
             f"the response has {length} bytes without the metadata {_layout.KEY}, so into must be one array of that "
             f"length, but it has {len(sizes)} with {sum(sizes)} bytes"
         )
-    return _layout.describe(into)
+    return _layout.describe(into)[0]
 
 
 def _check_targets(into: dict[str, Array], sources: dict[str, Array]) -> None:
@@ -128,6 +137,6 @@ def _check_targets(into: dict[str, Array], sources: dict[str, Array]) -> None:
 
     for name, target in into.items():
         if name not in sources:
-            raise ValueError(f"into names the array {name!r}, but the response has only {list(sources)}")
+            raise ValueError(f"into names the array {name!r}, but the response has only {list(sources)!r:.1000}")
         if target.shape != sources[name].shape or _dtypes.name_of(target.dtype) != _dtypes.name_of(sources[name].dtype):
             raise ValueError(f"into[{name!r}] is {form(target)}, but the response has {form(sources[name])}")

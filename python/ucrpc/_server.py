@@ -68,7 +68,7 @@ class Server:
         self._plan.spawn("ucrpc-server", report)
 
     def _serve_in_order(self, plan: Plan) -> None:
-        with contextlib.closing(_native.Host()) as host:
+        with contextlib.closing(_native.Host(plan.settings.max_message)) as host:
             self._started.set_result(plan.start(lambda _: self._inbox, host))
             plan.work(functools.partial(host.take, self._inbox))
 
