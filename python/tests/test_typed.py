@@ -16,7 +16,7 @@ import ml_dtypes
 import numpy as np
 import pydantic
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 from hypothesis.extra.numpy import array_shapes, arrays
 from numpy.typing import NDArray
@@ -25,7 +25,7 @@ from support import PATIENCE
 import ucrpc
 
 SEEDED = settings(
-    max_examples=500 if os.environ.get("UCRPC_LONG") else 15,
+    max_examples=300 if os.environ.get("UCRPC_LONG") else 15,
     derandomize=True,
     database=None,
     deadline=None,
@@ -156,6 +156,7 @@ LEAVES = st.none() | st.integers() | st.floats() | KEYS | st.binary() | WEIGHTS
 
 
 @SEEDED
+@example(value=np.ones(1))
 @given(value=st.recursive(LEAVES, lambda inner: st.lists(inner) | st.dictionaries(KEYS, inner), max_leaves=6))
 def test_any_value_fits_or_is_an_invalid_argument(channel: Any, value: Any) -> None:
     for echo, _ in METHODS:

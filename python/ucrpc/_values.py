@@ -104,6 +104,9 @@ class Converter:
         """Raises `Malformed` if the value does not fit."""
         try:
             return _convert(plain, self._hint)
+        except IndexError:
+            # msgspec takes an array for a mapping, and looks up fields in it.
+            raise Malformed("Expected `object`, got an array") from None
         except (msgspec.ValidationError, ValueError, TypeError, ArithmeticError, RecursionError) as error:
             raise Malformed(str(error)) from None
 
