@@ -11,12 +11,11 @@ use std::{
 };
 
 use pyo3::prelude::*;
-use ucrpc::CallContext;
 
 use crate::{
     exchange::{Answer, Exchange},
     lock::lock,
-    request::{Arrival, Request},
+    request::Request,
 };
 
 #[derive(Default)]
@@ -41,10 +40,10 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    pub(crate) fn push(self: Arc<Self>, arrival: Arrival, context: &mut CallContext) -> Pending {
+    pub(crate) fn push(self: Arc<Self>, make: impl FnOnce(u64, Arc<Exchange>) -> Request) -> Pending {
         let id = self.next_id.fetch_add(1, Relaxed);
         let exchange = Arc::<Exchange>::default();
-        let request = Request::new(id, arrival, context, exchange.clone());
+        let request = make(id, exchange.clone());
         let mut state = lock(&self.state);
         state.requests.insert(id, request);
         let host = state.host.take();

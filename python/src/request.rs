@@ -43,7 +43,7 @@ pub(crate) struct Request {
     attachment: Bytes,
     metadata: Metadata,
     peer: Peer,
-    stopping: Mutex<Stopping>,
+    stopping: Option<Mutex<Stopping>>,
     inherited: Inherited,
     /// The handler has ended. Tasks that it has started may still have the request in their context variable.
     is_done: AtomicBool,
@@ -59,20 +59,30 @@ pub(crate) struct Arrival {
 }
 
 impl Request {
-    pub(crate) fn new(id: u64, arrival: Arrival, context: &mut CallContext, exchange: Arc<Exchange>) -> Self {
+    /// A request that belongs to no call, as for the authenticator.
+    pub(crate) fn new(id: u64, arrival: Arrival, peer: Peer, exchange: Arc<Exchange>) -> Self {
         Self {
             id,
             method: arrival.method,
             message: arrival.message,
-            attachment: context.take_attachment(),
-            metadata: context.metadata().clone(),
-            peer: context.peer().clone(),
-            stopping: Mutex::new(context.stopping()),
-            inherited: context.inherited(),
+            attachment: Bytes::new(),
+            metadata: Metadata::new(),
+            peer,
+            stopping: None,
+            inherited: Inherited::NONE,
             is_done: AtomicBool::new(false),
             messages: Mutex::new(arrival.messages),
             exchange,
         }
+    }
+
+    pub(crate) fn of_call(id: u64, arrival: Arrival, context: &mut CallContext, exchange: Arc<Exchange>) -> Self {
+        let mut request = Self::new(id, arrival, context.peer().clone(), exchange);
+        request.attachment = context.take_attachment();
+        request.metadata = context.metadata().clone();
+        request.stopping = Some(Mutex::new(context.stopping()));
+        request.inherited = context.inherited();
+        request
     }
 
     /// What the calls that the handler makes inherit.
@@ -124,7 +134,8 @@ impl Request {
 
     #[getter]
     fn is_stopping(&self) -> bool {
-        pin!(&mut *lock(&self.stopping)).poll(&mut Context::from_waker(Waker::noop())).is_ready()
+        let Some(stopping) = &self.stopping else { return false };
+        pin!(&mut *lock(stopping)).poll(&mut Context::from_waker(Waker::noop())).is_ready()
     }
 
     #[getter]
@@ -135,6 +146,11 @@ impl Request {
     #[getter]
     fn peer_name(&self) -> Option<&str> {
         self.peer.certificate()?.name()
+    }
+
+    #[getter]
+    fn identity(&self) -> Option<&str> {
+        self.peer.identity::<String>().map(String::as_str)
     }
 
     /// Takes the client's stream, if the method has one.

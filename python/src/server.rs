@@ -4,15 +4,17 @@ use std::sync::{Arc, Mutex};
 
 use pyo3::prelude::*;
 use ucrpc::ServeError;
+use ucrpc_http::Http;
 
 use crate::{
     dispatchers::{self, Role},
     errors::{invalid, setup_failed, to_duration},
     host::Host,
+    inbox::Inbox,
     limits,
     lock::lock,
     op::Op,
-    service::{Declaration, PythonService},
+    service::{Declaration, PythonService, identify},
     tls::Tls,
 };
 
@@ -26,6 +28,8 @@ pub(crate) struct Settings {
     tls: Option<Py<Tls>>,
     max_message: usize,
     max_concurrency: Option<usize>,
+    http: bool,
+    grpc: bool,
 }
 
 #[pyclass(frozen, module = "ucrpc._native")]
@@ -44,6 +48,7 @@ impl Server {
         py: Python<'_>,
         settings: Settings,
         services: Vec<(String, Vec<Declaration>)>,
+        authenticator: Option<(usize, Py<Inbox>)>,
         host: Option<PyRef<'_, Host>>,
     ) -> PyResult<Self> {
         // A client's unread responses may take half of this.
@@ -57,6 +62,14 @@ impl Server {
         }
         for (name, methods) in services {
             builder = builder.service(PythonService::new(name, methods));
+        }
+        if let Some((method, inbox)) = authenticator {
+            let queue = inbox.get().0.clone();
+            builder = builder.identify(move |credentials, peer| identify(queue.clone(), method, credentials, peer));
+        }
+        if settings.http || settings.grpc {
+            let protocol = Http::new().pages(settings.http).grpc(settings.grpc);
+            builder = builder.protocol(protocol).measure_latency(true);
         }
         if let Some(tls) = settings.tls {
             builder = builder.tls(tls.get().inner.clone());

@@ -1,10 +1,10 @@
-//! A service whose handlers are in Python.
+//! Services and authenticators whose handlers are in Python.
 
 use std::sync::Arc;
 
 use pyo3::prelude::*;
 use ucrpc::{
-    Bytes, CallContext, Service, Status,
+    Bytes, CallContext, Peer, Service, Status,
     raw::{
         call::{RawMessage, Reply},
         service::{MethodDescriptor, MethodId, ReplyFuture, ServiceDescriptor, no_such_method},
@@ -16,7 +16,7 @@ use ucrpc::{
 use crate::{
     exchange::{Answer, Body},
     inbox::{Inbox, Queue},
-    request::Arrival,
+    request::{Arrival, Request},
 };
 
 /// A method as Python declares it: its name, its number, whether the client and the server stream, and who runs it.
@@ -81,7 +81,7 @@ fn unpack(answer: Answer, context: &mut CallContext) -> Result<Body, Status> {
 }
 
 async fn serve(queue: Arc<Queue>, arrival: Arrival, context: &mut CallContext) -> Result<MessageBuf, Status> {
-    let pending = queue.push(arrival, context);
+    let pending = queue.push(|id, exchange| Request::of_call(id, arrival, context, exchange));
     let answer = pending.answer().await;
     pending.complete();
     match unpack(answer, context)? {
@@ -98,7 +98,7 @@ async fn serve_stream(
 ) -> Result<MessageBuf, Status> {
     let mut stream = ServedStream::accept::<RawMessage>(context)?;
     arrival.messages = has_requests.then(|| stream.requests());
-    let pending = queue.push(arrival, context);
+    let pending = queue.push(|id, exchange| Request::of_call(id, arrival, context, exchange));
     let answer = stream.run(pending.answer()).await?;
     let last = match unpack(answer, context)? {
         Body::One(message) => stream.reply(&RawMessage(message.freeze()))?,
@@ -106,4 +106,22 @@ async fn serve_stream(
     };
     pending.complete();
     Ok(last)
+}
+
+/// Asks the handler with the number `method` for the identity of a client.
+pub(crate) async fn identify(
+    queue: Arc<Queue>,
+    method: usize,
+    credentials: Bytes,
+    peer: Peer,
+) -> Result<String, Status> {
+    let arrival = Arrival { method, message: credentials, messages: None };
+    let pending = queue.push(|id, exchange| Request::new(id, arrival, peer, exchange));
+    let answer = pending.answer().await;
+    pending.complete();
+
+    match answer?.0 {
+        Body::One(identity) => Ok(String::from_utf8_lossy(&identity.freeze()).into_owned()),
+        Body::Many(_) => Err(Status::internal("the authenticator has answered with a stream")),
+    }
 }

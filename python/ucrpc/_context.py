@@ -86,6 +86,11 @@ class Context(Received):
         """The SPIFFE id or else the first DNS name in the caller's verified certificate. `None` without one."""
         return self._request.peer_name
 
+    @property
+    def identity(self) -> str | None:
+        """What the server's authenticator has returned for the caller. `None` without an authenticator."""
+        return self._request.identity
+
 
 class Requests(Iterator[T_co], AsyncIterator[T_co]):
     """The messages that a client streams. A plain handler reads them with `for`, an async one with `async for`.

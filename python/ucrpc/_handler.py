@@ -1,10 +1,12 @@
 """Runs one handler for one request."""
 
 import asyncio
+import contextlib
 import dataclasses
 import inspect
-from collections.abc import AsyncIterable, Callable
-from typing import Any
+from collections.abc import AsyncIterable, Callable, Iterator
+from contextlib import AbstractContextManager
+from typing import Any, TypeAlias
 
 from . import _metadata, _native
 from ._context import Context, Requests, current
@@ -14,6 +16,11 @@ from ._reactor import finish
 
 # A meta has 64 KiB, and a character up to four bytes.
 _MAX_ERROR_TEXT = 4096
+
+_UNREAD = "nobody reads the stream any more"
+_UNINTERCEPTED = contextlib.nullcontext()
+
+Interceptor: TypeAlias = Callable[[str, Context], AbstractContextManager[object]]
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -27,6 +34,7 @@ class Handler:
     encode: Callable[[Any, Context], bytes] | None = None
     client_streaming: bool = False
     server_streaming: bool = False
+    interceptors: tuple[Interceptor, ...] = ()
 
     def _start(self, request: _native.Request, cx: Context) -> Any:
         if self.decode is None:
@@ -38,72 +46,92 @@ class Handler:
         message: bytes = result if self.encode is None else self.encode(result, cx)
         return message
 
+    def _intercepted(self, cx: Context) -> AbstractContextManager[object]:
+        return self._intercept(cx) if self.interceptors else _UNINTERCEPTED
+
+    @contextlib.contextmanager
+    def _intercept(self, cx: Context) -> Iterator[None]:
+        has_succeeded = False
+        with contextlib.ExitStack() as stack:
+            for interceptor in self.interceptors:
+                stack.enter_context(interceptor(self.path, cx))
+            yield
+            has_succeeded = True
+        if not has_succeeded:
+            raise RuntimeError("an interceptor has suppressed an exception, so the call has no result")
+
     def run(self, request: _native.Request) -> None:
         """Runs a plain handler on this thread, in a `contextvars.Context` that ends with the call."""
         cx = Context(request)
         current.set(cx)
+        outlet: _native.Request | _native.Sender = request
         try:
-            result = self._start(request, cx)
-            if self.server_streaming:
-                self._stream(result, request, cx)
-            else:
-                request.reply(self._encode(result, cx), cx._parts())
-        except BaseException as error:
-            request.fail(self._failure(error))
+            with self._intercepted(cx):
+                result = self._start(request, cx)
+                if self.server_streaming:
+                    items = iter(result)
+                    outlet = _open(request, cx)
+                    self._stream(items, outlet, cx)
+                else:
+                    message = self._encode(result, cx)
 
-    def _stream(self, results: Any, request: _native.Request, cx: Context) -> None:
-        iterator = iter(results)
-        sender, messages = _native.pipe()
-        request.open(messages, cx._parts())
-        try:
-            for result in iterator:
-                if not sender.send(self._encode(result, cx)).wait():
-                    return
-            sender.finish()
+            if self.server_streaming:
+                outlet.finish()
+            else:
+                request.reply(message, cx._parts())
         except BaseException as error:
-            sender.fail(self._failure(error))
+            outlet.fail(self._failure(error))
         finally:
-            if inspect.isgenerator(iterator):
-                iterator.close()
             request.finish()
+
+    def _stream(self, items: Iterator[Any], sender: _native.Sender, cx: Context) -> None:
+        try:
+            for item in items:
+                if not sender.send(self._encode(item, cx)).wait():
+                    raise Cancelled(_UNREAD)
+        finally:
+            if inspect.isgenerator(items):
+                items.close()
 
     async def run_async(self, request: _native.Request, tasks: dict[int, asyncio.Task[None]]) -> None:
         """Runs an async handler in a task of its own, and removes that from `tasks`."""
         cx = Context(request)
         current.set(cx)
+        outlet: _native.Request | _native.Sender = request
         try:
-            result = self._start(request, cx)
-            if not self.server_streaming:
-                request.reply(self._encode(await result, cx), cx._parts())
+            with self._intercepted(cx):
+                result = self._start(request, cx)
+                if self.server_streaming:
+                    result = await result if inspect.isawaitable(result) else result
+                    items = aiter(result) if isinstance(result, AsyncIterable) else iter(result)
+                    outlet = _open(request, cx)
+                    await self._stream_async(items, outlet, cx)
+                else:
+                    message = self._encode(await result, cx)
+
+            if self.server_streaming:
+                outlet.finish()
             else:
-                await self._stream_async(await result if inspect.isawaitable(result) else result, request, cx)
+                request.reply(message, cx._parts())
         except BaseException as error:
-            request.fail(self._failure(error))
+            outlet.fail(self._failure(error))
             if not isinstance(error, Exception):
                 raise
         finally:
+            request.finish()
             tasks.pop(request.id, None)
 
-    async def _stream_async(self, results: Any, request: _native.Request, cx: Context) -> None:
-        iterator = aiter(results if isinstance(results, AsyncIterable) else as_async(iter(results)))
-        sender, messages = _native.pipe()
-        request.open(messages, cx._parts())
+    async def _stream_async(self, items: Any, sender: _native.Sender, cx: Context) -> None:
+        iterator = items if isinstance(items, AsyncIterable) else as_async(items)
         try:
-            async for result in iterator:
-                if not await finish(sender.send(self._encode(result, cx))):
-                    return
-            sender.finish()
-        except Exception as error:
-            sender.fail(self._failure(error))
-        except asyncio.CancelledError as error:
-            sender.fail(self._failure(error))
-            raise
+            async for item in iterator:
+                if not await finish(sender.send(self._encode(item, cx))):
+                    raise Cancelled(_UNREAD)
         finally:
             if inspect.isasyncgen(iterator):
                 await iterator.aclose()
-            if inspect.isgenerator(results):
-                results.close()
-            request.finish()
+            if inspect.isgenerator(items):
+                items.close()
 
     def _failure(self, error: BaseException) -> tuple[int, str, _metadata.Entries]:
         """What the caller learns. The text of an unexpected exception may have secrets, so it goes only to the log."""
@@ -117,6 +145,13 @@ class Handler:
                 error = mistake
         log.error("the handler of %s has raised", self.path, exc_info=error)
         return INTERNAL, f"the handler has raised {type(error).__name__}: the server's log has the traceback", []
+
+
+def _open(request: _native.Request, cx: Context) -> _native.Sender:
+    """Responds with a stream."""
+    sender, messages = _native.pipe()
+    request.open(messages, cx._parts())
+    return sender
 
 
 async def as_async(items: Any) -> Any:

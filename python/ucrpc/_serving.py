@@ -3,12 +3,14 @@
 import contextvars
 import dataclasses
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import TypedDict
 
 from . import _logging, _native
+from ._context import Context
+from ._decorators import is_async
 from ._errors import ResourceExhausted
-from ._handler import Handler
+from ._handler import Handler, Interceptor
 from ._native import Tls
 from ._options import MAX_MESSAGE, check_names, check_types
 from ._service import Servable
@@ -37,6 +39,14 @@ class ServerOptions(TypedDict, total=False):
     """Limits a message together with its arrays, in bytes. Default: 1 GiB. Lower it if strangers can call."""
     max_concurrency: int | None
     """Limits the calls that run or wait for a worker. Further ones fail with `ResourceExhausted`. Default: 131,072."""
+    authenticator: Callable[[bytes, Context], str | Awaitable[str]] | None
+    """Gets a client's credentials, and returns its `Context.identity` or raises. It runs where a handler would."""
+    interceptors: Sequence[Interceptor]
+    """Each gets the method's name and the context, and returns a context manager that encloses the handler."""
+    http: bool
+    """Serves health checks and metrics on the same port, and status pages to clients on this host."""
+    grpc: bool
+    """Also answers gRPC on the same port. That includes the health checks and metrics of `http`."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -46,6 +56,17 @@ class ServerSettings:
     tls: Tls | None = None
     max_message: int = MAX_MESSAGE
     max_concurrency: int | None = None
+    authenticator: object = None
+    interceptors: object = ()
+    http: bool = False
+    grpc: bool = False
+
+
+def _identity(result: object, cx: Context) -> bytes:
+    """An authenticator that returns `False`, `None` or an empty name must not admit the client."""
+    if not isinstance(result, str) or not result:
+        raise TypeError("an authenticator must return the client's name, or raise Unauthenticated")
+    return result.encode()
 
 
 class Plan:
@@ -62,8 +83,18 @@ class Plan:
         for service in services:
             if not isinstance(service, Servable):
                 raise TypeError(f"{service!r} is neither a Service nor an instance of a generated base class")
+
+        interceptors = tuple(options.get("interceptors", ()))
+        authenticator = options.get("authenticator")
+        if not all(map(callable, interceptors)) or not (authenticator is None or callable(authenticator)):
+            raise TypeError("interceptors and authenticators must be functions")
+
         self._services = [service._ucrpc_service() for service in services]
-        self.handlers = [handler for _, handlers in self._services for handler in handlers]
+        methods = [handler for _, handlers in self._services for handler in handlers]
+        self.handlers = [dataclasses.replace(handler, interceptors=interceptors) for handler in methods]
+        if authenticator is not None:
+            self.handlers.append(Handler("authentication", authenticator, is_async(authenticator), encode=_identity))
+
         self._stream_threads = threading.BoundedSemaphore(_MAX_STREAM_THREADS)
         self._spawning = new_lock()
         self._threads: list[Thread] = []
@@ -79,7 +110,8 @@ class Plan:
             return it.path.rpartition("/")[2], next(numbers), it.client_streaming, it.server_streaming, inbox_of(it)
 
         declared = [(name, [declare(handler) for handler in handlers]) for name, handlers in self._services]
-        return _native.Server(self.settings, declared, host)
+        authenticator = None if self.settings.authenticator is None else (next(numbers), inbox_of(self.handlers[-1]))
+        return _native.Server(self.settings, declared, authenticator, host)
 
     def work(self, take: Callable[[], _native.Request | None]) -> None:
         """Runs plain handlers on this thread until their inbox is closed."""
