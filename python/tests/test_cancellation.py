@@ -28,7 +28,9 @@ def without_collector_and_errors(caplog: pytest.LogCaptureFixture) -> Iterator[N
     gc.disable()
     yield
     gc.enable()
-    assert not [it.message for it in caplog.get_records("call") if it.levelname == "ERROR"]
+    # The native library also logs about scheduling and about the connections of other tests.
+    records = [it for it in caplog.get_records("call") if it.threadName != "ucrpc-log"]
+    assert not [it.message for it in records if it.levelname == "ERROR"]
 
 
 async def eventually(condition: Callable[[], object]) -> None:
