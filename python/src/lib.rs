@@ -6,6 +6,7 @@
 
 mod call;
 mod channel;
+mod dispatchers;
 mod errors;
 mod exchange;
 mod fork;
@@ -37,6 +38,7 @@ mod _native {
         memory::{
             buffer::{Buffer, Region, freeze},
             dlpack::{describe_tensor, relabel_tensor},
+            release::release_deferred,
         },
         op::Op,
         reactor::Reactor,
@@ -46,4 +48,7 @@ mod _native {
         stream::{Receiver, Sender, pipe},
         tls::Tls,
     };
+
+    #[pymodule_export]
+    const VERSION: &str = env!("CARGO_PKG_VERSION");
 }

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 
+import pydantic
 import pytest
 import torch
 from probe_rpc import Note, ProbeClient
@@ -26,7 +27,7 @@ def same(left, right):
     return left.dtype == right.dtype and left.shape == right.shape and torch.equal(*as_bytes)
 
 
-@pytest.mark.parametrize("name", [*_dtypes.STANDARD, *_dtypes.EXTENDED])
+@pytest.mark.parametrize("name", [name for name in _dtypes.STANDARD | _dtypes.EXTENDED if hasattr(torch, name)])
 @pytest.mark.parametrize("shape", [(), (0, 3), (2, 3), (300, 400)], ids=str)
 def test_tensors_travel_and_are_filled(client, name, shape):
     whole = (100 * torch.rand(shape)).to(getattr(torch, name))
@@ -60,6 +61,26 @@ def test_a_module_receives_its_weights():
     assert torch.equal(target(x), source(x))
 
 
+@pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])
+def test_a_typed_service_gets_and_returns_tensors(dtype):
+    class Batch(pydantic.BaseModel, arbitrary_types_allowed=True):
+        rows: list[torch.Tensor]
+
+    service = ucrpc.Service("test.Tensors", typed=True)
+
+    @service.method
+    def spread(x: torch.Tensor, batch: Batch) -> dict[str, torch.Tensor]:
+        return {"x": x.std(), "rows": torch.stack(batch.rows)}
+
+    x = torch.arange(6, dtype=dtype)
+    target = torch.zeros(2, 6, dtype=dtype)
+    with ucrpc.Server(listen_address("shm"), service) as server:
+        remote = ucrpc.Channel(server.address, timeout=PATIENCE).bind(spread, into={"rows": target})
+        result = remote(x, Batch(rows=[x, x]))
+    assert all(same(result[name], tensor) for name, tensor in spread(x, Batch(rows=[x, x])).items())
+    assert result["rows"].data_ptr() == target.data_ptr()
+
+
 def test_a_tensor_lies_in_a_region(client):
     page = torch.from_dlpack(ucrpc.Region(1 << 20).empty((256, 256), "bfloat16"))
     echo(client, torch.ones_like(page), into={"x": page})
@@ -74,7 +95,7 @@ def test_a_tensor_lies_in_a_region(client):
         (torch.ones(2, dtype=torch.complex64).conj().imag, "resolve_neg"),
         (torch.ones(2).to_sparse(), "strided"),
         (torch.ones(2, device="meta"), "meta"),
-        (torch.zeros(2, dtype=torch.float8_e4m3fnuz), "cannot travel"),
+        (torch.empty(2, dtype=torch.float4_e2m1fn_x2), "as uint8"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )

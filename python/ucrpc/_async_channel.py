@@ -2,120 +2,21 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
-from typing import Any, ParamSpec, Self, TypeVar, Unpack, overload
+from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
 from . import _native
-from ._caller import Binding, Caller, Producer, parent
-from ._errors import Cancelled, RpcError
-from ._options import CALL_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared
+from ._async_stream import AsyncStream, send_all
+from ._binding import Binding, Proxy
+from ._caller import Caller, Producer, is_detached, parent
+from ._errors import RpcError
+from ._options import CALL_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared, StreamOptions
 from ._reactor import finish
-from ._received import Received, Reply, unpack_response
+from ._received import Reply, unpack_response
 from ._service import Method
+from ._tracebacks import releasing_arrays
 
 P = ParamSpec("P")
 T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
-
-
-async def _send_all(requests: AsyncIterator[bytes], producer: Producer) -> None:
-    try:
-        async for request in requests:
-            if not await finish(producer.sender.send(request)):
-                return
-        producer.sender.finish()
-    except Exception as error:
-        producer.fail(error)
-    except BaseException as error:
-        producer.fail(error)
-        raise
-
-
-class AsyncStream(Received, AsyncIterator[T_co]):
-    """The messages that a server streams. If the stream breaks off, reading raises an `RpcError`.
-
-    The call starts with `async with` or the first read. From then on, `metadata`, `arrays` and `views` are those of the
-    response that opened the stream. Closing or dropping it cancels the call.
-    """
-
-    def __init__(
-        self,
-        start: Callable[[bytes | _native.Receiver], _native.Op],
-        request: bytes | AsyncIterator[bytes],
-        decode: Callable[[bytes], T_co],
-    ):
-        self._start = start
-        self._request: bytes | AsyncIterator[bytes] | None = request
-        self._decode = decode
-        self._contents = None
-        self._messages: _native.Receiver | None = None
-        self._producer: Producer | None = None
-        self._sending: asyncio.Task[None] | None = None
-        self._is_reading = False
-
-    async def _open(self) -> None:
-        request, self._request = self._request, None
-        if request is None:
-            return
-        if isinstance(request, bytes):
-            self._messages, parts = await finish(self._start(request))
-        else:
-            self._producer = Producer()
-            self._messages, parts = await finish(self._start(self._producer.messages))
-            self._sending = asyncio.create_task(_send_all(request, self._producer))
-        self._contents = unpack_response(parts, None)
-
-    async def __anext__(self) -> T_co:
-        if self._is_reading:
-            raise RuntimeError("another task is reading this stream")
-        self._is_reading = True
-        try:
-            if self._request is not None:
-                await self._open()
-            message = None if self._messages is None else await finish(self._messages.next())
-        except RpcError:
-            self._close()
-            if self._producer is not None:
-                self._producer.raise_error()
-            raise
-        except asyncio.CancelledError:
-            if self._messages is None:
-                # Otherwise the next read would take a stream that has never opened for a complete one.
-                self._start = _never_opened
-                self._request = b""
-            raise
-        finally:
-            self._is_reading = False
-        if message is None:
-            self._close()
-            raise StopAsyncIteration
-        return self._decode(message)
-
-    def _close(self) -> None:
-        self._request = None
-        if self._messages is not None:
-            self._messages.close()
-        sending, self._sending = self._sending, None
-        if sending is not None and not sending.get_loop().is_closed():
-            # The garbage collector may run this on any thread.
-            sending.get_loop().call_soon_threadsafe(sending.cancel)
-
-    async def aclose(self) -> None:
-        """Cancels the call unless it has ended."""
-        self._close()
-
-    async def __aenter__(self) -> Self:
-        await self._open()
-        return self
-
-    async def __aexit__(self, *exception: object) -> None:
-        self._close()
-
-    def __del__(self) -> None:
-        self._close()
-
-
-def _never_opened(request: object) -> _native.Op:
-    raise Cancelled("the stream was cancelled while it opened")
 
 
 class AsyncChannel(Caller):
@@ -133,16 +34,21 @@ class AsyncChannel(Caller):
         if not options:
             body, parts = await finish(native.call(method, message, None, parent()))
             return Reply(body, None if parts is None else unpack_response(parts, None))
+        with releasing_arrays:
+            return await self._call(method, message, options)
+
+    async def _call(self, method: str, message: bytes, options: CallOptions) -> Reply[bytes]:
+        native = self._native or self._reopen()
         prepared = Prepared(options, CALL_OPTIONS)
         body, parts = await finish(native.call(method, message, prepared, parent()))
-        return Reply(body, unpack_response(parts, prepared.into))
+        return Reply(body, unpack_response(parts, prepared, body))
 
     async def _upload(self, method: str, requests: AsyncIterator[bytes], options: CallOptions) -> Reply[bytes]:
         native = self._native or self._reopen()
         prepared = Prepared(options, CALL_OPTIONS)
         producer = Producer()
         op = native.call(method, producer.messages, prepared, parent())
-        sending = asyncio.create_task(_send_all(requests, producer))
+        sending = asyncio.create_task(send_all(requests, producer))
         try:
             body, parts = await finish(op)
         except RpcError:
@@ -150,14 +56,20 @@ class AsyncChannel(Caller):
             raise
         finally:
             sending.cancel()
-        return Reply(body, unpack_response(parts, prepared.into))
+        return Reply(body, unpack_response(parts, prepared, body))
 
     def _open(
         self, method: str, request: bytes | AsyncIterator[bytes], decode: Callable[[bytes], T], options: CallOptions
     ) -> AsyncStream[T]:
         native = self._native or self._reopen()
         prepared = Prepared(options, STREAM_OPTIONS, is_deferred=True)
-        return AsyncStream(lambda request: native.open(method, request, prepared, parent()), request, decode)
+        # The call starts at the first read, which may come after the end of a `detached` block.
+        inherits = not is_detached()
+
+        def start(request: bytes | _native.Receiver) -> _native.Op:
+            return native.open(method, request, prepared, parent() if inherits else None)
+
+        return AsyncStream(start, request, decode)
 
     @overload
     def bind(
@@ -176,17 +88,37 @@ class AsyncChannel(Caller):
 
         A name such as "demo.Model/scale" also works for methods that do not stream. Pass all arguments by name then.
         """
-        binding = Binding(method, options)
+        return self._bind(Binding(method, options))
 
+    def stream(self, method: str, **options: Unpack[StreamOptions]) -> Callable[..., AsyncStream[Any]]:
+        """Like `bind`, for the name of a method that streams. Pass all arguments by name."""
+        return self._bind(Binding(method, cast(CallOptions, options), is_stream=True))
+
+    def proxy(self, interface: Callable[..., T], name: str, **options: Unpack[CallOptions]) -> T:
+        """An object that calls the typed service `name`, with the public methods of a class or a `Protocol`.
+
+        Methods that do not stream are awaited, so a type checker needs them to be `async def` in the class.
+        """
+        return cast(T, Proxy(self.bind, interface, name, options))
+
+    def _bind(self, binding: Binding) -> Callable[..., Any]:
         async def remote(*args: Any, **kwargs: Any) -> Any:
-            message, options = binding.encode(args, kwargs)
-            return binding.decode(await self.call(binding.path, message, **options))
+            with releasing_arrays:
+                return await self._invoke(binding, args, kwargs)
 
         def stream(*args: Any, **kwargs: Any) -> AsyncStream[Any]:
-            message, options = binding.encode(args, kwargs)
-            return self._open(binding.path, message, binding.decode_item, options)
+            with releasing_arrays:
+                return self._invoke_stream(binding, args, kwargs)
 
         return stream if binding.is_stream else remote
+
+    async def _invoke(self, binding: Binding, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        message, options = binding.encode(args, kwargs)
+        return binding.decode(await self.call(binding.path, message, **options))
+
+    def _invoke_stream(self, binding: Binding, args: tuple[Any, ...], kwargs: dict[str, Any]) -> AsyncStream[Any]:
+        message, options = binding.encode(args, kwargs)
+        return self._open(binding.path, message, binding.decode_item, options)
 
     async def connect(self) -> None:
         """Waits until a connection is open that uses the fastest transport of both sides.

@@ -26,19 +26,20 @@ class AsyncServer:
     """
 
     def __init__(self, address: str | Sequence[str], *services: Servable, **options: Unpack[ServerOptions]):
-        plan = Plan(address, services, options)
+        plan = self._plan = Plan(address, services, options)
         try:
             self._loop = asyncio.get_running_loop()
         except RuntimeError:
             raise RuntimeError("an AsyncServer needs a running event loop: outside one, use Server") from None
         self._handlers = plan.handlers
         self._tasks: dict[int, asyncio.Task[None]] = {}
+        self._shutdown: _native.Op | None = None
         self._closing: asyncio.Task[None] | None = None
         self._closed = asyncio.Event()
         self._process = os.getpid()
         self._inbox = _native.Inbox(True)
         self._plain_inbox = _native.Inbox(False)
-        self._host = _native.Host()
+        self._host = _native.Host(plan.settings.max_message)
         try:
             self._native = plan.start(lambda it: self._inbox if it.is_async else self._plain_inbox, self._host)
             self._descriptor = self._host.descriptor()
@@ -123,25 +124,45 @@ class AsyncServer:
     async def close(self, grace: float = GRACE) -> None:
         """Takes no new calls, gives the running ones `grace` seconds, and cancels the rest.
 
-        In a handler, this returns at once. Cancelling it ends the grace period.
+        In a handler, this returns at once. Cancelling it ends the grace period. A handler that is still running
+        2 s after that period is left behind.
         """
         if self._process != os.getpid():
             return
         if self._closing is None:
-            shutdown = self._native.shutdown(grace)
-            self._closing = self._loop.create_task(self._close(shutdown), context=contextvars.Context())
-        if current.get() is None:
-            await self._closing
+            self._shutdown = self._native.shutdown(grace)
+            self._closing = self._loop.create_task(self._close(self._shutdown), context=contextvars.Context())
+            # A task that is cancelled before its first step runs none of its code.
+            self._closing.add_done_callback(self._on_closed)
+        if current.get() is not None:
+            return
+
+        try:
+            await self._closed.wait()
+        except asyncio.CancelledError:
+            self._closing.cancel()
+            self._release()
+            raise
 
     async def _close(self, shutdown: _native.Op) -> None:
-        try:
-            await finish(shutdown)
-        finally:
-            self._release()
-        if self._tasks:
-            await asyncio.wait(self._tasks.values(), timeout=LINGER)
+        await finish(shutdown)
+        self._release()
+
+        # A thread cannot be awaited, and at the program's exit no further one can start to join it.
+        until = time.monotonic() + LINGER
+        while (self._tasks or self._plan.running_thread()) and time.monotonic() < until:  # noqa: ASYNC110
+            await asyncio.sleep(0.001)
+
+    def _on_closed(self, closing: object) -> None:
+        self._release()
+        self._closed.set()
 
     def _release(self) -> None:
+        shutdown, self._shutdown = self._shutdown, None
+        if shutdown is None:
+            return
+
+        shutdown.cancel()
         self._loop.remove_reader(self._descriptor)
         os.close(self._descriptor)
         for handle in (self._timer, self._soon):
@@ -153,7 +174,6 @@ class AsyncServer:
         for number, task in list(self._tasks.items()):
             if not task.cancelling():
                 self._cancel(number)
-        self._closed.set()
 
     async def wait(self) -> None:
         """Waits until the server is closed."""

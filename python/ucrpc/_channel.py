@@ -1,16 +1,21 @@
 """The blocking channel."""
 
 import contextvars
+import functools
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
-from typing import Any, ParamSpec, Self, TypeVar, Unpack, overload
+from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
 from . import _native
-from ._caller import Binding, Caller, Producer, parent
+from ._binding import Binding, Proxy
+from ._caller import Caller, Producer, parent
 from ._errors import RpcError
-from ._options import CALL_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared
+from ._options import CALL_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared, StreamOptions
+from ._reactor import finish
 from ._received import Contents, Received, Reply, unpack_response
 from ._service import Method
+from ._threads import start_thread
+from ._tracebacks import releasing_arrays
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -39,8 +44,11 @@ class Stream(Received, Iterator[T_co]):
 
     def __next__(self) -> T_co:
         try:
+            # In a forked child this raises, whereas the lock might stay taken for ever.
+            ready = self._messages.ready()
             with self._reading:
-                message = self._messages.next().wait()
+                ready.wait()
+                message = self._messages.pop()
         except RpcError:
             if self._producer is not None:
                 self._producer.raise_error()
@@ -71,8 +79,14 @@ def _produce(requests: Iterator[bytes]) -> Producer:
         except BaseException as error:
             producer.fail(error)
 
-    threading.Thread(target=contextvars.copy_context().run, args=(send_all,), name="ucrpc-send", daemon=True).start()
+    context = contextvars.copy_context()
+    start_thread("ucrpc-send", lambda: context.run(send_all))
     return producer
+
+
+async def _result_of(op: _native.Op, binding: Binding, prepared: Prepared) -> Any:
+    body, parts = await finish(op)
+    return binding.decode(Reply(body, unpack_response(parts, prepared, body)))
 
 
 class Channel(Caller):
@@ -90,9 +104,14 @@ class Channel(Caller):
         if not options:
             body, parts = native.call(method, message, None, parent()).wait()
             return Reply(body, None if parts is None else unpack_response(parts, None))
+        with releasing_arrays:
+            return self._call(method, message, options)
+
+    def _call(self, method: str, message: bytes, options: CallOptions) -> Reply[bytes]:
+        native = self._native or self._reopen()
         prepared = Prepared(options, CALL_OPTIONS)
         body, parts = native.call(method, message, prepared, parent()).wait()
-        return Reply(body, unpack_response(parts, prepared.into))
+        return Reply(body, unpack_response(parts, prepared, body))
 
     def _upload(self, method: str, requests: Iterator[bytes], options: CallOptions) -> Reply[bytes]:
         native = self._native or self._reopen()
@@ -105,7 +124,7 @@ class Channel(Caller):
             raise
         finally:
             producer.messages.close()
-        return Reply(body, unpack_response(parts, prepared.into))
+        return Reply(body, unpack_response(parts, prepared, body))
 
     def _open(
         self, method: str, request: bytes | Iterator[bytes], decode: Callable[[bytes], T], options: CallOptions
@@ -137,15 +156,40 @@ class Channel(Caller):
 
         A name such as "demo.Model/scale" also works for methods that do not stream. Pass all arguments by name then.
         """
-        binding = Binding(method, options)
+        return self._bind(Binding(method, options))
 
+    def stream(self, method: str, **options: Unpack[StreamOptions]) -> Callable[..., Stream[Any]]:
+        """Like `bind`, for the name of a method that streams. Pass all arguments by name."""
+        return self._bind(Binding(method, cast(CallOptions, options), is_stream=True))
+
+    def proxy(self, interface: Callable[..., T], name: str, **options: Unpack[CallOptions]) -> T:
+        """An object that calls the typed service `name`, with the public methods of a class or a `Protocol`.
+
+        All its methods block, and `ucrpc.future` starts one without waiting.
+        """
+        return cast(T, Proxy(self.bind, interface, name, options))
+
+    def _bind(self, binding: Binding) -> Callable[..., Any]:
         def remote(*args: Any, **kwargs: Any) -> Any:
-            message, options = binding.encode(args, kwargs)
-            if binding.is_stream:
-                return self._open(binding.path, message, binding.decode_item, options)
-            return binding.decode(self.call(binding.path, message, **options))
+            with releasing_arrays:
+                return self._invoke(binding, args, kwargs)
 
+        if not binding.is_stream:
+            vars(remote)["_ucrpc_start"] = functools.partial(self._start, binding)
         return remote
+
+    def _start(self, binding: Binding, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Coroutine[Any, Any, Any]:
+        """Takes the arguments and the deadline now, and leaves the waiting to an event loop."""
+        message, options = binding.encode(args, kwargs)
+        prepared = Prepared(options, CALL_OPTIONS)
+        op = (self._native or self._reopen()).call(binding.path, message, prepared, parent())
+        return _result_of(op, binding, prepared)
+
+    def _invoke(self, binding: Binding, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        message, options = binding.encode(args, kwargs)
+        if binding.is_stream:
+            return self._open(binding.path, message, binding.decode_item, options)
+        return binding.decode(self.call(binding.path, message, **options))
 
     def connect(self) -> None:
         """Waits until a connection is open that uses the fastest transport of both sides.

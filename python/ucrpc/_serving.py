@@ -1,16 +1,20 @@
 """What the blocking server and that for asyncio have in common: settings, routes and threads."""
 
+import contextvars
 import dataclasses
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import TypedDict
 
 from . import _logging, _native
+from ._context import Context
+from ._decorators import is_async
 from ._errors import ResourceExhausted
-from ._handler import Handler
+from ._handler import Handler, Interceptor
 from ._native import Tls
 from ._options import MAX_MESSAGE, check_names, check_types
 from ._service import Servable
+from ._threads import Thread, new_lock, start_thread
 
 # The default time that running calls get when a server closes, in seconds. Kubernetes ends a container after 30.
 GRACE = 20.0
@@ -35,6 +39,14 @@ class ServerOptions(TypedDict, total=False):
     """Limits a message together with its arrays, in bytes. Default: 1 GiB. Lower it if strangers can call."""
     max_concurrency: int | None
     """Limits the calls that run or wait for a worker. Further ones fail with `ResourceExhausted`. Default: 131,072."""
+    authenticator: Callable[[bytes, Context], str | Awaitable[str]] | None
+    """Gets a client's credentials, and returns its `Context.identity` or raises. It runs where a handler would."""
+    interceptors: Sequence[Interceptor]
+    """Each gets the method's name and the context, and returns a context manager that encloses the handler."""
+    http: bool
+    """Serves health checks and metrics on the same port, and status pages to clients on this host."""
+    grpc: bool
+    """Also answers gRPC on the same port. That includes the health checks and metrics of `http`."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -44,10 +56,21 @@ class ServerSettings:
     tls: Tls | None = None
     max_message: int = MAX_MESSAGE
     max_concurrency: int | None = None
+    authenticator: object = None
+    interceptors: object = ()
+    http: bool = False
+    grpc: bool = False
+
+
+def _identity(result: object, cx: Context) -> bytes:
+    """An authenticator that returns `False`, `None` or an empty name must not admit the client."""
+    if not isinstance(result, str) or not result:
+        raise TypeError("an authenticator must return the client's name, or raise Unauthenticated")
+    return result.encode()
 
 
 class Plan:
-    """A server that has not started."""
+    """The settings and handlers of a server, and the threads that run the plain ones."""
 
     def __init__(self, address: str | Sequence[str], services: Sequence[Servable], options: ServerOptions):
         check_names(options, ServerOptions.__optional_keys__)
@@ -60,9 +83,21 @@ class Plan:
         for service in services:
             if not isinstance(service, Servable):
                 raise TypeError(f"{service!r} is neither a Service nor an instance of a generated base class")
+
+        interceptors = tuple(options.get("interceptors", ()))
+        authenticator = options.get("authenticator")
+        if not all(map(callable, interceptors)) or not (authenticator is None or callable(authenticator)):
+            raise TypeError("interceptors and authenticators must be functions")
+
         self._services = [service._ucrpc_service() for service in services]
-        self.handlers = [handler for _, handlers in self._services for handler in handlers]
+        methods = [handler for _, handlers in self._services for handler in handlers]
+        self.handlers = [dataclasses.replace(handler, interceptors=interceptors) for handler in methods]
+        if authenticator is not None:
+            self.handlers.append(Handler("authentication", authenticator, is_async(authenticator), encode=_identity))
+
         self._stream_threads = threading.BoundedSemaphore(_MAX_STREAM_THREADS)
+        self._spawning = new_lock()
+        self._threads: list[Thread] = []
         self._plain = [
             self._in_thread(it) if it.client_streaming or it.server_streaming else it.run for it in self.handlers
         ]
@@ -75,18 +110,31 @@ class Plan:
             return it.path.rpartition("/")[2], next(numbers), it.client_streaming, it.server_streaming, inbox_of(it)
 
         declared = [(name, [declare(handler) for handler in handlers]) for name, handlers in self._services]
-        return _native.Server(self.settings, declared, host)
+        authenticator = None if self.settings.authenticator is None else (next(numbers), inbox_of(self.handlers[-1]))
+        return _native.Server(self.settings, declared, authenticator, host)
 
     def work(self, take: Callable[[], _native.Request | None]) -> None:
         """Runs plain handlers on this thread until their inbox is closed."""
         plain = self._plain
         while (request := take()) is not None:
-            plain[request.method](request)
+            # A context variable that a handler sets ends with its call.
+            contextvars.copy_context().run(plain[request.method], request)
             # Its attachment may hold a buffer of the client, which must not wait for the next call.
             del request
 
-    def start_workers(self, inbox: _native.Inbox, count: int) -> list[threading.Thread]:
-        return [start_thread("ucrpc-handler", lambda: self.work(inbox.take)) for _ in range(count)]
+    def start_workers(self, inbox: _native.Inbox, count: int) -> None:
+        for _ in range(count):
+            self.spawn("ucrpc-handler", lambda: self.work(inbox.take))
+
+    def spawn(self, name: str, run: Callable[[], None]) -> None:
+        """Starts a thread that the server waits for when it closes."""
+        with self._spawning:
+            self._threads = [it for it in self._threads if it.is_alive()]
+            self._threads.append(start_thread(name, run))
+
+    def running_thread(self) -> Thread | None:
+        with self._spawning:
+            return next((it for it in self._threads if it.is_alive()), None)
 
     def _in_thread(self, handler: Handler) -> Callable[[_native.Request], None]:
         def run(request: _native.Request) -> None:
@@ -98,7 +146,7 @@ class Plan:
         def start(request: _native.Request) -> None:
             if self._stream_threads.acquire(blocking=False):
                 try:
-                    start_thread("ucrpc-stream", lambda: run(request))
+                    self.spawn("ucrpc-stream", lambda: run(request))
                     return
                 except RuntimeError:
                     self._stream_threads.release()
@@ -108,10 +156,3 @@ class Plan:
             request.fail((error.code, error.message, []))
 
         return start
-
-
-def start_thread(name: str, run: Callable[[], None]) -> threading.Thread:
-    """A handler that never returns must not keep the process from exiting, so the thread is a daemon."""
-    thread = threading.Thread(target=run, name=name, daemon=True)
-    thread.start()
-    return thread

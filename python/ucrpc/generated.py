@@ -9,18 +9,21 @@ import sys
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Sequence
 from typing import Any, ClassVar, Generic, Self, TypeVar, Unpack, cast
 
-from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
+from google.protobuf import descriptor_pb2, descriptor_pool, message_factory, symbol_database
 from google.protobuf.internal.enum_type_wrapper import EnumTypeWrapper
 from google.protobuf.message import DecodeError, Message
 
-from ._async_channel import AsyncChannel, AsyncStream
+from ._async_channel import AsyncChannel
+from ._async_stream import AsyncStream
 from ._channel import Channel, Stream
 from ._context import Context
+from ._decorators import is_async
 from ._errors import RpcError, Unimplemented, bad_request, bad_response
-from ._handler import Handler, as_async, is_async
+from ._handler import Handler, as_async
 from ._options import CallOptions, ChannelOptions, StreamOptions
 from ._received import Reply
 from ._service import Servable
+from ._tracebacks import releasing_arrays
 
 __all__ = ["AsyncClient", "Base", "Client", "Rpc", "add_file", "enum", "message"]
 
@@ -57,8 +60,18 @@ def message(full_name: str, module: str) -> Any:
     """The class of a message. Unless another module has it already, `pickle` will look for it in this one."""
     kind = message_factory.GetMessageClass(descriptor_pool.Default().FindMessageTypeByName(full_name))
     if getattr(sys.modules.get(kind.__module__), kind.__name__, None) is not kind:
-        kind.__module__ = module
+        _name_for_pickle(kind, module, kind.__name__)
     return kind
+
+
+def _name_for_pickle(kind: Any, module: str, name: str) -> None:
+    kind.__module__ = module
+    kind.__qualname__ = name
+    for nested in kind.DESCRIPTOR.nested_types:
+        inner = message_factory.GetMessageClass(nested)
+        # protobuf's pickles find a nested message there.
+        symbol_database.Default().RegisterMessage(inner)
+        _name_for_pickle(inner, module, f"{name}.{nested.name}")
 
 
 def enum(full_name: str) -> Any:
@@ -167,13 +180,16 @@ class Client:
         return rpc._reply(self.channel.call(rpc.path, rpc._encode(request), **rpc._options(options)))
 
     def _upload(self, rpc: Rpc[Q, R], requests: Iterable[Q], options: CallOptions) -> Reply[R]:
-        return rpc._reply(self.channel._upload(rpc.path, map(rpc._encode, requests), rpc._options(options)))
+        with releasing_arrays:
+            return rpc._reply(self.channel._upload(rpc.path, map(rpc._encode, requests), rpc._options(options)))
 
     def _download(self, rpc: Rpc[Q, R], request: Q, options: StreamOptions) -> Stream[R]:
-        return self.channel._open(rpc.path, rpc._encode(request), rpc._decode, rpc._options(options))
+        with releasing_arrays:
+            return self.channel._open(rpc.path, rpc._encode(request), rpc._decode, rpc._options(options))
 
     def _exchange(self, rpc: Rpc[Q, R], requests: Iterable[Q], options: StreamOptions) -> Stream[R]:
-        return self.channel._open(rpc.path, map(rpc._encode, requests), rpc._decode, rpc._options(options))
+        with releasing_arrays:
+            return self.channel._open(rpc.path, map(rpc._encode, requests), rpc._decode, rpc._options(options))
 
     def close(self) -> None:
         """Closes the channel, unless it was passed in."""
@@ -204,15 +220,18 @@ class AsyncClient:
         return rpc._reply(await self.channel.call(rpc.path, rpc._encode(request), **rpc._options(options)))
 
     async def _upload(self, rpc: Rpc[Q, R], requests: Iterable[Q] | AsyncIterable[Q], options: CallOptions) -> Reply[R]:
-        return rpc._reply(await self.channel._upload(rpc.path, rpc._encode_all(requests), rpc._options(options)))
+        with releasing_arrays:
+            return rpc._reply(await self.channel._upload(rpc.path, rpc._encode_all(requests), rpc._options(options)))
 
     def _download(self, rpc: Rpc[Q, R], request: Q, options: StreamOptions) -> AsyncStream[R]:
-        return self.channel._open(rpc.path, rpc._encode(request), rpc._decode, rpc._options(options))
+        with releasing_arrays:
+            return self.channel._open(rpc.path, rpc._encode(request), rpc._decode, rpc._options(options))
 
     def _exchange(
         self, rpc: Rpc[Q, R], requests: Iterable[Q] | AsyncIterable[Q], options: StreamOptions
     ) -> AsyncStream[R]:
-        return self.channel._open(rpc.path, rpc._encode_all(requests), rpc._decode, rpc._options(options))
+        with releasing_arrays:
+            return self.channel._open(rpc.path, rpc._encode_all(requests), rpc._decode, rpc._options(options))
 
     async def close(self) -> None:
         """Closes the channel, unless it was passed in."""
