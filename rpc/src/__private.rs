@@ -1,6 +1,7 @@
 //! What ucrpc's other crates need from this one. It is not an API: any release may change or remove it.
 
 use crate::call::CallOptions;
+use crate::client::ChannelBuilder;
 use crate::server::{Calls, Monitor};
 pub use crate::wire::plain::check_plain;
 
@@ -17,6 +18,11 @@ pub async fn run_on_workers<T: Send + 'static>(calls: &Calls, work: impl FnOnce(
 /// Waits for as long as all workers of the server are stuck in handlers.
 pub async fn workers_respond(server: &Monitor) {
     server.workers_respond().await;
+}
+
+/// Says that the channel's resolver lists only the leader of an election, so that calls wait during a failover.
+pub fn follow_leader(builder: ChannelBuilder) -> ChannelBuilder {
+    builder.follow_leader()
 }
 
 /// Returns true for the call of a streaming method that has come through tower's layers. Only a `Channel` can make it.

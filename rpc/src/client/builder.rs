@@ -205,6 +205,13 @@ impl ChannelBuilder {
         self
     }
 
+    pub(crate) fn follow_leader(mut self) -> Self {
+        self.settings.follows_leader = true;
+        // All calls wait for this one server, which may return at the same address.
+        self.settings.backoff.max = Duration::from_millis(500);
+        self.allow_empty(true).wait_for_ready(true)
+    }
+
     pub(crate) fn has_place(&self) -> bool {
         self.place.is_some()
     }
@@ -270,9 +277,9 @@ impl ChannelBuilder {
     }
 
     /// What calls do while the server cannot be reached: wait until their deadline (`true`), or fail immediately
-    /// (`false`, the default). Calls always wait for the first attempt to connect.
+    /// (`false`, the default). Calls always wait for the first attempt to connect, and for the leader of an election.
     pub fn wait_for_ready(mut self, wait: bool) -> Self {
-        self.settings.wait_for_ready = wait;
+        self.settings.wait_for_ready = wait || self.settings.follows_leader;
         self
     }
 

@@ -61,6 +61,8 @@ pub(super) struct Settings {
     /// The clock that timers follow in a test, besides the real one.
     pub(super) paused: Option<Weak<PausedClock>>,
     pub(super) wait_for_ready: bool,
+    /// The list has only the leader of an election, and calls wait while that changes.
+    pub(super) follows_leader: bool,
     pub(super) backoff: Backoff,
     pub(super) retry: RetryPolicy,
     /// When to hedge calls that may run twice.
@@ -155,10 +157,18 @@ impl ChannelInner {
         self.of_subchannels(Subchannel::open)
     }
 
-    /// Ends the text of a timeout with what a connection is waiting for, if one is opening.
+    /// Ends the text of a timeout with what the channel is waiting for: a connection that is opening, or a leader.
     #[cold]
     pub(super) fn while_opening(&self) -> String {
-        self.of_subchannels(Subchannel::opening_step).first().map(|step| format!(", while {step}")).unwrap_or_default()
+        if let Some(step) = self.of_subchannels(Subchannel::opening_step).first() {
+            return format!(", while {step}");
+        }
+
+        let Some(endpoints) = self.endpoints.as_ref().filter(|_| self.follows_leader) else { return String::new() };
+        match &endpoints.snapshot().whole.down {
+            Some(why) => format!(", while waiting for a leader: {}", why.message()),
+            None => ", while waiting for a leader".to_owned(),
+        }
     }
 
     fn of_subchannels<T>(&self, get: impl Fn(&Subchannel) -> Option<T>) -> Vec<T> {

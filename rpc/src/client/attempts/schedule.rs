@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use ucrpc_transport::{Error, ErrorKind};
 
@@ -13,7 +13,8 @@ use crate::alarm::Alarm;
 use crate::call::Decoded;
 use crate::client::balance::{EndpointSet, GONE, Outcome, Pick, Picked, Search};
 use crate::client::connection::NotSent;
-use crate::{Code, Deadline, Status, nested};
+use crate::client::retry::Backoff;
+use crate::{Code, Deadline, Origin, Status, nested};
 
 impl CallState {
     /// Prepares a new call that is hedged, opens a stream, or follows a paused clock. `own` is the caller's deadline.
@@ -78,7 +79,7 @@ impl CallState {
             if let Some(result) = self.poll_attempts(cx) {
                 return Poll::Ready(result);
             }
-            let progress = if self.attempt.is_some() && !self.leave_paused_server() {
+            let progress = if self.attempt.is_some() && !self.leave_silent_server() {
                 self.poll_timers()?
             } else {
                 self.poll_start(cx)?
@@ -182,42 +183,66 @@ impl CallState {
 
     /// The last attempt has failed. Prepares a retry, or returns the error that ends the call.
     fn retry(&mut self, status: Status, not_started: bool) -> Result<(), Status> {
-        let (channel, options, stats) = (&self.channel, &self.call.options, &mut self.stats);
+        let has_left = status.code() == Code::ELOGOFF || status.origin() == Origin::Connection;
+        if self.channel.follows_leader && not_started && has_left {
+            // This is part of the wait for a server, which only the deadline limits.
+            let extended = self.extended();
+            extended.leader_retries += 1;
+            let delay = Backoff::default().delay(extended.leader_retries);
+            self.retry_after(delay, status, not_started);
+            return Ok(());
+        }
+
+        let (channel, options) = (&self.channel, &self.call.options);
+        let uncounted = self.extended.as_ref().map_or(0, |extended| extended.leader_retries);
+        let retries = self.stats.retries - uncounted;
         // Retries after attempts that were never sent count too.
-        let has_more =
-            stats.attempts.max(stats.retries + 1) < options.max_attempts.unwrap_or(channel.retry.max_attempts);
+        let attempts = self.stats.attempts.saturating_sub(uncounted).max(retries + 1);
+        let has_more = attempts < options.max_attempts.unwrap_or(channel.retry.max_attempts);
         if !has_more || !channel.retry.on.repeats(&status, not_started, options.repeatable) {
             return Err(self.last_failure(status, not_started));
         }
         if !not_started && self.extended.as_ref().is_some_and(|extended| extended.opens.is_some()) {
             return Err(status);
         }
-        if !channel.budget.spend_on_retry(&status, stats.retries) {
+        if !channel.budget.spend_on_retry(&status, retries) {
             channel.counters.budget_refused.fetch_add(1, Ordering::Relaxed);
             return Err(self.last_failure(status, not_started));
         }
-        channel.counters.retries.fetch_add(1, Ordering::Relaxed);
-        stats.retries += 1;
-        let delay = channel.retry.backoff.delay(stats.retries);
-        let (paused, extended) = (channel.paused_timer(delay), self.extended());
-        (extended.retry_at, extended.paused_retry) = (Some(Instant::now() + delay), paused);
-        extended.may_have_run |= !not_started;
-        extended.failure = Some(status);
+
+        self.retry_after(channel.retry.backoff.delay(retries + 1), status, not_started);
         Ok(())
     }
 
-    /// Prepares a retry, as after a lost connection, if the server is paused and another one is not. Returns false if the call
-    /// goes on waiting, because it may not be repeated.
-    fn leave_paused_server(&mut self) -> bool {
+    fn retry_after(&mut self, delay: Duration, status: Status, not_started: bool) {
+        self.channel.counters.retries.fetch_add(1, Ordering::Relaxed);
+        self.stats.retries += 1;
+
+        let paused = self.channel.paused_timer(delay);
+        let extended = self.extended();
+        extended.retry_at = Some(Instant::now() + delay);
+        extended.paused_retry = paused;
+        extended.may_have_run |= !not_started;
+        extended.failure = Some(status);
+    }
+
+    /// Prepares a retry, as after a lost connection, if the server is paused and another one is not, or if it leads no longer.
+    /// Returns false if the call goes on waiting, because it may not be repeated.
+    fn leave_silent_server(&mut self) -> bool {
         let Some(attempt) = self.attempt.as_ref().filter(|_| self.attempts().count() == 1) else { return false };
         let has_other = |endpoints: &EndpointSet| endpoints.has_running_server(&self.call.options.routing);
-        if !attempt.conn().sender.is_peer_paused() || !self.channel.endpoints.as_ref().is_some_and(has_other) {
+        let why = if attempt.conn().sender.is_peer_paused() && self.channel.endpoints.as_ref().is_some_and(has_other) {
+            "the server is paused or busy"
+        } else if self.channel.follows_leader && attempt.conn().subchannel.is_down() {
+            "the server did not answer while it was the leader"
+        } else {
             return false;
-        }
+        };
+
         let (conn, id) = (attempt.picked.conn.clone(), attempt.id);
         // The request leaves the wait queue first, so that it cannot be sent after it was found unsent.
         let unsent = attempt.take_unsent();
-        let status = Error::new(ErrorKind::TimedOut, "the server is paused or busy").into();
+        let status = Error::new(ErrorKind::TimedOut, why).into();
         if self.retry(status, unsent.is_some()).is_err() {
             if let Some(request) = unsent {
                 conn.requeue(id, request);

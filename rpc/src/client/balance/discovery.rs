@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
@@ -52,6 +52,7 @@ pub(crate) struct DiscoveryTask {
     inner: Weak<ChannelInner>,
     events: Arc<DiscoveryEvents>,
     policy: Policy,
+    follows_leader: bool,
     resolver: Option<Box<dyn Resolver>>,
     /// Subchannels of each server.
     each: usize,
@@ -87,6 +88,7 @@ impl DiscoveryTask {
             inner: Arc::downgrade(inner),
             events: set.events.clone(),
             policy,
+            follows_leader: inner.follows_leader,
             resolver: None,
             each,
             limit: Limit::default(),
@@ -219,7 +221,14 @@ impl DiscoveryTask {
             self.servers.push(tracked);
         }
         for TrackedEndpoint { server, .. } in before.into_values() {
+            let deposed = server.subchannels().all.iter().filter(|_| self.follows_leader);
+            let deposed: Vec<_> = deposed.filter_map(|subchannel| subchannel.open()).collect();
             server.subchannels().shut_down();
+            // A former leader may never answer, so its calls check whether they may move to its successor.
+            for conn in deposed {
+                let wakers = conn.calls().remind_all();
+                wakers.into_iter().for_each(Waker::wake);
+            }
             self.leaving.push(EndpointSnapshot { only: None, ..server });
         }
         self.is_relisted = true;
@@ -424,8 +433,9 @@ impl DiscoveryTask {
             (None, None) => self.list.as_ref().map(|_| Status::new(Code::ENODATA, "the list has no server")),
         };
         let open = listed.iter().filter(|server| server.is_open());
-        let any_runs = open.clone().any(|server| !server.is_paused);
-        let open = open.filter(|server| !(server.is_paused && any_runs));
+        // A call that was sent to a paused leader could not go to its successor any more.
+        let skips_paused = self.follows_leader || open.clone().any(|server| !server.is_paused);
+        let open = open.filter(|server| !(server.is_paused && skips_paused));
         let open = open.map(|at| Candidate::new(at.clone(), at.shared.load.clone(), at.weight, at.near.is_some()));
         View { open: Choice::new(open.collect(), &mut self.rng), listed, ring, down }
     }
