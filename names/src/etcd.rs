@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use ucrpc_rpc::cluster::{Endpoint, Feed, MAX_SERVERS, ResolveError, usable};
 
 use crate::json;
+use crate::name::{Kind, Name};
 use crate::service::{Answer, MAX_ANSWER, Result, Service, WATCH, quietly};
 
 /// The pause after a watch has ended.
@@ -28,18 +29,22 @@ struct Range {
     kvs: Vec<Pair>,
 }
 
-#[derive(Deserialize)]
-struct Header {
-    /// The gateway writes 64-bit numbers as text.
-    revision: String,
+#[derive(Default, Deserialize)]
+pub(crate) struct Header {
+    #[serde(deserialize_with = "json::quoted")]
+    revision: u64,
+    #[serde(default, deserialize_with = "json::quoted")]
+    pub(crate) raft_term: u64,
 }
 
-/// Both are base64.
+/// The key and the value are base64.
 #[derive(Deserialize)]
 struct Pair {
     key: String,
     #[serde(default)]
     value: String,
+    #[serde(default, deserialize_with = "json::quoted")]
+    create_revision: u64,
 }
 
 #[derive(Deserialize)]
@@ -83,18 +88,46 @@ pub(crate) fn entry(value: &[u8]) -> Result<Endpoint> {
     Ok(endpoint)
 }
 
+/// Which of the keys below a prefix are a channel's servers.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Selection {
+    All,
+    /// The oldest one.
+    Leader,
+}
+
+impl Selection {
+    pub(crate) fn of(name: &Name) -> Self {
+        match name.option("leader").as_deref() {
+            Some("" | "true") if name.kind == Kind::Etcd => Self::Leader,
+            _ => Self::All,
+        }
+    }
+}
+
+struct Stored {
+    create_revision: u64,
+    entry: Result<Endpoint>,
+}
+
 #[derive(Default)]
-pub(crate) struct Keys(BTreeMap<String, Result<Endpoint>>);
+pub(crate) struct Keys(BTreeMap<String, Stored>);
 
 impl Keys {
-    /// The keys of an answer, and its revision.
-    pub(crate) fn of_range(bytes: &[u8]) -> Result<(Self, u64)> {
-        let (Range { header, kvs }, mut keys) = (json::parse(bytes)?, Self::default());
-        kvs.into_iter().try_for_each(|pair| keys.put(pair))?;
-        Ok((keys, header.revision.parse().map_err(|_| ResolveError::new("the revision is no number"))?))
+    /// Reads the keys of the name. The read is linearizable.
+    pub(crate) fn read(service: &mut Service) -> Result<(Self, Header)> {
+        let range = below(&prefix(service), "limit", (MAX_SERVERS + 1).into());
+        Self::of_range(&ask(service, "/v3/kv/range", &range)?)
     }
 
-    fn put(&mut self, Pair { key, value }: Pair) -> Result<()> {
+    /// The keys of an answer, and its header.
+    pub(crate) fn of_range(bytes: &[u8]) -> Result<(Self, Header)> {
+        let (Range { header, kvs }, mut keys) = (json::parse(bytes)?, Self::default());
+        kvs.into_iter().try_for_each(|pair| keys.put(pair))?;
+        Ok((keys, header))
+    }
+
+    fn put(&mut self, Pair { key, value, create_revision }: Pair) -> Result<()> {
         if key.len() > MAX_KEY || (self.0.len() == MAX_SERVERS && !self.0.contains_key(&key)) {
             return Err(ResolveError::new(format!("there are more than {MAX_SERVERS} keys, or one is too long")));
         }
@@ -103,7 +136,7 @@ impl Keys {
             let key = BASE64_STANDARD.decode(&key).unwrap_or_default();
             ResolveError::new(format!("key {}: {error}", String::from_utf8_lossy(&key)))
         });
-        self.0.insert(key, entry);
+        self.0.insert(key, Stored { create_revision, entry });
         Ok(())
     }
 
@@ -123,8 +156,30 @@ impl Keys {
         Ok(!watched.canceled)
     }
 
-    pub(crate) fn list(&self) -> Result<Vec<Endpoint>> {
-        usable(self.0.values().cloned())
+    pub(crate) fn list(&self, selection: Selection) -> Result<Vec<Endpoint>> {
+        match (selection, self.oldest()) {
+            (Selection::Leader, Some((_, stored))) => {
+                let mut leader = stored.entry.clone()?;
+                // No other server could take its calls.
+                leader.weight = leader.weight.max(1);
+                Ok(vec![leader])
+            }
+            _ => usable(self.0.values().map(|stored| stored.entry.clone())),
+        }
+    }
+
+    pub(crate) fn contains(&self, key: &str) -> bool {
+        self.0.contains_key(key)
+    }
+
+    /// The creation revision of `key`, if no other key is older.
+    pub(crate) fn token_of_leader(&self, key: &str) -> Option<u64> {
+        let (oldest, stored) = self.oldest()?;
+        (oldest == key).then_some(stored.create_revision)
+    }
+
+    fn oldest(&self) -> Option<(&String, &Stored)> {
+        self.0.iter().min_by_key(|(_, stored)| stored.create_revision)
     }
 }
 
@@ -192,18 +247,21 @@ fn is_silence(error: &io::Error) -> bool {
     matches!(error.get_ref().and_then(|error| error.downcast_ref()), Some(ureq::Error::Timeout(_)))
 }
 
-#[derive(Default)]
 pub(crate) struct Etcd {
+    selection: Selection,
     has_listed: bool,
 }
 
 impl Etcd {
+    pub(crate) fn new(selection: Selection) -> Self {
+        Self { selection, has_listed: false }
+    }
+
     pub(crate) fn look(&mut self, service: &mut Service, feed: &Feed) -> Result<Duration> {
-        let range = below(&prefix(service), "limit", (MAX_SERVERS + 1).into());
-        let (keys, revision) = Keys::of_range(&ask(service, "/v3/kv/range", &range)?)?;
+        let (keys, Header { revision, .. }) = Keys::read(service)?;
         self.has_listed |= !keys.0.is_empty();
         let mistake = if self.has_listed { None } else { other_prefix(service) };
-        feed.send(mistake.map_or_else(|| keys.list(), Err));
+        feed.send(mistake.map_or_else(|| keys.list(self.selection), Err));
         self.watch(service, feed, keys, revision).map(|()| PACE)
     }
 
@@ -226,7 +284,7 @@ impl Etcd {
                     service.succeed();
                     self.has_listed |= !keys.0.is_empty();
                     if self.has_listed {
-                        feed.send(keys.list());
+                        feed.send(keys.list(self.selection));
                     }
                 }
             }

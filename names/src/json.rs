@@ -1,6 +1,9 @@
 //! What the answers of all name services have in common.
 
-use serde::de::DeserializeOwned;
+use std::fmt::Display;
+use std::str::FromStr;
+
+use serde::de::{Deserialize, DeserializeOwned, Deserializer, Error};
 use serde_json::Value;
 use ucrpc_rpc::cluster::{Endpoint, ResolveError};
 
@@ -12,6 +15,11 @@ pub(crate) fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
 
 pub(crate) fn unexpected(error: &serde_json::Error) -> ResolveError {
     ResolveError::new(format!("unexpected JSON: {error}"))
+}
+
+/// Reads a number in quotes, which is how etcd's gateway writes those of 64 bits.
+pub(crate) fn quoted<'de, D: Deserializer<'de>, T: FromStr<Err: Display>>(from: D) -> Result<T, D::Error> {
+    String::deserialize(from)?.parse().map_err(D::Error::custom)
 }
 
 /// A field of metadata as a word of a tag.

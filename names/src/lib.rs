@@ -1,4 +1,4 @@
-//! Finds the servers of an ucrpc channel in etcd, Consul or Nacos.
+//! Finds the servers of an ucrpc channel in etcd, Consul or Nacos, and [elects](Election) a leader among servers through etcd.
 //!
 //! ```no_run
 //! # use std::time::Duration;
@@ -15,6 +15,7 @@
 //! | name | servers |
 //! |---|---|
 //! | `etcd://[USER:PASSWORD@]HOSTS/PREFIX` | the values of the keys below `PREFIX/` |
+//! | `etcd://[USER:PASSWORD@]HOSTS/PREFIX?leader` | the leader of the [`Election`] there, for which calls wait until their deadlines |
 //! | `consul://[TOKEN@]HOSTS/SERVICE[?dc=..&tag=..]` | the instances whose checks pass |
 //! | `consul://SERVICE` | the same from the agent at `127.0.0.1:8500`, as in brpc |
 //! | `nacos://[USER:PASSWORD@]HOSTS/SERVICE[?groupName=..&namespaceId=..]` | the instances that are enabled and healthy |
@@ -89,30 +90,27 @@
 extern crate ucrpc_transport;
 
 mod consul;
+mod election;
 mod etcd;
 mod json;
+mod lease;
 mod nacos;
 mod name;
 mod registration;
 mod service;
 mod tls;
+mod watch;
 
-use std::time::Duration;
-
+use ucrpc_rpc::__private::follow_leader;
 use ucrpc_rpc::Channel;
 use ucrpc_rpc::client::ChannelBuilder;
-use ucrpc_rpc::cluster::{Feed, ResolveError, parse_list, shared_watch, usable};
+use ucrpc_rpc::cluster::{ResolveError, usable};
 
-use self::name::{Kind, Name};
+pub use self::election::{Election, FencingToken, Leadership};
+use self::etcd::Selection;
+use self::name::Name;
 pub use self::registration::{Registration, register};
-use self::service::{Result, Service, quietly};
-
-/// Sends the lists of one request or watch, and returns the time until the next.
-type Look = Box<dyn FnMut(&mut Service, &Feed) -> Result<Duration> + Send>;
-
-fn look_of<S: Send + 'static>(mut state: S, look: fn(&mut S, &mut Service, &Feed) -> Result<Duration>) -> Look {
-    Box::new(move |service, feed| look(&mut state, service, feed))
-}
+use self::service::{Result, Service};
 
 /// As [`Channel::cluster`], and also for the names of this crate.
 ///
@@ -122,56 +120,28 @@ fn look_of<S: Send + 'static>(mut state: S, look: fn(&mut S, &mut Service, &Feed
 pub fn cluster(name: impl AsRef<str>) -> Result<ChannelBuilder, ResolveError> {
     let text = name.as_ref().trim();
     let Some(name) = Name::parse(text)? else { return Ok(Channel::cluster(text)) };
-    let mut service = Service::new(name)?;
-    let (look, is_pushed) = match service.name.kind {
-        Kind::Etcd => (look_of(etcd::Etcd::default(), etcd::Etcd::look), true),
-        Kind::Consul => (look_of(consul::Consul::new(&mut service), consul::Consul::look), true),
-        Kind::Nacos => (look_of(nacos::Nacos::new(&mut service), nacos::Nacos::look), false),
-        Kind::RemoteFile => (Box::new(fetch_file) as Look, false),
-    };
-    // The hosts and the login may come from the environment.
-    let (key, agent) = (format!("{text} {:?} {:?}", service.name.hosts, service.name.login), service.agent.clone());
-    Ok(Channel::with_resolver(shared_watch(key, is_pushed, |feed| follow(service, look, feed), || agent.shutdown())))
-}
+    let selection = Selection::of(&name);
+    let builder = Channel::with_resolver(watch::resolver(text, Service::new(name)?, selection));
 
-/// Calls `look` until the channels are gone.
-fn follow(mut service: Service, mut look: Look, feed: &Feed) {
-    let mut pause = Duration::ZERO;
-    while feed.wait(pause) {
-        match look(&mut service, feed) {
-            Ok(next) => {
-                service.succeed();
-                pause = next;
-            }
-            Err(_) if feed.is_closed() => return,
-            Err(error) => {
-                pause = service.give_up_host(&error);
-                // Calls that wait for the first list fail with this, so the other hosts get their turn first.
-                if let Some(error) = service.failure() {
-                    service.stale.take().into_iter().for_each(|list| feed.send(Ok(list)));
-                    feed.send(Err(error));
-                }
-            }
-        }
-    }
-}
-
-fn fetch_file(service: &mut Service, feed: &Feed) -> Result<Duration> {
-    let answer = quietly(|| service.get(&format!("/{}", service.name.path), Duration::ZERO).call());
-    feed.send(parse_list(&service.body(answer)?));
-    Ok(Duration::from_secs(5))
+    Ok(match selection {
+        Selection::All => builder,
+        Selection::Leader => follow_leader(builder),
+    })
 }
 
 /// Gives bytes to each parser of this crate, for the fuzz target. Returns how many servers they found.
 #[doc(hidden)]
 pub fn parse_with_all(bytes: &[u8]) -> usize {
     drop(Name::parse(&format!("consul://{}", String::from_utf8_lossy(bytes))));
+    drop(json::parse::<lease::Lease>(bytes));
+    drop(lease::Renewal::parse(bytes));
+    drop(etcd::Keys::of_range(bytes).and_then(|(keys, _)| keys.list(Selection::Leader)));
     let mut keys = etcd::Keys::default();
     let lists = [
         consul::parse(bytes, true).and_then(usable),
         nacos::parse(bytes).map(|(list, _)| list),
-        etcd::Keys::of_range(bytes).and_then(|(keys, _)| keys.list()),
-        keys.apply(bytes).and_then(|_| keys.list()),
+        etcd::Keys::of_range(bytes).and_then(|(keys, _)| keys.list(Selection::All)),
+        keys.apply(bytes).and_then(|_| keys.list(Selection::All)),
         etcd::entry(bytes).map(|only| vec![only]),
     ];
     lists.iter().flatten().map(Vec::len).sum()

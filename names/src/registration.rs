@@ -4,19 +4,15 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use base64::prelude::{BASE64_STANDARD, Engine};
-use serde_json::{Value, json};
+use serde_json::json;
 use ucrpc_rpc::cluster::{Endpoint, ResolveError};
 
-use crate::name::{Kind, Name};
+use crate::etcd;
+use crate::lease::{Lease, MAX_PERIOD, whole_seconds};
 use crate::service::{Result, Service, Trouble};
-use crate::{etcd, json};
 
 /// The least pause after etcd could not be reached, unless the lease is very short.
 const AGAIN: Duration = Duration::from_millis(500);
-
-/// The longest time between two checks of the entry, however long its lease is.
-const MAX_PERIOD: Duration = Duration::from_secs(5);
 
 /// A server's entry in etcd. Drop it before the server stops: that removes the entry, and blocks until etcd has answered, or
 /// for a few seconds.
@@ -36,29 +32,34 @@ pub struct Registration(Option<(Sender<()>, JoinHandle<()>)>);
 ///
 /// If the name or the entry has a mistake, or no host of etcd takes the entry.
 pub fn register(name: &str, entry: &str, ttl: Duration) -> Result<Registration, ResolveError> {
-    let name = Name::parse(name)?.filter(|name| name.kind == Kind::Etcd);
-    let mut service =
-        Service::new(name.ok_or_else(|| ResolveError::new("servers register only under etcd:// names"))?)?;
-    let Endpoint { address, tag, .. } = entry.parse()?;
+    let mut service = Service::of_etcd(name)?;
+    let tag = reachable(entry)?.tag;
+    // Clients of gRPC know no `auto://`.
+    let address = entry.split_whitespace().next().unwrap_or_default().trim_start_matches("auto://");
+    let mut entry = Entry {
+        key: etcd::key(&service, format!("/{address} {tag}").trim_end()),
+        value: json!({ "Addr": address, "Metadata": &*tag }).to_string(),
+        ttl: whole_seconds(ttl),
+        lease: None,
+        may_read: true,
+    };
+    service.at_any_host(|service| entry.renew(service)).map_err(|(error, _)| error)?;
+    let (alive, dropped) = mpsc::channel();
+    let thread =
+        std::thread::Builder::new().name("ucrpc-lease".to_owned()).spawn(move || entry.keep(service, &dropped));
+    Ok(Registration(Some((alive, thread.map_err(ResolveError::new)?))))
+}
+
+/// Parses the entry of a server, which must have an address that clients can connect to.
+pub(crate) fn reachable(entry: &str) -> Result<Endpoint> {
+    let endpoint: Endpoint = entry.parse()?;
+    let address = &endpoint.address;
     if address.host_port().and_then(|at| at.literal()).is_some_and(|at| at.ip().is_unspecified()) {
         return Err(ResolveError::new(format!(
             "clients cannot connect to {address}: register an address of this host"
         )));
     }
-    // Clients of gRPC know no `auto://`.
-    let address = entry.split_whitespace().next().unwrap_or_default().trim_start_matches("auto://");
-    let mut lease = Lease {
-        key: etcd::key(&service, format!("/{address} {tag}").trim_end()),
-        value: BASE64_STANDARD.encode(json!({ "Addr": address, "Metadata": &*tag }).to_string()),
-        seconds: ttl.as_secs().max(1),
-        id: None,
-        may_read: true,
-    };
-    service.at_any_host(|service| lease.renew(service)).map_err(|(error, _)| error)?;
-    let (alive, dropped) = mpsc::channel();
-    let thread =
-        std::thread::Builder::new().name("ucrpc-lease".to_owned()).spawn(move || lease.keep(service, &dropped));
-    Ok(Registration(Some((alive, thread.map_err(ResolveError::new)?))))
+    Ok(endpoint)
 }
 
 impl Drop for Registration {
@@ -70,40 +71,35 @@ impl Drop for Registration {
     }
 }
 
-struct Lease {
+struct Entry {
     key: String,
     value: String,
-    seconds: u64,
-    id: Option<Value>,
+    ttl: Duration,
+    lease: Option<Lease>,
     /// etcd has refused no check of the key. A user may be allowed only to write.
     may_read: bool,
 }
 
-fn ask(service: &mut Service, path: &str, message: &Value) -> Result<Value> {
-    json::parse(&etcd::ask(service, path, message)?)
-}
-
-impl Lease {
+impl Entry {
     fn renew(&mut self, service: &mut Service) -> Result<()> {
-        let id = match self.id.clone() {
-            // The answer has no `TTL` if the lease is gone.
-            Some(id) if ask(service, "/v3/lease/keepalive", &json!({ "ID": id }))?["result"]["TTL"].is_string() => {
+        let lease = match self.lease {
+            Some(lease) if lease.renew(service)?.is_some() => {
                 if !self.is_deleted(service)? {
                     return Ok(());
                 }
                 log!(warn, "the server's key was deleted from etcd, so it is entered again");
-                id
+                lease
             }
             lost => {
-                let granted = ask(service, "/v3/lease/grant", &json!({ "TTL": self.seconds }))?;
+                let granted = Lease::grant(service, self.ttl)?;
                 if lost.is_some() {
                     log!(warn, "the server's lease in etcd has run out, so it is entered again");
                 }
-                granted.get("ID").cloned().ok_or_else(|| ResolveError::new("the answer has no lease"))?
+                granted
             }
         };
-        ask(service, "/v3/kv/put", &json!({ "key": self.key, "value": self.value, "lease": id }))?;
-        self.id = Some(id);
+        lease.put(service, &self.key, &self.value)?;
+        self.lease = Some(lease);
         Ok(())
     }
 
@@ -121,7 +117,7 @@ impl Lease {
     }
 
     fn keep(mut self, mut service: Service, dropped: &Receiver<()>) {
-        let period = (Duration::from_secs(self.seconds) / 3).min(MAX_PERIOD);
+        let period = (self.ttl / 3).min(MAX_PERIOD);
         let mut again = None;
         while dropped.recv_timeout(again.unwrap_or(period)) == Err(RecvTimeoutError::Timeout) {
             let failure = service.at_any_host(|service| self.renew(service)).err();
@@ -130,9 +126,8 @@ impl Lease {
             }
             again = failure.map(|(_, pause)| pause.max(period.min(AGAIN)));
         }
-        if let Err((error, _)) =
-            service.at_any_host(|service| ask(service, "/v3/lease/revoke", &json!({ "ID": self.id })))
-        {
+        let Some(lease) = self.lease else { return };
+        if let Err((error, _)) = service.at_any_host(|service| lease.revoke(service)) {
             log!(warn, %error, "the server stays in etcd until its lease runs out");
         }
     }

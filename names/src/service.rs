@@ -21,7 +21,7 @@ pub(crate) type Result<T, E = ResolveError> = std::result::Result<T, E>;
 pub(crate) type Answer = Result<Response<Body>, ureq::Error>;
 
 /// How long a host may be silent. The next host is then still asked within the default timeout of a call.
-const PATIENCE: Duration = Duration::from_secs(2);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(2);
 
 /// How long an answer that keeps arriving may take, and how long a request waits for changes.
 pub(crate) const WATCH: Duration = Duration::from_secs(30);
@@ -49,6 +49,8 @@ pub(crate) struct Service {
     /// A list from a host that may be out of date. It is used if no host has a better one.
     pub(crate) stale: Option<Vec<Endpoint>>,
     pub(crate) agent: Agent,
+    /// How long a host may be silent, until all have failed.
+    pub(crate) base_patience: Duration,
     /// The host that gets the requests.
     current: usize,
     /// The latest error of each host since the last success.
@@ -79,10 +81,18 @@ impl Service {
             token: None,
             trouble: Cell::default(),
             stale: None,
+            base_patience: PATIENCE,
             current: 0,
             failures: 0,
             refusals: 0,
         })
+    }
+
+    pub(crate) fn of_etcd(name: &str) -> Result<Self> {
+        match Name::parse(name)? {
+            Some(name) if name.kind == Kind::Etcd => Self::new(name),
+            _ => Err(ResolveError::new("servers register only under etcd:// names, and elections need those too")),
+        }
     }
 
     pub(crate) fn has_other_hosts(&self) -> bool {
@@ -91,7 +101,7 @@ impl Service {
 
     /// How long a host may be silent. It grows while all hosts fail, because they may only be slow.
     pub(crate) fn patience(&self) -> Duration {
-        PATIENCE * (1 + self.failures / self.name.hosts.len() as u32).min(4)
+        self.base_patience * (1 + self.failures / self.name.hosts.len() as u32).min(4)
     }
 
     fn url(&self, path: &str) -> String {

@@ -1,0 +1,154 @@
+//! Lets a service run only within a term.
+
+use std::future::{poll_fn, ready};
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+
+use bytes::Bytes;
+use ucrpc_rpc::call::{MethodName, Reply};
+use ucrpc_rpc::service::{MethodId, ReplyFuture, ServiceDescriptor};
+use ucrpc_rpc::{CallContext, Code, Origin, ServerInterceptor, Service, Status};
+use ucrpc_transport::lock::Mutex;
+
+use super::term::{Permit, Phase, Term};
+
+/// The [token](crate::Leadership::token) of the term that has admitted a call. The handler of a [guarded](crate::Election::guard)
+/// service gets it with `cx.extensions().get::<FencingToken>()`, and passes it to its store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct FencingToken(pub u64);
+
+/// Admits calls to the term of the latest campaign.
+#[derive(Default)]
+pub(super) struct Gate(Mutex<Option<Arc<Term>>>);
+
+impl Gate {
+    pub(super) fn term(&self) -> Option<Arc<Term>> {
+        self.0.lock().clone()
+    }
+
+    pub(super) fn replace(&self, term: Arc<Term>) -> Option<Arc<Term>> {
+        self.0.lock().replace(term)
+    }
+
+    fn admit(&self, context: &mut CallContext) -> Result<Permit, Status> {
+        let admitted = self.term().map_or(Err(Phase::Standby), Term::admit);
+        let permit = admitted.map_err(|phase| refusal(phase, context))?;
+        context.extensions_mut().insert(FencingToken(permit.token));
+        Ok(permit)
+    }
+}
+
+/// Carries a permit from the interceptor to the service.
+struct Admitted(Mutex<Option<Permit>>);
+
+/// Only an interceptor's error tells the caller that no handler has run.
+impl ServerInterceptor for Gate {
+    fn request(&self, context: &mut CallContext) -> Result<(), Status> {
+        let permit = self.admit(context)?;
+        context.extensions_mut().insert(Admitted(Mutex::new(Some(permit))));
+        Ok(())
+    }
+}
+
+fn refusal(phase: Phase, context: &CallContext) -> Status {
+    let text = match phase {
+        Phase::Elected => "this server is elected, and has not called `Leadership::serve` yet",
+        _ => "this server is not the leader; a channel to etcd://HOSTS/PREFIX?leader follows the election",
+    };
+
+    // After a local `ELOGOFF`, brpc's own client would never use the connection again, even when this server leads. With another
+    // origin, it gets `EAGAIN`.
+    let origin = if context.protocol() == "brpc" { Origin::Server } else { Origin::Local };
+    Status::new(Code::ELOGOFF, text).with_origin(origin)
+}
+
+fn interrupted(context: CallContext) -> Reply {
+    Reply { result: Err(Status::unavailable("the leader's term ended before the call did")), context }
+}
+
+pub(super) struct Guarded<S> {
+    service: S,
+    gate: Arc<Gate>,
+    interceptors: Vec<Arc<dyn ServerInterceptor>>,
+}
+
+impl<S: Service> Guarded<S> {
+    pub(super) fn new(service: S, gate: Arc<Gate>) -> Self {
+        let mut interceptors = service.interceptors().to_vec();
+        interceptors.push(gate.clone());
+        Self { service, gate, interceptors }
+    }
+
+    /// The phase that interrupts a call. A stream may be endless, so a resignation does not wait for it.
+    fn limit(&self, method: MethodId, context: &CallContext) -> Phase {
+        let is_stream = match self.descriptor().methods.get(method.0 as usize) {
+            Some(declared) => declared.client_streaming || declared.server_streaming,
+            None => context.stream().is_some(),
+        };
+        if is_stream { Phase::Draining } else { Phase::Ended }
+    }
+}
+
+impl<S: Service> Service for Guarded<S> {
+    fn call(&self, method: MethodId, mut context: CallContext, message: Bytes) -> ReplyFuture {
+        // There is no permit yet if a wrapper around this service hides its interceptors.
+        let permit = context.extensions().get::<Admitted>().and_then(|admitted| admitted.0.lock().take());
+        let permit = match permit.map_or_else(|| self.gate.admit(&mut context), Ok) {
+            Ok(permit) => permit,
+            Err(status) => return Box::pin(ready(Reply { result: Err(status), context })),
+        };
+
+        // The call may have waited for a worker since it was admitted.
+        let limit = self.limit(method, &context);
+        if permit.term.phase() >= limit {
+            return Box::pin(ready(interrupted(context)));
+        }
+
+        let name = context.method().clone();
+        let handler = self.service.call(method, context, message);
+        Box::pin(Running { handler, permit }.run(limit, name))
+    }
+
+    fn descriptor(&self) -> &'static ServiceDescriptor {
+        self.service.descriptor()
+    }
+
+    fn method(&self, name: &str) -> Option<MethodId> {
+        self.service.method(name)
+    }
+
+    fn file_descriptor_set(&self) -> Option<&'static [u8]> {
+        self.service.file_descriptor_set()
+    }
+
+    fn interceptors(&self) -> &[Arc<dyn ServerInterceptor>] {
+        &self.interceptors
+    }
+}
+
+/// The handler is dropped before the permit, so a resignation also waits for its destructors.
+struct Running {
+    handler: ReplyFuture,
+    permit: Permit,
+}
+
+impl Running {
+    async fn run(mut self, limit: Phase, name: MethodName) -> Reply {
+        let term = &self.permit.term;
+        let mut reached = pin!(term.reaches(limit));
+
+        let reply = poll_fn(|cx| {
+            // After a pause of the process, this may run before the timer that wakes `reached`.
+            if term.phase() >= limit {
+                return Poll::Ready(None);
+            }
+
+            match self.handler.as_mut().poll(cx) {
+                Poll::Ready(reply) => Poll::Ready(Some(reply)),
+                Poll::Pending => reached.as_mut().poll(cx).map(|()| None),
+            }
+        });
+        reply.await.unwrap_or_else(|| interrupted(CallContext::new(name)))
+    }
+}
