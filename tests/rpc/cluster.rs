@@ -3,6 +3,7 @@
 mod choice;
 mod consul;
 mod dns;
+mod election;
 mod etcd;
 mod failover;
 mod lists;
@@ -32,6 +33,7 @@ use crate::echo::{EchoClient, EchoRequest, EchoResponse, EchoServer, echo_server
 use crate::wait::eventually;
 
 const TABLE: &[(&[&[Case]], RunsOver)] = &[
+    (&[election::failovers::CASES, election::CASES], |at| at.name == "tcp"),
     (&[choice::ON_UCX], |at| at.name == "auto-ucx"),
     (&[choice::CASES, lists::CASES, many::CASES, services::CASES, etcd::CASES, troubles::CASES], |at| at.name == "tcp"),
     (&[long::EVERY_HANDSHAKE], |at| ["tcp", "auto-shm"].contains(&at.name)),
@@ -43,7 +45,7 @@ const TABLE: &[(&[&[Case]], RunsOver)] = &[
     (&[processes::BETWEEN], |at| at.name != "mem"),
     (&[processes::ON_SHARED_MEMORY], |at| at.name == "auto-shm"),
     (&[consul::CASES, dns::CASES, services::ISOLATED], |at| at.name == "tcp"),
-    (&[processes::CHILDREN], |_| false),
+    (&[processes::CHILDREN, election::failovers::CHILDREN], |_| false),
 ];
 
 pub fn cases() -> impl Iterator<Item = &'static [Case]> {
@@ -201,6 +203,7 @@ fn refuses(channel: &Channel, why: &str) {
 /// Passes each connection on to `target`. `see` gets all bytes before they go on.
 fn proxy(target: String, see: fn(&str)) -> SocketAddr {
     let pass = move |mut from: TcpStream, mut to: TcpStream| {
+        let _ = to.set_nodelay(true);
         let mut bytes = [0; 65_536];
         while let Ok(len @ 1..) = from.read(&mut bytes) {
             see(&String::from_utf8_lossy(&bytes[..len]));
@@ -211,9 +214,8 @@ fn proxy(target: String, see: fn(&str)) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     std::thread::spawn(move || {
-        for (client, server) in
-            listener.incoming().map(|client| (client.unwrap(), TcpStream::connect(&target).unwrap()))
-        {
+        for client in listener.incoming().map(Result::unwrap) {
+            let Ok(server) = TcpStream::connect(&target) else { continue };
             for (from, to) in [(client.try_clone().unwrap(), server.try_clone().unwrap()), (server, client)] {
                 std::thread::spawn(move || pass(from, to));
             }
