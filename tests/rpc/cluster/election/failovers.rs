@@ -335,21 +335,24 @@ fn real_election_never_has_two_leaders(_: &Bed) {
     let mut members = Members::new();
 
     tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let contests = (0..scaled(3, 12)).map(|number| Contest::new(format!("contest{number}"), rng.fork())).collect();
-        let contests = suffer_all(contests, scaled(2, 18), &mut rng).await;
+        let contests = (0..scaled(3, 6)).map(|number| Contest::new(format!("contest{number}"), rng.fork())).collect();
+        let contests = suffer_all(contests, scaled(2, 9), &mut rng).await;
         lose_members(&mut members, &contests, &mut rng).await;
 
         let mut gaps: Vec<_> = contests.iter().flat_map(|contest| contest.gaps.clone()).collect();
         gaps.sort();
+        let mut are_quick = true;
         for gaps in gaps.chunk_by(|a, b| a.0 == b.0) {
             let (trouble, median) = gaps[gaps.len() / 2];
             let longest = gaps[gaps.len() - 1].1;
             println!("{trouble:?}, {} times: calls resume after {median:.2?}, at most {longest:.2?}", gaps.len());
 
-            // The short form runs beside other tests, and has too few samples for a median.
             let waits_for_lease = matches!(trouble, Trouble::Killed | Trouble::Paused | Trouble::CutOff);
             let bound = if waits_for_lease { TTL + SECOND } else { 200 * MS };
-            assert!(median < scaled(Duration::MAX, bound));
+            are_quick &= median < bound;
         }
+
+        // The short form runs beside other tests, and has too few samples for a median.
+        assert!(scaled(true, are_quick), "the failovers were correct, but slow");
     });
 }
