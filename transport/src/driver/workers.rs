@@ -7,6 +7,7 @@ use crate::{
     config::Lanes,
     driver::core::Core,
     event::poller::Key,
+    link::ucx::workers::ReceiveQueue,
     proto::{control, header::Kind},
     ucx::WorkerId,
 };
@@ -70,12 +71,12 @@ impl Core {
     #[cold]
     fn retire(&mut self, lanes: Lanes, blocked: bool) {
         // A worker whose operations are stuck is destroyed at once, so it does not count.
-        if blocked && self.io.retired.iter().filter(|engine| !engine.ending).count() >= MAX_RETIRED {
+        if blocked && self.io.retired.iter().filter(|engine| !engine.is_evicted()).count() >= MAX_RETIRED {
             self.end_one_retired();
         }
-        let Some(id) = self.io.retire(lanes) else { return };
-        if let (true, Some(engine)) = (blocked, self.io.retired.last_mut()) {
-            engine.blocked = true;
+        let queue = if blocked { ReceiveQueue::Blocked } else { ReceiveQueue::Working };
+        let Some(id) = self.io.drain_worker(lanes, queue) else { return };
+        if blocked {
             log!(
                 warn,
                 dispatcher = self.io.shared.id,
@@ -98,7 +99,7 @@ impl Core {
     #[cold]
     fn end_one_retired(&mut self) {
         let users = |id| self.conns.values().filter(|conn| conn.worker() == Some(id)).count();
-        let ids = self.io.retired.iter().filter(|engine| !engine.ending).map(|engine| engine.worker.id());
+        let ids = self.io.retired.iter().filter(|engine| !engine.is_evicted()).map(|engine| engine.worker.id());
         let Some(id) = ids.min_by_key(|id| users(*id)) else { return };
         for key in self.conns.keys() {
             if self.conns.get(key).is_some_and(|conn| conn.worker() == Some(id)) {
@@ -109,7 +110,7 @@ impl Core {
         // The worker is destroyed when its endpoints are closed. That takes a moment, since its sockets may still have
         // much to send.
         if let Some(engine) = self.io.engine(id) {
-            engine.ending = true;
+            engine.evict();
         }
     }
 

@@ -107,6 +107,26 @@ pub(crate) enum Broken {
     No,
 }
 
+/// The stage of a worker's life. In every state but the first it is retired, and is destroyed when nothing uses it any more.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum State {
+    /// It gets the new connections.
+    Active,
+    /// The RDMA ports have changed. It becomes active for these transports again if they change back.
+    Standby(Lanes),
+    /// It only serves the connections that it has.
+    Draining(ReceiveQueue),
+    /// Its connections were ended, because too many workers are retired.
+    Evicted(ReceiveQueue),
+}
+
+/// Whether a retired worker still receives over shared memory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReceiveQueue {
+    Working,
+    Blocked,
+}
+
 /// A UCX worker and its bookkeeping.
 pub(crate) struct ManagedWorker {
     pub(crate) worker: ucx::Worker,
@@ -126,12 +146,7 @@ pub(crate) struct ManagedWorker {
     pub(crate) doubt: Option<Doubt>,
     /// Endpoints to close when the doubt is resolved. UCX only looks at the queue while some endpoint uses it.
     kept: Vec<EndpointId>,
-    /// Whether the worker was retired because its receive queue is blocked.
-    pub(crate) blocked: bool,
-    /// The slot that the worker had, if it was retired only because the RDMA ports changed.
-    set_aside_from: Option<Lanes>,
-    /// Whether the connections on this worker were ended to make room.
-    pub(crate) ending: bool,
+    state: State,
     /// A connection that has kept the worker from being destroyed after it was retired.
     pub(crate) known_user: Option<Key>,
     /// When the worker's peers were asked to answer over shared memory.
@@ -156,14 +171,28 @@ impl ManagedWorker {
             late: None,
             doubt: None,
             kept: Vec::new(),
-            blocked: false,
-            set_aside_from: None,
-            ending: false,
+            state: State::Active,
             known_user: None,
             asked: None,
             useless_edges: 0,
             heard: 0,
         }
+    }
+
+    fn receive_queue(&self) -> ReceiveQueue {
+        match self.state {
+            State::Active | State::Standby(_) => ReceiveQueue::Working,
+            State::Draining(queue) | State::Evicted(queue) => queue,
+        }
+    }
+
+    /// Notes that the connections of a retired worker were ended.
+    pub(crate) fn evict(&mut self) {
+        self.state = State::Evicted(self.receive_queue());
+    }
+
+    pub(crate) fn is_evicted(&self) -> bool {
+        matches!(self.state, State::Evicted(_))
     }
 
     /// Keeps an operation that the application may wait for, and returns its token.
@@ -233,7 +262,9 @@ impl ManagedWorker {
             Verdict::Silent(time) => time >= how_long,
             Verdict::Free => {
                 self.doubt = None;
-                self.blocked = false;
+                if let State::Draining(queue) | State::Evicted(queue) = &mut self.state {
+                    *queue = ReceiveQueue::Working;
+                }
                 self.close_kept();
                 false
             }
@@ -245,7 +276,7 @@ impl ManagedWorker {
     pub(crate) fn is_stuck(&mut self, now: Instant) -> bool {
         let patience = if !self.ops.is_empty() && self.worker.is_stuck() {
             STUCK
-        } else if self.blocked && self.worker.only_closes() {
+        } else if self.receive_queue() == ReceiveQueue::Blocked && self.worker.only_closes() {
             DEAF
         } else {
             self.stuck_since = None;
@@ -287,7 +318,7 @@ impl ManagedWorker {
         poller.remove(&self.worker.event_fd());
         sources.remove(self.source);
         self.close_kept();
-        if self.blocked || self.doubt.is_some() {
+        if self.receive_queue() == ReceiveQueue::Blocked || self.doubt.is_some() {
             return self.worker.shutdown_deaf(deadline);
         }
         self.worker.shutdown(deadline)
@@ -404,8 +435,8 @@ impl Io {
     /// Destroys all workers for good. Operations may take up to `grace` to end.
     pub(crate) fn end_workers(&mut self, grace: Duration) {
         let deadline = Instant::now() + grace;
-        self.retire(Lanes::Rdma);
-        self.retire(Lanes::All);
+        self.drain_worker(Lanes::Rdma, ReceiveQueue::Working);
+        self.drain_worker(Lanes::All, ReceiveQueue::Working);
         for engine in std::mem::take(&mut self.retired) {
             if !engine.shutdown(&self.poller, &mut self.sources, deadline) {
                 log!(warn, "the application still holds received ucx memory, so its worker is abandoned");
@@ -415,8 +446,7 @@ impl Io {
 
     /// Retires the worker for new connections, if there is one, because the RDMA ports have changed.
     pub(crate) fn set_aside(&mut self, lanes: Lanes) {
-        if let (Some(_), Some(engine)) = (self.retire(lanes), self.retired.last_mut()) {
-            engine.set_aside_from = Some(lanes);
+        if self.retire(lanes, State::Standby(lanes)).is_some() {
             log!(
                 info,
                 dispatcher = self.shared.id,
@@ -428,25 +458,31 @@ impl Io {
     /// Gives new connections to a worker that was set aside and suits the ports again. Returns `false` if there is none.
     pub(crate) fn recall(&mut self, lanes: Lanes) -> bool {
         let suits = |engine: &ManagedWorker| {
-            let is_sound = !engine.ending && engine.doubt.is_none();
-            engine.set_aside_from == Some(lanes) && is_sound && engine.worker.context().fit(self.now) == Fit::Complete
+            engine.state == State::Standby(lanes)
+                && engine.doubt.is_none()
+                && engine.worker.context().fit(self.now) == Fit::Complete
         };
         let Some(index) = self.retired.iter().position(suits) else { return false };
         let mut engine = self.retired.remove(index);
-        engine.set_aside_from = None;
+        engine.state = State::Active;
         self.set_aside(lanes);
         self.workers[lanes as usize] = WorkerSlot::Ready(engine);
         true
     }
 
-    /// Retires the worker for new connections. It keeps running while anything uses it.
-    pub(crate) fn retire(&mut self, lanes: Lanes) -> Option<WorkerId> {
+    /// Retires the worker for new connections for good. It keeps running while anything uses it.
+    pub(crate) fn drain_worker(&mut self, lanes: Lanes, queue: ReceiveQueue) -> Option<WorkerId> {
+        self.retire(lanes, State::Draining(queue))
+    }
+
+    fn retire(&mut self, lanes: Lanes, state: State) -> Option<WorkerId> {
         let slot = &mut self.workers[lanes as usize];
         if !matches!(slot, WorkerSlot::Ready(_)) {
             return None;
         }
         let WorkerSlot::Ready(mut engine) = std::mem::replace(slot, WorkerSlot::Unused) else { return None };
         engine.pairing.close_spares(&mut engine.worker);
+        engine.state = state;
         let id = engine.worker.id();
         self.retired.push(engine);
         Some(id)
