@@ -119,7 +119,7 @@ impl Opened {
     pub(crate) fn receive<T: Message + Default + 'static>(self) -> Streaming<T> {
         drop(self.writer);
         // There are no requests, so dropping the replies is a regular end.
-        self.replies.reader.stream().lock().finished = true;
+        self.replies.reader.stream().lock().finish_sending();
         self.replies.decode(self.response)
     }
 

@@ -157,9 +157,7 @@ impl StreamCore {
 
     /// On the client: nobody reads the stream any more.
     pub(crate) fn leave(self: &Arc<Self>) {
-        let state = self.lock();
-        let finished = state.finished || state.send() == SendState::Finished;
-        drop(state);
+        let finished = self.lock().send() == SendState::Finished;
         if finished { self.close() } else { self.reset() }
     }
 

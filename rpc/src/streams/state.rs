@@ -56,8 +56,6 @@ pub(crate) struct StreamState {
     pub(crate) wire: Stream,
     /// This is the server's side.
     pub(super) serves: bool,
-    /// On the client: the call has no requests, so there is nothing to finish.
-    pub(crate) finished: bool,
     send: SendState,
     recv: RecvState,
     /// Why the stream is closed.
@@ -78,7 +76,6 @@ impl StreamState {
         Self {
             wire,
             serves,
-            finished: false,
             send: SendState::Opening,
             recv: RecvState::Open,
             end: None,
