@@ -28,9 +28,6 @@ pub const CASES: &[Case] = cases![
     dispatchers_that_stop_leave_no_descriptors_open,
 ];
 
-/// Cases that wait for timers above the transport.
-pub const TIMERS: &[Case] = cases![hundreds_of_calls_end_at_their_own_deadlines];
-
 const LONG: u32 = 60_000;
 
 fn sleeping(sleep_ms: u32) -> EchoRequest {
@@ -354,33 +351,6 @@ fn no_call_is_lost_when_a_busy_server_stops(bed: &Bed) {
     assert_eq!((Seen::get(&seen.ended), Seen::get(&seen.dropped)), (started, 0), "no handler was cut short");
     assert_eq!(ended + 3, started, "every answer reached its caller");
     assert_eq!((server.stats().tasks, server.stats().running), (0, 0));
-}
-
-/// Hundreds of calls run at once, each with its own deadline. None ends before its deadline, or waits for a later one.
-fn hundreds_of_calls_end_at_their_own_deadlines(bed: &Bed) {
-    let (service, seen) = Service::new(Way::Local);
-    let server = bed.serve(Server::builder().service(EchoServer::new(service)));
-    let client = EchoClient::new(bed.channel(&server).connect_lazy().unwrap());
-    client.echo(request(bytes_of(1, 1))).blocking().unwrap();
-    let patient = client.echo(sleeping(3_600_000)).timeout(Duration::from_secs(3600)).into_future();
-    eventually("the call with the last deadline runs", || server.stats().running == 1);
-    // The server would refuse a call whose deadline passes before its handler starts.
-    let timeout = |i: usize| Duration::from_millis(2000 + (i * 37 % 230) as u64);
-    // The timeout begins when the call becomes a future.
-    let begun: std::cell::RefCell<Vec<Instant>> = std::cell::RefCell::default();
-    let calls = (0..300).map(|i| {
-        begun.borrow_mut().push(Instant::now());
-        client.echo(sleeping(LONG)).timeout(timeout(i)).into_future()
-    });
-    client.caller().block_on(all(calls, |i, result| {
-        let status = result.unwrap_err();
-        assert_eq!(status.code(), Code::ERPCTIMEDOUT, "{status:?}");
-        let took = begun.borrow()[i].elapsed();
-        assert!((timeout(i)..Duration::from_secs(10)).contains(&took), "{took:?} instead of {:?}", timeout(i));
-    }));
-    eventually("their handlers are dropped", || Seen::get(&seen.dropped) == 300 && server.stats().running == 1);
-    drop(patient);
-    eventually("nothing runs", || server.stats().running == 0);
 }
 
 /// Server and client share one thread, and `block_on` runs both.

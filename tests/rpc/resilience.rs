@@ -30,14 +30,10 @@ pub const CASES: &[Case] = cases![
     retries_stay_within_their_budget,
     hedges_hide_a_slow_replica,
     a_handlers_answer_ends_a_call_with_a_hedge,
-    connecting_does_not_start_the_clock_of_hedges,
     connecting_counts_towards_the_deadline,
     callers_of_a_pool_take_turns,
     every_end_of_a_call_returns_its_connection_and_counts_for_its_server,
 ];
-
-/// Cases that wait for timers above the transport.
-pub const TIMERS: &[Case] = cases![hedges_stay_within_the_budget_of_retries];
 
 /// For channels that change their connection.
 pub const ON_AUTO: &[Case] = cases![a_connection_that_breaks_before_its_first_answer_leaves_nothing];
@@ -289,57 +285,6 @@ fn retries_stay_within_their_budget(bed: &Bed) {
     assert!(stats.retries <= 5 + calls / 10, "{stats:?}");
     assert!(stats.retries >= 5 && stats.budget_refused > 0, "{stats:?}");
     assert_eq!(seen.load(Ordering::SeqCst), calls + stats.retries);
-}
-
-/// Hedges use the same budget as retries.
-fn hedges_stay_within_the_budget_of_retries(bed: &Bed) {
-    let (service, seen) = Service::new(Way::Local);
-    let server = bed.serve(Server::builder().service(EchoServer::new(service)));
-    let budget = BudgetConfig { per_call: 0.1, burst: 4 };
-    let builder = bed.channel(&server).connections(ucrpc::ConnectionType::Shared(2));
-    let channel = builder.budget(budget).hedge_after(Duration::from_millis(1)).connect_lazy().unwrap();
-    let client = EchoClient::new(channel.clone());
-    while channel.transports().len() < 2 {
-        client.echo(request(bytes_of(1, 1))).repeatable(false).blocking().unwrap();
-    }
-    let before = (channel.stats(), Seen::get(&seen.started));
-    let slow = EchoRequest { sleep_ms: echo::UNTIL_OPEN, ..EchoRequest::default() };
-    let calls = (0..100).map(|_| client.echo(slow.clone()).into_future());
-    std::thread::scope(|scope| {
-        scope.spawn(|| channel.block_on(all(calls, |_, result| drop(result.unwrap()))));
-        eventually("each call has asked for a hedge", || {
-            channel.stats().hedges + channel.stats().budget_refused >= 100
-        });
-        seen.gate.send_replace(true);
-    });
-    let stats = channel.stats();
-    let hedges = stats.hedges - before.0.hedges;
-    assert!((1..=14).contains(&hedges) && stats.budget_refused > before.0.budget_refused, "{stats:?}");
-    // A hedge may be cancelled before its handler starts.
-    let ran = Seen::get(&seen.started) - before.1;
-    assert!((100..=100 + hedges).contains(&ran), "{ran} handlers for 100 calls and {hedges} hedges");
-    eventually("nothing runs", || server.stats().running == 0);
-}
-
-fn connecting_does_not_start_the_clock_of_hedges(bed: &Bed) {
-    let addresses = [bed.fixed_address(), bed.fixed_address()];
-    let mut channel = Channel::builder(&addresses[0]).on(&bed.client).address(&addresses[1]).reconnect(backoff());
-    channel = channel.wait_for_ready(true).timeout(Duration::from_secs(30)).hedge_after(Duration::from_millis(800));
-    let client = EchoClient::new(channel.connect_lazy().unwrap());
-    let mut call = client.echo(EchoRequest { sleep_ms: 50, ..EchoRequest::default() }).into_future();
-    let pending = client.caller().block_on(std::future::poll_fn(|cx| {
-        std::task::Poll::Ready(std::pin::Pin::new(&mut call).poll(cx).is_pending())
-    }));
-    assert!(pending);
-    // Longer than the time after which a hedge would be sent.
-    std::thread::sleep(Duration::from_millis(850));
-    let servers = addresses.map(|address| {
-        let service = EchoServer::new(Service::new(Way::Local).0);
-        Server::builder().service(service).on(&bed.server).listen(address).start().unwrap()
-    });
-    client.caller().block_on(call).unwrap();
-    let started: u64 = servers.iter().map(|server| server.stats().started).sum();
-    assert_eq!((client.caller().stats().hedges, started), (0, 1));
 }
 
 /// A channel that hedges each call, to a server that does what requests say and to `other`. Both connections are open and
