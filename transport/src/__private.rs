@@ -50,7 +50,7 @@ pub fn grow_with(listener: &Listener, more: impl Fn(usize) -> Option<Dispatcher>
     listener.grow_with(Box::new(move |count| more(count).map(|dispatcher| dispatcher.shared)));
 }
 
-/// How many dispatchers can certainly have a UCX worker within the limit of locked memory. `None` if that is no concern.
+/// How many dispatchers can have a UCX worker within the process's memory and descriptors. `None` if it cannot use RDMA.
 pub fn max_ucx_dispatchers() -> Option<usize> {
     crate::ucx::workers_that_fit()
 }
