@@ -2,8 +2,8 @@
 
 use super::step::{STEP, Step};
 use crate::need::{
-    AARCH64_TOOLS, ANY_UCX, CXX, DISK_TOOLS, GUEST_KERNEL, GUEST_TOOLS, HISTORY, IPROUTE, MIRI, NBD_CLIENT, OLD_RUST,
-    OLD_RUST_FOR_AARCH64, PIP, ROOT, UCX, VALGRIND, VERBS,
+    AARCH64_TOOLS, ANY_UCX, CXX, DISK_TOOLS, ETCD, GUEST_KERNEL, GUEST_TOOLS, HISTORY, IPROUTE, MIRI, NBD_CLIENT,
+    OLD_RUST, OLD_RUST_FOR_AARCH64, PIP, ROOT, UCX, VALGRIND, VERBS,
 };
 
 pub(super) const STEPS: &[Step] = &[
@@ -44,6 +44,14 @@ pub(super) const STEPS: &[Step] = &[
         about: "a concurrent server uses all CPUs of a virtual machine with eight",
         needs: &[UCX, VERBS, GUEST_TOOLS, GUEST_KERNEL, IPROUTE],
         lines: &["bash xtask/scripts/cores.sh"],
+        ..STEP
+    },
+    Step {
+        name: "failovers",
+        about: "in 200 seeded failovers through etcd, no two servers admit calls at the same time",
+        needs: &[ETCD],
+        lines: &["seq 4 | xargs -I{} env UCRPC_SEED={} UCRPC_LONG=1 \
+                  cargo test --workspace --test rpc -- --ignored cluster/tcp/real_election_never"],
         ..STEP
     },
     Step {
