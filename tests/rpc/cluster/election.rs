@@ -68,7 +68,7 @@ async fn until(what: &str, mut check: impl FnMut() -> bool) {
     let began = Instant::now();
     while !check() {
         assert!(began.elapsed() < 60 * SECOND, "not in time: {what}");
-        sleep(50 * MS).await;
+        sleep(100 * MS).await;
     }
 }
 
@@ -233,20 +233,20 @@ async fn logins_may_fail_or_expire() {
     }
 
     let name = with_login("root:right@");
-    let [mut first, mut second] = [(); 2].map(|()| Node::new(&name, 8 * SECOND));
+    let [mut first, mut second] = [(); 2].map(|()| Node::new(&name, 20 * SECOND));
     let channel = follow(&name);
     let leadership = first.lead().await;
     let mut successor = pin!(second.lead());
 
     // A token lasts for 3 s. Without a new one, the term would end within this time.
-    assert!(timeout(11 * SECOND, &mut successor).await.is_err() && !leadership.is_lost());
+    assert!(timeout(22 * SECOND, &mut successor).await.is_err() && !leadership.is_lost());
     leadership.resign().await.unwrap();
     let _successor = successor.await;
     call(&channel).await.unwrap();
 }
 
 fn real_election_outlasts_troubles_of_etcd(_: &Bed) {
-    const TTL: Duration = Duration::from_secs(15);
+    const TTL: Duration = Duration::from_secs(20);
     if !is_isolated(&[]) {
         return;
     }

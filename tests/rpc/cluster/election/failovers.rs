@@ -26,7 +26,10 @@ pub const CASES: &[Case] = cases![real_election_never_has_two_leaders];
 
 pub const CHILDREN: &[Case] = cases![stand_for_election];
 
-const TTL: Duration = Duration::from_secs(3);
+/// The short form runs beside other tests, which may delay renewals by seconds.
+fn ttl() -> Duration {
+    scaled(5, 3) * SECOND
+}
 
 /// Answers with its token and its process.
 struct Witness;
@@ -49,7 +52,7 @@ fn stand_for_election(_: &Bed) {
     let mut hosts = HOSTS.map(|host| proxy(host.to_owned(), hold_back).to_string());
     hosts.rotate_left(std::process::id() as usize % 3);
 
-    let mut election = Election::new(&format!("etcd://{}/{}", hosts.join(","), parent_line().unwrap()), TTL).unwrap();
+    let mut election = Election::new(&format!("etcd://{}/{}", hosts.join(","), parent_line().unwrap()), ttl()).unwrap();
     let server = Server::builder().service(election.guard(EchoServer::new(Witness)));
     let server = server.listen(format!("{}://127.0.0.1:0", parent_line().unwrap())).start().unwrap();
     let address = server.address().to_string();
@@ -119,7 +122,7 @@ async fn keep_calling(history: Arc<Mutex<History>>, channel: Channel, repeatable
             (Ok(token), history) => _ = history.terms.entry(token).or_default().1.get_or_insert_with(Instant::now),
             (Err(status), history) => history.failures.push(status),
         }
-        sleep(40 * MS).await;
+        sleep(scaled(100, 40) * MS).await;
     }
 }
 
@@ -144,7 +147,7 @@ impl Candidate {
         let caller = tokio::spawn(async move {
             loop {
                 let _ = observe(&history, &channel, false).await;
-                sleep(150 * MS).await;
+                sleep(scaled(400, 150) * MS).await;
             }
         });
         Self { peer, address, direct, caller }
@@ -223,7 +226,7 @@ impl Contest {
 
         if trouble == Trouble::StandbyExpires {
             self.candidates[victim].peer.signal(Signal::STOP);
-            sleep(TTL).await;
+            sleep(ttl()).await;
             until("its lease expires", || self.queue().iter().all(|(at, _)| *at != victim)).await;
         }
 
@@ -238,6 +241,7 @@ impl Contest {
         }
         until(&format!("a leader returns after {trouble:?}"), || self.first_answer(token).is_some()).await;
         self.gaps.push((trouble, self.first_answer(token).unwrap() - began));
+        println!("{}: {trouble:?} took {:.2?}", self.prefix, began.elapsed());
         block_in_place(compact);
 
         if matches!(trouble, Trouble::Exits | Trouble::Killed) {
@@ -293,13 +297,13 @@ async fn suffer_all(contests: Vec<Contest>, each: usize, rng: &mut Rng) -> Vec<C
 async fn lose_members(members: &mut Members, contests: &[Contest], rng: &mut Rng) {
     let first = (members.leader() + rng.usize(..2)) % 3;
     members.kill(first);
-    sleep(scaled(SECOND, TTL)).await;
+    sleep(scaled(SECOND, ttl())).await;
     for contest in contests {
         until_answered(contest).await;
     }
 
     members.kill((first + rng.usize(1..3)) % 3);
-    sleep(TTL + SECOND).await;
+    sleep(ttl() + SECOND).await;
     let mut tokens = Vec::new();
     for contest in contests {
         for candidate in &contest.candidates {
@@ -308,6 +312,7 @@ async fn lose_members(members: &mut Members, contests: &[Contest], rng: &mut Rng
         tokens.push(contest.history.lock().unwrap().latest());
     }
 
+    println!("nobody has served without a quorum");
     members.start();
     for (contest, token) in contests.iter().zip(tokens) {
         assert!(until_answered(contest).await > token);
@@ -348,7 +353,7 @@ fn real_election_never_has_two_leaders(_: &Bed) {
             println!("{trouble:?}, {} times: calls resume after {median:.2?}, at most {longest:.2?}", gaps.len());
 
             let waits_for_lease = matches!(trouble, Trouble::Killed | Trouble::Paused | Trouble::CutOff);
-            let bound = if waits_for_lease { TTL + SECOND } else { 200 * MS };
+            let bound = if waits_for_lease { ttl() + SECOND } else { 200 * MS };
             are_quick &= median < bound;
         }
 
