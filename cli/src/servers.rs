@@ -89,7 +89,8 @@ pub(crate) fn run(args: &Args) -> Done {
     }
     let channel = builder.connect_lazy().map_err(|error| Failure::usage(error.to_string()))?;
     let parts = channel.block_on(channel.all().parts()).map_err(|status| {
-        let is_late = status.code() == Code::ERPCTIMEDOUT;
+        // The timeout of an election says itself why there is no leader.
+        let is_late = status.code() == Code::ERPCTIMEDOUT && !status.message().contains("waiting for a leader");
         Failure::new(
             Exit::Unreachable,
             if is_late { "the name service did not answer in time" } else { status.message() },
