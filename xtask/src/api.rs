@@ -11,8 +11,27 @@ use crate::{run::NOT_CHECKED, workspace::root};
 /// Where the lists are.
 const LISTS: &str = "tests/api";
 
-/// Each library, its package, and its folder.
-const LIBRARIES: [(&str, &str, &str); 8] = [
+/// A workspace with libraries.
+struct Workspace {
+    folder: &'static str,
+    /// Where its lints have checked the dependencies.
+    build_dir: &'static str,
+    /// With an example, the dependencies have the features that they have for clippy, and need not be checked again.
+    example: &'static str,
+    /// Each library, its package, and its folder.
+    libraries: &'static [(&'static str, &'static str, &'static str)],
+}
+
+const MAIN: Workspace = Workspace { folder: ".", build_dir: "target/lint", example: "hello", libraries: LIBRARIES };
+
+const RAFT: Workspace = Workspace {
+    folder: "raft",
+    build_dir: "raft/target",
+    example: "node",
+    libraries: &[("ucrpc_openraft", "ucrpc-openraft", "raft/openraft")],
+};
+
+const LIBRARIES: &[(&str, &str, &str)] = &[
     ("ucrpc", "ucrpc", "."),
     ("ucrpc_build", "ucrpc-build", "codegen"),
     ("ucrpc_http", "ucrpc-http", "http"),
@@ -32,12 +51,16 @@ pub(crate) struct Args {
     /// Changes nothing, and fails if a list is out of date
     #[arg(long)]
     check: bool,
+    /// Lists ucrpc-openraft, which has a workspace of its own, instead of the other libraries
+    #[arg(long)]
+    raft: bool,
 }
 
 pub(crate) fn run(args: &Args) -> Result<ExitCode, String> {
-    let docs = describe()?;
+    let workspace = if args.raft { &RAFT } else { &MAIN };
+    let docs = describe(workspace)?;
     let mut outdated = Vec::new();
-    for (library, ..) in LIBRARIES {
+    for (library, ..) in workspace.libraries {
         let json = docs.join(format!("{library}.json"));
         if let Some(other) = other_format(&json)? {
             return Ok(not_checked(&other));
@@ -60,20 +83,20 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode, String> {
     } else if args.check {
         return Err(format!(
             "the public API is not as {} says. A line with - is a break for users, unless the program in tests/released \
-             that uses it still builds. If the change is intended, run `cargo xtask api` and commit the lists",
-            outdated.join(" and ")
+             that uses it still builds. If the change is intended, run `cargo xtask api{}` and commit the lists",
+            outdated.join(" and "),
+            if args.raft { " --raft" } else { "" }
         ));
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Lets rustdoc describe the libraries. Returns the folder with the descriptions.
-fn describe() -> Result<std::path::PathBuf, String> {
-    let target = root().join("target/api");
+fn describe(workspace: &Workspace) -> Result<std::path::PathBuf, String> {
+    let target = root().join(workspace.folder).join("target/api");
     let mut command = Command::new("cargo");
-    // With the packages and the example of the step `docs`, the dependencies need not be checked again.
-    command.args(["doc", "--quiet", "--no-deps", "--lib", "--workspace", "--example", "hello"]);
-    for (_, package, folder) in LIBRARIES {
+    command.args(["doc", "--quiet", "--no-deps", "--lib", "--workspace", "--example", workspace.example]);
+    for (_, package, folder) in workspace.libraries {
         let path = root().join(folder).join("Cargo.toml");
         let manifest = fs::read_to_string(&path).map_err(|e| format!("{}: {e}", path.display()))?;
         let features = features(&manifest).map(|feature| format!("{package}/{feature}"));
@@ -83,8 +106,8 @@ fn describe() -> Result<std::path::PathBuf, String> {
     }
     // Only rustdoc gets the unstable options. Otherwise cargo would build everything again.
     command.env("RUSTDOC", root().join("xtask/scripts/rustdoc-json.sh"));
-    command.env("CARGO_TARGET_DIR", &target).env("CARGO_BUILD_BUILD_DIR", root().join("target/lint"));
-    let status = command.current_dir(root()).stdin(Stdio::null()).status();
+    command.env("CARGO_TARGET_DIR", &target).env("CARGO_BUILD_BUILD_DIR", root().join(workspace.build_dir));
+    let status = command.current_dir(root().join(workspace.folder)).stdin(Stdio::null()).status();
     match status.map_err(|e| format!("cannot start cargo: {e}"))?.success() {
         true => Ok(target.join("doc")),
         false => Err("rustdoc failed".to_owned()),

@@ -201,12 +201,13 @@ pub(super) const STEPS: &[Step] = &[
     Step {
         name: "raft",
         about: "ucrpc-openraft and ucblk: lints, histories under faults, damaged files, the release, fio, QEMU and ext4",
-        needs: &[UCX, ROOT, CURL, DISK_TOOLS, HISTORY],
+        needs: &[UCX, ROOT, CURL, DISK_TOOLS, HISTORY, PROMETHEUS],
         builds: &[
             "cd raft && cargo fmt --check",
             "cd raft && cargo clippy --locked --workspace --all-targets -- -D warnings",
             // As in the step `docs`, the example saves a second check of the dependencies.
             "cd raft && RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --lib --example node",
+            "CARGO_TARGET_DIR=target/lint cargo run --quiet -p xtask --features api -- api --check --raft",
             "cd raft && cargo test --no-run",
             "sh xtask/scripts/raft-released.sh",
         ],
@@ -216,7 +217,7 @@ pub(super) const STEPS: &[Step] = &[
     Step {
         name: "python",
         about: "the Python package: lints, types, and pytest with Rust peers; the long form adds fuzzing, torch and models",
-        needs: &[UCX, VENV, CURL],
+        needs: &[UCX, VENV, CURL, HISTORY],
         builds: &[
             "cd python && cargo fmt --check -p ucrpc-python -p ucrpc-python-peer",
             "sh xtask/scripts/python.sh build",
