@@ -13,7 +13,7 @@ use bytes::Bytes;
 use measure::{Tally, Usage};
 use serde::{Deserialize, Serialize};
 use ucrpc::{
-    Address, Channel, Code, Dispatcher, LocalDispatcher, Status,
+    Address, Channel, Code, Dispatcher, LocalDispatcher, MemoryRegion, Status,
     transport::Tls,
     transport::{ConnectionConfig, ConnectionInfo, HostPort},
 };
@@ -117,6 +117,7 @@ pub(crate) struct Session {
     pub(super) pause_timeout: Option<Duration>,
     raw_port: u16,
     echoes: Vec<Echoes>,
+    largest_payload: Bytes,
     wires: BTreeMap<WireKind, Vec<Wire>>,
 }
 
@@ -139,6 +140,7 @@ impl Session {
             pause_timeout: None,
             raw_port: 0,
             echoes: Vec::new(),
+            largest_payload: Bytes::new(),
             wires: BTreeMap::new(),
         };
         session.raw_port = session.stats(None).await?.raw_port as u16;
@@ -224,8 +226,17 @@ impl Session {
         (transport, connection.fallback_reason().map(ToString::to_string))
     }
 
+    /// It lies in a region that outlasts the warm-up, because RDMA would copy heap memory for each transfer.
+    fn payload(&mut self, size: usize) -> Result<Bytes, Failure> {
+        if self.largest_payload.len() < size {
+            let region = MemoryRegion::from_owner(vec![FILL; size]);
+            self.largest_payload = region.try_take(0..size)?.freeze();
+        }
+        Ok(self.largest_payload.slice(..size))
+    }
+
     async fn run(&mut self, load: &Load, time: Duration, progress: Progress) -> Result<Tally, Failure> {
-        let payload = Bytes::from(vec![FILL; load.size]);
+        let payload = self.payload(load.size)?;
         let depth = load.depth;
         match load.mode {
             Mode::Send => {
