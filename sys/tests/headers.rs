@@ -1,6 +1,9 @@
 //! Compares the committed bindings with UCX's headers. Needs the feature `bindgen`, libclang, a C compiler and the
 //! headers of UCX 1.13.
 
+// With `required-features` instead, cargo would refuse `--test '*'`.
+#![cfg(feature = "bindgen")]
+
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
