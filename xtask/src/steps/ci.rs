@@ -187,8 +187,10 @@ pub(super) const STEPS: &[Step] = &[
     Step {
         name: "loom",
         about: "all interleavings of the queues, the rings of shared memory, the sleep protocol and the hand-over",
-        builds: &["CARGO_TARGET_DIR=target/loom CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1 RUSTFLAGS='--cfg loom' \
-             cargo test -p ucrpc-transport --lib --release -- queue::models:: shm::models::"],
+        // The models spend their time in loom. Optimising the other crates would take longer than it saves.
+        builds: &["CARGO_TARGET_DIR=target/loom RUSTFLAGS='--cfg loom' cargo test -p ucrpc-transport --lib \
+                   --config profile.dev.package.loom.opt-level=3 --config profile.dev.package.generator.opt-level=3 \
+                   --config profile.dev.debug-assertions=false -- queue::models:: shm::models::"],
         ..STEP
     },
     Step {
