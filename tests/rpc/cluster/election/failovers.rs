@@ -26,7 +26,7 @@ pub const CASES: &[Case] = cases![real_election_never_has_two_leaders];
 
 pub const CHILDREN: &[Case] = cases![stand_for_election];
 
-/// The short form runs beside other tests, which may delay renewals by seconds.
+/// The short form runs alongside other tests, which may delay renewals by seconds.
 fn ttl() -> Duration {
     scaled(5, 3) * SECOND
 }
@@ -357,7 +357,7 @@ fn real_election_never_has_two_leaders(_: &Bed) {
             are_quick &= median < bound;
         }
 
-        // The short form runs beside other tests, and has too few samples for a median.
+        // The short form runs alongside other tests, and has too few samples for a median.
         assert!(scaled(true, are_quick), "the failovers were correct, but slow");
     });
 }

@@ -120,7 +120,7 @@ enum State {
     Evicted(ReceiveQueue),
 }
 
-/// Whether a retired worker still receives over shared memory.
+/// The state of a retired worker's receive queue in shared memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReceiveQueue {
     Working,
