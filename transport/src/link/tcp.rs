@@ -28,7 +28,7 @@ use crate::{
     shared::{
         connection::Outgoing,
         poor,
-        send::{GATHER, Numbering, SendHalf},
+        send::{Numbering, SendHalf, batch_limit},
     },
     tcp::{Destination, ReadEnd, Reader, Sink, Stream},
 };
@@ -257,14 +257,15 @@ impl TcpLink {
 impl Outlet for SendHalf {
     /// While the socket accepts nothing, frames stay in the queue, so that senders get `Full`.
     fn has_room(&mut self) -> Result<bool> {
-        Ok(self.writer.pending() < GATHER || self.flush()?)
+        Ok(self.writer.pending() < batch_limit(self.last_queued_len) || self.flush()?)
     }
 
     fn numbering(&mut self) -> &mut Numbering {
         &mut self.numbering
     }
 
-    fn put(&mut self, core: &mut ConnCore, _: &mut Io, out: Outgoing, _: u64) -> Result<()> {
+    fn put(&mut self, core: &mut ConnCore, _: &mut Io, out: Outgoing, len: u64) -> Result<()> {
+        self.last_queued_len = len;
         self.push(out, core.credit_due());
         Ok(())
     }
@@ -284,11 +285,11 @@ impl Backend for TcpLink {
     fn send_now(&mut self, core: &mut ConnCore, io: &mut Io, out: &mut Option<Outgoing>, more: bool) -> Result<()> {
         let mut half = self.half.lock();
         let (pending, len) = (half.writer.pending(), out.as_ref().map_or(0, |out| out.frame.len()));
-        let fits = pending == 0 || pending.max(len) < GATHER;
+        let fits = pending == 0 || pending.max(len) < batch_limit(len);
         let Some(out) = out.take_if(|_| fits && half.numbering.admit(&core.shared, len)) else { return Ok(()) };
         half.push(out, core.credit_due());
-        // A large frame is worth a system call of its own. It is still in the processor's caches now.
-        if pending == 0 { begin(&mut half, core.key, io, more && len < GATHER) } else { Ok(()) }
+        // A frame that fills a batch leaves at once. It is still in the processor's caches now.
+        if pending == 0 { begin(&mut half, core.key, io, more && len < batch_limit(len)) } else { Ok(()) }
     }
 
     fn send_small(&mut self, core: &mut ConnCore, io: &mut Io, head: &[u8], more: bool) -> Result<bool> {

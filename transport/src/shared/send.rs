@@ -119,12 +119,23 @@ impl Numbering {
 const MAX_UNREAD_CONTROL: u64 = 1 << 20;
 
 /// The writer collects this many bytes of small frames, until a system call is worth it.
-pub(crate) const GATHER: u64 = 64 << 10;
+const GATHER: u64 = 64 << 10;
+
+/// The same for large frames, which it does not copy. More would leave the processor's caches before the kernel reads them.
+const GATHER_LARGE: u64 = 512 << 10;
+
+/// How many bytes may share a write with a frame of `len` bytes.
+#[inline]
+pub(crate) fn batch_limit(len: u64) -> u64 {
+    if len < LARGE as u64 { GATHER } else { GATHER_LARGE }
+}
 
 /// The sending half of a stream connection. It has a lock, because the application's threads may use it directly.
 pub(crate) struct SendHalf {
     pub(crate) numbering: Numbering,
     pub(crate) writer: Writer,
+    /// The length of the last frame from the send queue.
+    pub(crate) last_queued_len: u64,
     stream: Arc<Stream>,
     native: bool,
     /// Completions of frames that the kernel has not taken yet, and where those end in the stream.
@@ -140,7 +151,17 @@ pub(crate) struct SendHalf {
 impl SendHalf {
     pub(crate) fn new(numbering: Numbering, stream: Arc<Stream>, native: bool) -> Self {
         let (writer, waiting) = Default::default();
-        Self { numbering, writer, stream, native, waiting, controls: (0, 0), closed: false, was_reset: false }
+        Self {
+            numbering,
+            writer,
+            last_queued_len: 0,
+            stream,
+            native,
+            waiting,
+            controls: (0, 0),
+            closed: false,
+            was_reset: false,
+        }
     }
 
     /// Puts a data frame into the writer.
