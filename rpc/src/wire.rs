@@ -62,7 +62,6 @@ pub(crate) use meta::Meta;
 pub use meta::{RequestMeta, ResponseMeta, RpcMeta, Signal};
 pub(crate) use plain::{EncodedNames, PlainRequest, PlainResponse, PlainStreamFrame};
 pub use segments::Segments;
-pub(crate) use strm::SHORT_DATA;
 pub use strm::StreamSettings;
 #[doc(hidden)]
 pub use strm::{StreamFrameKind, StreamFrameMeta};

@@ -11,8 +11,12 @@ use tokio::sync::mpsc;
 
 use super::time_slice::TimeSlice;
 use crate::streams::{Produced, StreamCore};
-use crate::wire::{MessageBuf, SHORT_DATA};
+use crate::wire::MessageBuf;
 use crate::{Code, Status};
+
+/// The longest message that a sender writes itself, bytes. It is encoded under the stream's lock, and a longer one takes so long that
+/// waking a task does not matter.
+const MAX_IN_TURN: usize = 256 << 10;
 
 /// What a sender shares with the reader of its queue.
 pub(super) struct SenderState<T> {
@@ -23,13 +27,13 @@ pub(super) struct SenderState<T> {
 struct Destination<T> {
     /// A sender that outlives its call must not keep the connection open. The stream's lock survives panics.
     stream: AssertUnwindSafe<Weak<StreamCore>>,
-    encode_short: fn(&T) -> Option<MessageBuf>,
+    encode: fn(&T) -> Option<MessageBuf>,
 }
 
 impl<T: Message> SenderState<T> {
     pub(super) fn connect(&self, stream: &Arc<StreamCore>) {
-        let encode_short = |message: &T| (message.encoded_len() <= SHORT_DATA).then(|| MessageBuf::encode(message, 0));
-        _ = self.destination.set(Destination { stream: AssertUnwindSafe(Arc::downgrade(stream)), encode_short });
+        let encode = |message: &T| (message.encoded_len() <= MAX_IN_TURN).then(|| MessageBuf::encode(message, 0));
+        _ = self.destination.set(Destination { stream: AssertUnwindSafe(Arc::downgrade(stream)), encode });
     }
 }
 
@@ -72,7 +76,7 @@ impl<T> StreamSender<T> {
     fn send_in_turn(&mut self, message: &T) -> bool {
         let is_idle = self.messages.capacity() == self.messages.max_capacity() && !self.messages.is_closed();
         let Some(to) = self.state.destination.get().filter(|_| is_idle) else { return false };
-        to.stream.upgrade().is_some_and(|stream| stream.send_in_turn(&mut self.produced, || (to.encode_short)(message)))
+        to.stream.upgrade().is_some_and(|stream| stream.send_in_turn(&mut self.produced, || (to.encode)(message)))
     }
 
     /// Waits until nobody reads the stream any more.

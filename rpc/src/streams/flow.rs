@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 
 use ucrpc_transport::{__private::expect_answer_later, small};
 
@@ -73,7 +73,7 @@ impl StreamCore {
         true
     }
 
-    /// Sends a short message on its producer's thread, if the two sides take turns. Returns false if the message has to be queued, which
+    /// Sends a message on its producer's thread, if the two sides take turns. Returns false if the message has to be queued, which
     /// lets it share a write with others.
     pub(crate) fn send_in_turn(
         self: &Arc<Self>,
@@ -86,14 +86,27 @@ impl StreamCore {
         if !is_next || !has_read || state.received.len() > 0 {
             return false;
         }
+        if state.send() != SendState::Open || !state.wire.has_room() || !state.grants.may_write() {
+            return false;
+        }
         let Some(mut message) = encode() else { return false };
-        let Some(frame) = state.frame_short(&mut message) else { return false };
+
         if !state.serves {
             state.has_asked = true;
             expect_answer_later(&self.table.sender);
         }
+        let Some(frame) = state.frame_short(&mut message) else { return self.send_long(state, message.segments()) };
         self.send_small(state, frame, self.others_follow());
         true
+    }
+
+    /// Returns false if the stream has not taken the message. The stream's task then finds the same reason, and reports it.
+    #[inline(never)]
+    fn send_long(self: &Arc<Self>, state: &mut StreamState, message: Segments) -> bool {
+        // The outbox is empty, so this registers no waker.
+        let written = state.poll_write(&mut Some(message), true, self, &mut Context::from_waker(Waker::noop()));
+        self.flush_or_drain(state);
+        matches!(written, Poll::Ready(Ok(())))
     }
 
     #[inline]
