@@ -14,6 +14,7 @@ use crate::{
 pub const CASES: &[Case] = &[
     Case::all("every_list_of_pieces_fills_every_list_of_buffers", any_to_any).and_auto(),
     Case::on("lists_that_wait_for_a_decision_hold_up_no_other_frame", On::Ucx, undecided),
+    Case::on("a_few_bytes_before_a_large_piece_need_no_rendezvous", On::Ucx, leads),
     Case::all("a_list_returns_when_its_connection_ends", ended),
 ];
 
@@ -93,6 +94,24 @@ fn undecided(bed: &Bed) {
     }
     block_on(client.close()).unwrap();
     assert!(server.stats().rendezvous_received >= 2 * WAITING as u64, "the lists have not come in parts");
+}
+
+fn leads(bed: &Bed) {
+    const LARGE: usize = 300_000;
+    let (client, mut server) = bed.pair_with(&ConnectionConfig::default(), &later());
+
+    for (lead, rendezvous) in [(1, 1), (255, 1), (256, 2)] {
+        let before = server.stats().rendezvous_received;
+        let content = random_bytes(lead as u64, lead + LARGE);
+        client.try_send(Frame::new(&b"field"[..], pieces(content.clone(), &[lead, LARGE]))).unwrap();
+
+        let (list, returned) = RecvList::lend(buffers(&[100, lead + LARGE - 100]));
+        block_on(pending(server.blocking_recv().unwrap()).fetch_list(list)).unwrap();
+        let arrived = block_on(returned).iter().map(RecvBuf::as_slice).collect::<Vec<_>>().concat();
+        assert!(arrived == content, "a lead of {lead} bytes has changed the body");
+        assert_eq!(server.stats().rendezvous_received - before, rendezvous, "{lead} bytes");
+    }
+    block_on(client.close()).unwrap();
 }
 
 fn ended(bed: &Bed) {

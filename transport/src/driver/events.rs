@@ -20,7 +20,7 @@ use crate::{
     proto::{
         batch,
         header::{self, FrameHeader, Kind},
-        part::Part,
+        part::Announcement,
     },
     shared::panics::guard,
     ucx::{EndpointId, Event, WorkerId},
@@ -105,10 +105,8 @@ impl Core {
             });
         } else if let Some(first) = batch::decode_header(bytes) {
             self.on_ucx_message(worker, &first, true, |link, core, io| link.on_batch(core, io, &first, data));
-        } else if let Some((part, header, inline)) = Part::decode(bytes) {
-            self.on_ucx_message(worker, &header, false, |link, core, io| {
-                link.on_part(core, io, (part, &header, inline), data)
-            });
+        } else if let Some(part) = Announcement::decode(bytes) {
+            self.on_ucx_message(worker, &part.frame, false, |link, core, io| link.on_part(core, io, &part, data));
         } else if !bytes.is_empty() {
             // An empty one comes from the peer's UCX, which announces an endpoint that the peer has given up.
             self.stale("an undecodable header");

@@ -82,7 +82,7 @@ pub(crate) struct Path {
     /// Whether messages arrive through the worker's shared-memory receive queue.
     over_memory: bool,
     batch: Batch,
-    peer_reads_parts: bool,
+    peer_features: u64,
 }
 
 impl Path {
@@ -91,7 +91,7 @@ impl Path {
         let over_memory = ucx::over_memory(lanes);
         let max_fetches = if over_memory || has(&["cma", "knem"]) { 4 } else { u32::MAX };
         let batch = Batch::new(peer_features & proto::batch::FEATURE != 0);
-        Self { rendezvous_from, max_fetches, over_memory, batch, peer_reads_parts: peer_features & part::FEATURE != 0 }
+        Self { rendezvous_from, max_fetches, over_memory, batch, peer_features }
     }
 }
 
@@ -137,7 +137,7 @@ impl UcxLink {
         source: Key,
         inbox: BytesMut,
         numbering: Numbering,
-        Path { rendezvous_from, max_fetches, over_memory, batch, peer_reads_parts }: Path,
+        Path { rendezvous_from, max_fetches, over_memory, batch, peer_features }: Path,
     ) -> Self {
         Self {
             ep,
@@ -149,8 +149,8 @@ impl UcxLink {
             unread: true,
             numbering,
             batch,
-            peer_reads_parts,
-            lists: Lists::new(ep, rendezvous_from),
+            peer_reads_parts: peer_features & part::FEATURE != 0,
+            lists: Lists::new(ep, rendezvous_from, peer_features),
             parts: Parts::new(ep),
             inflight: 0,
             fetches: 0,

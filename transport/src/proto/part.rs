@@ -9,12 +9,27 @@
 //! ```
 //!
 //! The header of the DATA frame follows. Only that of the first part has flags.
+//!
+//! The first bytes of a body may travel before the prefix of its first part, as a *lead*: the byte 13, a `u8` for their number, and those
+//! bytes. That saves a rendezvous for the tag and the length of a large protobuf field.
 
 use super::header::{self, FrameHeader, HeadPlace, Kind, MAX_HEADER};
 use crate::{Error, ErrorKind, Result};
 
 /// The feature of a side that reads parts.
 pub(crate) const FEATURE: u64 = 16;
+
+/// The feature of a side that reads leads.
+pub(crate) const LEAD_FEATURE: u64 = 256;
+
+/// The first byte of a header that has a lead.
+const LEAD_KIND: u8 = 13;
+
+/// Bytes before those of a lead.
+pub(crate) const LEAD_PREFIX: usize = 2;
+
+/// The longest lead, bytes.
+pub(crate) const MAX_LEAD: usize = u8::MAX as usize;
 
 /// The first byte of the header. It is no [`Kind`], because a part is not a frame.
 const KIND: u8 = 12;
@@ -55,6 +70,36 @@ impl Part {
         };
         // Lengths are added to each other before they meet a limit.
         (is_valid && part.offset < part.total && part.total <= header::MAX_PAYLOAD).then_some((part, frame, head))
+    }
+}
+
+/// Puts a lead of 1 to [`MAX_LEAD`] bytes before the header of a first part.
+pub(crate) fn with_lead(lead: &[u8], header: &[u8]) -> Vec<u8> {
+    [&[LEAD_KIND, lead.len() as u8], lead, header].concat()
+}
+
+/// The header of a part's message.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Announcement<'a> {
+    /// The part's first bytes. The rendezvous has the others.
+    pub(crate) lead: &'a [u8],
+    pub(crate) part: Part,
+    pub(crate) frame: FrameHeader,
+    /// The frame's head, if that is inline.
+    pub(crate) head: &'a [u8],
+}
+
+impl<'a> Announcement<'a> {
+    /// Returns `None` unless the bytes are a valid header of a part.
+    pub(crate) fn decode(bytes: &'a [u8]) -> Option<Self> {
+        let (lead, rest) = match bytes {
+            [LEAD_KIND, len @ 1..=u8::MAX, rest @ ..] => rest.split_at_checked(usize::from(*len))?,
+            _ => (&[][..], bytes),
+        };
+        let (part, frame, head) = Part::decode(rest)?;
+
+        let is_valid = lead.is_empty() || (part.offset == 0 && (lead.len() as u64) < part.total);
+        is_valid.then_some(Self { lead, part, frame, head })
     }
 }
 
@@ -126,6 +171,22 @@ mod tests {
     }
 
     #[test]
+    fn only_a_first_part_has_a_lead_which_is_shorter_than_its_body() {
+        let part = Part { offset: 0, total: 4 };
+        let first = part.encode(&FIRST, b"h");
+        let bytes = with_lead(b"tag", &first);
+        assert_eq!(bytes[..6], [13, 3, b't', b'a', b'g', 12]);
+        assert_eq!(Announcement::decode(&bytes), Some(Announcement { lead: b"tag", part, frame: FIRST, head: b"h" }));
+
+        let later = Part { offset: 1, total: 9 }.encode(&LATER, b"");
+        for bad in
+            [with_lead(b"", &first), with_lead(b"long", &first), with_lead(b"t", &later), with_lead(b"t", &bytes)]
+        {
+            assert_eq!(Announcement::decode(&bad), None);
+        }
+    }
+
+    #[test]
     fn parts_follow_each_other_and_are_not_all_short() {
         let admitted = |parts: &[(usize, usize)]| {
             let (total, mut sequence) = (2 * LONG as u64, Sequence::new(2 * LONG as u64));
@@ -144,6 +205,16 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(12), ..ProptestConfig::default() })]
+
+        #[test]
+        fn a_changed_lead_is_refused_or_encodes_to_itself(changes in vec((1..43_usize, any::<u8>()), 0..3), cut in 0..86_usize) {
+            let mut bytes = with_lead(b"tag", &Part { offset: 0, total: 9 }.encode(&FIRST, b"h"));
+            changes.into_iter().for_each(|(at, byte)| bytes[at] = byte);
+            bytes.truncate(cut);
+            if let Some(Announcement { lead, part, frame, head }) = Announcement::decode(&bytes) {
+                prop_assert_eq!(&with_lead(lead, &part.encode(&frame, head)), &bytes);
+            }
+        }
 
         #[test]
         fn a_changed_header_is_refused_or_encodes_to_itself(changes in vec((0..38_usize, any::<u8>()), 0..3), len in 36..40_usize) {

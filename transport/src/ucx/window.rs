@@ -59,7 +59,7 @@ impl Windows {
 
 impl Window {
     /// Copies the window's bytes into it, unless the application has taken the memory back.
-    pub(super) fn fill(&mut self, bytes: &[u8]) {
+    pub(crate) fn fill(&mut self, bytes: &[u8]) {
         self.owner.while_lent(|| {
             // SAFETY: the owner still has the buffers, and nobody reaches them through it while it is shared. Each byte is in one span
             // of one window, and this one is borrowed by `&mut`.

@@ -17,7 +17,7 @@ use crate::{
     proto::{
         batch::Records,
         header::{FrameHeader, HeadPlace, Kind},
-        part::Part,
+        part::Announcement,
     },
 };
 
@@ -118,17 +118,18 @@ impl UcxLink {
         &mut self,
         core: &mut ConnCore,
         io: &mut Io,
-        (part, header, inline): (Part, &FrameHeader, &[u8]),
+        &Announcement { lead, part, ref frame, head }: &Announcement<'_>,
         data: Held,
     ) -> Result<()> {
         let Held::Remote(Remote { first, .. }) = data else {
             return Err(Error::new(ErrorKind::Protocol, "a part of a body without a rendezvous"));
         };
         if part.offset == 0 {
-            return self.on_message(core, io, (header, inline), Held::Remote(Remote { first, len: part.total }));
+            let body = Remote { lead: lead.into(), first, len: part.total };
+            return self.on_message(core, io, (frame, head), Held::Remote(body));
         }
         core.shared.counters.rendezvous_received.add(1);
-        self.parts.on_later_part(io, header.seq, part, first)
+        self.parts.on_later_part(io, frame.seq, part, first)
     }
 
     #[inline]
@@ -222,7 +223,7 @@ impl UcxLink {
     /// Starts to fetch data of frame `seq`. When all of it is in `target`, [`on_fetched`](Self::on_fetched) gets `op`.
     pub(super) fn start_fetch(&mut self, io: &mut Io, seq: u32, data: Remote, target: Target, op: UcxOp) -> Result<()> {
         self.fetches += 1;
-        if data.first.len() as u64 != data.len || (target.is_list() && data.len > 0) {
+        if !data.is_whole() || (target.is_list() && data.len > 0) {
             return self.parts.begin(io, seq, data, target, op);
         }
         start_fetch(io, self.ep, data.first, target.into_buffer().unwrap_or_else(|| Vec::new().into()), op)

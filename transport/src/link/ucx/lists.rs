@@ -47,6 +47,17 @@ impl Sending {
         Self { header, next, pieces: pieces.into(), in_flight: 0, was_copied: false, done }
     }
 
+    /// Takes the body's first piece, if it has at most `room` bytes and would otherwise be a part of its own.
+    fn take_lead(&mut self, large: usize, room: usize) -> Option<Bytes> {
+        let is_alone = self.next.offset == 0 && self.pieces.get(1)?.len() >= large;
+        if !is_alone || self.pieces[0].len() > room {
+            return None;
+        }
+        let lead = self.pieces.pop_front()?;
+        self.next.offset = lead.len() as u64;
+        Some(lead)
+    }
+
     /// Takes the pieces of the next part, and says whether they need a copy. A piece of `large` bytes shares no part with others,
     /// so that a receiver with the same list gets it in place.
     fn cut(&mut self, large: usize, is_in_place: impl FnOnce(&[u8]) -> bool) -> (Vec<Bytes>, bool) {
@@ -77,12 +88,16 @@ pub(crate) struct Lists {
     ep: EndpointId,
     /// From this length on, a piece travels alone.
     large: usize,
+    /// The longest lead that the peer reads.
+    max_lead: usize,
     sending: Vec<Sending>,
 }
 
 impl Lists {
-    pub(super) fn new(ep: EndpointId, rendezvous_from: u64) -> Self {
-        Self { ep, large: rendezvous_from.clamp(part::LONG as u64, JOINED as u64) as usize, sending: Vec::new() }
+    pub(super) fn new(ep: EndpointId, rendezvous_from: u64, peer_features: u64) -> Self {
+        let large = rendezvous_from.clamp(part::LONG as u64, JOINED as u64) as usize;
+        let max_lead = if peer_features & part::LEAD_FEATURE == 0 { 0 } else { part::MAX_LEAD };
+        Self { ep, large, max_lead, sending: Vec::new() }
     }
 
     /// Gives up all bodies, and tells those who wait for them.
@@ -120,11 +135,16 @@ impl Lists {
 
     fn send_part(&self, core: &ConnCore, io: &mut Io, sending: &mut Sending, head: &[u8]) -> Result<()> {
         let worker = io.worker_of(self.ep).ok_or_else(gone)?;
+        let mut header = sending.next.encode(&sending.header, head);
+        let room = worker.max_header().saturating_sub(part::LEAD_PREFIX + header.len());
+        if let Some(lead) = sending.take_lead(self.large, room.min(self.max_lead)) {
+            header = part::with_lead(&lead, &header);
+        }
+
         let (mut pieces, is_copied) = sending.cut(self.large, |piece| worker.sends_in_place(piece));
         if is_copied && !std::mem::replace(&mut sending.was_copied, true) {
             memory::counters().list_copies.add_shared(1);
         }
-        let header = sending.next.encode(&sending.header, head);
         sending.header = part::later(&sending.header);
         sending.next.offset += pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
         let payload = if is_copied { join(io, &pieces) } else { Payload::Bytes(pieces.pop().unwrap_or_default()) };
@@ -180,6 +200,10 @@ mod tests {
             let pieces = lengths.iter().map(|len| rest.split_to(*len)).collect();
             let mut sending = Sending::new(FrameHeader::new(Kind::Data, 0, 0, 0), pieces, None);
             let (mut sequence, mut at) = (Sequence::new(total), 0);
+            if let Some(lead) = sending.take_lead(large, 1) {
+                prop_assert_eq!(sequence.admit(Part { offset: 0, total }, lead.len()), Ok(()));
+                at = lead.len();
+            }
             while !sending.pieces.is_empty() {
                 in_place = in_place.rotate_left(1);
                 let ((pieces, is_copied), offset) = (sending.cut(large, |_| in_place & 1 == 1), at);

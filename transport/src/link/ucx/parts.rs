@@ -16,14 +16,23 @@ use crate::{
 
 /// Data that is still at the peer.
 pub(crate) struct Remote {
+    /// The bytes before `first`, which came with its announcement.
+    pub(crate) lead: Box<[u8]>,
     /// All of the data, or its first part. The peer announces the others when this one has been fetched or refused.
     pub(crate) first: Rendezvous,
     pub(crate) len: u64,
 }
 
+impl Remote {
+    /// Returns true if one rendezvous has all of the data.
+    pub(super) fn is_whole(&self) -> bool {
+        self.lead.is_empty() && self.first.len() as u64 == self.len
+    }
+}
+
 impl From<Rendezvous> for Remote {
     fn from(whole: Rendezvous) -> Self {
-        Self { len: whole.len() as u64, first: whole }
+        Self { lead: Box::default(), len: whole.len() as u64, first: whole }
     }
 }
 
@@ -73,7 +82,12 @@ impl Parts {
         };
         let (sequence, windows) = (Sequence::new(data.len), Windows::new(target));
         let fetching = entry.insert(Fetching { sequence, windows, was_copied: false, op });
-        fetching.fetch(io, self.ep, seq, Part { offset: 0, total: data.len }, data.first)
+
+        if !data.lead.is_empty() {
+            fetching.sequence.admit(Part { offset: 0, total: data.len }, data.lead.len())?;
+            fetching.windows.next(data.lead.len()).fill(&data.lead);
+        }
+        fetching.fetch(io, self.ep, seq, Part { offset: data.lead.len() as u64, total: data.len }, data.first)
     }
 
     /// Handles the announcement of a part that is not the first.
