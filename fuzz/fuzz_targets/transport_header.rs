@@ -27,6 +27,9 @@ fuzz_target!(|bytes: &[u8]| {
         Ok(())
     });
     assert!(bytes.starts_with(&records) && unpacked.is_ok() == (records.len() == bytes.len()));
+    if let Some(again) = ucrpc_transport::__private::recode_lead(bytes) {
+        assert_eq!(again, bytes);
+    }
     if let Some((part, frame, head)) = Part::decode(bytes) {
         assert_eq!(part.encode(&frame, head), bytes);
     }

@@ -1,5 +1,7 @@
 //! Callers that run their dispatcher's loop while they wait.
 
+mod executors;
+
 use std::{
     cell::RefCell,
     collections::HashSet,
@@ -21,6 +23,10 @@ use ucrpc::{
     transport::ListenConfig,
 };
 
+use self::executors::{
+    a_leader_that_blocks_its_worker_loses_no_wake_up, a_lone_caller_lets_tasks_and_timers_run,
+    a_quiet_stream_gets_messages_during_and_after_a_burst, calls_end_on_every_kind_of_executor,
+};
 use crate::case::{
     Case, EchoRequest, EchoResponse, Over, SHM, TCP, TRANSPORTS, UCX, VERBS, cases,
     echo_client::EchoClient,
@@ -35,6 +41,10 @@ pub const CASES: &[Case] = cases! {
     messages_in_turn_and_in_bursts_keep_their_order: TRANSPORTS,
     a_thread_calls_the_server_of_each_channel_and_keeps_no_connection: &[TCP, SHM],
     callers_of_all_kinds_get_their_own_answers: &[TCP, SHM, UCX, VERBS],
+    a_leader_that_blocks_its_worker_loses_no_wake_up: &[TCP, SHM],
+    a_lone_caller_lets_tasks_and_timers_run: &[TCP, SHM],
+    a_quiet_stream_gets_messages_during_and_after_a_burst: TRANSPORTS,
+    calls_end_on_every_kind_of_executor: &[TCP, SHM],
     a_local_task_stays_on_the_dispatchers_thread: &[TCP],
     a_dispatcher_stops_while_callers_have_its_loop: TRANSPORTS,
     calls_on_stopped_dispatchers_say_so: &[TCP, SHM],
@@ -167,7 +177,8 @@ async fn a_message_in_turn_leaves_without_another_task(over: &'static Over) {
         let mut echoes = runtime.block_on(async { client.chat(requests).timeout(LONG).await }).unwrap();
         runtime.block_on(sender.send(request(2))).unwrap();
         runtime.block_on(echoes.next()).unwrap().unwrap();
-        for number in 3..50 {
+        // Request 54 has 4,000 bytes.
+        for number in 3..60 {
             sender.send(request(number)).now_or_never().expect("the queue is empty").unwrap();
             assert_eq!(echoes.blocking_next().unwrap().unwrap().payload, request(number).payload);
         }

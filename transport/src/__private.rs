@@ -9,6 +9,7 @@ use std::{
 
 use rustix::event::{EventfdFlags, eventfd};
 
+pub use crate::driver::wakes::WakeBatch;
 pub use crate::growing::Growing;
 pub use crate::memory::Lent;
 pub use crate::memory::per_process::PerProcess;
@@ -85,6 +86,25 @@ pub fn poll_loop_for_stream(
         sender.expect_answer();
     }
     sender.poll_loop(waiting, cx, is_pending);
+}
+
+/// For the fuzzer: decodes the header of a part that has a lead, and encodes it again.
+pub fn recode_lead(bytes: &[u8]) -> Option<Vec<u8>> {
+    use crate::proto::part::{Announcement, with_lead};
+
+    let Announcement { lead, part, frame, head } = Announcement::decode(bytes)?;
+    (!lead.is_empty()).then(|| with_lead(lead, &part.encode(&frame, head)))
+}
+
+/// Lets a connection's reader wake several callers together. Returns `None` if it should wake each at once.
+pub fn wake_batch(sender: &Sender) -> Option<WakeBatch<'_>> {
+    crate::driver::borrow::wake_batch(sender.lender()?, &sender.shared().dispatcher)
+}
+
+/// Returns true if the caller should not take its answer after this [`Sender::poll_loop`]. It will be woken.
+#[inline]
+pub fn is_deferred(waiting: &Waiting) -> bool {
+    waiting.is_deferred
 }
 
 /// Does [`Sender::expect_answer`] for the writer of a stream, which may never wait for an answer.

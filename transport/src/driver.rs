@@ -7,6 +7,7 @@
 mod accept;
 mod backoff;
 pub(crate) mod borrow;
+mod burst;
 mod close;
 mod conn;
 mod core;
@@ -31,4 +32,6 @@ mod spin;
 pub(crate) mod tasks;
 pub(crate) mod tokio;
 mod waits;
+pub(crate) mod wakes;
 mod workers;
+mod yielding;

@@ -2,8 +2,10 @@
 //! for it with the callers that it has just woken.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::task::Waker;
 
 use bytes::Bytes;
+use ucrpc_transport::__private::wake_batch;
 
 use super::connection::Conn;
 use super::mailbox::{Answer, MailSender};
@@ -44,7 +46,19 @@ impl Answers {
             }
         }
         drop(calls);
-        Undelivered(self.0.drain(..)).send();
+
+        if self.0.len() > 1 && self.send_together(conn) {
+            return;
+        }
+        Undelivered(self.0.drain(..)).send(Waker::wake);
+    }
+
+    /// Returns false if each caller should be woken at once.
+    #[inline(never)]
+    fn send_together(&mut self, conn: &Conn) -> bool {
+        let Some(mut batch) = wake_batch(&conn.sender) else { return false };
+        Undelivered(self.0.drain(..)).send(|waker| batch.push(waker));
+        true
     }
 }
 
@@ -53,10 +67,10 @@ struct Undelivered<'a>(std::vec::Drain<'a, Response>);
 
 impl Undelivered<'_> {
     #[inline(always)]
-    fn send(&mut self) {
+    fn send(&mut self, mut wake: impl FnMut(Waker)) {
         for Response { frame_len, message, mailbox, .. } in &mut self.0 {
             if let Some(mailbox) = mailbox {
-                mailbox.send((Answer::Plain(message), frame_len));
+                mailbox.send_with((Answer::Plain(message), frame_len), &mut wake);
             }
         }
     }
@@ -67,7 +81,7 @@ impl Drop for Undelivered<'_> {
     fn drop(&mut self) {
         while self.0.len() > 0 {
             // The first panic ends the connection. Another one must not end the process.
-            _ = catch_unwind(AssertUnwindSafe(|| self.send()));
+            _ = catch_unwind(AssertUnwindSafe(|| self.send(Waker::wake)));
         }
     }
 }

@@ -39,6 +39,8 @@ pub enum ConnectionType {
 ///   core, the dispatcher's thread reads the next answers and wakes their tasks.
 /// - If a task blocks its thread, the dispatcher's thread takes the loop back within 2 ms. The other calls of that dispatcher can
 ///   be delayed by that long. If this happens often, the dispatcher's thread keeps the loop for a while.
+/// - Once a task has made calls back to back for 2 ms, it alone reads for the streams and the slow calls of that dispatcher. What
+///   arrives for those right after its last call can wait for up to 2 ms.
 /// - Callers do not run the loop if the channel uses dispatchers of your own (`ChannelBuilder::on`), or if the policy is
 ///   `WaitPolicy::Event` or `Busy`.
 #[derive(Clone)]

@@ -14,9 +14,15 @@ use std::{
 
 use crate::{
     WaitPolicy,
-    driver::lend::{Expected, Lent, TIME_SLICE},
+    driver::{
+        lend::{Expected, Lent, TIME_SLICE},
+        wakes::{MIN_CALLERS, WakeBatch},
+    },
     queue::handover::{Handover, Outcome, Waiter},
-    shared::{connection, dispatcher, tasks::is_current},
+    shared::{
+        connection, dispatcher,
+        tasks::{borrowed, is_current},
+    },
 };
 
 thread_local! {
@@ -56,10 +62,22 @@ pub(crate) fn ask_for(handover: &LoopHandover, dispatcher: &dispatcher::Shared) 
     }
 }
 
+/// Begins a batch of wake-ups, if this thread has borrowed the loop for many callers.
+pub(crate) fn wake_batch<'a>(handover: &'a LoopHandover, dispatcher: &dispatcher::Shared) -> Option<WakeBatch<'a>> {
+    if !is_current(borrowed(dispatcher.id)) || handover.active_waiters() < MIN_CALLERS {
+        return None;
+    }
+    handover.signals().wakes.begin()
+}
+
 /// One caller's wait for an answer: see [`Sender::poll_loop`](crate::Sender::poll_loop). Drop it when the wait is over.
 #[doc(hidden)]
 #[derive(Default)]
-pub struct Waiting(Option<Waiter<Box<Lent>>>);
+pub struct Waiting {
+    waiter: Option<Waiter<Box<Lent>>>,
+    /// The last poll has found the answer, and the caller will be woken with the others of its batch.
+    pub(crate) is_deferred: bool,
+}
 
 impl Waiting {
     #[inline]
@@ -70,10 +88,11 @@ impl Waiting {
         cx: &Context<'_>,
         is_pending: &dyn Fn() -> bool,
     ) {
-        match &self.0 {
-            Some(waiter) if waiter.is_leader() => lead(waiter, on, cx, is_pending),
+        match &self.waiter {
+            Some(_) if self.is_deferred => self.is_deferred = false,
+            Some(waiter) if waiter.is_leader() => self.is_deferred = lead(waiter, on, cx, is_pending),
             Some(_) => {}
-            None => self.0 = begin(handover, on, cx, is_pending),
+            None => self.waiter = begin(handover, on, cx, is_pending),
         }
     }
 
@@ -81,7 +100,7 @@ impl Waiting {
     /// and the wait will not spin without yielding first.
     #[inline]
     pub(crate) fn begin_for_stream(&self, has_asked: bool) -> bool {
-        let begins = self.0.is_none();
+        let begins = self.waiter.is_none();
         if begins && !has_asked {
             ALONE_UNTIL.set(None);
         }
@@ -102,7 +121,7 @@ fn begin(
     if !is_current(0) {
         return Some(handover.enter(None));
     }
-    if let Some(until) = ALONE_UNTIL.get().filter(|_| handover.is_borrowed() && handover.waiters() == 0) {
+    if let Some(until) = ALONE_UNTIL.get().filter(|_| handover.is_borrowed() && handover.active_waiters() == 0) {
         let expected = Expected { now: Instant::now(), only: on.key(), is_pending };
         if expected.now < until && handover.drive_alone(|lent| lent.run(handover, expected)) == Some(Outcome::Done) {
             return None;
@@ -115,18 +134,28 @@ fn begin(
     Some(handover.enter(Some(cx.waker())))
 }
 
-fn lead(waiter: &Waiter<Box<Lent>>, on: &connection::Shared, cx: &Context<'_>, is_pending: &dyn Fn() -> bool) {
+/// Returns true if the answer has come, and the caller should still return to its executor.
+fn lead(waiter: &Waiter<Box<Lent>>, on: &connection::Shared, cx: &Context<'_>, is_pending: &dyn Fn() -> bool) -> bool {
     let (handover, now) = (waiter.handover(), Instant::now());
-    let is_only = handover.waiters() == 1;
+    let is_only = handover.active_waiters() <= 1;
     if BEGUN.take() == 1 && is_only {
         ALONE_UNTIL.set(Some(now + TIME_SLICE));
     }
-    // The future may have moved to a thread that runs another loop.
+
     let expected = Expected { now, only: on.key().filter(|_| is_only), is_pending };
-    let run = |lent: &mut Box<Lent>| {
-        if may_run(&on.dispatcher) { lent.run(handover, expected) } else { Outcome::NeedsThread }
-    };
-    waiter.lead(cx.waker(), run);
+    let mut is_deferred = false;
+    waiter.lead(cx.waker(), |lent| {
+        // The future may have moved to a thread that runs another loop.
+        if !may_run(&on.dispatcher) {
+            return Outcome::NeedsThread;
+        }
+        let outcome = lent.run(handover, expected);
+
+        // If this caller went on, those whose wake-ups it has deferred would wait for whatever it does with its answer.
+        is_deferred = outcome == Outcome::Done && !is_only && handover.signals().wakes.join(cx.waker());
+        if is_deferred { Outcome::Yield } else { outcome }
+    });
+    is_deferred
 }
 
 impl fmt::Debug for Waiting {

@@ -8,13 +8,13 @@
 use std::{
     cell::RefCell,
     io,
-    pin::pin,
+    ops::ControlFlow::{self, Break, Continue},
     rc::Rc,
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
     },
-    task::{Context, Waker},
+    task::Waker,
     time::{Duration, Instant},
 };
 
@@ -23,16 +23,19 @@ use atomic_waker::AtomicWaker;
 use crate::{
     WaitPolicy,
     driver::{
+        burst::Burst,
         core::Core,
         sleep::Asleep,
         tasks::{Tasks, begin_turn},
         waits::{Next, Waits},
+        wakes::DeferredWakes,
+        yielding::{LoneYield, defer},
     },
     event::{
         poller::Key,
         standby::{Standby, WakeReason},
     },
-    queue::handover::{self, Handover, Loop, Outcome},
+    queue::handover::{self, Completed, Handover, Loop, Outcome},
     shared::{
         dispatcher,
         tasks::{self, ReadyTasks, with_ready},
@@ -66,6 +69,8 @@ pub(crate) struct Signals {
     pub(super) host_has_left: AtomicBool,
     /// A host sends what other tasks leave in the writers.
     pub(super) is_hosted: AtomicBool,
+    pub(super) wakes: Arc<DeferredWakes>,
+    lone_yield: LoneYield,
 }
 
 impl handover::Signals for Signals {
@@ -76,11 +81,10 @@ impl handover::Signals for Signals {
     fn defer(&self, waker: &Waker) {
         defer(waker);
     }
-}
 
-/// On a worker of tokio, this waits until the worker is idle, and wakes no other worker. Elsewhere it wakes at once.
-fn defer(waker: &Waker) {
-    _ = pin!(tokio::task::yield_now()).poll(&mut Context::from_waker(waker));
+    fn defer_alone(&self, waker: Waker) {
+        self.lone_yield.defer(waker);
+    }
 }
 
 /// The thread's side.
@@ -95,9 +99,16 @@ impl Lender {
     pub(super) fn new(core: &Rc<RefCell<Core>>) -> io::Result<Self> {
         let io = &core.borrow().io;
         let standby = Arc::new(Standby::new(&io.poller, &io.shared.waker)?);
-        let dispatcher = Arc::downgrade(&io.shared);
-        let (is_wanted, pause, waiting_host, host_has_left, is_hosted) = Default::default();
-        let handover = Handover::new(Signals { dispatcher, is_wanted, pause, waiting_host, host_has_left, is_hosted });
+        let handover: Arc<Handover<Box<Lent>>> = Handover::new(Signals {
+            dispatcher: Arc::downgrade(&io.shared),
+            is_wanted: AtomicBool::new(false),
+            pause: AtomicU32::new(0),
+            waiting_host: AtomicWaker::new(),
+            host_has_left: AtomicBool::new(false),
+            is_hosted: AtomicBool::new(false),
+            wakes: Arc::default(),
+            lone_yield: LoneYield::new(io.now),
+        });
         _ = io.shared.lender.set(Box::new(handover.clone()));
         let lent = Lent {
             core: core.clone(),
@@ -105,6 +116,8 @@ impl Lender {
             standby: standby.clone(),
             ready: ReadyTasks::NONE,
             waits: Waits::default(),
+            burst: Burst::default(),
+            wakes: handover.signals().wakes.clone(),
             renew_at: io.now,
             is_watched: true,
             was_borrowed: false,
@@ -140,6 +153,10 @@ impl Lender {
         with_ready(|ready| ready.arrived.append(&mut lent.ready.arrived));
         // The detector judges only a sleep that nobody has interrupted. After a caller, the lease leads to such a sleep.
         let was_borrowed = std::mem::take(&mut lent.was_borrowed);
+        if was_borrowed {
+            lent.burst.end();
+            lent.wakes.flush();
+        }
         core.borrow_mut().wake_up_elsewhere(&asleep, woken == WakeReason::Timeout && !was_borrowed);
     }
 }
@@ -152,6 +169,8 @@ pub(crate) struct Lent {
     /// The portable protocols that have frames. It never has tasks.
     ready: ReadyTasks,
     waits: Waits,
+    burst: Burst,
+    wakes: Arc<DeferredWakes>,
     /// One [`LEASE`] before the timer fires.
     renew_at: Instant,
     /// The poller's edges wake the thread.
@@ -192,6 +211,8 @@ impl Lent {
         if self.renew_at <= now {
             self.renew_at = now + LEASE;
             self.standby.wake_after(2 * LEASE);
+            // They must not wait for a lease that other callers keep renewing.
+            self.wakes.flush();
         }
     }
 
@@ -224,7 +245,7 @@ impl Lent {
         core.borrow_mut().wake_up_elsewhere(&Asleep { timeout: Duration::ZERO, by_timer: true }, false);
         let is_idle = (0..HOST_TURNS).take_while(|_| !handover.is_reclaimed()).any(|_| {
             begin_turn();
-            let worked = turn(core, shared) != (false, false);
+            let worked = turn(core, shared) != Progress::Idle;
             shared.load.get().map(|meter| meter.end_turn(worked, core.borrow().io.now, Instant::now()));
             !worked
         });
@@ -265,44 +286,35 @@ impl Lent {
             core.expect_input(expected.only);
             !core.io.staged.is_empty()
         };
+
         let mut is_pending = (expected.is_pending)();
+        let is_shared = expected.only.is_none();
         let outcome = loop {
-            let (worked, has_read) = turn(core, shared);
-            is_pending = is_pending && (!has_read || (expected.is_pending)());
+            let progress = turn(core, shared);
+            if is_pending && progress == Progress::Read {
+                is_pending = (expected.is_pending)();
+            }
             if needs_thread(shared) || handover.is_reclaimed() {
                 break Outcome::NeedsThread;
             }
-            if (worked || has_read) && waits.found_work() {
+            if progress != Progress::Idle && waits.found_work() {
                 shared.counters.spin_hits.add(1);
             }
-            if !is_pending {
-                break Outcome::Done;
-            }
-            // The leaders of other dispatchers may have requests to send, or answers to read.
-            let is_shared = expected.only.is_none();
-            if has_read || (has_sent && is_shared) {
-                break Outcome::Yield;
-            }
-            let (io, now) = (&mut core.borrow_mut().io, Instant::now());
-            io.now = now;
-            if !worked {
-                let pause = match waits.idle(now, budget, is_shared || io.peer_needs_core) {
-                    Next::Spin => None,
-                    Next::YieldCore => {
-                        std::thread::yield_now();
-                        waits.yielded(now.elapsed())
-                    }
-                    Next::GiveBack(pause) => Some(pause),
-                };
-                if let Some(pause) = pause {
-                    handover.signals().pause.store(pause, Relaxed);
-                    break Outcome::Idle;
-                }
-            }
-            if (is_shared && !worked) || (worked && now > expected.now + TIME_SLICE) {
-                break Outcome::Yield;
+
+            let step = match progress {
+                _ if !is_pending => Break(Outcome::Done),
+                // The input was for other callers, which should run now.
+                Progress::Read => Break(Outcome::Yield),
+                // The leaders of other dispatchers may have requests to send, or answers to read.
+                _ if has_sent && is_shared => Break(Outcome::Yield),
+                Progress::Transferred => after_transfer(&mut core.borrow_mut(), expected.now),
+                Progress::Idle => after_idle_turn(&mut core.borrow_mut(), waits, handover.signals(), budget, is_shared),
+            };
+            if let Break(outcome) = step {
+                break outcome;
             }
         };
+
         if outcome == Outcome::Done {
             waits.reset();
             for _ in (0..LAST_TURNS).take_while(|_| core.borrow().has_queued_work()) {
@@ -313,14 +325,64 @@ impl Lent {
     }
 }
 
-/// Runs one turn without tasks. Returns whether the transports had work, and whether a protocol has read.
+/// What a turn of a borrowed loop has done.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    Idle,
+    /// The transports had work, but no frame is complete.
+    Transferred,
+    /// A protocol has read frames.
+    Read,
+}
+
+/// Goes on until the time slice that `began` then is over.
 #[inline]
-fn turn(core: &RefCell<Core>, shared: &dispatcher::Shared) -> (bool, bool) {
+fn after_transfer(core: &mut Core, began: Instant) -> ControlFlow<Outcome> {
+    core.io.now = Instant::now();
+    if core.io.now > began + TIME_SLICE { Break(Outcome::Yield) } else { Continue(()) }
+}
+
+/// Spins for at most `budget`. If other callers wait too, the other tasks of this thread run between two turns.
+#[inline]
+fn after_idle_turn(
+    core: &mut Core,
+    waits: &mut Waits,
+    signals: &Signals,
+    budget: Duration,
+    is_shared: bool,
+) -> ControlFlow<Outcome> {
+    let now = Instant::now();
+    core.io.now = now;
+
+    let pause = match waits.idle(now, budget, is_shared || core.io.peer_needs_core) {
+        Next::Spin => None,
+        Next::YieldCore => {
+            std::thread::yield_now();
+            waits.yielded(now.elapsed())
+        }
+        Next::GiveBack(pause) => Some(pause),
+    };
+    if let Some(pause) = pause {
+        signals.pause.store(pause, Relaxed);
+        return Break(Outcome::Idle);
+    }
+
+    if is_shared { Break(Outcome::Yield) } else { Continue(()) }
+}
+
+/// Runs one turn without tasks.
+#[inline]
+fn turn(core: &RefCell<Core>, shared: &dispatcher::Shared) -> Progress {
     let worked = core.borrow_mut().turn();
     let has_read = (0..READS_PER_TURN).take_while(|_| Tasks::read_next(shared)).count() > 0;
     shared.counters.turns.add(1);
     shared.counters.turns_with_work.add(u64::from(worked | has_read));
-    (worked, has_read)
+
+    match (worked, has_read) {
+        (_, true) => Progress::Read,
+        (true, false) => Progress::Transferred,
+        (false, false) => Progress::Idle,
+    }
 }
 
 #[inline]
@@ -362,6 +424,14 @@ impl Loop for Box<Lent> {
     fn has_other_users(&self) -> bool {
         let core = self.core.borrow();
         core.conns.len() > self.shared.quiet_connections.load(Relaxed) || core.listeners.len() > 0
+    }
+
+    fn is_burst(&mut self, call: Completed) -> bool {
+        let core = self.core.borrow();
+        let WaitPolicy::Adaptive { spin } = self.shared.wait_policy() else { return false };
+
+        // The caller may work for as long as it may wait.
+        core.listeners.len() == 0 && self.burst.note(core.io.now, spin.min(LEASE) * 2, call)
     }
 }
 

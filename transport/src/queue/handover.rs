@@ -10,7 +10,8 @@
 //! - the thread has been [recalled](Signals::recall).
 //!
 //! An executor may be blocked or dropped before it runs the pass or the leader. So the loop also has a lease, at whose end the
-//! thread [takes it back](Handover::take_back). The models in `models/handover.rs` show that nothing else relies on the lease.
+//! thread [takes it back](Handover::take_back). The lease also covers the waiters that a [burst](Loop::is_burst) of calls leaves behind.
+//! The models in `models/handover.rs` show that nothing else relies on it.
 
 use std::{
     sync::{Arc, PoisonError},
@@ -34,6 +35,31 @@ pub(crate) trait Loop: Send + 'static {
 
     /// Returns true if input may come that is urgent although no caller waits for it.
     fn has_other_users(&self) -> bool;
+
+    /// Notes a call that has ended next to other users or waiters. Returns true if its caller is likely to run the loop again so soon
+    /// that they need nobody else.
+    fn is_burst(&mut self, call: Completed) -> bool;
+}
+
+/// A call whose caller has read its own answer.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Completed {
+    /// The caller's id, if it was counted as a waiter.
+    pub(crate) waiter: Option<u64>,
+    pub(crate) newest_waiter: u64,
+    /// How many other callers wait.
+    pub(crate) others: u64,
+}
+
+impl Completed {
+    /// Returns true if no other waiter has come or left since the call `before`.
+    pub(crate) fn follows(&self, before: &Self) -> bool {
+        let is_next = match self.waiter {
+            Some(id) => id == before.newest_waiter + 1 && id == self.newest_waiter,
+            None => self.newest_waiter == before.newest_waiter,
+        };
+        is_next && self.others == before.others
+    }
 }
 
 /// What works without access to the loop.
@@ -43,6 +69,9 @@ pub(crate) trait Signals: Send + Sync {
 
     /// Wakes `waker` after the other tasks of this thread have run.
     fn defer(&self, waker: &Waker);
+
+    /// Does the same if only one caller waits.
+    fn defer_alone(&self, waker: Waker);
 }
 
 /// Why a caller has stopped running the loop.
@@ -80,6 +109,8 @@ pub(crate) struct Handover<L: Loop> {
     is_scheduled: AtomicBool,
     /// The id of the waiter that runs the loop next, or 0. Is set only under the lock of `candidates`.
     leader: AtomicU64,
+    /// How many waiters are older than the current burst. It only chooses between ways to wait, so it may be out of date.
+    background: std::sync::atomic::AtomicU64,
 }
 
 #[derive(Default)]
@@ -102,6 +133,7 @@ impl<L: Loop> Handover<L> {
             candidates: Mutex::new(Candidates::default()),
             last_candidate: AtomicU64::new(0),
             leader: AtomicU64::new(0),
+            background: 0.into(),
         })
     }
 
@@ -120,6 +152,7 @@ impl<L: Loop> Handover<L> {
         let mut lent = lock(&self.lent);
         self.is_reclaimed.store(false, Relaxed);
         self.is_driven.store(false, Relaxed);
+        self.background.store(0, Relaxed);
         let was_scheduled = self.is_borrowed.swap(false, AcqRel) & self.is_scheduled.swap(false, AcqRel);
         Some((lent.take()?, was_scheduled))
     }
@@ -144,6 +177,12 @@ impl<L: Loop> Handover<L> {
     #[inline]
     pub(crate) fn waiters(&self) -> u64 {
         self.waiters.load(Relaxed)
+    }
+
+    /// The waiters that are likely to get their input soon.
+    #[inline]
+    pub(crate) fn active_waiters(&self) -> u64 {
+        self.waiters().saturating_sub(self.background.load(Relaxed))
     }
 
     /// Borrows the loop if its thread sleeps. The caller must drive it, [`enter`](Self::enter) or
@@ -217,7 +256,17 @@ impl<L: Loop> Handover<L> {
 
     fn schedule(self: &Arc<Self>) {
         if !self.is_scheduled.load(Relaxed) && !self.is_scheduled.swap(true, AcqRel) {
-            self.signals.defer(&Waker::from(self.clone()));
+            self.defer_pass();
+        }
+    }
+
+    #[inline(never)]
+    fn defer_pass(self: &Arc<Self>) {
+        let pass = Waker::from(self.clone());
+        if self.active_waiters() <= 1 {
+            self.signals.defer_alone(pass);
+        } else {
+            self.signals.defer(&pass);
         }
     }
 
@@ -231,35 +280,51 @@ impl<L: Loop> Handover<L> {
     /// [`Outcome::Done`], the caller must [`enter`](Self::enter).
     #[inline]
     pub(crate) fn drive_alone(self: &Arc<Self>, run: impl FnOnce(&mut L) -> Outcome) -> Option<Outcome> {
-        self.drive(0, run)
+        self.drive(None, run)
     }
 
-    /// `own` is 1 for the leader, which is counted as a waiter, and otherwise 0.
+    /// `leader` is the caller's id, if it is counted as a waiter.
     #[inline]
-    fn drive(self: &Arc<Self>, own: u64, run: impl FnOnce(&mut L) -> Outcome) -> Option<Outcome> {
+    fn drive(self: &Arc<Self>, leader: Option<u64>, run: impl FnOnce(&mut L) -> Outcome) -> Option<Outcome> {
         let mut guard = self.try_enter()?;
         let lent = guard.as_mut().filter(|_| self.is_borrowed())?;
         self.is_driven.store(true, Relaxed);
         let outcome = run(lent);
-        if own > 0 {
+        if leader.is_some() {
             self.unschedule();
         }
-        let has_others = self.waiters() > own;
+
+        let others = self.waiters() - u64::from(leader.is_some());
+        let mut needs_pass = false;
         let is_settled = match outcome {
-            Outcome::Done if !has_others && lent.has_other_users() => self.give_back(lent),
-            Outcome::Done => lent.rest(has_others),
+            Outcome::Done if others == 0 && !lent.has_other_users() => lent.rest(false),
+            Outcome::Done if self.note_completed(lent, leader, others) => lent.rest(false),
+            Outcome::Done if others == 0 => self.give_back(lent),
+            Outcome::Done => {
+                needs_pass = true;
+                lent.rest(true)
+            }
             Outcome::Yield => lent.rest(true),
             Outcome::Idle => self.give_back(lent),
             Outcome::NeedsThread => false,
         };
         self.is_driven.store(false, Relaxed);
         drop(guard);
+
         if !is_settled {
             self.signals.recall();
-        } else if outcome == Outcome::Done && has_others {
+        } else if needs_pass {
             self.schedule();
         }
         Some(outcome)
+    }
+
+    /// Returns true if the call belongs to a burst.
+    #[inline(never)]
+    fn note_completed(&self, lent: &mut L, waiter: Option<u64>, others: u64) -> bool {
+        let is_burst = lent.is_burst(Completed { waiter, newest_waiter: self.last_candidate.load(Relaxed), others });
+        self.background.store(if is_burst { others } else { 0 }, Relaxed);
+        is_burst
     }
 
     fn give_back(&self, lent: &mut L) -> bool {
@@ -309,7 +374,7 @@ impl<L: Loop> Waiter<L> {
     pub(crate) fn lead(&self, waker: &Waker, run: impl FnOnce(&mut L) -> Outcome) {
         let handover = &self.handover;
         _ = handover.leader.compare_exchange(self.id, 0, Relaxed, Relaxed);
-        match handover.drive(1, run) {
+        match handover.drive(Some(self.id), run) {
             Some(Outcome::Yield) => {
                 let mut candidates = lock(&handover.candidates);
                 if candidates.newest.is_none() {

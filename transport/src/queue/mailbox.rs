@@ -119,9 +119,15 @@ impl<T> Sender<T> {
     /// Leaves the value, and wakes the receiver. If that is gone, the value is dropped.
     #[inline]
     pub fn send(self, value: T) {
+        self.send_with(value, Waker::wake);
+    }
+
+    /// Does the same, but leaves it to `wake` to wake the receiver.
+    #[inline]
+    pub fn send_with(self, value: T, wake: impl FnOnce(Waker)) {
         // SAFETY: the cells live, and the value belongs to the sender, until `finish`. `open` has left `None`, which needs no drop.
         unsafe { self.0.as_ref().value.with_mut(|cell| cell.write(Some(value))) };
-        Self::finish(self.into_cells());
+        Self::finish(self.into_cells(), wake);
     }
 
     #[inline]
@@ -130,10 +136,11 @@ impl<T> Sender<T> {
     }
 
     /// Ends the sender that had these cells.
-    fn finish(cells: NonNull<Cells<T>>) {
+    fn finish(cells: NonNull<Cells<T>>, wake: impl FnOnce(Waker)) {
         // SAFETY: this is the last act of the sender.
         match unsafe { Cells::signal(cells, SENT) } {
-            Ok(waker) => waker.into_iter().for_each(Waker::wake),
+            Ok(Some(waker)) => wake(waker),
+            Ok(None) => {}
             // SAFETY: the receiver has set `CLOSED`, and so left the box from `open` to the sender.
             Err(_) => drop(unsafe { Box::from_raw(cells.as_ptr()) }),
         }
@@ -150,7 +157,7 @@ impl<T> Sender<T> {
 
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
-        Self::finish(self.0);
+        Self::finish(self.0, Waker::wake);
     }
 }
 

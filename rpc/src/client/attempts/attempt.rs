@@ -55,6 +55,9 @@ impl Attempt {
         let Some(mailbox) = &mut self.mailbox else { return Mail::Nothing };
         let awaited = &*mailbox;
         self.picked.conn.sender.poll_loop(&mut self.waiting, cx, &move || awaited.is_awaited_in_place());
+        if ucrpc_transport::__private::is_deferred(&self.waiting) {
+            return Mail::Nothing;
+        }
         mailbox.poll(cx)
     }
 

@@ -7,7 +7,7 @@ use std::{
 
 use super::{Drops, Value};
 use crate::queue::{
-    handover::{Handover, Loop, Outcome, Signals},
+    handover::{Completed, Handover, Loop, Outcome, Signals},
     primitive::{Condvar, Mutex, UnsafeCell, model, thread},
 };
 
@@ -54,6 +54,10 @@ impl Signals for Arc<World> {
     fn defer(&self, waker: &Waker) {
         waker.wake_by_ref();
     }
+
+    fn defer_alone(&self, waker: Waker) {
+        waker.wake();
+    }
 }
 
 struct Model {
@@ -93,6 +97,10 @@ impl Loop for Model {
     }
 
     fn has_other_users(&self) -> bool {
+        false
+    }
+
+    fn is_burst(&mut self, _: Completed) -> bool {
         false
     }
 }

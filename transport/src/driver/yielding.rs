@@ -1,0 +1,94 @@
+//! How a caller lets the other tasks of its thread run.
+//!
+//! tokio's `yield_now` resumes a task when its worker has run out of work. By then that worker is searching for tasks, and a searching
+//! worker that finds one wakes another worker. For a lone caller, that takes longer than its call. So a short task yields in its place,
+//! and the worker never runs out of work. Only speed depends on these details of tokio.
+
+use std::{
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+    task::{Context, Wake, Waker},
+    time::Instant,
+};
+
+use tokio::{runtime::Handle, task::coop};
+
+/// A worker that always has work rarely polls tokio's sockets and timers. So a lone caller uses `yield_now` this often, in microseconds.
+const FULL_YIELD_EVERY_US: u64 = 2000;
+
+/// More than the cooperative budget of a task.
+const MAX_BUDGET: usize = 256;
+
+/// On a worker of tokio, this wakes `waker` when the worker has run its other tasks. Elsewhere it does so at once.
+pub(super) fn defer(waker: &Waker) {
+    _ = pin!(tokio::task::yield_now()).poll(&mut Context::from_waker(waker));
+}
+
+/// The current runtime, if it has workers that could wake each other.
+pub(super) fn runtime_with_several_workers() -> Option<Handle> {
+    Handle::try_current().ok().filter(|runtime| runtime.metrics().num_workers() > 1)
+}
+
+/// Yields for the only caller that waits.
+pub(super) struct LoneYield {
+    epoch: Instant,
+    /// When `yield_now` is due again, in microseconds since `epoch`.
+    full_yield_at: AtomicU64,
+}
+
+impl LoneYield {
+    pub(super) fn new(now: Instant) -> Self {
+        Self { epoch: now, full_yield_at: AtomicU64::new(0) }
+    }
+
+    /// Wakes `waker`. A task that this wakes runs after those that are ready on this thread.
+    pub(super) fn defer(&self, waker: Waker) {
+        let Some(runtime) = runtime_with_several_workers() else { return defer(&waker) };
+        if self.begin_full_yield() || !is_on_worker() {
+            return defer(&waker);
+        }
+
+        runtime.spawn(async move {
+            waker.wake();
+
+            // The woken task would run next, on this task's budget. If none is left, tokio moves it to the end of the worker's
+            // queue, and notifies no other worker.
+            for _ in 0..MAX_BUDGET {
+                if !coop::has_budget_remaining() {
+                    break;
+                }
+                coop::consume_budget().await;
+            }
+        });
+    }
+
+    fn begin_full_yield(&self) -> bool {
+        let now = self.epoch.elapsed().as_micros() as u64;
+        let is_due = now >= self.full_yield_at.load(Relaxed);
+        if is_due {
+            self.full_yield_at.store(now + FULL_YIELD_EVERY_US, Relaxed);
+        }
+        is_due
+    }
+}
+
+/// Returns false inside `block_on`, `block_in_place`, `spawn_blocking` and a `LocalSet`, where a spawned task would need another thread.
+fn is_on_worker() -> bool {
+    let probe = Arc::new(Probe::default());
+    defer(&Waker::from(probe.clone()));
+    !probe.is_woken.load(Relaxed)
+}
+
+#[derive(Default)]
+struct Probe {
+    is_woken: AtomicBool,
+}
+
+impl Wake for Probe {
+    fn wake(self: Arc<Self>) {
+        self.is_woken.store(true, Relaxed);
+    }
+}
