@@ -1,7 +1,7 @@
 //! Which dispatchers channels and servers use.
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -85,6 +85,10 @@ impl Place {
 
     pub(crate) fn listen(&self, address: &Address, config: ListenConfig) -> Result<Listener> {
         self.0.listen(address, config)
+    }
+
+    pub(crate) fn listen_on(&self, socket: TcpListener, config: ListenConfig) -> Result<Listener> {
+        self.0.listen_on(socket, config)
     }
 
     /// One of the dispatchers, at random.

@@ -360,6 +360,9 @@ pub struct ListenConfig {
     pub max_handshakes: usize,
     /// Whether clients may negotiate UCX on this listener. Default: yes.
     pub ucx: bool,
+    /// Whether a TCP socket is bound with `SO_REUSEPORT`, so that other listeners of this user can share its port. Closing such a
+    /// socket resets the connections in its accept queue. Default: no.
+    pub reuse_port: bool,
 }
 
 impl Default for ListenConfig {
@@ -370,6 +373,7 @@ impl Default for ListenConfig {
             accept_queue: 1024,
             max_handshakes: 1024,
             ucx: true,
+            reuse_port: false,
         }
     }
 }

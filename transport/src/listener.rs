@@ -77,7 +77,8 @@ impl Listener {
                         let at = first(&resolve::now(hp)?)?;
                         // `[::]` takes IPv4 clients too.
                         let only_v6 = at.ip() != IpAddr::V6(Ipv6Addr::UNSPECIFIED);
-                        tcp::Listener::bind_tcp(at, only_v6, config.backlog, options)?
+                        let flags = tcp::BindFlags { only_v6, reuse_port: config.reuse_port };
+                        tcp::Listener::bind_tcp(at, flags, config.backlog, options)?
                     }
                 };
                 let bound = socket.local_addr().map_or_else(|| address.clone(), |at| address.with_socket_addr(at));
@@ -138,7 +139,8 @@ impl Listener {
 
     /// Refuses new clients, and frees the address a moment later. [`Self::accept`] still returns the clients that have
     /// connected and sent something, and then fails with [`ErrorKind::Closed`]. Silent clients are closed, and handshakes
-    /// have two seconds to finish. Other processes that share the socket get no new clients either.
+    /// have two seconds to finish. A socket that the listener has not bound itself is only closed, so that it goes on
+    /// working for others that have it.
     #[doc(hidden)]
     pub fn drain(&self) {
         self.shared.drain();

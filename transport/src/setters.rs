@@ -79,6 +79,7 @@ __setters! {
         accept_queue: usize,
         max_handshakes: usize,
         ucx: bool,
+        reuse_port: bool,
     }
 }
 

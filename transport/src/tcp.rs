@@ -55,7 +55,7 @@ use crate::{
 };
 
 pub(crate) use dial::{Progress, connected, dial_tcp, dial_unix};
-pub(crate) use listen::{AcceptEnd, Listener, Port};
+pub(crate) use listen::{AcceptEnd, BindFlags, Listener, Port, Sharing};
 pub(crate) use options::{SocketOptions, set_keepalive};
 pub(crate) use reader::{ReadEnd, ReadLimits, Reader};
 pub(crate) use sink::{Destination, Sink};

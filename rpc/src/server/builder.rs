@@ -11,9 +11,10 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ucrpc_transport::{Address, ConnectionConfig, ErrorKind, ListenConfig, WaitPolicy, framing::Framer};
+use ucrpc_transport::{ConnectionConfig, ErrorKind, ListenConfig, WaitPolicy, framing::Framer};
 
 use super::activity::History;
+use super::bind::Bind;
 use super::called::MethodTable;
 use super::handle::Server;
 use super::identify::refused;
@@ -59,7 +60,8 @@ const GRACE: Duration = Duration::from_secs(20);
 pub struct ServerBuilder {
     inner: ServerInner,
     failed: Option<ServeError>,
-    addresses: Vec<Address>,
+    binds: Vec<Bind>,
+    reuse_port: bool,
     /// Those of all services, including the fallback.
     descriptors: Vec<&'static ServiceDescriptor>,
     place: Option<Place>,
@@ -101,7 +103,8 @@ impl Server {
         ServerBuilder {
             inner: ServerInner::new(),
             failed: None,
-            addresses: Vec::new(),
+            binds: Vec::new(),
+            reuse_port: false,
             descriptors: Vec::new(),
             place: None,
             runtime: None,
@@ -269,7 +272,7 @@ impl ServerBuilder {
         if let Some(error) = self.failed {
             return Err(error);
         }
-        if self.addresses.is_empty() {
+        if self.binds.is_empty() {
             return Err(invalid("a server needs an address to listen on"));
         }
         self.inner.methods = MethodTable::new(&self.inner.registry);
@@ -296,10 +299,11 @@ impl ServerBuilder {
         }
         let can_wait = connection.framers.iter().any(|framer| framer.is_background());
         let background = if can_wait || self.measure_latency { Some(Place::background()?) } else { None };
+        self.listen.reuse_port |= self.reuse_port;
         let config = self.listen.connection(connection.tls(inner.tls.clone()));
         // Bind all addresses before serving any.
-        let bind = |address| place.listen(address, config.clone());
-        let listeners = self.addresses.iter().map(bind).collect::<Result<Vec<_>, _>>()?;
+        let listen = |bind: Bind| bind.listen(&place, config.clone());
+        let listeners = self.binds.into_iter().map(listen).collect::<Result<Vec<_>, _>>()?;
         if let Some(background) = &background {
             listeners.iter().for_each(|listener| listener.set_background(background));
         }
@@ -369,4 +373,4 @@ fn invalid(mistake: &'static str) -> ServeError {
     ucrpc_transport::Error::new(ErrorKind::Invalid, mistake).into()
 }
 
-debug!(ServerBuilder, |this| services: this.inner.registry, addresses: this.addresses);
+debug!(ServerBuilder, |this| services: this.inner.registry, addresses: this.binds);

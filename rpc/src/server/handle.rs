@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use ucrpc_transport::{Address, ConnectionInfo, Listener, lock::Mutex};
+use ucrpc_transport::{Address, ConnectionInfo, ErrorKind, Listener, lock::Mutex};
 
 use super::monitor::Monitor;
 use super::protocol::{self, Protocols};
@@ -56,8 +56,8 @@ impl Server {
         server
     }
 
-    /// The addresses that clients can use, in the order of [`listen`](super::ServerBuilder::listen). Port 0 is replaced by
-    /// the port that the system chose.
+    /// The addresses that clients can use, in the order of [`listen`](super::ServerBuilder::listen) and
+    /// [`listen_on`](super::ServerBuilder::listen_on). Port 0 is replaced by the port that the system chose.
     pub fn addresses(&self) -> &[Address] {
         &self.addresses
     }
@@ -109,6 +109,10 @@ impl Server {
     ///
     /// Once it was polled, the server takes no new calls. If the future is dropped, running calls are not stopped.
     pub async fn shutdown(&self, grace: Duration) {
+        // The listeners go first, so that a client which is sent away does not connect to this server again.
+        for listening in &self.listeners {
+            listening.lock().iter().for_each(Listener::drain);
+        }
         self.inner.life.advance(ServerPhase::Draining);
         let deadline = Instant::now().checked_add(grace);
 
@@ -217,12 +221,11 @@ async fn accept(monitor: Monitor, protocols: Protocols, mut ticket: Ticket, list
             let Some(listener) = listener.as_mut().filter(|_| phase < ServerPhase::Stopped) else {
                 return Poll::Ready(());
             };
-            if phase == ServerPhase::Draining {
-                listener.drain();
-            }
             match listener.poll_accept(cx) {
                 Poll::Pending => return Poll::Pending,
-                Poll::Ready(Err(_)) if phase == ServerPhase::Draining => return Poll::Ready(()),
+                Poll::Ready(Err(error)) if phase == ServerPhase::Draining || error.kind() == ErrorKind::Closed => {
+                    return Poll::Ready(());
+                }
                 Poll::Ready(Err(error)) => {
                     log!(error, %error, address = %listener.local_address(), "the listener ended");
                     return Poll::Ready(());

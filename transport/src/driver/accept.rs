@@ -27,7 +27,7 @@ use crate::{
         listener::{ListenSocket, ListenerShared},
         placed::Placed,
     },
-    tcp::{AcceptEnd, Stream},
+    tcp::{AcceptEnd, Sharing, Stream},
     ucx,
 };
 
@@ -84,6 +84,9 @@ impl Core {
         if let ListenSocket::Stream(listener) | ListenSocket::Shm(listener) = &listening.socket {
             let source = self.io.sources.insert(Source::Listener(key));
             listening.source = Some(source);
+            // epoll still has the entry of a dropped listener if its socket has stayed open elsewhere, and may now have come
+            // back under the same number.
+            self.io.poller.remove(listener);
             if let Err(error) = self.io.poller.add_readable(listener, source) {
                 let error = Error::from_io("watching the listener", &error);
                 return self.end_listener(key, error);
@@ -114,13 +117,24 @@ impl Core {
     pub(crate) fn drain(&mut self, shared: &Arc<ListenerShared>) {
         for key in self.listener_keys(shared) {
             let Some(listening) = self.listeners.get_mut(key) else { continue };
-            if let ListenSocket::Stream(listener) | ListenSocket::Shm(listener) = &listening.socket {
-                listener.refuse_new();
-                let pause = listener.local_addr().map_or(Duration::ZERO, |_| LAST_CLIENTS);
-                listening.closes_at = Some(if pause.is_zero() { self.io.now } else { Instant::now() + pause });
-                self.accept(key);
-            } else {
+            let (ListenSocket::Stream(listener) | ListenSocket::Shm(listener)) = &listening.socket else {
                 self.close_drained(key, shared);
+                continue;
+            };
+
+            match listener.sharing {
+                Sharing::Socket => self.close_drained(key, shared),
+                Sharing::Port => {
+                    // The kernel gives this socket its share of the new clients for as long as it is open.
+                    listening.closes_at = Some(self.io.now);
+                    self.accept(key);
+                }
+                Sharing::Nothing => {
+                    listener.refuse_new();
+                    let pause = listener.local_addr().map_or(Duration::ZERO, |_| LAST_CLIENTS);
+                    listening.closes_at = Some(if pause.is_zero() { self.io.now } else { Instant::now() + pause });
+                    self.accept(key);
+                }
             }
         }
         self.hurry_openings(shared);
@@ -175,6 +189,10 @@ impl Core {
         let shared = listening.shared.clone();
         let (mut budget, mut crowded) = (ACCEPTS_PER_TURN, false);
         let end = loop {
+            // The command to drain is on its way, and clients that were sent away may be back before it.
+            if listener.sharing == Sharing::Socket && shared.drains_since().is_some() {
+                break Ok(AcceptEnd::Drained);
+            }
             if shared.is_full() {
                 shared.paused.store(true, Ordering::Release);
                 self.io.shared.counters.accept_pauses.add(1);

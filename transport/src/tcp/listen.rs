@@ -55,11 +55,30 @@ pub(crate) enum AcceptEnd {
     Exhausted(Error),
 }
 
+/// The options that a TCP socket needs before it is bound.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct BindFlags {
+    /// Without it, `[::]` also accepts IPv4 clients.
+    pub(crate) only_v6: bool,
+    pub(crate) reuse_port: bool,
+}
+
+/// What a listener may share with others. It decides how the listener drains.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Sharing {
+    Nothing,
+    /// With `SO_REUSEPORT`, each listener has a socket and an accept queue of its own.
+    Port,
+    /// The application has provided the socket, and a successor may accept from it.
+    Socket,
+}
+
 /// A non-blocking listening socket. Dropping it closes the socket, and removes the file of a Unix socket.
 #[derive(Debug)]
 pub(crate) struct Listener {
     socket: ListenSocket,
     options: SocketOptions,
+    pub(crate) sharing: Sharing,
 }
 
 #[derive(Debug)]
@@ -124,26 +143,34 @@ impl Listener {
         };
     }
 
-    /// Listens on a TCP address. `[::]` also accepts IPv4 clients, unless `only_v6` is set. At most `backlog` clients
-    /// can wait to be accepted; the kernel's `somaxconn` limits this too.
+    /// Listens on a TCP address. At most `backlog` clients can wait to be accepted; the kernel's `somaxconn` limits this too.
     ///
     /// # Errors
     /// [`ErrorKind::Invalid`] if the address is in use, does not belong to this host, or is not permitted.
-    pub(crate) fn bind_tcp(address: SocketAddr, only_v6: bool, backlog: u32, options: SocketOptions) -> Result<Self> {
+    pub(crate) fn bind_tcp(
+        address: SocketAddr,
+        flags: BindFlags,
+        backlog: u32,
+        options: SocketOptions,
+    ) -> Result<Self> {
         let bind = || {
             let socket = new_socket(Domain::for_address(address), Some(Protocol::TCP))?;
             if address.is_ipv6() {
-                socket.set_only_v6(only_v6)?;
+                socket.set_only_v6(flags.only_v6)?;
             }
             // A restarted server must not wait until its old connections have left TIME_WAIT.
             socket.set_reuse_address(true)?;
+            if flags.reuse_port {
+                socket.set_reuse_port(true)?;
+            }
             options.set_buffers(&SockRef::from(&socket))?;
             socket.bind(&address.into())?;
             socket.listen(backlog.min(i32::MAX as u32) as i32)?;
             Ok(Port::new(socket))
         };
         let socket = bind().map_err(|e| cannot_listen(&address, &e))?;
-        Ok(Self { socket: ListenSocket::Tcp(socket), options })
+        let sharing = if flags.reuse_port { Sharing::Port } else { Sharing::Nothing };
+        Ok(Self { socket: ListenSocket::Tcp(socket), options, sharing })
     }
 
     /// Takes a TCP socket that listens already.
@@ -152,7 +179,7 @@ impl Listener {
     /// [`ErrorKind::System`] if it can't be put into non-blocking mode.
     pub(crate) fn adopt(socket: std::net::TcpListener, options: SocketOptions) -> Result<Self> {
         socket.set_nonblocking(true).map_err(|e| Error::from_io("preparing the listener", &e))?;
-        Ok(Self { socket: ListenSocket::Tcp(Port::new(Uninherited::from(socket))), options })
+        Ok(Self { socket: ListenSocket::Tcp(Port::new(Uninherited::from(socket))), options, sharing: Sharing::Socket })
     }
 
     /// Listens on a Unix socket. Replaces the file of a listener that no longer exists, but not that of a living one,
@@ -181,7 +208,7 @@ impl Listener {
         socket.listen(host.backlog).map_err(failed)?;
         let port = Port::new(socket);
         *port.file.lock() = Some(file);
-        Ok(Self { socket: ListenSocket::Unix(port, host), options })
+        Ok(Self { socket: ListenSocket::Unix(port, host), options, sharing: Sharing::Nothing })
     }
 
     /// The TCP address of the listener. If port 0 was requested, it contains the port that the kernel chose.

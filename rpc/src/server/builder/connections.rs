@@ -1,11 +1,13 @@
 //! Where a server listens, and the settings of its connections.
 
+use std::net::TcpListener;
 use std::sync::Arc;
 
 use ucrpc_transport::{ListenConfig, Tls};
 
 use super::ServerBuilder;
 use crate::place::IntoAddress;
+use crate::server::bind::Bind;
 use crate::server::protocol::Protocol;
 
 impl ServerBuilder {
@@ -15,8 +17,34 @@ impl ServerBuilder {
     /// One port serves clients of brpc and of ucrpc. Each client chooses between TCP and UCX, except on `tcp://`, which
     /// never uses UCX.
     pub fn listen(mut self, address: impl IntoAddress) -> Self {
-        let result = address.into_address().map(|address| self.addresses.push(address));
+        let result = address.into_address().map(|address| self.binds.push(Bind::Address(address)));
         self.note(result)
+    }
+
+    /// Serves `auto://` on a TCP socket that listens already, such as one from systemd or from a parent process. May be called
+    /// several times, and together with [`Self::listen`]. [`Self::start`] fails if the descriptor is anything else.
+    ///
+    /// A server that stops closes only its own descriptor. If another one keeps the socket open, new clients wait in its queue for
+    /// the next server, so a restart refuses nobody. Otherwise the kernel resets the connections in that queue.
+    ///
+    /// The socket keeps its backlog, and becomes non-blocking for all processes that have it. A forked child cannot use the server's
+    /// descriptor, so keep a [clone](TcpListener::try_clone) if this process starts its own successor.
+    pub fn listen_on(mut self, listener: TcpListener) -> Self {
+        self.binds.push(Bind::Socket(listener));
+        self
+    }
+
+    /// Binds the `auto://`, `tcp://` and `ucx://` addresses of [`Self::listen`] with `SO_REUSEPORT`. Servers of the same user that
+    /// all set this can then share a port, and the kernel spreads new connections over them. Default: off.
+    ///
+    /// Each server has its own accept queue. A graceful stop empties that and then closes the socket, but the kernel resets the
+    /// connections that arrive at that moment, unless `net.ipv4.tcp_migrate_req` is 1. [`Self::listen_on`] has no such gap.
+    ///
+    /// A [side connection](Self::concurrent) that reaches another of these servers is refused. Its client tries again after a
+    /// backoff, and large frames take the main connection meanwhile.
+    pub fn reuse_port(mut self, reuse: bool) -> Self {
+        self.reuse_port = reuse;
+        self
     }
 
     /// Serves another protocol on the same ports, such as HTTP with `ucrpc-http`. The first bytes that a client sends

@@ -62,7 +62,12 @@ fn connect_and_talk(listener: &Listener, address: SocketAddr, options: &SocketOp
 }
 
 fn bind(address: impl Into<std::net::IpAddr>, only_v6: bool) -> Result<Listener, Error> {
-    Listener::bind_tcp((address.into(), 0).into(), only_v6, 128, SocketOptions::default())
+    Listener::bind_tcp(
+        (address.into(), 0).into(),
+        BindFlags { only_v6, reuse_port: false },
+        128,
+        SocketOptions::default(),
+    )
 }
 
 #[test]
@@ -125,7 +130,7 @@ fn a_socket_connected_to_itself_is_an_error() {
 fn listening_on_a_port_in_use_is_an_error() {
     let listener = bind(Ipv4Addr::LOCALHOST, false).unwrap();
     let address = listener.local_addr().unwrap();
-    let error = Listener::bind_tcp(address, false, 128, SocketOptions::default()).unwrap_err();
+    let error = Listener::bind_tcp(address, BindFlags::default(), 128, SocketOptions::default()).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Invalid);
     assert!(error.text().contains(&address.to_string()), "{error}");
 }
@@ -135,7 +140,7 @@ fn options_are_set_on_both_ends() {
     let keepalive = Keepalive { interval: Duration::from_millis(1500), deadline: Duration::from_secs(6) };
     let options =
         SocketOptions { keepalive: Some(keepalive), send_buffer: Some(100_000), receive_buffer: Some(50_000) };
-    let listener = Listener::bind_tcp((Ipv4Addr::LOCALHOST, 0).into(), false, 16, options).unwrap();
+    let listener = Listener::bind_tcp((Ipv4Addr::LOCALHOST, 0).into(), BindFlags::default(), 16, options).unwrap();
     let (client, server) = connect_and_talk(&listener, listener.local_addr().unwrap(), &options);
     for stream in [&client, &server] {
         let socket = SockRef::from(stream);

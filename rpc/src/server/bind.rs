@@ -1,0 +1,32 @@
+//! Makes a server's listeners from addresses and from existing sockets.
+
+use std::net::TcpListener;
+
+use rustix::net::sockopt::socket_acceptconn;
+use ucrpc_transport::{Address, Error, ErrorKind, ListenConfig, Listener, Result};
+
+use crate::place::Place;
+
+/// What a server listens on.
+#[derive(Debug)]
+pub(super) enum Bind {
+    Address(Address),
+    Socket(TcpListener),
+}
+
+impl Bind {
+    pub(super) fn listen(self, place: &Place, config: ListenConfig) -> Result<Listener> {
+        match self {
+            Self::Address(address) => place.listen(&address, config),
+            Self::Socket(socket) => {
+                // An inherited descriptor can be anything, whatever its type says.
+                if socket.local_addr().is_err() || socket_acceptconn(&socket) != Ok(true) {
+                    let mistake = "the descriptor is not a listening tcp socket: bind it and call `listen`, or give \
+                                   systemd a port in `ListenStream` and `Accept=no`";
+                    return Err(Error::new(ErrorKind::Invalid, mistake));
+                }
+                place.listen_on(socket, config)
+            }
+        }
+    }
+}
