@@ -79,7 +79,7 @@ const TABLE: &[(&[&[Case]], RunsOver)] = &[
     (&[identity::SLOW], |at| at.name == "mem"),
     (EVERYWHERE, |_| true),
     // `tcp` has brpc's frames and `shm` has ucrpc's own. The other backends add nothing to that.
-    (&[around::TIMERS, streaming::TIMERS], |at| scaled(["tcp", "shm"].contains(&at.name), true)),
+    (&[around::TIMERS, streaming::TIMERS, windows::GENERATED], |at| scaled(["tcp", "shm"].contains(&at.name), true)),
     (&[tls::ON_PORTS], |at| ["tcp", "auto-shm", "auto-ucx"].contains(&at.name)),
     (&[hostile::CASES, recorded::CASES, codes::CASES, layered::OVER_GRPC, loans::OVER_TLS], |at| at.name == "tcp"),
     // A proxy can cut these. UCX's own traffic does not pass through it, so `two_process` cuts its links.

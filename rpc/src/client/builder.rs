@@ -18,7 +18,6 @@ use crate::Status;
 use crate::cluster::{Balance, Endpoint, ResolveError, Resolver};
 use crate::codec::MAX_MESSAGE_SIZE;
 use crate::place::{IntoAddress, Place};
-use crate::streaming::StreamConfig;
 use crate::streams::connection_config;
 use crate::testing::PausedClock;
 use crate::wire::Limits;
@@ -260,7 +259,14 @@ impl ChannelBuilder {
     /// messages of a [`Streaming`](crate::Streaming), in both directions, but never below 16 MiB, which is their default.
     pub fn max_message(mut self, bytes: usize) -> Self {
         self.settings.max_message = bytes;
-        self.settings.streaming = StreamConfig::for_messages(bytes);
+        self.settings.streaming.allow_messages(bytes);
+        self
+    }
+
+    /// Sets the window of each [`Streaming`](crate::Streaming), in bytes. Default: 2 MiB. A larger one applies only as far as the
+    /// server has it too: see [`ServerBuilder::stream_window`](crate::server::ServerBuilder::stream_window).
+    pub fn stream_window(mut self, bytes: u64) -> Self {
+        self.settings.streaming.offer_window(bytes);
         self
     }
 

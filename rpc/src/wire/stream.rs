@@ -50,16 +50,25 @@ pub struct StreamConfig {
     /// The most data in one frame. Longer messages are sent in several frames, so that other calls on the connection
     /// get their turn. Default: 1 MiB.
     pub max_segment: usize,
+    /// If it is not 0, this side announces it, and `window` grows to it as far as the peer has announced as much.
+    pub(crate) wide_window: u64,
 }
 
 /// What a peer may send ahead of its longest message: twice brpc's window.
 const AHEAD: u64 = 4 << 20;
 
 impl StreamConfig {
-    /// The default limits, for messages of up to `max_message` bytes if that is more than the default.
-    pub(crate) fn for_messages(max_message: usize) -> Self {
-        let usual = Self::default();
-        Self { max_message: max_message.max(usual.max_message), ..usual }
+    /// Allows messages of up to `bytes`, if that is more than the default.
+    pub(crate) fn allow_messages(&mut self, bytes: usize) {
+        self.max_message = bytes.max(Self::default().max_message);
+    }
+
+    /// Sets the window of generated streams. It exceeds the default only towards a peer that has announced as much, because any
+    /// other would reset the stream at its `max_unconsumed`.
+    pub(crate) fn offer_window(&mut self, bytes: u64) {
+        let usual = Self::default().window;
+        self.window = bytes.clamp(1, usual);
+        self.wide_window = if bytes > usual { bytes } else { 0 };
     }
 }
 
@@ -71,6 +80,7 @@ impl Default for StreamConfig {
             max_message: 16 << 20,
             max_unconsumed: (16 << 20) + AHEAD,
             max_segment: 1 << 20,
+            wide_window: 0,
         }
     }
 }
@@ -189,6 +199,8 @@ pub struct Stream {
     reported: u64,
     /// The reader had caught up, and has postponed its report.
     owes_feedback: bool,
+    /// The reader has a wide window, and has not announced it.
+    owes_window: bool,
     partial: Segments,
     partial_len: usize,
 }
@@ -197,7 +209,8 @@ impl Stream {
     /// The side that opens a stream, with its own id `id`. [`Self::connect`] completes it.
     pub fn client(id: i64, mut config: StreamConfig) -> Self {
         if config.max_unconsumed == StreamConfig::default().max_unconsumed {
-            config.max_unconsumed = config.max_unconsumed.max((config.max_message as u64).saturating_add(AHEAD));
+            let ahead = AHEAD.max(config.wide_window);
+            config.max_unconsumed = config.max_unconsumed.max((config.max_message as u64).saturating_add(ahead));
         }
         Self {
             id,
@@ -211,6 +224,7 @@ impl Stream {
             consumed: 0,
             reported: 0,
             owes_feedback: false,
+            owes_window: config.wide_window > 0,
             partial: Segments::new(),
             partial_len: 0,
         }
@@ -317,6 +331,7 @@ impl Stream {
             StreamFrameKind::End => Ok(StreamEvent::End(data)),
             StreamFrameKind::Close => Ok(self.end(StreamEvent::Closed)),
             StreamFrameKind::Rst => Ok(self.end(StreamEvent::Reset)),
+            WINDOW if self.config.wide_window > 0 => Ok(self.widen(meta)),
             StreamFrameKind::Other(_) => Ok(StreamEvent::None),
         };
         if result.is_err() {
@@ -362,11 +377,21 @@ impl Stream {
             Ok(consumed) if consumed <= written => self.acknowledged = self.acknowledged.max(consumed),
             _ => return Err(StreamError::Feedback { consumed, written }),
         }
+        Ok(self.unblock())
+    }
+
+    /// Takes the smaller of the two sides' wide windows.
+    #[cold]
+    fn widen(&mut self, meta: &StreamFrameMeta) -> StreamEvent {
+        self.note_window(meta);
+        let common = self.peer.map_or(0, |peer| peer.window);
+        self.config.window = self.config.window.max(common);
+        self.unblock()
+    }
+
+    fn unblock(&mut self) -> StreamEvent {
         let room = self.config.window == 0 || self.unacknowledged() < self.config.window;
-        if room && std::mem::take(&mut self.blocked) {
-            return Ok(StreamEvent::Writable);
-        }
-        Ok(StreamEvent::None)
+        if room && std::mem::take(&mut self.blocked) { StreamEvent::Writable } else { StreamEvent::None }
     }
 
     /// Takes room in the window for a message, and cuts it into frames. Send them in this order, and all of them before
@@ -445,8 +470,12 @@ impl Stream {
     }
 
     /// The postponed feedback, once the writer has used half of its window. Call this after each message that arrives, so that the
-    /// writer gets its whole window even if the application has stopped reading.
+    /// writer gets its whole window even if the application has stopped reading. After the first message, it announces a wide window.
     pub(crate) fn poll_postponed_feedback(&mut self) -> Option<StreamFrameMeta> {
+        if self.owes_window {
+            self.owes_window = false;
+            return self.window_frame();
+        }
         let peer = self.peer.filter(|peer| self.owes_feedback && self.received - self.reported >= peer.window / 2)?;
         Some(self.feedback(peer))
     }
@@ -454,7 +483,8 @@ impl Stream {
     /// The frame that announces this side's window, if there is one and the peer is ucrpc.
     pub(crate) fn window_frame(&self) -> Option<StreamFrameMeta> {
         let peer = self.peer.filter(|peer| peer.ends && self.config.window > 0)?;
-        let consumed_size = Some(i64::try_from(self.config.window).unwrap_or(i64::MAX));
+        let window = self.config.window.max(self.config.wide_window);
+        let consumed_size = Some(i64::try_from(window).unwrap_or(i64::MAX));
         // It does not name its sender's stream, so a peer whose stream has ended does not answer with a reset.
         Some(StreamFrameMeta { consumed_size, ..StreamFrameMeta::new(WINDOW, peer.id, None) })
     }
@@ -462,7 +492,9 @@ impl Stream {
     /// Takes the peer's [`Self::window_frame`]. A false one delays only the peer's own messages.
     pub(crate) fn note_window(&mut self, meta: &StreamFrameMeta) {
         if let Some(peer) = &mut self.peer {
-            peer.window = meta.consumed_size.and_then(|window| u64::try_from(window).ok()).unwrap_or(0);
+            let announced = meta.consumed_size.and_then(|window| u64::try_from(window).ok()).unwrap_or(0);
+            // The peer may use no more than this side has announced, or the default.
+            peer.window = announced.min(self.config.wide_window.max(StreamConfig::default().window));
         }
     }
 

@@ -1,7 +1,6 @@
 //! The limits of a server's calls, messages and streams.
 
 use super::ServerBuilder;
-use crate::streaming::StreamConfig;
 use crate::wire::Limits;
 
 impl ServerBuilder {
@@ -82,7 +81,21 @@ impl ServerBuilder {
     /// such request on each core, but only as many as fit into half of `max_running_bytes` at the size of `max_message`.
     pub fn max_message(mut self, bytes: usize) -> Self {
         self.inner.max_message = bytes;
-        self.inner.streaming = StreamConfig::for_messages(bytes);
+        self.inner.streaming.allow_messages(bytes);
+        self
+    }
+
+    /// Sets the window of each [`Streaming`](crate::Streaming): how many bytes its writer may be ahead of its reader, plus one
+    /// message. A stream moves at most one window in each round trip. 0 counts as 1. Default: 2 MiB.
+    ///
+    /// A larger window needs [the channel's setting](crate::client::ChannelBuilder::stream_window) too. The smaller of the two then
+    /// applies in both directions, from one round trip after the first message. A window below the default limits only what this
+    /// side writes. gRPC has its own windows, which `ucrpc-http` sets.
+    ///
+    /// Unread messages count against the [`receive_quota`](ucrpc_transport::PoolConfig::receive_quota). Except on `tcp://` and
+    /// `unix://`, the connection's [`recv_window_bytes`](ucrpc_transport::ConnectionConfig::recv_window_bytes) also limits what is under way.
+    pub fn stream_window(mut self, bytes: u64) -> Self {
+        self.inner.streaming.offer_window(bytes);
         self
     }
 
