@@ -2,7 +2,7 @@
 
 use crate::call::CallOptions;
 use crate::client::ChannelBuilder;
-use crate::server::{Calls, Monitor};
+use crate::server::{Calls, Monitor, Stopping};
 pub use crate::wire::plain::check_plain;
 
 /// Returns true if the server has a pool of workers.
@@ -18,6 +18,11 @@ pub async fn run_on_workers<T: Send + 'static>(calls: &Calls, work: impl FnOnce(
 /// Waits for as long as all workers of the server are stuck in handlers.
 pub async fn workers_respond(server: &Monitor) {
     server.workers_respond().await;
+}
+
+/// As [`Monitor::stopping`], whatever the age of the monitor's connection.
+pub fn server_stopping(server: &Monitor) -> Stopping {
+    Stopping::new(Some(&server.server.life))
 }
 
 /// Says that the channel's resolver lists only the leader of an election, so that calls wait during a failover.

@@ -1,6 +1,7 @@
 //! The server: services on addresses.
 
 mod activity;
+mod age;
 mod bind;
 mod builder;
 mod called;

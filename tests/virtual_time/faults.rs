@@ -73,6 +73,10 @@ impl Call {
 }
 
 pub(crate) fn calls_keep_their_promises_under_faults(world: &mut World) {
+    if fastrand::bool() {
+        println!("connections have a maximum age");
+        world.configure = |server| server.max_connection_age(ms(fastrand::u64(100..3000)));
+    }
     for _ in 0..SERVERS {
         world.add_server(Pace::Awaits);
     }
@@ -142,5 +146,5 @@ fn check(world: &World, call: Call, result: &Result<(), Status>, took: Duration,
     if status.code() == Code::ERPCTIMEDOUT {
         assert!(took + SLACK >= call.timeout, "the call has timed out early: {status}");
     }
-    assert!(may_be_lost || call.timeout < call.takes + ms(300), "a graceful restart has lost the call: {status}");
+    assert!(may_be_lost || call.timeout < call.takes + ms(300), "a graceful end has lost the call: {status}");
 }

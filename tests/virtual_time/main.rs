@@ -5,6 +5,7 @@
 //!
 //! What needs other threads is not simulated: borrowed loops, the worker pool, side connections, TLS and UCX.
 
+mod age;
 mod clock;
 mod faults;
 mod relay;
@@ -60,6 +61,10 @@ const CASES: &[Case] = &[
     case!(timing::a_cluster_skips_a_server_without_heartbeats_until_it_returns, WITH_HEARTBEATS, 1),
     case!(timing::a_shutdown_waits_for_running_calls_until_its_grace_period_ends, ALL, 3),
     case!(timing::an_overloaded_server_answers_near_its_capacity, DIRECT, 4),
+    case!(age::clients_that_came_together_leave_one_by_one, ALL, 3),
+    case!(age::only_the_grace_period_ends_calls_and_streams, ALL, 3),
+    case!(age::calls_that_cross_the_signal_need_no_retry, ALL, 3),
+    case!(age::a_client_is_asked_to_leave_only_after_it_has_shown_its_credentials, &[Network::SharedMemory], 1),
 ];
 
 fn main() -> ExitCode {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ucrpc::transport::spawn_local;
-use ucrpc::{Channel, ChannelBuilder, DispatcherConfig, LocalDispatcher, Server};
+use ucrpc::{Channel, ChannelBuilder, DispatcherConfig, LocalDispatcher, Server, ServerBuilder};
 
 use crate::clock;
 use crate::relay::Relay;
@@ -43,6 +43,8 @@ pub(crate) struct World {
     pub(crate) network: Network,
     pub(crate) nodes: Vec<Node>,
     pub(crate) log: Arc<Log>,
+    /// Adds settings to each server that starts.
+    pub(crate) configure: fn(ServerBuilder) -> ServerBuilder,
     client: LocalDispatcher,
 }
 
@@ -51,7 +53,7 @@ pub(crate) struct Task<T>(Rc<RefCell<Option<(T, Duration)>>>);
 
 impl World {
     pub(crate) fn new(network: Network) -> Self {
-        Self { network, nodes: Vec::new(), log: Arc::default(), client: dispatcher() }
+        Self { network, nodes: Vec::new(), log: Arc::default(), configure: |server| server, client: dispatcher() }
     }
 
     /// Adds a node whose server has not started, and returns its index.
@@ -83,7 +85,7 @@ impl World {
         let node = &mut self.nodes[index];
         let service = EchoServer::new(Handler { server: index, pace, log: self.log.clone() });
         let server = Server::builder().on(node.local.handle()).service(service).listen(node.listen.as_str());
-        node.server = Some(server.start().unwrap());
+        node.server = Some((self.configure)(server).start().unwrap());
     }
 
     /// Stops a server gracefully, or at once if it gets no grace period.

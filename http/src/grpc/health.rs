@@ -11,6 +11,7 @@ use prost_types::{
     MessageOptions, MethodDescriptorProto, ServiceDescriptorProto,
     field_descriptor_proto::{Label, Type},
 };
+use ucrpc_rpc::__private::server_stopping;
 use ucrpc_rpc::{Status, call::ResponseParts, codec::decode_request_message, server::Monitor, wire::MessageBuf};
 
 use super::{answer::Answer, messages::Messages};
@@ -74,7 +75,7 @@ pub(super) async fn serve(
         let was_ready = if is_known { now == SERVING } else { server.is_ready() };
         let change = async {
             let ready = pin!(server.ready_becomes(!was_ready));
-            Ok(matches!(select(server.stopping(), ready).await, Either::Left(_)))
+            Ok(matches!(select(server_stopping(server), ready).await, Either::Left(_)))
         };
         is_stopping = answer.out.unless_reset(pin!(change)).await?;
     }

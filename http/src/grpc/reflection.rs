@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures_util::future::{Either, select};
 use prost::{Message, Oneof};
 use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorProto, FileDescriptorSet};
+use ucrpc_rpc::__private::server_stopping;
 use ucrpc_rpc::{Status, call::ResponseParts, codec::decode_request_message, server::Monitor, wire::MessageBuf};
 
 use super::{GrpcCode, answer::Answer, health, messages::Messages};
@@ -34,7 +35,7 @@ impl Reflection {
         answer.begin(&ResponseParts::default())?;
         loop {
             // Tools keep this call open, and the server would wait for it.
-            let request = match select(server.stopping(), pin!(requests.next())).await {
+            let request = match select(server_stopping(server), pin!(requests.next())).await {
                 Either::Left(_) => return Err(Status::unavailable("the server is stopping")),
                 Either::Right((request, _)) => request?,
             };

@@ -95,10 +95,10 @@ pub(crate) async fn serve(connection: Connection, visit: Arc<Visit>, limits: Lim
     }
 }
 
-/// Ends a connection that is idle, or whose server stops.
+/// Ends a connection that is idle or too old, or whose server stops.
 struct End {
     dispatcher: Dispatcher,
-    /// `None` once the server is stopping.
+    /// `None` once the server is stopping, or the connection has reached its maximum age.
     stopping: Option<Stopping>,
     tick: Sleep,
     /// Whether a request has run since the last tick. This way a call does not read the clock.

@@ -275,6 +275,9 @@ impl ServerBuilder {
         if self.binds.is_empty() {
             return Err(invalid("a server needs an address to listen on"));
         }
+        if self.inner.max_age.age == Some(Duration::ZERO) {
+            return Err(invalid("`max_connection_age` must not be 0: leave it out for no limit"));
+        }
         self.inner.methods = MethodTable::new(&self.inner.registry);
         self.prepare_handlers()?;
         let spreads = self.is_concurrent && self.place.is_none();

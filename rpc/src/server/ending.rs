@@ -88,3 +88,10 @@ pub(super) fn given_up() -> Status {
 pub(super) fn shut_down() -> Status {
     Status::new(Code::ELOGOFF, "the server stopped before the call ended").after_handler(true)
 }
+
+/// Why a call ends when the grace period of its old connection is over.
+pub(super) fn too_old() -> Status {
+    let text = "the connection reached its maximum age before the call ended: call again, or raise the server's \
+                max_connection_age_grace";
+    Status::new(Code::ELOGOFF, text).after_handler(true)
+}

@@ -84,7 +84,7 @@ impl Server {
 
     /// A monitor for a task that ends with the server.
     pub(super) fn own_monitor(&self) -> Monitor {
-        Monitor { server: self.inner.clone(), place: self.place.clone(), _lent: None }
+        Monitor { server: self.inner.clone(), place: self.place.clone(), _lent: None, connection: None }
     }
 
     /// Says to health checks whether clients should use this server. It serves all calls either way. Before a

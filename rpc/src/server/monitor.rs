@@ -11,7 +11,7 @@ use super::shared::ServerInner;
 use super::stats::ServerStats;
 use crate::Service;
 use crate::alarm::until;
-use crate::call::shutdown::{ServerPhase, Stopping};
+use crate::call::shutdown::{Life, ServerPhase, Stopping};
 use crate::place::Place;
 
 /// A view of a running server, for metrics and other protocols on its ports. It does not keep the server running,
@@ -22,6 +22,8 @@ pub struct Monitor {
     pub(super) place: Place,
     /// Counts the monitors that the application has. `None` for those of the server's own tasks.
     pub(super) _lent: Option<Arc<()>>,
+    /// The phase of the connection that a protocol serves with this monitor, if that has a maximum age.
+    pub(super) connection: Option<Arc<Life>>,
 }
 
 impl Monitor {
@@ -90,8 +92,11 @@ impl Monitor {
     }
 
     /// A future that is ready when the server begins to stop.
+    ///
+    /// With a [maximum age](super::ServerBuilder::max_connection_age), the monitor that a protocol gets with a connection also makes
+    /// it ready when that connection has reached the age, or has ended.
     pub fn stopping(&self) -> Stopping {
-        Stopping::new(Some(&self.server.life))
+        Stopping::new(Some(self.connection.as_ref().unwrap_or(&self.server.life)))
     }
 
     /// What the server has done since its start.

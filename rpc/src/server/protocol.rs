@@ -7,8 +7,9 @@ use std::task::Poll;
 
 use ucrpc_transport::{Connection, framing::Framer};
 
+use super::age::Age;
 use super::monitor::Monitor;
-use crate::call::shutdown::{ServerPhase, Ticket};
+use crate::call::shutdown::{Life, ServerPhase, Ticket};
 
 /// Protocols by the names of their framers.
 pub(super) type Protocols = Vec<(&'static str, Arc<dyn Protocol>)>;
@@ -26,19 +27,41 @@ pub trait Protocol: Send + Sync + 'static {
     }
 
     /// Serves a connection, as a local task of its dispatcher. The future should end soon after
-    /// [`Monitor::stopping`] is ready. At the end of the grace period, the server drops it. [`Monitor::calls`] lets it
-    /// call services.
+    /// [`Monitor::stopping`] is ready, because the server stops or the connection has reached its maximum age. At the end of the
+    /// grace period, the server drops it. [`Monitor::calls`] lets it call services.
     fn serve(&self, connection: Connection, server: Monitor) -> Pin<Box<dyn Future<Output = ()>>>;
 }
 
-/// Serves a connection of another protocol until it ends or the server has stopped.
+/// Serves a connection of another protocol until it ends, its age has expired, or the server has stopped.
 pub(crate) async fn serve(protocol: Arc<dyn Protocol>, mut ticket: Ticket, connection: Connection, server: Monitor) {
     ticket.observe(&connection.sender());
     let life = server.server.life.clone();
-    let mut serving = protocol.serve(connection, server);
+    let mut timer = server.server.max_age.start(&connection.dispatcher());
+    let own = timer.is_some().then(Arc::<Life>::default);
+    let mut serving = protocol.serve(connection, Monitor { connection: own.clone(), ..server });
+
+    let mut staying = own.map(Staying);
     poll_fn(|cx| {
         ticket.note(cx);
-        if life.phase() == ServerPhase::Stopped { Poll::Ready(()) } else { serving.as_mut().poll(cx) }
+        let phase = life.phase();
+        let age = timer.as_mut().map_or(Age::Young, |timer| timer.poll(cx));
+        if phase == ServerPhase::Stopped || age == Age::Expired {
+            return Poll::Ready(());
+        }
+
+        if phase == ServerPhase::Draining || age == Age::Old {
+            drop(staying.take());
+        }
+        serving.as_mut().poll(cx)
     })
     .await;
+}
+
+/// Dropping this makes [`Monitor::stopping`] ready for one connection, also in tasks that outlive it.
+struct Staying(Arc<Life>);
+
+impl Drop for Staying {
+    fn drop(&mut self) {
+        self.0.advance(ServerPhase::Draining);
+    }
 }

@@ -11,6 +11,7 @@ use tokio::sync::Semaphore;
 use ucrpc_transport::Tls;
 
 use super::activity::History;
+use super::age::MaxAge;
 use super::called::MethodTable;
 use super::handlers::Handlers;
 use super::latency::Latencies;
@@ -59,6 +60,7 @@ pub(crate) struct ServerInner {
     pub(super) tokens: Option<Arc<Tokens>>,
     /// How long closing a connection may take.
     pub(super) linger: Duration,
+    pub(super) max_age: MaxAge,
     pub(crate) interceptors: Vec<Arc<dyn ServerInterceptor>>,
     pub(crate) authenticator: Option<Arc<Authenticator>>,
     pub(super) naming: Option<Box<Naming>>,

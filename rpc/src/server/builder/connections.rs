@@ -2,6 +2,7 @@
 
 use std::net::TcpListener;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ucrpc_transport::{ListenConfig, Tls};
 
@@ -44,6 +45,32 @@ impl ServerBuilder {
     /// backoff, and large frames take the main connection meanwhile.
     pub fn reuse_port(mut self, reuse: bool) -> Self {
         self.reuse_port = reuse;
+        self
+    }
+
+    /// Asks each client to connect again when its connection has this age, so that a new server behind a TCP balancer gets its
+    /// share of the clients. Each connection's limit is up to 10% lower or higher, at random. It must not be 0. Default: no limit.
+    ///
+    /// Running calls and open streams go on over the old connection, and so do calls that the client has sent before it knew. Calls
+    /// on the new connection may overtake them. [`CallContext::stopping`](crate::CallContext::stopping) does not become ready.
+    ///
+    /// | client | how it is asked |
+    /// |---|---|
+    /// | ucrpc, on every transport | with a `GoAway` signal; if the server has an authenticator, not before the connection's first call |
+    /// | gRPC and other HTTP/2 | with `GOAWAY` |
+    /// | HTTP/1 | with `Connection: close` in the next response; an idle connection is closed within a second |
+    /// | another [protocol](Self::protocol) | as when the server stops: see [`Protocol::serve`] |
+    /// | brpc | not at all, because its protocol has no such message; only [`Self::max_connection_age_grace`] ends its connection |
+    pub fn max_connection_age(mut self, age: Duration) -> Self {
+        self.inner.max_age.age = Some(age);
+        self
+    }
+
+    /// Closes a connection that is still open this long after [`Self::max_connection_age`], and has no effect without that. Its
+    /// handlers are dropped, and their calls fail: with [`ELOGOFF`](crate::Code::ELOGOFF) in brpc's protocol, and otherwise as
+    /// on a broken connection. Default: no limit, so a stream that never ends stays with its server.
+    pub fn max_connection_age_grace(mut self, grace: Duration) -> Self {
+        self.inner.max_age.grace = Some(grace);
         self
     }
 

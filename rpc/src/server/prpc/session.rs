@@ -21,8 +21,9 @@ use super::tasks::CallTasks;
 use crate::alarm::Alarm;
 use crate::call::shutdown::{ServerPhase, Ticket};
 use crate::call::{CallContext, Identity, Peer, encode_signal};
+use crate::server::age::{Age, AgeTimer};
 use crate::server::dispatch::Method;
-use crate::server::ending::shut_down;
+use crate::server::ending::{shut_down, too_old};
 use crate::server::overload::busy_since;
 use crate::server::shared::ServerInner;
 use crate::server::stats::count;
@@ -73,6 +74,7 @@ struct Session {
     peer: Arc<Peer>,
     ticket: Ticket,
     alarm: Alarm,
+    age: Option<Box<AgeTimer>>,
     arrivals: Arrivals,
     backpressure: Backpressure,
     gate: Gate,
@@ -131,6 +133,7 @@ pub(crate) fn serve(server: Arc<ServerInner>, ticket: Ticket, connection: Connec
         peer: Arc::new(Peer::new(&server.life, &sender)),
         ticket,
         alarm: Alarm::default(),
+        age: server.max_age.start(&sender.dispatcher()),
         arrivals: Arrivals::default(),
         backpressure: Backpressure::default(),
         gate: if server.authenticator.is_some() { Gate::NotAsked } else { Gate::Open },
@@ -281,9 +284,11 @@ impl Session {
         replies.streams.sides.as_ref().filter(|_| replies.is_ucrpc && matches!(self.gate, Gate::Open))
     }
 
-    /// Ends the connection when the server stops.
+    /// Ends the connection when the server stops, or when it is too old.
     fn poll_end(&mut self, tasks: &mut CallTasks, cx: &mut Context<'_>) -> Poll<()> {
-        let (phase, is_ucrpc) = (self.server.life.phase(), tasks.replies.is_ucrpc);
+        let is_expired = self.age.is_some() && self.poll_age(&mut tasks.replies, cx) == Age::Expired;
+        let phase = if is_expired { ServerPhase::Stopped } else { self.server.life.phase() };
+        let is_ucrpc = tasks.replies.is_ucrpc;
         if self.is_new && phase == ServerPhase::Draining && self.closing.is_none() {
             // The connection has opened with the first bytes of a request, which must get its answer.
             return Poll::Pending;
@@ -292,7 +297,7 @@ impl Session {
             tasks.replies.push(encode_signal(Signal::GoAway, 0));
         }
         if phase == ServerPhase::Stopped {
-            tasks.cancel_all(&shut_down(), true);
+            tasks.cancel_all(&if is_expired { too_old() } else { shut_down() }, true);
         }
         let (is_idle, replies) = (tasks.is_empty() && !self.holds_a_request(), &mut tasks.replies);
         let is_idle = is_idle && replies.is_flushed() && replies.streams.len() == 0;
@@ -308,6 +313,19 @@ impl Session {
             }
         }
         self.closing.as_mut().map_or(Poll::Pending, |closing| closing.as_mut().poll(cx))
+    }
+
+    /// Asks the client of an old connection to leave. Its calls are served until it closes the connection.
+    #[inline(never)]
+    fn poll_age(&mut self, replies: &mut Replies, cx: &mut Context<'_>) -> Age {
+        let age = self.age.as_mut().map_or(Age::Young, |timer| timer.poll(cx));
+
+        // A client sends no credentials after the server's first frame, so a first call that crossed this one could be refused.
+        let can_be_told = replies.is_ucrpc && matches!(self.gate, Gate::Open);
+        if age == Age::Old && can_be_told && !mem::replace(&mut self.told, true) {
+            replies.push(encode_signal(Signal::GoAway, 0));
+        }
+        age
     }
 
     /// Lets an idle connection rest, and keeps its client from delaying a shutdown if that is stopped.

@@ -243,6 +243,10 @@ impl Session {
                 let verdict = verdict.map(|identity| Arc::make_mut(&mut self.peer).set_identity(identity));
                 self.gate = verdict.map_or_else(|status| Gate::Refused(Box::new(status)), |()| Gate::Open);
                 self.on_frame(head, body, at, turn);
+                if self.age.is_some() {
+                    // The connection may have become old before this first call.
+                    turn.cx.waker().wake_by_ref();
+                }
             }
             Resumed::Unpacked(method, context, to, message, at) => {
                 match message.and_then(|it| self.server.check_running().map(|()| it)) {
