@@ -1,12 +1,13 @@
 //! Handlers that work or block, and processes that pause.
 
 mod busy;
+mod flows;
 mod idle;
 mod paused;
 mod service;
 mod spread;
 
-use self::{busy::*, idle::*, paused::*, spread::*};
+use self::{busy::*, flows::*, idle::*, paused::*, spread::*};
 use crate::case::{Case, ON_RUNTIME, SHM, TCP, TRANSPORTS, UCX, cases};
 
 pub const CASES: &[Case] = cases![
@@ -23,6 +24,8 @@ pub const CASES: &[Case] = cases![
     a_stopped_server_is_dropped_if_the_program_says_so: &[SHM, UCX],
     a_cluster_avoids_a_stopped_server: &[SHM],
     idle_connections_rest: &[TCP, SHM, UCX, ON_RUNTIME],
+    an_idle_client_notices_a_forgotten_flow_before_its_next_call: &[TCP],
+    calls_outlive_a_flow_that_was_forgotten_during_a_rest: &[TCP],
     connections_that_need_a_heartbeat_keep_it: &[TCP, SHM],
     a_call_after_a_rest_notices_a_stopped_server: &[SHM, UCX],
     a_stopped_idle_client_does_not_delay_a_shutdown: TRANSPORTS,

@@ -127,13 +127,23 @@ pub fn allow_rest(sender: &Sender) {
 }
 
 /// Says that something waits for the peer. A lock must order this after the [`allow_rest`] that it is to undo.
+/// Returns [`is_checking_peer`].
 #[inline]
-pub fn end_rest(sender: &Sender) {
+pub fn end_rest(sender: &Sender) -> bool {
     let shared = sender.shared();
-    if shared.rest() == Rest::Allowed {
-        shared.set_rest(Rest::No);
-        shared.announce();
+    if !shared.has_rested() {
+        return false;
     }
+
+    let is_checking = shared.end_rest();
+    shared.announce();
+    is_checking
+}
+
+/// Returns true if a client should hold its requests back, because the connection may have been dropped during its rest. The
+/// protocol's task is woken when the peer has answered. If the connection ends instead, this stays true.
+pub fn is_checking_peer(sender: &Sender) -> bool {
+    sender.shared().rest() == Rest::Checking
 }
 
 /// Lets the dispatcher close a connection of a stopping server, once the peer is silent and all frames have left this host's queues.

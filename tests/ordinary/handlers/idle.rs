@@ -16,6 +16,7 @@ use ucrpc::{
 };
 
 use super::{
+    flows::crowd,
     paused::{resume, stop},
     service::{BEYOND_KEEPALIVE, LONG, connect, open_stream, request, server, until},
 };
@@ -103,6 +104,7 @@ impl Pair {
 
 /// A call that waits ends the rest. `tcp://` has no PINGs, so there each side's work is its own.
 pub async fn idle_connections_rest(over: &'static Over) {
+    let _crowd = crowd().await;
     let check = async |scheme| {
         let pair = Pair::plain(over, scheme).await;
         pair.until_both_rest().await;
@@ -163,6 +165,7 @@ fn spawn_client(over: &Over, address: &str, len: usize) -> Peer {
 
 /// The connections of one server rest, and those of the other do not yet.
 pub async fn a_stopped_idle_client_does_not_delay_a_shutdown(over: &'static Over) {
+    let _crowd = crowd().await;
     let check = async |rests: bool| {
         let on = dispatcher();
         // Neither the grace period nor lingering would end in time.

@@ -34,12 +34,14 @@ use crate::{
 pub(crate) struct Idle {
     /// How many data frames had moved, in both directions, when the timer last fired.
     pub(crate) frames: u64,
-    /// When that number last changed, or a rest was last offered.
+    /// When that number last changed, a rest was last offered, or the connection became unwatched.
     pub(crate) since: Instant,
     /// The only timer of a connection that rests. `None` if it does not.
     pub(crate) upkeep_at: Option<Instant>,
     /// When a stopping server dismissed a peer that has no heartbeat.
     pub(crate) dismissed_at: Option<Instant>,
+    /// Counts the connection among the idle ones on which a server keeps its heartbeat.
+    pub(crate) watched: Option<Arc<()>>,
 }
 
 /// The state that every connection has, whatever transport carries it.
@@ -110,7 +112,7 @@ impl ConnCore {
             is_probed_by_kernel: false,
             progress: Progress::default(),
             look_at: None,
-            idle: Idle { frames: 0, since: now, upkeep_at: None, dismissed_at: None },
+            idle: Idle { frames: 0, since: now, upkeep_at: None, dismissed_at: None, watched: None },
             is_ready: false,
             is_unsettled: false,
             inbox: None,

@@ -89,6 +89,8 @@ pub(crate) struct Connection {
     is_probing: bool,
     /// When the peer expects the next sign of life.
     pong_at: Option<Instant>,
+    /// When the peer's last two PINGs arrived, the earlier one first.
+    pinged_at: [Option<Instant>; 2],
     controls: VecDeque<(FrameHeader, Vec<u8>)>,
     life: Lifecycle,
     last_word: Duration,
@@ -109,6 +111,7 @@ impl Connection {
             inquiry: None,
             is_probing: false,
             pong_at: None,
+            pinged_at: [None; 2],
             controls: VecDeque::new(),
             life: Lifecycle::new(),
             // Our data may still be in the system's buffers then.
@@ -140,6 +143,21 @@ impl Connection {
 
     pub(crate) fn has_heartbeat(&self) -> bool {
         self.liveness.is_some()
+    }
+
+    /// When the peer has last sent anything. `None` without a heartbeat.
+    pub(crate) fn last_heard(&self) -> Option<Instant> {
+        self.liveness.as_ref().map(Liveness::last_heard)
+    }
+
+    /// Returns true if a PING is unanswered, and it is not known yet whether the peer is lost or paused.
+    pub(crate) fn awaits_pong(&self) -> bool {
+        self.liveness.as_ref().is_some_and(Liveness::is_asking) && !self.is_peer_paused()
+    }
+
+    /// Returns true if two PINGs of the peer have arrived within this time.
+    pub(crate) fn was_pinged_twice(&self, within: Duration, now: Instant) -> bool {
+        self.pinged_at[0].is_some_and(|at| now < at + within)
     }
 
     /// Counts a data frame against the peer's credit, before any memory is reserved for it.
@@ -265,7 +283,10 @@ impl Connection {
         now: Instant,
     ) -> Result<Heard<'a>> {
         Ok(match kind {
-            Kind::Ping => Heard::Ping(self.header(Kind::Pong, 0), control::encode_ping(control::decode_ping(payload)?)),
+            Kind::Ping => {
+                self.pinged_at = [self.pinged_at[1], Some(now)];
+                Heard::Ping(self.header(Kind::Pong, 0), control::encode_ping(control::decode_ping(payload)?))
+            }
             Kind::Pong if control::decode_ping(payload)? == PROBE => {
                 self.is_probing = false;
                 Heard::Nothing

@@ -88,6 +88,10 @@ impl Liveness {
         Some(now.saturating_duration_since(sent))
     }
 
+    pub(crate) fn last_heard(&self) -> Instant {
+        self.last_heard
+    }
+
     /// Returns true if a PING was sent, and nothing has arrived since.
     pub(crate) fn is_asking(&self) -> bool {
         matches!(self.state, State::Asked { .. })

@@ -54,6 +54,10 @@ pub(crate) enum Rest {
     No,
     Offered,
     Allowed,
+    /// As `Allowed`, but a proxy or a firewall may have dropped the connection unnoticed.
+    Unwatched,
+    /// Calls wait for the answer to a PING.
+    Checking,
 }
 
 /// A frame on its way to the dispatcher.
@@ -295,12 +299,24 @@ impl Shared {
         match self.rest.load(Ordering::Relaxed) {
             0 => Rest::No,
             1 => Rest::Offered,
-            _ => Rest::Allowed,
+            2 => Rest::Allowed,
+            3 => Rest::Unwatched,
+            _ => Rest::Checking,
         }
     }
 
-    pub(crate) fn set_rest(&self, rest: Rest) {
-        self.rest.store(rest as u8, Ordering::Relaxed);
+    /// Returns true if a new call has to [end the rest](Self::end_rest).
+    #[inline]
+    pub(crate) fn has_rested(&self) -> bool {
+        self.rest.load(Ordering::Relaxed) >= Rest::Allowed as u8
+    }
+
+    /// Returns true if calls have to wait until the peer has answered.
+    #[cold]
+    pub(crate) fn end_rest(&self) -> bool {
+        let next = |rest| if rest >= Rest::Unwatched as u8 { Rest::Checking } else { Rest::No };
+        let before = self.rest.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |rest| Some(next(rest) as u8));
+        before.is_ok_and(|rest| next(rest) == Rest::Checking)
     }
 
     /// Returns false, and changes nothing, if the state is not `from`.

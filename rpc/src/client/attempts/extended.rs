@@ -41,8 +41,8 @@ pub(super) struct Extended {
     pub(super) hedge_after: Option<Duration>,
     pub(super) hedge_at: Option<Instant>,
     pub(super) retry_at: Option<Instant>,
-    /// The retries that only waited for a leader. They count against no limit.
-    pub(super) leader_retries: u32,
+    /// The retries that only waited for a leader, or left a connection that was lost while idle. They count against no limit.
+    pub(super) free_retries: u32,
     /// Wakes the call while it has no attempt. Attempts use the alarm of their connection.
     pub(super) alarm: Alarm,
     /// `deadline` and `retry_at` on the paused clock of a test.

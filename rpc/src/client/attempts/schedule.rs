@@ -35,7 +35,7 @@ impl CallState {
     }
 
     /// The attempts in flight.
-    fn attempts(&self) -> impl Iterator<Item = &Attempt> {
+    pub(super) fn attempts(&self) -> impl Iterator<Item = &Attempt> {
         self.attempt.iter().chain(self.extended.iter().flat_map(|extended| &extended.hedge))
     }
 
@@ -185,16 +185,12 @@ impl CallState {
     fn retry(&mut self, status: Status, not_started: bool) -> Result<(), Status> {
         let has_left = status.code() == Code::ELOGOFF || status.origin() == Origin::Connection;
         if self.channel.follows_leader && not_started && has_left {
-            // This is part of the wait for a server, which only the deadline limits.
-            let extended = self.extended();
-            extended.leader_retries += 1;
-            let delay = Backoff::default().delay(extended.leader_retries);
-            self.retry_after(delay, status, not_started);
+            self.retry_for_free(status);
             return Ok(());
         }
 
         let (channel, options) = (&self.channel, &self.call.options);
-        let uncounted = self.extended.as_ref().map_or(0, |extended| extended.leader_retries);
+        let uncounted = self.extended.as_ref().map_or(0, |extended| extended.free_retries);
         let retries = self.stats.retries - uncounted;
         // Retries after attempts that were never sent count too.
         let attempts = self.stats.attempts.saturating_sub(uncounted).max(retries + 1);
@@ -212,6 +208,14 @@ impl CallState {
 
         self.retry_after(channel.retry.backoff.delay(retries + 1), status, not_started);
         Ok(())
+    }
+
+    /// Prepares a retry that is part of the wait for a server, which only the deadline limits.
+    pub(super) fn retry_for_free(&mut self, status: Status) {
+        let extended = self.extended();
+        extended.free_retries += 1;
+        let delay = Backoff::default().delay(extended.free_retries);
+        self.retry_after(delay, status, true);
     }
 
     fn retry_after(&mut self, delay: Duration, status: Status, not_started: bool) {

@@ -301,11 +301,16 @@ impl CallState {
         // The transport says "refused" if a connection ended before anything had arrived.
         let is_unheard =
             matches!(&answer, Answer::Lost(why) if attempt.take_unsent().is_some() || why.code() == Code::ECONNREFUSED);
+        let was_held = is_unheard && attempt.conn().holds_requests();
         let result = attempt.conn().decode(answer);
         let outcome = result.as_ref().err().map_or(Outcome::Answered, |why| outcome_of(why, bytes > 0));
         attempt.return_buffer(&mut self.call.options);
         self.end_attempt(outcome, bytes);
         let Err(status) = result else { return Some(result) };
+        if was_held && self.attempts().next().is_none() {
+            self.retry_for_free(status);
+            return None;
+        }
         self.after_failure(status, is_unheard || outcome == Outcome::Refused).err().map(Err)
     }
 

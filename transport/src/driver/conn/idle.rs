@@ -1,7 +1,7 @@
 //! Connections of channels and servers on which nothing waits.
 //!
-//! Such a connection *rests*: it sends no PINGs and does not ask the kernel about its peer. It still answers PINGs, so the peer
-//! need not know. The kernel reports the end of the peer's process as ever, and its keepalive finds a lost host in the end.
+//! Such a connection *rests*: it sends few PINGs or none, and does not ask the kernel about its peer. It still answers PINGs, so the
+//! peer need not know. The kernel reports the end of the peer's process as ever.
 //!
 //! | step | who takes it | when |
 //! |---|---|---|
@@ -9,17 +9,27 @@
 //! | [`Rest::Allowed`] | that task | no call or stream waits |
 //! | [`Rest::No`] | a caller, the task, or the dispatcher | a call begins, or anything but a control frame moves |
 //!
-//! After a rest, the peer has been silent for longer than the keepalive's interval, so it gets a PING at once.
+//! On a network, a proxy or a firewall can drop a silent connection. So a server keeps its heartbeat on [`MAX_WATCHED`] idle
+//! connections, and pings the others after [`SLOW_HEARTBEAT`]. Only the server knows how many there are, so the client follows it:
+//!
+//! | step of a client | when |
+//! |---|---|
+//! | [`Rest::Unwatched`], and one PING | the server has been silent for [`LAPSE`] |
+//! | [`Rest::Allowed`] again | the server's PINGs are frequent again |
+//! | [`Rest::Checking`], and one PING | a call begins on an unwatched connection |
+//! | [`Rest::No`], which lets the calls go | the server has answered, or is only paused |
+//!
+//! This module sends no PING itself. It leaves the rest, and the ordinary heartbeat then finds one overdue.
 
 use std::{
-    cell::Cell,
-    sync::atomic::Ordering::Relaxed,
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::{Duration, Instant},
 };
 
 use crate::{
     Keepalive,
     link::{Link, core::ConnCore},
+    memory::{fork, per_process::PerProcess},
     shared::connection::{Phase, Rest},
     tcp::Stream,
 };
@@ -34,19 +44,36 @@ const UPKEEP: Duration = Duration::from_secs(10);
 /// Upkeeps that are due within this time share one wake-up, which costs more than they do.
 const UPKEEP_SLACK: Duration = Duration::from_millis(100);
 
+/// On how many idle connections the servers of a process keep their heartbeat. That takes about half a percent of a core.
+const MAX_WATCHED: usize = 64;
+
+/// After how much silence a server pings the others. Proxies commonly allow 50 or 60 s.
+const SLOW_HEARTBEAT: Duration = Duration::from_secs(45);
+
+/// The same for a client. It is longer, so that it pings only servers of version 0.1.1, which have no slow heartbeat.
+const SLOW_HEARTBEAT_OF_CLIENT: Duration = Duration::from_secs(47);
+
+/// Two intervals of the default keepalive, which is the only one that allows a rest.
+const LAPSE: Duration = Duration::from_millis(1200);
+
 /// The kernel's keepalive during a rest. It also keeps the connection in the tables of firewalls and NATs.
 const RESTING: Keepalive = Keepalive { interval: Duration::from_secs(10), deadline: Duration::from_secs(30) };
 
+/// Each watched connection has a clone.
+static WATCHED: PerProcess<Arc<()>> = PerProcess::new(Arc::default);
+
 /// Offers a rest if it is time. The connection's timer calls this. A protocol that declines is asked again.
 pub(crate) fn offer_rest(core: &mut ConnCore, now: Instant) {
+    fork::review_children();
     if !core.config.adapts_to_idleness {
         return;
     }
+
     let frames = frames_moved(core);
     if std::mem::replace(&mut core.idle.frames, frames) != frames {
         core.idle.since = now;
-        core.shared.set_rest(Rest::No);
-    } else if now >= core.idle.since + REST_AFTER {
+        core.shared.end_rest();
+    } else if now >= core.idle.since + REST_AFTER && !core.shared.has_rested() {
         core.idle.since = now;
         core.shared.change_rest(Rest::No, Rest::Offered);
         core.wake_task();
@@ -55,18 +82,66 @@ pub(crate) fn offer_rest(core: &mut ConnCore, now: Instant) {
 
 /// Begins or ends a rest, after something has happened to the connection.
 pub(crate) fn follow_rest(core: &mut ConnCore, link: &mut Link, now: Instant) {
-    let is_allowed = core.shared.rest() == Rest::Allowed;
-    let rests = is_allowed && is_still(core, link);
-    if is_allowed && !rests {
-        core.shared.set_rest(Rest::No);
+    let until = if core.shared.has_rested() {
+        rests_until(core, link, now)
+    } else {
+        core.idle.watched = None;
+        None
+    };
+
+    match (std::mem::replace(&mut core.idle.upkeep_at, until), until) {
+        (None, Some(_)) => begin_rest(core, link),
+        (Some(_), None) => end_rest(core, link),
+        _ => {}
     }
-    match (core.idle.upkeep_at, rests) {
-        (None, false) => {}
-        (None, true) => begin_rest(core, link, now),
-        (Some(_), false) => end_rest(core, link),
-        (Some(at), true) if now >= at => core.idle.upkeep_at = Some(next_upkeep(now)),
-        (Some(_), true) => {}
+}
+
+/// When a connection whose protocol has allowed a rest needs its timer. `None` if it needs its ordinary timers now.
+fn rests_until(core: &mut ConnCore, link: &Link, now: Instant) -> Option<Instant> {
+    if core.proto.awaits_pong() {
+        return None;
     }
+    if core.shared.rest() == Rest::Checking || !is_still(core, link) {
+        if core.shared.end_rest() {
+            finish_check(core);
+        }
+        return None;
+    }
+
+    let heard = core.proto.last_heard().filter(|_| is_on_network(link) && !core.proto.is_peer_paused());
+    let Some(heard) = heard else { return Some(next_upkeep(core, now)) };
+    let silence = if core.is_accepted { silence_of_server(core)? } else { silence_of_client(core, heard, now) };
+    (now < heard + silence).then(|| with_slack(heard + silence))
+}
+
+/// Lets the calls go if the peer has just been heard. A paused peer gets them too, because its host has acknowledged the PING.
+fn finish_check(core: &ConnCore) {
+    // The dispatcher's own clock may be from before its sleep.
+    let is_heard = core.proto.last_heard().is_none_or(|heard| heard.elapsed() < LAPSE / 2);
+    if core.proto.is_open() && core.proto.has_wire() && (is_heard || core.proto.is_peer_paused()) {
+        core.shared.change_rest(Rest::Checking, Rest::No);
+        core.wake_task();
+    }
+}
+
+/// After how much silence a server pings. `None` if it keeps its ordinary heartbeat.
+fn silence_of_server(core: &mut ConnCore) -> Option<Duration> {
+    if core.idle.watched.is_none() && Arc::strong_count(WATCHED.get()) <= MAX_WATCHED {
+        core.idle.watched = Some(WATCHED.get().clone());
+    }
+    core.idle.watched.is_none().then_some(SLOW_HEARTBEAT)
+}
+
+/// After how much silence a client pings.
+fn silence_of_client(core: &mut ConnCore, heard: Instant, now: Instant) -> Duration {
+    if core.proto.was_pinged_twice(LAPSE, now) {
+        core.shared.change_rest(Rest::Unwatched, Rest::Allowed);
+    } else if now >= heard + LAPSE && core.shared.change_rest(Rest::Allowed, Rest::Unwatched) {
+        core.idle.since = now;
+    }
+
+    let is_checked = core.shared.rest() == Rest::Unwatched && heard >= core.idle.since;
+    if is_checked { SLOW_HEARTBEAT_OF_CLIENT } else { LAPSE }
 }
 
 /// Closes a connection that its server no longer needs, without lingering, if the peer is silent and will get all frames anyway.
@@ -116,16 +191,22 @@ fn is_still(core: &ConnCore, link: &Link) -> bool {
         && !has_news
 }
 
-fn begin_rest(core: &mut ConnCore, link: &Link, now: Instant) {
-    core.idle.upkeep_at = Some(next_upkeep(now));
+fn begin_rest(core: &mut ConnCore, link: &Link) {
+    let socket: &Stream = match link {
+        // A client without PINGs could not check its connection before a call, so its kernel goes on probing every second.
+        Link::Tcp(_) if !core.is_accepted && !core.proto.has_heartbeat() => return,
+        Link::Tcp(link) => &link.stream,
+        Link::Ucx(link) => &link.stream,
+        Link::Shm(_) | Link::Cm(_) => return,
+    };
+
     core.is_probed_by_kernel = false;
-    if let Some(Err(error)) = socket(link).map(|socket| socket.set_keepalive(&RESTING)) {
+    if let Err(error) = socket.set_keepalive(&RESTING) {
         log!(warn, %error, "the kernel's keepalive cannot be set");
     }
 }
 
-fn end_rest(core: &mut ConnCore, link: &mut Link) {
-    core.idle.upkeep_at = None;
+fn end_rest(core: &ConnCore, link: &mut Link) {
     match link {
         Link::Tcp(link) if !core.proto.has_heartbeat() => {
             link.answers.forget();
@@ -136,17 +217,25 @@ fn end_rest(core: &mut ConnCore, link: &mut Link) {
     }
 }
 
-fn socket(link: &Link) -> Option<&Stream> {
+fn is_on_network(link: &Link) -> bool {
     match link {
-        Link::Tcp(link) => Some(&link.stream),
-        Link::Ucx(link) => Some(&link.stream),
-        Link::Shm(_) | Link::Cm(_) => None,
+        Link::Tcp(link) => link.stream.is_tcp(),
+        Link::Ucx(link) => !link.over_memory,
+        Link::Shm(_) => false,
+        Link::Cm(_) => true,
     }
 }
 
-fn next_upkeep(now: Instant) -> Instant {
-    thread_local!(static LAST: Cell<Option<Instant>> = const { Cell::new(None) });
-    let at = LAST.get().filter(|last| *last >= now + UPKEEP).unwrap_or(now + UPKEEP + UPKEEP_SLACK);
-    LAST.set(Some(at));
-    at
+fn next_upkeep(core: &ConnCore, now: Instant) -> Instant {
+    core.idle.upkeep_at.filter(|at| now < *at).unwrap_or_else(|| {
+        fork::review_children();
+        with_slack(now + UPKEEP)
+    })
+}
+
+/// Rounds a time up to a multiple of [`UPKEEP_SLACK`].
+fn with_slack(at: Instant) -> Instant {
+    thread_local!(static ORIGIN: Instant = Instant::now());
+    let beyond = ORIGIN.with(|origin| at.saturating_duration_since(*origin)).as_nanos() % UPKEEP_SLACK.as_nanos();
+    at + (UPKEEP_SLACK - Duration::from_nanos(beyond as u64))
 }
