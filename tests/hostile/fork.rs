@@ -4,7 +4,7 @@
 mod bytes;
 mod sockets;
 
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::{Duration, Instant};
 
@@ -70,6 +70,14 @@ fn orphan(rest: impl FnOnce()) -> ! {
     fork(|| rest.take().unwrap()());
     // SAFETY: ends the process.
     unsafe { libc::_exit(0) }
+}
+
+/// Closes a child's other descriptors, except for the standard ones.
+fn close_all_but(kept: &impl AsRawFd) {
+    for fd in (3..1024).filter(|fd| *fd != kept.as_raw_fd()) {
+        // SAFETY: the child ends without using or dropping their owners.
+        unsafe { libc::close(fd) };
+    }
 }
 
 /// Like [`is_alone`], and lets UCX use these transports there.

@@ -1,13 +1,17 @@
 //! The bytes that a child has inherited stay as they are, and it can drop them.
 
+use std::io::{Read, Write};
+use std::os::unix::net::UnixStream;
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, mpsc};
 use std::thread;
+use std::time::{Duration, Instant};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use ucrpc::{Bytes, Channel, MemoryRegion, Server, SharedBuf};
 
-use super::{Child, connect, is_alone_with_ucx};
+use super::{Child, LONG, close_all_but, connect, is_alone_with_ucx, orphan};
 use crate::bed::{Closures, call, is_alone, reply};
 
 /// Through the ring of shared memory, and in its buffers.
@@ -101,6 +105,93 @@ fn a_grandchild_reads_what_its_ancestors_have_dropped() {
     child.finish();
 }
 
+#[test]
+fn starting_a_program_copies_nothing() {
+    if !is_alone() {
+        return;
+    }
+    let (server, _) = serve("auto://127.0.0.1:0");
+    let response = echo(&connect(&server), b'A', 100_000);
+
+    // With its own PATH, a command forks.
+    assert!(Command::new("true").env("PATH", "/usr/bin:/bin").status().unwrap().success());
+    assert!(is_in_place(&response));
+}
+
+/// A daemon closes its descriptors, and outlives the child that has forked it.
+#[test]
+fn a_daemon_keeps_its_buffers_until_it_ends() {
+    if !is_alone() {
+        return;
+    }
+    const LEN: usize = 20_000;
+    let (server, _) = serve("auto://127.0.0.1:0");
+    let channel = connect(&server);
+    // More than a connection lends at a time.
+    let responses: Vec<_> = (0..130).map(|_| echo(&channel, b'A', LEN)).collect();
+    let (mut ours, mut its) = UnixStream::pair().unwrap();
+    let daemon = Child::fork(move || {
+        close_all_but(&its);
+        orphan(|| {
+            its.read_exact(&mut [0]).unwrap();
+            assert!(responses.iter().all(|response| has_only(response, b'A')));
+            its.write_all(b"!").unwrap();
+        })
+    });
+    daemon.finish();
+
+    thread::sleep(Duration::from_millis(50));
+    overwrite(&channel, LEN);
+    assert!(!is_in_place(&echo(&channel, b'B', LEN)));
+    ours.write_all(b"?").unwrap();
+    ours.read_exact(&mut [0]).expect("the daemon's bytes have changed");
+
+    let ended = Instant::now();
+    while !is_in_place(&echo(&channel, b'B', LEN)) {
+        assert!(ended.elapsed() < LONG, "the connection lends no more");
+    }
+}
+
+#[test]
+fn a_fork_without_a_free_descriptor_changes_no_bytes() {
+    if !is_alone() {
+        return;
+    }
+    let (server, _) = serve("auto://127.0.0.1:0");
+    let channel = connect(&server);
+    let response = echo(&channel, b'A', 100_000);
+    let (wait, start) = rustix::pipe::pipe().unwrap();
+
+    let usual = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: Some(0), ..usual }).unwrap();
+    let pid = super::fork(move || {
+        rustix::io::read(&wait, &mut [0]).unwrap();
+        assert!(has_only(&response, b'A'));
+    });
+    setrlimit(Resource::Nofile, usual).unwrap();
+
+    overwrite(&channel, 100_000);
+    Child { pid, start: Some(start) }.finish();
+}
+
+#[test]
+fn a_wiped_shared_buffer_has_zeros_in_a_child_until_it_is_frozen() {
+    if !is_alone() {
+        return;
+    }
+    let mut draft = SharedBuf::new(100_000).unwrap();
+    draft.wipe_on_fork();
+    draft.fill(b'A');
+
+    let child = Child::fork(|| {
+        assert!(has_only(&draft, 0));
+        draft.fill(b'C');
+    });
+    let frozen = draft.freeze().unwrap();
+    child.finish();
+    Child::fork(|| assert!(has_only(&frozen, b'A'))).finish();
+}
+
 /// Runs `fork` while the process can map nothing more.
 fn without_memory(fork: impl FnOnce() -> Child) -> Child {
     let pages: u64 = std::fs::read_to_string("/proc/self/statm").unwrap().split(' ').next().unwrap().parse().unwrap();
@@ -129,7 +220,6 @@ fn a_fork_without_memory_for_copies_changes_no_bytes() {
             draft.fill(b'C');
         })
     });
-    assert!(is_in_place(&response), "there was memory for a copy");
     drop(response);
     overwrite(&channel, LEN);
     let frozen = draft.freeze().unwrap();

@@ -5,7 +5,7 @@
 //!
 //! | before the fork | in the child | for |
 //! |---|---|---|
-//! | Bytes that lie in a peer's memory become private. | | [`Unshare`] |
+//! | If bytes lie in a peer's memory, a witness is mapped. | It shows that the child lives. | [`Inheritable`] |
 //! | Memory that the kernel leaves out is copied. | The copy takes its place. | [`LeftOut`] |
 //! | Other threads leave their critical sections. | | [`delay`] |
 //! | | Descriptors are replaced with dead ones. | [`Uninherited`] |
@@ -16,6 +16,7 @@
 //! A child finds every lock as it was at the fork, perhaps taken by a thread that it does not have. So a global lock is either taken
 //! only under [`delay`], or lies in a [`PerProcess`]. A global value that is computed once uses `once_cell::race`, which has no lock.
 
+mod children;
 mod descriptors;
 mod pinned;
 mod snapshot;
@@ -28,7 +29,7 @@ use std::{
     os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd},
     ptr::NonNull,
     sync::{
-        PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak,
+        Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -36,7 +37,11 @@ use std::{
 pub(crate) use descriptors::Resident;
 use once_cell::race::OnceBool;
 
-use self::{descriptors::Descriptors, snapshot::Snapshot};
+use self::{
+    children::{Children, WitnessMapping},
+    descriptors::Descriptors,
+    snapshot::Snapshot,
+};
 use super::per_process::PerProcess;
 use crate::{
     lock::{Mutex, MutexGuard},
@@ -49,8 +54,7 @@ static SNAPSHOTS: Mutex<Vec<Snapshot>> = Mutex::new(Vec::new());
 static GATE: RwLock<()> = RwLock::new(());
 /// Locked only under [`GATE`].
 static DESCRIPTORS: Mutex<Descriptors> = Mutex::new(Descriptors::new());
-/// What has been lent since the last fork.
-static LENT: PerProcess<Mutex<Vec<Weak<dyn Unshare>>>> = PerProcess::new(Mutex::default);
+static CHILDREN: PerProcess<Mutex<Children>> = PerProcess::new(Mutex::default);
 /// Grows by one when a fork begins and when it ends, so it is odd in between.
 static EPOCH: AtomicU64 = AtomicU64::new(0);
 
@@ -58,6 +62,7 @@ static EPOCH: AtomicU64 = AtomicU64::new(0);
 struct Forking {
     _gate: RwLockWriteGuard<'static, ()>,
     snapshots: MutexGuard<'static, Vec<Snapshot>>,
+    witness: Option<WitnessMapping>,
 }
 
 thread_local! {
@@ -83,18 +88,21 @@ extern "C" fn before() {
         return FORKING.set(Some(begun));
     }
     let mut snapshots = SNAPSHOTS.lock();
-    // Whoever locks `LENT` after the next statement sees this.
-    EPOCH.fetch_add(1, Ordering::Relaxed);
-    let lent = mem::take(&mut *LENT.get().lock());
-    lent.iter().filter_map(Weak::upgrade).for_each(|bytes| bytes.unshare());
+    let mut children = CHILDREN.get().lock();
+    // Under that lock, a fork that has begun has its witness.
+    let witness = children.add(EPOCH.fetch_add(1, Ordering::Relaxed) + 1);
+    drop(children);
+
     snapshots.iter_mut().for_each(Snapshot::take);
     let gate = GATE.write().unwrap_or_else(PoisonError::into_inner);
-    FORKING.set(Some(ManuallyDrop::new(Forking { _gate: gate, snapshots })));
+    FORKING.set(Some(ManuallyDrop::new(Forking { _gate: gate, snapshots, witness })));
 }
 
 extern "C" fn in_parent() {
-    let Some(Forking { _gate: gate, mut snapshots }) = FORKING.take().map(ManuallyDrop::into_inner) else { return };
-    drop(gate);
+    let Some(Forking { _gate: gate, mut snapshots, witness }) = FORKING.take().map(ManuallyDrop::into_inner) else {
+        return;
+    };
+    drop((gate, witness));
     EPOCH.fetch_add(1, Ordering::Relaxed);
     snapshots.iter_mut().for_each(Snapshot::discard);
 }
@@ -102,6 +110,7 @@ extern "C" fn in_parent() {
 extern "C" fn in_child() {
     let Some(mut forking) = FORKING.take().map(ManuallyDrop::into_inner) else { return };
     EPOCH.fetch_add(1, Ordering::Relaxed);
+    mem::forget(forking.witness.take());
     // From now on this is private memory, which later forks pass on by themselves.
     forking.snapshots.drain(..).for_each(Snapshot::put_in_place);
     DESCRIPTORS.lock().replace_with_dead();
@@ -156,27 +165,49 @@ impl Epoch {
 }
 
 /// Bytes in memory that another process will write again when we are done with it. It knows nothing of our children.
-pub(crate) trait Unshare: Send + Sync {
-    /// Makes sure that the bytes stay as they are for a child, whatever this process does later.
-    fn unshare(&self);
+pub(crate) struct Inheritable {
+    since: Epoch,
+    _counted: Arc<()>,
 }
 
-/// Has the next fork unshare `bytes`, if they still exist then. Returns false if a fork is under way, for which that is too late.
-#[must_use]
-pub(crate) fn unshare_before_next(bytes: Weak<dyn Unshare>) -> bool {
-    install_handlers();
-    let mut lent = LENT.get().lock();
-    if Epoch::now().is_during_fork() {
-        return false;
+impl Inheritable {
+    /// `None` if a fork is under way, for which that is too late.
+    pub(crate) fn new() -> Option<Self> {
+        install_handlers();
+        let children = CHILDREN.get().lock();
+        let bytes = Self { since: Epoch::now(), _counted: children.loans.clone() };
+        if children.needs_review() {
+            release_due(children);
+        }
+        (!bytes.since.is_during_fork()).then_some(bytes)
     }
-    if lent.len() == lent.capacity() {
-        lent.retain(|bytes| bytes.strong_count() > 0);
-        // So this pass is paid for by at least as many additions as it leaves entries.
-        let left = lent.len();
-        lent.reserve(left);
+
+    /// This process is done with the bytes. Runs `release` as soon as no child can read them either.
+    #[inline]
+    pub(crate) fn release(self, release: impl FnOnce() + Send + 'static) {
+        if !self.since.has_forked() {
+            return release();
+        }
+
+        let mut children = CHILDREN.get().lock();
+        children.withhold(self.since.count..EPOCH.load(Ordering::Relaxed) + 1, Box::new(release));
+        release_due(children);
     }
-    lent.push(bytes);
-    true
+}
+
+/// Releases what children that have ended could read. Nothing reports their end, so the timers of connections call this.
+pub(crate) fn review_children() {
+    let children = CHILDREN.get().lock();
+    if children.needs_review() {
+        release_due(children);
+    }
+}
+
+fn release_due(mut children: MutexGuard<'_, Children>) {
+    let due = children.take_due();
+    // A release may close a connection's socket, which waits for forks.
+    drop(children);
+    due.into_iter().for_each(|release| release());
 }
 
 /// A shared mapping that the kernel leaves out of a child. For as long as this value exists, a child gets a private copy instead.
@@ -193,6 +224,11 @@ impl LeftOut {
         // SAFETY: by contract, and `drop` removes the snapshot.
         SNAPSHOTS.lock().push(unsafe { Snapshot::of(memory, file) });
         Self { address: memory.addr().get(), process: Process::this() }
+    }
+
+    /// Gives children zeros instead of a copy.
+    pub(crate) fn wipe_on_fork(&self) {
+        SNAPSHOTS.lock().iter_mut().filter(|snapshot| snapshot.address() == self.address).for_each(Snapshot::wipe);
     }
 
     /// Returns true if the memory is a child's copy, and so no longer that of the file.

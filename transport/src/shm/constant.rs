@@ -38,6 +38,7 @@ use crate::{Error, Result, memory::fork};
 /// four seconds after the last `Bytes` and their last reader are gone.
 ///
 /// A forked child gets a copy of a buffer that is not frozen yet, so each `fork` takes as long as copying those.
+/// [`wipe_on_fork`](Self::wipe_on_fork) avoids that.
 ///
 /// When it is sent over RDMA for the second time, it is registered like a [`MemoryRegion`](crate::MemoryRegion), so that its
 /// slices share one registration. That gives the process a pinned copy of all its pages, in addition to the shared ones.
@@ -55,6 +56,14 @@ impl SharedBuf {
         // The system has no empty mappings.
         let draft = Draft::create(len.max(1)).map_err(|e| Error::from_io("making a shared buffer", &e))?;
         Ok(Self { draft, len })
+    }
+
+    /// Gives forked children zeros instead of a copy of this buffer, so that its size does not slow down a `fork`.
+    ///
+    /// Use it if the process starts other programs while it fills a large buffer. It has no effect on the frozen bytes, nor on a
+    /// buffer that this process has itself inherited. No fork copies those.
+    pub fn wipe_on_fork(&mut self) {
+        self.draft.wipe_on_fork();
     }
 
     /// Makes the buffer immutable. Nothing can change the bytes from now on.

@@ -1,11 +1,10 @@
 //! The peer's buffers on the receiving side: mapped once, and lent to the application or copied out.
 //!
-//! The peer writes to a buffer again when we have released it, and a forked child would see that. So before a fork, each lent
-//! buffer is replaced with a private copy, at the same address. That happens once for a loan, however many forks follow.
+//! The peer writes to a buffer again when we have released it, and a forked child would see that. So a buffer that was lent during a
+//! fork is released only when that child has ended too. It counts as lent until then.
 
 use std::{
-    mem::MaybeUninit,
-    ops::Range,
+    mem::{self, MaybeUninit},
     os::fd::OwnedFd,
     sync::{
         Arc, OnceLock, Weak,
@@ -19,7 +18,7 @@ use super::{
     pieces::{Asked, MAX_ASKED},
     pool::SLOTS,
     record::Use,
-    segment::{self, PeerSegment, SharedPages},
+    segment::{self, PeerSegment},
     sides::Sides,
     sleep::{Caller, News},
     words,
@@ -29,7 +28,7 @@ use crate::{
     memory::{
         LARGE, PAGE, Pool,
         budget::{LENT_MAPPINGS, LENT_SLACK, MAPPINGS, Share, idle::IDLE_BYTES},
-        fork::{self, Unshare},
+        fork::Inheritable,
         keep,
     },
     queue::Process,
@@ -145,9 +144,9 @@ impl Loans {
             sides: Arc::downgrade(&self.sides),
             lent: self.lent.clone(),
             weight: 0.into(),
-            used: at..at + len,
+            used: len,
             slack: OnceLock::new(),
-            at_fork: OnceLock::new(),
+            inheritable: OnceLock::new(),
             limit: self.limit / 2,
             process: self.process,
         };
@@ -172,20 +171,13 @@ struct Loan {
     lent: Arc<AtomicUsize>,
     /// Its bytes in `lent`. 0 until the application has it.
     weight: AtomicUsize,
-    /// Where the frame lies in the buffer.
-    used: Range<usize>,
+    /// How many bytes of the buffer the frame takes.
+    used: usize,
     /// The other bytes of the buffer. They count once the application has it.
     slack: OnceLock<Share>,
-    at_fork: OnceLock<AtFork>,
+    inheritable: OnceLock<Inheritable>,
     limit: usize,
     process: Process,
-}
-
-/// What the first fork has done with a loan.
-enum AtFork {
-    Copied(SharedPages),
-    /// No copy could be made, so a child reads the peer's pages. The buffer is never released, and goes on counting as lent.
-    Shared,
 }
 
 impl Loan {
@@ -203,7 +195,7 @@ impl Loan {
 
     /// Counts it as lent, unless that would leave the peer too few buffers to go on, or exceed a budget of the process. The
     /// peer never waits for a constant one.
-    fn lend(self: &Arc<Self>) -> bool {
+    fn lend(&self) -> bool {
         if !self.is_mapped() {
             return false;
         }
@@ -216,15 +208,18 @@ impl Loan {
         if self.weight.load(Ordering::Relaxed) > 0 {
             return true;
         }
-        let unused = self.memory().len() - self.used.len();
+        let unused = self.memory().len() - self.used;
         let Some(slack) = LENT_SLACK.take(unused).filter(|_| self.mapped().may_be_kept()) else { return false };
+        // This comes before the limit is checked, because it releases the buffers of children that have ended.
+        let Some(inheritable) = Inheritable::new() else { return false };
         // Half of the bytes, and half of the numbers.
         let weight = self.memory().len().max(self.limit.div_ceil(SLOTS / 2));
         let fits = self.lent.fetch_add(weight, Ordering::Relaxed) + weight <= self.limit;
-        if !(fits && fork::unshare_before_next(Arc::<Self>::downgrade(self))) {
+        if !fits {
             self.lent.fetch_sub(weight, Ordering::Relaxed);
             return false;
         }
+        let _ = self.inheritable.set(inheritable);
         if self.weight.swap(weight, Ordering::Relaxed) > 0 {
             // Head and body were lent by two threads at once.
             self.lent.fetch_sub(weight, Ordering::Relaxed);
@@ -234,41 +229,32 @@ impl Loan {
     }
 }
 
-impl Unshare for Loan {
-    fn unshare(&self) {
-        // SAFETY: only a trusted peer's buffer gets here. It does not write before the release, and has one frame in the buffer.
-        let copy = || unsafe { self.memory().unshare(self.used.clone()) };
-        self.at_fork.get_or_init(|| copy().map_or(AtFork::Shared, AtFork::Copied));
-    }
-}
-
 impl Drop for Loan {
     fn drop(&mut self) {
         if !self.process.is_this() {
             // A forked child has copies of our references. Those of its parent are still in use.
             return;
         }
-        let is_reusable = match self.at_fork.take() {
-            None => true,
-            // SAFETY: they are this buffer's pages, and all that borrowed from it have held this loan.
-            Some(AtFork::Copied(pages)) => unsafe { self.memory().share_again(pages) }.is_ok(),
-            Some(AtFork::Shared) => false,
-        };
         // The peer will free such a buffer, but our next large frame may begin before its note arrives.
-        if is_reusable && self.is_mapped() && self.memory().len() > IDLE_BYTES {
-            // SAFETY: only a trusted peer's buffer is ever unshared. It has this one loan, which has shared it again.
-            unsafe { self.memory().page_out() };
+        if self.is_mapped() && self.memory().len() > IDLE_BYTES {
+            self.memory().page_out();
         }
         // Do this first: the peer may free the buffer as soon as it knows.
         self.mapped = None;
-        if !is_reusable {
-            return;
-        }
-        self.lent.fetch_sub(*self.weight.get_mut(), Ordering::Relaxed);
-        let Some(sides) = self.sides.upgrade() else { return };
-        words::release(&sides.mine, self.of.slot);
-        if Caller::default().must_ring(&sides.peer, News::Room) {
-            sides.ring();
+
+        let (lent, weight) = (self.lent.clone(), *self.weight.get_mut());
+        let (sides, slot) = (mem::take(&mut self.sides), self.of.slot);
+        let release = move || {
+            lent.fetch_sub(weight, Ordering::Relaxed);
+            let Some(sides) = sides.upgrade() else { return };
+            words::release(&sides.mine, slot);
+            if Caller::default().must_ring(&sides.peer, News::Room) {
+                sides.ring();
+            }
+        };
+        match self.inheritable.take() {
+            Some(inheritable) => inheritable.release(release),
+            None => release(),
         }
     }
 }

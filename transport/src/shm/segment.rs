@@ -19,7 +19,7 @@ use rustix::{
         FallocateFlags, MemfdFlags, SealFlags, fallocate, fcntl_add_seals, fcntl_get_seals, fstat, fstatfs, ftruncate,
     },
     io::Errno,
-    mm::{Advice, MapFlags, MprotectFlags, ProtFlags},
+    mm::{Advice, MapFlags, ProtFlags},
 };
 
 use super::{
@@ -32,7 +32,6 @@ use crate::{
         adopted::Adopted,
         budget::{self, MAPPINGS, Share, reserve},
         fork::{self, LeftOut},
-        remap,
     },
     queue::Process,
 };
@@ -91,29 +90,8 @@ impl Mapping {
         Ok(Self::owning(NonNull::new(base?.cast()).ok_or(Errno::NOMEM)?, len))
     }
 
-    /// Maps zeros that belong to this process alone.
-    fn anonymous(len: usize) -> io::Result<Self> {
-        let access = ProtFlags::READ | ProtFlags::WRITE;
-        // SAFETY: the kernel chooses an address that is free.
-        let base = unsafe { rustix::mm::mmap_anonymous(ptr::null_mut(), len, access, MapFlags::PRIVATE)? };
-        Ok(Self::owning(NonNull::new(base.cast()).ok_or(Errno::NOMEM)?, len))
-    }
-
     fn owning(base: NonNull<u8>, len: usize) -> Self {
         Self { base, len, counted: Some(MAPPINGS.count(1)), process: Process::this() }
-    }
-
-    /// Moves these pages to the address of `other`, which then owns them instead of its own.
-    ///
-    /// # Safety
-    /// The bytes that anybody reads in `other` are the same in both.
-    unsafe fn replace(mut self, other: &Self) -> io::Result<()> {
-        assert_eq!(self.len, other.len);
-        // SAFETY: `self` is a whole mapping and is not borrowed. By contract, the readers of `other` notice nothing.
-        unsafe { remap::move_over(self.base, other.base, self.len)? };
-        drop(self.counted.take());
-        std::mem::forget(self);
-        Ok(())
     }
 
     /// Takes pages for a range of this writable mapping of `fd`. If a sandbox denies `fallocate`, page faults take them, in a way
@@ -315,6 +293,10 @@ impl Draft {
         unsafe { std::slice::from_raw_parts_mut(self.mapping.base.as_ptr(), self.mapping.len) }
     }
 
+    pub(super) fn wipe_on_fork(&self) {
+        self.left_out.wipe_on_fork();
+    }
+
     pub(super) fn seal(self) -> io::Result<ConstantSegment> {
         if self.left_out.is_copy() {
             // The file is still the parent's draft.
@@ -428,51 +410,14 @@ impl PeerSegment {
         unsafe { std::slice::from_raw_parts(from, len) }
     }
 
-    /// Replaces the peer's pages with a private copy of the bytes in `used`, at the same address. The others then read as zeros.
-    ///
-    /// # Errors
-    /// If memory or mappings are missing. Nothing has changed then.
-    ///
-    /// # Safety
-    /// The peer does not write to these bytes meanwhile, and nobody has borrowed any others.
-    pub(super) unsafe fn unshare(&self, used: Range<usize>) -> io::Result<SharedPages> {
-        let Mapping { base, len, .. } = self.mapping;
-        // SAFETY: this is one mapping.
-        let shared = Mapping::owning(unsafe { remap::duplicate(base, len)? }, len);
-        let copy = Mapping::anonymous(len)?;
-        // SAFETY: `at` checks both ranges, and nobody else has the new mapping. After the copy, the used bytes are the same in both.
-        unsafe {
-            copy_out(self.mapping.at(used.start, used.len()), copy.at(used.start, used.len()), used.len());
-            // Like the pages that it replaces. Writable memory could be registered with an RDMA device, and stay pinned.
-            rustix::mm::mprotect(copy.base.as_ptr().cast(), len, MprotectFlags::READ)?;
-            copy.replace(&self.mapping)?;
-        }
-        Ok(SharedPages(shared))
-    }
-
     /// This process is done with the bytes.
-    ///
-    /// # Safety
-    /// The segment is not [unshared](PeerSegment::unshare).
-    pub(super) unsafe fn page_out(&self) {
+    pub(super) fn page_out(&self) {
         if !self.constant {
-            // SAFETY: the mapping was made shared, and by contract still is.
+            // SAFETY: `open` has made a shared mapping.
             unsafe { self.mapping.page_out(0..self.mapping.len) };
         }
     }
-
-    /// Undoes [`PeerSegment::unshare`].
-    ///
-    /// # Safety
-    /// The pages are this segment's, and nobody has borrowed from it.
-    pub(super) unsafe fn share_again(&self, pages: SharedPages) -> io::Result<()> {
-        // SAFETY: by contract.
-        unsafe { pages.0.replace(&self.mapping) }
-    }
 }
-
-/// The peer's pages of a segment, while a copy has their place.
-pub(super) struct SharedPages(Mapping);
 
 #[inline]
 fn word(mapping: &Mapping, at: usize) -> *mut u64 {

@@ -17,6 +17,8 @@ pub(super) struct Snapshot {
     file: RawFd,
     /// A private mapping of the same length, which exists only during a fork.
     copy: Option<NonNull<u8>>,
+    /// The child gets zeros.
+    is_wiped: bool,
 }
 
 // SAFETY: mappings belong to the process, not to a thread.
@@ -26,7 +28,11 @@ impl Snapshot {
     /// # Safety
     /// `memory` is a mapping of all of `file` with `MADV_DONTFORK`. Both outlive this value.
     pub(super) unsafe fn of(memory: NonNull<[u8]>, file: BorrowedFd<'_>) -> Self {
-        Self { memory, file: file.as_raw_fd(), copy: None }
+        Self { memory, file: file.as_raw_fd(), copy: None, is_wiped: false }
+    }
+
+    pub(super) fn wipe(&mut self) {
+        self.is_wiped = true;
     }
 
     pub(super) fn address(&self) -> usize {
@@ -40,6 +46,10 @@ impl Snapshot {
 
     /// Makes the copy, if there is memory for it. It reads the file, because another thread may have borrowed the mapping.
     pub(super) fn take(&mut self) {
+        if self.is_wiped {
+            return;
+        }
+
         let len = self.memory.len();
         // SAFETY: the kernel chooses an address that is free.
         let mapped = unsafe { rustix::mm::mmap_anonymous(ptr::null_mut(), len, ACCESS, MapFlags::PRIVATE) };
@@ -63,7 +73,7 @@ impl Snapshot {
         }
     }
 
-    /// Fills the child's gap. Without a copy, it maps the file privately: the child then sees what its parent writes later, but
+    /// Fills the child's gap. If the copy has failed, it maps the file privately: the child then sees what its parent writes later, but
     /// it does not crash, and changes nothing for the parent.
     pub(super) fn put_in_place(self) {
         let (place, len) = (self.memory.cast::<u8>(), self.memory.len());
@@ -71,8 +81,10 @@ impl Snapshot {
         if self.copy.is_some_and(|copy| unsafe { remap::move_over(copy, place, len) }.is_ok()) {
             return;
         }
-        let flags = (MapFlags::PRIVATE | MapFlags::FIXED | MapFlags::NORESERVE).bits() as usize;
-        let (access, file) = (ACCESS.bits() as usize, self.file as usize);
+
+        let (source, file) = if self.is_wiped { (libc::MAP_ANONYMOUS, -1) } else { (0, self.file) };
+        let flags = (libc::MAP_PRIVATE | libc::MAP_FIXED | libc::MAP_NORESERVE | source) as usize;
+        let (access, file) = (ACCESS.bits() as usize, file as usize);
         // SAFETY: nothing is mapped at `place` in the child. The call is not libc's `mmap`, in which UCX may take a lock.
         unsafe { libc::syscall(libc::SYS_mmap, place.as_ptr(), len, access, flags, file, 0_usize) };
     }
