@@ -114,7 +114,7 @@ fn decode_pieces<M: Message + Default>(message: Segments, code: Code, what: &str
     decode_message(Fields::from(message.into_bytes()), code, what)
 }
 
-#[inline]
+#[inline(always)]
 fn decode_message<M: Message + Default>(message: impl Buf, code: Code, what: &str) -> Result<M, Status> {
     let mut decoded = M::default();
     decoded.merge(message).map_err(|error| Status::new(code, format!("cannot parse {what}: {error}")))?;

@@ -10,7 +10,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
-    task::{Context, Wake, Waker},
+    task::{Context, Poll, Wake, Waker},
     time::Instant,
 };
 
@@ -56,12 +56,7 @@ impl LoneYield {
 
             // The woken task would run next, on this task's budget. If none is left, tokio moves it to the end of the worker's
             // queue, and notifies no other worker.
-            for _ in 0..MAX_BUDGET {
-                if !coop::has_budget_remaining() {
-                    break;
-                }
-                coop::consume_budget().await;
-            }
+            spend_budget();
         });
     }
 
@@ -72,6 +67,15 @@ impl LoneYield {
             self.full_yield_at.store(now + FULL_YIELD_EVERY_US, Relaxed);
         }
         is_due
+    }
+}
+
+fn spend_budget() {
+    let mut nobody = Context::from_waker(Waker::noop());
+    for _ in 0..MAX_BUDGET {
+        let Poll::Ready(unit) = coop::poll_proceed(&mut nobody) else { return };
+        // Dropping it would return it to the budget.
+        std::mem::forget(unit);
     }
 }
 
