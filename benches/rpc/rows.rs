@@ -103,7 +103,14 @@ impl Programs {
         ];
         for (transport, word) in TRANSPORTS {
             let name = format!("defaults: context switches, one at a time, {transport}");
-            rows.push(Row::new(name, ("switches", ""), ours(&format!("bare,{word}"), ONE)).goal(2.0));
+            rows.push(Row::new(name, ("switches", ""), ours(&format!("bare,{word}"), ONE)).goal(0.05));
+
+            let name = format!("defaults: 20 us of work and a call, {transport}");
+            rows.push(Row::new(name, P50, ours(&format!("working,{word}"), ONE)));
+
+            let name = format!("defaults: one at a time next to a quiet stream, {transport}");
+            let row = Row::new(name, P50, ours(&format!("watching,{word}"), ONE));
+            rows.push(row.with("without it", 1.3, ours(&format!("bare,{word}"), ONE)));
         }
         for ((name, figure, load), goal) in LOADS.into_iter().zip([None, Some(3.0), Some(1.0)]) {
             let [ucrpc, tarpc] =

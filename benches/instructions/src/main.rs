@@ -1,4 +1,5 @@
-//! Counts the instructions of a call in [the program that users write](program), client and server together, with valgrind.
+//! Counts the instructions, system calls and context switches of a call in [the program that users write](program), client and server
+//! together, with valgrind.
 //!
 //! Without arguments it counts all [`ROWS`], and fails if one is more than [`TOLERANCE`] above its number. Lower the number
 //! when a change saves instructions, and say in the commit why one has to grow. Arguments name rows, which need not be in
@@ -14,8 +15,9 @@ mod clock;
 mod program;
 
 use std::{
+    collections::HashMap,
     env, fs,
-    process::{Command, ExitCode},
+    process::{Command, ExitCode, Stdio},
     time::Duration,
 };
 
@@ -23,6 +25,7 @@ use rustix::{
     process::{Signal, getpid, kill_process},
     thread::{CpuSet, sched_getcpu, sched_setaffinity},
 };
+use tokio::runtime::Builder;
 use ucrpc::{Bytes, DispatcherConfig, LocalDispatcher, WaitPolicy, raw::Place, transport::spawn_local};
 
 use crate::{
@@ -32,12 +35,7 @@ use crate::{
 
 /// `SHAPE/TRANSPORT/CALLS IN FLIGHT/BYTES`, and the instructions of a call. `ucx` is UCX's posix lane. `local` is
 /// the bare shape without tokio: the server and the callers share one `LocalDispatcher`. `default` is the bare shape with
-/// the default wait policy. For later comparisons, release 89063b0 took this many in the rows `default`:
-///
-/// | calls in flight | `tcp` | `shm` | `ucx` |
-/// |---|---:|---:|---:|
-/// | 64 | 7,470 | 7,550 | 8,260 |
-/// | 1 | 11,460 | 11,400 | 16,820 |
+/// the default wait policy.
 const ROWS: [(&str, u64); 24] = [
     ("default/tcp/64/64", 5_780),
     ("default/shm/64/64", 6_020),
@@ -68,6 +66,21 @@ const ROWS: [(&str, u64); 24] = [
 /// Rows without a number: a quick call on a concurrent server is compared with the row `default` of the same run.
 const CONCURRENT_ROWS: [&str; 3] = ["concurrent/tcp/64/64", "concurrent/shm/64/64", "concurrent/ucx/64/64"];
 
+/// Rows whose fifth part is the number of the client's workers, and the rows that they are compared with. More workers, or a quiet
+/// stream, may add at most [`EXTRA_EVENTS`] to a call.
+const WAKE_UP_ROWS: [(&str, &str); 7] = [
+    ("default/shm/1/64/2", "default/shm/1/64"),
+    ("default/shm/1/64/32", "default/shm/1/64"),
+    ("default/shm/64/64/2", "default/shm/64/64"),
+    ("default/shm/64/64/32", "default/shm/64/64"),
+    ("working/shm/1/64/2", "working/shm/1/64"),
+    ("working/shm/1/64/32", "working/shm/1/64"),
+    ("watching/shm/1/64", "default/shm/1/64"),
+];
+
+/// System calls, and likewise context switches.
+const EXTRA_EVENTS: f64 = 0.25;
+
 /// How much a row may grow, per cent. Small changes of the compiler and of libc stay below it.
 const TOLERANCE: u64 = 3;
 
@@ -96,8 +109,19 @@ enum Waits {
 
 impl Waits {
     fn of(row: &str) -> Self {
-        if row.starts_with("default/") || row.starts_with("concurrent/") { Self::Default } else { Self::Event }
+        match row.split('/').next() {
+            Some("default" | "concurrent" | "working" | "watching") => Self::Default,
+            _ => Self::Event,
+        }
     }
+}
+
+/// What one call takes.
+#[derive(Clone, Copy)]
+struct Cost {
+    instructions: u64,
+    system_calls: f64,
+    switches: f64,
 }
 
 fn main() -> ExitCode {
@@ -105,21 +129,27 @@ fn main() -> ExitCode {
     let mut rows: Vec<&str> = args.iter().map(String::as_str).collect();
     match rows[..] {
         [RUN, row] => run(row),
-        [] => rows.extend(ROWS.map(|(row, _)| row).into_iter().chain(CONCURRENT_ROWS)),
+        [] => rows.extend(
+            ROWS.map(|(row, _)| row).into_iter().chain(CONCURRENT_ROWS).chain(WAKE_UP_ROWS.map(|(row, _)| row)),
+        ),
         _ => {}
     }
     let is_fifo = Command::new("chrt").args(["--fifo", "1", "true"]).output().is_ok_and(|chrt| chrt.status.success());
     if !is_fifo {
         println!("`chrt --fifo 1` fails, so the counts depend on scheduling and are not checked: run this as root\n");
     }
-    println!("instructions of a call, client and server together\n\nshape/transport/in flight/bytes");
+    println!("the cost of a call, client and server together\n");
+    println!("shape/transport/in flight/bytes  system calls  switches  instructions");
+
+    let mut costs = HashMap::new();
+    let mut cost_of = |row: &str| *costs.entry(row.to_owned()).or_insert_with(|| count(row, is_fifo));
     let mut has_grown = false;
     for row in rows {
-        let counted = count(row, is_fifo);
+        let Cost { instructions: counted, system_calls, switches } = cost_of(row);
         let tolerance = if row.starts_with("stream/") { STREAM_TOLERANCE } else { TOLERANCE };
         let known = match row.strip_prefix("concurrent/") {
             // The option may cost a quick call no more than the tolerance.
-            Some(rest) => Some(count(&format!("default/{rest}"), is_fifo)),
+            Some(rest) => Some(cost_of(&format!("default/{rest}")).instructions),
             None => ROWS.iter().find(|(name, _)| *name == row).map(|(_, known)| *known),
         };
         let verdict = match known {
@@ -133,7 +163,18 @@ fn main() -> ExitCode {
             Some(known) => format!(" of {known:>6}"),
             None => String::new(),
         };
-        println!("{row:<24} {counted:>6}{verdict}");
+        println!("{row:<31} {system_calls:>13.2} {switches:>9.2} {counted:>13}{verdict}");
+
+        if let Some((_, other)) = WAKE_UP_ROWS.iter().find(|(name, _)| *name == row) {
+            let least = cost_of(other);
+            if system_calls > least.system_calls + EXTRA_EVENTS || switches > least.switches + EXTRA_EVENTS {
+                has_grown = true;
+                println!(
+                    "GROWN: {other} takes {:.2} system calls and {:.2} switches",
+                    least.system_calls, least.switches
+                );
+            }
+        }
     }
     println!("\nthe profiles, of {CALLS} calls each, are {}.*.callgrind", this_program());
     if has_grown || !is_fifo { ExitCode::FAILURE } else { ExitCode::SUCCESS }
@@ -143,14 +184,20 @@ fn this_program() -> String {
     env::current_exe().expect("this program has a path").display().to_string()
 }
 
-/// Runs a row under valgrind, and returns the instructions of one call.
-fn count(row: &str, is_fifo: bool) -> u64 {
+/// Runs a row under valgrind.
+fn count(row: &str, is_fifo: bool) -> Cost {
     let profile = format!("{}.{}.callgrind", this_program(), row.replace('/', "-"));
     let mut command = Command::new(if is_fifo { "chrt" } else { "valgrind" });
     if is_fifo {
         command.args(["--fifo", "1", "valgrind"]);
     }
-    command.args(["--quiet", "--vgdb=no", "--tool=callgrind", "--dump-before=instructions::mark"]);
+    command.args([
+        "--quiet",
+        "--vgdb=no",
+        "--tool=callgrind",
+        "--collect-systime=yes",
+        "--dump-before=instructions::mark",
+    ]);
     command.arg(format!("--callgrind-out-file={profile}")).args([&this_program(), RUN, row]);
     // Callgrind counts each byte of a `rep movsb` as an instruction.
     command.env("GLIBC_TUNABLES", "glibc.cpu.x86_rep_movsb_threshold=0x10000000");
@@ -159,16 +206,46 @@ fn count(row: &str, is_fifo: bool) -> u64 {
     if Waits::of(row) == Waits::Default {
         command.env("LD_PRELOAD", clock::build());
     }
-    let status = command.status().unwrap_or_else(|error| panic!("valgrind does not run: {error}"));
-    assert!(status.success(), "{row} has failed");
+    let output =
+        command.stderr(Stdio::inherit()).output().unwrap_or_else(|error| panic!("valgrind does not run: {error}"));
+    assert!(output.status.success(), "{row} has failed");
     // The first dump has the start and the warm-up, and the second what happened between the marks.
     let dumps = [1, 2].map(|number| format!("{profile}.{number}"));
     let text = fs::read_to_string(&dumps[1]).expect("callgrind has seen both marks");
     dumps.iter().try_for_each(fs::remove_file).expect("the dumps can be removed");
     // A call that began before the mark has the count 0, and `callgrind_annotate` would charge its cost to the caller.
     fs::write(&profile, text.replace("\ncalls=0 ", "\ncalls=1 ")).expect("the profile can be written");
-    let total = text.lines().rev().find_map(|line| line.strip_prefix("totals: ")?.parse::<u64>().ok());
-    total.expect("the profile has a total") / CALLS as u64
+
+    let totals = text.lines().rev().find_map(|line| line.strip_prefix("totals: ")).expect("the profile has totals");
+    let mut totals = totals.split(' ').map(|total| total.parse::<u64>().expect("a count"));
+    let switches: Vec<f64> = String::from_utf8_lossy(&output.stdout).lines().flat_map(str::parse).collect();
+    Cost {
+        instructions: totals.next().expect("instructions come first") / CALLS as u64,
+        // Zeros at the end of a line are left out.
+        system_calls: totals.next().unwrap_or(0) as f64 / CALLS as f64,
+        switches: (switches[1] - switches[0]) / CALLS as f64,
+    }
+}
+
+/// Runs the calls that count, and prints the context switches of all threads before and after them.
+async fn counted<T>(calls: impl Future<Output = T>) -> T {
+    println!("{}", context_switches());
+    mark();
+    let output = calls.await;
+    mark();
+    println!("{}", context_switches());
+    output
+}
+
+fn context_switches() -> u64 {
+    let mut sum = 0;
+    for thread in fs::read_dir("/proc/self/task").expect("/proc is mounted").flatten() {
+        let status = fs::read_to_string(thread.path().join("status")).unwrap_or_default();
+        for (_, count) in status.lines().filter_map(|line| line.split_once("voluntary_ctxt_switches:")) {
+            sum += count.trim().parse::<u64>().expect("a count");
+        }
+    }
+    sum
 }
 
 /// Callgrind writes a profile, and starts a new one, whenever this is called.
@@ -179,10 +256,12 @@ fn mark() {
 
 /// Makes the calls of a row, and ends the process.
 fn run(row: &str) -> ! {
-    let [shape, transport, in_flight, size] = row.split('/').collect::<Vec<_>>()[..] else {
-        panic!("{row} is not SHAPE/TRANSPORT/CALLS IN FLIGHT/BYTES, such as {}", ROWS[0].0)
+    let [shape, transport, in_flight, size, workers] = row.split('/').chain(["1"]).take(5).collect::<Vec<_>>()[..]
+    else {
+        panic!("{row} is not SHAPE/TRANSPORT/CALLS IN FLIGHT/BYTES[/WORKERS], such as {}", ROWS[0].0)
     };
-    let [in_flight, size] = [in_flight, size].map(|number| number.parse::<usize>().expect("a number"));
+    let [in_flight, size, workers] =
+        [in_flight, size, workers].map(|number| number.parse::<usize>().expect("a number"));
     assert_eq!(CALLS / 2 % in_flight, 0, "the calls in flight must divide {}", CALLS / 2);
     let payload = Bytes::from(vec![7; size]);
     if shape == "local" {
@@ -191,7 +270,7 @@ fn run(row: &str) -> ! {
     let shape = if shape == "default" { Shape::Bare } else { shape.parse().expect("a shape") };
     let waits = Waits::of(row);
 
-    // With one CPU, each runtime has one worker, and each of the default sets has one dispatcher.
+    // With one CPU, each of the default sets has one dispatcher.
     let mut cpu = CpuSet::new();
     cpu.set(sched_getcpu());
     sched_setaffinity(None, &cpu).expect("this thread may stay on its CPU");
@@ -203,7 +282,8 @@ fn run(row: &str) -> ! {
     if shape == Shape::Usual {
         tracing_subscriber::fmt().with_writer(std::io::stderr).init();
     }
-    let [of_server, of_client] = [(); 2].map(|()| tokio::runtime::Runtime::new().expect("a runtime"));
+    let [of_server, of_client] = [1, workers]
+        .map(|count| Builder::new_multi_thread().worker_threads(count).enable_all().build().expect("a runtime"));
     let server = of_server.block_on(async { program::serve(shape, transport, None) });
     of_client.block_on(async {
         let caller = Caller::connect(shape, transport, &server.address().to_string(), None).await;
@@ -216,9 +296,7 @@ fn run(row: &str) -> ! {
         callers = call(callers, &payload, CALLS / 2 / in_flight).await;
         let sleeps_before = calling.stats().sleeps;
         let trips = CALLS / in_flight;
-        mark();
-        let _connected = call(callers, &payload, trips).await;
-        mark();
+        let _connected = counted(call(callers, &payload, trips)).await;
         let wake_ups = (calling.stats().sleeps - sleeps_before) as usize;
         assert!(
             waits == Waits::Event || wake_ups <= trips / TRIPS_PER_WAKE_UP,
@@ -234,7 +312,7 @@ fn run_on_one_thread(transport: &str, in_flight: usize, payload: &Bytes) -> ! {
     local.block_on(async {
         let server = program::serve(Shape::Bare, transport, Some(&on));
         let caller = Caller::connect(Shape::Bare, transport, &server.address().to_string(), Some(&on)).await;
-        for calls in [CALLS / 2, CALLS] {
+        let make_calls = async |calls: usize| {
             let (done, mut finished) = tokio::sync::mpsc::unbounded_channel();
             for _ in 0..in_flight {
                 let (mut caller, payload, done) = (caller.clone(), payload.clone(), done.clone());
@@ -250,8 +328,9 @@ fn run_on_one_thread(transport: &str, in_flight: usize, payload: &Bytes) -> ! {
             for _ in 0..in_flight {
                 finished.recv().await.expect("the caller does not panic");
             }
-            mark();
-        }
+        };
+        make_calls(CALLS / 2).await;
+        counted(make_calls(CALLS)).await;
         std::process::exit(0)
     })
 }

@@ -33,6 +33,8 @@ const LOOK_AGAIN: Duration = Duration::from_millis(1);
 
 const BLOCK: usize = 1 << 20;
 
+const WORK: Duration = Duration::from_micros(20);
+
 /// Which features the program uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Shape {
@@ -53,6 +55,10 @@ pub(crate) enum Shape {
     Block,
     /// The server declares that its calls are independent.
     Concurrent,
+    /// The caller computes for [`WORK`] before each call.
+    Working,
+    /// The channel also has a stream, whose reader waits for a message that never comes.
+    Watching,
 }
 
 impl FromStr for Shape {
@@ -68,8 +74,10 @@ impl FromStr for Shape {
             "measured" => Ok(Self::Measured),
             "block" => Ok(Self::Block),
             "concurrent" => Ok(Self::Concurrent),
+            "working" => Ok(Self::Working),
+            "watching" => Ok(Self::Watching),
             _ => Err(format!(
-                "{name} is none of bare, usual, waiting, attachment, stream, measured, block and concurrent"
+                "{name} is none of bare, usual, waiting, attachment, stream, measured, block, concurrent, working and watching"
             )),
         }
     }
@@ -103,7 +111,7 @@ struct Service {
 impl Echo for Service {
     async fn echo(&self, cx: &mut CallContext, request: Payload) -> Result<Payload, Status> {
         match self.shape {
-            Shape::Bare | Shape::Stream | Shape::Measured | Shape::Concurrent => {}
+            Shape::Bare | Shape::Stream | Shape::Measured | Shape::Concurrent | Shape::Working | Shape::Watching => {}
             Shape::Block => cx.set_attachment(self.block.clone()),
             Shape::Usual => {
                 cx.metadata().get("tenant").ok_or_else(|| Status::not_found("the call names no tenant"))?;
@@ -195,14 +203,26 @@ impl Caller {
         }
         let channel = channel.connect().await.expect("the channel connects");
         wait_for_transport(&channel, transport, on).await;
-        Self { shape, client: EchoClient::new(channel), stream: None }
+
+        let client = EchoClient::new(channel);
+        if shape == Shape::Watching {
+            let (sender, requests) = Streaming::channel(1);
+            let mut events = client.chat(requests).await.expect("the stream opens");
+            tokio::spawn(async move { (events.next().await, sender) });
+        }
+        Self { shape, client, stream: None }
     }
 
     /// Sends the payload, and returns the length of its echo.
     pub(crate) async fn echo(&mut self, payload: Bytes) -> Result<usize, Status> {
         let request = |bytes| Payload { bytes };
         Ok(match self.shape {
-            Shape::Bare | Shape::Waiting | Shape::Measured | Shape::Concurrent => {
+            Shape::Bare | Shape::Waiting | Shape::Measured | Shape::Concurrent | Shape::Watching => {
+                self.client.echo(request(payload)).await?.bytes.len()
+            }
+            Shape::Working => {
+                let end = Instant::now() + WORK;
+                while Instant::now() < end {}
                 self.client.echo(request(payload)).await?.bytes.len()
             }
             Shape::Block => {
