@@ -293,8 +293,8 @@ impl Session {
             // The connection has opened with the first bytes of a request, which must get its answer.
             return Poll::Pending;
         }
-        if phase >= ServerPhase::Draining && !mem::replace(&mut self.told, true) && is_ucrpc {
-            tasks.replies.push(encode_signal(Signal::GoAway, 0));
+        if phase >= ServerPhase::Draining {
+            self.send_away(&mut tasks.replies);
         }
         if phase == ServerPhase::Stopped {
             tasks.cancel_all(&if is_expired { too_old() } else { shut_down() }, true);
@@ -322,10 +322,17 @@ impl Session {
 
         // A client sends no credentials after the server's first frame, so a first call that crossed this one could be refused.
         let can_be_told = replies.is_ucrpc && matches!(self.gate, Gate::Open);
-        if age == Age::Old && can_be_told && !mem::replace(&mut self.told, true) {
-            replies.push(encode_signal(Signal::GoAway, 0));
+        if age == Age::Old && can_be_told {
+            self.send_away(replies);
         }
         age
+    }
+
+    /// Tells the client once to start no more calls on this connection, if it understands that.
+    fn send_away(&mut self, replies: &mut Replies) {
+        if !mem::replace(&mut self.told, true) && replies.is_ucrpc {
+            replies.push(encode_signal(Signal::GoAway, 0));
+        }
     }
 
     /// Lets an idle connection rest, and keeps its client from delaying a shutdown if that is stopped.

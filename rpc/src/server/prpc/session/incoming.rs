@@ -1,6 +1,5 @@
 //! What a session does with each frame: it starts, parks or refuses a request, and passes on signals and the frames of streams.
 
-use std::mem;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
@@ -9,7 +8,7 @@ use ucrpc_transport::{Body, Frame};
 
 use super::{Boxed, Gate, Resumed, Session, Turn};
 use crate::call::shutdown::ServerPhase;
-use crate::call::{Attachment, CallContext, Deadline, bad_request, check_request, encode_signal};
+use crate::call::{Attachment, CallContext, Deadline, bad_request, check_request};
 use crate::codec::CompressType;
 use crate::moves::drop_rare;
 use crate::server::dispatch::Method;
@@ -106,7 +105,7 @@ impl Session {
         let (server, to) = (&self.server, reply_to(&meta, replies));
         let Found { method, binding } = match self.methods.find(server, &self.peer, &meta) {
             Ok(found) => found,
-            Err(status) => return replies.refuse(to, &status),
+            Err(status) => return self.refuse(to, &status, replies),
         };
         let deadline = Deadline::from_wire(meta.request.as_ref().and_then(|request| request.timeout_ms), at);
         let mut context = CallContext::received(binding.clone(), &meta, deadline);
@@ -144,6 +143,15 @@ impl Session {
         drop(head);
         let mut request = Request { compression, ..Request::new(method, context, message, at) };
         self.parked = turn.start(&mut self.arrivals, server, &mut request, to);
+    }
+
+    /// Refuses a call. A server that is stopping first says so, because the client would otherwise retry on this connection.
+    #[cold]
+    fn refuse(&mut self, to: ReplyTo, status: &Status, replies: &mut Replies) {
+        if self.server.life.phase() != ServerPhase::Running {
+            self.send_away(replies);
+        }
+        replies.refuse(to, status);
     }
 
     /// Notes what a request says about its client. Returns false if it has to [stop at the gate](Self::stop_at_gate).
@@ -222,12 +230,13 @@ impl Session {
             let asking = async move { Resumed::Identified(frame, server.identify(credentials, &peer, &on).await, at) };
             return self.parked = Some(Box::pin(asking));
         };
+        let status = status.clone();
         let closes = status.code() == Code::ERPCAUTH || !replies.is_ucrpc;
-        if !closes && !mem::replace(&mut self.told, true) {
+        if !closes {
             // The client may be a good one. It closes the connection itself, so that each of its calls gets this answer.
-            replies.push(encode_signal(Signal::GoAway, 0));
+            self.send_away(replies);
         }
-        replies.refuse(reply_to(meta, replies), status);
+        replies.refuse(reply_to(meta, replies), &status);
         replies.flush(false);
         if closes {
             self.close();
@@ -254,7 +263,7 @@ impl Session {
                         let mut request = Request::new(&method, context, message, at);
                         self.parked = turn.start(&mut self.arrivals, &self.server, &mut request, to);
                     }),
-                    Err(status) => turn.tasks.replies.refuse(to, &status),
+                    Err(status) => self.refuse(to, &status, &mut turn.tasks.replies),
                 }
             }
         }
