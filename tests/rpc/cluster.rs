@@ -1,11 +1,13 @@
 //! Channels to many servers. `tests/simulation` has the bars of their rule.
 
+mod ages;
 mod choice;
 mod consul;
 mod dns;
 mod election;
 mod etcd;
 mod failover;
+mod listeners;
 mod lists;
 mod long;
 mod many;
@@ -42,10 +44,14 @@ const TABLE: &[(&[&[Case]], RunsOver)] = &[
     (&[restarts::ROLLING], |at| ["tcp", "auto-shm"].contains(&at.name)),
     (&[restarts::PLAIN], |at| ["tcp", "unix"].contains(&at.name)),
     (&[restarts::ON_TCP], |at| at.name == "tcp"),
+    (&[listeners::ON_PORTS], |at| ["tcp", "auto-shm", "auto-ucx"].contains(&at.name)),
+    (&[listeners::BETWEEN, ages::WITH_SIDES], |at| ["tcp", "auto-shm"].contains(&at.name)),
+    (&[listeners::ON_TCP, ages::ON_TCP], |at| at.name == "tcp"),
+    (&[ages::CASES], |at| ["tcp", "auto-shm", "ucx-posix"].contains(&at.name)),
     (&[processes::BETWEEN], |at| at.name != "mem"),
     (&[processes::ON_SHARED_MEMORY], |at| at.name == "auto-shm"),
     (&[consul::CASES, dns::CASES, services::ISOLATED], |at| at.name == "tcp"),
-    (&[processes::CHILDREN, election::failovers::CHILDREN], |_| false),
+    (&[processes::CHILDREN, election::failovers::CHILDREN, listeners::CHILDREN], |_| false),
 ];
 
 pub fn cases() -> impl Iterator<Item = &'static [Case]> {
@@ -99,7 +105,9 @@ impl echo_server::Echo for Mood {
             *busy_until.insert(start + Duration::from_millis(self.millis.load(SeqCst)))
         };
         Dispatcher::current().unwrap().sleep_until(done + MS * request.sleep_ms).await;
-        context.set_attachment(self.name.clone().into_bytes());
+        if context.protocol() != "grpc" {
+            context.set_attachment(self.name.clone().into_bytes());
+        }
         Ok(EchoResponse { payload: self.name.clone().into() })
     }
 }
