@@ -1,5 +1,8 @@
 //! etcd, through its JSON gateway: reads the keys below a prefix, and then watches them from that revision.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read};
 use std::time::{Duration, Instant};

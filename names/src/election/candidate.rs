@@ -1,5 +1,8 @@
 //! The thread of a campaign. It keeps the candidate's key in etcd, finds out whether that is the first, and deletes it in the end.
 
+#[cfg(test)]
+mod tests;
+
 use std::sync::{Arc, Weak};
 use std::task::{Context, Waker};
 use std::thread;
