@@ -89,11 +89,12 @@ pub(crate) fn run(args: &Args) -> Done {
     }
     let channel = builder.connect_lazy().map_err(|error| Failure::usage(error.to_string()))?;
     let parts = channel.block_on(channel.all().parts()).map_err(|status| {
-        // The timeout of an election says itself why there is no leader.
-        let is_late = status.code() == Code::ERPCTIMEDOUT && !status.message().contains("waiting for a leader");
+        // A channel to an election waits even after an answer, and its timeout then says why there is no leader.
+        let stats = channel.stats();
+        let is_silent = status.code() == Code::ERPCTIMEDOUT && stats.lists + stats.lists_refused == 0;
         Failure::new(
             Exit::Unreachable,
-            if is_late { "the name service did not answer in time" } else { status.message() },
+            if is_silent { "the name service did not answer in time" } else { status.message() },
         )
     })?;
     // The first connections are over TCP. Servers that fail here get their line below.
