@@ -51,6 +51,36 @@ async fn the_last_goaway_names_the_last_call() {
     assert_eq!(client.next(GOAWAY), [0, 0, 0, 1, 0, 0, 0, 0]);
 }
 
+#[tokio::test]
+async fn tonic_loses_no_sent_call_or_health_watch_to_the_maximum_age() {
+    use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient};
+
+    let (server, address) = start(builder().max_connection_age(Duration::from_millis(100)));
+    let channel = tonic::transport::Channel::from_shared(format!("http://{address}")).unwrap().connect_lazy();
+    let mut watch = HealthClient::new(channel).watch(HealthCheckRequest::default()).await.unwrap().into_inner();
+    assert_eq!(watch.message().await.unwrap().unwrap().status(), ServingStatus::Serving);
+
+    let mut client = ucrpc_http_interop::tonic_client(address);
+    let mut peers = std::collections::HashSet::new();
+    let mut answered = 0;
+    soon(async {
+        while peers.len() < 6 {
+            match client.echo(note("hello")).await {
+                Ok(_) => answered += 1,
+                // hyper drops the requests that it has not sent yet when it reads a GOAWAY, and tonic does not repeat them.
+                Err(status) => assert!(format!("{status:?}").contains("hyper::Error(Canceled"), "{status:?}"),
+            }
+            peers.extend(server.connection_infos().iter().map(|info| info.peer));
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    })
+    .await;
+    assert_eq!(server.stats().started, answered);
+
+    assert!(server.shutdown(PATIENCE).now_or_never().is_none());
+    assert_eq!(soon(watch.message()).await.unwrap().unwrap().status(), ServingStatus::NotServing);
+}
+
 /// Two servers that keep their ports.
 struct Pair([(Server, u16); 2]);
 
@@ -104,6 +134,21 @@ async fn grpcio_loses_no_call_in_rolling_restarts() {
     let mut pair = Pair::new();
     let (mut client, _schema) = grpcio("Rolling", &format!("ipv4:{}", pair.addresses().join(",")));
     pair.roll(|| client.try_wait().unwrap().is_some()).await;
+    assert!(client.wait().unwrap().success());
+}
+
+#[tokio::test]
+#[ignore = "needs grpcio"]
+async fn grpcio_loses_no_call_to_the_maximum_age() {
+    let (server, address) = start(builder().max_connection_age(Duration::from_millis(200)));
+    let (mut client, _schema) = grpcio("Rolling", &address.to_string());
+
+    let mut peers = std::collections::HashSet::new();
+    until(|| {
+        peers.extend(server.connection_infos().iter().map(|info| info.peer));
+        peers.len() >= 6 || client.try_wait().unwrap().is_some()
+    })
+    .await;
     assert!(client.wait().unwrap().success());
 }
 
