@@ -11,8 +11,8 @@ pub(super) struct Filling {
     segment: Arc<OwnSegment>,
     /// The descriptor of a new buffer, until the peer has it. The pages are taken from the system as the buffer is filled.
     pub(super) hidden: Option<OwnedFd>,
-    /// Whether the buffer will never take another frame.
-    is_last: bool,
+    /// The frame is so large that its copy should count only in the resident memory of its receiver.
+    is_huge: bool,
     /// The next byte comes from here: the number of the part, and the place in it.
     from: (usize, usize),
     /// Bytes that are copied, of how many.
@@ -23,9 +23,9 @@ pub(super) struct Filling {
 }
 
 impl Filling {
-    pub(super) fn new(used: Use, segment: Arc<OwnSegment>, hidden: Option<OwnedFd>, len: usize, is_last: bool) -> Self {
+    pub(super) fn new(used: Use, segment: Arc<OwnSegment>, hidden: Option<OwnedFd>, len: usize, is_huge: bool) -> Self {
         let paged = if hidden.is_some() { 0 } else { segment.len() };
-        Self { used, segment, hidden, is_last, from: (0, 0), done: 0, len, paged }
+        Self { used, segment, hidden, is_huge, from: (0, 0), done: 0, len, paged }
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -44,6 +44,9 @@ impl Filling {
         }
         let start = self.done;
         let end = start.saturating_add(most).min(self.len).min(self.paged);
+        if self.is_huge {
+            self.segment.page_in(start..end);
+        }
         while self.done < end {
             let (number, at) = self.from;
             let bytes = part(number).expect("the parts are as long as the frame");
@@ -55,7 +58,7 @@ impl Filling {
             let next = at + piece.len();
             self.from = if next == bytes.len() { (number + 1, 0) } else { (number, next) };
         }
-        if self.is_last {
+        if self.is_huge {
             self.segment.page_out(start..end);
         }
         Ok(())

@@ -32,12 +32,9 @@ use super::{
 use crate::{
     Error, ErrorKind, Result,
     lock::{Mutex, MutexGuard},
-    memory::{
-        PAGE,
-        budget::{
-            Share,
-            idle::{Buffers, IdleBudget, IdleBuffer},
-        },
+    memory::budget::{
+        Share,
+        idle::{Buffers, IdleBudget, IdleBuffer},
     },
 };
 
@@ -159,7 +156,6 @@ impl SharedPool {
         self.free_spent();
         let grant = self.lock().get(len, growth)?;
         if matches!(&grant, Grant::Buffer(filling) if filling.hidden.is_some()) {
-            self.has_spent.store(self.lock().has_spent(), Ordering::Relaxed);
             self.budget.enforce();
         }
         Ok(grant)
@@ -367,10 +363,10 @@ impl Pool {
         !is_being_filled && self.sides.peer.load(Word::Released(slot)) == self.given[slot as usize]
     }
 
-    /// The size of a new buffer for `len` bytes: up to a quarter more, so that frames of about one size share their buffers. One
-    /// that exceeds the whole budget takes only this frame.
+    /// The size of a new buffer for `len` bytes: up to a quarter more, so that frames of about one size share their buffers.
+    /// Above the budget, the steps stop growing.
     fn size(&self, len: usize) -> usize {
-        let step = if len > self.budget.limit() { PAGE } else { (len.next_power_of_two() / 8).max(SMALLEST) };
+        let step = (len.min(self.budget.limit()).next_power_of_two() / 8).max(SMALLEST);
         len.next_multiple_of(step).min(self.largest())
     }
 
@@ -397,7 +393,6 @@ impl Pool {
         }
         let (segment, fd) = OwnSegment::create(size)?;
         let slot = self.add(Memory::Own { segment: Arc::new(segment), _counted: self.budget.count(size) });
-        self.granted(slot).is_spent = size > self.budget.limit();
         Ok(Grant::Buffer(self.begin(slot, Some(fd), len)))
     }
 
@@ -451,10 +446,11 @@ impl Pool {
     /// Begins to copy `len` bytes into a buffer. Nobody else gets it from now on.
     fn begin(&mut self, slot: u8, hidden: Option<OwnedFd>, len: usize) -> Filling {
         let used = self.refer(slot);
-        let Buffer { memory: Memory::Own { segment, .. }, is_spent, .. } = self.granted(slot) else {
+        let is_huge = len > self.budget.limit();
+        let Memory::Own { segment, .. } = &self.granted(slot).memory else {
             panic!("frames are copied only into our own buffers")
         };
-        Filling::new(used, segment.clone(), hidden, len, *is_spent)
+        Filling::new(used, segment.clone(), hidden, len, is_huge)
     }
 
     /// The frame is in the buffer. Tells the peer about a new one.

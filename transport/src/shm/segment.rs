@@ -248,6 +248,15 @@ impl OwnSegment {
         unsafe { copy_out(self.0.at(at, into.len()), into.as_mut_ptr(), into.len()) };
     }
 
+    /// Maps the pages of a range in one go. Writing would take a fault for each, as it does before Linux 5.14.
+    pub(super) fn page_in(&self, range: Range<usize>) {
+        let start = range.start - range.start % rustix::param::page_size();
+        let len = range.end - start;
+        // The kernel maps many pages at once only for reading. Those of a memfd are then writable too.
+        // SAFETY: `at` checks the range, and this changes no byte.
+        let _ = unsafe { rustix::mm::madvise(self.0.at(start, len).cast(), len, Advice::LinuxPopulateRead) };
+    }
+
     /// This process is done with these bytes. They stay for the peer.
     pub(super) fn page_out(&self, range: Range<usize>) {
         // SAFETY: `create` makes a shared mapping.

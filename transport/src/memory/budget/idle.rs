@@ -2,7 +2,7 @@
 //!
 //! A buffer becomes idle when the peer releases it, and nobody is told of that. So the budget is enforced when it matters: before
 //! a new buffer takes pages, the idle ones that were used longest ago are freed, whichever connection has them. Traffic that
-//! needs no new buffer loses none.
+//! needs no new buffer loses none, even if one of its buffers exceeds the whole budget.
 
 use std::sync::{
     Weak,

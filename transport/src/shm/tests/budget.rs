@@ -1,6 +1,7 @@
 //! The budget for idle buffers, which many connections share.
 
 use super::*;
+use crate::shm::{pieces::Asked, record::Use};
 
 const MIB: usize = 1 << 20;
 
@@ -52,10 +53,25 @@ fn buffers_take_turns_only_if_they_fit_the_cache_and_the_budget() {
 }
 
 #[test]
-fn a_buffer_above_the_budget_goes_when_it_is_released_even_if_its_sender_sleeps() {
+fn a_buffer_above_the_budget_is_reused_until_the_process_needs_another() {
+    let budget = budget_of(|| MIB);
+    let mut pair = pair_in(budget);
+    for number in 1..4 {
+        pass(&mut pair, number, 2 * MIB + number as usize);
+    }
+    assert!(pair[1].reader.loans().knows(Use { slot: 0, serial: 1 }), "the first buffer has carried all frames");
+    assert_eq!(pair[0].writer.insides().1.counts().0, 1);
+
+    pass(&mut pair_in(budget), 4, MIB / 2);
+    assert_eq!(bytes(&pair), 0);
+}
+
+#[test]
+fn a_spent_buffer_goes_when_it_is_released_even_if_its_sender_sleeps() {
     let mut pair = pair_in(budget_of(|| MIB));
     let body = pass(&mut pair, 1, 2 * MIB + 1);
     let sender = &mut pair[0];
+    sender.writer.insides().1.answer(Asked { slot: 0, at: 0, len: 0 }).expect("an honest request");
     assert!(sender.reader.arm(&mut sender.writer, None).expect("an honest peer"));
     let is_rung = |end: &mut End| {
         end.poller.poll(Duration::ZERO);
