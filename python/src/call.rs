@@ -13,6 +13,7 @@ use ucrpc::{
 
 use crate::{
     errors::{Entries, invalid, to_duration, to_entries, to_metadata},
+    layout::{self, Packed},
     memory::{buffer::Buffer, export},
     op::{Cancellation, Op},
     request::Request,
@@ -120,6 +121,14 @@ impl<Req, Resp> Prepared<Req, Resp> {
 }
 
 impl Prepared<RawMessage, RawMessage> {
+    /// Adds arrays to a call whose options have none.
+    pub(crate) fn with_packed(mut self, arrays: Option<&Packed>) -> Self {
+        if let Some(Packed { description, attachment }) = arrays {
+            self.call = self.call.metadata(layout::KEY, description.clone()).attachment(attachment.clone());
+        }
+        self
+    }
+
     /// Lets the response arrive in the caller's arrays. That of an upload is copied there instead.
     pub(crate) fn receive_directly(mut self) -> Self {
         if let Some(target) = &self.loans.target {

@@ -10,6 +10,8 @@ use crate::{
     call::{Options, Prepared, split_message},
     dispatchers::{self, Role},
     errors::{invalid, setup_failed, to_duration},
+    item::Item,
+    layout::Packed,
     limits,
     op::Op,
     request::Request,
@@ -60,8 +62,8 @@ fn configure(settings: &Settings) -> PyResult<ChannelBuilder> {
         .retry(retry)
         .wait_policy(wait_policy()?)
         .wait_for_ready(settings.wait_for_ready)
-        .limits(limits::for_messages(settings.max_message)?)
-        .max_message(settings.max_message);
+        .limits(limits::for_messages(settings.max_message))
+        .max_message(settings.max_message.min(limits::MAX_FRAME));
     if let Some(large) = dispatchers::shared_for(settings.max_message, Role::Channel)? {
         builder = builder.on(large);
     }
@@ -80,7 +82,7 @@ fn configure(settings: &Settings) -> PyResult<ChannelBuilder> {
     Ok(builder)
 }
 
-fn split_stream(messages: Streaming<RawMessage>) -> (RawResponse, Receiver) {
+fn split_stream(messages: Streaming<Item>) -> (RawResponse, Receiver) {
     (messages.response().cloned().unwrap_or_default(), Receiver::new(messages))
 }
 
@@ -106,18 +108,21 @@ impl Channel {
     }
 
     /// A call that gets one message. The request is `bytes` or a `Receiver`.
+    #[pyo3(signature = (name, request, options, parent, packed = None))]
     fn call(
         &self,
         name: &str,
         request: &Bound<'_, PyAny>,
         options: Option<Options<'_>>,
         parent: Option<&Request>,
+        packed: Option<&Packed>,
     ) -> PyResult<Op> {
         let channel = self.0.clone();
         Ok(match request.cast::<PyBytes>() {
             Ok(message) => {
                 let message = RawMessage(Bytes::copy_from_slice(message.as_bytes()));
-                Prepared::new(channel, name, message, parent)?.with(options)?.receive_directly().into_op(split_message)
+                let call = Prepared::new(channel, name, message, parent)?.with(options)?;
+                call.with_packed(packed).receive_directly().into_op(split_message)
             }
             Err(_) => {
                 let messages = request.cast::<Receiver>()?.get().take()?;
@@ -134,7 +139,7 @@ impl Channel {
         options: Option<Options<'_>>,
         parent: Option<&Request>,
     ) -> PyResult<Op> {
-        type Many = Streaming<RawMessage>;
+        type Many = Streaming<Item>;
         let channel = self.0.clone();
         Ok(match request.cast::<PyBytes>() {
             Ok(message) => {

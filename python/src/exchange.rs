@@ -9,21 +9,21 @@ use std::{
 };
 
 use ucrpc::{
-    Bytes, Metadata, Status, Streaming,
-    raw::{call::RawMessage, wire::MessageBuf},
+    Metadata, Status, Streaming,
+    raw::wire::{MessageBuf, Segments},
 };
 
-use crate::lock::lock;
+use crate::{item::Item, lock::lock};
 
 pub(crate) enum Body {
     One(MessageBuf),
-    Many(Streaming<RawMessage>),
+    Many(Streaming<Item>),
 }
 
 /// What travels with a response.
 pub(crate) struct Extras {
     pub(crate) metadata: Metadata,
-    pub(crate) attachment: Vec<Bytes>,
+    pub(crate) attachment: Segments,
 }
 
 pub(crate) type Answer = Result<(Body, Option<Extras>), Status>;
@@ -48,6 +48,9 @@ impl Exchange {
             return;
         }
         let mut slot = lock(&self.slot);
+        if self.is_cancelled() {
+            return;
+        }
         slot.answer = Some(answer);
         let call = slot.call.take();
         drop(slot);
@@ -65,8 +68,11 @@ impl Exchange {
         self.is_answered.load(Relaxed)
     }
 
+    /// Drops the answer, now or when it comes. The producer of its stream would otherwise wait for a reader for ever.
     pub(crate) fn cancel(&self) {
         self.is_cancelled.store(true, Relaxed);
+        let unwanted = lock(&self.slot).answer.take();
+        drop(unwanted);
     }
 
     pub(crate) fn is_cancelled(&self) -> bool {

@@ -5,18 +5,25 @@ use std::{
     future::poll_fn,
     mem::ManuallyDrop,
     os::fd::IntoRawFd,
+    pin::pin,
     task::{Context, Poll, Waker},
     thread::{self, ThreadId},
     time::{Duration, Instant},
 };
 
-use pyo3::{exceptions::PyRuntimeError, prelude::*};
-use ucrpc::{Dispatcher, LocalDispatcher, WaitPolicy};
+use pyo3::{
+    exceptions::{PyRuntimeError, PyTimeoutError},
+    prelude::*,
+};
+use ucrpc::{Dispatcher, LocalDispatcher, SendLoan, WaitPolicy, transport::__private::Lent};
 
 use crate::{
     dispatchers,
-    errors::setup_failed,
+    errors::{Entries, setup_failed, to_duration, to_metadata},
+    exchange::Extras,
     inbox::{Inbox, Queue},
+    memory::export::pieces,
+    op::Op,
     request::Request,
     spin::{Backoff, wait_policy},
 };
@@ -26,6 +33,9 @@ const TIME_SLICE: Duration = Duration::from_micros(500);
 
 /// A spinning thread offers its core after this time, because the client may need it.
 const YIELD_AFTER: Duration = Duration::from_micros(5);
+
+/// A response that leaves more slowly than this is copied, so that the next handler can run.
+const LENT_BYTES_PER_SECOND: f64 = 250e6;
 
 struct Local {
     dispatcher: LocalDispatcher,
@@ -126,6 +136,48 @@ impl Host {
                 Poll::Ready(request) => Ok(request),
                 Poll::Pending => Ok(local.dispatcher.block_on(poll_fn(|cx| inbox.0.poll_next(cx)))),
             }
+        })
+    }
+
+    /// Runs the dispatcher until an operation that lends no memory has ended, and returns its result. Requests wait meanwhile.
+    fn wait(&self, py: Python<'_>, op: &Op, timeout: f64) -> PyResult<Py<PyAny>> {
+        let until = Instant::now() + to_duration(timeout)?;
+        let has_ended = py.detach(|| {
+            let dispatcher = &self.local()?.dispatcher;
+            let mut timer = pin!(dispatcher.handle().sleep_until(until));
+            PyResult::Ok(dispatcher.block_on(poll_fn(|cx| match op.poll(cx.waker()) {
+                Poll::Ready(()) => Poll::Ready(true),
+                Poll::Pending => timer.as_mut().poll(cx).map(|()| false),
+            })))
+        })?;
+
+        if !has_ended {
+            op.cancel(py);
+            return Err(PyTimeoutError::new_err(()));
+        }
+        op.result(py)
+    }
+
+    /// Sends a response straight from the handler's arrays, which must not lie in a region. They are copied only if the transport
+    /// does not take them now, so they are the program's again when this returns.
+    fn reply(
+        &self,
+        py: Python<'_>,
+        request: &Request,
+        message: &[u8],
+        metadata: Entries,
+        arrays: Vec<Bound<'_, PyAny>>,
+    ) -> PyResult<()> {
+        let loan = SendLoan::new(pieces(&arrays)?);
+        let extras = Extras { metadata: to_metadata(&metadata)?, attachment: (&loan).into() };
+        let until = Instant::now() + Duration::from_secs_f64(extras.attachment.len() as f64 / LENT_BYTES_PER_SECOND);
+        request.reply_with(message, extras);
+
+        py.detach(move || {
+            let dispatcher = &self.local()?.dispatcher;
+            while dispatcher.turn() && Lent::is_unsent(&loan) && Instant::now() < until {}
+            drop(loan);
+            Ok(())
         })
     }
 

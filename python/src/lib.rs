@@ -12,6 +12,9 @@ mod exchange;
 mod fork;
 mod host;
 mod inbox;
+mod item;
+mod json;
+mod layout;
 mod limits;
 mod lock;
 mod logging;
@@ -25,6 +28,7 @@ mod service;
 mod spin;
 mod stream;
 mod tls;
+mod unread;
 
 #[pyo3::pymodule]
 mod _native {
@@ -34,6 +38,8 @@ mod _native {
         fork::prepare_for_forks,
         host::Host,
         inbox::Inbox,
+        json::{encode::encode, references::resolve},
+        layout::{Packed, describe, pack},
         logging::log_to,
         memory::{
             buffer::{Buffer, Region, freeze},
@@ -47,7 +53,11 @@ mod _native {
         server::Server,
         stream::{Receiver, Sender, pipe},
         tls::Tls,
+        unread::Unread,
     };
+
+    #[pymodule_export]
+    const MAX_FRAME: usize = crate::limits::MAX_FRAME;
 
     #[pymodule_export]
     const VERSION: &str = env!("CARGO_PKG_VERSION");

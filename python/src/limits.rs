@@ -1,19 +1,14 @@
 //! What the option `max_message` means for frames.
 
-use pyo3::prelude::*;
 use ucrpc::raw::wire::Limits;
 
-use crate::errors::invalid;
+/// The most bytes of a message with its arrays that do not travel in pieces. brpc's lengths have a sign.
+pub(crate) const MAX_FRAME: usize = i32::MAX as usize - Limits::DEFAULT.max_meta_size as usize;
 
 /// Limits under which a message and its arrays may have so many bytes together. In Rust, a low `max_message` leaves
 /// attachments at 64 MiB.
-pub(crate) fn for_messages(max_message: usize) -> PyResult<Limits> {
+pub(crate) fn for_messages(max_message: usize) -> Limits {
     let mut limits = Limits::DEFAULT;
-    // brpc's lengths have a sign.
-    let largest = i32::MAX.cast_unsigned() - limits.max_meta_size;
-    let room = u32::try_from(max_message).ok().filter(|room| *room <= largest);
-    let room =
-        room.ok_or_else(|| invalid(format!("max_message can be {largest} at most: send more in several calls")))?;
-    limits.max_body_size = room + limits.max_meta_size;
-    Ok(limits)
+    limits.max_body_size = max_message.min(MAX_FRAME) as u32 + limits.max_meta_size;
+    limits
 }

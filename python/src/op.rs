@@ -134,7 +134,7 @@ impl Op {
     }
 
     /// The result of an operation that has ended.
-    fn result(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+    pub(crate) fn result(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
         let state = std::mem::replace(&mut *lock(&self.state), State::Gone);
         match state {
             State::Ended(outcome) => outcome(py),
@@ -143,7 +143,7 @@ impl Op {
     }
 
     /// Ends the operation. Returns false if a transfer of its memory cannot be stopped: wait for it once more then.
-    fn cancel(&self, py: Python<'_>) -> bool {
+    pub(crate) fn cancel(&self, py: Python<'_>) -> bool {
         py.detach(|| {
             if let Some(cancellation) = &self.cancellation {
                 cancellation.0.store(true, Ordering::Relaxed);

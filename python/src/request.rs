@@ -13,16 +13,14 @@ use std::{
 use pyo3::prelude::*;
 use ucrpc::{
     Bytes, CallContext, Metadata, Peer, Status, Streaming,
-    raw::{
-        call::{Inherited, RawMessage},
-        server::Stopping,
-        wire::MessageBuf,
-    },
+    raw::{call::Inherited, server::Stopping, wire::MessageBuf},
 };
 
 use crate::{
-    errors::{Entries, Failure, ReceivedEntries, to_entries, to_metadata, to_status},
+    errors::{Entries, Failure, ReceivedEntries, invalid, to_entries, to_metadata, to_status},
     exchange::{Body, Exchange, Extras},
+    item::Item,
+    layout::{self, Packed},
     lock::lock,
     memory::{buffer::Buffer, export::pieces},
     stream::Receiver,
@@ -47,7 +45,7 @@ pub(crate) struct Request {
     inherited: Inherited,
     /// The handler has ended. Tasks that it has started may still have the request in their context variable.
     is_done: AtomicBool,
-    messages: Mutex<Option<Streaming<RawMessage>>>,
+    messages: Mutex<Option<Streaming<Item>>>,
     exchange: Arc<Exchange>,
 }
 
@@ -55,7 +53,7 @@ pub(crate) struct Request {
 pub(crate) struct Arrival {
     pub(crate) method: usize,
     pub(crate) message: Bytes,
-    pub(crate) messages: Option<Streaming<RawMessage>>,
+    pub(crate) messages: Option<Streaming<Item>>,
 }
 
 impl Request {
@@ -90,9 +88,14 @@ impl Request {
         if self.is_done.load(Relaxed) { Inherited::NONE } else { self.inherited }
     }
 
+    pub(crate) fn reply_with(&self, message: &[u8], extras: Extras) {
+        self.finish();
+        self.exchange.answer(Ok((Body::One(MessageBuf::copy_from_slice(message, 0)), Some(extras))));
+    }
+
     fn respond(&self, body: Body, parts: Parts<'_>) -> PyResult<()> {
         let extras = parts.map(|(entries, arrays)| {
-            PyResult::Ok(Extras { metadata: to_metadata(&entries)?, attachment: pieces(&arrays)? })
+            PyResult::Ok(Extras { metadata: to_metadata(&entries)?, attachment: pieces(&arrays)?.into() })
         });
         self.exchange.answer(Ok((body, extras.transpose()?)));
         Ok(())
@@ -114,6 +117,11 @@ impl Request {
     #[getter]
     fn metadata<'py>(&self, py: Python<'py>) -> ReceivedEntries<'py> {
         to_entries(py, &self.metadata)
+    }
+
+    #[getter]
+    fn is_over_shared_memory(&self) -> bool {
+        self.peer.transport() == Some(&ucrpc::transport::Transport::SharedMemory)
     }
 
     #[getter]
@@ -161,6 +169,13 @@ impl Request {
     fn reply(&self, message: &[u8], parts: Parts<'_>) -> PyResult<()> {
         self.finish();
         self.respond(Body::One(MessageBuf::copy_from_slice(message, 0)), parts)
+    }
+
+    fn reply_packed(&self, message: &[u8], arrays: &Packed) -> PyResult<()> {
+        let mut metadata = Metadata::new();
+        metadata.append(layout::KEY, arrays.description.clone()).map_err(invalid)?;
+        self.reply_with(message, Extras { metadata, attachment: arrays.attachment.clone().into() });
+        Ok(())
     }
 
     /// Responds with a stream.

@@ -1,6 +1,11 @@
 //! Starting and stopping a server.
 
-use std::sync::{Arc, Mutex};
+use std::{
+    io,
+    net::TcpListener,
+    os::fd::{FromRawFd, RawFd},
+    sync::{Arc, Mutex},
+};
 
 use pyo3::prelude::*;
 use ucrpc::ServeError;
@@ -21,10 +26,29 @@ use crate::{
 /// The default of `max_running_bytes` in Rust. It grows with `max_message`, so that the largest call always fits.
 const RUNNING_BYTES: u64 = 1 << 30;
 
+/// Where a server listens.
+#[derive(FromPyObject)]
+enum Endpoint {
+    Address(String),
+    Socket(RawFd),
+}
+
+/// Python's socket keeps its own descriptor.
+fn duplicate(socket: RawFd) -> io::Result<TcpListener> {
+    // SAFETY: this call takes any number, and touches no memory.
+    let copy = unsafe { libc::fcntl(socket, libc::F_DUPFD_CLOEXEC, 0) };
+    if copy < 0 {
+        return Err(io::Error::last_os_error());
+    }
+    // SAFETY: the descriptor is new, so nobody else owns it.
+    Ok(unsafe { TcpListener::from_raw_fd(copy) })
+}
+
 /// The attributes of `ServerSettings` in `_serving.py`.
 #[derive(FromPyObject)]
 pub(crate) struct Settings {
-    addresses: Vec<String>,
+    endpoints: Vec<Endpoint>,
+    reuse_port: bool,
     tls: Option<Py<Tls>>,
     max_message: usize,
     max_concurrency: Option<usize>,
@@ -51,14 +75,19 @@ impl Server {
         authenticator: Option<(usize, Py<Inbox>)>,
         host: Option<PyRef<'_, Host>>,
     ) -> PyResult<Self> {
+        let max_frame = settings.max_message.min(limits::MAX_FRAME);
         // A client's unread responses may take half of this.
-        let running_bytes = RUNNING_BYTES.max((settings.max_message as u64).saturating_mul(2));
+        let running_bytes = RUNNING_BYTES.max(2 * max_frame as u64);
         let mut builder = ucrpc::Server::builder()
-            .limits(limits::for_messages(settings.max_message)?)
-            .max_message(settings.max_message)
-            .max_running_bytes(running_bytes);
-        for address in settings.addresses {
-            builder = builder.listen(address);
+            .limits(limits::for_messages(max_frame))
+            .max_message(max_frame)
+            .max_running_bytes(running_bytes)
+            .reuse_port(settings.reuse_port);
+        for endpoint in settings.endpoints {
+            builder = match endpoint {
+                Endpoint::Address(address) => builder.listen(address),
+                Endpoint::Socket(socket) => builder.listen_on(duplicate(socket)?),
+            };
         }
         for (name, methods) in services {
             builder = builder.service(PythonService::new(name, methods));

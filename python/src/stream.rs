@@ -9,19 +9,22 @@ use std::{
 };
 
 use pyo3::{exceptions::PyRuntimeError, prelude::*, types::PyBytes};
-use ucrpc::{
-    Bytes, Code, Status, Streaming,
-    raw::{call::RawMessage, streaming::StreamSender},
-};
+use ucrpc::{Bytes, Code, Status, Streaming, raw::streaming::StreamSender};
 
 use crate::{
     errors::{Failure, to_exception, to_status},
+    item::Item,
     lock::lock,
+    memory::export::{Copies, Writable, copying},
     op::Op,
+    unread::Unread,
 };
 
 /// How many messages a producer may be ahead of the stream's window. They may be large, so they are few.
 const AHEAD: usize = 8;
+
+/// The producer of a message with more bytes of arrays is not ahead at all.
+const LARGE_ITEM: usize = 2 << 20;
 
 /// Becomes `bytes` in Python.
 pub(crate) struct Message(pub(crate) Bytes);
@@ -39,9 +42,9 @@ impl<'py> IntoPyObject<'py> for Message {
 #[derive(Default)]
 struct Reading {
     /// `None` after the end, and after `close`.
-    messages: Option<Streaming<RawMessage>>,
+    messages: Option<Streaming<Item>>,
     /// What has left `messages`, and waits for `pop`.
-    next: Option<Result<RawMessage, Status>>,
+    next: Option<Result<Item, Status>>,
     reader: Option<Waker>,
 }
 
@@ -71,13 +74,13 @@ pub(crate) struct Receiver {
 }
 
 impl Receiver {
-    pub(crate) fn new(messages: Streaming<RawMessage>) -> Self {
+    pub(crate) fn new(messages: Streaming<Item>) -> Self {
         let reading = Reading { messages: Some(messages), ..Reading::default() };
         Self { reading: Arc::new(Mutex::new(reading)), process: process::id() }
     }
 
     /// Takes the messages, so that ucrpc sends them.
-    pub(crate) fn take(&self) -> PyResult<Streaming<RawMessage>> {
+    pub(crate) fn take(&self) -> PyResult<Streaming<Item>> {
         lock(&self.reading).messages.take().ok_or_else(|| PyRuntimeError::new_err("the stream is closed"))
     }
 
@@ -101,10 +104,10 @@ impl Receiver {
     }
 
     /// Takes the message that `ready` has waited for, or gives `None` at the end. An error stays for the next read.
-    fn pop(&self, py: Python<'_>) -> PyResult<Option<Message>> {
+    fn pop(&self, py: Python<'_>) -> PyResult<Option<Unread>> {
         let mut reading = lock(&self.reading);
         match reading.next.take() {
-            Some(Ok(message)) => Ok(Some(Message(message.0))),
+            Some(Ok(message)) => Ok(Some(Unread::of(message.pieces))),
             Some(Err(status)) => {
                 reading.next = Some(Err(status.clone()));
                 // Making the exception runs Python code.
@@ -114,6 +117,29 @@ impl Receiver {
             None if reading.messages.is_none() => Ok(None),
             None => Err(PyRuntimeError::new_err("another reader has taken the message")),
         }
+    }
+
+    /// Fills `targets` with the `unread` bytes and then with those of the next messages, and leaves the rest in `unread`. Gives
+    /// false if the stream ends before.
+    fn fill(&self, unread: &Unread, targets: Vec<Bound<'_, PyAny>>) -> PyResult<Op> {
+        let mut targets = targets.iter().map(Writable::new).collect::<PyResult<Vec<_>>>()?;
+        let reading = self.reading.clone();
+        let unread = unread.0.clone();
+
+        Ok(Op::new(async move {
+            for target in targets.iter_mut().map(Writable::as_mut) {
+                let mut done = lock(&unread).read(target);
+                while done < target.len() {
+                    poll_fn(|cx| lock(&reading).poll_ready(cx)).await;
+                    let Some(item) = lock(&reading).next.take().transpose()? else { return Ok(false) };
+
+                    let mut unread = lock(&unread);
+                    unread.extend(item.pieces);
+                    done += unread.read(&mut target[done..]);
+                }
+            }
+            Ok(true)
+        }))
     }
 
     /// Drops the stream, which cancels its call. A reader that waits gets the end.
@@ -133,21 +159,64 @@ impl Receiver {
 }
 
 #[pyclass(frozen, module = "ucrpc._native")]
-pub(crate) struct Sender(Arc<Mutex<Option<StreamSender<RawMessage>>>>);
+pub(crate) struct Sender(Arc<Mutex<Option<StreamSender<Item>>>>);
+
+impl Sender {
+    /// Gives false if nobody reads the stream any more. Dropping the future after its first poll makes the stream fail.
+    fn send_all<I: Iterator<Item = Item>>(&self, items: I) -> impl Future<Output = bool> + use<I> {
+        let shared = self.0.clone();
+        async move {
+            let Some(mut sender) = lock(&shared).take() else { return false };
+            for item in items {
+                if sender.send(item).await.is_err() {
+                    return false;
+                }
+            }
+            *lock(&shared) = Some(sender);
+            true
+        }
+    }
+}
 
 #[pymethods]
 impl Sender {
-    /// Waits for room, and gives false if nobody reads the stream any more. Cancelling this makes the stream fail.
-    fn send(&self, message: &[u8]) -> Op {
-        let shared = self.0.clone();
-        let message = RawMessage(Bytes::copy_from_slice(message));
+    /// Copies `bytes`, or a list of buffers, into one message. The operation waits for room, and gives false if nobody reads the
+    /// stream any more. Cancelling it makes the stream fail.
+    fn send(&self, message: &Bound<'_, PyAny>) -> PyResult<Op> {
+        let mut item = Item::default();
+        let mut queued = None;
+        if let Ok(bytes) = message.cast::<PyBytes>() {
+            item.pieces = Bytes::copy_from_slice(bytes.as_bytes()).into();
+        } else {
+            let mut copies = Copies::new(&message.extract::<Vec<_>>()?)?;
+            let len = copies.bytes_left();
+            item.pieces = copying(message.py(), len, || copies.by_ref().collect());
+            queued = (len > LARGE_ITEM).then(|| item.watch());
+        }
+
+        let sending = self.send_all(std::iter::once(item));
         let sent = async move {
-            let Some(mut sender) = lock(&shared).take() else { return Ok(false) };
-            let is_read = sender.send(message).await.is_ok();
-            *lock(&shared) = Some(sender);
+            let is_read = sending.await;
+            if let Some(mut queued) = queued {
+                queued.next().await;
+            }
             Ok(is_read)
         };
-        Op::new(sent).light(true)
+        Ok(Op::new(sent).light(true))
+    }
+
+    /// Sends buffers as many messages, and copies each when there is room for it. This also gives false as soon as `replies` has
+    /// something to read. Only its reader notices the deadline while the server is paused.
+    fn send_pieces(&self, buffers: Vec<Bound<'_, PyAny>>, replies: Option<&Receiver>) -> PyResult<Op> {
+        let mut sending = Box::pin(self.send_all(Copies::new(&buffers)?.map(Item::new)));
+        let replies = replies.map(|replies| replies.reading.clone());
+
+        Ok(Op::new(poll_fn(move |cx| {
+            if replies.as_ref().is_some_and(|replies| lock(replies).poll_ready(cx).is_ready()) {
+                return Poll::Ready(Ok(false));
+            }
+            sending.as_mut().poll(cx).map(Ok)
+        })))
     }
 
     fn finish(&self) {

@@ -6,14 +6,34 @@ An input is a message of a stream, because that passes through all parsers: JSON
 import json
 import sys
 
-from ucrpc import _json, _layout
+from ucrpc import ResourceExhausted, _json, _layout, _native, _pieces, _steps
+
+
+def in_pieces(item: bytes) -> bytes | None:
+    """The bytes of the arrays, if the item is accepted as a whole stream with a cut among them."""
+    contents = b"".join(item.split(b"\n", 2)[2:])
+    cut = len(item) - len(contents) // 2
+    sender, stream = _native.pipe()
+    for piece in filter(None, (item[:cut], item[cut:])):
+        sender.send(piece).wait()
+    sender.finish()
+
+    try:
+        incoming = _steps.run(_pieces.Incoming.begin(stream, 1 << 20, "server"))
+        _steps.run(incoming.read())
+        _steps.run(incoming.end())
+    except (_layout.Malformed, ResourceExhausted):
+        return None
+    assert b"".join(array.tobytes() for array in incoming.arrays.values()) == contents
+    return contents
 
 
 def is_accepted(item: bytes) -> bool:
     """Fails unless the item is refused as malformed, or its arrays are exactly those that it describes."""
     assert _json.names_at(item.partition(b"\n")[0], {"a", "b.0"}).keys() <= {"a", "b.0"}
+    streamed = in_pieces(item)
     try:
-        _json.decode_item(item)
+        _json.decode_item(_native.Unread(item))
     except _layout.Malformed:
         return False
     if item.count(b"\n") >= 2:
@@ -24,6 +44,8 @@ def is_accepted(item: bytes) -> bool:
             end = len(attachment) - int(text)
             text = attachment[end:].decode(errors="replace")
             attachment = attachment[:end]
+        elif len(item) < 1 << 20:
+            assert streamed == attachment
         assert [[name, array.dtype.name, list(array.shape)] for name, array in arrays.items()] == json.loads(text)
         assert b"".join(array.tobytes() for array in arrays.values()) == attachment
     return True
@@ -38,7 +60,11 @@ if __name__ == "__main__":
         _layout.views,
         _layout._parse.__wrapped__,
         _layout._is_shape,
-        _layout._trailer,
+        _layout.forms_in,
+        _layout._form,
+        _json.parse,
+        _pieces.Incoming.begin,
+        _pieces.Incoming.read_until,
         _json.names_at,
     ):
         atheris.instrument_func(function)

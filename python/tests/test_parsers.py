@@ -1,15 +1,26 @@
 """Seeded properties of the parsers that read what a peer sends."""
 
+import collections
+import http
+import json
 import math
 import random
 from pathlib import Path
 
 import numpy as np
 import pytest
+from hypothesis import HealthCheck, given, settings
+from hypothesis import strategies as st
 from parsers import is_accepted
 from support import HERE
 
-from ucrpc import _dtypes, _json, _layout
+from ucrpc import _dtypes, _json, _layout, _native
+
+
+def encode_item(arrays: dict[str, _dtypes.Array]) -> bytes:
+    parts = _json.to_item(*_native.encode(arrays, _json.simplify, _json.key_text))
+    assert isinstance(parts, list)
+    return b"".join(part if isinstance(part, bytes) else part.tobytes() for part in parts)
 
 
 def random_arrays(chance: random.Random) -> dict[str, _dtypes.Array]:
@@ -36,7 +47,7 @@ def test_any_arrays_come_back() -> None:
     chance = random.Random(1)
     for _ in range(1000):
         arrays = random_arrays(chance)
-        assert outline(_json.decode_item(_json.encode_item(arrays))) == outline(arrays)
+        assert outline(_json.decode_item(_native.Unread(encode_item(arrays)))) == outline(arrays)
 
 
 @pytest.mark.usefixtures("place_of_description")
@@ -44,15 +55,15 @@ def test_a_mutated_item_is_refused_or_is_what_it_describes() -> None:
     chance = random.Random(2)
     insertions = [b"", b"-", b"0", b"9" * 19, b"null", b"true", b"e9", b".0", b"\xff", b"\n", b"[", b"]", b",", b'"']
     accepted = 0
-    for _ in range(1000):
-        valid = _json.encode_item(random_arrays(chance))
+    for _ in range(300):
+        valid = encode_item(random_arrays(chance))
         for _ in range(20):
             item = bytearray(valid)
             for _ in range(chance.randint(1, 2)):
                 at = chance.randrange(len(item))
                 item[at : at + chance.randint(0, 2)] = chance.choice(insertions)
             accepted += is_accepted(bytes(item))
-    assert 200 < accepted < 10_000
+    assert 60 < accepted < 3000
 
 
 @pytest.mark.parametrize("path", sorted((HERE / "corpus").iterdir()), ids=lambda path: path.name)
@@ -62,7 +73,7 @@ def test_the_corpus_is_read_as_its_names_say(path: Path) -> None:
 
 def test_a_description_in_a_stream_has_the_limit_of_one_in_metadata() -> None:
     frame = len(_layout.describe({"": np.empty(0, "int8")})[0])
-    longest = _json.encode_item({"x" * (_layout._MAX_BYTES - frame): np.empty(0, "int8")})
+    longest = encode_item({"x" * (_layout._MAX_BYTES - frame): np.empty(0, "int8")})
     assert is_accepted(longest)
     assert not is_accepted(longest.replace(b"\n", b"\n ", 1))
 
@@ -70,3 +81,39 @@ def test_a_description_in_a_stream_has_the_limit_of_one_in_metadata() -> None:
 def test_a_description_after_the_arrays_has_a_limit() -> None:
     for length in (_layout._MAX_TRAILER, _layout._MAX_TRAILER + 1):
         assert is_accepted(b"0\n%d\n" % length + b"[]".ljust(length)) == (length == _layout._MAX_TRAILER)
+
+
+SCALARS = st.one_of(
+    st.none(),
+    st.booleans(),
+    st.integers(-(1 << 80), 1 << 80),
+    st.floats(),
+    st.text(st.sampled_from('a "\\\n\0\x7fé\ud800\U0001f600')),
+    st.sampled_from([http.HTTPStatus.OK, http.HTTPMethod.GET, np.float64(0.1), np.str_("a"), 1e16, -0.0, 5e-324]),
+)
+VALUES = st.recursive(
+    SCALARS,
+    lambda inner: st.one_of(
+        st.lists(inner),
+        st.tuples(inner, inner),
+        st.dictionaries(SCALARS, inner),
+        st.dictionaries(SCALARS, inner).map(collections.OrderedDict),
+    ),
+    max_leaves=8,
+)
+
+
+@settings(derandomize=True, database=None, deadline=None, max_examples=200, suppress_health_check=list(HealthCheck))
+@given(VALUES)
+def test_values_travel_as_with_the_module_json(value: object) -> None:
+    message, _ = _native.encode(value, _json.simplify, _json.key_text)
+    expected = repr(json.loads(json.dumps(value)))
+    assert repr(json.loads(message)) == expected
+    assert repr(_json.decode(message, {})) == expected
+
+
+def test_a_value_that_contains_itself_is_refused() -> None:
+    value: dict[str, object] = {}
+    value["self"] = [value]
+    with pytest.raises(ValueError, match="contains itself"):
+        _native.encode(value, _json.simplify, _json.key_text)

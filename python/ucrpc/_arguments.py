@@ -12,10 +12,12 @@ from typing import Any
 
 import numpy as np
 
+from . import _json, _native, _values
 from ._decorators import is_generator
+from ._dtypes import Array
 from ._errors import InvalidArgument
 from ._layout import Malformed
-from ._values import Converter, is_model, is_tensor, scalar_type, to_plain
+from ._values import Converter, is_model, is_tensor, scalar_type
 
 # The annotations that are checked, and the types that each accepts.
 _ACCEPTED: dict[Any, tuple[type, ...]] = {
@@ -52,6 +54,7 @@ class Signature:
 
         self.is_stream = is_generator(function)
         self.max_repeated = math.inf
+        self.may_return_arrays = True
         self.misleading: list[str] = []
         """The annotations that values will not satisfy."""
         self._read_annotations(function)
@@ -65,24 +68,30 @@ class Signature:
         self._checks = {name: (hint, _check_for(hint)) for name, hint in hints.items() if name in self._named}
         self.misleading = [name for name, hint in hints.items() if _cannot_hold(hint)]
 
-    def to_plain(self, value: Any) -> Any:
-        return value
+    def encode(self, value: Any) -> tuple[bytes, dict[str, Array]]:
+        """The JSON, and the arrays that it refers to."""
+        return _native.encode(value, _json.simplify, _json.key_text)
 
     def result(self, plain: Any) -> Any:
         """The function's result, or an item of its stream. Raises `Malformed`."""
         return plain
 
     def arguments(self, plain: Any) -> dict[str, Any]:
+        if type(plain) is not dict or plain.keys() != self._named:
+            self.check_names(plain)
+        arguments: dict[str, Any] = plain
+        self.apply_annotations(arguments)
+        return arguments
+
+    def check_names(self, plain: Any) -> None:
         if not isinstance(plain, dict):
             raise InvalidArgument("the message must be a JSON object with the arguments")
         if not self._required <= plain.keys():
             raise InvalidArgument(f"the argument {min(self._required - plain.keys())!r} is missing")
         if self._others is None and not plain.keys() <= self._named:
             raise InvalidArgument(f"there is no parameter {min(plain.keys() - self._named)!r}")
-        self._apply_annotations(plain)
-        return plain
 
-    def _apply_annotations(self, arguments: dict[str, Any]) -> None:
+    def apply_annotations(self, arguments: dict[str, Any]) -> None:
         for name, (hint, fits) in self._checks.items():
             if name in arguments and not fits(value := arguments[name]):
                 found = f"an array of {value.dtype}" if isinstance(value, np.ndarray) else type(value).__name__
@@ -104,6 +113,7 @@ class TypedSignature(Signature):
             self.is_stream = True
             result = next(iter(typing.get_args(result)), Any)
         self._result = Converter(Any if result in (typing.NoReturn, typing.Never) else result, f"the result of {title}")
+        self.may_return_arrays = self._result.may_have_arrays
 
         self._converters = {
             name: Converter(hints.get(name, Any), f"the argument {name!r} of {title}")
@@ -112,8 +122,8 @@ class TypedSignature(Signature):
         if any(it.may_copy for it in (self._result, *self._converters.values())):
             self.max_repeated = _MAX_REPEATED
 
-    def to_plain(self, value: Any) -> Any:
-        return to_plain(value)
+    def encode(self, value: Any) -> tuple[bytes, dict[str, Array]]:
+        return _native.encode(value, _values.simplify, _values.key_text)
 
     def result(self, plain: Any) -> Any:
         try:
@@ -121,7 +131,7 @@ class TypedSignature(Signature):
         except Malformed as error:
             raise Malformed(f"the result does not fit its annotation: {error}") from None
 
-    def _apply_annotations(self, arguments: dict[str, Any]) -> None:
+    def apply_annotations(self, arguments: dict[str, Any]) -> None:
         for name, plain in arguments.items():
             parameter = name if self._others is None or name in self._named else self._others
             try:

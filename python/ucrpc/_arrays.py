@@ -86,8 +86,19 @@ def is_immutable(array: Array) -> bool:
     return type(owner) is bytes or (type(owner) is _native.Buffer and owner.is_immutable)
 
 
+def is_native(array: Array) -> bool:
+    """Returns true for received views, and for arrays of `freeze` or a `Region`."""
+    return array.base is not None and type(_owner(array)) is _native.Buffer
+
+
+def needs_no_snapshot(array: Array) -> bool:
+    return array.base is not None and (is_native(array) or is_immutable(array)) and is_packed(array)
+
+
 def snapshot(array: Array) -> Array:
     """The form on the wire, for bytes that leave after the program has got its array back."""
-    if is_packed(array) and (type(_owner(array)) is _native.Buffer or is_immutable(array)):
-        return array
-    return array.astype(wire_dtype(array), order="C")
+    return array if needs_no_snapshot(array) else array.astype(wire_dtype(array), order="C")
+
+
+def total_bytes(arrays: Mapping[str, Array]) -> int:
+    return sum([array.nbytes for array in arrays.values()])

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
-from . import _native
+from . import _native, _steps
 from ._async_stream import AsyncStream, send_all
 from ._binding import Binding, Proxy
 from ._caller import Caller, Producer, is_detached, parent
@@ -59,7 +59,11 @@ class AsyncChannel(Caller):
         return Reply(body, unpack_response(parts, prepared, body))
 
     def _open(
-        self, method: str, request: bytes | AsyncIterator[bytes], decode: Callable[[bytes], T], options: CallOptions
+        self,
+        method: str,
+        request: bytes | AsyncIterator[bytes],
+        decode: Callable[[_native.Unread], T],
+        options: CallOptions,
     ) -> AsyncStream[T]:
         native = self._native or self._reopen()
         prepared = Prepared(options, STREAM_OPTIONS, is_deferred=True)
@@ -83,16 +87,19 @@ class AsyncChannel(Caller):
     def bind(self, method: Method[P, T], **options: Unpack[CallOptions]) -> Callable[P, Coroutine[Any, Any, T]]: ...
     @overload
     def bind(self, method: str, **options: Unpack[CallOptions]) -> Callable[..., Coroutine[Any, Any, Any]]: ...
-    def bind(self, method: Method[..., Any] | str, **options: Unpack[CallOptions]) -> Callable[..., Any]:
+    @overload
+    def bind(self, method: Callable[P, T], **options: Unpack[CallOptions]) -> Callable[P, T]: ...
+    def bind(self, method: Callable[..., Any] | str, **options: Unpack[CallOptions]) -> Callable[..., Any]:
         """Returns an async function that calls a method of a `Service` on the server, with these options.
 
         A name such as "demo.Model/scale" also works for methods that do not stream. Pass all arguments by name then.
+        A method of a proxy keeps the proxy's other options.
         """
-        return self._bind(Binding(method, options))
+        return self._bind(Binding(self, method, options))
 
     def stream(self, method: str, **options: Unpack[StreamOptions]) -> Callable[..., AsyncStream[Any]]:
         """Like `bind`, for the name of a method that streams. Pass all arguments by name."""
-        return self._bind(Binding(method, cast(CallOptions, options), is_stream=True))
+        return self._bind(Binding(self, method, cast(CallOptions, options), is_stream=True))
 
     def proxy(self, interface: Callable[..., T], name: str, **options: Unpack[CallOptions]) -> T:
         """An object that calls the typed service `name`, with the public methods of a class or a `Protocol`.
@@ -110,14 +117,18 @@ class AsyncChannel(Caller):
             with releasing_arrays:
                 return self._invoke_stream(binding, args, kwargs)
 
-        return stream if binding.is_stream else remote
+        function = stream if binding.is_stream else remote
+        vars(function)["_ucrpc_binding"] = binding
+        return function
 
     async def _invoke(self, binding: Binding, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        message, options = binding.encode(args, kwargs)
-        return binding.decode(await self.call(binding.path, message, **options))
+        call = binding.start(args, kwargs)
+        if isinstance(call, tuple):
+            return binding.decode(await finish(call[0]), call[1])
+        return await _steps.run_async(call)
 
     def _invoke_stream(self, binding: Binding, args: tuple[Any, ...], kwargs: dict[str, Any]) -> AsyncStream[Any]:
-        message, options = binding.encode(args, kwargs)
+        message, options = binding.encode_opening(args, kwargs)
         return self._open(binding.path, message, binding.decode_item, options)
 
     async def connect(self) -> None:

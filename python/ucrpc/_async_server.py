@@ -5,14 +5,13 @@ import contextvars
 import os
 import sys
 import time
-from collections.abc import Sequence
 from typing import Self, Unpack
 
 from . import _native
 from ._context import current
 from ._reactor import finish
 from ._service import Servable
-from ._serving import GRACE, LINGER, Plan, ServerOptions
+from ._serving import GRACE, LINGER, Endpoints, Plan, ServerOptions
 
 # For so many seconds, requests whose handlers never wait are served without a turn of the loop.
 _TIME_SLICE = 250e-6
@@ -21,11 +20,12 @@ _TIME_SLICE = 250e-6
 class AsyncServer:
     """Serves on the running event loop from now on, until it is closed.
 
-    `address` may be a list. Each call of an `async def` handler is a task, which is cancelled when its caller gives up.
+    `address` may be a listening TCP socket, which stays open and becomes non-blocking, or a list of either kind.
+    Each call of an `async def` handler is a task, which is cancelled when its caller gives up.
     Plain handlers run on threads. `ServerOptions` describes the keyword arguments.
     """
 
-    def __init__(self, address: str | Sequence[str], *services: Servable, **options: Unpack[ServerOptions]):
+    def __init__(self, address: Endpoints, *services: Servable, **options: Unpack[ServerOptions]):
         plan = self._plan = Plan(address, services, options)
         try:
             self._loop = asyncio.get_running_loop()

@@ -84,7 +84,7 @@ class _Call:
         finally:
             self._is_reading = False
 
-    async def read(self) -> bytes | None:
+    async def read(self) -> _native.Unread | None:
         if self._is_reading:
             raise RuntimeError("another task is reading this stream")
 
@@ -158,7 +158,7 @@ class AsyncStream(Received, AsyncIterator[T_co]):
     cancels the call. Outside `async with`, so does cancelling a task that is in an `async for` over it.
     """
 
-    def __init__(self, start: Start, request: bytes | AsyncIterator[bytes], decode: Callable[[bytes], T_co]):
+    def __init__(self, start: Start, request: bytes | AsyncIterator[bytes], decode: Callable[[_native.Unread], T_co]):
         self._call = _Call(start, request)
         self._decode = decode
 

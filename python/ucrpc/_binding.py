@@ -1,56 +1,184 @@
 """The caller's side of a `Service`: bound functions and proxies."""
 
+import errno
+import math
+import time
 import types
 from collections.abc import Callable
 from typing import Any
 
-from . import _json, _values
-from ._arguments import Signature
-from ._errors import bad_response
+from . import _arrays, _json, _layout, _native, _values
+from ._arguments import Signature, TypedSignature
+from ._caller import Caller, parent
+from ._dtypes import Array
+from ._errors import Unimplemented, bad_response
 from ._layout import Malformed
-from ._options import CALL_OPTIONS, STREAM_OPTIONS, CallOptions, check_names
-from ._received import Reply
+from ._options import CALL_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared, check_names
+from ._pieces import SUFFIX, Incoming, Outgoing
+from ._received import Parts, Reply, unpack_response
 from ._service import Method, public_methods
+from ._steps import Steps
+from ._targets import to_targets
 
 _UNKNOWN = Signature(lambda **arguments: None)
+
+# More bytes or more arrays than this travel in pieces.
+_MAX_WHOLE_BYTES = 64 << 20
+_MAX_WHOLE_ARRAYS = 10_000
+# Seconds until a server that has refused pieces is asked again. A cluster counts each refusal as a failure.
+_ASK_AGAIN = 10.0
+
+
+def _needs_pieces(arrays: dict[str, Array]) -> bool:
+    """Arrays of `freeze` or a `Region` travel without a copy if they fit into one frame."""
+    size = _arrays.total_bytes(arrays)
+    if size > _native.MAX_FRAME - _MAX_WHOLE_BYTES or len(arrays) > _MAX_WHOLE_ARRAYS:
+        return True
+    return size > _MAX_WHOLE_BYTES and not all(map(_arrays.is_native, arrays.values()))
 
 
 class Binding:
     """Turns the arguments of a bound function into a call, and the reply into its result."""
 
-    def __init__(self, method: Method[..., Any] | str, options: CallOptions, is_stream: bool = False):
+    def __init__(self, caller: Caller, method: Callable[..., Any] | str, options: CallOptions, is_stream: bool = False):
+        if isinstance(earlier := getattr(method, "_ucrpc_binding", None), Binding):
+            method = earlier._method
+            options = earlier._given | options
+            is_stream = earlier.is_stream
         if not isinstance(method, Method | str):
-            raise TypeError("bind takes a function with the decorator Service.method, or a name like demo.Model/scale")
+            raise TypeError(
+                "bind takes a function with the decorator Service.method, a proxy's, or a name like demo.Model/scale"
+            )
+
+        self._caller = caller
+        self._method: Method[..., Any] | str = method
+        self._given: CallOptions = options
         self.path = method if isinstance(method, str) else method._path
         self._signature = _UNKNOWN if isinstance(method, str) else method._signature
-        self.is_stream = is_stream or self._signature.is_stream
+        self.is_stream: bool = is_stream or self._signature.is_stream
         check_names(options, (STREAM_OPTIONS if self.is_stream else CALL_OPTIONS) - {"send"})
-        self._options = options
 
-    def encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[bytes, CallOptions]:
+        self._options = options.copy()
+        self._into = self._options.pop("into", None)
+
+        # Pieces change retries and the order of calls, so a program must have asked for them in one of these ways.
+        exceeds_frames = caller._settings.max_message > _native.MAX_FRAME
+        may_use_pieces = exceeds_frames or isinstance(self._signature, TypedSignature)
+        self._pieces_from = 0.0 if may_use_pieces else math.inf
+        self._may_get_huge = exceeds_frames and self._signature.may_return_arrays
+
+    def _encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[bytes, dict[str, Array]]:
         positional = self._signature.positional
         if len(args) > len(positional):
             raise TypeError(f"{self.path} takes {len(positional)} positional arguments here: name the others")
-        arguments = dict(zip(positional, args, strict=False), **kwargs)
-        if len(arguments) < len(args) + len(kwargs):
-            raise TypeError(f"{self.path} has got an argument both by position and by name")
+        arguments = {positional[index]: value for index, value in enumerate(args)}
+        if kwargs:
+            arguments |= kwargs
+            if len(arguments) < len(args) + len(kwargs):
+                raise TypeError(f"{self.path} has got an argument both by position and by name")
 
         try:
-            message, arrays = _json.encode(self._signature.to_plain(arguments))
+            return self._signature.encode(arguments)
         except TypeError:
             if self._signature is not _UNKNOWN:
                 raise
             # A name does not say whether its service is typed, and only a typed one can expect these values.
-            message, arrays = _json.encode(_values.to_plain(arguments))
-        return message, {**self._options, "send": arrays} if arrays else self._options
+            return _native.encode(arguments, _values.simplify, _values.key_text)
 
-    def decode(self, reply: Reply[bytes]) -> Any:
+    def start(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[_native.Op, Prepared | None] | Steps[Any]:
+        """Takes the arguments. Returns a call whose response is for `decode`, or steps that give the result."""
+        channel = self._caller._native or self._caller._reopen()
+        message, arrays = self._encode(args, kwargs)
+        packed = _native.pack(arrays) if arrays else None
+        into = None if self._into is None else to_targets(self._into)
+
+        uploads = packed is None and bool(arrays) and _needs_pieces(arrays)
+        downloads = self._may_get_huge
+        if into:
+            downloads = _needs_pieces(into) or (downloads and not all(map(_arrays.is_native, into.values())))
+        if (uploads or downloads) and time.monotonic() >= self._pieces_from:
+            return self._in_pieces(channel, parent(), message, arrays, into, uploads)
+
+        prepared = self._prepare(None if packed else arrays, into)
+        return channel.call(self.path, message, prepared, parent(), packed), prepared
+
+    def _prepare(self, send: dict[str, Array] | None, into: dict[str, Array] | None) -> Prepared | None:
+        if not (self._options or send or into):
+            return None
+        prepared = Prepared({**self._options, "send": send} if send else self._options, CALL_OPTIONS)
+        if into:
+            prepared.receive_into(into)
+        return prepared
+
+    def decode(self, response: tuple[bytes, Parts | None], prepared: Prepared | None) -> Any:
+        message, parts = response
         try:
-            return self._signature.result(_json.decode(reply.message, reply.arrays, self._signature.max_repeated))
+            if prepared is not None and prepared.into:
+                arrays = Reply(message, unpack_response(parts, prepared, message)).arrays
+            elif parts is not None:
+                arrays = _layout.copies(_layout.find(parts[0]), _native.Unread(parts[1] or b""))
+            else:
+                arrays = {}
+            return self._signature.result(_json.decode(message, arrays, self._signature.max_repeated))
         except Malformed as error:
             raise bad_response(str(error)) from None
 
-    def decode_item(self, item: bytes) -> Any:
+    def _in_pieces(
+        self,
+        channel: _native.Channel,
+        served: _native.Request | None,
+        message: bytes,
+        arrays: dict[str, Array],
+        into: dict[str, Array] | None,
+        uploads: bool,
+    ) -> Steps[Any]:
+        settings = self._caller._settings
+        request = Outgoing(message, arrays, settings.max_message, "channel") if uploads else None
+        opening = Prepared({**self._options, "send": None if uploads else arrays}, CALL_OPTIONS)
+        if opening.timeout is None:
+            # The channel's own timeout would end when the stream is open.
+            opening.timeout = settings.timeout
+
+        sender, pieces = _native.pipe()
+        try:
+            replies, _ = yield channel.open(self.path + SUFFIX, pieces if uploads else message, opening, served)
+        except Unimplemented as error:
+            # A handler may raise this too, and must not run twice.
+            if SUFFIX not in error.message:
+                raise
+            self._pieces_from = time.monotonic() + _ASK_AGAIN
+        else:
+            return (yield from self._exchange(request, sender, replies, into))
+
+        prepared = self._prepare(arrays, into)
+        return self.decode((yield channel.call(self.path, message, prepared, served)), prepared)
+
+    def _exchange(
+        self, request: Outgoing | None, sender: _native.Sender, replies: _native.Receiver, into: dict[str, Array] | None
+    ) -> Steps[Any]:
+        try:
+            # If the server stops reading, its reply says why.
+            if request is not None and (yield from request.send(sender, replies)):
+                sender.finish()
+
+            response = yield from Incoming.begin(replies, self._caller._settings.max_message, "channel")
+            if into:
+                response.place(into, "response")
+            yield from response.read()
+            yield from response.end()
+            return self._signature.result(_json.decode(response.message, response.arrays, self._signature.max_repeated))
+        except Malformed as error:
+            raise bad_response(str(error)) from None
+        finally:
+            replies.close()
+            sender.fail((errno.ECANCELED, "the caller has given up", []))
+
+    def encode_opening(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[bytes, CallOptions]:
+        """The call of a method that streams."""
+        message, arrays = self._encode(args, kwargs)
+        return message, {**self._options, "send": arrays} if arrays else self._options
+
+    def decode_item(self, item: _native.Unread) -> Any:
         try:
             return self._signature.result(_json.decode_item(item, self._signature.max_repeated))
         except Malformed as error:

@@ -1,12 +1,11 @@
 """The blocking channel."""
 
 import contextvars
-import functools
 import threading
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from typing import Any, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
-from . import _native
+from . import _native, _steps
 from ._binding import Binding, Proxy
 from ._caller import Caller, Producer, parent
 from ._errors import RpcError
@@ -32,7 +31,7 @@ class Stream(Received, Iterator[T_co]):
         self,
         messages: _native.Receiver,
         contents: Contents | None,
-        decode: Callable[[bytes], T_co],
+        decode: Callable[[_native.Unread], T_co],
         producer: Producer | None,
     ):
         self._messages = messages
@@ -84,9 +83,10 @@ def _produce(requests: Iterator[bytes]) -> Producer:
     return producer
 
 
-async def _result_of(op: _native.Op, binding: Binding, prepared: Prepared) -> Any:
-    body, parts = await finish(op)
-    return binding.decode(Reply(body, unpack_response(parts, prepared, body)))
+async def _result_of(call: tuple[_native.Op, Prepared | None] | _steps.Steps[Any], binding: Binding) -> Any:
+    if isinstance(call, tuple):
+        return binding.decode(await finish(call[0]), call[1])
+    return await _steps.run_async(call)
 
 
 class Channel(Caller):
@@ -127,7 +127,7 @@ class Channel(Caller):
         return Reply(body, unpack_response(parts, prepared, body))
 
     def _open(
-        self, method: str, request: bytes | Iterator[bytes], decode: Callable[[bytes], T], options: CallOptions
+        self, method: str, request: bytes | Iterator[bytes], decode: Callable[[_native.Unread], T], options: CallOptions
     ) -> Stream[T]:
         native = self._native or self._reopen()
         prepared = Prepared(options, STREAM_OPTIONS)
@@ -151,16 +151,19 @@ class Channel(Caller):
     def bind(self, method: Method[P, T], **options: Unpack[CallOptions]) -> Callable[P, T]: ...
     @overload
     def bind(self, method: str, **options: Unpack[CallOptions]) -> Callable[..., Any]: ...
-    def bind(self, method: Method[..., Any] | str, **options: Unpack[CallOptions]) -> Callable[..., Any]:
+    @overload
+    def bind(self, method: Callable[P, T], **options: Unpack[CallOptions]) -> Callable[P, T]: ...
+    def bind(self, method: Callable[..., Any] | str, **options: Unpack[CallOptions]) -> Callable[..., Any]:
         """Returns a function that calls a method of a `Service` on the server, with these options.
 
         A name such as "demo.Model/scale" also works for methods that do not stream. Pass all arguments by name then.
+        A method of a proxy keeps the proxy's other options.
         """
-        return self._bind(Binding(method, options))
+        return self._bind(Binding(self, method, options))
 
     def stream(self, method: str, **options: Unpack[StreamOptions]) -> Callable[..., Stream[Any]]:
         """Like `bind`, for the name of a method that streams. Pass all arguments by name."""
-        return self._bind(Binding(method, cast(CallOptions, options), is_stream=True))
+        return self._bind(Binding(self, method, cast(CallOptions, options), is_stream=True))
 
     def proxy(self, interface: Callable[..., T], name: str, **options: Unpack[CallOptions]) -> T:
         """An object that calls the typed service `name`, with the public methods of a class or a `Protocol`.
@@ -174,22 +177,21 @@ class Channel(Caller):
             with releasing_arrays:
                 return self._invoke(binding, args, kwargs)
 
+        vars(remote)["_ucrpc_binding"] = binding
         if not binding.is_stream:
-            vars(remote)["_ucrpc_start"] = functools.partial(self._start, binding)
+            # This takes the arguments at once, and leaves the waiting to an event loop.
+            vars(remote)["_ucrpc_start"] = lambda args, kwargs: _result_of(binding.start(args, kwargs), binding)
         return remote
 
-    def _start(self, binding: Binding, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Coroutine[Any, Any, Any]:
-        """Takes the arguments and the deadline now, and leaves the waiting to an event loop."""
-        message, options = binding.encode(args, kwargs)
-        prepared = Prepared(options, CALL_OPTIONS)
-        op = (self._native or self._reopen()).call(binding.path, message, prepared, parent())
-        return _result_of(op, binding, prepared)
-
     def _invoke(self, binding: Binding, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        message, options = binding.encode(args, kwargs)
         if binding.is_stream:
+            message, options = binding.encode_opening(args, kwargs)
             return self._open(binding.path, message, binding.decode_item, options)
-        return binding.decode(self.call(binding.path, message, **options))
+
+        call = binding.start(args, kwargs)
+        if isinstance(call, tuple):
+            return binding.decode(call[0].wait(), call[1])
+        return _steps.run(call)
 
     def connect(self) -> None:
         """Waits until a connection is open that uses the fastest transport of both sides.

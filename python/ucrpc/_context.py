@@ -17,16 +17,22 @@ from ._received import Contents, Received
 
 T_co = TypeVar("T_co", covariant=True)
 
+# The most that Linux buffers for a TCP socket by default.
+_SOCKET_BUFFER = 4 << 20
+
 
 class Context(Received):
     """The call that a handler serves: the caller's `metadata`, `arrays` and `views`, and what to `send` back."""
 
-    __slots__ = ("_request", "_response")
+    __slots__ = ("_arguments", "_request", "_response", "_result")
 
     def __init__(self, request: _native.Request):
         self._request = request
         self._contents = None
         self._response: tuple[dict[str, str], dict[str, Array]] | None = None
+        # The arrays of a method's arguments once they are read, and those of its result, which are not copied yet.
+        self._arguments: dict[str, Array] | None = None
+        self._result: dict[str, Array] | None = None
 
     def _get(self) -> Contents:
         if self._contents is None:
@@ -35,8 +41,28 @@ class Context(Received):
                 sources = _layout.views(metadata.pop(_layout.KEY, None), self._request.attachment or b"")
             except _layout.Malformed as error:
                 raise bad_request(str(error)) from None
-            self._contents = Contents(metadata, sources)
+            self._contents = Contents(metadata, sources or self._arguments or {})
+            self._contents.arrays = self._arguments
         return self._contents
+
+    def _set_arrays(self, arrays: dict[str, Array]) -> None:
+        self._arguments = arrays
+        if self._contents is not None:
+            self._contents.sources = self._contents.sources or arrays
+            self._contents.arrays = arrays
+
+    def _read_arrays(self) -> dict[str, Array]:
+        """The same as `arrays`, without the work for `views` and `metadata`. Raises `Malformed`."""
+        if self._contents is not None:
+            return self.arrays
+
+        if self._arguments is None:
+            metadata = self._request.metadata
+            attachment = self._request.attachment
+            if not metadata and attachment is None:
+                return {}
+            self._arguments = _layout.copies(_layout.find(metadata), _native.Unread(attachment or b""))
+        return self._arguments
 
     def send(self, arrays: Mapping[str, ArrayLike] | None = None, *, metadata: Mapping[str, str] | None = None) -> None:
         """Adds arrays and metadata to the response. They are not sent if the handler raises.
@@ -57,6 +83,37 @@ class Context(Received):
         if self._response is None:
             return None
         return with_description(*self._response)
+
+    def _copy_result(self) -> None:
+        if self._result:
+            self.send(self._result)
+            self._result = None
+
+    def _take_arrays(self) -> dict[str, Array]:
+        """Removes all arrays from the response."""
+        metadata, sent = self._response or ({}, {})
+        arrays = sent | (self._result or {})
+        self._response = (metadata, {})
+        self._result = None
+        return arrays
+
+    def _reply(self, message: bytes, host: _native.Host | None) -> None:
+        """Responds with as few copies as possible. `host` is the dispatcher, if this thread runs it."""
+        request = self._request
+        if self._result and self._response is None:
+            if packed := _native.pack(self._result):
+                return request.reply_packed(message, packed)
+            if host is not None and _may_lend(arrays := _arrays.to_arrays(self._result), request):
+                return host.reply(request, message, *with_description(None, arrays))
+
+        self._copy_result()
+        request.reply(message, self._parts())
+
+    def _open(self) -> _native.Sender:
+        """Responds with a stream."""
+        sender, messages = _native.pipe()
+        self._request.open(messages, self._parts())
+        return sender
 
     @property
     def time_left(self) -> float | None:
@@ -92,6 +149,14 @@ class Context(Received):
         return self._request.identity
 
 
+def _may_lend(arrays: dict[str, Array], request: _native.Request) -> bool:
+    """Returns true if the transport will probably take these arrays at once, which saves a copy of each."""
+    for array in arrays.values():
+        if _arrays.needs_no_snapshot(array) or not _arrays.is_packed(array):
+            return False
+    return request.is_over_shared_memory or _arrays.total_bytes(arrays) <= _SOCKET_BUFFER
+
+
 class Requests(Iterator[T_co], AsyncIterator[T_co]):
     """The messages that a client streams. A plain handler reads them with `for`, an async one with `async for`.
 
@@ -114,7 +179,7 @@ class Requests(Iterator[T_co], AsyncIterator[T_co]):
             message = self._messages.pop()
         if message is None:
             raise StopIteration
-        return self._decode(message)
+        return self._decode(message.read())
 
     async def __anext__(self) -> T_co:
         async with self._reading_on_loop:
@@ -122,7 +187,7 @@ class Requests(Iterator[T_co], AsyncIterator[T_co]):
             message = self._messages.pop()
         if message is None:
             raise StopAsyncIteration
-        return self._decode(message)
+        return self._decode(message.read())
 
 
 def _runs_on_loop() -> bool:

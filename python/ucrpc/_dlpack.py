@@ -74,7 +74,10 @@ class ExtendedArray(np.ndarray[Any, Any]):
         return capsule
 
 
+def class_for(dtype: str) -> type[Array]:
+    """The class of arrays that other libraries can import."""
+    return ExtendedArray if dtype in _dtypes.EXTENDED else np.ndarray
+
+
 def over(buffer: Any, offset: int, dtype: str, shape: tuple[int, ...]) -> Array:
-    """An array in `buffer` that other libraries can import."""
-    kind: type[Array] = ExtendedArray if dtype in _dtypes.EXTENDED else np.ndarray
-    return kind(shape, _dtypes.by_name(dtype), buffer, offset)
+    return class_for(dtype)(shape, _dtypes.by_name(dtype), buffer, offset)

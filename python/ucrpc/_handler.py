@@ -31,10 +31,14 @@ class Handler:
     function: Callable[[Any, Context], Any]
     is_async: bool
     decode: Callable[[bytes], Any] | None = None
-    encode: Callable[[Any, Context], bytes] | None = None
+    encode: Callable[[Any, Context], Any] | None = None
     client_streaming: bool = False
     server_streaming: bool = False
     interceptors: tuple[Interceptor, ...] = ()
+
+    def declaration(self) -> tuple[str, bool, bool]:
+        """The method's name on the wire, and whether the client and the server stream there."""
+        return self.path.rpartition("/")[2], self.client_streaming, self.server_streaming
 
     def _start(self, request: _native.Request, cx: Context) -> Any:
         if self.decode is None:
@@ -42,9 +46,9 @@ class Handler:
         messages = request.take_messages() if self.client_streaming else None
         return self.function(self.decode(request.message) if messages is None else Requests(messages, self.decode), cx)
 
-    def _encode(self, result: Any, cx: Context) -> bytes:
-        message: bytes = result if self.encode is None else self.encode(result, cx)
-        return message
+    def _encode(self, result: Any, cx: Context) -> Any:
+        """Returns `bytes`, or for a stream also a list of buffers."""
+        return result if self.encode is None else self.encode(result, cx)
 
     def _intercepted(self, cx: Context) -> AbstractContextManager[object]:
         return self._intercept(cx) if self.interceptors else _UNINTERCEPTED
@@ -56,11 +60,13 @@ class Handler:
             for interceptor in self.interceptors:
                 stack.enter_context(interceptor(self.path, cx))
             yield
+            # An interceptor may hold a lock that protects these arrays.
+            cx._copy_result()
             has_succeeded = True
         if not has_succeeded:
             raise RuntimeError("an interceptor has suppressed an exception, so the call has no result")
 
-    def run(self, request: _native.Request) -> None:
+    def run(self, request: _native.Request, host: _native.Host | None = None) -> None:
         """Runs a plain handler on this thread, in a `contextvars.Context` that ends with the call."""
         cx = Context(request)
         current.set(cx)
@@ -70,7 +76,7 @@ class Handler:
                 result = self._start(request, cx)
                 if self.server_streaming:
                     items = iter(result)
-                    outlet = _open(request, cx)
+                    outlet = cx._open()
                     self._stream(items, outlet, cx)
                 else:
                     message = self._encode(result, cx)
@@ -78,7 +84,7 @@ class Handler:
             if self.server_streaming:
                 outlet.finish()
             else:
-                request.reply(message, cx._parts())
+                cx._reply(message, host)
         except BaseException as error:
             outlet.fail(self._failure(error))
         finally:
@@ -104,7 +110,7 @@ class Handler:
                 if self.server_streaming:
                     result = await result if inspect.isawaitable(result) else result
                     items = aiter(result) if isinstance(result, AsyncIterable) else iter(result)
-                    outlet = _open(request, cx)
+                    outlet = cx._open()
                     await self._stream_async(items, outlet, cx)
                 else:
                     message = self._encode(await result, cx)
@@ -112,7 +118,7 @@ class Handler:
             if self.server_streaming:
                 outlet.finish()
             else:
-                request.reply(message, cx._parts())
+                cx._reply(message, None)
         except BaseException as error:
             outlet.fail(self._failure(error))
             if not isinstance(error, Exception):
@@ -145,13 +151,6 @@ class Handler:
                 error = mistake
         log.error("the handler of %s has raised", self.path, exc_info=error)
         return INTERNAL, f"the handler has raised {type(error).__name__}: the server's log has the traceback", []
-
-
-def _open(request: _native.Request, cx: Context) -> _native.Sender:
-    """Responds with a stream."""
-    sender, messages = _native.pipe()
-    request.open(messages, cx._parts())
-    return sender
 
 
 async def as_async(items: Any) -> Any:

@@ -6,84 +6,86 @@ import math
 from collections.abc import Set
 from typing import Any
 
+import msgspec
 import numpy as np
 
-from . import _arrays, _layout
+from . import _arrays, _layout, _native
 from ._dtypes import Array
 from ._layout import Malformed
 
 _ARRAY = "$array"
 _BYTES = "$bytes"
+_DOLLAR = ord("$")
+
+_decode = msgspec.json.Decoder().decode
 
 
-def encode(value: Any) -> tuple[bytes, dict[str, Array]]:
-    """The JSON, and the arrays that it refers to. An array in a top-level dictionary has its key as its name."""
-    arrays: dict[str, Array] = {}
-    names: dict[int, str] = {}
-    references = 0
+def simplify(value: Any) -> Any:
+    """For `_native.encode`: what the module `json` makes of a value, or else an array."""
+    if isinstance(value, np.generic) and value.dtype.kind in "biuf":
+        return value.item()
+    if isinstance(value, dict):
+        return dict(value.items())
+    if isinstance(value, list | tuple):
+        return list(value)
+    if isinstance(value, str | int | float):
+        return json.loads(json.dumps(value))
+    if isinstance(value, bytes | bytearray):
+        return bytes(value)
 
-    def refer(item: Any) -> Any:
-        nonlocal references
-        if isinstance(item, np.generic) and item.dtype.kind in "biuf":
-            return item.item()
-        if not names:
-            members = value.items() if isinstance(value, dict) else [("result", value)]
-            names.update({id(member): key for key, member in members if isinstance(key, str)})
+    try:
+        return _arrays.to_array(value)
+    except TypeError:
+        if hasattr(value, "__dlpack__"):
+            raise
+        raise TypeError(
+            f"{type(value).__name__} is neither JSON nor an array, and nothing is pickled: see typed=True"
+        ) from None
+
+
+def key_text(key: Any) -> str:
+    """For `_native.encode`: what the module `json` makes of a key."""
+    text: str = next(iter(json.loads(json.dumps({key: None}))))
+    return text
+
+
+def parse(message: bytes) -> Any:
+    """The value, with references in place of its arrays. Raises `Malformed`."""
+    try:
         try:
-            array = _arrays.to_array(item)
-        except TypeError:
-            if hasattr(item, "__dlpack__"):
-                raise
-            raise TypeError(
-                f"{type(item).__name__} is neither JSON nor an array, and nothing is pickled: see typed=True"
-            ) from None
-        name = names.get(id(item))
-        if name is None:
-            name = f"${len(arrays)}"
-            while isinstance(value, dict) and name in value:
-                name += "$"
-        arrays[name] = array
-        references += 1
-        return {_BYTES if isinstance(item, bytes | bytearray) else _ARRAY: name}
+            return _decode(message)
+        except msgspec.DecodeError:
+            # msgspec is several times faster, but refuses NaN, infinities and lone surrogates.
+            return json.loads(message.decode())
+    except (ValueError, RecursionError) as error:
+        raise Malformed(f"the message is not valid JSON: {error}") from None
 
-    text = json.dumps(value, separators=(",", ":"), default=refer)
-    if text.count(f'{{"{_ARRAY}":') + text.count(f'{{"{_BYTES}":') != references:
-        raise ValueError(f"the keys {_ARRAY} and {_BYTES} are reserved")
-    return text.encode(), arrays
+
+def resolve(parsed: Any, arrays: dict[str, Array], max_repeated: float) -> Any:
+    """Raises `Malformed` if the peer has made a mistake, or refers again to more than `max_repeated` bytes."""
+    try:
+        return _native.resolve(parsed, arrays, max_repeated)
+    except ValueError as error:
+        raise Malformed(f"the message is not valid JSON: {error}") from None
 
 
 def decode(message: bytes, arrays: dict[str, Array], max_repeated: float = math.inf) -> Any:
-    """Raises `Malformed` if the peer has made a mistake, or refers again to more than `max_repeated` bytes."""
-    copies: dict[str, bytes] = {}
-    used: set[str] = set()
-    repeated = 0
+    parsed = parse(message)
+    return resolve(parsed, arrays, max_repeated) if _DOLLAR in message else parsed
 
-    def resolve(members: dict[str, Any]) -> Any:
-        nonlocal repeated
-        if len(members) != 1 or not (_ARRAY in members or _BYTES in members):
-            return members
-        [(kind, name)] = members.items()
-        if not isinstance(name, str) or name not in arrays:
-            raise ValueError("it refers to an array that was not sent")
 
-        if name in used:
-            repeated += arrays[name].nbytes
-            if repeated > max_repeated:
-                raise ValueError(f"it repeats more than {max_repeated} bytes of its arrays: pass copies of them")
-        used.add(name)
-
-        if kind == _ARRAY:
-            return arrays[name]
-        # A peer may refer to one array any number of times.
-        if name not in copies:
-            copies[name] = arrays[name].tobytes()
-        return copies[name]
-
-    try:
-        text = message.decode()
-        return json.loads(text, object_hook=resolve) if '"$' in text else json.loads(text)
-    except (ValueError, RecursionError) as error:
-        raise Malformed(f"the message is not valid JSON: {error}") from None
+def names_in(parsed: Any) -> set[str]:
+    """The names of the arrays that a value refers to."""
+    names: set[str] = set()
+    pending = [parsed]
+    while pending:
+        value = pending.pop()
+        if isinstance(value, list):
+            pending += value
+        elif isinstance(value, dict):
+            pending += value.values()
+            names.update(value[key] for key in (_ARRAY, _BYTES) if isinstance(value.get(key), str))
+    return names
 
 
 def names_at(message: bytes, paths: Set[str]) -> dict[str, str]:
@@ -107,21 +109,18 @@ def names_at(message: bytes, paths: Set[str]) -> dict[str, str]:
     return {path: names.pop() for path, names in found.items() if path in paths and len(names) == 1}
 
 
-def encode_item(value: Any) -> bytes:
-    """A message of a stream. It has no attachment, so its arrays follow the JSON."""
-    message, found = encode(value)
+def to_item(message: bytes, found: dict[str, Array]) -> bytes | list[Array | bytes]:
+    """A message of a stream, or its parts. It has no attachment, so its arrays follow the JSON."""
     if not found:
         return message
     arrays = _arrays.to_arrays(found)
-    contents = [_arrays.packed(array).reshape(-1).view(np.uint8).data for array in arrays.values()]
     text, trailer = _layout.describe(arrays)
-    return b"".join([message, b"\n", text.encode(), b"\n", *contents, trailer])
+    return [b"%b\n%b\n" % (message, text.encode()), *map(_arrays.packed, arrays.values()), trailer]
 
 
-def decode_item(item: bytes, max_repeated: float = math.inf) -> Any:
-    first = item.find(b"\n")
-    second = item.find(b"\n", first + 1)
-    if second < 0:
-        return decode(item, {})
-    views = _layout.views(item[first + 1 : second].decode(errors="replace"), memoryview(item)[second + 1 :])
-    return decode(item[:first], {name: view.copy() for name, view in views.items()}, max_repeated)
+def decode_item(item: _native.Unread, max_repeated: float = math.inf) -> Any:
+    message = item.readline()
+    description = item.readline()
+    if not description.endswith(b"\n"):
+        return decode(message + description, {})
+    return decode(message, _layout.copies(description[:-1].decode(errors="replace"), item), max_repeated)

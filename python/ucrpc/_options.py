@@ -11,14 +11,13 @@ from . import _arrays, _layout, _metadata
 from ._arrays import ArrayLike
 from ._dtypes import Array
 from ._native import Tls
+from ._targets import to_targets
 
 # Rust's default of 64 MiB would not fit the embedding matrix of a small model.
 MAX_MESSAGE = 1 << 30
 
 # Shorter attachments are copied into the caller's arrays after their description has been checked.
 _DIRECT_FROM = 64 << 10
-
-_LAYOUT_KEY = _layout.KEY.encode()
 
 
 class ChannelOptions(TypedDict, total=False):
@@ -41,7 +40,7 @@ class ChannelOptions(TypedDict, total=False):
     wait_for_ready: bool
     """Calls wait until their deadline while the server cannot be reached. By default they fail at once."""
     max_message: int
-    """Limits a message together with its arrays, in bytes. Default: 1 GiB."""
+    """Limits a message together with its arrays, in bytes. Default: 1 GiB. Only methods of a `Service` pass 2 GiB."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -104,7 +103,7 @@ def check_types(settings: Any, options: Mapping[str, object]) -> None:
 
 
 def with_description(
-    metadata: Mapping[str, str] | None, arrays: Mapping[str, Array]
+    metadata: Mapping[str, str] | None, arrays: dict[str, Array]
 ) -> tuple[_metadata.Entries, list[Array | bytes]]:
     """The metadata of a message that has these packed arrays, and the pieces of its attachment."""
     entries = _metadata.encode(metadata) if metadata else []
@@ -112,14 +111,8 @@ def with_description(
         return entries, []
 
     text, trailer = _layout.describe(arrays)
-    entries.append((_LAYOUT_KEY, text.encode()))
+    entries.append((_layout.ENCODED_KEY, text.encode()))
     return entries, [*arrays.values(), trailer] if trailer else [*arrays.values()]
-
-
-def _repeats_elements(array: Array) -> bool:
-    return array.size > 0 and any(
-        stride == 0 and size > 1 for stride, size in zip(array.strides, array.shape, strict=True)
-    )
 
 
 class Prepared:
@@ -149,24 +142,20 @@ class Prepared:
         self.into: dict[str, Array] | None = None
         self.targets: list[Array] = []
         if (into := options.get("into")) is not None:
-            self.into = _arrays.to_arrays(into)
-            size = 0
-            for name, array in self.into.items():
-                if not array.flags.writeable:
-                    raise ValueError(f"into[{name!r}] is read-only")
-                if 0 in array.strides and _repeats_elements(array):
-                    raise ValueError(f"into[{name!r}] is broadcast or expanded, so its elements share their memory")
-                size += array.nbytes
-            if size >= _DIRECT_FROM and all(map(_arrays.is_packed, self.into.values())):
-                self.targets = list(self.into.values())
-                self._expected = _layout.describe(self.into)
-                if trailer := self._expected[1]:
-                    self.targets.append(np.empty(len(trailer), np.uint8))
+            self.receive_into(to_targets(into))
+
+    def receive_into(self, into: dict[str, Array]) -> None:
+        self.into = into
+        if _arrays.total_bytes(into) >= _DIRECT_FROM and all(map(_arrays.is_packed, into.values())):
+            self.targets = list(into.values())
+            self._expected = _layout.describe(into)
+            if trailer := self._expected[1]:
+                self.targets.append(np.empty(len(trailer), np.uint8))
 
     def has_landed(self, description: str | None, length: int) -> bool:
         """Returns true if the bytes that have arrived in the targets are exactly the arrays of `into`."""
         text, trailer = self._expected
-        if description != text or length != sum(target.nbytes for target in self.targets):
+        if description != text or length != sum([target.nbytes for target in self.targets]):
             return False
         return not trailer or self.targets[-1].tobytes() == trailer
 

@@ -5,7 +5,7 @@ from typing import Any, Generic, TypeAlias, TypeVar
 
 import numpy as np
 
-from . import _dtypes, _json, _layout, _metadata, _native
+from . import _layout, _metadata, _native, _targets
 from ._dtypes import Array
 from ._errors import bad_response
 from ._options import Prepared
@@ -108,14 +108,9 @@ def unpack_response(parts: Parts | None, prepared: Prepared | None, message: byt
     if not into:
         return Contents(metadata, sources)
 
-    # An array that is nested, or is under several keys, has another name on the wire.
-    missing = into.keys() - sources.keys()
-    names = _json.names_at(message, missing) if missing else {}
-    sources |= {path: sources[name] for path, name in names.items() if name in sources}
-    _check_targets(into, sources)
-
-    for name, target in into.items():
-        np.copyto(target, sources[name])
+    names = _targets.match(into, sources, message, "response")
+    for path, target in into.items():
+        np.copyto(target, sources[names[path]])
     placed = {name: into[path] for path, name in names.items()} | into
     return Contents(metadata, sources | placed, placed)
 
@@ -129,14 +124,3 @@ def _assume_description(into: dict[str, Array], length: int) -> str:
             f"length, but it has {len(sizes)} with {sum(sizes)} bytes"
         )
     return _layout.describe(into)[0]
-
-
-def _check_targets(into: dict[str, Array], sources: dict[str, Array]) -> None:
-    def form(array: Array) -> str:
-        return f"{_dtypes.name_of(array.dtype)} with shape {array.shape}"
-
-    for name, target in into.items():
-        if name not in sources:
-            raise ValueError(f"into names the array {name!r}, but the response has only {list(sources)!r:.1000}")
-        if target.shape != sources[name].shape or _dtypes.name_of(target.dtype) != _dtypes.name_of(sources[name].dtype):
-            raise ValueError(f"into[{name!r}] is {form(target)}, but the response has {form(sources[name])}")

@@ -18,7 +18,7 @@ from ._context import current
 from ._logging import log
 from ._reactor import call_on
 from ._service import Servable
-from ._serving import GRACE, LINGER, Plan, ServerOptions
+from ._serving import GRACE, LINGER, Endpoints, Plan, ServerOptions
 from ._threads import start_thread, wait_for
 
 _open_servers: set["Server"] = set()
@@ -29,11 +29,12 @@ _inherited: list["Server"] = []
 class Server:
     """Serves on background threads from now on, until it is closed or the program ends.
 
-    `address` may be a list. If there are `async def` handlers, the server runs an event loop for them.
+    `address` may be a listening TCP socket, which stays open and becomes non-blocking, or a list of either kind.
+    If there are `async def` handlers, the server runs an event loop for them.
     `ServerOptions` describes the keyword arguments.
     """
 
-    def __init__(self, address: str | Sequence[str], *services: Servable, **options: Unpack[ServerOptions]):
+    def __init__(self, address: Endpoints, *services: Servable, **options: Unpack[ServerOptions]):
         plan = self._plan = Plan(address, services, options)
         self._closed = threading.Event()
         self._started: concurrent.futures.Future[_native.Server] = concurrent.futures.Future()
@@ -70,11 +71,9 @@ class Server:
     def _serve_in_order(self, plan: Plan) -> None:
         with contextlib.closing(_native.Host(plan.settings.max_message)) as host:
             self._started.set_result(plan.start(lambda _: self._inbox, host))
-            plan.work(functools.partial(host.take, self._inbox))
+            plan.work(functools.partial(host.take, self._inbox), host)
 
-    async def _serve_on_loop(
-        self, address: str | Sequence[str], services: Sequence[Servable], options: ServerOptions
-    ) -> None:
+    async def _serve_on_loop(self, address: Endpoints, services: Sequence[Servable], options: ServerOptions) -> None:
         self._on_loop = AsyncServer(address, *services, **options)
         self._started.set_result(self._on_loop._native)
         try:
@@ -142,7 +141,7 @@ class Server:
         self.close()
 
 
-def serve(address: str | Sequence[str], *services: Servable, **options: Unpack[ServerOptions]) -> None:
+def serve(address: Endpoints, *services: Servable, **options: Unpack[ServerOptions]) -> None:
     """Runs a `Server` until Ctrl-C or SIGTERM, and then closes it gracefully."""
     with contextlib.ExitStack() as stack:
         if threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:

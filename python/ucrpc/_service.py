@@ -3,17 +3,20 @@
 import abc
 import functools
 import inspect
-from collections.abc import Awaitable, Callable
-from typing import Any, Generic, ParamSpec, Self, TypeVar
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, Generic, ParamSpec, Self, TypeVar, overload
 
-from . import _json
+from . import _json, _steps
 from ._arguments import Signature, TypedSignature
 from ._context import Context
 from ._decorators import is_async
+from ._destination import Chooser, Destination
 from ._errors import bad_request
 from ._handler import Handler
 from ._layout import Malformed
 from ._logging import log
+from ._pieces import Incoming
+from ._pieces_handler import PiecesHandler
 
 P = ParamSpec("P")
 R_co = TypeVar("R_co", covariant=True)
@@ -41,29 +44,43 @@ class Method(Generic[P, R_co]):
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R_co:
         return self._function(*args, **kwargs)
 
-    def _handler(self) -> Handler:
-        is_stream = self._signature.is_stream
-        return Handler(
-            self._path, self._serve, is_async(self._function), encode=self._encode, server_streaming=is_stream
-        )
+    def _handlers(self, into: Chooser | None) -> list[Handler]:
+        destination = None if into is None else Destination(into, self._function, self._signature)
+        serve = self._serve if destination is None else functools.partial(self._serve_into, destination)
+        common = (self._path, serve, is_async(self._function))
+        if self._signature.is_stream:
+            return [Handler(*common, encode=self._encode_item, server_streaming=True)]
+
+        is_typed = isinstance(self._signature, TypedSignature)
+        in_pieces = PiecesHandler(*common, encode=self._encode, destination=destination, is_typed=is_typed)
+        return [Handler(*common, encode=self._encode), in_pieces]
 
     def _serve(self, message: bytes, cx: Context) -> Any:
         try:
-            plain = _json.decode(message, cx.arrays, self._signature.max_repeated)
+            plain = _json.decode(message, cx._read_arrays(), self._signature.max_repeated)
         except Malformed as error:
             raise bad_request(str(error)) from None
         function: Callable[..., Any] = self._function
         return function(**self._signature.arguments(plain))
 
-    def _encode(self, result: Any, cx: Context) -> bytes:
-        plain = self._signature.to_plain(result)
-        if self._signature.is_stream:
-            return _json.encode_item(plain)
+    def _serve_into(self, destination: Destination, message: bytes, cx: Context) -> Any:
+        # Arrays that have come in pieces are in their places already.
+        if cx._arguments is None:
+            try:
+                request = Incoming.of_request(cx._request)
+                _steps.run(destination.place(request))
+                _steps.run(request.read())
+            except Malformed as error:
+                raise bad_request(str(error)) from None
+            cx._set_arrays(request.arrays)
+        return self._serve(message, cx)
 
-        message, arrays = _json.encode(plain)
-        if arrays:
-            cx.send(arrays)
+    def _encode(self, result: Any, cx: Context) -> bytes:
+        message, cx._result = self._signature.encode(result)
         return message
+
+    def _encode_item(self, item: Any, cx: Context) -> Any:
+        return _json.to_item(*self._signature.encode(item))
 
 
 def public_methods(kind: type) -> list[str]:
@@ -91,40 +108,62 @@ class Service(Servable):
             raise ValueError(f"{name!r} is no name for a service: write package.Service")
         self._name = name
         self._is_typed = typed
-        self._handlers: dict[str, Handler] = {}
+        self._handlers: dict[str, list[Handler]] = {}
         self._misleading: list[str] = []
 
     @classmethod
-    def of(cls, target: object, name: str, *, interface: type | None = None) -> Self:
-        """A typed service with all public methods of an object, or only with those that the class `interface` has."""
+    def of(
+        cls, target: object, name: str, *, interface: type | None = None, into: Mapping[str, Chooser] | None = None
+    ) -> Self:
+        """A typed service with all public methods of an object, or only with those that the class `interface` has.
+
+        `into` maps names of methods to functions, as `Service.method` takes them.
+        """
         if isinstance(target, type):
             raise TypeError(f"a service needs an instance of {target.__name__}, not the class")
 
+        members = public_methods(interface or type(target))
+        into = into or {}
+        if not isinstance(into, Mapping) or not into.keys() <= set(members):
+            raise TypeError(f"into must be a dictionary whose keys are among the methods {', '.join(members)}")
+
         service = cls(name, typed=True)
-        for member in public_methods(interface or type(target)):
-            service._add(Method(f"{name}/{member}", getattr(target, member), typed=True)._handler())
+        for member in members:
+            service._add(Method(f"{name}/{member}", getattr(target, member), typed=True)._handlers(into.get(member)))
         return service
 
-    def method(self, function: Callable[P, R], /) -> Method[P, R]:
+    @overload
+    def method(self, function: Callable[P, R], /, *, into: Chooser | None = None) -> Method[P, R]: ...
+    @overload
+    def method(self, /, *, into: Chooser | None = None) -> Callable[[Callable[P, R]], Method[P, R]]: ...
+    def method(self, function: Callable[..., Any] | None = None, /, *, into: Chooser | None = None) -> Any:
         """Adds a function whose arguments and result travel as JSON, with arrays and `bytes` anywhere inside.
 
         It may be plain or `async def`. A generator streams its results. Arguments that do not fit annotations such as
         `NDArray[np.float32]` fail the call. A typed service raises `TypeError` for an annotation that cannot travel.
+
+        `into` chooses the memory for the arrays of each call. It takes any of the function's parameters, and returns a
+        dictionary from names of parameters to arrays, nested as the arguments are. If the call fails, they may be
+        partly written.
         """
+        if function is None:
+            return functools.partial(self.method, into=into)
+
         method = Method(f"{self._name}/{function.__name__}", function, typed=self._is_typed)
-        self._add(method._handler())
+        self._add(method._handlers(into))
         self._misleading += [f"{name!r} of {function.__name__}" for name in method._signature.misleading]
         return method
 
     def raw(self, function: RawHandler, /) -> RawHandler:
         """Adds a function that gets the bytes of a request and a `Context`, and returns the bytes of the response."""
-        self._add(Handler(f"{self._name}/{function.__name__}", function, is_async(function)))
+        self._add([Handler(f"{self._name}/{function.__name__}", function, is_async(function))])
         return function
 
-    def _add(self, handler: Handler) -> None:
-        if handler.path in self._handlers:
-            raise ValueError(f"the method {handler.path} exists already")
-        self._handlers[handler.path] = handler
+    def _add(self, handlers: list[Handler]) -> None:
+        path = handlers[0].path
+        if path in self._handlers:
+            raise ValueError(f"the method {path} exists already")
+        self._handlers[path] = handlers
 
     def _ucrpc_service(self) -> tuple[str, list[Handler]]:
         if self._misleading:
@@ -132,4 +171,4 @@ class Service(Servable):
             names = ", ".join(self._misleading)
             log.warning("%s needs typed=True for these values to arrive as annotated: %s", self._name, names)
             self._misleading.clear()
-        return self._name, list(self._handlers.values())
+        return self._name, [handler for handlers in self._handlers.values() for handler in handlers]

@@ -2,9 +2,10 @@
 
 import contextvars
 import dataclasses
+import socket
 import threading
-from collections.abc import Awaitable, Callable, Sequence
-from typing import TypedDict
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from typing import TypeAlias, TypedDict
 
 from . import _logging, _native
 from ._context import Context
@@ -13,6 +14,7 @@ from ._errors import ResourceExhausted
 from ._handler import Handler, Interceptor
 from ._native import Tls
 from ._options import MAX_MESSAGE, check_names, check_types
+from ._pieces_handler import Allowance, PiecesHandler
 from ._service import Servable
 from ._threads import Thread, new_lock, start_thread
 
@@ -22,6 +24,8 @@ GRACE = 20.0
 LINGER = 2.0
 # Each plain handler of a stream takes a thread, and clients choose how many there are.
 _MAX_STREAM_THREADS = 256
+
+Endpoints: TypeAlias = str | socket.socket | Sequence[str | socket.socket]
 
 
 class ServerOptions(TypedDict, total=False):
@@ -47,11 +51,14 @@ class ServerOptions(TypedDict, total=False):
     """Serves health checks and metrics on the same port, and status pages to clients on this host."""
     grpc: bool
     """Also answers gRPC on the same port. That includes the health checks and metrics of `http`."""
+    reuse_port: bool
+    """Sets `SO_REUSEPORT`, so that several processes listen on one port, and the kernel spreads the connections."""
 
 
 @dataclasses.dataclass(frozen=True)
 class ServerSettings:
-    addresses: list[str]
+    endpoints: list[str | int]
+    """Addresses, and descriptors of listening sockets."""
     workers: int = 0
     tls: Tls | None = None
     max_message: int = MAX_MESSAGE
@@ -60,6 +67,15 @@ class ServerSettings:
     interceptors: object = ()
     http: bool = False
     grpc: bool = False
+    reuse_port: bool = False
+
+
+def _endpoints(address: Endpoints) -> list[str | int]:
+    given = [address] if isinstance(address, str) or not isinstance(address, Iterable) else list(address)
+    # gevent's and gunicorn's sockets are of other classes.
+    if not all(isinstance(it, str) or hasattr(it, "fileno") for it in given):
+        raise TypeError(f"a server takes addresses and listening sockets, not {address!r}")
+    return [it if isinstance(it, str) else it.fileno() for it in given]
 
 
 def _identity(result: object, cx: Context) -> bytes:
@@ -69,12 +85,21 @@ def _identity(result: object, cx: Context) -> bytes:
     return result.encode()
 
 
+def _offered(handlers: list[Handler], allowance: Allowance) -> Iterator[Handler]:
+    """A transfer in pieces keeps a thread and may skip the result's copy, so a program must have asked for it."""
+    for handler in handlers:
+        if not isinstance(handler, PiecesHandler):
+            yield handler
+        elif handler.is_typed or allowance.max_message > _native.MAX_FRAME:
+            yield dataclasses.replace(handler, allowance=allowance)
+
+
 class Plan:
     """The settings and handlers of a server, and the threads that run the plain ones."""
 
-    def __init__(self, address: str | Sequence[str], services: Sequence[Servable], options: ServerOptions):
+    def __init__(self, address: Endpoints, services: Sequence[Servable], options: ServerOptions):
         check_names(options, ServerOptions.__optional_keys__)
-        self.settings = ServerSettings([address] if isinstance(address, str) else list(address), **options)
+        self.settings = ServerSettings(_endpoints(address), **options)
         check_types(self.settings, options)
         if self.settings.workers < 0:
             raise ValueError(f"a server cannot have {self.settings.workers} workers")
@@ -89,7 +114,9 @@ class Plan:
         if not all(map(callable, interceptors)) or not (authenticator is None or callable(authenticator)):
             raise TypeError("interceptors and authenticators must be functions")
 
-        self._services = [service._ucrpc_service() for service in services]
+        allowance = Allowance(self.settings.max_message)
+        declared = [service._ucrpc_service() for service in services]
+        self._services = [(name, list(_offered(handlers, allowance))) for name, handlers in declared]
         methods = [handler for _, handlers in self._services for handler in handlers]
         self.handlers = [dataclasses.replace(handler, interceptors=interceptors) for handler in methods]
         if authenticator is not None:
@@ -107,18 +134,19 @@ class Plan:
         numbers = iter(range(len(self.handlers)))
 
         def declare(it: Handler) -> tuple[str, int, bool, bool, _native.Inbox]:
-            return it.path.rpartition("/")[2], next(numbers), it.client_streaming, it.server_streaming, inbox_of(it)
+            name, client_streaming, server_streaming = it.declaration()
+            return name, next(numbers), client_streaming, server_streaming, inbox_of(it)
 
         declared = [(name, [declare(handler) for handler in handlers]) for name, handlers in self._services]
         authenticator = None if self.settings.authenticator is None else (next(numbers), inbox_of(self.handlers[-1]))
         return _native.Server(self.settings, declared, authenticator, host)
 
-    def work(self, take: Callable[[], _native.Request | None]) -> None:
+    def work(self, take: Callable[[], _native.Request | None], host: _native.Host | None = None) -> None:
         """Runs plain handlers on this thread until their inbox is closed."""
         plain = self._plain
         while (request := take()) is not None:
             # A context variable that a handler sets ends with its call.
-            contextvars.copy_context().run(plain[request.method], request)
+            contextvars.copy_context().run(plain[request.method], request, host)
             # Its attachment may hold a buffer of the client, which must not wait for the next call.
             del request
 
@@ -136,14 +164,14 @@ class Plan:
         with self._spawning:
             return next((it for it in self._threads if it.is_alive()), None)
 
-    def _in_thread(self, handler: Handler) -> Callable[[_native.Request], None]:
+    def _in_thread(self, handler: Handler) -> Callable[[_native.Request, _native.Host | None], None]:
         def run(request: _native.Request) -> None:
             try:
                 handler.run(request)
             finally:
                 self._stream_threads.release()
 
-        def start(request: _native.Request) -> None:
+        def start(request: _native.Request, host: _native.Host | None) -> None:
             if self._stream_threads.acquire(blocking=False):
                 try:
                     self.spawn("ucrpc-stream", lambda: run(request))

@@ -19,7 +19,7 @@ import msgspec
 import msgspec.inspect as kinds
 import numpy as np
 
-from . import _arrays, _dlpack, _dtypes
+from . import _arrays, _dlpack, _dtypes, _json
 from ._layout import Malformed
 
 _SCALARS: tuple[type, ...] = (str, bytes, int, float)
@@ -42,6 +42,8 @@ _KEYS = (
     kinds.DateTimeType,
 )
 
+_WITH_ARRAYS = (kinds.AnyType, kinds.CustomType, kinds.BytesType, kinds.ByteArrayType, kinds.MemoryViewType)
+
 
 def is_tensor(kind: Any) -> bool:
     return kind is getattr(sys.modules.get("torch"), "Tensor", ())
@@ -60,9 +62,16 @@ def scalar_type(hint: Any) -> type | None:
     return None if is_union else next(filter(None, map(scalar_type, typing.get_args(hint))), None)
 
 
-def to_plain(value: Any) -> Any:
-    """The value as what `_json.encode` takes."""
+def simplify(value: Any) -> Any:
+    """For `_native.encode`: the value in JSON's types, with `bytes` and arrays."""
+    if isinstance(value, np.ndarray | memoryview) or is_tensor(type(value)):
+        return _arrays.to_array(value)
     return msgspec.to_builtins(value, builtin_types=_UNCHANGED, str_keys=True, enc_hook=_simplify)
+
+
+def key_text(key: Any) -> str:
+    """For `_native.encode`."""
+    return _json.key_text(next(iter(simplify({key: None}))))
 
 
 def _simplify(value: Any) -> Any:
@@ -99,9 +108,18 @@ class Converter:
 
         self.may_copy = any(isinstance(it, kinds.ByteArrayType) or is_model(getattr(it, "cls", None)) for it in parts)
         """Each reference to an array may become a copy of it."""
+        self.may_have_arrays = any(isinstance(it, _WITH_ARRAYS) for it in parts)
+
+        # Values of this type need no conversion, unless they are arrays with other elements.
+        is_array = isinstance(parts[0], kinds.CustomType) and parts[0].cls is np.ndarray
+        self._ready = np.ndarray if is_array else hint if hint in _SCALARS else None
+        self._elements = scalar_type(hint) if is_array else None
 
     def __call__(self, plain: Any) -> Any:
         """Raises `Malformed` if the value does not fit."""
+        if type(plain) is self._ready and (self._elements is None or plain.dtype.type is self._elements):
+            return plain
+
         try:
             return _convert(plain, self._hint)
         except IndexError:

@@ -20,6 +20,7 @@ from ._context import Context
 from ._decorators import is_async
 from ._errors import RpcError, Unimplemented, bad_request, bad_response
 from ._handler import Handler, as_async
+from ._native import Unread
 from ._options import CallOptions, ChannelOptions, StreamOptions
 from ._received import Reply
 from ._service import Servable
@@ -113,6 +114,9 @@ class Rpc(Generic[Q, R]):
     def _decode(self, data: bytes) -> R:
         return _parse(data, self.response, bad_response)
 
+    def _decode_item(self, item: Unread) -> R:
+        return self._decode(item.read())
+
     def _reply(self, reply: Reply[bytes]) -> Reply[R]:
         return Reply(self._decode(reply.message), reply._contents)
 
@@ -185,11 +189,11 @@ class Client:
 
     def _download(self, rpc: Rpc[Q, R], request: Q, options: StreamOptions) -> Stream[R]:
         with releasing_arrays:
-            return self.channel._open(rpc.path, rpc._encode(request), rpc._decode, rpc._options(options))
+            return self.channel._open(rpc.path, rpc._encode(request), rpc._decode_item, rpc._options(options))
 
     def _exchange(self, rpc: Rpc[Q, R], requests: Iterable[Q], options: StreamOptions) -> Stream[R]:
         with releasing_arrays:
-            return self.channel._open(rpc.path, map(rpc._encode, requests), rpc._decode, rpc._options(options))
+            return self.channel._open(rpc.path, map(rpc._encode, requests), rpc._decode_item, rpc._options(options))
 
     def close(self) -> None:
         """Closes the channel, unless it was passed in."""
@@ -225,13 +229,13 @@ class AsyncClient:
 
     def _download(self, rpc: Rpc[Q, R], request: Q, options: StreamOptions) -> AsyncStream[R]:
         with releasing_arrays:
-            return self.channel._open(rpc.path, rpc._encode(request), rpc._decode, rpc._options(options))
+            return self.channel._open(rpc.path, rpc._encode(request), rpc._decode_item, rpc._options(options))
 
     def _exchange(
         self, rpc: Rpc[Q, R], requests: Iterable[Q] | AsyncIterable[Q], options: StreamOptions
     ) -> AsyncStream[R]:
         with releasing_arrays:
-            return self.channel._open(rpc.path, rpc._encode_all(requests), rpc._decode, rpc._options(options))
+            return self.channel._open(rpc.path, rpc._encode_all(requests), rpc._decode_item, rpc._options(options))
 
     async def close(self) -> None:
         """Closes the channel, unless it was passed in."""

@@ -15,7 +15,7 @@ pub(crate) struct Buffer {
     owner: Owner,
 }
 
-#[expect(dead_code, reason = "the values keep the memory alive")]
+#[expect(dead_code, reason = "a region's range only keeps the memory alive")]
 enum Owner {
     Immutable(Bytes),
     Region(RegionBuf),
@@ -29,6 +29,13 @@ unsafe impl Sync for Buffer {}
 impl Buffer {
     fn immutable(bytes: Bytes) -> Self {
         Self { memory: NonNull::from(&*bytes), owner: Owner::Immutable(bytes) }
+    }
+
+    pub(crate) fn bytes(&self) -> Option<Bytes> {
+        match &self.owner {
+            Owner::Immutable(bytes) => Some(bytes.clone()),
+            Owner::Region(_) => None,
+        }
     }
 
     pub(crate) fn of_attachment(attachment: Bytes) -> Option<Self> {

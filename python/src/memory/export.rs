@@ -3,9 +3,15 @@
 use std::{ffi::c_int, ptr::NonNull};
 
 use pyo3::{ffi, prelude::*};
-use ucrpc::{Bytes, RecvBuf};
+use ucrpc::{Bytes, RecvBuf, transport::gather::Memory};
 
 use super::release::{allow_forks, count_released, release};
+
+/// Bytes of a copied piece. Several fit into a stream's window and a core's cache, and the pool reuses their buffers.
+const PIECE: usize = 512 << 10;
+
+/// A shorter copy keeps the GIL, because getting that back from a computing thread takes 5 ms.
+const LONG_COPY: usize = 256 << 10;
 
 /// An export of a buffer. It is a Python object, so that it ends on a thread with the GIL, whichever thread drops it.
 #[pyclass(frozen)]
@@ -67,11 +73,18 @@ impl AsRef<[u8]> for Export {
     }
 }
 
-struct Writable(Export);
+/// Its owner must not use two at once that overlap.
+pub(crate) struct Writable(Export);
+
+impl Writable {
+    pub(crate) fn new(object: &Bound<'_, PyAny>) -> PyResult<Self> {
+        Export::new(object, ffi::PyBUF_WRITABLE).map(Self)
+    }
+}
 
 impl AsMut<[u8]> for Writable {
     fn as_mut(&mut self) -> &mut [u8] {
-        // SAFETY: the view keeps these bytes alive, and was taken for writing. `targets` has checked that no other one overlaps.
+        // SAFETY: the view keeps these bytes alive, and was taken for writing. No other one that is in use overlaps it.
         unsafe { std::slice::from_raw_parts_mut(self.0.start.as_ptr(), self.0.len) }
     }
 }
@@ -103,4 +116,56 @@ pub(crate) fn targets(objects: &[Bound<'_, PyAny>], sent: &[Bytes]) -> PyResult<
     ranges.sort_unstable_by_key(|range| range.start);
     let are_apart = ranges.windows(2).all(|pair| pair[0].end <= pair[1].start);
     Ok(are_apart.then(|| exports.into_iter().map(Writable).map(RecvBuf::from_owner).collect()))
+}
+
+/// Runs a copy of `len` bytes.
+pub(crate) fn copying<T: Send>(py: Python<'_>, len: usize, copy: impl FnOnce() -> T + Send) -> T {
+    if len < LONG_COPY { copy() } else { py.detach(copy) }
+}
+
+/// Copies the bytes of objects, one piece at a time. Nothing refers to the objects once this is dropped.
+pub(crate) struct Copies {
+    sources: Vec<Export>,
+    /// The source of the next byte, and its place there.
+    index: usize,
+    at: usize,
+    left: usize,
+}
+
+impl Copies {
+    pub(crate) fn new(objects: &[Bound<'_, PyAny>]) -> PyResult<Self> {
+        let sources = objects.iter().map(Export::readable).collect::<PyResult<Vec<_>>>()?;
+        let left = sources.iter().map(|source| source.len).sum();
+        Ok(Self { sources, index: 0, at: 0, left })
+    }
+
+    pub(crate) fn bytes_left(&self) -> usize {
+        self.left
+    }
+}
+
+impl Iterator for Copies {
+    type Item = Bytes;
+
+    fn next(&mut self) -> Option<Bytes> {
+        if self.left == 0 {
+            return None;
+        }
+
+        let mut piece = Memory::new(self.left.min(PIECE));
+        let mut done = 0;
+        while done < piece.len() {
+            let rest = &self.sources[self.index].as_ref()[self.at..];
+            let len = rest.len().min(piece.len() - done);
+            piece[done..][..len].copy_from_slice(&rest[..len]);
+            done += len;
+            self.at += len;
+            if len == rest.len() {
+                self.index += 1;
+                self.at = 0;
+            }
+        }
+        self.left -= done;
+        Some(piece.freeze(0))
+    }
 }

@@ -151,6 +151,11 @@ impl Lent {
         loan.data.clone()
     }
 
+    /// Returns true if taking `loan` back now would copy its data.
+    pub fn is_unsent(loan: &SendLoan) -> bool {
+        Arc::strong_count(&loan.data.0) > 1 && loan.data.0.copy.get().is_none()
+    }
+
     /// Bytes in all pieces.
     #[allow(clippy::len_without_is_empty, reason = "nobody needs it")]
     pub fn len(&self) -> usize {

@@ -1,0 +1,205 @@
+//! Writes a value as JSON, and collects its arrays in the same pass.
+//!
+//! Python's encoder takes longer than a small call, and msgspec's writes `null` for infinities.
+
+use std::{collections::BTreeMap, io::Write};
+
+use pyo3::{
+    prelude::*,
+    sync::PyOnceLock,
+    types::{PyBool, PyByteArray, PyBytes, PyDict, PyFloat, PyInt, PyList, PyString, PyTuple},
+};
+
+use super::references::{ARRAY, BYTES};
+use crate::errors::invalid;
+
+/// Python's default limit of recursion, which a receiver's parser may have.
+const MAX_DEPTH: usize = 1000;
+
+static NDARRAY: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+static TO_ARRAY: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+static ESCAPE: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+
+pub(crate) fn write_string(text: &mut Vec<u8>, string: &Bound<'_, PyString>) -> PyResult<()> {
+    let is_plain = |byte: u8| matches!(byte, b' '..=b'~') && byte != b'"' && byte != b'\\';
+    if let Ok(plain) = string.to_str()
+        && plain.bytes().all(is_plain)
+    {
+        text.push(b'"');
+        text.extend_from_slice(plain.as_bytes());
+        text.push(b'"');
+        return Ok(());
+    }
+
+    let escaped = ESCAPE.import(string.py(), "json.encoder", "encode_basestring_ascii")?.call1((string,))?;
+    text.extend_from_slice(escaped.extract::<&str>()?.as_bytes());
+    Ok(())
+}
+
+pub(crate) fn write_integer(text: &mut Vec<u8>, number: &Bound<'_, PyAny>) -> PyResult<()> {
+    match number.extract::<i64>() {
+        Ok(number) => text.extend_from_slice(itoa::Buffer::new().format(number).as_bytes()),
+        Err(_) => text.extend_from_slice(number.str()?.to_str()?.as_bytes()),
+    }
+    Ok(())
+}
+
+/// Ends a list or an object, each of whose members is followed by a comma.
+pub(crate) fn close(text: &mut Vec<u8>, bracket: u8) {
+    text.pop_if(|last| *last == b',');
+    text.push(bracket);
+}
+
+/// Returns false for anything but an exact string, number, boolean or `None`.
+fn write_scalar(text: &mut Vec<u8>, value: &Bound<'_, PyAny>) -> PyResult<bool> {
+    if value.is_exact_instance_of::<PyInt>() {
+        write_integer(text, value)?;
+    } else if let Ok(string) = value.cast_exact::<PyString>() {
+        write_string(text, string)?;
+    } else if let Ok(number) = value.cast_exact::<PyFloat>() {
+        match number.value() {
+            f64::INFINITY => text.extend_from_slice(b"Infinity"),
+            f64::NEG_INFINITY => text.extend_from_slice(b"-Infinity"),
+            // This form has a point or an exponent, so that it comes back as a float.
+            number => write!(text, "{number:?}")?,
+        }
+    } else if let Ok(flag) = value.cast_exact::<PyBool>() {
+        write!(text, "{}", flag.is_true())?;
+    } else if value.is_none() {
+        text.extend_from_slice(b"null");
+    } else {
+        return Ok(false);
+    }
+    Ok(true)
+}
+
+struct Encoder<'py> {
+    text: Vec<u8>,
+    arrays: Bound<'py, PyDict>,
+    /// The message, if that is a dictionary.
+    top: Option<Bound<'py, PyDict>>,
+    /// The keys of `top` by the addresses of their values. It is filled for the first array.
+    names: BTreeMap<usize, Bound<'py, PyString>>,
+    simplify: Bound<'py, PyAny>,
+    key_text: Bound<'py, PyAny>,
+}
+
+impl<'py> Encoder<'py> {
+    /// `origin` is the program's own object, which `value` may stand for.
+    fn write(&mut self, value: &Bound<'py, PyAny>, origin: &Bound<'py, PyAny>, depth: usize) -> PyResult<()> {
+        if write_scalar(&mut self.text, value)? {
+            return Ok(());
+        }
+        if depth > MAX_DEPTH {
+            return Err(invalid(format!("a value contains itself, or has more than {MAX_DEPTH} levels")));
+        }
+
+        let py = value.py();
+        if let Ok(members) = value.cast_exact::<PyDict>() {
+            // Other threads may change it while `simplify` runs.
+            self.write_members(&members.copy()?, depth + 1)
+        } else if let Ok(list) = value.cast_exact::<PyList>() {
+            self.write_items(list.iter(), depth + 1)
+        } else if let Ok(tuple) = value.cast_exact::<PyTuple>() {
+            self.write_items(tuple.iter(), depth + 1)
+        } else if value.is_exact_instance(NDARRAY.import(py, "numpy", "ndarray")?) {
+            self.refer(ARRAY, value, origin)
+        } else if value.is_exact_instance_of::<PyBytes>() || value.is_exact_instance_of::<PyByteArray>() {
+            let array = TO_ARRAY.import(py, "ucrpc._arrays", "to_array")?.call1((value,))?;
+            self.refer(BYTES, &array, origin)
+        } else {
+            self.write(&self.simplify.call1((value,))?, origin, depth + 1)
+        }
+    }
+
+    fn write_items(&mut self, items: impl Iterator<Item = Bound<'py, PyAny>>, depth: usize) -> PyResult<()> {
+        self.text.push(b'[');
+        for item in items {
+            self.write(&item, &item, depth)?;
+            self.text.push(b',');
+        }
+        close(&mut self.text, b']');
+        Ok(())
+    }
+
+    fn write_members(&mut self, members: &Bound<'py, PyDict>, depth: usize) -> PyResult<()> {
+        if self.text.is_empty() {
+            self.top = Some(members.clone());
+        }
+
+        self.text.push(b'{');
+        for (key, member) in members {
+            self.write_key(key)?;
+            self.write(&member, &member, depth)?;
+            self.text.push(b',');
+        }
+        close(&mut self.text, b'}');
+        Ok(())
+    }
+
+    fn write_key(&mut self, key: Bound<'py, PyAny>) -> PyResult<()> {
+        let key = if key.is_exact_instance_of::<PyString>() || key.is_exact_instance_of::<PyInt>() {
+            key.str()?
+        } else {
+            self.key_text.call1((key,))?.cast_into::<PyString>()?
+        };
+
+        if self.text.ends_with(b"{") && matches!(key.to_str(), Ok(ARRAY | BYTES)) {
+            return Err(invalid(format!("the keys {ARRAY} and {BYTES} are reserved")));
+        }
+        write_string(&mut self.text, &key)?;
+        self.text.push(b':');
+        Ok(())
+    }
+
+    fn refer(&mut self, kind: &str, array: &Bound<'py, PyAny>, origin: &Bound<'py, PyAny>) -> PyResult<()> {
+        let name = self.name(origin)?;
+        write!(self.text, "{{\"{kind}\":")?;
+        write_string(&mut self.text, &name)?;
+        self.text.push(b'}');
+        self.arrays.set_item(name, array)
+    }
+
+    fn name(&mut self, origin: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyString>> {
+        let py = origin.py();
+        if self.text.is_empty() {
+            return Ok(pyo3::intern!(py, "result").clone());
+        }
+
+        if self.arrays.is_empty() {
+            for (key, member) in self.top.iter().flatten() {
+                if let Ok(key) = key.cast_into::<PyString>() {
+                    self.names.insert(member.as_ptr().addr(), key);
+                }
+            }
+        }
+        if let Some(key) = self.names.get(&origin.as_ptr().addr()) {
+            return Ok(key.clone());
+        }
+
+        let mut name = format!("${}", self.arrays.len());
+        while let Some(top) = &self.top
+            && top.contains(&name)?
+        {
+            name.push('$');
+        }
+        Ok(PyString::new(py, &name))
+    }
+}
+
+/// The JSON, and the arrays that it refers to. An array in a top-level dictionary has its key as its name.
+///
+/// `simplify` replaces each value that is not exactly of one of JSON's types, `bytes` or an array of NumPy. `key_text` does that for
+/// keys other than strings and integers.
+#[pyfunction]
+pub(crate) fn encode<'py>(
+    value: &Bound<'py, PyAny>,
+    simplify: Bound<'py, PyAny>,
+    key_text: Bound<'py, PyAny>,
+) -> PyResult<(Bound<'py, PyBytes>, Bound<'py, PyDict>)> {
+    let py = value.py();
+    let text = Vec::with_capacity(256);
+    let mut encoder = Encoder { text, arrays: PyDict::new(py), top: None, names: BTreeMap::new(), simplify, key_text };
+    encoder.write(value, value, 0)?;
+    Ok((PyBytes::new(py, &encoder.text), encoder.arrays))
+}

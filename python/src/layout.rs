@@ -1,0 +1,78 @@
+//! Describes arrays for the wire, and packs small ones. `_layout.py` reads descriptions.
+
+use pyo3::{
+    intern,
+    prelude::*,
+    sync::PyOnceLock,
+    types::{PyDict, PyString, PyTuple},
+};
+use ucrpc::Bytes;
+
+use crate::{
+    json::encode::{close, write_integer, write_string},
+    memory::export::Export,
+};
+
+/// The metadata that has the description.
+pub(crate) const KEY: &str = "ucrpc-arrays";
+
+/// Up to so many bytes, a copy is cheaper than a loan. Their description also fits into metadata.
+const SMALL: usize = (32 << 10) - KEY.len();
+
+static NAME_OF: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+
+fn description(arrays: &Bound<'_, PyDict>) -> PyResult<Vec<u8>> {
+    let py = arrays.py();
+    let name_of = NAME_OF.import(py, "ucrpc._dtypes", "name_of")?;
+    let mut text = Vec::with_capacity(64);
+
+    text.push(b'[');
+    for (name, array) in arrays {
+        text.push(b'[');
+        write_string(&mut text, name.cast::<PyString>()?)?;
+        text.push(b',');
+        write_string(&mut text, name_of.call1((array.getattr(intern!(py, "dtype"))?,))?.cast::<PyString>()?)?;
+
+        text.extend_from_slice(b",[");
+        for size in array.getattr(intern!(py, "shape"))?.cast::<PyTuple>()? {
+            write_integer(&mut text, &size)?;
+            text.push(b',');
+        }
+        close(&mut text, b']');
+        text.extend_from_slice(b"],");
+    }
+    close(&mut text, b']');
+    Ok(text)
+}
+
+/// The JSON with the names, dtypes and shapes of NumPy's arrays.
+#[pyfunction]
+pub(crate) fn describe(arrays: &Bound<'_, PyDict>) -> PyResult<String> {
+    Ok(String::from_utf8(description(arrays)?)?)
+}
+
+/// A copy of small arrays, for a request or a response.
+#[pyclass(frozen, module = "ucrpc._native")]
+pub(crate) struct Packed {
+    pub(crate) description: Bytes,
+    pub(crate) attachment: Bytes,
+}
+
+/// Returns `None` unless the arrays are small, can travel, and lie in memory as they do on the wire.
+#[pyfunction]
+pub(crate) fn pack(arrays: &Bound<'_, PyDict>) -> Option<Packed> {
+    let py = arrays.py();
+    let mut attachment = Vec::new();
+    for (_, array) in arrays {
+        let memory = Export::readable(&array).ok()?;
+        let dtype = array.getattr(intern!(py, "dtype")).ok()?;
+        let is_native = dtype.getattr(intern!(py, "isnative")).ok()?.is_truthy().ok()?;
+        if !is_native || cfg!(target_endian = "big") || attachment.len() + memory.as_ref().len() > SMALL {
+            return None;
+        }
+        attachment.extend_from_slice(memory.as_ref());
+    }
+
+    let description = description(arrays).ok().filter(|text| text.len() <= SMALL)?;
+    Some(Packed { description: description.into(), attachment: attachment.into() })
+}

@@ -1,0 +1,145 @@
+//! Bytes that have arrived, and are copied from their buffers straight into arrays.
+
+use std::{
+    collections::VecDeque,
+    io::BufRead,
+    sync::{Arc, Mutex},
+};
+
+use pyo3::{
+    prelude::*,
+    types::{PyBytes, PyDict},
+};
+use ucrpc::{Bytes, raw::wire::Segments};
+
+use crate::{
+    errors::invalid,
+    lock::lock,
+    memory::{
+        buffer::Buffer,
+        export::{Writable, copying},
+    },
+};
+
+#[derive(Default)]
+pub(crate) struct Pieces(VecDeque<Bytes>);
+
+impl Pieces {
+    fn len(&self) -> usize {
+        self.0.iter().map(Bytes::len).sum()
+    }
+
+    pub(crate) fn extend(&mut self, more: Segments) {
+        self.0.extend(more.into_vec());
+    }
+
+    /// Moves as many bytes as there are and fit, and returns their number. Each piece is released at once.
+    pub(crate) fn read(&mut self, target: &mut [u8]) -> usize {
+        let mut done = 0;
+        while done < target.len()
+            && let Some(piece) = self.0.pop_front()
+        {
+            let len = piece.len().min(target.len() - done);
+            target[done..][..len].copy_from_slice(&piece[..len]);
+            done += len;
+            if len < piece.len() {
+                self.0.push_front(piece.slice(len..));
+            }
+        }
+        done
+    }
+
+    /// The length of the first line with its newline, or of everything.
+    fn line_len(&self) -> usize {
+        let mut len = 0;
+        for piece in &self.0 {
+            let searched = (&piece[..]).skip_until(b'\n').unwrap_or(piece.len());
+            len += searched;
+            if piece[..searched].ends_with(b"\n") {
+                break;
+            }
+        }
+        len
+    }
+
+    /// Copies the last bytes, which must exist.
+    fn peek_tail(&self, target: &mut [u8]) {
+        let mut left = target.len();
+        for piece in self.0.iter().rev() {
+            let len = piece.len().min(left);
+            left -= len;
+            target[left..][..len].copy_from_slice(&piece[piece.len() - len..]);
+        }
+    }
+}
+
+/// An attachment or a message of a stream. It has one reader.
+#[pyclass(frozen, module = "ucrpc._native")]
+pub(crate) struct Unread(pub(crate) Arc<Mutex<Pieces>>);
+
+impl Unread {
+    pub(crate) fn of(pieces: impl Into<Segments>) -> Self {
+        Self(Arc::new(Mutex::new(Pieces(pieces.into().into_vec().into()))))
+    }
+
+    fn take<'py>(&self, py: Python<'py>, len: usize) -> PyResult<Bound<'py, PyBytes>> {
+        PyBytes::new_with(py, len, |target| self.read_exactly(target))
+    }
+
+    fn read_exactly(&self, target: &mut [u8]) -> PyResult<()> {
+        if lock(&self.0).read(target) < target.len() {
+            return Err(invalid("the message ends before its arrays"));
+        }
+        Ok(())
+    }
+}
+
+#[pymethods]
+impl Unread {
+    /// Takes an attachment, or copies `bytes`.
+    #[new]
+    fn new(source: &Bound<'_, PyAny>) -> PyResult<Self> {
+        let attachment = source.cast::<Buffer>().ok().and_then(|buffer| buffer.get().bytes());
+        match attachment {
+            Some(bytes) => Ok(Self::of(bytes)),
+            None => Ok(Self::of(Bytes::copy_from_slice(source.cast::<PyBytes>()?.as_bytes()))),
+        }
+    }
+
+    fn __len__(&self) -> usize {
+        lock(&self.0).len()
+    }
+
+    fn read<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyBytes>> {
+        self.take(py, self.__len__())
+    }
+
+    fn readline<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyBytes>> {
+        let len = lock(&self.0).line_len();
+        self.take(py, len)
+    }
+
+    /// At most `len` bytes from the end, which stay unread.
+    fn tail<'py>(&self, py: Python<'py>, len: usize) -> PyResult<Bound<'py, PyBytes>> {
+        PyBytes::new_with(py, len.min(self.__len__()), |target| {
+            lock(&self.0).peek_tail(target);
+            Ok(())
+        })
+    }
+
+    /// Makes and fills an array for each `Form` of `_layout.py`.
+    fn read_arrays<'py>(&self, forms: &Bound<'py, PyDict>) -> PyResult<Bound<'py, PyDict>> {
+        let py = forms.py();
+        let arrays = PyDict::new(py);
+        for (name, form) in forms {
+            let [kind, shape, dtype, _]: [Bound<'py, PyAny>; 4] = form.extract()?;
+            let array = kind.call1((shape, dtype))?;
+
+            let mut memory = Writable::new(&array)?;
+            let target = memory.as_mut();
+            copying(py, target.len(), || self.read_exactly(target))?;
+            arrays.set_item(name, array)?;
+        }
+        Ok(arrays)
+    }
+}

@@ -1,0 +1,49 @@
+"""The arrays of `into`, and how they match those of a message."""
+
+from collections.abc import Mapping
+
+from . import _arrays, _dtypes, _json
+from ._arrays import ArrayLike
+from ._dtypes import Array
+from ._layout import Form
+
+
+def to_targets(into: Mapping[str, ArrayLike]) -> dict[str, Array]:
+    targets = _arrays.to_arrays(into)
+    for name, array in targets.items():
+        if not array.flags.writeable:
+            raise ValueError(f"into[{name!r}] is read-only")
+        if 0 in array.strides and _repeats_elements(array):
+            raise ValueError(f"into[{name!r}] is broadcast or expanded, so its elements share their memory")
+    return targets
+
+
+def _repeats_elements(array: Array) -> bool:
+    return array.size > 0 and any(
+        stride == 0 and size > 1 for stride, size in zip(array.strides, array.shape, strict=True)
+    )
+
+
+def match(into: dict[str, Array], sources: Mapping[str, Array | Form], message: bytes, what: str) -> dict[str, str]:
+    """The name of the source for each target. Raises `ValueError` unless all of them fit."""
+    # An array that is nested, or is under several keys, has another name on the wire.
+    missing = into.keys() - sources.keys()
+    renamed = _json.names_at(message, missing) if missing else {}
+    names = {path: renamed.get(path, path) for path in into}
+
+    for path, target in into.items():
+        source = sources.get(names[path])
+        if source is None:
+            raise ValueError(f"into names the array {path!r}, but the {what} has {_others(sources)}")
+        if target.shape != source.shape or _dtypes.name_of(target.dtype) != _dtypes.name_of(source.dtype):
+            raise ValueError(f"into[{path!r}] is {_form(target)}, but the {what} has {_form(source)}")
+    return names
+
+
+def _others(sources: Mapping[str, object]) -> str:
+    """The names that nested arrays have on the wire would tell the reader nothing."""
+    return "none at that path" if any(name.startswith("$") for name in sources) else f"only {list(sources)!r:.1000}"
+
+
+def _form(array: Array | Form) -> str:
+    return f"{_dtypes.name_of(array.dtype)} with shape {array.shape}"
