@@ -158,7 +158,7 @@ impl Host {
         op.result(py)
     }
 
-    /// Sends a response straight from the handler's arrays, which must not lie in a region. They are copied only if the transport
+    /// Sends a response straight from the handler's arrays, within `Request::max_loan`. They are copied only if the transport
     /// does not take them now, so they are the program's again when this returns.
     fn reply(
         &self,

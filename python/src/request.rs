@@ -14,6 +14,7 @@ use pyo3::prelude::*;
 use ucrpc::{
     Bytes, CallContext, Metadata, Peer, Status, Streaming,
     raw::{call::Inherited, server::Stopping, wire::MessageBuf},
+    transport::Transport,
 };
 
 use crate::{
@@ -25,6 +26,9 @@ use crate::{
     memory::{buffer::Buffer, export::pieces},
     stream::Receiver,
 };
+
+/// The most that Linux buffers for a TCP socket by default.
+const SOCKET_BUFFER: usize = 4 << 20;
 
 /// The metadata of a response, and its arrays, which must never change again.
 type Parts<'py> = Option<(Entries, Vec<Bound<'py, PyAny>>)>;
@@ -119,9 +123,14 @@ impl Request {
         to_entries(py, &self.metadata)
     }
 
+    /// The bytes of a response that the transport will probably take at once. UCX could go on reading a region's memory later.
     #[getter]
-    fn is_over_shared_memory(&self) -> bool {
-        self.peer.transport() == Some(&ucrpc::transport::Transport::SharedMemory)
+    fn max_loan(&self) -> usize {
+        match self.peer.transport() {
+            Some(Transport::SharedMemory) => usize::MAX,
+            Some(Transport::Tcp | Transport::Unix) => SOCKET_BUFFER,
+            _ => 0,
+        }
     }
 
     #[getter]

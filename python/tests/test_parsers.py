@@ -9,7 +9,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 from parsers import is_accepted
 from support import HERE
@@ -105,6 +105,7 @@ VALUES = st.recursive(
 
 @settings(derandomize=True, database=None, deadline=None, max_examples=200, suppress_health_check=list(HealthCheck))
 @given(VALUES)
+@example([19933688932870350000, 2**64, -(2**63) - 1, 2**200])
 def test_values_travel_as_with_the_module_json(value: object) -> None:
     message, _ = _native.encode(value, _json.simplify, _json.key_text)
     expected = repr(json.loads(json.dumps(value)))

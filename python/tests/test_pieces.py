@@ -185,7 +185,10 @@ def test_mistakes_in_a_servers_into_are_named() -> None:
 
 def test_max_message_limits_both_directions_on_both_sides() -> None:
     limit = 1 << 20
-    for whose, of_server, of_channel in [("server", limit, 2 * limit), ("channel", 2 * limit, limit)]:
+    for whose, of_server, of_channel, for_request, for_response in [
+        ("server", limit, 2 * limit, ucrpc.ResourceExhausted, ucrpc.Internal),
+        ("channel", 2 * limit, limit, ucrpc.InvalidArgument, ucrpc.ResourceExhausted),
+    ]:
         with served("plain", max_message=of_server) as (store, other, _):
             channel = ucrpc.Channel(other._settings.addresses, timeout=PATIENCE, max_message=of_channel)
             remote = channel.proxy(Store, "test.Store")
@@ -193,10 +196,20 @@ def test_max_message_limits_both_directions_on_both_sides() -> None:
             assert remote.load(channel.bind(remote.weights, into={"a": store.own["a"].copy()})())
 
             store.own = {"a": np.ones(limit, "int8")}
-            with pytest.raises(ucrpc.ResourceExhausted, match=f"{whose}'s max_message"):
+            with pytest.raises(for_request, match=f"{whose}'s max_message"):
                 remote.load(store.own)
-            with pytest.raises(ucrpc.ResourceExhausted, match=f"{whose}'s max_message"):
+            with pytest.raises(for_response, match=f"{whose}'s max_message"):
                 channel.bind(remote.weights, into=store.own)()
+
+
+def test_arrays_above_a_frame_name_the_remedy() -> None:
+    with served("plain", max_message=HUGE) as (store, other, _):
+        store.own = {"a": np.broadcast_to(np.int8(1), 1 << 40)}
+        channel = ucrpc.Channel(other._settings.addresses, timeout=PATIENCE)
+        with pytest.raises(ucrpc.Internal, match="both the channel and the server need a max_message"):
+            channel.bind("test.Store/weights")()
+        with pytest.raises(ucrpc.InvalidArgument, match="both the channel and the server need a max_message"):
+            channel.bind("test.Store/echo")(value=store.own)
 
 
 def announce(channel: Any, length: int) -> tuple[_native.Sender, Any]:

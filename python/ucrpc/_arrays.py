@@ -2,7 +2,7 @@
 
 import array
 import mmap
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, TypeAlias
 
 import numpy as np
@@ -102,3 +102,9 @@ def snapshot(array: Array) -> Array:
 
 def total_bytes(arrays: Mapping[str, Array]) -> int:
     return sum([array.nbytes for array in arrays.values()])
+
+
+def check_frame(arrays: Mapping[str, Array], failure: Callable[[str], Exception]) -> None:
+    """Refuses the arrays of a method that could only travel in pieces, before any of them is copied."""
+    if (size := total_bytes(arrays)) > _native.MAX_FRAME:
+        raise failure(f"the arrays have {size} bytes: both the channel and the server need a max_message above that")

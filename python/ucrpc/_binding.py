@@ -11,7 +11,7 @@ from . import _arrays, _json, _layout, _native, _values
 from ._arguments import Signature, TypedSignature
 from ._caller import Caller, parent
 from ._dtypes import Array
-from ._errors import Unimplemented, bad_response
+from ._errors import Unimplemented, bad_request, bad_response
 from ._layout import Malformed
 from ._options import CALL_OPTIONS, STREAM_OPTIONS, CallOptions, Prepared, check_names
 from ._pieces import SUFFIX, Incoming, Outgoing
@@ -105,6 +105,9 @@ class Binding:
     def _prepare(self, send: dict[str, Array] | None, into: dict[str, Array] | None) -> Prepared | None:
         if not (self._options or send or into):
             return None
+        if send:
+            _arrays.check_frame(send, bad_request)
+
         prepared = Prepared({**self._options, "send": send} if send else self._options, CALL_OPTIONS)
         if into:
             prepared.receive_into(into)

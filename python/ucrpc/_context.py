@@ -10,15 +10,12 @@ from typing import Any, TypeVar
 from . import _arrays, _layout, _metadata, _native
 from ._arrays import ArrayLike
 from ._dtypes import Array
-from ._errors import bad_request
+from ._errors import bad_request, bad_response
 from ._options import with_description
 from ._reactor import finish
 from ._received import Contents, Received
 
 T_co = TypeVar("T_co", covariant=True)
-
-# The most that Linux buffers for a TCP socket by default.
-_SOCKET_BUFFER = 4 << 20
 
 
 class Context(Received):
@@ -85,9 +82,10 @@ class Context(Received):
         return with_description(*self._response)
 
     def _copy_result(self) -> None:
-        if self._result:
-            self.send(self._result)
+        if result := self._result:
             self._result = None
+            _arrays.check_frame(result, bad_response)
+            self.send(result)
 
     def _take_arrays(self) -> dict[str, Array]:
         """Removes all arrays from the response."""
@@ -100,11 +98,15 @@ class Context(Received):
     def _reply(self, message: bytes, host: _native.Host | None) -> None:
         """Responds with as few copies as possible. `host` is the dispatcher, if this thread runs it."""
         request = self._request
-        if self._result and self._response is None:
-            if packed := _native.pack(self._result):
+        if (result := self._result) and self._response is None:
+            if packed := _native.pack(result):
+                self._result = None
                 return request.reply_packed(message, packed)
-            if host is not None and _may_lend(arrays := _arrays.to_arrays(self._result), request):
-                return host.reply(request, message, *with_description(None, arrays))
+
+            is_short = _arrays.total_bytes(result) <= min(request.max_loan, _native.MAX_FRAME)
+            if host is not None and is_short and all(map(_may_lend, result.values())):
+                self._result = None
+                return host.reply(request, message, *with_description(None, result))
 
         self._copy_result()
         request.reply(message, self._parts())
@@ -149,12 +151,8 @@ class Context(Received):
         return self._request.identity
 
 
-def _may_lend(arrays: dict[str, Array], request: _native.Request) -> bool:
-    """Returns true if the transport will probably take these arrays at once, which saves a copy of each."""
-    for array in arrays.values():
-        if _arrays.needs_no_snapshot(array) or not _arrays.is_packed(array):
-            return False
-    return request.is_over_shared_memory or _arrays.total_bytes(arrays) <= _SOCKET_BUFFER
+def _may_lend(array: Array) -> bool:
+    return _arrays.is_packed(array) and not _arrays.needs_no_snapshot(array)
 
 
 class Requests(Iterator[T_co], AsyncIterator[T_co]):

@@ -5,13 +5,13 @@
 
 import collections
 import errno
-from collections.abc import Iterable, Iterator, Set
+from collections.abc import Callable, Iterable, Iterator, Set
 
 import numpy as np
 
 from . import _arrays, _layout, _native, _targets
 from ._dtypes import Array
-from ._errors import ResourceExhausted
+from ._errors import ResourceExhausted, RpcError, bad_request, bad_response
 from ._layout import Form, Malformed
 from ._steps import Steps
 
@@ -50,10 +50,13 @@ def _batches(arrays: Iterable[Array]) -> Iterator[list[Array]]:
         yield batch
 
 
-def _check_size(size: int, limit: int, whose: str) -> None:
+def _too_large(text: str) -> RpcError:
+    return ResourceExhausted(text, code=errno.EMSGSIZE)
+
+
+def _check_size(size: int, limit: int, whose: str, failure: Callable[[str], RpcError]) -> None:
     if size > limit:
-        text = f"a message has {size} bytes with its arrays, and the {whose}'s max_message is {limit}: raise it"
-        raise ResourceExhausted(text, code=errno.EMSGSIZE)
+        raise failure(f"a message has {size} bytes with its arrays, and the {whose}'s max_message is {limit}: raise it")
 
 
 class Outgoing:
@@ -62,7 +65,8 @@ class Outgoing:
     def __init__(self, message: bytes, arrays: dict[str, Array], limit: int, whose: str):
         arrays = _arrays.to_arrays(arrays)
         self.size = len(message) + _arrays.total_bytes(arrays)
-        _check_size(self.size, limit, whose)
+        # These are the codes of a message that travels whole.
+        _check_size(self.size, limit, whose, bad_response if whose == "server" else bad_request)
         self._head = b"%b\n%b\n" % (message, _native.describe(arrays).encode())
         self._arrays = list(arrays.values())
 
@@ -105,7 +109,7 @@ class Incoming:
 
         message = unread.readline()[:-1]
         forms, length = _layout.parse(unread.readline().decode(errors="replace"))
-        _check_size(len(message) + length, limit, whose)
+        _check_size(len(message) + length, limit, whose, _too_large)
         return Incoming(message, forms, len(message) + length, unread, stream)
 
     @staticmethod
