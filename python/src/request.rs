@@ -13,20 +13,22 @@ use std::{
 use pyo3::prelude::*;
 use ucrpc::{
     Bytes, CallContext, Metadata, Peer, Status, Streaming,
-    raw::{
-        call::{Inherited, RawMessage},
-        server::Stopping,
-        wire::MessageBuf,
-    },
+    raw::{call::Inherited, server::Stopping, wire::MessageBuf},
+    transport::Transport,
 };
 
 use crate::{
-    errors::{Entries, Failure, ReceivedEntries, to_entries, to_metadata, to_status},
+    errors::{Entries, Failure, ReceivedEntries, invalid, to_entries, to_metadata, to_status},
     exchange::{Body, Exchange, Extras},
+    item::Item,
+    layout::{self, Packed},
     lock::lock,
     memory::{buffer::Buffer, export::pieces},
     stream::Receiver,
 };
+
+/// The most that Linux buffers for a TCP socket by default.
+const SOCKET_BUFFER: usize = 4 << 20;
 
 /// The metadata of a response, and its arrays, which must never change again.
 type Parts<'py> = Option<(Entries, Vec<Bound<'py, PyAny>>)>;
@@ -47,7 +49,7 @@ pub(crate) struct Request {
     inherited: Inherited,
     /// The handler has ended. Tasks that it has started may still have the request in their context variable.
     is_done: AtomicBool,
-    messages: Mutex<Option<Streaming<RawMessage>>>,
+    messages: Mutex<Option<Streaming<Item>>>,
     exchange: Arc<Exchange>,
 }
 
@@ -55,7 +57,7 @@ pub(crate) struct Request {
 pub(crate) struct Arrival {
     pub(crate) method: usize,
     pub(crate) message: Bytes,
-    pub(crate) messages: Option<Streaming<RawMessage>>,
+    pub(crate) messages: Option<Streaming<Item>>,
 }
 
 impl Request {
@@ -90,9 +92,14 @@ impl Request {
         if self.is_done.load(Relaxed) { Inherited::NONE } else { self.inherited }
     }
 
+    pub(crate) fn reply_with(&self, message: &[u8], extras: Extras) {
+        self.finish();
+        self.exchange.answer(Ok((Body::One(MessageBuf::copy_from_slice(message, 0)), Some(extras))));
+    }
+
     fn respond(&self, body: Body, parts: Parts<'_>) -> PyResult<()> {
         let extras = parts.map(|(entries, arrays)| {
-            PyResult::Ok(Extras { metadata: to_metadata(&entries)?, attachment: pieces(&arrays)? })
+            PyResult::Ok(Extras { metadata: to_metadata(&entries)?, attachment: pieces(&arrays)?.into() })
         });
         self.exchange.answer(Ok((body, extras.transpose()?)));
         Ok(())
@@ -114,6 +121,16 @@ impl Request {
     #[getter]
     fn metadata<'py>(&self, py: Python<'py>) -> ReceivedEntries<'py> {
         to_entries(py, &self.metadata)
+    }
+
+    /// The bytes of a response that the transport will probably take at once. UCX could go on reading a region's memory later.
+    #[getter]
+    fn max_loan(&self) -> usize {
+        match self.peer.transport() {
+            Some(Transport::SharedMemory) => usize::MAX,
+            Some(Transport::Tcp | Transport::Unix) => SOCKET_BUFFER,
+            _ => 0,
+        }
     }
 
     #[getter]
@@ -161,6 +178,13 @@ impl Request {
     fn reply(&self, message: &[u8], parts: Parts<'_>) -> PyResult<()> {
         self.finish();
         self.respond(Body::One(MessageBuf::copy_from_slice(message, 0)), parts)
+    }
+
+    fn reply_packed(&self, message: &[u8], arrays: &Packed) -> PyResult<()> {
+        let mut metadata = Metadata::new();
+        metadata.append(layout::KEY, arrays.description.clone()).map_err(invalid)?;
+        self.reply_with(message, Extras { metadata, attachment: arrays.attachment.clone().into() });
+        Ok(())
     }
 
     /// Responds with a stream.
