@@ -10,8 +10,8 @@ umask 077
 usage() {
     cat <<'EOF'
 usage: rdma-vm.sh [options] [--] COMMAND [ARG...]
-  --nodes N        1 or 2 guests; with 2, COMMAND runs in both (see RDMA_VM_NODE)
-  --cpus N         virtual CPUs per guest              (default 2; 1 with --nodes 2)
+  --nodes N        1 to 8 guests; COMMAND runs in each (see RDMA_VM_NODE)
+  --cpus N         virtual CPUs per guest              (default 2; 1 with several nodes)
   --mem MIB        memory per guest                    (default 1024)
   --timeout S      wall-clock bound, boot included     (default 600)
   --mtu N          MTU of the guests' Ethernet         (default 4200: RDMA MTU 4096)
@@ -25,6 +25,7 @@ usage: rdma-vm.sh [options] [--] COMMAND [ARG...]
   --prepare        only fetch the kernel and build the initramfs
   --verbose        the guest's console on stderr
 with 2 nodes: eth0 (10.77.0.x, rxe0) joins them, and eth1 (10.78.0.x, RDMA_VM_CONTROL_IP), which rdma-vm-link leaves alone
+with more: the same, through hubs that end with node 0; only nodes 0 and 1 have a peer (RDMA_VM_PEER_IP)
 environment: RDMA_VM_CACHE (default ~/.cache/ucrpc/rdma-vm), RDMA_VM_KERNEL_DEB
 exit status: that of COMMAND (of the lowest failing node); 124 out of time;
              125 the guest failed; 126 bad usage or missing host tool
@@ -57,7 +58,7 @@ while [ $# -gt 0 ]; do
     esac
 done
 [ -n "$prepare" ] || [ $# -gt 0 ] || { usage >&2; exit 126; }
-case $nodes in 1) ;; 2) ;; *) die "--nodes is 1 or 2" ;; esac
+case $nodes in [1-8]) ;; *) die "--nodes is 1 to 8" ;; esac
 [ -n "$cpus" ] || cpus=$((nodes == 1 ? 2 : 1))
 [ -n "$net" ] || net=$([ "$nodes" = 1 ] && echo veth || echo eth)
 
@@ -153,8 +154,8 @@ if [ -e /dev/infiniband/rdma_cm ]; then :; else give_up 'no /dev/infiniband/rdma
 mac=52:54:00:77:00:0
 links() {
     if [ "$net" = eth ]; then
-        echo "link set eth0 up
-neigh replace 10.77.0.$((2 - node)) lladdr $mac$((2 - node)) dev eth0 nud permanent"
+        echo "link set eth0 up"
+        [ "$node" -gt 1 ] || echo "neigh replace 10.77.0.$((2 - node)) lladdr $mac$((2 - node)) dev eth0 nud permanent"
         [ ! -d /sys/class/net/eth1 ] || echo "link set eth1 up"
         return
     fi
@@ -325,6 +326,21 @@ slow_clock() {
     [ -z "$mhz" ] || echo "$mhz" | awk '{ printf "tsc_early_khz=%d", $1 * 1000 }'
 }
 
+# QEMU's options for a network between the guests, one on each line. Node 0 listens, and has a hub if there are several others.
+network() { # NODE NUMBER
+    local other id=net$2 socket=stream,addr.type=unix,addr.path=net$2
+    if [ "$1" != 0 ]; then
+        printf -- '-netdev\n%s\n' "$socket.$1,id=$id,server=off"
+    elif [ "$nodes" = 2 ]; then
+        printf -- '-netdev\n%s\n' "$socket.1,id=$id,server=on"
+    else
+        printf -- '-netdev\n%s\n' "hubport,id=$id,hubid=$2"
+        for ((other = 1; other < nodes; other++)); do
+            printf -- '-netdev\n%s\n' "$socket.$other,id=$id-$other,server=on" "hubport,id=$id-port$other,hubid=$2,netdev=$id-$other"
+        done
+    fi
+}
+
 start_node() { # NODE ACCEL
     local n=$1 d=$work/node$1 a link=()
     rm -rf "$d"
@@ -358,10 +374,8 @@ start_node() { # NODE ACCEL
     # event_idx=off: QEMU before 9.1 can wait for ever for receive buffers that the guest has already added.
     # virtio_net_has_buffers looks twice, and tells the guest the place of the first look.
     local nic=event_idx=off,romfile=
-    if [ "$nodes" = 2 ]; then
-        if [ "$n" = 0 ]; then a=on; else a=off; fi
-        link=(-netdev "stream,id=net0,server=$a,addr.type=unix,addr.path=link"
-            -netdev "stream,id=net1,server=$a,addr.type=unix,addr.path=control")
+    if [ "$nodes" != 1 ]; then
+        mapfile -t link < <(network "$n" 0; network "$n" 1)
     elif [ "$net" = eth ]; then
         link=(-netdev "hubport,id=net0,hubid=0")
     fi
@@ -400,11 +414,11 @@ node_pid=()
 t0=$SECONDS
 start_all() {
     local n
-    rm -f "$work/link" "$work/control"
+    rm -f "$work"/net[01].*
     for ((n = 0; n < nodes; n++)); do
         start_node "$n" "$use"
-        if [ "$nodes" = 2 ] && [ "$n" = 0 ]; then
-            while [ ! -S "$work/control" ] && alive "${node_pid[0]}"; do sleep 0.05; done
+        if [ "$nodes" != 1 ] && [ "$n" = 0 ]; then
+            while [ ! -S "$work/net1.$((nodes - 1))" ] && alive "${node_pid[0]}"; do sleep 0.05; done
         fi
     done
 }
