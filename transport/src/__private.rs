@@ -16,6 +16,7 @@ pub use crate::plan::Patience;
 pub use crate::queue::mailbox::{Mail, Mailbox, Receiver as MailReceiver, Sender as MailSender};
 pub use crate::shared::wakers::Wakers;
 pub use crate::stats::SideTraffic;
+pub use crate::ucx::{PortStatus, rdma_ports};
 use crate::{
     ConnectionConfig, Dispatcher, DispatcherConfig, Listener, Pool, Result, Sender, Waiting, shared::connection::Rest,
 };

@@ -61,6 +61,7 @@ pub(crate) use lent::Rendezvous;
 pub(crate) use neighbours::{usable_address, with_namespaces};
 pub(crate) use op::{Mode, Payload, Sent};
 pub(crate) use ports::Fit;
+pub use ports::{PortStatus, rdma_ports};
 pub(crate) use sockets::{bytes_sent, nothing_arrived, unanswered};
 pub(crate) use start::Start;
 pub(crate) use window::Windows;

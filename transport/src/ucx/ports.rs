@@ -17,6 +17,26 @@ use crate::{error::FallbackReason, lock::Mutex};
 /// How long an answer stays valid. The kernel may have to ask the device, which takes some of them a millisecond.
 const FRESH: Duration = Duration::from_millis(100);
 
+/// Whether this process can use an RDMA port. If several things are wrong, it is the first of them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PortStatus {
+    /// `UCX_NET_DEVICES` excludes it.
+    Excluded,
+    /// The process cannot open its device.
+    NoDeviceFile,
+    /// It is in this state, such as `down` or `init`.
+    Down(String),
+    /// Nothing is wrong.
+    Usable,
+}
+
+/// All RDMA ports of the machine by name, such as `mlx5_0:1`. `root` is the root of the file system, and `devices` the value of
+/// `UCX_NET_DEVICES`, which may be empty. This does not load UCX.
+pub fn rdma_ports(root: &Path, devices: &str) -> Vec<(String, PortStatus)> {
+    let states = States::read(root);
+    states.0.keys().map(|port| (port.clone(), states.status(root, devices, port))).collect()
+}
+
 /// The state of each RDMA port of a machine, such as `active` for `mlx5_0:1`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct States(BTreeMap<String, String>);
@@ -47,6 +67,18 @@ impl States {
 
     fn up(&self) -> impl Iterator<Item = &String> {
         self.0.keys().filter(|port| self.is_up(port))
+    }
+
+    fn status(&self, root: &Path, devices: &str, port: &str) -> PortStatus {
+        if !is_allowed(devices, port) {
+            PortStatus::Excluded
+        } else if !may_open(root, device_of(port)) {
+            PortStatus::NoDeviceFile
+        } else if !self.is_up(port) {
+            PortStatus::Down(self.0[port].clone())
+        } else {
+            PortStatus::Usable
+        }
     }
 
     /// The ports that this value of `UCX_NET_DEVICES` allows and whose device this process may open, whether they are up or not.
