@@ -33,6 +33,8 @@ fn local(policy: Policy, ucx: bool) -> Local {
 }
 
 fuzz_target!(|bytes: &[u8]| {
+    ucrpc_transport::__private::check_rails(bytes);
+
     let (message, used) = match hello::decode(bytes) {
         Ok(Decoded::Message(message, used)) => (message, used),
         Ok(Decoded::NeedMore(need)) => {

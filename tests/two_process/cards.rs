@@ -13,6 +13,9 @@ use crate::{
 /// How soon a channel must use a port that has come up.
 const PORT_USED: Duration = Duration::from_secs(35);
 
+/// Leaves the choice of ports to UCX, as a released peer does.
+const BY_UCX: (&str, &str) = ("UCRPC_RAILS", "ucx");
+
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
         Trial::test("verbs/ports/late", late_port),
@@ -122,7 +125,7 @@ fn late_port_for_a_channel() -> Outcome {
     Ok(())
 }
 
-/// A switch drops full packets, of which the handshake has none. A channel stays on TCP, and returns when the path is mended.
+/// A switch drops full packets, of which the handshake has none if UCX chooses the ports. A channel stays on TCP, and returns when the path is mended.
 fn small_mtu() -> Outcome {
     run("nft", "add table inet switch");
     let fault = scopeguard(|| run("nft", "delete table inet switch"));
@@ -130,7 +133,7 @@ fn small_mtu() -> Outcome {
     run("nft", "add rule inet switch c udp dport 4791 udp length > 1000 drop");
 
     let mut server = start("server", &[ON_RXE0]);
-    let mut client = start("client", &[on_own()]);
+    let mut client = start("client", &[on_own(), BY_UCX]);
     let address = server.ask(&format!("serve auto://{SERVER}:0 {UNWATCHED}"), "serving").get("addr").to_owned();
     client.say(&format!("calls {address} check=small-mtu {UNWATCHED}"));
     client.expect_within("on-tcp", *SOON * 2);
@@ -161,7 +164,7 @@ fn dead_card() -> Outcome {
     // UCX 1.13 would spread large messages over both of the server's cards, although only one leads to the client.
     let one_rail = ("UCX_MAX_RNDV_RAILS", "1");
     let mut server = start("server", &[("UCX_NET_DEVICES", "rxe0:1,rxe2:1"), one_rail]);
-    let mut client = start("client", &[on_own(), one_rail]);
+    let mut client = start("client", &[on_own(), one_rail, BY_UCX]);
     let address = server.listen(&format!("auto://{SERVER}:0 mode=echo {UNWATCHED}"));
     let (mut all, mut descriptors) = (Vec::new(), Vec::new());
     for (link, state) in [("up", "ACTIVE"), ("down", "DOWN")].repeat(2) {

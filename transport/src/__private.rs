@@ -9,6 +9,7 @@ use std::{
 
 use rustix::event::{EventfdFlags, eventfd};
 
+pub use crate::error::RdmaFailure;
 pub use crate::growing::Growing;
 pub use crate::memory::Lent;
 pub use crate::memory::per_process::PerProcess;
@@ -18,7 +19,8 @@ pub use crate::shared::wakers::Wakers;
 pub use crate::stats::SideTraffic;
 pub use crate::ucx::{PortStatus, rdma_ports};
 use crate::{
-    ConnectionConfig, Dispatcher, DispatcherConfig, Listener, Pool, Result, Sender, Waiting, shared::connection::Rest,
+    ConnectionConfig, ConnectionInfo, Dispatcher, DispatcherConfig, Listener, Pool, Result, Sender, Waiting,
+    shared::connection::Rest,
 };
 
 /// Boxes the result of `make`, in the memory of a value that this thread has recycled if that fits.
@@ -53,7 +55,12 @@ pub fn grow_with(listener: &Listener, more: impl Fn(usize) -> Option<Dispatcher>
 
 /// How many dispatchers can have a UCX worker within the process's memory and descriptors. `None` if it cannot use RDMA.
 pub fn max_ucx_dispatchers() -> Option<usize> {
-    crate::ucx::workers_that_fit()
+    crate::ucx::worker_limits().map(|limits| limits.on_all_ports)
+}
+
+/// Why a connection has no RDMA, if a later one may have it.
+pub fn rdma_failure(info: &ConnectionInfo) -> Option<RdmaFailure> {
+    info.rdma_failure
 }
 
 /// Makes a client's connection a side connection, which its server gives to a dispatcher for large messages.
@@ -139,6 +146,12 @@ pub fn descriptors_used() -> f64 {
 /// while it has one.
 pub fn delay_forks() -> RwLockReadGuard<'static, ()> {
     crate::memory::fork::delay()
+}
+
+/// For fuzzing: reads `input` as a message of two sides that choose rails, and as a probe. Returns whether it is either.
+pub fn check_rails(input: &[u8]) -> bool {
+    let probe = crate::proto::rails::probe::Probe::decode(input).inspect(|probe| assert_eq!(probe.encode(), input));
+    crate::proto::hello::rails::check(input) || probe.is_some()
 }
 
 /// For fuzzing: reads `input` as the notes on the socket of shared memory. Returns their number, or `None` if the connection would end.

@@ -64,7 +64,7 @@ use crate::{
 /// - A worker stays, with its locked memory, for as long as it has connections. If another worker does not fit under the limit on
 ///   locked memory, new connections cannot use a port that has come up, and they use TCP after a port has gone down.
 /// - The pool's regions and each `MemoryRegion` are registered once more for each context that transfers them.
-/// - A process keeps at most 16 contexts, one for each set of ports that it has seen.
+/// - A process keeps at most 16 contexts, one for each set of ports that it has seen, and 64 for the paths that `auto://` has chosen.
 #[derive(Clone)]
 pub struct Dispatcher {
     pub(crate) shared: Arc<Shared>,

@@ -222,7 +222,35 @@ pub enum FallbackReason {
     Refused(Cow<'static, str>),
 }
 
+/// Why a connection has no RDMA, if a later one may have it without a restart of either side.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RdmaFailure {
+    /// One side has no port that is up.
+    PortsDown,
+    /// A path has failed, and the handshake had no time for the others.
+    PathsLeft,
+    /// RDMA did not work. Another attempt is useless for this long.
+    Broken(Duration),
+}
+
+/// The handshake has no code for a port that is down, but every release begins the text with this.
+const PORT_DOWN: &str = "the rdma port ";
+
 impl FallbackReason {
+    pub(crate) fn port_down(port: &str, state: &str) -> Self {
+        Self::Unreachable(format!("{PORT_DOWN}{port} is {state}").into())
+    }
+
+    pub(crate) fn rdma_failure(&self) -> Option<RdmaFailure> {
+        match self {
+            Self::Unreachable(text) if text.starts_with(PORT_DOWN) => Some(RdmaFailure::PortsDown),
+            Self::Unreachable(_) | Self::ProofTimedOut(_) | Self::Failed(_) => {
+                Some(RdmaFailure::Broken(Duration::ZERO))
+            }
+            _ => None,
+        }
+    }
+
     /// A short name for metrics, without details.
     pub fn name(&self) -> &'static str {
         match self {

@@ -10,11 +10,13 @@
 
 mod curve;
 mod dial;
+mod endpoint;
 mod handshake;
 mod mark;
 mod negotiation;
 mod opened;
 mod opening;
+mod rails;
 mod secure;
 mod setup;
 mod share;
@@ -25,5 +27,6 @@ mod trust;
 pub(crate) use self::{
     opened::{Opened, RawSocket, Step},
     opening::Opening,
+    rails::Arrival,
     setup::{NO_TOKEN, Role},
 };

@@ -15,6 +15,7 @@
 //! | [`hello`] | the negotiation messages |
 //! | [`auth`] | the proof of a common cluster key |
 //! | [`negotiate`] | which transport two sides take, and why not the other |
+//! | `rails` | which RDMA ports a connection takes, and how they are proved |
 //! | `connection` | the state of one connection: the four rules below, together |
 //! | [`credit`] | how much may be in flight |
 //! | `allowance` | one check of credit and order for the frames that arrive together |
@@ -37,6 +38,7 @@ pub mod negotiate;
 pub mod order;
 pub mod part;
 pub(crate) mod pause;
+pub(crate) mod rails;
 pub(crate) mod unfinished;
 
 use crate::{Error, ErrorKind};

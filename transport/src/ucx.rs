@@ -27,6 +27,7 @@ mod copying;
 mod endpoint;
 mod event;
 mod fifo_health;
+mod gids;
 #[cfg(test)]
 mod hardware;
 mod ids;
@@ -39,21 +40,24 @@ mod op;
 mod ports;
 mod queues;
 mod registry;
+mod resolve;
 mod settings;
 mod sockets;
 mod start;
 mod status;
+mod survey;
 #[cfg(test)]
 mod tests;
 mod uncached;
 mod window;
 mod worker;
 
-pub(crate) use capacity::workers_that_fit;
+pub(crate) use capacity::worker_limits;
 pub(crate) use cm::CmListener;
-pub(crate) use context::Context;
+pub(crate) use context::{Context, Scope};
 pub(crate) use event::Event;
 pub(crate) use fifo_health::{Doubt, Verdict, over_memory};
+pub(crate) use gids::GidKind;
 pub(crate) use ids::{EndpointId, WorkerId};
 pub(crate) use lanes::possible;
 pub(crate) use lent::ConnRequest;
@@ -64,6 +68,7 @@ pub(crate) use ports::Fit;
 pub use ports::{PortStatus, rdma_ports};
 pub(crate) use sockets::{bytes_sent, nothing_arrived, unanswered};
 pub(crate) use start::Start;
+pub(crate) use survey::{Survey, Surveyed};
 pub(crate) use window::Windows;
 pub(crate) use worker::{Armed, OnlyClosing, Worker, parked_workers};
 

@@ -1,7 +1,7 @@
 //! The dispatchers of a concurrent server: those of [`Place::process`], more as clients connect, and those for side connections.
 //!
 //! All concurrent servers of a process share the additional ones. Each of them uses the buffer pool of one of the first, so the
-//! process's quotas stay what they are. A listener that may use RDMA gets no more of them than the process can afford UCX workers.
+//! process's quotas stay what they are. If the process cannot afford a UCX worker for each, the handshake moves clients to those that have one.
 
 use std::sync::Arc;
 
@@ -30,9 +30,10 @@ impl Spread {
 
     /// Lets a listener add dispatchers.
     pub(super) fn include(self: &Arc<Self>, listener: &Listener) {
+        // Nearly all clients of these need a worker, so further dispatchers would stay idle.
         let workers = match listener.local_address() {
-            Address::Tcp(_) | Address::Unix(_) | Address::Shm(_) | Address::Mem(_) => None,
-            _ => max_ucx_dispatchers(),
+            Address::Ucx(_) | Address::UcxCm(_) => max_ucx_dispatchers(),
+            _ => None,
         };
         let max = workers.unwrap_or(usize::MAX).min(place::cores());
 

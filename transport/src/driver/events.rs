@@ -15,12 +15,13 @@ use crate::{
         io::{Io, Source, Timer, WorkerSlot},
         ucx::{UcxLink, incoming::Held, workers::UcxOp},
     },
-    open::NO_TOKEN,
+    open::{Arrival, NO_TOKEN},
     outcome::Completion,
     proto::{
         batch,
         header::{self, FrameHeader, Kind},
         part::Part,
+        rails::probe::Probe,
     },
     shared::panics::guard,
     ucx::{EndpointId, Event, WorkerId},
@@ -68,9 +69,10 @@ impl Core {
                     }),
                     None => self.on_message(worker, from, &header, Held::Here(data)),
                 },
-                Event::Announced { header, rndv, from } => {
-                    self.on_message(worker, from, &header, Held::Remote(rndv.into()))
-                }
+                Event::Announced { header, rndv, from } => match Probe::decode(&header).filter(|_| from.is_none()) {
+                    Some(probe) => self.on_probe(worker, probe, Arrival::Announced(rndv)),
+                    None => self.on_message(worker, from, &header, Held::Remote(rndv.into())),
+                },
                 Event::SendDone { token: NO_TOKEN, .. } => {}
                 Event::SendDone { token, result } | Event::WindowDone { token, result } => {
                     let Some(op) = self.io.take_op(worker, token) else { continue };
@@ -80,7 +82,10 @@ impl Core {
                     });
                 }
                 Event::FetchDone { token, buf, result } => {
-                    let Some(op) = self.io.take_op(worker, token) else { continue };
+                    let Some(op) = self.io.take_op(worker, token) else {
+                        self.on_probe_fetched(worker, token, buf, result);
+                        continue;
+                    };
                     self.guarded(op.connection(), |core| core.on_fetched(op.connection(), op, buf, result));
                 }
                 Event::EndpointFailed { ep, error } => self.on_endpoint_failed(ep, error),
@@ -109,9 +114,31 @@ impl Core {
             self.on_ucx_message(worker, &header, false, |link, core, io| {
                 link.on_part(core, io, (part, &header, inline), data)
             });
+        } else if let (Some(probe), Held::Here(data)) = (Probe::decode(bytes), data) {
+            self.on_probe(worker, probe, Arrival::Eager(data));
         } else if !bytes.is_empty() {
             // An empty one comes from the peer's UCX, which announces an endpoint that the peer has given up.
             self.stale("an undecodable header");
+        }
+    }
+
+    /// Passes a probe to its opening, unless that has gone on to another worker or has ended.
+    #[cold]
+    #[inline(never)]
+    fn on_probe(&mut self, worker: WorkerId, probe: Probe, arrival: Arrival) {
+        let key = Key { index: probe.conn, generation: probe.generation };
+        if self.conns.get(key).is_some_and(|conn| conn.worker() == Some(worker)) {
+            self.guarded(key, |core| {
+                core.opening_step(key, |opening, core, io| opening.on_probe(core, io, probe, arrival))
+            });
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn on_probe_fetched(&mut self, worker: WorkerId, token: u64, buf: RecvBuf, result: Result<()>) {
+        if let Some(probe) = self.io.engine(worker).and_then(|engine| engine.take_probe(token)) {
+            self.on_probe(worker, probe, Arrival::Fetched(result.map(|()| buf.freeze())));
         }
     }
 

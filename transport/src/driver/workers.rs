@@ -7,7 +7,7 @@ use crate::{
     config::Lanes,
     driver::core::Core,
     event::poller::Key,
-    link::ucx::workers::ReceiveQueue,
+    link::ucx::workers::{ManagedWorker, ReceiveQueue},
     proto::{control, header::Kind},
     ucx::WorkerId,
 };
@@ -22,6 +22,10 @@ const DEAD: Duration = Duration::from_secs(2);
 
 /// How many workers may be retired at a time. Each has 12 descriptors and 2 to 4 MiB for as long as it has connections.
 const MAX_RETIRED: usize = 8;
+
+fn is_draining(engine: &&ManagedWorker) -> bool {
+    !engine.is_evicted() && !engine.is_on_standby()
+}
 
 impl Core {
     /// Checks for workers and endpoints that should have ended, because no event reports that. A busy loop calls this
@@ -71,7 +75,7 @@ impl Core {
     #[cold]
     fn retire(&mut self, lanes: Lanes, blocked: bool) {
         // A worker whose operations are stuck is destroyed at once, so it does not count.
-        if blocked && self.io.retired.iter().filter(|engine| !engine.is_evicted()).count() >= MAX_RETIRED {
+        if blocked && self.io.retired.iter().filter(is_draining).count() >= MAX_RETIRED {
             self.end_one_retired();
         }
         let queue = if blocked { ReceiveQueue::Blocked } else { ReceiveQueue::Working };
@@ -99,7 +103,7 @@ impl Core {
     #[cold]
     fn end_one_retired(&mut self) {
         let users = |id| self.conns.values().filter(|conn| conn.worker() == Some(id)).count();
-        let ids = self.io.retired.iter().filter(|engine| !engine.is_evicted()).map(|engine| engine.worker.id());
+        let ids = self.io.retired.iter().filter(is_draining).map(|engine| engine.worker.id());
         let Some(id) = ids.min_by_key(|id| users(*id)) else { return };
         for key in self.conns.keys() {
             if self.conns.get(key).is_some_and(|conn| conn.worker() == Some(id)) {

@@ -14,11 +14,13 @@ mod links;
 mod messages;
 mod offer;
 mod prove;
+mod rails;
 
 use std::{sync::Arc, time::Instant};
 
-pub(super) use self::{detect::SILENCE, prove::close_endpoint};
+pub(super) use self::detect::SILENCE;
 use super::{
+    rails::Rails,
     secure::Securing,
     setup::Cx,
     socket::Socket,
@@ -27,6 +29,7 @@ use super::{
 use crate::{
     Address, FallbackReason,
     config::Lanes,
+    error::RdmaFailure,
     framing::Framer,
     proto::{
         auth::Transcript,
@@ -55,6 +58,8 @@ pub(super) struct Negotiation {
     proven: Option<Arc<Established>>,
     /// The connection opens over TCP for now, because the client has asked for that.
     faster_possible: bool,
+    /// What the search for rails has found, if that is more than the fallback reason says.
+    rdma_failure: Option<RdmaFailure>,
 }
 
 pub(super) enum Stage {
@@ -72,6 +77,8 @@ pub(super) enum Stage {
     Shown(Shown),
     /// Both sides have agreed on UCX and are testing the path.
     Proving(Proving),
+    /// Both sides choose RDMA ports and prove them, instead of the four stages above.
+    Rails(Rails),
     /// This side has sent a Fallback, and waits for the peer's.
     FallingBack { terms: Terms, reason: FallbackReason },
 }
@@ -128,7 +135,8 @@ pub(super) enum Next {
     Stream(Agreed),
     /// It stays beside a connection over UCX.
     Ucx {
-        proving: Proving,
+        ep: EndpointId,
+        terms: Terms,
         is_ready_due: bool,
     },
     /// It carries the descriptors of shared memory.
@@ -147,8 +155,8 @@ pub(super) struct Agreed {
     terms: Option<Terms>,
     /// Why it does not use something faster.
     reason: Option<FallbackReason>,
-    /// The dispatcher that begins again with the socket, if it is that of a side connection.
-    side: Option<Arc<dispatcher::Shared>>,
+    /// The dispatcher that begins again with the socket, if it is that of a side connection or needs a UCX worker.
+    elsewhere: Option<Arc<dispatcher::Shared>>,
 }
 
 impl Next {
@@ -171,6 +179,7 @@ impl Negotiation {
             inviter: None,
             proven: None,
             faster_possible: false,
+            rdma_failure: None,
         })
     }
 
@@ -186,6 +195,7 @@ impl Negotiation {
             required_features: required,
             supported_features: required
                 | feature(local.ucx.is_ok(), crate::proto::batch::FEATURE | crate::proto::part::FEATURE)
+                | feature(offers_rails(&local), crate::proto::rails::FEATURE)
                 | feature(shares, negotiate::SOCKET_PIECES)
                 | feature(self.may_be_invited(cx), negotiate::SHARED_MEMORY)
                 | feature(is_tcp_first(cx), negotiate::TCP_FIRST),
@@ -220,8 +230,24 @@ impl Negotiation {
 
     /// The endpoint that is being tested.
     pub(super) fn endpoint(&self) -> Option<EndpointId> {
-        if let Stage::Proving(proving) = &self.stage { Some(proving.ep) } else { None }
+        match &self.stage {
+            Stage::Proving(proving) => Some(proving.ep),
+            Stage::Rails(rails) => rails.endpoint(),
+            _ => None,
+        }
     }
+}
+
+/// Whether this side would choose the RDMA ports itself.
+fn offers_rails(local: &Local) -> bool {
+    local.policy == Policy::Auto
+        && local.ucx.as_ref().is_ok_and(|ability| ability.lanes.rdma)
+        && std::env::var_os("UCRPC_RAILS").is_none_or(|value| value != "ucx")
+}
+
+/// Whether two sides with these common features choose the ports of a connection.
+fn chooses_rails(features: u64, lanes: Lanes) -> bool {
+    features & crate::proto::rails::FEATURE != 0 && lanes == Lanes::Rdma
 }
 
 /// Whether this side asks for TCP first.

@@ -60,6 +60,7 @@ pub(super) fn info(transport: Transport, max_message: u64, max_head: u32) -> Con
     ConnectionInfo {
         transport,
         fallback_reason: None,
+        rdma_failure: None,
         faster_possible: false,
         peer: None,
         process: None,

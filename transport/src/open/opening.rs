@@ -8,9 +8,11 @@ use std::{collections::VecDeque, mem, net::SocketAddr, task::Poll, time::Instant
 use super::{
     curve::{self, Cm},
     dial::{self, Attempt, Dialler},
+    endpoint::close_endpoint,
     mark,
     negotiation::{self, Negotiation, Next},
     opened::Step,
+    rails::{Arrival, Event},
     secure::{self, Securing},
     setup::{Cx, Role, Setup},
     share::Sharing,
@@ -26,6 +28,7 @@ use crate::{
         curve::Command,
         header::Kind,
         negotiate::{self, Policy},
+        rails::probe::Probe,
     },
     shared::listener::ShmInvite,
     tcp::{self, SocketOptions, Stream},
@@ -68,7 +71,7 @@ impl State {
     }
 
     fn close(self, io: &mut Io) {
-        self.endpoint().into_iter().for_each(|ep| negotiation::close_endpoint(io, ep));
+        self.endpoint().into_iter().for_each(|ep| close_endpoint(io, ep));
         match self {
             Self::Securing(socket, _) => socket.close(io),
             Self::Negotiating(negotiation) => negotiation.socket.close(io),
@@ -248,7 +251,7 @@ impl Opening {
         let State::Negotiating(negotiation) = self.state.take() else { unreachable!("matched above") };
         match next {
             Next::Stream(agreed) => Ok(negotiation.open_stream(cx, agreed)),
-            Next::Ucx { proving, is_ready_due } => Ok(negotiation.open_ucx(cx, proving, is_ready_due)),
+            Next::Ucx { ep, terms, is_ready_due } => Ok(negotiation.open_ucx(cx, ep, terms, is_ready_due)),
             Next::Invited(invite) => self.try_shared_memory(core, io, negotiation, invite),
             Next::Tls(securing) => self.enter(core, io, State::Securing(negotiation.socket, securing)),
             Next::Share(terms) => {
@@ -296,6 +299,17 @@ impl Opening {
     /// Handles a message of ucrpc that arrived over UCX.
     pub(crate) fn on_proof(&mut self, core: &mut ConnCore, io: &mut Io, kind: Kind) -> Result<Step> {
         self.negotiate(core, io, |negotiation, cx| negotiation.on_proof(cx, kind))
+    }
+
+    /// Handles a probe of the path, or its payload.
+    pub(crate) fn on_probe(
+        &mut self,
+        core: &mut ConnCore,
+        io: &mut Io,
+        probe: Probe,
+        arrival: Arrival,
+    ) -> Result<Step> {
+        self.negotiate(core, io, |negotiation, cx| negotiation.on_rails(cx, Event::Probe(probe, arrival)))
     }
 
     /// Handles a message that arrived through UCX's connection manager.

@@ -38,7 +38,12 @@ impl Transcript {
 
     /// Encodes `message` with its MAC.
     pub fn seal(&mut self, message: &hello::Message) -> Vec<u8> {
-        let mut bytes = hello::encode_with_mac(message);
+        self.seal_encoded(hello::encode(message))
+    }
+
+    /// Adds its MAC to an encoded message.
+    pub(crate) fn seal_encoded(&mut self, message: Vec<u8>) -> Vec<u8> {
+        let mut bytes = hello::with_mac(message);
         let content = bytes.len() - LEN;
         let tag = self.0.clone().chain_update(&bytes[..content]).finalize().into_bytes();
         bytes[content..].copy_from_slice(&tag);

@@ -10,8 +10,9 @@
 //! messages with its own major version and any minor version.
 
 mod codec;
+pub(crate) mod rails;
 
-pub(super) use codec::encode_with_mac;
+pub(super) use codec::with_mac;
 pub use codec::{decode, encode};
 
 use super::{auth, header::Credit};

@@ -339,10 +339,7 @@ pub fn no_common_key() -> FallbackReason {
 /// [`ErrorKind::Version`] for missing features, [`ErrorKind::Protocol`] for limits that are not usable or a transport
 /// that was not offered, [`ErrorKind::NoUcx`] if UCX is required and not available.
 pub fn judge(local: &Local, ours: Option<&UcxInfo>, accept: &Accept) -> Result<Verdict> {
-    let theirs = (accept.required_features, accept.supported_features);
-    check_features(local, theirs, "client", "server").map_err(|text| Error::new(ErrorKind::Version, text))?;
-    check_limits(accept.max_message, accept.max_head, accept.credit)
-        .map_err(|text| Error::new(ErrorKind::Protocol, text))?;
+    check_terms(local, accept)?;
     match accept.transport {
         Transport::Ucx => {
             let (Some(ours), Some(theirs)) = (ours, &accept.ucx) else {
@@ -363,6 +360,14 @@ pub fn judge(local: &Local, ours: Option<&UcxInfo>, accept: &Accept) -> Result<V
             if local.policy == Policy::UcxRequired { Err(no_ucx(&reason)) } else { Ok(Verdict::Tcp(Some(reason))) }
         }
     }
+}
+
+/// Checks the features and limits of an Accept.
+pub(crate) fn check_terms(local: &Local, accept: &Accept) -> Result<()> {
+    let theirs = (accept.required_features, accept.supported_features);
+    check_features(local, theirs, "client", "server").map_err(|text| Error::new(ErrorKind::Version, text))?;
+    check_limits(accept.max_message, accept.max_head, accept.credit)
+        .map_err(|text| Error::new(ErrorKind::Protocol, text))
 }
 
 /// Why the peer uses TCP. `theirs` is the reason that it gave. This side's own reason takes precedence.
@@ -392,11 +397,20 @@ pub fn no_ucx(reason: &FallbackReason) -> Error {
 /// # Errors
 /// The difference: see the module's documentation.
 pub fn compatible(ours: &UcxInfo, theirs: &UcxInfo) -> Result<(), FallbackReason> {
+    compatible_on_one_path(ours, theirs)?;
+    if rails(ours).zip(rails(theirs)).any(|(ours, theirs)| ours != theirs) {
+        return Err(FallbackReason::SettingsMismatch { ours: settings(ours), theirs: settings(theirs) });
+    }
+    Ok(())
+}
+
+/// The same for two sides that have agreed on their ports. Their limits for the number of rails may differ.
+pub(crate) fn compatible_on_one_path(ours: &UcxInfo, theirs: &UcxInfo) -> Result<(), FallbackReason> {
     let minor = |info: &UcxInfo| (info.version.0, info.version.1);
     if minor(ours) != minor(theirs) {
         return Err(FallbackReason::VersionMismatch { ours: version(ours), theirs: version(theirs) });
     }
-    if !use_the_same(ours, theirs) || rails(ours).zip(rails(theirs)).any(|(ours, theirs)| ours != theirs) {
+    if !use_the_same(ours, theirs) {
         return Err(FallbackReason::SettingsMismatch { ours: settings(ours), theirs: settings(theirs) });
     }
     Ok(())

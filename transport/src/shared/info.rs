@@ -88,6 +88,7 @@ pub struct ConnectionInfo {
     pub framing: Option<&'static str>,
     /// The TLS session in which the connection was opened, with the peer's certificate.
     pub tls: Option<Arc<TlsInfo>>,
+    pub(crate) rdma_failure: Option<crate::error::RdmaFailure>,
 }
 
 impl ConnectionInfo {

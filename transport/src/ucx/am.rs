@@ -80,13 +80,51 @@ impl Worker {
             None if mode == Mode::Rendezvous => (self.context().access_without_devices(payload.as_slice()), payload),
             _ => (Access::Plain, payload),
         };
+        // SAFETY: the operation has just begun with this header.
+        unsafe { self.submit_owned(&target, op, header.len(), access, payload, mode) }
+    }
+
+    /// Sends the payload of a handshake's probe by rendezvous.
+    ///
+    /// # Errors
+    /// As for [`send_copy`](Self::send_copy).
+    pub(crate) fn send_probe(
+        &mut self,
+        ep: EndpointId,
+        header: &[u8],
+        payload: Payload,
+        token: u64,
+    ) -> Result<Sent, Error> {
+        let (target, op) = self.begin(ep, header, token)?;
+        let access = self.access_for_probe(payload.as_slice());
+        // SAFETY: the operation has just begun with this header.
+        unsafe { self.submit_owned(&target, op, header.len(), access, payload, Mode::Rendezvous) }
+    }
+
+    fn access_for_probe(&self, bytes: &[u8]) -> Access {
+        let context = self.context();
+        context.registry().map_or_else(|| context.access_without_devices(bytes), |registry| registry.for_probe(bytes))
+    }
+
+    /// # Safety
+    /// `op` comes from `begin`, and its buffer has a header of this length.
+    #[inline]
+    unsafe fn submit_owned(
+        &mut self,
+        target: &Target,
+        op: NonNull<Op>,
+        header_len: usize,
+        access: Access,
+        payload: Payload,
+        mode: Mode,
+    ) -> Result<Sent, Error> {
         let memory = ptr::from_ref(payload.as_slice()).cast_mut();
         // SAFETY: the operation is unused until UCX gets it.
         let ours = unsafe { &mut *op.as_ptr() };
         let data = ours.describe(memory, &access);
         ours.hold = Hold::Payload(access, payload);
         // SAFETY: the payload is held by the operation, and moving it there did not move its bytes.
-        unsafe { self.submit(&target, op, header.len(), data, memory.len(), mode) }
+        unsafe { self.submit(target, op, header_len, data, memory.len(), mode) }
     }
 
     /// Makes a payload readable for the RDMA devices, in the cheapest way that is possible now.
@@ -204,6 +242,23 @@ impl Worker {
             Err(_) => unreachable!("it was just put there"),
             Ok(()) => Ok(()),
         }
+    }
+
+    /// Fetches the payload of a handshake's probe into a buffer of its length. The end is always reported by an event.
+    ///
+    /// # Errors
+    /// As for [`fetch_window`](Self::fetch_window).
+    pub(crate) fn fetch_probe(&mut self, rndv: Rendezvous, mut buf: RecvBuf, token: u64) -> Result<(), Error> {
+        if !rndv.is_of(&self.core().returns) || buf.len() != rndv.len() {
+            return Err(Error::new(ErrorKind::Invalid, "the payload does not belong to this worker and this buffer"));
+        }
+
+        let access = self.access_for_probe(&buf);
+        let memory = ptr::from_mut(buf.as_mut_slice());
+        // SAFETY: both conditions were checked, and moving the buffer does not move its bytes.
+        let started =
+            unsafe { self.start_fetch(rndv, memory, access, |access| Hold::Target(access, buf, None), token) };
+        started.map_err(|(error, _)| error)
     }
 
     /// Fetches an announced payload into a window of its length. The end is always reported by an event.

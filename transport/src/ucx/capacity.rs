@@ -1,12 +1,17 @@
 //! How many UCX workers a process can afford, and whether they get small queues.
 //!
-//! Each worker opens every usable port. Servers must know the number before UCX has started, so the sizes here are estimates.
+//! A worker opens the ports of one path, or every usable port if UCX chooses. Servers must know the number before UCX has started, so
+//! the sizes here are estimates.
 
-use std::path::Path;
+use std::{
+    path::Path,
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
+};
 
+use once_cell::race::OnceBox;
 use rustix::process::{Resource, getrlimit};
 
-use super::{lanes, ports::States, queues::QueueSize};
+use super::{conf, lanes, ports::States, queues::QueueSize};
 use crate::{config::Lanes, memory::locked::Budget};
 
 /// What a worker pins on each port, bytes, with UCX's own queues and with small ones.
@@ -31,6 +36,8 @@ pub(super) struct Capacity {
     memory: u64,
     locked: u64,
     descriptors: u64,
+    /// The user has set the length of the receive queues, and may have kept them long.
+    has_own_queues: bool,
 }
 
 impl Capacity {
@@ -40,6 +47,7 @@ impl Capacity {
             memory: memory_limit(Path::new("/")).unwrap_or(u64::MAX),
             locked: Budget::of_process().map_or(u64::MAX, Budget::limit),
             descriptors: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),
+            has_own_queues: conf::current().keys().any(|name| name.contains("_RX_QUEUE_LEN") || name.contains("_BUFS")),
         }
     }
 
@@ -57,25 +65,75 @@ impl Capacity {
     }
 
     /// Half of the locked memory is left for channels and transfers, and half of the descriptors for connections and files.
-    fn workers(self, ports: u64) -> u64 {
-        let size = match self.queue_size(ports) {
+    /// Each worker has so many `ports`, of those that are `usable`.
+    fn workers(self, usable: u64, ports: u64) -> u64 {
+        let size = match self.queue_size(usable) {
             QueueSize::Usual => USUAL_WORKER,
             QueueSize::Small => SMALL_WORKER,
         };
         let by_memory = self.memory_for_workers() / (ports * size);
         // A worker beyond this limit is refused, so allow for a user who has kept the queues long.
-        let by_locked = self.locked / 2 / (ports * USUAL_WORKER);
+        let by_locked = self.locked / 2 / (ports * if self.has_own_queues { USUAL_WORKER } else { size });
         let by_descriptors = self.descriptors / 2 / (OWN_DESCRIPTORS + ports * PORT_DESCRIPTORS);
 
         by_memory.min(by_locked).min(by_descriptors)
     }
 }
 
-/// How many workers the servers of this process can afford. `None` if it cannot use RDMA.
-pub(crate) fn workers_that_fit() -> Option<usize> {
-    lanes::possible(Lanes::Rdma).ok()?;
-    let ports = expected_ports(Path::new("/"), &std::env::var("UCX_NET_DEVICES").unwrap_or_default())?;
-    usize::try_from(Capacity::of_process().workers(ports)).ok()
+/// How many workers the servers of a process can afford.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct WorkerLimits {
+    /// If each opens every usable port.
+    pub(crate) on_all_ports: usize,
+    /// If each opens those of one path.
+    pub(crate) on_one_path: usize,
+    /// The most ports that the latter may have open together.
+    ports: usize,
+}
+
+/// `None` if this process cannot use RDMA. Otherwise, the limits are computed once.
+pub(crate) fn worker_limits() -> Option<WorkerLimits> {
+    static LIMITS: OnceBox<WorkerLimits> = OnceBox::new();
+
+    let compute = || {
+        lanes::possible(Lanes::Rdma).ok()?;
+        let settings = conf::current();
+        let usable = expected_ports(Path::new("/"), settings.get("UCX_NET_DEVICES").map_or("", String::as_str))?;
+        let width = usable.min(conf::rails(&settings).into());
+
+        let capacity = Capacity::of_process();
+        // Locked memory has an exact budget of its own. The other limits stretch by half, for channels and for paths around a fault.
+        let most = Capacity { locked: u64::MAX, ..capacity }.workers(usable, width);
+        Some(Box::new(WorkerLimits {
+            on_all_ports: capacity.workers(usable, usable) as usize,
+            on_one_path: capacity.workers(usable, width) as usize,
+            ports: (most * width * 3 / 2) as usize,
+        }))
+    };
+    LIMITS.get_or_try_init(|| compute().ok_or(())).ok().copied()
+}
+
+static OPEN_PORTS: AtomicUsize = AtomicUsize::new(0);
+
+/// Counts the chosen ports of a worker for as long as it lives.
+pub(super) struct OpenPorts(usize);
+
+impl OpenPorts {
+    pub(super) fn new(count: usize) -> Self {
+        OPEN_PORTS.fetch_add(count, Relaxed);
+        Self(count)
+    }
+}
+
+impl Drop for OpenPorts {
+    fn drop(&mut self) {
+        OPEN_PORTS.fetch_sub(self.0, Relaxed);
+    }
+}
+
+/// Returns true if a dispatcher that has a worker may start another with so many ports.
+pub(super) fn has_room_for(ports: usize) -> bool {
+    worker_limits().is_none_or(|limits| OPEN_PORTS.load(Relaxed) + ports <= limits.ports)
 }
 
 /// How many ports a worker will have, if any. A server may start before the first of them comes up.
@@ -113,7 +171,8 @@ mod tests {
     use super::{super::hardware::Machine, *};
 
     const GIB: u64 = 1 << 30;
-    const LARGE: Capacity = Capacity { cores: 64, memory: 1000 * GIB, locked: u64::MAX, descriptors: 1 << 20 };
+    const LARGE: Capacity =
+        Capacity { cores: 64, memory: 1000 * GIB, locked: u64::MAX, descriptors: 1 << 20, has_own_queues: false };
 
     #[test]
     fn the_scarcest_resource_limits_the_workers() {
@@ -124,10 +183,12 @@ mod tests {
             (Capacity { memory: GIB, cores: 1, ..LARGE }, 1, (QueueSize::Usual, 3)),
             (Capacity { descriptors: 1024, ..LARGE }, 8, (QueueSize::Usual, 11)),
             (Capacity { locked: 4 * GIB, ..LARGE }, 1, (QueueSize::Usual, 25)),
-            (Capacity { locked: 4 * GIB, ..LARGE }, 2, (QueueSize::Small, 12)),
+            (Capacity { locked: 4 * GIB, ..LARGE }, 2, (QueueSize::Small, 51)),
+            (Capacity { locked: 4 * GIB, has_own_queues: true, ..LARGE }, 2, (QueueSize::Small, 12)),
         ] {
-            assert_eq!((capacity.queue_size(ports), capacity.workers(ports)), expected, "{capacity:?}");
+            assert_eq!((capacity.queue_size(ports), capacity.workers(ports, ports)), expected, "{capacity:?}");
         }
+        assert_eq!(Capacity { memory: 3 * GIB, ..LARGE }.workers(8, 2), 19);
     }
 
     #[test]

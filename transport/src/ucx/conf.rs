@@ -4,10 +4,17 @@
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
+    sync::OnceLock,
 };
 
 /// The name of all these files.
 const FILE: &str = "ucx.conf";
+
+/// Names of UCX's variables, with their values.
+pub(super) type Written = BTreeMap<String, String>;
+
+/// The library that the process has loaded.
+static LIBRARY: OnceLock<(PathBuf, OwnFile)> = OnceLock::new();
 
 /// Where UCX looks for its own file, seen from the folder of its libraries.
 #[derive(Debug, Clone, Copy)]
@@ -38,6 +45,34 @@ pub(super) fn written(library: &Path, own: OwnFile) -> BTreeMap<String, String> 
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.to_string_lossy().into_owned())));
     let lines = texts.flat_map(|text| text.lines().filter_map(setting).collect::<Vec<_>>());
     lines.chain(variables.filter(|(name, _)| name.starts_with("UCX_"))).collect()
+}
+
+/// Notes where the library is, so that [`current`] reads its file too.
+pub(super) fn note_library(path: &Path, own: OwnFile) {
+    LIBRARY.get_or_init(|| (path.to_owned(), own));
+}
+
+/// The settings that are [`written`] for this process, as far as that is known without loading UCX.
+pub(super) fn current() -> Written {
+    match LIBRARY.get() {
+        Some((path, own)) => written(path, *own),
+        None => written(Path::new(""), OwnFile::InEtc),
+    }
+}
+
+/// The value of a setting that all transports over verbs share, such as `GID_INDEX`. The most specific name wins.
+pub(super) fn of_verbs<'a>(settings: &'a Written, name: &str) -> Option<&'a str> {
+    let prefixes = ["RC_MLX5_", "RC_VERBS_", "RC_", "IB_", ""];
+    prefixes.iter().find_map(|prefix| settings.get(&format!("UCX_{prefix}{name}"))).map(String::as_str)
+}
+
+/// Over how many ports UCX may spread the data of a connection.
+pub(super) fn rails(settings: &Written) -> u8 {
+    let number = |kind: &str, default: u8| {
+        let value = ["RAILS", "LANES"].iter().find_map(|word| settings.get(&format!("UCX_MAX_{kind}_{word}")));
+        value.map_or(default, |value| value.parse().unwrap_or(if value == "auto" { default } else { u8::MAX }))
+    };
+    number("RNDV", 2).max(number("EAGER", 1)).max(1)
 }
 
 /// Parses a line. UCX may skip some sections on this machine. They count here, because a needless connection over TCP does

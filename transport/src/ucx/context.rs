@@ -1,9 +1,10 @@
-//! The process-wide state of UCX: a context for each set of transports, and for each set of RDMA ports that has been up.
+//! The process-wide state of UCX: a context for each set of transports and RDMA ports that has been in use.
 
 use std::{
     collections::BTreeSet,
     ffi::{CStr, CString},
-    mem,
+    io, mem,
+    net::Ipv6Addr,
     path::Path,
     ptr,
     time::{Duration, Instant},
@@ -14,12 +15,14 @@ use ucx_sys::{self as sys, Ucx, ucp_context_h};
 use super::{
     capacity::Capacity,
     conf::{self, OwnFile},
+    gids::PortAddress,
     inspect::{self, UcxResource},
     lanes,
     mapping::{Access, Mapper},
     ports::{Fit, Ports, States},
     queues::Queues,
     registry::{Needs, Registry},
+    resolve::Resolver,
     settings::{self, Agreement, Sources, Values},
     status, uncached,
 };
@@ -30,23 +33,80 @@ use crate::{
     memory::locked::Budget,
 };
 
-/// How many contexts a process keeps for one set of transports. Each holds a few descriptors for each of its devices.
+/// How many contexts a process keeps whose ports UCX has chosen, for each set of transports. Each holds a few descriptors for each of its
+/// devices.
 const MAX_CONTEXTS: usize = 16;
+
+/// The same for those whose ports a handshake has chosen. Eight ports have 36 sets of one or two.
+const MAX_CHOSEN_CONTEXTS: usize = 64;
 
 /// How long a failure to make a context is remembered, unless a port changes. UCX logs errors for each attempt.
 const RETRY: Duration = Duration::from_secs(10);
+
+/// What a context may use.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// These transports on all usable ports, among which UCX chooses.
+    Lanes(Lanes),
+    /// RDMA on these ports.
+    Ports(Vec<PortAddress>),
+}
+
+impl From<Lanes> for Scope {
+    fn from(lanes: Lanes) -> Self {
+        Self::Lanes(lanes)
+    }
+}
+
+impl Scope {
+    pub(crate) fn lanes(&self) -> Lanes {
+        match self {
+            Self::Lanes(lanes) => *lanes,
+            Self::Ports(_) => Lanes::Rdma,
+        }
+    }
+
+    /// The ports that a handshake has chosen.
+    pub(crate) fn ports(&self) -> &[PortAddress] {
+        match self {
+            Self::Lanes(_) => &[],
+            Self::Ports(ports) => ports,
+        }
+    }
+
+    /// The settings that confine a context to the chosen ports. UCX must then take every peer as reachable, because it crashes if it
+    /// rejects a path that the peer's UCX has accepted. The handshake has applied the user's restrictions.
+    fn settings(&self, ucx: &Ucx) -> Vec<(&'static str, String)> {
+        let Self::Ports(ports) = self else { return Vec::new() };
+        let names: Vec<_> = ports.iter().map(|port| port.name.as_str()).collect();
+
+        let mut settings = vec![("NET_DEVICES", names.join(",")), ("IB_ROCE_LOCAL_SUBNET", "n".into())];
+        if ucx.at_least(1, 19) {
+            settings.push(("IB_ROCE_REACHABILITY_MODE", "all".into()));
+        }
+        settings
+    }
+
+    /// Fails if one of the chosen ports is not among those that UCX has `found`.
+    fn check(&self, found: impl Fn(&str) -> bool) -> Result<(), FallbackReason> {
+        let Some(PortAddress { name, .. }) = self.ports().iter().find(|port| !found(&port.name)) else { return Ok(()) };
+        Err(FallbackReason::Failed(format!("ucx cannot use the port {name}: see ucrpc doctor").into()))
+    }
+}
 
 /// UCX's state for one set of transports and RDMA ports. Once it has been handed out, it is never destroyed.
 pub(crate) struct Context {
     pub(super) ucx: &'static Ucx,
     pub(super) handle: ucp_context_h,
-    pub(super) lanes: Lanes,
+    pub(crate) scope: Scope,
     pub(super) resources: Vec<UcxResource>,
     /// An error if the settings could harm a peer whose own settings are unknown.
     pub(super) for_strangers: Result<(), Error>,
     agreement: Agreement,
     handles: Handles,
     ports: Ports,
+    /// One for each port of the scope.
+    resolvers: Vec<Resolver>,
 }
 
 /// Which memory handles a context gives to UCX.
@@ -83,30 +143,43 @@ struct Made {
 
 static MADE: [Mutex<Made>; 2] = [const { Mutex::new(Made { contexts: Vec::new(), last: None }) }; 2];
 
-/// A failure to make a context, with its time and the states that the ports had.
-type Failure = (FallbackReason, Instant, States);
+/// A recent failure to make a context.
+struct Failure {
+    scope: Scope,
+    reason: FallbackReason,
+    at: Instant,
+    states: States,
+}
 
-/// The last failure for each set of transports. The lock is held while a context is made, which can take seconds.
-static MAKING: Mutex<[Option<Failure>; 2]> = Mutex::new([None, None]);
+/// The lock is held while a context is made, which can take seconds.
+static MAKING: Mutex<Vec<Failure>> = Mutex::new(Vec::new());
 
 impl Context {
-    /// The context for `lanes` that suits the ports which are up. Makes it if necessary, and so may block for seconds.
+    /// The context for `scope` that suits the ports which are up. Makes it if necessary, and so may block for seconds.
     ///
     /// # Errors
     /// Why UCX is not available at the moment.
-    pub(crate) fn get(lanes: Lanes) -> Result<&'static Self, FallbackReason> {
+    pub(crate) fn get(scope: impl Into<Scope>) -> Result<&'static Self, FallbackReason> {
+        let scope = scope.into();
+        let made = &MADE[scope.lanes() as usize];
         let mut failures = MAKING.lock();
-        let (states, now, failure) = (States::read(Path::new("/")), Instant::now(), &mut failures[lanes as usize]);
-        let known = MADE[lanes as usize].lock().contexts.clone();
-        let with = |fit| known.iter().copied().rfind(|context| context.ports.judge(&states, now) == fit);
-        let found = match (with(Fit::Complete), &*failure) {
+        let states = States::read(Path::new("/"));
+        let now = Instant::now();
+        failures.retain(|failure| failure.states == states && now < failure.at + RETRY);
+
+        let known = made.lock().contexts.clone();
+        let with = |fit| known.iter().copied().rfind(|old| old.scope == scope && old.ports.judge(&states, now) == fit);
+        let found = match (with(Fit::Complete), failures.iter().find(|failure| failure.scope == scope)) {
             (Some(context), _) => Ok(context),
-            (None, Some((reason, at, then))) if *then == states && now < *at + RETRY => Err(reason.clone()),
-            (None, _) => Self::add(lanes, &states, &known)
-                .inspect_err(|reason| *failure = Some((reason.clone(), Instant::now(), states.clone()))),
+            (None, Some(failure)) => Err(failure.reason.clone()),
+            (None, None) => Self::add(&scope, &states, &known).inspect_err(|reason| {
+                let at = Instant::now();
+                failures.push(Failure { scope: scope.clone(), reason: reason.clone(), at, states: states.clone() });
+            }),
         };
+
         let found = found.or_else(|reason| with(Fit::Partial).ok_or(reason));
-        MADE[lanes as usize].lock().last = Some(found.clone());
+        made.lock().last = Some(found.clone());
         found
     }
 
@@ -116,30 +189,38 @@ impl Context {
     }
 
     /// Makes a context, and keeps it unless one of those that are `known` has the same devices.
-    fn add(lanes: Lanes, states: &States, known: &[&'static Self]) -> Result<&'static Self, FallbackReason> {
-        let (context, unused) = Self::make(lanes, states)?;
-        let is_same =
-            |old: &&&Self| old.resources == context.resources && old.ports.judge(states, Instant::now()) != Fit::Broken;
+    fn add(scope: &Scope, states: &States, known: &[&'static Self]) -> Result<&'static Self, FallbackReason> {
+        let (context, unused) = Self::make(scope, states)?;
+        let is_same = |old: &&&Self| {
+            old.scope == *scope
+                && old.resources == context.resources
+                && old.ports.judge(states, Instant::now()) != Fit::Broken
+        };
         if let Some(old) = known.iter().find(is_same) {
             old.ports.confirm(states);
             return Ok(old);
         }
-        if known.len() >= MAX_CONTEXTS {
-            let text = format!("this process has seen {MAX_CONTEXTS} different sets of rdma ports: restart it");
+
+        let takes_all = scope.ports().is_empty();
+        let max = if takes_all { MAX_CONTEXTS } else { MAX_CHOSEN_CONTEXTS };
+        if known.iter().filter(|old| old.scope.ports().is_empty() == takes_all).count() >= max {
+            let text = format!("this process has seen {max} different sets of rdma ports: restart it");
             return Err(FallbackReason::Failed(text.into()));
         }
         mem::forget(unused);
         let context = Box::leak(Box::new(context));
-        MADE[lanes as usize].lock().contexts.push(context);
+        MADE[scope.lanes() as usize].lock().contexts.push(context);
         Ok(context)
     }
 
-    fn make(lanes: Lanes, states: &States) -> Result<(Self, Unused), FallbackReason> {
+    fn make(scope: &Scope, states: &States) -> Result<(Self, Unused), FallbackReason> {
         let root = Path::new("/");
+        let lanes = scope.lanes();
         // Decide this before loading the library, which logs an error if there is no device.
         lanes::possible(lanes)?;
         let ucx = sys::load_for_own_contexts().map_err(lanes::not_loaded)?;
-        let chosen = conf::written(ucx.path(), if ucx.at_least(1, 17) { OwnFile::InEtcUcx } else { OwnFile::InEtc });
+        conf::note_library(ucx.path(), if ucx.at_least(1, 17) { OwnFile::InEtcUcx } else { OwnFile::InEtc });
+        let chosen = conf::current();
         let choice = |name| chosen.get(name).map_or("", String::as_str);
         let tls = (lanes == Lanes::Rdma).then(|| lanes::rdma_only(root, Some(choice("UCX_TLS")))).transpose()?;
         let allowed = tls.as_deref().unwrap_or(choice("UCX_TLS"));
@@ -148,6 +229,7 @@ impl Context {
         if let (Lanes::Rdma, Err(down @ FallbackReason::Unreachable(_))) = (lanes, &usable) {
             return Err(down.clone());
         }
+        scope.check(|port| usable.as_ref().is_ok_and(|usable| usable.contains(&port)))?;
         let usable = lanes::allows_rdma(allowed).then_some(usable);
         let port_count = usable.as_ref().and_then(|ports| ports.as_ref().ok()).map(|ports| ports.len() as u64);
         if let Some(text) = port_count.and_then(|_| Budget::of_process()?.refusal()) {
@@ -160,14 +242,18 @@ impl Context {
         // The unified mode only shortens worker addresses, by leaving out the lengths with which we check them.
         let changes = changes.chain([("UNIFIED_MODE", "n")]).chain(tls.as_deref().map(|tls| ("TLS", tls)));
         let changes = changes.chain(uncached::settings(root, ucx.version()));
+        let of_scope = scope.settings(ucx);
+        let changes = changes.chain(of_scope.iter().map(|(name, value)| (*name, value.as_str())));
         let (unused, of_ucp) =
-            init(ucx, changes.chain(queues.ours())).map_err(|error| not_started(ucx, lanes, usable, &error))?;
+            init(ucx, changes.chain(queues.ours())).map_err(|error| not_started(ucx, scope, usable, &error))?;
         let handle = unused.handle;
         let resources = inspect::resources_of(ucx, handle);
         if let (Lanes::Rdma, Some(other)) = (lanes, resources.iter().find(|r| !lanes::is_rdma(&r.transport))) {
             // Peers could then reach more than the RDMA device.
             return Err(no_library(format!("ucx uses {other} although it was told to use rdma only")));
         }
+        scope.check(|port| resources.iter().any(|resource| resource.device == port))?;
+
         // If UCX does not print the settings of its transports, the written ones must do.
         let mut used = Some(all_settings(ucx, c"UCX_")).filter(|all| !all.is_empty()).unwrap_or_else(|| chosen.clone());
         settings::modify(&mut used, &defaults);
@@ -175,8 +261,17 @@ impl Context {
         let (agreement, for_strangers) =
             (agreement(ucx, lanes, &used, defaults), settings::check_for_strangers(&used, &chosen));
         let handles = Handles::new(ucx, handle, needs(root, &resources, &queues)).map_err(no_library)?;
-        let ports = Ports::new(root, states, resources.iter().map(|resource| resource.device.clone()));
-        Ok((Self { ucx, handle, lanes, resources, for_strangers, agreement, handles, ports }, unused))
+
+        let devices = resources.iter().map(|resource| resource.device.clone());
+        let ports = Ports::new(root, states, &chosen, devices, scope.ports().is_empty());
+        let resolvers = scope.ports().iter().cloned().map(Resolver::new).collect();
+        let scope = scope.clone();
+        Ok((Self { ucx, handle, scope, resources, for_strangers, agreement, handles, ports, resolvers }, unused))
+    }
+
+    /// Has the kernel resolve the peer of each chosen port. This may block for a second.
+    pub(crate) fn resolve(&self, peers: &[Ipv6Addr]) -> io::Result<()> {
+        self.resolvers.iter().zip(peers).try_for_each(|(resolver, peer)| resolver.resolve(*peer))
     }
 
     /// Registers memory with the context's RDMA devices. `None` if it has none.
@@ -244,17 +339,18 @@ impl Drop for Unused {
 /// Why UCX has made no context. `usable` has the RDMA ports, or why there is none, unless `UCX_TLS` excludes RDMA.
 fn not_started(
     ucx: &Ucx,
-    lanes: Lanes,
+    scope: &Scope,
     usable: Option<Result<Vec<&str>, FallbackReason>>,
     error: &Error,
 ) -> FallbackReason {
-    let lacks_rdma = lanes == Lanes::Rdma && error.ucx_status() == Some(sys::ucs_status_t::UCS_ERR_NO_DEVICE.0);
+    let lacks_rdma = scope.lanes() == Lanes::Rdma && error.ucx_status() == Some(sys::ucs_status_t::UCS_ERR_NO_DEVICE.0);
     match usable {
         Some(Err(down @ FallbackReason::Unreachable(_))) => down,
         Some(Err(reason)) if lacks_rdma => reason,
         Some(Ok(ports)) if lacks_rdma => {
             let text = if ucx.build_info().plugins.iter().any(|name| name == "ib") {
-                format!("ucx has no rdma transport for {}: see ucrpc doctor", ports[0])
+                let port = scope.ports().first().map_or(ports[0], |port| &port.name);
+                format!("ucx has no rdma transport for {port}: see ucrpc doctor")
             } else {
                 format!("{} has no module for verbs: install a ucx with rdma support", ucx.path().display())
             };
@@ -298,7 +394,7 @@ fn init<'a>(ucx: &'static Ucx, changes: impl Iterator<Item = (&'a str, &'a str)>
         // SAFETY: the configuration was read above; both texts end with zero and are copied.
         let status = unsafe { ucx.ucp_config_modify(config, c_name.as_ptr(), c_value.as_ptr()) };
         // A build of UCX without verbs may not know their settings, and does not need them.
-        if name != "TLS" && !uncached::REQUIRED.contains(&name) {
+        if !["TLS", "NET_DEVICES"].contains(&name) && !uncached::REQUIRED.contains(&name) {
             continue;
         }
         if let Err(error) = status::check(ucx, &format!("setting UCX_{name}={value}"), status) {

@@ -43,6 +43,11 @@ impl Machine {
         self.write(&format!("sys/class/infiniband/{device}/ports/1/state"), state);
     }
 
+    pub(super) fn set_gid(&self, device: &str, index: u8, gid: &str, kind: &str) {
+        self.write(&format!("sys/class/infiniband/{device}/ports/1/gids/{index}"), gid);
+        self.write(&format!("sys/class/infiniband/{device}/ports/1/gid_attrs/types/{index}"), kind);
+    }
+
     pub(super) fn root(&self) -> &Path {
         self.0.path()
     }

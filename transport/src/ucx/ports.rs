@@ -12,10 +12,14 @@ use std::{
 
 use rustix::fs::{Access, access};
 
+use super::{
+    conf::Written,
+    gids::{self, PortAddress},
+};
 use crate::{error::FallbackReason, lock::Mutex};
 
 /// How long an answer stays valid. The kernel may have to ask the device, which takes some of them a millisecond.
-const FRESH: Duration = Duration::from_millis(100);
+pub(super) const FRESH: Duration = Duration::from_millis(100);
 
 /// Whether this process can use an RDMA port. If several things are wrong, it is the first of them.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -105,14 +109,14 @@ impl States {
     /// The [permitted](Self::permitted) ports that are up.
     ///
     /// # Errors
-    /// Why there is none. If all are down, channels recognise the beginning of the text, and try again regularly.
+    /// Why there is none.
     pub(super) fn usable(&self, root: &Path, devices: &str) -> Result<Vec<&str>, FallbackReason> {
         let mut ports = self.permitted(root, devices)?;
         let first = ports[0];
 
         ports.retain(|port| self.is_up(port));
         if ports.is_empty() {
-            return Err(FallbackReason::Unreachable(format!("the rdma port {first} is {}", self.0[first]).into()));
+            return Err(FallbackReason::port_down(first, &self.0[first]));
         }
         Ok(ports)
     }
@@ -151,7 +155,7 @@ pub(crate) enum Fit {
     Complete,
     /// Its ports are up, and another one has come up since it was made.
     Partial,
-    /// One of its ports is down or has been removed. It must get no new connections.
+    /// One of its ports is down, has been removed, or has another address or MTU. It must get no new connections.
     Broken,
 }
 
@@ -160,6 +164,10 @@ pub(crate) enum Fit {
 pub(super) struct Ports {
     root: PathBuf,
     used: BTreeSet<String>,
+    /// Files that describe these ports, with the values that they had at the start. UCX aborts if it sends from a GID that has moved.
+    identity: Vec<(PathBuf, String)>,
+    /// True if UCX has chosen the ports, and might also take others.
+    takes_all: bool,
     seen: Mutex<Seen>,
 }
 
@@ -174,9 +182,19 @@ struct Seen {
 
 impl Ports {
     /// Selects the RDMA ports from `devices`, which UCX has chosen when the ports had these `states`.
-    pub(super) fn new(root: &Path, states: &States, devices: impl Iterator<Item = String>) -> Self {
-        let used = devices.filter(|device| states.0.contains_key(device)).collect();
-        let ports = Self { root: root.to_owned(), used, seen: Mutex::default() };
+    pub(super) fn new(
+        root: &Path,
+        states: &States,
+        settings: &Written,
+        devices: impl Iterator<Item = String>,
+        takes_all: bool,
+    ) -> Self {
+        let used: BTreeSet<_> = devices.filter(|device| states.0.contains_key(device)).collect();
+        let addresses = used.iter().filter_map(|port| PortAddress::read(root, port, settings));
+        let files = addresses.flat_map(|address| address.files(root));
+        let identity = files.filter_map(|file| gids::line(&file).map(|value| (file, value))).collect();
+
+        let ports = Self { root: root.to_owned(), used, identity, takes_all, seen: Mutex::default() };
         ports.confirm(states);
         ports
     }
@@ -203,9 +221,11 @@ impl Ports {
             !states.0.contains_key(port) && !self.root.join("sys/class/infiniband").join(device_of(port)).exists()
         };
         seen.is_removed |= self.used.iter().any(is_removed);
-        let fit = if seen.is_removed || !self.used.iter().all(|port| states.is_up(port)) {
+        let has_changed = self.identity.iter().any(|(file, old)| gids::line(file).is_some_and(|new| new != *old));
+
+        let fit = if seen.is_removed || has_changed || !self.used.iter().all(|port| states.is_up(port)) {
             Fit::Broken
-        } else if states.up().all(|port| self.used.contains(port) || seen.unwanted.contains(port)) {
+        } else if !self.takes_all || states.up().all(|port| self.used.contains(port) || seen.unwanted.contains(port)) {
             Fit::Complete
         } else {
             Fit::Partial
@@ -223,7 +243,8 @@ mod tests {
     const ACTIVE: &str = "4: ACTIVE";
 
     fn ports(machine: &Machine, devices: &[&str]) -> Ports {
-        Ports::new(machine.root(), &States::read(machine.root()), devices.iter().map(|&device| device.to_owned()))
+        let devices = devices.iter().map(|&device| device.to_owned());
+        Ports::new(machine.root(), &States::read(machine.root()), &Written::new(), devices, true)
     }
 
     #[test]
@@ -258,6 +279,25 @@ mod tests {
         assert_eq!([ACTIVE, DOWN, ACTIVE].map(after), [Fit::Complete, Fit::Complete, Fit::Partial]);
         one.confirm(&States::read(machine.root()));
         assert_eq!(after(ACTIVE), Fit::Complete);
+    }
+
+    #[test]
+    fn a_context_is_broken_while_its_own_gid_or_mtu_differs() {
+        let machine = Machine::mlx5(1);
+        machine.set_gid("mlx5_0", 1, "::ffff:10.0.0.7", "RoCE v2");
+        machine.write("sys/class/infiniband/mlx5_0/ports/1/gid_attrs/ndevs/1", "eth2");
+        machine.write("sys/class/net/eth2/mtu", "9000");
+        let one = ports(&machine, &["mlx5_0:1"]);
+
+        for (file, value, expected) in [
+            ("infiniband/mlx5_0/ports/1/gids/2", "::ffff:10.0.0.8", Fit::Complete),
+            ("net/eth2/mtu", "1500", Fit::Broken),
+            ("net/eth2/mtu", "9000", Fit::Complete),
+            ("infiniband/mlx5_0/ports/1/gids/1", "::", Fit::Broken),
+        ] {
+            machine.write(&format!("sys/class/{file}"), value);
+            assert_eq!(one.judge(&States::read(machine.root()), Instant::now()), expected, "{file}");
+        }
     }
 
     #[test]

@@ -148,6 +148,18 @@ impl Registry {
         Some(Access::Single(self.map(bytes.into(), Use::Application)?).into())
     }
 
+    /// Registers the buffer of a handshake's probe for one operation. Its whole region would take a share of the budget that a process
+    /// with small calls never needs. The counters are about the application's transfers, and leave it out.
+    pub(super) fn for_probe(&'static self, bytes: &[u8]) -> Access {
+        let map = || if self.is_paused() { None } else { self.map_uncounted(bytes.into(), Use::Application) };
+
+        // A page of the system may be larger than one of the pool, and have other buffers too.
+        let before = bytes.as_ptr().addr() % rustix::param::page_size();
+        let pages = ptr::slice_from_raw_parts_mut(bytes.as_ptr().wrapping_sub(before).cast_mut(), before + bytes.len());
+        let mapping = NonNull::new(pages).and_then(|pages| fork::register_inheritable(pages, map));
+        mapping.map_or_else(|| self.mapper.copying(), Access::Single)
+    }
+
     /// Takes a registered buffer to copy `len` bytes through, if there is one.
     fn staged(&'static self, pool: &Pool, len: usize) -> Option<Route> {
         let buf = pool.get_for_staging(len)?;
@@ -161,6 +173,15 @@ impl Registry {
     }
 
     fn map(&'static self, memory: NonNull<[u8]>, purpose: Use) -> Option<Mapping> {
+        let mapping = self.map_uncounted(memory, purpose)?;
+
+        let counters = memory::counters();
+        let counter = if purpose == Use::Region { &counters.registrations } else { &counters.single_registrations };
+        counter.add_shared(1);
+        Some(mapping)
+    }
+
+    fn map_uncounted(&'static self, memory: NonNull<[u8]>, purpose: Use) -> Option<Mapping> {
         let page = rustix::param::page_size();
         let pinned = (memory.addr().get() % page + memory.len()).next_multiple_of(page) as u64;
         let charge = match self.budget {
@@ -168,19 +189,14 @@ impl Registry {
             None => None,
         };
 
-        let mapping = match self.mapper.map(memory, charge) {
-            Ok(mapping) => mapping,
+        match self.mapper.map(memory, charge) {
+            Ok(mapping) => Some(mapping),
             Err(error) => {
                 log!(warn, %error, bytes = memory.len(), "memory is copied, because an rdma device has refused it: see ulimit -l");
                 *self.refused.lock() = Some(Instant::now());
-                return None;
+                None
             }
-        };
-
-        let counters = memory::counters();
-        let counter = if purpose == Use::Region { &counters.registrations } else { &counters.single_registrations };
-        counter.add_shared(1);
-        Some(mapping)
+        }
     }
 }
 

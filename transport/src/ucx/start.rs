@@ -7,8 +7,12 @@ use std::{
     time::Duration,
 };
 
-use super::{context::Context, worker::Worker};
-use crate::{config::Lanes, error::FallbackReason};
+use super::{
+    capacity,
+    context::{Context, Scope},
+    worker::Worker,
+};
+use crate::error::FallbackReason;
 
 /// A worker that nobody has used yet.
 struct Fresh(Worker);
@@ -23,17 +27,24 @@ pub(crate) struct Start(Receiver<Result<Fresh, FallbackReason>>);
 impl Start {
     /// Begins to make a worker for the ports that are up, and calls `done` when there is a result. It fails if that
     /// worker would be in the context `instead_of`. The thread inherits the caller's processors, and so allocates memory near them.
+    /// `is_additional` says that the dispatcher has a worker for other chosen ports.
     ///
     /// # Errors
     /// The system has refused the thread.
     pub(crate) fn begin(
-        lanes: Lanes,
+        scope: Scope,
+        is_additional: bool,
         instead_of: Option<&'static Context>,
         done: impl FnOnce() + Send + 'static,
     ) -> Result<Self, FallbackReason> {
         let (tell, result) = mpsc::channel();
         let make = move || {
-            let context = Context::get(lanes)?;
+            if is_additional && !capacity::has_room_for(scope.ports().len()) {
+                return Err(failed(
+                    "the process cannot afford another ucx worker: raise its limit on memory, or ulimit -n",
+                ));
+            }
+            let context = Context::get(scope)?;
             if instead_of.is_some_and(|old| std::ptr::eq(old, context)) {
                 return Err(failed("the rdma ports have changed while ucx started"));
             }

@@ -21,6 +21,7 @@ use super::{
     MAX_AM_HEADER,
     address::Checker,
     callback,
+    capacity::OpenPorts,
     cm::Listeners,
     context::Context,
     endpoint::Table,
@@ -121,6 +122,7 @@ pub(super) struct Core {
     pub(super) closing: Cell<usize>,
     /// The worker's locked memory. A parked worker never returns it.
     _locked: Option<Charge>,
+    _ports: OpenPorts,
 }
 
 impl Core {
@@ -186,6 +188,7 @@ impl Worker {
             dropped: Cell::new(0),
             closing: Cell::new(0),
             _locked: locked,
+            _ports: OpenPorts::new(context.scope.ports().len()),
         });
         let core = NonNull::from(Box::leak(core));
         // From here on, dropping the worker cleans up.
@@ -204,7 +207,7 @@ impl Worker {
         worker.event_fd = worker.query_event_fd()?;
         worker.address = worker.query_address()?;
         worker.max_header = worker.query_max_header()?.min(MAX_AM_HEADER);
-        worker.checker = Checker::new(&worker.address, context.lanes);
+        worker.checker = Checker::new(&worker.address, context.scope.lanes());
         Ok(worker)
     }
 

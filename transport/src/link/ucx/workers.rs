@@ -7,8 +7,8 @@
 //! end. A worker is also retired when operations of closed endpoints do not end, because only destroying the worker
 //! frees their memory.
 //!
-//! A worker whose RDMA ports are no longer those that are up is retired as well. If it still has connections when the ports
-//! change back, it is recalled, so a port that goes up and down costs a dispatcher two workers.
+//! A worker is on **standby** if a new connection has needed other RDMA ports, or if its own have changed. It is recalled when a connection
+//! needs those ports and they are up, so a port that goes up and down costs a dispatcher two workers.
 
 use std::{
     collections::BTreeSet,
@@ -19,7 +19,7 @@ use bytes::Bytes;
 use slab::Slab;
 
 use crate::{
-    Error, ErrorKind,
+    Error, ErrorKind, RecvBuf,
     config::Lanes,
     event::{
         poller::{Key, Poller},
@@ -31,7 +31,8 @@ use crate::{
     },
     outcome::Completion,
     plan::FetchReply,
-    ucx::{self, Doubt, EndpointId, Fit, Verdict, WorkerId},
+    proto::rails::probe::Probe,
+    ucx::{self, Doubt, EndpointId, Fit, Scope, Verdict, WorkerId},
 };
 
 /// How long operations of closed endpoints may take before their worker is retired. They end within microseconds, or
@@ -53,6 +54,12 @@ const GIVE_UP: Duration = Duration::from_secs(20);
 /// How long clients wait at most for the answer to their hellos while it is unclear whether the receive queue is
 /// blocked.
 const UNCLEAR: Duration = Duration::from_millis(250);
+
+/// How long a sound worker on standby is kept although it has no connection. Short connections may alternate between paths.
+const LINGER: Duration = Duration::from_secs(10);
+
+/// The tokens of fetches for probes begin here, far above those of other operations.
+const FIRST_PROBE: u64 = 1 << 30;
 
 /// A UCX operation that has not completed.
 pub(crate) enum UcxOp {
@@ -112,8 +119,8 @@ pub(crate) enum Broken {
 enum State {
     /// It gets the new connections.
     Active,
-    /// The RDMA ports have changed. It becomes active for these transports again if they change back.
-    Standby(Lanes),
+    /// It becomes active again if a new connection needs its RDMA ports, and they are up.
+    Standby { kept_until: Instant },
     /// It only serves the connections that it has.
     Draining(ReceiveQueue),
     /// Its connections were ended, because too many workers are retired.
@@ -132,6 +139,8 @@ pub(crate) struct ManagedWorker {
     pub(crate) worker: ucx::Worker,
     pub(crate) pairing: Pairing,
     pub(crate) ops: Slab<UcxOp>,
+    /// The probes whose payloads are being fetched. Their connections have no link yet.
+    probes: Slab<Probe>,
     /// The connections and tokens of those that are awaited, so that the end of a connection visits only its own.
     awaited: BTreeSet<(Key, u64)>,
     /// Whether peers may reach the worker over shared memory.
@@ -163,6 +172,7 @@ impl ManagedWorker {
             worker,
             pairing: Pairing::default(),
             ops: Slab::new(),
+            probes: Slab::new(),
             awaited: BTreeSet::new(),
             has_memory: context.has_memory(),
             has_sockets: context.has_sockets(),
@@ -181,7 +191,7 @@ impl ManagedWorker {
 
     fn receive_queue(&self) -> ReceiveQueue {
         match self.state {
-            State::Active | State::Standby(_) => ReceiveQueue::Working,
+            State::Active | State::Standby { .. } => ReceiveQueue::Working,
             State::Draining(queue) | State::Evicted(queue) => queue,
         }
     }
@@ -191,8 +201,25 @@ impl ManagedWorker {
         self.state = State::Evicted(self.receive_queue());
     }
 
+    /// Such a worker may be sound, and carry most of the dispatcher's calls.
+    pub(crate) fn is_on_standby(&self) -> bool {
+        matches!(self.state, State::Standby { .. })
+    }
+
     pub(crate) fn is_evicted(&self) -> bool {
         matches!(self.state, State::Evicted(_))
+    }
+
+    /// Fetches the payload of a probe. An event tells the end.
+    pub(crate) fn fetch_probe(&mut self, probe: Probe, rndv: ucx::Rendezvous, buf: RecvBuf) -> Result<(), Error> {
+        self.worker.fetch_probe(rndv, buf, FIRST_PROBE + self.probes.vacant_key() as u64)?;
+        self.probes.insert(probe);
+        Ok(())
+    }
+
+    /// Takes the probe whose fetch had this token.
+    pub(crate) fn take_probe(&mut self, token: u64) -> Option<Probe> {
+        self.probes.try_remove(token.checked_sub(FIRST_PROBE)? as usize)
     }
 
     /// Keeps an operation that the application may wait for, and returns its token.
@@ -310,7 +337,8 @@ impl ManagedWorker {
 
     /// Whether nothing uses the worker any more.
     pub(crate) fn is_over(&mut self, now: Instant) -> bool {
-        self.worker.is_unused() || self.is_stuck(now)
+        let is_kept = matches!(self.state, State::Standby { kept_until } if now < kept_until);
+        (self.worker.is_unused() && !is_kept) || self.is_stuck(now)
     }
 
     /// Destroys the worker. Returns `false` if the application still holds memory that belongs to it.
@@ -444,21 +472,33 @@ impl Io {
         }
     }
 
-    /// Retires the worker for new connections, if there is one, because the RDMA ports have changed.
+    /// Puts the worker for new connections on standby, if there is one.
     pub(crate) fn set_aside(&mut self, lanes: Lanes) {
-        if self.retire(lanes, State::Standby(lanes)).is_some() {
-            log!(
-                info,
-                dispatcher = self.shared.id,
-                "the rdma ports have changed: new connections use another ucx worker"
-            );
+        let Some(engine) = self.workers[lanes as usize].engine() else { return };
+        let is_sound = engine.worker.context().fit(self.now) == Fit::Complete;
+        self.retire(lanes, State::Standby { kept_until: if is_sound { self.now + LINGER } else { self.now } });
+    }
+
+    /// Lets the RDMA workers without connections end soon, because a worker for `wanted` may need their memory.
+    pub(crate) fn release_idle_workers(&mut self, wanted: &Scope) {
+        let active = self.workers[Lanes::Rdma as usize].engine().filter(|_| wanted.lanes() == Lanes::Rdma);
+        if active.is_some_and(|engine| engine.worker.only_closes() && engine.worker.context().scope != *wanted) {
+            self.set_aside(Lanes::Rdma);
+        }
+
+        for engine in &mut self.retired {
+            if let State::Standby { kept_until } = &mut engine.state {
+                *kept_until = self.now;
+            }
         }
     }
 
-    /// Gives new connections to a worker that was set aside and suits the ports again. Returns `false` if there is none.
-    pub(crate) fn recall(&mut self, lanes: Lanes) -> bool {
+    /// Gives new connections to a worker on standby that has this scope and suits the ports. Returns `false` if there is none.
+    pub(crate) fn recall(&mut self, scope: &Scope) -> bool {
+        let lanes = scope.lanes();
         let suits = |engine: &ManagedWorker| {
-            engine.state == State::Standby(lanes)
+            engine.is_on_standby()
+                && engine.worker.context().scope == *scope
                 && engine.doubt.is_none()
                 && engine.worker.context().fit(self.now) == Fit::Complete
         };
@@ -481,7 +521,9 @@ impl Io {
             return None;
         }
         let WorkerSlot::Ready(mut engine) = std::mem::replace(slot, WorkerSlot::Unused) else { return None };
-        engine.pairing.close_spares(&mut engine.worker);
+        if !matches!(state, State::Standby { .. }) {
+            engine.pairing.close_spares(&mut engine.worker);
+        }
         engine.state = state;
         let id = engine.worker.id();
         self.retired.push(engine);

@@ -1,6 +1,8 @@
 //! Answers a client's hello.
 
-use super::{Invited, Negotiation, Next, Stage};
+use std::sync::Arc;
+
+use super::{Agreed, Invited, Negotiation, Next, Stage, chooses_rails};
 use crate::{
     Error, FallbackReason, Result,
     open::{setup::Cx, terms::Terms},
@@ -8,6 +10,7 @@ use crate::{
         hello::{ClientHello, Message, Reject, Want},
         negotiate::{self, Answer, Local, Policy, RejectCode},
     },
+    shared::dispatcher,
 };
 
 impl Negotiation {
@@ -39,8 +42,32 @@ impl Negotiation {
                 self.accept_tcp(cx, &local, terms, None)
             }
             Answer::AcceptTcp(reason) => self.accept_tcp(cx, &local, terms, reason),
-            Answer::Challenge(lanes, trust) => self.challenge(hello, bytes, lanes, &trust),
+            Answer::Challenge(lanes, trust) => {
+                let on_one_path = chooses_rails(local.supported_features & hello.supported_features, lanes);
+                let Some(place) = self.place_with_worker(cx, on_one_path) else {
+                    return self.challenge(local, hello, bytes, lanes, &trust);
+                };
+                self.socket.inbox = [bytes, &self.socket.inbox].concat()[..].into();
+                Ok(Next::Stream(Agreed { elsewhere: Some(place), ..Agreed::default() }))
+            }
         }
+    }
+
+    /// Another dispatcher for a client that will use UCX, if a listener that adds dispatchers cannot afford a worker on this one. The
+    /// first ones have the workers. A client that has declined an invitation stays, because the next dispatcher would invite it again.
+    fn place_with_worker(&self, cx: &Cx<'_>, on_one_path: bool) -> Option<Arc<dispatcher::Shared>> {
+        let (_, listener) = cx.core.accepted.as_ref()?;
+        if listener.more_places.get().is_none() || cx.setup.fallback.is_some() {
+            return None;
+        }
+
+        let limits = crate::ucx::worker_limits()?;
+        let workers = if on_one_path { limits.on_one_path } else { limits.on_all_ports };
+        let (with, without) = listener.places().split_at_checked(workers.max(1))?;
+        if without.iter().all(|place| place.id != cx.io.shared.id) {
+            return None;
+        }
+        with.iter().min_by_key(|place| place.staying.get()).cloned()
     }
 
     pub(super) fn reject(&mut self, code: RejectCode, text: String) -> Result<Next> {

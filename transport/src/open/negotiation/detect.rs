@@ -49,7 +49,7 @@ impl Negotiation {
         let is_marked = self.socket.inbox.starts_with(MARK) && self.session().is_none();
         if let Some(to) = is_marked.then(|| side_place(cx.core)).flatten() {
             self.socket.inbox.advance(MARK.len());
-            return Ok(Some(Next::Stream(Agreed { side: Some(to), ..Agreed::default() })));
+            return Ok(Some(Next::Stream(Agreed { elsewhere: Some(to), ..Agreed::default() })));
         }
         // On the way to shared memory, `check_proven` decides.
         let is_bare = self.socket.stream.tls().is_none() && !self.shares_memory(cx);

@@ -1,8 +1,8 @@
 //! Turns a finished negotiation into a link, or gives its socket to the application or to another dispatcher.
 
-use super::{Agreed, Negotiation, Proving};
+use super::{Agreed, Negotiation};
 use crate::{
-    Address,
+    Address, FallbackReason,
     link::{
         Link,
         tcp::{TcpLink, answers::Answers},
@@ -12,6 +12,7 @@ use crate::{
         opened::{self, NO_PEER, RawSocket, Step},
         setup::Cx,
         socket::Socket,
+        terms::Terms,
     },
     proto::negotiate,
     shared::{
@@ -19,6 +20,7 @@ use crate::{
         send::Numbering,
     },
     tcp::{Mode, ReadLimits, Reader},
+    ucx::EndpointId,
 };
 
 impl Negotiation {
@@ -26,9 +28,9 @@ impl Negotiation {
         let core = &*cx.core;
         let info = self.stream_info(cx, &agreed);
         let gives_socket = self.gives_socket(cx);
-        let Agreed { framer, terms, side, .. } = agreed;
+        let Agreed { framer, terms, elsewhere, .. } = agreed;
         let Socket { stream, source, inbox, eof, peer_closed, .. } = self.socket;
-        let elsewhere = side.or_else(|| core.elsewhere(framer.as_deref()));
+        let elsewhere = elsewhere.or_else(|| core.elsewhere(framer.as_deref()));
         if gives_socket || elsewhere.is_some() {
             return Step::Raw(Box::new(RawSocket { stream, source, ahead: inbox.freeze(), info, elsewhere }));
         }
@@ -67,6 +69,7 @@ impl Negotiation {
                 _ => Transport::Unix,
             },
             faster_possible: self.faster_possible || reason.as_ref().is_some_and(negotiate::may_pass),
+            rdma_failure: self.rdma_failure.or_else(|| reason.as_ref().and_then(FallbackReason::rdma_failure)),
             fallback_reason: reason,
             peer,
             process: PeerProcess::at(stream),
@@ -78,8 +81,7 @@ impl Negotiation {
         }
     }
 
-    pub(crate) fn open_ucx(self, cx: &mut Cx<'_>, proving: Proving, is_ready_due: bool) -> Step {
-        let Proving { ep, terms, .. } = proving;
+    pub(crate) fn open_ucx(self, cx: &mut Cx<'_>, ep: EndpointId, terms: Terms, is_ready_due: bool) -> Step {
         let tls = self.tls_info();
         let Socket { stream, source, inbox, .. } = self.socket;
         let lanes = cx.io.worker_of(ep).map_or_else(String::new, |worker| worker.endpoint_info(ep));

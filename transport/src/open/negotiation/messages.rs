@@ -5,7 +5,10 @@ use std::{mem, time::Instant};
 use super::{Negotiation, Next, Owed, Stage, offer};
 use crate::{
     Error, ErrorKind, FallbackReason, Result,
-    open::setup::{Cx, Role},
+    open::{
+        rails::Event,
+        setup::{Cx, Role},
+    },
     proto::{
         hello::{self, Decoded, Message, Ready, Reject},
         negotiate::{self, Policy, RejectCode},
@@ -53,6 +56,9 @@ impl Negotiation {
     /// Handles the messages that were read, one after another.
     fn on_bytes(&mut self, cx: &mut Cx<'_>) -> Result<Next> {
         loop {
+            if matches!(self.stage, Stage::Rails(_)) {
+                return self.on_rails_bytes(cx);
+            }
             let expects_hello = !cx.dials() && matches!(self.stage, Stage::Greeting);
             if expects_hello {
                 if let Some(next) = self.on_first_bytes(cx)? {
@@ -128,6 +134,7 @@ impl Negotiation {
     pub(crate) fn go_on(&mut self, cx: &mut Cx<'_>) -> Result<Next> {
         match self.stage {
             Stage::Challenged(_) => self.on_bytes(cx),
+            Stage::Rails(_) => self.on_rails(cx, Event::Poll),
             _ => self.ask_for_worker(cx),
         }
     }
@@ -138,6 +145,7 @@ impl Negotiation {
             Stage::Greeting => self.silent_at,
             Stage::Starting(starting) => starting.until,
             Stage::Proving(proving) => proving.until,
+            Stage::Rails(rails) => rails.next_deadline(),
             _ => None,
         }
     }
@@ -146,6 +154,7 @@ impl Negotiation {
         let is_due = self.next_deadline().is_some_and(|at| cx.io.now >= at);
         match self.stage {
             Stage::Starting(_) => self.ask_for_worker(cx),
+            Stage::Rails(_) => self.on_rails(cx, Event::Poll),
             Stage::Proving(proving) if is_due => self.on_late_proof(cx, proving),
             Stage::Greeting if is_due => {
                 self.silent_at = None;

@@ -10,33 +10,29 @@
 //!
 //! If either side can't continue, it says why, and the connection opens over TCP. That includes a side whose UCX takes too long
 //! to start. The start goes on, and serves later connections.
+//!
+//! If both sides choose their RDMA ports themselves, [`crate::open::rails`] takes over after the Challenge.
 
-use std::{task::Poll, time::Duration};
+use std::task::Poll;
 
-use super::{
-    Challenged, Negotiation, Next, Owed, Proving, Shown, Stage, Starting, is_tcp_first,
-    prove::{connect, connect_back, unusable},
-};
+use super::{Challenged, Negotiation, Next, Owed, Proving, Shown, Stage, Starting, chooses_rails, is_tcp_first};
 use crate::{
     Error, ErrorKind, FallbackReason, Result,
     config::Lanes,
     link::ucx::pairing::NoEndpoint,
     open::{
+        endpoint::{connect, connect_back, start_timeout, still_starting, unusable},
+        rails::{Client, Event, Rails, Server},
         setup::Cx,
         terms::{Terms, ucx_info},
     },
     proto::{
         auth::{self, Transcript, Trust},
-        hello::{Accept, Challenge, ClientHello, Message, Response, Transport, UcxInfo, Want},
-        negotiate::{self, Answer, Policy, Verdict},
+        hello::{self, Accept, Challenge, ClientHello, Message, Response, Transport, UcxInfo, Want},
+        negotiate::{self, Answer, Local, Policy, Verdict},
     },
     ucx::WorkerId,
 };
-
-/// The longest wait for a worker on a connection whose deadline stretches for a paused peer. Streams wait for that connection.
-const START_TIMEOUT: Duration = Duration::from_secs(15);
-
-const STILL_STARTING: &str = "ucx is still starting: later connections will use it";
 
 /// A worker with its description, or why there is none.
 type Ours = Result<(WorkerId, UcxInfo), FallbackReason>;
@@ -51,9 +47,24 @@ pub(super) fn nonce() -> Result<[u8; auth::LEN]> {
 
 impl Negotiation {
     /// Answers a client that offers UCX. Proves that this side has the key, and asks the client for the same proof.
-    pub(super) fn challenge(&mut self, hello: &ClientHello, bytes: &[u8], lanes: Lanes, trust: &Trust) -> Result<Next> {
+    pub(super) fn challenge(
+        &mut self,
+        local: Local,
+        hello: &ClientHello,
+        bytes: &[u8],
+        lanes: Lanes,
+        trust: &Trust,
+    ) -> Result<Next> {
         let mut transcript = self.transcript(trust, bytes);
         let challenge = Challenge { nonce: nonce()?, lanes, open: *trust == Trust::Open };
+
+        if chooses_rails(local.supported_features & hello.supported_features, lanes) {
+            self.socket.say_bytes(&transcript.seal_encoded(hello::rails::confirming(challenge)))?;
+            let server = Server::new(local, transcript, self.wrong_mac(), Terms::from(hello));
+            self.stage = Stage::Rails(Rails::Server(Box::new(server)));
+            return Ok(Next::Wait);
+        }
+
         self.socket.say_bytes(&transcript.seal(&Message::Challenge(challenge)))?;
         self.stage = Stage::Challenged(Challenged { transcript, lanes, want: hello.want, terms: Terms::from(hello) });
         Ok(Next::Wait)
@@ -61,23 +72,24 @@ impl Negotiation {
 
     /// Sends our worker address to a server that has proved that it has the key.
     pub(super) fn on_challenge(&mut self, cx: &mut Cx<'_>, challenge: &Challenge, bytes: &[u8]) -> Result<Next> {
-        let trust = negotiate::accept_challenge(&self.local(cx), challenge)?;
+        let local = self.local(cx);
+        let trust = negotiate::accept_challenge(&local, challenge)?;
         let mut transcript = self.transcript(&trust, &self.hello);
         if !transcript.verify(bytes) {
             return self.send_response(cx, transcript, Err(self.wrong_mac()));
         }
+
+        if chooses_rails(local.supported_features, challenge.lanes) && hello::rails::is_confirming(bytes) {
+            self.stage = Stage::Rails(Rails::Client(Box::new(Client::new(cx, local, transcript, self.wrong_mac()))));
+            return self.on_rails(cx, Event::Poll);
+        }
         self.need_worker(cx, challenge.lanes, Owed::Response(transcript))
     }
 
-    /// Sends what is `owed` as soon as there is a worker. This side waits for half of the time that the opening has left, which
-    /// leaves time for the other side's start and for the proof.
+    /// Sends what is `owed` as soon as there is a worker.
     pub(super) fn need_worker(&mut self, cx: &mut Cx<'_>, lanes: Lanes, owed: Owed) -> Result<Next> {
         let peer_insists = matches!(&owed, Owed::Accept(challenged, _) if challenged.want == Want::Ucx);
-        let wait = match cx.core.config.paused_connect_timeout {
-            Some(limit) => START_TIMEOUT.min(limit.max(cx.core.config.connect_timeout) / 2),
-            None => cx.setup.deadline.saturating_duration_since(cx.io.now) / 2,
-        };
-        let until = (cx.setup.policy != Policy::UcxRequired && !peer_insists).then(|| cx.io.after(wait));
+        let until = (cx.setup.policy != Policy::UcxRequired && !peer_insists).then(|| cx.io.after(start_timeout(cx)));
         self.stage = Stage::Starting(Starting { lanes, until, owed });
         self.silent_at = None;
         self.ask_for_worker(cx)
@@ -89,7 +101,7 @@ impl Negotiation {
         let is_late = starting.until.is_some_and(|until| cx.io.now >= until);
         let ours = match cx.io.worker_for_new(starting.lanes) {
             Poll::Ready(worker) => worker.and_then(|worker| Ok((worker.id(), ucx_info(worker)?))),
-            Poll::Pending if is_late => Err(FallbackReason::Failed(STILL_STARTING.into())),
+            Poll::Pending if is_late => Err(still_starting()),
             Poll::Pending => return Ok(Next::Wait),
         };
         let Stage::Starting(starting) = std::mem::replace(&mut self.stage, Stage::Greeting) else {

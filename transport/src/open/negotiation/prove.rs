@@ -1,22 +1,21 @@
-//! Makes the endpoints after both sides have agreed on UCX, tests the path in both directions, and falls back to TCP if that fails.
+//! Tests the path that UCX has chosen with a short message in each direction, and falls back to TCP if that fails.
 
 use super::{Negotiation, Next, Proving, Stage};
 use crate::{
     Error, ErrorKind, FallbackReason, Result,
-    link::{
-        io::Io,
-        ucx::{self, pairing::NoEndpoint, workers::Broken},
-    },
+    link::{io::Io, ucx},
     open::{
+        endpoint::{close_endpoint, unusable},
+        rails::Event,
         setup::{Cx, NO_TOKEN, Role},
         terms::Terms,
     },
     proto::{
         header::{FrameHeader, Kind, MAX_HEADER},
-        hello::{Fallback, Message, Ready, Response, UcxInfo},
+        hello::{Fallback, Message, Ready},
         negotiate::{self, Policy},
     },
-    ucx::{EndpointId, WorkerId, usable_address},
+    ucx::EndpointId,
 };
 
 /// With a slow server, the proof may take so many times as long as the handshake before it. UCX needs several round trips
@@ -26,7 +25,7 @@ const SLOW_PROOF: u32 = 4;
 impl Proving {
     /// `is_ready_due` says that data has overtaken the client's READY.
     pub(super) fn open(self, is_ready_due: bool) -> Next {
-        Next::Ucx { proving: self, is_ready_due }
+        Next::Ucx { ep: self.ep, terms: self.terms, is_ready_due }
     }
 
     fn send(self, io: &mut Io, kind: Kind) -> Result<()> {
@@ -53,8 +52,7 @@ impl Negotiation {
 
     /// Handles a message that arrived over UCX.
     pub(crate) fn on_proof(&mut self, cx: &mut Cx<'_>, kind: Kind) -> Result<Next> {
-        // Otherwise this side has given UCX up meanwhile, so late messages no longer matter.
-        let Stage::Proving(proving) = self.stage else { return Ok(Next::Wait) };
+        let Stage::Proving(proving) = self.stage else { return self.on_rails(cx, Event::Frame) };
         match (cx.setup.role, kind) {
             (Role::Accept, Kind::Prove) => self.send_proof(cx, Proving { has_prove: true, ..proving }, Kind::Proved),
             (Role::Dial, Kind::Proved) => self.socket.say(&Message::Ready(Ready)).map(|()| proving.open(false)),
@@ -96,7 +94,7 @@ impl Negotiation {
 
     /// Handles a broken endpoint, or a PROVE or PROVED that can't be sent.
     pub(crate) fn on_ucx_failed(&mut self, cx: &mut Cx<'_>, error: &Error) -> Result<Next> {
-        let Stage::Proving(proving) = self.stage else { return Ok(Next::Wait) };
+        let Stage::Proving(proving) = self.stage else { return self.on_rails(cx, Event::EndpointFailed(error)) };
         self.give_up_ucx(cx, proving.terms, unusable(error))
     }
 
@@ -122,45 +120,5 @@ impl Negotiation {
     pub(super) fn say_fallback(&mut self, reason: &FallbackReason) -> Result<()> {
         let (code, text) = negotiate::to_wire(reason);
         self.socket.say(&Message::Fallback(Fallback { code, text }))
-    }
-}
-
-/// Closes the endpoint of an opening, unless it is closed already.
-pub(crate) fn close_endpoint(io: &mut Io, ep: EndpointId) {
-    if io.owner_of(ep).is_some() {
-        let broken = if io.may_be_over_memory(ep) { Broken::Perhaps } else { Broken::No };
-        io.close_endpoint(ep, broken);
-    }
-}
-
-/// Makes the dialling side's endpoint: from the worker that the server knows to the worker that the server described.
-pub(super) fn connect(cx: &mut Cx<'_>, info: &UcxInfo, number: Option<u16>) -> Result<EndpointId, NoEndpoint> {
-    let failed = |reason: FallbackReason| Error::new(ErrorKind::NoUcx, reason.to_string());
-    let gone = || failed(FallbackReason::Failed("the ucx worker has ended meanwhile: connect again".into()));
-    let engine = cx.setup.engine.and_then(|id| cx.io.engine(id)).ok_or_else(gone)?;
-    let address = usable_address(engine.worker.address(), &info.worker_address, &info.settings);
-    let ep = engine.pairing.dial(&mut engine.worker, &address, number)?;
-    cx.io.own_endpoint(ep, cx.core.key);
-    Ok(ep)
-}
-
-/// Makes the accepting side's endpoint to a client's worker. Returns it with its number.
-pub(super) fn connect_back(
-    cx: &mut Cx<'_>,
-    worker: WorkerId,
-    client: &Response,
-) -> Result<(EndpointId, u16), FallbackReason> {
-    let engine = cx.io.engine(worker).ok_or_else(|| unusable(&ucx::workers::gone()))?;
-    let address = usable_address(engine.worker.address(), &client.ucx.worker_address, &client.ucx.settings);
-    let made = engine.pairing.accept(&mut engine.worker, &address, client.least_endpoint);
-    let (ep, number) = made.map_err(|error| unusable(&error))?;
-    cx.io.own_endpoint(ep, cx.core.key);
-    Ok((ep, number))
-}
-
-pub(super) fn unusable(error: &Error) -> FallbackReason {
-    match error.kind() {
-        ErrorKind::Unreachable => FallbackReason::Unreachable(error.text().to_owned().into()),
-        _ => FallbackReason::Failed(error.to_string().into()),
     }
 }

@@ -49,8 +49,15 @@ pub(super) mod field {
     /// 32 bytes.
     pub(crate) const PROOF: u16 = 19;
 
+    /// u8 width, u16 turn, and for each port: 16 bytes GID, u8 prefix, u8 link, u16 rate, u8 NUMA node, u8 flags, u8 length, name.
+    pub(crate) const PORTS: u16 = 20;
+    /// For each rail: u8 the client's port, u8 the server's port.
+    pub(crate) const RAILS: u16 = 21;
+    /// u8 attempt, u8 obstacle.
+    pub(crate) const OBSTACLE: u16 = 22;
+
     /// The highest field type. 4 and 12 were used by earlier versions.
-    pub(crate) const LAST: u16 = PROOF;
+    pub(crate) const LAST: u16 = OBSTACLE;
 }
 
 /// Encodes `message`.
@@ -90,9 +97,9 @@ pub fn encode(message: &Message) -> Vec<u8> {
     out.finish()
 }
 
-/// Encodes `message` with space for a MAC at its end.
-pub(in crate::proto) fn encode_with_mac(message: &Message) -> Vec<u8> {
-    let mut out = Writer(encode(message));
+/// Adds space for a MAC to the end of an encoded message.
+pub(in crate::proto) fn with_mac(message: Vec<u8>) -> Vec<u8> {
+    let mut out = Writer(message);
     out.field(field::MAC, &[&[0; auth::LEN]]);
     out.finish()
 }
@@ -107,10 +114,10 @@ fn set_of(lanes: Lanes) -> u8 {
     }
 }
 
-struct Writer(Vec<u8>);
+pub(super) struct Writer(pub(super) Vec<u8>);
 
 impl Writer {
-    fn new(message_type: u8) -> Self {
+    pub(super) fn new(message_type: u8) -> Self {
         let mut out = Vec::with_capacity(256);
         out.extend_from_slice(&MAGIC);
         out.extend_from_slice(&[MAJOR, message_type]);
@@ -119,14 +126,14 @@ impl Writer {
         Self(out)
     }
 
-    fn finish(mut self) -> Vec<u8> {
+    pub(super) fn finish(mut self) -> Vec<u8> {
         let len = self.0.len() - ENVELOPE;
         debug_assert!(len <= MAX_FIELDS_LEN, "every field has a limit and they fit together");
         self.0[8..ENVELOPE].copy_from_slice(&(len as u32).to_le_bytes());
         self.0
     }
 
-    fn field(&mut self, field: u16, parts: &[&[u8]]) {
+    pub(super) fn field(&mut self, field: u16, parts: &[&[u8]]) {
         let len: usize = parts.iter().map(|part| part.len()).sum();
         debug_assert!(len <= usize::from(u16::MAX), "every field has a limit");
         self.0.extend_from_slice(&field.to_le_bytes());
@@ -134,7 +141,7 @@ impl Writer {
         parts.iter().for_each(|part| self.0.extend_from_slice(part));
     }
 
-    fn reason(&mut self, code: u16, text: &str) {
+    pub(super) fn reason(&mut self, code: u16, text: &str) {
         self.field(field::REASON, &[&code.to_le_bytes(), clip(text, MAX_TEXT).as_bytes()]);
     }
 
@@ -218,28 +225,10 @@ impl Writer {
 /// # Errors
 /// See [`HelloError`]. Allocates memory only for the message's own fields.
 pub fn decode(bytes: &[u8]) -> Result<Decoded, HelloError> {
-    let known = bytes.len().min(MAGIC.len());
-    if bytes[..known] != MAGIC[..known] {
-        return Err(HelloError::Magic);
-    }
-    if let Some(&major) = bytes.get(4).filter(|major| **major != MAJOR) {
-        return Err(HelloError::Major(major));
-    }
-    if let Some(&unknown) = bytes.get(5).filter(|kind| !matches!(kind, 1..=5 | 7..=12)) {
-        return Err(HelloError::MessageType(unknown));
-    }
-    let Some((&[.., message_type, _, _, l0, l1, l2, l3], rest)) = bytes.split_first_chunk::<ENVELOPE>() else {
-        return Ok(Decoded::NeedMore(ENVELOPE));
+    let (message_type, fields, total) = match envelope(bytes, |kind| matches!(kind, 1..=5 | 7..=12))? {
+        Envelope::NeedMore(len) => return Ok(Decoded::NeedMore(len)),
+        Envelope::Whole(message_type, fields) => (message_type, Fields::parse(fields)?, ENVELOPE + fields.len()),
     };
-    let len = u32::from_le_bytes([l0, l1, l2, l3]);
-    if len > MAX_FIELDS_LEN as u32 {
-        return Err(HelloError::TooLong(len));
-    }
-    let total = ENVELOPE + len as usize;
-    let Some(fields) = rest.get(..len as usize) else {
-        return Ok(Decoded::NeedMore(total));
-    };
-    let fields = Fields::parse(fields)?;
     let message = match message_type {
         1 => Message::ClientHello(client_hello(&fields)?),
         2 => Message::Accept(accept(&fields)?),
@@ -263,6 +252,38 @@ pub fn decode(bytes: &[u8]) -> Result<Decoded, HelloError> {
         }),
     };
     Ok(Decoded::Message(message, total))
+}
+
+pub(super) enum Envelope<'a> {
+    NeedMore(usize),
+    /// The type of a message, and its fields.
+    Whole(u8, &'a [u8]),
+}
+
+pub(super) fn envelope(bytes: &[u8], is_known: fn(u8) -> bool) -> Result<Envelope<'_>, HelloError> {
+    let known = bytes.len().min(MAGIC.len());
+    if bytes[..known] != MAGIC[..known] {
+        return Err(HelloError::Magic);
+    }
+    if let Some(&major) = bytes.get(4).filter(|major| **major != MAJOR) {
+        return Err(HelloError::Major(major));
+    }
+    if let Some(&unknown) = bytes.get(5).filter(|kind| !is_known(**kind)) {
+        return Err(HelloError::MessageType(unknown));
+    }
+
+    let Some((&[.., message_type, _, _, l0, l1, l2, l3], rest)) = bytes.split_first_chunk::<ENVELOPE>() else {
+        return Ok(Envelope::NeedMore(ENVELOPE));
+    };
+    let len = u32::from_le_bytes([l0, l1, l2, l3]);
+    if len > MAX_FIELDS_LEN as u32 {
+        return Err(HelloError::TooLong(len));
+    }
+
+    Ok(match rest.get(..len as usize) {
+        Some(fields) => Envelope::Whole(message_type, fields),
+        None => Envelope::NeedMore(ENVELOPE + len as usize),
+    })
 }
 
 fn client_hello(fields: &Fields<'_>) -> Result<ClientHello, HelloError> {
@@ -323,7 +344,7 @@ fn accept(fields: &Fields<'_>) -> Result<Accept, HelloError> {
     })
 }
 
-fn text(field: u16, bytes: &[u8]) -> Result<String, HelloError> {
+pub(super) fn text(field: u16, bytes: &[u8]) -> Result<String, HelloError> {
     if bytes.len() > MAX_TEXT {
         return Err(HelloError::FieldLength { field, len: bytes.len() });
     }
@@ -331,10 +352,10 @@ fn text(field: u16, bytes: &[u8]) -> Result<String, HelloError> {
 }
 
 /// The values of the known fields, by type.
-struct Fields<'a>([Option<&'a [u8]>; field::LAST as usize + 1]);
+pub(super) struct Fields<'a>([Option<&'a [u8]>; field::LAST as usize + 1]);
 
 impl<'a> Fields<'a> {
-    fn parse(mut bytes: &'a [u8]) -> Result<Self, HelloError> {
+    pub(super) fn parse(mut bytes: &'a [u8]) -> Result<Self, HelloError> {
         let mut known = [None; field::LAST as usize + 1];
         let mut seen = [0_u16; MAX_FIELDS];
         let mut count = 0;
@@ -362,11 +383,11 @@ impl<'a> Fields<'a> {
         self.0[usize::from(field)]
     }
 
-    fn need(&self, field: u16) -> Result<&'a [u8], HelloError> {
+    pub(super) fn need(&self, field: u16) -> Result<&'a [u8], HelloError> {
         self.get(field).ok_or(HelloError::Missing(field))
     }
 
-    fn array<const N: usize>(&self, field: u16) -> Result<[u8; N], HelloError> {
+    pub(super) fn array<const N: usize>(&self, field: u16) -> Result<[u8; N], HelloError> {
         let value = self.need(field)?;
         value.try_into().map_err(|_| HelloError::FieldLength { field, len: value.len() })
     }
@@ -419,7 +440,7 @@ impl<'a> Fields<'a> {
         }
     }
 
-    fn reason(&self) -> Result<Option<(u16, String)>, HelloError> {
+    pub(super) fn reason(&self) -> Result<Option<(u16, String)>, HelloError> {
         let Some(value) = self.get(field::REASON) else { return Ok(None) };
         let (code, rest) =
             value.split_first_chunk::<2>().ok_or(HelloError::FieldLength { field: field::REASON, len: value.len() })?;

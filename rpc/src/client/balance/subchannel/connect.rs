@@ -11,6 +11,7 @@ use std::sync::{Arc, MutexGuard, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
+use ucrpc_transport::__private::{RdmaFailure, rdma_failure};
 use ucrpc_transport::{Address, Connection, Dispatcher, ErrorKind, FallbackReason};
 
 use super::breaks::{BROKEN, Breaks};
@@ -39,6 +40,9 @@ const MISSING: Backoff = Backoff { first: Duration::from_secs(1), max: Duration:
 
 /// The same while an RDMA port is down. Such an attempt fails without a wait, so the pause does not grow.
 const PORT_DOWN: Backoff = Backoff { first: Duration::from_secs(20), max: Duration::from_secs(20), jitter: 0.2 };
+
+/// The pause before the next RDMA paths are tried.
+const NEXT_PATH: Duration = Duration::from_secs(1);
 
 impl Connector for Arc<ChannelInner> {
     fn spawn_dialler(&self, subchannel: &Arc<Subchannel>, for_stream: bool) {
@@ -76,8 +80,16 @@ struct Dial {
 struct Opened {
     dial: Dial,
     faster_possible: bool,
-    /// The pauses before another attempt, if its RDMA did not work and may work later.
-    broken: Option<Backoff>,
+    broken: Option<RdmaFailure>,
+}
+
+impl Opened {
+    /// Returns true if its handshake has found a fault of the network that the reason of `old` does not name.
+    fn has_other_cause_than(&self, old: &Conn) -> bool {
+        let reason = self.dial.connection.fallback_reason();
+        matches!(reason, Some(FallbackReason::Unreachable(_)))
+            && reason != old.sender.info().and_then(|info| info.fallback_reason.as_ref())
+    }
 }
 
 /// Runs on the dispatcher of its first connection. Its methods return `None` when it has nothing left to do.
@@ -131,9 +143,10 @@ impl Dialler {
         let conn = inner.new_conn(&self.subchannel, &dial.connection, dial.buffers);
         Reader::spawn(conn.clone(), dial.connection);
         self.publish(inner, &conn, if faster_possible { Upgrade::Planned } else { Upgrade::None })?;
-        let mut failures = u32::from(broken.is_some());
+        let mut failures = 0;
+        let mut rdma_failures = 0;
         let mut delay = match broken {
-            Some(backoff) => backoff.delay(failures),
+            Some(failure) => pause_after(failure, &mut rdma_failures),
             None if !faster_possible => return None,
             None if self.subchannel.is_sparing() => LONG_HEAD_START,
             None => HEAD_START,
@@ -149,7 +162,11 @@ impl Dialler {
             failures += 1;
             delay = match self.open_faster(&conn).await? {
                 Ok(new) => match new.broken {
-                    Some(backoff) if new.faster_possible || broken.is_some() => backoff.delay(failures),
+                    // Only a new connection can tell the application of another reason.
+                    Some(RdmaFailure::Broken(_)) if new.has_other_cause_than(&conn) => return Some(new),
+                    Some(failure) if new.faster_possible || broken.is_some() => {
+                        pause_after(failure, &mut rdma_failures)
+                    }
                     None if new.faster_possible => MISSING.delay(failures),
                     _ => return Some(new),
                 },
@@ -190,7 +207,7 @@ impl Dialler {
         };
         self.subchannel.lock().opening = None;
         self.inner.upgrade().inspect(|inner| inner.count_connect(faster_possible.is_ok()));
-        let broken = dial.connection.fallback_reason().and_then(backoff_for);
+        let broken = dial.connection.info().and_then(rdma_failure);
         Ok(Opened { dial, faster_possible: faster_possible?, broken })
     }
 
@@ -292,12 +309,14 @@ impl Drop for Dialler {
     }
 }
 
-/// The pauses between attempts to get RDMA, if it may work later without a restart of either side.
-fn backoff_for(reason: &FallbackReason) -> Option<Backoff> {
-    match reason {
-        // Either side has no RDMA port that is up. The handshake has no code for that, but every release words it alike.
-        FallbackReason::Unreachable(text) if text.starts_with("the rdma port ") => Some(PORT_DOWN),
-        FallbackReason::Unreachable(_) | FallbackReason::ProofTimedOut(_) | FallbackReason::Failed(_) => Some(BROKEN),
-        _ => None,
+/// The pause before the next attempt to get RDMA. `count` has the failures that make it grow.
+fn pause_after(failure: RdmaFailure, count: &mut u32) -> Duration {
+    match failure {
+        RdmaFailure::PortsDown => PORT_DOWN.delay(1),
+        RdmaFailure::PathsLeft => NEXT_PATH,
+        RdmaFailure::Broken(least) => {
+            *count += 1;
+            BROKEN.delay(*count).max(least)
+        }
     }
 }

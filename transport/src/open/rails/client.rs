@@ -1,0 +1,325 @@
+//! The client's side: it chooses the paths, judges the probes, and decides when to use TCP.
+
+use std::{sync::Arc, task::Poll, time::Instant};
+
+use bytes::Bytes;
+
+use super::{
+    event::{Arrival, Event, Outcome, unexpected},
+    prepare::{Preparing, Surveying},
+    prover::Prover,
+    search::Search,
+};
+use crate::{
+    Error, ErrorKind, FallbackReason, Result,
+    link::ucx::pairing::NoEndpoint,
+    open::{
+        endpoint::{close_endpoint, connect, unusable},
+        setup::Cx,
+        terms::Terms,
+    },
+    proto::{
+        auth::Transcript,
+        hello::{
+            self, Accept, Fallback, Message, Ready, Response, Transport, UcxInfo,
+            rails::{Obstacle, RailsMessage},
+        },
+        negotiate::{self, Local},
+        rails::{
+            MAX_ATTEMPTS, Ports, Rail, Topology,
+            probe::{Fault, Probe, Step},
+        },
+    },
+    ucx::{EndpointId, Survey},
+};
+
+enum State {
+    Surveying(Surveying),
+    /// It has sent its ports, and waits for the server's.
+    Listed(Arc<Survey>, Ports),
+    Preparing(Preparing),
+    /// It has sent its worker's address, and waits for the server's.
+    Shown(UcxInfo),
+    /// It waits for the payload that it has `sent` to come back.
+    Proving {
+        prover: Prover,
+        sent: Bytes,
+        until: Instant,
+    },
+    /// It has sent a Fallback, and waits for the Accept over TCP.
+    Leaving(FallbackReason),
+}
+
+/// Why an attempt has ended.
+enum Setback {
+    /// No other path would do better.
+    Final(FallbackReason),
+    /// The side at this end of the rails has no worker for them.
+    NoWorker(fn(&Rail) -> usize, FallbackReason),
+    Fault(Fault),
+}
+
+pub(in crate::open) struct Client {
+    local: Local,
+    transcript: Transcript,
+    wrong_mac: FallbackReason,
+    state: State,
+    /// Set when the ports of both sides are known.
+    search: Option<(Arc<Survey>, Search)>,
+    /// How many Responses it has sent.
+    attempts: u8,
+    /// No further attempt begins after this, because streams wait for the connection.
+    last_start: Instant,
+    /// When to turn to TCP in any state, unless the deadline of the opening stretches.
+    last_call: Option<Instant>,
+}
+
+impl Client {
+    pub(in crate::open) fn new(cx: &Cx<'_>, local: Local, transcript: Transcript, wrong_mac: FallbackReason) -> Self {
+        let left = cx.setup.deadline.saturating_duration_since(cx.io.now).min(cx.core.config.connect_timeout);
+        Self {
+            local,
+            transcript,
+            wrong_mac,
+            state: State::Surveying(Surveying::begin(cx)),
+            search: None,
+            attempts: 0,
+            last_start: cx.io.now + left / 2,
+            last_call: cx.core.config.paused_connect_timeout.is_none().then(|| cx.io.now + (left - left / 8)),
+        }
+    }
+
+    pub(super) fn endpoint(&self) -> Option<EndpointId> {
+        if let State::Proving { prover, .. } = &self.state { Some(prover.ep) } else { None }
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        let own = match &self.state {
+            State::Surveying(surveying) => Some(surveying.until),
+            State::Preparing(preparing) => Some(preparing.until),
+            State::Proving { until, .. } => Some(*until),
+            State::Listed(..) | State::Shown(_) => None,
+            State::Leaving(_) => return None,
+        };
+        own.into_iter().chain(self.last_call).min()
+    }
+
+    /// Adds the messages for the server to `out`.
+    pub(super) fn on_event(&mut self, cx: &mut Cx<'_>, out: &mut Vec<u8>, event: Event<'_>) -> Result<Outcome> {
+        let mut result = match event {
+            Event::Message(message, bytes) => self.on_message(cx, out, *message, bytes)?,
+            Event::Probe(probe, arrival) => self.on_probe(cx, out, probe, arrival),
+            Event::EndpointFailed(error) => Err(self.on_error(error)),
+            Event::Poll | Event::Frame => self.poll(cx, out),
+        };
+
+        loop {
+            result = match result {
+                Ok(outcome) => return Ok(outcome),
+                Err(setback) => self.on_setback(cx, out, setback),
+            };
+        }
+    }
+
+    fn poll(&mut self, cx: &mut Cx<'_>, out: &mut Vec<u8>) -> Result<Outcome, Setback> {
+        match &mut self.state {
+            State::Leaving(_) => {}
+            State::Proving { prover, until, .. } if cx.io.now >= *until => {
+                return Err(Setback::Fault(Fault::Lost(prover.step)));
+            }
+            _ if self.last_call.is_some_and(|at| cx.io.now >= at) => return Err(self.out_of_time(cx)),
+            State::Surveying(surveying) => {
+                if let Poll::Ready((survey, ports)) = surveying.poll(cx).map_err(Setback::Final)? {
+                    out.extend(self.transcript.seal_encoded(RailsMessage::Ports(ports.clone()).encode()));
+                    self.state = State::Listed(survey, ports);
+                }
+            }
+            State::Preparing(preparing) => match preparing.poll(cx) {
+                Poll::Ready(Ok((_, ours))) => self.show(out, ours, None),
+                Poll::Ready(Err((obstacle, reason))) => {
+                    return Err(self.on_obstacle(obstacle, |rail| rail.client, reason));
+                }
+                Poll::Pending => {}
+            },
+            State::Listed(..) | State::Shown(_) | State::Proving { .. } => {}
+        }
+        Ok(Outcome::Wait)
+    }
+
+    /// The outer error ends the connection, and the inner one only the attempt.
+    fn on_message(
+        &mut self,
+        cx: &mut Cx<'_>,
+        out: &mut Vec<u8>,
+        message: RailsMessage,
+        bytes: &[u8],
+    ) -> Result<Result<Outcome, Setback>> {
+        use RailsMessage as M;
+        if let M::Other(Message::Accept(accept)) = &message {
+            negotiate::check_terms(&self.local, accept)?;
+        }
+
+        Ok(match (&self.state, message) {
+            (State::Leaving(reason), M::Other(Message::Accept(accept))) if accept.transport == Transport::Tcp => {
+                let failure = self.search.as_ref().and_then(|(_, search)| search.outlook(cx.io.now));
+                Ok(Outcome::Tcp { terms: Terms::from(&accept), reason: reason.clone(), failure })
+            }
+            (State::Listed(..) | State::Shown(_) | State::Proving { .. }, M::Failed { attempt, obstacle, reason })
+                if attempt == self.attempts =>
+            {
+                Err(self.on_obstacle(obstacle, |rail| rail.server, negotiate::from_wire(reason.code, &reason.text)))
+            }
+            // The server sent these before it learned that this side had gone on.
+            (State::Leaving(_), M::Ports(_) | M::Other(Message::Accept(_))) | (_, M::Failed { .. }) => {
+                Ok(Outcome::Wait)
+            }
+            (State::Listed(..), M::Ports(_)) | (State::Shown(_), M::Other(Message::Accept(_)))
+                if !self.transcript.verify(bytes) =>
+            {
+                Err(Setback::Final(self.wrong_mac.clone()))
+            }
+            (State::Listed(survey, ours), M::Ports(server)) => {
+                self.search = Some((survey.clone(), Search::new(Topology { client: ours.clone(), server })));
+                self.try_next(cx, out)
+            }
+            (State::Shown(ours), M::Other(Message::Accept(accept))) if accept.transport == Transport::Ucx => {
+                self.on_accept(cx, out, ours.clone(), accept.ucx.as_ref().ok_or_else(unexpected)?, &accept)
+            }
+            _ => return Err(unexpected()),
+        })
+    }
+
+    fn try_next(&mut self, cx: &mut Cx<'_>, out: &mut Vec<u8>) -> Result<Outcome, Setback> {
+        let Some((survey, search)) = &mut self.search else { unreachable!("attempts follow the exchange of ports") };
+        if !search.advance(cx.io.now) {
+            return Err(Setback::Final(search.reason(cx.io.now)));
+        }
+
+        self.state = State::Preparing(Preparing::begin(cx, survey, &search.topology, &search.current));
+        self.poll(cx, out)
+    }
+
+    fn show(&mut self, out: &mut Vec<u8>, ours: UcxInfo, least_endpoint: Option<u16>) {
+        let Some((_, search)) = &self.search else { unreachable!("attempts follow the exchange of ports") };
+        let attempt = RailsMessage::Attempt(Response { ucx: ours.clone(), least_endpoint }, search.current.clone());
+        out.extend(self.transcript.seal_encoded(attempt.encode()));
+
+        self.attempts += 1;
+        self.state = State::Shown(ours);
+    }
+
+    fn on_accept(
+        &mut self,
+        cx: &mut Cx<'_>,
+        out: &mut Vec<u8>,
+        ours: UcxInfo,
+        theirs: &UcxInfo,
+        accept: &Accept,
+    ) -> Result<Outcome, Setback> {
+        negotiate::compatible_on_one_path(&ours, theirs).map_err(Setback::Final)?;
+
+        match connect(cx, theirs, accept.endpoint) {
+            Ok(ep) => {
+                let prover = Prover::new(ep, Terms::from(accept), self.attempts);
+                let result = prover.send(cx.io, Bytes::new());
+                self.state =
+                    State::Proving { prover, sent: Bytes::new(), until: cx.io.after(cx.core.config.prove_timeout) };
+                result.map_err(|error| self.on_error(&error))?;
+            }
+            // Both sides have dialled each other at once, or one of them has given a connection up.
+            Err(NoEndpoint::Taken(next)) if self.attempts < MAX_ATTEMPTS => self.show(out, ours, Some(next)),
+            Err(NoEndpoint::Taken(_)) => {
+                let text = "the other side insists on an endpoint number that is in use here";
+                return Err(Setback::Final(FallbackReason::Failed(text.into())));
+            }
+            Err(NoEndpoint::Failed(error)) => return Err(Setback::NoWorker(|rail| rail.client, unusable(&error))),
+        }
+        Ok(Outcome::Wait)
+    }
+
+    fn on_probe(
+        &mut self,
+        cx: &mut Cx<'_>,
+        out: &mut Vec<u8>,
+        probe: Probe,
+        arrival: Arrival,
+    ) -> Result<Outcome, Setback> {
+        let State::Proving { prover, sent, until } = &mut self.state else { return Ok(Outcome::Wait) };
+        match prover.receive(cx.io, probe, arrival) {
+            Ok(Some(payload)) if payload == *sent => {}
+            Ok(Some(_)) => return Err(Setback::Fault(Fault::Corrupt)),
+            Ok(None) => return Ok(Outcome::Wait),
+            Err(error) => return Err(self.on_error(&error)),
+        }
+
+        let Some(step) = prover.step.next() else {
+            self.search.iter().for_each(|(_, search)| search.note_success());
+            out.extend(hello::encode(&Message::Ready(Ready)));
+            return Ok(Outcome::Rdma { ep: prover.ep, terms: prover.terms, is_ready_due: false });
+        };
+
+        prover.step = step;
+        *sent = prover.payload().map_err(|error| Setback::Final(unusable(&error)))?;
+        let result = prover.send(cx.io, sent.clone());
+        *until = cx.io.after(cx.core.config.prove_timeout);
+        result.map(|()| Outcome::Wait).map_err(|error| self.on_error(&error))
+    }
+
+    /// Judges an error of UCX during the proof.
+    fn on_error(&self, error: &Error) -> Setback {
+        let obstacle = if error.kind() == ErrorKind::System { Obstacle::Everywhere } else { Obstacle::Endpoint };
+        self.on_obstacle(obstacle, |rail| rail.client, unusable(error))
+    }
+
+    /// Judges what the side at this `end` of the rails has met.
+    fn on_obstacle(&self, obstacle: Obstacle, end: fn(&Rail) -> usize, reason: FallbackReason) -> Setback {
+        log!(debug, ?obstacle, %reason, "an attempt to use an rdma path has failed");
+        match (obstacle, &self.state) {
+            (Obstacle::Everywhere, _) | (_, State::Listed(..)) => Setback::Final(reason),
+            (Obstacle::NoWorker, _) => Setback::NoWorker(end, reason),
+            (Obstacle::Unresolved, _) => Setback::Fault(Fault::Unresolved),
+            (Obstacle::Endpoint, State::Proving { prover, .. }) => Setback::Fault(Fault::Lost(prover.step)),
+            (Obstacle::Endpoint, _) => Setback::Fault(Fault::Lost(Step::Short)),
+        }
+    }
+
+    /// If the timeouts let no probe expire, the end of the handshake counts against the path. Otherwise no connection would try another.
+    fn out_of_time(&self, cx: &Cx<'_>) -> Setback {
+        match (&self.state, &self.search) {
+            (_, Some((_, search))) if search.has_failed => Setback::Final(search.reason(cx.io.now)),
+            (State::Proving { prover, .. }, _) if cx.core.config.prove_timeout > cx.core.config.connect_timeout / 2 => {
+                Setback::Fault(Fault::Lost(prover.step))
+            }
+            _ => Setback::Final(FallbackReason::Failed("`connect_timeout` left no time to prove an rdma path".into())),
+        }
+    }
+
+    /// Ends the attempt, and begins another if there is time.
+    fn on_setback(&mut self, cx: &mut Cx<'_>, out: &mut Vec<u8>, setback: Setback) -> Result<Outcome, Setback> {
+        self.endpoint().into_iter().for_each(|ep| close_endpoint(cx.io, ep));
+        cx.setup.engine = None;
+
+        let search = match (setback, &mut self.search) {
+            (Setback::Final(reason), _) => {
+                let (code, text) = negotiate::to_wire(&reason);
+                out.extend(hello::encode(&Message::Fallback(Fallback { code, text })));
+                self.state = State::Leaving(reason);
+                return Ok(Outcome::Wait);
+            }
+            (Setback::NoWorker(end, reason), Some((_, search))) => {
+                search.note_no_worker(end, reason);
+                search
+            }
+            (Setback::Fault(fault), Some((_, search))) => {
+                search.note_fault(fault, cx.io.now);
+                search
+            }
+            (_, None) => unreachable!("attempts follow the exchange of ports"),
+        };
+
+        if self.attempts >= MAX_ATTEMPTS || search.has_failed && cx.io.now >= self.last_start {
+            return Err(Setback::Final(search.reason(cx.io.now)));
+        }
+        self.try_next(cx, out)
+    }
+}

@@ -1,0 +1,126 @@
+//! Describes the usable RDMA ports, so that two sides can choose among them.
+
+use std::{net::Ipv6Addr, ops::RangeInclusive, path::Path, sync::Arc, time::Instant};
+
+use super::{
+    conf::{self, Written},
+    gids::{self, GidKind, PortAddress, line},
+    ports::{FRESH, States},
+};
+use crate::{error::FallbackReason, lock::Mutex, memory::per_process::PerProcess};
+
+#[derive(Debug)]
+pub(crate) struct UsablePort {
+    pub(crate) address: PortAddress,
+    /// How many leading bits of the GID name its subnet.
+    pub(crate) prefix: u8,
+    /// In Gb/s.
+    pub(crate) rate: u16,
+    pub(crate) numa_node: u8,
+    /// The processors of that node. Empty if the kernel names none.
+    pub(crate) cpus: Vec<RangeInclusive<usize>>,
+}
+
+/// The usable ports, and what the user's settings say about them.
+#[derive(Debug)]
+pub(crate) struct Survey {
+    /// At least one, in the order of their devices' numbers.
+    pub(crate) ports: Vec<UsablePort>,
+    /// The most ports that a connection may use.
+    pub(crate) width: u8,
+    /// RoCE v2 must not leave a port's subnet.
+    pub(crate) stays_in_subnet: bool,
+}
+
+/// A survey, or why no port is usable.
+pub(crate) type Surveyed = Result<Arc<Survey>, FallbackReason>;
+
+impl Survey {
+    /// The ports now, or a moment ago. This blocks while the kernel asks each device. It does not load UCX.
+    pub(crate) fn take() -> Surveyed {
+        static LAST: PerProcess<Mutex<Option<(Instant, Surveyed)>>> = PerProcess::new(Mutex::default);
+
+        let mut last = LAST.get().lock();
+        if let Some((_, survey)) = last.as_ref().filter(|(at, _)| at.elapsed() < FRESH) {
+            return survey.clone();
+        }
+
+        let survey = Self::read(Path::new("/"), &conf::current(), &gids::subnets()).map(Arc::new);
+        *last = Some((Instant::now(), survey.clone()));
+        survey
+    }
+
+    fn read(root: &Path, settings: &Written, subnets: &[(Ipv6Addr, u8)]) -> Result<Self, FallbackReason> {
+        let states = States::read(root);
+        let mut names = states.usable(root, settings.get("UCX_NET_DEVICES").map_or("", String::as_str))?;
+        names.sort_by_key(|name| name.len());
+
+        let ports: Vec<_> = names.iter().filter_map(|name| UsablePort::read(root, name, settings, subnets)).collect();
+        if ports.is_empty() {
+            return Err(FallbackReason::port_down(names[0], "without a gid: check its address, and UCX_IB_GID_INDEX"));
+        }
+
+        let is = |name, values: &[&str]| {
+            conf::of_verbs(settings, name).is_some_and(|value| values.contains(&value.to_ascii_lowercase().as_str()))
+        };
+        let stays_in_subnet =
+            is("ROCE_LOCAL_SUBNET", &["y", "yes", "on", "1"]) || is("ROCE_REACHABILITY_MODE", &["local_subnet"]);
+        Ok(Self { ports, width: conf::rails(settings), stays_in_subnet })
+    }
+}
+
+impl UsablePort {
+    fn read(root: &Path, name: &str, settings: &Written, subnets: &[(Ipv6Addr, u8)]) -> Option<Self> {
+        let address = PortAddress::read(root, name, settings)?;
+        let folder = gids::folder_of(root, name);
+        let value = |file: &str| line(&folder.join(file)).unwrap_or_default();
+
+        let chosen = conf::of_verbs(settings, "ROCE_SUBNET_PREFIX_LEN").filter(|bits| *bits != "auto");
+        let prefix = match chosen.filter(|_| address.kind == GidKind::RoceV2) {
+            Some(bits) => gids::prefix_of_gid(address.gid, bits.parse().unwrap_or(u8::MAX)),
+            None => subnets.iter().find(|(gid, _)| *gid == address.gid).map_or(64, |(_, prefix)| *prefix),
+        };
+
+        let range = |text: &str| {
+            let (first, last) = text.split_once('-').unwrap_or((text, text));
+            Some(first.parse().ok()?..=last.parse().ok()?)
+        };
+        Some(Self {
+            address,
+            prefix,
+            // `2.5 Gb/sec (1X SDR)`.
+            rate: value("rate").split([' ', '.']).next().and_then(|rate| rate.parse().ok()).unwrap_or(0),
+            numa_node: value("../../device/numa_node").parse().unwrap_or(0),
+            cpus: value("../../device/local_cpulist").split(',').filter_map(range).collect(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::hardware::Machine, *};
+
+    #[test]
+    fn ports_are_described_in_the_order_of_their_numbers() {
+        let machine = Machine::mlx5(11);
+        for card in [2, 3, 10] {
+            machine.set_gid(&format!("mlx5_{card}"), 3, &format!("::ffff:10.0.{card}.1"), "RoCE v2");
+        }
+        for (file, value) in
+            [("ports/1/rate", "400 Gb/sec (4X NDR)"), ("device/numa_node", "1"), ("device/local_cpulist", "8-15,24")]
+        {
+            machine.write(&format!("sys/class/infiniband/mlx5_10/{file}"), value);
+        }
+
+        let settings =
+            [("UCX_NET_DEVICES", "^mlx5_3:1"), ("UCX_MAX_RNDV_RAILS", "4"), ("UCX_IB_ROCE_LOCAL_SUBNET", "Y")];
+        let settings = Written::from(settings.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        let subnets = [("::ffff:10.0.10.1".parse().expect("an address"), 120)];
+        let survey = Survey::read(machine.root(), &settings, &subnets).expect("two have a gid and are allowed");
+
+        let [first, last] = &survey.ports[..] else { panic!("{survey:?}") };
+        assert_eq!([&first.address.name, &last.address.name], ["mlx5_2:1", "mlx5_10:1"]);
+        assert_eq!((last.prefix, last.rate, last.numa_node, &last.cpus[..]), (120, 400, 1, &[8..=15, 24..=24][..]));
+        assert_eq!((survey.width, survey.stays_in_subnet), (4, true));
+    }
+}
