@@ -41,6 +41,7 @@ mod peer;
 #[path = "../util/ports.rs"]
 mod ports;
 mod process;
+mod rails;
 #[path = "../util/raw.rs"]
 mod raw;
 mod relay;
@@ -71,6 +72,10 @@ fn main() -> ExitCode {
             released::program::main();
             return ExitCode::SUCCESS;
         }
+        Ok(rails::store::ROLE) => {
+            rails::store::main();
+            return ExitCode::SUCCESS;
+        }
         Ok(_) => return peer::main(),
         Err(_) => {}
     }
@@ -79,7 +84,10 @@ fn main() -> ExitCode {
         netns::remove_leftovers();
     }
     let mut trials: Vec<Trial> = Vec::new();
-    if std::env::var_os("UCRPC_TEST_RDMA").is_some() {
+    if std::env::var_os(rails::SELECTED).is_some() {
+        arguments.test_threads = Some(1);
+        trials.extend(rails::trials());
+    } else if std::env::var_os("UCRPC_TEST_RDMA").is_some() {
         // They cut the only link.
         arguments.test_threads = Some(1);
         trials.extend(verbs::trials());

@@ -183,7 +183,7 @@ run_suite() {
         red 'no device, ud' "$folder/contract" --exact ucx-ud/frames_come_back_unchanged
         rdma link add rxe0 type rxe netdev eth0
         suite 'the device is back' "$folder/contract" --exact ucx-rc/frames_come_back_unchanged ;;
-    nodes) ;; # In two guests: xtask/scripts/rdma-nodes.sh.
+    nodes | rails) ;; # In two guests: xtask/scripts/rdma-nodes.sh.
     *) echo "rdma: FAILED: no suite $1"; bad=1 ;;
     esac
 }
@@ -192,6 +192,8 @@ for name in $suites; do
     run_suite "$name"
     # The other suites test our own code, or work around faults of the system's UCX.
     case $name in contract | rpc | remapped | registration | packets | ports | doctor) ;; *) continue ;; esac
+    # The short forms of these two ask nothing of UCX that `contract` and `registration` have not asked.
+    case ${UCRPC_RDMA_SHORT:+short}/$name in short/rpc | short/ports) continue ;; esac
     for library in ${UCRPC_RDMA_UCX:-}; do
         # The long forms of contract and rpc take the most time, so other versions get their short ones.
         UCRPC_UCX_LIBRARY=$library part=${UCRPC_RDMA_CASES:-$short_contract} rpc_part=${UCRPC_RDMA_CASES:-$short_rpc} run_suite "$name"

@@ -1,6 +1,6 @@
 #!/bin/bash
-# xtask/scripts/rdma-nodes.sh FOLDER: runs in two guests at once. Node 1 has the tests and their clients, node 0 an agent that starts the servers
-# for them (tests/two_process/far.rs). The last test stops node 0 dead.
+# xtask/scripts/rdma-nodes.sh FOLDER [rails]: runs in two guests at once. Node 1 has the tests and their clients, node 0 an agent that starts the servers
+# for them (tests/two_process/far.rs). The last test stops node 0 dead. With `rails`, it runs only the cases with several rails.
 set -u
 folder=$1
 ulimit -l unlimited
@@ -13,6 +13,35 @@ until (: <"$agent") 2>/dev/null; do
     [ $SECONDS -lt 150 ] || { echo "rdma: FAILED: the other guest has no agent"; exit 1; }
     sleep 0.3
 done
+
+rails() { # LIBRARY ARGUMENT...
+    local library=$1 before=$SECONDS result=ok
+    shift
+    env ${library:+"UCRPC_UCX_LIBRARY=$library"} UCRPC_TEST_RAILS=1 "$folder/two_process" "$@" | tee /run/rails
+    grep -q 'result: ok. [1-9]' /run/rails || result=FAILED status=1
+    echo "rdma: rails${library:+ with $library}: $result in $((SECONDS - before)) s"
+}
+
+status=0
+libraries=${UCRPC_RDMA_UCX:-}
+if [ "${2:-}" = rails ]; then
+    seed=0
+    for library in '' $libraries; do
+        # shellcheck disable=SC2086
+        UCRPC_SEEDS=${UCRPC_SEEDS:-$seed..$((seed + 10))} rails "$library" ${UCRPC_RDMA_FILTER:-}
+        seed=$((seed + 10))
+    done
+    timeout 3 "$folder/two_process" far 2>/dev/null
+    exit $status
+fi
+
+# The short form has one of those cases, with the newest UCX, and saves their boot.
+if [ -n "${UCRPC_RDMA_SHORT:-}" ]; then
+    rails "${libraries##* }" --exact rails/broken
+    switch=$(dirname "$0")/rdma-switch.sh
+    "$switch" mend , unwire && "$folder/two_process" far "$switch" unwire || status=1
+fi
+
 # What RoCE sends over the link, whichever device it is: one is removed and made again on the way.
 tc qdisc add dev eth0 clsact && tc filter add dev eth0 egress protocol ip flower ip_proto udp dst_port 4791 action ok || exit
 carried() { tc -s filter show dev eth0 egress | sed -n 's/.*Sent [0-9]* bytes \([0-9]*\) pkt.*/\1/p'; }
@@ -22,8 +51,7 @@ filter=${UCRPC_RDMA_FILTER:-}
 # The suites of one guest have covered UD.
 [ -z "${UCRPC_RDMA_SHORT:-}" ] || filter='guests/ --skip guests/rpc --skip guests/doctor --skip guests/calls --skip ucx-ud'
 # shellcheck disable=SC2086
-"$folder/two_process" $filter
-status=$?
+"$folder/two_process" $filter || status=$?
 # Whether it was the tests: the guests' link is QEMU's.
 [ $status = 0 ] || busybox ping -c 3 -W 2 "$RDMA_VM_PEER_IP" >/run/ping || echo "rdma: between two guests: the link itself is dead, or the other guest: $(tail -n 2 /run/ping | head -n 1)"
 # The agent ends when it is asked for nothing; if all went well, its machine has stopped.

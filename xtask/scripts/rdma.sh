@@ -1,7 +1,7 @@
 #!/bin/bash
 # xtask/scripts/rdma.sh: builds the tests and runs them over RDMA in guests with Soft-RoCE, in one and between two; `cargo xtask test --rdma` runs it.
 # UCRPC_RDMA_ALL=1: all of RPC also under emulation.
-# UCRPC_RDMA_SUITES="wake close contract rpc remapped registration packets ports doctor tonic bytes faults released red nodes": only these.
+# UCRPC_RDMA_SUITES="wake close contract rpc remapped registration packets ports doctor tonic bytes faults released red nodes rails": only these.
 # UCRPC_RDMA_BACKENDS=ucx-ud: contract and rpc only over this. UCRPC_RDMA_CASES="frames_come_back_unchanged": of these suites only these cases.
 # UCRPC_RDMA_UCX="/opt/a/lib /opt/b/lib": the builds of UCX to test next to the system's. The default is conda-forge's 1.22, and in the
 #   long form also its 1.16. micromamba installs them below target/tools.
@@ -38,7 +38,10 @@ cp "$(sed -n 's/.*Executable tests\/exit.rs (\(.*\))/\1/p' "$share/log" | tail -
 cp "$(cargo metadata --format-version 1 --no-deps | sed 's/.*"target_directory":"\([^"]*\)".*/\1/')/debug/ucrpc" "$share/bin/"
 cp "$(sed -n 's/.*Executable tests\/net\/main.rs (\(.*\))/\1/p' "$share/log" | tail -n 1)" "$share/bin/tonic"
 limit=${UCRPC_RDMA_LIMIT:-$([ -z "${UCRPC_RDMA_ALL:-}" ] && echo 4200 || echo 7200)}
-[ "${UCRPC_RDMA_SUITES:-}" = nodes ] || xtask/scripts/rdma-vm.sh --mem 2048 --mtu "${UCRPC_RDMA_MTU:-1500}" --timeout "$limit" \
+[[ ${UCRPC_RDMA_SUITES:-} =~ ^(nodes|rails| )+$ ]] || xtask/scripts/rdma-vm.sh --mem 2048 --mtu "${UCRPC_RDMA_MTU:-1500}" --timeout "$limit" \
     -- bash "$PWD/xtask/scripts/rdma-guest.sh" "$share/bin"
+case " ${UCRPC_RDMA_SUITES:-all}${UCRPC_RDMA_SHORT:+ short} " in " all " | *" rails "*)
+    xtask/scripts/rdma-vm.sh --nodes 2 --mem 3072 --timeout "$limit" -- bash "$PWD/xtask/scripts/rdma-nodes.sh" "$share/bin" rails | sed -u 's/^\[1\] //' ;;
+esac
 case " ${UCRPC_RDMA_SUITES:-all} " in *" all "* | *" nodes "*) ;; *) exit 0 ;; esac
 xtask/scripts/rdma-vm.sh --nodes 2 --may-crash 0 --mem 1024 --timeout 900 -- bash "$PWD/xtask/scripts/rdma-nodes.sh" "$share/bin" | sed -u 's/^\[1\] //'
