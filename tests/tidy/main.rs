@@ -38,6 +38,7 @@ const UNSAFE_ROOMS: &[&str] = &[
     "python/src/logging.rs",
     "python/src/op.rs",
     "python/src/reactor.rs",
+    "python/src/server.rs",
 ];
 /// Single tests and examples that need it elsewhere.
 const UNSAFE_TESTS: &[(&str, &str)] = &[
@@ -50,6 +51,7 @@ const UNSAFE_TESTS: &[(&str, &str)] = &[
     ("tests/released/89063b0/src/signatures/hidden.rs", "has the signatures of unsafe functions, and never runs"),
     ("tests/released/89063b0/src/signatures/ucx_sys.rs", "has the signatures of unsafe functions, and never runs"),
     ("tests/two_process/peer/perish.rs", "dies of memory that nobody can read"),
+    ("tests/two_process/rails/host.rs", "replaces the C library's set of cores, and loads a second UCX"),
     ("tests/virtual_time/clock.rs", "replaces the clock and the random bytes of the C library"),
 ];
 

@@ -177,7 +177,7 @@ pub struct ConnectionConfig {
     pub connect_timeout: Duration,
     /// How long UCX may take to prove that its path works, before `auto://` falls back to TCP. Part of
     /// `connect_timeout`. Default: 2 s. A `ucx://` channel that has not set that timeout waits longer if the handshake before
-    /// the proof has taken more than this.
+    /// the proof has taken more than this. Over RDMA, `auto://` allows this for each of the three steps that prove a path.
     pub prove_timeout: Duration,
     /// How to detect a peer that has stopped answering. With `None`, only the end of the socket reveals it.
     ///
