@@ -145,3 +145,11 @@ pub fn delay_forks() -> RwLockReadGuard<'static, ()> {
 pub fn check_notes(input: &[u8]) -> Option<usize> {
     crate::shm::check_notes(input)
 }
+
+/// The cluster key that dispatchers use by default.
+///
+/// # Errors
+/// If its file is not valid.
+pub fn cluster_key() -> std::result::Result<Option<crate::ClusterKey>, crate::FallbackReason> {
+    Ok(crate::open::trust::trusted(&DispatcherConfig::default(), None)?.key)
+}

@@ -20,7 +20,7 @@ mod setup;
 mod share;
 mod socket;
 pub(crate) mod terms;
-mod trust;
+pub(crate) mod trust;
 
 pub(crate) use self::{
     opened::{Opened, RawSocket, Step},
