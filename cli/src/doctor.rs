@@ -5,12 +5,13 @@
 
 mod ask;
 mod checks;
-mod devices;
+pub(crate) mod devices;
 mod finding;
-mod machine;
+pub(crate) mod machine;
 mod probe;
 mod report;
 mod tls;
+mod traffic;
 
 use std::{io::Write, path::PathBuf};
 
@@ -43,7 +44,8 @@ asks for UCX.";
 /// Arguments of `ucrpc doctor`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Connects to this ucrpc server, too, and reports what the connection runs over
+    /// Connects to this ucrpc server, too, and reports what the connection runs over. A `ucrpc perf server` also
+    /// gets small calls, full packets and large transfers, whose bytes are checked
     #[arg(long, value_name = "ADDR")]
     peer: Option<String>,
     #[command(flatten)]

@@ -26,7 +26,7 @@ pub(crate) enum Exit {
     Lost = 4,
     /// The address asks for UCX, which does not work here.
     NoUcx = 5,
-    /// The command ran, but calls failed or the doctor found errors.
+    /// The command ran, but calls failed or a check found errors.
     Bad = 6,
 }
 
@@ -39,7 +39,7 @@ Exit codes:
   3  cannot reach the server, or cannot listen on the address
   4  lost the connection to the server
   5  the address asks for UCX, which does not work here
-  6  the command ran, but calls failed or the doctor found errors";
+  6  the command ran, but calls failed or a check found errors";
 
 /// What to do if an address asks for UCX, which does not work.
 pub(crate) const NO_UCX: &str = "ucrpc doctor says what is wrong; auto:// instead of ucx:// falls back to TCP";
@@ -119,6 +119,12 @@ impl From<Status> for Failure {
             _ => Exit::Failed,
         };
         Self::new(exit, status.to_string())
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
     }
 }
 

@@ -11,6 +11,8 @@ mod compare;
 #[cfg(feature = "full")]
 mod doctor;
 mod exit;
+#[cfg(feature = "full")]
+mod fabric;
 mod out;
 mod peer;
 mod perf;
@@ -74,6 +76,10 @@ enum Command {
     #[cfg(feature = "full")]
     #[command(after_help = doctor::HELP)]
     Doctor(doctor::Args),
+    /// Checks and measures every host and rail of a cluster, and names the faulty ones
+    #[cfg(feature = "full")]
+    #[command(after_help = fabric::HELP)]
+    Fabric(Box<fabric::Args>),
     /// Carries the TCP connections of any two programs over RDMA
     #[cfg(feature = "full")]
     #[command(after_help = tunnel::HELP)]
@@ -112,6 +118,8 @@ fn main() -> ExitCode {
         Command::Servers(args) => servers::run(args),
         #[cfg(feature = "full")]
         Command::Doctor(args) => doctor::run(args),
+        #[cfg(feature = "full")]
+        Command::Fabric(args) => fabric::run(args),
         #[cfg(feature = "full")]
         Command::Tunnel(args) => tunnel::run(args),
         #[cfg(feature = "full")]

@@ -16,17 +16,21 @@ mod service;
 mod session;
 mod streams;
 mod tasks;
+#[cfg(feature = "full")]
+pub(crate) mod verify;
 mod wire;
 
 pub(crate) use self::{
     child::{Description, Order},
     client::{Client, run as client},
+    closed::Caller,
     open::{OpenLoop, check_rate},
     options::{Mode, Protocol, Wait, address, dispatcher, size},
     point::{Point, json, judge},
     schedule::Schedule,
     server::{Server, run as server},
-    session::{Load, Side, describe},
+    service::{PerfClient, PerfServer, Service, StatsRequest},
+    session::{Load, Side, connection_config, describe},
 };
 use crate::{
     Done,

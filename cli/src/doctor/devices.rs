@@ -1,5 +1,7 @@
 //! The RDMA devices in sysfs.
 
+use ucrpc::transport::__private::{PortStatus, rdma_ports};
+
 use super::machine::Machine;
 
 /// An RDMA device.
@@ -16,10 +18,18 @@ pub(crate) struct Device {
     pub(crate) ports: Vec<Port>,
 }
 
+impl Device {
+    pub(crate) fn is_usable(&self) -> bool {
+        self.ports.iter().any(|port| port.status == PortStatus::Usable)
+    }
+}
+
 /// One of its ports.
 #[derive(Debug, Clone)]
 pub(crate) struct Port {
     pub(crate) number: String,
+    /// Whether the library would use it.
+    pub(crate) status: PortStatus,
     /// `ACTIVE`, `DOWN`, `INIT`, ...
     pub(crate) state: String,
     /// Whether it is Ethernet, which means RoCE.
@@ -55,25 +65,26 @@ impl Gid {
 
 /// Reads the RDMA devices of a machine.
 pub(crate) fn of(machine: &Machine) -> Vec<Device> {
+    let ports = rdma_ports(&machine.path("/"), machine.env("UCX_NET_DEVICES").unwrap_or_default());
     let device = |name: String| {
         let base = format!("/sys/class/infiniband/{name}");
+        let own_port = |(port_name, status): &(String, PortStatus)| {
+            let (device, number) = port_name.rsplit_once(':')?;
+            (device == name).then(|| port(machine, &base, number.to_owned(), status.clone()))
+        };
         Device {
             // Only a Soft-RoCE device has this file. It names the interface under it.
             is_rxe: machine.exists(&format!("{base}/parent")),
             is_efa: machine.link(&format!("{base}/device/driver")).is_some_and(|driver| driver.ends_with("/efa")),
             node: machine.number(&format!("{base}/device/numa_node")).filter(|node| *node >= 0),
-            ports: machine
-                .list(&format!("{base}/ports"))
-                .into_iter()
-                .map(|number| port(machine, &base, number))
-                .collect(),
+            ports: ports.iter().filter_map(own_port).collect(),
             name,
         }
     };
     machine.list("/sys/class/infiniband").into_iter().map(device).collect()
 }
 
-fn port(machine: &Machine, base: &str, number: String) -> Port {
+fn port(machine: &Machine, base: &str, number: String, status: PortStatus) -> Port {
     let base = format!("{base}/ports/{number}");
     let read = |name: &str| machine.text(&format!("{base}/{name}")).unwrap_or_default();
     // `4: ACTIVE`.
@@ -88,7 +99,7 @@ fn port(machine: &Machine, base: &str, number: String) -> Port {
     let gids: Vec<Gid> = machine.list(&format!("{base}/gids")).into_iter().filter_map(gid).collect();
     let interfaces = machine.list(&format!("{base}/gid_attrs/ndevs"));
     let interface = interfaces.iter().find_map(|index| machine.text(&format!("{base}/gid_attrs/ndevs/{index}")));
-    Port { state, is_ethernet: read("link_layer") == "Ethernet", rate: read("rate"), gids, interface, number }
+    Port { status, state, is_ethernet: read("link_layer") == "Ethernet", rate: read("rate"), gids, interface, number }
 }
 
 #[cfg(test)]

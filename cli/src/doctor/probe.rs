@@ -8,7 +8,7 @@ use ucrpc::transport::{
     ListenConfig, LocalDispatcher, Transport, UcxLibrary, ucx_report,
 };
 
-use super::tls::TlsFacts;
+use super::{tls::TlsFacts, traffic::Traffic};
 use crate::{
     Done,
     exit::{Exit, Failure},
@@ -121,6 +121,9 @@ pub(crate) struct Link {
     /// What TLS handshakes with the peer have shown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) tls: Option<TlsFacts>,
+    /// What calls to the peer have shown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) traffic: Option<Traffic>,
 }
 
 impl Link {
@@ -216,6 +219,11 @@ fn to_peer(peer: &str, tls: &TlsArgs) -> Result<Link, Error> {
     }
     if link.error.is_none() {
         link.tls = TlsFacts::of(&dispatcher, &address, &config);
+    }
+    if connected.is_ok() {
+        let runtime = tokio::runtime::Builder::new_current_thread().build();
+        link.traffic =
+            runtime.ok().map(|runtime| runtime.block_on(Traffic::check(&dispatcher, &address, config.tls.clone())));
     }
     drop(connected);
     dispatcher.shutdown();

@@ -6,15 +6,16 @@ use std::{
 };
 
 use bytes::Bytes;
+use measure::Tally;
 use ucrpc::{Code, Status};
 
 use super::{
     Mode,
     run::Run,
     service::{Payload, PerfClient},
-    tasks::yield_now,
+    tasks::{all, yield_now},
 };
-use crate::exit::Failure;
+use crate::{exit::Failure, out::Progress};
 
 /// Makes the calls of one mode on one channel.
 #[derive(Clone)]
@@ -46,8 +47,21 @@ impl Caller {
         Err(Status::new(Code::ERESPONSE, format!("sent {sent} bytes and got {back} back")))
     }
 
+    /// Keeps `depth` calls of each caller in flight for `time`.
+    pub(crate) async fn drive_all(
+        callers: Vec<Self>,
+        depth: usize,
+        time: Duration,
+        progress: Progress,
+    ) -> Result<Tally, Failure> {
+        let run = Run::begin(time, progress);
+        let callers = callers.into_iter().flat_map(|caller| std::iter::repeat_n(caller, depth));
+        all(callers.map(|caller| caller.drive(run.clone()))).await?;
+        run.finish()
+    }
+
     /// Makes one call after the other until the run is over.
-    pub(crate) async fn drive(self, run: Rc<Run>) -> Result<(), Failure> {
+    async fn drive(self, run: Rc<Run>) -> Result<(), Failure> {
         let mut start = Instant::now();
         loop {
             let result = self.call().await;

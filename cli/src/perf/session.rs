@@ -272,10 +272,7 @@ impl Session {
         let callers: Vec<_> =
             clients.map(|client| Caller { client, mode, payload: payload.clone(), timeout }).collect();
         let Some(rate) = load.rate else {
-            let run = Run::begin(time, progress);
-            let callers = callers.into_iter().flat_map(|caller| std::iter::repeat_n(caller, load.depth));
-            all(callers.map(|caller| caller.drive(run.clone()))).await?;
-            return run.finish();
+            return Caller::drive_all(callers, load.depth, time, progress).await;
         };
         let open = OpenLoop {
             dispatcher: self.dispatcher.clone(),
@@ -322,7 +319,7 @@ impl Session {
 }
 
 /// The default settings, except that a longer `timeout` stretches the steps of the handshake too.
-fn connection_config(timeout: Duration, tls: Option<Tls>) -> ConnectionConfig {
+pub(crate) fn connection_config(timeout: Duration, tls: Option<Tls>) -> ConnectionConfig {
     let config = ConnectionConfig::default().tls(tls);
     let factor = timeout.div_duration_f64(config.connect_timeout);
     let prove_timeout = config.prove_timeout.mul_f64(factor);

@@ -14,6 +14,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     if let (Some(link), Some(peer)) = (&facts.peer, evidence.peer) {
         found.push(to_peer(link, peer, facts));
         found.extend(link.tls.iter().map(|tls| tls.finding(peer)));
+        found.extend(link.traffic.iter().map(|traffic| traffic.finding(peer)));
     }
     found
 }
@@ -156,7 +157,7 @@ fn remedy(reason: &Reason) -> &'static str {
         }
         ReasonKind::SettingsMismatch => "set the same UCX_* variables on both sides; the text above has both sets",
         ReasonKind::Unreachable => {
-            "compare UCX_TLS and UCX_NET_DEVICES of both sides; containers on one host need a common /dev/shm and IPC namespace"
+            "ucrpc fabric finds a faulty port; compare UCX_TLS and UCX_NET_DEVICES of both sides; containers on one host need a common /dev/shm and IPC namespace"
         }
         ReasonKind::ProofTimedOut => {
             "check for a firewall between the hosts' ephemeral ports, a wrong UCX_NET_DEVICES, or a device without a route"

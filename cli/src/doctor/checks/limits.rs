@@ -29,7 +29,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
 
 fn memlock(evidence: &Evidence<'_>) -> Option<Finding> {
     let limit = evidence.machine.limit("Max locked memory")?;
-    let devices = evidence.devices.len().max(1) as u64;
+    let devices = evidence.devices.iter().filter(|device| device.is_usable()).count().max(1) as u64;
     let Some(soft) = limit.soft.filter(|soft| *soft / devices < MEMLOCK_ROOMY) else {
         return Some(Finding::ok("memlock", "this process may lock enough memory"));
     };
@@ -48,7 +48,7 @@ fn memlock(evidence: &Evidence<'_>) -> Option<Finding> {
     }
     if devices > 1 {
         what = format!(
-            "{what}; memory counts once for each of the {devices} RDMA devices, unless UCX_NET_DEVICES leaves some out"
+            "{what}; memory counts once for each of the {devices} usable RDMA devices, unless UCX_NET_DEVICES leaves some out"
         );
     }
     let finding = if soft < MEMLOCK_LEAST {

@@ -1,5 +1,7 @@
 //! RDMA devices: whether processes can use them, and whether they run at full speed.
 
+use ucrpc::transport::__private::PortStatus;
+
 use super::{Evidence, Finding, is_yes};
 use crate::doctor::devices::{Device, Port};
 
@@ -42,13 +44,11 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
 
 /// Returns true if `UCX_NET_DEVICES` allows this port, and `None` if the variable is unset or `all`.
 fn is_chosen(evidence: &Evidence<'_>, device: &Device, port: &Port) -> Option<bool> {
-    let value = evidence.machine.env("UCX_NET_DEVICES").filter(|value| *value != "all")?;
-    let (excludes, list) = value.strip_prefix('^').map_or((false, value), |list| (true, list));
+    evidence.machine.env("UCX_NET_DEVICES").filter(|value| *value != "all")?;
     let name = format!("{}:{}", device.name, port.number);
-    let is_named = list.split(',').map(str::trim).any(|word| word == name || word == device.name);
     // Newer versions of UCX take patterns, too.
     let is_used = transports(evidence, device).iter().any(|resource| resource.ends_with(&format!("/{name}")));
-    Some(is_used || is_named != excludes)
+    Some(is_used || port.status != PortStatus::Excluded)
 }
 
 fn efa(evidence: &Evidence<'_>) -> Option<Finding> {
@@ -259,7 +259,9 @@ fn used(evidence: &Evidence<'_>, device: &Device, has_rdma: bool) -> Option<Find
     }
     let plugins = facts.library.as_ref().map(|library| library.plugins.as_slice()).unwrap_or_default();
     let has_verbs = plugins.iter().any(|name| name == "ib" || name.starts_with("ib_"));
-    let what = format!("UCX does not use {}", device.name);
+    let lacks_file = device.ports.iter().any(|port| port.status == PortStatus::NoDeviceFile);
+    let why = if lacks_file { ", whose file in /dev/infiniband this process cannot open" } else { "" };
+    let what = format!("UCX does not use {}{why}", device.name);
     if has_rdma {
         let finding = Finding::info("rdma-used", what).effect("traffic between hosts takes the other RDMA devices");
         return Some(finding.fix("if it is meant to be used, check UCX_TLS and the other findings about it"));

@@ -1,0 +1,167 @@
+//! Leads a run: reserves the agents, surveys each rail, and collects the report.
+
+use std::{
+    collections::BTreeMap,
+    io::IsTerminal,
+    time::{Duration, Instant},
+};
+
+use ucrpc::transport::ClusterKey;
+
+use super::{
+    cluster::Cluster,
+    finding::{Finding, Severity},
+    protocol::{Settings, Step},
+    rails::{self, Rail},
+    report::{HostReport, Report},
+    survey::{Scope, Survey},
+};
+use crate::{
+    exit::{Exit, Failure},
+    out::{self, Progress},
+    process::Interrupt,
+};
+
+/// A port that runs at half its rate must stand out.
+const SLOW_FACTOR: f64 = 1.5;
+
+/// The options that say what is tested, and what counts as a fault.
+#[derive(Clone, clap::Args)]
+pub(super) struct Options {
+    /// Tests every pair of hosts, which takes a round for each host
+    #[arg(long)]
+    all_pairs: bool,
+    /// Also lets all other hosts call this one at the same time
+    #[arg(long, value_name = "HOST")]
+    incast: Option<String>,
+    /// Tests TCP too, and only warns of ports that carry no RDMA
+    #[arg(long)]
+    pub(super) allow_tcp: bool,
+    /// A port is slow if others reach this many times its bandwidth; inf turns the check off [default: 1.5]
+    #[arg(long, value_name = "F", value_parser = factor)]
+    pub(super) slow_factor: Option<f64>,
+    #[command(flatten)]
+    pub(super) settings: Settings,
+}
+
+fn factor(text: &str) -> Result<f64, &'static str> {
+    text.parse().ok().filter(|factor| *factor > 1.0).ok_or("write a number above 1, or inf")
+}
+
+/// Tests the agents at `addresses`. `absent` has a finding for each host that is known to be missing.
+pub(super) async fn run(
+    addresses: Vec<String>,
+    mut absent: Vec<Finding>,
+    key: &ClusterKey,
+    options: &Options,
+) -> Result<Report, Failure> {
+    let interrupt = Interrupt::catch()?;
+    let interrupted = async {
+        while !interrupt.came() {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+
+    let started = Instant::now();
+    let (cluster, refusals) = Cluster::begin(addresses, key, options.settings).await;
+    absent.extend(refusals);
+    let report = tokio::select! {
+        report = cluster.renew_during(examine(&cluster, absent, options, started)) => report,
+        () = interrupted => Err(Failure::new(Exit::Failed, "interrupted")),
+    };
+
+    cluster.tell_all(Step::End).await;
+    report
+}
+
+async fn examine(
+    cluster: &Cluster,
+    absent: Vec<Finding>,
+    options: &Options,
+    started: Instant,
+) -> Result<Report, Failure> {
+    let scope = Scope {
+        all_pairs: options.all_pairs,
+        slow_factor: options.slow_factor.unwrap_or(SLOW_FACTOR),
+        incast: options.incast.as_ref().map(|name| find_host(cluster, name)).transpose()?,
+    };
+    let absent_hosts = absent.len();
+    let mut findings = absent;
+
+    let mut rails = rails::sort(&cluster.hosts);
+    findings.extend(rails::findings(&cluster.hosts, &rails, options.allow_tcp));
+    rails.retain(|rail| rail.usable().len() >= 2);
+    if (options.allow_tcp || rails.is_empty()) && !cluster.hosts.is_empty() {
+        rails.push(Rail::tcp(&cluster.hosts));
+    }
+
+    let progress = Progress::steps(rails.len() as u64, "");
+    let mut libraries = BTreeMap::new();
+    let mut reports = Vec::new();
+    for rail in &rails {
+        let title = format!(
+            "testing {} on {} of {} hosts",
+            out::visible(&rail.name),
+            rail.usable().len(),
+            cluster.hosts.len() + absent_hosts
+        );
+        progress.step(title.clone());
+        // A launcher gives its ranks no terminal.
+        let is_terminal = std::io::stderr().is_terminal();
+        let say = |stage| {
+            if is_terminal { progress.say(format!("{title}: {stage}")) } else { out::note(format!("{title}: {stage}")) }
+        };
+
+        let survey = Survey::start(cluster, rail).await;
+        libraries.extend(survey.libraries());
+        let (report, found) = survey.run(&scope, say).await;
+        reports.push(report);
+        findings.extend(found);
+    }
+
+    let versions =
+        rails::outliers("UCX's version", libraries.iter().map(|(host, ucx)| (*host, ucx.version.clone())).collect());
+    let mut settings = rails::outliers(
+        "UCX's configuration",
+        libraries.iter().map(|(host, ucx)| (*host, ucx.settings.clone())).collect(),
+    );
+    settings.retain(|(host, _)| versions.iter().all(|(other, _)| other != host));
+    findings.extend(versions.into_iter().chain(settings).map(|(host, finding)| finding.host(cluster.name(host))));
+    findings.extend(cluster.losses());
+
+    for finding in findings.iter_mut().filter(|finding| options.allow_tcp && finding.cause.only_prevents_rdma()) {
+        finding.severity = Severity::Warning;
+    }
+    findings.sort_by_key(|finding| (finding.severity, finding.cause));
+
+    let hosts = cluster.hosts.iter().map(|(host, inventory)| HostReport {
+        address: cluster.address(*host).to_owned(),
+        inventory: inventory.clone(),
+        ucx: libraries.remove(host),
+    });
+    Ok(Report {
+        seconds: started.elapsed().as_secs_f64(),
+        size: options.settings.size,
+        absent_hosts,
+        findings,
+        hosts: hosts.collect(),
+        rails: reports,
+    })
+}
+
+/// Finds a host by its name, or by its address with or without the port.
+fn find_host(cluster: &Cluster, name: &str) -> Result<usize, Failure> {
+    let begins = |text: &str, separator| {
+        text.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with(separator))
+    };
+    let found = cluster
+        .hosts
+        .keys()
+        .copied()
+        .find(|host| begins(cluster.name(*host), ' ') || begins(cluster.address(*host), ':'));
+
+    found.ok_or_else(|| {
+        let example = cluster.hosts.values().next().map(|host| format!(", such as {}", host.name)).unwrap_or_default();
+        Failure::usage(format!("--incast {name}: name a host whose agent answers{example}"))
+    })
+}
