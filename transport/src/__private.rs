@@ -188,3 +188,11 @@ pub fn check_rails(input: &[u8]) -> bool {
 pub fn check_notes(input: &[u8]) -> Option<usize> {
     crate::shm::check_notes(input)
 }
+
+/// The cluster key that dispatchers use by default.
+///
+/// # Errors
+/// If its file is not valid.
+pub fn cluster_key() -> std::result::Result<Option<crate::ClusterKey>, crate::FallbackReason> {
+    Ok(crate::open::trust::trusted(&DispatcherConfig::default(), None)?.key)
+}
