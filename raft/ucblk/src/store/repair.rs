@@ -64,7 +64,13 @@ fn remedy<'a>(block: &Block, copies: &'a [Copy]) -> Option<Remedy<'a>> {
                 return Some(Remedy::Confirm);
             }
 
-            // A transfer may have marked the only right copy as damaged. Zeroes prove nothing, because a lost hash admits them.
+            // A transfer marks the receiver's block as damaged if the sender's is, and the receiver may have missed a write to it. If the
+            // disk here has lost the hash of that write, the old block matches, and the data here is the only right copy.
+            if block.data.is_some() {
+                return None;
+            }
+
+            // The fault is in the data, so the hash counts. Zeroes prove nothing, because a lost hash admits them.
             let mut all = copies.iter().filter_map(|copy| copy.any(block));
             all.find(|data| !is_zero(data) && block.sum.admits(data)).map(Remedy::Replace)
         }

@@ -203,6 +203,30 @@ impl Bed {
         .await;
     }
 
+    /// The files of a node's log, from the oldest to the newest.
+    pub fn log_files(&self, node: usize) -> Vec<PathBuf> {
+        let files = std::fs::read_dir(self.folder(node).join("log")).unwrap().map(|file| file.unwrap().path());
+        let mut files: Vec<_> = files.filter(|path| path.extension().is_some_and(|end| end == "wal")).collect();
+        files.sort();
+        files
+    }
+
+    /// Writes 256 KiB at `offset` until no running node has an entry from before the call.
+    pub async fn outrun_logs(&self, disk: &OpenVolume, offset: u64) {
+        let old: Vec<_> = self.nodes.keys().flat_map(|node| self.log_files(*node)).collect();
+        eventually("the logs have moved on", async || {
+            disk.write(offset, filled(1, 1 << 18)).await.unwrap();
+            old.iter().all(|path| !path.exists()).then_some(())
+        })
+        .await;
+    }
+
+    /// What a node's process has read from files so far.
+    pub fn bytes_read(&self, node: usize) -> u64 {
+        let io = std::fs::read_to_string(format!("/proc/{}/io", self.nodes[&node].0.id())).unwrap();
+        io.lines().find_map(|line| line.strip_prefix("rchar: ")).unwrap().parse().unwrap()
+    }
+
     pub fn log(&self, node: usize) -> String {
         std::fs::read_to_string(self.root.join(format!("log{node}"))).unwrap_or_default()
     }

@@ -126,8 +126,7 @@ pub async fn a_restart_repeats_no_verify() {
     bed.nodes.clear();
     bed.start_all().await;
     bed.open().await;
-    let io = std::fs::read_to_string(format!("/proc/{}/io", bed.nodes[&bed.leader().await].0.id())).unwrap();
-    let bytes: u64 = io.lines().find_map(|line| line.strip_prefix("rchar: ")).unwrap().parse().unwrap();
+    let bytes = bed.bytes_read(bed.leader().await);
     assert!(bytes < 8 << 20, "the leader has read {bytes} bytes");
     bed.assert_equal_images().await;
 }

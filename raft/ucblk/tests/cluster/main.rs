@@ -91,6 +91,7 @@ fn main() -> ExitCode {
         rot::a_stale_superblock_is_noticed,
         rot::a_damaged_block_that_is_written_in_part_is_repaired,
         rot::the_only_good_copy_is_on_a_node_that_needs_a_transfer,
+        rot::a_lost_checksum_brings_no_old_block_back,
         rot::only_a_block_without_a_good_copy_fails,
         rot::the_scrub_and_a_transfer_find_what_nobody_reads,
         snapshots::a_snapshot_under_writes_is_a_state_that_the_volume_had,

@@ -1,7 +1,9 @@
 //! Bits that flip in images reach no client, are not copied, and are repaired.
 
 use std::os::unix::fs::FileExt;
+use std::time::Duration;
 
+use tokio::time::timeout;
 use ucblk::disk::OpenVolume;
 use ucblk::nbd::Disk;
 
@@ -195,28 +197,58 @@ pub async fn a_damaged_block_that_is_written_in_part_is_repaired() {
     images_become_equal(&bed).await;
 }
 
-pub async fn the_only_good_copy_is_on_a_node_that_needs_a_transfer() {
+/// Writes 7 to the first block, and kills the leader when its checkpoint has that. The next leader keeps no log for it.
+async fn without_the_first_leader() -> (Bed, OpenVolume, usize) {
     let mut bed = Bed::new("tcp", "--election-timeout 1000 --checkpoint 1M").with_volume("2M").await;
     let disk = bed.open().await;
     write(&disk, 0, 7).await.unwrap();
-    all_have_applied(&bed).await;
-    bed.nodes.clear();
-    bed.start(&[0, 1]).await;
     bed.purge_logs(&disk, MIB).await;
 
+    let absent = bed.leader().await;
+    bed.kill(absent);
+    bed.leader().await;
+    (bed, disk, absent)
+}
+
+pub async fn the_only_good_copy_is_on_a_node_that_needs_a_transfer() {
+    let (mut bed, disk, behind) = without_the_first_leader().await;
+    bed.outrun_logs(&disk, MIB).await;
+
     let leader = bed.leader().await;
-    bed.kill(1 - leader);
+    bed.kill(3 - leader - behind);
     bed.flip(leader, 100, 0);
-    bed.start(&[2]).await;
-    eventually("the image has arrived", async || bed.replica(2).await.is_copy.then_some(())).await;
-    eventually("both are repaired", async || bed.log(2).contains("repaired 1 damaged").then_some(())).await;
-    assert_eq!(read(&disk, 0).await.unwrap(), 7);
+    bed.start(&[behind]).await;
+    eventually("the image has arrived", async || bed.replica(behind).await.is_copy.then_some(())).await;
+    assert_eq!(timeout(Duration::from_secs(90), read(&disk, 0)).await.expect("the read hangs").unwrap(), 7);
 
     eventually("`salvage` knows that the transfer is over", async || {
-        let line = format!("rm -rf copy saved; cp -a node2 copy; {UCBLK} salvage copy v saved");
+        let line = format!("rm -rf copy saved; cp -a node{behind} copy; {UCBLK} salvage copy v saved");
         crate::bed::output(crate::bed::shell(&bed.root, &line)).await.0.then_some(())
     })
     .await;
+}
+
+pub async fn a_lost_checksum_brings_no_old_block_back() {
+    let (mut bed, disk, behind) = without_the_first_leader().await;
+    write(&disk, 0, 8).await.unwrap();
+    bed.outrun_logs(&disk, MIB).await;
+
+    let leader = bed.leader().await;
+    let witness = 3 - leader - behind;
+    bed.kill(witness);
+    let sums = std::fs::File::options().write(true).open(bed.sums(leader)).unwrap();
+    sums.write_all_at(&ucblk_hash::xxh3(&filled(7, BLOCK)).to_le_bytes(), 0).unwrap();
+    bed.start(&[behind]).await;
+    eventually("the image has arrived", async || bed.replica(behind).await.is_copy.then_some(())).await;
+
+    // The rest of the volume works, and only the third replica can tell which version is right.
+    write(&disk, 1, 9).await.unwrap();
+    let early = timeout(Duration::from_secs(1), read(&disk, 0)).await;
+    assert!(early.is_err(), "{early:?}");
+
+    bed.start(&[witness]).await;
+    assert_eq!(read(&disk, 0).await.unwrap(), 8);
+    images_become_equal(&bed).await;
 }
 
 /// Needs the release 768573b6. A node goes back to it during the migration and after it, and repairs blocks from its nodes.

@@ -68,6 +68,24 @@ fn a_block_without_a_hash_takes_only_a_copy_of_the_same_moment() {
     assert_eq!(image.read(0..512).unwrap(), [2; 512]);
 }
 
+#[test]
+fn a_copy_that_may_be_old_replaces_only_an_unreadable_block() {
+    let folder = tempfile::tempdir().unwrap();
+    let image = Image::create(folder.path(), 0, 4096).unwrap();
+    let marked = |byte| [Copy { bad: vec![0], ..copy(&[byte; 4096], false) }];
+
+    // The disk has lost the hash of the second write.
+    image.write(0, &[1; 4096], Rest::Checked).unwrap();
+    poke(&folder.path().join("data.0"), 0, &[2; 4096]);
+    assert_eq!(mend(&image, 0, &marked(1)).left, [0]);
+    assert_eq!(mend(&image, 0, &[copy(&[2; 4096], false)]).mended, 1);
+
+    bad_sectors::add(folder.path().join("data.0"), 0);
+    assert_eq!(mend(&image, 0, &marked(1)).left, [0]);
+    assert_eq!(mend(&image, 0, &marked(2)).mended, 1);
+    assert_eq!(image.read(0..4096).unwrap(), [2; 4096]);
+}
+
 /// Gives a replica the files that 768573b6 would have for this content.
 fn store_with_crcs(folder: &Path, content: &[u8]) {
     let crcs: Vec<_> = content.chunks(4096).flat_map(|block| sums::crc(block).to_le_bytes()).collect();
