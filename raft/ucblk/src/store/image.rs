@@ -24,6 +24,9 @@ pub(crate) const PIECE: u64 = MAX_IO as u64;
 /// The most damaged pieces that are remembered. Others are found again.
 const MAX_DAMAGED: usize = 1024;
 
+/// A read skips holes if it has at least so many blocks for each one with data, and for one more. Skipping takes system calls of its own.
+const SPARSE: usize = 16;
+
 pub(crate) struct Image {
     data: SparseFile,
     sums: Sums,
@@ -240,10 +243,44 @@ impl Image {
     /// Reads the blocks that a range touches. It fails only if a file is too short or the image is closed. The caller holds `access`.
     fn examine(&self, range: &Range<u64>) -> io::Result<Examined> {
         let blocks = self.data.widen(range);
-        let (data, unreadable) = self.data.read_around_errors(blocks.clone(), 0)?;
         let sums = self.sums.read(&blocks)?;
+        let with_data = sums.iter().filter(|sum| !sum.is_of_zeroes()).count();
+        let (data, unreadable) = if (with_data + 1) * SPARSE <= sums.len() {
+            self.read_around_holes(&blocks, &sums)?
+        } else {
+            self.data.read_around_errors(blocks.clone(), 0)?
+        };
+
         self.check_open()?;
         Ok(Examined { offset: blocks.start, data, unreadable, sums })
+    }
+
+    /// Gives the result of [`SparseFile::read_around_errors`], whatever `sums` has. Those only suggest where a run of data ends, which the
+    /// file system is slow to find in a large file.
+    fn read_around_holes(&self, blocks: &Range<u64>, sums: &[Sum]) -> io::Result<(Vec<u8>, Vec<u64>)> {
+        let mut data = vec![0; (blocks.end - blocks.start) as usize];
+        let mut all_unreadable = Vec::new();
+        let mut offset = blocks.start;
+        while offset < blocks.end {
+            // If the file system cannot tell, the read shows which blocks are affected.
+            let found = self.data.seek(SeekFrom::Data(offset)).unwrap_or(offset);
+            if found >= blocks.end {
+                break;
+            }
+
+            let start = found - found % BLOCK_BYTES;
+            let skipped = (start - blocks.start) as usize;
+            let run = sums[skipped / BLOCK..].iter().take_while(|sum| !sum.is_of_zeroes()).count() as u64;
+            // Written zeroes are allocated, and their checksums do not tell where they end.
+            offset = if run == 0 { blocks.end } else { blocks.end.min(start + run * BLOCK_BYTES) };
+
+            let (part, unreadable) = self.data.read_around_errors(start..offset, 0)?;
+            data[skipped..][..part.len()].copy_from_slice(&part);
+            all_unreadable.extend(unreadable);
+        }
+
+        self.check_holes()?;
+        Ok((data, all_unreadable))
     }
 
     /// Does not block, and returns `None` unless all of the range is in the page cache and intact.

@@ -47,6 +47,10 @@ pub(crate) enum Sum {
 }
 
 impl Sum {
+    pub(super) fn is_of_zeroes(self) -> bool {
+        matches!(self, Self::Hash(0) | Self::Crc(0))
+    }
+
     pub(super) fn admits(self, block: &[u8]) -> bool {
         match self {
             Self::Hash(expected) => hash(block) == expected,

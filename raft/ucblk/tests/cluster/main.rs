@@ -97,6 +97,7 @@ fn main() -> ExitCode {
         snapshots::a_snapshot_under_writes_is_a_state_that_the_volume_had,
         snapshots::files_and_volumes_stay_sparse_and_no_half_copy_stays,
         snapshots::a_node_refuses_an_image_that_may_be_ahead_and_too_many_snapshots,
+        snapshots::scattered_blocks_cost_few_reads(64),
         sick::deletion_ends_the_wait,
         sick::a_follower_leads_for_an_owner_that_cannot_reach_the_leader,
         sick::a_read_error_stops_the_replica_and_reaches_no_client,
@@ -134,6 +135,7 @@ fn main() -> ExitCode {
     if std::env::var_os("UCRPC_LONG").is_some() {
         with_tools.extend(cases![
             idle::resting_followers_replace_a_leader("stopped"),
+            snapshots::scattered_blocks_cost_few_reads(2048),
             idle::two_hundred_volumes_cost_little,
             sick::an_export_that_stops_during_an_outage_fails_no_request,
             released::a_rolling_upgrade_keeps_the_data("89063b0", "tcp"),

@@ -224,3 +224,28 @@ pub async fn ext4_under_fio_is_clean_after_its_journal() {
     bed.sh("umount mounted; e2fsck -p -E journal_only image; e2fsck -fn image").await;
     bed.sh("debugfs -R 'cat before' image | cmp - before").await;
 }
+
+/// The limit is 100 MiB for 2,048 blocks, for both commands and all nodes together.
+pub async fn scattered_blocks_cost_few_reads(blocks: u64) {
+    let bed = Bed::new("tcp", crate::commands::PATIENT).with_volume("4T").await;
+    let disk = bed.open().await;
+    let place = |number: u64| number * ((4 << 40) / blocks) + number % 512 * 4096;
+    for number in 0..blocks {
+        disk.write(place(number), filled(number + 1, 4096)).await.unwrap();
+    }
+
+    let bytes_read = || bed.members.iter().map(|node| bed.bytes_read(*node)).sum::<u64>();
+    let before = bytes_read();
+    bed.run("verify v").await;
+    bed.run("snapshot v saved").await;
+    let bytes = bytes_read() - before;
+    println!("the nodes have read {bytes} bytes for {blocks} blocks");
+    assert!(bytes <= blocks * (50 << 10));
+
+    let saved = std::fs::File::open(bed.root.join("saved")).unwrap();
+    for number in 0..blocks {
+        let mut block = [0; 4096];
+        std::os::unix::fs::FileExt::read_exact_at(&saved, &mut block, place(number)).unwrap();
+        assert!(block[..] == filled(number + 1, 4096), "block {number}");
+    }
+}

@@ -185,3 +185,25 @@ async fn salvage_applies_a_log_up_to_its_torn_record() {
         assert_eq!(std::fs::read(root.path().join("image")).unwrap()[..4096], [1; 4096]);
     }
 }
+
+#[test]
+fn a_read_that_skips_holes_sees_all_data_and_all_damage() {
+    const SIZE: u64 = PIECE - 512;
+    for seed in 0..20 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("data.0");
+        let image = Image::create(folder.path(), 0, SIZE).unwrap();
+        for _ in 0..4 {
+            image.write(rng.u64(..SIZE * 5 / 4).min(SIZE - 5000), &[rng.u8(..4); 5000], Rest::Checked).unwrap();
+        }
+
+        let stray = rng.u64(..SIZE);
+        poke(&path, stray, &[9]);
+        let expected = (std::fs::read(&path).unwrap(), vec![stray / 4096 * 4096]);
+        assert!(image.inspect(0..SIZE).unwrap() == expected, "seed {seed}");
+
+        std::fs::write(&path, []).unwrap();
+        assert!(image.inspect(0..SIZE).is_err());
+    }
+}
