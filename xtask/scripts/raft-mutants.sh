@@ -31,4 +31,5 @@ mutant rules/an_old_owner_is_fenced machine.rs 's/if self.is_owned_by(write.epoc
 mutant syncs/no_write_is_answered_without_a_sync store/wal.rs 's/self.log.flush(true,/self.log.flush(false,/'
 mutant syncs/a_checkpoint_syncs_before_it_renames store/image.rs 's/self.sync().map(|()| synced)/Ok(synced)/'
 mutant rot/a_stale_superblock_is_noticed command/verify.rs 's/|(a, b)| a != b/|_| false/'
-mutant rot/the_only_good_copy_is_on_a_node_that_needs_a_transfer store/volume/intake.rs 's/takes_damage: true/takes_damage: false/'
+mutant rot/a_lost_checksum_brings_no_old_block_back store/volume/intake.rs 's/takes_damage: true/takes_damage: false/'
+mutant tears/a_torn_replica_elects_nobody_who_lacks_its_entries node/recovery.rs 's/if last >= Some(&needed)/if (last >= Some(\&needed)) | true/'

@@ -6,10 +6,10 @@ use std::marker::PhantomData;
 use std::sync::{Arc, RwLock};
 
 use futures_util::{StreamExt, stream};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest};
 use openraft::storage::RaftStateMachine;
 use openraft::type_config::TypeConfigExt;
-use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf, VoteOf};
+use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, VoteOf};
 use openraft::{Raft, RaftTypeConfig};
 use serde::Serialize;
 use ucrpc::{Bytes, CallContext, Service, Status, Streaming};
@@ -38,6 +38,28 @@ struct Group<C: RaftTypeConfig, M: RaftStateMachine<C, SnapshotData: SnapshotDat
     node: String,
     /// Locked while a snapshot arrives.
     receiver: tokio::sync::Mutex<<M::SnapshotData as SnapshotData>::Receiver>,
+    gate: Option<Arc<dyn Gate<C>>>,
+}
+
+/// Keeps requests from a member that may have forgotten votes or entries. openraft has no such state.
+pub trait Gate<C: RaftTypeConfig>: Send + Sync {
+    /// Fails if the member must get no request at all.
+    fn check_request(&self) -> Result<(), Status>;
+
+    /// Fails if it must not vote for a candidate with this last entry.
+    fn check_candidate(&self, last: Option<&LogIdOf<C>>) -> Result<(), Status>;
+}
+
+/// As [`Groups::insert`].
+pub fn insert_with_gate<C: RaftTypeConfig, M: RaftStateMachine<C, SnapshotData: SnapshotData>, K>(
+    groups: &Groups<C, M, K>,
+    group: u64,
+    raft: Raft<C, M>,
+    receiver: <M::SnapshotData as SnapshotData>::Receiver,
+    gate: Option<Arc<dyn Gate<C>>>,
+) -> Option<Raft<C, M>> {
+    let new = Arc::new(Group { node: raft.node_id().to_string(), raft, receiver: receiver.into(), gate });
+    groups.0.groups.write().unwrap().insert(group, new).map(|old| old.raft.clone())
 }
 
 impl<C: RaftTypeConfig, M: RaftStateMachine<C, SnapshotData: SnapshotData>> Groups<C, M> {
@@ -60,8 +82,7 @@ impl<C: RaftTypeConfig, M: RaftStateMachine<C, SnapshotData: SnapshotData>, K: C
         raft: Raft<C, M>,
         receiver: <M::SnapshotData as SnapshotData>::Receiver,
     ) -> Option<Raft<C, M>> {
-        let new = Arc::new(Group { node: raft.node_id().to_string(), raft, receiver: receiver.into() });
-        self.0.groups.write().unwrap().insert(group, new).map(|old| old.raft.clone())
+        insert_with_gate(self, group, raft, receiver, None)
     }
 
     /// Refuses the requests for `group` from now on. Returns its `Raft`, which keeps running until you shut it down.
@@ -110,7 +131,18 @@ impl<C: RaftTypeConfig, M: RaftStateMachine<C, SnapshotData: SnapshotData>, K: C
         let group = self.groups.read().unwrap().get(&header.group).cloned();
         let group = group.ok_or_else(|| Status::not_found(format!("this node has no raft group {}", header.group)))?;
         same("the node", &header.target, group.node.as_bytes())?;
+        if let Some(gate) = &group.gate {
+            gate.check_request()?;
+        }
         Ok(group)
+    }
+
+    fn candidacy(group: &Group<C, M>, request: &Request) -> Result<VoteRequest<C>, Status> {
+        let candidacy: VoteRequest<C> = wire::decode::<K, _>(&request.value)?;
+        if let Some(gate) = &group.gate {
+            gate.check_candidate(candidacy.last_log_id.as_ref())?;
+        }
+        Ok(candidacy)
     }
 
     fn reply(result: Result<impl Serialize, impl ToString>) -> Result<Reply, Status> {
@@ -127,11 +159,13 @@ impl<C: RaftTypeConfig, M: RaftStateMachine<C, SnapshotData: SnapshotData>, K: C
     }
 
     async fn vote(&self, _cx: &mut CallContext, request: Request) -> Result<Reply, Status> {
-        Self::reply(self.group(&request)?.raft.vote(wire::decode::<K, _>(&request.value)?).await)
+        let group = self.group(&request)?;
+        Self::reply(group.raft.vote(Self::candidacy(&group, &request)?).await)
     }
 
     async fn pre_vote(&self, _cx: &mut CallContext, request: Request) -> Result<Reply, Status> {
-        Self::reply(self.group(&request)?.raft.pre_vote(wire::decode::<K, _>(&request.value)?).await)
+        let group = self.group(&request)?;
+        Self::reply(group.raft.pre_vote(Self::candidacy(&group, &request)?).await)
     }
 
     async fn transfer_leader(&self, _cx: &mut CallContext, request: Request) -> Result<Reply, Status> {

@@ -34,3 +34,9 @@ pub use redirect::{not_leader, redirect_read, redirect_write};
 pub use snapshot::{Pieces, SnapshotData};
 #[cfg(fuzzing)]
 pub use wire::fuzz;
+
+/// For ucblk. This is not public API.
+#[doc(hidden)]
+pub mod __private {
+    pub use crate::groups::{Gate, insert_with_gate};
+}

@@ -10,6 +10,7 @@ pub(crate) mod pages;
 mod peers;
 mod probe;
 mod queue;
+mod recovery;
 mod replica;
 mod replicas;
 mod retention;

@@ -5,6 +5,7 @@
 //! probe                synced every few seconds, and never read
 //! volumes/ID/log/      raft-log's files
 //! volumes/ID/log.end   how far the log has been synced
+//! volumes/ID/log.torn  exists from the cut of a torn log until the replica has caught up
 //! volumes/ID/data.N    the raw, sparse image
 //! volumes/ID/hashes.N  the checksums of its blocks
 //! volumes/ID/sums.N    those of the release 768573b6, until all are replaced
@@ -30,6 +31,7 @@ pub(crate) mod snapshot;
 mod sparse;
 mod state;
 pub(crate) mod sums;
+mod tear;
 mod transfer;
 pub(crate) mod volume;
 mod wal;

@@ -125,7 +125,7 @@ fn is_down(survey: &Survey, address: &str) -> bool {
 /// Returns true if most voters work. During a change of voters, that must hold for both sets.
 fn has_quorum(found: &Found<'_>) -> bool {
     let works = |voter: &&u64| {
-        found.replica(**voter).is_some_and(|(_, info)| info.role() != Role::Failed && !info.is_stalled)
+        found.replica(**voter).is_some_and(|(_, info)| info.role() != Role::Failed && !info.is_stalled && !info.is_torn)
             && found.best().is_some_and(|best| !best.silent.contains(voter))
     };
     let has_majority = |set: &Voters| 2 * set.replicas.iter().filter(works).count() > set.replicas.len();
@@ -172,6 +172,7 @@ fn replicas(found: &Found<'_>, goal: u64, rows: &mut Vec<[String; 8]>) -> Health
             _ if info.is_stalled => "its disk has stalled".to_owned(),
             Some(bytes) => format!("has received {} of the image", size(bytes)),
             None if !is_member => "is no member".to_owned(),
+            None if info.is_torn => "its log was torn, so it needs all other voters to catch up".to_owned(),
             None if found.best().is_some_and(|best| best.silent.contains(&info.replica)) => {
                 "does not answer its leader, whose log says why".to_owned()
             }

@@ -36,8 +36,9 @@ impl View {
             replicas.host.peers.replica(&member.address, member.replica)
         };
 
-        let works =
-            |info: &ReplicaInfo| members.is_voter(info.replica) && info.role() != Role::Failed && !info.is_stalled;
+        let works = |info: &ReplicaInfo| {
+            members.is_voter(info.replica) && info.role() != Role::Failed && !info.is_stalled && !info.is_torn
+        };
         let working = members.members.iter().filter_map(report).filter(works).collect();
         Self { own, working, voters: members.voters }
     }

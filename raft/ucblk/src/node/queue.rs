@@ -18,9 +18,11 @@ use openraft::raft::{
 };
 use openraft::type_config::alias::SnapshotOf;
 use ucrpc::{Code, Status};
+use ucrpc_openraft::__private::Gate;
 use ucrpc_openraft::{GroupNetwork, Network, PeerNetwork};
 
 use super::peers::Peers;
+use super::recovery::Recovery;
 use crate::proto::{Empty, HashReply, HashRequest, ReplicaInfo};
 use crate::store::delta::Base;
 use crate::store::snapshot::Snapshot;
@@ -49,6 +51,7 @@ pub(super) struct Group {
     network: GroupNetwork<Types, Snapshot>,
     peers: Arc<Peers>,
     volume: u64,
+    recovery: Arc<Recovery>,
     queues: Arc<Mutex<BTreeMap<u64, Weak<Queue>>>>,
 }
 
@@ -58,9 +61,15 @@ pub(super) struct Link {
     peers: Arc<Peers>,
     address: String,
     volume: u64,
+    recovery: Arc<Recovery>,
 }
 
 impl Link {
+    /// A candidate has voted for itself, so it must meet what it asks of others.
+    fn check_candidacy(&self, request: &VoteRequest<Types>) -> Result<(), Unreachable<Types>> {
+        self.recovery.check_candidate(request.last_log_id.as_ref()).map_err(|status| Unreachable::new(&status))
+    }
+
     /// Returns `None` if the receiver needs a whole image.
     async fn base(&self) -> Result<Option<Base>, Status> {
         let (node, volume) = (self.peers.client(&self.address)?, self.volume);
@@ -88,8 +97,14 @@ impl QueuedNetwork {
         Self { network, peers, queues: Arc::default() }
     }
 
-    pub(super) fn group(&self, volume: u64) -> Group {
-        Group { network: self.network.group(volume), peers: self.peers.clone(), volume, queues: self.queues.clone() }
+    pub(super) fn group(&self, volume: u64, recovery: Arc<Recovery>) -> Group {
+        Group {
+            network: self.network.group(volume),
+            peers: self.peers.clone(),
+            volume,
+            recovery,
+            queues: self.queues.clone(),
+        }
     }
 }
 
@@ -99,7 +114,14 @@ impl Group {
         queues.retain(|_, queue| queue.strong_count() > 0);
         let queue = queues.get(&peer.node).and_then(Weak::upgrade).unwrap_or_default();
         queues.insert(peer.node, Arc::downgrade(&queue));
-        Link { network, queue, peers: self.peers.clone(), address: peer.address.clone(), volume: self.volume }
+        Link {
+            network,
+            queue,
+            peers: self.peers.clone(),
+            address: peer.address.clone(),
+            volume: self.volume,
+            recovery: self.recovery.clone(),
+        }
     }
 }
 
@@ -168,10 +190,12 @@ impl RaftNetworkV2<Types> for Link {
     }
 
     async fn vote(&mut self, request: VoteRequest<Types>, option: RPCOption) -> Reply<VoteResponse<Types>> {
+        self.check_candidacy(&request)?;
         self.network.vote(request, option).await
     }
 
     async fn pre_vote(&mut self, request: VoteRequest<Types>, option: RPCOption) -> Reply<VoteResponse<Types>> {
+        self.check_candidacy(&request)?;
         self.network.pre_vote(request, option).await
     }
 

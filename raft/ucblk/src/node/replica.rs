@@ -4,6 +4,7 @@ mod balance;
 mod elections;
 mod health;
 mod idleness;
+mod rejoin;
 pub(super) mod repair;
 mod resize;
 mod rest;
@@ -26,6 +27,7 @@ use ucrpc::Status;
 use ucrpc_openraft::{redirect_read, redirect_write};
 
 use super::host::Host;
+use super::recovery::{Recovery, Stage};
 use super::retention;
 use super::rounds::Rounds;
 use crate::machine::{check, check_range};
@@ -52,6 +54,7 @@ const MAX_MEMBERS: usize = 16;
 pub(super) struct Replica {
     pub(super) raft: Raft<Types, Volume>,
     pub(super) volume: Volume,
+    pub(super) recovery: Arc<Recovery>,
     log: Log,
     host: Arc<Host>,
     rest: idleness::Rest,
@@ -88,12 +91,14 @@ impl Replica {
             volume.live().replays_to = log.last();
             log.check_reaches(checkpoint).map_err(at(&folder))?;
             blocking(move || whole.remove_other_images()).await?;
-            Raft::new(volume.replica(), config, network.group(id), log.clone(), volume.clone())
-                .await
-                .map_err(io::Error::other)
+
+            let recovery = Arc::new(Recovery::new(log.is_torn().await?));
+            let network = network.group(id, recovery.clone());
+            let raft = Raft::new(volume.replica(), config, network, log.clone(), volume.clone()).await;
+            io::Result::Ok((raft.map_err(io::Error::other)?, recovery))
         };
-        let raft = match started.await {
-            Ok(raft) => raft,
+        let (raft, recovery) = match started.await {
+            Ok(started) => started,
             Err(error) => {
                 log.close().await;
                 return Err(error);
@@ -102,6 +107,7 @@ impl Replica {
         Ok(Self {
             raft,
             volume,
+            recovery,
             log,
             host,
             rest: idleness::Rest::default(),
@@ -194,6 +200,8 @@ impl Replica {
             unhashed: live.image.size().saturating_sub(live.image.hashed()),
             lacking: home.lacking.load(Ordering::Relaxed),
             owner_wait_seconds: self.owner_wait_seconds(),
+            last_entry: self.log.last().map(Into::into),
+            is_torn: self.recovery.stage() != Stage::Whole,
         }
     }
 

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use ucrpc::raw::call::RawResponse;
 use ucrpc::{ClientInterceptor, Code, Status};
+use ucrpc_openraft::__private::{Gate, insert_with_gate};
 use ucrpc_openraft::{Groups, Network};
 
 use super::host::Host;
@@ -139,7 +140,8 @@ impl Replicas {
         let opened = Replica::open(folder.clone(), id, self.host.clone(), election_timeout).await.map(Arc::new);
         let slot = match &opened {
             Ok(replica) => {
-                self.groups.insert(id, replica.raft.clone(), replica.volume.clone());
+                let gate: Arc<dyn Gate<Types>> = replica.recovery.clone();
+                insert_with_gate(&self.groups, id, replica.raft.clone(), replica.volume.clone(), Some(gate));
                 tokio::spawn(Upkeep::default().run(Arc::downgrade(replica)));
                 Slot::Running(replica.clone())
             }

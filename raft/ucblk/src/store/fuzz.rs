@@ -18,6 +18,7 @@ pub(crate) fn fuzz(data: &[u8]) {
     let _ =
         (parse_identity(data), state::decode(data), parse_piece(volume.size, data), Stored::<Payload>::decode(data));
     let _ = super::mark::decode(data);
+    assert!(super::tear::first_damage(data).is_none_or(|offset| offset < data.len() as u64));
     if let Ok((offset, bytes)) = parse_piece(volume.size, &[&crc, data].concat()) {
         assert!(offset + bytes.len() as u64 <= volume.size);
     }

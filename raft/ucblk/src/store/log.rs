@@ -17,6 +17,7 @@ use openraft::{LogIdOptionExt, LogState, RaftLogReader};
 use tokio::sync::{mpsc, watch};
 
 use super::file::blocking;
+use super::tear;
 use super::wal::{Edit, Wal};
 use crate::pending::Pending;
 use crate::types::{Entry, LogId, Types, Vote, weight};
@@ -110,7 +111,7 @@ impl Shared {
                     written = entries.last().map(|entry| entry.log_id.index + 1).or(written);
                 }
                 Edit::Truncate(from) => written = Some(*from),
-                Edit::Vote(_) | Edit::Purge(_) | Edit::Shrink => {}
+                Edit::Vote(_) | Edit::Purge(_) | Edit::Shrink | Edit::Sync => {}
             }
         }
         let write = |wal: &mut Wal, edits| Ok((wal.write(edits)?, wal.bytes()));
@@ -174,7 +175,14 @@ impl Shared {
 impl Log {
     pub(crate) async fn open(folder: &Path, file_bytes: usize) -> io::Result<Self> {
         let folder = folder.to_owned();
-        let wal = blocking(move || Wal::open(&folder, file_bytes)).await?;
+        let wal = blocking(move || match Wal::open(&folder, file_bytes) {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData && tear::cut(&folder)? => {
+                Wal::open(&folder, file_bytes)
+            }
+            opened => opened,
+        })
+        .await?;
+
         let (vote, purged, last) = (wal.vote(), wal.purged(), wal.last());
         let memory =
             Memory { written: last.next_index(), vote, purged, last, file_bytes: wal.bytes(), ..Memory::default() };
@@ -193,6 +201,17 @@ impl Log {
     pub(crate) async fn close(&self) {
         let shared = self.shared.clone();
         let _ = tokio::task::spawn_blocking(move || drop(shared.wal.lock().unwrap().take())).await;
+    }
+
+    /// Returns true from the cut of a torn end until [`Self::forget_tear`], also across restarts.
+    pub(crate) async fn is_torn(&self) -> io::Result<bool> {
+        self.shared.with_wal(|wal| tear::is_noted(wal.folder())).await
+    }
+
+    /// Call it when all that the log may have lost has been appended again.
+    pub(crate) async fn forget_tear(&self) -> io::Result<()> {
+        self.finish(Edit::Sync).await?;
+        self.shared.with_wal(|wal| tear::forget(wal.folder())).await
     }
 
     /// Fails if entries after the checkpoint are purged, as they are if `state` comes from an old backup.

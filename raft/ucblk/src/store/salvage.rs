@@ -14,6 +14,7 @@ use super::log::BATCH_BYTES;
 use super::mark::Mark;
 use super::state;
 use super::sums::{Coverage, Sums};
+use super::tear;
 use super::wal::Wal;
 use crate::machine::{Effect, Machine};
 use crate::proto::{Identity, State};
@@ -118,7 +119,10 @@ fn copy_intact_log(folder: &Path, draft: &Path, first: u64) -> io::Result<(Wal, 
         list(&log)?.iter().filter(|name| name.ends_with(".wal")).map(|name| log.join(name)).collect();
     files.sort();
     let error = match Mark::read(folder).and_then(|synced| copy_log(&files, u64::MAX, synced, draft, first)) {
-        Ok(wal) => return Ok((wal, None)),
+        Ok(wal) => {
+            let why = "the end of the log was torn, and the replica has not caught up since";
+            return Ok((wal, tear::is_noted(folder)?.then(|| damaged(why))));
+        }
         Err(error) => error,
     };
 

@@ -2,6 +2,7 @@
 
 mod damage;
 mod patches;
+mod tears;
 
 use std::io;
 use std::os::unix::fs::FileExt;

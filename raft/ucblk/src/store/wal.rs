@@ -65,6 +65,8 @@ pub(super) enum Edit {
     Purge(LogId),
     /// Asks for [`Wal::shrink`] after the batch.
     Shrink,
+    /// Changes nothing, so it only waits for the earlier edits.
+    Sync,
 }
 
 pub(super) struct Wal {
@@ -160,6 +162,11 @@ impl Wal {
         Self::open(folder, file_bytes)
     }
 
+    /// The replica's folder.
+    pub(super) fn folder(&self) -> &Path {
+        self.path.parent().expect("the log is in a replica's folder")
+    }
+
     pub(super) fn vote(&self) -> Option<Vote> {
         self.log.log_state().vote().map(|vote| vote.0)
     }
@@ -238,7 +245,7 @@ impl Wal {
             }
             Edit::Vote(vote) => self.log.save_vote(Stored(vote))?,
             Edit::Truncate(from) if self.last().is_some_and(|last| last.index >= from) => self.log.truncate(from)?,
-            Edit::Truncate(_) | Edit::Shrink => return Ok(()),
+            Edit::Truncate(_) | Edit::Shrink | Edit::Sync => return Ok(()),
             Edit::Purge(last) => self.log.purge(Stored(last))?,
         };
         self.open_file.end = last_record.end().0;

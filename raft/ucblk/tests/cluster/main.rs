@@ -20,6 +20,7 @@ mod rules;
 mod sick;
 mod snapshots;
 mod syncs;
+mod tears;
 mod tools;
 mod transfers;
 
@@ -83,6 +84,8 @@ fn main() -> ExitCode {
         idle::a_resting_volume_sends_no_heartbeats_and_wakes_without_an_election,
         idle::resting_followers_replace_a_leader("killed"),
         losses::a_replica_without_its_newest_log_file_does_not_vote,
+        tears::any_number_of_torn_replicas_recover,
+        tears::a_torn_replica_elects_nobody_who_lacks_its_entries,
         losses::replace_copies_no_damage,
         losses::a_damaged_leader_is_replaced_from_the_others,
         resize::the_size_reaches_replicas_by_the_log_by_a_transfer_and_after_a_crash,
@@ -138,6 +141,8 @@ fn main() -> ExitCode {
             snapshots::scattered_blocks_cost_few_reads(2048),
             idle::two_hundred_volumes_cost_little,
             sick::an_export_that_stops_during_an_outage_fails_no_request,
+            tears::a_torn_replica_recovers_among_older_nodes("89063b0"),
+            tears::a_torn_replica_recovers_among_older_nodes("768573b6"),
             released::a_rolling_upgrade_keeps_the_data("89063b0", "tcp"),
             released::a_rolling_upgrade_keeps_the_data("768573b6", "tcp"),
             released::a_rolling_upgrade_keeps_the_data("89063b0", "ucx"),

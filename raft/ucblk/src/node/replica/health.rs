@@ -36,7 +36,7 @@ impl Replica {
         let others = self.other_voters();
         let is_fit = |(replica, peer): &&(u64, Peer)| {
             let info = self.host.peers.replica(&peer.address, *replica);
-            info.is_some_and(|info| info.role() == Role::Follower && !info.is_stalled)
+            info.is_some_and(|info| info.role() == Role::Follower && !info.is_stalled && !info.is_torn)
         };
         let fit: Vec<_> = others.iter().filter(is_fit).map(|(replica, _)| *replica).collect();
         (2 * fit.len() > others.len() + 1).then_some(fit)

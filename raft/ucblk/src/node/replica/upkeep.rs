@@ -53,6 +53,7 @@ impl Upkeep {
                 tracing::info!("this node leads {name} in term {}", metrics.current_term);
             }
             self.was_leader = metrics.state.is_leader();
+            replica.review_recovery(&metrics).await;
             self.watch_disk(&replica).await;
             self.trim_log(&replica, &metrics).await;
             self.release_log(&replica, &metrics).await;
