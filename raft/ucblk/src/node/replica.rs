@@ -277,7 +277,7 @@ impl Replica {
         let len = command.data.len().max(4096);
         let _under_way = self.writes.acquire_many(len as u32).await;
         if self.is_slowed.load(Ordering::Relaxed) {
-            self.slow.wait(len).await;
+            self.slow.wait(retention::cost(len, self.log.bytes(), self.host.settings.checkpoint)).await;
         }
         if self.raft.is_leader() {
             self.log.has_room().await;

@@ -14,6 +14,7 @@ use super::retention::SHORT_LOG;
 use crate::proto::Role;
 use crate::store::directory::Directory;
 use crate::store::log::Log;
+use crate::store::room::Room;
 use crate::types::Peer;
 
 /// A byte goes to the log and to the image, and the leaders on three nodes may count on the same room.
@@ -68,8 +69,7 @@ enum Verdict {
 fn judge(disks: &[Option<Disk>], spent: u64, counts_on_logs: bool) -> Verdict {
     let working = || disks.iter().flatten();
     let is_quorum = |least: u64| working().filter(|disk| disk.room >= least).count() > disks.len() / 2;
-    // Logs are kept for a voter that does not work.
-    let short = working().filter(|disk| disk.room <= spent && counts_on_logs && disks.iter().all(Option::is_some));
+    let short = working().filter(|disk| disk.room <= spent && counts_on_logs);
     let expected = short.map(|disk| disk.logs).max().unwrap_or(0);
     match () {
         () if is_quorum(spent.saturating_add(expected).saturating_add(1)) => Verdict::Fits,
@@ -97,8 +97,8 @@ impl Space {
         self.seen.fetch_max(ended, Relaxed);
     }
 
-    pub(super) fn is_tight(&self) -> bool {
-        self.directory.room().is_tight
+    pub(super) fn room(&self) -> Room {
+        self.directory.room()
     }
 
     fn spent(&self) -> u64 {
@@ -134,7 +134,11 @@ impl Space {
             let own = Disk { room, logs: releasable(log.bytes()) };
             let disks: Vec<_> =
                 others.iter().map(|voter| self.disk_of(voter, is_overwrite)).chain([Some(own)]).collect();
-            match judge(&disks, self.spent(), first_look.is_none_or(|at| at.elapsed() < RELEASE_TIME)) {
+
+            // Logs are kept for a voter that does not work, until overwrites need their room.
+            let frees_logs = is_overwrite || disks.iter().all(Option::is_some);
+            let counts_on_logs = frees_logs && first_look.is_none_or(|at| at.elapsed() < RELEASE_TIME);
+            match judge(&disks, self.spent(), counts_on_logs) {
                 Verdict::Fits => break,
                 _ if first_look.is_none() => {}
                 // raft makes the write wait.

@@ -148,6 +148,7 @@ fn main() -> ExitCode {
             released::a_rolling_upgrade_keeps_the_data("89063b0", "ucx"),
             released::a_rolling_upgrade_keeps_the_data("768573b6", "ucx"),
             transfers::a_node_that_returns_gets_only_what_it_has_missed("1G"),
+            transfers::a_busy_volume_needs_one_transfer,
         ]);
     }
     if std::env::var_os("UCBLK_LARGE").is_some() {

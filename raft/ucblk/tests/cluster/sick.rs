@@ -170,6 +170,15 @@ pub async fn full_disks_refuse_only_new_data() {
         disk.write(allocated << 20, filled(value, 1 << 18)).await.unwrap();
     }
 
+    // They also do while a node is down, for which the log would otherwise be kept.
+    let [first, second] = bed.others(bed.leader().await)[..] else { unreachable!() };
+    let absent = if bed.replica(first).await.role() == Role::Failed { first } else { second };
+    bed.kill(absent);
+    for value in 0..24 {
+        watched(&disk, &bed.cluster(), disk.write(allocated << 20, filled(value, 1 << 18))).await.unwrap();
+    }
+    bed.start(&[absent]).await;
+
     disk.zero(0, 1 << 30).await.unwrap();
     eventually("there is room again", async || write(&disk, 0, 1).await.ok()).await;
     bed.becomes_well().await;

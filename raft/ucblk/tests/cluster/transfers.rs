@@ -153,3 +153,29 @@ pub async fn a_node_returns_without_room_for_a_second_image() {
     assert_same_data(&bed, 16).await;
     assert!(bed.replica(2).await.is_copy);
 }
+
+/// The transfer takes a minute, and the guest writes more than 64 checkpoints all over the volume meanwhile.
+pub async fn a_busy_volume_needs_one_transfer() {
+    const PIECES: u64 = 240;
+    let mut bed = Bed::new("tcp", "--election-timeout 2000 --checkpoint 1M --transfer-rate 1M").with_volume("1T").await;
+    bed.becomes_well().await;
+    bed.nodes.clear();
+    bed.start(&[0, 1]).await;
+    let disk = bed.open().await;
+    for at in 0..PIECES {
+        write(&disk, at * MIB / BLOCK, 1).await.unwrap();
+    }
+    bed.purge_logs(&disk, 0).await;
+
+    bed.start(&[2]).await;
+    eventually("the transfer begins", async || bed.replica(2).await.receiving).await;
+    for at in 0..72 {
+        disk.write(0, filled(at + 1, MIB)).await.unwrap();
+        write(&disk, 3 * at * MIB / BLOCK, 2).await.unwrap();
+    }
+    assert!(!bed.replica(2).await.is_copy, "this machine writes too slowly for the test");
+
+    eventually("the image has arrived", async || bed.replica(2).await.is_copy.then_some(())).await;
+    assert_same_data(&bed, PIECES).await;
+    assert_eq!(bed.replica(2).await.transfers, 1);
+}

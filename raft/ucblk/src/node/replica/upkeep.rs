@@ -19,6 +19,9 @@ const IDLE: Duration = Duration::from_secs(10);
 /// The pause between two steps of giving up a log. The other nodes are asked no more often.
 const RELEASE_PERIOD: Duration = Duration::from_secs(1);
 
+/// A follower whose node has received nothing for this long is not catching up.
+const STUCK: Duration = Duration::from_secs(60);
+
 /// What the task remembers between two looks.
 #[derive(Default)]
 pub(in crate::node) struct Upkeep {
@@ -30,6 +33,8 @@ pub(in crate::node) struct Upkeep {
     /// The number of applied entries, and since when it has been that.
     applied: Option<(u64, Instant)>,
     released: Option<Instant>,
+    /// A number that changes while the followers that hold the log advance, and since when it has been that.
+    progress: Option<(u64, Instant)>,
 }
 
 impl Upkeep {
@@ -83,7 +88,7 @@ impl Upkeep {
     }
 
     /// Frees the log of an idle volume, or on a disk that is nearly full. It keeps what a member lacks, also one that is down, because
-    /// that would otherwise need the whole image.
+    /// that would otherwise need a transfer. But overwrites come first, when the log has taken all their room.
     async fn release_log(&mut self, replica: &Replica, metrics: &RaftMetrics<Types>) {
         let applied = metrics.last_applied.next_index();
         self.applied.take_if(|(before, _)| *before != applied);
@@ -92,12 +97,15 @@ impl Upkeep {
             return;
         }
         self.released = Some(Instant::now());
-        if !is_idle && !replica.host.space.is_tight() {
+        let room = replica.host.space.room();
+        if !is_idle && !room.is_tight {
             return;
         }
+
         let theirs =
             |(id, peer): &(u64, Peer)| replica.host.peers.replica(&peer.address, *id).map_or(0, |info| info.applied);
-        let everywhere = replica.other_members().iter().map(theirs).fold(applied, u64::min);
+        let holders = if room.for_overwrites == 0 { Vec::new() } else { replica.other_members() };
+        let everywhere = holders.iter().map(theirs).fold(applied, u64::min);
         let [saved, purged] = [metrics.snapshot, metrics.purged].map(|id| id.next_index());
         if purged < saved.min(everywhere) {
             let _ = replica.raft.trigger().purge_log(saved.min(everywhere) - 1).await;
@@ -108,12 +116,36 @@ impl Upkeep {
         }
     }
 
+    /// The size up to which the log is kept for followers that advance: half of the room that the disk would have without it.
+    ///
+    /// A node receives one image at a time, so a follower that waits for its turn advances with the other replicas of its node.
+    fn allowance(&mut self, replica: &Replica, first_needed: Option<u64>) -> u64 {
+        let Some(mut progress) = first_needed.filter(|needed| *needed < self.older) else {
+            self.progress = None;
+            return 0;
+        };
+
+        for (id, peer) in replica.other_members() {
+            let Some(node) = replica.host.peers.node(&peer.address) else { continue };
+            if node.replicas.iter().any(|info| info.replica == id && info.applied < self.older) {
+                progress = node.replicas.iter().filter_map(|info| info.receiving).fold(progress, u64::wrapping_add);
+            }
+        }
+
+        self.progress.take_if(|(before, _)| *before != progress);
+        let (_, since) = self.progress.get_or_insert_with(|| (progress, Instant::now()));
+        if since.elapsed() < STUCK { replica.host.space.room().bytes } else { 0 }
+    }
+
     async fn trim_log(&mut self, replica: &Replica, metrics: &RaftMetrics<Types>) {
         let checkpoint = replica.host.settings.checkpoint;
         if metrics.snapshot.next_index() > self.newer {
             self.older = std::mem::replace(&mut self.newer, metrics.snapshot.next_index());
         }
-        let plan = retention::plan(self.older, retention::first_needed(metrics), replica.log.bytes(), checkpoint);
+
+        let first_needed = retention::first_needed(metrics);
+        let allowance = self.allowance(replica, first_needed);
+        let plan = retention::plan(self.older, first_needed, replica.log.bytes(), checkpoint, allowance);
         if !replica.is_slowed.swap(plan.slows_writes, Ordering::Relaxed) && plan.slows_writes {
             tracing::warn!("writes to {} are slowed down until a replica has caught up", replica.name());
         }
