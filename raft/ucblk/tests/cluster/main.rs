@@ -2,7 +2,7 @@
 //!
 //! Cases that need root or other programs are ignored by default, and `cargo xtask test raft` runs them. `UCRPC_LONG=1` makes the
 //! histories longer and adds cases, and `UCBLK_SEED` repeats the faults of a run. `UCBLK_LARGE=1` adds a case that needs
-//! 30 GB of disk, and `UCBLK_FAULTS=1` one with a virtual machine.
+//! 30 GB of disk, and `UCBLK_FAULTS=1` one with a virtual machine. `UCBLK_TROUBLES=N` adds N seeded cases with two troubles each.
 
 mod bed;
 mod commands;
@@ -23,6 +23,7 @@ mod syncs;
 mod tears;
 mod tools;
 mod transfers;
+mod troubles;
 
 use std::process::ExitCode;
 
@@ -156,6 +157,12 @@ fn main() -> ExitCode {
     }
     if std::env::var_os("UCBLK_FAULTS").is_some() {
         with_tools.extend(cases![faults::run]);
+    }
+    for seed in 0..std::env::var("UCBLK_TROUBLES").map_or(0, |count| count.parse().unwrap()) {
+        with_tools.push(Trial::test(format!("troubles/{seed}"), move || {
+            block_on(troubles::run(seed));
+            Ok(())
+        }));
     }
     trials.extend(with_tools.into_iter().map(|trial| trial.with_ignored_flag(true)));
     libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
