@@ -2,7 +2,7 @@
 //!
 //! Cases that need root or other programs are ignored by default, and `cargo xtask test raft` runs them. `UCRPC_LONG=1` makes the
 //! histories longer and adds cases, and `UCBLK_SEED` repeats the faults of a run. `UCBLK_LARGE=1` adds a case that needs
-//! 30 GB of disk, and `UCBLK_FAULTS=1` one with a virtual machine.
+//! 30 GB of disk, and `UCBLK_FAULTS=1` one with a virtual machine. `UCBLK_TROUBLES=N` adds N seeded cases with two troubles each.
 
 mod bed;
 mod commands;
@@ -20,8 +20,10 @@ mod rules;
 mod sick;
 mod snapshots;
 mod syncs;
+mod tears;
 mod tools;
 mod transfers;
+mod troubles;
 
 use std::process::ExitCode;
 
@@ -83,6 +85,8 @@ fn main() -> ExitCode {
         idle::a_resting_volume_sends_no_heartbeats_and_wakes_without_an_election,
         idle::resting_followers_replace_a_leader("killed"),
         losses::a_replica_without_its_newest_log_file_does_not_vote,
+        tears::any_number_of_torn_replicas_recover,
+        tears::a_torn_replica_elects_nobody_who_lacks_its_entries,
         losses::replace_copies_no_damage,
         losses::a_damaged_leader_is_replaced_from_the_others,
         resize::the_size_reaches_replicas_by_the_log_by_a_transfer_and_after_a_crash,
@@ -91,11 +95,13 @@ fn main() -> ExitCode {
         rot::a_stale_superblock_is_noticed,
         rot::a_damaged_block_that_is_written_in_part_is_repaired,
         rot::the_only_good_copy_is_on_a_node_that_needs_a_transfer,
+        rot::a_lost_checksum_brings_no_old_block_back,
         rot::only_a_block_without_a_good_copy_fails,
         rot::the_scrub_and_a_transfer_find_what_nobody_reads,
         snapshots::a_snapshot_under_writes_is_a_state_that_the_volume_had,
         snapshots::files_and_volumes_stay_sparse_and_no_half_copy_stays,
         snapshots::a_node_refuses_an_image_that_may_be_ahead_and_too_many_snapshots,
+        snapshots::scattered_blocks_cost_few_reads(64),
         sick::deletion_ends_the_wait,
         sick::a_follower_leads_for_an_owner_that_cannot_reach_the_leader,
         sick::a_read_error_stops_the_replica_and_reaches_no_client,
@@ -133,13 +139,17 @@ fn main() -> ExitCode {
     if std::env::var_os("UCRPC_LONG").is_some() {
         with_tools.extend(cases![
             idle::resting_followers_replace_a_leader("stopped"),
+            snapshots::scattered_blocks_cost_few_reads(2048),
             idle::two_hundred_volumes_cost_little,
             sick::an_export_that_stops_during_an_outage_fails_no_request,
+            tears::a_torn_replica_recovers_among_older_nodes("89063b0"),
+            tears::a_torn_replica_recovers_among_older_nodes("768573b6"),
             released::a_rolling_upgrade_keeps_the_data("89063b0", "tcp"),
             released::a_rolling_upgrade_keeps_the_data("768573b6", "tcp"),
             released::a_rolling_upgrade_keeps_the_data("89063b0", "ucx"),
             released::a_rolling_upgrade_keeps_the_data("768573b6", "ucx"),
             transfers::a_node_that_returns_gets_only_what_it_has_missed("1G"),
+            transfers::a_busy_volume_needs_one_transfer,
         ]);
     }
     if std::env::var_os("UCBLK_LARGE").is_some() {
@@ -147,6 +157,12 @@ fn main() -> ExitCode {
     }
     if std::env::var_os("UCBLK_FAULTS").is_some() {
         with_tools.extend(cases![faults::run]);
+    }
+    for seed in 0..std::env::var("UCBLK_TROUBLES").map_or(0, |count| count.parse().unwrap()) {
+        with_tools.push(Trial::test(format!("troubles/{seed}"), move || {
+            block_on(troubles::run(seed));
+            Ok(())
+        }));
     }
     trials.extend(with_tools.into_iter().map(|trial| trial.with_ignored_flag(true)));
     libtest_mimic::run(&Arguments::from_args(), trials).exit_code()

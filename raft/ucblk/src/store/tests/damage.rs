@@ -68,6 +68,24 @@ fn a_block_without_a_hash_takes_only_a_copy_of_the_same_moment() {
     assert_eq!(image.read(0..512).unwrap(), [2; 512]);
 }
 
+#[test]
+fn a_copy_that_may_be_old_replaces_only_an_unreadable_block() {
+    let folder = tempfile::tempdir().unwrap();
+    let image = Image::create(folder.path(), 0, 4096).unwrap();
+    let marked = |byte| [Copy { bad: vec![0], ..copy(&[byte; 4096], false) }];
+
+    // The disk has lost the hash of the second write.
+    image.write(0, &[1; 4096], Rest::Checked).unwrap();
+    poke(&folder.path().join("data.0"), 0, &[2; 4096]);
+    assert_eq!(mend(&image, 0, &marked(1)).left, [0]);
+    assert_eq!(mend(&image, 0, &[copy(&[2; 4096], false)]).mended, 1);
+
+    bad_sectors::add(folder.path().join("data.0"), 0);
+    assert_eq!(mend(&image, 0, &marked(1)).left, [0]);
+    assert_eq!(mend(&image, 0, &marked(2)).mended, 1);
+    assert_eq!(image.read(0..4096).unwrap(), [2; 4096]);
+}
+
 /// Gives a replica the files that 768573b6 would have for this content.
 fn store_with_crcs(folder: &Path, content: &[u8]) {
     let crcs: Vec<_> = content.chunks(4096).flat_map(|block| sums::crc(block).to_le_bytes()).collect();
@@ -165,5 +183,27 @@ async fn salvage_applies_a_log_up_to_its_torn_record() {
         poke(&file, start, &vec![0; (file.metadata().unwrap().len() - start) as usize]);
         assert!(loss(&root).contains("the end of the log is damaged"));
         assert_eq!(std::fs::read(root.path().join("image")).unwrap()[..4096], [1; 4096]);
+    }
+}
+
+#[test]
+fn a_read_that_skips_holes_sees_all_data_and_all_damage() {
+    const SIZE: u64 = PIECE - 512;
+    for seed in 0..20 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("data.0");
+        let image = Image::create(folder.path(), 0, SIZE).unwrap();
+        for _ in 0..4 {
+            image.write(rng.u64(..SIZE * 5 / 4).min(SIZE - 5000), &[rng.u8(..4); 5000], Rest::Checked).unwrap();
+        }
+
+        let stray = rng.u64(..SIZE);
+        poke(&path, stray, &[9]);
+        let expected = (std::fs::read(&path).unwrap(), vec![stray / 4096 * 4096]);
+        assert!(image.inspect(0..SIZE).unwrap() == expected, "seed {seed}");
+
+        std::fs::write(&path, []).unwrap();
+        assert!(image.inspect(0..SIZE).is_err());
     }
 }
