@@ -27,7 +27,7 @@ use crate::{
     Error, ErrorKind, Result,
     memory::{
         LARGE, PAGE, Pool,
-        budget::{LENT_MAPPINGS, LENT_SLACK, MAPPINGS, Share, idle::IDLE_BYTES},
+        budget::{LENT_MAPPINGS, LENT_SLACK, MAPPINGS, Share},
         fork::Inheritable,
         keep,
     },
@@ -234,10 +234,6 @@ impl Drop for Loan {
         if !self.process.is_this() {
             // A forked child has copies of our references. Those of its parent are still in use.
             return;
-        }
-        // The peer will free such a buffer, but our next large frame may begin before its note arrives.
-        if self.is_mapped() && self.memory().len() > IDLE_BYTES {
-            self.memory().page_out();
         }
         // Do this first: the peer may free the buffer as soon as it knows.
         self.mapped = None;

@@ -418,14 +418,6 @@ impl PeerSegment {
         // SAFETY: `at` checked the range; the caller vouches that the bytes stay as they are.
         unsafe { std::slice::from_raw_parts(from, len) }
     }
-
-    /// This process is done with the bytes.
-    pub(super) fn page_out(&self) {
-        if !self.constant {
-            // SAFETY: `open` has made a shared mapping.
-            unsafe { self.mapping.page_out(0..self.mapping.len) };
-        }
-    }
 }
 
 #[inline]
