@@ -107,6 +107,15 @@ pub(crate) const CONSUL: Need = conda("consul", "consul", || works("consul versi
 pub(crate) const GRPCIO: Need =
     debian("python3-grpcio python3-protobuf", || works("/usr/bin/python3 -c 'import grpc, google.protobuf'"));
 pub(crate) const NGINX: Need = debian("nginx-light", || works("/usr/sbin/nginx -v"));
+pub(crate) const HAPROXY: Need = debian("haproxy", || works("/usr/sbin/haproxy -v"));
+pub(crate) const ISCSI: Need = debian("tgt qemu-block-extra qemu-system-x86 binutils", || {
+    works("/usr/sbin/tgtd --version && qemu-storage-daemon --version && ls /usr/lib/*/qemu/block-iscsi.so")
+});
+pub(crate) const JQ: Need = debian("jq", || works("jq --version"));
+/// `mpirun` and `srun`.
+pub(crate) const LAUNCHERS: Need = debian("openmpi-bin slurmctld slurmd slurm-client munge", || {
+    works("mpirun --version && ls /usr/bin/srun /usr/sbin/slurmctld /usr/sbin/slurmd /usr/sbin/munged")
+});
 pub(crate) const PROMETHEUS: Need = debian("prometheus", || works("promtool --version && prometheus --version"));
 pub(crate) const SHELLCHECK: Need = debian("shellcheck", || works("shellcheck --version"));
 /// A C compiler for aarch64, and QEMU to run its programs.

@@ -2,9 +2,9 @@
 
 use super::step::{STEP, Step};
 use crate::need::{
-    ACTIONLINT, CONSUL, CURL, DENY, DISK_TOOLS, DNSMASQ, ETCD, GRPCIO, HISTORY, IPERF, IPROUTE, LIBCLANG, MDBOOK,
-    NAMESPACES, NFTABLES, NGINX, OLD_RUST, PIP, POSTGRES, PROMETHEUS, REDIS, ROOT, SHELLCHECK, UCX, UCX_HEADERS,
-    UCX_UTILS, VALGRIND, VENV,
+    ACTIONLINT, CONSUL, CURL, DENY, DISK_TOOLS, DNSMASQ, ETCD, GRPCIO, HAPROXY, HISTORY, IPERF, IPROUTE, LIBCLANG,
+    MDBOOK, NAMESPACES, NFTABLES, NGINX, OLD_RUST, PIP, POSTGRES, PROMETHEUS, REDIS, ROOT, SHELLCHECK, UCX,
+    UCX_HEADERS, UCX_UTILS, VALGRIND, VENV,
 };
 
 pub(super) const STEPS: &[Step] = &[
@@ -109,7 +109,7 @@ pub(super) const STEPS: &[Step] = &[
     Step {
         name: "cluster",
         about: "channels follow real name services while servers die, hang and return, and try UCX again after a fallback",
-        needs: &[PIP, ETCD, CONSUL, DNSMASQ, IPROUTE, NAMESPACES],
+        needs: &[PIP, ETCD, CONSUL, DNSMASQ, HAPROXY, IPROUTE, NAMESPACES],
         // A handshake that is given up over UCX's tcp lane can trip an assertion of Debian's UCX (docs/rdma.md).
         lines: &[
             "UCRPC_UCX_LIBRARY=$(sh xtask/scripts/wheels.sh)/1.22/libucx/lib/libucp.so.0 \
@@ -219,7 +219,7 @@ pub(super) const STEPS: &[Step] = &[
     Step {
         name: "python",
         about: "the Python package: lints, types, and pytest with Rust peers; the long form adds fuzzing, torch and models",
-        needs: &[UCX, VENV, CURL, HISTORY],
+        needs: &[UCX, VENV, CURL, ETCD, HISTORY],
         builds: &[
             "cd python && cargo fmt --check -p ucrpc-python -p ucrpc-python-peer",
             "sh xtask/scripts/python.sh build",

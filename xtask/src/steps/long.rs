@@ -2,8 +2,8 @@
 
 use super::step::{STEP, Step};
 use crate::need::{
-    AARCH64_TOOLS, ANY_UCX, CXX, DISK_TOOLS, ETCD, GUEST_KERNEL, GUEST_TOOLS, HISTORY, IPROUTE, MIRI, NBD_CLIENT,
-    OLD_RUST, OLD_RUST_FOR_AARCH64, PIP, ROOT, UCX, VALGRIND, VERBS,
+    AARCH64_TOOLS, ANY_UCX, CXX, DISK_TOOLS, ETCD, GUEST_KERNEL, GUEST_TOOLS, HISTORY, IPROUTE, ISCSI, JQ, LAUNCHERS,
+    MIRI, NBD_CLIENT, NFTABLES, OLD_RUST, OLD_RUST_FOR_AARCH64, PIP, ROOT, UCX, VALGRIND, VENV, VERBS,
 };
 
 pub(super) const STEPS: &[Step] = &[
@@ -52,6 +52,33 @@ pub(super) const STEPS: &[Step] = &[
         needs: &[ETCD],
         lines: &["seq 4 | xargs -I{} env UCRPC_SEED={} UCRPC_LONG=1 \
                   cargo test --workspace --test rpc -- --ignored cluster/tcp/real_election_never"],
+        ..STEP
+    },
+    Step {
+        name: "fabric",
+        about: "ucrpc fabric finds the faults among 64 network namespaces and in three guests, and runs under srun and mpirun",
+        needs: &[UCX, ROOT, VERBS, GUEST_TOOLS, GUEST_KERNEL, IPROUTE, NFTABLES, JQ, LAUNCHERS, VENV],
+        lines: &[
+            "cargo test --workspace --test fabric --no-run",
+            "bash xtask/scripts/fabric.sh target/debug/ucrpc",
+            "bash xtask/scripts/fabric-rdma.sh target/debug/ucrpc",
+            "python3 -m venv target/kubernetes && target/kubernetes/bin/pip install --quiet kubernetes-validate",
+            "target/kubernetes/bin/kubernetes-validate --strict docs/fabric.yaml",
+        ],
+        ..STEP
+    },
+    Step {
+        name: "raft-exports",
+        about: "the manual's recipes for iSCSI and vhost-user-blk keep their data while leaders of ucblk are killed",
+        needs: &[UCX, ROOT, IPROUTE, DISK_TOOLS, ISCSI],
+        lines: &["cd raft && cargo test --no-run", "bash xtask/scripts/raft-exports.sh"],
+        ..STEP
+    },
+    Step {
+        name: "raft-troubles",
+        about: "ucblk meets two troubles and an operator's command at a time, with 200 seeds",
+        needs: &[UCX, ROOT, DISK_TOOLS],
+        lines: &["cd raft && UCBLK_TROUBLES=200 cargo test --test cluster -- --ignored --test-threads=3 troubles/"],
         ..STEP
     },
     Step {
