@@ -65,6 +65,8 @@ pub async fn only_a_block_without_a_good_copy_fails() {
     let leader = bed.leader().await;
     flip(&bed.sums(leader), 0, 3);
     assert_eq!(read(&disk, 0).await.unwrap(), 1, "a damaged checksum is no damaged block");
+    // A repair that still ran could mend the next block before all its copies are damaged.
+    eventually("the repair has ended", async || (bed.replica(leader).await.damaged_pieces == 0).then_some(())).await;
 
     bed.members.iter().for_each(|node| bed.flip(*node, BLOCK, 0));
     bed.flip(leader, 2 * BLOCK, 0);
