@@ -4,9 +4,9 @@ use std::io::{BufRead, BufReader};
 
 use prost::Message;
 use ucrpc::{ServerBuilder, Streaming};
-use ucrpc_http::{GrpcChannel, Http};
+use ucrpc_http::Http;
 
-use super::listeners::{channel_to, named};
+use super::listeners::{channel_to, grpc_to, named};
 use super::outside::{Daemon, is_isolated};
 use super::*;
 use crate::bed::cases;
@@ -88,14 +88,16 @@ fn grpc_calls_outlast_the_age_of_their_connection_but_not_its_grace_period(bed: 
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let start = |grace| {
         let (server, seen) = ageing();
-        let server = bed.serve(server.protocol(Http::new().grpc(true)).max_connection_age_grace(grace));
-        let grpc = runtime.block_on(GrpcChannel::connect(server.address())).unwrap();
+        // The client's handshake has to fit into the age.
+        let server = server.max_connection_age(2 * SECOND).max_connection_age_grace(grace);
+        let server = bed.serve(server.protocol(Http::new().grpc(true)));
+        let grpc = grpc_to(server.address());
         let running = runtime.spawn(slow_call(&grpc, UNTIL_OPEN).timeout(100 * SECOND).into_future());
         (server, seen, grpc, running)
     };
 
     let (server, seen, grpc, running) = start(Duration::MAX);
-    call_through(4, &server, || drop(call(&grpc).blocking().unwrap()));
+    call_through(2, &server, || drop(call(&grpc).blocking().unwrap()));
     seen.gate.send_replace(true);
     runtime.block_on(running).unwrap().unwrap();
     eventually("the old connections have closed", || server.connection_infos().is_empty());
@@ -158,7 +160,7 @@ fn extreme_ages_are_refused_or_mean_no_limit(bed: &Bed) {
 
 /// A third of the clients each have `tcp://`, `auto://` and gRPC.
 fn real_haproxy_gives_a_new_server_its_share_within_two_ages(bed: &Bed) {
-    const AGE: Duration = Duration::from_secs(5);
+    const AGE: Duration = Duration::from_secs(8);
     const FRONT: &str = "127.0.0.1:8000";
     const ADMIN: &str = "127.0.0.1:8001";
     if !is_isolated(&[]) {
@@ -189,10 +191,7 @@ fn real_haproxy_gives_a_new_server_its_share_within_two_ages(bed: &Bed) {
             let channel = Channel::builder(FRONT).on(&remote).connect_lazy().unwrap();
             runtime.spawn(keep_calling(channel, client, answered_by.clone()))
         }
-        _ => {
-            let channel = runtime.block_on(GrpcChannel::connect(format!("tcp://{FRONT}"))).unwrap();
-            runtime.spawn(keep_calling(channel, client, answered_by.clone()))
-        }
+        _ => runtime.spawn(keep_calling(grpc_to(format!("tcp://{FRONT}")), client, answered_by.clone())),
     };
     let clients: Vec<_> = (0..60).map(spawn).collect();
     eventually("all clients have a server", || answered_by.lock().unwrap().len() == 60);
@@ -219,7 +218,7 @@ fn real_haproxy_gives_a_new_server_its_share_within_two_ages(bed: &Bed) {
 /// Ends only if a call fails. One is nearly always running.
 async fn keep_calling<C: RawCaller>(caller: C, client: usize, answered_by: Arc<Mutex<BTreeMap<usize, String>>>) {
     loop {
-        let answer = slow_call(&caller, fastrand::u32(..600)).repeatable(false).timeout(30 * SECOND).await.unwrap();
+        let answer = slow_call(&caller, fastrand::u32(..2000)).repeatable(false).timeout(30 * SECOND).await.unwrap();
         answered_by.lock().unwrap().insert(client, String::from_utf8_lossy(&answer.payload).into_owned());
     }
 }

@@ -10,6 +10,8 @@ use std::task::{Context, Wake, Waker};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 use ucrpc::ServerBuilder;
+use ucrpc::transport::ConnectionConfig;
+use ucrpc_http::{GrpcChannel, Http};
 
 use super::*;
 use crate::bed::cases;
@@ -23,8 +25,11 @@ pub const ON_PORTS: &[Case] =
 pub const BETWEEN: &[Case] =
     cases![twenty_restarts_on_an_inherited_listener_fail_no_call, side_connections_may_reach_another_process];
 
-pub const ON_TCP: &[Case] =
-    cases![a_descriptor_that_is_no_tcp_listener_is_refused, the_first_retry_of_a_refused_call_reaches_the_successor];
+pub const ON_TCP: &[Case] = cases![
+    a_descriptor_that_is_no_tcp_listener_is_refused,
+    grpc_reaches_the_successor_if_it_is_sent_away_while_it_connects,
+    the_first_retry_of_a_refused_call_reaches_the_successor
+];
 
 pub const CHILDREN: &[Case] = cases![serve_shared];
 
@@ -37,6 +42,11 @@ pub(super) fn named(bed: &Bed, name: &str) -> ServerBuilder {
 
 pub(super) fn channel_to(bed: &Bed, at: SocketAddr) -> Channel {
     lazy(bed, Channel::builder(bed.address().with_socket_addr(at)))
+}
+
+pub(super) fn grpc_to(address: impl ucrpc::raw::IntoAddress) -> GrpcChannel {
+    let patient = ConnectionConfig::default().connect_timeout(30 * SECOND);
+    GrpcChannel::builder(address).transport(patient).timeout(30 * SECOND).connect_lazy().unwrap()
 }
 
 fn a_listener_serves_one_server_after_another(bed: &Bed) {
@@ -85,6 +95,23 @@ fn the_first_retry_of_a_refused_call_reaches_the_successor(bed: &Bed) {
     assert!(stopping.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
     channel.block_on(old.shutdown(10 * SECOND));
     assert_eq!(new.stats().started, 1);
+}
+
+fn grpc_reaches_the_successor_if_it_is_sent_away_while_it_connects(bed: &Bed) {
+    const SETTINGS: &[u8] = b"\0\0\0\x04\0\0\0\0\0";
+    const GOAWAY: &[u8] = b"\0\0\x08\x07\0\0\0\0\0\x7f\xff\xff\xff\0\0\0\0";
+
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let grpc = grpc_to(format!("tcp://{}", listener.local_addr().unwrap()));
+    let answer = std::thread::spawn(move || call(&grpc).blocking().unwrap().into_message().payload);
+
+    let (mut old, _) = listener.accept().unwrap();
+    old.read_exact(&mut [0; 24]).unwrap();
+    old.write_all(&[SETTINGS, GOAWAY].concat()).unwrap();
+    std::thread::spawn(move || std::io::copy(&mut old, &mut std::io::sink()));
+
+    let _new = named(bed, "new").protocol(Http::new().grpc(true)).listen_on(listener).start().unwrap();
+    assert_eq!(answer.join().unwrap(), "new");
 }
 
 fn a_descriptor_that_is_no_tcp_listener_is_refused(bed: &Bed) {

@@ -150,11 +150,27 @@ impl Driver {
     }
 }
 
-async fn connect(
-    dispatcher: &Dispatcher,
-    address: &Address,
-    config: ConnectionConfig,
-) -> Result<(Open, Driver, Liveness), Status> {
+type Connected = (Open, Driver, Liveness);
+
+enum Handshake {
+    Done(Box<Connected>),
+    /// The server has answered with a GOAWAY without an error.
+    SentAway(Status),
+}
+
+/// Connects a second time if the server was just stopping, because its successor may have the same address.
+async fn connect(dispatcher: &Dispatcher, address: &Address, config: ConnectionConfig) -> Result<Connected, Status> {
+    let status = match handshake(dispatcher, address, config.clone()).await? {
+        Handshake::Done(connected) => return Ok(*connected),
+        Handshake::SentAway(status) => status,
+    };
+    match handshake(dispatcher, address, config).await {
+        Ok(Handshake::Done(connected)) => Ok(*connected),
+        _ => Err(status),
+    }
+}
+
+async fn handshake(dispatcher: &Dispatcher, address: &Address, config: ConnectionConfig) -> Result<Handshake, Status> {
     let patience = config.connect_timeout;
     let connection = dispatcher.connect(address, config).await?;
     let (connection, (io, intake)) = (connection.sender(), Io::new(connection, Side::Client));
@@ -176,8 +192,14 @@ async fn connect(
     };
     let Some(status) = failure else {
         let traffic = open.traffic.clone();
-        return Ok((open, driver, Liveness { connection, pings, traffic }));
+        return Ok(Handshake::Done(Box::new((open, driver, Liveness { connection, pings, traffic }))));
     };
     let text = format!("{address} did not begin http/2: it may be stopping, need TLS, or not serve gRPC ({status})");
-    Err(Status::new(status.code(), text).with_origin(Origin::Connection))
+    let status = Status::new(status.code(), text).with_origin(Origin::Connection);
+    match open.requests.ready().now_or_never() {
+        Some(Err(error)) if error.is_remote() && error.reason() == Some(h2::Reason::NO_ERROR) => {
+            Ok(Handshake::SentAway(status))
+        }
+        _ => Err(status),
+    }
 }
