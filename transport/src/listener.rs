@@ -4,7 +4,7 @@ use std::{
     future::Future,
     net::{self, IpAddr, Ipv6Addr, SocketAddr},
     pin::Pin,
-    sync::{Arc, Weak},
+    sync::{Arc, Weak, atomic::Ordering::Relaxed},
     task::{Context, Poll},
 };
 
@@ -87,6 +87,7 @@ impl Listener {
         };
         let invite = if home.config.shared_memory { listen_for_shm(&bound, config.backlog) } else { None };
         let shared = ListenerShared::new(bound, invite.as_ref().map(|(name, _)| *name), config, places, placement);
+        shared.is_shared.store(socket.sharing != tcp::Sharing::Nothing, Relaxed);
         let port = socket.port();
         home.command(Command::Listen { listener: shared.clone(), socket: ListenSocket::Stream(socket) });
         if let Some((_, socket)) = invite {

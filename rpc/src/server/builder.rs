@@ -347,7 +347,7 @@ impl ServerBuilder {
     /// # Clients that are just connecting
     ///
     /// A server that stops gracefully still serves the connections in its accept queue, and gives handshakes two seconds to
-    /// finish. A new client has 100 ms to send its first bytes, or two seconds with TLS.
+    /// finish. A new client has 100 ms to send its first bytes, or two seconds with TLS, [`Self::listen_on`] or [`Self::reuse_port`].
     ///
     /// After that, the server closes the connections that have never sent anything. A client may send its first request at that
     /// very moment. The server's host then does not acknowledge the request, so the channel knows that the call has not run, and

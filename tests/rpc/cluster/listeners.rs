@@ -27,6 +27,7 @@ pub const BETWEEN: &[Case] =
 
 pub const ON_TCP: &[Case] = cases![
     a_descriptor_that_is_no_tcp_listener_is_refused,
+    a_server_with_a_successor_waits_for_a_slow_new_client,
     grpc_reaches_the_successor_if_it_is_sent_away_while_it_connects,
     the_first_retry_of_a_refused_call_reaches_the_successor
 ];
@@ -112,6 +113,17 @@ fn grpc_reaches_the_successor_if_it_is_sent_away_while_it_connects(bed: &Bed) {
 
     let _new = named(bed, "new").protocol(Http::new().grpc(true)).listen_on(listener).start().unwrap();
     assert_eq!(answer.join().unwrap(), "new");
+}
+
+fn a_server_with_a_successor_waits_for_a_slow_new_client(bed: &Bed) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let server = named(bed, "old").listen_on(listener.try_clone().unwrap()).start().unwrap();
+
+    let began = Instant::now();
+    let _silent = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+    eventually("the server has the socket", || bed.server.stats().handshakes == 1);
+    lazy(bed, Channel::builder(server.address())).block_on(server.shutdown(Duration::MAX));
+    assert!(began.elapsed() > SECOND);
 }
 
 fn a_descriptor_that_is_no_tcp_listener_is_refused(bed: &Bed) {

@@ -109,7 +109,9 @@ impl Conn {
         let last = listener.drains_since()? + LAST_HANDSHAKES;
         // A proxy does not repeat a request that it has written, and its TLS handshake shows that one is on the way.
         let is_secured = opening.stream().is_some_and(|stream| stream.tls().is_some());
-        let patience = if is_secured { LAST_HANDSHAKES } else { FIRST_BYTES };
+        // A client whose new connection is closed takes the address for down, although a successor serves it.
+        let is_shared = listener.is_shared.load(std::sync::atomic::Ordering::Relaxed);
+        let patience = if is_secured || is_shared { LAST_HANDSHAKES } else { FIRST_BYTES };
         Some(if opening.is_silent() { last.min(self.core.last_frame + patience) } else { last })
     }
 

@@ -96,6 +96,8 @@ pub(crate) struct ListenerShared {
     /// Clients that are in their handshake or parked, and one more for the sockets until a drain has closed them.
     pending: AtomicUsize,
     drains_since: OnceLock<Instant>,
+    /// Whether other listeners may have the same socket or port.
+    pub(crate) is_shared: AtomicBool,
     /// Whether accepting has stopped for lack of room. Whoever makes room must then tell the dispatcher.
     pub(crate) paused: AtomicBool,
     acceptor: AtomicWaker,
@@ -128,6 +130,7 @@ impl ListenerShared {
             handshakes: AtomicUsize::new(0),
             pending: AtomicUsize::new(1),
             drains_since: OnceLock::new(),
+            is_shared: AtomicBool::new(false),
             paused: AtomicBool::new(false),
             acceptor: AtomicWaker::new(),
             end: OnceLock::new(),
