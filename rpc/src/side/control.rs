@@ -11,7 +11,7 @@ use crate::wire::{Limits, MessageBuf, RpcMeta, Signal, Step, parse};
 /// Random bytes that let one connection join a certain main connection.
 pub(super) type Token = [u8; 16];
 
-/// All but [`Self::Join`] travel on the main connection. The server numbers the side connections of each main one.
+/// All but [`Self::Join`] and some fences travel on the main connection. The server numbers the side connections of each main one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Control {
     /// The server invites the client to open a side connection.
@@ -24,7 +24,7 @@ pub(super) enum Control {
     More,
     /// Asks for [`Self::Passed`] with this number, which grows.
     Fence(u64),
-    /// All frames before the fence with this number have been handled.
+    /// All frames before the fence with this number, on its connection, have been handled.
     Passed(u64),
     /// The sender has put so many frames on a side connection, and puts no more there.
     Stop { side: u64, sent: u64 },

@@ -5,15 +5,21 @@
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
 
 use ucrpc_transport::{Frame, SendError};
 
 use super::set::Sides;
 use super::{LARGE, LARGE_IN_STREAM};
 
+/// A stream that has sent no large frame for this long leaves its side connection. Each move may cost it a round trip.
+const RETURN_AFTER: Duration = Duration::from_secs(1);
+
 pub(crate) struct Path {
     sides: Arc<Sides>,
     route: Route,
+    /// When a large frame has last taken a side connection.
+    large_at: Option<Instant>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,6 +32,8 @@ pub(super) enum Route {
     Moving { side: u64, fence: u64 },
     /// A stream on a side connection. If that stops, the stream waits for the peer's confirmation, and returns.
     Side(u64),
+    /// A stream that waits until the peer has passed a fence on its side connection.
+    Returning { fence: u64 },
 }
 
 impl Route {
@@ -34,11 +42,11 @@ impl Route {
 
 impl Path {
     pub(crate) fn unordered(sides: Arc<Sides>) -> Self {
-        Self { sides, route: Route::Unordered }
+        Self { sides, route: Route::Unordered, large_at: None }
     }
 
     pub(crate) fn of_stream(sides: Arc<Sides>) -> Self {
-        Self { sides, route: Route::MAIN }
+        Self { sides, route: Route::MAIN, large_at: None }
     }
 
     /// Returns true if a small frame takes the main connection now.
@@ -60,8 +68,22 @@ impl Path {
         match self.route {
             Route::Main { .. } if more => self.sides.main.send_deferred(frame),
             Route::Main { .. } => self.sides.main.try_send(frame),
-            _ => self.sides.send(&mut self.route, frame),
+            _ => self.send_on_side(frame),
         }
+    }
+
+    /// A stream returns behind a frame, so that one with rare messages never waits for its fence.
+    fn send_on_side(&mut self, frame: Frame) -> Result<(), SendError> {
+        let is_large = frame.len() >= LARGE_IN_STREAM;
+        self.sides.send(&mut self.route, frame)?;
+
+        let Route::Side(side) = self.route else { return Ok(()) };
+        if is_large {
+            self.large_at = Some(Instant::now());
+        } else if self.large_at.is_some_and(|at| at.elapsed() >= RETURN_AFTER) {
+            self.route = self.sides.return_stream(side).unwrap_or(self.route);
+        }
+        Ok(())
     }
 
     /// Ready when it is worth sending again.

@@ -86,6 +86,8 @@ struct State {
     /// The number of the last fence that this side has sent, and of the last that the peer has passed.
     fences: u64,
     passed: u64,
+    /// The side connection that the last fence has taken, if any.
+    fenced_side: Option<u64>,
     /// Outboxes and readers that wait for a control message, or for a side connection to open or end.
     waiters: Wakers,
 }
@@ -110,6 +112,7 @@ impl State {
             unsent: Unsent::new(),
             fences: 0,
             passed: 0,
+            fenced_side: None,
             waiters: Wakers::default(),
         })
     }

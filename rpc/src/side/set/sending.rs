@@ -26,12 +26,30 @@ impl State {
         open.min_by_key(|(_, side)| (side.connection.queued().1, side.sent())).map(|(at, _)| at)
     }
 
+    fn awaits(&self, fence: u64) -> bool {
+        self.passed < fence && self.phase != Phase::Ended
+    }
+
+    /// The number for a fence on this side connection, or on the main one. An answer also stands for all lower numbers, so there is
+    /// none while a fence is under way on another connection.
+    fn next_fence(&mut self, side: Option<u64>) -> Option<u64> {
+        if self.awaits(self.fences) && self.fenced_side != side {
+            return None;
+        }
+        self.fenced_side = side;
+        Some(self.fences + 1)
+    }
+
     /// Advances a route as far as the peer's confirmations allow.
     fn next(&self, route: &mut Route) -> Next {
         match *route {
             Route::Unordered => self.least_loaded().map_or(Next::Main, Next::Side),
             Route::Main { .. } => Next::Main,
-            Route::Moving { fence, .. } if self.passed < fence && self.phase != Phase::Ended => Next::Wait,
+            Route::Moving { fence, .. } | Route::Returning { fence } if self.awaits(fence) => Next::Wait,
+            Route::Returning { .. } => {
+                *route = Route::MAIN;
+                Next::Main
+            }
             Route::Moving { side, .. } | Route::Side(side) => {
                 let at = self.sides.iter().position(|own| own.number == side && !own.is_delivered());
                 *route = at.map_or(Route::MAIN, |_| Route::Side(side));
@@ -70,11 +88,25 @@ impl Sides {
         let chosen = self.wants_side(state, len, true).then(|| state.least_loaded()).flatten();
         // That is the fence, or else the stream's frame.
         state.traffic.expect_frame();
-        let side = &mut state.sides[chosen?];
-        self.main.try_send(Control::Fence(state.fences + 1).to_frame()).ok()?;
-        state.fences += 1;
-        log!(trace, side = side.number, fence = state.fences, "a stream moves to a side connection");
-        Some(Route::Moving { side: side.number, fence: state.fences })
+        let side = state.sides[chosen?].number;
+        let fence = state.next_fence(None)?;
+        self.main.try_send(Control::Fence(fence).to_frame()).ok()?;
+
+        state.fences = fence;
+        log!(trace, side, fence, "a stream moves to a side connection");
+        Some(Route::Moving { side, fence })
+    }
+
+    /// Sends a fence behind the frames of a stream on this side connection. `None` if it has to stay there for now.
+    pub(in crate::side) fn return_stream(&self, side: u64) -> Option<Route> {
+        let mut locked = self.state.lock();
+        let state = locked.as_mut()?;
+        let fence = state.next_fence(Some(side))?;
+        state.side(side).filter(|side| side.is_open())?.send(Control::Fence(fence).to_frame()).ok()?;
+
+        state.fences = fence;
+        log!(trace, side, fence, "a stream returns to the main connection");
+        Some(Route::Returning { fence })
     }
 
     /// Sends the large frame of a call on any side connection, or else on the main one.
