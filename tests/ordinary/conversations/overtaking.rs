@@ -5,7 +5,9 @@ use std::sync::atomic::Ordering::SeqCst;
 use ucrpc::Code;
 
 use super::party::{End, Party};
-use super::scene::{Handler, Kind, Leader, Scene};
+use super::plan::{Kind, Leader};
+use super::play::PAUSE;
+use super::scene::Scene;
 use crate::case::Over;
 use crate::serving::{LONG, until};
 use crate::sides::scene::content;
@@ -16,12 +18,17 @@ const CLOSING: [(Kind, Leader); 3] =
 
 const TAIL: [usize; 3] = [200_000, 10, 40_000];
 
-/// Lets the leader send the tail and end the stream, while the side connection passes nothing. Returns the other party.
-async fn hold_tail(scene: &Scene, (kind, leader): (Kind, Leader), end: End) -> Party {
-    let (index, server) = scene.expect(Handler::Quick);
+/// Returns the leader and the follower of a new stream.
+async fn open(scene: &Scene, (kind, leader): (Kind, Leader)) -> (Party, Party) {
+    let (index, server) = scene.expect();
     let client = scene.call(index, kind, 0, LONG).await.unwrap();
     let server = server.await.unwrap();
-    let (mut leader, follower) = if leader == Leader::Client { (client, server) } else { (server, client) };
+    if leader == Leader::Client { (client, server) } else { (server, client) }
+}
+
+/// Lets the leader send the tail and end the stream, while the side connection passes nothing. Returns the other party.
+async fn hold_tail(scene: &Scene, shape: (Kind, Leader), end: End) -> Party {
+    let (mut leader, follower) = open(scene, shape).await;
 
     scene.proxy.holds.send_replace(true);
     for len in TAIL {
@@ -47,7 +54,7 @@ async fn read_tail(scene: &Scene, mut follower: Party, end: End) {
 pub async fn a_message_to_an_ended_stream_does_not_cut_off_its_tail(over: &'static Over) {
     for shape in CLOSING {
         for end in [End::Finish, End::Drop] {
-            let scene = Scene::new(over, None).await;
+            let scene = Scene::new(over).await;
             let mut follower = hold_tail(&scene, shape, end).await;
 
             assert!(follower.writer.send("ok".into()).await);
@@ -59,7 +66,7 @@ pub async fn a_message_to_an_ended_stream_does_not_cut_off_its_tail(over: &'stat
 
 pub async fn a_graceful_stop_does_not_cut_off_the_tail_of_a_stream(over: &'static Over) {
     for shape in CLOSING {
-        let scene = Scene::new(over, None).await;
+        let scene = Scene::new(over).await;
         let follower = hold_tail(&scene, shape, End::Finish).await;
 
         let reading = async {
@@ -72,10 +79,10 @@ pub async fn a_graceful_stop_does_not_cut_off_the_tail_of_a_stream(over: &'stati
 
 /// The client does not know the server's id of the stream yet, and the call is over before its cancellation arrives.
 pub async fn a_stream_that_is_dropped_while_it_opens_is_reset(over: &'static Over) {
-    let scene = Scene::new(over, None).await;
+    let scene = Scene::new(over).await;
     scene.proxy.delays.lock().unwrap().main.down = 100;
 
-    let (index, server) = scene.expect(Handler::Quick);
+    let (index, server) = scene.expect();
     let mut opening = Box::pin(scene.call(index, Kind::Bytes, 0, LONG));
     let early = futures_util::future::poll_immediate(&mut opening).await;
     let mut server = server.await.unwrap();
@@ -83,4 +90,37 @@ pub async fn a_stream_that_is_dropped_while_it_opens_is_reset(over: &'static Ove
     drop((opening, early));
 
     assert_eq!(server.reader.next().await.unwrap().unwrap_err().code(), Code::ECONNRESET);
+}
+
+/// The fence of a second stream, which wants to leave the main connection meanwhile, must not count for the first.
+pub async fn a_stream_whose_messages_become_small_returns_in_order(over: &'static Over) {
+    let check = async |leader| {
+        let scene = Scene::new(over).await;
+        let (mut first, mut follower) = open(&scene, (Kind::Bytes, leader)).await;
+        let (mut second, _reader) = open(&scene, (Kind::Bytes, leader)).await;
+        // The frame that announces the window comes before the second message, and so before the pause.
+        assert!(first.writer.send(content(0, 0)).await);
+        scene.proxy.holds.send_replace(true);
+        assert!(first.writer.send(content(0, TAIL[0])).await);
+        until("the proxy holds the message", || scene.proxy.held.load(SeqCst) == 1).await;
+
+        tokio::time::sleep(PAUSE).await;
+        assert!(first.writer.send(content(0, 1)).await);
+        let others = async {
+            scene.round_trips().await;
+            assert!(second.writer.send(content(0, TAIL[0])).await);
+            scene.round_trips().await;
+            scene.proxy.holds.send_replace(false);
+        };
+        assert!(tokio::join!(first.writer.send(content(0, 2)), others).0);
+        for len in [0, TAIL[0], 1, 2] {
+            assert_eq!(follower.reader.next().await.unwrap().unwrap().len(), len);
+        }
+
+        scene.proxy.holds.send_replace(true);
+        assert!(first.writer.send("past the side connection".into()).await);
+        let next = tokio::time::timeout(LONG / 5, follower.reader.next()).await;
+        next.expect("the stream has returned").unwrap().unwrap();
+    };
+    tokio::join!(check(Leader::Client), check(Leader::Server));
 }

@@ -25,7 +25,7 @@ pub enum Writer {
     Responses(StreamSender<EchoResponse>),
     /// The server of an upload, which only says when its handler returns.
     Response(oneshot::Sender<()>),
-    /// The client of a download.
+    /// The client of a call or a download.
     None,
 }
 

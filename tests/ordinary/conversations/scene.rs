@@ -1,121 +1,85 @@
-//! A server whose handlers hand their end of each stream to the test, and a client behind a proxy.
+//! A server with the planned settings, and a client behind a proxy.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::{FutureExt, TryStreamExt, future::ready};
 use tokio::sync::oneshot;
-use ucrpc::raw::{service::StreamOffer, streaming::StreamConfig};
-use ucrpc::{CallContext, Channel, Code, Server, Status, Streaming, Tls};
+use ucrpc::raw::streaming::StreamConfig;
+use ucrpc::{Channel, Server, Status, Streaming, Tls};
 
 use super::party::{Party, Writer};
-use crate::case::{EchoRequest, EchoResponse, Over, echo_client::EchoClient, echo_server::Echo};
-use crate::serving::{LONG, serve};
+use super::plan::{Handler, Kind, Limit, Settings};
+use super::service::Service;
+use crate::case::{EchoRequest, HANDLERS_ON, ON_RUNTIME, Over, TCP, echo_client::EchoClient, echo_server::EchoServer};
+use crate::serving::LONG;
 use crate::sides::proxy::Proxy;
 use crate::sides::scene::{LARGE, content, echo, port};
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
-    Bytes,
-    Chat,
-    Download,
-    Upload,
+/// The attachment of a request, which counts for as long as anybody holds it.
+struct Counted {
+    bytes: Bytes,
+    _count: Arc<()>,
 }
 
-/// The party that ends the stream.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Leader {
-    Client,
-    Server,
-}
-
-pub const SHAPES: &[(Kind, Leader)] = &[
-    (Kind::Bytes, Leader::Client),
-    (Kind::Bytes, Leader::Server),
-    (Kind::Chat, Leader::Client),
-    (Kind::Chat, Leader::Server),
-    (Kind::Download, Leader::Server),
-    (Kind::Upload, Leader::Client),
-];
-
-/// What a handler does before it opens its stream.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Handler {
-    Quick,
-    Awaits,
-    Blocks,
-}
-
-/// A call that the test has announced. Its metadata has its index.
-type Expected = Option<(Handler, oneshot::Sender<Party>)>;
-
-#[derive(Clone, Default)]
-struct Service(Arc<Mutex<Vec<Expected>>>);
-
-impl Service {
-    async fn begin(&self, cx: &mut CallContext) -> oneshot::Sender<Party> {
-        let index: usize = cx.metadata().get("index").unwrap().parse().unwrap();
-        let (handler, test) = self.0.lock().unwrap()[index].take().expect("a call runs once");
-        match handler {
-            Handler::Quick => {}
-            Handler::Awaits => tokio::time::sleep(Duration::from_millis(1)).await,
-            Handler::Blocks => std::thread::sleep(Duration::from_millis(3)),
-        }
-        test
+impl AsRef<[u8]> for Counted {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
     }
 }
 
-impl Echo for Service {
-    async fn echo(&self, cx: &mut CallContext, _: EchoRequest) -> Result<EchoResponse, Status> {
-        if let Ok(offer) = StreamOffer::from_context(cx) {
-            let test = self.begin(cx).await;
-            _ = test.send(offer.accept(cx, StreamConfig::default())?.into());
-        }
-
-        let attachment = cx.take_attachment();
-        cx.set_attachment(attachment);
-        Ok(EchoResponse::default())
+fn serve(over: &Over, tls: Option<&Tls>, settings: Settings, service: Service) -> Server {
+    let mut server = (over.server)(Server::builder()).service(EchoServer::new(service));
+    if let Some(tls) = tls {
+        server = server.tls(tls.clone());
+    }
+    if settings.is_combined {
+        server = server.concurrent(true);
+    }
+    if let Some(max) = settings.blocking {
+        server = server.all_methods_blocking(true).max_workers(max);
     }
 
-    async fn chat(&self, cx: &mut CallContext, all: Streaming<EchoRequest>) -> Result<Streaming<EchoResponse>, Status> {
-        let (sender, responses) = Streaming::channel(2);
-        let reader = Streaming::new(all.map_ok(|request| request.payload));
-        _ = self.begin(cx).await.send(Party { reader, writer: Writer::Responses(sender) });
-        Ok(responses)
-    }
-
-    async fn list(&self, cx: &mut CallContext, _: EchoRequest) -> Result<Streaming<EchoResponse>, Status> {
-        self.chat(cx, Streaming::iter([])).await
-    }
-
-    async fn join(&self, cx: &mut CallContext, all: Streaming<EchoRequest>) -> Result<EchoResponse, Status> {
-        let (sender, returns) = oneshot::channel();
-        let reader = Streaming::new(all.map_ok(|request| request.payload));
-        _ = self.begin(cx).await.send(Party { reader, writer: Writer::Response(sender) });
-        returns.await.map_err(|_| Status::new(Code::EIO, "as planned"))?;
-        Ok(EchoResponse::default())
-    }
+    let server = match settings.limit {
+        None => server,
+        Some(Limit::Calls(max)) => server.max_concurrency(max),
+        Some(Limit::CallsOf(method, max)) => server.max_method_concurrency("Echo", method, max),
+        Some(Limit::Bytes(max)) => server.max_running_bytes(max),
+        Some(Limit::Streams(max)) => server.max_streams(max),
+    };
+    server.listen(over.listen).start().unwrap()
 }
 
 pub struct Scene {
     pub server: Server,
     pub proxy: Arc<Proxy>,
     pub client: EchoClient,
-    service: Service,
+    pub service: Service,
+    /// Those that apply to this kind of server.
+    pub settings: Settings,
+    attachments: Arc<()>,
 }
 
 impl Scene {
     /// With a concurrent server, the side connection is open.
-    pub async fn new(over: &Over, tls: Option<&Tls>) -> Self {
+    pub async fn new(over: &Over) -> Self {
+        Self::with(over, None, Settings::default()).await
+    }
+
+    pub async fn with(over: &Over, tls: Option<&Tls>, mut settings: Settings) -> Self {
+        let has_sides = over.name.ends_with("+concurrent");
+        settings.is_native &= over.listen == TCP.listen;
+        settings.is_combined &= [HANDLERS_ON.name, ON_RUNTIME.name].contains(&over.name);
+        let has_workers = has_sides || (settings.is_combined && over.name == ON_RUNTIME.name);
+        settings.blocking.take_if(|_| !has_workers);
+
         let service = Service::default();
-        let mut server = Server::builder();
-        if let Some(tls) = tls {
-            server = server.tls(tls.clone());
-        }
-        let server = serve(over, server, service.clone());
+        let server = serve(over, tls, settings, service.clone());
         let proxy = Proxy::start(port(&server)).await;
 
-        let mut channel = Channel::builder(format!("{}://localhost:{}", server.address().scheme(), proxy.port));
+        let scheme = if settings.is_native { "auto" } else { server.address().scheme() };
+        let mut channel = Channel::builder(format!("{scheme}://localhost:{}", proxy.port));
         if let Some(tls) = tls {
             channel = channel.tls(tls.clone());
         }
@@ -124,11 +88,12 @@ impl Scene {
         assert_eq!(channel.transports(), [over.transport]);
 
         let client = EchoClient::new(channel);
-        while over.name.ends_with("+concurrent") && server.stats().side_connections == 0 {
-            echo(client.clone(), 0, LARGE / 8).await.unwrap();
+        while has_sides && !settings.is_cold && server.stats().side_connections == 0 {
+            echo(client.clone(), 0, LARGE / 16).await.unwrap();
+            tokio::time::sleep(Duration::from_millis(5)).await;
         }
 
-        let scene = Self { server, proxy, client, service };
+        let scene = Self { server, proxy, client, service, settings, attachments: Arc::default() };
         scene.round_trips().await;
         scene
     }
@@ -140,25 +105,34 @@ impl Scene {
         }
     }
 
-    /// Announces a call. Returns its index, and what receives the server's party.
-    pub fn expect(&self, handler: Handler) -> (usize, oneshot::Receiver<Party>) {
-        let (sender, receiver) = oneshot::channel();
-        let mut expected = self.service.0.lock().unwrap();
-        expected.push(Some((handler, sender)));
-        (expected.len() - 1, receiver)
+    /// Returns true if the attachment of any request has not been dropped.
+    pub fn holds_attachments(&self) -> bool {
+        Arc::strong_count(&self.attachments) > 1
+    }
+
+    /// Announces a call with a quick handler. Returns its index, and what receives the server's party.
+    pub fn expect(&self) -> (usize, oneshot::Receiver<Party>) {
+        let (call, party) = self.service.expect(Handler::default(), Arc::default());
+        (call.index, party)
     }
 
     /// Makes that call, with an attachment of `len` bytes, and returns the client's party.
     pub async fn call(&self, index: usize, kind: Kind, len: usize, timeout: Duration) -> Result<Party, Status> {
+        let attachment = Bytes::from_owner(Counted { bytes: content(index, len), _count: self.attachments.clone() });
         macro_rules! call {
             ($method:ident, $request:expr) => {{
                 let call = self.client.$method($request).metadata("index", index.to_string());
-                call.attachment(content(index, len)).timeout(timeout).max_attempts(1)
+                call.attachment(attachment).timeout(timeout).max_attempts(1)
             }};
         }
 
         let (sender, requests) = Streaming::channel(2);
         let (responses, writer) = match kind {
+            Kind::Call => {
+                let response = call!(echo, EchoRequest::default()).await?;
+                assert!(*response.attachment() == content(index, len));
+                (Streaming::iter([Ok(response.into_message())]), Writer::None)
+            }
             Kind::Bytes => {
                 let (response, stream) =
                     call!(echo, EchoRequest::default()).open_stream(StreamConfig::default()).await?;

@@ -1,0 +1,148 @@
+//! A service whose handlers take their planned steps, and hand their end of each conversation to the test.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::sync::{Arc, Condvar, Mutex};
+use std::time::{Duration, Instant};
+
+use futures_util::{StreamExt, TryStreamExt};
+use tokio::sync::oneshot;
+use ucrpc::raw::{service::StreamOffer, streaming::StreamConfig};
+use ucrpc::{CallContext, Code, Status, Streaming};
+
+use super::party::{Party, Writer};
+use super::plan::{Handler, Step};
+use crate::case::{EchoRequest, EchoResponse, echo_server::Echo};
+
+/// What handlers block on.
+#[derive(Default)]
+pub struct Disk {
+    hangs: Mutex<bool>,
+    repaired: Condvar,
+    /// How many handlers are in the middle of a write.
+    pub writers: AtomicUsize,
+}
+
+impl Disk {
+    pub fn set_hanging(&self, hangs: bool) {
+        *self.hangs.lock().unwrap() = hangs;
+        self.repaired.notify_all();
+    }
+
+    fn write(&self) {
+        self.writers.fetch_add(1, SeqCst);
+        drop(self.repaired.wait_while(self.hangs.lock().unwrap(), |hangs| *hangs));
+        std::thread::sleep(Duration::from_millis(2));
+        self.writers.fetch_sub(1, SeqCst);
+    }
+}
+
+/// A call that the test has announced.
+pub struct Expected {
+    /// The call has this in its metadata.
+    pub index: usize,
+    pub has_started: AtomicBool,
+    handler: Handler,
+    disk: Arc<Disk>,
+    test: Mutex<Option<oneshot::Sender<Party>>>,
+}
+
+impl Expected {
+    async fn take(&self, step: Step) {
+        match step {
+            Step::Yields => tokio::task::yield_now().await,
+            Step::Awaits => tokio::time::sleep(Duration::from_millis(1)).await,
+            Step::Computes => {
+                let began = Instant::now();
+                while began.elapsed() < Duration::from_micros(300) {}
+            }
+            Step::Blocks => self.disk.write(),
+        }
+    }
+
+    fn hand_over(&self, party: Party) {
+        _ = self.test.lock().unwrap().take().unwrap().send(party);
+    }
+}
+
+#[derive(Clone, Default)]
+pub struct Service(Arc<Mutex<Vec<Arc<Expected>>>>);
+
+impl Service {
+    /// Announces a call. The receiver gets the server's party.
+    pub fn expect(&self, handler: Handler, disk: Arc<Disk>) -> (Arc<Expected>, oneshot::Receiver<Party>) {
+        let (sender, receiver) = oneshot::channel();
+        let mut all = self.0.lock().unwrap();
+        let test = Mutex::new(Some(sender));
+        let call = Arc::new(Expected { index: all.len(), has_started: false.into(), handler, disk, test });
+        all.push(call.clone());
+        (call, receiver)
+    }
+
+    /// How many of the announced calls have started.
+    pub fn started(&self) -> usize {
+        self.0.lock().unwrap().iter().filter(|call| call.has_started.load(SeqCst)).count()
+    }
+
+    async fn begin(&self, cx: &mut CallContext) -> Arc<Expected> {
+        let index: usize = cx.metadata().get("index").unwrap().parse().unwrap();
+        let call = self.0.lock().unwrap()[index].clone();
+        assert!(!call.has_started.swap(true, SeqCst), "a call runs twice");
+
+        for step in &call.handler.first {
+            call.take(*step).await;
+        }
+        call
+    }
+}
+
+impl Echo for Service {
+    async fn echo(&self, cx: &mut CallContext, request: EchoRequest) -> Result<EchoResponse, Status> {
+        let mut response = EchoResponse::default();
+        if let Ok(offer) = StreamOffer::from_context(cx) {
+            let call = self.begin(cx).await;
+            call.hand_over(offer.accept(cx, StreamConfig::default())?.into());
+        } else if cx.metadata().get("index").is_some() {
+            let mut responses = self.list(cx, request).await?;
+            while let Some(next) = responses.next().await {
+                response = next?;
+            }
+        }
+
+        let attachment = cx.take_attachment();
+        cx.set_attachment(attachment);
+        Ok(response)
+    }
+
+    async fn chat(&self, cx: &mut CallContext, all: Streaming<EchoRequest>) -> Result<Streaming<EchoResponse>, Status> {
+        let call = self.begin(cx).await;
+        let (sender, responses) = Streaming::channel(2);
+        let reader = Streaming::new(all.map_ok(|request| request.payload));
+        call.hand_over(Party { reader, writer: Writer::Responses(sender) });
+        if call.handler.later.is_empty() {
+            // Only the sender of an unwrapped channel writes messages itself.
+            return Ok(responses);
+        }
+
+        Ok(Streaming::new(responses.enumerate().then(move |(number, response)| {
+            let call = call.clone();
+            async move {
+                if let Some(step) = call.handler.later.get(number) {
+                    call.take(*step).await;
+                }
+                response
+            }
+        })))
+    }
+
+    async fn list(&self, cx: &mut CallContext, _: EchoRequest) -> Result<Streaming<EchoResponse>, Status> {
+        self.chat(cx, Streaming::iter([])).await
+    }
+
+    async fn join(&self, cx: &mut CallContext, all: Streaming<EchoRequest>) -> Result<EchoResponse, Status> {
+        let (sender, returns) = oneshot::channel();
+        let reader = Streaming::new(all.map_ok(|request| request.payload));
+        self.begin(cx).await.hand_over(Party { reader, writer: Writer::Response(sender) });
+        returns.await.map_err(|_| Status::new(Code::EIO, "as planned"))?;
+        Ok(EchoResponse::default())
+    }
+}
