@@ -26,7 +26,11 @@ pub(super) enum OwnFile {
 }
 
 /// Reads the settings that are written in the variables, and in the files that `library` finds. A variable takes precedence.
-pub(super) fn written(library: &Path, own: OwnFile) -> BTreeMap<String, String> {
+pub(super) fn written(library: &Path, own: OwnFile) -> Written {
+    read(library, own, |text| text.lines().filter_map(setting).collect())
+}
+
+fn read(library: &Path, own: OwnFile, parse: fn(&str) -> Written) -> Written {
     let folder = |name| std::env::var_os(name).map(PathBuf::from);
     let next_to_library = library.parent().map(|folder| match own {
         OwnFile::InEtc => folder.join("../etc"),
@@ -43,7 +47,7 @@ pub(super) fn written(library: &Path, own: OwnFile) -> BTreeMap<String, String> 
     let texts = folders.into_iter().flatten().filter_map(|folder| std::fs::read_to_string(folder.join(FILE)).ok());
     let variables = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.to_string_lossy().into_owned())));
-    let lines = texts.flat_map(|text| text.lines().filter_map(setting).collect::<Vec<_>>());
+    let lines = texts.flat_map(|text| parse(&text));
     lines.chain(variables.filter(|(name, _)| name.starts_with("UCX_"))).collect()
 }
 
@@ -52,12 +56,29 @@ pub(super) fn note_library(path: &Path, own: OwnFile) {
     LIBRARY.get_or_init(|| (path.to_owned(), own));
 }
 
-/// The settings that are [`written`] for this process, as far as that is known without loading UCX.
+/// The settings that are [`written`] for this process, as far as that is known without loading UCX. It leaves out the
+/// sections for certain processors, in which UCX's own file changes the number of rails.
 pub(super) fn current() -> Written {
     match LIBRARY.get() {
-        Some((path, own)) => written(path, *own),
-        None => written(Path::new(""), OwnFile::InEtc),
+        Some((path, own)) => read(path, *own, unconditional),
+        None => read(Path::new(""), OwnFile::InEtc, unconditional),
     }
+}
+
+/// The settings of a file that do not follow a condition of their section, such as `CPU model=Grace`.
+fn unconditional(text: &str) -> Written {
+    let mut settings = Written::new();
+    let mut applies = true;
+
+    for line in text.lines().map(str::trim) {
+        match setting(line) {
+            Some(setting) => settings.extend(applies.then_some(setting)),
+            None if line.starts_with('[') => applies = true,
+            None if line.starts_with(char::is_alphabetic) => applies = false,
+            None => {}
+        }
+    }
+    settings
 }
 
 /// The value of a setting that all transports over verbs share, such as `GID_INDEX`. The most specific name wins.
@@ -110,6 +131,13 @@ mod tests {
         {
             assert_eq!(memory_size(text), bytes, "{text:?}");
         }
+    }
+
+    #[test]
+    fn the_rails_for_another_processor_do_not_count() {
+        let special = "[New]\nCPU model=New\n\nUCX_MAX_RNDV_RAILS=4\n";
+        let general = format!("{special}[Site]\n# why=because\nUCX_MAX_RNDV_RAILS=3\n{special}");
+        assert_eq!([special, &general].map(|text| rails(&unconditional(text))), [2, 3]);
     }
 
     #[test]

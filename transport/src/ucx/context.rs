@@ -219,8 +219,9 @@ impl Context {
         // Decide this before loading the library, which logs an error if there is no device.
         lanes::possible(lanes)?;
         let ucx = sys::load_for_own_contexts().map_err(lanes::not_loaded)?;
-        conf::note_library(ucx.path(), if ucx.at_least(1, 17) { OwnFile::InEtcUcx } else { OwnFile::InEtc });
-        let chosen = conf::current();
+        let own_file = if ucx.at_least(1, 17) { OwnFile::InEtcUcx } else { OwnFile::InEtc };
+        conf::note_library(ucx.path(), own_file);
+        let chosen = conf::written(ucx.path(), own_file);
         let choice = |name| chosen.get(name).map_or("", String::as_str);
         let tls = (lanes == Lanes::Rdma).then(|| lanes::rdma_only(root, Some(choice("UCX_TLS")))).transpose()?;
         let allowed = tls.as_deref().unwrap_or(choice("UCX_TLS"));
