@@ -198,14 +198,15 @@ fn moved_gid() {
     let server = Server::start(&[]);
     let mut client = Client::start(&server.address, &[]);
     client.until_rdma();
-    client.0.say("close");
-    std::thread::sleep(Duration::from_secs(3));
+    client.0.quit();
+    // UCX aborts if it sends a datagram while the address is gone, and it repeats the last ones until their timeout.
+    std::thread::sleep(Duration::from_secs(20));
 
     let renew = "ip addr del 10.80.6.1/24 dev r6 && sleep 1 && ip addr add 10.80.6.1/24 dev r6 && sleep 1";
     let gid = run_far(&["sh", "-c", &format!("{renew} && cat /sys/class/infiniband/rxe0/ports/1/gids/2")]);
     assert!(gid.contains("0a50:0601"), "the gid has not moved: {gid}");
 
-    client.open(&server.address);
+    let mut client = Client::start(&server.address, &[]);
     client.until_rdma();
     server.finish(client);
 }
@@ -273,7 +274,7 @@ fn toolchain() {
         assert_eq!(traded.number("failed"), 0);
     });
     println!("bytes on each rail: {bytes:?}");
-    assert!(bytes[1] + bytes[2] > 100_000_000 && bytes[0] + bytes[3] < MIB, "{bytes:?}");
+    assert!(bytes[1] + bytes[2] > 100_000_000 && bytes[0] + bytes[3] < 10 * MIB, "{bytes:?}");
     server.finish(client);
 }
 

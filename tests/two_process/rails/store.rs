@@ -29,7 +29,9 @@ use api::{
 pub(crate) const ROLE: &str = "store";
 
 /// An emulated guest on a busy host misses the default.
-const PROVE_TIMEOUT: Duration = Duration::from_secs(8);
+const PROVE_TIMEOUT: Duration = Duration::from_secs(30);
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(180);
 
 #[derive(Default)]
 struct Memory(Mutex<HashMap<String, Bytes>>);
@@ -49,7 +51,7 @@ impl Store for Memory {
 
 #[tokio::main]
 pub(crate) async fn main() {
-    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+    tracing_subscriber::fmt().with_ansi(false).with_writer(std::io::stderr).init();
     println!("@up");
     let mut servers = Vec::new();
     let mut clients = Vec::new();
@@ -66,7 +68,9 @@ pub(crate) async fn main() {
                 servers.push(server);
             }
             ["open", address] => clients.push(open(address, patient())),
-            ["open", address, "hastily"] => clients.push(open(address, ConnectionConfig::default())),
+            ["open", address, "hastily"] => {
+                clients.push(open(address, unwatched().connect_timeout(Duration::from_secs(40))))
+            }
             ["trade", ref lengths @ ..] => {
                 let values = lengths.iter().map(|len| ((*len).to_owned(), fresh(number(len))));
                 trade(clients.last().expect("a client"), values).await;
@@ -75,7 +79,6 @@ pub(crate) async fn main() {
                 trade(clients.last().expect("a client"), files(folder.into(), number(bytes))).await
             }
             ["load", library] => host::load(library),
-            ["close"] => clients.clear(),
             ["sides"] => println!("@sides\topen={}", servers[0].stats().side_connections),
             ["status"] => report_status(),
             ["quit"] => break,
@@ -84,9 +87,17 @@ pub(crate) async fn main() {
     }
 }
 
+/// While Soft-RoCE answers a long read, an emulated guest's kernel does nothing else, and looks like a lost host.
+fn unwatched() -> ConnectionConfig {
+    let mut config = ConnectionConfig::default();
+    config.keepalive = None;
+    config.frame_timeout = CALL_TIMEOUT;
+    config
+}
+
 /// Gives a handshake time for all paths.
 fn patient() -> ConnectionConfig {
-    ConnectionConfig::default().connect_timeout(Duration::from_secs(200))
+    unwatched().connect_timeout(Duration::from_secs(400))
 }
 
 fn open(address: &str, config: ConnectionConfig) -> StoreClient<Channel> {
@@ -95,7 +106,7 @@ fn open(address: &str, config: ConnectionConfig) -> StoreClient<Channel> {
     never.on = RetryOn::Never;
 
     let builder = Channel::builder(address).transport(config.prove_timeout(PROVE_TIMEOUT));
-    StoreClient::new(builder.timeout(Duration::from_secs(80)).retry(never).connect_lazy().expect("an address"))
+    StoreClient::new(builder.timeout(CALL_TIMEOUT).retry(never).connect_lazy().expect("an address"))
 }
 
 /// A new buffer with new bytes. Their period is a prime, so a misplaced fragment shows.
@@ -105,7 +116,7 @@ fn fresh(len: usize) -> Bytes {
     Bytes::from(period.repeat(len.div_ceil(period.len()))).slice(..len)
 }
 
-/// Files below a folder with their contents, until there are so many `bytes`. It skips those that a message cannot hold.
+/// Files below a folder with their contents, until there are so many `bytes`. It skips the largest, whose reads take an emulated guest too long.
 fn files(folder: PathBuf, mut bytes: usize) -> impl Iterator<Item = (String, Bytes)> {
     let mut paths = vec![folder];
     std::iter::from_fn(move || {
