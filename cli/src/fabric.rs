@@ -29,8 +29,10 @@ mod trial;
 
 use std::{
     collections::BTreeSet,
+    fs::File,
+    io,
     net::{Ipv4Addr, SocketAddr},
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -54,7 +56,7 @@ use self::{
 use crate::{
     doctor::machine::Machine,
     exit::{Done, Exit, Failure},
-    out, perf, process, units,
+    out, perf, process, servers, units,
 };
 
 pub(crate) const HELP: &str = "\
@@ -67,7 +69,7 @@ Examples:
   ucrpc fabric dns://ucrpc-fabric:7472 --json | jq .findings
 
 All hosts need the same cluster key, in ~/.config/ucrpc/key or in the file that UCRPC_KEY_FILE names. A run loads each port fully \
-for a few seconds. docs/fabric.md explains the findings.
+for about a second. docs/fabric.md explains the findings.
 
 Exit codes:
   0  no errors (with --strict: no errors and no warnings)
@@ -75,6 +77,8 @@ Exit codes:
   2  wrong arguments
   3  the name has no hosts, or the address cannot be listened on
   6  errors (with --strict: errors or warnings)";
+
+const LIST_HINT: &str = "write list://node1:7472,node2:7472, or file:///PATH with one HOST:PORT on each line";
 
 /// How many hosts a run without a cluster imitates.
 const LOCAL_HOSTS: usize = 4;
@@ -146,10 +150,15 @@ async fn take_role(args: &Args) -> Done {
         return std::future::pending().await;
     }
 
+    let job = Job::detect(|name| std::env::var(name).ok()).filter(|_| args.agents.is_none());
+    if let Some(path) = args.html.as_ref().filter(|_| job.as_ref().is_none_or(|job| job.rank == 0)) {
+        File::options().create(true).append(true).open(path).map_err(|error| cannot_write(path, &error))?;
+    }
+
     let report = if let Some(name) = &args.agents {
         let key = key()?;
         coordinator::run(resolve(name, args.options.settings.timeout).await?, Vec::new(), &key, &args.options).await?
-    } else if let Some(job) = Job::detect(|name| std::env::var(name).ok()) {
+    } else if let Some(job) = job {
         let first = args.first.as_ref().or(job.first.as_ref());
         let first = first
             .ok_or_else(|| Failure::usage("the launcher does not say where rank 0 runs").hint("add --first HOST"))?;
@@ -183,11 +192,17 @@ fn random_key() -> Result<ClusterKey, Failure> {
 
 /// The hosts and ports that a name stands for.
 async fn resolve(name: &str, timeout: Duration) -> Result<Vec<String>, Failure> {
-    let builder = ucrpc_names::cluster(name).map_err(|error| Failure::usage(error.to_string()))?;
-    let channel = builder.timeout(timeout).connect_lazy().map_err(|error| Failure::usage(error.to_string()))?;
+    let builder = ucrpc_names::cluster(name).map_err(|error| Failure::usage(error.to_string()).hint(LIST_HINT))?;
+    let channel =
+        builder.timeout(timeout).connect_lazy().map_err(|error| Failure::usage(error.to_string()).hint(LIST_HINT))?;
     let parts = channel.all().parts().await;
     let parts = parts
         .map_err(|status| Failure::new(Exit::Unreachable, format!("cannot find the agents: {}", status.message())))?;
+
+    // A host that is skipped here would go untested without a finding.
+    if servers::typos() > 0 {
+        return Err(Failure::usage("the list of agents has a typo").hint(LIST_HINT));
+    }
 
     let mut addresses = Vec::new();
     let mut seen = BTreeSet::new();
@@ -196,6 +211,9 @@ async fn resolve(name: &str, timeout: Duration) -> Result<Vec<String>, Failure> 
             .address
             .host_port()
             .ok_or_else(|| Failure::usage(format!("{} has no host and port", server.address)))?;
+        if server.tag.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok()) {
+            return Err(Failure::usage(format!("the entry for {at} has a second address")).hint(LIST_HINT));
+        }
         if seen.insert(at.to_string()) {
             addresses.push(at.to_string());
         }
@@ -265,11 +283,14 @@ async fn follow(args: &Args, rank: usize, first: &str) -> Done {
     Ok(())
 }
 
+fn cannot_write(path: &Path, error: &io::Error) -> Failure {
+    Failure::new(Exit::Failed, format!("cannot write {}: {error}", path.display()))
+}
+
 fn publish(args: &Args, report: &Report) -> Done {
     let printed = out::line(&if args.json { perf::json(report)? } else { summary::text(report) });
     if let Some(path) = &args.html {
-        std::fs::write(path, Page(report).to_string())
-            .map_err(|error| Failure::new(Exit::Failed, format!("cannot write {}: {error}", path.display())))?;
+        std::fs::write(path, Page(report).to_string()).map_err(|error| cannot_write(path, &error))?;
     }
 
     match report.findings.iter().filter(|finding| args.strict || finding.severity == Severity::Error).count() {

@@ -156,7 +156,7 @@ fn log_to_stderr(cli: &Cli) {
     // Otherwise it panics where a line cannot be written.
     let log = log.log_internal_errors(false);
     #[cfg(feature = "full")]
-    if matches!(cli.command, Command::Servers(_)) {
+    if matches!(cli.command, Command::Servers(_) | Command::Fabric(_)) {
         return servers::log_and_count_typos(log, filter);
     }
     tracing_subscriber::registry().with(log).with(filter).init();

@@ -10,7 +10,10 @@ use std::{
 
 use measure::memory_kib;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use signal_hook::{consts::SIGINT, flag};
+use signal_hook::{
+    consts::{SIGINT, SIGTERM},
+    flag,
+};
 
 /// Resident memory of this process, bytes. 0 if the kernel does not say.
 pub(crate) fn resident() -> u64 {
@@ -39,6 +42,12 @@ impl Interrupt {
         flag::register_conditional_shutdown(SIGINT, 130, came.clone())?;
         flag::register(SIGINT, came.clone())?;
         Ok(Self(came))
+    }
+
+    /// From now on, SIGTERM sets this too.
+    pub(crate) fn or_termination(self) -> io::Result<Self> {
+        flag::register(SIGTERM, self.0.clone())?;
+        Ok(self)
     }
 
     pub(crate) fn came(&self) -> bool {

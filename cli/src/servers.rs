@@ -53,6 +53,10 @@ const PAUSE: Duration = Duration::from_millis(2);
 /// The entries of the list that were skipped, or probably mean something else.
 static TYPOS: AtomicUsize = AtomicUsize::new(0);
 
+pub(crate) fn typos() -> usize {
+    TYPOS.load(Ordering::Relaxed)
+}
+
 /// Starts the log. The library tells of typos only there, in lines with the field `typo`, which count even if they are not shown.
 pub(crate) fn log_and_count_typos(log: impl Layer<Registry> + Send + Sync, filter: EnvFilter) {
     let count = tracing_subscriber::fmt::layer().with_writer(|| {
@@ -105,7 +109,7 @@ pub(crate) fn run(args: &Args) -> Done {
     print(&servers, args.json)?;
     channel.resolve_error().into_iter().for_each(out::note);
     let exit = if bad < servers.len() { Exit::Failed } else { Exit::Unreachable };
-    match (bad, TYPOS.load(Ordering::Relaxed)) {
+    match (bad, typos()) {
         (0, 0) => Ok(()),
         (0, 1) => Err(Failure::new(Exit::Failed, "an entry of the list has a typo")),
         (0, typos) => Err(Failure::new(Exit::Failed, format!("at least {typos} entries of the list have typos"))),

@@ -65,12 +65,17 @@ impl Gid {
 
 /// Reads the RDMA devices of a machine.
 pub(crate) fn of(machine: &Machine) -> Vec<Device> {
+    with_gids(machine, None)
+}
+
+/// As [`of`], with only the first entries of each GID table. A table can have a thousand, which the kernel fills from the start.
+pub(crate) fn with_gids(machine: &Machine, max_gids: Option<u32>) -> Vec<Device> {
     let ports = rdma_ports(&machine.path("/"), machine.env("UCX_NET_DEVICES").unwrap_or_default());
     let device = |name: String| {
         let base = format!("/sys/class/infiniband/{name}");
         let own_port = |(port_name, status): &(String, PortStatus)| {
             let (device, number) = port_name.rsplit_once(':')?;
-            (device == name).then(|| port(machine, &base, number.to_owned(), status.clone()))
+            (device == name).then(|| port(machine, &base, number.to_owned(), status.clone(), max_gids))
         };
         Device {
             // Only a Soft-RoCE device has this file. It names the interface under it.
@@ -84,7 +89,7 @@ pub(crate) fn of(machine: &Machine) -> Vec<Device> {
     machine.list("/sys/class/infiniband").into_iter().map(device).collect()
 }
 
-fn port(machine: &Machine, base: &str, number: String, status: PortStatus) -> Port {
+fn port(machine: &Machine, base: &str, number: String, status: PortStatus, max_gids: Option<u32>) -> Port {
     let base = format!("{base}/ports/{number}");
     let read = |name: &str| machine.text(&format!("{base}/{name}")).unwrap_or_default();
     // `4: ACTIVE`.
@@ -96,9 +101,13 @@ fn port(machine: &Machine, base: &str, number: String, status: PortStatus) -> Po
         let kind = machine.text(&format!("{base}/gid_attrs/types/{index}")).unwrap_or_default();
         is_set.then(|| Some(Gid { index: index.parse().ok()?, gid, is_roce_v2: kind == "RoCE v2" }))?
     };
-    let gids: Vec<Gid> = machine.list(&format!("{base}/gids")).into_iter().filter_map(gid).collect();
-    let interfaces = machine.list(&format!("{base}/gid_attrs/ndevs"));
-    let interface = interfaces.iter().find_map(|index| machine.text(&format!("{base}/gid_attrs/ndevs/{index}")));
+    let indices = |folder: &str| match max_gids {
+        None => machine.list(&format!("{base}/{folder}")),
+        Some(count) => (0..count).map(|index| index.to_string()).collect(),
+    };
+    let gids: Vec<Gid> = indices("gids").into_iter().filter_map(gid).collect();
+    let interface =
+        indices("gid_attrs/ndevs").iter().find_map(|index| machine.text(&format!("{base}/gid_attrs/ndevs/{index}")));
     Port { status, state, is_ethernet: read("link_layer") == "Ethernet", rate: read("rate"), gids, interface, number }
 }
 

@@ -134,7 +134,7 @@ fn lanes(text: &mut String, report: &Report) {
         let _ = writeln!(text, "the connection to the peer runs over: {}", link(peer));
     }
     for line in report.ucx.answer.log.iter().filter(|line| line.text.starts_with("ep_cfg[")) {
-        let _ = writeln!(text, "  how UCX uses them: {}", line.text);
+        let _ = writeln!(text, "how UCX uses its transports: {}", line.text);
     }
 }
 

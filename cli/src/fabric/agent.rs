@@ -2,7 +2,7 @@
 
 use std::{
     net::{IpAddr, SocketAddr},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -132,6 +132,7 @@ struct Run {
     id: u64,
     settings: Settings,
     expires: Mutex<Instant>,
+    ucx: OnceLock<Ucx>,
     probe: Mutex<Option<Arc<Probe>>>,
 }
 
@@ -148,7 +149,7 @@ impl Shared {
         let threads = *settings.threads.get_or_insert(cores.min(DEFAULT_THREADS));
 
         let expires = Mutex::new(Instant::now() + settings.lease());
-        let run = Arc::new(Run { id, settings, expires, probe: Mutex::default() });
+        let run = Arc::new(Run { id, settings, expires, ucx: OnceLock::new(), probe: Mutex::default() });
         if !self.run.send_if_modified(|current| Arc::ptr_eq(current.get_or_insert_with(|| run.clone()), &run)) {
             return Err(Status::already_exists("the agent already takes part in a run"));
         }
@@ -198,8 +199,13 @@ impl Shared {
             .env("UCX_LOG_FILE", "stderr")
             .env_remove("RUST_LOG")
             .envs(port.iter().map(|port| ("UCX_NET_DEVICES", port)));
-        let setup =
-            Setup { key: self.key.to_hex(), listen: self.ip, uses_rdma: port.is_some(), settings: run.settings };
+        let setup = Setup {
+            key: self.key.to_hex(),
+            listen: self.ip,
+            uses_rdma: port.is_some(),
+            describes_ucx: port.is_some() && run.ucx.get().is_none(),
+            settings: run.settings,
+        };
 
         let (probe, ucx) = blocking(move || {
             let mut process = Worker::start(&mut command)?;
@@ -208,7 +214,10 @@ impl Shared {
         })
         .await?;
         *lock(&run.probe) = Some(Arc::new(probe));
-        Ok(ucx)
+        if let Some(ucx) = ucx {
+            let _ = run.ucx.set(ucx);
+        }
+        Ok(run.ucx.get().cloned())
     }
 
     /// Traffic goes only to the host whose agent has just proved the key, and only to the port that it has named.

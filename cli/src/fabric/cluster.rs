@@ -49,7 +49,9 @@ impl Cluster {
                     cluster.hosts.insert(cluster.members.len(), inventory);
                     cluster.members.push(Member { address, remote, lost: OnceCell::new() });
                 }
-                Err(status) => absent.push(refusal(&status).host(&address)),
+                Err(status) => {
+                    absent.push(Finding { address: Some(address.clone()), ..refusal(&status).host(&address) })
+                }
             }
         }
         cluster.make_names_unique();

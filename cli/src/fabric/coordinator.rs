@@ -10,8 +10,8 @@ use ucrpc::transport::ClusterKey;
 
 use super::{
     cluster::Cluster,
-    finding::{Finding, Severity},
-    protocol::{Settings, Step},
+    finding::{Cause, Finding, Severity},
+    protocol::{Settings, Step, Ucx},
     rails::{self, Rail},
     report::{HostReport, Report},
     survey::{Scope, Survey},
@@ -55,7 +55,7 @@ pub(super) async fn run(
     key: &ClusterKey,
     options: &Options,
 ) -> Result<Report, Failure> {
-    let interrupt = Interrupt::catch()?;
+    let interrupt = Interrupt::catch()?.or_termination()?;
     let interrupted = async {
         while !interrupt.came() {
             tokio::time::sleep(Duration::from_millis(100)).await;
@@ -65,6 +65,13 @@ pub(super) async fn run(
     let started = Instant::now();
     let (cluster, refusals) = Cluster::begin(addresses, key, options.settings).await;
     absent.extend(refusals);
+    if absent.iter().filter(|finding| finding.cause == Cause::Key).count() > cluster.hosts.len() {
+        for finding in absent.iter_mut().filter(|finding| finding.cause == Cause::Key) {
+            finding.fix =
+                "most hosts differ, so first check ~/.config/ucrpc/key or UCRPC_KEY_FILE on the host that prints this";
+        }
+    }
+
     let report = tokio::select! {
         report = cluster.renew_during(examine(&cluster, absent, options, started)) => report,
         () = interrupted => Err(Failure::new(Exit::Failed, "interrupted")),
@@ -80,13 +87,21 @@ async fn examine(
     options: &Options,
     started: Instant,
 ) -> Result<Report, Failure> {
-    let scope = Scope {
-        all_pairs: options.all_pairs,
-        slow_factor: options.slow_factor.unwrap_or(SLOW_FACTOR),
-        incast: options.incast.as_ref().map(|name| find_host(cluster, name)).transpose()?,
-    };
     let absent_hosts = absent.len();
     let mut findings = absent;
+
+    let incast = options.incast.as_ref().and_then(|name| find_host(cluster, name));
+    if let (Some(name), None) = (&options.incast, incast) {
+        // An absent host has not told its name, so it may be the one.
+        if absent_hosts == 0 {
+            return Err(Failure::usage(format!(
+                "--incast {name}: name a host of this run, such as {}",
+                cluster.name(0)
+            )));
+        }
+        findings.push(Finding::error(Cause::Missing, "the server of the incast does not take part").host(name));
+    }
+    let scope = Scope { all_pairs: options.all_pairs, slow_factor: options.slow_factor.unwrap_or(SLOW_FACTOR), incast };
 
     let mut rails = rails::sort(&cluster.hosts);
     findings.extend(rails::findings(&cluster.hosts, &rails, options.allow_tcp));
@@ -119,18 +134,16 @@ async fn examine(
         findings.extend(found);
     }
 
-    let versions =
-        rails::outliers("UCX's version", libraries.iter().map(|(host, ucx)| (*host, ucx.version.clone())).collect());
-    let mut settings = rails::outliers(
-        "UCX's configuration",
-        libraries.iter().map(|(host, ucx)| (*host, ucx.settings.clone())).collect(),
-    );
-    settings.retain(|(host, _)| versions.iter().all(|(other, _)| other != host));
-    findings.extend(versions.into_iter().chain(settings).map(|(host, finding)| finding.host(cluster.name(host))));
+    findings.extend(compare_ucx(&libraries).map(|(host, finding)| finding.host(cluster.name(host))));
     findings.extend(cluster.losses());
 
     for finding in findings.iter_mut().filter(|finding| options.allow_tcp && finding.cause.only_prevents_rdma()) {
         finding.severity = Severity::Warning;
+    }
+    let addresses: BTreeMap<_, _> =
+        cluster.hosts.keys().map(|host| (cluster.name(*host), cluster.address(*host))).collect();
+    for finding in findings.iter_mut().filter(|finding| finding.address.is_none()) {
+        finding.address = finding.host.as_deref().and_then(|name| Some((*addresses.get(name)?).to_owned()));
     }
     findings.sort_by_key(|finding| (finding.severity, finding.cause));
 
@@ -150,18 +163,19 @@ async fn examine(
 }
 
 /// Finds a host by its name, or by its address with or without the port.
-fn find_host(cluster: &Cluster, name: &str) -> Result<usize, Failure> {
+fn find_host(cluster: &Cluster, name: &str) -> Option<usize> {
     let begins = |text: &str, separator| {
         text.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with(separator))
     };
-    let found = cluster
-        .hosts
-        .keys()
-        .copied()
-        .find(|host| begins(cluster.name(*host), ' ') || begins(cluster.address(*host), ':'));
+    cluster.hosts.keys().copied().find(|host| begins(cluster.name(*host), ' ') || begins(cluster.address(*host), ':'))
+}
 
-    found.ok_or_else(|| {
-        let example = cluster.hosts.values().next().map(|host| format!(", such as {}", host.name)).unwrap_or_default();
-        Failure::usage(format!("--incast {name}: name a host whose agent answers{example}"))
-    })
+fn compare_ucx(libraries: &BTreeMap<usize, Ucx>) -> impl Iterator<Item = (usize, Finding)> {
+    let values = |value: fn(&Ucx) -> &String| libraries.iter().map(|(host, ucx)| (*host, value(ucx).clone())).collect();
+    let versions = rails::outliers("UCX's version", values(|ucx| &ucx.version));
+
+    // The settings include the version.
+    let mut settings = rails::outliers("UCX's configuration", values(|ucx| &ucx.settings));
+    settings.retain(|(host, _)| versions.iter().all(|(other, _)| other != host));
+    versions.into_iter().chain(settings)
 }

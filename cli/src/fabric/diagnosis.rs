@@ -23,6 +23,12 @@ const MIN_SEQUENCE_ERRORS: u64 = 3;
 /// About a thousand full packets.
 const BYTES_PER_ERROR: u64 = 4 << 20;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Role {
+    Client,
+    Server,
+}
+
 /// A trial, and what is wrong with it.
 struct Judged<'a> {
     trial: &'a Trial,
@@ -130,15 +136,28 @@ impl<'a> Diagnosis<'a> {
             return false;
         }
 
+        if !self.has_been(host, Role::Client) || !self.has_been(host, Role::Server) {
+            return true;
+        }
+
         let passed_retries = self.of(host).filter(|it| it.trial.is_retry && it.fault.is_none()).count();
         let failures = self.bad_of(host).filter(|it| it.has_failed()).map(|it| it.trial.peer_of(host));
         let failed_peers: BTreeSet<usize> = failures.filter(|peer| self.works(*peer)).collect();
         passed_retries < CLEARING_RETRIES * failed_peers.len() || (passed_retries < 2 && self.good_percent(host) < 50)
     }
 
-    /// Returns true if the host's bad trials were mostly those in which it connected. A firewall may block only one direction.
-    pub(super) fn fails_as_client(&self, host: usize) -> bool {
-        2 * self.bad_of(host).filter(|it| it.trial.client == host).count() > self.bad_of(host).count()
+    fn has_been(&self, host: usize, role: Role) -> bool {
+        self.of(host).any(|it| (it.trial.client == host) == (role == Role::Client))
+    }
+
+    /// The role that the host has not had yet, or else that of its worst trial. A firewall may block only one direction.
+    pub(super) fn next_role(&self, host: usize) -> Role {
+        if let Some(role) = [Role::Server, Role::Client].into_iter().find(|role| !self.has_been(host, *role)) {
+            return role;
+        }
+
+        let worst = self.bad_of(host).max_by_key(|it| (it.has_failed(), self.good_percent(it.trial.peer_of(host))));
+        if worst.is_some_and(|it| it.trial.client == host) { Role::Client } else { Role::Server }
     }
 
     pub(super) fn meetings(&self, host: usize, peer: usize) -> usize {

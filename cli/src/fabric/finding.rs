@@ -29,7 +29,9 @@ impl Cause {
     fn advice(self) -> &'static str {
         match self {
             Self::Missing => "check the host, its agent and the firewall",
-            Self::Busy => "wait for that run, and list each agent only once",
+            Self::Busy => {
+                "list each agent only once, and wait for that run; a killed one ends after six times its --timeout"
+            }
             Self::Key => "give all hosts the same ~/.config/ucrpc/key or UCRPC_KEY_FILE",
             Self::NoPort => "run ucrpc doctor there, or accept TCP with --allow-tcp",
             Self::PortDown => "check the cable and the switch",
@@ -75,6 +77,8 @@ pub(super) struct Finding {
     pub(super) cause: Cause,
     /// `None` if it concerns all hosts.
     pub(super) host: Option<String>,
+    /// That of the host's agent, if it is known.
+    pub(super) address: Option<String>,
     /// The other end of a path, if neither end can be blamed.
     pub(super) peer: Option<String>,
     /// The host's port, or the name of the rail.
@@ -89,6 +93,7 @@ impl Finding {
             severity: Severity::Error,
             cause,
             host: None,
+            address: None,
             peer: None,
             port: None,
             what: what.into(),

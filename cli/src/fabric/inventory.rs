@@ -10,6 +10,9 @@ use crate::doctor::{
     machine::{self, Machine},
 };
 
+/// How many GIDs of a port are searched for its subnet. Each address takes up to two.
+const GIDS: u32 = 16;
+
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(super) struct Inventory {
     pub(super) name: String,
@@ -54,7 +57,7 @@ impl Inventory {
 
 fn ports(machine: &Machine) -> Vec<Port> {
     let mut ports = Vec::new();
-    for device in devices::of(machine) {
+    for device in devices::with_gids(machine, Some(GIDS)) {
         for port in &device.ports {
             let state = match port.status {
                 PortStatus::Excluded => continue,

@@ -4,7 +4,10 @@
 
 use std::collections::BTreeSet;
 
-use super::{diagnosis::Diagnosis, trial::Trial};
+use super::{
+    diagnosis::{Diagnosis, Role},
+    trial::Trial,
+};
 
 /// The fixed rounds, unless all pairs meet.
 const RING_ROUNDS: usize = 3;
@@ -98,6 +101,10 @@ fn retries(diagnosis: &Diagnosis<'_>, hosts: &[usize]) -> Vec<(usize, usize)> {
 
     let mut suspects: Vec<usize> = hosts.iter().copied().filter(|host| diagnosis.is_suspect(*host)).collect();
     suspects.sort_by_cached_key(|host| diagnosis.good_percent(*host));
+    if suspects.is_empty() && diagnosis.unconfirmed_paths().is_empty() {
+        return pairs;
+    }
+
     let mut partners: Vec<usize> = hosts.iter().copied().filter(|host| diagnosis.works(*host)).collect();
     partners.sort_by_cached_key(|host| 100 - diagnosis.good_percent(*host));
     if partners.is_empty() {
@@ -117,7 +124,10 @@ fn retries(diagnosis: &Diagnosis<'_>, hosts: &[usize]) -> Vec<(usize, usize)> {
             stranger.or_else(|| candidates().filter(|partner| diagnosis.works(*partner)).min_by_key(meetings));
         if let Some(partner) = partner {
             free.remove(&partner);
-            pairs.push(if diagnosis.fails_as_client(suspect) { (suspect, partner) } else { (partner, suspect) });
+            pairs.push(match diagnosis.next_role(suspect) {
+                Role::Client => (suspect, partner),
+                Role::Server => (partner, suspect),
+            });
         }
     }
 

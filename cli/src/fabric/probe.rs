@@ -3,7 +3,7 @@
 //! It is a process because UCX takes its port from the environment, and may abort on a broken path. It reads lines of JSON, answers
 //! each with a line, and ends with its standard input.
 
-use std::{io::BufRead, net::SocketAddr, time::Duration};
+use std::{io::BufRead, net::SocketAddr, sync::mpsc, time::Duration};
 
 use futures_util::future::try_join_all;
 use measure::Tally;
@@ -35,9 +35,10 @@ const LARGE_DEPTH: usize = 4;
 const INCAST_STRETCH: u32 = 5;
 
 pub(super) fn run() -> Done {
-    let Some(setup) = read::<Setup>()? else { return Ok(()) };
+    let lines = read_lines();
+    let setup: Setup = parse(&lines.recv().unwrap_or_default())?;
     let settings = setup.settings;
-    let ucx = setup.uses_rdma.then(load_ucx).transpose()?;
+    let ucx = setup.describes_ucx.then(load_ucx).transpose()?;
 
     // Probes that share a host must still use the port.
     let config =
@@ -52,8 +53,8 @@ pub(super) fn run() -> Done {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
     let mut checked = None;
 
-    while let Some(task) = read()? {
-        let answer = match task {
+    for line in lines {
+        let answer = match parse(&line)? {
             Task::Check { server, token, purpose } => {
                 let result = runtime.block_on(client.limit(client.check(server, token, purpose)));
                 perf::json(&result.map(|channels| checked = Some((channels, purpose))))
@@ -66,14 +67,21 @@ pub(super) fn run() -> Done {
         };
         out::line(&answer?)?;
     }
-
-    // Destructors would wait for connections over broken paths.
-    std::process::exit(0)
+    Ok(())
 }
 
-fn read<T: DeserializeOwned>() -> Result<Option<T>, Failure> {
-    let Some(line) = std::io::stdin().lock().lines().next() else { return Ok(None) };
-    serde_json::from_str(&line?).map(Some).map_err(|error| Failure::usage(error.to_string()))
+/// Ends the process with its standard input, even during a measurement.
+fn read_lines() -> mpsc::Receiver<String> {
+    let (sender, lines) = mpsc::channel();
+    std::thread::spawn(move || {
+        let _ = std::io::stdin().lock().lines().map_while(Result::ok).try_for_each(|line| sender.send(line));
+        std::process::exit(0);
+    });
+    lines
+}
+
+fn parse<T: DeserializeOwned>(line: &str) -> Result<T, Failure> {
+    serde_json::from_str(line).map_err(|error| Failure::usage(error.to_string()))
 }
 
 fn load_ucx() -> Result<Ucx, Failure> {

@@ -30,7 +30,7 @@ pub(super) struct Settings {
     #[arg(long, value_name = "S", default_value = "0.2", value_parser = units::seconds)]
     pub(super) time: Duration,
     /// Size of the large transfers, from 16k to 16M
-    #[arg(long, value_name = "BYTES", default_value = "1M", value_parser = units::size)]
+    #[arg(long, value_name = "BYTES", default_value = "1M", value_parser = |text: &str| units::size(text).or(Err("write a size from 16k to 16M")))]
     pub(super) size: usize,
     /// Threads on each host, up to 64 [default: one for each core, up to 4]
     #[arg(long, value_name = "N")]
@@ -128,6 +128,8 @@ pub(super) struct Setup {
     pub(super) key: String,
     pub(super) listen: IpAddr,
     pub(super) uses_rdma: bool,
+    /// That takes a further context, so it is done once in a run.
+    pub(super) describes_ucx: bool,
     pub(super) settings: Settings,
 }
 

@@ -13,6 +13,7 @@ use super::{
 pub(super) struct Remote {
     channel: Channel,
     key: ClusterKey,
+    timeout: Duration,
     /// The address that the agent's name has led to.
     pub(super) ip: IpAddr,
 }
@@ -20,20 +21,21 @@ pub(super) struct Remote {
 impl Remote {
     /// Connects to `HOST:PORT` over TCP, which must work whatever the state of the fabric is.
     pub(super) async fn connect(address: &str, key: &ClusterKey, timeout: Duration) -> Result<Self, Status> {
-        let builder = Channel::builder(format!("tcp://{address}")).timeout(timeout).max_message(MAX_MESSAGE);
+        let builder = Channel::builder(format!("tcp://{address}")).timeout(None).max_message(MAX_MESSAGE);
         let connected = tokio::time::timeout(timeout, builder.connect()).await;
         let channel =
             connected.map_err(|_| Status::deadline_exceeded(format!("no connection within {timeout:?}")))??;
 
         let peer = channel.connection_infos().into_iter().find_map(|info| info.peer);
         let peer = peer.ok_or_else(|| Status::unavailable("the connection was closed"))?;
-        Ok(Self { channel, key: key.clone(), ip: peer.ip().to_canonical() })
+        Ok(Self { channel, key: key.clone(), timeout, ip: peer.ip().to_canonical() })
     }
 
     /// Gives an order that may take as long as `limit`. The code is `ERPCAUTH` if either side does not prove the other's key.
     pub(super) async fn ask<T: DeserializeOwned>(&self, order: &Order, limit: Duration) -> Result<T, Status> {
         let client = ControlClient::new(self.channel.clone());
-        let challenge = client.greet(Greeting {}).await?.into_message();
+        // In a handler, the channel's timeout would give way to the longer deadline of the order that is being served.
+        let challenge = client.greet(Greeting {}).timeout(self.timeout).await?.into_message();
 
         let json = serde_json::to_vec(order).map_err(|error| Status::internal(error.to_string()))?;
         let order = guard::sign_order(&self.key, challenge, random(), json.into());

@@ -54,7 +54,10 @@ pub(super) fn verdict(report: &Report) -> String {
         format!("{} and {}", found(Severity::Error), found(Severity::Warning))
     };
 
-    let hosts = count(report.hosts.len() + report.absent_hosts, "host");
+    let mut hosts = count(report.hosts.len() + report.absent_hosts, "host");
+    if report.absent_hosts > 0 {
+        hosts = format!("{} of {hosts}", report.hosts.len());
+    }
     format!("Checked {hosts} and {} in {:.0} s: {result}.", count(report.rails.len(), "rail"), report.seconds)
 }
 
