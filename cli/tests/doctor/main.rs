@@ -6,6 +6,7 @@
 mod machine;
 mod planted;
 mod real;
+mod traffic;
 mod trust;
 #[path = "../util/mod.rs"]
 mod util;
