@@ -43,6 +43,8 @@ impl Traffic {
         PerfClient::new(plain).stats(StatsRequest::default()).await?;
 
         let channel = connect(address).await?;
+        // The first connection is over TCP.
+        channel.connected().await?;
         Ok(match verify::check(&channel, LARGE_SIZE).await {
             Ok(()) => Self::Passed { transport: crate::perf::describe(&[channel]).0 },
             Err(defect) => Self::Failed(defect),

@@ -140,11 +140,7 @@ async fn examine(
     for finding in findings.iter_mut().filter(|finding| options.allow_tcp && finding.cause.only_prevents_rdma()) {
         finding.severity = Severity::Warning;
     }
-    let addresses: BTreeMap<_, _> =
-        cluster.hosts.keys().map(|host| (cluster.name(*host), cluster.address(*host))).collect();
-    for finding in findings.iter_mut().filter(|finding| finding.address.is_none()) {
-        finding.address = finding.host.as_deref().and_then(|name| Some((*addresses.get(name)?).to_owned()));
-    }
+    add_addresses(cluster, &mut findings);
     findings.sort_by_key(|finding| (finding.severity, finding.cause));
 
     let hosts = cluster.hosts.iter().map(|(host, inventory)| HostReport {
@@ -178,4 +174,12 @@ fn compare_ucx(libraries: &BTreeMap<usize, Ucx>) -> impl Iterator<Item = (usize,
     let mut settings = rails::outliers("UCX's configuration", values(|ucx| &ucx.settings));
     settings.retain(|(host, _)| versions.iter().all(|(other, _)| other != host));
     versions.into_iter().chain(settings)
+}
+
+fn add_addresses(cluster: &Cluster, findings: &mut [Finding]) {
+    let addresses: BTreeMap<_, _> =
+        cluster.hosts.keys().map(|host| (cluster.name(*host), cluster.address(*host))).collect();
+    for finding in findings.iter_mut().filter(|finding| finding.address.is_none()) {
+        finding.address = finding.host.as_deref().and_then(|name| Some((*addresses.get(name)?).to_owned()));
+    }
 }

@@ -10,7 +10,8 @@ use measure::Tally;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 use ucrpc::{
-    Address, Channel, Dispatcher, DispatcherConfig, Dispatchers, MemoryRegion, Server, Status, Transport,
+    Address, Channel, ConnectionInfo, Dispatcher, DispatcherConfig, Dispatchers, MemoryRegion, Server, Status,
+    Transport,
     transport::{ClusterKey, FallbackReason, ListenConfig, Placement, ucx_report},
 };
 
@@ -151,23 +152,29 @@ impl Client {
         let config = perf::connection_config(timeout, None).connect_timeout(timeout);
 
         let connected = builder.transport(config).on(thread).timeout(timeout).connect().await;
-        connected.map_err(|status| Fault::new(Cause::Unreachable, format!("connections fail: {status}")))
+        let channel =
+            connected.map_err(|status| Fault::new(Cause::Unreachable, format!("connections fail: {status}")))?;
+
+        // The first connection is over TCP. If the one that should replace it takes too long, that shows as a fallback.
+        let _ = channel.connected().await;
+        Ok(channel)
     }
 
     fn expect_rdma(&self, channels: &[Channel]) -> Result<(), Fault> {
-        let mut infos = channels.iter().flat_map(Channel::connection_infos);
-        let Some(info) = infos.find(|info| self.uses_rdma && !matches!(info.transport, Transport::Ucx(_))) else {
-            return Ok(());
-        };
+        let is_rdma = |info: &ConnectionInfo| matches!(info.transport, Transport::Ucx(_));
+        let mut all = channels.iter().map(Channel::connection_infos);
+        let Some(infos) = all.find(|infos| self.uses_rdma && !infos.iter().any(is_rdma)) else { return Ok(()) };
 
-        let cause = match info.fallback_reason {
-            Some(FallbackReason::Unreachable(_) | FallbackReason::ProofTimedOut(_) | FallbackReason::Failed(_)) => {
+        let reason = infos.into_iter().find_map(|info| info.fallback_reason);
+        let cause = match reason {
+            None
+            | Some(FallbackReason::Unreachable(_) | FallbackReason::ProofTimedOut(_) | FallbackReason::Failed(_)) => {
                 Cause::Dead
             }
-            _ => Cause::Fallback,
+            Some(_) => Cause::Fallback,
         };
-        let reason = info.fallback_reason.map(|reason| format!(" ({reason})")).unwrap_or_default();
-        Err(Fault::new(cause, format!("connections fall back to TCP{reason}")))
+        let reason = reason.map_or("the handshake for RDMA did not finish".to_owned(), |reason| reason.to_string());
+        Err(Fault::new(cause, format!("connections fall back to TCP ({reason})")))
     }
 
     async fn measure(&self, channels: &[Channel], purpose: Purpose) -> Result<Figures, Fault> {

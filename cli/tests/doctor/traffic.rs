@@ -79,3 +79,10 @@ fn lost_and_changed_payloads_are_errors() {
         assert!(text.contains(expected), "{text}");
     }
 }
+
+#[test]
+fn payloads_take_the_fastest_transport() {
+    let server = Server::start("auto://127.0.0.1:0");
+    let finding = ask(&server.address).find("peer-traffic", "ok").expect("it passes").to_string();
+    assert!(finding.contains("unchanged over shared memory"), "{finding}");
+}
