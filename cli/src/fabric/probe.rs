@@ -3,14 +3,15 @@
 //! It is a process because UCX takes its port from the environment, and may abort on a broken path. It reads lines of JSON, answers
 //! each with a line, and ends with its standard input.
 
-use std::{io::BufRead, net::SocketAddr, time::Duration};
+use std::{io::BufRead, net::SocketAddr, sync::mpsc, time::Duration};
 
 use futures_util::future::try_join_all;
 use measure::Tally;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 use ucrpc::{
-    Address, Channel, Dispatcher, DispatcherConfig, Dispatchers, MemoryRegion, Server, Status, Transport,
+    Address, Channel, ConnectionInfo, Dispatcher, DispatcherConfig, Dispatchers, MemoryRegion, Server, Status,
+    Transport,
     transport::{ClusterKey, FallbackReason, ListenConfig, Placement, ucx_report},
 };
 
@@ -35,9 +36,10 @@ const LARGE_DEPTH: usize = 4;
 const INCAST_STRETCH: u32 = 5;
 
 pub(super) fn run() -> Done {
-    let Some(setup) = read::<Setup>()? else { return Ok(()) };
+    let lines = read_lines();
+    let setup: Setup = parse(&lines.recv().unwrap_or_default())?;
     let settings = setup.settings;
-    let ucx = setup.uses_rdma.then(load_ucx).transpose()?;
+    let ucx = setup.describes_ucx.then(load_ucx).transpose()?;
 
     // Probes that share a host must still use the port.
     let config =
@@ -52,8 +54,8 @@ pub(super) fn run() -> Done {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
     let mut checked = None;
 
-    while let Some(task) = read()? {
-        let answer = match task {
+    for line in lines {
+        let answer = match parse(&line)? {
             Task::Check { server, token, purpose } => {
                 let result = runtime.block_on(client.limit(client.check(server, token, purpose)));
                 perf::json(&result.map(|channels| checked = Some((channels, purpose))))
@@ -66,14 +68,21 @@ pub(super) fn run() -> Done {
         };
         out::line(&answer?)?;
     }
-
-    // Destructors would wait for connections over broken paths.
-    std::process::exit(0)
+    Ok(())
 }
 
-fn read<T: DeserializeOwned>() -> Result<Option<T>, Failure> {
-    let Some(line) = std::io::stdin().lock().lines().next() else { return Ok(None) };
-    serde_json::from_str(&line?).map(Some).map_err(|error| Failure::usage(error.to_string()))
+/// Ends the process with its standard input, even during a measurement.
+fn read_lines() -> mpsc::Receiver<String> {
+    let (sender, lines) = mpsc::channel();
+    std::thread::spawn(move || {
+        let _ = std::io::stdin().lock().lines().map_while(Result::ok).try_for_each(|line| sender.send(line));
+        std::process::exit(0);
+    });
+    lines
+}
+
+fn parse<T: DeserializeOwned>(line: &str) -> Result<T, Failure> {
+    serde_json::from_str(line).map_err(|error| Failure::usage(error.to_string()))
 }
 
 fn load_ucx() -> Result<Ucx, Failure> {
@@ -143,23 +152,29 @@ impl Client {
         let config = perf::connection_config(timeout, None).connect_timeout(timeout);
 
         let connected = builder.transport(config).on(thread).timeout(timeout).connect().await;
-        connected.map_err(|status| Fault::new(Cause::Unreachable, format!("connections fail: {status}")))
+        let channel =
+            connected.map_err(|status| Fault::new(Cause::Unreachable, format!("connections fail: {status}")))?;
+
+        // The first connection is over TCP. If the one that should replace it takes too long, that shows as a fallback.
+        let _ = channel.connected().await;
+        Ok(channel)
     }
 
     fn expect_rdma(&self, channels: &[Channel]) -> Result<(), Fault> {
-        let mut infos = channels.iter().flat_map(Channel::connection_infos);
-        let Some(info) = infos.find(|info| self.uses_rdma && !matches!(info.transport, Transport::Ucx(_))) else {
-            return Ok(());
-        };
+        let is_rdma = |info: &ConnectionInfo| matches!(info.transport, Transport::Ucx(_));
+        let mut all = channels.iter().map(Channel::connection_infos);
+        let Some(infos) = all.find(|infos| self.uses_rdma && !infos.iter().any(is_rdma)) else { return Ok(()) };
 
-        let cause = match info.fallback_reason {
-            Some(FallbackReason::Unreachable(_) | FallbackReason::ProofTimedOut(_) | FallbackReason::Failed(_)) => {
+        let reason = infos.into_iter().find_map(|info| info.fallback_reason);
+        let cause = match reason {
+            None
+            | Some(FallbackReason::Unreachable(_) | FallbackReason::ProofTimedOut(_) | FallbackReason::Failed(_)) => {
                 Cause::Dead
             }
-            _ => Cause::Fallback,
+            Some(_) => Cause::Fallback,
         };
-        let reason = info.fallback_reason.map(|reason| format!(" ({reason})")).unwrap_or_default();
-        Err(Fault::new(cause, format!("connections fall back to TCP{reason}")))
+        let reason = reason.map_or("the handshake for RDMA did not finish".to_owned(), |reason| reason.to_string());
+        Err(Fault::new(cause, format!("connections fall back to TCP ({reason})")))
     }
 
     async fn measure(&self, channels: &[Channel], purpose: Purpose) -> Result<Figures, Fault> {
