@@ -1,7 +1,7 @@
 """Runs a method whose result, and perhaps whose arguments, travel in pieces.
 
 The transfers count as parts of the handler. They run inside its interceptors, and keep the thread of a plain one, so
-that the next handler on that thread neither sees nor sends half a model.
+that the next handler on that thread does not run in the middle of one.
 """
 
 import asyncio
