@@ -1,4 +1,6 @@
-"""Compares ucrpc with pyzmq and grpcio: `python compare.py [ROUNDS]`, with a release build and both installed.
+"""Compares ucrpc with pyzmq and grpcio: `python compare.py [ROUNDS [KIND...]]`, with a release build.
+
+The kind `method` has a typed service, against pyzmq with pickle. `plain` and `async` have raw handlers.
 
 A client and a server process run for each library and transport, and all take turns in each round. The table has
 medians, and the CPU time of both processes for one call. malloc keeps freed memory, as pyzmq needs for large arrays.
@@ -11,6 +13,7 @@ import asyncio
 import concurrent.futures
 import json
 import os
+import pickle
 import statistics
 import subprocess
 import sys
@@ -23,7 +26,8 @@ SMALL = bytes(64)
 IN_FLIGHT = 64
 SECONDS = 0.3
 SIZES = {"1 MiB": 1 << 20, "64 MiB": 64 << 20}
-CASES = {"plain": ["blocking", *SIZES], "async": ["asyncio", "64 in flight"]}
+VALUES = {"64 characters": "x" * 64, "768 floats": np.ones(768, np.float32), "8,192 integers": list(range(8192))}
+CASES = {"method": [*VALUES, "1 MiB"], "plain": ["blocking", *SIZES], "async": ["asyncio", "64 in flight"]}
 TUNED = {"MALLOC_ARENA_MAX": "1", "MALLOC_MMAP_MAX_": "0", "MALLOC_TRIM_THRESHOLD_": str(1 << 32)}
 GRPC_OPTIONS = [("grpc.max_receive_message_length", -1), ("grpc.max_send_message_length", -1)]
 
@@ -33,8 +37,41 @@ def stored():
     return {name.encode(): np.ones(size, np.uint8) for name, size in SIZES.items()}
 
 
+class Methods:
+    def __init__(self):
+        self._array = np.ones(SIZES["1 MiB"], np.uint8)
+
+    def text(self, value: str) -> str:
+        return value
+
+    def array(self, value: np.ndarray) -> np.ndarray:
+        return value
+
+    def numbers(self, value: list[int]) -> list[int]:
+        return value
+
+    def get(self) -> np.ndarray:
+        return self._array
+
+
+def call_methods(channel):
+    remote = channel.proxy(Methods, "bench.Bench")
+    echoes = {str: remote.text, np.ndarray: remote.array, list: remote.numbers}
+    into = {}
+    bound = channel.bind(remote.get, into=into)
+
+    def get(key, target):
+        into["result"] = target
+        bound()
+
+    return lambda value: echoes[type(value)](value), get
+
+
 def serve_ucrpc(kind, address):
     import ucrpc
+
+    if kind == "method":
+        return ucrpc.serve(address, ucrpc.Service.of(Methods(), "bench.Bench"))
 
     service = ucrpc.Service("bench.Bench")
     arrays = {key: ucrpc.freeze({"x": array}) for key, array in stored().items()}
@@ -56,7 +93,9 @@ def serve_ucrpc(kind, address):
 def call_ucrpc(kind, address):
     import ucrpc
 
-    channel = (ucrpc.Channel if kind == "plain" else ucrpc.AsyncChannel)(address, wait_for_ready=True, timeout=60)
+    channel = (ucrpc.AsyncChannel if kind == "async" else ucrpc.Channel)(address, wait_for_ready=True, timeout=60)
+    if kind == "method":
+        return call_methods(channel)
     return (
         lambda: channel.call("bench.Bench/Call", SMALL),
         lambda key, target: channel.call("bench.Bench/Call", key, into={"x": target}),
@@ -79,13 +118,16 @@ def serve_pyzmq(kind, address):
     socket.bind(address)
     while True:
         message = socket.recv()
-        socket.send(arrays.get(message, message), copy=message not in arrays)
+        if kind == "method" and message != b"1 MiB":
+            socket.send_pyobj(pickle.loads(message))
+        else:
+            socket.send(arrays.get(message, message), copy=message not in arrays)
 
 
 def call_pyzmq(kind, address):
     import zmq.asyncio
 
-    socket = zmq.Context().socket(zmq.REQ) if kind == "plain" else zmq.asyncio.Context().socket(zmq.DEALER)
+    socket = zmq.Context().socket(zmq.REQ) if kind != "async" else zmq.asyncio.Context().socket(zmq.DEALER)
     socket.connect(address)
 
     def call():
@@ -100,7 +142,11 @@ def call_pyzmq(kind, address):
         socket.send(key)
         socket.recv_into(target)
 
-    return call if kind == "plain" else call_async, get
+    def echo(value):
+        socket.send_pyobj(value)
+        socket.recv_pyobj()
+
+    return {"method": echo, "plain": call, "async": call_async}[kind], get
 
 
 def serve_grpcio(kind, address):
@@ -148,6 +194,8 @@ async def measure(case, call, get, target):
         while time.perf_counter() < end:
             if case in SIZES:
                 get(case.encode(), target)
+            elif case in VALUES:
+                call(VALUES[case])
             elif case == "blocking":
                 call()
             else:
@@ -188,7 +236,7 @@ def addresses(folder, kind):
         ("pyzmq", "local"): f"ipc://{folder}/pyzmq-{kind}",
         ("ucrpc", "TCP"): port(),
         ("pyzmq", "TCP"): port(),
-        ("grpcio", "TCP"): port(),
+        **({} if kind == "method" else {("grpcio", "TCP"): port()}),
     }
 
 
@@ -223,18 +271,18 @@ def run_rounds(kind, rounds, folder):
     return results
 
 
-def main(rounds):
+def main(rounds, kinds):
     print("| case | library | transport | time of a call, us | CPU time, us | speed, pyzmq = 1 |")
     print("|---|---|---|--:|--:|--:|")
     with tempfile.TemporaryDirectory() as folder:
-        for kind in CASES:
+        for kind in kinds:
             results = run_rounds(kind, rounds, folder)
             medians = {
                 key: [1e6 * statistics.median(it) for it in zip(*all, strict=True)] for key, all in results.items()
             }
             for (case, library, transport), (micros, cpu) in medians.items():
                 speed = medians[case, "pyzmq", transport][0] / micros
-                print(f"| {case} | {library} | {transport} | {micros:.1f} | {cpu:.1f} | {speed:.2f} |", flush=True)
+                print(f"| {kind}: {case} | {library} | {transport} | {micros:.1f} | {cpu:.1f} | {speed:.2f} |")
 
 
 if __name__ == "__main__":
@@ -244,4 +292,4 @@ if __name__ == "__main__":
         case ["call", *arguments]:
             asyncio.run(client(*arguments))
         case arguments:
-            main(int(arguments[0]) if arguments else 7)
+            main(int(arguments[0]) if arguments else 7, arguments[1:] or CASES)
