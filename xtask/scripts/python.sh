@@ -83,9 +83,9 @@ fuzz)
     grep 'DONE *cov: [1-9]' "$out/fuzz.log"
     ;;
 models)
-    pip_install huggingface_hub onnxruntime safetensors "tokenizers<1" torch
+    pip_install huggingface_hub onnxruntime safetensors "tokenizers<1" torch transformers uvicorn
     cd tests
-    exec "$bin/pytest" --quiet torch_tensors.py models.py
+    exec "$bin/pytest" --quiet torch_tensors.py models.py trainer.py
     ;;
 *)
     echo "use build, api, test, fuzz or models" >&2
