@@ -8,7 +8,7 @@ use crate::{call::Options, channel, server};
 /// Fills the cells that PyO3 would fill on first use. It releases the GIL while it holds such a cell's lock, so another thread can
 /// fork just then. The package calls this when it is imported.
 ///
-/// Extracting the arguments fills the cells with the names of their attributes. For the same reason, nothing in this crate uses `intern!`.
+/// Extracting the arguments fills the cells with the names of their attributes. `_fork.py` must reach every `intern!` and `PyOnceLock` too.
 #[pyfunction]
 #[pyo3(signature = (_call, _channel, _server, /))]
 pub(crate) fn prepare_for_forks(

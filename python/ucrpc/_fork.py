@@ -4,7 +4,7 @@ import contextlib
 
 import numpy as np
 
-from . import _native
+from . import _json, _layout, _native
 from ._options import CALL_OPTIONS, ChannelSettings, Prepared
 from ._serving import ServerSettings
 
@@ -16,3 +16,9 @@ def prepare() -> None:
         options.repeatable = repeatable  # type: ignore[assignment]
         with contextlib.suppress(TypeError):
             _native.prepare_for_forks(options, ChannelSettings([]), ServerSettings([]))
+
+    # These values reach each name and import that the native code for JSON and arrays looks up at its first use.
+    for value in (np.zeros(1, np.uint8), {"\n": b"\0"}):
+        message, arrays = _native.encode(value, _json.simplify, _json.key_text)
+        _native.pack(arrays)
+        _json.decode(message, _layout.copies(_native.describe(arrays), _native.Unread(b"\0")))
