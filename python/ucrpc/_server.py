@@ -9,7 +9,7 @@ import os
 import signal
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Self, Unpack
 
 from . import _native
@@ -141,13 +141,38 @@ class Server:
         self.close()
 
 
+@contextlib.contextmanager
+def _first_interrupt_deferred() -> Iterator[None]:
+    interrupted = False
+
+    def defer(*_: object) -> None:
+        nonlocal interrupted
+        if interrupted:
+            raise KeyboardInterrupt
+        interrupted = True
+
+    is_main = threading.current_thread() is threading.main_thread()
+    with contextlib.ExitStack() as stack:
+        for number in (signal.SIGINT, signal.SIGTERM):
+            if is_main and signal.getsignal(number) is signal.default_int_handler:
+                stack.callback(signal.signal, number, signal.signal(number, defer))
+        yield
+
+    if interrupted:
+        raise KeyboardInterrupt
+
+
 def serve(address: Endpoints, *services: Servable, **options: Unpack[ServerOptions]) -> None:
     """Runs a `Server` until Ctrl-C or SIGTERM, and then closes it gracefully."""
     with contextlib.ExitStack() as stack:
         if threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
             signal.signal(signal.SIGTERM, signal.default_int_handler)
             stack.callback(signal.signal, signal.SIGTERM, signal.SIG_DFL)
-        with Server(address, *services, **options) as server, contextlib.suppress(KeyboardInterrupt):
+
+        with contextlib.suppress(KeyboardInterrupt):
+            # Calls may run before the constructor returns, and they too get their grace period.
+            with _first_interrupt_deferred():
+                server = stack.enter_context(Server(address, *services, **options))
             log.info("serving on %s", ", ".join(server.addresses))
             server.wait()
 
