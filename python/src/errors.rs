@@ -47,7 +47,7 @@ pub(crate) fn to_status((code, text, entries): Failure) -> Status {
 pub(crate) fn to_exception(py: Python<'_>, status: &Status) -> PyErr {
     let text = if status.message().is_empty() { status.code().description() } else { status.message() };
     let parts = (status.code().to_wire(), text, to_entries(py, status.metadata()), status.did_not_run());
-    match py.import("ucrpc._errors").and_then(|errors| errors.call_method1("from_status", parts)) {
+    match py.import("ucrpc._errors").and_then(|errors| crate::callback::call(&errors.getattr("from_status")?, parts)) {
         Ok(exception) => PyErr::from_value(exception),
         Err(error) => error,
     }

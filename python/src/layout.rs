@@ -9,6 +9,7 @@ use pyo3::{
 use ucrpc::Bytes;
 
 use crate::{
+    callback,
     json::encode::{close, write_integer, write_string},
     memory::export::Export,
 };
@@ -31,7 +32,7 @@ fn description(arrays: &Bound<'_, PyDict>) -> PyResult<Vec<u8>> {
         text.push(b'[');
         write_string(&mut text, name.cast::<PyString>()?)?;
         text.push(b',');
-        write_string(&mut text, name_of.call1((array.getattr(intern!(py, "dtype"))?,))?.cast::<PyString>()?)?;
+        write_string(&mut text, callback::call(name_of, (array.getattr(intern!(py, "dtype"))?,))?.cast::<PyString>()?)?;
 
         text.extend_from_slice(b",[");
         for size in array.getattr(intern!(py, "shape"))?.cast::<PyTuple>()? {

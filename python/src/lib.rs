@@ -5,6 +5,7 @@
 //! the release to the next thread that has the GIL.
 
 mod call;
+mod callback;
 mod channel;
 mod dispatchers;
 mod errors;

@@ -12,7 +12,7 @@ use std::{
 
 use pyo3::{exceptions::asyncio::InvalidStateError, prelude::*, types::PyString};
 
-use crate::{lock::lock, op::Op};
+use crate::{callback, lock::lock, op::Op};
 
 /// For so long, a task that is the only caller of its loop gets its answers without yielding. A turn of asyncio costs several
 /// times as much as a call.
@@ -121,7 +121,7 @@ pub(crate) struct Reactor {
 impl Reactor {
     fn schedule(this: &Bound<'_, Self>, event_loop: &Bound<'_, PyAny>) -> PyResult<()> {
         let names = &this.get().names;
-        event_loop.call_method1(&names.call_soon, (this.getattr(&names.step)?, event_loop)).map(drop)
+        callback::call(&event_loop.getattr(&names.call_soon)?, (this.getattr(&names.step)?, event_loop)).map(drop)
     }
 
     /// Polls a new operation. Returns true if it has ended.
@@ -198,7 +198,7 @@ impl Reactor {
         if has_ended {
             return Ok(None);
         }
-        let future = event_loop.call_method0(&reactor.names.create_future)?;
+        let future = callback::call(&event_loop.getattr(&reactor.names.create_future)?, ())?;
         let mut waiters = lock(&reactor.waiters);
         waiters.begun += 1;
         waiters.alone_until = None;
@@ -218,7 +218,8 @@ impl Reactor {
         reactor.ready.watch();
         let mut outcome = Ok(());
         for waiter in py.detach(|| reactor.advance()) {
-            match waiter.future.call_method1(py, &reactor.names.set_result, (py.None(),)) {
+            let set_result = waiter.future.bind(py).getattr(&reactor.names.set_result);
+            match set_result.and_then(|set_result| callback::call(&set_result, (py.None(),))) {
                 // A future that has just been cancelled refuses its result. Anything else comes from a signal handler.
                 Err(error) if !error.is_instance_of::<InvalidStateError>(py) => outcome = Err(error),
                 _ => {}

@@ -13,6 +13,7 @@ use pyo3::{
 use ucrpc::{Bytes, raw::wire::Segments};
 
 use crate::{
+    callback,
     errors::invalid,
     lock::lock,
     memory::{
@@ -133,7 +134,7 @@ impl Unread {
         let arrays = PyDict::new(py);
         for (name, form) in forms {
             let [kind, shape, dtype, _]: [Bound<'py, PyAny>; 4] = form.extract()?;
-            let array = kind.call1((shape, dtype))?;
+            let array = callback::call(&kind, (shape, dtype))?;
 
             let mut memory = Writable::new(&array)?;
             let target = memory.as_mut();

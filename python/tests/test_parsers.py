@@ -118,3 +118,10 @@ def test_a_value_that_contains_itself_is_refused() -> None:
     value["self"] = [value]
     with pytest.raises(ValueError, match="contains itself"):
         _native.encode(value, _json.simplify, _json.key_text)
+
+
+def test_the_encoder_does_not_limit_the_depth() -> None:
+    value: list[object] = []
+    for _ in range(20_000):
+        value = [value]
+    assert _native.encode(value, _json.simplify, _json.key_text)[0] == b"[" * 20_001 + b"]" * 20_001

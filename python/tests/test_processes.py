@@ -33,20 +33,29 @@ def test_ctrl_c_interrupts_a_call_and_cancels_its_handler(child: Child) -> None:
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_serve_lets_a_running_call_end(number: int) -> None:
+@pytest.mark.parametrize("moment", ["starting", "serving"])
+def test_serve_lets_a_running_call_end(number: int, moment: str) -> None:
     source = """
-        import os, sys, time, ucrpc
+        import os, sys, threading, time, ucrpc
+        signalled, start = threading.Event(), ucrpc.Server.__init__
+        if sys.argv[2] == "starting":
+            def start_slowly(*arguments):
+                start(*arguments)
+                signalled.wait()
+            ucrpc.Server.__init__ = start_slowly
         service = ucrpc.Service("test.Slow")
         @service.method
         def work(number: int) -> str:
             os.kill(os.getpid(), number)
+            signalled.set()
             while not ucrpc.context().stopping:
                 time.sleep(0.005)
+            time.sleep(0.1)
             return "done"
         print(sys.argv[1])
         ucrpc.serve(sys.argv[1], service)
     """
-    with start_script(source, listen_address("unix")) as server:
+    with start_script(source, listen_address("unix"), moment) as server:
         channel = ucrpc.Channel(server.address, wait_for_ready=True, timeout=PATIENCE)
         assert channel.bind("test.Slow/work")(number=int(number)) == "done"
         assert server.process.wait(PATIENCE) == 0
@@ -79,6 +88,46 @@ def test_a_program_exits_cleanly_with_calls_in_flight(transport: str, kind: str)
     """
     for _ in range(20 if os.environ.get("UCRPC_LONG") else 1):
         assert run_script(source, kind, listen_address(transport)).stderr == ""
+
+
+@pytest.mark.parametrize("place", ["encoder", "loop"])
+def test_the_exit_does_not_unwind_a_daemon_thread_through_native_frames(place: str) -> None:
+    source = """
+        import asyncio, os, sys, threading, time, types, ucrpc
+        inside = threading.Event()
+
+        def stay(*_):
+            inside.set()
+            while True:
+                time.sleep(0.001)
+
+        class Value(list):
+            __iter__ = stay
+
+        service = ucrpc.Service("test.Slow")
+        @service.method
+        def work(value):
+            time.sleep(0.2)
+        server = ucrpc.Server("tcp://127.0.0.1:0", service)
+
+        async def call():
+            asyncio.get_running_loop().create_future = stay
+            await ucrpc.AsyncChannel(server.address).bind(work)(Value() if sys.argv[1] == "encoder" else 1)
+
+        thread = threading.Thread(target=lambda: asyncio.run(call()), daemon=True)
+        thread.start()
+        assert inside.wait(30)
+
+        task = f"/proc/self/task/{thread.native_id}"
+        class Check:
+            def __del__(self, task=task, sleep=time.sleep, access=os.access, write=os.write):
+                sleep(0.2)
+                write(1, b"parked" if access(task, 0) else b"unwound")
+
+        sys.modules["last"] = types.ModuleType("last")
+        sys.modules["last"].check = Check()
+    """
+    assert run_script(source, place).stdout == "parked"
 
 
 def test_a_handler_that_never_returns_does_not_prevent_the_exit() -> None:

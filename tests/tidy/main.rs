@@ -34,6 +34,7 @@ const UNSAFE_ROOMS: &[&str] = &[
     "transport/src/memory",
     "transport/src/driver/lend.rs",
     "python/src/memory",
+    "python/src/callback.rs",
     "python/src/host.rs",
     "python/src/logging.rs",
     "python/src/op.rs",

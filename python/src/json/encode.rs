@@ -2,19 +2,28 @@
 //!
 //! Python's encoder takes longer than a small call, and msgspec's writes `null` for infinities.
 
-use std::{collections::BTreeMap, io::Write};
+use std::{
+    collections::{BTreeMap, HashSet},
+    io::Write,
+};
 
 use pyo3::{
     prelude::*,
     sync::PyOnceLock,
-    types::{PyBool, PyByteArray, PyBytes, PyDict, PyFloat, PyInt, PyList, PyString, PyTuple},
+    types::{
+        PyBool, PyByteArray, PyBytes, PyDict, PyFloat, PyInt, PyList, PyString, PyTuple,
+        iter::{BoundDictIterator, BoundListIterator, BoundTupleIterator},
+    },
 };
 
 use super::references::{ARRAY, BYTES};
-use crate::errors::invalid;
+use crate::{callback, errors::invalid};
 
-/// Python's default limit of recursion, which a receiver's parser may have.
-const MAX_DEPTH: usize = 1000;
+/// The encoder looks for a cycle at this depth, and whenever the depth has doubled.
+const FIRST_CHECK: usize = 64;
+
+/// How often `simplify` may replace one value.
+const MAX_REPLACEMENTS: usize = 8;
 
 static NDARRAY: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
 static TO_ARRAY: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
@@ -73,7 +82,17 @@ fn write_scalar(text: &mut Vec<u8>, value: &Bound<'_, PyAny>) -> PyResult<bool> 
     Ok(true)
 }
 
+/// What is left of a container.
+enum Rest<'py> {
+    Dict(BoundDictIterator<'py>),
+    List(BoundListIterator<'py>),
+    Tuple(BoundTupleIterator<'py>),
+}
+
 struct Encoder<'py> {
+    /// The containers that are being written, each with the program's object that it stands for. Recursion would limit their depth.
+    open: Vec<(Rest<'py>, Bound<'py, PyAny>)>,
+    check_at: usize,
     text: Vec<u8>,
     arrays: Bound<'py, PyDict>,
     /// The message, if that is a dictionary.
@@ -85,55 +104,73 @@ struct Encoder<'py> {
 }
 
 impl<'py> Encoder<'py> {
-    /// `origin` is the program's own object, which `value` may stand for.
-    fn write(&mut self, value: &Bound<'py, PyAny>, origin: &Bound<'py, PyAny>, depth: usize) -> PyResult<()> {
+    fn write(&mut self, value: &Bound<'py, PyAny>) -> PyResult<()> {
+        self.begin(value, value, 0)?;
+
+        while let Some((rest, _)) = self.open.last_mut() {
+            let (next, bracket) = match rest {
+                Rest::Dict(members) => (members.next().map(|(key, member)| (Some(key), member)), b'}'),
+                Rest::List(items) => (items.next().map(|item| (None, item)), b']'),
+                Rest::Tuple(items) => (items.next().map(|item| (None, item)), b']'),
+            };
+            let Some((key, member)) = next else {
+                self.text.push(bracket);
+                self.open.pop();
+                continue;
+            };
+
+            if !matches!(self.text.last(), Some(b'[' | b'{')) {
+                self.text.push(b',');
+            }
+            if let Some(key) = key {
+                self.write_key(key)?;
+            }
+            self.begin(&member, &member, 0)?;
+        }
+        Ok(())
+    }
+
+    /// Writes a value, or the start of a container. `origin` is the program's own object, which was `replaced` so often to get it.
+    fn begin(&mut self, value: &Bound<'py, PyAny>, origin: &Bound<'py, PyAny>, replaced: usize) -> PyResult<()> {
         if write_scalar(&mut self.text, value)? {
             return Ok(());
-        }
-        if depth > MAX_DEPTH {
-            return Err(invalid(format!("a value contains itself, or has more than {MAX_DEPTH} levels")));
         }
 
         let py = value.py();
         if let Ok(members) = value.cast_exact::<PyDict>() {
             // Other threads may change it while `simplify` runs.
-            self.write_members(&members.copy()?, depth + 1)
+            let members = members.copy()?;
+            if self.text.is_empty() {
+                self.top = Some(members.clone());
+            }
+            self.enter(b'{', Rest::Dict(members.iter()), origin)
         } else if let Ok(list) = value.cast_exact::<PyList>() {
-            self.write_items(list.iter(), depth + 1)
+            self.enter(b'[', Rest::List(list.iter()), origin)
         } else if let Ok(tuple) = value.cast_exact::<PyTuple>() {
-            self.write_items(tuple.iter(), depth + 1)
+            self.enter(b'[', Rest::Tuple(tuple.iter()), origin)
         } else if value.is_exact_instance(NDARRAY.import(py, "numpy", "ndarray")?) {
             self.refer(ARRAY, value, origin)
         } else if value.is_exact_instance_of::<PyBytes>() || value.is_exact_instance_of::<PyByteArray>() {
-            let array = TO_ARRAY.import(py, "ucrpc._arrays", "to_array")?.call1((value,))?;
+            let array = callback::call(TO_ARRAY.import(py, "ucrpc._arrays", "to_array")?, (value,))?;
             self.refer(BYTES, &array, origin)
+        } else if replaced < MAX_REPLACEMENTS {
+            self.begin(&callback::call(&self.simplify, (value,))?, origin, replaced + 1)
         } else {
-            self.write(&self.simplify.call1((value,))?, origin, depth + 1)
+            Err(invalid(format!("{} has no form in JSON", origin.get_type().name()?)))
         }
     }
 
-    fn write_items(&mut self, items: impl Iterator<Item = Bound<'py, PyAny>>, depth: usize) -> PyResult<()> {
-        self.text.push(b'[');
-        for item in items {
-            self.write(&item, &item, depth)?;
-            self.text.push(b',');
-        }
-        close(&mut self.text, b']');
-        Ok(())
-    }
+    fn enter(&mut self, bracket: u8, rest: Rest<'py>, origin: &Bound<'py, PyAny>) -> PyResult<()> {
+        self.text.push(bracket);
+        self.open.push((rest, origin.clone()));
 
-    fn write_members(&mut self, members: &Bound<'py, PyDict>, depth: usize) -> PyResult<()> {
-        if self.text.is_empty() {
-            self.top = Some(members.clone());
+        if self.open.len() == self.check_at {
+            self.check_at *= 2;
+            let distinct: HashSet<_> = self.open.iter().map(|(_, origin)| origin.as_ptr()).collect();
+            if distinct.len() < self.open.len() {
+                return Err(invalid("a value contains itself"));
+            }
         }
-
-        self.text.push(b'{');
-        for (key, member) in members {
-            self.write_key(key)?;
-            self.write(&member, &member, depth)?;
-            self.text.push(b',');
-        }
-        close(&mut self.text, b'}');
         Ok(())
     }
 
@@ -141,7 +178,7 @@ impl<'py> Encoder<'py> {
         let key = if key.is_exact_instance_of::<PyString>() || key.is_exact_instance_of::<PyInt>() {
             key.str()?
         } else {
-            self.key_text.call1((key,))?.cast_into::<PyString>()?
+            callback::call(&self.key_text, (key,))?.cast_into::<PyString>()?
         };
 
         if self.text.ends_with(b"{") && matches!(key.to_str(), Ok(ARRAY | BYTES)) {
@@ -199,7 +236,16 @@ pub(crate) fn encode<'py>(
 ) -> PyResult<(Bound<'py, PyBytes>, Bound<'py, PyDict>)> {
     let py = value.py();
     let text = Vec::with_capacity(256);
-    let mut encoder = Encoder { text, arrays: PyDict::new(py), top: None, names: BTreeMap::new(), simplify, key_text };
-    encoder.write(value, value, 0)?;
+    let mut encoder = Encoder {
+        open: Vec::new(),
+        check_at: FIRST_CHECK,
+        text,
+        arrays: PyDict::new(py),
+        top: None,
+        names: BTreeMap::new(),
+        simplify,
+        key_text,
+    };
+    encoder.write(value)?;
     Ok((PyBytes::new(py, &encoder.text), encoder.arrays))
 }
