@@ -63,10 +63,6 @@ pub async fn only_a_block_without_a_good_copy_fails() {
     fill(&disk, 1).await;
     all_have_applied(&bed).await;
     let leader = bed.leader().await;
-    flip(&bed.sums(leader), 0, 3);
-    assert_eq!(read(&disk, 0).await.unwrap(), 1, "a damaged checksum is no damaged block");
-    // A repair that still ran could mend the next block before all its copies are damaged.
-    eventually("the repair has ended", async || (bed.replica(leader).await.damaged_pieces == 0).then_some(())).await;
 
     bed.members.iter().for_each(|node| bed.flip(*node, BLOCK, 0));
     bed.flip(leader, 2 * BLOCK, 0);
@@ -91,6 +87,10 @@ pub async fn only_a_block_without_a_good_copy_fails() {
         bed.start(&[absent]).await;
     };
     assert_eq!(tokio::join!(read(&disk, 3), back).0.unwrap(), 1);
+
+    // This comes last, because its repair fetches good copies of the whole piece, which would mend the damage above.
+    flip(&bed.sums(leader), 0, 3);
+    assert_eq!(read(&disk, 0).await.unwrap(), 1, "a damaged checksum is no damaged block");
 }
 
 pub async fn the_scrub_and_a_transfer_find_what_nobody_reads() {
