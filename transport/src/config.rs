@@ -360,8 +360,8 @@ pub struct ListenConfig {
     pub max_handshakes: usize,
     /// Whether clients may negotiate UCX on this listener. Default: yes.
     pub ucx: bool,
-    /// Whether a TCP socket is bound with `SO_REUSEPORT`, so that other listeners of this user can share its port. Closing such a
-    /// socket resets the connections in its accept queue. Default: no.
+    /// Binds a TCP socket with `SO_REUSEPORT`, so that other listeners of this user can share its port. Closing such a
+    /// socket resets the connections in its accept queue. It is off by default.
     pub reuse_port: bool,
 }
 

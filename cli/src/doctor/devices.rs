@@ -28,7 +28,7 @@ impl Device {
 #[derive(Debug, Clone)]
 pub(crate) struct Port {
     pub(crate) number: String,
-    /// Whether the library would use it.
+    /// The library uses the port only if this says that it is usable.
     pub(crate) status: PortStatus,
     /// `ACTIVE`, `DOWN`, `INIT`, ...
     pub(crate) state: String,

@@ -239,14 +239,14 @@ impl Negotiation {
     }
 }
 
-/// Whether this side would choose the RDMA ports itself.
+/// Returns true if this side offers to choose the RDMA ports instead of leaving that to UCX.
 fn offers_rails(local: &Local) -> bool {
     local.policy == Policy::Auto
         && local.ucx.as_ref().is_ok_and(|ability| ability.lanes.rdma)
         && std::env::var_os("UCRPC_RAILS").is_none_or(|value| value != "ucx")
 }
 
-/// Whether two sides with these common features choose the ports of a connection.
+/// Returns true if ucrpc chooses the ports of a connection, given the features that both sides support.
 fn chooses_rails(features: u64, lanes: Lanes) -> bool {
     features & crate::proto::rails::FEATURE != 0 && lanes == Lanes::Rdma
 }

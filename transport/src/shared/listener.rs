@@ -96,7 +96,7 @@ pub(crate) struct ListenerShared {
     /// Clients that are in their handshake or parked, and one more for the sockets until a drain has closed them.
     pending: AtomicUsize,
     drains_since: OnceLock<Instant>,
-    /// Whether other listeners may have the same socket or port.
+    /// True if other listeners may have the same socket or port.
     pub(crate) is_shared: AtomicBool,
     /// Whether accepting has stopped for lack of room. Whoever makes room must then tell the dispatcher.
     pub(crate) paused: AtomicBool,

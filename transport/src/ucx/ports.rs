@@ -21,7 +21,7 @@ use crate::{error::FallbackReason, lock::Mutex};
 /// How long an answer stays valid. The kernel may have to ask the device, which takes some of them a millisecond.
 pub(super) const FRESH: Duration = Duration::from_millis(100);
 
-/// Whether this process can use an RDMA port. If several things are wrong, it is the first of them.
+/// Says that an RDMA port is usable, or gives the first reason why it is not.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PortStatus {
     /// `UCX_NET_DEVICES` excludes it.
