@@ -36,6 +36,7 @@ mod traced;
 mod turns;
 mod unpack;
 mod unread;
+mod untaken;
 mod watchdog;
 mod workers;
 

@@ -29,6 +29,7 @@ pub const CASES: &[Case] = cases![
     a_graceful_stop_waits_for_a_handler_whose_caller_has_gone: &[CONCURRENT_TCP],
     a_stuck_dispatcher_does_not_prevent_a_shutdown: &[CONCURRENT_TCP],
     a_method_that_has_used_a_blocking_function_stays_on_the_pool: &[CONCURRENT_TCP],
+    a_call_that_a_worker_found_expired_frees_its_place_while_all_workers_block: &[CONCURRENT_TCP],
     a_flood_of_a_limited_method_gets_no_other_refused: &[CONCURRENT_TCP],
     calls_wait_for_a_place_that_a_working_handler_has: CONCURRENT,
     a_limited_method_holds_up_no_other: &[CONCURRENT_TCP],

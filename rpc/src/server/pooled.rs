@@ -32,12 +32,20 @@ pub(super) struct Progress {
     pub(super) has_started: bool,
 }
 
+/// The state behind the lock that the slot and the job share.
+struct Shared {
+    progress: Progress,
+    /// A call that a worker has looked at and could not start. Only a worker can drop its job now, and all of them may block. So the
+    /// call waits here, where the slot can free its permits and its memory.
+    unstarted: Option<Box<Running>>,
+}
+
 /// The slot's side. Dropping it cancels the task, without waiting for a poll that is under way.
 pub(super) struct Pooled {
     pub(super) server: LocalArc<ServerInner>,
     pub(super) deadline: Deadline,
     task: Task,
-    progress: Arc<Mutex<Progress>>,
+    shared: Arc<Mutex<Shared>>,
     /// Under `handlers_on` alone, a call frees its place when it ends, even if its handler still blocks.
     taken: Option<Taken>,
 }
@@ -72,13 +80,13 @@ impl Pooled {
         running.move_to_pool(since);
         let taken = running.taken.take_if(|_| !server.handlers.is_concurrent());
         let stage = if progress.has_started { Stage::Resumed } else { Stage::New };
-        let progress = Arc::new(Mutex::new(progress));
+        let shared = Arc::new(Mutex::new(Shared { progress, unstarted: None }));
         let mut job = Job { running: Some(running), on_workers: None };
         let task = match server.handlers.pool() {
             Some(Pool::Workers(workers)) => {
                 let unread = unread.cloned();
                 job.on_workers = Some(OnWorkers {
-                    progress: progress.clone(),
+                    shared: shared.clone(),
                     unread,
                     pause: Pause::default(),
                     was_polled: false,
@@ -89,7 +97,7 @@ impl Pooled {
             Some(Pool::Runtime(runtime)) => Task::OfRuntime(runtime.spawn(job)),
             None => unreachable!("only a server with a pool moves calls"),
         };
-        Self { server, deadline, task, progress, taken }
+        Self { server, deadline, task, shared, taken }
     }
 
     /// Returns true if a worker is done with the call.
@@ -122,10 +130,16 @@ impl Pooled {
         Poll::Ready(Leaves::Ended(result))
     }
 
-    /// Takes the end of the call, unless a worker has.
+    /// Takes the end of the call, unless a worker has. A call that has not started by now never does.
     pub(super) fn take(&self) -> Progress {
-        let mut progress = self.progress.lock();
-        Progress { ending: progress.ending.take(), has_started: progress.has_started }
+        let mut shared = self.shared.lock();
+        let progress = Progress { ending: shared.progress.ending.take(), has_started: shared.progress.has_started };
+        let unstarted = shared.unstarted.take();
+
+        // The application's destructors do not run under the lock.
+        drop(shared);
+        drop(unstarted);
+        progress
     }
 
     fn free_place(&mut self) {
@@ -151,14 +165,14 @@ fn reply_with(status: Status) -> CallResult {
 
 /// The pool's side. A shutdown waits for all references to the server, and so for a cancelled job, which is dropped a little later.
 struct Job {
-    /// `None` after it was given back.
+    /// `None` after it was given back, and while it is [`Shared::unstarted`].
     running: Option<Running>,
     /// `None` under `handlers_on`, whose interceptors run on the dispatcher.
     on_workers: Option<OnWorkers>,
 }
 
 struct OnWorkers {
-    progress: Arc<Mutex<Progress>>,
+    shared: Arc<Mutex<Shared>>,
     unread: Option<Arc<Unread>>,
     pause: Pause,
     /// The first poll is on the pool in any case, because it may parse a large message.
@@ -175,33 +189,44 @@ impl Job {
         running.booking = None;
         Some(running)
     }
-}
 
-impl Future for Job {
-    type Output = Outcome;
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Outcome> {
-        if let Some(running) = self.give_back() {
-            return Poll::Ready(Outcome::Quick(running));
+    /// Hands a call that has not started to its slot, or drops it if it has ended.
+    fn set_aside(&mut self) {
+        let Some(own) = &self.on_workers else { return };
+        let mut shared = own.shared.lock();
+        if shared.progress.has_started {
+            return;
         }
-        let Self { running: Some(running), on_workers } = &mut *self else { return Poll::Pending };
+
+        if shared.progress.ending.is_some() {
+            shared.unstarted = self.running.take().map(Box::new);
+        } else {
+            drop(shared);
+            self.running = None;
+        }
+    }
+
+    fn advance(&mut self, cx: &mut Context<'_>) -> Poll<Outcome> {
+        let Self { running: Some(running), on_workers } = self else { return Poll::Pending };
         let server = running.server.clone();
         let mut ended = None;
         let mut has_started = true;
         let runtime = server.handlers.enter();
-        if let Some(OnWorkers { progress, unread, pause, was_polled, .. }) = on_workers {
+        if let Some(OnWorkers { shared, unread, pause, was_polled, .. }) = on_workers {
             // A busy dispatcher may be late with its timer. It then answers the call, and cancels this job.
             if running.inherited.deadline.is_expired(Instant::now()) {
                 return Poll::Pending;
             }
-            ready!(unread.as_ref().map_or(Poll::Ready(()), |unread| pause.poll_on_worker(unread, cx)));
+            if let Some(unread) = unread {
+                ready!(pause.poll_on_worker(unread, running.called.index as usize, cx));
+            }
             if !std::mem::replace(was_polled, true) {
                 let is_in_time = !running.is_too_late();
-                let Progress { ending: Some(_), has_started: shared } = &mut *progress.lock() else {
+                let Progress { ending: Some(_), has_started: agreed } = &mut shared.lock().progress else {
                     return Poll::Pending;
                 };
-                *shared |= is_in_time;
-                has_started = *shared;
+                *agreed |= is_in_time;
+                has_started = *agreed;
             }
         }
         match has_started {
@@ -209,7 +234,7 @@ impl Future for Job {
             false => ended = Some(Err(running.shed())),
         }
         let Some(result) = &mut ended else { return Poll::Pending };
-        if let Some(ending) = on_workers.as_ref().and_then(|own| own.progress.lock().ending.take()) {
+        if let Some(ending) = on_workers.as_ref().and_then(|own| own.shared.lock().progress.ending.take()) {
             ending.finish(&server, result, has_started);
             ending::compress(&server, running.called, Site::Pool, result);
         }
@@ -217,6 +242,25 @@ impl Future for Job {
         let finished = unread.map(|unread| unread.add_finished(size(result)));
         drop(runtime);
         Poll::Ready(Outcome::Ended(Ended { result: ended, server, _finished: finished }))
+    }
+}
+
+impl Future for Job {
+    type Output = Outcome;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Outcome> {
+        if let Self { running: running @ None, on_workers: Some(own) } = &mut *self {
+            *running = own.shared.lock().unstarted.take().map(|call| *call);
+        }
+        if let Some(running) = self.give_back() {
+            return Poll::Ready(Outcome::Quick(running));
+        }
+
+        let outcome = self.advance(cx);
+        if outcome.is_pending() {
+            self.set_aside();
+        }
+        outcome
     }
 }
 

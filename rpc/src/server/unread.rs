@@ -17,15 +17,12 @@ use ucrpc_transport::{Dispatcher, lock::Mutex};
 
 use super::shared::ServerInner;
 use super::stats::count;
+use super::untaken::Untaken;
 use crate::alarm;
 use crate::{Code, Status};
 
 /// A client that has read no response for this long is not waited for.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Workers poll no handler of a connection while it has not taken this many bytes of their results. It is as much as its send
-/// queue holds.
-const MAX_FINISHED: usize = 16 << 20;
 
 /// The unread responses of one connection.
 pub(crate) struct Unread {
@@ -36,24 +33,13 @@ pub(crate) struct Unread {
     read_at: Mutex<Instant>,
     /// Wakes one paused handler, which wakes the next if there is room.
     room: Notify,
-    /// Bytes of the results that workers have left.
-    finished: AtomicUsize,
-    /// As `room`, for the handlers that those hold up.
-    taken: Notify,
+    untaken: Untaken,
 }
 
 impl Unread {
     pub(crate) fn new(server: Arc<ServerInner>, dispatcher: Dispatcher) -> Arc<Self> {
         let (bytes, read_at) = (AtomicUsize::new(0), Mutex::new(Instant::now()));
-        Arc::new(Self {
-            server,
-            dispatcher,
-            bytes,
-            read_at,
-            room: Notify::new(),
-            finished: AtomicUsize::new(0),
-            taken: Notify::new(),
-        })
+        Arc::new(Self { server, dispatcher, bytes, read_at, room: Notify::new(), untaken: Untaken::default() })
     }
 
     #[inline]
@@ -124,19 +110,12 @@ impl Unread {
 
     /// Counts a worker's result until the guard is dropped.
     pub(crate) fn add_finished(self: Arc<Self>, bytes: usize) -> Finished {
-        self.finished.fetch_add(bytes, Ordering::Relaxed);
+        self.untaken.add(bytes);
         Finished { unread: self, bytes }
     }
 
-    fn has_many_finished(&self) -> bool {
-        self.finished.load(Ordering::Relaxed) >= MAX_FINISHED
-    }
-
-    async fn wait_until_taken(self: Arc<Self>) {
-        while self.has_many_finished() {
-            self.taken.notified().await;
-        }
-        self.taken.notify_one();
+    async fn wait_until_taken(self: Arc<Self>, method: usize) {
+        self.untaken.room(method).await;
     }
 }
 
@@ -148,8 +127,7 @@ pub(crate) struct Finished {
 
 impl Drop for Finished {
     fn drop(&mut self) {
-        self.unread.finished.fetch_sub(self.bytes, Ordering::Relaxed);
-        self.unread.taken.notify_one();
+        self.unread.untaken.remove(self.bytes);
     }
 }
 
@@ -170,9 +148,9 @@ impl Pause {
         self.poll_while(unread.is_full(), || unread.clone().wait(), cx)
     }
 
-    /// Ready if a worker may poll the handler.
-    pub(crate) fn poll_on_worker(&mut self, unread: &Arc<Unread>, cx: &mut Context<'_>) -> Poll<()> {
-        self.poll_while(unread.has_many_finished(), || unread.clone().wait_until_taken(), cx)
+    /// Ready if a worker may poll the handler of the method with this index.
+    pub(crate) fn poll_on_worker(&mut self, unread: &Arc<Unread>, method: usize, cx: &mut Context<'_>) -> Poll<()> {
+        self.poll_while(unread.untaken.is_full(), || unread.clone().wait_until_taken(method), cx)
     }
 
     #[inline]

@@ -122,6 +122,40 @@ pub async fn deadlines_and_cancellations_take_effect_while_all_workers_block(ove
     assert_eq!(scene.server.stats().expired, 2);
 }
 
+/// Makes the dispatcher late: the call with the metadata `late` has expired when a worker sees it, and the one with `hold` keeps the
+/// timers from firing.
+struct Delays;
+
+impl ServerInterceptor for Delays {
+    fn request(&self, cx: &mut ucrpc::CallContext) -> Result<(), ucrpc::Status> {
+        if cx.metadata().get("late").is_some() {
+            cx.limit_deadline(Deadline::after(Instant::now(), Duration::from_millis(100)));
+        }
+        if cx.metadata().get("hold").is_some() {
+            std::thread::sleep(Duration::from_millis(400));
+        }
+        Ok(())
+    }
+}
+
+pub async fn a_call_that_a_worker_found_expired_frees_its_place_while_all_workers_block(over: &'static Over) {
+    let scene = Scene::with(over, |server| server.max_workers(1).all_methods_blocking(true).interceptor(Delays)).await;
+    let marked =
+        |name| tokio::spawn(scene.client.echo(request(Work, 0)).metadata(name, "").max_attempts(1).into_future());
+
+    let first = scene.start(request(Work, 200));
+    let late = marked("late");
+    let blocked = scene.start(request(Block, 0));
+    until("they have arrived", || scene.server.stats().pooled == 3 || late.is_finished()).await;
+    let last = marked("hold");
+
+    assert_eq!(late.await.unwrap().unwrap_err().code(), Code::ERPCTIMEDOUT);
+    first.await.unwrap().unwrap();
+    scene.until_blocked(1).await;
+    until("only two calls have a place", || scene.server.stats().running == 2).await;
+    scene.finish(vec![blocked, last]).await;
+}
+
 pub async fn calls_that_no_worker_has_started_may_go_elsewhere(over: &'static Over) {
     let scene = Scene::with(over, |server| server.max_workers(WORKERS)).await;
     let blocked: Vec<_> = (0..WORKERS).map(|_| scene.start(request(Block, 0))).collect();
