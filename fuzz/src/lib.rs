@@ -1,6 +1,7 @@
 //! What the fuzz targets check.
 
 pub mod json;
+pub mod launcher;
 pub mod names;
 pub mod nbd;
 // `ucblk` is in another workspace and needs a newer Rust, so it cannot be a dependency.

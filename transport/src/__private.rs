@@ -64,6 +64,11 @@ pub fn rdma_failure(info: &ConnectionInfo) -> Option<RdmaFailure> {
     info.rdma_failure
 }
 
+/// Returns true if a connection has no RDMA because UCX had not started yet on one side.
+pub fn is_ucx_starting(info: &ConnectionInfo) -> bool {
+    info.fallback_reason.as_ref().is_some_and(crate::FallbackReason::is_still_starting)
+}
+
 /// Makes a client's connection a side connection, which its server gives to a dispatcher for large messages.
 pub fn as_side(mut config: ConnectionConfig) -> ConnectionConfig {
     config.is_side = true;

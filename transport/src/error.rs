@@ -236,7 +236,18 @@ pub enum RdmaFailure {
 /// The handshake has no code for a port that is down, but every release begins the text with this.
 const PORT_DOWN: &str = "the rdma port ";
 
+/// Nor has it a code for this.
+const STILL_STARTING: &str = "ucx is still starting";
+
 impl FallbackReason {
+    pub(crate) fn still_starting() -> Self {
+        Self::Failed(format!("{STILL_STARTING}: later connections will use it").into())
+    }
+
+    pub(crate) fn is_still_starting(&self) -> bool {
+        matches!(self, Self::Failed(text) if text.contains(STILL_STARTING))
+    }
+
     pub(crate) fn port_down(port: &str, state: &str) -> Self {
         Self::Unreachable(format!("{PORT_DOWN}{port} is {state}").into())
     }

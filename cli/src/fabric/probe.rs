@@ -3,7 +3,12 @@
 //! It is a process because UCX takes its port from the environment, and may abort on a broken path. It reads lines of JSON, answers
 //! each with a line, and ends with its standard input.
 
-use std::{io::BufRead, net::SocketAddr, sync::mpsc, time::Duration};
+use std::{
+    io::BufRead,
+    net::SocketAddr,
+    sync::mpsc,
+    time::{Duration, Instant},
+};
 
 use futures_util::future::try_join_all;
 use measure::Tally;
@@ -12,7 +17,7 @@ use tokio::sync::oneshot;
 use ucrpc::{
     Address, Channel, ConnectionInfo, Dispatcher, DispatcherConfig, Dispatchers, MemoryRegion, Server, Status,
     Transport,
-    transport::{ClusterKey, FallbackReason, ListenConfig, Placement, ucx_report},
+    transport::{__private::is_ucx_starting, ClusterKey, FallbackReason, ListenConfig, Placement, ucx_report},
 };
 
 use super::{
@@ -34,6 +39,8 @@ const SMALL_DEPTH: usize = 32;
 const LARGE_DEPTH: usize = 4;
 /// The clients of an incast do not start at the same moment, so they run this many times as long.
 const INCAST_STRETCH: u32 = 5;
+/// The pause between two attempts to connect while UCX starts.
+const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) fn run() -> Done {
     let lines = read_lines();
@@ -146,7 +153,23 @@ impl Client {
         Ok(channels)
     }
 
+    /// A busy host starts UCX slowly, which says nothing about its port. So this tries again, for half of the task's time.
     async fn connect(&self, thread: &Dispatcher, address: &Address, token: u64) -> Result<Channel, Fault> {
+        let deadline = Instant::now() + self.settings.task_limit() / 2;
+        loop {
+            let channel = self.connect_once(thread, address, token).await?;
+            if !channel.connection_infos().iter().any(is_ucx_starting) {
+                return Ok(channel);
+            }
+            if Instant::now() >= deadline {
+                let text = "connections fall back to TCP, because UCX does not start in time (see --timeout)";
+                return Err(Fault::new(Cause::Fallback, text.to_owned()));
+            }
+            tokio::time::sleep(RECONNECT_PAUSE).await;
+        }
+    }
+
+    async fn connect_once(&self, thread: &Dispatcher, address: &Address, token: u64) -> Result<Channel, Fault> {
         let timeout = self.settings.timeout;
         let builder = peer::channel(address, Some(token.to_le_bytes().to_vec().into()), None);
         let config = perf::connection_config(timeout, None).connect_timeout(timeout);

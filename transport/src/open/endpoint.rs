@@ -25,10 +25,6 @@ pub(super) fn start_timeout(cx: &Cx<'_>) -> Duration {
     }
 }
 
-pub(super) fn still_starting() -> FallbackReason {
-    FallbackReason::Failed("ucx is still starting: later connections will use it".into())
-}
-
 /// Closes the endpoint of an opening, unless it is closed already.
 pub(super) fn close_endpoint(io: &mut Io, ep: EndpointId) {
     if io.owner_of(ep).is_some() {

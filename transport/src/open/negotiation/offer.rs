@@ -21,7 +21,7 @@ use crate::{
     config::Lanes,
     link::ucx::pairing::NoEndpoint,
     open::{
-        endpoint::{connect, connect_back, start_timeout, still_starting, unusable},
+        endpoint::{connect, connect_back, start_timeout, unusable},
         rails::{Client, Event, Rails, Server},
         setup::Cx,
         terms::{Terms, ucx_info},
@@ -101,7 +101,7 @@ impl Negotiation {
         let is_late = starting.until.is_some_and(|until| cx.io.now >= until);
         let ours = match cx.io.worker_for_new(starting.lanes) {
             Poll::Ready(worker) => worker.and_then(|worker| Ok((worker.id(), ucx_info(worker)?))),
-            Poll::Pending if is_late => Err(still_starting()),
+            Poll::Pending if is_late => Err(FallbackReason::still_starting()),
             Poll::Pending => return Ok(Next::Wait),
         };
         let Stage::Starting(starting) = std::mem::replace(&mut self.stage, Stage::Greeting) else {

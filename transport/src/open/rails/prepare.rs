@@ -16,11 +16,7 @@ use rustix::thread::{CpuSet, sched_getaffinity};
 use super::job::Job;
 use crate::{
     FallbackReason,
-    open::{
-        endpoint::{start_timeout, still_starting},
-        setup::Cx,
-        terms::ucx_info,
-    },
+    open::{endpoint::start_timeout, setup::Cx, terms::ucx_info},
     proto::{
         hello::{UcxInfo, rails::Obstacle},
         rails::{Link, MAX_PORTS, Port, Ports, Rail, Topology},
@@ -42,7 +38,7 @@ impl Surveying {
     pub(super) fn poll(&self, cx: &mut Cx<'_>) -> Poll<Result<(Arc<Survey>, Ports), FallbackReason>> {
         let survey = match self.job.take() {
             Some(survey) => survey?,
-            None if cx.io.now >= self.until => return Poll::Ready(Err(still_starting())),
+            None if cx.io.now >= self.until => return Poll::Ready(Err(FallbackReason::still_starting())),
             None => return Poll::Pending,
         };
         let ports = describe(&survey, turn(cx));
@@ -108,7 +104,9 @@ impl Preparing {
 
     pub(super) fn poll(&mut self, cx: &mut Cx<'_>) -> Poll<Prepared> {
         match self.advance(cx) {
-            Poll::Pending if cx.io.now >= self.until => Poll::Ready(Err((Obstacle::Everywhere, still_starting()))),
+            Poll::Pending if cx.io.now >= self.until => {
+                Poll::Ready(Err((Obstacle::Everywhere, FallbackReason::still_starting())))
+            }
             polled => polled,
         }
     }
