@@ -15,7 +15,7 @@ use super::{conf, lanes, ports::States, queues::QueueSize};
 use crate::{config::Lanes, memory::locked::Budget};
 
 /// What a worker pins on each port, bytes, with UCX's own queues and with small ones.
-const USUAL_WORKER: u64 = 80 << 20;
+const USUAL_WORKER: u64 = 100 << 20;
 const SMALL_WORKER: u64 = 20 << 20;
 
 /// Below this limit of locked memory for each port, bytes, workers get small queues, which leaves the rest to transfers.
@@ -23,8 +23,8 @@ const ROOMY: u64 = 4 << 30;
 
 /// The descriptors of a worker and its dispatcher.
 const OWN_DESCRIPTORS: u64 = 4;
-/// A worker also has one for each transport on each port. NVIDIA's cards have the most transports.
-const PORT_DESCRIPTORS: u64 = 5;
+/// A worker also has one for each transport on each port, and `rc_mlx5` has event channels. NVIDIA's cards need the most.
+const PORT_DESCRIPTORS: u64 = 7;
 
 /// The most dispatchers that the channels of a process have by default.
 const CHANNEL_DISPATCHERS: u64 = 4;
@@ -42,12 +42,14 @@ pub(super) struct Capacity {
 
 impl Capacity {
     pub(super) fn of_process() -> Self {
+        let root = Path::new("/");
+        let settings = conf::current();
         Self {
             cores: std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64),
-            memory: memory_limit(Path::new("/")).unwrap_or(u64::MAX),
-            locked: Budget::of_process().map_or(u64::MAX, Budget::limit),
+            memory: memory_limit(root).unwrap_or(u64::MAX),
+            locked: Budget::of_process().map_or(u64::MAX, |budget| budget.limit() / pins_per_device(root, &settings)),
             descriptors: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),
-            has_own_queues: conf::current().keys().any(|name| name.contains("_RX_QUEUE_LEN") || name.contains("_BUFS")),
+            has_own_queues: settings.keys().any(|name| name.contains("_RX_QUEUE_LEN") || name.contains("_BUFS")),
         }
     }
 
@@ -78,6 +80,22 @@ impl Capacity {
 
         by_memory.min(by_locked).min(by_descriptors)
     }
+}
+
+/// How often a device pins the memory that is registered with it. With relaxed ordering, which UCX prefers for NVIDIA's cards on
+/// AMD's processors, it registers everything a second time with strict ordering.
+pub(super) fn pins_per_device(root: &Path, settings: &conf::Written) -> u64 {
+    if !lanes::has_mlx5(root) {
+        return 1;
+    }
+
+    let setting = conf::of_verbs(settings, "PCI_RELAXED_ORDERING").unwrap_or("auto").to_ascii_lowercase();
+    let is_relaxed = match setting.as_str() {
+        "auto" => std::fs::read_to_string(root.join("proc/cpuinfo")).is_ok_and(|text| text.contains("AuthenticAMD")),
+        "n" | "no" | "off" | "0" => false,
+        _ => true,
+    };
+    if is_relaxed { 2 } else { 1 }
 }
 
 /// How many workers the servers of a process can afford.
@@ -177,14 +195,14 @@ mod tests {
     #[test]
     fn the_scarcest_resource_limits_the_workers() {
         for (capacity, ports, expected) in [
-            (LARGE, 8, (QueueSize::Usual, 400)),
+            (LARGE, 8, (QueueSize::Usual, 320)),
             (Capacity { memory: 100 * GIB, ..LARGE }, 8, (QueueSize::Small, 160)),
             (Capacity { memory: 3 * GIB, ..LARGE }, 8, (QueueSize::Small, 4)),
-            (Capacity { memory: GIB, cores: 1, ..LARGE }, 1, (QueueSize::Usual, 3)),
-            (Capacity { descriptors: 1024, ..LARGE }, 8, (QueueSize::Usual, 11)),
-            (Capacity { locked: 4 * GIB, ..LARGE }, 1, (QueueSize::Usual, 25)),
+            (Capacity { memory: GIB, cores: 1, ..LARGE }, 1, (QueueSize::Usual, 2)),
+            (Capacity { descriptors: 1024, ..LARGE }, 8, (QueueSize::Usual, 8)),
+            (Capacity { locked: 4 * GIB, ..LARGE }, 1, (QueueSize::Usual, 20)),
             (Capacity { locked: 4 * GIB, ..LARGE }, 2, (QueueSize::Small, 51)),
-            (Capacity { locked: 4 * GIB, has_own_queues: true, ..LARGE }, 2, (QueueSize::Small, 12)),
+            (Capacity { locked: 4 * GIB, has_own_queues: true, ..LARGE }, 2, (QueueSize::Small, 10)),
         ] {
             assert_eq!((capacity.queue_size(ports), capacity.workers(ports, ports)), expected, "{capacity:?}");
         }
@@ -200,6 +218,22 @@ mod tests {
 
         std::fs::remove_dir_all(machine.root().join("dev")).expect("a folder");
         assert_eq!(ports(""), None);
+    }
+
+    #[test]
+    fn relaxed_ordering_pins_memory_twice() {
+        for (cards, vendor, setting, expected) in [
+            (1, "AuthenticAMD", "auto", 2),
+            (1, "AuthenticAMD", "off", 1),
+            (0, "AuthenticAMD", "auto", 1),
+            (1, "GenuineIntel", "auto", 1),
+            (1, "GenuineIntel", "on", 2),
+        ] {
+            let machine = Machine::mlx5(cards);
+            machine.write("proc/cpuinfo", &format!("vendor_id\t: {vendor}"));
+            let settings = [("UCX_IB_PCI_RELAXED_ORDERING".into(), setting.into())].into();
+            assert_eq!(pins_per_device(machine.root(), &settings), expected, "{cards} {vendor} {setting}");
+        }
     }
 
     #[test]

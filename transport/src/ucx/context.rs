@@ -13,7 +13,7 @@ use std::{
 use ucx_sys::{self as sys, Ucx, ucp_context_h};
 
 use super::{
-    capacity::Capacity,
+    capacity::{Capacity, pins_per_device},
     conf::{self, OwnFile},
     gids::PortAddress,
     inspect::{self, UcxResource},
@@ -236,7 +236,8 @@ impl Context {
         if let Some(text) = port_count.and_then(|_| Budget::of_process()?.refusal()) {
             return Err(FallbackReason::NoDevice(text.into()));
         }
-        let queues = Queues::new(&chosen, allowed, port_count.map(|ports| Capacity::of_process().queue_size(ports)));
+        let size = port_count.map(|ports| Capacity::of_process().queue_size(ports));
+        let queues = Queues::new(&chosen, allowed, size, lanes::has_mlx5(root));
 
         let defaults: Values = ucx.defaults_to_modify().map(|(name, value)| (name.into(), value.into())).collect();
         let changes = defaults.iter().filter_map(|(name, value)| Some((name.strip_prefix("UCX_")?, value.as_str())));
@@ -261,7 +262,7 @@ impl Context {
         used.extend(of_ucp.into_iter().filter(|(name, _)| name.ends_with("_RAILS")));
         let (agreement, for_strangers) =
             (agreement(ucx, lanes, &used, defaults), settings::check_for_strangers(&used, &chosen));
-        let handles = Handles::new(ucx, handle, needs(root, &resources, &queues)).map_err(no_library)?;
+        let handles = Handles::new(ucx, handle, needs(root, &resources, &queues, &chosen)).map_err(no_library)?;
 
         let devices = resources.iter().map(|resource| resource.device.clone());
         let ports = Ports::new(root, states, &chosen, devices, scope.ports().is_empty());
@@ -426,7 +427,7 @@ fn init<'a>(ucx: &'static Ucx, changes: impl Iterator<Item = (&'a str, &'a str)>
 }
 
 /// What memory must be registered for. `None` if no resource is on an RDMA device.
-fn needs(root: &Path, resources: &[UcxResource], queues: &Queues) -> Option<Needs> {
+fn needs(root: &Path, resources: &[UcxResource], queues: &Queues, settings: &conf::Written) -> Option<Needs> {
     let device = |resource: &UcxResource| {
         let (name, _port) = resource.device.split_once(':')?;
         Some(root.join("sys/class/infiniband").join(name)).filter(|path| path.exists())
@@ -434,5 +435,11 @@ fn needs(root: &Path, resources: &[UcxResource], queues: &Queues) -> Option<Need
     let devices = resources.iter().filter_map(device).collect::<BTreeSet<_>>().len() as u64;
     let on_devices = resources.iter().filter(|resource| device(resource).is_some());
     let worker_size = queues.worker_size(on_devices.map(|resource| (&*resource.transport, &*resource.device)));
-    (devices > 0).then(|| Needs { devices, worker_size, for_eager: !queues.copy_eager_messages() })
+
+    let each = pins_per_device(root, settings);
+    (devices > 0).then(|| Needs {
+        pins: devices * each,
+        worker_size: worker_size * each,
+        for_eager: !queues.copy_eager_messages(),
+    })
 }

@@ -8,7 +8,8 @@ use crate::{config::Lanes, error::FallbackReason};
 
 /// The transports for RDMA. `rc` uses `ud` for its own handshake.
 const RDMA: [&str; 2] = ["rc", "ud"];
-/// A transport that only NVIDIA's adapters have.
+/// A transport that only NVIDIA's adapters have, and that the user must name. Closing its endpoint does not end the peer's access to
+/// our registered memory, so a late read could fetch a buffer that has been reused.
 const DC: &str = "dc";
 
 /// The reason on a machine whose only RDMA devices are Amazon's. UCX gets no completion events from them, so
@@ -35,41 +36,45 @@ pub(super) fn allows_rdma(tls: &str) -> bool {
     RDMA.iter().chain([&DC]).any(|family| allows(tls, family))
 }
 
+fn devices(root: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(root.join("sys/class/infiniband")).into_iter().flatten().flatten();
+    entries.map(|entry| entry.path()).collect()
+}
+
+fn has_driver(device: &Path, name: &str) -> bool {
+    std::fs::read_link(device.join("device/driver")).is_ok_and(|driver| driver.ends_with(name))
+}
+
+/// Returns true if the machine has one of NVIDIA's adapters.
+pub(super) fn has_mlx5(root: &Path) -> bool {
+    devices(root).iter().any(|device| has_driver(device, "mlx5_core"))
+}
+
 /// The value of `UCX_TLS` for a context with RDMA only, derived from the user's value. `root` is the root of the file
 /// system.
 ///
 /// # Errors
 /// Why RDMA is not available: there is no device, or the user's value excludes it.
 pub(super) fn rdma_only(root: &Path, user: Option<&str>) -> Result<String, FallbackReason> {
-    let devices: Vec<_> = std::fs::read_dir(root.join("sys/class/infiniband"))
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|e| e.path())
-        .collect();
+    let devices = devices(root);
     if devices.is_empty() {
         return Err(FallbackReason::NoDevice("this machine has no rdma device".into()));
     }
-    let has_driver = |device: &PathBuf, name: &str| {
-        std::fs::read_link(device.join("device/driver")).is_ok_and(|driver| driver.ends_with(name))
-    };
     if devices.iter().all(|device| has_driver(device, "efa")) {
         return Err(FallbackReason::NoDevice(ONLY_EFA.into()));
     }
-    let has_mlx5 = devices.iter().any(|device| has_driver(device, "mlx5_core"));
-    let mut families = RDMA.to_vec();
-    if has_mlx5 {
-        families.push(DC);
-    }
+    let has_mlx5 = has_mlx5(root);
     let user = user.map(str::trim).filter(|value| !value.is_empty()).unwrap_or("all");
     let (without, list) = user.strip_prefix('^').map_or((false, user), |list| (true, list));
     let named: Vec<&str> = list.split(',').map(str::trim).collect();
+    let is_usable = |name: &&str| RDMA.contains(name) || (has_mlx5 && *name == DC) || is_rdma(name);
     let chosen: Vec<String> = if without {
-        families.into_iter().filter_map(|family| remainder(family, has_mlx5, &named)).collect()
+        RDMA.into_iter().filter_map(|family| remainder(family, has_mlx5, &named)).collect()
     } else if named.iter().any(|name| ["all", "ib"].contains(name)) {
-        families.into_iter().map(str::to_owned).collect()
+        let dc = named.into_iter().filter(|name| has_mlx5 && name.starts_with(DC));
+        RDMA.into_iter().chain(dc).map(str::to_owned).collect()
     } else {
-        named.into_iter().filter(|name| families.contains(name) || is_rdma(name)).map(str::to_owned).collect()
+        named.into_iter().filter(is_usable).map(str::to_owned).collect()
     };
     if chosen.is_empty() {
         return Err(FallbackReason::NoDevice(format!("UCX_TLS={user} leaves no rdma transport").into()));
@@ -78,7 +83,7 @@ pub(super) fn rdma_only(root: &Path, user: Option<&str>) -> Result<String, Fallb
 }
 
 /// UCX's name for what is left of a family of transports without those that are `excluded`. `rc` consists of `rc_verbs`, which
-/// is also called `rc_v`, and of `rc_mlx5` or `rc_x`. `dc` has only the second kind.
+/// is also called `rc_v`, and of `rc_mlx5` or `rc_x`.
 fn remainder(family: &str, has_mlx5: bool, excluded: &[&str]) -> Option<String> {
     let is_out = |endings: [&str; 2]| {
         let is_it =
@@ -87,7 +92,7 @@ fn remainder(family: &str, has_mlx5: bool, excluded: &[&str]) -> Option<String> 
     };
     match (is_out(["_v", "_verbs"]), is_out(["_x", "_mlx5"])) {
         (false, false) => Some(family.to_owned()),
-        (false, true) if family != DC => Some(format!("{family}_v")),
+        (false, true) => Some(format!("{family}_v")),
         (true, false) if has_mlx5 => Some(format!("{family}_x")),
         _ => None,
     }
@@ -139,15 +144,18 @@ mod tests {
     fn only_rdma_transports_that_the_user_allows_are_chosen() {
         for (driver, user, expected) in [
             ("rdma_rxe", None, "rc,ud"),
-            ("mlx5_core", None, "rc,ud,dc"),
-            ("mlx5_core", Some("all"), "rc,ud,dc"),
-            ("mlx5_core", Some("ib"), "rc,ud,dc"),
+            ("mlx5_core", None, "rc,ud"),
+            ("mlx5_core", Some("all"), "rc,ud"),
+            ("mlx5_core", Some("ib"), "rc,ud"),
+            ("mlx5_core", Some("dc,tcp"), "dc"),
+            ("mlx5_core", Some("ib,dc_x"), "rc,ud,dc_x"),
+            ("rdma_rxe", Some("rc,dc"), "rc"),
             ("mlx5_core", Some("^dc"), "rc,ud"),
-            ("mlx5_core", Some("^tcp,posix"), "rc,ud,dc"),
+            ("mlx5_core", Some("^tcp,posix"), "rc,ud"),
             ("rdma_rxe", Some("tcp,rc,self,sm"), "rc"),
             ("rdma_rxe", Some("ud_verbs"), "ud_verbs"),
             ("rdma_rxe", Some("^rc_verbs"), "ud"),
-            ("mlx5_core", Some("^rc_verbs"), "rc_x,ud,dc"),
+            ("mlx5_core", Some("^rc_verbs"), "rc_x,ud"),
             ("mlx5_core", Some("^rc_x,ud_mlx5,dc_mlx5"), "rc_v,ud_v"),
         ] {
             assert_eq!(chosen(Some(driver), user).as_deref(), Ok(expected), "{driver} {user:?}");

@@ -62,7 +62,7 @@ pub(super) struct Queues {
 impl Queues {
     /// `user` has UCX's variables and the settings of its files, and `tls` is the value of `UCX_TLS`. `size` is `None` without a
     /// usable port.
-    pub(super) fn new(user: &BTreeMap<String, String>, tls: &str, size: Option<QueueSize>) -> Self {
+    pub(super) fn new(user: &BTreeMap<String, String>, tls: &str, size: Option<QueueSize>, has_mlx5: bool) -> Self {
         let is_set = |name: &&str| user.keys().any(|key| key.starts_with("UCX_") && key.ends_with(name));
         // UCX warns about a setting for a transport that it does not use.
         let is_used = |(prefix, ..): &&Setting| *prefix != "RC_" || allows(tls, "rc") || allows(tls, "dc");
@@ -73,6 +73,12 @@ impl Queues {
         let is_open = |(_, name, _): &&Setting| *name != "TX_CQ_LEN" || !has_own_lengths;
         let chosen = groups.flat_map(|(_, settings)| *settings).filter(is_used).filter(is_open);
         let mut ours: Vec<_> = chosen.map(|(prefix, name, value)| (format!("{prefix}{name}"), *value)).collect();
+
+        // `rc_mlx5` takes a completion for each block of 64 bytes in a send queue. One silent peer must not get all of them.
+        let has_few_completions = ours.iter().any(|(name, _)| name == "RC_TX_CQ_LEN");
+        if has_few_completions && has_mlx5 && !is_set(&"TX_MAX_BB") {
+            ours.push(("RC_TX_MAX_BB".into(), "128"));
+        }
 
         // Otherwise UCX registers each eager message, and a pool for their headers that has no limit.
         if size.is_some() && !user.contains_key("UCX_ZCOPY_THRESH") {
@@ -96,10 +102,11 @@ impl Queues {
 
     /// The bytes that a worker pins under load. `resources` are the context's transports with their RDMA ports.
     pub(super) fn worker_size<'a>(&self, resources: impl Iterator<Item = (&'a str, &'a str)>) -> u64 {
-        // Of `rc_verbs` and `rc_mlx5`, endpoints use only one.
+        // Of `rc_verbs` and `rc_mlx5`, endpoints use only one. Both kinds of UD fill their queues even without endpoints.
         let mut families = BTreeMap::new();
         for (transport, port) in resources {
-            let size: &mut u64 = families.entry((port, family(transport))).or_default();
+            let group = if family(transport) == "rc" { "rc" } else { transport };
+            let size: &mut u64 = families.entry((port, group)).or_default();
             *size = self.interface_size(transport).max(*size);
         }
         let ports = families.keys().map(|(port, _)| port).collect::<BTreeSet<_>>().len() as u64;
@@ -145,7 +152,7 @@ mod tests {
 
     fn queues(user: &[(&str, &str)], tls: &str, size: Option<QueueSize>) -> Queues {
         let user = user.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        Queues::new(&user, tls, size)
+        Queues::new(&user, tls, size, false)
     }
 
     #[test]
@@ -161,6 +168,19 @@ mod tests {
         let more = [("rc_mlx5", "rxe0:1"), ("rc_verbs", "rxe1:1"), ("ud_verbs", "rxe1:1")];
         assert_eq!(small.worker_size(VERBS.into_iter().chain(more)), 2 * one);
         assert!(queues(&[], "ud", Some(QueueSize::Small)).ours().all(|(name, _)| !name.starts_with("RC_")));
+    }
+
+    #[test]
+    fn an_mlx5_card_has_a_second_ud_and_a_limit_for_each_endpoint() {
+        let of = |size, has_mlx5| Queues::new(&BTreeMap::new(), "rc,ud", Some(size), has_mlx5);
+        let [usual, small, other] =
+            [of(QueueSize::Usual, true), of(QueueSize::Small, true), of(QueueSize::Small, false)];
+
+        let mib = |queues: &Queues| queues.worker_size(VERBS.into_iter().chain([("ud_mlx5", "rxe0:1")])) >> 20;
+        assert_eq!([&usual, &small].map(mib), [103, 15]);
+
+        let is_limited = |queues: Queues| queues.ours().any(|(name, _)| name == "RC_TX_MAX_BB");
+        assert_eq!([usual, small, other].map(is_limited), [false, true, false]);
     }
 
     #[test]

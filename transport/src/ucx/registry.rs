@@ -31,8 +31,8 @@ const COPIED_UP_TO: usize = 4 << 20;
 /// What a context has to register memory for.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Needs {
-    /// The number of RDMA devices. Each pins the memory on its own.
-    pub(super) devices: u64,
+    /// How often registered memory is pinned. Each RDMA device does that on its own.
+    pub(super) pins: u64,
     /// The bytes that a worker pins.
     pub(super) worker_size: u64,
     /// True if UCX may register the payload of an eager message.
@@ -185,7 +185,7 @@ impl Registry {
         let page = rustix::param::page_size();
         let pinned = (memory.addr().get() % page + memory.len()).next_multiple_of(page) as u64;
         let charge = match self.budget {
-            Some(budget) => Some(budget.charge(purpose, pinned * self.needs.devices)?),
+            Some(budget) => Some(budget.charge(purpose, pinned * self.needs.pins)?),
             None => None,
         };
 
@@ -245,7 +245,7 @@ mod tests {
     /// A registry for two devices. Mapping memory works without any.
     fn registry(limit: u64) -> &'static Registry {
         let context = Context::get(Lanes::All).expect("this test needs UCX");
-        let needs = Needs { devices: 2, worker_size: 0, for_eager: true };
+        let needs = Needs { pins: 2, worker_size: 0, for_eager: true };
         let budget = Box::leak(Box::new(Budget::new(limit)));
         let mapper = Mapper::new(context.ucx, context.handle).expect("a datatype");
         Box::leak(Box::new(Registry::new(mapper, needs, Some(budget))))
