@@ -6,6 +6,33 @@ pub(crate) struct Filters<'a> {
     /// The filters that have not matched a test yet. The empty filter matches any test.
     unmatched: Vec<&'a str>,
     failed: Vec<String>,
+    cause: Cause,
+}
+
+/// The search for the first panic in the report on failed tests. The summary repeats it, because long logs get cut.
+#[derive(Debug)]
+enum Cause {
+    BeforeReport,
+    InReport,
+    /// The file and line. The message follows.
+    At(String),
+    Found(String),
+}
+
+impl Cause {
+    fn read(&mut self, output: &str) {
+        match self {
+            Self::BeforeReport if output == "failures:" => *self = Self::InReport,
+            Self::InReport if output.starts_with("test result:") => *self = Self::BeforeReport,
+            Self::InReport => {
+                if let Some((_, place)) = output.split_once(" panicked at ") {
+                    *self = Self::At(place.to_owned());
+                }
+            }
+            Self::At(place) => *self = Self::Found(format!("{place} {output:.400}")),
+            Self::BeforeReport | Self::Found(_) => {}
+        }
+    }
 }
 
 impl<'a> Filters<'a> {
@@ -15,11 +42,14 @@ impl<'a> Filters<'a> {
             ["cargo test ", "miri test "].iter().any(|words| line.contains(words)) && !line.contains("--no-run");
         let arguments = line.split_once(" -- ").map_or("", |(_, arguments)| arguments);
         let filters = arguments.split_whitespace().filter(|word| !word.starts_with('-'));
-        Self { unmatched: if runs_tests { filters.chain([""]).collect() } else { Vec::new() }, failed: Vec::new() }
+        let unmatched = if runs_tests { filters.chain([""]).collect() } else { Vec::new() };
+        Self { unmatched, failed: Vec::new(), cause: Cause::BeforeReport }
     }
 
     /// Takes the next line of the command's output.
     pub(crate) fn read(&mut self, output: &str) {
+        self.cause.read(output);
+
         let Some((name, result)) = output.strip_prefix("test ").and_then(|rest| rest.split_once(" ... ")) else {
             return;
         };
@@ -39,9 +69,10 @@ impl<'a> Filters<'a> {
         }
     }
 
-    /// The names of the first tests that have failed, to put before an error.
+    /// The names of the first tests that have failed, and the first panic, to put before an error.
     pub(crate) fn failures(&self) -> String {
-        self.failed.iter().take(3).map(|name| format!("{name}; ")).collect()
+        let cause = if let Cause::Found(text) = &self.cause { Some(text) } else { None };
+        self.failed.iter().take(3).chain(cause).map(|text| format!("{text}; ")).collect()
     }
 }
 
@@ -63,6 +94,15 @@ mod tests {
         assert_eq!(check("A=b cargo test --lib -- --skip=c a:: tcp/", OUTPUT), Ok(()));
         assert_eq!(check("cargo test -- a:: b::", OUTPUT), Err("the filter `b::` matches no test".into()));
         assert_eq!(check("cargo test -- slow", OUTPUT), Err("the filter `slow` matches no test".into()));
+    }
+
+    #[test]
+    fn a_failure_is_named_with_its_own_panic() {
+        let output = "thread 'x' panicked at a.rs:1:1:\nexpected\ntest two ... FAILED\nfailures:\n---- two ----\n\
+                      thread 'two' panicked at b.rs:2:2:\nwrong\nthread 'y' panicked at c.rs:3:3:\nlater";
+        let mut filters = Filters::of("cargo test");
+        output.lines().for_each(|line| filters.read(line));
+        assert_eq!(filters.failures(), "two; b.rs:2:2: wrong; ");
     }
 
     #[test]
