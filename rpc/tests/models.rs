@@ -157,10 +157,10 @@ fn start(queue: Arc<Queue<Job>>) -> JoinHandle<()> {
         let mut done = Done::Started;
         loop {
             done = match queue.next(&own, done) {
-                Step::Run { job, lane, starts_thread } => {
+                Step::Run { job, class, starts_thread } => {
                     started.extend(starts_thread.then(|| start(queue.clone())));
                     job();
-                    Done::Ran { lane }
+                    Done::Ran { class }
                 }
                 Step::Count { before } => Done::Counted { sleepers: before + 1, pause: Duration::from_secs(3600) },
                 Step::End => break,
@@ -216,6 +216,27 @@ fn lanes_whose_jobs_never_end_leave_threads_to_the_others() {
         (0..1000).for_each(|_| _ = lanes.push(lane, stage, ()));
         std::iter::from_fn(|| lanes.pop()).count()
     };
-    assert_eq!([0, 1, 2, 3].map(|lane| flood(lane, Stage::New)), [359, 72, 14, 3]);
-    assert_eq!([4, 5].map(|lane| flood(lane, Stage::Resumed)), [52, 10]);
+    assert_eq!([0, 1, 2].map(|lane| flood(lane, Stage::New)), [359, 108, 32]);
+    assert_eq!([0, 1].map(|lane| flood(lane, Stage::Resumed)), [11, 2]);
+}
+
+#[test]
+fn any_three_floods_leave_a_thread_for_other_methods_and_for_the_holder_of_a_lock() {
+    let kinds: Vec<_> = (0..3).flat_map(|lane| [(lane, Stage::New), (lane, Stage::Resumed)]).collect();
+
+    for number in 0..6 * 6 * 6 {
+        let floods = [1, 6, 36].map(|digit| kinds[number / digit % 6]);
+        let mut lanes = Lanes::new(512);
+        for (lane, stage) in floods {
+            (0..512).for_each(|_| _ = lanes.push(lane, stage, false));
+            while lanes.pop().is_some() {}
+        }
+
+        let holders = (0..3).map(|lane| (lane, Stage::Resumed)).filter(|kind| !floods.contains(kind));
+        for (lane, stage) in holders.chain([(3, Stage::New)]) {
+            lanes.push(lane, stage, true);
+            let Some((class, true)) = lanes.pop() else { panic!("{floods:?} stop {stage:?} jobs of lane {lane}") };
+            lanes.finish(class);
+        }
+    }
 }

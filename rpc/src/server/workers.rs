@@ -163,12 +163,12 @@ impl Worker {
 
         loop {
             done = match self.queue.next(&own, done) {
-                Step::Run { job, lane, starts_thread } => {
+                Step::Run { job, class, starts_thread } => {
                     if starts_thread {
                         self.start_another(&mut has_warned);
                     }
                     thread.run(|| _ = job.run());
-                    Done::Ran { lane }
+                    Done::Ran { class }
                 }
                 Step::Count { before } => {
                     let sleepers = self.threads.sleepers();

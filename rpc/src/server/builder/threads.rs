@@ -65,7 +65,7 @@ impl ServerBuilder {
     /// Limits the threads in the pool of a [concurrent](Self::concurrent) server. It must not be 0. Default: 512, and more on a machine
     /// with over 248 cores.
     ///
-    /// An eighth of them is kept for handlers that resume after an `await`, and each method leaves a fifth of what it could take to the
+    /// An eighth of the free ones is kept for handlers that resume after an `await`, and each method leaves a fifth of what it could take to the
     /// others. Both are rounded down. So by default, one method can start 359 handlers that block, and its further calls wait.
     pub fn max_workers(mut self, max: usize) -> Self {
         self.max_workers = Some(max);

@@ -9,7 +9,7 @@
 use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
-use super::lanes::{Key, Lanes, Stage};
+use super::lanes::{Class, Key, Lanes, Stage};
 use super::sync::{Arc, Condvar, Mutex, MutexGuard};
 
 /// A thread that has been idle for this long ends, unless it is the only idle one.
@@ -46,7 +46,7 @@ impl<T> State<T> {
         self.jobs.running < self.max_awake + self.sleepers
     }
 
-    fn pop(&mut self) -> Option<(usize, T)> {
+    fn pop(&mut self) -> Option<(Class, T)> {
         if self.has_room() { self.jobs.pop() } else { None }
     }
 }
@@ -66,7 +66,7 @@ fn wake_next<T>(mut state: MutexGuard<'_, State<T>>) {
 pub(super) enum Step<T> {
     Run {
         job: T,
-        lane: usize,
+        class: Class,
         /// The thread must start another one first, or call [`Queue::thread_failed`].
         starts_thread: bool,
     },
@@ -80,7 +80,7 @@ pub(super) enum Step<T> {
 /// What a thread has done since it last asked.
 pub(super) enum Done {
     Started,
-    Ran { lane: usize },
+    Ran { class: Class },
     Counted { sleepers: usize, pause: Duration },
 }
 
@@ -137,7 +137,7 @@ impl<T> Queue<T> {
         let mut state = self.lock();
         match done {
             Done::Started => {}
-            Done::Ran { lane } => state.jobs.finish(lane),
+            Done::Ran { class } => state.jobs.finish(class),
             Done::Counted { sleepers, pause } => {
                 state.sleepers = sleepers;
                 state.count_at = Instant::now() + pause;
@@ -148,12 +148,12 @@ impl<T> Queue<T> {
         let mut is_unused = false;
         loop {
             let now = Instant::now();
-            if let Some((lane, job)) = state.pop() {
+            if let Some((class, job)) = state.pop() {
                 let starts_thread = state.threads == state.jobs.running && state.threads < self.max_threads;
                 state.threads += usize::from(starts_thread);
                 state.last_pop = now;
                 wake_next(state);
-                return Step::Run { job, lane, starts_thread };
+                return Step::Run { job, class, starts_thread };
             }
 
             let is_stale = state.sleepers > 0 && now >= state.count_at + COUNT_LASTS;
