@@ -24,9 +24,9 @@ pub(crate) const MAX_CALLS: usize = 1 << 17;
 /// limit, 3.5 MB of compressed messages to waiting handlers become 2 GB.
 pub(crate) const MAX_BYTES: u64 = 1 << 30;
 
-/// When this many calls wait for a place, a connection that adds another one is not read until that call has started. It is
-/// what one connection's default window holds, and takes about 1 MB in addition to the requests.
-const MAX_QUEUED: u64 = 1024;
+/// As many calls may wait for a place as may run, but at least this many, which is what one connection's default window holds.
+/// A connection that adds another one is not read until that call has started, and neither are its cancellations.
+const MIN_QUEUE: usize = 1024;
 
 /// Admits calls up to a total number, a number for each method, and a number of bytes.
 pub(crate) struct Admission {
@@ -224,7 +224,7 @@ impl Admission {
         if queued.bytes + bytes as u64 > self.max_bytes {
             return Some(Exceeded::Bytes);
         }
-        (queued.calls >= MAX_QUEUED).then_some(Exceeded::Calls)
+        (queued.calls >= self.max_calls.clamp(MIN_QUEUE, MAX_CALLS) as u64).then_some(Exceeded::Calls)
     }
 
     pub(crate) fn dequeue(&self, bytes: usize) {

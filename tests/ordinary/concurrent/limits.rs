@@ -42,7 +42,14 @@ pub async fn a_limited_method_holds_up_no_other(over: &'static Over) {
         (scene.state.blocked.load(SeqCst), scene.server.stats().queued) == (2, 198)
     })
     .await;
+
+    // These are more than the connection's window holds.
+    let flood: Vec<_> = (0..1500).map(|_| scene.start(request(Block, 0))).collect();
+    until("the flood waits", || scene.server.stats().queued == 1698).await;
     scene.call_other_method().await;
+
+    flood.iter().for_each(|call| call.abort());
+    until("its cancellations are read", || scene.server.stats().queued == 198).await;
     scene.finish(calls).await;
 }
 
