@@ -107,7 +107,7 @@ struct Watched {
 }
 
 impl Watched {
-    /// Returns the word of a poll that is due for a report.
+    /// Returns the word of a poll that the last look has seen too.
     fn look(&mut self) -> Option<u64> {
         let word = self.word.0.load(Relaxed);
         if word & SEEN == 0 {
@@ -119,9 +119,32 @@ impl Watched {
             return None;
         }
         self.periods = self.periods.saturating_add(1);
-        let first = if self.is_worker { FIRST_REPORT_ON_POOL } else { FIRST_REPORT };
-        (self.periods >= first && self.periods.is_power_of_two()).then_some(word ^ SEEN)
+        Some(word ^ SEEN)
     }
+
+    fn is_due(&self) -> bool {
+        let first = if self.is_worker { FIRST_REPORT_ON_POOL } else { FIRST_REPORT };
+        self.periods >= first && self.periods.is_power_of_two()
+    }
+}
+
+/// Looks at all threads, and returns the polls to report. A disk can block hundreds of workers, so each method's longest poll stands for all.
+fn look_at(threads: &mut [Watched]) -> Vec<(u64, &Watched)> {
+    let mut polls = Vec::new();
+    let mut on_pool = HashMap::<u64, &Watched>::new();
+
+    for thread in threads {
+        let Some(word) = thread.look() else { continue };
+        if !thread.is_worker {
+            polls.push((word, &*thread));
+        } else if on_pool.get(&word).is_none_or(|longest| longest.periods < thread.periods) {
+            on_pool.insert(word, thread);
+        }
+    }
+
+    polls.extend(on_pool);
+    polls.retain(|(_, thread)| thread.is_due());
+    polls
 }
 
 fn run(watchdog: &Mutex<Watchdog>) {
@@ -130,8 +153,8 @@ fn run(watchdog: &Mutex<Watchdog>) {
         let mut locked = watchdog.lock();
         let Watchdog { services, threads, looks } = &mut *locked;
         threads.retain(|thread| Arc::strong_count(&thread.word) > 1);
-        for thread in &mut *threads {
-            thread.look().into_iter().for_each(|word| report(thread, word, services));
+        for (word, thread) in look_at(threads) {
+            report(thread, word, services);
         }
 
         let is_stuck = threads.iter().any(|thread| !thread.is_worker && thread.periods >= FIRST_REPORT);
@@ -155,4 +178,22 @@ fn report(thread: &Watched, word: u64, services: &HashMap<u64, &'static ServiceD
         }
     };
     log!(warn, method, dispatcher = thread.dispatcher, seconds = (PERIOD * thread.periods).as_secs(), "{text}");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_workers_of_one_method_share_a_report() {
+        let mut threads = Vec::new();
+        let mut reports = Vec::new();
+
+        for look in 0..40 {
+            let word = Arc::new(Word(AtomicU64::new(if look == 3 { 16 } else { 8 })));
+            threads.push(Watched { word, dispatcher: None, is_worker: true, periods: 0 });
+            reports.extend(look_at(&mut threads).iter().map(|(word, thread)| (*word, thread.periods)));
+        }
+        assert_eq!(reports, [(8, 16), (16, 16), (8, 32), (16, 32)]);
+    }
 }
