@@ -26,6 +26,7 @@ pub const CASES: &[Case] = cases![
     a_cut_side_connection_fails_calls_only_if_frames_were_lost: &[CONCURRENT_TCP],
     an_idle_side_connection_closes_and_its_stream_goes_on: &[CONCURRENT_SHM],
     the_main_connection_is_not_silent_while_its_side_connection_is_used: &[CONCURRENT_TCP],
+    an_unused_side_connection_is_not_silent_and_still_closes: &[CONCURRENT_TCP],
     side_connections_leave_scarce_descriptors_to_main_ones: &[CONCURRENT_TCP, CONCURRENT_SHM],
     a_graceful_stop_loses_no_large_call: CONCURRENT,
     a_dropped_channel_delivers_the_end_of_its_stream: &[CONCURRENT_TCP],

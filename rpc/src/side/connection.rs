@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::task::{Context, Poll};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use ucrpc_transport::{Connection, Frame, SendError};
 
@@ -50,6 +50,8 @@ pub(super) struct Side {
     receiving: Receiving,
     sent: u64,
     received: u64,
+    /// The sum of those two, and since when [`Self::keep_alive`] has seen no other.
+    silence: Option<(u64, Instant)>,
 }
 
 /// The control messages that wait to be sent.
@@ -59,13 +61,13 @@ impl Side {
     /// The client's end, whose token is on its way.
     pub(super) fn dialled(number: u64, connection: Connection, until: Instant) -> Self {
         let (sending, receiving) = (Sending::Joining { until }, Receiving::Joining);
-        Self { number, connection, has_joined: false, sending, receiving, sent: 0, received: 0 }
+        Self { number, connection, has_joined: false, sending, receiving, sent: 0, received: 0, silence: None }
     }
 
     /// The server's end.
     pub(super) fn joined(number: u64, connection: Connection) -> Self {
         let (sending, receiving) = (Sending::Open, Receiving::Open);
-        Self { number, connection, has_joined: true, sending, receiving, sent: 0, received: 0 }
+        Self { number, connection, has_joined: true, sending, receiving, sent: 0, received: 0, silence: None }
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -93,6 +95,20 @@ impl Side {
     /// Queues a frame on an open side connection. It never writes on this thread, which may serve small calls.
     pub(super) fn send(&mut self, frame: Frame) -> Result<(), SendError> {
         self.connection.send_deferred(frame).inspect(|()| self.sent += 1)
+    }
+
+    /// Sends a frame if none has moved for this `interval`. Call it more often than that.
+    pub(super) fn keep_alive(&mut self, interval: Duration, now: Instant) {
+        let frames = self.sent + self.received;
+        let Some((_, since)) = self.silence.filter(|(before, _)| *before == frames) else {
+            self.silence = Some((frames, now));
+            return;
+        };
+
+        if now >= since + interval && self.is_open() && self.connection.queued().0 == 0 {
+            // If this fails, the connection has ended, and reading says so.
+            _ = self.send(Control::Alive.to_frame());
+        }
     }
 
     /// Sends no more frames here. Returns false if that was so before.

@@ -30,7 +30,7 @@ pub(super) enum Control {
     Stop { side: u64, sent: u64 },
     /// All of those frames have been handled.
     Done { side: u64 },
-    /// Shows proxies that the main connection is in use.
+    /// Shows proxies that its connection is in use.
     Alive,
 }
 

@@ -118,7 +118,7 @@ pub async fn a_stream_whose_messages_become_small_returns_in_order(over: &'stati
         }
 
         scene.proxy.holds.send_replace(true);
-        assert!(first.writer.send("past the side connection".into()).await);
+        assert!(first.writer.send(content(0, 100)).await);
         let next = tokio::time::timeout(LONG / 5, follower.reader.next()).await;
         next.expect("the stream has returned").unwrap().unwrap();
     };

@@ -135,6 +135,21 @@ pub async fn the_main_connection_is_not_silent_while_its_side_connection_is_used
     assert_eq!((scene.server.stats().bad_frames, strays.stray_frames, strays.stray_responses), (0, 0, 0));
 }
 
+/// A proxy would otherwise close it as idle, perhaps while a large request is on its way.
+pub async fn an_unused_side_connection_is_not_silent_and_still_closes(over: &'static Over) {
+    let scene = Scene::new(over).await;
+    let connects = scene.client.caller().stats().connects;
+    for _ in 0..2 {
+        let before = scene.proxy.on_sides.load(SeqCst);
+        until("it carries a frame", || scene.proxy.on_sides.load(SeqCst) > before).await;
+    }
+
+    until("it has closed", || scene.sides() == 0).await;
+    echo(scene.client.clone(), 0, LARGE).await.unwrap();
+    let stats = scene.client.caller().stats();
+    assert_eq!((stats.connects, stats.stray_frames, stats.stray_responses), (connects, 0, 0));
+}
+
 /// Uses `percent` of the process's descriptors until the files are dropped.
 pub fn occupy_descriptors(percent: usize) -> Vec<File> {
     const LIMIT: usize = 1000;

@@ -9,6 +9,9 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Notify, watch};
 
+/// A read of up to this many bytes is only a server's frame that keeps a side connection alive, perhaps inside TLS.
+const KEEP_ALIVE_LEN: usize = 48;
+
 /// For how many milliseconds each read of up to 64 KiB waits on its way to the server, and to the client.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Delay {
@@ -29,10 +32,11 @@ pub struct Proxy {
     pub sides_to: AtomicU16,
     /// How many side connections have come.
     pub sides: AtomicUsize,
-    /// The bytes that main connections have passed.
+    /// The bytes that main connections have passed, and the same for side connections.
     pub on_main: AtomicUsize,
+    pub on_sides: AtomicUsize,
     pub delays: Mutex<Delays>,
-    /// While this is true, side connections pass no bytes.
+    /// While this is true, side connections pass nothing but keep-alives.
     pub holds: watch::Sender<bool>,
     /// How many directions of them have bytes that are held.
     pub held: AtomicUsize,
@@ -49,6 +53,7 @@ impl Proxy {
             sides_to: to.into(),
             sides: 0.into(),
             on_main: 0.into(),
+            on_sides: 0.into(),
             delays: Mutex::default(),
             holds: watch::Sender::new(false),
             held: 0.into(),
@@ -95,14 +100,13 @@ impl Proxy {
     ) -> std::io::Result<()> {
         let mut buffer = vec![0; 64 << 10];
         while let len @ 1.. = from.read(&mut buffer).await? {
-            if is_side && *self.holds.borrow() {
+            if is_side && len > KEEP_ALIVE_LEN && *self.holds.borrow() {
                 self.held.fetch_add(1, SeqCst);
                 _ = self.holds.subscribe().wait_for(|holds| !holds).await;
                 self.held.fetch_sub(1, SeqCst);
             }
-            if !is_side {
-                self.on_main.fetch_add(len, SeqCst);
-            }
+            let passed = if is_side { &self.on_sides } else { &self.on_main };
+            passed.fetch_add(len, SeqCst);
 
             let delays = *self.delays.lock().unwrap();
             let millis = direction(if is_side { delays.side } else { delays.main });

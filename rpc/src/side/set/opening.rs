@@ -23,7 +23,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often idleness, descriptors and load are checked while there are side connections.
 const REVIEW: Duration = Duration::from_millis(250);
 
-/// How often the main connection gets a frame while its side connections are in use.
+/// How often a silent connection gets a frame: the main one while its side connections are in use, and those while they are open.
 const KEEP_ALIVE: Duration = Duration::from_millis(500);
 
 /// The backoff after a failure doubles between these. Behind a load balancer, one of the first attempts may well succeed.
@@ -165,6 +165,18 @@ impl Sides {
             if is_server { state.is_wanted = true } else { state.unsent.push_back(Control::More) }
         }
         self.keep_alive(state, has_queued, now);
+        if is_server {
+            self.keep_sides_alive(state, now);
+        }
+    }
+
+    /// A proxy could close a silent side connection of a busy channel just when a frame is on its way. Only a server sends these
+    /// frames, because it would take those of a client as a reason to keep the side connection.
+    fn keep_sides_alive(&self, state: &mut State, now: Instant) {
+        let lacks_heartbeats = self.main.info().is_some_and(|info| info.framing.is_some());
+        if lacks_heartbeats && self.main.transport() == Some(&Transport::Tcp) {
+            state.sides.iter_mut().for_each(|side| side.keep_alive(KEEP_ALIVE, now));
+        }
     }
 
     /// `tcp://` has no heartbeats, so a proxy would close a main connection as idle while all its traffic is on the side.
