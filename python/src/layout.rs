@@ -1,6 +1,7 @@
 //! Describes arrays for the wire, and packs small ones. `_layout.py` reads descriptions.
 
 use pyo3::{
+    exceptions::{PyBufferError, PyTypeError, PyValueError},
     intern,
     prelude::*,
     sync::PyOnceLock,
@@ -11,7 +12,7 @@ use ucrpc::Bytes;
 use crate::{
     callback,
     json::encode::{close, write_integer, write_string},
-    memory::export::Export,
+    memory::export::with_bytes,
 };
 
 /// The metadata that has the description.
@@ -59,21 +60,43 @@ pub(crate) struct Packed {
     pub(crate) attachment: Bytes,
 }
 
+/// Returns false if the array is too large or not contiguous.
+fn append(attachment: &mut Vec<u8>, array: &Bound<'_, PyAny>) -> PyResult<bool> {
+    let py = array.py();
+    let appended = with_bytes(array, |bytes| {
+        let fits = attachment.len() + bytes.len() <= SMALL;
+        if fits {
+            attachment.extend_from_slice(bytes);
+        }
+        fits
+    });
+
+    match appended {
+        // NumPy raises the first for an array that is not contiguous, and the buffer protocol specifies the second.
+        Err(error) if error.is_instance_of::<PyValueError>(py) || error.is_instance_of::<PyBufferError>(py) => {
+            Ok(false)
+        }
+        other => other,
+    }
+}
+
 /// Returns `None` unless the arrays are small, can travel, and lie in memory as they do on the wire.
 #[pyfunction]
-pub(crate) fn pack(arrays: &Bound<'_, PyDict>) -> Option<Packed> {
+pub(crate) fn pack(arrays: &Bound<'_, PyDict>) -> PyResult<Option<Packed>> {
     let py = arrays.py();
     let mut attachment = Vec::new();
     for (_, array) in arrays {
-        let memory = Export::readable(&array).ok()?;
-        let dtype = array.getattr(intern!(py, "dtype")).ok()?;
-        let is_native = dtype.getattr(intern!(py, "isnative")).ok()?.is_truthy().ok()?;
-        if !is_native || cfg!(target_endian = "big") || attachment.len() + memory.as_ref().len() > SMALL {
-            return None;
+        let is_native = array.getattr(intern!(py, "dtype"))?.getattr(intern!(py, "isnative"))?.is_truthy()?;
+        if !is_native || cfg!(target_endian = "big") || !append(&mut attachment, &array)? {
+            return Ok(None);
         }
-        attachment.extend_from_slice(memory.as_ref());
     }
 
-    let description = description(arrays).ok().filter(|text| text.len() <= SMALL)?;
-    Some(Packed { description: description.into(), attachment: attachment.into() })
+    match description(arrays) {
+        Ok(text) if text.len() > SMALL => Ok(None),
+        Ok(text) => Ok(Some(Packed { description: text.into(), attachment: attachment.into() })),
+        // A dtype cannot travel. `_arrays.to_arrays` raises that again, with the array's name.
+        Err(error) if error.is_instance_of::<PyTypeError>(py) => Ok(None),
+        Err(error) => Err(error),
+    }
 }

@@ -8,7 +8,7 @@ use std::{
 
 use pyo3::{
     prelude::*,
-    types::{PyBytes, PyDict},
+    types::{PyBytes, PyDict, PyTuple},
 };
 use ucrpc::{Bytes, raw::wire::Segments};
 
@@ -18,7 +18,7 @@ use crate::{
     lock::lock,
     memory::{
         buffer::Buffer,
-        export::{Writable, copying},
+        export::{copying, with_bytes_mut},
     },
 };
 
@@ -133,12 +133,10 @@ impl Unread {
         let py = forms.py();
         let arrays = PyDict::new(py);
         for (name, form) in forms {
-            let [kind, shape, dtype, _]: [Bound<'py, PyAny>; 4] = form.extract()?;
-            let array = callback::call(&kind, (shape, dtype))?;
+            let form = form.cast::<PyTuple>()?;
+            let array = callback::call(&form.get_item(0)?, form.get_slice(1, 3))?;
 
-            let mut memory = Writable::new(&array)?;
-            let target = memory.as_mut();
-            copying(py, target.len(), || self.read_exactly(target))?;
+            with_bytes_mut(&array, |target| copying(py, target.len(), || self.read_exactly(target)))??;
             arrays.set_item(name, array)?;
         }
         Ok(arrays)

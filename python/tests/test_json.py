@@ -12,6 +12,7 @@ from numpy.typing import NDArray
 from support import PATIENCE
 
 import ucrpc
+from ucrpc import _native
 
 service = ucrpc.Service("test.Json")
 
@@ -131,6 +132,26 @@ def test_mistakes_of_the_caller_are_named(channel: ucrpc.Channel) -> None:
         remote(1, 2)
     with pytest.raises(TypeError, match="both"):
         remote(1, value=2)
+
+
+def test_small_arrays_that_cannot_be_packed_take_the_general_path(channel: Any) -> None:
+    remote = channel.bind(identity)
+    for array in (np.arange(6)[::2], np.arange(6).reshape(2, 3).T, np.arange(3, dtype=">i4")):
+        assert remote(array).tolist() == array.tolist()
+    for dtype in ("O", "U1", "M8[s]"):
+        with pytest.raises(TypeError, match="array 'value': arrays of dtype"):
+            remote(np.zeros(2, dtype))
+
+
+@pytest.mark.parametrize("error", [KeyboardInterrupt, MemoryError])
+@pytest.mark.parametrize("attribute", ["dtype", "shape"])
+def test_packing_hides_no_other_exception(attribute: str, error: type[BaseException]) -> None:
+    def fail(self: object) -> None:
+        raise error
+
+    failing = type("Failing", (np.ndarray,), {attribute: property(fail)})
+    with pytest.raises(error):
+        _native.pack({"x": failing(3)})
 
 
 def test_malformed_messages_fail_one_call_and_nothing_is_unpickled(channel: ucrpc.Channel, tmp_path: Path) -> None:

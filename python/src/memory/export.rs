@@ -13,7 +13,7 @@ const PIECE: usize = 512 << 10;
 /// A shorter copy keeps the GIL, because getting that back from a computing thread takes 5 ms.
 const LONG_COPY: usize = 256 << 10;
 
-/// An export of a buffer. It is a Python object, so that it ends on a thread with the GIL, whichever thread drops it.
+/// An export of a buffer. As a Python object, it ends on a thread with the GIL, whichever thread drops it.
 #[pyclass(frozen)]
 struct View(Box<ffi::Py_buffer>);
 
@@ -22,12 +22,42 @@ unsafe impl Send for View {}
 // SAFETY: as for `Send`.
 unsafe impl Sync for View {}
 
+impl View {
+    fn new(object: &Bound<'_, PyAny>, flags: c_int) -> PyResult<Self> {
+        let mut raw = Box::new(ffi::Py_buffer::new());
+        // SAFETY: both pointers are valid, and the box keeps the struct in one place, as exporters may expect.
+        if unsafe { ffi::PyObject_GetBuffer(object.as_ptr(), &raw mut *raw, flags) } != 0 {
+            return Err(PyErr::fetch(object.py()));
+        }
+        Ok(Self(raw))
+    }
+
+    fn memory(&self) -> NonNull<[u8]> {
+        let start = NonNull::new(self.0.buf.cast()).unwrap_or(NonNull::dangling());
+        NonNull::slice_from_raw_parts(start, self.0.len.cast_unsigned())
+    }
+}
+
 impl Drop for View {
     fn drop(&mut self) {
         allow_forks();
-        // SAFETY: `PyObject_GetBuffer` has filled it, and Python drops its objects with the GIL.
+        // SAFETY: `PyObject_GetBuffer` has filled it. Its owner is a Python object or a function that has the GIL.
         unsafe { ffi::PyBuffer_Release(&raw mut *self.0) }
     }
+}
+
+/// Lends the contiguous memory of an object to `read`. That is cheaper than an [`Export`], which any thread may drop.
+pub(crate) fn with_bytes<T>(object: &Bound<'_, PyAny>, read: impl FnOnce(&[u8]) -> T) -> PyResult<T> {
+    let view = View::new(object, ffi::PyBUF_SIMPLE)?;
+    // SAFETY: the view keeps these bytes alive until `read` has returned.
+    Ok(read(unsafe { view.memory().as_ref() }))
+}
+
+/// Like [`with_bytes`], for a new object that nobody else uses yet.
+pub(crate) fn with_bytes_mut<T>(object: &Bound<'_, PyAny>, write: impl FnOnce(&mut [u8]) -> T) -> PyResult<T> {
+    let view = View::new(object, ffi::PyBUF_WRITABLE)?;
+    // SAFETY: the view was taken for writing, and keeps these bytes alive until `write` has returned. Nobody else uses them.
+    Ok(write(unsafe { view.memory().as_mut() }))
 }
 
 /// Contiguous memory, which Python can neither free nor move while this value lives.
@@ -44,14 +74,9 @@ unsafe impl Send for Export {}
 
 impl Export {
     fn new(object: &Bound<'_, PyAny>, flags: c_int) -> PyResult<Self> {
-        let mut raw = Box::new(ffi::Py_buffer::new());
-        // SAFETY: both pointers are valid, and the box keeps the struct in one place, as exporters may expect.
-        if unsafe { ffi::PyObject_GetBuffer(object.as_ptr(), &raw mut *raw, flags) } != 0 {
-            return Err(PyErr::fetch(object.py()));
-        }
-        let start = NonNull::new(raw.buf.cast()).unwrap_or(NonNull::dangling());
-        let len = raw.len.cast_unsigned();
-        Ok(Self { start, len, views: vec![Py::new(object.py(), View(raw))?] })
+        let view = View::new(object, flags)?;
+        let memory = view.memory();
+        Ok(Self { start: memory.cast(), len: memory.len(), views: vec![Py::new(object.py(), view)?] })
     }
 
     pub(crate) fn readable(object: &Bound<'_, PyAny>) -> PyResult<Self> {
