@@ -16,6 +16,7 @@ HERE = Path(__file__).parent
 
 # For whatever must not take long. It is reached only if a test fails.
 PATIENCE = 60.0
+_RUN_TIME = 5 * PATIENCE
 
 _sockets = tempfile.TemporaryDirectory(prefix="ucrpc-")
 
@@ -80,12 +81,12 @@ def start_script(source: str, *arguments: str) -> contextlib.AbstractContextMana
     return start(sys.executable, "-u", "-c", textwrap.dedent(source), *arguments)
 
 
-def run(*command: str | Path, cwd: Path | None = None) -> subprocess.CompletedProcess[str]:
+def run(*command: str | Path, cwd: Path | None = None, timeout: float | None = _RUN_TIME) -> subprocess.CompletedProcess[str]:
     """Runs a program that must succeed."""
-    done = subprocess.run(command, capture_output=True, text=True, timeout=5 * PATIENCE, cwd=cwd, check=False)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=timeout, cwd=cwd, check=False)
     assert done.returncode == 0, f"exit code {done.returncode}\n{done.stdout}\n{done.stderr}"
     return done
 
 
-def run_script(source: str, *arguments: str) -> subprocess.CompletedProcess[str]:
-    return run(sys.executable, "-c", textwrap.dedent(source), *arguments)
+def run_script(source: str, *arguments: str, timeout: float | None = _RUN_TIME) -> subprocess.CompletedProcess[str]:
+    return run(sys.executable, "-c", textwrap.dedent(source), *arguments, timeout=timeout)

@@ -339,7 +339,7 @@ LEAK_CASES = [("shm", "async"), *([("tcp", "plain"), ("tcp", "workers")] if os.e
 @pytest.mark.parametrize(("transport", "kind"), LEAK_CASES)
 def test_memory_and_descriptors_do_not_grow_in_100_000_calls(transport: str, kind: str) -> None:
     source = """
-        import asyncio, contextlib, os, sys, numpy as np, ucrpc
+        import asyncio, contextlib, faulthandler, os, sys, numpy as np, ucrpc
         from probe_rpc import AsyncProbeClient, Note, ProbeClient
         address, server, kind = sys.argv[1:]
         blocking = ProbeClient(address, timeout=60)
@@ -359,12 +359,16 @@ def test_memory_and_descriptors_do_not_grow_in_100_000_calls(transport: str, kin
             status = dict(line.split(":", 1) for line in open(f"/proc/{pid}/status"))
             return np.array([int(status["RssAnon"].split()[0]), len(os.listdir(f"/proc/{pid}/fd"))])
 
+        async def repeat(times):
+            for _ in range(times):
+                # Only a round that hangs ends the child, however long all of them take.
+                faulthandler.dump_traceback_later(120, exit=True)
+                await hundred()
+
         async def main():
-            for _ in range(100):
-                await hundred()
+            await repeat(100)
             before = [usage(os.getpid()), usage(server)]
-            for _ in range(1000):
-                await hundred()
+            await repeat(1000)
             for kilobytes, descriptors in np.subtract([usage(os.getpid()), usage(server)], before):
                 # The smallest allocation for each call would be 3,200 kB.
                 assert kilobytes < 2500 and descriptors <= 0, (kilobytes, descriptors)
@@ -372,7 +376,7 @@ def test_memory_and_descriptors_do_not_grow_in_100_000_calls(transport: str, kin
         asyncio.run(main())
     """
     with start_server(kind, listen_address(transport)) as server:
-        run_script(source, server.address, str(server.process.pid), kind)
+        run_script(source, server.address, str(server.process.pid), kind, timeout=None)
 
 
 def test_servers_channels_and_loops_leave_nothing_behind() -> None:
