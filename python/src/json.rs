@@ -1,4 +1,5 @@
 //! The work for each value of a message. `_json.py` uses it, and `docs/wire-format.md` defines the format.
 
 pub(crate) mod encode;
+pub(crate) mod lists;
 pub(crate) mod references;

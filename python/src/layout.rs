@@ -1,18 +1,23 @@
-//! Describes arrays for the wire, and packs small ones. `_layout.py` reads descriptions.
+//! Describes arrays for the wire, packs small ones, and unpacks them. `_layout.py` reads descriptions.
+
+use std::io::Read;
 
 use pyo3::{
     exceptions::{PyBufferError, PyTypeError, PyValueError},
     intern,
     prelude::*,
     sync::PyOnceLock,
-    types::{PyDict, PyString, PyTuple},
+    types::{PyBytes, PyDict, PyList, PyString, PyTuple},
 };
 use ucrpc::Bytes;
 
 use crate::{
     callback,
     json::encode::{close, write_integer, write_string},
-    memory::export::with_bytes,
+    memory::{
+        buffer::Buffer,
+        export::{copying, with_bytes, with_bytes_mut},
+    },
 };
 
 /// The metadata that has the description.
@@ -22,6 +27,7 @@ pub(crate) const KEY: &str = "ucrpc-arrays";
 const SMALL: usize = (32 << 10) - KEY.len();
 
 static NAME_OF: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+static PARSE: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
 
 fn description(arrays: &Bound<'_, PyDict>) -> PyResult<Vec<u8>> {
     let py = arrays.py();
@@ -99,4 +105,46 @@ pub(crate) fn pack(arrays: &Bound<'_, PyDict>) -> PyResult<Option<Packed>> {
         Err(error) if error.is_instance_of::<PyTypeError>(py) => Ok(None),
         Err(error) => Err(error),
     }
+}
+
+/// Makes an array for each `Form` of `_layout.py`, and has it filled.
+pub(crate) fn new_arrays<'py>(
+    forms: &Bound<'py, PyDict>,
+    mut fill: impl FnMut(&mut [u8]) -> PyResult<()> + Send,
+) -> PyResult<Bound<'py, PyDict>> {
+    let py = forms.py();
+    let arrays = PyDict::new(py);
+    for (name, form) in forms {
+        let form = form.cast::<PyTuple>()?;
+        let array = callback::call(&form.get_item(0)?, form.get_slice(1, 3))?;
+
+        with_bytes_mut(&array, |target| copying(py, target.len(), || fill(target)))??;
+        arrays.set_item(name, array)?;
+    }
+    Ok(arrays)
+}
+
+/// Copies the arrays of an attachment. Returns `None` unless the last entry of the metadata is their whole description.
+#[pyfunction]
+pub(crate) fn unpack<'py>(
+    metadata: &Bound<'py, PyList>,
+    attachment: Option<&Buffer>,
+) -> PyResult<Option<Bound<'py, PyDict>>> {
+    let Some((entry, attachment)) = metadata.iter().next_back().zip(attachment.and_then(Buffer::bytes)) else {
+        return Ok(None);
+    };
+    let (key, text): (Bound<'py, PyBytes>, Bound<'py, PyBytes>) = entry.extract()?;
+    let Ok(text) = str::from_utf8(text.as_bytes()) else { return Ok(None) };
+    if key.as_bytes() != KEY.as_bytes() || !text.starts_with('[') || text.len() > SMALL {
+        return Ok(None);
+    }
+
+    let parse = PARSE.import(metadata.py(), "ucrpc._layout", "_parse")?;
+    let (forms, len): (Bound<'py, PyDict>, Bound<'py, PyAny>) = callback::call(parse, (text,))?.extract()?;
+    if len.ne(attachment.len())? {
+        return Ok(None);
+    }
+
+    let mut rest = &attachment[..];
+    new_arrays(&forms, |target| Ok(rest.read_exact(target)?)).map(Some)
 }

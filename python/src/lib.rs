@@ -39,8 +39,8 @@ mod _native {
         fork::prepare_for_forks,
         host::Host,
         inbox::Inbox,
-        json::{encode::encode, references::resolve},
-        layout::{Packed, describe, pack},
+        json::{encode::encode, lists::is_list_of, references::resolve},
+        layout::{Packed, describe, pack, unpack},
         logging::log_to,
         memory::{
             buffer::{Buffer, Region, freeze},

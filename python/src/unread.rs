@@ -8,19 +8,11 @@ use std::{
 
 use pyo3::{
     prelude::*,
-    types::{PyBytes, PyDict, PyTuple},
+    types::{PyBytes, PyDict},
 };
 use ucrpc::{Bytes, raw::wire::Segments};
 
-use crate::{
-    callback,
-    errors::invalid,
-    lock::lock,
-    memory::{
-        buffer::Buffer,
-        export::{copying, with_bytes_mut},
-    },
-};
+use crate::{errors::invalid, layout, lock::lock, memory::buffer::Buffer};
 
 #[derive(Default)]
 pub(crate) struct Pieces(VecDeque<Bytes>);
@@ -130,15 +122,6 @@ impl Unread {
 
     /// Makes and fills an array for each `Form` of `_layout.py`.
     fn read_arrays<'py>(&self, forms: &Bound<'py, PyDict>) -> PyResult<Bound<'py, PyDict>> {
-        let py = forms.py();
-        let arrays = PyDict::new(py);
-        for (name, form) in forms {
-            let form = form.cast::<PyTuple>()?;
-            let array = callback::call(&form.get_item(0)?, form.get_slice(1, 3))?;
-
-            with_bytes_mut(&array, |target| copying(py, target.len(), || self.read_exactly(target)))??;
-            arrays.set_item(name, array)?;
-        }
-        Ok(arrays)
+        layout::new_arrays(forms, |target| self.read_exactly(target))
     }
 }

@@ -81,7 +81,9 @@ def start_script(source: str, *arguments: str) -> contextlib.AbstractContextMana
     return start(sys.executable, "-u", "-c", textwrap.dedent(source), *arguments)
 
 
-def run(*command: str | Path, cwd: Path | None = None, timeout: float | None = _RUN_TIME) -> subprocess.CompletedProcess[str]:
+def run(
+    *command: str | Path, cwd: Path | None = None, timeout: float | None = _RUN_TIME
+) -> subprocess.CompletedProcess[str]:
     """Runs a program that must succeed."""
     done = subprocess.run(command, capture_output=True, text=True, timeout=timeout, cwd=cwd, check=False)
     assert done.returncode == 0, f"exit code {done.returncode}\n{done.stdout}\n{done.stderr}"

@@ -1,6 +1,7 @@
 """Services without a `.proto` file."""
 
 import asyncio
+import json
 import pickle
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
@@ -13,6 +14,7 @@ from support import PATIENCE
 
 import ucrpc
 from ucrpc import _native
+from ucrpc._options import CALL_OPTIONS, Prepared
 
 service = ucrpc.Service("test.Json")
 
@@ -66,6 +68,21 @@ def test_values_come_back(channel: ucrpc.Channel) -> None:
     nested = remote({"$1": x, "deep": [x, x[:1], {"z": np.ones((2, 0))}]})
     assert [it.tolist() for it in (nested["$1"], *nested["deep"][:2])] == [[0, 1, 2], [0, 1, 2], [0]]
     assert nested["deep"][2]["z"].shape == (2, 0)
+
+
+def test_integers_of_every_length_are_written_as_json_writes_them() -> None:
+    edges = [base**power + step for base in (2, 10) for power in range(66) for step in (-1, 0)]
+    for number in [*edges, *(-it for it in edges)]:
+        value = [[number], [7, number, 8], [number, True, 1], [number, [number], 2.5], []]
+        assert _native.encode(value, repr, repr)[0].decode() == json.dumps(value, separators=(",", ":"))
+
+
+@pytest.mark.parametrize("shape", [2, 4, 1 << 62])
+def test_a_description_of_another_length_fails_the_call(channel: ucrpc.Channel, shape: int) -> None:
+    prepared = Prepared({"send": {"value": b"abc"}}, CALL_OPTIONS)
+    prepared.metadata = [(b"ucrpc-arrays", b'[["value","uint8",[%d]]]' % shape)]
+    with pytest.raises(ucrpc.InvalidArgument, match=f"described as {shape} bytes"):
+        channel._reopen().call("test.Json/identity", b'{"value":1}', prepared, None).wait()
 
 
 def test_many_short_bytes_come_back(channel: Any) -> None:

@@ -205,3 +205,18 @@ def test_an_untyped_service_warns_once(caplog: pytest.LogCaptureFixture) -> None
         ucrpc.Server("tcp://127.0.0.1:0", untyped).close()
     [warning] = [message for message in caplog.messages if "typed=True" in message]
     assert warning.endswith(": 'bias' of pick, 'return' of pick")
+
+
+def test_every_item_of_a_list_is_checked_and_converted() -> None:
+    lists = ucrpc.Service("test.Lists", typed=True)
+
+    @lists.method
+    def show(tokens: list[int], weights: list[float]) -> str:
+        return f"{tokens} {weights}"
+
+    with ucrpc.Server("tcp://127.0.0.1:0", lists) as server:
+        remote: Any = ucrpc.Channel(server.address, timeout=PATIENCE).bind(show)
+        assert remote([1, 2], [0.5, 2]) == "[1, 2] [0.5, 2.0]"
+        for wrong in ([1, True], [1, "2"], [None, 1], {}):
+            with pytest.raises(ucrpc.InvalidArgument, match="'tokens' does not fit"):
+                remote(wrong, [])

@@ -127,7 +127,7 @@ class TypedSignature(Signature):
 
     def result(self, plain: Any) -> Any:
         try:
-            return self._result(plain)
+            return self._result.convert(plain)
         except Malformed as error:
             raise Malformed(f"the result does not fit its annotation: {error}") from None
 
@@ -135,7 +135,7 @@ class TypedSignature(Signature):
         for name, plain in arguments.items():
             parameter = name if self._others is None or name in self._named else self._others
             try:
-                arguments[name] = self._converters[parameter](plain)
+                arguments[name] = self._converters[parameter].convert(plain)
             except Malformed as error:
                 raise InvalidArgument(f"the argument {name!r} does not fit its annotation: {error}") from None
 

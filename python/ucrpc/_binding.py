@@ -66,6 +66,7 @@ class Binding:
         may_use_pieces = exceeds_frames or isinstance(self._signature, TypedSignature)
         self._pieces_from = 0.0 if may_use_pieces else math.inf
         self._may_get_huge = exceeds_frames and self._signature.may_return_arrays
+        self._is_bare = not (options or self._may_get_huge)
 
     def _encode(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[bytes, dict[str, Array]]:
         positional = self._signature.positional
@@ -90,8 +91,10 @@ class Binding:
         channel = self._caller._native or self._caller._reopen()
         message, arrays = self._encode(args, kwargs)
         packed = _native.pack(arrays) if arrays else None
-        into = None if self._into is None else to_targets(self._into)
+        if self._is_bare and (packed or not arrays):
+            return channel.call(self.path, message, None, parent(), packed), None
 
+        into = None if self._into is None else to_targets(self._into)
         uploads = packed is None and bool(arrays) and _needs_pieces(arrays)
         downloads = self._may_get_huge
         if into:
@@ -117,9 +120,12 @@ class Binding:
         message, parts = response
         try:
             if prepared is not None and prepared.into:
-                arrays = Reply(message, unpack_response(parts, prepared, message)).arrays
+                if parts is not None and parts[2] and prepared.has_landed(_layout.find(parts[0]), parts[2]):
+                    arrays = prepared.into
+                else:
+                    arrays = Reply(message, unpack_response(parts, prepared, message)).arrays
             elif parts is not None:
-                arrays = _layout.copies(_layout.find(parts[0]), _native.Unread(parts[1] or b""))
+                arrays = _layout.unpack(parts[0], parts[1])
             else:
                 arrays = {}
             return self._signature.result(_json.decode(message, arrays, self._signature.max_repeated))

@@ -174,8 +174,12 @@ class Channel(Caller):
 
     def _bind(self, binding: Binding) -> Callable[..., Any]:
         def remote(*args: Any, **kwargs: Any) -> Any:
-            with releasing_arrays:
+            # Unlike `with`, this costs nothing unless the call fails.
+            try:
                 return self._invoke(binding, args, kwargs)
+            except BaseException:
+                with releasing_arrays:
+                    raise
 
         vars(remote)["_ucrpc_binding"] = binding
         if not binding.is_stream:

@@ -58,7 +58,7 @@ class Context(Received):
             attachment = self._request.attachment
             if not metadata and attachment is None:
                 return {}
-            self._arguments = _layout.copies(_layout.find(metadata), _native.Unread(attachment or b""))
+            self._arguments = _layout.unpack(metadata, attachment)
         return self._arguments
 
     def send(self, arrays: Mapping[str, ArrayLike] | None = None, *, metadata: Mapping[str, str] | None = None) -> None:
@@ -98,6 +98,9 @@ class Context(Received):
     def _reply(self, message: bytes, host: _native.Host | None) -> None:
         """Responds with as few copies as possible. `host` is the dispatcher, if this thread runs it."""
         request = self._request
+        if not self._result and self._response is None:
+            return request.reply(message, None)
+
         if (result := self._result) and self._response is None:
             if packed := _native.pack(result):
                 self._result = None

@@ -72,6 +72,10 @@ class Handler:
         current.set(cx)
         outlet: _native.Request | _native.Sender = request
         try:
+            # Even an empty context manager is a noticeable part of a small call.
+            if not (self.interceptors or self.server_streaming):
+                return cx._reply(self._encode(self._start(request, cx), cx), host)
+
             with self._intercepted(cx):
                 result = self._start(request, cx)
                 if self.server_streaming:

@@ -30,7 +30,7 @@ class Malformed(ValueError):
 
 
 class Form(NamedTuple):
-    """One array of a description. `unread.rs` reads the fields in this order."""
+    """One array of a description. `layout.rs` reads the fields in this order."""
 
     kind: type[Array]
     shape: tuple[int, ...]
@@ -129,3 +129,8 @@ def views(text: str | None, attachment: Any) -> dict[str, Array]:
 def copies(text: str | None, attachment: _native.Unread) -> dict[str, Array]:
     """The arrays of an attachment, each in memory of its own."""
     return attachment.read_arrays(forms_in(text, len(attachment), attachment.tail))
+
+
+def unpack(metadata: _metadata.Entries, attachment: _native.Buffer | None) -> dict[str, Array]:
+    """The `copies` for a request or a response."""
+    return _native.unpack(metadata, attachment) or copies(find(metadata), _native.Unread(attachment or b""))

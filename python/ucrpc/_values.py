@@ -19,7 +19,7 @@ import msgspec
 import msgspec.inspect as kinds
 import numpy as np
 
-from . import _arrays, _dlpack, _dtypes, _json
+from . import _arrays, _dlpack, _dtypes, _json, _native
 from ._layout import Malformed
 
 _SCALARS: tuple[type, ...] = (str, bytes, int, float)
@@ -114,10 +114,14 @@ class Converter:
         is_array = isinstance(parts[0], kinds.CustomType) and parts[0].cls is np.ndarray
         self._ready = np.ndarray if is_array else hint if hint in _SCALARS else None
         self._elements = scalar_type(hint) if is_array else None
+        # Neither do lists whose items all have this type.
+        self._items = next((it for it in _SCALARS if hint == types.GenericAlias(list, it)), None)
 
-    def __call__(self, plain: Any) -> Any:
+    def convert(self, plain: Any) -> Any:
         """Raises `Malformed` if the value does not fit."""
         if type(plain) is self._ready and (self._elements is None or plain.dtype.type is self._elements):
+            return plain
+        if self._items is not None and type(plain) is list and _native.is_list_of(plain, self._items):
             return plain
 
         try:

@@ -5,6 +5,7 @@
 use std::{
     collections::{BTreeMap, HashSet},
     io::Write,
+    iter::Skip,
 };
 
 use pyo3::{
@@ -16,7 +17,10 @@ use pyo3::{
     },
 };
 
-use super::references::{ARRAY, BYTES};
+use super::{
+    lists,
+    references::{ARRAY, BYTES},
+};
 use crate::{callback, errors::invalid};
 
 /// The encoder looks for a cycle at this depth, and whenever the depth has doubled.
@@ -85,7 +89,7 @@ fn write_scalar(text: &mut Vec<u8>, value: &Bound<'_, PyAny>) -> PyResult<bool> 
 /// What is left of a container.
 enum Rest<'py> {
     Dict(BoundDictIterator<'py>),
-    List(BoundListIterator<'py>),
+    List(Skip<BoundListIterator<'py>>),
     Tuple(BoundTupleIterator<'py>),
 }
 
@@ -143,11 +147,15 @@ impl<'py> Encoder<'py> {
             if self.text.is_empty() {
                 self.top = Some(members.clone());
             }
-            self.enter(b'{', Rest::Dict(members.iter()), origin)
+            self.text.push(b'{');
+            self.enter(Rest::Dict(members.iter()), origin)
         } else if let Ok(list) = value.cast_exact::<PyList>() {
-            self.enter(b'[', Rest::List(list.iter()), origin)
+            self.text.push(b'[');
+            let written = lists::write_integers(&mut self.text, list);
+            self.enter(Rest::List(list.iter().skip(written)), origin)
         } else if let Ok(tuple) = value.cast_exact::<PyTuple>() {
-            self.enter(b'[', Rest::Tuple(tuple.iter()), origin)
+            self.text.push(b'[');
+            self.enter(Rest::Tuple(tuple.iter()), origin)
         } else if value.is_exact_instance(NDARRAY.import(py, "numpy", "ndarray")?) {
             self.refer(ARRAY, value, origin)
         } else if value.is_exact_instance_of::<PyBytes>() || value.is_exact_instance_of::<PyByteArray>() {
@@ -160,8 +168,7 @@ impl<'py> Encoder<'py> {
         }
     }
 
-    fn enter(&mut self, bracket: u8, rest: Rest<'py>, origin: &Bound<'py, PyAny>) -> PyResult<()> {
-        self.text.push(bracket);
+    fn enter(&mut self, rest: Rest<'py>, origin: &Bound<'py, PyAny>) -> PyResult<()> {
         self.open.push((rest, origin.clone()));
 
         if self.open.len() == self.check_at {

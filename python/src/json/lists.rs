@@ -1,0 +1,72 @@
+//! Loops over long lists of scalars, such as tokens.
+//!
+//! In the stable ABI, PyO3's iterator makes four calls into CPython for each item. These loops borrow the items, which takes one.
+
+use pyo3::{
+    ffi,
+    prelude::*,
+    types::{PyInt, PyList, PyType},
+};
+
+/// The items at the start of a list that have exactly this type.
+///
+/// # Safety
+///
+/// No code of Python may run, and the GIL must be kept, while the iterator or one of its items is in use.
+unsafe fn leading(list: &Bound<'_, PyList>, kind: &Bound<'_, PyType>) -> impl Iterator<Item = *mut ffi::PyObject> {
+    (0..list.len()).map_while(move |index| {
+        // SAFETY: by contract the list does not change, so it has this item and keeps it alive.
+        unsafe {
+            let item = ffi::PyList_GetItem(list.as_ptr(), index.cast_signed());
+            (ffi::Py_TYPE(item) == kind.as_type_ptr()).then_some(item)
+        }
+    })
+}
+
+/// Returns true if all items have exactly this type.
+#[pyfunction]
+pub(crate) fn is_list_of(list: &Bound<'_, PyList>, kind: &Bound<'_, PyType>) -> bool {
+    // SAFETY: counting runs no code of Python.
+    unsafe { leading(list, kind) }.count() == list.len()
+}
+
+/// Writes the integers of 64 bits at the start of a list, with commas between them. Returns their number.
+pub(super) fn write_integers(text: &mut Vec<u8>, list: &Bound<'_, PyList>) -> usize {
+    let kind = list.py().get_type::<PyInt>();
+    let mut written = 0;
+
+    // SAFETY: reading an exact `int` runs no code of Python.
+    for item in unsafe { leading(list, &kind) } {
+        let mut overflow = 0;
+        // SAFETY: the item is a live `int`, for which this raises nothing.
+        let number = unsafe { ffi::PyLong_AsLongLongAndOverflow(item, &raw mut overflow) };
+        if overflow != 0 {
+            break;
+        }
+
+        if written > 0 {
+            text.push(b',');
+        }
+        write_digits(text, number);
+        written += 1;
+    }
+    written
+}
+
+fn write_digits(text: &mut Vec<u8>, number: i64) {
+    if !(1..100_000_000).contains(&number) {
+        return text.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
+    }
+
+    // Eight digits fit into a word, and storing that needs no call of `memcpy`.
+    let mut rest = number as u32;
+    let mut digits = 0_u64;
+    let mut end = text.len();
+    while rest > 0 {
+        digits = (digits << 8) | u64::from(b'0' + (rest % 10) as u8);
+        rest /= 10;
+        end += 1;
+    }
+    text.extend_from_slice(&digits.to_le_bytes());
+    text.truncate(end);
+}
