@@ -4,6 +4,17 @@ use std::{io, os::fd::OwnedFd, sync::Arc};
 
 use super::{record::Use, segment::OwnSegment};
 
+/// What happens to the sender's page tables during a copy.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Paging {
+    /// Nothing but faults changes them.
+    Untouched,
+    /// Each piece is mapped before its copy, and stays so.
+    In,
+    /// Each piece is also unmapped after its copy, so that it counts only in the resident memory of its receiver.
+    InAndOut,
+}
+
 /// A frame on its way into a buffer.
 pub(super) struct Filling {
     pub(super) used: Use,
@@ -11,8 +22,7 @@ pub(super) struct Filling {
     segment: Arc<OwnSegment>,
     /// The descriptor of a new buffer, until the peer has it. The pages are taken from the system as the buffer is filled.
     pub(super) hidden: Option<OwnedFd>,
-    /// The frame is so large that its copy should count only in the resident memory of its receiver.
-    is_huge: bool,
+    paging: Paging,
     /// The next byte comes from here: the number of the part, and the place in it.
     from: (usize, usize),
     /// Bytes that are copied, of how many.
@@ -23,9 +33,15 @@ pub(super) struct Filling {
 }
 
 impl Filling {
-    pub(super) fn new(used: Use, segment: Arc<OwnSegment>, hidden: Option<OwnedFd>, len: usize, is_huge: bool) -> Self {
+    pub(super) fn new(
+        used: Use,
+        segment: Arc<OwnSegment>,
+        hidden: Option<OwnedFd>,
+        len: usize,
+        paging: Paging,
+    ) -> Self {
         let paged = if hidden.is_some() { 0 } else { segment.len() };
-        Self { used, segment, hidden, is_huge, from: (0, 0), done: 0, len, paged }
+        Self { used, segment, hidden, paging, from: (0, 0), done: 0, len, paged }
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -44,7 +60,7 @@ impl Filling {
         }
         let start = self.done;
         let end = start.saturating_add(most).min(self.len).min(self.paged);
-        if self.is_huge {
+        if self.paging != Paging::Untouched {
             self.segment.page_in(start..end);
         }
         while self.done < end {
@@ -58,7 +74,7 @@ impl Filling {
             let next = at + piece.len();
             self.from = if next == bytes.len() { (number + 1, 0) } else { (number, next) };
         }
-        if self.is_huge {
+        if self.paging == Paging::InAndOut {
             self.segment.page_out(start..end);
         }
         Ok(())

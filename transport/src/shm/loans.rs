@@ -137,6 +137,10 @@ impl Loans {
         if at > mapped.len || len > mapped.len - at || head > len {
             return Err(violation("names bytes that are not in its buffer"));
         }
+        if len > self.sides.largest_received.load(Ordering::Relaxed) {
+            self.sides.largest_received.store(len, Ordering::Relaxed);
+        }
+
         let loan = Loan {
             mapped: Some(mapped.clone()),
             of,

@@ -180,7 +180,7 @@ impl Opening {
         self.show()?;
         let Self { socket, mine, wake, trusted, has_pieces, memory, budget, .. } = self;
         let limit = usize::try_from(answer.memory).map_or(memory, |theirs| memory.min(theirs));
-        let sides = Arc::new(Sides { mine, peer, socket, bell, trusted, has_pieces });
+        let sides = Arc::new(Sides { mine, peer, socket, bell, trusted, has_pieces, largest_received: 0.into() });
         let pool = SharedPool::new(sides.clone(), limit, budget);
         let writer = Writer::new(sides.clone(), pool.clone());
         let mut reader = Reader::new(sides, pool, limit, wake);

@@ -20,7 +20,7 @@ use std::{
 
 use super::{
     constant::Constant,
-    filling::Filling,
+    filling::{Filling, Paging},
     pieces::{self, Asked, Unshared},
     record::Use,
     ring::violation,
@@ -446,11 +446,23 @@ impl Pool {
     /// Begins to copy `len` bytes into a buffer. Nobody else gets it from now on.
     fn begin(&mut self, slot: u8, hidden: Option<OwnedFd>, len: usize) -> Filling {
         let used = self.refer(slot);
-        let is_huge = len > self.budget.limit();
+        let paging = self.paging(len, hidden.is_some());
         let Memory::Own { segment, .. } = &self.granted(slot).memory else {
             panic!("frames are copied only into our own buffers")
         };
-        Filling::new(used, segment.clone(), hidden, len, is_huge)
+        Filling::new(used, segment.clone(), hidden, len, paging)
+    }
+
+    /// Mapping and unmapping a huge buffer takes nearly as long as the copy, so it stays mapped while such frames go one way. If
+    /// they come back too, the peer's buffer is resident here already, and ours would double that.
+    fn paging(&self, len: usize, is_new: bool) -> Paging {
+        let limit = self.budget.limit();
+        if len <= limit {
+            return Paging::Untouched;
+        }
+
+        let is_two_way = self.sides.largest_received.swap(0, Ordering::Relaxed) > limit;
+        if is_new || is_two_way { Paging::InAndOut } else { Paging::In }
     }
 
     /// The frame is in the buffer. Tells the peer about a new one.

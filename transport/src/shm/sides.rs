@@ -1,6 +1,9 @@
 //! The parts that the halves of a connection share with lent bytes: both segments, and the bell.
 
-use std::{os::fd::OwnedFd, sync::Arc};
+use std::{
+    os::fd::OwnedFd,
+    sync::{Arc, atomic::AtomicUsize},
+};
 
 use super::{
     segment::{OwnSegment, PeerSegment},
@@ -21,6 +24,8 @@ pub(super) struct Sides {
     pub(super) trusted: bool,
     /// Whether both sides know [`pieces`](super::pieces).
     pub(super) has_pieces: bool,
+    /// Bytes of the largest frame that has arrived since we last sent one above the idle budget. It is only a hint, and orders nothing.
+    pub(super) largest_received: AtomicUsize,
 }
 
 impl Sides {

@@ -66,6 +66,43 @@ fn a_buffer_above_the_budget_is_reused_until_the_process_needs_another() {
     assert_eq!(bytes(&pair), 0);
 }
 
+/// Resident bytes of the process's writable shared mapping of `len` bytes.
+fn resident_in_sender(len: usize) -> usize {
+    let maps = std::fs::read_to_string("/proc/self/smaps").expect("procfs");
+    let lines: Vec<_> = maps.lines().collect();
+    let field = |from: usize, name: &str| {
+        let value = lines[from..].iter().find_map(|line| line.strip_prefix(name)).expect("the field");
+        value.trim_end_matches("kB").trim().parse::<usize>().expect("a number") << 10
+    };
+
+    let mapping = (0..lines.len()).find(|at| lines[*at].contains(" rw-s ") && field(*at, "Size:") == len);
+    field(mapping.expect("the buffer is mapped"), "Rss:")
+}
+
+#[test]
+fn a_buffer_above_the_budget_stays_resident_in_its_sender_only_while_such_frames_go_one_way() {
+    // No other test has a buffer of this size.
+    const LEN: usize = 2 * MIB + 3 * MIB / 8;
+    let mut pair = pair_in(budget_of(|| MIB));
+
+    // The peer's first buffer is made now, because making it later would free ours.
+    pair.reverse();
+    let held = pass(&mut pair, 1, 2 * MIB);
+    pair.reverse();
+    pass(&mut pair, 2, LEN);
+    drop(held);
+    assert!(resident_in_sender(LEN) < LEN / 4);
+
+    pass(&mut pair, 3, LEN);
+    assert_eq!(resident_in_sender(LEN), LEN);
+
+    pair.reverse();
+    pass(&mut pair, 4, 2 * MIB);
+    pair.reverse();
+    pass(&mut pair, 5, LEN);
+    assert!(resident_in_sender(LEN) < LEN / 4);
+}
+
 #[test]
 fn a_spent_buffer_goes_when_it_is_released_even_if_its_sender_sleeps() {
     let mut pair = pair_in(budget_of(|| MIB));
