@@ -217,6 +217,7 @@ def test_every_item_of_a_list_is_checked_and_converted() -> None:
     with ucrpc.Server("tcp://127.0.0.1:0", lists) as server:
         remote: Any = ucrpc.Channel(server.address, timeout=PATIENCE).bind(show)
         assert remote([1, 2], [0.5, 2]) == "[1, 2] [0.5, 2.0]"
+        wrong: object
         for wrong in ([1, True], [1, "2"], [None, 1], {}):
             with pytest.raises(ucrpc.InvalidArgument, match="'tokens' does not fit"):
                 remote(wrong, [])
