@@ -1,17 +1,23 @@
-//! Describes arrays for the wire, and packs small ones. `_layout.py` reads descriptions.
+//! Describes arrays for the wire, packs small ones, and unpacks them. `_layout.py` reads descriptions.
+
+use std::io::Read;
 
 use pyo3::{
+    exceptions::{PyBufferError, PyTypeError, PyValueError},
     intern,
     prelude::*,
     sync::PyOnceLock,
-    types::{PyDict, PyString, PyTuple},
+    types::{PyBytes, PyDict, PyList, PyString, PyTuple},
 };
 use ucrpc::Bytes;
 
 use crate::{
     callback,
     json::encode::{close, write_integer, write_string},
-    memory::export::Export,
+    memory::{
+        buffer::Buffer,
+        export::{copying, with_bytes, with_bytes_mut},
+    },
 };
 
 /// The metadata that has the description.
@@ -21,6 +27,7 @@ pub(crate) const KEY: &str = "ucrpc-arrays";
 const SMALL: usize = (32 << 10) - KEY.len();
 
 static NAME_OF: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+static PARSE: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
 
 fn description(arrays: &Bound<'_, PyDict>) -> PyResult<Vec<u8>> {
     let py = arrays.py();
@@ -59,21 +66,85 @@ pub(crate) struct Packed {
     pub(crate) attachment: Bytes,
 }
 
+/// Returns false if the array is too large or not contiguous.
+fn append(attachment: &mut Vec<u8>, array: &Bound<'_, PyAny>) -> PyResult<bool> {
+    let py = array.py();
+    let appended = with_bytes(array, |bytes| {
+        let fits = attachment.len() + bytes.len() <= SMALL;
+        if fits {
+            attachment.extend_from_slice(bytes);
+        }
+        fits
+    });
+
+    match appended {
+        // NumPy raises the first for an array that is not contiguous, and the buffer protocol specifies the second.
+        Err(error) if error.is_instance_of::<PyValueError>(py) || error.is_instance_of::<PyBufferError>(py) => {
+            Ok(false)
+        }
+        other => other,
+    }
+}
+
 /// Returns `None` unless the arrays are small, can travel, and lie in memory as they do on the wire.
 #[pyfunction]
-pub(crate) fn pack(arrays: &Bound<'_, PyDict>) -> Option<Packed> {
+pub(crate) fn pack(arrays: &Bound<'_, PyDict>) -> PyResult<Option<Packed>> {
     let py = arrays.py();
     let mut attachment = Vec::new();
     for (_, array) in arrays {
-        let memory = Export::readable(&array).ok()?;
-        let dtype = array.getattr(intern!(py, "dtype")).ok()?;
-        let is_native = dtype.getattr(intern!(py, "isnative")).ok()?.is_truthy().ok()?;
-        if !is_native || cfg!(target_endian = "big") || attachment.len() + memory.as_ref().len() > SMALL {
-            return None;
+        let is_native = array.getattr(intern!(py, "dtype"))?.getattr(intern!(py, "isnative"))?.is_truthy()?;
+        if !is_native || cfg!(target_endian = "big") || !append(&mut attachment, &array)? {
+            return Ok(None);
         }
-        attachment.extend_from_slice(memory.as_ref());
     }
 
-    let description = description(arrays).ok().filter(|text| text.len() <= SMALL)?;
-    Some(Packed { description: description.into(), attachment: attachment.into() })
+    match description(arrays) {
+        Ok(text) if text.len() > SMALL => Ok(None),
+        Ok(text) => Ok(Some(Packed { description: text.into(), attachment: attachment.into() })),
+        // A dtype cannot travel. `_arrays.to_arrays` raises that again, with the array's name.
+        Err(error) if error.is_instance_of::<PyTypeError>(py) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Makes an array for each `Form` of `_layout.py`, and has it filled.
+pub(crate) fn new_arrays<'py>(
+    forms: &Bound<'py, PyDict>,
+    mut fill: impl FnMut(&mut [u8]) -> PyResult<()> + Send,
+) -> PyResult<Bound<'py, PyDict>> {
+    let py = forms.py();
+    let arrays = PyDict::new(py);
+    for (name, form) in forms {
+        let form = form.cast::<PyTuple>()?;
+        let array = callback::call(&form.get_item(0)?, form.get_slice(1, 3))?;
+
+        with_bytes_mut(&array, |target| copying(py, target.len(), || fill(target)))??;
+        arrays.set_item(name, array)?;
+    }
+    Ok(arrays)
+}
+
+/// Copies the arrays of an attachment. Returns `None` unless the last entry of the metadata is their whole description.
+#[pyfunction]
+pub(crate) fn unpack<'py>(
+    metadata: &Bound<'py, PyList>,
+    attachment: Option<&Buffer>,
+) -> PyResult<Option<Bound<'py, PyDict>>> {
+    let Some((entry, attachment)) = metadata.iter().next_back().zip(attachment.and_then(Buffer::bytes)) else {
+        return Ok(None);
+    };
+    let (key, text): (Bound<'py, PyBytes>, Bound<'py, PyBytes>) = entry.extract()?;
+    let Ok(text) = str::from_utf8(text.as_bytes()) else { return Ok(None) };
+    if key.as_bytes() != KEY.as_bytes() || !text.starts_with('[') || text.len() > SMALL {
+        return Ok(None);
+    }
+
+    let parse = PARSE.import(metadata.py(), "ucrpc._layout", "_parse")?;
+    let (forms, len): (Bound<'py, PyDict>, Bound<'py, PyAny>) = callback::call(parse, (text,))?.extract()?;
+    if len.ne(attachment.len())? {
+        return Ok(None);
+    }
+
+    let mut rest = &attachment[..];
+    new_arrays(&forms, |target| Ok(rest.read_exact(target)?)).map(Some)
 }

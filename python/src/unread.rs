@@ -12,15 +12,7 @@ use pyo3::{
 };
 use ucrpc::{Bytes, raw::wire::Segments};
 
-use crate::{
-    callback,
-    errors::invalid,
-    lock::lock,
-    memory::{
-        buffer::Buffer,
-        export::{Writable, copying},
-    },
-};
+use crate::{errors::invalid, layout, lock::lock, memory::buffer::Buffer};
 
 #[derive(Default)]
 pub(crate) struct Pieces(VecDeque<Bytes>);
@@ -130,17 +122,6 @@ impl Unread {
 
     /// Makes and fills an array for each `Form` of `_layout.py`.
     fn read_arrays<'py>(&self, forms: &Bound<'py, PyDict>) -> PyResult<Bound<'py, PyDict>> {
-        let py = forms.py();
-        let arrays = PyDict::new(py);
-        for (name, form) in forms {
-            let [kind, shape, dtype, _]: [Bound<'py, PyAny>; 4] = form.extract()?;
-            let array = callback::call(&kind, (shape, dtype))?;
-
-            let mut memory = Writable::new(&array)?;
-            let target = memory.as_mut();
-            copying(py, target.len(), || self.read_exactly(target))?;
-            arrays.set_item(name, array)?;
-        }
-        Ok(arrays)
+        layout::new_arrays(forms, |target| self.read_exactly(target))
     }
 }

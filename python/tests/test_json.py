@@ -1,6 +1,7 @@
 """Services without a `.proto` file."""
 
 import asyncio
+import json
 import pickle
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
@@ -12,6 +13,8 @@ from numpy.typing import NDArray
 from support import PATIENCE
 
 import ucrpc
+from ucrpc import _native
+from ucrpc._options import CALL_OPTIONS, Prepared
 
 service = ucrpc.Service("test.Json")
 
@@ -65,6 +68,21 @@ def test_values_come_back(channel: ucrpc.Channel) -> None:
     nested = remote({"$1": x, "deep": [x, x[:1], {"z": np.ones((2, 0))}]})
     assert [it.tolist() for it in (nested["$1"], *nested["deep"][:2])] == [[0, 1, 2], [0, 1, 2], [0]]
     assert nested["deep"][2]["z"].shape == (2, 0)
+
+
+def test_integers_of_every_length_are_written_as_json_writes_them() -> None:
+    edges = [base**power + step for base in (2, 10) for power in range(66) for step in (-1, 0)]
+    for number in [*edges, *(-it for it in edges)]:
+        value = [[number], [7, number, 8], [number, True, 1], [number, [number], 2.5], []]
+        assert _native.encode(value, repr, repr)[0].decode() == json.dumps(value, separators=(",", ":"))
+
+
+@pytest.mark.parametrize("shape", [2, 4, 1 << 62])
+def test_a_description_of_another_length_fails_the_call(channel: ucrpc.Channel, shape: int) -> None:
+    prepared = Prepared({"send": {"value": b"abc"}}, CALL_OPTIONS)
+    prepared.metadata = [(b"ucrpc-arrays", b'[["value","uint8",[%d]]]' % shape)]
+    with pytest.raises(ucrpc.InvalidArgument, match=f"described as {shape} bytes"):
+        channel._reopen().call("test.Json/identity", b'{"value":1}', prepared, None).wait()
 
 
 def test_many_short_bytes_come_back(channel: Any) -> None:
@@ -131,6 +149,26 @@ def test_mistakes_of_the_caller_are_named(channel: ucrpc.Channel) -> None:
         remote(1, 2)
     with pytest.raises(TypeError, match="both"):
         remote(1, value=2)
+
+
+def test_small_arrays_that_cannot_be_packed_take_the_general_path(channel: Any) -> None:
+    remote = channel.bind(identity)
+    for array in (np.arange(6)[::2], np.arange(6).reshape(2, 3).T, np.arange(3, dtype=">i4")):
+        assert remote(array).tolist() == array.tolist()
+    for dtype in ("O", "U1", "M8[s]"):
+        with pytest.raises(TypeError, match="array 'value': arrays of dtype"):
+            remote(np.zeros(2, dtype))
+
+
+@pytest.mark.parametrize("error", [KeyboardInterrupt, MemoryError])
+@pytest.mark.parametrize("attribute", ["dtype", "shape"])
+def test_packing_hides_no_other_exception(attribute: str, error: type[BaseException]) -> None:
+    def fail(self: object) -> None:
+        raise error
+
+    failing = type("Failing", (np.ndarray,), {attribute: property(fail)})
+    with pytest.raises(error):
+        _native.pack({"x": failing(3)})
 
 
 def test_malformed_messages_fail_one_call_and_nothing_is_unpickled(channel: ucrpc.Channel, tmp_path: Path) -> None:

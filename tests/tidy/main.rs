@@ -35,6 +35,7 @@ const UNSAFE_ROOMS: &[&str] = &[
     "transport/src/driver/lend.rs",
     "python/src/memory",
     "python/src/callback.rs",
+    "python/src/json/lists.rs",
     "python/src/host.rs",
     "python/src/logging.rs",
     "python/src/op.rs",
