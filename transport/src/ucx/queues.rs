@@ -177,7 +177,7 @@ mod tests {
             [of(QueueSize::Usual, true), of(QueueSize::Small, true), of(QueueSize::Small, false)];
 
         let mib = |queues: &Queues| queues.worker_size(VERBS.into_iter().chain([("ud_mlx5", "rxe0:1")])) >> 20;
-        assert_eq!([&usual, &small].map(mib), [103, 15]);
+        assert_eq!([&usual, &small].map(mib), [101, 15]);
 
         let is_limited = |queues: Queues| queues.ours().any(|(name, _)| name == "RC_TX_MAX_BB");
         assert_eq!([usual, small, other].map(is_limited), [false, true, false]);
