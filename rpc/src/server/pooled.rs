@@ -192,7 +192,7 @@ impl Job {
 
     /// Hands a call that has not started to its slot, or drops it if it has ended.
     fn set_aside(&mut self) {
-        let Some(own) = &self.on_workers else { return };
+        let Some(own @ OnWorkers { was_polled: false, .. }) = &self.on_workers else { return };
         let mut shared = own.shared.lock();
         if shared.progress.has_started {
             return;
@@ -220,13 +220,14 @@ impl Job {
             if let Some(unread) = unread {
                 ready!(pause.poll_on_worker(unread, running.called.index as usize, cx));
             }
-            if !std::mem::replace(was_polled, true) {
+            if !*was_polled {
                 let is_in_time = !running.is_too_late();
                 let Progress { ending: Some(_), has_started: agreed } = &mut shared.lock().progress else {
                     return Poll::Pending;
                 };
                 *agreed |= is_in_time;
                 has_started = *agreed;
+                *was_polled = true;
             }
         }
         match has_started {
