@@ -236,7 +236,7 @@ pub enum RdmaFailure {
 /// The handshake has no code for a port that is down, but every release begins the text with this.
 const PORT_DOWN: &str = "the rdma port ";
 
-/// Nor has it a code for this.
+/// The handshake has no code for a slow start of UCX, so a peer's reason is recognised by this text.
 const STILL_STARTING: &str = "ucx is still starting";
 
 impl FallbackReason {
