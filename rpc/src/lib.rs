@@ -40,8 +40,8 @@ pub mod codec;
 mod compat;
 #[doc(hidden)]
 pub mod generated;
-mod hints;
 mod layer;
+mod load;
 mod moves;
 mod nested;
 mod place;

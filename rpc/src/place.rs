@@ -102,7 +102,7 @@ impl Place {
     ///
     /// On the thread of one of them, because it would wait for itself.
     pub fn block_on<F: Future>(&self, future: F) -> F::Output {
-        crate::hints::note_blocking();
+        crate::load::note_blocking();
         assert!(!self.is_current(), "a blocking call on the dispatcher's own thread would wait for itself: use .await");
         ucrpc_transport::park_on(future)
     }

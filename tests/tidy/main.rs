@@ -64,7 +64,7 @@ const ROOMS: &[(&str, &[&str])] = &[
     ("event", &["queue"]),
     ("ucx", &["buffer", "event", "frame", "error", "config", "memory", "small"]),
     ("tcp", &["buffer", "event", "frame", "error", "config", "framing", "memory", "proto::header", "small", "tls"]),
-    ("shm", &["frame", "error", "memory", "small", "queue::Process"]),
+    ("shm", &["blocking", "frame", "error", "memory", "small", "queue::Process"]),
 ];
 
 /// Crates that a room must not name.

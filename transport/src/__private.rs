@@ -9,6 +9,7 @@ use std::{
 
 use rustix::event::{EventfdFlags, eventfd};
 
+pub use crate::blocking::{BlockingPool, NoThread};
 pub use crate::driver::wakes::WakeBatch;
 pub use crate::error::RdmaFailure;
 pub use crate::growing::Growing;

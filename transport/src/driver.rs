@@ -24,7 +24,6 @@ pub(crate) mod host;
 mod idle;
 #[allow(unsafe_code, reason = "the loop changes threads")]
 mod lend;
-pub(crate) mod pace;
 mod rings;
 pub(crate) mod run;
 mod sleep;

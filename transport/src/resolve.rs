@@ -1,16 +1,15 @@
 //! Looks up host names, on a thread that may block.
 
 use std::{
-    collections::VecDeque,
     net::{SocketAddr, ToSocketAddrs},
-    sync::{Arc, MutexGuard},
+    sync::Arc,
     time::Instant,
 };
 
 use crate::{
     Address, Error, ErrorKind, Result,
     address::HostPort,
-    lock::Mutex,
+    blocking::BlockingPool,
     memory::per_process::PerProcess,
     shared::{command::Command, connection::DriverHalf, dispatcher},
 };
@@ -19,26 +18,13 @@ use crate::{
 /// turn.
 const MAX_LOOKUPS: usize = 64;
 
-/// A connection that needs the address of a name.
-struct Lookup {
-    host: HostPort,
-    address: Address,
-    half: DriverHalf,
-    dispatcher: Arc<dispatcher::Shared>,
-    /// When the connection has failed if its turn has not come.
-    until: Option<Instant>,
-}
+static LOOKUPS: PerProcess<BlockingPool> = PerProcess::new(pool);
 
-/// The look-ups of a process.
-#[derive(Default)]
-struct Lookups {
-    threads: usize,
-    waiting: VecDeque<Lookup>,
-}
+/// The system knows the name `localhost`, so it need not wait for a name server that others ask.
+static LOCAL_LOOKUPS: PerProcess<BlockingPool> = PerProcess::new(pool);
 
-fn lookups() -> MutexGuard<'static, Lookups> {
-    static LOOKUPS: PerProcess<Mutex<Lookups>> = PerProcess::new(Mutex::default);
-    LOOKUPS.get().lock()
+fn pool() -> BlockingPool {
+    BlockingPool::on_demand("ucrpc-resolve", MAX_LOOKUPS)
 }
 
 /// Looks up a name on this thread.
@@ -66,51 +52,26 @@ pub(crate) fn connect(dispatcher: &Arc<dispatcher::Shared>, address: Address, ha
     if let Some(literal) = hp.literal() {
         return dispatcher.command(Command::Connect { half: Box::new(half), address, resolved: vec![literal] });
     }
+
     *half.shared.step.lock() = "waiting for the name server";
     let until = Instant::now().checked_add(half.config.connect_timeout);
-    let lookup = Lookup { host: hp, address, half, dispatcher: dispatcher.clone(), until };
-    // The system knows this name, so it need not wait for a name server that others ask.
-    let is_local = lookup.host.host == "localhost";
-    {
-        let mut lookups = lookups();
-        if lookups.threads >= MAX_LOOKUPS && !is_local {
-            return lookups.waiting.push_back(lookup);
-        }
-        lookups.threads += 1;
-        lookups.waiting.push_front(lookup);
-    }
-    if let Err(error) = std::thread::Builder::new().name("ucrpc-resolve".to_owned()).spawn(work) {
-        let mut lookups = lookups();
-        lookups.threads -= 1;
-        // Another thread takes it, if there is one.
-        let left = if lookups.threads == 0 { std::mem::take(&mut lookups.waiting) } else { VecDeque::new() };
-        drop(lookups);
-        left.into_iter().for_each(|lookup| {
-            lookup.half.shared.finish(Error::from_io("thread for the name look-up", &error));
-        });
-    }
-}
+    let pool = if hp.host == "localhost" { &LOCAL_LOOKUPS } else { &LOOKUPS };
+    let connection = half.shared.clone();
+    let dispatcher = dispatcher.clone();
 
-/// Looks up names until none is waiting, or there are enough other threads.
-fn work() {
-    let mut is_first = true;
-    loop {
-        let next = {
-            let mut lookups = lookups();
-            let goes_on = std::mem::take(&mut is_first) || lookups.threads <= MAX_LOOKUPS;
-            let next = if goes_on { lookups.waiting.pop_front() } else { None };
-            lookups.threads -= usize::from(next.is_none());
-            next
-        };
-        let Some(Lookup { host, address, half, dispatcher, until }) = next else { return };
+    let spawned = pool.get().spawn(move || {
         if until.is_some_and(|until| Instant::now() >= until) {
-            half.shared.finish(Error::timed_out("waiting for other name look-ups", half.config.connect_timeout));
-            continue;
+            return half
+                .shared
+                .finish(Error::timed_out("waiting for other name look-ups", half.config.connect_timeout));
         }
-        match now(&host) {
+        match now(&hp) {
             Ok(resolved) => dispatcher.command(Command::Connect { half: Box::new(half), address, resolved }),
             Err(error) => half.shared.finish(error),
         }
+    });
+    if let Err(refused) = spawned {
+        connection.finish(Error::from_io("thread for the name look-up", &refused.error));
     }
 }
 
@@ -126,15 +87,16 @@ mod tests {
         let port = listener.local_address().host_port().unwrap().port;
         let connect = |host: &str| dispatcher.connect(&*format!("tcp://{host}:{port}"), ConnectionConfig::default());
         // As if so many threads were waiting for a name server.
-        lookups().threads += MAX_LOOKUPS;
+        let answer = Arc::new(std::sync::Barrier::new(MAX_LOOKUPS + 1));
+        for answer in std::iter::repeat_n(answer.clone(), MAX_LOOKUPS) {
+            LOOKUPS.get().spawn(move || _ = answer.wait()).unwrap();
+        }
+
         let waiting = connect("no-such-name.invalid");
         connect("localhost").blocking().unwrap();
-        assert_eq!(lookups().waiting.len(), 1);
-        // One of them gets its answer.
-        lookups().threads -= MAX_LOOKUPS - 1;
-        work();
+
+        answer.wait();
         assert_eq!(waiting.blocking().unwrap_err().kind(), ErrorKind::Unreachable);
-        assert_eq!(lookups().threads, 0);
         drop(listener);
         dispatcher.shutdown();
     }

@@ -20,7 +20,7 @@ use super::handlers::Site;
 use super::impatient::Impatient;
 use super::limits::Taken;
 use super::observe::Observed;
-use super::overload::{self, Booking, OVERLOADED};
+use super::overload::{Booking, OVERLOADED};
 use super::pooled::{Pooled, Progress};
 use super::queued::{Prepared, Preparing, QueueFull, Waiting};
 use super::running::{Running, poll_into};
@@ -33,6 +33,7 @@ use super::{runtime, traced, unpack};
 use crate::call::shutdown::ServerPhase;
 use crate::call::{CallContext, Deadline, Inherited, MethodName, Reply};
 use crate::codec::CompressType;
+use crate::load::with_load;
 use crate::moves::{drop_rare, fill};
 use crate::service::{ReplyFuture, Service};
 use crate::shard::{LocalArc, Shard};
@@ -119,9 +120,11 @@ impl ServerInner {
         deadline: Deadline,
         behind: impl FnOnce(Duration) -> Duration,
     ) -> Result<(), Status> {
-        let Some(timeout) = deadline.remaining(read).filter(|timeout| overload::may_be_late(read, *timeout)) else {
+        let Some(timeout) = deadline.remaining(read) else { return Ok(()) };
+        if !with_load(|load| load.may_be_late(read, timeout)) {
             return Ok(());
-        };
+        }
+
         let now = Instant::now();
         let executor = self.handlers.executor(self.site(method), method.called);
         let admitted = executor.admit(method.called.key(), (read, timeout), behind(now - read), now);
@@ -150,7 +153,7 @@ impl LocalArc<ServerInner> {
         bytes: usize,
         behind: impl FnOnce(Duration) -> Duration,
     ) -> Result<Admitted<'a>, Status> {
-        if overload::needs_check(read) {
+        if with_load(|load| load.needs_check(read)) {
             self.check_overload(method, read, deadline, behind)?;
         }
         let taken = match self.admission.enter_at_once(bytes) {

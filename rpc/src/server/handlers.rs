@@ -15,6 +15,7 @@ use tokio::runtime::{EnterGuard, Handle};
 use super::called::{Called, MethodTable};
 use super::hosts::Hosts;
 use super::limits::Admission;
+use super::local::LOCAL;
 use super::overload::Executor;
 use super::slowness::Slowness;
 use super::workers::Workers;
@@ -153,7 +154,7 @@ impl Handlers {
         match (site, &self.pool, &self.hosts) {
             (Site::Pool, Some((_, executors)), _) => executors[called.index as usize].clone(),
             (Site::Host, _, Some((_, executor))) => executor.clone(),
-            _ => Executor::of_this_thread(),
+            _ => LOCAL.with(|local| local.executor.clone()),
         }
     }
 }

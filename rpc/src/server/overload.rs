@@ -17,11 +17,9 @@
 mod backlog;
 mod booking;
 mod executor;
-mod thread;
 
 pub(super) use self::backlog::MethodKey;
 pub(super) use self::booking::Booking;
 pub(super) use self::executor::Executor;
-pub(super) use self::thread::{busy_since, may_be_late, needs_check, note_slow_poll};
 
 pub(super) const OVERLOADED: &str = "the server is overloaded, so send less, add servers or raise the call's timeout";

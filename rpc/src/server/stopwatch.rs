@@ -1,26 +1,19 @@
 //! The one clock that times handlers. Its readings decide which methods are slow, feed overload control, end a dispatcher's turn, and
 //! cause the warning about a handler that holds its dispatcher.
 
-use std::cell::Cell;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, Timespec, clock_gettime};
 
 use super::called::Called;
 use super::handlers::Site;
-use super::overload;
 use super::shared::ServerInner;
 use super::slowness::Slowness;
 use super::stats::count;
-use crate::hints;
+use crate::load::{HandlerLoad, with_load};
 
 /// How long a handler may hold its dispatcher without a warning.
 const HOLD: Duration = Duration::from_millis(10);
-
-/// Reporting time takes a lock, so a dispatcher collects this many nanoseconds first. No tick of the coarse clock is shorter.
-const REPORT_AFTER: u64 = 1_000_000;
-
-thread_local!(static UNREPORTED: Cell<u64> = const { Cell::new(0) });
 
 /// The start of a poll.
 #[derive(Clone, Copy)]
@@ -72,18 +65,13 @@ impl Stopwatch {
 #[inline(never)]
 fn account(began: &Timespec, nanos: u64, server: &ServerInner, called: Called, site: Site) -> Duration {
     if let Some(slowness) = server.handlers.slowness(called) {
-        let messages = hints::take_messages();
+        let messages = with_load(HandlerLoad::take_messages);
         if !slowness.stays_empty(nanos) {
             judge(slowness, called, began, nanos, messages);
         }
     }
-    let unreported = UNREPORTED.get() + nanos;
-    if unreported < REPORT_AFTER && site != Site::Pool {
-        UNREPORTED.set(unreported);
-        return Duration::ZERO;
-    }
-    UNREPORTED.set(0);
-    let time = Duration::from_nanos(unreported);
+
+    let Some(time) = with_load(|load| load.add_poll(nanos, site == Site::Pool)) else { return Duration::ZERO };
     report(time, Duration::from_nanos(nanos), server, called, site);
     time
 }
@@ -91,7 +79,7 @@ fn account(began: &Timespec, nanos: u64, server: &ServerInner, called: Called, s
 /// Counts a poll that may change where its method runs.
 #[inline(never)]
 fn judge(slowness: &Slowness, called: Called, began: &Timespec, nanos: u64, messages: u32) {
-    if hints::has_blocked_since(*began) && slowness.pin() {
+    if with_load(|load| load.has_blocked_since(*began)) && slowness.pin() {
         log!(debug, method = %called, "a handler has used a blocking function, so its method stays on the pool");
     }
 
@@ -106,7 +94,7 @@ fn report(time: Duration, held: Duration, server: &ServerInner, called: Called, 
     if site == Site::Pool {
         return;
     }
-    overload::note_slow_poll();
+    with_load(|load| load.note_slow_poll(Instant::now()));
     ucrpc_transport::took_long();
     if held <= HOLD {
         return;
@@ -135,9 +123,8 @@ fn verdict(held: Duration, without_cpu: Option<Duration>, is_concurrent: bool) -
 
 /// How long this thread has waited for a CPU since it last asked. Asking before each handler would cost too much.
 fn waited_for_cpu() -> Option<Duration> {
-    thread_local!(static BEFORE: Cell<u64> = const { Cell::new(0) });
     let nanos: u64 = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?.split(' ').nth(1)?.parse().ok()?;
-    Some(Duration::from_nanos(nanos.saturating_sub(BEFORE.replace(nanos))))
+    Some(with_load(|load| load.waited_for_cpu(Duration::from_nanos(nanos))))
 }
 
 #[cfg(test)]

@@ -4,51 +4,25 @@
 //! the last of the handlers. New requests would wait in the socket, where their timeouts do not run and no overload is seen.
 //! So after a slow poll, handlers wait in one queue of their dispatcher, until it is empty again.
 
-use std::cell::RefCell;
-use std::collections::VecDeque;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
+use super::local::LOCAL;
 use super::stopwatch::Stopwatch;
+use super::turn_queue::TurnQueue;
 
-thread_local! {
-    /// It exists for as long as its [`Serving`] task.
-    static QUEUE: RefCell<Option<Queue>> = const { RefCell::new(None) };
-}
-
-struct Queue {
-    waiting: VecDeque<oneshot::Sender<()>>,
-    /// How many more slow polls may run before the task runs again.
-    allowed: usize,
-    /// How long the last slow poll took.
-    slow_poll: Duration,
-    /// When the task last ran, moved on by the slow polls since. The time after this has gone to the dispatcher's other work.
-    served: Instant,
-}
-
-impl Queue {
-    fn join(&mut self, has_waited: bool) -> oneshot::Receiver<()> {
-        if self.waiting.len() == self.waiting.capacity() {
-            // Cancelled calls must not pile up.
-            self.waiting.retain(|call| !call.is_closed());
-            self.waiting.reserve(self.waiting.len());
-        }
-        let (call, turn) = oneshot::channel();
-        if has_waited {
-            self.waiting.push_front(call)
-        } else {
-            self.waiting.push_back(call)
-        }
-        turn
-    }
+/// Uses this dispatcher's queue, if it has one.
+#[inline]
+fn with_queue<R>(act: impl FnOnce(&mut TurnQueue) -> R) -> Option<R> {
+    LOCAL.with(|local| local.turns.borrow_mut().as_mut().map(act))
 }
 
 /// Gives the next call its turn. Returns false if none waits.
 fn wake_next() -> bool {
-    let next = || QUEUE.with_borrow_mut(|queue| queue.as_mut()?.waiting.pop_front());
+    let next = || with_queue(TurnQueue::pop).flatten();
     std::iter::from_fn(next).any(|call| call.send(()).is_ok())
 }
 
@@ -59,13 +33,7 @@ impl Future for Serving {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        // The queue gets as much time as all other tasks together have taken.
-        let allowed = QUEUE.with_borrow_mut(|queue| {
-            let (queue, now) = (queue.as_mut()?, Instant::now());
-            let others = now - std::mem::replace(&mut queue.served, now);
-            queue.allowed = 1 + others.div_duration_f64(queue.slow_poll) as usize;
-            Some(queue.allowed)
-        });
+        let allowed = with_queue(|queue| queue.begin_turn(Instant::now()));
         if (0..allowed.unwrap_or(0)).take_while(|_| wake_next()).count() == 0 {
             return Poll::Ready(());
         }
@@ -77,7 +45,7 @@ impl Future for Serving {
 impl Drop for Serving {
     fn drop(&mut self) {
         // Calls that still wait are woken by this.
-        drop(QUEUE.try_with(RefCell::take));
+        drop(LOCAL.try_with(|local| local.turns.take()));
     }
 }
 
@@ -95,10 +63,7 @@ impl Turn {
                 let _ = ready!(Pin::new(turn).poll(cx));
                 has_waited = true;
             }
-            // Calls that were woken in earlier turns may have used up this one.
-            let must_wait = |queue: &&mut Queue| !has_waited || queue.allowed == 0;
-            self.0 =
-                QUEUE.with_borrow_mut(|queue| queue.as_mut().filter(must_wait).map(|queue| queue.join(has_waited)));
+            self.0 = with_queue(|queue| queue.join(has_waited)).flatten();
             if self.0.is_none() {
                 break;
             }
@@ -116,18 +81,8 @@ impl Turn {
 
 #[cold]
 fn note_slow_poll(time: Duration) {
-    let is_new = QUEUE.with_borrow_mut(|queue| match queue {
-        Some(queue) => {
-            (queue.slow_poll, queue.served) = (time, queue.served + time);
-            queue.allowed = queue.allowed.saturating_sub(1);
-            false
-        }
-        None => {
-            *queue = Some(Queue { waiting: VecDeque::new(), allowed: 0, slow_poll: time, served: Instant::now() });
-            true
-        }
-    });
-    if is_new {
+    if with_queue(|queue| queue.note_slow_poll(time)).is_none() {
+        LOCAL.with(|local| local.turns.replace(Some(TurnQueue::new(time, Instant::now()))));
         // Outside a dispatcher this drops the task, and with it the queue.
         let _ = ucrpc_transport::spawn_local(Serving);
     }

@@ -6,41 +6,31 @@
 //!
 //! A concurrent server does both on its workers instead.
 
-use std::cell::{Cell, RefCell};
 use std::sync::Arc;
-use std::sync::mpsc::{Sender, channel};
 use std::time::Instant;
 
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use ucrpc_transport::Dispatcher;
 
+use super::local::LOCAL;
 use super::shared::ServerInner;
 use super::stats::count;
 use super::workers::Stage;
 use crate::call::{CallContext, bad_request};
 use crate::codec::{CompressType, DecompressError};
+use crate::load::with_load;
 use crate::{Code, Status};
 
 /// A message up to this length, before and after decompression, is decompressed by the dispatcher. That is quicker than
 /// asking another thread.
 pub(crate) const AT_ONCE: usize = 64 << 10;
 
-type Job = Box<dyn FnOnce() + Send>;
-
-thread_local! {
-    /// Leads to the helper thread of this dispatcher, which ends with the dispatcher's thread.
-    static HELPER: RefCell<Option<Sender<Job>>> = const { RefCell::new(None) };
-    /// When this dispatcher may serve the next large message.
-    static NEXT: Cell<Option<Instant>> = const { Cell::new(None) };
-}
-
 /// Serves a large message, and measures how long the next one has to wait.
 pub(crate) fn serve<R>(step: impl FnOnce() -> R) -> R {
     let begin = Instant::now();
     let result = step();
-    let end = Instant::now();
-    NEXT.set(Some(end + (end - begin)));
+    with_load(|load| load.note_unpacked(begin, Instant::now()));
     result
 }
 
@@ -110,14 +100,18 @@ pub(super) async fn elsewhere(
     explain: Explain,
 ) -> Result<Bytes, Status> {
     let ((tell, hear), server) = (oneshot::channel(), server.clone());
-    run_on_helper(Box::new(move || {
+    let job = move || {
         // The connection may have ended since.
         if !tell.is_closed() {
             let _ = tell.send(unpack(server, how, message, explain));
         }
-    }));
+    };
+    if let Err(refused) = LOCAL.with(|local| local.unpacker.spawn(job)) {
+        log!(error, error = %refused.error, "cannot start a thread that decompresses requests");
+    }
+
     let unpacked = hear.await.unwrap_or_else(|_| Err(Status::internal("the request could not be decompressed")));
-    while let Some(at) = NEXT.get().filter(|at| *at > Instant::now()) {
+    while let Some(at) = with_load(|load| load.unpacked_waits_until(Instant::now())) {
         on.sleep_until(at).await;
     }
     // From now on, the bytes count with their call.
@@ -146,19 +140,4 @@ fn unpack(
     server.admission.give_bytes(taken - message.len());
     reserved.1 = message.len();
     Ok((message, reserved))
-}
-
-/// Gives a job to this dispatcher's helper thread, which it starts if there is none.
-fn run_on_helper(job: Job) {
-    let job = HELPER.with_borrow(|helper| match helper {
-        Some(helper) => helper.send(job).err().map(|unsent| unsent.0),
-        None => Some(job),
-    });
-    let Some(first) = job else { return };
-    let (helper, jobs) = channel();
-    HELPER.set(Some(helper));
-    let body = move || std::iter::once(first).chain(jobs).for_each(|job| job());
-    if let Err(error) = std::thread::Builder::new().name("ucrpc-unpack".to_owned()).spawn(body) {
-        log!(error, %error, "cannot start a thread that decompresses requests");
-    }
 }

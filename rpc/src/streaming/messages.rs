@@ -14,7 +14,7 @@ use super::time_slice::TimeSlice;
 use crate::call::{Metadata, RawResponse};
 use crate::streams::StreamCore;
 use crate::wire::Segments;
-use crate::{CallContext, Code, Status, hints};
+use crate::{CallContext, Code, Status, load};
 
 type Items<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
@@ -192,7 +192,7 @@ impl<T> Streaming<T> {
     ///
     /// On a dispatcher's thread, because that may have to receive the message.
     pub fn blocking_next(&mut self) -> Option<Result<T, Status>> {
-        hints::note_blocking();
+        load::note_blocking();
         assert!(
             Dispatcher::current().is_none(),
             "blocking_next on a dispatcher's thread would stop it: use next().await, or declare the method with `blocking_method`"
@@ -228,7 +228,7 @@ impl<T> Stream for Streaming<T> {
         if !matches!(item, Some(Ok(_))) {
             self.items = None;
         }
-        hints::note_message();
+        load::with_load(load::HandlerLoad::note_message);
         Poll::Ready(item)
     }
 }

@@ -25,11 +25,33 @@ use crate::{
     },
 };
 
-thread_local! {
-    /// How many callers have begun to wait on this thread since it last ran a loop as the leader.
-    static BEGUN: Cell<u32> = const { Cell::new(0) };
-    /// Until then, callers on this thread run the loop without yielding first.
-    static ALONE_UNTIL: Cell<Option<Instant>> = const { Cell::new(None) };
+/// The callers of one thread.
+struct Callers {
+    /// How many have begun to wait since the thread last ran a loop as the leader.
+    begun: Cell<u32>,
+    /// Until then, they run the loop without yielding first.
+    alone_until: Cell<Option<Instant>>,
+}
+
+thread_local!(static CALLERS: Callers = const { Callers { begun: Cell::new(0), alone_until: Cell::new(None) } });
+
+impl Callers {
+    /// Notes a caller that yields before it waits.
+    #[inline]
+    fn begin(&self, is_borrowed: bool) {
+        self.alone_until.set(None);
+        if is_borrowed {
+            self.begun.set(self.begun.get().saturating_add(1));
+        }
+    }
+
+    /// Notes a caller that runs the loop as the leader.
+    #[inline]
+    fn lead(&self, is_only: bool, now: Instant) {
+        if self.begun.take() == 1 && is_only {
+            self.alone_until.set(Some(now + TIME_SLICE));
+        }
+    }
 }
 
 pub(crate) type LoopHandover = Handover<Box<Lent>>;
@@ -102,7 +124,7 @@ impl Waiting {
     pub(crate) fn begin_for_stream(&self, has_asked: bool) -> bool {
         let begins = self.waiter.is_none();
         if begins && !has_asked {
-            ALONE_UNTIL.set(None);
+            CALLERS.with(|callers| callers.alone_until.set(None));
         }
         begins
     }
@@ -121,16 +143,14 @@ fn begin(
     if !is_current(0) {
         return Some(handover.enter(None));
     }
-    if let Some(until) = ALONE_UNTIL.get().filter(|_| handover.is_borrowed() && handover.active_waiters() == 0) {
+    let alone_until = CALLERS.with(|callers| callers.alone_until.get());
+    if let Some(until) = alone_until.filter(|_| handover.is_borrowed() && handover.active_waiters() == 0) {
         let expected = Expected { now: Instant::now(), only: on.key(), is_pending };
         if expected.now < until && handover.drive_alone(|lent| lent.run(handover, expected)) == Some(Outcome::Done) {
             return None;
         }
     }
-    ALONE_UNTIL.set(None);
-    if handover.is_borrowed() {
-        BEGUN.set(BEGUN.get().saturating_add(1));
-    }
+    CALLERS.with(|callers| callers.begin(handover.is_borrowed()));
     Some(handover.enter(Some(cx.waker())))
 }
 
@@ -138,9 +158,7 @@ fn begin(
 fn lead(waiter: &Waiter<Box<Lent>>, on: &connection::Shared, cx: &Context<'_>, is_pending: &dyn Fn() -> bool) -> bool {
     let (handover, now) = (waiter.handover(), Instant::now());
     let is_only = handover.active_waiters() <= 1;
-    if BEGUN.take() == 1 && is_only {
-        ALONE_UNTIL.set(Some(now + TIME_SLICE));
-    }
+    CALLERS.with(|callers| callers.lead(is_only, now));
 
     let expected = Expected { now, only: on.key().filter(|_| is_only), is_pending };
     let mut is_deferred = false;

@@ -26,7 +26,7 @@ use crate::{
         burst::Burst,
         core::Core,
         sleep::Asleep,
-        tasks::{Tasks, begin_turn},
+        tasks::Tasks,
         waits::{Next, Waits},
         wakes::DeferredWakes,
         yielding::{LoneYield, defer},
@@ -40,6 +40,7 @@ use crate::{
         dispatcher,
         tasks::{self, ReadyTasks, with_ready},
     },
+    turn::{TurnBudget, with_budget},
 };
 
 /// The thread takes its loop back between one and two of these after the last caller has run it.
@@ -244,7 +245,7 @@ impl Lent {
         let marked = Marked::new(shared, ready);
         core.borrow_mut().wake_up_elsewhere(&Asleep { timeout: Duration::ZERO, by_timer: true }, false);
         let is_idle = (0..HOST_TURNS).take_while(|_| !handover.is_reclaimed()).any(|_| {
-            begin_turn();
+            with_budget(TurnBudget::begin);
             let worked = turn(core, shared) != Progress::Idle;
             shared.load.get().map(|meter| meter.end_turn(worked, core.borrow().io.now, Instant::now()));
             !worked

@@ -1,17 +1,17 @@
 //! Local tasks: futures that run on the dispatcher's thread, between two turns of its event loop.
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::RefCell,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
     task::{Context, Wake, Waker},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use crate::{
-    driver::{core::Core, pace},
+    driver::core::Core,
     event::{poller::Key, table::Table, timer::TimerId},
     link::io::Timer,
     queue::Announce,
@@ -21,32 +21,14 @@ use crate::{
         panics::guard,
         tasks::{LocalFuture, ReadyTasks, TaskWaker, Woken, is_current, with_ready},
     },
+    turn::{Overrun, TurnBudget, coarse_now, with_budget},
 };
 
-/// How many quick tasks to poll in one turn before their frames leave. [`pace`] ends the turn earlier if they are slow.
+/// How many quick tasks to poll in one turn before their frames leave. The [`TurnBudget`] ends the turn earlier if they are slow.
 const TASKS_PER_TURN: usize = 256;
 
 /// How many batches of messages to take from UCX after a long turn.
 const BATCHES_AFTER_LONG_TURN: usize = 256;
-
-thread_local!(static TURN_BEGAN: Cell<Option<Instant>> = const { Cell::new(None) });
-
-/// One reading of the clock for all local tasks of a turn. Every frame that they find was read before it.
-#[doc(hidden)]
-#[inline]
-pub fn turn_began() -> Instant {
-    TURN_BEGAN.get().unwrap_or_else(|| {
-        let now = Instant::now();
-        _ = TURN_BEGAN.try_with(|began| began.set(Some(now)));
-        now
-    })
-}
-
-/// Lets the next call of [`turn_began`] read the clock.
-#[inline]
-pub(super) fn begin_turn() {
-    _ = TURN_BEGAN.try_with(|began| began.set(None));
-}
 
 struct Task {
     future: LocalFuture,
@@ -106,8 +88,9 @@ impl Tasks {
     /// Lets protocols read what has arrived, and then polls the tasks that are ready. Returns true if there was either.
     #[inline]
     pub(crate) fn run(this: &RefCell<Self>, core: &RefCell<Core>, dispatcher: &dispatcher::Shared) -> bool {
-        begin_turn();
-        let (share, arrived) = (pace::resume(), with_ready(|ready| ready.arrived.len()));
+        with_budget(TurnBudget::begin);
+        let share = with_budget(|budget| budget.resume(coarse_now));
+        let arrived = with_ready(|ready| ready.arrived.len());
         for _ in 0..arrived.min(TASKS_PER_TURN) {
             if !Self::read_next(dispatcher) {
                 break;
@@ -147,7 +130,7 @@ impl Tasks {
                 protocol.postponed();
             }
         }
-        pace::grant(share.unwrap_or_default());
+        with_budget(|budget| budget.grant(share.unwrap_or_default(), coarse_now()));
         Self::poll(this, core, dispatcher);
         Self::note_leftovers();
     }
@@ -155,7 +138,7 @@ impl Tasks {
     #[cold]
     fn note_leftovers() {
         if !with_ready(|ready| ready.is_empty()) {
-            pace::interrupt();
+            with_budget(|budget| budget.interrupt(coarse_now()));
         }
     }
 
@@ -218,14 +201,16 @@ impl Core {
     /// Ends a step of the application's code. Returns true if the turn has used up its time.
     #[inline]
     pub(crate) fn end_step(this: &RefCell<Self>) -> bool {
-        pace::step().inspect(|overrun| this.borrow_mut().catch_up(*overrun)).is_some()
+        let Some(overrun) = with_budget(|budget| budget.step(coarse_now)) else { return false };
+        this.borrow_mut().catch_up(overrun);
+        true
     }
 
     /// Makes the rest of the turn poll the sockets and timers.
     #[cold]
-    fn catch_up(&mut self, overrun: pace::Overrun) {
+    fn catch_up(&mut self, overrun: Overrun) {
         self.io.turns_to_poll = 0;
-        if overrun == pace::Overrun::Long && self.io.needs_care() {
+        if overrun == Overrun::Long && self.io.needs_care() {
             // A turn takes only one batch of messages from UCX. A peer's PING would wait for as many long turns as there are
             // batches before it, while the control socket answers at once: that looks like a cut path.
             self.update_clock();

@@ -21,8 +21,9 @@ use tokio::{
 use super::LocalDispatcher;
 use crate::{
     Error, Result,
-    driver::{pace, tokio::watch},
+    driver::tokio::watch,
     shared::tasks,
+    turn::{TurnBudget, with_budget},
 };
 
 /// How many quick turns to run in one poll before the runtime's other tasks get their turn. This also limits how often a
@@ -92,8 +93,8 @@ impl Adapter<'_> {
     ) -> Poll<Result<F::Output>> {
         self.root.task.register(cx.waker());
         self.clear_readiness(cx)?;
-        let began = pace::epoch();
-        for _ in (0..ROUNDS).take_while(|_| pace::epoch() == began) {
+        let began = with_budget(TurnBudget::epoch);
+        for _ in (0..ROUNDS).take_while(|_| with_budget(TurnBudget::epoch) == began) {
             if self.root.woken.swap(false, Ordering::AcqRel) {
                 let polled = self.local.enter(|| future.as_mut().poll(&mut Context::from_waker(waker)));
                 if let Poll::Ready(output) = polled {

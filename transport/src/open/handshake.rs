@@ -6,11 +6,12 @@
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, atomic::Ordering, mpsc},
+    sync::{Arc, atomic::Ordering},
 };
 
 use crate::{
     Error, ErrorKind, Result,
+    blocking::BlockingPool,
     link::core::ConnCore,
     lock::Mutex,
     memory::per_process::PerProcess,
@@ -18,6 +19,8 @@ use crate::{
     tcp::Stream,
     tls::{Counters, Established, Session},
 };
+
+static POOL: PerProcess<BlockingPool> = PerProcess::new(|| BlockingPool::with_one_thread("ucrpc-tls"));
 
 /// A session after a step, with the result of the handshake if that was the last step.
 type Stepped = Result<(Box<dyn Session>, Option<Established>)>;
@@ -81,7 +84,7 @@ impl Handshake {
     ) -> Result<()> {
         let (socket, stepped) = (Arc::downgrade(socket), self.stepped.clone());
         let (dispatcher, connection) = (core.shared.dispatcher.clone(), core.key);
-        run(Box::new(move || {
+        let spawned = POOL.get().spawn(move || {
             // The opening may have ended meanwhile.
             let Some(socket) = socket.upgrade() else { return };
             // This drops the socket, which the dispatcher needs for itself as soon as it sees the result.
@@ -93,7 +96,8 @@ impl Handshake {
             let result = catch_unwind(AssertUnwindSafe(step)).unwrap_or_else(panicked);
             *stepped.lock() = Some(result);
             dispatcher.command(Command::Handshake { connection });
-        }))
+        });
+        spawned.map_err(|refused| Error::from_io("starting the thread for TLS", &refused.error))
     }
 }
 
@@ -103,30 +107,4 @@ impl Drop for Handshake {
             counters.failed.fetch_add(1, Ordering::Relaxed);
         }
     }
-}
-
-type Job = Box<dyn FnOnce() + Send>;
-
-/// Runs a job on the thread, which the first handshake of a process starts.
-fn run(job: Job) -> Result<()> {
-    static THREAD: PerProcess<Mutex<Option<mpsc::Sender<Job>>>> = PerProcess::new(Mutex::default);
-    let mut thread = THREAD.get().lock();
-    let jobs = match &mut *thread {
-        Some(running) => running,
-        none => {
-            let (jobs, queue) = mpsc::channel::<Job>();
-            let builder = std::thread::Builder::new().name("ucrpc-tls".to_owned());
-            builder.spawn(move || work(queue)).map_err(|e| Error::from_io("starting the thread for TLS", &e))?;
-            none.insert(jobs)
-        }
-    };
-    jobs.send(job).map_err(|_| Error::new(ErrorKind::System, "the thread for TLS has ended"))
-}
-
-fn work(queue: mpsc::Receiver<Job>) {
-    // The dispatcher that has started this thread may be pinned to a CPU. Use those of the process.
-    if let Ok(cpus) = rustix::thread::sched_getaffinity(Some(rustix::process::getpid())) {
-        let _ = rustix::thread::sched_setaffinity(None, &cpus);
-    }
-    queue.into_iter().for_each(|job| job());
 }

@@ -3,7 +3,6 @@
 //! The thread's CPU time says neither: a dispatcher that spins has nothing to do, and one whose task blocks has no time.
 
 use std::{
-    cell::Cell,
     sync::{
         OnceLock,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -11,22 +10,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::stats::Counter;
+use crate::{stats::Counter, turn::with_budget};
 
-/// A loop that has work polls its sockets after this many nanoseconds. That bounds the error of [`arrived_after`].
+/// A loop that has work polls its sockets after this many nanoseconds. That bounds the error of [`crate::arrived_after`].
 const POLL_AFTER: u64 = 100_000;
 
 /// Marks [`Meter::clock`] while the dispatcher sleeps.
 const ASLEEP: u64 = 1 << 63;
-
-thread_local!(static ARRIVED_AFTER: Cell<Option<Instant>> = const { Cell::new(None) });
-
-/// The earliest time at which the frames of this turn can have arrived: when this thread's dispatcher looked for frames before.
-/// `None` unless it [measures its load](crate::Dispatcher::measure_load).
-#[doc(hidden)]
-pub fn arrived_after() -> Option<Instant> {
-    ARRIVED_AFTER.get()
-}
 
 /// Empty unless the load is measured.
 pub(crate) type Load = OnceLock<Box<Meter>>;
@@ -69,7 +59,7 @@ impl Meter {
         }
         // A turn without a poll reads only what every turn reads.
         let looked = if polled == before { began } else { before };
-        ARRIVED_AFTER.set(Some(self.start + Duration::from_nanos(looked)));
+        with_budget(|budget| budget.looked_for_frames(self.start + Duration::from_nanos(looked)));
         self.turn.set(now);
         self.polled.set(polled);
         now.saturating_sub(polled) > POLL_AFTER
@@ -84,7 +74,7 @@ impl Meter {
         self.clock.set(now.saturating_sub(self.busy_at(self.turn.get())));
         self.turn.set(now);
         self.polled.set(now);
-        ARRIVED_AFTER.set(Some(at));
+        with_budget(|budget| budget.looked_for_frames(at));
     }
 
     fn busy_at(&self, now: u64) -> u64 {
@@ -102,6 +92,7 @@ impl Meter {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::turn::arrived_after;
 
     #[test]
     fn work_and_blocking_are_busy_and_spinning_and_sleeping_are_not() {

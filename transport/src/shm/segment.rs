@@ -28,6 +28,8 @@ use super::{
 };
 use crate::{
     Error, ErrorKind, Result,
+    blocking::BlockingPool,
+    memory::per_process::PerProcess,
     memory::{
         adopted::Adopted,
         budget::{self, MAPPINGS, Share, reserve},
@@ -480,6 +482,10 @@ fn check(fd: &OwnedFd, len: usize) -> Result<()> {
 
 /// Closes a descriptor that may be anything. Closing a file can wait for whoever serves it, so a thread of its own does it.
 pub(super) fn close_elsewhere(fd: OwnedFd) {
+    /// A descriptor that waits for a thread still counts against the process's limit, so this is generous.
+    const MAX_THREADS: usize = 1024;
+    static POOL: PerProcess<BlockingPool> = PerProcess::new(|| BlockingPool::on_demand("ucrpc-close", MAX_THREADS));
+
     // Without a thread, the descriptor is closed here.
-    let _ = std::thread::Builder::new().name("ucrpc-close".into()).spawn(move || drop(fd));
+    let _ = POOL.get().spawn(move || drop(fd));
 }

@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use super::backlog::{Mark, MethodKey, TICK};
-use super::executor::{BUSY, Executor, Overload};
-use super::thread::latest;
+use super::executor::{BUSY, Executor, Overload, State};
+use crate::load::with_load;
 
 /// A call that is cancelled after this share of its timeout has missed its deadline. A caller that times out cancels its call, a
 /// little before the deadline on this side.
@@ -37,7 +37,8 @@ impl Executor {
         read: Instant,
         deadline: Option<Instant>,
     ) -> Option<Booking> {
-        let (deadline, now) = (deadline?, latest(read));
+        let deadline = deadline?;
+        let now = with_load(|load| load.latest(read));
         let (timeout, mut state) = (deadline - now, self.state.lock());
         let (class, begun) = (state.backlog.class(method, timeout), state.backlog.mark(now));
         state.backlog.classes[class].running += 1;
@@ -108,41 +109,59 @@ impl Booking {
     pub(crate) fn timeout(&self) -> Duration {
         self.timeout
     }
+
+    /// Takes the call out of the backlog, and learns from its cost.
+    #[inline]
+    fn leave(&self, state: &mut State) {
+        let work = &mut state.backlog.classes[self.class];
+        work.running -= 1;
+        work.done -= self.worked;
+
+        if let Some(abandoned) = &mut work.abandoned {
+            abandoned.finished += u64::from(self.is_finished);
+        }
+        if self.is_finished || (!self.worked.is_zero() && self.worked > work.cost()) {
+            work.sample(self.worked);
+        }
+    }
+
+    /// The overload that this call proves by ending now.
+    fn proved_overload(&self, state: &State, now: Instant) -> Option<Overload> {
+        let missed_after = if self.is_finished { self.timeout } else { self.timeout.mul_f64(MISSED) };
+        if self.age(now) < missed_after {
+            return None;
+        }
+
+        let threads = state.backlog.busy_threads(self.begun, now);
+        if threads < BUSY * self.executor.threads() {
+            return None;
+        }
+
+        // With `block_in_place`, more handlers work at a time than the runtime has workers.
+        let threads = threads.max(self.executor.threads());
+        let waiting = state.backlog.ahead_of(self.class).div_f64(threads);
+        let overload = Overload::after_miss(state.backlog.mark(now), self.timeout, waiting, threads)?;
+        Some(Overload { max_backlog: Some(Duration::MAX), ..overload })
+    }
 }
 
 impl Drop for Booking {
     fn drop(&mut self) {
-        let executor = &*self.executor;
-        let state = &mut *executor.state.lock();
-        let work = &mut state.backlog.classes[self.class];
-        work.running -= 1;
-        work.done -= self.worked;
-        work.abandoned.iter_mut().for_each(|abandoned| abandoned.finished += u64::from(self.is_finished));
-        if self.is_finished || (!self.worked.is_zero() && self.worked > work.cost()) {
-            work.sample(self.worked);
-        }
+        let state = &mut *self.executor.state.lock();
+        self.leave(state);
+
         if let Some(overload) = state.overload.filter(|overload| overload.max_backlog.is_some()) {
             let is_refusing = overload.last_refusal.is_some_and(|at| at.elapsed() < overload.period.mul_f64(QUIET));
             if !is_refusing && state.backlog.is_empty_for(overload.period) {
                 // It was a burst, and the next one may fit.
-                executor.set(state, Some(Overload { max_backlog: None, ..overload }));
+                self.executor.set(state, Some(Overload { max_backlog: None, ..overload }));
             }
         }
-        let worked = || state.backlog.worked - self.begun.worked;
-        if state.backlog.worked == self.begun.worked || worked() < self.timeout / LEAST_WORK {
-            return;
-        }
-        let now = Instant::now();
-        if self.age(now) < if self.is_finished { self.timeout } else { self.timeout.mul_f64(MISSED) } {
-            return;
-        }
-        let threads = state.backlog.busy_threads(self.begun, now);
-        if threads >= BUSY * executor.threads() {
-            // With `block_in_place`, more handlers work at a time than the runtime has workers.
-            let threads = threads.max(executor.threads());
-            let waiting = state.backlog.ahead_of(self.class).div_f64(threads);
-            let proved = Overload::after_miss(state.backlog.mark(now), self.timeout, waiting, threads);
-            executor.missed(state, proved.map(|overload| Overload { max_backlog: Some(Duration::MAX), ..overload }));
+
+        let has_worked = state.backlog.worked != self.begun.worked;
+        if has_worked && state.backlog.worked - self.begun.worked >= self.timeout / LEAST_WORK {
+            let proved = self.proved_overload(state, Instant::now());
+            self.executor.missed(state, proved);
         }
     }
 }

@@ -1,6 +1,5 @@
 //! Decides when a set of threads is overloaded, and which new calls it refuses then.
 
-use std::cell::OnceCell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -8,7 +7,7 @@ use std::time::{Duration, Instant};
 use ucrpc_transport::lock::Mutex;
 
 use super::backlog::{Abandoned, Backlog, Mark, MethodKey};
-use super::thread::{check_until, has_queued};
+use crate::load::with_load;
 
 /// If handlers take less than this share of an executor's time, it is not their work that makes calls late.
 pub(super) const BUSY: f64 = 0.5;
@@ -96,12 +95,6 @@ impl Executor {
         (self.threads)()
     }
 
-    /// The dispatcher that runs on this thread.
-    pub(crate) fn of_this_thread() -> Arc<Self> {
-        thread_local!(static DISPATCHER: OnceCell<Arc<Executor>> = const { OnceCell::new() });
-        DISPATCHER.with(|own| own.get_or_init(|| Self::new(1)).clone())
-    }
-
     /// Counts the time of a poll, whether or not its call has a booking.
     pub(crate) fn add_work(&self, time: Duration) {
         self.state.lock().backlog.worked += time;
@@ -127,7 +120,7 @@ impl Executor {
             overload.max_backlog.is_some_and(|max| backlog > max.min(timeout.mul_f64(MAX_BACKLOG)))
                 || (waited + backlog > timeout.mul_f64(MAX_WAIT) && waiting > timeout)
         };
-        if waited >= timeout && has_queued(read, timeout) {
+        if waited >= timeout && with_load(|load| load.has_queued(read, timeout)) {
             self.missed(state, Overload::after_miss(state.backlog.mark(now), timeout, waiting, threads));
         } else if !overload.is_some_and(is_refused) {
             return Ok(());
@@ -182,7 +175,7 @@ impl Executor {
             overload.threads = threads.max(self.threads());
             state.overload = Some(overload);
         }
-        check_until(now.checked_add(overload.period));
+        with_load(|load| load.note_overload(now.checked_add(overload.period)));
         (timeout <= overload.covers).then_some(overload)
     }
 

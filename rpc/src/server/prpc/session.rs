@@ -21,10 +21,10 @@ use super::tasks::CallTasks;
 use crate::alarm::Alarm;
 use crate::call::shutdown::{ServerPhase, Ticket};
 use crate::call::{CallContext, Identity, Peer, encode_signal};
+use crate::load::with_load;
 use crate::server::age::{Age, AgeTimer};
 use crate::server::dispatch::Method;
 use crate::server::ending::{shut_down, too_old};
-use crate::server::overload::busy_since;
 use crate::server::shared::ServerInner;
 use crate::server::stats::count;
 use crate::server::unpack;
@@ -206,7 +206,7 @@ impl Session {
         let turn = &mut Turn { frames, tasks, cx: Context::from_waker(cx.waker()) };
         while !turn.tasks.replies.has_too_many_large() && self.read_one(turn) && !self.is_broken {
             count += 1;
-            let is_long = busy_since(now).is_some_and(|busy| busy > LONG_TURN);
+            let is_long = with_load(|load| load.busy_since(now)).is_some_and(|busy| busy > LONG_TURN);
             if is_long {
                 turn.frames.read_soon();
             }
