@@ -2,7 +2,6 @@
 
 mod incoming;
 
-use std::mem;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -79,14 +78,34 @@ struct Session {
     backpressure: Backpressure,
     gate: Gate,
     side_turn: SideTurn,
-    /// No frame has arrived completely, so the client may still turn out to be ucrpc.
-    is_new: bool,
-    told: bool,
-    /// The client has sent an invalid frame.
-    is_broken: bool,
-    closing: Option<Boxed<()>>,
+    state: State,
     /// Bytes decompressed in this turn, counted before and after decompression.
     unpacked: usize,
+}
+
+/// The lifecycle of a session. It may skip states, but never returns to an earlier one.
+enum State {
+    /// No frame has arrived completely, so the client may still turn out to be ucrpc.
+    New,
+    Open,
+    /// The client was told to start no more calls, if it understands that.
+    GoAwaySent,
+    /// The future closes the connection.
+    Closing(Boxed<()>),
+    /// The client has sent an invalid frame.
+    Aborted,
+}
+
+impl State {
+    fn name(&self) -> &'static str {
+        match self {
+            Self::New => "new",
+            Self::Open => "open",
+            Self::GoAwaySent => "go-away sent",
+            Self::Closing(_) => "closing",
+            Self::Aborted => "aborted",
+        }
+    }
 }
 
 /// What the authenticator has said. A connection has one attempt, so that a client cannot try many credentials on it.
@@ -138,15 +157,12 @@ pub(crate) fn serve(server: Arc<ServerInner>, ticket: Ticket, connection: Connec
         backpressure: Backpressure::default(),
         gate: if server.authenticator.is_some() { Gate::NotAsked } else { Gate::Open },
         side_turn: SideTurn::Idle,
-        is_new: !is_native,
-        told: false,
-        closing: None,
+        state: if is_native { State::Open } else { State::New },
         parked: None,
         unpacked: 0,
         methods: MethodCache::default(),
         server: LocalArc::new(server.clone()),
         sender,
-        is_broken: false,
     };
     receiver.serve_portable(Served { session, tasks: SharedTasks { tasks, hosted }, server })
 }
@@ -184,7 +200,7 @@ impl Portable for Served {
             session.read(frames, tasks, cx);
         }
         session.sides(&tasks.replies).and_then(|sides| sides.poll(cx));
-        if session.is_broken || (frames.end().is_some() && !session.holds_a_request()) {
+        if session.is_aborted() || (frames.end().is_some() && !session.holds_a_request()) {
             return Poll::Ready(());
         }
         session.poll_end(tasks, cx)
@@ -198,13 +214,13 @@ impl Portable for Served {
 impl Session {
     fn read(&mut self, frames: &mut Frames, tasks: &mut CallTasks, cx: &mut Context<'_>) {
         // The session reads no requests while replies wait for room in the transport.
-        if tasks.replies.has_backlog() || self.is_broken {
+        if tasks.replies.has_backlog() || self.is_aborted() {
             return;
         }
         let (now, mut count) = (ucrpc_transport::turn_began(), 0);
         (tasks.now, tasks.replies.collecting, self.unpacked) = (now, true, 0);
         let turn = &mut Turn { frames, tasks, cx: Context::from_waker(cx.waker()) };
-        while !turn.tasks.replies.has_too_many_large() && self.read_one(turn) && !self.is_broken {
+        while !turn.tasks.replies.has_too_many_large() && self.read_one(turn) && !self.is_aborted() {
             count += 1;
             let is_long = with_load(|load| load.busy_since(now)).is_some_and(|busy| busy > LONG_TURN);
             if is_long {
@@ -225,9 +241,31 @@ impl Session {
         if was_held_up && !turn.tasks.replies.has_too_many_large() {
             cx.waker().wake_by_ref();
         }
-        if self.is_broken || (count > 0 && (mem::take(&mut self.is_new) || self.told || self.closing.is_some())) {
+
+        // In any other state, what was read may let `poll` end the connection.
+        if !matches!(self.state, State::Open) && (count > 0 || self.is_aborted()) {
+            if matches!(self.state, State::New) {
+                self.enter(State::Open);
+            }
             cx.waker().wake_by_ref();
         }
+    }
+
+    #[cold]
+    fn enter(&mut self, next: State) {
+        log!(
+            trace,
+            peer = self.peer.remote(),
+            from = self.state.name(),
+            to = next.name(),
+            "a session changes its state"
+        );
+        self.state = next;
+    }
+
+    #[inline]
+    fn is_aborted(&self) -> bool {
+        matches!(self.state, State::Aborted)
     }
 
     /// Handles the next frame. Returns false if there is none, or it has to wait.
@@ -289,7 +327,7 @@ impl Session {
         let is_expired = self.age.is_some() && self.poll_age(&mut tasks.replies, cx) == Age::Expired;
         let phase = if is_expired { ServerPhase::Stopped } else { self.server.life.phase() };
         let is_ucrpc = tasks.replies.is_ucrpc;
-        if self.is_new && phase == ServerPhase::Draining && self.closing.is_none() {
+        if matches!(self.state, State::New) && phase == ServerPhase::Draining {
             // The connection has opened with the first bytes of a request, which must get its answer.
             return Poll::Pending;
         }
@@ -312,7 +350,10 @@ impl Session {
                 self.close();
             }
         }
-        self.closing.as_mut().map_or(Poll::Pending, |closing| closing.as_mut().poll(cx))
+        match &mut self.state {
+            State::Closing(closing) => closing.as_mut().poll(cx),
+            _ => Poll::Pending,
+        }
     }
 
     /// Asks the client of an old connection to leave. Its calls are served until it closes the connection.
@@ -330,7 +371,12 @@ impl Session {
 
     /// Tells the client once to start no more calls on this connection, if it understands that.
     fn send_away(&mut self, replies: &mut Replies) {
-        if !mem::replace(&mut self.told, true) && replies.is_ucrpc {
+        if !matches!(self.state, State::New | State::Open) {
+            return;
+        }
+
+        self.enter(State::GoAwaySent);
+        if replies.is_ucrpc {
             replies.push(encode_signal(Signal::GoAway, 0));
         }
     }
@@ -357,7 +403,11 @@ impl Session {
     }
 
     fn close(&mut self) {
+        if matches!(self.state, State::Closing(_) | State::Aborted) {
+            return;
+        }
+
         let sender = self.sender.clone();
-        self.closing.get_or_insert_with(|| Box::pin(async move { drop(sender.close().await) }));
+        self.enter(State::Closing(Box::pin(async move { drop(sender.close().await) })));
     }
 }

@@ -6,7 +6,7 @@ use std::time::Instant;
 use bytes::{Buf, Bytes};
 use ucrpc_transport::{Body, Frame};
 
-use super::{Boxed, Gate, Resumed, Session, Turn};
+use super::{Boxed, Gate, Resumed, Session, State, Turn};
 use crate::call::shutdown::ServerPhase;
 use crate::call::{Attachment, CallContext, Deadline, bad_request, check_request};
 use crate::codec::CompressType;
@@ -217,7 +217,7 @@ impl Session {
         log!(debug, peer = self.peer.remote(), %error, "a client sent an invalid frame, and is disconnected");
         count(&self.server.counters.bad_frames);
         self.sender.abort();
-        self.is_broken = true;
+        self.enter(State::Aborted);
     }
 
     /// Parks the first request until the authenticator has answered, and refuses those of a client that is not let in.
