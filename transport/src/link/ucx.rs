@@ -55,6 +55,9 @@ const MAX_INLINE: usize = ucx::MAX_AM_HEADER - MAX_HEADER;
 /// while anything is queued there, UCX over shared memory reports busy instead of arming.
 pub(crate) const MAX_INFLIGHT: u32 = 48;
 
+/// An eager body with more pieces is joined first, because each of UCX's fragments goes through the whole list.
+const MAX_EAGER_PIECES: usize = 64;
+
 /// Control frames that a peer may leave unread in UCX's queues while it asks for more.
 const MAX_UNREAD_CONTROL: u32 = 16 << 10;
 
@@ -252,17 +255,34 @@ impl UcxLink {
         (payload, mode): (Payload, Mode),
         done: Option<Completion>,
     ) -> Result<()> {
+        if mode == Mode::Rendezvous {
+            core.shared.counters.rendezvous_sent.add(1);
+        }
+        let ep = self.ep;
+        self.with_head(core, io, header, head, done, |worker, header, token| {
+            worker.send_owned(ep, header, payload, mode, token)
+        })
+    }
+
+    /// Lets `send` give UCX a message whose header is ours, followed by `head`.
+    fn with_head(
+        &mut self,
+        core: &ConnCore,
+        io: &mut Io,
+        header: &FrameHeader,
+        head: &[u8],
+        done: Option<Completion>,
+        send: impl FnOnce(&mut Worker, &[u8], u64) -> Result<Sent>,
+    ) -> Result<()> {
         let mut fixed = [0; MAX_HEADER];
         let len = header.encode(&mut fixed);
         let mut bytes = [0; MAX_HEADER + MAX_INLINE];
         bytes[..len].copy_from_slice(&fixed[..len]);
         bytes[len..len + head.len()].copy_from_slice(head);
-        if mode == Mode::Rendezvous {
-            core.shared.counters.rendezvous_sent.add(1);
-        }
+
         core.shared.counters.ucx_messages_sent.add(1);
         let bytes = &bytes[..len + head.len()];
-        let send = |worker: &mut Worker, token| worker.send_owned(self.ep, bytes, payload, mode, token);
+        let send = |worker: &mut Worker, token| send(worker, bytes, token);
         start_send(core, io, self.ep, done, send).map(|token| self.inflight += u32::from(token.is_some()))
     }
 
@@ -306,6 +326,8 @@ impl Outlet for UcxLink {
             let payload = Payload::Bytes(frame.head);
             return self.own(core, io, &header, &[], (payload, mode), done);
         }
+        // A short loan is joined, which gives it back even if the peer has stopped reading.
+        let is_lent = matches!(frame.body, Body::Lent(_));
         if let Body::Lent(lent) = &frame.body {
             frame.body = Body::Segments(lent.for_ucx());
         }
@@ -326,6 +348,14 @@ impl Outlet for UcxLink {
             Body::Segments(pieces) if has_parts => {
                 self.inflight += 1;
                 self.lists.begin(core, io, Sending::new(header, pieces, done), &inline)
+            }
+            Body::Segments(pieces)
+                if mode == Mode::Eager && !is_lent && (2..=MAX_EAGER_PIECES).contains(&pieces.len()) =>
+            {
+                let ep = self.ep;
+                self.with_head(core, io, &header, &inline, done, |worker, header, token| {
+                    worker.send_pieces(ep, header, pieces, token)
+                })
             }
             body => self.own(core, io, &header, &inline, (gather(io, body)?, mode), done),
         }

@@ -6,6 +6,7 @@ use std::{
     ptr::{self, NonNull},
 };
 
+use bytes::Bytes;
 use ucx_sys::{self as sys, ucs_status_t};
 
 use super::{
@@ -82,6 +83,30 @@ impl Worker {
         };
         // SAFETY: the operation has just begun with this header.
         unsafe { self.submit_owned(&target, op, header.len(), access, payload, mode) }
+    }
+
+    /// Sends an eager message whose payload is `pieces` joined. UCX copies them straight into its fragments.
+    ///
+    /// # Errors
+    /// As for [`send_copy`](Self::send_copy).
+    pub(crate) fn send_pieces(
+        &mut self,
+        ep: EndpointId,
+        header: &[u8],
+        pieces: Vec<Bytes>,
+        token: u64,
+    ) -> Result<Sent, Error> {
+        let (target, op) = self.begin(ep, header, token)?;
+        let len = pieces.iter().map(Bytes::len).sum();
+
+        // SAFETY: the operation is unused until UCX gets it.
+        let ours = unsafe { &mut *op.as_ptr() };
+        let spans = pieces.iter().map(|piece| ptr::from_ref(&piece[..]).cast_mut());
+        let data = ours.describe_for_copying(spans, self.context().copying);
+        ours.hold = Hold::Pieces(pieces);
+
+        // SAFETY: the pieces are held by the operation, and moving them there did not move their bytes.
+        unsafe { self.submit(&target, op, header.len(), data, len, Mode::Eager) }
     }
 
     /// Sends the payload of a handshake's probe by rendezvous.
@@ -381,7 +406,7 @@ impl Worker {
                 }
                 Event::WindowDone { token, result }
             }
-            Hold::Payload(..) | Hold::Nothing => {
+            Hold::Payload(..) | Hold::Pieces(_) | Hold::Nothing => {
                 core.sends.set(core.sends.get() - 1);
                 Event::SendDone { token, result: status::check(core.ucx, "sending", status) }
             }

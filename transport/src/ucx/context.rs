@@ -15,6 +15,7 @@ use ucx_sys::{self as sys, Ucx, ucp_context_h};
 use super::{
     capacity::{Capacity, pins_per_device},
     conf::{self, OwnFile},
+    copying,
     gids::PortAddress,
     inspect::{self, UcxResource},
     lanes,
@@ -104,6 +105,8 @@ pub(crate) struct Context {
     pub(super) for_strangers: Result<(), Error>,
     agreement: Agreement,
     handles: Handles,
+    /// The datatype whose bytes UCX [copies](copying).
+    pub(super) copying: ucx_sys::ucp_datatype_t,
     ports: Ports,
     /// One for each port of the scope.
     resolvers: Vec<Resolver>,
@@ -119,12 +122,12 @@ enum Handles {
 }
 
 impl Handles {
-    fn new(ucx: &'static Ucx, context: ucp_context_h, needs: Option<Needs>) -> Result<Self, Error> {
-        Ok(match needs {
-            Some(needs) => Self::Registered(Registry::new(Mapper::new(ucx, context)?, needs, Budget::of_process())),
-            None if uncached::needs_handles(ucx.version()) => Self::WithoutDevices(Mapper::new(ucx, context)?),
+    fn new(ucx: &'static Ucx, mapper: Mapper, needs: Option<Needs>) -> Self {
+        match needs {
+            Some(needs) => Self::Registered(Registry::new(mapper, needs, Budget::of_process())),
+            None if uncached::needs_handles(ucx.version()) => Self::WithoutDevices(mapper),
             None => Self::None,
-        })
+        }
     }
 }
 
@@ -262,13 +265,17 @@ impl Context {
         used.extend(of_ucp.into_iter().filter(|(name, _)| name.ends_with("_RAILS")));
         let (agreement, for_strangers) =
             (agreement(ucx, lanes, &used, defaults), settings::check_for_strangers(&used, &chosen));
-        let handles = Handles::new(ucx, handle, needs(root, &resources, &queues, &chosen)).map_err(no_library)?;
+        let copying = copying::datatype(ucx).map_err(no_library)?;
+        let handles = Handles::new(ucx, Mapper::new(ucx, handle, copying), needs(root, &resources, &queues, &chosen));
 
         let devices = resources.iter().map(|resource| resource.device.clone());
         let ports = Ports::new(root, states, &chosen, devices, scope.ports().is_empty());
         let resolvers = scope.ports().iter().cloned().map(Resolver::new).collect();
         let scope = scope.clone();
-        Ok((Self { ucx, handle, scope, resources, for_strangers, agreement, handles, ports, resolvers }, unused))
+        Ok((
+            Self { ucx, handle, scope, resources, for_strangers, agreement, handles, copying, ports, resolvers },
+            unused,
+        ))
     }
 
     /// Has the kernel resolve the peer of each chosen port. This may block for a second.

@@ -7,7 +7,7 @@ use std::{
 
 use ucx_sys::{self as sys, Ucx};
 
-use super::{copying, status};
+use super::status;
 use crate::{
     error::Error,
     memory::{Handle, locked::Charge},
@@ -39,8 +39,8 @@ unsafe impl Sync for Mapper {}
 
 impl Mapper {
     /// `context` must not be destroyed once memory has been mapped.
-    pub(super) fn new(ucx: &'static Ucx, context: sys::ucp_context_h) -> Result<Self, Error> {
-        Ok(Self { ucx, context, copying: copying::datatype(ucx)? })
+    pub(super) fn new(ucx: &'static Ucx, context: sys::ucp_context_h, copying: sys::ucp_datatype_t) -> Self {
+        Self { ucx, context, copying }
     }
 
     pub(super) fn copying(&self) -> Access {

@@ -67,6 +67,7 @@ const PARAMETERS: u32 = sys::UCP_OP_ATTR_FIELD_CALLBACK
 pub(super) enum Hold {
     Nothing,
     Payload(Access, Payload),
+    Pieces(Vec<Bytes>),
     /// If there is a pool buffer, the bytes arrive in it, and are then copied to the target.
     Target(Access, RecvBuf, Option<PoolBuf>),
     /// If there is a buffer, the bytes arrive in it, and are then copied to the window.
@@ -81,7 +82,7 @@ pub(super) struct Op {
     /// The header, followed by the payload if it was copied.
     pub(super) buffer: Vec<u8>,
     /// The payload or the target, if UCX copies it.
-    span: Span,
+    spans: Vec<Span>,
     pub(super) param: sys::ucp_request_param_t,
     /// Index in [`Ops::all`].
     place: usize,
@@ -97,16 +98,25 @@ impl Op {
                 self.param.op_attr_mask = PARAMETERS;
                 return memory.cast();
             }
-            Access::Copying(datatype) => {
-                self.param.op_attr_mask = PARAMETERS | sys::UCP_OP_ATTR_FIELD_DATATYPE;
-                (self.param.datatype, self.span) = (*datatype, memory);
-                return (&raw mut self.span).cast();
-            }
+            Access::Copying(datatype) => return self.describe_for_copying([memory], *datatype),
             Access::Region { memh, .. } => *memh,
             Access::Single(mapping) => mapping.memh,
         };
         (self.param.op_attr_mask, self.param.memh) = (PARAMETERS | sys::UCP_OP_ATTR_FIELD_MEMH, memh);
         memory.cast()
+    }
+
+    /// Tells UCX to copy these spans with the [copying](super::copying) datatype. Returns the buffer to pass to it.
+    pub(super) fn describe_for_copying(
+        &mut self,
+        spans: impl IntoIterator<Item = Span>,
+        datatype: sys::ucp_datatype_t,
+    ) -> *mut c_void {
+        self.param.op_attr_mask = PARAMETERS | sys::UCP_OP_ATTR_FIELD_DATATYPE;
+        self.param.datatype = datatype;
+        self.spans.clear();
+        self.spans.extend(spans);
+        (&raw mut self.spans).cast()
     }
 }
 
@@ -131,8 +141,9 @@ impl Ops {
     fn make(&mut self, core: NonNull<Core>) -> NonNull<Op> {
         // SAFETY: all fields are integers, pointers and unions of pointers to functions in an `Option`: zero is valid.
         let param: sys::ucp_request_param_t = unsafe { std::mem::zeroed() };
-        let (hold, span, place) = (Hold::Nothing, ptr::slice_from_raw_parts_mut(ptr::null_mut(), 0), self.all.len());
-        let op = Box::new(Op { core, token: 0, hold, buffer: Vec::new(), span, param, place, in_use: false });
+        let (hold, place) = (Hold::Nothing, self.all.len());
+        let op =
+            Box::new(Op { core, token: 0, hold, buffer: Vec::new(), spans: Vec::new(), param, place, in_use: false });
         let op = NonNull::from(Box::leak(op));
         self.all.push(op);
         let param = sys::ucp_request_param_t {

@@ -247,7 +247,7 @@ mod tests {
         let context = Context::get(Lanes::All).expect("this test needs UCX");
         let needs = Needs { pins: 2, worker_size: 0, for_eager: true };
         let budget = Box::leak(Box::new(Budget::new(limit)));
-        let mapper = Mapper::new(context.ucx, context.handle).expect("a datatype");
+        let mapper = Mapper::new(context.ucx, context.handle, context.copying);
         Box::leak(Box::new(Registry::new(mapper, needs, Some(budget))))
     }
 
