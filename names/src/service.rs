@@ -51,6 +51,8 @@ pub(crate) struct Service {
     pub(crate) agent: Agent,
     /// How long a host may be silent, until all have failed.
     pub(crate) base_patience: Duration,
+    /// A host has answered a request, so the scheme of the name is right.
+    has_answered: Cell<bool>,
     /// The host that gets the requests.
     current: usize,
     /// The latest error of each host since the last success.
@@ -82,6 +84,7 @@ impl Service {
             trouble: Cell::default(),
             stale: None,
             base_patience: PATIENCE,
+            has_answered: Cell::new(false),
             current: 0,
             failures: 0,
             refusals: 0,
@@ -138,11 +141,13 @@ impl Service {
             let text = self.censor(&error.to_string());
             let is_cut =
                 matches!(error, ureq::Error::Protocol(_)) || text.contains("disconnected") || text.contains("reset");
-            let hint = if is_cut && !self.name.has_tls { with_tls() } else { String::new() };
+            let hint =
+                if is_cut && !self.name.has_tls && !self.has_answered.get() { with_tls() } else { String::new() };
             ResolveError::new(text.trim_start_matches("io: ").to_owned() + &hint)
         })?;
         let (status, reader) = (response.status(), response.into_body().into_reader());
         if status.is_success() {
+            self.has_answered.set(true);
             return Ok(reader);
         }
         let mut text = Vec::new();
@@ -230,5 +235,20 @@ impl Service {
                 return Err((error, pause));
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reset_suggests_tls_only_until_a_host_has_answered() {
+        let service = Service::of_etcd("etcd://127.0.0.1:2379/echo").unwrap();
+        let reset = || service.body(Err(ureq::Error::Io(std::io::ErrorKind::ConnectionReset.into()))).unwrap_err();
+        assert!(reset().to_string().contains("write etcd+https://"));
+
+        service.body(Ok(Response::new(Body::builder().data("{}")))).unwrap();
+        assert_eq!(reset().to_string(), "connection reset");
     }
 }
