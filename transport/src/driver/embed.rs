@@ -39,6 +39,11 @@ impl Embedded {
         self.asleep.borrow().is_some()
     }
 
+    /// Says that the other loop never spins, so reading sockets without an edge would only cost system calls.
+    pub(crate) fn set_sleeps_at_once(&self, sleeps: bool) {
+        self.runner.parts().1.borrow_mut().io.set_sleeps_at_once(sleeps);
+    }
+
     /// Ends the sleep, if there is one, and handles the events that have arrived. Returns the runner, which is awake.
     pub(crate) fn awake(&self) -> &Runner {
         if let Some((asleep, since)) = self.asleep.take() {

@@ -49,6 +49,7 @@ impl LocalDispatcher {
         let root = RootWaker { woken: AtomicBool::new(true), task: AtomicWaker::new(), dispatcher };
         let timer = Box::pin(tokio::time::sleep_until(Instant::now()));
         let mut adapter = Adapter { local: self, fd, timer, root: Arc::new(root) };
+        self.embedded.set_sleeps_at_once(true);
         let waker = Waker::from(adapter.root.clone());
         let mut future = pin!(future);
         std::future::poll_fn(|cx| adapter.poll(future.as_mut(), &waker, cx)).await
@@ -129,5 +130,34 @@ impl Adapter<'_> {
             }
         }
         Ok(())
+    }
+}
+
+impl Drop for Adapter<'_> {
+    fn drop(&mut self) {
+        self.local.embedded.set_sleeps_at_once(false);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{ConnectionConfig, DispatcherConfig, ListenConfig, LocalDispatcher};
+
+    #[test]
+    fn sockets_are_read_only_after_an_edge() {
+        let local = LocalDispatcher::new(DispatcherConfig::default()).unwrap();
+        let mut listener = local.handle().listen("tcp://127.0.0.1:0", ListenConfig::default()).unwrap();
+        let exchange = async {
+            let client = local.handle().connect(listener.local_address(), ConnectionConfig::default()).await.unwrap();
+            let mut server = listener.accept().await.unwrap();
+            for _ in 0..10 {
+                client.send(&b"ping"[..]).await.unwrap();
+                server.recv().await.unwrap();
+            }
+            assert!(local.runner().parts().1.borrow().io.hot.is_empty());
+        };
+
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(local.run_on_tokio(exchange)).unwrap();
     }
 }
