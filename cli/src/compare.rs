@@ -7,7 +7,11 @@ mod results;
 mod rounds;
 mod sweep;
 
-use std::{collections::BTreeSet, path::PathBuf, time::Duration};
+use std::{
+    collections::BTreeSet,
+    path::PathBuf,
+    time::{Duration, Instant},
+};
 
 use measure::{Cpus, Machine, Rounds};
 use ucrpc::Address;
@@ -68,6 +72,9 @@ pub(crate) struct Compare {
     /// Seconds for each single measurement in a round [default: 0.1, with --quick 0.04]
     #[arg(long, value_name = "S", value_parser = units::seconds)]
     slice: Option<Duration>,
+    /// Starts no measurement after this many seconds, and reports what it has
+    #[arg(long, value_name = "S", value_parser = units::seconds)]
+    time_limit: Option<Duration>,
     /// Seconds that connecting, or a call, may take
     #[arg(long, value_name = "S", default_value = "10", value_parser = units::seconds)]
     timeout: Duration,
@@ -172,5 +179,6 @@ fn setup(args: &Compare) -> Result<Setup, Failure> {
         );
     }
     let wait = if cpus.is_shared() { Wait::Event } else { Wait::Busy };
-    Ok(Setup { cpus, wait, rounds, slice, timeout: args.timeout })
+    let deadline = args.time_limit.and_then(|limit| Instant::now().checked_add(limit));
+    Ok(Setup { cpus, wait, rounds, slice, timeout: args.timeout, deadline })
 }

@@ -107,3 +107,10 @@ fn wrong_arguments_are_refused_and_the_message_lists_the_transports() {
     }
     assert!(stdout(&output).is_empty());
 }
+
+#[test]
+fn a_time_limit_ends_the_rounds() {
+    let output = compare(&["--only", "unix", "--rounds", "1000", "--time-limit", "0.5"], &[]);
+    let text = stdout(&output);
+    assert!(output.status.success() && text.contains("the time limit ended the measurements in round"), "{output:?}");
+}

@@ -13,6 +13,9 @@ use crate::{
 /// Builds only what `ucrpc perf` needs.
 const BUILD: &str = "cargo build --profile demo -p ucrpc-cli --no-default-features --target-dir target";
 
+/// On a busy machine, the rounds would take minutes. This leaves time for the last measurement to end within one.
+const TIME_LIMIT: &str = "--time-limit=50";
+
 /// Arguments of `cargo xtask demo`.
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -29,9 +32,12 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode, String> {
         install(&[ANY_UCX]);
     }
     run::lines(&[BUILD], Mode::Foreground).map_err(|_| "ucrpc does not build")?;
-    println!("\n$ ucrpc perf compare --quick {}", args.more.join(" "));
+
+    // Options may ask for more work.
+    let options = if args.more.is_empty() { vec![TIME_LIMIT.to_owned()] } else { args.more.clone() };
+    println!("\n$ ucrpc perf compare --quick {}", options.join(" "));
     let mut command = command(root().join("target/demo/ucrpc"));
-    let status = command.args(["perf", "compare", "--quick"]).args(&args.more).status();
+    let status = command.args(["perf", "compare", "--quick"]).args(options).status();
     let status = status.map_err(|e| format!("cannot start ucrpc: {e}"))?;
     for need in [ANY_UCX, UCX_UTILS].into_iter().filter(|need| !need.is_met()) {
         println!("\nfor more figures: {}", need.remedy());

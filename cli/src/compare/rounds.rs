@@ -1,6 +1,11 @@
 //! The cases of a comparison, and the processes that measure them. The processes sleep while others are measured.
 
-use std::{mem::take, net::SocketAddr, path::Path, time::Duration};
+use std::{
+    mem::take,
+    net::SocketAddr,
+    path::Path,
+    time::{Duration, Instant},
+};
 
 use measure::{Case, Cpus, Figures, Pair, Perftest, Rounds, Sockets, Task, figures, size_name, this_program};
 use serde::de::DeserializeOwned;
@@ -37,6 +42,8 @@ pub(super) struct Setup {
     pub(super) slice: Duration,
     /// How long connecting or a call may take.
     pub(super) timeout: Duration,
+    /// No measurement starts after this.
+    pub(super) deadline: Option<Instant>,
 }
 
 /// A comparison in progress.
@@ -162,7 +169,13 @@ impl<'a> Runner<'a> {
         let runs = cases.iter().flatten().flat_map(|case| &case.sides).map(|side| side.run);
         let steps: usize = runs.map(|run| turns(&self.results.candidates[run.candidate].of, run.figure)).sum();
         let progress = Progress::steps((steps * self.setup.rounds) as u64, "");
+        let mut cut_in = None;
         rounds.run(cases.iter_mut().flatten(), |rounds, case, run| {
+            if self.setup.deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+                cut_in.get_or_insert_with(|| rounds.progress());
+                return Ok(Figures::new());
+            }
+
             progress.step(format!("{}: {case}", rounds.progress()));
             let of = self.results.candidates[run.candidate].of.clone();
             let time = if turns(&of, run.figure) > 1 { self.setup.slice / 2 } else { self.setup.slice };
@@ -173,6 +186,12 @@ impl<'a> Runner<'a> {
             };
             measured.inspect_err(|error| self.failed(&of.name, run, error))
         });
+
+        if let Some(round) = cut_in {
+            self.results.note_once(format!(
+                "the time limit ended the measurements in {round}, so figures are less certain or missing"
+            ));
+        }
         self.results.candidates.iter_mut().zip(cases).for_each(|(candidate, cases)| candidate.cases = cases);
         self.results
     }
