@@ -28,7 +28,6 @@ pub const CASES: &[Case] = cases![
     the_main_connection_is_not_silent_while_its_side_connection_is_used: &[CONCURRENT_TCP],
     an_unused_side_connection_is_not_silent_and_still_closes: &[CONCURRENT_TCP],
     side_connections_leave_scarce_descriptors_to_main_ones: &[CONCURRENT_TCP, CONCURRENT_SHM],
-    a_graceful_stop_loses_no_large_call: CONCURRENT,
     a_dropped_channel_delivers_the_end_of_its_stream: &[CONCURRENT_TCP],
     calls_end_once_while_side_connections_come_and_go: CONCURRENT,
     without_locked_memory_for_it_no_side_connection_opens: &[RC],

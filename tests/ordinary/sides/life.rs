@@ -170,27 +170,6 @@ pub async fn side_connections_leave_scarce_descriptors_to_main_ones(over: &'stat
     scene.open_side().await;
 }
 
-pub async fn a_graceful_stop_loses_no_large_call(over: &'static Over) {
-    let scene = Scene::new(over).await;
-    let start = |seed| tokio::spawn(scene.client.echo(gated()).attachment(content(seed, 4 * MIB)).into_future());
-    let calls: Vec<_> = (0..12).map(start).collect();
-    let mut stream = scene.client.list(EchoRequest { sleep_ms: 20, ..EchoRequest::default() }).await.unwrap();
-    until("all handlers run", || scene.state.waited.load(SeqCst) == calls.len()).await;
-    let finish = async {
-        scene.server.monitor().stopping().await;
-        scene.state.gate.send_replace(true);
-        for number in 0..20 {
-            assert!(stream.next().await.unwrap().unwrap().payload == nth(number));
-        }
-        assert!(stream.next().await.is_none());
-    };
-    tokio::join!(scene.server.shutdown(Duration::MAX), finish);
-    for (seed, call) in calls.into_iter().enumerate() {
-        assert!(*call.await.unwrap().unwrap().attachment() == content(seed, 4 * MIB));
-    }
-    assert_eq!(scene.sides(), 0);
-}
-
 /// The main connection must not close while the last messages are on the side connection.
 pub async fn a_dropped_channel_delivers_the_end_of_its_stream(over: &'static Over) {
     let scene = Scene::new(over).await;

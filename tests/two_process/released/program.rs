@@ -250,7 +250,12 @@ async fn check(name: &str, address: &str) -> Channel {
         // A concurrent server offers side connections, which a client that does not know them must ignore.
         "offers" => {
             attachments(&client).await;
+            let connects = channel.stats().connects;
+
+            // A newer server sends keep-alives on the side connection meanwhile.
+            sleep(Duration::from_millis(1500)).await;
             streams(&client, 2..SHAPES.len()).await;
+            assert_eq!(channel.stats().connects, connects);
         }
         "lists" => lists(&client).await,
         "bursts" => bursts(&client).await,
