@@ -1,4 +1,4 @@
-//! Today's `ucblk` together with those of the releases. These cases need `xtask/scripts/raft-released.sh` and QEMU's tools.
+//! Today's `ucblk` together with those of the releases. These cases need `xtask/scripts/raft-released.sh`, fio and QEMU's tools.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
@@ -31,8 +31,19 @@ fn round(number: u64) -> String {
     )
 }
 
+/// The same, and fio does likewise in the last MiB, with many requests in flight. Each block has its round and its offset.
+fn round_with_fio(number: u64) -> String {
+    let job = |rw: &str, round: u64| format!("--name={rw} --stonewall --rw={rw} --verify_pattern={round:#010x}%o");
+    let check = if number == 0 { String::new() } else { job("randread", number) };
+    format!(
+        "{}; fio --ioengine=nbd --uri='nbd+unix:///v?socket=v.sock' --offset=3M --size=1M --iodepth=32 --verify=pattern {check} {}",
+        round(number),
+        job("randwrite", number + 1)
+    )
+}
+
 /// Runs `work` while a client of the export checks and writes data. `work` gets a count of the client's rounds.
-async fn under_load(bed: &mut Bed, work: impl AsyncFnOnce(&mut Bed, &AtomicU64)) {
+async fn under_load(bed: &mut Bed, round: fn(u64) -> String, work: impl AsyncFnOnce(&mut Bed, &AtomicU64)) {
     let root = bed.root.clone();
     let rounds = AtomicU64::new(0);
     let is_done = AtomicBool::new(false);
@@ -61,7 +72,7 @@ async fn advance(rounds: &AtomicU64, by: u64) {
 async fn lose_the_leader(mut bed: Bed) {
     bed = bed.with_volume("4M").await;
     let export = bed.export().await;
-    under_load(&mut bed, async |bed, rounds| {
+    under_load(&mut bed, round, async |bed, rounds| {
         let has_first = |node| bed.folder(node).join("log/r-00_000_000_000_000_000_000.wal").exists();
         eventually("the log is purged", async || (!(0..3).any(has_first)).then_some(())).await;
         let dead = bed.leader().await;
@@ -100,7 +111,7 @@ pub async fn a_rolling_upgrade_keeps_the_data(release: &str, scheme: &str) {
     let mut bed = bed(release, scheme, &[0, 1, 2]).with_volume("4M").await;
     let export = bed.export().await;
     bed.tool = UCBLK;
-    under_load(&mut bed, async |bed, rounds| {
+    under_load(&mut bed, round_with_fio, async |bed, rounds| {
         for node in [0, 1, 2, 0] {
             advance(rounds, 2).await;
             assert!(bed.nodes.remove(&node).unwrap().terminate().await);
