@@ -1,6 +1,6 @@
 #!/bin/sh
 # Builds the ucblk of each release from the history, as raft/target/released/COMMIT/ucblk. The tests run them as peers.
-# With `--release`, it builds raft/target/released/89063b0-optimized/ucblk, with which the benchmark compares today's.
+# With `--release`, it builds raft/target/released/768573b6-optimized/ucblk, with which the benchmark compares today's.
 # A release never changes, so its program is kept in the user's cache for other clones.
 set -eu
 cd "$(dirname "$0")/../.."
@@ -11,7 +11,7 @@ suffix=
 profile=dev
 folder=debug
 if [ "${1:-}" = --release ]; then
-    releases=89063b0
+    releases=768573b6
     suffix=-optimized
     profile=release
     folder=release

@@ -22,9 +22,15 @@ const TRANSPORTS: [(&str, &str); 3] = [("shared memory", "auto"), ("TCP", "tcp")
 const PARTS: [&str; 9] =
     ["fio-auto", "fio-tcp", "fio-ucx", "fio-qemu", "convert", "cost", "pause", "transfer", "groups"];
 
-const OPTIMIZED_RELEASE: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/../released/89063b0-optimized/ucblk");
+const OPTIMIZED_RELEASE: &str = concat!(env!("CARGO_TARGET_TMPDIR"), "/../released/768573b6-optimized/ucblk");
 
 const URI: &str = "'nbd+unix:///v?socket=v.sock'";
+
+const FIO: &str = "fio --name=v --ioengine=nbd --minimal";
+
+/// The direction, the KiB of a request, and the requests in flight.
+const LOADS: [(&str, u32, u32); 6] =
+    [("write", 4, 1), ("write", 4, 128), ("read", 4, 1), ("read", 4, 128), ("write", 1024, 8), ("read", 1024, 8)];
 
 /// Each figure is the median of so many rounds, in which the contenders take turns.
 const ROUNDS: usize = 5;
@@ -32,14 +38,14 @@ const ROUNDS: usize = 5;
 /// An NBD server at [`URI`] in the bed's directory.
 struct Contender {
     name: String,
-    _server: Process,
+    server: Process,
     bed: Bed,
 }
 
 impl Contender {
     async fn ucblk(name: String, bed: Bed, size: &str) -> Self {
         let bed = bed.with_volume(size).await;
-        Self { name, _server: bed.export().await, bed }
+        Self { name, server: bed.export().await, bed }
     }
 
     async fn qemu(cache: &str, size: &str) -> Self {
@@ -48,7 +54,36 @@ impl Contender {
             format!("truncate -s {size} image; exec qemu-nbd -t -f raw -x v -k $PWD/v.sock --cache={cache} image");
         let server = Process::start(&mut shell(&bed.root, &line));
         eventually("qemu-nbd listens", async || bed.root.join("v.sock").exists().then_some(())).await;
-        Self { name: format!("`qemu-nbd --cache={cache}`, one file"), _server: server, bed }
+        Self { name: format!("`qemu-nbd --cache={cache}`, one file"), server, bed }
+    }
+
+    /// The CPU time of the NBD server and its nodes so far, in microseconds.
+    fn cpu_time(&self) -> f64 {
+        let ticks = |process: &Process| {
+            let stat = std::fs::read_to_string(format!("/proc/{}/stat", process.0.id())).unwrap();
+            // These are `utime` and `stime` of proc_pid_stat(5).
+            stat.rsplit_once(") ")
+                .unwrap()
+                .1
+                .split(' ')
+                .skip(11)
+                .take(2)
+                .map(|ticks| ticks.parse::<f64>().unwrap())
+                .sum::<f64>()
+        };
+        self.bed.nodes.values().chain([&self.server]).map(ticks).sum::<f64>() * 10_000.0
+    }
+
+    /// Returns the requests per second of one of the [`LOADS`], and the CPU time of each.
+    async fn measure(&self, (direction, kibibytes, depth): (&str, u32, u32)) -> [f64; 2] {
+        let before = self.cpu_time();
+        let load = format!("--rw=rand{direction} --bs={kibibytes}k --iodepth={depth} --time_based --runtime=1");
+        let out = self.bed.sh(&format!("{FIO} --uri={URI} {load}; sync")).await;
+
+        // fio's terse line has the total KiB, the bandwidth and the rate of each direction from here on.
+        let first = if direction == "read" { 5 } else { 46 };
+        let field = |at| out.lines().find_map(|line| line.split(';').nth(at)?.parse::<f64>().ok()).expect(&out);
+        [field(first + 2), (self.cpu_time() - before) * f64::from(kibibytes) / field(first)]
     }
 }
 
@@ -82,7 +117,7 @@ async fn both_builds(scheme: &str, size: &str) -> [Contender; 2] {
     old.tool = OPTIMIZED_RELEASE;
     [
         Contender::ucblk(format!("ucblk over {name}"), Bed::new(scheme, ""), size).await,
-        Contender::ucblk(format!("89063b0 over {name}"), old, size).await,
+        Contender::ucblk(format!("768573b6 over {name}"), old, size).await,
     ]
 }
 
@@ -92,26 +127,27 @@ async fn fio(server: &str) {
         "qemu" => [Contender::qemu("writethrough", SIZE).await, Contender::qemu("writeback", SIZE).await],
         scheme => both_builds(scheme, SIZE).await,
     };
-    let fio = format!("fio --name=v --ioengine=nbd --uri={URI} --minimal");
     for Contender { bed, .. } in &contenders {
-        bed.sh(&format!("{fio} --rw=write --bs=1M; sync")).await;
+        bed.sh(&format!("{FIO} --uri={URI} --rw=write --bs=1M; sync")).await;
     }
-    // The number is that of the field with the requests per second.
-    let loads = [("randwrite", 1, 48), ("randwrite", 128, 48), ("randread", 1, 7), ("randread", 128, 7)];
-    let mut rates = vec![[const { Vec::new() }; 4]; contenders.len()];
-    for _ in 0..ROUNDS {
-        for (load, (pattern, depth, field)) in loads.iter().enumerate() {
-            for (Contender { bed, .. }, rates) in contenders.iter().zip(&mut rates) {
-                let out = bed
-                    .sh(&format!("{fio} --rw={pattern} --bs=4k --iodepth={depth} --time_based --runtime=1; sync"))
-                    .await;
-                rates[load].push(out.lines().find_map(|line| line.split(';').nth(*field)?.parse().ok()).expect(&out));
+
+    println!(
+        "| requests per second (us of CPU time) | {} | {} |\n|---|---:|---:|",
+        contenders[0].name, contenders[1].name
+    );
+    for load @ (direction, kibibytes, depth) in LOADS {
+        let mut results = [Vec::new(), Vec::new()];
+        for _ in 0..ROUNDS {
+            for (contender, results) in contenders.iter().zip(&mut results) {
+                results.push(contender.measure(load).await);
             }
         }
-    }
-    println!("| 4 KiB, requests per second | write, 1 | write, 128 | read, 1 | read, 128 |\n|---|---:|---:|---:|---:|");
-    for (Contender { name, .. }, rates) in contenders.iter().zip(rates) {
-        println!("| {name} | {} |", rates.map(|rates| format!("{:.0}", median(rates))).join(" | "));
+
+        let cells = results.map(|rounds| {
+            let [rate, cpu] = [0, 1].map(|at| median(rounds.iter().map(|round| round[at]).collect()));
+            format!("{rate:.0} ({cpu:.0})")
+        });
+        println!("| {direction}s of {kibibytes} KiB, {depth} in flight | {} |", cells.join(" | "));
     }
 }
 
