@@ -76,6 +76,12 @@ pub fn as_side(mut config: ConnectionConfig) -> ConnectionConfig {
     config
 }
 
+/// Makes a connection with `tcp_first` report that its channel avoids RDMA after repeated breaks.
+pub fn avoiding_rdma(mut config: ConnectionConfig) -> ConnectionConfig {
+    config.avoids_rdma = true;
+    config
+}
+
 /// Lets a listener take side connections. `choose` returns the dispatcher for each.
 pub fn take_sides(listener: &Listener, choose: impl Fn() -> Option<Dispatcher> + Send + Sync + 'static) {
     listener.take_sides(Box::new(move || choose().map(|dispatcher| dispatcher.shared)));

@@ -234,6 +234,8 @@ pub struct ConnectionConfig {
     pub(crate) paused_connect_timeout: Option<Duration>,
     /// The connection that this side dials is a side connection: see `open/mark.rs`.
     pub(crate) is_side: bool,
+    /// A channel has set `tcp_first` because its connections over RDMA keep breaking.
+    pub(crate) avoids_rdma: bool,
     /// The connection may rest, and a shutdown need not wait for its silent peer: see `driver/conn/idle.rs`.
     pub(crate) adapts_to_idleness: bool,
     /// The fields whose setters were called, even with the default.
@@ -312,6 +314,7 @@ impl Default for ConnectionConfig {
             tls: None,
             answer_timeout: None,
             is_side: false,
+            avoids_rdma: false,
             adapts_to_idleness: false,
             paused_connect_timeout: None,
             by_setter: Chosen::default(),

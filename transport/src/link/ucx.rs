@@ -407,6 +407,12 @@ impl Backend for UcxLink {
         is_idle.then(|| self.numbering.proto.count())
     }
 
+    fn lost(&self, _: &ConnCore) -> Error {
+        let text = "the peer's socket closed without a goodbye: it aborted the connection, or its process has ended, \
+                    or it found the ucx path broken";
+        Error::new(ErrorKind::Reset, text)
+    }
+
     fn waits_for_credit(&self) -> bool {
         self.numbering.is_stalled()
     }

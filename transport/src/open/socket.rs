@@ -86,7 +86,7 @@ impl Socket {
     pub(super) fn expect_more(&self, role: Role) -> Result<()> {
         let text = match role {
             _ if !self.eof => return Ok(()),
-            Role::Dial => "the peer closed the socket during the handshake: it may not speak ucrpc",
+            Role::Dial => "the peer closed the socket during the handshake: it may not speak ucrpc, or is stopping",
             Role::Accept => "the client closed the socket during the handshake",
         };
         Err(Error::new(ErrorKind::Reset, text))

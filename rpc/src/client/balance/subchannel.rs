@@ -390,7 +390,7 @@ impl Subchannel {
     }
 
     /// For how much longer new connections avoid RDMA.
-    fn rdma_pause(&self) -> Option<Duration> {
+    pub(crate) fn rdma_pause(&self) -> Option<Duration> {
         self.lock().breaks.pause(Instant::now())
     }
 }

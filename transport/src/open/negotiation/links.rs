@@ -62,6 +62,12 @@ impl Negotiation {
         let (stream, config) = (&*self.socket.stream, &cx.core.config);
         let (peer, local) = stream.addresses();
         let reason = cx.setup.fallback.clone().or(agreed.reason.clone());
+        let avoided = (config.avoids_rdma && self.faster_possible).then(|| {
+            FallbackReason::Unreachable(
+                "connections over rdma keep breaking, so this channel uses tcp for a while".into(),
+            )
+        });
+
         ConnectionInfo {
             transport: match &cx.setup.address {
                 _ if stream.is_tcp() => Transport::Tcp,
@@ -70,7 +76,7 @@ impl Negotiation {
             },
             faster_possible: self.faster_possible || reason.as_ref().is_some_and(negotiate::may_pass),
             rdma_failure: self.rdma_failure.or_else(|| reason.as_ref().and_then(FallbackReason::rdma_failure)),
-            fallback_reason: reason,
+            fallback_reason: reason.or(avoided),
             peer,
             process: PeerProcess::at(stream),
             local,

@@ -77,6 +77,9 @@ pub(in crate::open) struct Client {
 impl Client {
     pub(in crate::open) fn new(cx: &Cx<'_>, local: Local, transcript: Transcript, wrong_mac: FallbackReason) -> Self {
         let left = cx.setup.deadline.saturating_duration_since(cx.io.now).min(cx.core.config.connect_timeout);
+        // Nothing cuts the last attempt of a default channel short, and two failed proofs could outlast the timeout of a stream.
+        let stretches = cx.core.config.paused_connect_timeout.is_some();
+
         Self {
             local,
             transcript,
@@ -84,8 +87,8 @@ impl Client {
             state: State::Surveying(Surveying::begin(cx)),
             search: None,
             attempts: 0,
-            last_start: cx.io.now + left / 2,
-            last_call: cx.core.config.paused_connect_timeout.is_none().then(|| cx.io.now + (left - left / 8)),
+            last_start: cx.io.now + if stretches { left / 4 } else { left / 2 },
+            last_call: (!stretches).then(|| cx.io.now + (left - left / 8)),
         }
     }
 

@@ -86,7 +86,9 @@ impl Fault {
                 ("no packet passes", "check the switches and firewalls, unless a side is overloaded")
             }
             Self::Lost(Step::Full) => ("full packets are lost", "check the mtu of the ports and the switches"),
-            Self::Lost(Step::Read) => ("rdma reads fail", "check each rail's mtu, cables and flow control"),
+            Self::Lost(Step::Read) => {
+                ("rdma reads fail", "check each rail's mtu, cables and flow control, unless a side is overloaded")
+            }
             Self::Corrupt => ("bytes change", "check the cards and their drivers"),
         };
         format!("{symptom} {between}: {advice}")
