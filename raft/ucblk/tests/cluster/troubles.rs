@@ -1,4 +1,5 @@
-//! A seed draws two troubles on different nodes and one command of an operator, which overlap while a client writes.
+//! A seed draws two troubles on different nodes and one command of an operator, which overlap while a client writes. The third
+//! node may be returning from a long absence meanwhile.
 //!
 //! Every answered write must stay readable, and whatever exits with 0 must hold a state that the volume had. When the troubles end, three
 //! equal replicas must return, by themselves or by the manual's remedy. The cases need root and loop devices.
@@ -26,7 +27,6 @@ const COLD: u64 = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Trouble {
-    NeedsTransfer,
     Killed,
     Terminated,
     Paused,
@@ -54,28 +54,24 @@ enum Order {
 use Trouble::*;
 
 impl Trouble {
-    const ALL: [Self; 13] = [
-        NeedsTransfer,
-        Killed,
-        Terminated,
-        Paused,
-        CutOff,
-        HungDisk,
-        FullDisk,
-        FlippedBits,
-        LostHashes,
-        TornLog,
-        ShortImage,
-        LostLogFile,
-        LostNode,
-    ];
+    /// Each kind is equally likely, because faults mostly need two kinds to meet.
+    fn draw(rng: &mut Rng) -> Self {
+        let kinds: [&[Self]; 4] = [
+            &[Killed, Terminated, Paused, CutOff, HungDisk],
+            &[FullDisk],
+            &[FlippedBits, LostHashes],
+            &[TornLog, ShortImage, LostLogFile, LostNode],
+        ];
+        let kind = rng.choice(kinds).unwrap();
+        *rng.choice(kind).unwrap()
+    }
 
     /// Two of these may destroy both copies of an answered write.
     fn loses_writes(self) -> bool {
         matches!(self, TornLog | ShortImage | LostLogFile | LostNode)
     }
 
-    async fn begin(self, bed: &mut Bed, node: usize, disk: &OpenVolume, rng: &mut Rng) -> Option<Frozen> {
+    async fn begin(self, bed: &mut Bed, node: usize, rng: &mut Rng) -> Option<Frozen> {
         let open = |path| std::fs::File::options().write(true).open(path).unwrap();
         match self {
             Killed => bed.kill(node),
@@ -89,10 +85,9 @@ impl Trouble {
             }
             FlippedBits => (0..8).for_each(|_| bed.flip(node, rng.u64(..COLD * BLOCK), rng.u8(..8))),
             LostHashes => open(bed.sums(node)).write_all_at(&[0; 8 * COLD as usize], 0).unwrap(),
-            NeedsTransfer | TornLog | ShortImage | LostLogFile | LostNode => {
+            TornLog | ShortImage | LostLogFile | LostNode => {
                 bed.kill(node);
                 match self {
-                    NeedsTransfer => bed.outrun_logs(disk, BLOCKS * BLOCK).await,
                     TornLog => crate::tears::tear(bed, node),
                     ShortImage => open(bed.image(node)).set_len(MIB).unwrap(),
                     LostLogFile => std::fs::remove_file(bed.log_files(node).pop().unwrap()).unwrap(),
@@ -185,7 +180,10 @@ async fn replace_if_lost(bed: &mut Bed, node: usize) {
     succeeds(bed, &format!("replace {0} {0}", bed.address(node))).await;
 }
 
+#[derive(Debug)]
 struct Plan {
+    /// This node needs a transfer, and starts just before the command.
+    returning: Option<usize>,
     /// Each with its node.
     troubles: [(Trouble, usize); 2],
     /// So many of them begin before the command.
@@ -197,27 +195,45 @@ struct Plan {
 
 impl Plan {
     fn draw(rng: &mut Rng, leader: usize) -> Self {
-        let mut all = Trouble::ALL;
-        rng.shuffle(&mut all);
-        while all[1] == NeedsTransfer || all[0].loses_writes() && all[1].loses_writes() {
-            rng.shuffle(&mut all);
-        }
+        let all = loop {
+            let pair = [Trouble::draw(rng), Trouble::draw(rng)];
+            if pair[0] != pair[1] && !pair.iter().all(|trouble| trouble.loses_writes()) {
+                break pair;
+            }
+        };
 
-        // The log is kept for a follower, but not for a former leader.
-        let needs_transfer = usize::from(all[0] == NeedsTransfer);
         let mut nodes = [0, 1, 2].map(|step| (leader + step) % 3);
-        rng.shuffle(&mut nodes[needs_transfer..]);
+        rng.shuffle(&mut nodes);
+        // The log is kept for a follower, but not for a former leader. Damage on both others would leave no copy that is known to be good.
+        let damages_both = all.iter().all(|trouble| matches!(trouble, FlippedBits | LostHashes));
+        let returning = (nodes[2] == leader && !damages_both).then_some(leader);
 
-        let orders = [Order::Snapshot, Order::Clone, Order::Verify, Order::Resize, Order::Replace, Order::Salvage];
+        // A snapshot lasts longest, so it can meet a trouble in the most ways.
+        let orders = [
+            Order::Snapshot,
+            Order::Snapshot,
+            Order::Snapshot,
+            Order::Clone,
+            Order::Verify,
+            Order::Resize,
+            Order::Replace,
+            Order::Salvage,
+        ];
         let order = rng.choice(orders).unwrap();
         // The bed finds a replica's files only while its node has exactly one.
-        let early = if matches!(order, Order::Clone | Order::Replace) { 2 } else { rng.usize(needs_transfer..=2) };
+        let early = if matches!(order, Order::Clone | Order::Replace) { 2 } else { rng.usize(..=2) };
         let subject = match order {
             Order::Replace => nodes[usize::from(all[1].loses_writes())],
             _ if early > 0 && all[0] != HungDisk && all[0] != Paused => nodes[0],
             _ => nodes[2],
         };
-        Self { troubles: [(all[0], nodes[0]), (all[1], nodes[1])], early, order, subject }
+        Self { returning, troubles: [(all[0], nodes[0]), (all[1], nodes[1])], early, order, subject }
+    }
+
+    /// Returns true if only the returning node may have intact copies of the cold blocks. Nobody knows if it has missed a write to them.
+    fn may_lose_cold_blocks(&self) -> bool {
+        let has = |kinds: &[Trouble]| self.troubles.iter().any(|(trouble, _)| kinds.contains(trouble));
+        self.returning.is_some() && has(&[FlippedBits, LostHashes]) && has(&[ShortImage, LostLogFile, LostNode])
     }
 
     /// Does what the command needs, and returns its line.
@@ -258,23 +274,34 @@ impl Plan {
     }
 
     async fn carry_out(&self, bed: &mut Bed, disk: &OpenVolume, answered: &AtomicU64, rng: &mut Rng) {
+        if let Some(node) = self.returning {
+            bed.kill(node);
+            bed.outrun_logs(disk, BLOCKS * BLOCK).await;
+        }
+
         let mut frozen = Vec::new();
         for (trouble, node) in &self.troubles[..self.early] {
-            frozen.push(trouble.begin(bed, *node, disk, rng).await);
+            frozen.push(trouble.begin(bed, *node, rng).await);
         }
+        bed.start(self.returning.as_slice()).await;
 
         let line = self.prepare(bed).await;
         let before = answered.load(SeqCst);
         let command = tokio::spawn(output(bed.command(&line)));
         for (trouble, node) in &self.troubles[self.early..] {
             sleep(rng.u64(..1000)).await;
-            frozen.push(trouble.begin(bed, *node, disk, rng).await);
+            frozen.push(trouble.begin(bed, *node, rng).await);
         }
 
         sleep(rng.u64(300..3000)).await;
         drop(frozen);
         for (trouble, node) in self.troubles {
             trouble.end(bed, node).await;
+        }
+        if self.may_lose_cold_blocks() {
+            // This is the manual's remedy.
+            let rewrite = disk.write(0, filled(1, COLD * BLOCK));
+            tokio::time::timeout(Duration::from_secs(90), rewrite).await.expect("two nodes form no quorum").unwrap();
         }
 
         let (is_ok, text) = command.await.unwrap();
@@ -291,7 +318,9 @@ impl Plan {
             bed.members[self.subject] = 3;
         }
         for (trouble, node) in self.troubles {
-            if trouble.loses_writes() && trouble != TornLog && bed.members.contains(&node) {
+            // Unlike a power cut, the test can tear the synced record of a purge whose files are gone.
+            let heals = trouble == TornLog && !bed.log(node).contains("lost its oldest file");
+            if trouble.loses_writes() && !heals && bed.members.contains(&node) {
                 replace_if_lost(bed, node).await;
             }
         }
@@ -315,7 +344,7 @@ pub async fn run(seed: u64) {
 
     let leader = bed.leader().await;
     let plan = Plan::draw(&mut rng, leader);
-    println!("seed {seed}: {:?} with {:?}, while node {leader} leads", plan.order, plan.troubles);
+    println!("seed {seed}: {plan:?}, while node {leader} leads");
 
     let answered = AtomicU64::new(1);
     let stop = AtomicBool::new(false);
