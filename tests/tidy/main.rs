@@ -343,7 +343,7 @@ fn rooms_import_only_what_they_may() {
 const FLOORS: &[&[&str]] = &[
     &[
         "address", "config", "error", "buffer", "frame", "framing", "key", "lock", "log", "memory", "outcome", "plan",
-        "queue", "setters", "stats", "tls", "growing",
+        "queue", "setters", "stats", "tls", "growing", "blocking", "turn",
     ],
     &["event", "proto", "shm", "tcp", "ucx"],
     &["shared"],
