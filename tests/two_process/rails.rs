@@ -1,7 +1,7 @@
 //! The README's store between two guests that have up to eight rails and a faulty switch. The cases replace the guests' cards.
 //!
 //! `UCRPC_SEEDS=10..20` chooses the seeds of `rails/seeded`. `rails/toolchain` needs a Rust toolchain's folder in `UCRPC_TEST_FILES`,
-//! and the `libucp` of NIXL's wheel in `UCRPC_TEST_SECOND_UCX`.
+//! and the `libucp` of NIXL's wheel in `UCRPC_TEST_SECOND_UCX`. `rails/default-timeouts` needs KVM or a quiet host.
 
 mod fabric;
 mod host;
@@ -24,8 +24,9 @@ pub(crate) const SELECTED: &str = "UCRPC_TEST_RAILS";
 const MIB: u64 = 1 << 20;
 
 pub(crate) fn trials() -> Vec<Trial> {
-    let cases: [(&str, fn()); 11] = [
+    let cases: [(&str, fn()); 12] = [
         ("broken", broken),
+        ("default-timeouts", default_timeouts),
         ("mended", mended),
         ("breaks-later", breaks_later),
         ("settings", settings),
@@ -37,7 +38,8 @@ pub(crate) fn trials() -> Vec<Trial> {
         ("many-cores", many_cores),
         ("toolchain", toolchain),
     ];
-    let cases = cases.map(|(name, case)| trial(name, case).with_ignored_flag(name == "toolchain"));
+    let by_hand = ["default-timeouts", "toolchain"];
+    let cases = cases.map(|(name, case)| trial(name, case).with_ignored_flag(by_hand.contains(&name)));
 
     let seeds = std::env::var("UCRPC_SEEDS").unwrap_or_else(|_| "0..10".into());
     let (first, end) = seeds.split_once("..").expect("a range");
@@ -63,6 +65,18 @@ fn broken() {
 
     let bytes = carried(|| drop(client.trade("1048576")));
     assert!(bytes[0] > MIB, "{bytes:?}");
+    server.finish(client);
+}
+
+/// Only the last of four rails is sound. A stream opens within the default timeout, and the channel then finds that rail.
+fn default_timeouts() {
+    plug(&[0, 1, 2, 3], &[0, 1, 2, 3]);
+    switch("dead 0 , small-mtu 1 , dead 2");
+
+    let server = Server::start(&[]);
+    let mut client = Client::start(&format!("{} defaults", server.address), &[]);
+    println!("{:?}", client.0.ask("stream", "streamed"));
+    client.until("transport", "(rc_verbs/rxe3:1)");
     server.finish(client);
 }
 

@@ -87,7 +87,7 @@ impl Server {
 pub(super) struct Client(pub(super) Peer);
 
 impl Client {
-    /// Starts one with a channel. `how` is the address, perhaps followed by `hastily` for handshakes that have time for only a path or two.
+    /// Starts one with a channel. `how` is the address, perhaps followed by `defaults`, or by `hastily` for handshakes that have time for only a path or two.
     pub(super) fn start(how: &str, env: Env<'_>) -> Self {
         let mut client = Self(Peer::start(ROLE, &[COMMON, QUICK, env].concat()));
         client.open(how);

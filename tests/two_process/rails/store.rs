@@ -9,7 +9,11 @@ use std::{
 
 use ucrpc::{
     Bytes, CallContext, Channel, Server, Status,
-    raw::client::{RetryOn, RetryPolicy},
+    raw::{
+        client::{RetryOn, RetryPolicy},
+        service::StreamOffer,
+        streaming::StreamConfig,
+    },
     transport::{ConnectionConfig, ListenConfig},
 };
 
@@ -38,6 +42,15 @@ struct Memory(Mutex<HashMap<String, Bytes>>);
 
 impl Store for Memory {
     async fn put(&self, cx: &mut CallContext, key: Key) -> Result<Done, Status> {
+        if let Ok(offer) = StreamOffer::from_context(cx) {
+            let mut stream = offer.accept(cx, StreamConfig::default())?;
+            tokio::spawn(async move {
+                while let Some(Ok(message)) = stream.next().await {
+                    _ = stream.send(message).await;
+                }
+            });
+        }
+
         self.0.lock().unwrap().insert(key.name, cx.take_attachment());
         Ok(Done {})
     }
@@ -71,6 +84,10 @@ pub(crate) async fn main() {
             ["open", address, "hastily"] => {
                 clients.push(open(address, unwatched().connect_timeout(Duration::from_secs(40))))
             }
+            ["open", address, "defaults"] => {
+                clients.push(StoreClient::new(Channel::builder(address).connect_lazy().expect("an address")))
+            }
+            ["stream"] => echo_in_stream(clients.last().expect("a client")).await,
             ["trade", ref lengths @ ..] => {
                 let values = lengths.iter().map(|len| ((*len).to_owned(), fresh(number(len))));
                 trade(clients.last().expect("a client"), values).await;
@@ -161,6 +178,17 @@ async fn trade(client: &StoreClient<Channel>, values: impl Iterator<Item = (Stri
         failures.len(),
         start.elapsed().as_millis()
     );
+}
+
+async fn echo_in_stream(client: &StoreClient<Channel>) {
+    let start = Instant::now();
+    let (_, mut stream) = client.put(Key::default()).open_stream(StreamConfig::default()).await.expect("a stream");
+    let opened_after = start.elapsed();
+
+    let value = fresh(12_000);
+    stream.send(value.clone()).await.expect("it is open");
+    assert!(stream.next().await.expect("an echo").expect("a message") == value, "the bytes have changed");
+    println!("@streamed\topened_after={opened_after:?}");
 }
 
 fn report_status() {

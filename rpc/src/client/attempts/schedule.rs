@@ -50,7 +50,11 @@ impl CallState {
     pub(super) fn begin_late(&mut self, pick: Pick<'_, Picked>) -> bool {
         let (now, extended) = (Instant::now(), self.extended());
         if extended.is_new && !extended.deadline.is_expired(now) {
-            let Some(picked) = pick(extended.search.for_stream, &self.call.options) else { return false };
+            // A cluster has to count a stream, so a late one picks its connection when it is polled.
+            let search = extended.search;
+            let for_stream =
+                if self.channel.endpoints.is_some() { search.for_stream } else { search.waits_for_upgrade() };
+            let Some(picked) = pick(for_stream, &self.call.options) else { return false };
             self.extended().search.add(picked.tried);
             let sent = self.send_at(picked, now).or_else(|why| self.after_not_sent(why));
             sent.unwrap_or_else(|status| self.end_early(status));
@@ -134,14 +138,22 @@ impl CallState {
             }
             extended.retry_at = None;
         }
+
+        let deadline = extended.deadline.instant();
+        let halfway = deadline.map(|deadline| self.started + (deadline - self.started) / 2);
+        extended.search.is_late = halfway.is_some_and(|halfway| halfway <= now);
         let found = channel.poll_pick(extended.number, &mut extended.search, &self.call.options, cx);
         extended.is_queued = found.is_pending();
         let Poll::Ready(found) = found else {
-            ready!(extended.alarm.poll(channel.place.home(), extended.deadline.instant(), cx));
+            let until = if extended.search.is_late { deadline } else { halfway };
+            ready!(extended.alarm.poll(channel.place.home(), until, cx));
             // The timers of a dispatcher that has stopped fire at once.
-            let is_late = extended.deadline.is_expired(Instant::now());
-            return Poll::Ready(Err(if is_late { self.timed_out() } else { Status::new(Code::ECLOSE, GONE) }));
+            if Some(Instant::now()) < until {
+                return Poll::Ready(Err(Status::new(Code::ECLOSE, GONE)));
+            }
+            return self.poll_start(cx);
         };
+
         (extended.is_new, extended.alarm) = (false, Alarm::default());
         Poll::Ready(match found {
             Ok(picked) => self.send_at(picked, Instant::now()).or_else(|why| self.after_not_sent(why)),

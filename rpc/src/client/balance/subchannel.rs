@@ -70,7 +70,7 @@ enum State {
     Shutdown,
 }
 
-/// Whether a faster connection is about to replace the open one. Streams wait for that, because they may stay for long.
+/// Whether a faster connection is about to replace the open one. Streams may stay for long, so they wait for that for half of their timeout.
 #[derive(Clone, Copy, PartialEq)]
 enum Upgrade {
     None,
@@ -117,6 +117,8 @@ struct Core {
     is_taken: bool,
     /// The part of the channel's queue that has all calls which wait for the next change of the state.
     waiters: Option<RangeInclusive<u64>>,
+    /// One of them has used half of its timeout.
+    has_late_call: bool,
     /// Wakes the dialler while it waits before its next attempt.
     dialler: Option<Waker>,
     /// The connection that the dialler is opening.
@@ -173,6 +175,7 @@ impl Subchannel {
             breaks: Breaks::default(),
             is_taken: false,
             waiters: None,
+            has_late_call: false,
             dialler: None,
             opening: None,
         };
@@ -201,6 +204,7 @@ impl Subchannel {
         if std::mem::discriminant(&next) != std::mem::discriminant(&core.state) {
             core.since = Instant::now();
         }
+        core.has_late_call = false;
         let is_news = !core.state.is_like(&next);
         let waiters = core.waiters.take_if(|_| !matches!(next, State::Connecting(..)));
         let before = std::mem::replace(&mut core.state, next);
@@ -333,6 +337,14 @@ impl Subchannel {
             self.wake_task();
         }
         Found::Opening
+    }
+
+    /// Asks the dialler for a connection over TCP, if it has left that out.
+    pub(crate) fn note_late_call(&self) {
+        let had_one = std::mem::replace(&mut self.lock().has_late_call, true);
+        if !had_one {
+            self.wake_task();
+        }
     }
 
     /// Ends the backoff, if the server could not be reached. Returns whether that is so.

@@ -14,8 +14,9 @@ const TRIED: usize = 8;
 /// What a call looks for.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Search {
-    /// A connection that no faster one will replace, because a stream may stay for long.
     pub(crate) for_stream: bool,
+    /// The call has used half of its timeout, so it takes any connection.
+    pub(crate) is_late: bool,
     tries: u16,
     /// The last servers that the call has tried, so that it prefers others. With only one server, these are its subchannels.
     tried: [u32; TRIED],
@@ -23,12 +24,17 @@ pub(crate) struct Search {
 
 impl Search {
     pub(crate) fn new(for_stream: bool) -> Self {
-        Self { for_stream, tries: 0, tried: [0; TRIED] }
+        Self { for_stream, is_late: false, tries: 0, tried: [0; TRIED] }
     }
 
     /// The same search, before anything was tried.
     pub(crate) fn anew(&self) -> Self {
-        Self::new(self.for_stream)
+        Self { tries: 0, ..*self }
+    }
+
+    /// Returns true if the call wants a connection that no faster one will replace, because its stream may stay for long.
+    pub(crate) fn waits_for_upgrade(&self) -> bool {
+        self.for_stream && !self.is_late
     }
 
     pub(crate) fn is_new(&self) -> bool {
@@ -117,13 +123,13 @@ impl Subchannels {
 
     pub(crate) fn pick_open(&self, inner: &dyn Connector, search: &mut Search) -> Option<Picked> {
         for subchannel in self.in_turn().filter(|subchannel| !search.has_tried(subchannel.number)) {
-            if let Some(picked) = subchannel.pick(search.for_stream) {
+            if let Some(picked) = subchannel.pick(search.waits_for_upgrade()) {
                 search.add(subchannel.number);
                 return Some(picked);
             }
             if !self.is_pooled {
                 // Open it for later calls.
-                subchannel.connect(inner, search.for_stream);
+                subchannel.connect(inner, search.waits_for_upgrade());
             }
         }
         None
@@ -138,9 +144,14 @@ impl Subchannels {
         let mut order: Vec<_> = self.in_turn().collect();
         order.sort_by_cached_key(|subchannel| (subchannel.is_down(), search.has_tried(subchannel.number)));
         for subchannel in order {
-            match subchannel.find(inner, search.for_stream, waiter) {
+            match subchannel.find(inner, search.waits_for_upgrade(), waiter) {
                 Found::Taken => {}
-                Found::Opening => return Found::Opening,
+                Found::Opening => {
+                    if search.is_late {
+                        subchannel.note_late_call();
+                    }
+                    return Found::Opening;
+                }
                 found => {
                     search.add(subchannel.number);
                     return found;

@@ -77,7 +77,7 @@ pub(in crate::open) struct Client {
 impl Client {
     pub(in crate::open) fn new(cx: &Cx<'_>, local: Local, transcript: Transcript, wrong_mac: FallbackReason) -> Self {
         let left = cx.setup.deadline.saturating_duration_since(cx.io.now).min(cx.core.config.connect_timeout);
-        // Nothing cuts the last attempt of a default channel short, and two failed proofs could outlast the timeout of a stream.
+        // Nothing cuts the last attempt of a default channel short, and two failed proofs could outlast the timeout of `Channel::connected`.
         let stretches = cx.core.config.paused_connect_timeout.is_some();
 
         Self {

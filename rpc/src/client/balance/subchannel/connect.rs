@@ -4,6 +4,8 @@
 //! something faster is possible, another connection replaces it a moment later. Streams wait for that one, because they
 //! may stay for long. A connection that is on TCP because a resource was missing is replaced in the same way, as soon as there
 //! is enough. So is one whose RDMA did not work.
+//!
+//! If a stream is the first to ask, the faster connection is dialled at once, and the one over TCP only if a call runs short of time.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -56,9 +58,10 @@ impl Connector for Arc<ChannelInner> {
             inner: Self::downgrade(self),
             dispatcher: dispatcher.clone(),
             current: None,
+            faster: None,
             is_done: false,
         };
-        dispatcher.spawn_task(move || dialler.run(Dial { connection, buffers }));
+        dispatcher.spawn_task(move || dialler.run(Dial { connection, buffers }, tcp_first));
     }
 
     fn waits_for_ready(&self) -> bool {
@@ -99,16 +102,41 @@ struct Dialler {
     dispatcher: Dispatcher,
     /// The connection that it has given to the subchannel, and tries to replace with a faster one.
     current: Option<Arc<Conn>>,
+    /// An attempt to open that faster one, which began before the current one.
+    faster: Option<Dial>,
     is_done: bool,
 }
 
 impl Dialler {
-    async fn run(mut self, first: Dial) {
+    async fn run(mut self, mut first: Dial, tcp_first: bool) {
+        if !tcp_first && matches!(self.subchannel.endpoint.address, Address::Auto(_)) {
+            let over_tcp = self.race_with_tcp(&first).await;
+            self.faster = over_tcp.map(|over_tcp| std::mem::replace(&mut first, over_tcp));
+        }
+
         let mut next = self.connect(first).await;
         while let Some(opened) = next {
             next = self.publish_and_upgrade(opened).await;
         }
         self.is_done = true;
+    }
+
+    /// Waits for the result of `faster`. If a call becomes late meanwhile, this also dials TCP, and returns that if it opens first.
+    async fn race_with_tcp(&self, faster: &Dial) -> Option<Dial> {
+        self.subchannel.lock().opening = Some(faster.connection.sender().observer());
+        let mut has_result = pin!(faster.connection.opened());
+        let mut over_tcp = pin!(async {
+            self.wait(|_| if self.subchannel.lock().has_late_call { Poll::Ready(()) } else { Poll::Pending }).await?;
+            let dial = self.dial(&self.subchannel.endpoint.address, true)?;
+            dial.connection.opened().await.ok()?;
+            dial.connection.error().is_none().then_some(dial)
+        });
+
+        poll_fn(|cx| match has_result.as_mut().poll(cx) {
+            Poll::Ready(_) => Poll::Ready(None),
+            Poll::Pending => over_tcp.as_mut().poll(cx),
+        })
+        .await
     }
 
     /// Dials until a connection opens.
@@ -178,7 +206,11 @@ impl Dialler {
     }
 
     /// Makes one attempt to replace `conn`. A long list allows only a few of them at once.
-    async fn open_faster(&self, conn: &Conn) -> Option<Result<Opened, Status>> {
+    async fn open_faster(&mut self, conn: &Conn) -> Option<Result<Opened, Status>> {
+        if let Some(dial) = self.faster.take() {
+            return Some(self.open(dial).await);
+        }
+
         let _permit = match self.subchannel.membership.as_ref().filter(|_| self.subchannel.is_sparing()) {
             Some(cluster) => {
                 let mut permit = pin!(cluster.events.upgrades.0.acquire());
