@@ -8,6 +8,7 @@
 mod age;
 mod clock;
 mod faults;
+mod overload;
 mod relay;
 #[path = "../util/scale.rs"]
 mod scale;
@@ -31,6 +32,7 @@ const SLACK: Duration = relay::MAX_DELAY.saturating_mul(2).saturating_add(Durati
 
 const ALL: &[Network] = &[Network::Unix, Network::SharedMemory, Network::Relayed];
 const DIRECT: &[Network] = &[Network::Unix, Network::SharedMemory];
+const WITH_GRPC: &[Network] = &[Network::Unix];
 /// A plain socket has no heartbeats.
 const WITH_HEARTBEATS: &[Network] = &[Network::SharedMemory];
 
@@ -60,7 +62,15 @@ const CASES: &[Case] = &[
     case!(timing::a_call_outlasts_the_pause_of_its_server_also_after_an_idle_time, ALL, 3),
     case!(timing::a_cluster_skips_a_server_without_heartbeats_until_it_returns, WITH_HEARTBEATS, 1),
     case!(timing::a_shutdown_waits_for_running_calls_until_its_grace_period_ends, ALL, 3),
-    case!(timing::an_overloaded_server_answers_near_its_capacity, DIRECT, 4),
+    case!(overload::an_overloaded_server_answers_near_its_capacity, DIRECT, 4),
+    case!(overload::the_onset_wastes_little_work, DIRECT, 1),
+    case!(overload::a_method_that_becomes_expensive_is_noticed, DIRECT, 1),
+    case!(overload::cheap_calls_pass_next_to_a_flood, DIRECT, 1),
+    case!(overload::handlers_that_mostly_wait_are_not_refused, DIRECT, 1),
+    case!(overload::calls_that_queue_in_a_grpc_client_are_shed, WITH_GRPC, 1),
+    case!(overload::dropping_calls_in_a_short_backlog_proves_no_overload, WITH_GRPC, 1),
+    case!(overload::dropping_calls_early_proves_no_overload, WITH_GRPC, 1),
+    case!(overload::dropping_a_tenth_of_the_calls_proves_no_overload, WITH_GRPC, 1),
     case!(age::clients_that_came_together_leave_one_by_one, ALL, 3),
     case!(age::only_the_grace_period_ends_calls_and_streams, ALL, 3),
     case!(age::calls_that_cross_the_signal_need_no_retry, ALL, 3),

@@ -79,6 +79,8 @@ pub(crate) enum Pace {
     Computes,
     /// It yields before each half of its work.
     ComputesInHalves,
+    /// It awaits a timer of this length first.
+    ComputesAfter(Duration),
     Hangs,
 }
 
@@ -108,6 +110,10 @@ impl api::echo_server::Echo for Handler {
                     tokio::task::yield_now().await;
                     clock::advance(time / 2);
                 }
+            }
+            Pace::ComputesAfter(wait) => {
+                sleep(wait).await;
+                clock::advance(time);
             }
             Pace::Hangs => std::future::pending().await,
         }

@@ -1,4 +1,4 @@
-//! Deadlines, retries, hedges, heartbeats, shutdown and overload, with the exact times that a real clock cannot show.
+//! Deadlines, retries, hedges, heartbeats and shutdown, with the exact times that a real clock cannot show.
 
 use std::time::Duration;
 
@@ -172,27 +172,4 @@ pub(crate) fn a_shutdown_waits_for_running_calls_until_its_grace_period_ends(wor
     assert!(status.code() == Code::ELOGOFF && !status.did_not_run(), "{status:?}");
     assert_near(took, ms(31_000));
     assert!(world.join(stop).1 < ms(32_000));
-}
-
-pub(crate) fn an_overloaded_server_answers_near_its_capacity(world: &mut World) {
-    const WORK: Duration = ms(30);
-    const TIMEOUT: Duration = ms(900);
-    const TIME: Duration = ms(30_000);
-
-    world.add_server(fastrand::choice([Pace::Computes, Pace::ComputesInHalves]).unwrap());
-    let client = world.client(|channel| channel.timeout(TIMEOUT));
-    let gap = WORK.div_f64(1.5 + 1.5 * fastrand::f64());
-
-    let mut calls = Vec::new();
-    while clock::now() < TIME {
-        let id = calls.len() as u32;
-        world.run_for((gap * id).saturating_sub(clock::now()));
-        calls.push(world.spawn(client.echo(request(id, WORK))));
-    }
-
-    let results = calls.into_iter().map(|call| world.join(call));
-    let in_time = results.filter(|(result, took)| result.is_ok() && *took <= TIMEOUT).count();
-    let goodput = (WORK * in_time as u32).div_duration_f64(TIME);
-    println!("goodput: {goodput:.3} of the capacity");
-    assert!(goodput >= 0.9);
 }

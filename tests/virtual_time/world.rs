@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ucrpc::transport::spawn_local;
-use ucrpc::{Channel, ChannelBuilder, DispatcherConfig, LocalDispatcher, Server, ServerBuilder};
+use ucrpc::{Channel, ChannelBuilder, Dispatcher, DispatcherConfig, LocalDispatcher, Server, ServerBuilder};
 
 use crate::clock;
 use crate::relay::Relay;
@@ -108,6 +108,10 @@ impl World {
             _ => Channel::cluster(format!("list://{}", addresses.join(","))),
         };
         EchoClient::new(configure(builder).on(self.client.handle()).connect_lazy().unwrap())
+    }
+
+    pub(crate) fn client_dispatcher(&self) -> Dispatcher {
+        self.client.handle()
     }
 
     /// Starts a task in the client's process.
