@@ -9,7 +9,6 @@ use ucrpc_transport::{Frame, queue::spare::Spares, small};
 
 use super::header::Header;
 use super::pb::{Writer, padding, write_padding};
-use super::strm::SHORT_DATA;
 use super::{EncodeError, FRAME_HEADER_LEN, Limits, RpcMeta, Segments, StreamFrameMeta, StreamSettings};
 
 /// Space for the header and the meta of a response, or of a request without its names. It is enough for ids, a trace, a checksum
@@ -318,7 +317,7 @@ impl MessageBuf {
     #[inline]
     pub(crate) fn short_len(&mut self) -> Option<usize> {
         let parts = self.parts();
-        Some(parts.end - parts.start).filter(|len| *len <= SHORT_DATA && parts.rest.is_empty())
+        Some(parts.end - parts.start).filter(|len| *len <= small::FRAME - HEADROOM && parts.rest.is_empty())
     }
 
     /// Makes space for a meta of so many bytes, and places it.

@@ -12,7 +12,7 @@ const LONGEST_HEAD: usize = APART;
 const _: () = assert!(LONGEST_HEAD >= FRAME_HEADER_LEN + 48);
 
 /// The most data that is copied into the head of its frame, bytes.
-pub(crate) const SHORT_DATA: usize = 1 << 10;
+const SHORT_DATA: usize = 1 << 10;
 
 /// What each side says about a stream: the client in the request that opens it, and the server in the response.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
