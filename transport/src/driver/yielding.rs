@@ -19,6 +19,12 @@ use tokio::{runtime::Handle, task::coop};
 /// A worker that always has work rarely polls tokio's sockets and timers. So a lone caller uses `yield_now` this often, in microseconds.
 const FULL_YIELD_EVERY_US: u64 = 2000;
 
+/// By default, a worker polls them by itself after so many tasks. A caller that yields this often in that time needs no `yield_now`.
+const EVENT_INTERVAL: u64 = 61;
+
+/// It still uses one after so many yields, because a runtime may have another `event_interval`.
+const MAX_YIELDS: u64 = 32 * EVENT_INTERVAL;
+
 /// More than the cooperative budget of a task.
 const MAX_BUDGET: usize = 256;
 
@@ -37,17 +43,19 @@ pub(super) struct LoneYield {
     epoch: Instant,
     /// When `yield_now` is due again, in microseconds since `epoch`.
     full_yield_at: AtomicU64,
+    /// The yields since the last `yield_now`.
+    yields: AtomicU64,
 }
 
 impl LoneYield {
     pub(super) fn new(now: Instant) -> Self {
-        Self { epoch: now, full_yield_at: AtomicU64::new(0) }
+        Self { epoch: now, full_yield_at: AtomicU64::new(0), yields: AtomicU64::new(0) }
     }
 
     /// Wakes `waker`. A task that this wakes runs after those that are ready on this thread.
     pub(super) fn defer(&self, waker: Waker) {
         let Some(runtime) = runtime_with_several_workers() else { return defer(&waker) };
-        if self.begin_full_yield() || !is_on_worker() {
+        if self.begin_full_yield(Instant::now()) || !is_on_worker() {
             return defer(&waker);
         }
 
@@ -60,10 +68,13 @@ impl LoneYield {
         });
     }
 
-    fn begin_full_yield(&self) -> bool {
-        let now = self.epoch.elapsed().as_micros() as u64;
-        let is_due = now >= self.full_yield_at.load(Relaxed);
-        if is_due {
+    fn begin_full_yield(&self, now: Instant) -> bool {
+        let now = (now - self.epoch).as_micros() as u64;
+        let yields = self.yields.load(Relaxed) + 1;
+        let is_due = now >= self.full_yield_at.load(Relaxed) || yields >= MAX_YIELDS;
+
+        self.yields.store(if is_due { 0 } else { yields }, Relaxed);
+        if is_due || yields % EVENT_INTERVAL == 0 {
             self.full_yield_at.store(now + FULL_YIELD_EVERY_US, Relaxed);
         }
         is_due
@@ -94,5 +105,25 @@ struct Probe {
 impl Wake for Probe {
     fn wake(self: Arc<Self>) {
         self.is_woken.store(true, Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn full_yields_are_rare_while_tokio_polls_often_enough_by_itself() {
+        let in_a_second = |gap_us| {
+            let start = Instant::now();
+            let lone = LoneYield::new(start);
+            (0..1_000_000)
+                .step_by(gap_us)
+                .filter(|us| lone.begin_full_yield(start + Duration::from_micros(*us)))
+                .count()
+        };
+        assert_eq!([25, 100, 5000].map(in_a_second), [21, 500, 200]);
     }
 }
