@@ -113,3 +113,10 @@ impl proto::Members {
         self.voters.iter().any(|set| set.replicas.contains(&replica))
     }
 }
+
+impl proto::ReplicaInfo {
+    pub(crate) fn has_run_out_of_room(&self) -> bool {
+        // openraft keeps only the text of an error.
+        self.failure.contains(&io::Error::from(rustix::io::Errno::NOSPC).to_string())
+    }
+}

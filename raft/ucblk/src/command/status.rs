@@ -155,6 +155,13 @@ fn wait(found: &Found<'_>) -> Option<String> {
     Some(format!("the export of {} has been waiting for {seconds} s", found.volume.name))
 }
 
+fn failure(info: &ReplicaInfo) -> String {
+    if info.has_run_out_of_room() {
+        return format!("starts again when its disk has room: {}", info.failure);
+    }
+    info.failure.clone()
+}
+
 /// Each replica should have applied `goal` entries.
 fn replicas(found: &Found<'_>, goal: u64, rows: &mut Vec<[String; 8]>) -> Health {
     let (name, members) = (&found.volume.name, found.members());
@@ -168,7 +175,7 @@ fn replicas(found: &Found<'_>, goal: u64, rows: &mut Vec<[String; 8]>) -> Health
     for (address, _, info) in &found.replicas {
         let is_member = members.members.iter().any(|member| member.replica == info.replica);
         let note = match info.receiving {
-            _ if info.role() == Role::Failed => info.failure.clone(),
+            _ if info.role() == Role::Failed => failure(info),
             _ if info.is_stalled => "its disk has stalled".to_owned(),
             Some(bytes) => format!("has received {} of the image", size(bytes)),
             None if !is_member => "is no member".to_owned(),

@@ -65,7 +65,7 @@ pub(super) async fn compare(cluster: &Cluster, found: &Found<'_>, report: impl F
     let volume = found.volume.id;
     let (mut replicas, mut skipped) = (Vec::new(), 0);
     let mut skip = |address: &str, why: &str| {
-        report(format!("{address} is left out: {why}"));
+        report(format!("{address} is left out of the comparison: {why}"));
         skipped += 1;
     };
     for member in members.members.iter().filter(|member| members.is_voter(member.replica)) {
@@ -102,10 +102,14 @@ pub(super) async fn compare(cluster: &Cluster, found: &Found<'_>, report: impl F
                 false
             }
         });
-        for ((address, _), _) in sums.iter().filter(|(_, sum)| sum.is_damaged) {
+        for ((address, _), sum) in sums.iter().filter(|(_, sum)| sum.is_damaged) {
             if named.insert(*address) || repeats == REPEATS {
                 let what = if repeats < REPEATS { "repairs" } else { "cannot repair" };
-                report(format!("{address} {what} a damaged block in bytes {offset} to {}", offset + len - 1));
+                report(format!(
+                    "{address} {what} a damaged block in bytes {offset} to {}{}",
+                    offset + len - 1,
+                    blocks(sum)
+                ));
             }
         }
         if sums.iter().any(|(_, sum)| sum.is_damaged) {
@@ -128,6 +132,15 @@ pub(super) async fn compare(cluster: &Cluster, found: &Found<'_>, report: impl F
     }
     let compared = replicas.iter().map(|(.., info)| info.replica).collect();
     Ok(Comparison { compared, skipped, damaged, is_weak, differing })
+}
+
+fn blocks(sum: &ChecksumReply) -> String {
+    if sum.damaged_blocks.is_empty() {
+        return String::new();
+    }
+
+    let offsets: Vec<_> = sum.damaged_blocks.iter().map(u64::to_string).collect();
+    format!(": 4 KiB at byte {}", offsets.join(", "))
 }
 
 fn differ(a: &ChecksumReply, b: &ChecksumReply) -> bool {

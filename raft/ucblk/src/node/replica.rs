@@ -310,7 +310,9 @@ impl Replica {
             .checksums
             .iter()
             .find(|(index, _)| *index == request.index && live.image.generation() == request.generation);
-        found.map(|(_, sum)| *sum).ok_or_else(|| Status::not_found("it has restarted or received a snapshot meanwhile"))
+        found
+            .map(|(_, sum)| sum.clone())
+            .ok_or_else(|| Status::not_found("it has restarted or received a snapshot meanwhile"))
     }
 
     async fn change_members(&self, change: ChangeMembers<u64, Peer>) -> Result<(), Status> {

@@ -224,12 +224,10 @@ impl Replicas {
 
     /// Opens the replicas that a full disk has stopped again, if there is room now.
     pub(super) async fn restart_after_full_disk(&self) {
-        // openraft keeps only the text of an error.
-        let no_space = io::Error::from(rustix::io::Errno::NOSPC).to_string();
         let _changing = self.changing.lock().await;
         let slots = self.slots.read().unwrap().clone();
         for (id, slot) in slots {
-            if !slot.describe().failure.contains(&no_space) || self.directory.room().is_tight {
+            if !slot.describe().has_run_out_of_room() || self.directory.room().is_tight {
                 continue;
             }
             if let Slot::Running(replica) = slot {

@@ -24,6 +24,9 @@ pub(crate) const PIECE: u64 = MAX_IO as u64;
 /// The most damaged pieces that are remembered. Others are found again.
 const MAX_DAMAGED: usize = 1024;
 
+/// The most damaged blocks that `verify` names for one range.
+const MAX_NAMED: usize = 16;
+
 /// A read skips holes if it has at least so many blocks for each one with data, and for one more. Skipping takes system calls of its own.
 const SPARSE: usize = 16;
 
@@ -539,6 +542,9 @@ impl Image {
             offset = range.end.min(start + PIECE);
             let (data, bad) = self.inspect(start..offset)?;
             reply.is_damaged |= !bad.is_empty();
+            reply.damaged_blocks.extend(bad);
+            reply.damaged_blocks.truncate(MAX_NAMED);
+
             for (at, block) in (start..).step_by(BLOCK).zip(data.chunks(BLOCK)).filter(|(_, block)| !is_zero(block)) {
                 reply.crc32c = crc32c::crc32c_append(crc32c::crc32c_append(reply.crc32c, &at.to_le_bytes()), block);
                 hashes.extend([at.to_le_bytes(), hash(block).to_le_bytes()]);

@@ -20,6 +20,9 @@ use crate::machine::{Effect, Machine};
 use crate::proto::{Identity, State};
 use crate::types::{MAX_IO, damaged};
 
+/// The folder in the draft that has the copy of the log.
+const COPY: &str = "replica";
+
 pub(crate) struct Salvaged {
     /// The entries that were applied after the checkpoint.
     pub(crate) entries: u64,
@@ -123,6 +126,10 @@ fn copy_intact_log(folder: &Path, draft: &Path, first: u64) -> io::Result<(Wal, 
             let why = "the end of the log was torn, and the replica has not caught up since";
             return Ok((wal, tear::is_noted(folder)?.then(|| damaged(why))));
         }
+        // The copy will be gone, and has the damage of the original.
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+            damaged(error.to_string().replace(&*draft.join(COPY).to_string_lossy(), &folder.to_string_lossy()))
+        }
         Err(error) => error,
     };
 
@@ -146,7 +153,7 @@ fn copy_intact_log(folder: &Path, draft: &Path, first: u64) -> io::Result<(Wal, 
 
 /// raft-log writes to a log that it opens. The copy has up to `newest_bytes` of the last file, and must reach the offset `synced`.
 fn copy_log(files: &[PathBuf], newest_bytes: u64, synced: u64, draft: &Path, first: u64) -> io::Result<Wal> {
-    let folder = draft.join("replica");
+    let folder = draft.join(COPY);
     if folder.exists() {
         fs::remove_dir_all(&folder).map_err(at(&folder))?;
     }

@@ -110,7 +110,8 @@ pub async fn salvage_gets_the_data_out_of_the_last_node() {
     bed.flip(last, 600 << 10, 0);
     bed.refuses(&format!("salvage node{last} v rotten"), "does not match its checksum").await;
     bed.sh(&format!("truncate -s -1 $(ls {}/log/*.wal | tail -1)", bed.folder(last).display())).await;
-    bed.refuses(&format!("salvage node{last} v short"), "may lack answered writes").await;
+    let report = bed.refuses(&format!("salvage node{last} v short"), "may lack answered writes").await;
+    assert!(report.contains(&format!("node{last}/volumes/")) && !report.contains("short.unfinished"), "{report}");
     bed.sh("cmp -n 8192 expected short").await;
 }
 
@@ -173,7 +174,8 @@ pub async fn a_full_disk_stops_one_replica() {
         disk.write(at << 20, filled(at + 1, 1 << 20)).await.unwrap();
     }
     eventually("the replica fails", async || (bed.replica(0).await.role() == Role::Failed).then_some(())).await;
-    bed.refuses("status", "No space left on device").await;
+    let report = bed.refuses("status", "No space left on device").await;
+    assert!(report.contains("starts again when its disk has room"), "{report}");
     eventually("the log says why", async || bed.log(0).contains("No space left on device").then_some(())).await;
     bed.sh("dd if=/dev/zero of=node0/filler bs=4k status=none || :").await;
     bed.refuses("create w 1M", "No space left on device").await;

@@ -70,6 +70,7 @@ pub async fn only_a_block_without_a_good_copy_fails() {
     assert_eq!(read(&disk, 2).await.unwrap(), 1);
     bed.refuses("status", "has damaged blocks").await;
     let report = bed.refuses("verify v", "has damaged blocks").await;
+    assert!(report.contains(": 4 KiB at byte 4096\n"), "{report}");
     for node in bed.members {
         for what in ["repairs", "cannot repair"] {
             assert_eq!(report.matches(&format!("{} {what} a damaged block", bed.address(node))).count(), 1, "{report}");
