@@ -87,6 +87,8 @@ fn sides(programs: &Programs) -> Vec<Side> {
             sides.push(side(&format!("{transport}+{layout}"), &client, server("bare")));
         }
         if let Some(file) = programs.before.clone() {
+            let concurrent = side(&format!("{transport}+concurrent+before"), &client, server("concurrent"));
+            sides.push(Side { file: file.clone(), ..concurrent });
             sides.push(Side { file, ..side(&format!("{transport}+before"), &client, server("bare")) });
         }
     }
