@@ -1,5 +1,6 @@
 //! The log's files, which the crate raft-log keeps. Its methods block, except where they say otherwise.
 
+use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -9,7 +10,9 @@ use std::time::Duration;
 use openraft::LogIdOptionExt;
 use raft_log::RaftLog;
 use raft_log::api::raft_log_writer::RaftLogWriter;
+use raft_log::chunked_wal::ChunkId;
 use raft_log::codeq::Span;
+use rustix::fs::{Advice, fadvise};
 use tokio::sync::oneshot;
 
 use super::file::{at, list};
@@ -44,15 +47,24 @@ impl raft_log::Types for Types {
 pub(crate) struct Synced {
     mark: Arc<Mark>,
     end: u64,
-    /// A second sync for each write would double its time. So after a power cut, the mark may lack the last records of the newest file.
-    syncs_mark: bool,
+    /// The file that this write has filled.
+    full_file: Option<String>,
     tell: oneshot::Sender<io::Result<()>>,
 }
 
 impl raft_log::Callback for Synced {
     fn send(self, result: io::Result<()>) {
-        let marked = result.and_then(|()| self.mark.advance(self.end));
-        let _ = self.tell.send(marked.and_then(|()| if self.syncs_mark { self.mark.sync() } else { Ok(()) }));
+        let mut marked = result.and_then(|()| self.mark.advance(self.end));
+        // A second sync for each write would double its time. So after a power cut, the mark may lack the last records of the newest file.
+        if self.full_file.is_some() {
+            marked = marked.and_then(|()| self.mark.sync());
+        }
+        let _ = self.tell.send(marked);
+
+        // Only a restart or a follower that is far behind reads that file. Its pages serve the next one, or the image.
+        if let Some(Ok(file)) = self.full_file.map(File::open) {
+            let _ = fadvise(&file, 0, None, Advice::DontNeed);
+        }
     }
 }
 
@@ -227,8 +239,9 @@ impl Wal {
             let records = FILE_RECORDS.saturating_sub(open.records_count as usize);
             self.file_bytes.saturating_sub(open.size as usize).min(records * RECORD_OVERHEAD)
         });
-        let syncs_mark = self.open_file.start != file_before;
-        let synced = Synced { mark: self.mark.clone(), end: self.open_file.end, syncs_mark, tell };
+        let is_full = self.open_file.start != file_before;
+        let full_file = is_full.then(|| self.log.config().wal.chunk_path(ChunkId(file_before)));
+        let synced = Synced { mark: self.mark.clone(), end: self.open_file.end, full_file, tell };
         self.log.flush(true, Some(synced)).map_err(|error| self.failure(error))?;
         Ok(async { told.await.map_err(io::Error::other)? })
     }
