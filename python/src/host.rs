@@ -15,7 +15,10 @@ use pyo3::{
     exceptions::{PyRuntimeError, PyTimeoutError},
     prelude::*,
 };
-use ucrpc::{Dispatcher, LocalDispatcher, SendLoan, WaitPolicy, transport::__private::Lent};
+use ucrpc::{
+    Dispatcher, LocalDispatcher, SendLoan, WaitPolicy,
+    transport::__private::{Lent, SpinBackoff},
+};
 
 use crate::{
     dispatchers,
@@ -25,7 +28,7 @@ use crate::{
     memory::export::pieces,
     op::Op,
     request::Request,
-    spin::{Backoff, wait_policy},
+    spin::wait_policy,
 };
 
 /// How long a dispatcher that has work may keep asyncio waiting.
@@ -41,7 +44,7 @@ struct Local {
     dispatcher: LocalDispatcher,
     /// How long to spin after the last work.
     spin: Duration,
-    backoff: Cell<Backoff>,
+    backoff: Cell<SpinBackoff>,
 }
 
 impl Local {

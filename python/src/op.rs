@@ -18,12 +18,12 @@ use pyo3::{
     exceptions::{PyRuntimeError, PyTimeoutError},
     prelude::*,
 };
-use ucrpc::Status;
+use ucrpc::{Status, transport::__private::SpinBackoff};
 
 use crate::{
     errors::{to_duration, to_exception},
     lock::lock,
-    spin::{Backoff, SPIN},
+    spin::SPIN,
 };
 
 /// How often the main thread looks for signals while it is blocked.
@@ -159,7 +159,7 @@ impl Op {
 
 thread_local! {
     static PARKER: Parker = Parker::new();
-    static KEEPS_GIL: Cell<Backoff> = Cell::default();
+    static KEEPS_GIL: Cell<SpinBackoff> = Cell::default();
 }
 
 struct Wakeup {

@@ -10,6 +10,7 @@ use std::{
 use rustix::event::{EventfdFlags, eventfd};
 
 pub use crate::blocking::{BlockingPool, NoThread};
+pub use crate::driver::idle::SpinBackoff;
 pub use crate::driver::wakes::WakeBatch;
 pub use crate::error::RdmaFailure;
 pub use crate::growing::Growing;

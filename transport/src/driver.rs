@@ -21,7 +21,7 @@ mod evict;
 mod exit;
 mod fallback;
 pub(crate) mod host;
-mod idle;
+pub(crate) mod idle;
 #[allow(unsafe_code, reason = "the loop changes threads")]
 mod lend;
 mod rings;
