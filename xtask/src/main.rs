@@ -1,6 +1,7 @@
 //! The project's own commands: `cargo xtask test` runs the tests, `cargo xtask demo` compares the transports on this machine,
 //! `cargo xtask rdma-vm` runs a command with RDMA devices, `cargo xtask bindings` regenerates the bindings to UCX,
-//! `cargo xtask stress` repeats tests, `cargo xtask api` lists the public API, and `cargo xtask book` builds the manual.
+//! `cargo xtask stress` repeats tests, `cargo xtask api` lists the public API, `cargo xtask book` builds the manual,
+//! and `cargo xtask dist` makes a release.
 
 #![forbid(unsafe_code)]
 
@@ -12,6 +13,7 @@ mod api;
 mod bindings;
 mod book;
 mod demo;
+mod dist;
 mod filters;
 mod install;
 mod need;
@@ -56,6 +58,8 @@ enum Command {
     Api(api::Args),
     /// Builds the manual as a web site with navigation and search, in target/book/html
     Book,
+    /// Makes and checks the crates, wheels and archives of a release, in target/dist
+    Dist(dist::Args),
 }
 
 fn main() -> ExitCode {
@@ -67,6 +71,7 @@ fn main() -> ExitCode {
         Command::Bindings => bindings::run(),
         Command::Api(args) => api::run(&args),
         Command::Book => book::run(),
+        Command::Dist(args) => dist::run(&args),
     };
     match result {
         Ok(code) => code,

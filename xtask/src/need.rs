@@ -134,6 +134,12 @@ pub(crate) const OLD_RUST_FOR_AARCH64: Need =
     conda("rust-aarch64", "--no-deps rust-std-aarch64-unknown-linux-gnu=1.85", || {
         tools().join("rust-aarch64/lib/rustlib").is_dir()
     });
+/// The compiler of releases, with the standard libraries of both architectures.
+pub(crate) const DIST_RUST: Need = conda(
+    "rust-dist",
+    "--no-deps rust=1.94.0 rust-std-x86_64-unknown-linux-gnu=1.94.0 rust-std-aarch64-unknown-linux-gnu=1.94.0",
+    || works("target/tools/rust-dist/bin/rustc --version"),
+);
 /// It installs what comes from conda-forge.
 pub(crate) const MICROMAMBA: Need = user("install micromamba", || works("micromamba --version"));
 pub(crate) const HISTORY: Need =

@@ -1,0 +1,83 @@
+#!/bin/bash
+# dist.sh [ARCHITECTURE...]: makes the files of a release in target/dist, and checks them. It publishes nothing.
+# `cargo xtask dist` installs the compiler and runs it. zig links against an old glibc, so no container is needed.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+[ $# -gt 0 ] || set -- x86_64 aarch64
+glibc=2.28
+root=$PWD
+work=$root/target/dist-build
+out=$work/files
+version=$(sed -n '/^\[workspace.package\]/,$ s/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
+
+if [ -n "${UCRPC_TAG:-}" ] && [ "$UCRPC_TAG" != "v$version" ]; then
+    echo "dist: the tag is $UCRPC_TAG, but Cargo.toml has the version $version" >&2
+    exit 1
+fi
+
+crates() {
+    sh xtask/scripts/package.sh
+    # A lock file would need the other crates in a registry.
+    (cd raft && cargo package --quiet --no-verify --allow-dirty --exclude-lockfile -p ucrpc-openraft --target-dir "$work")
+    cp target/package/*.crate "$work/package/ucrpc-openraft-$version.crate" "$out"
+}
+
+wheel() { # ARCHITECTURE
+    local platform=manylinux_${glibc/./_}
+    (cd python && maturin build --release --zig --compatibility "$platform" --target "$1-unknown-linux-gnu" --target-dir "$work" --out "$out")
+    auditwheel show "$out"/*"${platform}_$1.whl" | tr '\n' ' ' | grep -Eo "platform tag: +\"manylinux_2_(17|2[0-8])_$1\""
+}
+
+archive() { # ARCHITECTURE WORKSPACE PACKAGE PROGRAM
+    local target=$1-unknown-linux-gnu name=$4-$version-$1-linux newest
+    (cd "$2" && cargo zigbuild --locked --release --target "$target.$glibc" --target-dir "$work" -p "$3" --bin "$4")
+
+    newest=$(readelf --version-info "$work/$target/release/$4" | grep -o 'GLIBC_[0-9.]*' | cat - <(echo "GLIBC_$glibc") | sort -V | tail -n 1)
+    if [ "$newest" != "GLIBC_$glibc" ]; then
+        echo "dist: $name needs $newest" >&2
+        exit 1
+    fi
+
+    tar --create --gzip --file "$out/$name.tar.gz" --owner=0 --group=0 --transform "s|^|$name/|" \
+        README.md CHANGELOG.md LICENSE-* -C "$work/$target/release" "$4"
+}
+
+# Uses the files of this machine's architecture as somebody without Rust would.
+try() (
+    folder=$(mktemp -d)
+    trap 'rm -rf "$folder"' EXIT
+    cd "$folder"
+    python3 -m venv .
+    awk '/^```python/ { inside = 1; next } inside && /^```/ { exit } inside' "$root/docs/python.md" >first.py
+    PATH=$folder/bin pip install --quiet --disable-pip-version-check --only-binary :all: "$out"/*"$1.whl"
+    PATH=$folder/bin python first.py | grep -F '[2. 2. 2.]'
+
+    for file in "$out"/*"$1-linux.tar.gz"; do
+        tar --extract --file "$file" --strip-components 1 -C bin
+    done
+    PATH=$folder/bin ucblk --version | grep -F "$version"
+    PATH=$folder/bin ucrpc perf compare --quick
+)
+
+rm -rf target/dist "$out"
+mkdir -p "$out"
+test -x "$work/venv/bin/pip" || python3 -m venv "$work/venv"
+"$work/venv/bin/pip" install --quiet --disable-pip-version-check -r xtask/scripts/dist-requirements.txt
+export PATH=$work/venv/bin:$root/target/tools/rust-dist/bin:$PATH
+unset CARGO RUSTC CARGO_TARGET_DIR
+
+crates
+(cd python && maturin sdist --out "$out")
+for architecture; do
+    wheel "$architecture"
+    archive "$architecture" . ucrpc-cli ucrpc
+    archive "$architecture" raft ucblk ucblk
+    [ "$architecture" != "$(uname -m)" ] || try "$architecture"
+done
+twine check --strict "$out"/*.whl "$out/ucrpc-$version.tar.gz"
+
+# The folder gets its name only when all is there.
+(cd "$out" && sha256sum -- *) >"$work/SHA256SUMS"
+mv "$work/SHA256SUMS" "$out"
+mv "$out" target/dist
+cat target/dist/SHA256SUMS

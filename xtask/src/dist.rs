@@ -1,0 +1,30 @@
+//! `cargo xtask dist`: makes the files of a release. `xtask/scripts/dist.sh` does the work.
+
+use std::process::ExitCode;
+
+use crate::{
+    install::install,
+    need::{DIST_RUST, Need, VENV},
+    run::{self, Mode},
+};
+
+const NEEDS: &[Need] = &[DIST_RUST, VENV];
+
+/// Arguments of `cargo xtask dist`.
+#[derive(clap::Args)]
+pub(crate) struct Args {
+    /// Builds wheels and programs only for these
+    #[arg(value_name = "ARCHITECTURE", value_parser = ["x86_64", "aarch64"])]
+    architectures: Vec<String>,
+}
+
+pub(crate) fn run(args: &Args) -> Result<ExitCode, String> {
+    install(NEEDS);
+    if let Some(need) = NEEDS.iter().find(|need| !need.is_met()) {
+        return Err(format!("a tool is missing: {}", need.remedy()));
+    }
+
+    let line = format!("bash xtask/scripts/dist.sh {}", args.architectures.join(" "));
+    run::lines(&[&line], Mode::Foreground).map_err(|_| "the release was not made; the lines above say why")?;
+    Ok(ExitCode::SUCCESS)
+}
