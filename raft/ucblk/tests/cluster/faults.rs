@@ -159,7 +159,7 @@ pub async fn run() {
     let mut bed = Bed::new("auto", "--election-timeout 500 --checkpoint 4M");
     let _mounts = on_own_disks(&bed, "truncate -s 1G $d.fs; mkfs.ext4 -q $d.fs; mount -o loop $d.fs $d").await;
     bed.released.extend(bed.members);
-    let mut bed = bed.with_volume(&SIZE.to_string()).await;
+    bed = bed.with_volume(&SIZE.to_string()).await;
     let mut export = Some(bed.export().await);
     let mut guest = Guest::start(&bed).await;
     guest.finishes_a_round(&bed).await;

@@ -334,7 +334,8 @@ pub async fn run(seed: u64) {
     bed.can_cut = true;
     let _mounts =
         on_own_disks(&bed, "truncate -s 128M $d.fs; mkfs.ext4 -q -b 4096 $d.fs; mount -o loop $d.fs $d").await;
-    let mut bed = bed.with_volume("5M").await;
+    // A new variable would be dropped before the mounts, and could not remove its folder.
+    bed = bed.with_volume("5M").await;
     let disk = bed.open().await;
     let pieces = (0..BLOCKS * BLOCK).step_by(MIB as usize);
     for offset in pieces.clone() {
