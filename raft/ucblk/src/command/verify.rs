@@ -105,11 +105,7 @@ pub(super) async fn compare(cluster: &Cluster, found: &Found<'_>, report: impl F
         for ((address, _), sum) in sums.iter().filter(|(_, sum)| sum.is_damaged) {
             if named.insert(*address) || repeats == REPEATS {
                 let what = if repeats < REPEATS { "repairs" } else { "cannot repair" };
-                report(format!(
-                    "{address} {what} a damaged block in bytes {offset} to {}{}",
-                    offset + len - 1,
-                    blocks(sum)
-                ));
+                report(format!("{address} {what} {}", damage(sum, offset, len)));
             }
         }
         if sums.iter().any(|(_, sum)| sum.is_damaged) {
@@ -134,13 +130,14 @@ pub(super) async fn compare(cluster: &Cluster, found: &Found<'_>, report: impl F
     Ok(Comparison { compared, skipped, damaged, is_weak, differing })
 }
 
-fn blocks(sum: &ChecksumReply) -> String {
+fn damage(sum: &ChecksumReply, offset: u64, len: u64) -> String {
+    let range = format!("a damaged block in bytes {offset} to {}", offset + len - 1);
     if sum.damaged_blocks.is_empty() {
-        return String::new();
+        return range;
     }
 
     let offsets: Vec<_> = sum.damaged_blocks.iter().map(u64::to_string).collect();
-    format!(": 4 KiB at byte {}", offsets.join(", "))
+    format!("{range}: 4 KiB at byte {}", offsets.join(", "))
 }
 
 fn differ(a: &ChecksumReply, b: &ChecksumReply) -> bool {
