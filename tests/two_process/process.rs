@@ -334,12 +334,18 @@ impl Peer {
     }
 
     /// Lets it end by itself, which it must do well.
-    pub(crate) fn quit(mut self) {
+    pub(crate) fn quit(self) {
+        self.quit_excusing(None);
+    }
+
+    /// The same, but it may fail with this text in its log.
+    pub(crate) fn quit_excusing(mut self, excuse: Option<&str>) {
         self.say("quit");
         let deadline = Instant::now() + *SOON;
         loop {
             match self.child.try_wait().expect("wait") {
                 Some(status) if status.success() => return,
+                Some(_) if excuse.is_some_and(|text| self.log().contains(text)) => return,
                 Some(status) => self.fail(&format!("ended badly: {status}")),
                 None if Instant::now() > deadline => self.fail("does not end"),
                 None => std::thread::sleep(Duration::from_millis(5)),

@@ -136,8 +136,11 @@ fn each_calls_the_other(release: &Release, path: &Path, check: &str) -> Outcome 
             let has_side_connection = server.ask("sides", "sides").get("open") != "0";
             assert_eq!(has_side_connection, releases::is_at_least(release.commit, "768573b6"));
         }
-        client.quit();
-        server.quit();
+
+        // UCX 1.13 rarely aborts with this text while a process ends. A release cannot be mended, but this build is not excused.
+        let excuse = |of| (role == of).then_some("event handler to UCS_EVENT_SET_EVREAD: No such element");
+        client.quit_excusing(excuse("client"));
+        server.quit_excusing(excuse("server"));
     }
     Ok(())
 }

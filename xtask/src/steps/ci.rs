@@ -1,4 +1,4 @@
-//! The steps that `--ci` adds. With the default steps and the lints, they must stay below 50 minutes on two cores.
+//! The steps that `--ci` adds. With the default steps and the lints, they should stay below 40 minutes on two cores.
 
 use super::step::{STEP, Step};
 use crate::need::{
