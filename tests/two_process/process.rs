@@ -247,11 +247,15 @@ impl Peer {
         self.log.lock().unwrap_or_else(|e| e.into_inner()).clone()
     }
 
+    /// The log, after a pause in which its last lines can arrive.
+    fn final_log(&self) -> String {
+        std::thread::sleep(Duration::from_millis(100));
+        self.log()
+    }
+
     #[track_caller]
     fn fail(&self, text: &str) -> ! {
-        // Its last words may still be on their way.
-        std::thread::sleep(Duration::from_millis(100));
-        let log = self.log();
+        let log = self.final_log();
         let assertion = log.lines().find(|line| line.contains("Assertion")).unwrap_or_default();
         // What it said follows when it is dropped.
         panic!("{} {text} {assertion}", self.name)
@@ -345,7 +349,7 @@ impl Peer {
         loop {
             match self.child.try_wait().expect("wait") {
                 Some(status) if status.success() => return,
-                Some(_) if excuse.is_some_and(|text| self.log().contains(text)) => return,
+                Some(_) if excuse.is_some_and(|text| self.final_log().contains(text)) => return,
                 Some(status) => self.fail(&format!("ended badly: {status}")),
                 None if Instant::now() > deadline => self.fail("does not end"),
                 None => std::thread::sleep(Duration::from_millis(5)),
