@@ -25,7 +25,7 @@ pub const CASES: &[Case] = cases![
     calls_keep_their_order_behind_a_full_queue: TRANSPORTS,
     calls_of_a_lazy_channel_are_sent_before_they_are_polled: &[TCP, SHM],
     a_stream_takes_tcp_before_it_would_time_out: &[SHM],
-    a_call_does_not_time_out_behind_a_patient_stream: &[SHM],
+    a_late_call_takes_tcp_together_with_the_stream_before_it: &[SHM],
     a_late_stream_takes_the_faster_connection_if_that_opens_first: &[SHM],
     testing_follows_a_paused_clock: &[TCP],
     testing_still_blocks_and_waits_for_threads_while_the_clock_is_paused: &[TCP],

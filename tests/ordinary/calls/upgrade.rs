@@ -81,7 +81,7 @@ pub async fn a_stream_takes_tcp_before_it_would_time_out(over: &Over) {
     join_all([First::Stream, First::Call, First::Cluster].map(check)).await;
 }
 
-pub async fn a_call_does_not_time_out_behind_a_patient_stream(over: &Over) {
+pub async fn a_late_call_takes_tcp_together_with_the_stream_before_it(over: &Over) {
     let server = Service::default().serve(over);
     let mut relay = Relay::start(&server, |number| number == 1).await;
     let client = EchoClient::new(Channel::builder(relay.address.as_str()).timeout(HOUR).connect_lazy().unwrap());
@@ -89,10 +89,8 @@ pub async fn a_call_does_not_time_out_behind_a_patient_stream(over: &Over) {
     relay.accepted.wait_for(|count| *count == 1).await.unwrap();
 
     client.echo(request("", Duration::ZERO)).timeout(TIMEOUT).await.unwrap();
-    assert!(!stream.is_finished(), "the stream has time to wait for the faster connection");
-
-    relay.forwards.send_replace(|_| true);
-    stream.await.unwrap().unwrap();
+    let opened = tokio::time::timeout(TIMEOUT, stream).await.expect("the call has left the stream behind");
+    opened.unwrap().unwrap();
 }
 
 /// On a slow network, the second connection would come too late.

@@ -50,11 +50,7 @@ impl CallState {
     pub(super) fn begin_late(&mut self, pick: Pick<'_, Picked>) -> bool {
         let (now, extended) = (Instant::now(), self.extended());
         if extended.is_new && !extended.deadline.is_expired(now) {
-            // A cluster has to count a stream, so a late one picks its connection when it is polled.
-            let search = extended.search;
-            let for_stream =
-                if self.channel.endpoints.is_some() { search.for_stream } else { search.waits_for_upgrade() };
-            let Some(picked) = pick(for_stream, &self.call.options) else { return false };
+            let Some(picked) = pick(extended.search.for_stream, &self.call.options) else { return false };
             self.extended().search.add(picked.tried);
             let sent = self.send_at(picked, now).or_else(|why| self.after_not_sent(why));
             sent.unwrap_or_else(|status| self.end_early(status));

@@ -263,7 +263,9 @@ impl Dialler {
         let credentials = inner.credentials();
         let is_stale = || inner.credentials() != credentials;
         let core = if self.current.is_none() && subchannel.membership.is_none() {
-            let fits = |for_stream: bool| (!for_stream || upgrade == Upgrade::None) && !is_stale();
+            // If a stream was the first to wait, the calls behind it must not overtake it.
+            let takes_streams = upgrade == Upgrade::None || self.faster.is_some();
+            let fits = |for_stream: bool| (!for_stream || takes_streams) && !is_stale();
             let picked = || Picked::new(conn.clone(), subchannel.number);
             inner.queue.send_and_lock(&|for_stream, _| fits(for_stream).then(picked), || self.lock())
         } else {
