@@ -19,10 +19,11 @@ use tokio::{runtime::Handle, task::coop};
 /// A worker that always has work rarely polls tokio's sockets and timers. So a lone caller uses `yield_now` this often, in microseconds.
 const FULL_YIELD_EVERY_US: u64 = 2000;
 
-/// By default, a worker polls them by itself after so many tasks. A caller that yields this often in that time needs no `yield_now`.
+/// tokio's default `event_interval`: a worker polls its sockets and timers after this many tasks. A caller that yields this often
+/// within [`FULL_YIELD_EVERY_US`] needs no `yield_now`.
 const EVENT_INTERVAL: u64 = 61;
 
-/// It still uses one after so many yields, because a runtime may have another `event_interval`.
+/// A runtime may have a much longer `event_interval`, so `yield_now` still runs after this many yields, or about 50 ms.
 const MAX_YIELDS: u64 = 32 * EVENT_INTERVAL;
 
 /// More than the cooperative budget of a task.

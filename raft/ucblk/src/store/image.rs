@@ -24,7 +24,7 @@ pub(crate) const PIECE: u64 = MAX_IO as u64;
 /// The most damaged pieces that are remembered. Others are found again.
 const MAX_DAMAGED: usize = 1024;
 
-/// The most damaged blocks that `verify` names for one range.
+/// The most damaged blocks that `verify` names for one range, so that they fit on one line.
 const MAX_NAMED: usize = 16;
 
 /// A read skips holes if it has at least so many blocks for each one with data, and for one more. Skipping takes system calls of its own.

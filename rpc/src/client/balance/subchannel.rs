@@ -70,7 +70,8 @@ enum State {
     Shutdown,
 }
 
-/// Whether a faster connection is about to replace the open one. Streams may stay for long, so they wait for that for half of their timeout.
+/// The state of the upgrade to a faster connection. A stream can be long-lived and cannot change its transport, so a new one waits
+/// up to half of its timeout for the upgrade.
 #[derive(Clone, Copy, PartialEq)]
 enum Upgrade {
     None,
@@ -117,7 +118,7 @@ struct Core {
     is_taken: bool,
     /// The part of the channel's queue that has all calls which wait for the next change of the state.
     waiters: Option<RangeInclusive<u64>>,
-    /// One of them has used half of its timeout.
+    /// A waiting call has used half of its timeout.
     has_late_call: bool,
     /// Wakes the dialler while it waits before its next attempt.
     dialler: Option<Waker>,

@@ -32,7 +32,7 @@ impl Search {
         Self { tries: 0, ..*self }
     }
 
-    /// Returns true if the call wants a connection that no faster one will replace, because its stream may stay for long.
+    /// Returns true if the call wants a connection that no faster one will replace, because its stream may be long-lived.
     pub(crate) fn waits_for_upgrade(&self) -> bool {
         self.for_stream && !self.is_late
     }
