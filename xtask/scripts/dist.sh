@@ -15,16 +15,48 @@ if [ -n "${UCRPC_TAG:-}" ] && [ "$UCRPC_TAG" != "v$version" ]; then
     exit 1
 fi
 
+if ! git diff --quiet HEAD; then
+    echo "dist: a release is made from a commit, so commit or stash your changes" >&2
+    exit 1
+fi
+
+# The build takes long. In a checkout of its own, all files come from one commit, whatever happens in this one.
+enter_checkout() {
+    git init --quiet "$work/source"
+    cd "$work/source"
+    git fetch --quiet --depth 1 "$root" HEAD
+    git checkout --quiet --force --detach FETCH_HEAD
+    git clean --quiet -dfx
+}
+
+notices() { # PACKAGE TARGET FOLDER
+    bash "$work/source/xtask/scripts/notices.sh" "$1" "$2" >"$3/LICENSE-THIRD-PARTY"
+    cp "$(rustc --print sysroot)/share/doc/rust/COPYRIGHT-library.html" "$3/LICENSE-RUST.html"
+}
+
 crates() {
     sh xtask/scripts/package.sh
     # A lock file would need the other crates in a registry.
-    (cd raft && cargo package --quiet --no-verify --allow-dirty --exclude-lockfile -p ucrpc-openraft --target-dir "$work")
+    (cd raft && cargo package --quiet --no-verify --exclude-lockfile -p ucrpc-openraft --target-dir "$work")
     cp target/package/*.crate "$work/package/ucrpc-openraft-$version.crate" "$out"
 }
 
+# The wheels are built from the unpacked source distribution, which proves that it is complete.
+sdist() {
+    (cd python && maturin sdist --out "$out")
+    mkdir "$work/sdist"
+    # With the archive's fixed dates, cargo would take an earlier build for a current one.
+    tar --extract --touch --file "$out/ucrpc-$version.tar.gz" --strip-components 1 -C "$work/sdist"
+    # The README of the crate ucrpc has taken the place of the package's.
+    cp python/README.md "$work/sdist"
+    # Otherwise, maturin would heed the rules of the enclosing repository, which ignores target/.
+    git init --quiet "$work/sdist"
+}
+
 wheel() { # ARCHITECTURE
-    local platform=manylinux_${glibc/./_}
-    (cd python && maturin build --release --zig --compatibility "$platform" --target "$1-unknown-linux-gnu" --target-dir "$work" --out "$out")
+    local target=$1-unknown-linux-gnu platform=manylinux_${glibc/./_}
+    (cd python && notices ucrpc-python "$target" "$work/sdist")
+    (cd "$work/sdist" && maturin build --release --zig --compatibility "$platform" --target "$target" --target-dir "$work" --out "$out")
     auditwheel show "$out"/*"${platform}_$1.whl" | tr '\n' ' ' | grep -Eo "platform tag: +\"manylinux_2_(17|2[0-8])_$1\""
 }
 
@@ -38,8 +70,12 @@ archive() { # ARCHITECTURE WORKSPACE PACKAGE PROGRAM
         exit 1
     fi
 
-    tar --create --gzip --file "$out/$name.tar.gz" --owner=0 --group=0 --transform "s|^|$name/|" \
-        README.md CHANGELOG.md LICENSE-* -C "$work/$target/release" "$4"
+    local folder=$work/archives/$name
+    mkdir -p "$folder"
+    cp -r ./*.md LICENSE-* docs "$work/$target/release/$4" "$folder"
+    git rev-parse HEAD >"$folder/COMMIT"
+    (cd "$2" && notices "$3" "$target" "$folder")
+    tar --create --gzip --file "$out/$name.tar.gz" --owner=0 --group=0 -C "$work/archives" "$name"
 }
 
 # Uses the files of this machine's architecture as somebody without Rust would.
@@ -48,7 +84,7 @@ try() (
     trap 'rm -rf "$folder"' EXIT
     cd "$folder"
     python3 -m venv .
-    awk '/^```python/ { inside = 1; next } inside && /^```/ { exit } inside' "$root/docs/python.md" >first.py
+    awk '/^```python/ { inside = 1; next } inside && /^```/ { exit } inside' "$work/source/docs/python.md" >first.py
     PATH=$folder/bin pip install --quiet --disable-pip-version-check --only-binary :all: "$out"/*"$1.whl"
     PATH=$folder/bin python first.py | grep -F '[2. 2. 2.]'
 
@@ -56,18 +92,20 @@ try() (
         tar --extract --file "$file" --strip-components 1 -C bin
     done
     PATH=$folder/bin ucblk --version | grep -F "$version"
+    PATH=$folder/bin ucrpc --version | grep -F "$(cut -c -12 bin/COMMIT)"
     PATH=$folder/bin ucrpc perf compare --quick
 )
 
-rm -rf target/dist "$out"
+rm -rf target/dist "$out" "$work/sdist" "$work/archives"
 mkdir -p "$out"
+enter_checkout
 test -x "$work/venv/bin/pip" || python3 -m venv "$work/venv"
 "$work/venv/bin/pip" install --quiet --disable-pip-version-check -r xtask/scripts/dist-requirements.txt
 export PATH=$work/venv/bin:$root/target/tools/rust-dist/bin:$PATH
 unset CARGO RUSTC CARGO_TARGET_DIR
 
 crates
-(cd python && maturin sdist --out "$out")
+sdist
 for architecture; do
     wheel "$architecture"
     archive "$architecture" . ucrpc-cli ucrpc
@@ -79,5 +117,5 @@ twine check --strict "$out"/*.whl "$out/ucrpc-$version.tar.gz"
 # The folder gets its name only when all is there.
 (cd "$out" && sha256sum -- *) >"$work/SHA256SUMS"
 mv "$work/SHA256SUMS" "$out"
-mv "$out" target/dist
-cat target/dist/SHA256SUMS
+mv "$out" "$root/target/dist"
+cat "$root/target/dist/SHA256SUMS"
