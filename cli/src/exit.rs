@@ -42,7 +42,8 @@ Exit codes:
   6  the command ran, but calls failed or a check found errors";
 
 /// What to do if an address asks for UCX, which does not work.
-pub(crate) const NO_UCX: &str = "ucrpc doctor says what is wrong; auto:// instead of ucx:// falls back to TCP";
+pub(crate) const NO_UCX: &str =
+    "ucrpc doctor says what is wrong; auto:// instead of ucx:// falls back to TCP if both sides use it";
 
 /// Why a command failed.
 #[derive(Debug)]
