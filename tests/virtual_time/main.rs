@@ -59,6 +59,7 @@ const CASES: &[Case] = &[
     case!(timing::a_hedge_goes_to_another_server_on_time_and_the_loser_is_cancelled, ALL, 3),
     case!(timing::hedges_stay_within_the_budget_of_retries, ALL, 3),
     case!(timing::connecting_does_not_start_the_clock_of_hedges, DIRECT, 2),
+    case!(timing::a_hedge_that_finds_no_connection_is_sent_later, DIRECT, 2),
     case!(timing::a_call_outlasts_the_pause_of_its_server_also_after_an_idle_time, ALL, 3),
     case!(timing::a_cluster_skips_a_server_without_heartbeats_until_it_returns, WITH_HEARTBEATS, 1),
     case!(timing::a_shutdown_waits_for_running_calls_until_its_grace_period_ends, ALL, 3),

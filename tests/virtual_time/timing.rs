@@ -121,6 +121,23 @@ pub(crate) fn connecting_does_not_start_the_clock_of_hedges(world: &mut World) {
     assert_near(hedge.began - first.began, ms(800));
 }
 
+pub(crate) fn a_hedge_that_finds_no_connection_is_sent_later(world: &mut World) {
+    world.add_server(Pace::Hangs);
+    let late = world.add_node();
+    let backoff = Backoff { first: ms(50), max: ms(50), jitter: 0.0 };
+    let client = world.client(|channel| channel.hedge(ms(200)).reconnect(backoff));
+
+    let call = world.spawn(client.echo(request(1, ms(0))).repeatable(true));
+    world.run_for(ms(1000));
+    world.start(late, Pace::Awaits);
+
+    // The call looks for a connection after 200, 400, 800 and 1,600 ms.
+    let (result, took) = world.join(call);
+    result.unwrap();
+    assert!((ms(1600)..ms(2000)).contains(&took), "{took:?}");
+    assert_eq!((world.log.runs_of(1).len(), client.caller().stats().hedges), (2, 1));
+}
+
 pub(crate) fn a_call_outlasts_the_pause_of_its_server_also_after_an_idle_time(world: &mut World) {
     world.add_server(Pace::Awaits);
     let client = world.client(|channel| channel.timeout(HOUR));

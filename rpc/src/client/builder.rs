@@ -315,7 +315,8 @@ impl ChannelBuilder {
     /// answer this long after the first was sent. The first answer counts, and the other request is cancelled. A channel to
     /// one address needs a second connection for that. Default: never.
     ///
-    /// If one of the two servers is unreachable or returns `unavailable`, the call waits for the other one.
+    /// If one of the two servers is unreachable or returns `unavailable`, the call waits for the other one. If no other connection
+    /// is open when the hedge is due, the call looks again each time that its age has doubled.
     #[doc(alias = "backup_request_ms")]
     pub fn hedge(mut self, after: Duration) -> Self {
         self.settings.hedge = Some(after);

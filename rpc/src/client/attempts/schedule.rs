@@ -16,6 +16,9 @@ use crate::client::connection::NotSent;
 use crate::client::retry::Backoff;
 use crate::{Code, Deadline, Origin, Status, nested};
 
+/// The shortest time between two searches for the connection of a hedge.
+const MIN_HEDGE_PAUSE: Duration = Duration::from_millis(1);
+
 impl CallState {
     /// Prepares a new call that is hedged, opens a stream, or follows a paused clock. `own` is the caller's deadline.
     pub(super) fn plan(&mut self, own: Deadline, opens: Option<&Opens>) {
@@ -295,13 +298,28 @@ impl CallState {
             return;
         }
         extended.hedge_after = None;
-        // Without another open connection there is no hedge. One is being opened for the next time.
-        let Some(picked) = channel.pick_another(&mut extended.search, &self.call.options) else { return };
-        if !channel.budget.spend() {
-            channel.counters.budget_refused.fetch_add(1, Ordering::Relaxed);
-        } else if self.send_at(picked, now).is_ok() && self.extended().hedge.is_some() {
-            self.channel.counters.hedges.fetch_add(1, Ordering::Relaxed);
+
+        let search = extended.search;
+        if let Some(picked) = channel.pick_another(&mut extended.search, &self.call.options) {
+            if !channel.budget.spend() {
+                channel.counters.budget_refused.fetch_add(1, Ordering::Relaxed);
+                return;
+            }
+            if self.send_at(picked, now).is_err() {
+                return;
+            }
+            if self.extended().hedge.is_some() {
+                self.channel.counters.hedges.fetch_add(1, Ordering::Relaxed);
+                return;
+            }
         }
+
+        // No other connection is open, perhaps only while a faster one replaces it. The call's age doubles until the next
+        // search, so a call that never finds one is rarely woken.
+        let pause = (now - self.started).max(MIN_HEDGE_PAUSE);
+        let extended = self.extended();
+        extended.search = search;
+        extended.hedge_at = Some(now + pause);
     }
 
     /// Ends the call, unless it is an upload that may go on without a deadline.
