@@ -16,6 +16,8 @@ fn an_old_ucx_is_refused() {
     );
     util::set("UCRPC_UCX_LIBRARY", library.to_str().expect("the path is text"));
     let error = ucx_sys::load().expect_err("1.12 is too old");
+    std::fs::remove_dir_all(library.parent().expect("it is in a folder")).expect("the folder is ours");
+
     assert_eq!(*error, LoadError::TooOld { found: (1, 12, 7) });
     assert_eq!(error.to_string(), "ucx 1.12.7 is too old, 1.13 is needed");
     assert!(std::env::var_os("UCX_HANDLE_ERRORS").is_none());

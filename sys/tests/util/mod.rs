@@ -110,9 +110,9 @@ pub fn has_rdma_or_gpu() -> bool {
 }
 
 /// Compiles `source` into a shared library of this name, in place of a UCX that this machine does not have. Returns its
-/// path.
+/// path, whose folder the caller removes.
 pub fn library(name: &str, source: &str) -> std::path::PathBuf {
-    let folder = std::path::PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(name);
+    let folder = std::path::PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("{name}-{}", std::process::id()));
     std::fs::create_dir_all(&folder).expect("the target folder can be written to");
     let (file, library) = (folder.join("lib.rs"), folder.join("libucp.so.0"));
     std::fs::write(&file, source).expect("the target folder can be written to");

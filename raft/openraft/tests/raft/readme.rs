@@ -26,7 +26,8 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// The README's program depends on packages of two workspaces, one of which lies inside the other.
 #[test]
 fn the_dependencies_of_the_readme_resolve() {
-    let (here, program) = (env!("CARGO_MANIFEST_DIR"), std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("node"));
+    let here = env!("CARGO_MANIFEST_DIR");
+    let program = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("node-{}", std::process::id()));
     let (_, rest) = include_str!("../../README.md").split_once("```toml\n").unwrap();
     let dependencies = rest.split_once("```").unwrap().0.replace("../ucrpc", &format!("{here}/../.."));
     std::fs::create_dir_all(program.join("src")).unwrap();
@@ -35,7 +36,8 @@ fn the_dependencies_of_the_readme_resolve() {
         .unwrap();
     std::fs::copy(format!("{here}/../Cargo.lock"), program.join("Cargo.lock")).unwrap();
     let tree =
-        Command::new(env!("CARGO")).args(["tree", "--offline", "--depth=1"]).current_dir(program).output().unwrap();
+        Command::new(env!("CARGO")).args(["tree", "--offline", "--depth=1"]).current_dir(&program).output().unwrap();
+    std::fs::remove_dir_all(program).unwrap();
     assert!(
         String::from_utf8_lossy(&tree.stdout).contains("ucrpc-openraft"),
         "{}",

@@ -186,11 +186,19 @@ pub async fn a_full_disk_stops_one_replica() {
     assert_eq!(read(&disk, 15 << 8).await.unwrap(), 16);
 }
 
+/// Waits until no other process uses the stored nodes in `folder`, whose addresses are fixed.
+fn lock(folder: &Path) -> std::fs::File {
+    let file = std::fs::File::open(folder).unwrap();
+    rustix::fs::flock(&file, rustix::fs::FlockOperation::LockExclusive).unwrap();
+    file
+}
+
 /// Three nodes of format 1 that were killed with an open volume. They have checkpoints, a purged log, a received image, changed members and
 /// every kind of entry. The members' addresses are stored, so the ports 17401 to 17404 of 127.38.0.1 must be free.
 pub async fn the_released_directory_opens_whole() {
-    let mut bed = Bed::new("tcp", "");
     let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released/ucblk-1");
+    let _lock = lock(&released);
+    let mut bed = Bed::new("tcp", "");
     bed.sh(&format!("tar -xzf {}/nodes.tar.gz", released.display())).await;
     // These writes came after the last checkpoint. Only the log has them now, as after a power cut.
     bed.sh("for f in node*/volumes/*/data.*; do dd if=/dev/zero of=$f bs=1k seek=900 count=124 conv=notrunc; done")
@@ -209,8 +217,9 @@ pub async fn the_released_directory_opens_whole() {
 /// Three nodes of 768573b6 that were killed with an open volume, which was resized and ends inside a block. One has had a transfer in
 /// place. The ports 17400 to 17402 of 127.38.0.2 must be free.
 pub async fn the_directory_with_crcs_opens_whole() {
-    let mut bed = Bed::new("tcp", "--election-timeout 1000");
     let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released/ucblk-768573b6");
+    let _lock = lock(&released);
+    let mut bed = Bed::new("tcp", "--election-timeout 1000");
     let expected = std::fs::read_to_string(released.join("cksum")).unwrap();
     bed.sh(&format!("tar -xzf {}/nodes.tar.gz", released.display())).await;
     bed.run("salvage node0 v salvaged").await;
