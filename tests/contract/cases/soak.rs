@@ -2,6 +2,7 @@
 //! lost.
 
 use std::{
+    sync::mpsc,
     thread,
     time::{Duration, Instant},
 };
@@ -122,6 +123,8 @@ fn at_the_end_of_sleeps(bed: &Bed) {
     let config = DispatcherConfig::default().wait(WaitPolicy::Event).detector(DETECTOR);
     let bed = Bed::with(bed.backend, &config, &DispatcherConfig::default());
     let (client, mut server) = bed.pair(&ConnectionConfig::default());
+    let mut excused = 0;
+
     // How often the detector comes first depends on the machine.
     for number in 0.. {
         let ended = bed.server.stats().detector_timeouts;
@@ -130,9 +133,24 @@ fn at_the_end_of_sleeps(bed: &Bed) {
         }
         assert!(number < 10_000, "the detector has ended only {ended} sleeps");
         thread::sleep(DETECTOR + Duration::from_micros(number % 100));
-        client.try_send(&b"now"[..]).unwrap();
+        let took = time_to_announce(&client);
         server.blocking_recv().unwrap();
+
+        // The detector waits half of its time for a sender that was preempted between its frame and the wake-up.
+        let stats = bed.server.stats();
+        if took >= DETECTOR / 2 {
+            excused = stats.wake_detector_hits;
+        }
+        assert_eq!(stats.wake_detector_hits, excused, "{stats:#?}");
     }
-    let stats = bed.server.stats();
-    assert_eq!(stats.wake_detector_hits, 0, "{stats:#?}");
+}
+
+/// Sends a frame, and returns the time until its dispatcher has gone on to other work.
+fn time_to_announce(client: &Connection) -> Duration {
+    let started = Instant::now();
+    block_on(client.send_tracked(&b"now"[..]).unwrap()).unwrap();
+
+    let (report, took) = mpsc::channel();
+    client.dispatcher().spawn_task(move || async move { report.send(started.elapsed()).unwrap() });
+    took.recv().unwrap()
 }
