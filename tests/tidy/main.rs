@@ -526,6 +526,14 @@ fn no_mod_rs() {
 }
 
 #[test]
+fn the_targets_of_the_root_manifest_have_paths() {
+    let tables = include_str!("../../Cargo.toml").split("\n[").skip(1);
+    let lacks_path = |table: &&str| table.starts_with('[') && !table.contains("\npath = ");
+    let found: Vec<String> = tables.filter(lacks_path).map(|table| format!("[{table}")).collect();
+    fail("Python's source distribution lacks the files, so it builds only if each target has a `path`", &found);
+}
+
+#[test]
 fn the_tests_of_this_file_can_fail() {
     assert_eq!(functions("trait A {\n    fn a();\n    fn b() {\n        c\n    }\n}\n"), [("b", 3)]);
     assert_eq!(functions("fn a() {\n    b; // c\n\n    // d\n    e\n}\n"), [("a", 4)]);
