@@ -233,8 +233,8 @@ fn the_death_of_the_server_ends_the_measurement_without_figures() {
         let server = Server::start("tcp://127.0.0.1:0");
         let args =
             ["perf", "client", "--addr", &server.address, "--warmup", "0", "--mode", mode, "--seconds", "60", "--json"];
-        let child = ucrpc(&args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts");
-        server.wait_until_busy();
+        let mut child = ucrpc(&args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts");
+        assert!(server.wait_until_busy(&mut child), "{mode}: {}", stderr(&finish(child)));
         server.signal(Signal::KILL);
         let start = std::time::Instant::now();
         let output = finish(child);
@@ -248,9 +248,20 @@ fn the_death_of_the_server_ends_the_measurement_without_figures() {
 #[test]
 fn the_server_of_frames_waits_for_a_paused_client() {
     let server = Server::start("tcp://127.0.0.1:0");
-    let args = ["perf", "client", "--addr", &server.address, "--mode", "pingpong", "--seconds", "3", "--timeout", "30"];
-    let child = ucrpc(&args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts");
-    server.wait_until_busy();
+    let start = |seconds| {
+        let mut command = ucrpc(&["perf", "client", "--addr", &server.address, "--mode", "pingpong"]);
+        command.args(["--seconds", seconds, "--timeout", "30"]);
+        command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts")
+    };
+
+    let mut child = start("3");
+    if !server.wait_until_busy(&mut child) {
+        // A busy machine has given the server too little CPU time.
+        assert_eq!(lines(&finish(child)).len(), 2);
+        child = start("30");
+        assert!(server.wait_until_busy(&mut child), "{}", stderr(&finish(child)));
+    }
+
     kill_process(Pid::from_child(&child), Signal::STOP).expect("it runs");
     // This is longer than the deadline of the heartbeats.
     std::thread::sleep(Duration::from_millis(3200));

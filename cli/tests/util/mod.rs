@@ -197,19 +197,26 @@ impl Server {
         format!("{scheme}://{}", self.address.split_once("://").expect("an address").1)
     }
 
-    /// Waits until it has used another 0.2 s of CPU time, which is far more than it needs to accept a client.
-    pub(crate) fn wait_until_busy(&self) {
+    /// Waits until it has used another 0.2 s of CPU time, which is far more than it needs to accept a client. Returns false if
+    /// `client` ends before that.
+    #[must_use]
+    pub(crate) fn wait_until_busy(&self, client: &mut Child) -> bool {
         let ticks = || {
             let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.child.id())).expect("it runs");
             // The fields utime and stime, in hundredths of a second.
             let times = stat.rsplit_once(") ").expect("a name").1.split(' ').skip(11).take(2);
             times.map(|time| time.parse::<u64>().expect("a number")).sum::<u64>()
         };
+
         let (enough, begun) = (ticks() + 20, Instant::now());
-        while ticks() < enough {
+        while client.try_wait().expect("it can be waited for").is_none() {
+            if ticks() >= enough {
+                return true;
+            }
             assert!(begun.elapsed() < Duration::from_secs(50), "the server stays idle");
             std::thread::sleep(Duration::from_millis(10));
         }
+        false
     }
 
     pub(crate) fn id(&self) -> u32 {
