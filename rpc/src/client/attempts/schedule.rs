@@ -16,7 +16,7 @@ use crate::client::connection::NotSent;
 use crate::client::retry::Backoff;
 use crate::{Code, Deadline, Origin, Status, nested};
 
-/// The shortest time between two searches for the connection of a hedge.
+/// The shortest time between two searches for the connection of a hedge. A cluster updates its snapshot no more often.
 const MIN_HEDGE_PAUSE: Duration = Duration::from_millis(1);
 
 impl CallState {
