@@ -22,6 +22,8 @@ fi
 
 # The build takes long. In a checkout of its own, all files come from one commit, whatever happens in this one.
 enter_checkout() {
+    # In a git hook, these would direct the commands below to the user's checkout.
+    unset GIT_DIR GIT_WORK_TREE GIT_INDEX_FILE
     git init --quiet "$work/source"
     cd "$work/source"
     git fetch --quiet --depth 1 "$root" HEAD
@@ -92,7 +94,8 @@ try() (
         tar --extract --file "$file" --strip-components 1 -C bin
     done
     PATH=$folder/bin ucblk --version | grep -F "$version"
-    PATH=$folder/bin ucrpc --version | grep -F "$(cut -c -12 bin/COMMIT)"
+    commit=$(cut -c -12 bin/COMMIT)
+    PATH=$folder/bin ucrpc --version | grep -Fx "commit $commit"
     PATH=$folder/bin ucrpc perf compare --quick
 )
 

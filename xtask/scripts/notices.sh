@@ -21,7 +21,7 @@ while read -r name version licence; do
         -iregex '.*/(licen[cs]e|copying|copyright|notice)[^/]*' ! -name '*.rs' -printf '%P\n' | sort)
     if [ ${#files[@]} = 0 ]; then
         if ! [[ $licence =~ ^(MIT\ OR\ )?Apache-2.0(\ OR\ MIT)?$ ]]; then
-            echo "notices: $name $version has no file with the text of its licence, $licence" >&2
+            echo "notices: $name $version has no file with the text of its licence, $licence; use a version that has one, or another crate" >&2
             exit 1
         fi
         printf '\nIt is used under Apache-2.0, whose text is in LICENSE-APACHE.\n'
