@@ -8,7 +8,8 @@ use libtest_mimic::Trial;
 use crate::{
     Outcome,
     death::{BACKENDS, Backend, PATIENT},
-    process::{Line, Peer, SOON, now_us},
+    needs,
+    process::{Env, Line, Peer, SOON, now_us},
     table,
 };
 
@@ -35,6 +36,7 @@ pub(crate) fn trials() -> Vec<Trial> {
     trials.push(Trial::test("kill/halfway-beside-tcp", beside_tcp));
     trials.push(Trial::test("kill/halfway-many-times", many_times));
     trials.push(Trial::test("kill/halfway-end-under-load", ends_under_load));
+    trials.extend(needs::without_assertions("kill/halfway-end-is-noticed", end_is_noticed));
     trials.push(Trial::test("kill/looks-halfway", looks_like_it));
     trials
 }
@@ -125,13 +127,15 @@ struct Mixed {
     here: Peer,
     address: String,
     other: Peer,
+    /// Chooses the UCX of all processes. It is empty for the installed one.
+    library: Env<'static>,
 }
 
 impl Mixed {
-    fn new() -> Self {
-        let mut here = Peer::start("survivor", BOTH.env);
+    fn new(library: Env<'static>) -> Self {
+        let mut here = Peer::start("survivor", &[BOTH.env, library].concat());
         let address = here.listen(&format!("ucx://127.0.0.1:0 mode=idle {PATIENT}"));
-        Self { here, address, other: Peer::start("over tcp", TCP.env) }
+        Self { here, address, other: Peer::start("over tcp", &[TCP.env, library].concat()), library }
     }
 
     /// The ids of a connection over tcp, at both ends.
@@ -144,7 +148,7 @@ impl Mixed {
     fn load(&mut self) -> (Peer, String, String) {
         let address = self.here.listen(&format!("ucx://127.0.0.1:0 mode=load {PATIENT}"));
         let pair = Pair { backend: TCP, survivor: Survivor::Server, address };
-        let mut loaded = Peer::start("loaded", TCP.env);
+        let mut loaded = Peer::start("loaded", &[TCP.env, self.library].concat());
         let (here, there) = pair.connect_in("load", &mut self.here, &mut loaded);
         loaded.ask(&format!("loaded {there}"), "loaded");
         (loaded, here, there)
@@ -152,7 +156,7 @@ impl Mixed {
 
     /// A process blocks the receive queue, so that the worker is retired, for the `nth` time.
     fn block(&mut self, nth: u64) {
-        let mut victim = Peer::start("victim", &[BOTH.env, &[("UCX_HANDLE_ERRORS", "none")]].concat());
+        let mut victim = Peer::start("victim", &[BOTH.env, self.library, &[("UCX_HANDLE_ERRORS", "none")]].concat());
         let pair = Pair { backend: BOTH, survivor: Survivor::Server, address: self.address.clone() };
         let (id, at_victim) = pair.connect(&mut self.here, &mut victim);
         victim.say(&format!("perish {at_victim}"));
@@ -172,6 +176,15 @@ impl Mixed {
         }
     }
 
+    /// The listener's worker is retired under load, and its process ends. Returns the other end of that connection.
+    fn quit_under_load(mut self) -> (Peer, String) {
+        let (loaded, _, there) = self.load();
+        self.block(1);
+        std::thread::sleep(Duration::from_millis(300));
+        self.here.quit();
+        (loaded, there)
+    }
+
     /// Ends the remaining connections, all of which must still work.
     fn finish(mut self, ids: &[(String, String)]) {
         assert!(!self.here.has_said("ended"), "a connection over tcp has ended: {}", self.here.log());
@@ -187,7 +200,7 @@ impl Mixed {
 /// The blocked worker's connections over other transports continue, and its listeners of UCX's connection manager
 /// accept clients again.
 fn beside_tcp() -> Outcome {
-    let mut mixed = Mixed::new();
+    let mut mixed = Mixed::new(&[]);
     let cm = mixed.here.listen(&format!("ucx+cm://127.0.0.1:0 mode=idle {PATIENT}"));
     let address = mixed.address.clone();
     let before = mixed.connect(TCP, &address);
@@ -245,11 +258,13 @@ fn looks_like_it() -> Outcome {
 
 /// A process whose worker was retired can end in an orderly way, even with large bodies on the way over tcp.
 fn ends_under_load() -> Outcome {
-    let mut mixed = Mixed::new();
-    let (mut loaded, _, there) = mixed.load();
-    mixed.block(1);
-    std::thread::sleep(Duration::from_millis(300));
-    mixed.here.quit();
+    Mixed::new(&[]).quit_under_load();
+    Ok(())
+}
+
+/// The peer of that process ends all its pending operations.
+fn end_is_noticed(version: &str) -> Outcome {
+    let (mut loaded, there) = Mixed::new(vec![needs::wheel(version)].leak()).quit_under_load();
     let ended = loaded.expect_of("ended", &there);
     assert_eq!(ended.get("pending"), "");
     loaded.check_balance();
@@ -261,7 +276,7 @@ fn ends_under_load() -> Outcome {
 /// The number of retired workers is limited. If there are too many, one of them ends, with all its connections.
 fn many_times() -> Outcome {
     const KEPT: usize = 8;
-    let mut mixed = Mixed::new();
+    let mut mixed = Mixed::new(&[]);
     let address = mixed.address.clone();
     let mut connections = Vec::new();
     let (_loaded, first, _) = mixed.load();
