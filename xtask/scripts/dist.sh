@@ -1,6 +1,6 @@
 #!/bin/bash
 # dist.sh [ARCHITECTURE...]: makes the files of a release in target/dist, and checks them. It publishes nothing.
-# `cargo xtask dist` installs the compiler and runs it. zig links against an old glibc, so no container is needed.
+# `cargo xtask dist` installs the compilers and runs it. They come with an old glibc, so no container is needed.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 [ $# -gt 0 ] || set -- x86_64 aarch64
@@ -10,15 +10,16 @@ work=$root/target/dist-build
 out=$work/files
 version=$(sed -n '/^\[workspace.package\]/,$ s/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
 
-if [ -n "${UCRPC_TAG:-}" ] && [ "$UCRPC_TAG" != "v$version" ]; then
-    echo "dist: the tag is $UCRPC_TAG, but Cargo.toml has the version $version" >&2
+fail() {
+    echo "dist: $1" >&2
     exit 1
+}
+
+if [ -n "${UCRPC_TAG:-}" ] && [ "$UCRPC_TAG" != "v$version" ]; then
+    fail "the tag is $UCRPC_TAG, but Cargo.toml has the version $version"
 fi
 
-if ! git diff --quiet HEAD; then
-    echo "dist: a release is made from a commit, so commit or stash your changes" >&2
-    exit 1
-fi
+git diff --quiet HEAD || fail "a release is made from a commit, so commit or stash your changes"
 
 # The build takes long. In a checkout of its own, all files come from one commit, whatever happens in this one.
 enter_checkout() {
@@ -29,6 +30,25 @@ enter_checkout() {
     git fetch --quiet --depth 1 "$root" HEAD
     git checkout --quiet --force --detach FETCH_HEAD
     git clean --quiet -dfx
+}
+
+use_gcc() { # ARCHITECTURE
+    local tools=$root/target/tools/gcc-dist/bin/$1-conda-linux-gnu target=$1_unknown_linux_gnu
+    export "CC_$target=$tools-gcc" "AR_$target=$tools-ar" "CARGO_TARGET_${target^^}_LINKER=$tools-gcc"
+    # The specs of conda-forge would make each file search the compiler's folder for libraries.
+    export "CARGO_TARGET_${target^^}_RUSTFLAGS=-Clink-arg=-specs=builtin.specs"
+}
+
+check_linking() { # FILE
+    local newest dynamic
+    newest=$(readelf --version-info "$1" | grep -o 'GLIBC_[0-9.]*' | cat - <(echo "GLIBC_$glibc") | sort -V | tail -n 1)
+    [ "$newest" = "GLIBC_$glibc" ] || fail "$1 needs $newest"
+
+    dynamic=$(readelf --dynamic "$1")
+    [[ $dynamic != *'PATH)'* ]] || fail "$1 has an RPATH or a RUNPATH"
+    # pthread_exit unwinds with libgcc_s, and crashes in the frames of a file with another unwinder, such as zig's.
+    # CPython ends daemon threads that way.
+    [[ $dynamic == *libgcc_s.so.1* ]] || fail "$1 does not use the system's unwinder"
 }
 
 notices() { # PACKAGE TARGET FOLDER
@@ -58,19 +78,16 @@ sdist() {
 wheel() { # ARCHITECTURE
     local target=$1-unknown-linux-gnu platform=manylinux_${glibc/./_}
     (cd python && notices ucrpc-python "$target" "$work/sdist")
-    (cd "$work/sdist" && maturin build --release --zig --compatibility "$platform" --target "$target" --target-dir "$work" --out "$out")
+    (cd "$work/sdist" && maturin build --release --compatibility "$platform" --target "$target" --target-dir "$work" --out "$out")
+    python3 -m zipfile --extract "$out"/*"${platform}_$1.whl" "$work/archives/wheel-$1"
+    check_linking "$work/archives/wheel-$1/ucrpc/_native.abi3.so"
     auditwheel show "$out"/*"${platform}_$1.whl" | tr '\n' ' ' | grep -Eo "platform tag: +\"manylinux_2_(17|2[0-8])_$1\""
 }
 
 archive() { # ARCHITECTURE WORKSPACE PACKAGE PROGRAM
-    local target=$1-unknown-linux-gnu name=$4-$version-$1-linux newest
-    (cd "$2" && cargo zigbuild --locked --release --target "$target.$glibc" --target-dir "$work" -p "$3" --bin "$4")
-
-    newest=$(readelf --version-info "$work/$target/release/$4" | grep -o 'GLIBC_[0-9.]*' | cat - <(echo "GLIBC_$glibc") | sort -V | tail -n 1)
-    if [ "$newest" != "GLIBC_$glibc" ]; then
-        echo "dist: $name needs $newest" >&2
-        exit 1
-    fi
+    local target=$1-unknown-linux-gnu name=$4-$version-$1-linux
+    (cd "$2" && cargo build --locked --release --target "$target" --target-dir "$work" -p "$3" --bin "$4")
+    check_linking "$work/$target/release/$4"
 
     local folder=$work/archives/$name
     mkdir -p "$folder"
@@ -79,6 +96,16 @@ archive() { # ARCHITECTURE WORKSPACE PACKAGE PROGRAM
     (cd "$2" && notices "$3" "$target" "$folder")
     tar --create --gzip --file "$out/$name.tar.gz" --owner=0 --group=0 -C "$work/archives" "$name"
 }
+
+# Runs the package's tests on the wheel, because CI's is neither optimised nor linked like this one.
+test_wheel() ( # ARCHITECTURE
+    cd python/tests
+    cargo build --quiet --locked --target-dir "$work" -p ucrpc-python-peer
+    python3 -m venv --clear "$work/tests"
+    "$work/tests/bin/pip" install --quiet --disable-pip-version-check -r requirements.txt "$out"/*"$1.whl"
+    # This checkout has no history, from which the earlier release's wheel could be built.
+    UCRPC_PEERS=$work/debug "$work/tests/bin/pytest" --quiet --ignore test_released.py -k 'not 768573b6'
+)
 
 # Uses the files of this machine's architecture as somebody without Rust would.
 try() (
@@ -105,12 +132,14 @@ enter_checkout
 test -x "$work/venv/bin/pip" || python3 -m venv "$work/venv"
 "$work/venv/bin/pip" install --quiet --disable-pip-version-check -r xtask/scripts/dist-requirements.txt
 export PATH=$work/venv/bin:$root/target/tools/rust-dist/bin:$PATH
-unset CARGO RUSTC CARGO_TARGET_DIR
+unset CARGO RUSTC CARGO_TARGET_DIR RUSTFLAGS CARGO_ENCODED_RUSTFLAGS
 
 crates
 sdist
 for architecture; do
+    use_gcc "$architecture"
     wheel "$architecture"
+    [ "$architecture" != "$(uname -m)" ] || test_wheel "$architecture"
     archive "$architecture" . ucrpc-cli ucrpc
     archive "$architecture" raft ucblk ucblk
     [ "$architecture" != "$(uname -m)" ] || try "$architecture"

@@ -4,11 +4,11 @@ use std::process::ExitCode;
 
 use crate::{
     install::install,
-    need::{DIST_RUST, Need, VENV},
+    need::{DIST_GCC, DIST_RUST, Need, UCX, VENV},
     run::{self, Mode},
 };
 
-const NEEDS: &[Need] = &[DIST_RUST, VENV];
+const NEEDS: &[Need] = &[DIST_GCC, DIST_RUST, UCX, VENV];
 
 /// Arguments of `cargo xtask dist`.
 #[derive(clap::Args)]

@@ -140,6 +140,12 @@ pub(crate) const DIST_RUST: Need = conda(
     "--no-deps rust=1.94.0 rust-std-x86_64-unknown-linux-gnu=1.94.0 rust-std-aarch64-unknown-linux-gnu=1.94.0",
     || works("target/tools/rust-dist/bin/rustc --version"),
 );
+/// The C compilers and linkers of releases, with the oldest glibc that a release runs on.
+pub(crate) const DIST_GCC: Need = conda(
+    "gcc-dist",
+    "gcc_impl_linux-64=14.3 gcc_impl_linux-aarch64=14.3 sysroot_linux-64=2.28 sysroot_linux-aarch64=2.28",
+    || works("target/tools/gcc-dist/bin/aarch64-conda-linux-gnu-gcc --version"),
+);
 /// It installs what comes from conda-forge.
 pub(crate) const MICROMAMBA: Need = user("install micromamba", || works("micromamba --version"));
 pub(crate) const HISTORY: Need =
