@@ -4,11 +4,12 @@ use std::process::ExitCode;
 
 use crate::{
     install::install,
-    need::{DIST_GCC, DIST_RUST, Need, UCX, VENV},
+    need::{CURL, DIST_GCC, DIST_RUST, ETCD, Need, UCX, VENV},
     run::{self, Mode},
 };
 
-const NEEDS: &[Need] = &[DIST_GCC, DIST_RUST, UCX, VENV];
+/// The compilers, and what the Python package's tests need.
+const NEEDS: &[Need] = &[DIST_GCC, DIST_RUST, VENV, UCX, CURL, ETCD];
 
 /// Arguments of `cargo xtask dist`.
 #[derive(clap::Args)]
