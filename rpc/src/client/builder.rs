@@ -317,6 +317,9 @@ impl ChannelBuilder {
     ///
     /// If one of the two servers is unreachable or returns `unavailable`, the call waits for the other one. If no other connection
     /// is open when the hedge is due, the call looks again each time that its age has doubled.
+    ///
+    /// A call is hedged at most once. That may happen during its last attempt, so it can send one request more than
+    /// [`RetryPolicy::max_attempts`].
     #[doc(alias = "backup_request_ms")]
     pub fn hedge(mut self, after: Duration) -> Self {
         self.settings.hedge = Some(after);
