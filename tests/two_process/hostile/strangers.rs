@@ -37,6 +37,8 @@ fn possessions(peer: &Peer) -> Possessions {
     let fds = fs::read_dir(format!("{folder}/fd")).expect("proc").flatten();
     let links = fds.filter_map(|fd| Some(fs::read_link(fd.path()).ok()?.display().to_string()));
     let (sockets, mut open): (Vec<_>, Vec<_>) = links.partition(|link| link.starts_with("socket:"));
+    // glibc opens this file for a moment to count the processors, such as when a new thread allocates.
+    open.retain(|link| link != "/sys/devices/system/cpu/online");
     open.sort();
     let mut mapped: Vec<String> =
         read("maps").lines().filter_map(|line| line.split_whitespace().nth(5)).map(str::to_owned).collect();
