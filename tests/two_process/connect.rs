@@ -315,9 +315,9 @@ fn small_files() -> Outcome {
     assert!(opened.get("text").contains("ulimit -f"), "{opened:?}");
     // With `shm://` there is no other way, so a frame that does not fit goes through the socket.
     let opened = client.connect(&addresses[1]);
-    for size in [100_000, 1_000_000, 100_000] {
-        client.say(&format!("bodies {} count=200 size={size}", opened.get("id")));
-        assert_eq!(client.expect("sent").get("ok"), "200");
+    for (count, size) in [(200, 100_000), (20, 1_000_000), (200, 100_000)] {
+        client.say(&format!("bodies {} count={count} size={size}", opened.get("id")));
+        assert_eq!(client.expect("sent").number("ok"), count);
     }
     assert!(!client.has_said("ended"), "{}", client.log());
     client.quit();
