@@ -274,6 +274,8 @@ pub async fn hashes_replace_crcs_among_older_nodes() {
         eventually("the migration advances", async || (bed.replica(0).await.unhashed <= unhashed).then_some(())).await;
         disk.write(2 * MIB + 8, filled(round, MIB)).await.unwrap();
         images_become_equal(&bed).await;
+        // A repair writes the data first. After a kill before its checksums, each release would repair the block again.
+        eventually("the repair is complete", async || bed.log(0).contains("damaged blocks").then_some(())).await;
 
         bed.kill(0);
         bed.released.insert(0);
@@ -287,5 +289,5 @@ pub async fn hashes_replace_crcs_among_older_nodes() {
     bed.start(&[0]).await;
     bed.assert_equal_images().await;
     assert!(bed.run("verify v").await.contains("compared by CRCs"));
-    assert!(bed.log(0).matches("damaged blocks").count() <= 1, "{}", bed.log(0));
+    assert_eq!(bed.log(0).matches("damaged blocks").count(), 1, "{}", bed.log(0));
 }
