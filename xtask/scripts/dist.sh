@@ -40,15 +40,15 @@ use_gcc() { # ARCHITECTURE
 }
 
 check_linking() { # FILE
-    local newest dynamic
+    local newest dynamic remedy="remove linker flags from cargo's configuration, or delete target/tools/gcc-dist to reinstall it"
     newest=$(readelf --version-info "$1" | grep -o 'GLIBC_[0-9.]*' | cat - <(echo "GLIBC_$glibc") | sort -V | tail -n 1)
-    [ "$newest" = "GLIBC_$glibc" ] || fail "$1 needs $newest"
+    [ "$newest" = "GLIBC_$glibc" ] || fail "$1 needs $newest; $remedy"
 
     dynamic=$(readelf --dynamic "$1")
-    [[ $dynamic != *'PATH)'* ]] || fail "$1 has an RPATH or a RUNPATH"
+    [[ $dynamic != *'PATH)'* ]] || fail "$1 has an RPATH or a RUNPATH; $remedy"
     # pthread_exit unwinds with libgcc_s, and crashes in the frames of a file with another unwinder, such as zig's.
     # CPython ends daemon threads that way.
-    [[ $dynamic == *libgcc_s.so.1* ]] || fail "$1 does not use the system's unwinder"
+    [[ $dynamic == *libgcc_s.so.1* ]] || fail "$1 does not use the system's unwinder; $remedy"
 }
 
 notices() { # PACKAGE TARGET FOLDER
