@@ -176,7 +176,7 @@ impl Mixed {
         }
     }
 
-    /// The listener's worker is retired under load, and its process ends. Returns the other end of that connection.
+    /// The listener's worker is retired under load, and its process must exit with success. Returns the peer under load.
     fn quit_under_load(mut self) -> (Peer, String) {
         let (loaded, _, there) = self.load();
         self.block(1);
