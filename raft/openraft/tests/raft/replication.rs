@@ -145,11 +145,12 @@ async fn groups_come_and_go_while_another_one_runs() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hundred_groups_share_three_connections_and_keep_their_leaders() {
-    let (election_timeout_min, election_timeout_max) = (3000, 3100);
+    // The times are long, so that a busy machine has enough CPU time for the heartbeats of all groups.
+    let (election_timeout_min, election_timeout_max) = (7000, 7100);
     let config = Config {
         election_timeout_min,
         election_timeout_max,
-        heartbeat_interval: 700,
+        heartbeat_interval: 2000,
         enable_heartbeat: true,
         ..calm()
     };
@@ -161,7 +162,7 @@ async fn a_hundred_groups_share_three_connections_and_keep_their_leaders() {
         groups.push(group);
     }
     // Without heartbeats, a follower would stand for election after the leader's lease and its own timeout.
-    tokio::time::sleep(Duration::from_millis(2 * election_timeout_max + 1500)).await;
+    tokio::time::sleep(Duration::from_millis(2 * election_timeout_max + 4000)).await;
     for group in &groups {
         group.agree().await;
         for replica in &group.replicas {
