@@ -404,7 +404,8 @@ pub async fn overload_is_seen_wherever_handlers_work(over: &'static Over) {
 
 pub async fn overload_is_seen_on_the_pool_and_on_the_runtime(over: &'static Over) {
     let check = async |(times, setup): (f64, Setup)| {
-        let load = Load { times, work_ms: 100, timeout: ms(2000), lasts: ms(16_000), forgiven: 3 };
+        // The wait for a CPU between two handlers counts as idle time here, so the calls are long.
+        let load = Load { times, work_ms: 200, timeout: ms(4000), lasts: ms(32_000), forgiven: 3 };
         check_share(&format!("{setup:?}"), load, async || Bed::new(over, setup, 1, 1024).await).await;
     };
     let cells = [
