@@ -190,3 +190,37 @@ pub(crate) fn a_shutdown_waits_for_running_calls_until_its_grace_period_ends(wor
     assert_near(took, ms(31_000));
     assert!(world.join(stop).1 < ms(32_000));
 }
+
+/// The client makes its calls as soon as it resumes, before its dispatcher has read that the server is stopping.
+pub(crate) fn a_shutdown_waits_briefly_for_a_paused_client(world: &mut World) {
+    const CALLS: usize = 40;
+    let (short, long) = (ms(1500), ms(5000));
+    world.add_server(Pace::Awaits);
+    world.add_server(Pace::Awaits);
+
+    for (id, pause, is_repeatable) in [(1, short, false), (2, long, true), (3, long, false)] {
+        let client = world.client(|channel| channel);
+        // The server that stops must have heard from this client.
+        let earlier = world.log.runs().len();
+        while world.log.runs()[earlier..].iter().all(|run| run.server != 0) {
+            warm_up(world, &client);
+        }
+
+        world.client_paused_until = clock::now() + pause;
+        let stop = world.stop(0, Some(HOUR));
+        world.run_for(pause - ms(1));
+
+        let start = |_| world.spawn(client.echo(request(id, ms(0))).repeatable(is_repeatable).into_future());
+        let calls: Vec<_> = (0..CALLS).map(start).collect();
+        let errors: Vec<_> = calls.into_iter().filter_map(|call| world.join(call).0.err()).collect();
+        assert_eq!(world.log.runs_of(id).len(), CALLS - errors.len());
+
+        // Once the server has closed the connection, the client cannot tell if its request was read.
+        let may_fail = pause == long && !is_repeatable;
+        assert!(errors.iter().all(|status| may_fail && status.code() == Code::EEOF), "round {id}: {errors:?}");
+
+        let took = world.join(stop).1;
+        assert!(took + SLACK >= short && took <= pause.min(ms(3000)) + SLACK, "round {id}: {took:?}");
+        world.start(0, Pace::Awaits);
+    }
+}

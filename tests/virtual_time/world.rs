@@ -45,6 +45,8 @@ pub(crate) struct World {
     pub(crate) log: Arc<Log>,
     /// Adds settings to each server that starts.
     pub(crate) configure: fn(ServerBuilder) -> ServerBuilder,
+    /// The client's loop gets no turn before this time.
+    pub(crate) client_paused_until: Duration,
     client: LocalDispatcher,
 }
 
@@ -53,7 +55,14 @@ pub(crate) struct Task<T>(Rc<RefCell<Option<(T, Duration)>>>);
 
 impl World {
     pub(crate) fn new(network: Network) -> Self {
-        Self { network, nodes: Vec::new(), log: Arc::default(), configure: |server| server, client: dispatcher() }
+        Self {
+            network,
+            nodes: Vec::new(),
+            log: Arc::default(),
+            configure: |server| server,
+            client_paused_until: Duration::ZERO,
+            client: dispatcher(),
+        }
     }
 
     /// Adds a node whose server has not started, and returns its index.
@@ -157,6 +166,7 @@ impl World {
             idle_for = idle_for.min(match self.nodes.get(index) {
                 Some(node) if node.paused_until > clock::now() => node.paused_until - clock::now(),
                 Some(node) => turn(&node.local),
+                None if self.client_paused_until > clock::now() => self.client_paused_until - clock::now(),
                 None => turn(&self.client),
             });
         }
