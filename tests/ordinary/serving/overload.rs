@@ -404,8 +404,10 @@ pub async fn overload_is_seen_wherever_handlers_work(over: &'static Over) {
 
 pub async fn overload_is_seen_on_the_pool_and_on_the_runtime(over: &'static Over) {
     let check = async |(times, setup): (f64, Setup)| {
-        // The wait for a CPU between two handlers counts as idle time here, so the calls are long.
-        let load = Load { times, work_ms: 200, timeout: ms(4000), lasts: ms(32_000), forgiven: 3 };
+        // A pool has many threads to fill. Its calls are longer, so that a busy machine can keep up with their rate.
+        let scale = if matches!(setup.1, Place::Pool(_)) { 2 } else { 1 };
+        let timeout = ms(2000) * scale;
+        let load = Load { times, work_ms: 100 * scale, timeout, lasts: timeout * 8, forgiven: 3 };
         check_share(&format!("{setup:?}"), load, async || Bed::new(over, setup, 1, 1024).await).await;
     };
     let cells = [
