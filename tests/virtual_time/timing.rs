@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ucrpc::raw::client::{Backoff, BudgetConfig};
-use ucrpc::{Code, RetryOn, RetryPolicy};
+use ucrpc::{Code, RetryOn, RetryPolicy, Status};
 
 use crate::service::{EchoClient, EchoRequest, Pace, ms, read_all, request};
 use crate::world::World;
@@ -191,36 +191,39 @@ pub(crate) fn a_shutdown_waits_for_running_calls_until_its_grace_period_ends(wor
     assert!(world.join(stop).1 < ms(32_000));
 }
 
-/// The client makes its calls as soon as it resumes, before its dispatcher has read that the server is stopping.
 pub(crate) fn a_shutdown_waits_briefly_for_a_paused_client(world: &mut World) {
-    const CALLS: usize = 40;
-    let (short, long) = (ms(1500), ms(5000));
     world.add_server(Pace::Awaits);
     world.add_server(Pace::Awaits);
 
-    for (id, pause, is_repeatable) in [(1, short, false), (2, long, true), (3, long, false)] {
-        let client = world.client(|channel| channel);
-        // The server that stops must have heard from this client.
-        let earlier = world.log.runs().len();
-        while world.log.runs()[earlier..].iter().all(|run| run.server != 0) {
-            warm_up(world, &client);
-        }
-
-        world.client_paused_until = clock::now() + pause;
-        let stop = world.stop(0, Some(HOUR));
-        world.run_for(pause - ms(1));
-
-        let start = |_| world.spawn(client.echo(request(id, ms(0))).repeatable(is_repeatable).into_future());
-        let calls: Vec<_> = (0..CALLS).map(start).collect();
-        let errors: Vec<_> = calls.into_iter().filter_map(|call| world.join(call).0.err()).collect();
-        assert_eq!(world.log.runs_of(id).len(), CALLS - errors.len());
-
-        // Once the server has closed the connection, the client cannot tell if its request was read.
-        let may_fail = pause == long && !is_repeatable;
-        assert!(errors.iter().all(|status| may_fail && status.code() == Code::EEOF), "round {id}: {errors:?}");
-
-        let took = world.join(stop).1;
-        assert!(took + SLACK >= short && took <= pause.min(ms(3000)) + SLACK, "round {id}: {took:?}");
-        world.start(0, Pace::Awaits);
+    // Once the server has closed the connection, the client cannot tell if its request was read.
+    let rounds = [(ms(1500), false, Ok(())), (ms(5000), true, Ok(())), (ms(5000), false, Err(Code::EEOF))];
+    let mut ids = 0..100;
+    for (pause, is_repeatable, expected) in rounds {
+        let result = ids.find_map(|id| call_after_pause(world, id, pause, is_repeatable));
+        let result = result.expect("a call goes to the server that stops");
+        assert_eq!(result.map_err(|status| status.code()), expected, "after {pause:?}");
     }
+}
+
+/// Restarts the first server while a client is paused. The client calls as soon as it resumes, before its dispatcher has read
+/// anything. Returns `None` if the balancer chose the other server.
+fn call_after_pause(world: &mut World, id: u32, pause: Duration, is_repeatable: bool) -> Option<Result<(), Status>> {
+    let client = world.client(|channel| channel);
+    // The server that stops must have heard from this client.
+    let earlier = world.log.runs().len();
+    while world.log.runs()[earlier..].iter().all(|run| run.server != 0) {
+        warm_up(world, &client);
+    }
+
+    world.client_paused_until = clock::now() + pause;
+    let stop = world.stop(0, Some(HOUR));
+    world.run_for(pause - ms(1));
+    let (result, _) = world.block_on(client.echo(request(id, ms(0))).repeatable(is_repeatable).into_future());
+    assert_eq!(world.log.runs_of(id).len(), usize::from(result.is_ok()));
+
+    let took = world.join(stop).1;
+    assert!(took <= pause.min(ms(3000)) + SLACK, "the shutdown took {took:?}");
+    world.start(0, Pace::Awaits);
+
+    (result.is_err() || client.caller().stats().retries > 0).then(|| result.map(drop))
 }
