@@ -10,9 +10,13 @@ mod lanes;
 mod permits;
 #[path = "../src/server/workers/queue.rs"]
 mod queue;
+#[path = "../src/server/workers/sample.rs"]
+mod sample;
+#[path = "../src/server/workers/saturation.rs"]
+mod saturation;
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use loom::future::block_on;
 use loom::thread::{self, JoinHandle};
@@ -173,7 +177,10 @@ fn start(queue: Arc<Queue<Job>>) -> JoinHandle<()> {
 /// The first job blocks until the second has run, so that one must get a thread of its own. loom also fails if a job is not
 /// dropped, because each holds an `Arc`.
 fn run_a_blocked_job_and_another(max_awake: usize) {
-    let (queue, done) = (Arc::new(Queue::<Job>::new(max_awake, 2)), Arc::new((Mutex::new(0), Condvar::new())));
+    let (queue, done) = (
+        Arc::new(Queue::<Job>::new(max_awake, Lanes::new(2, Instant::now()))),
+        Arc::new((Mutex::new(0), Condvar::new())),
+    );
     let first = start(queue.clone());
     let wait_for = |done: &(Mutex<u32>, Condvar), jobs| {
         let mut count = done.0.lock().unwrap();
@@ -186,6 +193,7 @@ fn run_a_blocked_job_and_another(max_awake: usize) {
         queue.push(
             0,
             Stage::New,
+            None,
             Box::new(move || {
                 wait_for(&done, after);
                 *done.0.lock().unwrap() += 1;
@@ -211,9 +219,9 @@ fn a_job_that_finds_no_room_has_the_sleepers_counted() {
 
 #[test]
 fn lanes_whose_jobs_never_end_leave_threads_to_the_others() {
-    let mut lanes = Lanes::new(512);
+    let mut lanes = Lanes::new(512, Instant::now());
     let mut flood = |lane, stage| {
-        (0..1000).for_each(|_| _ = lanes.push(lane, stage, ()));
+        (0..1000).for_each(|_| _ = lanes.push(lane, stage, None, ()));
         std::iter::from_fn(|| lanes.pop()).count()
     };
     assert_eq!([0, 1, 2].map(|lane| flood(lane, Stage::New)), [359, 108, 32]);
@@ -226,15 +234,15 @@ fn any_three_floods_leave_a_thread_for_other_methods_and_for_the_holder_of_a_loc
 
     for number in 0..6 * 6 * 6 {
         let floods = [1, 6, 36].map(|digit| kinds[number / digit % 6]);
-        let mut lanes = Lanes::new(512);
+        let mut lanes = Lanes::new(512, Instant::now());
         for (lane, stage) in floods {
-            (0..512).for_each(|_| _ = lanes.push(lane, stage, false));
+            (0..512).for_each(|_| _ = lanes.push(lane, stage, None, false));
             while lanes.pop().is_some() {}
         }
 
         let holders = (0..3).map(|lane| (lane, Stage::Resumed)).filter(|kind| !floods.contains(kind));
         for (lane, stage) in holders.chain([(3, Stage::New)]) {
-            lanes.push(lane, stage, true);
+            lanes.push(lane, stage, None, true);
             let Some((class, true)) = lanes.pop() else { panic!("{floods:?} stop {stage:?} jobs of lane {lane}") };
             lanes.finish(class);
         }

@@ -147,7 +147,7 @@ impl Calls {
     /// See [`crate::__private::run_on_workers`].
     pub(crate) async fn run_on_workers<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         match self.0.server.handlers.workers() {
-            Some(workers) => workers.spawn(None, Stage::New, async move { work() }).await,
+            Some(workers) => workers.spawn(None, Stage::New, None, async move { work() }).await,
             None => work(),
         }
     }

@@ -16,6 +16,7 @@
 
 mod backlog;
 mod booking;
+pub(super) mod clock;
 mod executor;
 
 pub(super) use self::backlog::MethodKey;

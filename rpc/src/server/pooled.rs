@@ -19,7 +19,7 @@ use super::runtime;
 use super::shared::ServerInner;
 use super::stats::count;
 use super::unread::{Finished, Pause, Unread};
-use super::workers::{Spawned, Stage};
+use super::workers::{Due, Spawned, Stage};
 use crate::call::{CallContext, Deadline, Reply};
 use crate::shard::LocalArc;
 use crate::{Code, Status};
@@ -92,7 +92,8 @@ impl Pooled {
                     was_polled: false,
                     in_place,
                 });
-                Task::OfWorkers(workers.spawn(Some(called), stage, job))
+                let due = deadline.instant().map(|deadline| Due::new(deadline, since));
+                Task::OfWorkers(workers.spawn(Some(called), stage, due, job))
             }
             Some(Pool::Runtime(runtime)) => Task::OfRuntime(runtime.spawn(job)),
             None => unreachable!("only a server with a pool moves calls"),

@@ -78,7 +78,7 @@ pub(super) async fn on_workers(
     let permit = permits.acquire_owned().await.expect("nobody closes the semaphore");
     let limit = server.admission.max_bytes.min(server.max_message as u64) as usize;
     let (result, permit) =
-        workers.spawn(None, Stage::New, async move { (how.decompress(message, limit), permit) }).await;
+        workers.spawn(None, Stage::New, None, async move { (how.decompress(message, limit), permit) }).await;
     result.map(|message| (message, permit)).map_err(|error| failure(server, limit, &error, explain))
 }
 

@@ -5,6 +5,10 @@
 
 mod lanes;
 mod queue;
+mod sample;
+mod saturation;
+#[cfg(test)]
+mod simulation;
 mod sleepers;
 mod sync;
 
@@ -17,10 +21,11 @@ use std::time::{Duration, Instant};
 use async_task::{Runnable, ScheduleInfo, Task, WithInfo};
 use ucrpc_transport::{Dispatcher, DispatcherConfig};
 
-use self::lanes::Key;
 pub(super) use self::lanes::Stage;
+use self::lanes::{Key, Lanes};
 pub(super) use self::queue::Usage;
 use self::queue::{Done, Queue, Step};
+pub(super) use self::saturation::Due;
 use self::sleepers::Threads;
 use super::called::Called;
 
@@ -53,7 +58,8 @@ impl Workers {
     /// Starts the first thread. The others follow on demand.
     pub(super) fn start(max_threads: Option<usize>) -> io::Result<Self> {
         let max_awake = crate::place::cores() + EXTRA_THREADS;
-        let queue = Arc::new(Queue::new(max_awake, max_threads.unwrap_or(MAX_THREADS.max(2 * max_awake))));
+        let max_threads = max_threads.unwrap_or(MAX_THREADS.max(2 * max_awake));
+        let queue = Arc::new(Queue::new(max_awake, Lanes::new(max_threads, Instant::now())));
         let stack_size = DispatcherConfig::default().stack_size;
         Worker { queue: queue.clone(), threads: Arc::default(), max_awake, stack_size }.start()?;
         Ok(Self(queue))
@@ -65,15 +71,16 @@ impl Workers {
         &self,
         called: Option<Called>,
         stage: Stage,
+        due: Option<Due>,
         future: impl Future<Output = T> + Send + 'static,
     ) -> Spawned<T> {
         let (queue, lane) = (self.0.clone(), called.map_or(0, |called| lane_of(called.index as usize)));
         let schedule = move |job, info: ScheduleInfo| match info.woken_while_running {
-            true => queue.push_again(lane, job),
-            false => _ = queue.push(lane, Stage::Resumed, job),
+            true => queue.push_again(lane, due, job),
+            false => _ = queue.push(lane, Stage::Resumed, due, job),
         };
         let (job, task) = async_task::Builder::new().propagate_panic(true).spawn(|()| future, WithInfo(schedule));
-        let key = self.0.push(lane, stage, job);
+        let key = self.0.push(lane, stage, due, job);
         Spawned { task, queue: self.0.clone(), key }
     }
 

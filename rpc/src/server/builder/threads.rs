@@ -67,6 +67,10 @@ impl ServerBuilder {
     ///
     /// An eighth of the free ones is kept for handlers that resume after an `await`, and each method leaves a fifth of what it could take to the
     /// others. Both are rounded down. So by default, one method can start 359 handlers that block, and its further calls wait.
+    ///
+    /// A method gets fewer threads while its handlers only wait for each other, as at a mutex, for so long that new calls would miss their
+    /// deadlines. Its calls then wait in the queue, where they can be shed. It keeps at least ten threads, and the limit
+    /// lifts if none of its handlers finishes for a quarter of their timeout. Calls without a timeout never cause such a limit.
     pub fn max_workers(mut self, max: usize) -> Self {
         self.max_workers = Some(max);
         self

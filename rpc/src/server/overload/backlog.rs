@@ -49,6 +49,7 @@ fn magnitude(timeout: Duration) -> u32 {
 pub(super) struct Mark {
     pub(super) at: Instant,
     pub(super) worked: Duration,
+    sampled: Duration,
 }
 
 /// The time that calls of a class spend in polls.
@@ -86,9 +87,9 @@ impl Work {
         self.cost().saturating_mul(self.running).saturating_sub(self.done)
     }
 
-    /// Adds what a call has needed to the average.
+    /// Adds what a call has needed to the average. Returns how much of that counts.
     #[inline]
-    pub(super) fn sample(&mut self, mut worked: Duration) {
+    pub(super) fn sample(&mut self, mut worked: Duration) -> Duration {
         if self.samples >= MIN_SAMPLES / 2 && worked > TWO_TICKS {
             worked = worked.min((OUTLIER * self.cost()).max(TWO_TICKS));
         }
@@ -99,6 +100,7 @@ impl Work {
             self.samples /= 2;
             self.sampled /= 2;
         }
+        worked
     }
 }
 
@@ -111,6 +113,8 @@ pub(super) struct Backlog {
     indices: FxHashMap<Class, usize>,
     /// The time of all polls so far.
     pub(super) worked: Duration,
+    /// The part of that which has gone into the costs of the classes.
+    pub(super) sampled: Duration,
 }
 
 impl Backlog {
@@ -126,12 +130,23 @@ impl Backlog {
 
     #[inline]
     pub(super) fn mark(&self, at: Instant) -> Mark {
-        Mark { at, worked: self.worked }
+        Mark { at, worked: self.worked, sampled: self.sampled }
+    }
+
+    /// How many calls it has.
+    pub(super) fn calls(&self) -> u32 {
+        self.classes.iter().map(|work| work.running).sum()
     }
 
     /// How many handlers have worked at a time, on average.
     pub(super) fn busy_threads(&self, since: Mark, now: Instant) -> f64 {
         (self.worked - since.worked).div_duration_f64((now - since.at).max(TICK))
+    }
+
+    /// How fast the backlog was worked off, in threads. That is less than were busy if some have starved at an unfair lock,
+    /// because the costs leave out such outliers.
+    pub(super) fn effective_threads(&self, since: Mark, now: Instant) -> f64 {
+        (self.sampled - since.sampled).div_duration_f64((now - since.at).max(TICK)).min(self.busy_threads(since, now))
     }
 
     /// The classes that delay calls of this magnitude. Work with a much longer timeout may be spread over all that time.

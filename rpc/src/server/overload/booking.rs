@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use super::backlog::{Mark, MethodKey, TICK};
+use super::clock;
 use super::executor::{BUSY, Executor, Overload, State};
 use crate::load::with_load;
 
@@ -44,7 +45,7 @@ impl Executor {
         state.backlog.classes[class].running += 1;
         if state.overload.is_some() {
             // This is how a dispatcher learns of an overload that another thread has found.
-            self.overload(&mut state, timeout, Instant::now());
+            self.overload(&mut state, timeout, clock::now());
         }
         drop(state);
         Some(Booking { executor: self, class, begun, timeout, worked: Duration::ZERO, is_finished: false })
@@ -88,7 +89,7 @@ impl Booking {
     /// The calls that were admitted before the overload was known would otherwise waste a whole timeout.
     #[inline]
     pub(crate) fn is_too_late(&self) -> bool {
-        self.executor.limits_backlog.load(Relaxed) && self.lacks_time(Instant::now())
+        self.executor.limits_backlog.load(Relaxed) && self.lacks_time(clock::now())
     }
 
     #[cold]
@@ -121,7 +122,7 @@ impl Booking {
             abandoned.finished += u64::from(self.is_finished);
         }
         if self.is_finished || (!self.worked.is_zero() && self.worked > work.cost()) {
-            work.sample(self.worked);
+            state.backlog.sampled += work.sample(self.worked);
         }
     }
 
@@ -132,13 +133,12 @@ impl Booking {
             return None;
         }
 
-        let threads = state.backlog.busy_threads(self.begun, now);
-        if threads < BUSY * self.executor.threads() {
+        if state.backlog.busy_threads(self.begun, now) < BUSY * self.executor.threads() {
             return None;
         }
 
         // With `block_in_place`, more handlers work at a time than the runtime has workers.
-        let threads = threads.max(self.executor.threads());
+        let threads = state.backlog.effective_threads(self.begun, now).max(self.executor.threads());
         let waiting = state.backlog.ahead_of(self.class).div_f64(threads);
         let overload = Overload::after_miss(state.backlog.mark(now), self.timeout, waiting, threads)?;
         Some(Overload { max_backlog: Some(Duration::MAX), ..overload })
@@ -151,7 +151,8 @@ impl Drop for Booking {
         self.leave(state);
 
         if let Some(overload) = state.overload.filter(|overload| overload.max_backlog.is_some()) {
-            let is_refusing = overload.last_refusal.is_some_and(|at| at.elapsed() < overload.period.mul_f64(QUIET));
+            let is_refusing =
+                overload.last_refusal.is_some_and(|at| clock::now() - at < overload.period.mul_f64(QUIET));
             if !is_refusing && state.backlog.is_empty_for(overload.period) {
                 // It was a burst, and the next one may fit.
                 self.executor.set(state, Some(Overload { max_backlog: None, ..overload }));
@@ -160,7 +161,7 @@ impl Drop for Booking {
 
         let has_worked = state.backlog.worked != self.begun.worked;
         if has_worked && state.backlog.worked - self.begun.worked >= self.timeout / LEAST_WORK {
-            let proved = self.proved_overload(state, Instant::now());
+            let proved = self.proved_overload(state, clock::now());
             self.executor.missed(state, proved);
         }
     }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use ucrpc_transport::lock::Mutex;
 
 use super::backlog::{Abandoned, Backlog, Mark, MethodKey};
+use super::clock;
 use crate::load::with_load;
 
 /// If handlers take less than this share of an executor's time, it is not their work that makes calls late.
@@ -18,6 +19,10 @@ const MAX_WAIT: f64 = 0.5;
 /// The same for the backlog alone. A call may take twice as long as the backlog that it finds, because tokio does not poll tasks
 /// in the order in which they became ready.
 const MAX_BACKLOG: f64 = 0.4;
+
+/// The backlog includes the calls that are running. It refuses none until there are so many for each thread, or else a method that
+/// needs most of its timeout would lose threads with each period.
+const MORE_THREADS: f64 = 1.25;
 
 /// A miss proves overload for calls whose timeout is at most so many times as long. Others may still fit.
 const COVERS: u32 = 2;
@@ -116,8 +121,9 @@ impl Executor {
         let class = state.backlog.class(method, timeout.saturating_sub(waited));
         let backlog = state.backlog.ahead_of(class).div_f64(threads);
         let waiting = behind.saturating_add(backlog);
+        let has_thread = f64::from(state.backlog.calls() + 1) <= threads * MORE_THREADS;
         let is_refused = |overload: Overload| {
-            overload.max_backlog.is_some_and(|max| backlog > max.min(timeout.mul_f64(MAX_BACKLOG)))
+            overload.max_backlog.is_some_and(|max| !has_thread && backlog > max.min(timeout.mul_f64(MAX_BACKLOG)))
                 || (waited + backlog > timeout.mul_f64(MAX_WAIT) && waiting > timeout)
         };
         if waited >= timeout && with_load(|load| load.has_queued(read, timeout)) {
@@ -137,7 +143,7 @@ impl Executor {
     /// deadlines then seem far away when they miss them. So it also proves overload if callers keep abandoning a fifth of their
     /// calls in a long backlog. Halving that backlog makes room on the connection, which empties the client's queue.
     pub(crate) fn abandoned(&self, method: MethodKey, begun: Instant, timeout: Duration) {
-        let (state, now) = (&mut *self.state.lock(), Instant::now());
+        let (state, now) = (&mut *self.state.lock(), clock::now());
         let class = state.backlog.class(method, timeout);
         if state.backlog.classes[class].running < MANY {
             return;
@@ -171,8 +177,8 @@ impl Executor {
                 self.set(state, None);
                 return None;
             }
-            overload = Overload { began: state.backlog.mark(now), ..overload };
-            overload.threads = threads.max(self.threads());
+            let threads = state.backlog.effective_threads(overload.began, now).max(self.threads());
+            overload = Overload { began: state.backlog.mark(now), threads, ..overload };
             state.overload = Some(overload);
         }
         with_load(|load| load.note_overload(now.checked_add(overload.period)));

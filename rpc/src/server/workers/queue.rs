@@ -4,12 +4,13 @@
 //! the next one. So whoever pushes never waits for a thread to start, and all threads inherit the CPUs and the priority of the first.
 //!
 //! Only so many jobs run at a time, not counting those that sleep. While that limit holds jobs back, one idle thread counts the sleepers
-//! at intervals. `tests/models.rs` checks this file with loom.
+//! at intervals. It also watches the time while a lane's own limit does. `tests/models.rs` checks this file with loom.
 
 use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use super::lanes::{Class, Key, Lanes, Stage};
+use super::saturation::Due;
 use super::sync::{Arc, Condvar, Mutex, MutexGuard};
 
 /// A thread that has been idle for this long ends, unless it is the only idle one.
@@ -17,6 +18,9 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Sleepers are counted again after this time even if no job waits, so that their places do not go to handlers that compute.
 const COUNT_LASTS: Duration = Duration::from_secs(1);
+
+/// How often an idle thread looks whether the limit of a saturated lane has lifted.
+const RECHECK: Duration = Duration::from_millis(10);
 
 pub(super) struct Queue<T> {
     max_threads: usize,
@@ -31,13 +35,14 @@ struct State<T> {
     sleepers: usize,
     /// The earliest time for the next count.
     count_at: Instant,
-    /// A thread counts them, or waits for that time.
+    /// A thread counts them, or waits for that time or for a limit to lift.
     has_counter: bool,
     /// What each idle thread waits on.
     idle: Vec<Arc<Condvar>>,
     /// Those that are about to start count too.
     threads: usize,
-    last_pop: Instant,
+    /// When a thread last took or finished a job.
+    last_progress: Instant,
     is_closed: bool,
 }
 
@@ -51,9 +56,12 @@ impl<T> State<T> {
     }
 }
 
-/// Unlocks the state, and wakes a thread if one is needed to run a job or to count the sleepers.
+/// Unlocks the state, and wakes a thread if one is needed to run a job, to count the sleepers or to watch a limit.
 fn wake_next<T>(mut state: MutexGuard<'_, State<T>>) {
-    let is_needed = (state.has_room() || !state.has_counter) && state.jobs.has_next();
+    let is_needed = match state.jobs.has_next() {
+        true => state.has_room() || !state.has_counter,
+        false => !state.has_counter && state.jobs.has_limited(),
+    };
     let idle = if is_needed { state.idle.pop() } else { None };
     drop(state);
 
@@ -94,17 +102,17 @@ pub(crate) struct Usage {
 
 impl<T> Queue<T> {
     /// The caller starts the first thread.
-    pub(super) fn new(max_awake: usize, max_threads: usize) -> Self {
-        let now = Instant::now();
+    pub(super) fn new(max_awake: usize, jobs: Lanes<T>) -> Self {
+        let (max_threads, now) = (jobs.max_threads, Instant::now());
         let state = State {
-            jobs: Lanes::new(max_threads),
+            jobs,
             max_awake,
             sleepers: 0,
             count_at: now,
             has_counter: false,
             idle: Vec::new(),
             threads: 1,
-            last_pop: now,
+            last_progress: now,
             is_closed: false,
         };
         Self { max_threads, state: Mutex::new(state) }
@@ -115,16 +123,16 @@ impl<T> Queue<T> {
     }
 
     /// Adds a job behind the others of its lane.
-    pub(super) fn push(&self, lane: usize, stage: Stage, job: T) -> Key {
+    pub(super) fn push(&self, lane: usize, stage: Stage, due: Option<Due>, job: T) -> Key {
         let mut state = self.lock();
-        let key = state.jobs.push(lane, stage, job);
+        let key = state.jobs.push(lane, stage, due, job);
         wake_next(state);
         key
     }
 
     /// As [`Self::push`], for a thread of the pool that calls [`Self::next`] afterwards. It need not wake another one.
-    pub(super) fn push_again(&self, lane: usize, job: T) {
-        self.lock().jobs.push(lane, Stage::Resumed, job);
+    pub(super) fn push_again(&self, lane: usize, due: Option<Due>, job: T) {
+        self.lock().jobs.push(lane, Stage::Resumed, due, job);
     }
 
     /// Takes a new job back if no thread has taken it.
@@ -135,32 +143,37 @@ impl<T> Queue<T> {
     /// Waits on the thread's `own` condition variable until it has something to do.
     pub(super) fn next(&self, own: &Arc<Condvar>, done: Done) -> Step<T> {
         let mut state = self.lock();
+        let mut now = Instant::now();
+        state.jobs.advance(now);
         match done {
             Done::Started => {}
-            Done::Ran { class } => state.jobs.finish(class),
+            Done::Ran { class } => {
+                state.jobs.finish(class);
+                state.last_progress = now;
+            }
             Done::Counted { sleepers, pause } => {
                 state.sleepers = sleepers;
-                state.count_at = Instant::now() + pause;
+                state.count_at = now + pause;
                 state.has_counter = false;
             }
         }
 
         let mut is_unused = false;
         loop {
-            let now = Instant::now();
             if let Some((class, job)) = state.pop() {
                 let starts_thread = state.threads == state.jobs.running && state.threads < self.max_threads;
                 state.threads += usize::from(starts_thread);
-                state.last_pop = now;
+                state.last_progress = now;
                 wake_next(state);
                 return Step::Run { job, class, starts_thread };
             }
 
             let is_stale = state.sleepers > 0 && now >= state.count_at + COUNT_LASTS;
-            let counts = !state.has_counter && (is_stale || state.jobs.has_next());
-            if counts {
+            let needs_count = is_stale || state.jobs.has_next();
+            let watches = !state.has_counter && (needs_count || state.jobs.has_limited());
+            if watches {
                 state.has_counter = true;
-                if now >= state.count_at {
+                if needs_count && now >= state.count_at {
                     return Step::Count { before: state.sleepers };
                 }
             } else if state.is_closed || (is_unused && !state.idle.is_empty()) {
@@ -168,15 +181,22 @@ impl<T> Queue<T> {
                 return Step::End;
             }
 
-            let timeout = if counts { state.count_at - now } else { IDLE_TIMEOUT };
+            let timeout = match (watches, needs_count) {
+                (true, true) => state.count_at - now,
+                (true, false) => RECHECK,
+                (false, _) => IDLE_TIMEOUT,
+            };
             state.idle.push(own.clone());
             let (locked, waited) = own.wait_timeout(state, timeout).unwrap_or_else(PoisonError::into_inner);
             state = locked;
             state.idle.retain(|idle| !Arc::ptr_eq(idle, own));
-            if counts {
+            if watches {
                 state.has_counter = false;
             }
-            is_unused = waited.timed_out() && !counts;
+            is_unused = waited.timed_out() && !watches;
+
+            now = Instant::now();
+            state.jobs.advance(now);
         }
     }
 
@@ -192,11 +212,11 @@ impl<T> Queue<T> {
         state.idle.drain(..).for_each(|thread| thread.notify_one());
     }
 
-    /// When a thread last took a job, if none is idle, or the jobs that wait may have no further one.
+    /// When a thread last took or finished a job, if none is idle, or the jobs that wait may have no further one.
     pub(super) fn exhausted_since(&self) -> Option<Instant> {
         let state = self.lock();
         let is_held_back = state.jobs.queued > 0 && !(state.has_room() && state.jobs.has_next());
-        (is_held_back || state.jobs.running == state.threads).then_some(state.last_pop)
+        (is_held_back || state.jobs.running == state.threads).then_some(state.last_progress)
     }
 
     /// How many threads a lane can count on now, whatever its jobs do.
