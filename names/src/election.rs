@@ -69,8 +69,11 @@ impl Election {
     /// Wraps a service, so that it runs only while this server leads and [serves](Leadership::serve).
     ///
     /// At other times, calls are refused with `ELOGOFF`, after the service's interceptors and before its handler. An admitted call
-    /// has a [`FencingToken`]. The term is checked again before each poll of the handler. When it ends, handlers are dropped, and
-    /// their calls and streams fail with `EAGAIN`.
+    /// has a [`FencingToken`]. When the term ends, handlers are dropped, and their calls and streams fail with `EAGAIN`.
+    ///
+    /// A handler that blocks cannot be dropped before its next `await`, but it gets no further message of its stream, and never reports
+    /// success after the term. On a pool, its call fails at once. On a dispatcher, or below a wrapper that hides this service's
+    /// interceptors, it fails when the handler returns.
     ///
     /// Tasks that a handler has spawned, and a `ByteStream` that outlives its call, are not ended. Give them [`Leadership::lost`].
     pub fn guard<S: ucrpc_rpc::Service>(&self, service: S) -> impl ucrpc_rpc::Service + use<S> {
@@ -160,7 +163,7 @@ impl Leadership {
         async move { term.ended().await }
     }
 
-    /// Stops admitting calls, ends the streams, waits for the running unary calls, and then deletes the key.
+    /// Stops admitting calls, ends the streams, waits for the running handlers, and then deletes the key.
     ///
     /// The lease is not renewed any more, so calls that outlast the term are dropped. The successor starts at once, so stop the
     /// leader's other work before you resign.

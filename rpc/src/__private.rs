@@ -1,6 +1,8 @@
 //! What ucrpc's other crates need from this one. It is not an API: any release may change or remove it.
 
-use crate::call::CallOptions;
+pub use crate::call::interrupt::Interrupted;
+use crate::call::interrupt::Interrupts;
+use crate::call::{CallContext, CallOptions};
 use crate::client::ChannelBuilder;
 use crate::server::{Calls, Monitor, Stopping};
 pub use crate::wire::plain::check_plain;
@@ -28,6 +30,12 @@ pub fn server_stopping(server: &Monitor) -> Stopping {
 /// Says that the channel's resolver lists only the leader of an election, so that calls wait during a failover.
 pub fn follow_leader(builder: ChannelBuilder) -> ChannelBuilder {
     builder.follow_leader()
+}
+
+/// For an interceptor: while the call's handler is on a pool, the call fails as soon as a future of `trigger` is ready. So do the requests
+/// of a streaming method, wherever they are read. The argument of `trigger` says whether the method is declared with `stream`.
+pub fn interrupt_on(context: &mut CallContext, trigger: impl Fn(bool) -> Interrupted + Send + Sync + 'static) {
+    Interrupts::add(context, trigger);
 }
 
 /// Returns true for the call of a streaming method that has come through tower's layers. Only a `Channel` can make it.

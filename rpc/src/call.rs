@@ -8,6 +8,7 @@ pub(crate) mod encode;
 mod extensions;
 mod heading;
 mod inherit;
+pub(crate) mod interrupt;
 mod lazy_box;
 mod list;
 mod loan;

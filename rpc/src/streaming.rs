@@ -55,8 +55,8 @@ pub use self::byte_stream::{ByteStream, StreamReader, StreamWriter};
 #[doc(hidden)]
 pub use self::messages::LateMetadata;
 pub use self::messages::Streaming;
+pub(crate) use self::piped::{Failure, Piped, batches};
 pub use self::piped::{Outflow, Streamed};
-pub(crate) use self::piped::{Piped, batches};
 pub use self::sender::StreamSender;
 pub use self::serve::ServedStream;
 pub use crate::client::stream_caller::{RawRequests, StreamCaller};

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use bytes::Bytes;
+use ucrpc_rpc::__private::interrupt_on;
 use ucrpc_rpc::call::{MethodName, Reply};
 use ucrpc_rpc::service::{MethodId, ReplyFuture, ServiceDescriptor};
 use ucrpc_rpc::{CallContext, Code, Origin, ServerInterceptor, Service, Status};
@@ -35,6 +36,16 @@ impl Gate {
         let admitted = self.term().map_or(Err(Phase::Standby), Term::admit);
         let permit = admitted.map_err(|phase| refusal(phase, context))?;
         context.extensions_mut().insert(FencingToken(permit.token));
+
+        // `Running` sees the term end only between polls, and a handler that blocks is a single poll.
+        let term = permit.term.clone();
+        interrupt_on(context, move |is_stream| {
+            let term = term.clone();
+            Box::pin(async move {
+                term.interrupts(limit(is_stream)).await;
+                term_ended()
+            })
+        });
         Ok(permit)
     }
 }
@@ -63,8 +74,17 @@ fn refusal(phase: Phase, context: &CallContext) -> Status {
     Status::new(Code::ELOGOFF, text).with_origin(origin)
 }
 
+/// The phase that interrupts a call. A stream may be endless, so a resignation does not wait for it.
+fn limit(is_stream: bool) -> Phase {
+    if is_stream { Phase::Draining } else { Phase::Ended }
+}
+
+fn term_ended() -> Status {
+    Status::unavailable("the leader's term ended before the call did")
+}
+
 fn interrupted(context: CallContext) -> Reply {
-    Reply { result: Err(Status::unavailable("the leader's term ended before the call did")), context }
+    Reply { result: Err(term_ended()), context }
 }
 
 pub(super) struct Guarded<S> {
@@ -80,13 +100,11 @@ impl<S: Service> Guarded<S> {
         Self { service, gate, interceptors }
     }
 
-    /// The phase that interrupts a call. A stream may be endless, so a resignation does not wait for it.
-    fn limit(&self, method: MethodId, context: &CallContext) -> Phase {
-        let is_stream = match self.descriptor().methods.get(method.0 as usize) {
+    fn is_stream(&self, method: MethodId, context: &CallContext) -> bool {
+        match self.descriptor().methods.get(method.0 as usize) {
             Some(declared) => declared.client_streaming || declared.server_streaming,
             None => context.stream().is_some(),
-        };
-        if is_stream { Phase::Draining } else { Phase::Ended }
+        }
     }
 }
 
@@ -100,7 +118,7 @@ impl<S: Service> Service for Guarded<S> {
         };
 
         // The call may have waited for a worker since it was admitted.
-        let limit = self.limit(method, &context);
+        let limit = limit(self.is_stream(method, &context));
         if permit.term.phase() >= limit {
             return Box::pin(ready(interrupted(context)));
         }
@@ -145,6 +163,8 @@ impl Running {
             }
 
             match self.handler.as_mut().poll(cx) {
+                // The handler may have blocked beyond the term.
+                Poll::Ready(reply) if reply.result.is_ok() && term.phase() >= limit => Poll::Ready(None),
                 Poll::Ready(reply) => Poll::Ready(Some(reply)),
                 Poll::Pending => reached.as_mut().poll(cx).map(|()| None),
             }

@@ -175,6 +175,11 @@ impl Term {
         self.wait(|state| (state.phase() >= phase).then_some(())).await;
     }
 
+    /// As [`Self::reaches`], for a call that was admitted. The last one ends a term by itself after a resignation, and keeps its result.
+    pub(super) async fn interrupts(&self, phase: Phase) {
+        self.wait(|state| (state.phase() >= phase && !state.is_drained()).then_some(())).await;
+    }
+
     pub(super) async fn ended(&self) {
         self.reaches(Phase::Ended).await;
     }

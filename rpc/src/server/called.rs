@@ -23,6 +23,11 @@ impl Called {
         self.service.methods.get(self.method.0 as usize)
     }
 
+    /// Returns true if the method is declared with `stream`.
+    pub(super) fn is_stream(self) -> bool {
+        self.declared().is_some_and(|method| method.client_streaming || method.server_streaming)
+    }
+
     /// All methods that the service does not declare share a key, so that callers cannot add keys.
     pub(super) fn key(self) -> MethodKey {
         let method = self.service.methods.len().min(self.method.0 as usize);

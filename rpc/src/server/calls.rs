@@ -26,7 +26,7 @@ use crate::call::{CallContext, Deadline, Heading, Peer, Reply};
 use crate::codec::CompressType;
 use crate::service::{MethodDescriptor, Service};
 use crate::shard::LocalArc;
-use crate::streaming::{Outflow, Piped, Streaming};
+use crate::streaming::{Failure, Outflow, Piped, Streaming};
 use crate::{Code, Status};
 
 /// Makes the calls that one connection of a [`Protocol`](crate::Protocol) carries. Clones are cheap.
@@ -111,7 +111,7 @@ impl Calls {
         }
         let found = server.find(service, method).map_err(|status| server.refusal(status))?;
         let context = CallContext::headed(found.name((service.as_bytes(), method.as_bytes())), heading, peer);
-        Ok(NewCall { calls: self.clone(), method: found, context })
+        Ok(NewCall { calls: self.clone(), method: found, context, failure: None })
     }
 
     /// Runs a step that comes before a call's handler, such as reading its message.
@@ -212,6 +212,8 @@ pub struct NewCall {
     calls: Calls,
     method: Method,
     context: CallContext,
+    /// Set for a method that is declared with `stream`.
+    failure: Option<Failure>,
 }
 
 impl NewCall {
@@ -228,7 +230,8 @@ impl NewCall {
     /// For a method that is declared with `stream`: gives it the client's messages, if it takes a stream, and returns
     /// its own. If it returns a stream, the message of its reply means nothing.
     pub fn stream(&mut self, requests: Option<Streaming<Bytes>>) -> Outflow {
-        let (piped, outflow) = Piped::new(requests);
+        let (piped, outflow, failure) = Piped::new(requests);
+        self.failure = Some(failure);
         self.context.set_carrier(Some(piped));
         outflow
     }
@@ -253,7 +256,7 @@ impl NewCall {
     ///
     /// As [`Self::run`].
     pub async fn run_to_deliver(self, mut message: Bytes, mut how: CompressType) -> Result<(Reply, Delivery), Status> {
-        let Self { calls, method, context } = self;
+        let Self { calls, method, context, failure } = self;
         let Client { server, dispatcher, unread, .. } = &*calls.0;
         let (deadline, mut is_paced) = (context.deadline(), false);
         if how != CompressType::None {
@@ -298,6 +301,9 @@ impl NewCall {
         })
         .await;
         unanswered.deadline = Deadline::NEVER;
+        if let Some(failure) = failure.filter(|_| !matches!(result, Ok(Reply { result: Ok(_), .. }))) {
+            failure.signal();
+        }
         let reply = result?;
         let begun = begun.filter(|_| reply.result.is_ok() && reply.context.has_heading());
         let success =

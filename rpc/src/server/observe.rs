@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::runtime;
 use super::shared::ServerInner;
 use crate::Status;
+use crate::call::interrupt::Interrupts;
 use crate::call::{Binding, CallContext, Extensions, Reply};
 use crate::moves::fill;
 use crate::service::Service;
@@ -47,6 +48,16 @@ impl Observed {
         let service = (!own.is_empty()).then(|| service.clone());
         fill(observed, Self { seen, service, binding: context.binding().clone(), extensions });
         passed
+    }
+
+    /// What the interceptors have said may end the call.
+    pub(super) fn interrupts(&self) -> Interrupts {
+        Interrupts::of(&self.extensions)
+    }
+
+    /// A context for a reply that does not come from the handler.
+    pub(super) fn new_context(&self) -> CallContext {
+        CallContext::new(self.binding.method.clone())
     }
 
     /// Those that have seen the call begin, the last one first.

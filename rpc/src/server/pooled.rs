@@ -1,6 +1,6 @@
 //! A call whose handler is a task of a pool.
 //!
-//! The call stays in its [slot](super::slot::CallSlot), so its deadline and its cancellation take effect while the handler blocks.
+//! The call stays in its [slot](super::slot::CallSlot), so its deadline, its cancellation and an interrupt take effect while the handler blocks.
 //! Workers give a handler back when its method has become quick, so that a long stream does not stay with them for ever.
 
 use std::pin::Pin;
@@ -14,12 +14,14 @@ use ucrpc_transport::lock::Mutex;
 use super::ending::{self, CallResult, Ending};
 use super::handlers::{Pool, Site};
 use super::limits::Taken;
+use super::observe::Observed;
 use super::running::Running;
 use super::runtime;
 use super::shared::ServerInner;
 use super::stats::count;
 use super::unread::{Finished, Pause, Unread};
 use super::workers::{Due, Spawned, Stage};
+use crate::call::interrupt::Interruption;
 use crate::call::{CallContext, Deadline, Reply};
 use crate::shard::LocalArc;
 use crate::{Code, Status};
@@ -46,6 +48,7 @@ pub(super) struct Pooled {
     pub(super) deadline: Deadline,
     task: Task,
     shared: Arc<Mutex<Shared>>,
+    interruption: Option<Interruption>,
     /// Under `handlers_on` alone, a call frees its place when it ends, even if its handler still blocks.
     taken: Option<Taken>,
 }
@@ -80,6 +83,8 @@ impl Pooled {
         running.move_to_pool(since);
         let taken = running.taken.take_if(|_| !server.handlers.is_concurrent());
         let stage = if progress.has_started { Stage::Resumed } else { Stage::New };
+        let observed = progress.ending.as_ref().and_then(|ending| ending.observed.as_ref());
+        let interruption = observed.and_then(|observed| observed.interrupts().watch(called.is_stream()));
         let shared = Arc::new(Mutex::new(Shared { progress, unstarted: None }));
         let mut job = Job { running: Some(running), on_workers: None };
         let task = match server.handlers.pool() {
@@ -98,7 +103,7 @@ impl Pooled {
             Some(Pool::Runtime(runtime)) => Task::OfRuntime(runtime.spawn(job)),
             None => unreachable!("only a server with a pool moves calls"),
         };
-        Self { server, deadline, task, shared, taken }
+        Self { server, deadline, task, shared, interruption, taken }
     }
 
     /// Returns true if a worker is done with the call.
@@ -106,7 +111,26 @@ impl Pooled {
         matches!(&self.task, Task::OfWorkers(task) if task.is_finished())
     }
 
+    /// Ready with the call's result if it is interrupted before a worker has ended it. The caller then drops the call.
+    pub(super) fn poll_interrupted(&mut self, cx: &mut Context<'_>) -> Poll<CallResult> {
+        let Some(interruption) = &mut self.interruption else { return Poll::Pending };
+        let status = ready!(interruption.poll(cx));
+        let Progress { ending: Some(ending), has_started } = self.take() else { return Poll::Pending };
+
+        let context = ending.observed.as_ref().map(Observed::new_context).unwrap_or_default();
+        let mut result = Ok(Reply { result: Err(status), context });
+        ending.finish(&self.server, &mut result, has_started);
+        Poll::Ready(result)
+    }
+
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Leaves> {
+        match self.poll_task(cx) {
+            Poll::Pending => self.poll_interrupted(cx).map(Leaves::Ended),
+            leaves => leaves,
+        }
+    }
+
+    fn poll_task(&mut self, cx: &mut Context<'_>) -> Poll<Leaves> {
         let mut result = match &mut self.task {
             Task::OfWorkers(task) => match ready!(Pin::new(task).poll(cx)) {
                 Outcome::Ended(ended) => ended.into_result(),

@@ -57,10 +57,7 @@ impl CallSlot {
         cx: &mut Context<'_>,
     ) {
         if unread.is_some_and(|unread| self.pause.poll(unread, cx).is_pending()) {
-            if let Some(Call::Queued(call)) = &mut self.call {
-                call.prepare(cx);
-            }
-            return;
+            return self.advance_paused(ended, cx);
         }
         match &mut self.call {
             Some(Call::InPlace(call, ending)) if !call.server.handlers.is_pooled(call.called) => {
@@ -72,6 +69,22 @@ impl CallSlot {
                 }
             }
             _ => self.advance_elsewhere(unread, ended, cx),
+        }
+    }
+
+    /// Takes the steps that run no handler.
+    #[cold]
+    fn advance_paused(&mut self, ended: &mut Option<CallResult>, cx: &mut Context<'_>) {
+        match &mut self.call {
+            Some(Call::Queued(call)) => call.prepare(cx),
+            Some(Call::Pooled(call)) => {
+                if let Poll::Ready(result) = call.poll_interrupted(cx) {
+                    *ended = Some(result);
+                    self.pause = Pause::default();
+                    self.call = None;
+                }
+            }
+            Some(Call::InPlace(..)) | None => {}
         }
     }
 

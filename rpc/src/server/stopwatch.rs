@@ -83,8 +83,7 @@ fn judge(slowness: &Slowness, called: Called, began: &Timespec, nanos: u64, mess
         log!(debug, method = %called, "a handler has used a blocking function, so its method stays on the pool");
     }
 
-    let streams = called.declared().is_some_and(|method| method.client_streaming || method.server_streaming);
-    slowness.record(nanos, if streams { messages } else { 1 });
+    slowness.record(nanos, if called.is_stream() { messages } else { 1 });
 }
 
 /// Reports the `time` of several polls, of which the last has `held` its thread for so long.

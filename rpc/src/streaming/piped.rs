@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use futures_core::Stream;
 use prost::Message;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use ucrpc_transport::lock::Mutex;
 
 use super::Streaming;
@@ -27,7 +27,18 @@ pub enum Streamed {
 /// The protocol's end: see [`NewCall::stream`](crate::server::NewCall::stream). The handler is at most one batch
 /// ahead of it.
 #[derive(Debug)]
-pub struct Outflow(mpsc::Receiver<Streamed>);
+pub struct Outflow {
+    sent: mpsc::Receiver<Streamed>,
+    call: Call,
+}
+
+#[derive(Debug)]
+enum Call {
+    Running(oneshot::Receiver<()>),
+    Failed,
+    /// The handler's end says when nothing more comes.
+    Over,
+}
 
 impl Outflow {
     /// What the handler has sent next. `None` if nothing more comes. Only the call's result says whether it succeeded.
@@ -36,7 +47,31 @@ impl Outflow {
     ///
     /// Dropping the future loses nothing.
     pub async fn next(&mut self) -> Option<Streamed> {
-        self.0.recv().await
+        poll_fn(|cx| {
+            if let Call::Running(failure) = &mut self.call {
+                match Pin::new(failure).poll(cx) {
+                    Poll::Ready(Ok(())) => self.call = Call::Failed,
+                    Poll::Ready(Err(_)) => self.call = Call::Over,
+                    Poll::Pending => {}
+                }
+            }
+
+            if matches!(self.call, Call::Failed) {
+                self.sent.close();
+                return Poll::Ready(self.sent.try_recv().ok());
+            }
+            self.sent.poll_recv(cx)
+        })
+        .await
+    }
+}
+
+/// Tells an [`Outflow`] that the call has failed. Its handler may still block on a pool, and keep the other end open.
+pub(crate) struct Failure(oneshot::Sender<()>);
+
+impl Failure {
+    pub(crate) fn signal(self) {
+        _ = self.0.send(());
     }
 }
 
@@ -49,9 +84,11 @@ pub(crate) struct Piped {
 }
 
 impl Piped {
-    pub(crate) fn new(requests: Option<Streaming<Bytes>>) -> (Self, Outflow) {
-        let (out, outflow) = mpsc::channel(1);
-        (Self { requests: Mutex::new(requests), out }, Outflow(outflow))
+    pub(crate) fn new(requests: Option<Streaming<Bytes>>) -> (Self, Outflow, Failure) {
+        let (out, sent) = mpsc::channel(1);
+        let (signal, failure) = oneshot::channel();
+        let outflow = Outflow { sent, call: Call::Running(failure) };
+        (Self { requests: Mutex::new(requests), out }, outflow, Failure(signal))
     }
 
     pub(super) fn take_requests(&mut self) -> Option<Streaming<Bytes>> {

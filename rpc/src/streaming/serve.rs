@@ -11,7 +11,7 @@
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::{Context, Poll};
 
 use futures_core::Stream;
 use prost::Message;
@@ -19,6 +19,7 @@ use prost::Message;
 use super::{ByteStream, Piped, StreamReader, StreamWriter, Streaming, Unsent};
 use crate::Status;
 use crate::call::decode::decode_streamed_request;
+use crate::call::interrupt::Interrupts;
 use crate::call::{CallContext, ResponseParts};
 use crate::streams::Opening;
 use crate::wire::MessageBuf;
@@ -45,7 +46,10 @@ use crate::wire::MessageBuf;
 ///     })
 /// }
 /// ```
-pub struct ServedStream(Carrier);
+pub struct ServedStream {
+    carrier: Carrier,
+    interrupts: Interrupts,
+}
 
 debug!(ServedStream);
 
@@ -69,20 +73,30 @@ impl ServedStream {
     /// [`Code::EREQUEST`](crate::Code::EREQUEST) if it offers none, [`Code::ELIMIT`](crate::Code::ELIMIT) if the
     /// connection has too many.
     pub fn accept<Out: Message + Default>(context: &mut CallContext) -> Result<Self, Status> {
+        let interrupts = Interrupts::of(context.extensions());
         if let Some(piped) = context.carrier::<Option<Piped>>().and_then(Option::take) {
-            return Ok(Self(Carrier::Piped(piped)));
+            return Ok(Self { carrier: Carrier::Piped(piped), interrupts });
         }
         let (stream, opening) = context.accept_and_go_on(|| MessageBuf::encode(&Out::default(), 0))?;
         let (reader, writer) = ByteStream::new(stream).split();
-        Ok(Self(Carrier::Brpc(BrpcStream { reader: Some(reader), writer, response: Arc::new(opening) })))
+        let carrier = Carrier::Brpc(BrpcStream { reader: Some(reader), writer, response: Arc::new(opening) });
+        Ok(Self { carrier, interrupts })
     }
 
     /// The client's messages. The first call returns them, and the others none.
     pub fn requests<In: Message + Default + 'static>(&mut self) -> Streaming<In> {
-        let requests = match &mut self.0 {
+        // A handler that blocks must not go on with the requests that have arrived already.
+        let mut interruption = self.interrupts.watch(true);
+        let mut check = move |cx: &mut Context<'_>| match interruption.as_mut().map(|first| first.poll(cx)) {
+            Some(Poll::Ready(status)) => Err(status),
+            Some(Poll::Pending) | None => Ok(()),
+        };
+
+        let requests = match &mut self.carrier {
             Carrier::Brpc(stream) => stream.reader.take().map(|mut reader| {
                 let mut response = Some(stream.response.clone());
                 Streaming::decode(decode_streamed_request, move |cx| {
+                    check(cx)?;
                     response
                         .take()
                         .map_or(Ok(()), |response| response.respond(&reader.owner, ResponseParts::default))?;
@@ -90,7 +104,10 @@ impl ServedStream {
                 })
             }),
             Carrier::Piped(piped) => piped.take_requests().map(|mut bytes| {
-                Streaming::decode(decode_streamed_request, move |cx| Pin::new(&mut bytes).poll_next(cx))
+                Streaming::decode(decode_streamed_request, move |cx| {
+                    check(cx)?;
+                    Pin::new(&mut bytes).poll_next(cx)
+                })
             }),
         };
         requests.unwrap_or_else(|| Streaming::iter([]))
@@ -104,7 +121,7 @@ impl ServedStream {
     pub async fn run<F: Future>(&self, handler: F) -> Result<F::Output, Status> {
         let mut handler = pin!(handler);
         // Other protocols drop the whole call.
-        let Carrier::Brpc(stream) = &self.0 else { return Ok(handler.await) };
+        let Carrier::Brpc(stream) = &self.carrier else { return Ok(handler.await) };
         std::future::poll_fn(|cx| match stream.writer.stream().poll_over(true, cx) {
             Poll::Ready(status) => Poll::Ready(Err(status)),
             Poll::Pending => handler.as_mut().poll(cx).map(Ok),
@@ -118,7 +135,7 @@ impl ServedStream {
     ///
     /// If the client has given up.
     pub fn reply(self, message: &impl Message) -> Result<MessageBuf, Status> {
-        if let Carrier::Brpc(stream) = &self.0 {
+        if let Carrier::Brpc(stream) = &self.carrier {
             stream.response.respond(&stream.writer.owner, ResponseParts::default)?;
         }
         Ok(MessageBuf::encode(message, 0))
@@ -134,7 +151,7 @@ impl ServedStream {
         context: &mut CallContext,
         messages: Streaming<Out>,
     ) -> Result<MessageBuf, Status> {
-        match self.0 {
+        match self.carrier {
             Carrier::Brpc(mut stream) => {
                 stream.response.respond(&stream.writer.owner, || std::mem::take(&mut context.response))?;
                 stream.writer.send_all(messages).await.map_err(Unsent::into_status)?;

@@ -1,5 +1,6 @@
 //! Elections through a real etcd of three members.
 
+pub(super) mod blocked;
 #[path = "../../../examples/metadata.rs"]
 #[allow(dead_code, reason = "its `main` only reads the name")]
 mod example;
