@@ -14,13 +14,21 @@ use ucrpc_rpc::cluster::{Endpoint, Feed, MAX_SERVERS, ResolveError, usable};
 
 use crate::json;
 use crate::name::{Kind, Name};
-use crate::service::{Answer, MAX_ANSWER, Result, Service, WATCH, quietly};
+use crate::service::{MAX_ANSWER, Result, Service, WATCH, quietly, read_whole};
 
 /// The pause after a watch has ended.
 const PACE: Duration = Duration::from_millis(50);
 
 /// After a watch has been silent for this long, its member must show that it still works, if there are others to turn to.
 const PROBE_AFTER: Duration = Duration::from_secs(3);
+
+/// After an election's watch has been silent for this long, its keys are read again. Behind a proxy, the watch may be lost although
+/// the address still answers.
+const REREAD_AFTER: Duration = Duration::from_secs(2);
+
+/// What etcd's errors say if a request needs a new login: its token has expired, users or roles have changed since it was issued,
+/// or authentication has been enabled.
+const NEEDS_LOGIN: [&str; 3] = ["401 Unauthorized", "revision of auth store is old", "user name is empty"];
 
 /// The longest key, in base64.
 const MAX_KEY: usize = 8 << 10;
@@ -48,6 +56,8 @@ struct Pair {
     value: String,
     #[serde(default, deserialize_with = "json::quoted")]
     create_revision: u64,
+    #[serde(default, deserialize_with = "json::quoted")]
+    lease: i64,
 }
 
 #[derive(Deserialize)]
@@ -108,12 +118,21 @@ impl Selection {
     }
 }
 
+#[derive(PartialEq)]
 struct Stored {
     create_revision: u64,
+    has_lease: bool,
     entry: Result<Endpoint>,
 }
 
-#[derive(Default)]
+/// A key below an election's prefix that is no candidate's.
+#[derive(Debug, PartialEq)]
+struct Foreign {
+    key: String,
+    is_first: bool,
+}
+
+#[derive(Default, PartialEq)]
 pub(crate) struct Keys(BTreeMap<String, Stored>);
 
 impl Keys {
@@ -130,7 +149,7 @@ impl Keys {
         Ok((keys, header))
     }
 
-    fn put(&mut self, Pair { key, value, create_revision }: Pair) -> Result<()> {
+    fn put(&mut self, Pair { key, value, create_revision, lease }: Pair) -> Result<()> {
         if key.len() > MAX_KEY || (self.0.len() == MAX_SERVERS && !self.0.contains_key(&key)) {
             return Err(ResolveError::new(format!("there are more than {MAX_SERVERS} keys, or one is too long")));
         }
@@ -139,7 +158,7 @@ impl Keys {
             let key = BASE64_STANDARD.decode(&key).unwrap_or_default();
             ResolveError::new(format!("key {}: {error}", String::from_utf8_lossy(&key)))
         });
-        self.0.insert(key, Stored { create_revision, entry });
+        self.0.insert(key, Stored { create_revision, has_lease: lease != 0, entry });
         Ok(())
     }
 
@@ -181,6 +200,20 @@ impl Keys {
         (oldest == key).then_some(stored.create_revision)
     }
 
+    /// The oldest key that has no lease, or is not `prefix/HEX`.
+    fn foreign(&self, prefix: &str) -> Option<Foreign> {
+        let decode = |key: &str| String::from_utf8_lossy(&BASE64_STANDARD.decode(key).unwrap_or_default()).into_owned();
+        let is_candidate = |key: &str, stored: &Stored| {
+            let key = decode(key);
+            let id = key.strip_prefix(prefix).and_then(|rest| rest.strip_prefix('/')).unwrap_or_default();
+            stored.has_lease && !id.is_empty() && id.bytes().all(|byte| byte.is_ascii_hexdigit())
+        };
+
+        let others = self.0.iter().filter(|(key, stored)| !is_candidate(key, stored));
+        let (key, _) = others.min_by_key(|(_, stored)| stored.create_revision)?;
+        Some(Foreign { key: decode(key), is_first: self.oldest()?.0 == key })
+    }
+
     fn oldest(&self) -> Option<(&String, &Stored)> {
         self.0.iter().min_by_key(|(_, stored)| stored.create_revision)
     }
@@ -202,29 +235,51 @@ fn below(prefix: &str, field: &str, value: Value) -> Value {
     json!({ "key": key, "range_end": end, field: value })
 }
 
-fn send(service: &mut Service, path: &str, message: &Value, silence: Duration) -> Result<Answer> {
+/// Makes a request, and returns the body of its answer as it arrives. Logs in first if the name has a login and there is no valid token.
+fn send(service: &mut Service, path: &str, message: &Value, silence: Duration) -> Result<impl Read + use<>> {
     let post = |service: &Service| {
         // A member that is cut off from the others then ends the watch, and does not just fall silent.
         let mut request = service.post(path, silence).header("Grpc-Metadata-Hasleader", "true");
         if let Some(token) = &service.token {
             request = request.header("Authorization", token);
         }
-        quietly(|| request.send(message.to_string()))
+        service.reader(quietly(|| request.send(message.to_string())))
     };
-    let Some((name, password)) = &service.name.login else { return Ok(post(service)) };
-    let has_expired = |answer: &Answer| answer.as_ref().is_ok_and(|response| response.status() == 401);
-    if let Some(answer) = service.token.is_some().then(|| post(service)).filter(|answer| !has_expired(answer)) {
-        return Ok(answer);
+
+    if service.name.login.is_some() && service.token.is_none() {
+        log_in(service)?;
     }
+    match post(service) {
+        Err(error) if service.name.login.is_some() && needs_login(&error) => {
+            service.trouble.take();
+            log_in(service)?;
+            post(service)
+        }
+        answer => answer,
+    }
+}
+
+fn needs_login(error: &ResolveError) -> bool {
+    let text = error.to_string();
+    NEEDS_LOGIN.iter().any(|part| text.contains(part))
+}
+
+/// Gets a token. There is none while etcd has no authentication, so that clients can be given their passwords before it is enabled.
+fn log_in(service: &mut Service) -> Result<()> {
+    let Some((name, password)) = &service.name.login else { return Ok(()) };
     let login = json!({ "name": name, "password": password }).to_string();
     let answer = quietly(|| service.post("/v3/auth/authenticate", service.patience()).send(login));
-    service.token = json::parse::<Value>(&service.body(answer)?)?["token"].as_str().map(str::to_owned);
-    Ok(post(service))
+
+    service.token = match service.body(answer) {
+        Ok(body) => json::parse::<Value>(&body)?["token"].as_str().map(str::to_owned),
+        Err(error) if error.to_string().contains("authentication is not enabled") => None,
+        Err(error) => return Err(error),
+    };
+    Ok(())
 }
 
 pub(crate) fn ask(service: &mut Service, path: &str, message: &Value) -> Result<Vec<u8>> {
-    let answer = send(service, path, message, service.patience())?;
-    service.body(answer)
+    read_whole(send(service, path, message, service.patience())?)
 }
 
 /// Returns true if a range has keys. Only a member that is in contact with the leader answers this.
@@ -253,32 +308,74 @@ fn is_silence(error: &io::Error) -> bool {
 pub(crate) struct Etcd {
     selection: Selection,
     has_listed: bool,
+    /// What the last warning has named.
+    foreign: Option<Foreign>,
 }
 
 impl Etcd {
     pub(crate) fn new(selection: Selection) -> Self {
-        Self { selection, has_listed: false }
+        Self { selection, has_listed: false, foreign: None }
     }
 
     pub(crate) fn look(&mut self, service: &mut Service, feed: &Feed) -> Result<Duration> {
         let (keys, Header { revision, .. }) = Keys::read(service)?;
         self.has_listed |= !keys.0.is_empty();
+        self.warn_of_foreign_key(service, &keys);
         let mistake = if self.has_listed { None } else { other_prefix(service) };
         feed.send(mistake.map_or_else(|| keys.list(self.selection), Err));
         self.watch(service, feed, keys, revision).map(|()| PACE)
     }
 
-    /// Follows the changes after a revision, until the time is up or etcd has forgotten them.
+    /// Such a key counts as a candidate all the same, as it does for `etcdctl elect` and for older releases.
+    fn warn_of_foreign_key(&mut self, service: &Service, keys: &Keys) {
+        let Selection::Leader = self.selection else { return };
+        let foreign = keys.foreign(&prefix(service));
+
+        match foreign.as_ref().filter(|_| foreign != self.foreign) {
+            Some(Foreign { key, is_first: true }) => log!(
+                warn,
+                ?key,
+                "no candidate can lead, because the oldest key of the election is not a candidate's: delete it, or use another prefix"
+            ),
+            Some(Foreign { key, is_first: false }) => log!(
+                warn,
+                ?key,
+                "a key of the election is not a candidate's, and will stop it when the older ones are gone: delete it, or use another prefix"
+            ),
+            None => {}
+        }
+        self.foreign = foreign;
+    }
+
+    /// How long a watch may be silent before it is checked.
+    fn silence(&self, service: &Service) -> Duration {
+        match self.selection {
+            Selection::Leader => REREAD_AFTER,
+            Selection::All if service.has_other_hosts() => PROBE_AFTER,
+            Selection::All => WATCH,
+        }
+    }
+
+    /// Checks a silent watch. Returns false if it has missed a change. A list of servers may be too long to read that often.
+    fn is_current(&self, service: &mut Service, keys: &Keys) -> Result<bool> {
+        match self.selection {
+            Selection::Leader => Ok(Keys::read(service)?.0 == *keys),
+            Selection::All => exists(service, json!({ "key": key(service, "/") })).map(|_| true),
+        }
+    }
+
+    /// Follows the changes after a revision, until the time is up, or etcd has forgotten them, or the watch has missed one.
     fn watch(&mut self, service: &mut Service, feed: &Feed, mut keys: Keys, revision: u64) -> Result<()> {
         let watch = below(&prefix(service), "start_revision", revision.saturating_add(1).to_string().into());
-        let (began, silence) = (Instant::now(), if service.has_other_hosts() { PROBE_AFTER } else { WATCH });
+        let (began, silence) = (Instant::now(), self.silence(service));
         let answer = send(service, "/v3/watch", &json!({ "create_request": watch }), silence)?;
-        let (mut lines, mut line) = (BufReader::new(service.reader(answer)?), Vec::new());
+        let (mut lines, mut line) = (BufReader::new(answer), Vec::new());
         loop {
             match (&mut lines).take((MAX_ANSWER - line.len()) as u64).read_until(b'\n', &mut line) {
                 Err(error) if !is_silence(&error) => return Err(ResolveError::new(error)),
                 Err(_) if began.elapsed() >= WATCH - PACE => return Ok(()),
-                Err(_) => _ = exists(service, json!({ "key": key(service, "/") }))?,
+                Err(_) if !self.is_current(service, &keys)? => return Ok(()),
+                Err(_) => {}
                 Ok(0) => return Err(ResolveError::new("the watch has ended")),
                 Ok(_) if !keys.apply(&std::mem::take(&mut line))? => return Ok(()),
                 // Changes that arrive together make one list.
@@ -286,6 +383,7 @@ impl Etcd {
                 Ok(_) => {
                     service.succeed();
                     self.has_listed |= !keys.0.is_empty();
+                    self.warn_of_foreign_key(service, &keys);
                     if self.has_listed {
                         feed.send(keys.list(self.selection));
                     }

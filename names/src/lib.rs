@@ -60,7 +60,10 @@
 //! configuration file, that must have `enable-grpc-gateway: true`.
 //!
 //! With several hosts, a watch that has been silent for 3 s is checked with a read. If a member is frozen or cut off from the
-//! others, the channel therefore moves to another one after about 5 s.
+//! others, the channel therefore moves to another one after about 5 s. The keys of an election are read again after 2 s of silence,
+//! with any number of hosts.
+//!
+//! A login may be given before etcd's authentication is enabled. Until then, each request tries it first.
 //!
 //! # Consul
 //!

@@ -71,6 +71,16 @@ pub(crate) fn quietly<T>(run: impl FnOnce() -> T) -> T {
     run()
 }
 
+/// Reads the body of an answer to its end.
+pub(crate) fn read_whole(body: impl Read) -> Result<Vec<u8>> {
+    let (mut reader, mut bytes) = (body.take(MAX_ANSWER as u64 + 1), Vec::new());
+    quietly(|| reader.read_to_end(&mut bytes)).map_err(ResolveError::new)?;
+    if bytes.len() > MAX_ANSWER {
+        return Err(ResolveError::new(format!("the answer has more than {MAX_ANSWER} bytes")));
+    }
+    Ok(bytes)
+}
+
 impl Service {
     pub(crate) fn new(mut name: Name) -> Result<Self> {
         let connector = ().chain(TcpConnector::default()).chain(Secure(tls::settings(&mut name)?));
@@ -169,12 +179,7 @@ impl Service {
 
     /// The whole body of a successful answer.
     pub(crate) fn body(&self, answer: Answer) -> Result<Vec<u8>> {
-        let (mut reader, mut bytes) = (self.reader(answer)?.take(MAX_ANSWER as u64 + 1), Vec::new());
-        quietly(|| reader.read_to_end(&mut bytes)).map_err(ResolveError::new)?;
-        if bytes.len() > MAX_ANSWER {
-            return Err(ResolveError::new(format!("the answer has more than {MAX_ANSWER} bytes")));
-        }
-        Ok(bytes)
+        read_whole(self.reader(answer)?)
     }
 
     pub(crate) fn succeed(&mut self) {

@@ -36,7 +36,7 @@ use crate::wait::eventually;
 
 const TABLE: &[(&[&[Case]], RunsOver)] = &[
     (&[election::failovers::CASES, election::CASES], |at| at.name == "tcp"),
-    (&[election::blocked::CASES], |at| at.name == "tcp"),
+    (&[election::blocked::CASES, election::operation::CASES], |at| at.name == "tcp"),
     (&[choice::ON_UCX], |at| at.name == "auto-ucx"),
     (&[choice::CASES, lists::CASES, many::CASES, services::CASES, etcd::CASES, troubles::CASES], |at| at.name == "tcp"),
     (&[long::EVERY_HANDSHAKE], |at| ["tcp", "auto-shm"].contains(&at.name)),

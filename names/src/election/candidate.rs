@@ -176,7 +176,8 @@ fn at_any_host<T>(service: &mut Service, mut act: impl FnMut(&mut Service) -> Re
     let result = service.at_any_host(|service| {
         act(service).inspect_err(|error| {
             let text = error.to_string();
-            let is_refused = service.trouble.get() == Trouble::Refused || text.contains("user name is empty");
+            let lacks_login = service.name.login.is_none() && text.contains("user name is empty");
+            let is_refused = service.trouble.get() == Trouble::Refused || lacks_login;
             // A token may expire between the login and its first use.
             is_refusal &= is_refused && !text.contains("invalid auth token");
         })

@@ -6,7 +6,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use fastrand::Rng;
 use serde_json::{Value, json};
 
-use super::{Keys, Selection};
+use super::{Foreign, Keys, Selection};
 use crate::lease::{Lease, Renewal};
 
 const SEEDS: u64 = 200;
@@ -59,6 +59,26 @@ fn a_read_and_a_watch_both_find_the_candidate_that_entered_first() {
                 assert!(ports.eq(queue.first().map(|first| first.2)), "seed {seed}");
             }
         }
+    }
+}
+
+#[test]
+fn the_oldest_key_that_is_no_candidates_is_found() {
+    let foreign = |keys: &[(&str, i64)]| {
+        let pair = |(&(key, lease), revision): (&(&str, i64), u64)| {
+            let key = BASE64_STANDARD.encode(key);
+            json!({ "key": key, "lease": lease.to_string(), "create_revision": revision.to_string() })
+        };
+        let kvs: Vec<_> = keys.iter().zip(1..).map(pair).collect();
+        let range = json!({ "header": { "revision": "9" }, "kvs": kvs });
+        Keys::of_range(range.to_string().as_bytes()).unwrap().0.foreign("meta")
+    };
+    let named = |key: &str, is_first| Some(Foreign { key: key.to_owned(), is_first });
+
+    assert_eq!(foreign(&[("meta/1f", 31), ("meta/a0", 160)]), None);
+    assert_eq!(foreign(&[("meta/1f", 31), ("meta/z", 7), ("meta/config", 0)]), named("meta/z", false));
+    for (key, lease) in [("meta/1f", 0), ("meta/shard1/1f", 31), ("meta/", 31)] {
+        assert_eq!(foreign(&[(key, lease), ("meta/a0", 160)]), named(key, true));
     }
 }
 

@@ -169,9 +169,17 @@ impl ChannelInner {
 
         let Some(endpoints) = self.endpoints.as_ref().filter(|_| self.follows_leader) else { return String::new() };
         match &endpoints.snapshot().whole.down {
-            Some(why) => format!(", while waiting for a leader: {}", why.message()),
-            None => ", while waiting for a leader".to_owned(),
+            Some(why) => format!("{}, while waiting for a leader: {}", self.without_leader(), why.message()),
+            None => format!("{}, while waiting for a leader", self.without_leader()),
         }
+    }
+
+    /// Says why an election has no leader that can be called. The channel then keeps the last one, whose errors do not tell.
+    #[cold]
+    pub(super) fn without_leader(&self) -> String {
+        let endpoints = self.endpoints.as_ref().filter(|_| self.follows_leader);
+        let why = endpoints.and_then(|endpoints| endpoints.snapshot().refusal.clone());
+        why.map_or_else(String::new, |why| format!(" (the election names no leader: {why})"))
     }
 
     fn of_subchannels<T>(&self, get: impl Fn(&Subchannel) -> Option<T>) -> Vec<T> {

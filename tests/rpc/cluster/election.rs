@@ -6,6 +6,7 @@ pub(super) mod blocked;
 mod example;
 pub(super) mod failovers;
 mod members;
+pub(super) mod operation;
 
 use std::pin::pin;
 

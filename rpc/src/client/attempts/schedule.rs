@@ -344,7 +344,7 @@ impl CallState {
             waited += " (`ChannelBuilder::timeout`)";
         }
         let text = match (failure, (self.stats.attempts == 0).then(|| channel.while_opening())) {
-            (Some(failure), _) => format!("no answer within {waited}; before: {failure}"),
+            (Some(failure), _) => format!("no answer within {waited}{}; before: {failure}", channel.without_leader()),
             (None, Some(opening)) if opening.is_empty() && channel.queue.is_pooled => format!(
                 "no connection within {waited}: with `ConnectionType::Pooled`, a call needs a free one, and must be polled to get it"
             ),
