@@ -27,6 +27,11 @@ pub fn server_stopping(server: &Monitor) -> Stopping {
     Stopping::new(Some(&server.server.life))
 }
 
+/// Returns true if the monitor's connection has used up the grace period of its age. Its protocol is then polled for the last time.
+pub fn has_expired(server: &Monitor) -> bool {
+    server.has_expired()
+}
+
 /// Says that the channel's resolver lists only the leader of an election, so that calls wait during a failover.
 pub fn follow_leader(builder: ChannelBuilder) -> ChannelBuilder {
     builder.follow_leader()

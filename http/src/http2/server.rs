@@ -5,7 +5,7 @@ use std::{
     future::poll_fn,
     pin::{Pin, pin},
     sync::Arc,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
     time::{Duration, Instant},
 };
 
@@ -14,7 +14,11 @@ use futures_util::{Stream, StreamExt, TryStreamExt, future::Either, future::sele
 use h2::{Reason, server::SendResponse};
 use http_body_util::BodyExt;
 use hyper::{Method, Request, Response, StatusCode, header};
-use ucrpc_rpc::{Code, Deadline, Status, server::Stopping};
+use ucrpc_rpc::{
+    __private::{has_expired, server_stopping},
+    Code, Deadline, Status,
+    server::{Monitor, Stopping},
+};
 use ucrpc_transport::{Connection, Dispatcher, Sender, Sleep, log};
 
 use super::{
@@ -63,9 +67,13 @@ pub(crate) async fn serve(connection: Connection, visit: Arc<Visit>, limits: Lim
     let (io, intake) = Io::new(connection, Side::Server);
     // This does not wait for the client: the framer has seen its preface.
     let Ok(mut http2) = builder(&limits, &visit, &io).handshake(io).await else { return };
-    let mut end = End::new(dispatcher.clone(), visit.server.stopping());
+    let mut end = End::new(dispatcher.clone(), &visit.server);
     let (inflows, mut requests) = (Inflows::new(Some(visit.calls.clone())), FuturesUnordered::new());
     poll_fn(|cx| {
+        if has_expired(&visit.server) && !http2.has_streams() {
+            // This poll is the last one.
+            send_last_goaway(&mut http2);
+        }
         while let Poll::Ready(next) = http2.poll_accept(cx) {
             match next {
                 Some(Ok((request, respond))) => {
@@ -95,11 +103,25 @@ pub(crate) async fn serve(connection: Connection, visit: Arc<Visit>, limits: Lim
     }
 }
 
+/// This GOAWAY names the last call. A client that reads it only after it has sent another one can repeat that.
+fn send_last_goaway(http2: &mut Http2Connection) {
+    http2.abrupt_shutdown(Reason::NO_ERROR);
+}
+
+/// Each stage has the future that ends it.
+enum Stage {
+    Young(Stopping),
+    /// The client was asked to leave. One that reads only during its calls makes another one first, so the connection serves
+    /// until its grace period ends.
+    Old(Stopping),
+    ServerStops,
+}
+
 /// Ends a connection that is idle or too old, or whose server stops.
-struct End {
+struct End<'a> {
     dispatcher: Dispatcher,
-    /// `None` once the server is stopping, or the connection has reached its maximum age.
-    stopping: Option<Stopping>,
+    server: &'a Monitor,
+    stage: Stage,
     tick: Sleep,
     /// Whether a request has run since the last tick. This way a call does not read the clock.
     was_used: bool,
@@ -110,18 +132,18 @@ struct End {
     is_over: bool,
 }
 
-impl End {
+impl<'a> End<'a> {
     const TICK: Duration = Duration::from_secs(30);
 
-    fn new(dispatcher: Dispatcher, stopping: Stopping) -> Self {
-        let (tick, zero) = (dispatcher.sleep_until(Instant::now() + Self::TICK), Duration::ZERO);
+    fn new(dispatcher: Dispatcher, server: &'a Monitor) -> Self {
         Self {
+            tick: dispatcher.sleep_until(Instant::now() + Self::TICK),
             dispatcher,
-            stopping: Some(stopping),
-            tick,
+            server,
+            stage: Stage::Young(server.stopping()),
             was_used: false,
-            idle: zero,
-            stopping_for: zero,
+            idle: Duration::ZERO,
+            stopping_for: Duration::ZERO,
             is_over: false,
         }
     }
@@ -130,27 +152,52 @@ impl End {
         self.stopping_for < LATE_CALLS
     }
 
+    /// Ready if the stage has changed. A server that stops passes through `Old` at once.
+    fn poll_stage(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.stage = match &mut self.stage {
+            Stage::Young(ends) => {
+                ready!(Pin::new(ends).poll(cx));
+                Stage::Old(server_stopping(self.server))
+            }
+            Stage::Old(ends) => {
+                ready!(Pin::new(ends).poll(cx));
+                Stage::ServerStops
+            }
+            Stage::ServerStops => return Poll::Pending,
+        };
+        Poll::Ready(())
+    }
+
     fn poll(&mut self, http2: &mut Http2Connection, cx: &mut Context<'_>) -> Poll<()> {
-        if self.stopping.take_if(|stopping| Pin::new(stopping).poll(cx).is_ready()).is_none() {
-            std::task::ready!(Pin::new(&mut self.tick).poll(cx));
+        if self.poll_stage(cx).is_pending() {
+            ready!(Pin::new(&mut self.tick).poll(cx));
             if self.is_over {
                 return Poll::Ready(());
             }
-            self.idle = if std::mem::take(&mut self.was_used) { Duration::ZERO } else { self.idle + Self::TICK };
-            self.stopping_for += if self.stopping.is_none() { LAST_ANSWER } else { Duration::ZERO };
-            // Clients close after a GOAWAY and their last call. But one that makes no calls may not read.
-            self.is_over = if self.stopping.is_none() { !http2.has_streams() } else { self.idle >= 2 * IDLE };
+            self.on_tick(http2);
         }
+
         if self.is_over {
-            // This GOAWAY names the last call. A client that reads it only after it has sent another one can repeat that.
-            http2.abrupt_shutdown(Reason::NO_ERROR);
-        } else if self.stopping.is_none() || self.idle >= IDLE {
+            send_last_goaway(http2);
+        } else if !matches!(self.stage, Stage::Young(_)) || self.idle >= IDLE {
             http2.graceful_shutdown();
         }
-        let pause = if self.stopping.is_none() { LAST_ANSWER } else { Self::TICK };
+
+        let pause = if matches!(self.stage, Stage::ServerStops) { LAST_ANSWER } else { Self::TICK };
         self.tick = self.dispatcher.sleep_until(Instant::now() + pause);
         cx.waker().wake_by_ref();
         Poll::Pending
+    }
+
+    /// Clients close after a GOAWAY and their last call. But one that makes no calls may not read.
+    fn on_tick(&mut self, http2: &Http2Connection) {
+        if matches!(self.stage, Stage::ServerStops) {
+            self.stopping_for += LAST_ANSWER;
+            self.is_over = !http2.has_streams();
+        } else {
+            self.idle = if std::mem::take(&mut self.was_used) { Duration::ZERO } else { self.idle + Self::TICK };
+            self.is_over = self.idle >= 2 * IDLE;
+        }
     }
 }
 

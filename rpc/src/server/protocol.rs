@@ -40,12 +40,18 @@ pub(crate) async fn serve(protocol: Arc<dyn Protocol>, mut ticket: Ticket, conne
     let own = timer.is_some().then(Arc::<Life>::default);
     let mut serving = protocol.serve(connection, Monitor { connection: own.clone(), ..server });
 
-    let mut staying = own.map(Staying);
+    let mut staying = own.clone().map(Staying);
     poll_fn(|cx| {
         ticket.note(cx);
         let phase = life.phase();
         let age = timer.as_mut().map_or(Age::Young, |timer| timer.poll(cx));
-        if phase == ServerPhase::Stopped || age == Age::Expired {
+        if phase == ServerPhase::Stopped {
+            return Poll::Ready(());
+        }
+        if age == Age::Expired {
+            // HTTP/2 uses this poll to tell an idle client which of its calls was the last.
+            own.iter().for_each(|own| own.advance(ServerPhase::Stopped));
+            _ = serving.as_mut().poll(cx);
             return Poll::Ready(());
         }
 
@@ -55,6 +61,13 @@ pub(crate) async fn serve(protocol: Arc<dyn Protocol>, mut ticket: Ticket, conne
         serving.as_mut().poll(cx)
     })
     .await;
+}
+
+impl Monitor {
+    /// See [`crate::__private::has_expired`].
+    pub(crate) fn has_expired(&self) -> bool {
+        self.connection.as_ref().is_some_and(|own| own.phase() == ServerPhase::Stopped)
+    }
 }
 
 /// Dropping this makes [`Monitor::stopping`] ready for one connection, also in tasks that outlive it.

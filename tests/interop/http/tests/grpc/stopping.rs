@@ -81,6 +81,47 @@ async fn tonic_loses_no_sent_call_or_health_watch_to_the_maximum_age() {
     assert_eq!(soon(watch.message()).await.unwrap().unwrap().status(), ServingStatus::NotServing);
 }
 
+/// Its runtime runs only during calls, so it reads a GOAWAY only after it has sent the next one.
+#[test]
+fn a_synchronous_tonic_client_loses_no_call_to_the_maximum_age() {
+    let ageing = builder().max_connection_age(Duration::from_millis(700)).max_connection_age_grace(PATIENCE);
+    let (server, address) = start(ageing);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let mut client = runtime.block_on(async { ucrpc_http_interop::tonic_client(address) });
+
+    let mut peers = std::collections::HashSet::new();
+    // The pauses are longer than the age, and than a stopping server waits for an idle client.
+    for pause in [0, 2500, 0, 2500] {
+        std::thread::sleep(Duration::from_millis(pause));
+        peers.extend(server.connection_infos().iter().map(|info| info.peer));
+        runtime.block_on(client.echo(note("hello"))).unwrap();
+    }
+    assert_eq!(peers.len(), 2, "the client leaves its old connection");
+}
+
+/// With that, a client that sends a call before it reads knows that the call has not run.
+#[test]
+fn an_idle_client_gets_the_last_goaway_at_the_end_of_the_grace_period() {
+    let time = Duration::from_millis(100);
+    let (_server, address) = start(builder().max_connection_age(time).max_connection_age_grace(time));
+    let client = Peer::new(std::net::TcpStream::connect(address).unwrap());
+    client.send(&[PREFACE, &frame(SETTINGS, 0, 0, &[])].concat());
+
+    let (kind, _, payload) = std::iter::from_fn(|| client.read()).last().unwrap();
+    assert_eq!((kind, payload), (GOAWAY, vec![0; 8]));
+}
+
+#[tokio::test]
+async fn a_stopping_server_does_not_wait_for_the_grace_period_of_an_old_connection() {
+    let (server, address) = start(builder().max_connection_age(Duration::from_millis(100)));
+    let client = Peer::new(std::net::TcpStream::connect(address).unwrap());
+    client.send(&[PREFACE, &frame(SETTINGS, 0, 0, &[])].concat());
+    client.next(GOAWAY);
+
+    soon(server.shutdown(2 * PATIENCE)).await;
+    assert_eq!(client.next(GOAWAY), [0; 8]);
+}
+
 /// Two servers that keep their ports.
 struct Pair([(Server, u16); 2]);
 
