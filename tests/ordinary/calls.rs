@@ -3,11 +3,12 @@
 mod cancel;
 mod order;
 mod paused;
+mod resting;
 mod scene;
 mod timeouts;
 mod upgrade;
 
-use self::{cancel::*, order::*, paused::*, timeouts::*, upgrade::*};
+use self::{cancel::*, order::*, paused::*, resting::*, timeouts::*, upgrade::*};
 use crate::case::{Case, EVERYWHERE, SHM, TCP, TRANSPORTS, UCX, cases};
 
 pub const CASES: &[Case] = cases![
@@ -27,6 +28,8 @@ pub const CASES: &[Case] = cases![
     a_stream_takes_tcp_before_it_would_time_out: &[SHM],
     a_late_call_takes_tcp_together_with_the_stream_before_it: &[SHM],
     a_late_stream_takes_the_faster_connection_if_that_opens_first: &[SHM],
+    a_resting_loop_loses_no_call_to_a_restart_on_an_inherited_socket: &[TCP],
+    a_resting_loop_loses_no_call_to_the_maximum_age: TRANSPORTS,
     testing_follows_a_paused_clock: &[TCP],
     testing_still_blocks_and_waits_for_threads_while_the_clock_is_paused: &[TCP],
 ];

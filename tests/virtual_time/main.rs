@@ -63,7 +63,7 @@ const CASES: &[Case] = &[
     case!(timing::a_call_outlasts_the_pause_of_its_server_also_after_an_idle_time, ALL, 3),
     case!(timing::a_cluster_skips_a_server_without_heartbeats_until_it_returns, WITH_HEARTBEATS, 1),
     case!(timing::a_shutdown_waits_for_running_calls_until_its_grace_period_ends, ALL, 3),
-    case!(timing::a_shutdown_waits_briefly_for_a_paused_client, DIRECT, 2),
+    case!(timing::a_shutdown_waits_briefly_for_a_paused_client_which_loses_no_call, DIRECT, 2),
     case!(overload::an_overloaded_server_answers_near_its_capacity, DIRECT, 4),
     case!(overload::the_onset_wastes_little_work, DIRECT, 1),
     case!(overload::a_method_that_becomes_expensive_is_noticed, DIRECT, 1),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ucrpc::raw::client::{Backoff, BudgetConfig};
-use ucrpc::{Code, RetryOn, RetryPolicy, Status};
+use ucrpc::{Code, RetryOn, RetryPolicy};
 
 use crate::service::{EchoClient, EchoRequest, Pace, ms, read_all, request};
 use crate::world::World;
@@ -57,7 +57,7 @@ pub(crate) fn retries_back_off_and_end_at_the_deadline(world: &mut World) {
     let mut policy = RetryPolicy::default().max_attempts(5).on(RetryOn::Retryable);
     policy.backoff = Backoff { first: ms(100), max: ms(400), jitter: 0.0 };
     let client = world.client(|channel| channel.retry(policy));
-    let failing = |id, takes| EchoRequest { fail_with: 1, ..request(id, takes) };
+    let failing = |id, takes| EchoRequest { fail_with: 5, ..request(id, takes) };
 
     assert_eq!(world.block_on(client.echo(failing(1, ms(0)))).0.unwrap_err().code(), Code::EAGAIN);
     let runs = world.log.runs_of(1);
@@ -191,39 +191,27 @@ pub(crate) fn a_shutdown_waits_for_running_calls_until_its_grace_period_ends(wor
     assert!(world.join(stop).1 < ms(32_000));
 }
 
-pub(crate) fn a_shutdown_waits_briefly_for_a_paused_client(world: &mut World) {
+pub(crate) fn a_shutdown_waits_briefly_for_a_paused_client_which_loses_no_call(world: &mut World) {
     world.add_server(Pace::Awaits);
-    world.add_server(Pace::Awaits);
-
-    // Once the server has closed the connection, the client cannot tell if its request was read.
-    let rounds = [(ms(1500), false, Ok(())), (ms(5000), true, Ok(())), (ms(5000), false, Err(Code::EEOF))];
-    let mut ids = 0..100;
-    for (pause, is_repeatable, expected) in rounds {
-        let result = ids.find_map(|id| call_after_pause(world, id, pause, is_repeatable));
-        let result = result.expect("a call goes to the server that stops");
-        assert_eq!(result.map_err(|status| status.code()), expected, "after {pause:?}");
-    }
-}
-
-/// Restarts the first server while a client is paused. The client calls as soon as it resumes, before its dispatcher has read
-/// anything. Returns `None` if the balancer chose the other server.
-fn call_after_pause(world: &mut World, id: u32, pause: Duration, is_repeatable: bool) -> Option<Result<(), Status>> {
     let client = world.client(|channel| channel);
-    // The server that stops must have heard from this client.
-    let earlier = world.log.runs().len();
-    while world.log.runs()[earlier..].iter().all(|run| run.server != 0) {
+
+    // The client finds the server's goodbye, and after the longer pauses also the end of the socket.
+    for (id, (grace, pause)) in (0..).step_by(2).zip([(ms(0), ms(50)), (ms(500), ms(1500)), (HOUR, ms(5000))]) {
         warm_up(world, &client);
+        world.client_paused_until = clock::now() + pause;
+        let stop = world.stop(0, Some(grace));
+        world.run_for(pause - ms(1));
+        world.start(0, Pace::Awaits);
+
+        // These start before the client's loop runs again.
+        let calls = [id, id + 1].map(|id| client.echo(request(id, ms(0))).max_attempts(1).into_future());
+        for call in calls.into_iter().rev() {
+            world.block_on(call).0.unwrap();
+        }
+        let runs = world.log.runs();
+        assert_eq!(runs[runs.len() - 2..].iter().map(|run| run.id).collect::<Vec<_>>(), [id, id + 1]);
+
+        let took = world.join(stop).1;
+        assert!(took <= pause.min(ms(3000)) + SLACK, "the shutdown took {took:?}");
     }
-
-    world.client_paused_until = clock::now() + pause;
-    let stop = world.stop(0, Some(HOUR));
-    world.run_for(pause - ms(1));
-    let (result, _) = world.block_on(client.echo(request(id, ms(0))).repeatable(is_repeatable).into_future());
-    assert_eq!(world.log.runs_of(id).len(), usize::from(result.is_ok()));
-
-    let took = world.join(stop).1;
-    assert!(took <= pause.min(ms(3000)) + SLACK, "the shutdown took {took:?}");
-    world.start(0, Pace::Awaits);
-
-    (result.is_err() || client.caller().stats().retries > 0).then(|| result.map(drop))
 }

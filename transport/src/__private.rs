@@ -5,12 +5,14 @@ use std::{
     pin::Pin,
     sync::{RwLockReadGuard, atomic::Ordering::Relaxed},
     task::Context,
+    time::Instant,
 };
 
 use rustix::event::{EventfdFlags, eventfd};
 
 pub use crate::blocking::{BlockingPool, NoThread};
 pub use crate::driver::idle::SpinBackoff;
+pub use crate::driver::overdue::OVERDUE;
 pub use crate::driver::wakes::WakeBatch;
 pub use crate::error::RdmaFailure;
 pub use crate::growing::Growing;
@@ -165,6 +167,11 @@ pub fn end_rest(sender: &Sender) -> bool {
 /// protocol's task is woken when the peer has answered. If the connection ends instead, this stays true.
 pub fn is_checking_peer(sender: &Sender) -> bool {
     sender.shared().rest() == Rest::Checking
+}
+
+/// Notices that the peer has closed a connection, if its loop belongs to this thread and has not run for [`OVERDUE`].
+pub fn read_if_overdue(sender: &Sender, now: Instant) {
+    crate::driver::overdue::read_if_overdue(sender.shared(), now);
 }
 
 /// Lets the dispatcher close a connection of a stopping server, once the peer is silent and all frames have left this host's queues.

@@ -24,6 +24,7 @@ pub(crate) mod host;
 pub(crate) mod idle;
 #[allow(unsafe_code, reason = "the loop changes threads")]
 mod lend;
+pub(crate) mod overdue;
 mod rings;
 pub(crate) mod run;
 mod sleep;

@@ -55,6 +55,8 @@ pub(super) struct CallTable {
     slots: Vec<Slot>,
     /// No further attempt can enter.
     ended: bool,
+    /// From then on, an attempt first checks that the server has not closed the connection.
+    pub(super) check_at: Option<Instant>,
     pub(super) queue: SendQueue,
     deadlines: Deadlines,
     /// Attempts that were given up before it was known whether the server understands a cancel.

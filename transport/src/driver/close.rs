@@ -151,20 +151,25 @@ impl Core {
     /// Ends a connection after processing the last messages that its UCX worker received.
     fn end_after_drain(&mut self, key: Key, error: Error) {
         if self.conns.get(key).is_some_and(|conn| matches!(conn.state, State::Open(Link::Ucx(_)))) {
-            // If there is more than this, the peer is still sending, and these are not its last messages.
-            const LAST_LOOKS: usize = 1024;
-            for _ in 0..LAST_LOOKS {
-                let progressed = self.progress();
-                if !self.take_events() && !progressed {
-                    break;
-                }
-            }
+            self.drain_ucx();
             let Some(conn) = self.conns.get_mut(key) else { return };
             if let Ok(Some(last)) = conn.follow_protocol(&mut self.io) {
                 return self.end(key, last);
             }
         }
         self.end(key, error);
+    }
+
+    /// Handles the messages that have reached the UCX workers.
+    pub(super) fn drain_ucx(&mut self) {
+        // If there is more than this, a peer is still sending, and these are not its last messages.
+        const LAST_LOOKS: usize = 1024;
+        for _ in 0..LAST_LOOKS {
+            let progressed = self.progress();
+            if !self.take_events() && !progressed {
+                break;
+            }
+        }
     }
 
     /// Ends a connection for good. Everyone who waits on it gets the same error, and all its resources are released.

@@ -98,8 +98,11 @@ impl CallState {
             Some(extended) => extended.search.add(picked.tried),
             None => self.first_pick = Some(picked.tried),
         }
-        if let Err(why) = self.send(picked, Timing { now: self.started, waited: Duration::ZERO, timeout_ms }) {
-            self.after_not_sent(why).unwrap_or_else(|status| self.end_early(status));
+        match self.send(picked, Timing { now: self.started, waited: Duration::ZERO, timeout_ms }) {
+            Ok(()) if self.attempt.is_some() => {}
+            // The connection has ended. The call waits for the next one, ahead of later calls.
+            Ok(()) => self.extended().is_new = true,
+            Err(why) => self.after_not_sent(why).unwrap_or_else(|status| self.end_early(status)),
         }
     }
 
@@ -158,7 +161,7 @@ impl CallState {
         }
         let (sender, mailbox) = self.mailbox.take().unwrap_or_default().open();
         let wake_at = self.wake_at();
-        let entered = match picked.conn.enter(sender, wake_at) {
+        let entered = match picked.conn.enter(sender, timing.now, wake_at) {
             Ok(entered) => entered,
             Err(Refusal::Ended) => return Ok(()),
             Err(Refusal::Full) => return Err(NotSent::Connection(overcrowded())),
