@@ -1,11 +1,19 @@
 //! A cluster of three servers under seeded calls and faults, checked against what the manual promises of each call.
+//!
+//! - A call ends by its deadline, and all its retries and hedges share that.
+//! - Its handlers are dropped when it ends, also if its caller drops it.
+//! - It runs twice only if it may, and its error says truly whether it has run.
+//! - A graceful restart loses no call.
 
+use std::ops::Range;
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ucrpc::{Code, Status};
+use futures_util::future::{Either, select};
+use ucrpc::{Code, RetryOn, RetryPolicy, Status};
 
-use crate::service::{EchoClient, Pace, ms, number, read_all, request, sleep};
+use crate::service::{EchoClient, EchoRequest, Pace, Run, ms, number, read_all, request, sleep};
 use crate::world::{Network, World};
 use crate::{SLACK, clock};
 
@@ -29,6 +37,8 @@ enum Fault {
 enum Kind {
     Once,
     Repeatable,
+    /// It is repeatable, and so many runs of its handler fail.
+    Flaky(u8),
     Stream,
 }
 
@@ -40,35 +50,66 @@ struct Call {
     begins: Duration,
     takes: Duration,
     timeout: Duration,
+    /// Its caller drops it after this time.
+    patience: Duration,
+}
+
+struct Outcome {
+    /// `None` if the caller has dropped the call.
+    result: Option<Result<(), Status>>,
+    during: Range<Duration>,
+}
+
+/// A time in which a server has not run.
+struct Pause {
+    server: usize,
+    during: Range<Duration>,
 }
 
 impl Call {
     fn draw(id: u32, begins: Duration) -> Self {
+        let flaky = Kind::Flaky(fastrand::u8(1..5));
+        let kind = fastrand::choice([Kind::Once, Kind::Once, Kind::Repeatable, flaky, Kind::Stream]).unwrap();
+        let one_in = |calls, otherwise| if fastrand::u8(..calls) == 0 { ms(fastrand::u64(1..600)) } else { otherwise };
         Self {
             id,
-            kind: fastrand::choice([Kind::Once, Kind::Once, Kind::Repeatable, Kind::Repeatable, Kind::Stream]).unwrap(),
+            kind,
             begins,
             takes: if fastrand::bool() { Duration::ZERO } else { ms(fastrand::u64(..900)) },
-            timeout: if fastrand::u8(..5) == 0 { ms(fastrand::u64(1..600)) } else { AMPLE },
+            timeout: one_in(if kind == flaky { 2 } else { 5 }, AMPLE),
+            patience: one_in(5, 2 * AMPLE),
         }
     }
 
-    async fn make(self, client: EchoClient) -> (Result<(), Status>, Duration) {
+    async fn make(self, client: EchoClient) -> Outcome {
         sleep(self.begins).await;
         let began = clock::now();
-        let request = request(self.id, self.takes);
 
-        let result = if self.kind == Kind::Stream {
-            read_all(client.list(request).timeout(self.timeout)).await
-        } else {
-            // The period is odd, so that a piece in the wrong place shows.
-            let attachment = Bytes::from(fastrand::u64(..).to_be_bytes()[..7].repeat(1 << fastrand::u32(..15)));
-            let call = client.echo(request).attachment(attachment.clone()).timeout(self.timeout);
-            call.repeatable(self.kind == Kind::Repeatable).await.map(|response| {
-                assert!(number(&response.payload) == self.id && *response.attachment() == attachment, "{self:?}");
-            })
+        let result = match select(pin!(self.send(client)), pin!(sleep(self.patience))).await {
+            Either::Left((result, _)) => Some(result),
+            Either::Right(_) => None,
         };
-        (result, clock::now() - began)
+        Outcome { result, during: began..clock::now() }
+    }
+
+    async fn send(self, client: EchoClient) -> Result<(), Status> {
+        let request = request(self.id, self.takes);
+        let request = match self.kind {
+            Kind::Stream => return read_all(client.list(request).timeout(self.timeout)).await,
+            Kind::Flaky(failures) => EchoRequest { fail_with: failures.into(), ..request },
+            Kind::Once | Kind::Repeatable => request,
+        };
+
+        // The period is odd, so that a piece in the wrong place shows.
+        let attachment = Bytes::from(fastrand::u64(..).to_be_bytes()[..7].repeat(1 << fastrand::u32(..15)));
+        let call = client.echo(request).attachment(attachment.clone()).timeout(self.timeout);
+        let response = call.repeatable(self.may_run_twice()).await?;
+        assert!(number(&response.payload) == self.id && *response.attachment() == attachment, "{self:?}");
+        Ok(())
+    }
+
+    fn may_run_twice(self) -> bool {
+        matches!(self.kind, Kind::Repeatable | Kind::Flaky(_))
     }
 }
 
@@ -80,7 +121,9 @@ pub(crate) fn calls_keep_their_promises_under_faults(world: &mut World) {
     for _ in 0..SERVERS {
         world.add_server(Pace::Awaits);
     }
-    let client = world.client(|channel| channel.hedge(ms(350)));
+    let retries_on = fastrand::choice([RetryOn::NotStarted, RetryOn::Retryable]).unwrap();
+    println!("retries: {retries_on:?}");
+    let client = world.client(|channel| channel.hedge(ms(350)).retry(RetryPolicy::default().on(retries_on)));
 
     let mut calls = Vec::new();
     let mut start_burst = |world: &World, after: Duration| {
@@ -99,18 +142,24 @@ pub(crate) fn calls_keep_their_promises_under_faults(world: &mut World) {
         _ if fastrand::bool() => &[Fault::GracefulRestart, Fault::AbruptRestart, Fault::Pause],
         _ => &[Fault::GracefulRestart],
     };
+    let mut pauses = Vec::new();
     while clock::now() < BUSY {
-        world.run_for(ms(fastrand::u64(1500..2500)));
-        // These calls race with the fault.
+        world.run_for(ms(fastrand::u64(1400..2400)));
+        // The first of these calls run during the fault, and the others race with it.
         start_burst(world, Duration::ZERO);
-        inject(world, *fastrand::choice(faults).unwrap(), fastrand::usize(..SERVERS));
+        world.run_for(ms(100));
+        start_burst(world, Duration::ZERO);
+        pauses.extend(inject(world, *fastrand::choice(faults).unwrap(), fastrand::usize(..SERVERS)));
     }
 
     // A handler that runs late counts too, so the checks wait until no server is paused.
     world.run_for(2 * AMPLE);
     for (call, task) in calls {
-        let ((result, took), _) = world.join(task);
-        check(world, call, &result, took, faults != [Fault::GracefulRestart]);
+        let (outcome, runs) = (world.join(task).0, world.log.runs_of(call.id));
+        check_result(call, &outcome, runs.len(), faults != [Fault::GracefulRestart]);
+        for run in runs {
+            check_run(call, &outcome, run, &pauses);
+        }
     }
     for id in 1000..1010 {
         world.block_on(client.echo(request(id, ms(0)))).0.expect("the cluster has recovered");
@@ -118,10 +167,14 @@ pub(crate) fn calls_keep_their_promises_under_faults(world: &mut World) {
     assert_eq!(client.caller().stats().in_flight, 0);
 }
 
-fn inject(world: &mut World, fault: Fault, node: usize) {
+fn inject(world: &mut World, fault: Fault, node: usize) -> Option<Pause> {
     println!("{:?}: {fault:?} of server {node}", clock::now());
     match fault {
-        Fault::Pause => world.nodes[node].paused_until = clock::now() + ms(fastrand::u64(..8000)),
+        Fault::Pause => {
+            let until = clock::now() + ms(fastrand::u64(..8000));
+            world.nodes[node].paused_until = until;
+            return Some(Pause { server: node, during: clock::now()..until });
+        }
         Fault::Cut => world.nodes[node].relay.as_mut().unwrap().cut(),
         Fault::GracefulRestart | Fault::AbruptRestart => {
             let stop = world.stop(node, (fault == Fault::GracefulRestart).then_some(AMPLE));
@@ -130,21 +183,44 @@ fn inject(world: &mut World, fault: Fault, node: usize) {
             world.start(node, Pace::Awaits);
         }
     }
+    None
 }
 
-fn check(world: &World, call: Call, result: &Result<(), Status>, took: Duration, may_be_lost: bool) {
-    let runs = world.log.runs_of(call.id).len();
-    println!("{call:?}: {:?} after {took:?} and {runs} runs", result.as_ref().map_err(Status::code));
+fn check_result(call: Call, Outcome { result, during }: &Outcome, runs: usize, may_be_lost: bool) {
+    let (took, code) = (during.end - during.start, result.as_ref().map(|result| result.as_ref().map_err(Status::code)));
+    println!("{call:?}: {code:?} after {took:?} and {runs} runs");
 
     assert!(took <= call.timeout + SLACK, "the call has missed its deadline");
-    assert!(runs <= 1 || call.kind == Kind::Repeatable, "the call has run twice");
-    let Err(status) = result else {
-        return assert!(runs > 0, "the call has succeeded without a handler");
+    assert!(runs <= 1 || call.may_run_twice(), "the call has run twice");
+    let status = match result {
+        None => return,
+        Some(Ok(())) => return assert!(runs > 0, "the call has succeeded without a handler"),
+        Some(Err(status)) => status,
     };
 
     assert!(runs == 0 || !status.did_not_run(), "the call has run, although its error denies that: {status}");
     if status.code() == Code::ERPCTIMEDOUT {
         assert!(took + SLACK >= call.timeout, "the call has timed out early: {status}");
     }
-    assert!(may_be_lost || call.timeout < call.takes + ms(300), "a graceful end has lost the call: {status}");
+    let must_succeed = !matches!(call.kind, Kind::Flaky(_)) && call.timeout >= call.takes + ms(300);
+    assert!(may_be_lost || !must_succeed, "a graceful end has lost the call: {status}");
+}
+
+fn check_run(call: Call, Outcome { during, .. }: &Outcome, run: Run, pauses: &[Pause]) {
+    // A paused server learns of a request and of its cancellation only when it goes on.
+    let resumes = |at: Duration| {
+        let own = pauses.iter().filter(|pause| pause.server == run.server);
+        own.fold(at, |at, pause| if pause.during.start <= at + SLACK { at.max(pause.during.end) } else { at })
+    };
+
+    let was_held_up = resumes(during.start) > during.start
+        || pauses
+            .iter()
+            .any(|pause| pause.server == run.server && (during.start..=run.began).contains(&pause.during.start));
+    let deadline = run.deadline.expect("the server knows of the timeout");
+    assert!(was_held_up || deadline <= during.start + call.timeout + SLACK, "an attempt has a later deadline: {run:?}");
+
+    // On a plain socket, the client may first have to learn that its server understands cancellations.
+    let ended = run.ended.expect("the handler has ended");
+    assert!(ended <= resumes(during.end) + 2 * SLACK, "a handler has outlived its call {during:?}: {run:?}");
 }

@@ -42,6 +42,8 @@ pub(crate) struct Run {
     pub(crate) id: u32,
     pub(crate) server: usize,
     pub(crate) began: Duration,
+    /// The deadline that the server has for it.
+    pub(crate) deadline: Option<Duration>,
     /// When it returned or was dropped.
     pub(crate) ended: Option<Duration>,
 }
@@ -91,16 +93,19 @@ pub(crate) struct Handler {
 }
 
 impl Handler {
-    fn begin(&self, request: &EchoRequest) -> Running {
+    fn begin(&self, cx: &CallContext, request: &EchoRequest) -> Running {
+        let began = clock::now();
+        let deadline = cx.deadline().remaining(Instant::now()).map(|left| began + left);
+
         let mut runs = self.log.0.lock().unwrap();
-        runs.push(Run { id: number(&request.payload), server: self.server, began: clock::now(), ended: None });
+        runs.push(Run { id: number(&request.payload), server: self.server, began, deadline, ended: None });
         Running { log: self.log.clone(), index: runs.len() - 1 }
     }
 }
 
 impl api::echo_server::Echo for Handler {
     async fn echo(&self, cx: &mut CallContext, request: EchoRequest) -> Result<EchoResponse, Status> {
-        let _running = self.begin(&request);
+        let _running = self.begin(cx, &request);
         let time = ms(request.sleep_ms.into());
         match self.pace {
             Pace::Awaits => sleep(time).await,
@@ -118,7 +123,8 @@ impl api::echo_server::Echo for Handler {
             Pace::Hangs => std::future::pending().await,
         }
 
-        if request.fail_with != 0 {
+        // So many runs of the call fail.
+        if request.fail_with != 0 && self.log.runs_of(number(&request.payload)).len() <= request.fail_with as usize {
             return Err(Status::unavailable("as requested"));
         }
         let attachment = cx.take_attachment();
@@ -127,8 +133,8 @@ impl api::echo_server::Echo for Handler {
     }
 
     /// Counts from zero, and spreads the request's time over the responses.
-    async fn list(&self, _: &mut CallContext, request: EchoRequest) -> Result<Streaming<EchoResponse>, Status> {
-        let running = self.begin(&request);
+    async fn list(&self, cx: &mut CallContext, request: EchoRequest) -> Result<Streaming<EchoResponse>, Status> {
+        let running = self.begin(cx, &request);
         let gap = ms(request.sleep_ms.into()) / MESSAGES;
 
         Ok(Streaming::new(stream::iter(0..MESSAGES).then(move |count| {
