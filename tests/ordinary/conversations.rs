@@ -1,11 +1,13 @@
 //! Calls and streams of every kind, in which the test plays both parties, through a proxy that delays each connection by itself.
 
+mod draw;
 mod generated;
 mod model;
 mod overtaking;
 mod party;
 mod plan;
 mod play;
+mod round;
 mod scene;
 mod service;
 

@@ -1,12 +1,11 @@
 //! Side connections. A proxy holds, cuts and misleads them, so no case depends on how fast a transfer is.
 
-mod chaos;
-mod life;
+pub mod life;
 pub mod proxy;
 pub mod scene;
 mod traffic;
 
-use self::{chaos::*, life::*, traffic::*};
+use self::{life::*, traffic::*};
 use crate::case::{CONCURRENT, CONCURRENT_SHM, CONCURRENT_TCP, CONCURRENT_UCX, Case, Over, VERBS, cases};
 
 /// Default dispatchers would share memory on `auto://`. So the scene uses `ucx://` in a guest, and UCX may use only its device.
@@ -29,7 +28,6 @@ pub const CASES: &[Case] = cases![
     an_unused_side_connection_is_not_silent_and_still_closes: &[CONCURRENT_TCP],
     side_connections_leave_scarce_descriptors_to_main_ones: &[CONCURRENT_TCP, CONCURRENT_SHM],
     a_dropped_channel_delivers_the_end_of_its_stream: &[CONCURRENT_TCP],
-    calls_end_once_while_side_connections_come_and_go: CONCURRENT,
     without_locked_memory_for_it_no_side_connection_opens: &[RC],
     busy_side_connections_get_more_threads: &[],
 ];

@@ -3,27 +3,31 @@
 //! - Each party receives a prefix of what the other one has sent.
 //! - A follower that sees a clean end has all messages, and the leader has finished.
 //! - Without a disturbance, the follower gets all messages, and then the end that the leader has chosen.
+//! - A leader stays within its window.
 //! - Each other error has a cause in the plan, and says truly whether the handler has run.
 
 use ucrpc::{Code, Status};
 
 use super::party::End;
-use super::plan::{Conversation, Disturbance, Kind, Leader, Limit, Stop};
+use super::plan::{Conversation, Disturbance, Kind, Leader, Limit, Settings, Trouble};
 use super::play::{Seen, contents};
+use crate::sides::life::is_connection_error;
 
 /// A conversation, and what else can affect it.
 #[derive(Clone, Copy)]
 pub struct Model<'a> {
     pub plan: &'a Conversation,
-    pub limit: Option<Limit>,
-    pub stop: Option<Stop>,
+    pub settings: Settings,
+    pub trouble: Option<Trouble>,
+    /// A cut has ended the main connection. One that has lost no frame of a side connection disturbs nothing.
+    pub is_broken: bool,
 }
 
 impl Model<'_> {
     /// Returns true if the client may have to wait for as long as the disk of this method hangs.
     pub fn may_wait_for(&self, method: &str) -> bool {
-        let shares_a_limit = matches!(self.limit, Some(Limit::Calls(_) | Limit::Bytes(_)));
-        !self.gives_up() && (shares_a_limit || self.plan.kind.method() == method)
+        let shares_a_limit = matches!(self.settings.limit, Some(Limit::Calls(_) | Limit::Bytes(_)));
+        !self.plan.gives_up() && (shares_a_limit || self.plan.kind.method() == method)
     }
 
     /// The server has seen nothing if its handler has not come as far as its stream.
@@ -38,24 +42,39 @@ impl Model<'_> {
         self.check_party(Leader::Client, client);
         match server {
             Some(server) => self.check_party(Leader::Server, server),
-            None => assert!(self.gives_up() || self.is_cut_short(), "the handler has not run: {:?}", client.end),
+            None => assert!(
+                self.plan.gives_up() || self.is_cut_short() || self.is_broken,
+                "the handler has not run: {:?} in {:?}",
+                client.end,
+                self.plan
+            ),
         }
     }
 
     fn may_refuse(&self, status: &Status, has_started: bool) -> bool {
-        let is_limited = match self.limit {
+        let is_limited = match self.settings.limit {
             None => false,
             Some(Limit::Calls(_) | Limit::Bytes(_)) => !has_started,
             Some(Limit::CallsOf(method, _)) => !has_started && method == self.plan.kind.method(),
             Some(Limit::Streams(_)) => self.plan.kind != Kind::Call,
         };
-        (is_limited && status.code() == Code::ELIMIT) || (self.stop.is_some() && !has_started)
+        let finds_no_server = match self.trouble {
+            Some(Trouble::Stop { .. }) => true,
+            // A retry reaches the successor, unless other refusals have used up the attempts.
+            Some(Trouble::Restart { .. }) => {
+                !self.plan.retries || self.settings.limit.is_some() || self.plan.gives_up()
+            }
+            _ => false,
+        };
+        (is_limited && status.code() == Code::ELIMIT) || (finds_no_server && !has_started)
     }
 
     fn check_party(&self, role: Leader, seen: &Seen) {
         let plan = self.plan;
         let sent = contents(if role == plan.leader { &plan.answers } else { &plan.messages });
-        assert!(sent.starts_with(&seen.messages), "the {role:?} has wrong messages");
+        assert!(sent.starts_with(&seen.messages), "the {role:?} has wrong messages in {plan:?}");
+        let windows = if role == Leader::Client { self.settings.client_windows } else { self.settings.server_windows };
+        assert!((seen.ahead as u64) < windows.of_streams().window, "the {role:?} was {} bytes ahead", seen.ahead);
         if let Some(Err(status)) = &seen.end {
             assert!(
                 self.has_cause(role, status),
@@ -64,7 +83,7 @@ impl Model<'_> {
         }
 
         let outcome = (seen.messages.len(), seen.end.as_ref().map(|end| end.as_ref().map_err(Status::code).copied()));
-        let is_undisturbed = plan.disturbance.is_none() && !self.is_cut_short();
+        let is_undisturbed = plan.disturbance.is_none() && !self.is_cut_short() && !self.is_broken;
         if role != plan.leader {
             if is_undisturbed || outcome.1 == Some(Ok(())) {
                 assert_eq!(outcome, (sent.len(), Some(self.planned_end())), "{:?} in {plan:?}", seen.end);
@@ -83,15 +102,16 @@ impl Model<'_> {
             // It has ended the call itself, before the client's last message.
             Code::ECANCELED if role == Leader::Server && role == self.plan.leader => true,
             // The call has ended after its handler had accepted the stream.
-            Code::ECLOSE => role == Leader::Server && self.gives_up(),
+            Code::ECLOSE => role == Leader::Server && self.plan.gives_up(),
             // The client of a stopping server has closed its connection before it knew which stream to reset.
-            Code::EEOF => role == Leader::Server && self.gives_up() && self.stop.is_some(),
+            Code::EEOF => role == Leader::Server && self.plan.gives_up() && self.stops(),
             Code::ECONNRESET | Code::ECANCELED | Code::EIO | Code::EINTERNAL => {
                 self.plan.disturbance.is_some() || self.plan.end != End::Finish
             }
             _ => false,
         };
-        is_planned || self.is_cut_short()
+        let is_lost = is_connection_error(status.code()) || status.code() == Code::ECONNREFUSED;
+        is_planned || self.is_cut_short() || (self.is_broken && is_lost)
     }
 
     fn planned_end(&self) -> Result<(), Code> {
@@ -103,11 +123,11 @@ impl Model<'_> {
         }
     }
 
-    fn gives_up(&self) -> bool {
-        matches!(self.plan.disturbance, Some(Disturbance::Cancels(_) | Disturbance::Deadline(_)))
+    fn stops(&self) -> bool {
+        matches!(self.trouble, Some(Trouble::Stop { .. } | Trouble::Restart { .. }))
     }
 
     fn is_cut_short(&self) -> bool {
-        self.stop.is_some_and(|stop| stop.grace.is_some())
+        matches!(self.trouble, Some(Trouble::Stop { grace: Some(_) } | Trouble::Restart { grace: Some(_) }))
     }
 }

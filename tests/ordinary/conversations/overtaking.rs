@@ -21,7 +21,7 @@ const TAIL: [usize; 3] = [200_000, 10, 40_000];
 /// Returns the leader and the follower of a new stream.
 async fn open(scene: &Scene, (kind, leader): (Kind, Leader)) -> (Party, Party) {
     let (index, server) = scene.expect();
-    let client = scene.call(index, kind, 0, LONG).await.unwrap();
+    let client = scene.call(index, kind, 0, LONG, false).await.unwrap();
     let server = server.await.unwrap();
     if leader == Leader::Client { (client, server) } else { (server, client) }
 }
@@ -83,7 +83,7 @@ pub async fn a_stream_that_is_dropped_while_it_opens_is_reset(over: &'static Ove
     scene.proxy.delays.lock().unwrap().main.down = 100;
 
     let (index, server) = scene.expect();
-    let mut opening = Box::pin(scene.call(index, Kind::Bytes, 0, LONG));
+    let mut opening = Box::pin(scene.call(index, Kind::Bytes, 0, LONG, false));
     let early = futures_util::future::poll_immediate(&mut opening).await;
     let mut server = server.await.unwrap();
     assert!(server.writer.send("the response has left".into()).await);

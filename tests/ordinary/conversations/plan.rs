@@ -1,22 +1,15 @@
-//! What proptest draws: a server's settings, and rounds of conversations that run at the same time.
+//! The plan of a session: a server's settings, and rounds of conversations that run at the same time.
 
 use std::time::Duration;
 
-use proptest::collection::vec;
-use proptest::option::weighted;
-use proptest::prelude::*;
-use proptest::sample::select;
-
 use super::party::End;
-use crate::sides::proxy::{Delay, Delays};
+use crate::sides::proxy::Delays;
 
 /// The life of a server and its client. Rounds share them, so that methods change their threads.
 #[derive(Debug, Clone)]
 pub struct Session {
     pub settings: Settings,
     pub rounds: Vec<Round>,
-    /// It happens during the last round.
-    pub stop: Option<Stop>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -24,12 +17,33 @@ pub struct Settings {
     pub limit: Option<Limit>,
     /// All methods of a server with workers are declared blocking, and it has at most so many.
     pub blocking: Option<usize>,
-    /// The side connection opens during the rounds, and not before.
-    pub is_cold: bool,
+    pub first_side: FirstSide,
+    pub client_windows: Windows,
+    pub server_windows: Windows,
     /// A client over TCP uses `auto://`, and so ucrpc's own frames.
     pub is_native: bool,
     /// A server on the application's runtime is concurrent too.
     pub is_combined: bool,
+}
+
+/// The side connection of a concurrent server in the first round.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum FirstSide {
+    #[default]
+    IsOpen,
+    Opens,
+    /// The proxy leads it to another server.
+    IsRefused,
+}
+
+/// One end's flow control. `None` is the default.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Windows {
+    /// How many bytes it may write to a stream ahead of the reader.
+    pub stream: Option<u64>,
+    /// Its connections' windows and send queues, in frames and in bytes.
+    pub frames: Option<u32>,
+    pub bytes: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,12 +54,22 @@ pub enum Limit {
     Streams(usize),
 }
 
-#[derive(Debug, Clone, Copy)]
-pub struct Stop {
-    /// It begins when so many handlers of the round have started, or no further one does.
-    pub after: usize,
-    /// `None` is enough for all calls.
-    pub grace: Option<Duration>,
+/// What happens to the server or its connections during a round. A `grace` of `None` is enough for all calls.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Trouble {
+    /// Only in the last round.
+    Stop {
+        grace: Option<Duration>,
+    },
+    /// The proxy leads new connections to a successor, and then the server stops.
+    Restart {
+        grace: Option<Duration>,
+    },
+    /// The proxy closes connections, and loses what is on its way. It has no part in those over shared memory.
+    CutMain,
+    CutSides,
+    /// Descriptors are scarce, and the round is repeated until the side connections have closed in good order.
+    Scarcity,
 }
 
 #[derive(Debug, Clone)]
@@ -55,6 +79,9 @@ pub struct Round {
     pub delays: Delays,
     /// If methods are declared blocking, the disk of the first conversation's method hangs.
     pub hangs: bool,
+    pub trouble: Option<Trouble>,
+    /// It begins when this percentage of the round's handlers and messages has arrived, or no more do.
+    pub trouble_at: usize,
 }
 
 /// The leader sends its messages and ends the stream, while the follower writes too.
@@ -72,6 +99,14 @@ pub struct Conversation {
     /// The lengths of the follower's messages: one at the start, and one after each that it reads.
     pub answers: Vec<usize>,
     pub disturbance: Option<Disturbance>,
+    /// The call is repeated if it was refused.
+    pub retries: bool,
+}
+
+impl Conversation {
+    pub fn gives_up(&self) -> bool {
+        matches!(self.disturbance, Some(Disturbance::Cancels(_) | Disturbance::Deadline(_)))
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -106,7 +141,7 @@ pub enum Leader {
 pub struct Handler {
     /// What it does before it opens its stream or answers.
     pub first: Vec<Step>,
-    /// What it does for each of the first messages that it sends.
+    /// What it does for each of the first messages that it sends, or after it has opened an upload.
     pub later: Vec<Step>,
 }
 
@@ -117,6 +152,8 @@ pub enum Step {
     Computes,
     /// It waits for its method's disk.
     Blocks,
+    /// It waits until it is dropped.
+    Stays,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -126,106 +163,4 @@ pub enum Disturbance {
     /// The client drops its call or its stream after this time.
     Cancels(Duration),
     Deadline(Duration),
-}
-
-const SHAPES: &[(Kind, Leader)] = &[
-    (Kind::Call, Leader::Server),
-    (Kind::Call, Leader::Server),
-    (Kind::Bytes, Leader::Client),
-    (Kind::Bytes, Leader::Server),
-    (Kind::Chat, Leader::Client),
-    (Kind::Chat, Leader::Server),
-    (Kind::Download, Leader::Server),
-    (Kind::Upload, Leader::Client),
-];
-
-/// Lengths around those at which a message is copied, takes a side connection, causes feedback, is cut, or fills the window.
-fn length() -> impl Strategy<Value = usize> {
-    let usual = select(&[0_usize, 1, 4, 8, 16, 32, 64, 128, 256][..]);
-    let kib = prop_oneof![40 => usual, 1 => select(&[1024_usize, 1088, 2048][..])];
-    (kib, 0..120_usize).prop_map(|(kib, offset)| (kib * 1024 + offset).saturating_sub(100))
-}
-
-fn time() -> impl Strategy<Value = Duration> {
-    prop_oneof![0..5_u64, 5..60_u64].prop_map(Duration::from_millis)
-}
-
-fn disturbance() -> impl Strategy<Value = Disturbance> {
-    prop_oneof![
-        (0..6_usize).prop_map(Disturbance::Leaves),
-        time().prop_map(Disturbance::Cancels),
-        time().prop_map(Disturbance::Deadline),
-    ]
-}
-
-fn steps() -> impl Strategy<Value = Vec<Step>> {
-    vec(select(&[Step::Yields, Step::Awaits, Step::Computes, Step::Blocks][..]), 0..4)
-}
-
-prop_compose! {
-    fn conversation()(
-        (kind, leader) in select(SHAPES),
-        (first, later) in (steps(), weighted(0.3, steps())),
-        attachment in prop_oneof![Just(0), length()],
-        mut messages in vec(length(), 0..9),
-        pause in weighted(0.01, 2..6_usize),
-        end in select(&[End::Finish, End::Finish, End::Fail, End::Drop][..]),
-        answers in prop_oneof![3 => vec(0..10_usize, 0..10), 1 => vec(length(), 0..6)],
-        disturbance in weighted(0.4, disturbance()),
-    ) -> Conversation {
-        if kind == Kind::Call {
-            messages.resize(usize::from(end == End::Finish), 0);
-        }
-        let handler = Handler { first, later: later.unwrap_or_default() };
-        Conversation { kind, leader, handler, attachment, messages, pause, end, answers, disturbance }
-    }
-}
-
-fn delay() -> impl Strategy<Value = Delay> {
-    let millis = || select(&[0, 0, 1, 3][..]);
-    (millis(), millis()).prop_map(|(up, down)| Delay { up, down })
-}
-
-prop_compose! {
-    fn round()(
-        first in (conversation(), prop_oneof![3 => Just(1), 1 => 16..24_usize]),
-        others in vec((conversation(), Just(1)), 0..7),
-        (main, side) in (delay(), delay()),
-        hangs in proptest::bool::weighted(0.7),
-        deadline in weighted(0.2, (20..100_u64).prop_map(Duration::from_millis)),
-    ) -> Round {
-        let mut conversations = [vec![first], others].concat();
-        if hangs {
-            conversations[0].0.handler.first.push(Step::Blocks);
-        }
-
-        // Some programs give all calls of a method the same deadline.
-        let method = conversations[0].0.kind.method();
-        for (conversation, _) in conversations.iter_mut().filter(|(it, _)| it.kind.method() == method) {
-            conversation.disturbance = deadline.map(Disturbance::Deadline).or(conversation.disturbance);
-        }
-        Round { conversations, delays: Delays { main, side }, hangs }
-    }
-}
-
-fn limit() -> impl Strategy<Value = Limit> {
-    prop_oneof![
-        (1..6_usize).prop_map(Limit::Calls),
-        (select(SHAPES), 1..4_usize).prop_map(|((kind, _), max)| Limit::CallsOf(kind.method(), max)),
-        (300_000..3_000_000_u64).prop_map(Limit::Bytes),
-        (1..6_usize).prop_map(Limit::Streams),
-    ]
-}
-
-prop_compose! {
-    pub fn session()(
-        limit in weighted(0.25, limit()),
-        blocking in weighted(0.5, select(&[10, 16, 512][..])),
-        (is_cold, is_native, is_combined) in (proptest::bool::weighted(0.2), any::<bool>(), any::<bool>()),
-        rounds in vec(round(), 1..5),
-        stop in weighted(0.6, (0..8_usize, weighted(0.2, time()))),
-    ) -> Session {
-        let settings = Settings { limit, blocking, is_cold, is_native, is_combined };
-        Session { settings, rounds, stop: stop.map(|(after, grace)| Stop { after, grace }) }
-    }
 }

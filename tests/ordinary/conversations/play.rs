@@ -1,5 +1,6 @@
 //! What the two parties of a conversation do.
 
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,17 +10,23 @@ use ucrpc::Status;
 use super::party::{End, Party};
 use super::plan::{Conversation, Disturbance, Kind, Leader};
 use super::scene::Scene;
+use super::service::Expected;
 use crate::serving::LONG;
 use crate::sides::scene::content;
 
 /// After this time without a large message, a stream returns from its side connection.
 pub const PAUSE: Duration = Duration::from_millis(1100);
 
+/// How many messages a `StreamSender` takes before they are written: those in its queue, and one that waits for the window.
+const QUEUED: usize = 3;
+
 /// What a party has read. There is no end if it has left before.
 #[derive(Default)]
 pub struct Seen {
     pub messages: Vec<Bytes>,
     pub end: Option<Result<(), Status>>,
+    /// The most unread bytes behind which a leader has written another message.
+    pub ahead: usize,
 }
 
 impl Seen {
@@ -39,12 +46,20 @@ pub fn contents(lengths: &[usize]) -> Vec<Bytes> {
 }
 
 impl Conversation {
-    pub async fn play(&self, role: Leader, party: Party) -> Seen {
-        if role == self.leader { self.lead(party).await } else { self.follow(party).await }
+    pub async fn play(&self, role: Leader, party: Party, call: &Expected) -> Seen {
+        if role == self.leader { self.lead(party, call).await } else { self.follow(party, call).await }
     }
 
-    async fn lead(&self, Party { mut reader, mut writer }: Party) -> Seen {
-        let mut seen = Seen::default();
+    /// A lower bound for [`Seen::ahead`], after the leader has sent so many messages.
+    fn ahead(&self, sent: usize, call: &Expected) -> usize {
+        let written = &self.messages[..if self.kind == Kind::Bytes { sent } else { sent.saturating_sub(QUEUED) }];
+        // An empty message needs no room, and the follower may not have counted its last one yet.
+        let last = written.iter().rposition(|len| *len > 0).unwrap_or(0);
+        written[..last].iter().skip(call.taken.load(SeqCst) + 1).sum()
+    }
+
+    async fn lead(&self, Party { mut reader, mut writer }: Party, call: &Expected) -> Seen {
+        let (mut seen, mut ahead) = (Seen::default(), 0);
         let reading = async {
             while seen.note(reader.next().await) {}
             Ok(())
@@ -57,6 +72,7 @@ impl Conversation {
                 if !writer.send(message).await {
                     return Err(());
                 }
+                ahead = ahead.max(self.ahead(number + 1, call));
             }
             writer.end(self.end);
 
@@ -65,10 +81,10 @@ impl Conversation {
         };
 
         _ = tokio::try_join!(reading, writing);
-        seen
+        Seen { ahead, ..seen }
     }
 
-    async fn follow(&self, Party { mut reader, mut writer }: Party) -> Seen {
+    async fn follow(&self, Party { mut reader, mut writer }: Party, call: &Expected) -> Seen {
         let mut seen = Seen::default();
         let mut answers = contents(&self.answers).into_iter();
         while self.disturbance != Some(Disturbance::Leaves(seen.messages.len())) {
@@ -79,21 +95,22 @@ impl Conversation {
                 writer.end(End::Finish);
                 break;
             }
+            call.note_taken();
         }
         seen
     }
 
-    /// Makes the call with this index, and plays its client.
-    pub async fn call(&self, scene: &Scene, index: usize) -> Seen {
+    /// Makes an announced call, and plays its client.
+    pub async fn call(&self, scene: &Scene, call: &Expected) -> Seen {
         let (deadline, patience) = match self.disturbance {
             Some(Disturbance::Deadline(time)) => (time, LONG),
             Some(Disturbance::Cancels(time)) => (LONG, time),
             _ => (LONG, LONG),
         };
         let playing = async {
-            match scene.call(index, self.kind, self.attachment, deadline).await {
-                Ok(party) => self.play(Leader::Client, party).await,
-                Err(status) => Seen { messages: Vec::new(), end: Some(Err(status)) },
+            match scene.call(call.index, self.kind, self.attachment, deadline, self.retries).await {
+                Ok(party) => self.play(Leader::Client, party, call).await,
+                Err(status) => Seen { end: Some(Err(status)), ..Seen::default() },
             }
         };
         timeout(patience, playing).await.unwrap_or_default()

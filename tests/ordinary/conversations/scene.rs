@@ -1,21 +1,26 @@
 //! A server with the planned settings, and a client behind a proxy.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::{FutureExt, TryStreamExt, future::ready};
 use tokio::sync::oneshot;
 use ucrpc::raw::streaming::StreamConfig;
+use ucrpc::transport::{ConnectionConfig, ListenConfig};
 use ucrpc::{Channel, Server, Status, Streaming, Tls};
 
 use super::party::{Party, Writer};
-use super::plan::{Handler, Kind, Limit, Settings};
+use super::plan::{FirstSide, Handler, Kind, Limit, Settings, Windows};
 use super::service::Service;
 use crate::case::{EchoRequest, HANDLERS_ON, ON_RUNTIME, Over, TCP, echo_client::EchoClient, echo_server::EchoServer};
 use crate::serving::LONG;
-use crate::sides::proxy::Proxy;
+use crate::sides::proxy::{Delays, Proxy};
 use crate::sides::scene::{LARGE, content, echo, port};
+
+/// Enough for anything on a busy machine, and less than the timeout of calls.
+pub const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The attachment of a request, which counts for as long as anybody holds it.
 struct Counted {
@@ -29,8 +34,35 @@ impl AsRef<[u8]> for Counted {
     }
 }
 
+impl Windows {
+    pub fn of_streams(self) -> StreamConfig {
+        let mut config = StreamConfig::default();
+        config.window = self.stream.unwrap_or(config.window);
+        config
+    }
+
+    fn of_connections(self) -> ConnectionConfig {
+        let mut config = ConnectionConfig::default();
+        if let Some(frames) = self.frames {
+            config = config.recv_window_frames(frames).send_queue_frames(frames);
+        }
+        if let Some(bytes) = self.bytes {
+            config = config.recv_window_bytes(bytes).send_queue_bytes(bytes);
+        }
+        config
+    }
+}
+
+pub fn has_sides(over: &Over) -> bool {
+    over.name.ends_with("+concurrent")
+}
+
 fn serve(over: &Over, tls: Option<&Tls>, settings: Settings, service: Service) -> Server {
-    let mut server = (over.server)(Server::builder()).service(EchoServer::new(service));
+    let windows = settings.server_windows;
+    let mut server = (over.server)(Server::builder())
+        .service(EchoServer::new(service))
+        .transport(ListenConfig::default().connection(windows.of_connections()))
+        .stream_window(windows.of_streams().window);
     if let Some(tls) = tls {
         server = server.tls(tls.clone());
     }
@@ -58,28 +90,42 @@ pub struct Scene {
     pub service: Service,
     /// Those that apply to this kind of server.
     pub settings: Settings,
+    over: &'static Over,
+    tls: Option<Tls>,
+    /// It refuses the side connections of the first round.
+    stranger: Option<Server>,
     attachments: Arc<()>,
+}
+
+impl Drop for Scene {
+    fn drop(&mut self) {
+        self.proxy.close();
+    }
 }
 
 impl Scene {
     /// With a concurrent server, the side connection is open.
-    pub async fn new(over: &Over) -> Self {
+    pub async fn new(over: &'static Over) -> Self {
         Self::with(over, None, Settings::default()).await
     }
 
-    pub async fn with(over: &Over, tls: Option<&Tls>, mut settings: Settings) -> Self {
-        let has_sides = over.name.ends_with("+concurrent");
+    pub async fn with(over: &'static Over, tls: Option<&Tls>, mut settings: Settings) -> Self {
         settings.is_native &= over.listen == TCP.listen;
         settings.is_combined &= [HANDLERS_ON.name, ON_RUNTIME.name].contains(&over.name);
-        let has_workers = has_sides || (settings.is_combined && over.name == ON_RUNTIME.name);
+        let has_workers = has_sides(over) || (settings.is_combined && over.name == ON_RUNTIME.name);
         settings.blocking.take_if(|_| !has_workers);
 
-        let service = Service::default();
+        let service = Service::new(settings.server_windows.of_streams());
         let server = serve(over, tls, settings, service.clone());
         let proxy = Proxy::start(port(&server)).await;
+        let is_misled = has_sides(over) && settings.first_side == FirstSide::IsRefused;
+        let stranger = is_misled.then(|| serve(over, tls, settings, Service::default()));
+        proxy.sides_to.store(port(stranger.as_ref().unwrap_or(&server)), SeqCst);
 
         let scheme = if settings.is_native { "auto" } else { server.address().scheme() };
-        let mut channel = Channel::builder(format!("{scheme}://localhost:{}", proxy.port));
+        let mut channel = Channel::builder(format!("{scheme}://localhost:{}", proxy.port))
+            .transport(settings.client_windows.of_connections())
+            .stream_window(settings.client_windows.of_streams().window);
         if let Some(tls) = tls {
             channel = channel.tls(tls.clone());
         }
@@ -87,15 +133,41 @@ impl Scene {
         channel.connected().await.unwrap();
         assert_eq!(channel.transports(), [over.transport]);
 
-        let client = EchoClient::new(channel);
-        while has_sides && !settings.is_cold && server.stats().side_connections == 0 {
-            echo(client.clone(), 0, LARGE / 16).await.unwrap();
-            tokio::time::sleep(Duration::from_millis(5)).await;
+        let (client, tls) = (EchoClient::new(channel), tls.cloned());
+        let mut scene =
+            Self { server, proxy, client, service, settings, over, tls, stranger, attachments: Arc::default() };
+        if settings.first_side == FirstSide::IsOpen {
+            scene.recover().await;
         }
-
-        let scene = Self { server, proxy, client, service, settings, attachments: Arc::default() };
         scene.round_trips().await;
         scene
+    }
+
+    /// Starts another server, which gets the new connections.
+    pub fn successor(&self) -> Server {
+        let server = serve(self.over, self.tls.as_ref(), self.settings, self.service.clone());
+        for to in [&self.proxy.mains_to, &self.proxy.sides_to] {
+            to.store(port(&server), SeqCst);
+        }
+        server
+    }
+
+    /// Waits until calls take the fastest transport, and a concurrent server has a side connection.
+    pub async fn recover(&mut self) {
+        self.stranger = None;
+        self.proxy.sides_to.store(port(&self.server), SeqCst);
+        *self.proxy.delays.lock().unwrap() = Delays::default();
+
+        let began = Instant::now();
+        let lacks_side = || has_sides(self.over) && self.server.stats().side_connections == 0;
+        loop {
+            let echoed = echo(self.client.clone(), 0, if lacks_side() { LARGE / 16 } else { 10 }).await;
+            if echoed.is_ok() && !lacks_side() && self.client.caller().transports() == [self.over.transport] {
+                return;
+            }
+            assert!(began.elapsed() < PATIENCE, "the channel does not recover: {echoed:?}, {:?}", self.server.stats());
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
     }
 
     /// Lets both ends handle all that is on the main connection. The small frames also make the next large ones leave it.
@@ -117,12 +189,19 @@ impl Scene {
     }
 
     /// Makes that call, with an attachment of `len` bytes, and returns the client's party.
-    pub async fn call(&self, index: usize, kind: Kind, len: usize, timeout: Duration) -> Result<Party, Status> {
+    pub async fn call(
+        &self,
+        index: usize,
+        kind: Kind,
+        len: usize,
+        timeout: Duration,
+        retries: bool,
+    ) -> Result<Party, Status> {
         let attachment = Bytes::from_owner(Counted { bytes: content(index, len), _count: self.attachments.clone() });
         macro_rules! call {
             ($method:ident, $request:expr) => {{
                 let call = self.client.$method($request).metadata("index", index.to_string());
-                call.attachment(attachment).timeout(timeout).max_attempts(1)
+                call.attachment(attachment).timeout(timeout).max_attempts(if retries { 4 } else { 1 })
             }};
         }
 
@@ -134,8 +213,8 @@ impl Scene {
                 (Streaming::iter([Ok(response.into_message())]), Writer::None)
             }
             Kind::Bytes => {
-                let (response, stream) =
-                    call!(echo, EchoRequest::default()).open_stream(StreamConfig::default()).await?;
+                let config = self.settings.client_windows.of_streams();
+                let (response, stream) = call!(echo, EchoRequest::default()).open_stream(config).await?;
                 assert!(*response.attachment() == content(index, len));
                 return Ok(stream.into());
             }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt, TryStreamExt};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use ucrpc::raw::{service::StreamOffer, streaming::StreamConfig};
 use ucrpc::{CallContext, Code, Status, Streaming};
 
@@ -41,12 +41,21 @@ pub struct Expected {
     /// The call has this in its metadata.
     pub index: usize,
     pub has_started: AtomicBool,
+    /// How many messages its follower has read.
+    pub taken: AtomicUsize,
+    is_running: AtomicBool,
+    arrivals: watch::Sender<usize>,
     handler: Handler,
     disk: Arc<Disk>,
     test: Mutex<Option<oneshot::Sender<Party>>>,
 }
 
 impl Expected {
+    pub fn note_taken(&self) {
+        self.taken.fetch_add(1, SeqCst);
+        self.arrivals.send_modify(|count| *count += 1);
+    }
+
     async fn take(&self, step: Step) {
         match step {
             Step::Yields => tokio::task::yield_now().await,
@@ -56,6 +65,7 @@ impl Expected {
                 while began.elapsed() < Duration::from_micros(300) {}
             }
             Step::Blocks => self.disk.write(),
+            Step::Stays => std::future::pending().await,
         }
     }
 
@@ -64,32 +74,65 @@ impl Expected {
     }
 }
 
+/// A call whose handler has not been dropped. The stream that a handler returns counts as a part of it.
+struct Running(Arc<Expected>);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.0.is_running.store(false, SeqCst);
+    }
+}
+
 #[derive(Clone, Default)]
-pub struct Service(Arc<Mutex<Vec<Arc<Expected>>>>);
+pub struct Service {
+    calls: Arc<Mutex<Vec<Arc<Expected>>>>,
+    /// Counts the handlers that have started, and the messages that followers have read.
+    pub arrivals: watch::Sender<usize>,
+    /// For streams of bytes.
+    streams: StreamConfig,
+}
 
 impl Service {
+    pub fn new(streams: StreamConfig) -> Self {
+        Self { streams, ..Self::default() }
+    }
+
     /// Announces a call. The receiver gets the server's party.
     pub fn expect(&self, handler: Handler, disk: Arc<Disk>) -> (Arc<Expected>, oneshot::Receiver<Party>) {
         let (sender, receiver) = oneshot::channel();
-        let mut all = self.0.lock().unwrap();
-        let test = Mutex::new(Some(sender));
-        let call = Arc::new(Expected { index: all.len(), has_started: false.into(), handler, disk, test });
+        let mut all = self.calls.lock().unwrap();
+        let call = Arc::new(Expected {
+            index: all.len(),
+            has_started: false.into(),
+            taken: 0.into(),
+            is_running: false.into(),
+            arrivals: self.arrivals.clone(),
+            handler,
+            disk,
+            test: Mutex::new(Some(sender)),
+        });
         all.push(call.clone());
         (call, receiver)
     }
 
     /// How many of the announced calls have started.
     pub fn started(&self) -> usize {
-        self.0.lock().unwrap().iter().filter(|call| call.has_started.load(SeqCst)).count()
+        self.calls.lock().unwrap().iter().filter(|call| call.has_started.load(SeqCst)).count()
     }
 
-    async fn begin(&self, cx: &mut CallContext) -> Arc<Expected> {
-        let index: usize = cx.metadata().get("index").unwrap().parse().unwrap();
-        let call = self.0.lock().unwrap()[index].clone();
-        assert!(!call.has_started.swap(true, SeqCst), "a call runs twice");
+    pub fn has_handlers(&self) -> bool {
+        self.calls.lock().unwrap().iter().any(|call| call.is_running.load(SeqCst))
+    }
 
-        for step in &call.handler.first {
-            call.take(*step).await;
+    async fn begin(&self, cx: &mut CallContext) -> Running {
+        let index: usize = cx.metadata().get("index").unwrap().parse().unwrap();
+        let call = Running(self.calls.lock().unwrap()[index].clone());
+        assert!(!call.0.has_started.swap(true, SeqCst), "a call runs twice");
+        call.0.is_running.store(true, SeqCst);
+        self.arrivals.send_modify(|count| *count += 1);
+
+        for step in &call.0.handler.first {
+            call.0.take(*step).await;
         }
         call
     }
@@ -100,7 +143,7 @@ impl Echo for Service {
         let mut response = EchoResponse::default();
         if let Ok(offer) = StreamOffer::from_context(cx) {
             let call = self.begin(cx).await;
-            call.hand_over(offer.accept(cx, StreamConfig::default())?.into());
+            call.0.hand_over(offer.accept(cx, self.streams)?.into());
         } else if cx.metadata().get("index").is_some() {
             let mut responses = self.list(cx, request).await?;
             while let Some(next) = responses.next().await {
@@ -117,14 +160,14 @@ impl Echo for Service {
         let call = self.begin(cx).await;
         let (sender, responses) = Streaming::channel(2);
         let reader = Streaming::new(all.map_ok(|request| request.payload));
-        call.hand_over(Party { reader, writer: Writer::Responses(sender) });
-        if call.handler.later.is_empty() {
+        call.0.hand_over(Party { reader, writer: Writer::Responses(sender) });
+        if call.0.handler.later.is_empty() {
             // Only the sender of an unwrapped channel writes messages itself.
             return Ok(responses);
         }
 
         Ok(Streaming::new(responses.enumerate().then(move |(number, response)| {
-            let call = call.clone();
+            let call = call.0.clone();
             async move {
                 if let Some(step) = call.handler.later.get(number) {
                     call.take(*step).await;
@@ -141,7 +184,11 @@ impl Echo for Service {
     async fn join(&self, cx: &mut CallContext, all: Streaming<EchoRequest>) -> Result<EchoResponse, Status> {
         let (sender, returns) = oneshot::channel();
         let reader = Streaming::new(all.map_ok(|request| request.payload));
-        self.begin(cx).await.hand_over(Party { reader, writer: Writer::Response(sender) });
+        let call = self.begin(cx).await;
+        call.0.hand_over(Party { reader, writer: Writer::Response(sender) });
+        for step in &call.0.handler.later {
+            call.0.take(*step).await;
+        }
         returns.await.map_err(|_| Status::new(Code::EIO, "as planned"))?;
         Ok(EchoResponse::default())
     }

@@ -40,8 +40,10 @@ pub struct Proxy {
     pub holds: watch::Sender<bool>,
     /// How many directions of them have bytes that are held.
     pub held: AtomicUsize,
-    /// Closes all side connections.
+    /// Closes all side connections, and the same for main connections.
     pub cut: Notify,
+    pub cut_mains: Notify,
+    closes: Notify,
 }
 
 impl Proxy {
@@ -58,12 +60,18 @@ impl Proxy {
             holds: watch::Sender::new(false),
             held: 0.into(),
             cut: Notify::new(),
+            cut_mains: Notify::new(),
+            closes: Notify::new(),
         });
         let own = proxy.clone();
         tokio::spawn(async move {
             loop {
+                let accepted = tokio::select! {
+                    accepted = listener.accept() => accepted,
+                    () = own.closes.notified() => return,
+                };
                 // Some cases run out of descriptors on purpose.
-                if let Ok((client, _)) = listener.accept().await {
+                if let Ok((client, _)) = accepted {
                     tokio::spawn(own.clone().serve(client));
                 }
             }
@@ -71,8 +79,13 @@ impl Proxy {
         proxy
     }
 
+    /// Accepts no more connections.
+    pub fn close(&self) {
+        self.closes.notify_one();
+    }
+
     async fn serve(self: Arc<Self>, mut client: TcpStream) -> std::io::Result<()> {
-        let (mut first, cut) = ([0; 4], self.cut.notified());
+        let (mut first, cut, cut_mains) = ([0; 4], self.cut.notified(), self.cut_mains.notified());
         client.read_exact(&mut first).await?;
         let is_side = first == *b"UCRS";
         self.sides.fetch_add(is_side.into(), SeqCst);
@@ -88,6 +101,7 @@ impl Proxy {
         tokio::select! {
             copied = both => copied.map(drop),
             () = cut, if is_side => Ok(()),
+            () = cut_mains, if !is_side => Ok(()),
         }
     }
 

@@ -134,7 +134,6 @@ pub(super) const STEPS: &[Step] = &[
             "UCRPC_LONG=1 cargo test --release -p ucrpc --test ordinary -- --test-threads=1 callers_of_all_kinds",
             "UCRPC_LONG=1 cargo test --release -p ucrpc --test ordinary -- --test-threads=1 calls_of_all_kinds",
             "UCRPC_LONG=1 cargo test --release -p ucrpc --test ordinary -- --test-threads=1 messages_in_turn",
-            "UCRPC_LONG=1 cargo test --release -p ucrpc --test ordinary -- --test-threads=1 side_connections_come_and_go",
             "UCRPC_LONG=1 cargo test --release -p ucrpc --test ordinary -- generated_conversations calls_outlive_a_flow",
         ],
         ..STEP

@@ -1,0 +1,254 @@
+//! Runs one round. Besides the [model](super::model) of each conversation, these rules hold:
+//!
+//! - While one method's disk hangs, the calls of other methods end, and so do those with a deadline.
+//! - Meanwhile, a call that was given up before it started keeps no place.
+//! - A graceful stop does not end in the middle of a write.
+//! - All parties end. All handlers are dropped, also those that would wait for ever, and places and memory return.
+//! - The connection stays unless there is trouble, and the channel recovers from that.
+
+use std::cell::{Cell, OnceCell};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use rustix::process::{Resource, getrlimit, setrlimit};
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+use ucrpc::Server;
+
+use super::model::Model;
+use super::party::Party;
+use super::plan::{Leader, Limit, Round, Trouble};
+use super::play::Seen;
+use super::scene::{PATIENCE, Scene};
+use super::service::{Disk, Expected};
+use crate::serving::LONG;
+use crate::sides::life::occupy_descriptors;
+
+/// Longer than a stopping server waits for anything but its grace period.
+const SLOW_REPAIR: Duration = Duration::from_millis(2500);
+
+/// Trouble begins after this time, even if too little has arrived.
+const LATEST_TROUBLE: Duration = Duration::from_millis(100);
+
+/// The worst that earlier trouble may still do to the connection. Its consequences can come after its round.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Harm {
+    None,
+    Replaced,
+    Broken,
+}
+
+async fn until(what: &str, scene: &Scene, is_so: impl Fn() -> bool) {
+    let began = Instant::now();
+    while !is_so() {
+        assert!(began.elapsed() < PATIENCE, "it does not happen that {what}: {:?}", scene.server.stats());
+        sleep(began.elapsed() / 4).await;
+    }
+}
+
+/// A conversation in progress.
+struct Running<'a> {
+    model: Model<'a>,
+    call: Arc<Expected>,
+    party: Cell<Option<oneshot::Receiver<Party>>>,
+    has_client: Cell<bool>,
+    /// What the client and the server have seen.
+    seen: OnceCell<(Seen, Option<Seen>)>,
+}
+
+impl Running<'_> {
+    async fn run(&self, scene: &Scene) {
+        let (client_ends, client_ended) = oneshot::channel::<()>();
+        let (plan, call) = (self.model.plan.clone(), self.call.clone());
+        let mut party = self.party.take().unwrap();
+        let server = tokio::spawn(async move {
+            // Nothing says that a cancelled call will never arrive. If it comes later, its party is dropped.
+            let party = tokio::select! {
+                party = &mut party => party.ok()?,
+                _ = client_ended => party.try_recv().ok()?,
+            };
+            Some(plan.play(Leader::Server, party, &call).await)
+        });
+
+        let client = self.model.plan.call(scene, &self.call).await;
+        self.has_client.set(false);
+        drop(client_ends);
+        _ = self.seen.set((client, server.await.unwrap()));
+    }
+
+    fn has_started(&self) -> bool {
+        self.call.has_started.load(SeqCst)
+    }
+
+    fn check(&self, is_broken: bool) {
+        let (client, server) = self.seen.get().unwrap();
+        Model { is_broken, ..self.model }.check(client, server.as_ref(), self.has_started());
+    }
+}
+
+/// Waits for all that must happen although the disk of `method` hangs. So many handlers had started in `earlier` rounds.
+async fn outlast_disk(scene: &Scene, all: &[Running<'_>], method: &str, earlier: usize) {
+    let is_done = |it: &Running<'_>| !it.has_client.get() || it.model.may_wait_for(method);
+    until("calls end that need not wait for the disk", scene, || all.iter().all(is_done)).await;
+
+    // A server that waits for memory reads no cancellations.
+    if !matches!(scene.settings.limit, Some(Limit::Bytes(_))) {
+        let count = |is_so: &dyn Fn(&Running<'_>) -> bool| all.iter().filter(|it| is_so(it)).count();
+        let may_run = || {
+            let waiting = count(&|it| it.has_client.get() && !it.has_started());
+            let ended = count(&|it| !it.has_client.get() && it.has_started() && it.model.plan.kind.method() != method);
+            scene.service.started() - earlier - ended + waiting
+        };
+        until("abandoned calls free their places", scene, || scene.server.stats().running <= may_run() as u64).await;
+    }
+}
+
+async fn until_empty(scene: &Scene) {
+    until("all handlers are dropped", scene, || !scene.service.has_handlers()).await;
+
+    let is_empty = || {
+        let stats = scene.server.stats();
+        stats.running + stats.queued + stats.running_bytes == 0
+    };
+    until("places and memory return", scene, is_empty).await;
+
+    let stats = scene.server.stats();
+    assert_eq!((stats.panicked, stats.bad_frames), (0, 0));
+    assert!(scene.server.monitor().dispatchers().iter().all(|on| on.stats().wake_detector_hits == 0));
+}
+
+impl Round {
+    pub fn harm(&self) -> Harm {
+        match self.trouble {
+            None | Some(Trouble::Scarcity) => Harm::None,
+            Some(Trouble::Stop { .. } | Trouble::Restart { .. }) => Harm::Replaced,
+            Some(Trouble::CutMain | Trouble::CutSides) => Harm::Broken,
+        }
+    }
+
+    /// The server stops without a successor.
+    fn is_last(&self) -> bool {
+        matches!(self.trouble, Some(Trouble::Stop { .. }))
+    }
+
+    /// The method whose disk may hang.
+    fn method(&self) -> &'static str {
+        self.conversations[0].0.kind.method()
+    }
+
+    fn announce(&self, scene: &Scene, disk: &Arc<Disk>) -> Vec<Running<'_>> {
+        let mut all = Vec::new();
+        for plan in self.conversations.iter().flat_map(|(plan, copies)| vec![plan; *copies]) {
+            let disk = if plan.kind.method() == self.method() { disk.clone() } else { Arc::default() };
+            let (call, party) = scene.service.expect(plan.handler.clone(), disk);
+            let model = Model { plan, settings: scene.settings, trouble: self.trouble, is_broken: false };
+            all.push(Running {
+                model,
+                call,
+                party: Some(party).into(),
+                has_client: true.into(),
+                seen: OnceCell::new(),
+            });
+        }
+        all
+    }
+
+    /// Returns the server's successor, if there is one.
+    async fn make_trouble(&self, scene: &Scene, disk: &Disk) -> Option<Server> {
+        let trouble = self.trouble?;
+        let planned: usize = self.conversations.iter().map(|(plan, copies)| (1 + plan.messages.len()) * copies).sum();
+        let mut arrivals = scene.service.arrivals.subscribe();
+        let due = *arrivals.borrow() + planned * self.trouble_at / 100;
+        _ = timeout(LATEST_TROUBLE, arrivals.wait_for(|count| *count >= due)).await;
+
+        match trouble {
+            Trouble::Stop { grace } => {
+                scene.server.shutdown(grace.unwrap_or(LONG)).await;
+                assert!(grace.is_some() || disk.writers.load(SeqCst) == 0, "the server has stopped during a write");
+            }
+            Trouble::Restart { grace } => {
+                let successor = scene.successor();
+                scene.server.shutdown(grace.unwrap_or(LONG)).await;
+                return Some(successor);
+            }
+            Trouble::CutMain => scene.proxy.cut_mains.notify_waiters(),
+            Trouble::CutSides => scene.proxy.cut.notify_waiters(),
+            Trouble::Scarcity => {}
+        }
+        None
+    }
+
+    /// Runs the conversations and the trouble to their ends.
+    async fn play(&self, scene: &mut Scene) -> Vec<Running<'_>> {
+        *scene.proxy.delays.lock().unwrap() = self.delays;
+        let earlier = scene.service.started();
+        let hangs = self.hangs && scene.settings.blocking.is_some();
+        let disk = Arc::<Disk>::default();
+        disk.set_hanging(hangs);
+        let all = self.announce(scene, &disk);
+
+        let repairing = async {
+            if hangs {
+                outlast_disk(scene, &all, self.method(), earlier).await;
+                let is_abandoned = disk.writers.load(SeqCst) > 0 && !all.iter().any(|it| it.has_client.get());
+                sleep(if is_abandoned && self.is_last() { SLOW_REPAIR } else { Duration::from_millis(10) }).await;
+                disk.set_hanging(false);
+            }
+        };
+        let talking = join_all(all.iter().map(|it| it.run(scene)));
+        let everything = async { tokio::join!(self.make_trouble(scene, &disk), talking, repairing).0 };
+        let Ok(successor) = timeout(2 * PATIENCE, everything).await else {
+            let open: Vec<_> = all.iter().filter(|it| it.seen.get().is_none()).collect();
+            let open: Vec<_> = open.iter().map(|it| (it.has_client.get(), it.model.plan)).collect();
+            panic!(
+                "the round does not end: {:?}; these go on, with their clients or not: {open:?}",
+                scene.server.stats()
+            );
+        };
+
+        if let Some(successor) = successor {
+            until_empty(scene).await;
+            scene.server = successor;
+        }
+        until_empty(scene).await;
+        until("the client drops its attachments", scene, || !scene.holds_attachments()).await;
+        all
+    }
+
+    /// Plays the round until its side connections have closed.
+    async fn play_in_scarcity(&self, scene: &mut Scene) -> Vec<Running<'_>> {
+        let (began, limit) = (Instant::now(), getrlimit(Resource::Nofile));
+        let most = occupy_descriptors(80);
+
+        let mut all = self.play(scene).await;
+        while scene.server.stats().side_connections > 0 {
+            assert!(began.elapsed() < 2 * PATIENCE, "the side connections do not close");
+            all.extend(self.play(scene).await);
+        }
+
+        drop(most);
+        setrlimit(Resource::Nofile, limit).unwrap();
+        all
+    }
+
+    /// Returns the number of its conversations.
+    pub async fn run(&self, scene: &mut Scene, harm: Harm) -> usize {
+        let connects = scene.client.caller().stats().connects;
+        let all = match self.trouble {
+            Some(Trouble::Scarcity) => self.play_in_scarcity(scene).await,
+            _ => self.play(scene).await,
+        };
+        if !self.is_last() {
+            scene.recover().await;
+        }
+
+        let has_ended = self.is_last() || scene.client.caller().stats().connects != connects;
+        assert!(!has_ended || harm > Harm::None, "the connection broke");
+        for conversation in &all {
+            conversation.check(has_ended && harm == Harm::Broken);
+        }
+        all.len()
+    }
+}
