@@ -103,7 +103,7 @@ impl ChannelInner {
     ) -> Arc<Conn> {
         let streams =
             Streams::new(connection.sender(), self.sides(on, connection, &buffers), self.limits, self.max_streams);
-        Conn::new(on, connection, streams, self.max_message, buffers, self.counters.clone())
+        Conn::new(on, connection, streams, self.max_message, self.connection.linger, buffers, self.counters.clone())
     }
 
     /// The configuration of a new connection, and the buffers for the attachments that arrive on it.

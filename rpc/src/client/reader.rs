@@ -16,7 +16,7 @@ use super::answers::Answers;
 use super::connection::Conn;
 use super::mailbox::Answer;
 use super::send_queue::Lane;
-use crate::alarm::Alarm;
+use crate::alarm::{Alarm, until};
 use crate::call::{Decoded, decode_parts};
 use crate::side::{LARGE, is_control};
 use crate::streams::{Backpressure, OpeningEnd, StreamCore, decode_head, decode_head_inline, split_payload};
@@ -152,8 +152,7 @@ impl Reader {
     fn poll_retired(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let is_idle = self.closing.is_none() && self.conn.streams.len() == 0 && self.conn.calls().end_if_idle();
         if is_idle && self.conn.streams.poll_sides_closed(cx).is_ready() {
-            let sender = self.conn.sender.clone();
-            self.closing = Some(Box::pin(async move { drop(sender.close().await) }));
+            self.closing = Some(Box::pin(close(self.conn.clone())));
         }
         match &mut self.closing {
             Some(closing) => closing.as_mut().poll(cx).map(|()| self.end = Some(Code::ECLOSE.into())),
@@ -176,6 +175,13 @@ impl Drop for Reader {
             self.conn.subchannel.lost(&self.conn, status);
         }
     }
+}
+
+/// Closes a connection after the last frames of its ended streams. The reader's task must poll this.
+async fn close(conn: Arc<Conn>) {
+    let flushed = poll_fn(|_| if conn.streams.is_flushed() { Poll::Ready(()) } else { Poll::Pending });
+    until(&conn.dispatcher, Instant::now().checked_add(conn.linger), flushed).await;
+    _ = conn.sender.close().await;
 }
 
 /// Reads a side connection on its own dispatcher, so that a large response does not interrupt whoever runs the main one.

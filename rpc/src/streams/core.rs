@@ -498,8 +498,13 @@ impl Streams {
 
     /// Ready when closing the connection loses no frame that has taken a side connection, or waits for one.
     pub(crate) fn poll_sides_closed(&self, cx: &mut Context<'_>) -> Poll<()> {
-        let is_flushed = self.draining.load(Ordering::Acquire) == 0;
-        self.sides.as_ref().map_or(Poll::Ready(()), |sides| sides.poll_close(is_flushed, cx))
+        self.sides.as_ref().map_or(Poll::Ready(()), |sides| sides.poll_close(self.is_flushed(), cx))
+    }
+
+    /// Returns false while frames wait for room, also those of streams that have ended. The connection's task is woken when the last
+    /// of those has left.
+    pub(crate) fn is_flushed(&self) -> bool {
+        self.draining.load(Ordering::Acquire) == 0
     }
 
     /// Ends all streams and side connections when the connection ends.

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use ucrpc::Code;
 
 use super::party::{End, Party};
-use super::plan::{Kind, Leader};
+use super::plan::{Kind, Leader, Settings, Windows};
 use super::play::PAUSE;
 use super::scene::Scene;
 use crate::case::Over;
@@ -75,6 +75,29 @@ pub async fn a_graceful_stop_does_not_cut_off_the_tail_of_a_stream(over: &'stati
         };
         tokio::join!(scene.server.shutdown(LONG), reading);
     }
+}
+
+/// The client's stream has ended, so it leaves the stopping server. But its last frame still waits for room in the send queue.
+pub async fn a_graceful_stop_does_not_cut_off_the_end_of_a_stream_behind_a_full_queue(over: &'static Over) {
+    let narrow = Windows { frames: Some(1), ..Windows::default() };
+    let settings = Settings { client_windows: narrow, server_windows: narrow, is_native: true, ..Settings::default() };
+    let scene = Scene::with(over, None, settings).await;
+    let (mut leader, mut follower) = open(&scene, (Kind::Bytes, Leader::Client)).await;
+
+    let talking = async {
+        until("the client has the notice", || scene.client.caller().transports().is_empty()).await;
+        scene.proxy.delays.lock().unwrap().main.up = 50;
+        for len in 1..5 {
+            assert!(leader.writer.send(content(len, len)).await);
+        }
+        leader.writer.end(End::Finish);
+
+        for len in 1..5 {
+            assert!(follower.reader.next().await.unwrap().unwrap() == content(len, len));
+        }
+        assert_eq!(follower.reader.next().await, None);
+    };
+    tokio::join!(scene.server.shutdown(LONG), talking);
 }
 
 /// The client does not know the server's id of the stream yet, and the call is over before its cancellation arrives.
