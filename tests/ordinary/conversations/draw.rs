@@ -37,6 +37,7 @@ fn disturbance() -> impl Strategy<Value = Disturbance> {
     prop_oneof![
         (0..6_usize).prop_map(Disturbance::Leaves),
         time().prop_map(Disturbance::Cancels),
+        time().prop_map(Disturbance::CancelsLate),
         time().prop_map(Disturbance::Deadline),
     ]
 }
@@ -80,7 +81,7 @@ prop_compose! {
 enum Habit {
     /// All calls of the first conversation's method have this deadline.
     Deadline(Duration),
-    /// Calls with large attachments are dropped while they travel.
+    /// Calls with large attachments are dropped while they travel, or while their handlers wait.
     Impatience(Duration),
     /// Streams move to the side connection, pause, and return with small messages.
     Return,
@@ -107,11 +108,10 @@ impl Habit {
 }
 
 fn habit(has_sides: bool) -> impl Strategy<Value = Option<Habit>> {
-    let millis = |range: std::ops::Range<u64>| range.prop_map(Duration::from_millis);
     prop_oneof![
-        12 => Just(None),
-        4 => millis(20..100).prop_map(Habit::Deadline).prop_map(Some),
-        2 => millis(0..8).prop_map(Habit::Impatience).prop_map(Some),
+        10 => Just(None),
+        4 => (20..100_u64).prop_map(|millis| Some(Habit::Deadline(Duration::from_millis(millis)))),
+        3 => time().prop_map(|time| Some(Habit::Impatience(time))),
         // Each of these takes more than a second.
         1 => Just(has_sides.then_some(Habit::Return)),
     ]
@@ -202,7 +202,7 @@ prop_compose! {
         if matches!(settings.limit, Some(Limit::Bytes(_))) {
             // A server that waits for memory reads no cancellations.
             let all = rounds.iter_mut().flat_map(|round| &mut round.conversations);
-            for (conversation, _) in all.filter(|(it, _)| matches!(it.disturbance, Some(Disturbance::Cancels(_)))) {
+            for (conversation, _) in all.filter(|(it, _)| !matches!(it.disturbance, Some(Disturbance::Deadline(_)))) {
                 conversation.handler.first.retain(|step| *step != Step::Stays);
                 conversation.handler.later.retain(|step| *step != Step::Stays);
             }

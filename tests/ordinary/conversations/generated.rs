@@ -10,7 +10,7 @@ use super::draw::session;
 use super::plan::Session;
 use super::round::Harm;
 use super::scene::{Scene, has_sides};
-use crate::case::Over;
+use crate::case::{Over, TCP};
 use crate::certs::Authority;
 use crate::scale::scaled;
 
@@ -31,8 +31,10 @@ fn run_sessions(over: &'static Over, tls: Option<&Tls>) {
     let variable = |name| std::env::var(name).ok().map(|text| text.parse::<u32>().expect("a number"));
     // Each kind of server gets other sessions.
     let seed = crc32c::crc32c_append(variable("UCRPC_SEED").unwrap_or(1), over.name.as_bytes());
+    // Only over TCP can the proxy delay a side connection, and lose its frames.
+    let sessions = if has_sides(over) && over.transport == TCP.transport { 20 } else { 12 };
     let config = Config {
-        cases: variable("UCRPC_SESSIONS").unwrap_or(scaled(8, 120)),
+        cases: variable("UCRPC_SESSIONS").unwrap_or(scaled(sessions, 120)),
         rng_seed: RngSeed::Fixed(u64::from(seed) + u64::from(tls.is_some())),
         max_shrink_time: variable("PROPTEST_MAX_SHRINK_TIME").unwrap_or(30_000),
         failure_persistence: None,

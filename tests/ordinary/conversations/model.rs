@@ -27,7 +27,8 @@ impl Model<'_> {
     /// Returns true if the client may have to wait for as long as the disk of this method hangs.
     pub fn may_wait_for(&self, method: &str) -> bool {
         let shares_a_limit = matches!(self.settings.limit, Some(Limit::Calls(_) | Limit::Bytes(_)));
-        !self.plan.gives_up() && (shares_a_limit || self.plan.kind.method() == method)
+        let waits = !self.plan.gives_up() || matches!(self.plan.disturbance, Some(Disturbance::CancelsLate(_)));
+        waits && (shares_a_limit || self.plan.kind.method() == method)
     }
 
     /// The server has seen nothing if its handler has not come as far as its stream.

@@ -105,7 +105,7 @@ pub struct Conversation {
 
 impl Conversation {
     pub fn gives_up(&self) -> bool {
-        matches!(self.disturbance, Some(Disturbance::Cancels(_) | Disturbance::Deadline(_)))
+        !matches!(self.disturbance, None | Some(Disturbance::Leaves(_)))
     }
 }
 
@@ -162,5 +162,7 @@ pub enum Disturbance {
     Leaves(usize),
     /// The client drops its call or its stream after this time.
     Cancels(Duration),
+    /// The same, but the time counts from when its handler has opened the stream, or stays.
+    CancelsLate(Duration),
     Deadline(Duration),
 }

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use ucrpc::Status;
 
 use super::party::{End, Party};
@@ -102,10 +102,15 @@ impl Conversation {
 
     /// Makes an announced call, and plays its client.
     pub async fn call(&self, scene: &Scene, call: &Expected) -> Seen {
-        let (deadline, patience) = match self.disturbance {
-            Some(Disturbance::Deadline(time)) => (time, LONG),
-            Some(Disturbance::Cancels(time)) => (LONG, time),
-            _ => (LONG, LONG),
+        let deadline = if let Some(Disturbance::Deadline(time)) = self.disturbance { time } else { LONG };
+        let patience = async {
+            if let Some(Disturbance::CancelsLate(_)) = self.disturbance {
+                _ = call.is_under_way.subscribe().wait_for(|is_so| *is_so).await;
+            }
+            match self.disturbance {
+                Some(Disturbance::Cancels(time) | Disturbance::CancelsLate(time)) => sleep(time).await,
+                _ => std::future::pending().await,
+            }
         };
         let playing = async {
             match scene.call(call.index, self.kind, self.attachment, deadline, self.retries).await {
@@ -113,6 +118,11 @@ impl Conversation {
                 Err(status) => Seen { end: Some(Err(status)), ..Seen::default() },
             }
         };
-        timeout(patience, playing).await.unwrap_or_default()
+
+        tokio::select! {
+            biased;
+            seen = playing => seen,
+            () = patience => Seen::default(),
+        }
     }
 }

@@ -242,6 +242,8 @@ impl Round {
         };
         if !self.is_last() {
             scene.recover().await;
+            // Requests that were cancelled on their way have arrived by now.
+            until_empty(scene).await;
         }
 
         let has_ended = self.is_last() || scene.client.caller().stats().connects != connects;

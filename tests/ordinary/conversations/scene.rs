@@ -161,7 +161,8 @@ impl Scene {
         let began = Instant::now();
         let lacks_side = || has_sides(self.over) && self.server.stats().side_connections == 0;
         loop {
-            let echoed = echo(self.client.clone(), 0, if lacks_side() { LARGE / 16 } else { 10 }).await;
+            // A large request follows those that are still on their way over the side connection.
+            let echoed = echo(self.client.clone(), 0, if has_sides(self.over) { LARGE / 16 } else { 10 }).await;
             if echoed.is_ok() && !lacks_side() && self.client.caller().transports() == [self.over.transport] {
                 return;
             }

@@ -43,6 +43,8 @@ pub struct Expected {
     pub has_started: AtomicBool,
     /// How many messages its follower has read.
     pub taken: AtomicUsize,
+    /// Its handler has handed its party over, or stays.
+    pub is_under_way: watch::Sender<bool>,
     is_running: AtomicBool,
     arrivals: watch::Sender<usize>,
     handler: Handler,
@@ -65,12 +67,16 @@ impl Expected {
                 while began.elapsed() < Duration::from_micros(300) {}
             }
             Step::Blocks => self.disk.write(),
-            Step::Stays => std::future::pending().await,
+            Step::Stays => {
+                self.is_under_way.send_replace(true);
+                std::future::pending().await
+            }
         }
     }
 
     fn hand_over(&self, party: Party) {
         _ = self.test.lock().unwrap().take().unwrap().send(party);
+        self.is_under_way.send_replace(true);
     }
 }
 
@@ -105,6 +111,7 @@ impl Service {
             index: all.len(),
             has_started: false.into(),
             taken: 0.into(),
+            is_under_way: watch::Sender::new(false),
             is_running: false.into(),
             arrivals: self.arrivals.clone(),
             handler,
