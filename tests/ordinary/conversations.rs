@@ -17,7 +17,7 @@ use crate::case::{CONCURRENT_TCP, Case, EVERYWHERE, TCP, cases};
 pub const CASES: &[Case] = cases![
     a_message_to_an_ended_stream_does_not_cut_off_its_tail: &[CONCURRENT_TCP],
     a_graceful_stop_does_not_cut_off_the_tail_of_a_stream: &[CONCURRENT_TCP],
-    a_graceful_stop_does_not_cut_off_the_end_of_a_stream_behind_a_full_queue: &[TCP, CONCURRENT_TCP],
+    a_graceful_stop_does_not_cut_off_the_end_of_a_stream_behind_a_full_queue: &[TCP],
     a_stream_that_is_dropped_while_it_opens_is_reset: &[CONCURRENT_TCP],
     a_stream_whose_messages_become_small_returns_in_order: &[CONCURRENT_TCP],
     generated_conversations_agree_with_the_model: EVERYWHERE,

@@ -81,8 +81,10 @@ prop_compose! {
 enum Habit {
     /// All calls of the first conversation's method have this deadline.
     Deadline(Duration),
-    /// Calls with large attachments are dropped while they travel, or while their handlers wait.
+    /// Calls with large attachments are dropped while they travel.
     Impatience(Duration),
+    /// Open streams are dropped while their handlers wait.
+    Desertion(Duration),
     /// Streams move to the side connection, pause, and return with small messages.
     Return,
 }
@@ -96,6 +98,10 @@ impl Habit {
             Self::Impatience(time) => {
                 conversation.attachment += FOR_SIDE;
                 conversation.disturbance = Some(Disturbance::Cancels(time));
+                conversation.handler.first.push(Step::Stays);
+            }
+            Self::Desertion(time) => {
+                conversation.disturbance = Some(Disturbance::CancelsLate(time));
                 conversation.handler.later.push(Step::Stays);
             }
             Self::Return if conversation.kind != Kind::Call => {
@@ -111,9 +117,10 @@ fn habit(has_sides: bool) -> impl Strategy<Value = Option<Habit>> {
     prop_oneof![
         10 => Just(None),
         4 => (20..100_u64).prop_map(|millis| Some(Habit::Deadline(Duration::from_millis(millis)))),
-        3 => time().prop_map(|time| Some(Habit::Impatience(time))),
+        3 => (0..8_u64).prop_map(|millis| Some(Habit::Impatience(Duration::from_millis(millis)))),
+        2 => time().prop_map(|time| Some(Habit::Desertion(time))),
         // Each of these takes more than a second.
-        1 => Just(has_sides.then_some(Habit::Return)),
+        2 => Just(has_sides.then_some(Habit::Return)),
     ]
 }
 

@@ -102,6 +102,8 @@ impl Model<'_> {
             Code::ERPCTIMEDOUT | Code::ELIMIT => matches!(self.plan.disturbance, Some(Disturbance::Deadline(_))),
             // It has ended the call itself, before the client's last message.
             Code::ECANCELED if role == Leader::Server && role == self.plan.leader => true,
+            // It has ended the call because it could not write, before it has noticed the connection's end.
+            Code::ECANCELED if role == Leader::Server && self.is_broken => true,
             // The call has ended after its handler had accepted the stream.
             Code::ECLOSE => role == Leader::Server && self.plan.gives_up(),
             // The client of a stopping server has closed its connection before it knew which stream to reset.

@@ -91,7 +91,9 @@ impl Conversation {
             if let Some(answer) = answers.next() {
                 writer.send(answer).await;
             }
-            if !seen.note(reader.next().await) {
+            let next = reader.next().await;
+            call.is_under_way.send_replace(true);
+            if !seen.note(next) {
                 writer.end(End::Finish);
                 break;
             }

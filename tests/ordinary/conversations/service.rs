@@ -43,7 +43,7 @@ pub struct Expected {
     pub has_started: AtomicBool,
     /// How many messages its follower has read.
     pub taken: AtomicUsize,
-    /// Its handler has handed its party over, or stays.
+    /// Its handler has handed its party over, or stays before that. An upload is open only when that party has read.
     pub is_under_way: watch::Sender<bool>,
     is_running: AtomicBool,
     arrivals: watch::Sender<usize>,
@@ -67,16 +67,15 @@ impl Expected {
                 while began.elapsed() < Duration::from_micros(300) {}
             }
             Step::Blocks => self.disk.write(),
-            Step::Stays => {
-                self.is_under_way.send_replace(true);
-                std::future::pending().await
-            }
+            Step::Stays => std::future::pending().await,
         }
     }
 
     fn hand_over(&self, party: Party) {
+        if !matches!(party.writer, Writer::Response(_)) {
+            self.is_under_way.send_replace(true);
+        }
         _ = self.test.lock().unwrap().take().unwrap().send(party);
-        self.is_under_way.send_replace(true);
     }
 }
 
@@ -139,6 +138,7 @@ impl Service {
         self.arrivals.send_modify(|count| *count += 1);
 
         for step in &call.0.handler.first {
+            call.0.is_under_way.send_replace(*step == Step::Stays);
             call.0.take(*step).await;
         }
         call
