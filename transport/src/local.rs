@@ -30,6 +30,9 @@ use crate::{
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
+/// The dispatcher may rest between calls. If a server closes a channel's connection meanwhile, the next call on this thread notices that
+/// before it sends, and connects again. A call from another thread does not, and may fail.
+///
 /// # Inside another event loop
 ///
 /// Any event loop can run the dispatcher on its own thread, as [`run_on_tokio`](Self::run_on_tokio) does for tokio. It calls
