@@ -57,7 +57,7 @@ impl ServerBuilder {
     /// | client | how it is asked |
     /// |---|---|
     /// | ucrpc, on every transport | with a `GoAway` signal; if the server has an authenticator, not before the connection's first call |
-    /// | gRPC and other HTTP/2 | with `GOAWAY` |
+    /// | gRPC and other HTTP/2 | with `GOAWAY`; the connection serves calls until the client leaves or the grace period ends |
     /// | HTTP/1 | with `Connection: close` in the next response; an idle connection is closed within a second |
     /// | another [protocol](Self::protocol) | as when the server stops: see [`Protocol::serve`] |
     /// | brpc | not at all, because its protocol has no such message; only [`Self::max_connection_age_grace`] ends its connection |
