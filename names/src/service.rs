@@ -172,6 +172,13 @@ impl Service {
                     .to_owned()
             }
             400 if !self.name.has_tls && text.contains("HTTPS") => with_tls(),
+            400 if self.name.login.is_none() && text.contains("user name is empty") => {
+                "; write etcd://USER:PASSWORD@HOSTS/PREFIX".to_owned()
+            }
+            403 if self.name.kind == Kind::Etcd => {
+                "; the user must be allowed to read the keys below the prefix, and a server's also to write them"
+                    .to_owned()
+            }
             _ => String::new(),
         };
         Err(ResolveError::new(format!("{status} {text}{hint}")))

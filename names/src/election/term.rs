@@ -1,7 +1,9 @@
 //! The state of one campaign and of the term that it wins, which the application, its calls and the campaign's threads share.
 
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::{Arc, Condvar, MutexGuard, PoisonError};
-use std::task::Wake;
+use std::task::{Poll, Wake};
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
@@ -177,7 +179,15 @@ impl Term {
 
     /// As [`Self::reaches`], for a call that was admitted. The last one ends a term by itself after a resignation, and keeps its result.
     pub(super) async fn interrupts(&self, phase: Phase) {
-        self.wait(|state| (state.phase() >= phase && !state.is_drained()).then_some(())).await;
+        let check = |state: &State| (state.phase() >= phase && !state.is_drained()).then_some(());
+        let mut woken = pin!(self.wait(check));
+
+        // After a pause of the process, a stream may ask for its next message before the timer has run.
+        poll_fn(|cx| {
+            let found = check(&self.state.lock());
+            found.map_or_else(|| woken.as_mut().poll(cx), Poll::Ready)
+        })
+        .await;
     }
 
     pub(super) async fn ended(&self) {
@@ -289,6 +299,21 @@ mod tests {
         term.confirm(fresh(7));
         term.serve();
         assert!(term.has_ended());
+    }
+
+    #[test]
+    fn the_clock_alone_interrupts_a_call_that_has_asked_before() {
+        let term = Arc::new(Term::default());
+        term.confirm(fresh(7));
+        term.serve();
+        let _permit = term.clone().admit().unwrap();
+
+        let mut interrupted = pin!(term.interrupts(Phase::Ended));
+        let cx = &mut std::task::Context::from_waker(std::task::Waker::noop());
+        assert!(interrupted.as_mut().poll(cx).is_pending());
+
+        term.state.lock().confirmed = Some(late(7));
+        assert!(interrupted.poll(cx).is_ready());
     }
 
     #[test]

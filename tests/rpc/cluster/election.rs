@@ -228,7 +228,7 @@ async fn logins_may_fail_or_expire() {
     }
 
     let with_login = |login| name("login").replace("://", &format!("://{login}"));
-    for (login, why) in [("root:sesame@", "authentication failed"), ("", "user name is empty")] {
+    for (login, why) in [("root:sesame@", "authentication failed"), ("", "write etcd://USER:PASSWORD@")] {
         let mut election = Election::new(&with_login(login), LONG).unwrap();
         let error = election.campaign("127.0.0.1:1").await.unwrap_err().to_string();
         assert!(error.contains(why) && !format!("{error} {election:?}").contains("sesame"), "{error}");
