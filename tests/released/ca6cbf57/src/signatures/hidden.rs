@@ -1,0 +1,10 @@
+//! Uses each public item that the documentation hides, of all crates.
+//! Written by `tests/released/signatures.py`. Do not edit it.
+
+use std::{
+    any::Any, borrow::Cow, fmt::{Debug, Display}, hash::Hash, io::{IoSlice, IoSliceMut}, net::SocketAddr,
+    ops::{Deref, DerefMut}, os::fd::OwnedFd, path::{Path, PathBuf}, pin::Pin, str::FromStr, sync::Arc,
+    task::{Context, Poll}, time::{Duration, Instant},
+};
+
+
