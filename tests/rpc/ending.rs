@@ -172,29 +172,32 @@ fn dropping_a_call_drops_its_handler(bed: &Bed) {
 }
 
 fn handlers_end_when_their_client_is_gone(bed: &Bed) {
-    let (service, seen) = Service::new(Way::Local);
-    let server = bed.serve(Server::builder().service(EchoServer::new(service)));
-    let client = EchoClient::new(bed.channel(&server).connect_lazy().unwrap());
-    let calls: Vec<_> = (0..10).map(|_| client.echo(sleeping(LONG)).into_future()).collect();
-    // Poll each call once, so that it connects. Then drop everything, before or after the requests have arrived.
-    let waiting = client.caller().block_on(async {
-        let mut calls = calls;
-        std::future::poll_fn(|cx| {
-            for call in &mut calls {
-                assert!(std::pin::Pin::new(call).poll(cx).is_pending());
-            }
-            std::task::Poll::Ready(())
-        })
-        .await;
-        calls
-    });
-    drop((waiting, client));
-    // The server may not even have accepted the connection yet.
-    eventually("nothing runs", || {
-        let stats = server.stats();
-        (stats.running, stats.tasks) == (0, 1) && Seen::get(&seen.started) == Seen::get(&seen.dropped)
-    });
-    assert_eq!(Seen::get(&seen.ended), 0);
+    const CALLS: u64 = 10;
+
+    // A client that drops its calls cancels each one. One whose dispatcher ends only closes its connection.
+    for drops_its_calls in [true, false] {
+        let (service, seen) = Service::new(Way::Local);
+        let server = bed.serve(Server::builder().service(EchoServer::new(service)));
+        let dispatcher = Dispatcher::spawn(bed.config.clone()).unwrap();
+        let channel = bed.channel(&server).on(&dispatcher).timeout(Duration::from_secs(600));
+        let client = EchoClient::new(channel.connect_lazy().unwrap());
+        client.echo(request(bytes_of(1, 1))).blocking().unwrap();
+
+        let waits = || client.echo(EchoRequest { sleep_ms: UNTIL_OPEN, ..request(bytes_of(2, 9)) }).into_future();
+        let mut calls: Vec<_> = (0..CALLS).map(|_| waits()).collect();
+        eventually("the handlers started", || Seen::get(&seen.started) == 1 + CALLS);
+
+        if drops_its_calls {
+            calls.clear();
+            drop(client);
+        } else {
+            dispatcher.shutdown();
+        }
+        eventually("the handlers were dropped", || Seen::get(&seen.dropped) == CALLS);
+        eventually("nothing is left of the client", || (server.stats().running, server.stats().tasks) == (0, 1));
+        assert_eq!(Seen::get(&seen.ended), 1);
+        dispatcher.shutdown();
+    }
 }
 
 fn calls_fail_when_their_server_is_gone(bed: &Bed) {
