@@ -67,6 +67,12 @@ const RDMA_BACKENDS: &[Backend] = &[
     Backend { name: "ucx-ud", environment: &[("UCX_TLS", "ud_verbs"), ON_RXE0], lane: "ud_verbs/rxe0", ..UCX },
 ];
 
+/// The same on the simulated card.
+const CARD_BACKENDS: &[Backend] = &[
+    Backend { name: "ucx-rc", environment: &[("UCX_TLS", "rc")], lane: "rc_verbs/sim0", ..UCX },
+    Backend { name: "ucx-ud", environment: &[("UCX_TLS", "ud_verbs")], lane: "ud_verbs/sim0", ..UCX },
+];
+
 impl Backend {
     pub(crate) fn is_ucx(&self) -> bool {
         self.carrier == Carrier::Ucx
@@ -98,14 +104,23 @@ impl Backend {
     }
 }
 
-/// Whether this is a guest of `cargo xtask rdma-vm`.
+/// Whether the tests must use verbs, as in a guest of `cargo xtask rdma-vm`. The simulated card gets the same cases and deadlines.
 pub(crate) fn in_guest() -> bool {
     std::env::var_os("UCRPC_TEST_RDMA").is_some()
 }
 
-/// Returns the backends over verbs in a guest, and `usual` elsewhere.
+/// Whether this process runs under `cargo xtask card`.
+pub(crate) fn on_card() -> bool {
+    std::env::var_os("CARD_FABRIC").is_some()
+}
+
+/// Returns the backends over verbs if the tests must use those, and otherwise `usual`.
 pub(crate) fn verbs_or(usual: &'static [Backend]) -> &'static [Backend] {
-    if in_guest() { RDMA_BACKENDS } else { usual }
+    match (in_guest(), on_card()) {
+        (false, _) => usual,
+        (true, false) => RDMA_BACKENDS,
+        (true, true) => CARD_BACKENDS,
+    }
 }
 
 pub(crate) fn named(backends: &'static [Backend], name: &str) -> &'static Backend {

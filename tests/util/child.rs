@@ -2,6 +2,9 @@
 
 #![allow(dead_code, reason = "each suite uses a part")]
 
+#[path = "card.rs"]
+pub(crate) mod card;
+
 use std::{
     io::{BufRead, BufReader, Write},
     process::{Child, ChildStdout, Command, ExitCode, ExitStatus, Stdio},
@@ -39,18 +42,23 @@ pub(crate) fn trial(name: String, environment: &'static [(&str, &str)]) -> Trial
 fn run(environment: &[(&str, &str)], name: &str) -> Result<(), Failed> {
     let me = std::env::current_exe().map_err(|e| e.to_string())?;
     let started = Instant::now();
+    let mut command = Command::new(me);
     // Cases make handlers panic. On a busy machine, a backtrace holds up their dispatcher until its peers take it for dead.
-    let output =
-        Command::new(me).env("RUST_BACKTRACE", "0").env(CHILD, name).envs(environment.iter().copied()).output();
-    let output = output.map_err(|e| format!("cannot start a child: {e}"))?;
+    command.env("RUST_BACKTRACE", "0").env(CHILD, name).envs(environment.iter().copied());
+    let fabric = card::Fabric::new().inspect(|fabric| fabric.attach(&mut command));
+
+    let output = command.output().map_err(|e| format!("cannot start a child: {e}"))?;
     if std::env::var_os("UCRPC_TIMES").is_some() {
         eprintln!("{:8.3} s  {name}", started.elapsed().as_secs_f64());
     }
-    if output.status.success() {
-        return Ok(());
-    }
+
+    let verdict = match fabric {
+        _ if !output.status.success() => Err(output.status.to_string()),
+        Some(fabric) => fabric.judge(name.rsplit('/').next().unwrap_or(name)),
+        None => Ok(()),
+    };
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    Err(format!("{}\n{}{}", output.status, text(&output.stdout), text(&output.stderr)).into())
+    verdict.map_err(|why| format!("{why}\n{}{}", text(&output.stdout), text(&output.stderr)).into())
 }
 
 /// A second process, which talks in lines. Dropping it kills the process.
@@ -62,7 +70,13 @@ pub(crate) struct Peer {
 impl Peer {
     /// Runs the case with this name in another process.
     pub(crate) fn start(backend: &str, case: &str) -> Self {
+        Self::start_with(backend, case, &[])
+    }
+
+    /// Like [`Self::start`], with these further variables.
+    pub(crate) fn start_with(backend: &str, case: &str, environment: &[(&str, &str)]) -> Self {
         let mut command = Command::new(std::env::current_exe().expect("this program"));
+        command.envs(environment.iter().copied());
         command.env(CHILD, format!("{backend}/{case}")).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = command.spawn().expect("a process");
         let output = BufReader::new(child.stdout.take().expect("piped"));

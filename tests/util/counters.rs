@@ -1,6 +1,14 @@
 //! The counters of an RDMA device.
 
-/// The counters of this machine's `rxe0`.
+/// Reads a counter of the first device: Soft-RoCE's in a guest, or the simulated card.
+pub(crate) fn device_counter(name: &str) -> u64 {
+    let device = if std::env::var_os("CARD_FABRIC").is_some() { "sim0" } else { "rxe0" };
+    let path = format!("/sys/class/infiniband/{device}/ports/1/hw_counters/{name}");
+    let text = std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("{path}: {e}"));
+    text.trim().parse().expect("a number")
+}
+
+/// The counters of that device.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Counters {
     /// Packets of any kind.
@@ -13,12 +21,7 @@ impl Counters {
     pub(crate) fn now() -> Self {
         // The kernel's numbers may be 10 ms old (`hw_counters/lifespan`).
         std::thread::sleep(std::time::Duration::from_millis(30));
-        let read = |name: &str| {
-            let path = format!("/sys/class/infiniband/rxe0/ports/1/hw_counters/{name}");
-            let text = std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("{path}: {e}"));
-            text.trim().parse::<u64>().expect("a number")
-        };
-        Self { packets: read("sent_pkts"), sends: read("rdma_sends") }
+        Self { packets: device_counter("sent_pkts"), sends: device_counter("rdma_sends") }
     }
 
     pub(crate) fn since(self, before: Self) -> Self {

@@ -1,4 +1,4 @@
-//! Installs what is missing. Outside CI it asks first, except for the copy of UCX, which stays below `target/`.
+//! Installs what is missing. Outside CI it asks first, except for the copies of UCX and libibverbs, which stay below `target/`.
 
 use std::{
     collections::BTreeSet,
@@ -9,7 +9,7 @@ use crate::{
     need::{self, Need, Source},
     run::{self, Mode},
     shell::works,
-    ucx,
+    ucx, verbs,
 };
 
 /// Installs what it can. The caller finds out with [`Need::is_met`] what is still missing.
@@ -23,7 +23,7 @@ pub(crate) fn install(needs: &[Need]) {
                 "micromamba create --yes --quiet --prefix ./target/tools/{folder} --override-channels -c conda-forge {packages}"
             )),
             Source::Conda { packages, .. } => println!("setup: micromamba is missing, which would install {packages}"),
-            Source::CopyOfUcx | Source::User(_) => {}
+            Source::CopyOfUcx | Source::CopyOfVerbs(_) | Source::User(_) => {}
         }
     }
     lines.splice(0..0, apt(&packages.join(" ")));
@@ -38,6 +38,12 @@ pub(crate) fn install(needs: &[Need]) {
         println!("setup: this machine has no UCX, so a copy goes to target/ucx");
         if run::lines(&["sh xtask/scripts/fetch-ucx.sh target/ucx"], Mode::Foreground).is_err() {
             println!("setup: UCX could not be downloaded");
+        }
+    }
+    if missing.iter().any(|source| matches!(source, Source::CopyOfVerbs(_))) && !verbs::has_copy() {
+        println!("setup: the simulated card needs a UCX with verbs and their headers, so a copy goes to target/verbs");
+        if run::lines(&["sh xtask/scripts/fetch-verbs.sh target/verbs"], Mode::Foreground).is_err() {
+            println!("setup: they could not be downloaded");
         }
     }
 }

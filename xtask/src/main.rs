@@ -1,5 +1,5 @@
 //! The project's own commands: `cargo xtask test` runs the tests, `cargo xtask demo` compares the transports on this machine,
-//! `cargo xtask rdma-vm` runs a command with RDMA devices, `cargo xtask bindings` regenerates the bindings to UCX,
+//! `cargo xtask card` and `rdma-vm` run a command with RDMA devices, `cargo xtask bindings` regenerates the bindings to UCX,
 //! `cargo xtask stress` repeats tests, `cargo xtask api` lists the public API, `cargo xtask book` builds the manual,
 //! and `cargo xtask dist` makes a release.
 
@@ -12,6 +12,7 @@ mod api;
 mod api;
 mod bindings;
 mod book;
+mod card;
 mod demo;
 mod dist;
 mod filters;
@@ -25,6 +26,7 @@ mod steps;
 mod stress;
 mod test;
 mod ucx;
+mod verbs;
 mod workspace;
 
 use std::process::ExitCode;
@@ -48,6 +50,10 @@ enum Command {
     Stress(stress::Args),
     /// Compares TCP, Unix sockets and UCX with baselines, and prints a table (ucrpc perf compare)
     Demo(demo::Args),
+    /// Runs a command on a simulated RDMA card, at native speed and without root
+    ///
+    /// Exit codes: the command's own, or 1 if the card cannot run or has seen a fault, such as a dead key.
+    Card(card::Args),
     /// Runs a command in a virtual machine that has RDMA devices (Soft-RoCE) and this machine's files
     ///
     /// Exit codes: the command's own, or 124 timeout, 125 the virtual machine failed, 126 wrong arguments or missing tools.
@@ -67,6 +73,7 @@ fn main() -> ExitCode {
         Command::Test(args) => test::run(&args),
         Command::Stress(args) => stress::run(&args),
         Command::Demo(args) => demo::run(&args),
+        Command::Card(args) => card::run(&args),
         Command::RdmaVm(args) => rdma_vm::run(&args),
         Command::Bindings => bindings::run(),
         Command::Api(args) => api::run(&args),

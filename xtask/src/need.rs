@@ -4,7 +4,7 @@ use std::path::Path;
 
 use crate::{
     shell::{tools, works},
-    ucx,
+    ucx, verbs,
 };
 
 /// A tool, a library or a permission.
@@ -23,6 +23,8 @@ pub(crate) enum Source {
     Conda { folder: &'static str, packages: &'static str },
     /// A download below `target/ucx`.
     CopyOfUcx,
+    /// A download below `target/verbs`, or else this Debian package.
+    CopyOfVerbs(&'static str),
     /// The user, who gets this advice.
     User(&'static str),
 }
@@ -40,6 +42,9 @@ impl Need {
                 format!("micromamba create -p ./target/tools/{folder} -c conda-forge {packages}")
             }
             Source::CopyOfUcx => "install UCX (apt-get install libucx0), and do not switch it off".to_owned(),
+            Source::CopyOfVerbs(package) => {
+                format!("the simulated card needs a UCX with verbs, and their headers: apt-get install {package}")
+            }
             Source::User(advice) => advice.to_owned(),
         }
     }
@@ -59,6 +64,10 @@ const fn user(advice: &'static str, is_met: fn() -> bool) -> Need {
 
 /// Any UCX: the system's, or a copy.
 pub(crate) const ANY_UCX: Need = Need { is_met: ucx::is_available, source: Source::CopyOfUcx };
+/// A UCX that can use the simulated card, and the headers with which the card is built.
+pub(crate) const VERBS_UCX: Need = Need { is_met: verbs::has_ucx, source: Source::CopyOfVerbs("libucx0") };
+pub(crate) const VERBS_HEADERS: Need =
+    Need { is_met: verbs::has_headers, source: Source::CopyOfVerbs("libibverbs-dev") };
 /// The system's UCX.
 pub(crate) const UCX: Need = debian("libucx0", ucx::is_installed);
 pub(crate) const UCX_HEADERS: Need = debian("libucx-dev pkg-config", || works("pkg-config --exists ucx"));

@@ -78,7 +78,7 @@ impl Args {
     fn excuses(&self, step: &Step) -> bool {
         match step.name {
             "rdma" => self.allow_no_rdma,
-            "ucx" => self.steps.is_empty() && !(self.ci || self.all || need::in_ci()),
+            "ucx" | "card" => self.steps.is_empty() && !(self.ci || self.all || need::in_ci()),
             _ => false,
         }
     }

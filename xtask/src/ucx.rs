@@ -20,25 +20,40 @@ fn has_library(folder: &Path) -> bool {
     folder.join("libucp.so.0").exists()
 }
 
-/// Returns true if the loader would find a libucp without our help. The tests show whether it works.
-pub(crate) fn is_installed() -> bool {
-    match std::env::var(LIBRARY).as_deref() {
-        Ok("none") => return false,
-        Ok(path) if !path.is_empty() => return Path::new(path).exists(),
-        _ => {}
-    }
-    let known = ["ldconfig", "/sbin/ldconfig"].iter().find_map(|program| Command::new(program).arg("-p").output().ok());
-    known.is_some_and(|all| String::from_utf8_lossy(&all.stdout).contains("libucp.so.0"))
-        || library_path().iter().any(|folder| has_library(folder))
+/// Returns true if the user has named a library, or has switched UCX off.
+pub(crate) fn is_chosen() -> bool {
+    std::env::var_os(LIBRARY).is_some_and(|chosen| !chosen.is_empty())
 }
 
-fn library_path() -> Vec<PathBuf> {
+/// The folder in which the loader would find a libucp without our help.
+pub(crate) fn installed() -> Option<PathBuf> {
+    let folder_of = |path: &Path| if path.is_file() { path.parent().map(Path::to_owned) } else { Some(path.into()) };
+    match std::env::var(LIBRARY).as_deref() {
+        Ok("none") => return None,
+        Ok(path) if !path.is_empty() => return folder_of(Path::new(path)).filter(|folder| folder.exists()),
+        _ => {}
+    }
+
+    library_path().into_iter().find(|folder| has_library(folder)).or_else(|| {
+        let list = |program: &&str| Command::new(program).arg("-p").output().ok();
+        let known = String::from_utf8_lossy(&["ldconfig", "/sbin/ldconfig"].iter().find_map(list)?.stdout).into_owned();
+        let (_, path) = known.lines().find(|line| line.contains("libucp.so.0"))?.split_once(" => ")?;
+        folder_of(Path::new(path))
+    })
+}
+
+/// Returns true if there is such a library. The tests show whether it works.
+pub(crate) fn is_installed() -> bool {
+    installed().is_some()
+}
+
+pub(crate) fn library_path() -> Vec<PathBuf> {
     std::env::var_os("LD_LIBRARY_PATH").map(|path| std::env::split_paths(&path).collect()).unwrap_or_default()
 }
 
 /// Returns true if the machine has no UCX, and the user has not chosen one or switched it off.
 pub(crate) fn needs_copy() -> bool {
-    std::env::var_os(LIBRARY).is_none_or(|chosen| chosen.is_empty()) && !is_installed()
+    !is_chosen() && !is_installed()
 }
 
 /// Returns true if commands that get [`variables`] can load UCX.

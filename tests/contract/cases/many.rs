@@ -10,7 +10,9 @@ use ucrpc_transport::{ConnectionConfig, Dispatcher, ErrorKind, ListenConfig, Lis
 
 use super::Case;
 use crate::{
+    backends::on_card,
     bed::{Bed, patient_over_verbs},
+    counters::device_counter,
     tools::{Holdings, Rng, block_for, block_on, check_numbered, numbered, random_bytes, scaled},
     wait::comes_to_rest,
 };
@@ -116,10 +118,13 @@ const RSS_PER_CYCLE: u64 = 1024;
 /// Memory of a queue pair, bytes. Usually it is 263 kB.
 const RSS_PER_QUEUE_PAIR: u64 = 280 << 10;
 
-/// The number of queue pairs of `rxe0`, of all processes. 0 without the device.
+/// The number of queue pairs of the RDMA device, of all processes. 0 without the device.
 fn queue_pairs(bed: &Bed) -> u64 {
     if !bed.backend.is_verbs() {
         return 0;
+    }
+    if on_card() {
+        return device_counter("queue_pairs");
     }
     let output = std::process::Command::new("rdma").args(["resource", "show"]).output().expect("this runs in a guest");
     let text = String::from_utf8_lossy(&output.stdout).into_owned();

@@ -3,8 +3,8 @@
 use super::step::{STEP, Step};
 use crate::need::{
     ACTIONLINT, CONSUL, CURL, DENY, DISK_TOOLS, DNSMASQ, ETCD, GRPCIO, HAPROXY, HISTORY, IPERF, IPROUTE, LIBCLANG,
-    MDBOOK, NAMESPACES, NFTABLES, NGINX, OLD_RUST, PIP, POSTGRES, PROMETHEUS, REDIS, ROOT, SHELLCHECK, UCX,
-    UCX_HEADERS, UCX_UTILS, VALGRIND, VENV,
+    MDBOOK, NAMESPACES, NEW_VERBS_UCX, NFTABLES, NGINX, OLD_RUST, PIP, POSTGRES, PROMETHEUS, REDIS, ROOT, SHELLCHECK,
+    UCX, UCX_HEADERS, UCX_UTILS, VALGRIND, VENV, VERBS_HEADERS,
 };
 
 pub(super) const STEPS: &[Step] = &[
@@ -72,6 +72,24 @@ pub(super) const STEPS: &[Step] = &[
         lines: &[
             "cargo test --workspace --lib -- --ignored another_user_is_refused_or_copied_from",
             "cargo test --workspace --test two_process -- --ignored root/",
+        ],
+        ..STEP
+    },
+    Step {
+        name: "verbs",
+        about: "on the simulated card: what a call costs, the generated conversations, and the newest UCX",
+        needs: &[UCX, NEW_VERBS_UCX, VERBS_HEADERS],
+        lines: &[
+            "cargo xtask card cargo test --workspace --test verbs",
+            "cargo xtask card sh xtask/scripts/card-conversations.sh",
+            "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib UCRPC_TEST_RDMA=1 UCRPC_BACKENDS=ucx-rc cargo xtask card \
+             cargo test --workspace --test verbs --test contract --no-fail-fast -- --test-threads=$((2*$(nproc)))",
+        ],
+        long: &[
+            "cargo xtask card cargo test --workspace --test verbs",
+            "UCRPC_LONG=1 cargo xtask card sh xtask/scripts/card-conversations.sh",
+            "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib UCRPC_TEST_RDMA=1 cargo xtask card \
+             cargo test --workspace --test verbs --test contract --test rpc --no-fail-fast",
         ],
         ..STEP
     },
@@ -146,7 +164,7 @@ pub(super) const STEPS: &[Step] = &[
         name: "scripts",
         about: "shellcheck and actionlint have no warnings",
         needs: &[SHELLCHECK, ACTIONLINT],
-        builds: &["shellcheck .ci/run xtask/scripts/*.sh", "actionlint .github/workflows/*.yml"],
+        builds: &["shellcheck .ci/run xtask/scripts/*.sh tests/card/*.sh", "actionlint .github/workflows/*.yml"],
         ..STEP
     },
     Step {

@@ -1,7 +1,7 @@
 //! The steps of plain `cargo xtask test`. They share one debug build, and take at most ten minutes on two cores with it.
 
 use super::step::{STEP, Step};
-use crate::need::ANY_UCX;
+use crate::{card, need::ANY_UCX};
 
 pub(super) const STEPS: &[Step] = &[
     Step {
@@ -38,6 +38,16 @@ pub(super) const STEPS: &[Step] = &[
             "cargo test --workspace --lib --no-fail-fast -- ucx::",
             "UCRPC_BACKENDS=ucx-posix cargo test --workspace --test contract --test rpc --no-fail-fast",
         ],
+        ..STEP
+    },
+    Step {
+        name: "card",
+        about: "both suites over RDMA on the simulated card",
+        needs: card::NEEDS,
+        // Under this limit, UCX's queues are small, and it starts much faster. Most cases wait, so more run than there are cores.
+        lines: &["UCRPC_TEST_RDMA=1 UCRPC_BACKENDS=ucx-rc cargo xtask card prlimit --memlock=1073741824 \
+                  cargo test --workspace --test contract --test rpc --no-fail-fast -- --test-threads=$((2*$(nproc)))"],
+        long: &["UCRPC_TEST_RDMA=1 cargo xtask card cargo test --workspace --test contract --test rpc --no-fail-fast"],
         ..STEP
     },
 ];

@@ -1,0 +1,45 @@
+// What all files of the card use: the clock, the settings, the fabric's folder, and the ways to report a fault.
+#pragma once
+
+#include <errno.h>
+#include <limits.h>
+#include <stdatomic.h>
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+
+// Marks a function that takes the place of another library's. All others are hidden.
+#define EXPORT __attribute__((visibility("default")))
+#define PRINTF_LIKE(position) __attribute__((format(printf, position, position + 1)))
+
+#define MIN(a, b) ((a) < (b) ? (a) : (b))
+#define MAX(a, b) ((a) > (b) ? (a) : (b))
+
+// Times are nanoseconds of CLOCK_MONOTONIC, which all processes share.
+#define NEVER UINT64_MAX
+#define MILLISECOND UINT64_C(1000000)
+#define SECOND (1000 * MILLISECOND)
+uint64_t now(void);
+
+// The number in an environment variable.
+uint64_t setting(const char *name, uint64_t otherwise);
+
+// Writes the path of the file KIND.NUMBER in the folder that CARD_FABRIC names.
+void fabric_path(char *path, size_t size, const char *kind, uint64_t number);
+
+// Maps such a file for all processes. A new one has zeros, and takes memory only where it is written.
+void *map_fabric_file(const char *kind, uint64_t number, size_t len);
+
+// Zeroed memory. It never returns NULL.
+void *allocate(size_t size);
+
+// Reports a misuse of the card. It also goes to the fabric's file `faults`, which fails the run even if the program recovers.
+PRINTF_LIKE(1) void report_fault(const char *format, ...);
+
+// Ends the process because the simulation cannot go on.
+PRINTF_LIKE(1) _Noreturn void die(const char *format, ...);
+
+static inline void raise_to(_Atomic uint64_t *value, uint64_t least) {
+    uint64_t old = *value;
+    while (old < least && !atomic_compare_exchange_weak(value, &old, least)) {}
+}

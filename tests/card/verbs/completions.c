@@ -1,0 +1,42 @@
+// Completion queues. They store nothing: a poll finds its completions in the send queues and in the lanes.
+#include <stdlib.h>
+
+#include "lane.h"
+#include "objects.h"
+
+EXPORT struct ibv_cq *ibv_create_cq(struct ibv_context *context, int size, void *user, struct ibv_comp_channel *channel,
+                                    int vector) {
+    uint32_t number = take_number(&fabric->inboxes_made, MOST_INBOXES, "completion queues");
+
+    struct completion_queue *queue = allocate(sizeof *queue);
+    queue->verbs =
+        (struct ibv_cq){.context = context, .channel = channel, .cq_context = user, .handle = number, .cqe = size};
+    pthread_mutex_init(&queue->lock, NULL);
+    queue->inbox = &fabric->inboxes[number];
+    queue->event_due = NEVER;
+
+    if (channel) join_channel(queue);
+    return &queue->verbs;
+}
+
+EXPORT int ibv_destroy_cq(struct ibv_cq *verbs) {
+    struct completion_queue *queue = (struct completion_queue *)verbs;
+    if (verbs->channel) leave_channel(queue);
+
+    while (queue->lanes) {
+        struct outbound *out = queue->lanes;
+        queue->lanes = out->next;
+        free(out);
+    }
+    free(queue);
+    return 0;
+}
+
+int poll_completions(struct ibv_cq *verbs, int most, struct ibv_wc *completions) {
+    struct completion_queue *queue = (struct completion_queue *)verbs;
+    pthread_mutex_lock(&queue->lock);
+    int found = poll_sends(queue, most, completions);
+    found += poll_receives(queue, most - found, completions + found);
+    pthread_mutex_unlock(&queue->lock);
+    return found;
+}

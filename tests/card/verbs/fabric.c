@@ -1,0 +1,36 @@
+// Maps the shared memory, and reads the settings of the wire.
+#include "fabric.h"
+
+#include <sys/prctl.h>
+
+struct fabric *fabric;
+uint64_t wire_delay, retry_time;
+
+// 0 is unlimited.
+static uint64_t bits_per_nanosecond;
+
+void join_fabric(void) {
+    wire_delay = setting("CARD_DELAY_NS", 0);
+    retry_time = setting("CARD_RETRY_MS", 500) * MILLISECOND;
+    bits_per_nanosecond = setting("CARD_GBIT", 0);
+    fabric = map_fabric_file("fabric", 0, sizeof *fabric);
+
+    // An RDMA read is a process_vm_readv of the peer, which Yama allows only with this consent. Without Yama, the call fails.
+    prctl(PR_SET_PTRACER, PR_SET_PTRACER_ANY);
+}
+
+uint32_t take_number(_Atomic uint32_t *made, uint32_t most, const char *what) {
+    uint32_t number = ++*made;
+    if (number >= most) die("one run can make only %u %s", most - 1, what);
+    return number;
+}
+
+uint64_t book_wire(_Atomic uint64_t *free_at, uint64_t earliest, uint64_t len) {
+    if (!bits_per_nanosecond) return earliest;
+
+    uint64_t old = *free_at, end;
+    do {
+        end = MAX(old, earliest) + len * 8 / bits_per_nanosecond;
+    } while (!atomic_compare_exchange_weak(free_at, &old, end));
+    return end;
+}

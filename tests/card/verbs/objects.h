@@ -1,0 +1,181 @@
+// The objects that a process keeps to itself. Each begins with the structure that libibverbs shows to the program.
+//
+// A completion queue's lock covers its events, the lanes from and to it, and the send queues of its pairs.
+#pragma once
+
+#include <infiniband/verbs.h>
+#include <pthread.h>
+
+#include "../counts.h"
+#include "fabric.h"
+
+enum {
+    MTU_BYTES = 4096,
+    // The most pieces of a send, and of a read or a write.
+    MOST_SEND_PIECES = 30,
+    MOST_TRANSFER_PIECES = 8,
+};
+
+// A card, which has one port.
+struct card {
+    struct ibv_device verbs;
+    int number;
+    uint16_t lid;
+    int gigabits, gids;
+    bool is_roce;
+    // A port reaches only those with the same number.
+    uint32_t wire;
+    // When each direction has carried all that this process has given it.
+    _Atomic uint64_t in_free_at, out_free_at;
+    struct counts *counts;
+};
+
+struct context {
+    struct ibv_context verbs;
+    // The socket from which peers are woken.
+    int ringer;
+    // It covers `failed`, and the state of each pair's asynchronous event.
+    pthread_mutex_t lock;
+    pthread_cond_t acknowledged;
+    struct pair *failed;
+};
+
+struct address {
+    struct ibv_ah verbs;
+    union ibv_gid gid;
+};
+
+struct completion_queue {
+    struct ibv_cq verbs;
+    pthread_mutex_t lock;
+    struct inbox *inbox;
+    struct outbound *lanes;
+    // The pairs that have something to report, now or later.
+    struct pair *busy;
+    // The earliest event that this process has raised itself since the queue was armed.
+    uint64_t event_due;
+    struct completion_queue *next_on_channel;
+};
+
+// Posted receive buffers, as a ring.
+struct receive_queue {
+    pthread_mutex_t lock;
+    uint32_t first, len, capacity;
+    struct receive_buffer {
+        uint64_t id;
+        struct ibv_sge memory;
+    } *buffers;
+};
+
+struct shared_receive_queue {
+    struct ibv_srq verbs;
+    struct receive_queue queue;
+};
+
+// An entry of a send queue.
+struct work {
+    uint64_t id;
+    // When it completes.
+    uint64_t due;
+    enum ibv_wc_opcode opcode;
+    enum ibv_wc_status status;
+    bool is_signaled;
+    uint32_t len;
+
+    // The rest belongs to reads and writes.
+    uint64_t trips;
+    uint64_t remote_start;
+    uint32_t remote_key;
+    int piece_count;
+    struct ibv_sge pieces[MOST_TRANSFER_PIECES];
+};
+
+// A queue pair, for RC or UD.
+struct pair {
+    struct ibv_qp verbs;
+    struct ibv_qp_cap capacity;
+    bool signals_all;
+    uint32_t peer;
+    uint16_t peer_lid;
+    // When it entered the error state, or NEVER.
+    _Atomic uint64_t failed_at;
+    struct receive_queue receive_queue;
+
+    // The send queue, as a ring.
+    struct work *works;
+    uint32_t first_work, work_count, work_capacity;
+    uint64_t last_due;
+    bool is_busy;
+    struct pair *next_busy;
+
+    enum { NO_EVENT, EVENT_QUEUED, EVENT_TAKEN } event;
+    struct pair *next_failed;
+};
+
+static inline struct card *card_of(struct ibv_context *context) {
+    return (struct card *)context->device;
+}
+
+static inline struct completion_queue *send_completions_of(struct pair *pair) {
+    return (struct completion_queue *)pair->verbs.send_cq;
+}
+
+static inline struct work *work_at(struct pair *pair, uint32_t index) {
+    return &pair->works[(pair->first_work + index) % pair->work_capacity];
+}
+
+static inline bool has_failed(struct pair *pair) {
+    return pair->failed_at != NEVER;
+}
+
+// The pair that a number names, if a packet from this card would reach it.
+static inline struct shared_pair *reachable_pair(struct card *card, uint32_t number) {
+    if (number >= MOST_PAIRS) return NULL;
+    struct shared_pair *pair = &fabric->pairs[number];
+    return pair->is_open && pair->wire == card->wire ? pair : NULL;
+}
+
+// ---- memory.c
+
+// Whether a key allows this access to these bytes.
+bool key_allows(uint32_t domain, struct ibv_sge memory, uint32_t access);
+void report_dead_key(struct card *card, struct ibv_sge memory, const char *use);
+// Both in one, for the memory of a pair's own process.
+bool check_local_key(struct pair *pair, struct ibv_sge memory, uint32_t access, const char *use);
+
+// ---- events.c. The caller of `announce` holds the queue's lock.
+
+int arm(struct ibv_cq *queue, int solicited_only);
+// Raises an event at `due` for a completion of this process, if the queue is armed for it.
+void announce(struct completion_queue *queue, uint64_t due, bool is_solicited);
+// The same for a message that has just been published.
+void announce_to_peer(struct context *context, struct outbound *out, uint64_t due, bool is_solicited);
+void join_channel(struct completion_queue *queue);
+void leave_channel(struct completion_queue *queue);
+
+// ---- pair.c. The caller holds the lock of the completion queue that it polls.
+
+struct pair *own_pair(uint32_t number);
+// Moves a pair to the error state.
+void fail_pair(struct pair *pair);
+
+// ---- send.c
+
+int post_send(struct ibv_qp *pair, struct ibv_send_wr *request, struct ibv_send_wr **bad);
+int poll_sends(struct completion_queue *queue, int most, struct ibv_wc *completions);
+
+// ---- transfer.c
+
+enum ibv_wc_status read_from_peer(struct pair *pair, const struct work *work);
+enum ibv_wc_status write_to_peer(struct pair *pair, const struct work *work);
+
+// ---- receive.c
+
+void init_receive_queue(struct receive_queue *queue, uint32_t capacity);
+int post_receive(struct ibv_qp *pair, struct ibv_recv_wr *request, struct ibv_recv_wr **bad);
+int post_shared_receive(struct ibv_srq *queue, struct ibv_recv_wr *request, struct ibv_recv_wr **bad);
+int poll_receives(struct completion_queue *queue, int most, struct ibv_wc *completions);
+
+// ---- completions.c
+
+int poll_completions(struct ibv_cq *queue, int most, struct ibv_wc *completions);

@@ -1,0 +1,190 @@
+// The life of queue pairs, and the asynchronous event that ends it.
+#include <sched.h>
+#include <stdlib.h>
+#include <sys/eventfd.h>
+#include <unistd.h>
+
+#include "objects.h"
+
+static struct pair *_Atomic own_pairs[MOST_PAIRS];
+
+struct pair *own_pair(uint32_t number) {
+    return own_pairs[number];
+}
+
+static struct context *context_of(struct pair *pair) {
+    return (struct context *)pair->verbs.context;
+}
+
+// A ConnectX rounds inline data and its header up to whole blocks. So UCX's default of 64 bytes gets 124.
+static uint32_t inline_capacity(uint32_t wanted) {
+    enum { HEADER = 4, BLOCK = 64 };
+    return (wanted + HEADER + BLOCK - 1) / BLOCK * BLOCK - HEADER;
+}
+
+EXPORT struct ibv_qp *ibv_create_qp(struct ibv_pd *domain, struct ibv_qp_init_attr *wanted) {
+    if (wanted->qp_type != IBV_QPT_RC && wanted->qp_type != IBV_QPT_UD) {
+        errno = EOPNOTSUPP;
+        return NULL;
+    }
+    wanted->cap.max_inline_data = inline_capacity(wanted->cap.max_inline_data);
+
+    // The numbers 0 and 1 are those of InfiniBand's management pairs.
+    uint32_t number = take_number(&fabric->pairs_made, MOST_PAIRS - 1, "queue pairs") + 1;
+    struct pair *pair = allocate(sizeof *pair);
+    pair->verbs = (struct ibv_qp){
+        .context = domain->context,
+        .qp_context = wanted->qp_context,
+        .pd = domain,
+        .send_cq = wanted->send_cq,
+        .recv_cq = wanted->recv_cq,
+        .srq = wanted->srq,
+        .qp_num = number,
+        .state = IBV_QPS_RESET,
+        .qp_type = wanted->qp_type,
+    };
+    pair->capacity = wanted->cap;
+    pair->signals_all = wanted->sq_sig_all;
+    pair->failed_at = NEVER;
+    init_receive_queue(&pair->receive_queue, wanted->cap.max_recv_wr);
+    // Cards round a queue up, so a program may get away with more posts than it has asked for.
+    pair->work_capacity = 2 * wanted->cap.max_send_wr;
+    pair->works = allocate(pair->work_capacity * sizeof *pair->works);
+    own_pairs[number] = pair;
+
+    struct card *card = card_of(domain->context);
+    struct shared_pair *shared = &fabric->pairs[number];
+    shared->process = getpid();
+    shared->inbox = wanted->recv_cq->handle;
+    shared->domain = domain->handle;
+    shared->wire = card->wire;
+    shared->is_open = true;
+
+    count(card->counts, QUEUE_PAIRS, 1);
+    return &pair->verbs;
+}
+
+// After this, no peer changes this process's memory through the pair, and no read of it succeeds.
+static void close_to_peers(struct pair *pair) {
+    struct shared_pair *shared = &fabric->pairs[pair->verbs.qp_num];
+    shared->is_open = false;
+
+    // A writer that has died never leaves.
+    uint64_t deadline = now() + retry_time;
+    while (shared->writers && now() < deadline) sched_yield();
+}
+
+void fail_pair(struct pair *pair) {
+    if (has_failed(pair)) return;
+    pair->failed_at = now();
+    close_to_peers(pair);
+    if (pair->is_busy) announce(send_completions_of(pair), pair->failed_at, true);
+    if (!pair->verbs.srq) return;
+
+    // UCX waits for this event before it destroys the pair.
+    struct context *context = context_of(pair);
+    pthread_mutex_lock(&context->lock);
+    pair->event = EVENT_QUEUED;
+    pair->next_failed = context->failed;
+    context->failed = pair;
+    pthread_mutex_unlock(&context->lock);
+    eventfd_write(context->verbs.async_fd, 1);
+}
+
+EXPORT int ibv_modify_qp(struct ibv_qp *verbs, struct ibv_qp_attr *attributes, int mask) {
+    struct pair *pair = (struct pair *)verbs;
+    struct completion_queue *queue = send_completions_of(pair);
+
+    pthread_mutex_lock(&queue->lock);
+    if (mask & IBV_QP_DEST_QPN) pair->peer = attributes->dest_qp_num;
+    if (mask & IBV_QP_AV) pair->peer_lid = attributes->ah_attr.dlid;
+    if (mask & IBV_QP_STATE) verbs->state = attributes->qp_state;
+    if (verbs->state == IBV_QPS_ERR) fail_pair(pair);
+    pthread_mutex_unlock(&queue->lock);
+    return 0;
+}
+
+EXPORT int ibv_query_qp(struct ibv_qp *verbs, struct ibv_qp_attr *attributes, int mask, struct ibv_qp_init_attr *init) {
+    struct pair *pair = (struct pair *)verbs;
+    *attributes = (struct ibv_qp_attr){
+        .qp_state = has_failed(pair) ? IBV_QPS_ERR : verbs->state,
+        .dest_qp_num = pair->peer,
+        .cap = pair->capacity,
+        .ah_attr.dlid = pair->peer_lid,
+    };
+    *init = (struct ibv_qp_init_attr){.cap = pair->capacity, .qp_type = verbs->qp_type};
+    return 0;
+}
+
+static void leave_completion_queues(struct pair *pair) {
+    struct completion_queue *receives = (struct completion_queue *)pair->verbs.recv_cq;
+    pthread_mutex_lock(&receives->lock);
+    own_pairs[pair->verbs.qp_num] = NULL;
+    pthread_mutex_unlock(&receives->lock);
+
+    struct completion_queue *sends = send_completions_of(pair);
+    pthread_mutex_lock(&sends->lock);
+    if (pair->is_busy) {
+        struct pair **link = &sends->busy;
+        while (*link != pair) link = &(*link)->next_busy;
+        *link = pair->next_busy;
+    }
+    pthread_mutex_unlock(&sends->lock);
+}
+
+// As in libibverbs, an event that another thread has taken must be acknowledged first.
+static void withdraw_event(struct pair *pair) {
+    struct context *context = context_of(pair);
+    pthread_mutex_lock(&context->lock);
+    if (pair->event == EVENT_QUEUED) {
+        struct pair **link = &context->failed;
+        while (*link != pair) link = &(*link)->next_failed;
+        *link = pair->next_failed;
+    }
+    while (pair->event == EVENT_TAKEN) pthread_cond_wait(&context->acknowledged, &context->lock);
+    pthread_mutex_unlock(&context->lock);
+}
+
+EXPORT int ibv_destroy_qp(struct ibv_qp *verbs) {
+    struct pair *pair = (struct pair *)verbs;
+    close_to_peers(pair);
+    leave_completion_queues(pair);
+    withdraw_event(pair);
+
+    count(card_of(verbs->context)->counts, QUEUE_PAIRS, -1);
+    free(pair->works);
+    free(pair->receive_queue.buffers);
+    free(pair);
+    return 0;
+}
+
+EXPORT int ibv_get_async_event(struct ibv_context *verbs, struct ibv_async_event *event) {
+    struct context *context = (struct context *)verbs;
+
+    // The descriptor also counts events that were withdrawn.
+    for (eventfd_t one; eventfd_read(verbs->async_fd, &one) == 0;) {
+        pthread_mutex_lock(&context->lock);
+        struct pair *pair = context->failed;
+        if (pair) {
+            context->failed = pair->next_failed;
+            pair->event = EVENT_TAKEN;
+        }
+        pthread_mutex_unlock(&context->lock);
+
+        if (pair) {
+            *event = (struct ibv_async_event){.element.qp = &pair->verbs, .event_type = IBV_EVENT_QP_LAST_WQE_REACHED};
+            return 0;
+        }
+    }
+    return -1;
+}
+
+EXPORT void ibv_ack_async_event(struct ibv_async_event *event) {
+    struct pair *pair = (struct pair *)event->element.qp;
+    struct context *context = context_of(pair);
+
+    pthread_mutex_lock(&context->lock);
+    pair->event = NO_EVENT;
+    pthread_cond_broadcast(&context->acknowledged);
+    pthread_mutex_unlock(&context->lock);
+}

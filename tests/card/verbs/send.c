@@ -1,0 +1,233 @@
+// Send queues: posts, and their completions.
+//
+// A send or a write happens when it is posted. A read happens in the poll that reports it, which is as late as a card could do it. So
+// memory that is given up too early shows as a dead key or as wrong bytes.
+#include <string.h>
+
+#include "lane.h"
+#include "objects.h"
+
+static bool is_datagram(struct pair *pair) {
+    return pair->verbs.qp_type == IBV_QPT_UD;
+}
+
+static bool is_send(const struct ibv_send_wr *request) {
+    return request->opcode == IBV_WR_SEND || request->opcode == IBV_WR_SEND_WITH_IMM;
+}
+
+static uint64_t length_of(const struct ibv_send_wr *request) {
+    uint64_t len = 0;
+    for (int i = 0; i < request->num_sge; i++) len += request->sg_list[i].length;
+    return len;
+}
+
+// Returns the error with which the post fails, or 0.
+static int validate(struct pair *pair, const struct ibv_send_wr *request) {
+    if (pair->work_count == pair->work_capacity) return ENOMEM;
+
+    uint64_t len = length_of(request);
+    if (request->send_flags & IBV_SEND_INLINE && len > pair->capacity.max_inline_data) return EINVAL;
+    if (is_send(request)) {
+        bool fits = request->num_sge <= MOST_SEND_PIECES && len <= (is_datagram(pair) ? MTU_BYTES : LONGEST_SEND);
+        return fits ? 0 : EINVAL;
+    }
+
+    if (request->opcode != IBV_WR_RDMA_READ && request->opcode != IBV_WR_RDMA_WRITE) return EOPNOTSUPP;
+    return is_datagram(pair) || request->num_sge > MOST_TRANSFER_PIECES || len > UINT32_MAX ? EINVAL : 0;
+}
+
+static bool check_local_keys(struct pair *pair, const struct ibv_send_wr *request) {
+    if (request->send_flags & IBV_SEND_INLINE) return true;
+
+    for (int i = 0; i < request->num_sge; i++) {
+        if (!check_local_key(pair, request->sg_list[i], 0, "a post")) return false;
+    }
+    return true;
+}
+
+// Copies a send into the lane to its receiver. Returns false if nobody is there.
+static bool deliver(struct pair *pair, const struct ibv_send_wr *request, uint32_t len, uint64_t arrival) {
+    struct card *card = card_of(pair->verbs.context);
+    uint32_t to = is_datagram(pair) ? request->wr.ud.remote_qpn : pair->peer;
+    struct shared_pair *peer = reachable_pair(card, to);
+    if (!peer) return false;
+
+    struct outbound *out = lane_to(&send_completions_of(pair)->lanes, &fabric->inboxes[peer->inbox]);
+    out->last_due = MAX(out->last_due, arrival);
+    bool is_solicited = request->send_flags & IBV_SEND_SOLICITED;
+
+    struct message *message = lane_reserve(out, len);
+    message->due = out->last_due;
+    message->to_pair = to;
+    message->from_pair = pair->verbs.qp_num;
+    message->from_lid = card->lid;
+    message->is_solicited = is_solicited;
+    message->has_immediate = request->opcode == IBV_WR_SEND_WITH_IMM;
+    message->immediate = request->imm_data;
+    if (is_datagram(pair)) {
+        message->to_gid = ((struct address *)request->wr.ud.ah)->gid;
+    } else {
+        // Next to RC, UD carries only UCX's handshakes and their acknowledgements, for which no call waits.
+        message->trips = trips_after(1);
+    }
+
+    // host/copies.c does not count mempcpy, which here plays the card's DMA.
+    char *end = message->data;
+    for (int i = 0; i < request->num_sge; i++) {
+        end = mempcpy(end, (void *)request->sg_list[i].addr, request->sg_list[i].length);
+    }
+    lane_publish(out);
+    announce_to_peer((struct context *)pair->verbs.context, out, out->last_due, is_solicited);
+    return true;
+}
+
+static void start_send(struct pair *pair, const struct ibv_send_wr *request, struct work *work) {
+    struct card *card = card_of(pair->verbs.context);
+    count(card->counts, SENDS, 1);
+    if (request->send_flags & IBV_SEND_INLINE) count(card->counts, INLINE_SENDS, 1);
+
+    work->opcode = IBV_WC_SEND;
+    work->due = book_wire(&card->out_free_at, work->due, work->len);
+    bool has_arrived = deliver(pair, request, work->len, work->due + wire_delay);
+
+    // Nobody acknowledges a datagram.
+    if (is_datagram(pair)) return;
+    work->due += 2 * wire_delay;
+    if (!has_arrived) work->status = IBV_WC_RETRY_EXC_ERR;
+}
+
+static void start_transfer(struct pair *pair, const struct ibv_send_wr *request, struct work *work) {
+    struct card *card = card_of(pair->verbs.context);
+    work->remote_start = request->wr.rdma.remote_addr;
+    work->remote_key = request->wr.rdma.rkey;
+    work->piece_count = request->num_sge;
+    for (int i = 0; i < request->num_sge; i++) work->pieces[i] = request->sg_list[i];
+
+    if (request->opcode == IBV_WR_RDMA_READ) {
+        count(card->counts, READS, 1);
+        count(card->counts, READ_BYTES, work->len);
+        work->opcode = IBV_WC_RDMA_READ;
+        work->trips = trips_after(2);
+        work->due = book_wire(&card->in_free_at, work->due + 2 * wire_delay, work->len);
+    } else {
+        count(card->counts, WRITTEN_BYTES, work->len);
+        work->opcode = IBV_WC_RDMA_WRITE;
+        work->due = book_wire(&card->out_free_at, work->due, work->len) + 2 * wire_delay;
+        work->status = write_to_peer(pair, work);
+    }
+}
+
+static void start(struct pair *pair, const struct ibv_send_wr *request, struct work *work) {
+    if (!check_local_keys(pair, request)) {
+        work->status = IBV_WC_LOC_PROT_ERR;
+        return;
+    }
+
+    count(card_of(pair->verbs.context)->counts, PACKETS, work->len / MTU_BYTES + 1);
+    if (is_send(request)) {
+        start_send(pair, request, work);
+    } else {
+        start_transfer(pair, request, work);
+    }
+    if (work->status == IBV_WC_RETRY_EXC_ERR) work->due += retry_time;
+}
+
+static void post(struct pair *pair, const struct ibv_send_wr *request) {
+    struct work *work = work_at(pair, pair->work_count++);
+    *work = (struct work){
+        .id = request->wr_id,
+        .due = now(),
+        .is_signaled = pair->signals_all || request->send_flags & IBV_SEND_SIGNALED,
+        .len = length_of(request),
+    };
+
+    if (has_failed(pair)) {
+        work->status = IBV_WC_WR_FLUSH_ERR;
+    } else {
+        start(pair, request, work);
+        // A pair completes its work in order.
+        pair->last_due = work->due = MAX(work->due, pair->last_due);
+    }
+
+    // Other work leaves the queue with the next completion.
+    bool is_error = work->status != IBV_WC_SUCCESS;
+    if (!work->is_signaled && !is_error && work->opcode != IBV_WC_RDMA_READ) return;
+
+    struct completion_queue *queue = send_completions_of(pair);
+    if (!pair->is_busy) {
+        pair->is_busy = true;
+        pair->next_busy = queue->busy;
+        queue->busy = pair;
+    }
+    announce(queue, work->due, is_error);
+}
+
+int post_send(struct ibv_qp *verbs, struct ibv_send_wr *request, struct ibv_send_wr **bad) {
+    struct pair *pair = (struct pair *)verbs;
+    struct completion_queue *queue = send_completions_of(pair);
+
+    int error = 0;
+    pthread_mutex_lock(&queue->lock);
+    for (; request && !(error = validate(pair, request)); request = request->next) post(pair, request);
+    pthread_mutex_unlock(&queue->lock);
+
+    if (error) *bad = request;
+    return error;
+}
+
+// Returns true if a pair's first work has its final status.
+static bool finish(struct pair *pair, struct work *work, uint64_t time) {
+    if (has_failed(pair)) {
+        work->status = IBV_WC_WR_FLUSH_ERR;
+        return true;
+    }
+    if (work->due > time) return false;
+    if (work->opcode != IBV_WC_RDMA_READ || work->status != IBV_WC_SUCCESS) return true;
+
+    work->status = read_from_peer(pair, work);
+    observe_trips(work->trips);
+    if (work->status != IBV_WC_RETRY_EXC_ERR) return true;
+
+    work->due = time + retry_time;
+    announce(send_completions_of(pair), work->due, true);
+    return false;
+}
+
+static int poll_pair(struct pair *pair, int most, struct ibv_wc *completions) {
+    int found = 0;
+    uint64_t time = now();
+    while (found < most && pair->work_count && finish(pair, work_at(pair, 0), time)) {
+        struct work *work = work_at(pair, 0);
+        pair->first_work = (pair->first_work + 1) % pair->work_capacity;
+        pair->work_count--;
+
+        bool is_error = work->status != IBV_WC_SUCCESS;
+        if (is_error) fail_pair(pair);
+        if (!is_error && !work->is_signaled) continue;
+        completions[found++] = (struct ibv_wc){
+            .wr_id = work->id,
+            .status = work->status,
+            .opcode = work->opcode,
+            .byte_len = work->len,
+            .qp_num = pair->verbs.qp_num,
+        };
+    }
+    return found;
+}
+
+int poll_sends(struct completion_queue *queue, int most, struct ibv_wc *completions) {
+    int found = 0;
+    struct pair **link = &queue->busy;
+    while (*link && found < most) {
+        struct pair *pair = *link;
+        found += poll_pair(pair, most - found, completions + found);
+
+        pair->is_busy = pair->work_count > 0;
+        if (pair->is_busy) {
+            link = &pair->next_busy;
+        } else {
+            *link = pair->next_busy;
+        }
+    }
+    return found;
+}

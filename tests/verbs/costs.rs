@@ -1,0 +1,187 @@
+//! What one call costs over verbs, by size and kind of memory. These are counts, so they hold on a busy machine.
+//!
+//! The table has today's costs. A change that lowers one must lower it here too, and then it cannot come back unnoticed.
+
+use std::{ops::RangeInclusive, time::Duration};
+
+use libtest_mimic::Trial;
+use ucrpc::{Bytes, MemoryRegion, transport::ucx_report_so_far};
+
+use self::Shape::{Download, Field, Heap, Pages, Region};
+use crate::{
+    child,
+    counts::Counts,
+    store::{self, KEEP, PATIENCE, RETURN, echo_client::EchoClient, request},
+};
+
+const KIB: usize = 1 << 10;
+const MIB: usize = 1 << 20;
+
+/// The card counts the copies of bytes with this value (`tests/card/host/copies.c`).
+const MARK: u8 = 0xc5;
+
+const ENVIRONMENT: &[(&str, &str)] = &[
+    // With a delay, what is sent in one round arrives after that round. The card would otherwise count it as a cause of the rest.
+    ("CARD_DELAY_NS", "3000000"),
+    // UCX would otherwise copy some sizes without memcpy.
+    ("UCX_BUILTIN_MEMCPY_MIN", "inf"),
+];
+
+/// Where the bytes of a call are. All but the last are uploads.
+#[derive(Debug, Clone, Copy)]
+enum Shape {
+    /// An attachment in a `Vec`.
+    Heap,
+    /// An attachment in a `MemoryRegion`.
+    Region,
+    /// An attachment that is a list of pages of 64 KiB in a region.
+    Pages,
+    /// A field of the message.
+    Field,
+    /// The response has an attachment that the server has received earlier.
+    Download,
+}
+
+/// What one call has cost both processes together.
+#[derive(Debug, Clone, Copy)]
+struct Cost {
+    trips: u64,
+    sends: u64,
+    reads: u64,
+    copies: u64,
+    registrations: u64,
+}
+
+struct Row {
+    shape: Shape,
+    len: usize,
+    /// One-way trips. For transfers that overlap, the card knows only an upper bound, which varies a little.
+    trips: RangeInclusive<u64>,
+    sends: u64,
+    /// UCX splits a read to align it, in a way that depends on its version and on the address.
+    reads: RangeInclusive<u64>,
+    /// How often the processors copy each byte. For a short field, that depends on which thread sends it.
+    copies: RangeInclusive<u64>,
+    registrations: u64,
+    /// The bodies or parts that the receiver reads. UCX 1.13 registers the target of each one by itself, in addition.
+    fetches: u64,
+}
+
+#[rustfmt::skip]
+const TABLE: &[Row] = &[
+    Row { shape: Heap,     len: 4 * KIB,  trips: 2..=2,   sends: 2,   reads: 0..=0,     copies: 4..=4, registrations: 0, fetches: 0 },
+    Row { shape: Heap,     len: 8 * KIB,  trips: 2..=2,   sends: 3,   reads: 0..=0,     copies: 4..=4, registrations: 0, fetches: 0 },
+    Row { shape: Heap,     len: 64 * KIB, trips: 4..=4,   sends: 3,   reads: 1..=2,     copies: 1..=1, registrations: 0, fetches: 1 },
+    Row { shape: Heap,     len: 4 * MIB,  trips: 4..=4,   sends: 3,   reads: 1..=2,     copies: 1..=1, registrations: 0, fetches: 1 },
+    Row { shape: Heap,     len: 8 * MIB,  trips: 4..=4,   sends: 3,   reads: 1..=2,     copies: 0..=0, registrations: 1, fetches: 1 },
+    Row { shape: Region,   len: 16 * KIB, trips: 4..=4,   sends: 3,   reads: 1..=2,     copies: 0..=0, registrations: 0, fetches: 1 },
+    Row { shape: Region,   len: 8 * MIB,  trips: 4..=4,   sends: 3,   reads: 1..=2,     copies: 0..=0, registrations: 0, fetches: 1 },
+    Row { shape: Pages,    len: 8 * MIB,  trips: 68..=84, sends: 257, reads: 128..=256, copies: 0..=0, registrations: 0, fetches: 128 },
+    Row { shape: Field,    len: 4 * KIB,  trips: 2..=2,   sends: 2,   reads: 0..=0,     copies: 4..=5, registrations: 0, fetches: 0 },
+    Row { shape: Field,    len: 64 * KIB, trips: 4..=4,   sends: 3,   reads: 1..=4,     copies: 1..=1, registrations: 0, fetches: 1 },
+    Row { shape: Field,    len: MIB,      trips: 8..=10,  sends: 7,   reads: 3..=12,    copies: 1..=1, registrations: 0, fetches: 3 },
+    Row { shape: Download, len: 4 * KIB,  trips: 2..=2,   sends: 2,   reads: 0..=0,     copies: 4..=4, registrations: 0, fetches: 0 },
+    Row { shape: Download, len: 64 * KIB, trips: 4..=4,   sends: 3,   reads: 1..=2,     copies: 0..=0, registrations: 0, fetches: 1 },
+];
+
+impl Row {
+    fn name(&self) -> String {
+        format!("{:?}_of_{}_bytes", self.shape, self.len).to_lowercase()
+    }
+}
+
+pub fn trials() -> Vec<Trial> {
+    TABLE.iter().map(|row| child::trial(format!("costs/{}", row.name()), ENVIRONMENT)).collect()
+}
+
+/// Returns marked bytes in the memory of this shape, once the card may use it.
+async fn payload(row: &Row) -> Bytes {
+    if !matches!(row.shape, Region | Pages) {
+        return vec![MARK; row.len].into();
+    }
+
+    let region = MemoryRegion::new(row.len).expect("memory");
+    let registration = async {
+        while !region.is_registered() {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    tokio::time::timeout(PATIENCE, registration).await.expect("the region is registered");
+
+    let mut buffer = region.take(0..row.len).await.expect("the whole region");
+    buffer.fill(MARK);
+    buffer.freeze()
+}
+
+async fn call(client: &EchoClient, shape: Shape, payload: &Bytes) {
+    let call = match shape {
+        Heap | Region => client.echo(request("")).attachment(payload.clone()),
+        Pages => {
+            let pages: Vec<_> = payload.chunks(64 * KIB).map(|page| payload.slice_ref(page)).collect();
+            client.echo(request("")).attachment(pages)
+        }
+        Field => client.echo(request(payload.clone())),
+        Download => client.echo(request(RETURN)),
+    };
+    let response = call.await.expect("a call");
+    assert!(!matches!(shape, Download) || response.attachment() == payload);
+}
+
+async fn measure(client: &EchoClient, server: u32, shape: Shape, payload: &Bytes) -> Cost {
+    let processes = [std::process::id(), server];
+    let before = processes.map(Counts::of);
+    call(client, shape, payload).await;
+    let [ours, theirs] = [0, 1].map(|side| Counts::of(processes[side]).since(&before[side]));
+
+    let sum = |name| ours.get(name) + theirs.get(name);
+    assert_eq!(sum("written_bytes"), 0, "a peer never writes into our memory");
+    let len = payload.len() as u64;
+    Cost {
+        trips: ours.get("trips"),
+        sends: sum("rdma_sends"),
+        reads: sum("reads"),
+        copies: (sum("copied_bytes") + len / 2) / len,
+        registrations: sum("registrations"),
+    }
+}
+
+fn check(row: &Row, calls: &[Cost]) {
+    let sorted = |count: fn(&Cost) -> u64| {
+        let mut values: Vec<_> = calls.iter().map(count).collect();
+        values.sort_unstable();
+        values
+    };
+    // Some calls also carry credit, or make a pool grow.
+    let median = |count| sorted(count)[calls.len() / 2];
+
+    // Each call's number of trips is an upper bound, so the least one is the best.
+    assert!(row.trips.contains(&sorted(|cost| cost.trips)[0]), "trips: {calls:?}");
+    assert_eq!(median(|cost| cost.sends), row.sends, "sends: {calls:?}");
+    assert!(row.reads.contains(&median(|cost| cost.reads)), "reads: {calls:?}");
+    assert!(row.copies.contains(&median(|cost| cost.copies)), "copies: {calls:?}");
+
+    let library = ucx_report_so_far().expect("UCX has started").library.expect("UCX is loaded");
+    let of_ucx = if library.version < (1, 14, 0) { row.fetches } else { 0 };
+    assert_eq!(median(|cost| cost.registrations), row.registrations + of_ucx, "registrations: {calls:?}");
+}
+
+pub async fn run(name: &str) {
+    const CALLS: usize = 7;
+
+    let row = TABLE.iter().find(|row| row.name() == name).expect("a known row");
+    let (server, client) = store::start(&[], PATIENCE / 2).await;
+    assert!(store::path(&client).contains("rc_verbs/sim0"), "{}", store::path(&client));
+
+    let payload = payload(row).await;
+    if let Download = row.shape {
+        client.echo(request(KEEP)).attachment(payload.clone()).await.expect("a call");
+    }
+    // The first call registers the pools' memory.
+    call(&client, row.shape, &payload).await;
+
+    let mut calls = Vec::new();
+    for _ in 0..CALLS {
+        calls.push(measure(&client, server.pid(), row.shape, &payload).await);
+    }
+    check(row, &calls);
+}

@@ -1,0 +1,67 @@
+//! A server that has a planted host of its own, with other cards than the client's.
+
+use std::{fs, path::Path, process::Command, time::Duration};
+
+use libtest_mimic::Trial;
+use ucrpc::Bytes;
+
+use crate::{
+    child,
+    store::{self, KEEP, PATIENCE, RETURN, echo_client::EchoClient, request},
+};
+
+const CASES: [&str; 2] = ["a_port_that_is_down_is_passed_over", "hosts_on_separate_fabrics_use_tcp"];
+
+pub fn trials() -> Vec<Trial> {
+    CASES.map(|case| child::trial(format!("hosts/{case}"), &[])).into()
+}
+
+/// Plants a host with two cards in this case's fabric, changes one file of each port that is named, and returns its folder.
+fn plant(changes: &[(&str, &str, &str)]) -> String {
+    let host = std::env::var("CARD_FABRIC").expect("the card") + "/server";
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/card/plant.sh");
+    assert!(Command::new("sh").arg(script).args([&host, "2"]).status().expect("sh runs").success());
+
+    for (card, file, text) in changes {
+        fs::write(format!("{host}/sys/class/infiniband/{card}/ports/1/{file}"), text).expect("a planted port");
+    }
+    host
+}
+
+async fn exchange(client: &EchoClient) {
+    let mut sent = vec![0; 1 << 20];
+    fastrand::Rng::with_seed(1).fill(&mut sent);
+    let sent = Bytes::from(sent);
+
+    client.echo(request(KEEP)).attachment(sent.clone()).await.expect("a call");
+    assert!(*client.echo(request(RETURN)).await.expect("a call").attachment() == sent);
+}
+
+async fn a_port_that_is_down_is_passed_over() {
+    let host = plant(&[("sim0", "state", "1: DOWN")]);
+    let (_server, client) = store::start(&[("CARD_HOST", &host)], PATIENCE / 2).await;
+    assert!(store::path(&client).contains("rc_verbs/sim0"), "{}", store::path(&client));
+    exchange(&client).await;
+
+    let read_bytes = |card| {
+        let mut command = Command::new("cat");
+        command.arg(format!("/sys/class/infiniband/{card}/ports/1/hw_counters/read_bytes")).env("CARD_HOST", &host);
+        String::from_utf8_lossy(&command.output().expect("cat runs").stdout).trim().parse::<u64>().expect("a number")
+    };
+    assert!(read_bytes("sim0") == 0 && read_bytes("sim1") >= 1 << 20);
+}
+
+async fn hosts_on_separate_fabrics_use_tcp() {
+    let host = plant(&[("sim0", "wire", "storage"), ("sim1", "state", "1: DOWN")]);
+    let (_server, client) = store::start(&[("CARD_HOST", &host)], Duration::from_secs(1)).await;
+    assert!(store::path(&client).starts_with("tcp, because ucx can't reach the peer"), "{}", store::path(&client));
+    exchange(&client).await;
+}
+
+pub async fn run(case: &str) {
+    match case {
+        "a_port_that_is_down_is_passed_over" => a_port_that_is_down_is_passed_over().await,
+        "hosts_on_separate_fabrics_use_tcp" => hosts_on_separate_fabrics_use_tcp().await,
+        _ => panic!("there is no case {case}"),
+    }
+}

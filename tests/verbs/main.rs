@@ -1,0 +1,37 @@
+//! What only the simulated card can show: what a call costs over verbs, planted hosts, and that the card notices faults.
+//!
+//! `cargo xtask card cargo test --workspace --test verbs` runs these cases. Elsewhere they are ignored.
+
+#![allow(unreachable_pub, reason = "a test program has no public interface")]
+
+mod checks;
+#[path = "../util/child.rs"]
+mod child;
+mod costs;
+mod counts;
+mod hosts;
+mod store;
+
+use std::{process::ExitCode, time::Duration};
+
+use libtest_mimic::Trial;
+
+fn main() -> ExitCode {
+    child::main(trials, run, Duration::from_secs(150))
+}
+
+fn trials() -> Vec<Trial> {
+    let is_on_card = std::env::var_os("CARD_FABRIC").is_some();
+    let all = [checks::trials(), costs::trials(), hosts::trials()].into_iter().flatten();
+    all.map(|trial| trial.with_ignored_flag(!is_on_card)).collect()
+}
+
+fn run(group: &str, case: &str) {
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    match group {
+        "costs" => runtime.block_on(costs::run(case)),
+        "hosts" => runtime.block_on(hosts::run(case)),
+        "store" => runtime.block_on(store::serve()),
+        _ => panic!("there is no group {group}"),
+    }
+}

@@ -1,0 +1,69 @@
+//! A server in another process, and its client. Both have the README's shape: tokio, `auto://`, and default settings.
+
+use std::{sync::Mutex, time::Duration};
+
+use ucrpc::{Bytes, CallContext, Channel, Server, Status, transport::ListenConfig};
+
+use self::{
+    echo_client::EchoClient,
+    echo_server::{Echo, EchoServer},
+};
+use crate::child::{Peer, parent_line};
+
+ucrpc::include_proto!("ucrpc.example");
+
+/// Enough for anything on a busy machine.
+pub const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The payload of a request may be one of these commands. Any other payload, and its attachment, is dropped.
+pub const KEEP: &[u8] = b"keep the attachment";
+pub const RETURN: &[u8] = b"return what was kept";
+
+#[derive(Default)]
+struct Store(Mutex<Bytes>);
+
+impl Echo for Store {
+    async fn echo(&self, context: &mut CallContext, request: EchoRequest) -> Result<EchoResponse, Status> {
+        match &request.payload[..] {
+            KEEP => *self.0.lock().expect("no panic") = context.take_attachment(),
+            RETURN => context.set_attachment(self.0.lock().expect("no panic").clone()),
+            _ => {}
+        }
+        Ok(EchoResponse::default())
+    }
+}
+
+pub fn request(payload: impl Into<Bytes>) -> EchoRequest {
+    EchoRequest { payload: payload.into(), ..EchoRequest::default() }
+}
+
+/// The only settings that differ: a busy machine may need longer for a handshake, and heartbeats would disturb the counts.
+fn connection(prove_timeout: Duration) -> ucrpc::transport::ConnectionConfig {
+    let mut config = ucrpc::transport::ConnectionConfig::default();
+    (config.connect_timeout, config.prove_timeout, config.keepalive) = (PATIENCE, prove_timeout, None);
+    config
+}
+
+/// The server's process. It prints its address, and runs until its input ends.
+pub async fn serve() {
+    let server = Server::builder().service(EchoServer::new(Store::default()));
+    let server = server.transport(ListenConfig::default().connection(connection(PATIENCE / 2)));
+    let server = server.listen("auto://127.0.0.1:0").start().expect("a server");
+    println!("listening on {}", server.address());
+    tokio::task::spawn_blocking(parent_line).await.expect("no panic");
+}
+
+/// Starts a server with these further variables, and connects to it. A path that is silent for `prove_timeout` counts as broken.
+pub async fn start(environment: &[(&str, &str)], prove_timeout: Duration) -> (Peer, EchoClient) {
+    let mut server = Peer::start_with("store", "serve", environment);
+    let channel = Channel::builder(server.read_address()).transport(connection(prove_timeout)).timeout(PATIENCE);
+    let channel = channel.connect().await.expect("a connection");
+    channel.connected().await.expect("a connection");
+    (server, EchoClient::new(channel))
+}
+
+/// The lanes of the client's connection, or the reason for TCP.
+pub fn path(client: &EchoClient) -> String {
+    let info = client.caller().connection_infos().pop().expect("a connection");
+    info.fallback_reason.map_or_else(|| info.transport.to_string(), |reason| format!("tcp, because {reason}"))
+}
