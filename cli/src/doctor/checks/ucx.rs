@@ -57,9 +57,14 @@ fn about(library: &Library) -> Vec<Finding> {
     let (major, minor, release) = library.version;
     let mut found = vec![Finding::ok("ucx-library", format!("UCX {major}.{minor}.{release} from {}", library.path))];
     if library.version < (1, 16, 0) {
+        let effect = if library.version < (1, 14, 0) {
+            "over RDMA, it registers the memory of each large message that it receives, even in a region, which slows it down"
+        } else {
+            "UCX may not notice that a peer on this host has died; ucrpc notices it by its own socket"
+        };
         found.push(
             Finding::info("ucx-version", format!("UCX {major}.{minor} is older than 1.16"))
-                .effect("UCX may not notice that a peer on this host has died; ucrpc notices it by its own socket")
+                .effect(effect)
                 .fix("install a newer UCX on all hosts: both sides need the same major.minor version"),
         );
     } else if library.version >= (1, 23, 0) {
