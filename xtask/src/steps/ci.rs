@@ -81,9 +81,11 @@ pub(super) const STEPS: &[Step] = &[
         needs: &[UCX, NEW_VERBS_UCX, VERBS_HEADERS],
         lines: &[
             "cargo xtask card cargo test --workspace --test verbs",
-            "cargo xtask card sh xtask/scripts/card-conversations.sh",
+            "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib cargo xtask card cargo test --workspace --test verbs",
+            // These have the default deadlines for handshakes. Under the limit, UCX starts quickly enough on a busy machine too.
+            "cargo xtask card prlimit --memlock=1073741824 sh xtask/scripts/card-conversations.sh",
             "UCRPC_UCX_LIBRARY=$PWD/target/tools/ucx-1.22/lib UCRPC_TEST_RDMA=1 UCRPC_BACKENDS=ucx-rc cargo xtask card \
-             cargo test --workspace --test verbs --test contract --no-fail-fast -- --test-threads=$((2*$(nproc)))",
+             prlimit --memlock=1073741824 cargo test --workspace --test rpc -- --test-threads=$((2*$(nproc)))",
         ],
         long: &[
             "cargo xtask card cargo test --workspace --test verbs",
